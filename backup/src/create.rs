@@ -8,18 +8,18 @@ use futures::StreamExt;
 use tokio_util::task::AbortOnDropHandle;
 use weft_sdk::{Client, ErrorCode};
 
-use crate::definitions::{self, Described};
+use crate::definitions::{self, TopicSnapshot};
 use crate::error::Error;
 use crate::export::Pending;
-use crate::manifest::{Head, Manifest, Partition};
-use crate::partition::Copy;
-use crate::{AT_ONCE, BACKUPS_LEVEL, Place, Progress, place};
+use crate::manifest::{BackupSummary, Manifest, Partition};
+use crate::partition::PartitionBackup;
+use crate::{BACKUPS_LEVEL, BackupLocation, CONCURRENT_PARTITIONS_MAX, Progress, location};
 
 /// The result of [`create`].
 #[derive(Clone, Debug)]
-pub struct Created/*=>BackupReport*/ {
+pub struct BackupReport {
     /// The backup's summary.
-    pub head: Head,
+    pub head: BackupSummary,
     /// Bytes of events that were written. The rest was reused from earlier backups.
     pub written: u64,
     /// Warnings for the operator about data that the backup omits.
@@ -34,7 +34,12 @@ pub struct Created/*=>BackupReport*/ {
 /// # Errors
 /// A topic is unknown, or a shard leader or the location does not respond. No manifest is written, and the next backup
 /// reuses the objects written so far.
-pub async fn create(client: &Client, location: &Place, topics: &[String], progress: Progress) -> Result<Created, Error> {
+pub async fn create(
+    client: &Client,
+    location: &BackupLocation,
+    topics: &[String],
+    progress: Progress,
+) -> Result<BackupReport, Error> {
     let status = client.cluster().status().await?;
     let cluster = format!("{:016x}", status.cluster_id);
     let exports = status.feature_level >= BACKUPS_LEVEL;
@@ -43,14 +48,14 @@ pub async fn create(client: &Client, location: &Place, topics: &[String], progre
     let mut warnings = Vec::new();
     let described = definitions::topics(client, topics, exports, &mut warnings).await?;
     let mut copies = Vec::new();
-    for (number, Described { topic, held, pending, compacted }) in described.iter().enumerate() {
-        let directory = place::topic(&cluster, topic.id);
+    for (number, TopicSnapshot { topic, offset_ranges, pending, compacted }) in described.iter().enumerate() {
+        let directory = location::topic(&cluster, topic.id);
         // A compacted topic is always copied in full. Earlier objects may hold keys whose tombstones have since been
         // compacted away, so reusing them could resurrect deleted keys.
-        let mut there = if *compacted { BTreeMap::new() } else { location.held(&directory).await? };
-        for (partition, (start, end)) in held.iter().enumerate() {
+        let mut there = if *compacted { BTreeMap::new() } else { location.list_objects(&directory).await? };
+        for (partition, (start, end)) in offset_ranges.iter().enumerate() {
             let index = u32::try_from(partition).expect("a topic has at most 1,024");
-            let copy = Copy {
+            let copy = PartitionBackup {
                 client: client.in_namespace(&topic.namespace),
                 location: location.clone(),
                 directory: directory.clone(),
@@ -60,7 +65,7 @@ pub async fn create(client: &Client, location: &Place, topics: &[String], progre
                 end: *end,
                 compacted: *compacted,
                 pending: if exports { pending[partition] } else { Pending::default() },
-                held: there.remove(&index).unwrap_or_default(),
+                existing: there.remove(&index).unwrap_or_default(),
                 progress: progress.clone(),
                 written: 0,
             };
@@ -72,24 +77,24 @@ pub async fn create(client: &Client, location: &Place, topics: &[String], progre
         format!("delayed events that are not yet due were omitted ({delayed}): backing them up requires feature level {BACKUPS_LEVEL}")
     }));
     let mut manifest = Manifest { topics: Vec::new(), cluster: rest };
-    for Described { mut topic, held, .. } in described {
-        topic.partitions = vec![Partition::default(); held.len()];
+    for TopicSnapshot { mut topic, offset_ranges, .. } in described {
+        topic.partitions = vec![Partition::default(); offset_ranges.len()];
         manifest.topics.push(topic);
     }
     let written = copy_all(copies, &mut manifest).await?;
     let (head, text) = manifest.write(&id, created_ms, &cluster);
     location.finish(&id, text).await?;
-    Ok(Created { head, written, warnings })
+    Ok(BackupReport { head, written, warnings })
 }
 
 /// Copies partitions concurrently and records them in `manifest`. Each entry has its topic's and partition's index.
 /// Returns the bytes written.
-async fn copy_all(copies: Vec<(usize, usize, Copy)>, manifest: &mut Manifest) -> Result<u64, Error> {
-    let run = |(topic, partition, copy): (usize, usize, Copy)| {
+async fn copy_all(copies: Vec<(usize, usize, PartitionBackup)>, manifest: &mut Manifest) -> Result<u64, Error> {
+    let run = |(topic, partition, copy): (usize, usize, PartitionBackup)| {
         let copying = AbortOnDropHandle::new(tokio::spawn(copy.run()));
         async move { (topic, partition, copying.await.expect("copies do not panic, and are not aborted elsewhere")) }
     };
-    let mut running = futures::stream::iter(copies).map(run).buffer_unordered(AT_ONCE);
+    let mut running = futures::stream::iter(copies).map(run).buffer_unordered(CONCURRENT_PARTITIONS_MAX);
     let mut written = 0;
     let mut deleted = BTreeSet::new();
     while let Some((topic, partition, copied)) = running.next().await {

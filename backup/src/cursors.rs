@@ -6,7 +6,7 @@ use crate::object::Object;
 
 /// Returns an event's offset after the objects' events are stored consecutively from 0. An offset that is in no object
 /// maps to the next event's.
-pub(crate) fn moved/*=>renumbered_offset*/(objects: &[Object], offset: u64) -> u64 {
+pub(crate) fn renumbered_offset(objects: &[Object], offset: u64) -> u64 {
     objects.iter().map(|object| offset.clamp(object.first, object.end) - object.first).sum()
 }
 
@@ -17,8 +17,9 @@ pub(crate) fn acked(cursor: &GroupCursor) -> impl Iterator<Item = (u64, u64)> {
 }
 
 /// Returns the acked ranges after the events are renumbered.
-pub(crate) fn handled/*=>renumbered_acks*/(objects: &[Object], cursor: &GroupCursor) -> Vec<(u64, u64)> {
-    let ranges = acked(cursor).map(|(first, last)| (moved(objects, first), moved(objects, last.saturating_add(1))));
+pub(crate) fn renumbered_acks(objects: &[Object], cursor: &GroupCursor) -> Vec<(u64, u64)> {
+    let ranges = acked(cursor)
+        .map(|(first, last)| (renumbered_offset(objects, first), renumbered_offset(objects, last.saturating_add(1))));
     ranges.filter(|(first, end)| first < end).map(|(first, end)| (first, end - 1)).collect()
 }
 
@@ -36,9 +37,12 @@ mod tests {
     #[test]
     fn offsets_stay_unless_events_before_them_are_gone() {
         let whole = objects(&[(0, 10), (10, 25)]);
-        assert_eq!([0, 7, 10, 25].map(|offset| moved(&whole, offset)), [0, 7, 10, 25]);
+        assert_eq!([0, 7, 10, 25].map(|offset| renumbered_offset(&whole, offset)), [0, 7, 10, 25]);
         let trimmed = objects(&[(100, 110), (115, 120)]);
-        assert_eq!([3, 100, 104, 110, 112, 116, 999].map(|offset| moved(&trimmed, offset)), [0, 0, 4, 10, 10, 11, 15]);
+        assert_eq!(
+            [3, 100, 104, 110, 112, 116, 999].map(|offset| renumbered_offset(&trimmed, offset)),
+            [0, 0, 4, 10, 10, 11, 15]
+        );
     }
 
     #[test]
@@ -49,7 +53,13 @@ mod tests {
             ..GroupCursor::default()
         };
         let trimmed = objects(&[(100, 110), (115, 120)]);
-        assert_eq!(handled(&trimmed, &cursor(104, &[(106, 106), (111, 113), (118, 119)])), [(0, 3), (6, 6), (13, 14)]);
-        assert!(handled(&trimmed, &cursor(0, &[])).is_empty() && handled(&trimmed, &cursor(50, &[])).is_empty());
+        assert_eq!(
+            renumbered_acks(&trimmed, &cursor(104, &[(106, 106), (111, 113), (118, 119)])),
+            [(0, 3), (6, 6), (13, 14)]
+        );
+        assert!(
+            renumbered_acks(&trimmed, &cursor(0, &[])).is_empty()
+                && renumbered_acks(&trimmed, &cursor(50, &[])).is_empty()
+        );
     }
 }

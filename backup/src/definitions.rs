@@ -22,10 +22,10 @@ const OWNERS_TIMEOUT: Duration = Duration::from_secs(60);
 const OWNERS_PAUSE: Duration = Duration::from_millis(200);
 
 /// A topic's definitions and the current state of its partitions.
-pub(crate) struct Described/*=>TopicSnapshot*/ {
+pub(crate) struct TopicSnapshot {
     pub(crate) topic: manifest::Topic,
     /// The start and end offset of each partition.
-    pub(crate) held/*=>offset_ranges*/: Vec<(u64, u64)>,
+    pub(crate) offset_ranges: Vec<(u64, u64)>,
     /// Each partition's delayed events and redeliveries, which only an export returns.
     pub(crate) pending: Vec<Pending>,
     /// Whether the topic is compacted.
@@ -39,7 +39,7 @@ pub(crate) async fn topics(
     named: &[String],
     exports: bool,
     warnings: &mut Vec<String>,
-) -> Result<Vec<Described>, Error> {
+) -> Result<Vec<TopicSnapshot>, Error> {
     let mut found = Vec::new();
     if named.is_empty() {
         found = client.in_namespace(ALL).topics().list().await?;
@@ -50,7 +50,7 @@ pub(crate) async fn topics(
     let mut namespaces = BTreeMap::new();
     for topic in &found {
         if let Entry::Vacant(new) = namespaces.entry(topic.namespace.clone()) {
-            new.insert(Listed::read(&client.in_namespace(&topic.namespace)).await?);
+            new.insert(NamespaceResources::read(&client.in_namespace(&topic.namespace)).await?);
         }
     }
     // Dead-letter topics come last. An event that is parked meanwhile is then either unacked or among the dead letters.
@@ -102,17 +102,17 @@ pub(crate) async fn cluster(client: &Client) -> Result<Cluster, Error> {
 }
 
 /// The topic-related resources of one namespace.
-struct Listed/*=>NamespaceResources*/ {
+struct NamespaceResources {
     handlers: Vec<Handler>,
     schedules: Vec<Schedule>,
     schemas: Vec<Schema>,
     dead_letter_topics: BTreeSet<String>,
 }
 
-impl Listed {
-    async fn read(client: &Client) -> Result<Listed, Error> {
+impl NamespaceResources {
+    async fn read(client: &Client) -> Result<NamespaceResources, Error> {
         let groups = client.groups().list(None).await?;
-        Ok(Listed {
+        Ok(NamespaceResources {
             dead_letter_topics: groups.into_iter().filter_map(|group| group.settings?.dead_letter_topic).collect(),
             handlers: client.handlers().list(None).await?,
             schedules: client.schedules().list().await?,
@@ -121,7 +121,12 @@ impl Listed {
     }
 }
 
-async fn describe(client: &Client, topic: &Topic, listed: &Listed, exports: bool) -> Result<Described, Error> {
+async fn describe(
+    client: &Client,
+    topic: &Topic,
+    listed: &NamespaceResources,
+    exports: bool,
+) -> Result<TopicSnapshot, Error> {
     let mut schemas = Vec::new();
     for newest in listed.schemas.iter().filter(|schema| schema.topic == topic.name) {
         for version in newest.first_version..=newest.version {
@@ -129,7 +134,7 @@ async fn describe(client: &Client, topic: &Topic, listed: &Listed, exports: bool
         }
     }
     // A shard leader reports a partition's end offset and its group cursors atomically, so no cursor is past the end.
-    let answered = answered(client, &topic.name).await?;
+    let answered = describe_fully(client, &topic.name).await?;
     let groups = answered.groups.iter().filter_map(|described| {
         let group = described.group.as_ref()?;
         let is_its = |handler: &&Handler| (&handler.topic, &handler.group) == (&topic.name, &group.name);
@@ -152,8 +157,8 @@ async fn describe(client: &Client, topic: &Topic, listed: &Listed, exports: bool
     let held = |partition: &weft_sdk::PartitionDescription| {
         (partition.start_offset.unwrap_or_default(), partition.end_offset.unwrap_or_default())
     };
-    Ok(Described {
-        held: answered.partitions.iter().map(held).collect(),
+    Ok(TopicSnapshot {
+        offset_ranges: answered.partitions.iter().map(held).collect(),
         pending: answered.partitions.iter().map(|partition| Pending::of(&answered, partition)).collect(),
         compacted: topic.retention.is_some_and(|retention| retention.compacted()),
         topic: manifest::Topic {
@@ -192,7 +197,7 @@ async fn ticks_of(client: &Client, schedule: &str) -> Result<Option<Ticks>, Erro
 ///
 /// # Errors
 /// `Refused` if a leader does not respond within `OWNERS_TIMEOUT`, or the request's own error.
-pub(crate) async fn answered/*=>describe_fully*/(client: &Client, topic: &str) -> Result<TopicDescription, Error> {
+pub(crate) async fn describe_fully(client: &Client, topic: &str) -> Result<TopicDescription, Error> {
     let until = Instant::now() + OWNERS_TIMEOUT;
     loop {
         let described = client.topics().describe(topic).await?;

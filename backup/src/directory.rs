@@ -7,11 +7,11 @@ use std::sync::Arc;
 use object_store::local::LocalFileSystem;
 
 use crate::error::Error;
-use crate::place::{ListedFile, Stores, explained};
+use crate::location::{ListedFile, Stores, explained};
 
 /// Opens a directory. With `make`, creates it if it does not exist.
 pub(crate) fn open(path: PathBuf, make: bool) -> Result<Stores, Error> {
-    let unusable = |why: String| Error::Place(format!("{}: {why}", path.display()));
+    let unusable = |why: String| Error::Location(format!("{}: {why}", path.display()));
     if make {
         std::fs::create_dir_all(&path).map_err(|error| unusable(format!("create the directory: {error}")))?;
     }

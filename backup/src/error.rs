@@ -8,7 +8,7 @@ pub enum Error {
     Cluster(#[from] weft_sdk::Error),
     /// The backup location cannot be reached, read or written.
     #[error("{0}")]
-    Place/*=>Location*/(String),
+    Location(String),
     /// The backup, or a topic in it, does not exist.
     #[error("{0}")]
     Missing(String),

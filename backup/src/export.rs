@@ -5,10 +5,10 @@ use weft_batch::{Batch, BatchError, Header};
 use weft_sdk::{PartitionDescription, TopicDescription};
 
 use crate::error::Error;
+use crate::location;
 use crate::manifest::Partition;
-use crate::object::Writer;
-use crate::partition::Copy;
-use crate::place;
+use crate::object::ObjectWriter;
+use crate::partition::PartitionBackup;
 
 /// The pending work that a partition's description reports. A partition without any is not exported.
 #[derive(Clone, Copy, Debug, Default)]
@@ -27,13 +27,13 @@ impl Pending {
     }
 }
 
-impl Copy {
+impl PartitionBackup {
     /// Writes the delayed events. Returns a partition that has only them and the redeliveries.
     pub(crate) async fn export(&mut self) -> Result<Partition, Error> {
         let index = u32::try_from(self.partition).expect("a topic has at most 1,024");
-        let directory = place::delayed(&self.directory);
+        let directory = location::delayed(&self.directory);
         let mut exported = Partition::default();
-        let mut writer = Writer::default();
+        let mut writer = ObjectWriter::default();
         let mut count = 0;
         let mut next_ticket = (self.pending.delayed > 0 || self.pending.retries).then_some(0);
         while let Some(from_ticket) = next_ticket {

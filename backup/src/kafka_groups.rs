@@ -7,7 +7,7 @@ use weft_proto::v1::Topic;
 use weft_sdk::kafka_groups::{KafkaGroup, KafkaGroupSummary};
 use weft_sdk::{Client, ErrorCode};
 
-use crate::AT_ONCE;
+use crate::CONCURRENT_PARTITIONS_MAX;
 use crate::error::Error;
 use crate::manifest::{KafkaOffset, KafkaOffsets};
 
@@ -36,7 +36,7 @@ impl KafkaOffsetsByTopic {
         let describe = |group: KafkaGroupSummary| async move {
             client.in_namespace(&group.namespace).kafka_groups().describe(&group.name).await
         };
-        let mut descriptions = futures::stream::iter(groups).map(describe).buffer_unordered(AT_ONCE);
+        let mut descriptions = futures::stream::iter(groups).map(describe).buffer_unordered(CONCURRENT_PARTITIONS_MAX);
         let mut offsets = KafkaOffsetsByTopic::default();
         while let Some(description) = descriptions.next().await {
             match description {

@@ -21,36 +21,36 @@ mod directory;
 mod error;
 mod export;
 mod kafka_groups;
+mod location;
 mod manifest;
 mod message;
 mod object;
 mod partition;
-mod place/*=>location*/;
 mod restore;
 mod s3;
 mod verify;
 
 use std::sync::Arc;
 
-pub use create::{Created, create};
+pub use create::{BackupReport, create};
 pub use error::Error;
-pub use manifest::Head;
-pub use place::Place;
-pub use restore::{Restore, Restored, restore};
-pub use verify::{Damage, Verified, verify};
+pub use location::BackupLocation;
+pub use manifest::BackupSummary;
+pub use restore::{RestoreOptions, RestoreReport, restore};
+pub use verify::{CorruptObject, VerifyReport, verify};
 
 /// A callback that receives the number of event bytes processed since its last call.
 pub type Progress = Arc<dyn Fn(u64) + Send + Sync>;
 
 /// Maximum number of partitions that are copied or verified concurrently. Each holds at most one object, one batch and
 /// its prefetched data in memory, in total less than 300 MiB.
-const AT_ONCE/*=>CONCURRENT_PARTITIONS_MAX*/: usize = 8;
+const CONCURRENT_PARTITIONS_MAX: usize = 8;
 
 /// The feature level from which a cluster can export partitions and restore their offsets.
 const BACKUPS_LEVEL: u32 = 3;
 
 /// Runs slow work, such as hashing an object, on a blocking thread so that it does not stall connections.
-async fn aside/*=>run_blocking*/<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     tokio::task::spawn_blocking(work).await.expect("the work does not panic, and is never aborted")
 }
 
@@ -58,7 +58,7 @@ async fn aside/*=>run_blocking*/<T: Send + 'static>(work: impl FnOnce() -> T + S
 ///
 /// # Errors
 /// The location cannot be read or has no backup, or a manifest is corrupt.
-pub async fn list(location: &Place) -> Result<Vec<Head>, Error> {
+pub async fn list(location: &BackupLocation) -> Result<Vec<BackupSummary>, Error> {
     let mut heads = Vec::new();
     for id in location.backups().await? {
         heads.push(location.head(&id).await?);

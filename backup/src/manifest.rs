@@ -19,7 +19,7 @@ pub(crate) const HEAD_BYTES_MAX: u64 = 4 << 10;
 
 /// The summary of a backup, which is the first line of its manifest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Head/*=>BackupSummary*/ {
+pub struct BackupSummary {
     pub(crate) format: u32,
     /// The backup's ID.
     pub id: String,
@@ -176,10 +176,10 @@ impl Topic {
 
 impl Manifest {
     /// Returns the summary and the encoded manifest.
-    pub(crate) fn write(&self, id: &str, created_ms: u64, cluster: &str) -> (Head, Vec<u8>) {
+    pub(crate) fn write(&self, id: &str, created_ms: u64, cluster: &str) -> (BackupSummary, Vec<u8>) {
         let body = serde_json::to_string(self).expect("it has a JSON form");
         let objects = || self.topics.iter().flat_map(Topic::objects).map(|(_, object)| object);
-        let head = Head {
+        let head = BackupSummary {
             format: self.format(),
             id: id.to_owned(),
             created_ms,
@@ -205,8 +205,8 @@ impl Manifest {
     ///
     /// # Errors
     /// `Damaged` if the second line is corrupt. See also [`BackupSummary::read`].
-    pub(crate) fn read(id: &str, text: &[u8]) -> Result<(Head, Manifest), Error> {
-        let head = Head::read(id, text)?;
+    pub(crate) fn read(id: &str, text: &[u8]) -> Result<(BackupSummary, Manifest), Error> {
+        let head = BackupSummary::read(id, text)?;
         let damaged = |why: String| Error::Damaged(format!("the manifest of backup {id} is corrupt: {why}"));
         let body = text.splitn(2, |byte| *byte == b'\n').nth(1).unwrap_or_default().trim_ascii_end();
         if sha256(body) != head.sha256 {
@@ -217,12 +217,12 @@ impl Manifest {
     }
 }
 
-impl Head {
+impl BackupSummary {
     /// Reads the first line of a manifest.
     ///
     /// # Errors
     /// `Refused` if the format is newer than this version supports, and `Damaged` if the line is corrupt.
-    pub(crate) fn read(id: &str, text: &[u8]) -> Result<Head, Error> {
+    pub(crate) fn read(id: &str, text: &[u8]) -> Result<BackupSummary, Error> {
         #[derive(Deserialize)]
         struct Form {
             format: u32,
@@ -266,7 +266,7 @@ mod tests {
         assert_eq!((head.topics, head.events, head.bytes), (1, 22, 300));
         let first = text.iter().position(|byte| *byte == b'\n').expect("two lines");
         assert!((first as u64) < HEAD_BYTES_MAX);
-        assert_eq!(Head::read("b1", &text[..first]).expect("its beginning is enough"), head);
+        assert_eq!(BackupSummary::read("b1", &text[..first]).expect("its beginning is enough"), head);
         assert_eq!(Manifest::read("b1", &text).expect("it is whole"), (head, manifest()));
         for index in first + 1..text.len() - 1 {
             let mut damaged = text.clone();

@@ -61,13 +61,13 @@ pub(crate) fn sha256(bytes: &[u8]) -> String {
 
 /// Collects batches into an object.
 #[derive(Default)]
-pub(crate) struct Writer/*=>ObjectWriter*/ {
+pub(crate) struct ObjectWriter {
     bytes: BytesMut,
     first: u64,
     last: Option<Header>,
 }
 
-impl Writer {
+impl ObjectWriter {
     /// Returns whether a batch continues this object without a gap, and fits in it.
     pub(crate) fn takes(&self, batch: &Batch) -> bool {
         self.last.is_none_or(|last| {
@@ -176,7 +176,7 @@ mod tests {
         let one = batch(7, 3);
         let two = batch(10, 2);
         let late = batch(13, 1);
-        let mut writer = Writer::default();
+        let mut writer = ObjectWriter::default();
         assert!(writer.finish().is_none());
         for batch in [&one, &two] {
             assert!(writer.takes(batch));

@@ -2,17 +2,17 @@
 
 use weft_sdk::{Client, ErrorCode, StartAt};
 
-use crate::definitions::answered;
+use crate::definitions::describe_fully;
 use crate::error::Error;
 use crate::export::Pending;
 use crate::manifest::Partition;
-use crate::object::{Object, Writer, chain};
-use crate::{Place, Progress, aside, place};
+use crate::object::{Object, ObjectWriter, chain};
+use crate::{BackupLocation, Progress, location, run_blocking};
 
 /// The backup of one partition.
-pub(crate) struct Copy/*=>PartitionBackup*/ {
+pub(crate) struct PartitionBackup {
     pub(crate) client: Client,
-    pub(crate) location: Place,
+    pub(crate) location: BackupLocation,
     /// The topic's directory in the backup location.
     pub(crate) directory: String,
     pub(crate) topic: String,
@@ -25,13 +25,13 @@ pub(crate) struct Copy/*=>PartitionBackup*/ {
     /// The delayed events and redeliveries to export in addition to the events.
     pub(crate) pending: Pending,
     /// The partition's objects that are already in the location.
-    pub(crate) held/*=>existing*/: Vec<Object>,
+    pub(crate) existing: Vec<Object>,
     pub(crate) progress: Progress,
     /// Bytes that were written.
     pub(crate) written: u64,
 }
 
-impl Copy {
+impl PartitionBackup {
     /// Copies the partition. Returns its manifest entry and the number of bytes written.
     pub(crate) async fn run(mut self) -> Result<(Partition, u64), Error> {
         let exported = self.export().await?;
@@ -41,13 +41,13 @@ impl Copy {
 
     async fn events(&mut self) -> Result<Vec<Object>, Error> {
         while self.start < self.end {
-            let before = chain(&self.held, self.start, self.end);
-            match self.go_on(before).await {
+            let before = chain(&self.existing, self.start, self.end);
+            match self.copy_after(before).await {
                 Ok(Some(objects)) => return Ok(objects),
                 Ok(None) => {}
                 // Retention has deleted the first events meanwhile. Continue from the new start.
                 Err(Error::Cluster(error)) if error.code() == ErrorCode::OffsetTrimmed => {
-                    let (start, _) = self.held_now().await?;
+                    let (start, _) = self.current_offsets().await?;
                     if start <= self.start {
                         return Err(error.into());
                     }
@@ -61,7 +61,7 @@ impl Copy {
 
     /// Writes the events that follow `objects`. If the last object is from a different log, drops it from the existing
     /// objects and returns `None`.
-    async fn go_on/*=>copy_after*/(&mut self, mut objects: Vec<Object>) -> Result<Option<Vec<Object>>, Error> {
+    async fn copy_after(&mut self, mut objects: Vec<Object>) -> Result<Option<Vec<Object>>, Error> {
         let mut last = objects.last().cloned();
         let mut at = last.as_ref().map_or(self.start, |last| last.end);
         // Reread the last saved event to check that this is the same log. A cluster whose disks were restored from
@@ -72,14 +72,14 @@ impl Copy {
         let subscriber = subscriber.start(StartAt::Offset(from));
         let subscriber = if self.compacted { subscriber } else { subscriber.until_end() };
         let mut observer = subscriber.observe().await?;
-        let mut writer = Writer::default();
+        let mut writer = ObjectWriter::default();
         let mut gaps = false;
         while at < self.end || last.is_some() {
             let Some(stored) = observer.next_batch().await? else { break };
             let header = stored.batch.header();
             if let Some(last) = last.take() {
                 if (header.term, header.raft_index, header.end_offset()) != (last.term, last.index, last.end) {
-                    self.held.retain(|object| *object != last);
+                    self.existing.retain(|object| *object != last);
                     return Ok(None);
                 }
                 continue;
@@ -94,7 +94,7 @@ impl Copy {
             if self.compacted && at >= self.end && std::mem::take(&mut gaps) {
                 // An event that was compacted away before it was read may have been superseded by one beyond the end.
                 // Extend the end to include it.
-                self.end = self.end.max(self.held_now().await?.1);
+                self.end = self.end.max(self.current_offsets().await?.1);
             }
         }
         if at < self.end {
@@ -109,18 +109,24 @@ impl Copy {
     }
 
     /// Writes the gathered batches, if any, as an object in `directory`.
-    pub(crate) async fn write(&mut self, writer: &mut Writer, directory: String) -> Result<Option<Object>, Error> {
+    pub(crate) async fn write(
+        &mut self,
+        writer: &mut ObjectWriter,
+        directory: String,
+    ) -> Result<Option<Object>, Error> {
         let mut full = std::mem::take(writer);
-        let Some((object, bytes)) = aside(move || full.finish()).await else { return Ok(None) };
+        let Some((object, bytes)) = run_blocking(move || full.finish()).await else { return Ok(None) };
         self.written += object.bytes;
-        self.location.put(&place::object(&directory, self.partition, &object), bytes).await?;
+        self.location.put(&location::object(&directory, self.partition, &object), bytes).await?;
         Ok(Some(object))
     }
 
     /// Returns the partition's current start and end offsets.
-    async fn held_now/*=>current_offsets*/(&self) -> Result<(u64, u64), Error> {
-        let described = answered(&self.client, &self.topic).await?;
+    async fn current_offsets(&self) -> Result<(u64, u64), Error> {
+        let described = describe_fully(&self.client, &self.topic).await?;
         let held = described.partitions.get(self.partition);
-        Ok(held.map_or((0, 0), |partition| (partition.start_offset.unwrap_or_default(), partition.end_offset.unwrap_or_default())))
+        Ok(held.map_or((0, 0), |partition| {
+            (partition.start_offset.unwrap_or_default(), partition.end_offset.unwrap_or_default())
+        }))
     }
 }

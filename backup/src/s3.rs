@@ -9,7 +9,7 @@ use object_store::prefix::PrefixStore;
 use object_store::{ClientConfigKey, ObjectStore, RetryConfig};
 
 use crate::error::Error;
-use crate::place::{Stores, explained};
+use crate::location::{Stores, explained};
 
 /// A failed request is not retried after this time.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,7 +46,7 @@ pub(crate) fn open(location: &str) -> Result<Stores, Error> {
         let unset = defaults.iter().filter(|(variable, ..)| std::env::var_os(variable).is_none());
         let builder =
             unset.fold(builder.clone(), |builder, (_, key, value)| builder.with_config(Key::Client(*key), *value));
-        builder.build().map_err(|error| Error::Place(format!("s3://{location}: {}", explained(&error))))
+        builder.build().map_err(|error| Error::Location(format!("s3://{location}: {}", explained(&error))))
     };
     let reader = build(READ_DEFAULTS)?;
     let writer = build(WRITE_DEFAULTS)?;

@@ -6,8 +6,8 @@ use weft_batch::{Batch, Limits, Packer, Stamp};
 use weft_proto::v1::Event;
 
 use crate::manifest::{Manifest, Partition, Topic};
-use crate::object::Writer;
-use crate::{Error, Place, Progress, list, place, verify};
+use crate::object::ObjectWriter;
+use crate::{BackupLocation, Error, Progress, list, location, verify};
 
 const CLUSTER: &str = "c0ffee";
 const FIRST: &str = "20260101T000000Z-00ab";
@@ -22,14 +22,14 @@ fn batch(base_offset: u64) -> Batch {
 }
 
 /// Writes a backup of two objects; returns their paths.
-async fn back_up(location: &Place, directory: &Path, id: &str) -> Vec<PathBuf> {
+async fn back_up(location: &BackupLocation, directory: &Path, id: &str) -> Vec<PathBuf> {
     let mut partition = Partition { end: 10, ..Partition::default() };
     let mut paths = Vec::new();
     for base_offset in [0, 5] {
-        let mut writer = Writer::default();
+        let mut writer = ObjectWriter::default();
         writer.push(&batch(base_offset));
         let (object, bytes) = writer.finish().expect("it has a batch");
-        let path = place::object(&place::topic(CLUSTER, 7), 0, &object);
+        let path = location::object(&location::topic(CLUSTER, 7), 0, &object);
         location.put(&path, bytes).await.expect("written");
         paths.push(directory.join(path.to_string()));
         partition.objects.push(object);
@@ -54,7 +54,7 @@ fn silent() -> Progress {
 #[tokio::test]
 async fn verify_reports_corrupt_objects_and_their_events() {
     let directory = tempfile::tempdir().expect("a directory");
-    let location = Place::open(directory.path().to_str().expect("a plain name"), true).expect("it is made");
+    let location = BackupLocation::open(directory.path().to_str().expect("a plain name"), true).expect("it is made");
     let paths = back_up(&location, directory.path(), FIRST).await;
     back_up(&location, directory.path(), SECOND).await;
     let heads = list(&location).await.expect("two");
@@ -62,7 +62,7 @@ async fn verify_reports_corrupt_objects_and_their_events() {
         heads.iter().map(|head| (head.id.as_str(), head.events)).collect::<Vec<_>>(),
         [(FIRST, 10), (SECOND, 10)]
     );
-    let held = location.held(&place::topic(CLUSTER, 7)).await.expect("listed");
+    let held = location.list_objects(&location::topic(CLUSTER, 7)).await.expect("listed");
     assert_eq!(held[&0].len(), 2, "the same events are there once");
     let verified = verify(&location, None, silent()).await.expect("read");
     assert_eq!((verified.backups, verified.objects, verified.damaged.len()), (2, 2, 0));
@@ -85,10 +85,10 @@ async fn verify_reports_corrupt_objects_and_their_events() {
 async fn reports_invalid_locations_and_missing_backups() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().to_str().expect("a plain name");
-    let location = Place::open(&format!("file://{path}"), false).expect("a directory");
+    let location = BackupLocation::open(&format!("file://{path}"), false).expect("a directory");
     assert!(matches!(list(&location).await, Err(Error::Missing(why)) if why.contains("holds no backup")));
     assert!(matches!(location.manifest("x").await, Err(Error::Missing(why)) if why.contains("no backup \"x\"")));
-    let refused = |url: &str| Place::open(url, false).map(drop).expect_err("it is none").to_string();
+    let refused = |url: &str| BackupLocation::open(url, false).map(drop).expect_err("it is none").to_string();
     assert!(refused(&format!("{path}/none")).contains("no such directory"));
     assert!(refused("gs://bucket").contains("s3://BUCKET/PREFIX"));
     assert!(refused("s3:///x").contains("bucket is missing"));
@@ -97,10 +97,10 @@ async fn reports_invalid_locations_and_missing_backups() {
 #[tokio::test]
 async fn ignores_stray_files() {
     let directory = tempfile::tempdir().expect("a directory");
-    let location = Place::open(directory.path().to_str().expect("a plain name"), true).expect("it is created");
+    let location = BackupLocation::open(directory.path().to_str().expect("a plain name"), true).expect("it is created");
     let paths = back_up(&location, directory.path(), FIRST).await;
-    let topic = place::topic(CLUSTER, 7);
-    let held = location.held(&topic).await.expect("listed");
+    let topic = location::topic(CLUSTER, 7);
+    let held = location.list_objects(&topic).await.expect("listed");
 
     let backups = directory.path().join("backups");
     std::fs::create_dir(backups.join(".AppleDouble")).expect("created");
@@ -115,7 +115,7 @@ async fn ignores_stray_files() {
 
     let heads = list(&location).await.expect("listed");
     assert_eq!(heads.iter().map(|head| head.id.as_str()).collect::<Vec<_>>(), [FIRST]);
-    assert_eq!(location.held(&topic).await.expect("listed"), held);
+    assert_eq!(location.list_objects(&topic).await.expect("listed"), held);
     let verified = verify(&location, None, silent()).await.expect("read");
     assert_eq!((verified.backups, verified.damaged.len()), (1, 0));
 }

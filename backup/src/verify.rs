@@ -9,11 +9,11 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::error::Error;
 use crate::manifest::Topic;
 use crate::object::Object;
-use crate::{AT_ONCE, Place, Progress, place};
+use crate::{BackupLocation, CONCURRENT_PARTITIONS_MAX, Progress, location};
 
 /// An object that is corrupt or missing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Damage/*=>CorruptObject*/ {
+pub struct CorruptObject {
     /// The object's path in the location.
     pub path: String,
     /// A description of the problem.
@@ -26,17 +26,17 @@ pub struct Damage/*=>CorruptObject*/ {
 
 /// The result of [`verify`].
 #[derive(Clone, Debug, Default)]
-pub struct Verified/*=>VerifyReport*/ {
+pub struct VerifyReport {
     /// The number of backups checked.
     pub backups: usize,
     /// The number of objects checked.
     pub objects: usize,
     /// The corrupt manifests, then the corrupt or missing objects in order of their paths.
-    pub damaged: Vec<Damage>,
+    pub damaged: Vec<CorruptObject>,
 }
 
 /// An object to check, and the backups that need it.
-struct Needed/*=>RequiredObject*/ {
+struct RequiredObject {
     object: Object,
     events: String,
     backups: Vec<String>,
@@ -46,12 +46,16 @@ struct Needed/*=>RequiredObject*/ {
 ///
 /// # Errors
 /// The location cannot be read, or the backup does not exist. Corruption is reported in the result instead.
-pub async fn verify(location: &Place, backup: Option<&str>, progress: Progress) -> Result<Verified, Error> {
+pub async fn verify(
+    location: &BackupLocation,
+    backup: Option<&str>,
+    progress: Progress,
+) -> Result<VerifyReport, Error> {
     let ids = match backup {
         Some(id) => vec![id.to_owned()],
         None => location.backups().await?,
     };
-    let mut verified = Verified { backups: ids.len(), ..Verified::default() };
+    let mut verified = VerifyReport { backups: ids.len(), ..VerifyReport::default() };
     let mut objects = Objects::default();
     for id in ids {
         let (head, manifest) = match location.manifest(&id).await {
@@ -59,13 +63,13 @@ pub async fn verify(location: &Place, backup: Option<&str>, progress: Progress) 
             Err(Error::Damaged(why)) => {
                 let path = format!("backups/{id}.json");
                 let events = String::new();
-                verified.damaged.push(Damage { path, why, events, backups: vec![id] });
+                verified.damaged.push(CorruptObject { path, why, events, backups: vec![id] });
                 continue;
             }
             Err(error) => return Err(error),
         };
         for topic in &manifest.topics {
-            objects.add(topic, &place::topic(&head.cluster, topic.id), &id);
+            objects.add(topic, &location::topic(&head.cluster, topic.id), &id);
         }
     }
     verified.objects = objects.0.len();
@@ -75,27 +79,28 @@ pub async fn verify(location: &Place, backup: Option<&str>, progress: Progress) 
 
 /// The objects to check. One that several backups share is read once.
 #[derive(Default)]
-pub(crate) struct Objects(BTreeMap<Path, Needed>);
+pub(crate) struct Objects(BTreeMap<Path, RequiredObject>);
 
 impl Objects {
     /// Adds the objects of a topic, whose events are in `directory`.
     pub(crate) fn add(&mut self, topic: &Topic, directory: &str, backup: &str) {
         for (partition, object) in topic.objects() {
-            let entry = self.0.entry(place::object(directory, partition, object)).or_insert_with(|| Needed {
-                object: object.clone(),
-                events: format!(
-                    "{}, partition {partition}, offsets {} to {}",
-                    topic.full_name(),
-                    object.first,
-                    object.end - 1
-                ),
-                backups: Vec::new(),
-            });
+            let entry =
+                self.0.entry(location::object(directory, partition, object)).or_insert_with(|| RequiredObject {
+                    object: object.clone(),
+                    events: format!(
+                        "{}, partition {partition}, offsets {} to {}",
+                        topic.full_name(),
+                        object.first,
+                        object.end - 1
+                    ),
+                    backups: Vec::new(),
+                });
             entry.backups.push(backup.to_owned());
         }
         for (partition, object) in topic.delayed_objects() {
-            let path = place::object(&place::delayed(directory), partition, object);
-            let entry = self.0.entry(path).or_insert_with(|| Needed {
+            let path = location::object(&location::delayed(directory), partition, object);
+            let entry = self.0.entry(path).or_insert_with(|| RequiredObject {
                 object: object.clone(),
                 events: format!("{}, partition {partition}, delayed events", topic.full_name()),
                 backups: Vec::new(),
@@ -105,15 +110,21 @@ impl Objects {
     }
 
     /// Reads all objects, and returns the corrupt or missing ones in order of their paths.
-    pub(crate) async fn damaged(self, location: &Place, progress: &Progress) -> Result<Vec<Damage>, Error> {
-        let check = |(path, needed): (Path, Needed)| {
+    pub(crate) async fn damaged(
+        self,
+        location: &BackupLocation,
+        progress: &Progress,
+    ) -> Result<Vec<CorruptObject>, Error> {
+        let check = |(path, needed): (Path, RequiredObject)| {
             let location = location.clone();
             let progress = progress.clone();
             let checking =
-                AbortOnDropHandle::new(tokio::spawn(async move { look(&location, path, needed, &progress).await }));
+                AbortOnDropHandle::new(tokio::spawn(
+                    async move { check_object(&location, path, needed, &progress).await },
+                ));
             async move { checking.await.expect("checks do not panic, and are not aborted elsewhere") }
         };
-        let mut checks = futures::stream::iter(self.0).map(check).buffered(AT_ONCE);
+        let mut checks = futures::stream::iter(self.0).map(check).buffered(CONCURRENT_PARTITIONS_MAX);
         let mut damaged = Vec::new();
         while let Some(checked) = checks.next().await {
             damaged.extend(checked?);
@@ -122,7 +133,12 @@ impl Objects {
     }
 }
 
-async fn look/*=>check_object*/(location: &Place, path: Path, needed: Needed, progress: &Progress) -> Result<Option<Damage>, Error> {
+async fn check_object(
+    location: &BackupLocation,
+    path: Path,
+    needed: RequiredObject,
+    progress: &Progress,
+) -> Result<Option<CorruptObject>, Error> {
     let why = match location.get(&path).await? {
         None => "it is missing".to_owned(),
         Some(bytes) => {
@@ -133,5 +149,5 @@ async fn look/*=>check_object*/(location: &Place, path: Path, needed: Needed, pr
             }
         }
     };
-    Ok(Some(Damage { path: path.to_string(), why, events: needed.events, backups: needed.backups }))
+    Ok(Some(CorruptObject { path: path.to_string(), why, events: needed.events, backups: needed.backups }))
 }

@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
-use weft_e2e::cluster::{Cluster, SMALL_FOLDERS, weft};
+use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS, weft};
 use weft_proto::opentelemetry::proto::collector::trace::v1::trace_service_server::{TraceService, TraceServiceServer};
 use weft_proto::opentelemetry::proto::collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse};
 use weft_proto::v1::{Permission, Role};
@@ -69,10 +69,10 @@ const LOADS: [(&str, Load); 3] = [
 ];
 
 /// A node with one configuration under test, and the credentials that its clients use.
-struct Way/*=>Variant*/ {
+struct Variant {
     name: &'static str,
     /// The CPU time limit, as a percentage of the plain node's.
-    aim/*=>target*/: f64,
+    target: f64,
     cluster: Cluster,
     tls: Tls,
     token: Option<Token>,
@@ -83,7 +83,7 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     let directory = TempDir::with_prefix("weft-bench-access-").context("create a directory for certificates")?;
     let (_echo, echo) = calls::start_echo(Protocol::Grpc)?;
     let collector = Collector::default();
-    let ways = ways(directory.path(), &collector.start().await?, &echo).await?;
+    let ways = start_variants(directory.path(), &collector.start().await?, &echo).await?;
     let time = args.time.each(2, 1);
     let rounds = args.rounds.unwrap_or(args.time.pick(7, 3)).max(1);
     let mut parts = Parts::new(&args.only);
@@ -91,14 +91,18 @@ pub(crate) async fn run(args: Args) -> Result<()> {
         parts.run(name, 2 * time * rounds * ways.len() as u32, || compare(name, load, &ways, rounds, time)).await;
     }
     parts.end(|figures| table::print(figures, &COLUMNS))?;
-    ensure!(collector.0.load(Ordering::Relaxed) > 0, "the collector received no spans, so tracing overhead was not measured");
+    ensure!(
+        collector.0.load(Ordering::Relaxed) > 0,
+        "the collector received no spans, so tracing overhead was not measured"
+    );
     Ok(())
 }
 
 /// Starts all variants. The plain node comes first.
-async fn ways/*=>start_variants*/(directory: &Path, collector: &str, echo: &str) -> Result<Vec<Way>> {
+async fn start_variants(directory: &Path, collector: &str, echo: &str) -> Result<Vec<Variant>> {
     let directory = directory.to_str().context("the directory name is not UTF-8")?;
-    let [admin, ca, cert, key] = ["admin.token", "ca.pem", "ports.pem", "ports.key"].map(|it| format!("{directory}/{it}"));
+    let [admin, ca, cert, key] =
+        ["admin.token", "ca.pem", "ports.pem", "ports.key"].map(|it| format!("{directory}/{it}"));
     std::fs::write(&admin, weft(&["token", "generate"])?)?;
     weft(&["ca", "init", "--dir", directory, "--for-clients"])?;
     weft(&["ca", "issue", "ports", "--dir", directory, "--ip", "127.0.0.1"])?;
@@ -107,17 +111,17 @@ async fn ways/*=>start_variants*/(directory: &Path, collector: &str, echo: &str)
     let tls = [("WEFT_API__TLS__CERT", &*cert), ("WEFT_API__TLS__KEY", &key), ("WEFT_API__TLS__PLAIN", "true")];
     let traces = |part| [("WEFT_TELEMETRY__OTLP_ENDPOINT", collector), ("WEFT_TELEMETRY__TRACE_SAMPLE", part)];
     let ways = try_join_all([
-        Way::open("plain", 100.0, &[], Tls::default(), None, echo),
-        Way::open("access", 103.0, &access, Tls::default(), Some(Token::read(&admin)?), echo),
-        Way::open("TLS", 140.0, &tls, Tls::default().ca_file(ca), None, echo),
-        Way::open("traces of none", 100.0, &traces("0.0"), Tls::default(), None, echo),
-        Way::open("traces of 1 %", 102.0, &traces("0.01"), Tls::default(), None, echo),
+        Variant::open("plain", 100.0, &[], Tls::default(), None, echo),
+        Variant::open("access", 103.0, &access, Tls::default(), Some(Token::read(&admin)?), echo),
+        Variant::open("TLS", 140.0, &tls, Tls::default().ca_file(ca), None, echo),
+        Variant::open("traces of none", 100.0, &traces("0.0"), Tls::default(), None, echo),
+        Variant::open("traces of 1 %", 102.0, &traces("0.01"), Tls::default(), None, echo),
     ])
     .await?;
     Ok(ways)
 }
 
-impl Way {
+impl Variant {
     /// Starts a node, creates the topic and registers the echo server. Given an `admin` token, creates a token for the
     /// benchmark's clients that is limited to these two.
     async fn open(
@@ -127,9 +131,9 @@ impl Way {
         tls: Tls,
         admin: Option<Token>,
         echo: &str,
-    ) -> Result<Way> {
-        let cluster = Cluster::start_with(1, &[&SMALL_FOLDERS, variables].concat()).await?;
-        let mut variant = Way { name, aim: target, cluster, tls, token: admin };
+    ) -> Result<Variant> {
+        let cluster = Cluster::start_with(1, &[&SMALL_DATA_DIRS, variables].concat()).await?;
+        let mut variant = Variant { name, target, cluster, tls, token: admin };
         let client = variant.client().await?;
         topic(&client, TOPIC).await?;
         let check = HealthCheck { kind: Some(health_check::Kind::Tcp(true)), ..HealthCheck::default() };
@@ -177,7 +181,7 @@ impl Way {
 }
 
 /// Runs one load on every variant, and compares each with the plain node in the same round.
-async fn compare(name: &str, load: Load, variants: &[Way], rounds: u32, time: Duration) -> Result<Vec<Figure>> {
+async fn compare(name: &str, load: Load, variants: &[Variant], rounds: u32, time: Duration) -> Result<Vec<Figure>> {
     let mut measured: Vec<Vec<Figure>> = variants.iter().map(|_| Vec::new()).collect();
     for _ in 0..rounds {
         for (variant, measured) in variants.iter().zip(&mut measured) {
@@ -186,7 +190,7 @@ async fn compare(name: &str, load: Load, variants: &[Way], rounds: u32, time: Du
     }
     let all = |rounds: &[Figure], measure| rounds.iter().filter_map(|round| round.get(measure)).collect::<Vec<f64>>();
     let plain = all(&measured[0], "cpu_us");
-    let figure = |(variant, rounds): (&Way, &Vec<Figure>)| {
+    let figure = |(variant, rounds): (&Variant, &Vec<Figure>)| {
         let mut figure = Figure::new(format!("{name}, {}", variant.name));
         let cpu = all(rounds, "cpu_us");
         let percents: Vec<f64> = cpu.iter().zip(&plain).map(|(cpu, plain)| 100.0 * cpu / plain).collect();
@@ -195,7 +199,7 @@ async fn compare(name: &str, load: Load, variants: &[Way], rounds: u32, time: Du
         figure.set("cpu_us", median(cpu));
         figure.set("cpu_percent", median(percents));
         figure.set("cpu_percent_spread", most - least);
-        figure.set("cpu_percent_aim", variant.aim);
+        figure.set("cpu_percent_aim", variant.target);
         figure
     };
     Ok(variants.iter().zip(&measured).map(figure).collect())

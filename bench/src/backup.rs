@@ -28,11 +28,11 @@ pub(crate) struct Args {
 /// Measures create, verify and restore. Prints JSON lines to stdout and a table to stderr.
 pub(crate) async fn run(args: Args) -> Result<()> {
     let mut parts = Parts::new("");
-    parts.run("backup", MIB_MAX * args.mib, || there_and_back(args.mib)).await;
+    parts.run("backup", MIB_MAX * args.mib, || back_up_and_restore(args.mib)).await;
     parts.end(|figures| table::print(figures, &COLUMNS))
 }
 
-async fn there_and_back/*=>back_up_and_restore*/(mib: u32) -> Result<Vec<Figure>> {
+async fn back_up_and_restore(mib: u32) -> Result<Vec<Figure>> {
     let directory = TempDir::with_prefix("weft-bench-backup-").context("create a directory for the backup")?;
     let location = directory.path().to_str().context("the directory name is not UTF-8")?;
     let count = (u64::from(mib) << 20) / EVENT_BYTES as u64;

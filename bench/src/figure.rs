@@ -82,23 +82,23 @@ pub(crate) fn micros() -> Result<Histogram<u64>> {
 }
 
 /// Measures the wall time of an interval, and the CPU time that the servers and this process use during it.
-pub(crate) struct Stretch/*=>CostMeter*/ {
+pub(crate) struct CostMeter {
     nodes: Vec<u32>,
     nodes_cpu: Cpu,
     client_cpu: Cpu,
     started: Instant,
 }
 
-impl Stretch {
-    pub(crate) fn begin(cluster: &Cluster) -> Result<Stretch> {
-        Stretch::of(cluster.pids())
+impl CostMeter {
+    pub(crate) fn begin(cluster: &Cluster) -> Result<CostMeter> {
+        CostMeter::of(cluster.pids())
     }
 
     /// Starts measuring arbitrary server processes.
-    pub(crate) fn of(nodes: Vec<u32>) -> Result<Stretch> {
+    pub(crate) fn of(nodes: Vec<u32>) -> Result<CostMeter> {
         let nodes_cpu = Cpu::of(&nodes)?;
         let client_cpu = Cpu::of(&[std::process::id()])?;
-        Ok(Stretch { nodes, nodes_cpu, client_cpu, started: Instant::now() })
+        Ok(CostMeter { nodes, nodes_cpu, client_cpu, started: Instant::now() })
     }
 
     pub(crate) fn end(self) -> Result<Cost> {

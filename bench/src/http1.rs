@@ -14,7 +14,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::race::Asks;
+use crate::closed_loop::LoadClient;
 
 /// The host name by which nodes route requests to the echo server.
 pub(crate) const ECHO_HOST: &str = "echo.bench";
@@ -61,7 +61,7 @@ impl Connection {
 }
 
 /// A client that posts its bodies in rotation.
-pub(crate) struct Posts/*=>PostClient*/ {
+pub(crate) struct PostClient {
     pub(crate) connection: Connection,
     pub(crate) host: &'static str,
     pub(crate) path: String,
@@ -69,22 +69,25 @@ pub(crate) struct Posts/*=>PostClient*/ {
     pub(crate) bodies: Vec<Bytes>,
 }
 
-impl Posts {
+impl PostClient {
     /// Connects to an echo server, or to a proxy in front of it.
-    pub(crate) async fn to_echo(address: &str, bytes: usize) -> Result<Posts> {
+    pub(crate) async fn to_echo(address: &str, bytes: usize) -> Result<PostClient> {
         let connection = Connection::open(address).await?;
         let bodies = vec![vec![b'x'; bytes].into()];
-        Ok(Posts { connection, host: ECHO_HOST, path: "/echo".into(), content_type: "text/plain", bodies })
+        Ok(PostClient { connection, host: ECHO_HOST, path: "/echo".into(), content_type: "text/plain", bodies })
     }
 }
 
-impl Asks for Posts {
-    async fn ask(&mut self, turn: usize) -> Result<()> {
+impl LoadClient for PostClient {
+    async fn send_request(&mut self, turn: usize) -> Result<()> {
         let request = Request::post(&self.path).header(HOST, self.host).header(CONTENT_TYPE, self.content_type);
         let body = self.bodies[turn % self.bodies.len()].clone();
         let response = self.connection.send(request.body(Full::new(body.clone()))?).await?;
         let response = response.into_body().collect().await?.to_bytes();
-        ensure!(self.host != ECHO_HOST || response.len() == body.len(), "the response length differs from the request's");
+        ensure!(
+            self.host != ECHO_HOST || response.len() == body.len(),
+            "the response length differs from the request's"
+        );
         Ok(())
     }
 }

@@ -13,11 +13,11 @@
 //! no cluster: it counts instructions under Valgrind, which gives stable results on a busy machine.
 
 mod access;
-mod aims/*=>targets*/;
 mod backup;
 mod budget;
 mod calls;
 mod check;
+mod closed_loop;
 mod events;
 mod figure;
 mod growth;
@@ -27,10 +27,10 @@ mod kafka;
 mod parts;
 mod peers;
 mod process;
-mod race/*=>closed_loop*/;
 mod rounds;
 mod spine;
 mod table;
+mod targets;
 mod time;
 mod work;
 

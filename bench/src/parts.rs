@@ -9,7 +9,7 @@ use anyhow::{Result, bail, ensure};
 use crate::figure::Figure;
 
 /// The time that a part gets on top of its measured time, for setup such as storing events or starting processes.
-const BESIDE_MAX/*=>SETUP_TIMEOUT*/: Duration = Duration::from_secs(90);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// What the current part is waiting for. A global suffices because only one part runs at a time.
 static WAITS_FOR: Mutex<&str> = Mutex::new("");
@@ -27,7 +27,7 @@ pub(crate) fn waits_for(what: &'static str) {
 ///
 /// # Errors
 /// Returns the error from `work`, or a timeout error that names what it was waiting for.
-pub(crate) async fn in_time/*=>with_timeout*/<T>(limit: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
+pub(crate) async fn with_timeout<T>(limit: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
     match tokio::time::timeout(limit, work).await {
         Ok(ended) => ended,
         Err(_) => bail!("timed out after {limit:?} waiting for {}", *waiting()),
@@ -70,7 +70,7 @@ impl Parts {
             return;
         }
         waits_for("the part to start");
-        match in_time(time + BESIDE_MAX, Box::pin(part())).await {
+        match with_timeout(time + SETUP_TIMEOUT, Box::pin(part())).await {
             Ok(figures) => {
                 let figures: Vec<Figure> = figures.into();
                 for figure in figures.into_iter().filter(|figure| figure.name.starts_with(&self.only)) {
@@ -94,7 +94,10 @@ impl Parts {
         ensure!(self.failed.is_empty(), "failed parts: {}", self.failed.join("; "));
         let only = self.only;
         let others = self.others.into_inner().unwrap_or_default().join("; ");
-        ensure!(only.is_empty() || !self.figures.is_empty(), "--only `{only}` matches no figure; choose from: {others}");
+        ensure!(
+            only.is_empty() || !self.figures.is_empty(),
+            "--only `{only}` matches no figure; choose from: {others}"
+        );
         Ok(())
     }
 }
@@ -111,7 +114,7 @@ mod tests {
             waits_for("a receipt");
             pending::<Result<Figure>>().await
         };
-        let error = in_time(Duration::from_secs(1), hangs).await.err().expect("the work times out");
+        let error = with_timeout(Duration::from_secs(1), hangs).await.err().expect("the work times out");
         assert_eq!(error.to_string(), "timed out after 1s waiting for a receipt");
 
         let mut parts = Parts::new("");

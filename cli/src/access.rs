@@ -13,7 +13,7 @@ use weft_sdk::Role;
 use super::args::{Grant as GrantCommand, Permission, Role as RoleCommand, Token as TokenCommand};
 use super::failure::Failure;
 use super::output::Output;
-use super::schedule::date;
+use super::schedule::format_time;
 use super::server::Target;
 use weft_node::new_token;
 
@@ -28,13 +28,17 @@ pub(crate) async fn token(command: TokenCommand, target: &Target, output: &mut O
             let weft_proto::v1::Token { id, expires_ms, .. } = created.token.unwrap_or_default();
             // Only the token goes to stdout, so that it can be redirected to a file.
             if !output.json {
-                let until = if expires_ms == 0 { String::new() } else { format!(", valid until {}", date(expires_ms)) };
+                let until =
+                    if expires_ms == 0 { String::new() } else { format!(", valid until {}", format_time(expires_ms)) };
                 eprintln!(
                     "created a token for {name}{until}. It is shown only once; revoke it with `weft token \
                  revoke {id}`."
                 );
             }
-            output.say(&json!({"id": id, "principal": name, "token": created.text, "expires_ms": expires_ms}), &created.text)
+            output.print_result(
+                &json!({"id": id, "principal": name, "token": created.text, "expires_ms": expires_ms}),
+                &created.text,
+            )
         }
         TokenCommand::List => {
             let tokens = access.tokens().await?;
@@ -47,7 +51,7 @@ pub(crate) async fn token(command: TokenCommand, target: &Target, output: &mut O
                 };
                 return output.line(Value::from_iter(tokens.iter().map(object)));
             }
-            let end = |ms: i64| if ms == 0 { "never".to_owned() } else { date(ms) };
+            let end = |ms: i64| if ms == 0 { "never".to_owned() } else { format_time(ms) };
             let rows = tokens
                 .into_iter()
                 .map(|token| vec![token.id, token.principal, token.groups.join(", "), end(token.expires_ms)]);
@@ -56,7 +60,7 @@ pub(crate) async fn token(command: TokenCommand, target: &Target, output: &mut O
         TokenCommand::Revoke { id, last } => {
             let id = weft_cluster_registry::access::without_secrets(&id);
             access.revoke_token(&id, last).await?;
-            output.say(&json!({"revoked": id}), format_args!("revoked token {id}"))
+            output.print_result(&json!({"revoked": id}), format_args!("revoked token {id}"))
         }
         TokenCommand::Generate => Ok(()),
     }
@@ -106,7 +110,7 @@ pub(crate) async fn role(command: RoleCommand, target: &Target, output: &mut Out
             if namespaces.is_empty() {
                 namespaces.push(target.namespace.clone());
             }
-            let allows = allow.into_iter().map(|permission| number(permission).into()).collect();
+            let allows = allow.into_iter().map(|permission| to_sdk_permission(permission).into()).collect();
             let role = access.set_role(Role { name, allows, namespaces, topics, services, methods }).await?;
             let sentence = format!(
                 "role {} allows {} in namespaces {}, on {}",
@@ -115,7 +119,7 @@ pub(crate) async fn role(command: RoleCommand, target: &Target, output: &mut Out
                 role.namespaces.join(", "),
                 about(&role)
             );
-            output.say(&object(&role), sentence)
+            output.print_result(&object(&role), sentence)
         }
         RoleCommand::List => {
             let roles = access.roles().await?;
@@ -127,7 +131,7 @@ pub(crate) async fn role(command: RoleCommand, target: &Target, output: &mut Out
         }
         RoleCommand::Delete { name } => {
             access.delete_role(&name).await?;
-            output.say(&json!({"deleted": name}), format_args!("deleted role {name}"))
+            output.print_result(&json!({"deleted": name}), format_args!("deleted role {name}"))
         }
     }
 }
@@ -137,11 +141,11 @@ pub(crate) async fn grant(command: GrantCommand, target: &Target, output: &mut O
     match command {
         GrantCommand::Add { role, to } => {
             access.grant(&role, &to).await?;
-            output.say(&json!({"role": role, "to": to}), format_args!("granted role {role} to {to}"))
+            output.print_result(&json!({"role": role, "to": to}), format_args!("granted role {role} to {to}"))
         }
         GrantCommand::Remove { role, from } => {
             access.revoke(&role, &from).await?;
-            output.say(&json!({"role": role, "from": from}), format_args!("revoked role {role} from {from}"))
+            output.print_result(&json!({"role": role, "from": from}), format_args!("revoked role {role} from {from}"))
         }
         GrantCommand::List => {
             let grants = access.grants().await?;
@@ -154,7 +158,7 @@ pub(crate) async fn grant(command: GrantCommand, target: &Target, output: &mut O
     }
 }
 
-fn number/*=>to_sdk_permission*/(permission: Permission) -> weft_sdk::Permission {
+fn to_sdk_permission(permission: Permission) -> weft_sdk::Permission {
     match permission {
         Permission::Publish => weft_sdk::Permission::Publish,
         Permission::Subscribe => weft_sdk::Permission::Subscribe,
@@ -167,7 +171,7 @@ fn number/*=>to_sdk_permission*/(permission: Permission) -> weft_sdk::Permission
 
 /// Returns the names of a role's permissions.
 fn names(role: &Role) -> Vec<String> {
-    let is_allowed = |permission: &&Permission| role.allows.contains(&number(**permission).into());
+    let is_allowed = |permission: &&Permission| role.allows.contains(&to_sdk_permission(**permission).into());
     let name = |permission: &Permission| permission.to_possible_value().map(|value| value.get_name().to_owned());
     Permission::value_variants().iter().filter(is_allowed).filter_map(name).collect()
 }

@@ -16,9 +16,9 @@ use weft_sdk::Io;
 use super::server::Target;
 
 /// Time limit for one request.
-const ANSWER_TIMEOUT/*=>REQUEST_TIMEOUT*/: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum size of a response. A metrics page typically has a few hundred KiB.
-const ANSWER_BYTES_MAX/*=>RESPONSE_BYTES_MAX*/: usize = 64 << 20;
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// The path of the cluster view, which includes the ID of the node's cluster.
 pub(super) const VIEW: &str = "/debug/view";
 /// Text that identifies the error which a TLS-only admin port returns to a plaintext client.
@@ -92,7 +92,7 @@ impl AdminPort {
     /// Returns the node's error message, or the reason why it did not respond.
     pub(super) async fn page(&self, path: &str) -> Result<String, String> {
         let address = self.address;
-        match tokio::time::timeout(ANSWER_TIMEOUT, self.answer(path)).await {
+        match tokio::time::timeout(REQUEST_TIMEOUT, self.get(path)).await {
             Ok(Ok((StatusCode::OK, page))) => Ok(page),
             Ok(Ok((StatusCode::NOT_FOUND, _))) => {
                 Err(format!("{address} is not a Weft admin port; check --admin-listen"))
@@ -102,11 +102,11 @@ impl AdminPort {
                 Err(format!("TLS connection to {address} failed: {error}; check --tls-ca and --tls-cert"))
             }
             Ok(Err(error)) => Err(format!("cannot reach the admin port at {address}: {error}")),
-            Err(_) => Err(format!("the admin port at {address} did not respond within {ANSWER_TIMEOUT:?}")),
+            Err(_) => Err(format!("the admin port at {address} did not respond within {REQUEST_TIMEOUT:?}")),
         }
     }
 
-    async fn answer/*=>get*/(&self, path: &str) -> Result<(StatusCode, String), Box<dyn std::error::Error + Send + Sync>> {
+    async fn get(&self, path: &str) -> Result<(StatusCode, String), Box<dyn std::error::Error + Send + Sync>> {
         let stream = TcpStream::connect(self.address).await?;
         let stream: Box<dyn Io> = match &self.tls {
             Some((connector, name)) => Box::new(connector.connect(name.clone(), stream).await?),
@@ -117,7 +117,7 @@ impl AdminPort {
         let request = Request::get(path).header(header::HOST, self.address.to_string()).body(Empty::<Bytes>::new())?;
         let response = node.send_request(request).await?;
         let status = response.status();
-        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await?.to_bytes();
+        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await?.to_bytes();
         Ok((status, String::from_utf8_lossy(&body).trim().to_owned()))
     }
 }
@@ -137,7 +137,7 @@ pub(crate) mod tests {
     use crate::args::TargetFlags;
 
     /// Starts a server that returns `response` to every request.
-    pub(crate) async fn door/*=>stub_server*/(response: &'static str) -> SocketAddr {
+    pub(crate) async fn stub_server(response: &'static str) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("it is bound");
         tokio::spawn(async move {
@@ -154,10 +154,11 @@ pub(crate) mod tests {
     async fn rejects_node_of_another_cluster() {
         let target = Target::new(TargetFlags::default());
         let open = async |node, cluster_id| AdminPort::open(node, &target, cluster_id).await.map(drop);
-        let node = door("HTTP/1.1 200 OK\r\ncontent-length: 30\r\n\r\n{\"cluster\":\"0000000000c0ffee\"}").await;
+        let node = stub_server("HTTP/1.1 200 OK\r\ncontent-length: 30\r\n\r\n{\"cluster\":\"0000000000c0ffee\"}").await;
         assert_eq!((open(node, Some(0x00c0_ffee)).await, open(node, None).await), (Ok(()), Ok(())));
         assert_eq!(open(node, Some(7)).await, Err(format!("the node on {node} belongs to a different cluster")));
-        let empty = door("HTTP/1.1 200 OK\r\ncontent-length: 30\r\n\r\n{\"cluster\":\"0000000000000000\"}").await;
+        let empty =
+            stub_server("HTTP/1.1 200 OK\r\ncontent-length: 30\r\n\r\n{\"cluster\":\"0000000000000000\"}").await;
         assert_eq!(open(empty, Some(7)).await, Ok(()));
     }
 

@@ -38,7 +38,7 @@ use super::health::Health;
 pub(crate) use access::{Grant, Permission, Role, Token, TokenFlags};
 pub(crate) use apply::{Apply, Export};
 pub(crate) use backup::Backup;
-pub(crate) use ca::{Ca, CaFolders, Rotate};
+pub(crate) use ca::{Ca, CaDirectories, Rotate};
 pub(crate) use call::Call;
 pub(crate) use check::{Check, SupportBundle, Top};
 pub(crate) use cluster::{Cluster, Recover, Upgrade};

@@ -3,36 +3,38 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use weft_backup::{Created, Damage, Head, Place, Progress, Restore, Restored, Verified};
+use weft_backup::{
+    BackupLocation, BackupReport, BackupSummary, CorruptObject, Progress, RestoreOptions, RestoreReport, VerifyReport,
+};
 
 use super::args::Backup as Command;
 use super::failure::Failure;
 use super::file::{progress, size};
 use super::output::{Output, plural};
-use super::schedule::date;
+use super::schedule::format_time;
 use super::server::Target;
 
 pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
     match command {
         Command::Create { to, topics } => {
             let client = target.connect().await?;
-            let location = Place::open(&to, true)?;
+            let location = BackupLocation::open(&to, true)?;
             let work = async |on_progress| weft_backup::create(&client, &location, &topics, on_progress).await;
-            created(&shown(output, work).await?, output)
+            created(&with_progress(output, work).await?, output)
         }
-        Command::List { from } => list(&weft_backup::list(&Place::open(&from, false)?).await?, output),
+        Command::List { from } => list(&weft_backup::list(&BackupLocation::open(&from, false)?).await?, output),
         Command::Verify { from, backup } => {
-            let location = Place::open(&from, false)?;
+            let location = BackupLocation::open(&from, false)?;
             let work = async |on_progress| weft_backup::verify(&location, backup.as_deref(), on_progress).await;
-            verified(&shown(output, work).await?, output)
+            verified(&with_progress(output, work).await?, output)
         }
         Command::Restore { from, backup, topics, exclude, name, prefix, into, append, no_verify, no_retention } => {
             if name.is_some() && topics.len() > 1 {
                 return Err(Failure::invalid("--as requires exactly one --topic"));
             }
-            let location = Place::open(&from, false)?;
+            let location = BackupLocation::open(&from, false)?;
             let client = target.connect().await?;
-            let options = Restore {
+            let options = RestoreOptions {
                 backup,
                 topics,
                 exclude,
@@ -44,13 +46,13 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
                 no_retention,
             };
             let work = async |on_progress| weft_backup::restore(&client, &location, &options, on_progress).await;
-            restored(&shown(output, work).await?, output)
+            restored(&with_progress(output, work).await?, output)
         }
     }
 }
 
 /// Runs `work` with a progress bar.
-async fn shown/*=>with_progress*/<T>(
+async fn with_progress<T>(
     output: &Output,
     work: impl AsyncFnOnce(Progress) -> Result<T, weft_backup::Error>,
 ) -> Result<T, Failure> {
@@ -68,15 +70,15 @@ fn warn(warnings: &[String], output: &Output) {
     }
 }
 
-fn head_json(head: &Head) -> Value {
+fn head_json(head: &BackupSummary) -> Value {
     json!({
         "id": head.id, "created_ms": head.created_ms, "version": head.version, "cluster": head.cluster,
         "topics": head.topics, "events": head.events, "bytes": head.bytes,
     })
 }
 
-fn created(created: &Created, output: &mut Output) -> Result<(), Failure> {
-    let Created { head, written, warnings } = created;
+fn created(created: &BackupReport, output: &mut Output) -> Result<(), Failure> {
+    let BackupReport { head, written, warnings } = created;
     warn(warnings, output);
     let mut object = head_json(head);
     object["written"] = json!(written);
@@ -89,32 +91,32 @@ fn created(created: &Created, output: &mut Output) -> Result<(), Failure> {
         size(head.bytes),
         size(*written)
     );
-    output.say(&object, sentence)
+    output.print_result(&object, sentence)
 }
 
-fn list(heads: &[Head], output: &mut Output) -> Result<(), Failure> {
+fn list(heads: &[BackupSummary], output: &mut Output) -> Result<(), Failure> {
     if output.json {
         return output.line(Value::from_iter(heads.iter().map(head_json)));
     }
-    let row = |head: &Head| {
-        let created = date(i64::try_from(head.created_ms).unwrap_or(i64::MAX));
+    let row = |head: &BackupSummary| {
+        let created = format_time(i64::try_from(head.created_ms).unwrap_or(i64::MAX));
         let counts = [head.topics as u64, head.events].map(|count| count.to_string());
         [vec![head.id.clone(), created], counts.to_vec(), vec![size(head.bytes), head.cluster.clone()]].concat()
     };
     output.table(&["backup", "created", "topics", "events", "size", "cluster"], heads.iter().map(row).collect())
 }
 
-fn verified(verified: &Verified, output: &mut Output) -> Result<(), Failure> {
-    let Verified { backups, objects, damaged } = verified;
-    let damage = |damage: &Damage| {
-        let Damage { path, why, events, backups } = damage;
+fn verified(verified: &VerifyReport, output: &mut Output) -> Result<(), Failure> {
+    let VerifyReport { backups, objects, damaged } = verified;
+    let damage = |damage: &CorruptObject| {
+        let CorruptObject { path, why, events, backups } = damage;
         json!({"path": path, "why": why, "events": events, "backups": backups})
     };
     if output.json {
         let damaged = Value::from_iter(damaged.iter().map(damage));
         output.line(json!({"backups": backups, "objects": objects, "damaged": damaged}))?;
     } else {
-        for Damage { path, why, events, backups } in damaged {
+        for CorruptObject { path, why, events, backups } in damaged {
             let lost = if events.is_empty() { String::new() } else { format!("; contains {events}") };
             output.line(format_args!("{path}: {why}{lost}; needed by {}", backups.join(", ")))?;
         }
@@ -136,8 +138,8 @@ fn verified(verified: &Verified, output: &mut Output) -> Result<(), Failure> {
     output.line(format_args!("verified {} with {}: no errors", plural(backups, "backup"), plural(objects, "object")))
 }
 
-fn restored(restored: &Restored, output: &mut Output) -> Result<(), Failure> {
-    let Restored { backup, topics, events, before, moved, refused, warnings } = restored;
+fn restored(restored: &RestoreReport, output: &mut Output) -> Result<(), Failure> {
+    let RestoreReport { backup, topics, events, before, moved, refused, warnings } = restored;
     warn(warnings, output);
     if output.json {
         output.line(json!({

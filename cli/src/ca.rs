@@ -14,20 +14,23 @@ use super::output::Output;
 use weft_host::Host;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
-use weft_tls::{Authority, Keys};
+use weft_tls::{Authority, KeyAlgorithm};
 
 pub(crate) fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
     let host = Production::new(Arc::new(OsDisk));
     match command {
         Command::Init { dir, cluster, for_clients } => {
-            init(&host, &dir, &cluster, if for_clients { Keys::P256 } else { Keys::Ed25519 })?;
+            init(&host, &dir, &cluster, if for_clients { KeyAlgorithm::P256 } else { KeyAlgorithm::Ed25519 })?;
             let cert = dir.join("ca.pem");
             let key = dir.join("ca.key");
             let object = json!({"cert": cert, "key": key});
             let recipient = if for_clients { "client" } else { "node" };
-            let sentence =
-                format!("wrote {} (copy it to every {recipient}) and {} (keep it secret)", cert.display(), key.display());
-            output.say(&object, sentence)
+            let sentence = format!(
+                "wrote {} (copy it to every {recipient}) and {} (keep it secret)",
+                cert.display(),
+                key.display()
+            );
+            output.print_result(&object, sentence)
         }
         Command::Issue { name, dir, out, replace, ips, dns, days } => {
             let disk = host.disk();
@@ -42,7 +45,7 @@ pub(crate) fn run(command: Command, output: &mut Output) -> Result<(), Failure> 
                 false => issued.store(&*disk, &cert, &key)?,
             }
             let object = json!({"name": name, "cert": cert, "key": key});
-            output.say(&object, format_args!("wrote {} and {}", cert.display(), key.display()))
+            output.print_result(&object, format_args!("wrote {} and {}", cert.display(), key.display()))
         }
         Command::Ensure { names, dir, out } => {
             let issued = ensure(&host, &names, &dir, out.as_deref().unwrap_or(&dir))?;
@@ -50,14 +53,14 @@ pub(crate) fn run(command: Command, output: &mut Output) -> Result<(), Failure> 
                 true => "the CA and all certificates already exist".to_owned(),
                 false => format!("issued certificates for {}", issued.join(", ")),
             };
-            output.say(&json!({"made": issued}), sentence)
+            output.print_result(&json!({"made": issued}), sentence)
         }
         Command::Rotate(command) => rotate::run(&host, command, output),
     }
 }
 
 /// Creates a CA in `dir`, and the directory if it does not exist.
-pub(crate) fn init(host: &dyn Host, dir: &Path, cluster: &str, keys: Keys) -> Result<Authority, Failure> {
+pub(crate) fn init(host: &dyn Host, dir: &Path, cluster: &str, keys: KeyAlgorithm) -> Result<Authority, Failure> {
     let disk = host.disk();
     disk.create_dir_all(dir)?;
     let authority = Authority::create_with(host, cluster, keys)?;
@@ -74,7 +77,7 @@ fn ensure(host: &dyn Host, names: &[String], dir: &Path, out: &Path) -> Result<V
     let exported = out.join("ca.pem");
     let authority = match disk.exists(&cert) || disk.exists(&key) {
         true => Authority::load(&*disk, &cert, &key)?,
-        false => init(host, dir, "weft", Keys::Ed25519)?,
+        false => init(host, dir, "weft", KeyAlgorithm::Ed25519)?,
     };
     disk.create_dir_all(out)?;
     if !disk.exists(&exported) {

@@ -14,11 +14,11 @@ use super::scaling;
 use super::server::Target;
 
 /// Polling interval while the command waits for the cluster to become healthy.
-const ASK_AGAIN/*=>POLL_INTERVAL*/: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let client = match &command {
-        Command::Status { wait: Some(wait), .. } => target.patient(*wait)?,
+        Command::Status { wait: Some(wait), .. } => target.lazy_client(*wait)?,
         _ => target.connect().await?,
     };
     let cluster = client.cluster();
@@ -51,7 +51,7 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
             let epoch = cluster.transfer(shard, &node).await?;
             let object = json!({"shard": shard, "node": node, "epoch": epoch, "changed": !owned});
             let since = if owned { "was already the owner" } else { "is now the owner" };
-            output.say(&object, format_args!("shard {shard}: {node} {since} (epoch {epoch})"))
+            output.print_result(&object, format_args!("shard {shard}: {node} {since} (epoch {epoch})"))
         }
     }
 }
@@ -65,7 +65,7 @@ async fn settled(cluster: &Cluster, wait: Duration) -> Result<ClusterStatus, Fai
         match result {
             Ok(found) if found.healthy || left.is_zero() => return Ok(found),
             Err(error) if left.is_zero() => return Err(error.into()),
-            _ => tokio::time::sleep(left.min(ASK_AGAIN)).await,
+            _ => tokio::time::sleep(left.min(POLL_INTERVAL)).await,
         }
     }
 }

@@ -13,37 +13,37 @@ use weft_host::descriptors::raise_limit;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
 use weft_host::{Disk, Host};
-use weft_node::config::{Config, Shares, Sources};
+use weft_node::config::{Config, DescriptorShares, Sources};
 use weft_tls::TlsConfig;
 
 const DAY_MS: i64 = 86_400_000;
 /// The result of `weft config check` for a configuration that does not name the node's certificate.
-const LEFT_TO_FLAGS/*=>CERTIFICATE_NOT_CHECKED*/: &str = "the configuration is valid, but the node certificate was not checked because tls.ca, \
+const CERTIFICATE_NOT_CHECKED: &str = "the configuration is valid, but the node certificate was not checked because tls.ca, \
                              tls.cert and tls.key are not set; pass --ca-cert, --cert and --key to check it";
 
 pub(crate) fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
     match command {
         Command::Check(start) => {
-            let Examined { config, shares, certified } = look(&start, is_left_to_flags)?;
+            let CheckedConfig { config, shares, certified } = examine_with(&start, is_left_to_flags)?;
             warn_of_deprecated_keys(&config);
             let expired = config.tls_expired(&Production::new(Arc::new(OsDisk)));
             if !expired.is_empty() {
-                return Err(all(&expired));
+                return Err(combine_errors(&expired));
             }
             let (name, until_ms) = certified.clone().unzip();
             let object = json!({
                 "ok": true, "name": name, "certificate_until_ms": until_ms, "descriptors": shares.limit,
                 "api_connections_max": shares.api, "calls_connections_total_max": shares.calls,
             });
-            let cut = shares.cut(&config).map_or_else(String::new, |cut| format!("; {cut}"));
+            let cut = shares.describe_reductions(&config).map_or_else(String::new, |cut| format!("; {cut}"));
             let sentence = match certified {
                 Some((name, until_ms)) => {
                     let days = (until_ms - Production::new(Arc::new(OsDisk)).wall().0) / DAY_MS;
                     format!("the configuration of {name} is valid; its certificate expires in {}", plural(days, "day"))
                 }
-                None => LEFT_TO_FLAGS.to_owned(),
+                None => CERTIFICATE_NOT_CHECKED.to_owned(),
             };
-            output.say(&object, format_args!("{sentence}{cut}"))
+            output.print_result(&object, format_args!("{sentence}{cut}"))
         }
         Command::Show(source) => {
             let config = load(&source, Vec::new())?;
@@ -86,10 +86,10 @@ fn warn_of_deprecated_keys(config: &Config) {
 }
 
 /// A validated configuration, from which `weft start` can run a node.
-pub(super) struct Examined/*=>CheckedConfig*/ {
+pub(super) struct CheckedConfig {
     pub(super) config: Config,
     /// The division of the process's file descriptors.
-    pub(super) shares: Shares,
+    pub(super) shares: DescriptorShares,
     /// The node's name, and its certificate's expiry time. `None` if the certificate was not checked.
     certified: Option<(String, i64)>,
 }
@@ -98,8 +98,8 @@ pub(super) struct Examined/*=>CheckedConfig*/ {
 ///
 /// `weft start` and `weft config check` share these checks, so they reject the same configurations. Transient
 /// conditions, such as a port or data directory in use, are detected only at startup.
-pub(super) fn examine(start: &Start) -> Result<Examined, Failure> {
-    look(start, |_, _| false)
+pub(super) fn examine(start: &Start) -> Result<CheckedConfig, Failure> {
+    examine_with(start, |_, _| false)
 }
 
 /// Whether the configuration does not name the node's certificate and none exists at the default paths. A configuration
@@ -110,12 +110,12 @@ fn is_left_to_flags(config: &Config, disk: &dyn Disk) -> bool {
 }
 
 /// Like [`examine`], but does not check the node's certificate if `skips_certificate` returns true.
-fn look/*=>examine_with*/(start: &Start, skips_certificate: fn(&Config, &dyn Disk) -> bool) -> Result<Examined, Failure> {
+fn examine_with(start: &Start, skips_certificate: fn(&Config, &dyn Disk) -> bool) -> Result<CheckedConfig, Failure> {
     let sources = sources(&start.source, super::start::flags(start))?;
-    let config = weft_node::config::load_or_faults(&sources).map_err(|errors| all(&errors))?;
+    let config = weft_node::config::load_collecting_errors(&sources).map_err(|errors| combine_errors(&errors))?;
     let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));
     let mut errors = Vec::new();
-    let shares = Shares::of(&config, raise_limit()).map_err(|error| errors.push(error.to_string())).ok();
+    let shares = DescriptorShares::of(&config, raise_limit()).map_err(|error| errors.push(error.to_string())).ok();
     let certified = match skips_certificate(&config, &*host.disk()) {
         true => None,
         false => certified(&config, &*host).map_err(|found| errors.extend(found)).ok(),
@@ -123,8 +123,8 @@ fn look/*=>examine_with*/(start: &Start, skips_certificate: fn(&Config, &dyn Dis
     errors.extend(check_tilde(&config).err());
     errors.extend(weft_node::unusable_files(&config, &host));
     match shares {
-        Some(shares) if errors.is_empty() => Ok(Examined { config, shares, certified }),
-        _ => Err(all(&errors)),
+        Some(shares) if errors.is_empty() => Ok(CheckedConfig { config, shares, certified }),
+        _ => Err(combine_errors(&errors)),
     }
 }
 
@@ -132,7 +132,7 @@ fn look/*=>examine_with*/(start: &Start, skips_certificate: fn(&Config, &dyn Dis
 fn certified(config: &Config, host: &dyn Host) -> Result<(String, i64), Vec<String>> {
     let tls = &config.tls;
     let disk = host.disk();
-    let unreadable = weft_tls::unreadable(&*disk, tls);
+    let unreadable = weft_tls::unreadable_files(&*disk, tls);
     if !unreadable.is_empty() {
         return Err(unreadable.iter().map(ToString::to_string).collect());
     }
@@ -143,7 +143,7 @@ fn certified(config: &Config, host: &dyn Host) -> Result<(String, i64), Vec<Stri
 }
 
 /// Combines all errors into one failure, on one line.
-fn all/*=>combine_errors*/(errors: &[impl std::fmt::Display]) -> Failure {
+fn combine_errors(errors: &[impl std::fmt::Display]) -> Failure {
     match errors {
         [only] => Failure::invalid(only.to_string()),
         _ => {
@@ -243,7 +243,9 @@ mod tests {
             std::fs::write(&file, text).expect("it is written");
             let line = format!("weft config check --config {}", file.display());
             match Cli::try_parse_from(line.split_whitespace()).expect("it parses").command {
-                args::Command::Config(Command::Check(start)) => look(&start, |_, _| true).map(|found| found.certified),
+                args::Command::Config(Command::Check(start)) => {
+                    examine_with(&start, |_, _| true).map(|found| found.certified)
+                }
                 other => panic!("another command: {other:?}"),
             }
         };

@@ -7,7 +7,7 @@ use clap::Parser;
 use serde_yaml_ng::Value;
 
 use super::args::{Ca, Cli, Command};
-use weft_node::config::{Config, Shares, Sources, load_or_faults};
+use weft_node::config::{Config, DescriptorShares, Sources, load_collecting_errors};
 
 fn file(name: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy").join(name);
@@ -45,9 +45,12 @@ fn systemd_unit_starts_node_with_sufficient_limits() {
 
     let config = Config::default();
     assert_eq!(config.node.dir, Path::new("/var/lib").join(value("Service", "StateDirectory")));
-    assert!(number("TimeoutStopSec") > 2 * config.node.stop_timeout.as_secs(), "a graceful shutdown must have time to finish");
-    let shares = Shares::of(&config, number("LimitNOFILE")).expect("descriptors are enough");
-    assert_eq!(shares.cut(&config), None, "LimitNOFILE covers the default connection limits");
+    assert!(
+        number("TimeoutStopSec") > 2 * config.node.stop_timeout.as_secs(),
+        "a graceful shutdown must have time to finish"
+    );
+    let shares = DescriptorShares::of(&config, number("LimitNOFILE")).expect("descriptors are enough");
+    assert_eq!(shares.describe_reductions(&config), None, "LimitNOFILE covers the default connection limits");
 }
 
 /// The strings of a list.
@@ -77,11 +80,11 @@ fn compose_services_form_a_cluster() {
         let text = |value: &Value| value.as_str().expect("a string").to_owned();
         let variables = variables.iter().map(|(name, value)| (text(name), text(value))).collect();
         let sources = Sources { variables, ..Sources::default() };
-        let config = load_or_faults(&sources).unwrap_or_else(|faults| panic!("{name}: {faults:?}"));
+        let config = load_collecting_errors(&sources).unwrap_or_else(|faults| panic!("{name}: {faults:?}"));
         let seeds = nodes.iter().map(|node| format!("{node}:{}", config.node.peer_listen.port()));
         assert_eq!(config.node.seeds, seeds.collect::<Vec<_>>());
         assert_eq!(config.raft.bootstrap_expect, 3);
-        assert_eq!(config.open_doors(), Vec::<String>::new(), "it starts");
+        assert_eq!(config.unprotected_port_errors(), Vec::<String>::new(), "it starts");
         assert_eq!(config.tls.cert, Path::new("/etc/weft").join(format!("{name}.pem")));
         assert_eq!(service["hostname"].as_str(), Some(*name));
 
@@ -138,7 +141,7 @@ fn manuals() -> Vec<(PathBuf, String)> {
 }
 
 /// Splits a page into the lines of its fenced shell blocks, and its text outside all fenced blocks.
-fn taken_apart/*=>split_page*/(page: &str) -> (Vec<String>, String) {
+fn split_page(page: &str) -> (Vec<String>, String) {
     let mut lines = Vec::new();
     let mut prose = String::new();
     let mut language = None;
@@ -157,7 +160,7 @@ fn taken_apart/*=>split_page*/(page: &str) -> (Vec<String>, String) {
 
 /// Returns the arguments of a shell line that runs `weft`, directly or in a pod. A placeholder in capitals, such as
 /// NODE, is replaced by a value.
-pub(super) fn typed/*=>weft_arguments*/(line: &str) -> Option<Vec<String>> {
+pub(super) fn weft_arguments(line: &str) -> Option<Vec<String>> {
     let line = line.strip_prefix("$ ").unwrap_or(line);
     let arguments = line.strip_prefix("weft ").or_else(|| Some(line.split_once(" -- weft ")?.1))?;
     let words = shlex::split(arguments).unwrap_or_else(|| panic!("a quote is open: {line}"));
@@ -173,7 +176,7 @@ fn commands_in_manual_parse() {
     let mut count = 0;
     let mut invalid = Vec::new();
     for (page, text) in manuals {
-        for words in taken_apart(&text).0.iter().filter_map(|line| typed(line)) {
+        for words in split_page(&text).0.iter().filter_map(|line| weft_arguments(line)) {
             let words: Vec<&str> = std::iter::once("weft").chain(words.iter().map(String::as_str)).collect();
             // `--help` is reported as an error that is printed to stdout.
             if let Some(error) = Cli::try_parse_from(&words).err().filter(clap::Error::use_stderr) {
@@ -224,7 +227,7 @@ fn commands_mentioned_in_prose_exist() {
     assert_eq!(missing("topic create --parts 8"), Some("--parts"));
     let mut invalid = Vec::new();
     for (page, text) in manuals() {
-        let prose = taken_apart(&text).1;
+        let prose = split_page(&text).1;
         let named = prose.split('`').skip(1).step_by(2).filter_map(|code| code.strip_prefix("weft "));
         for line in named {
             invalid.extend(missing(line).map(|word| format!("{}: `weft {line}`: unknown {word}", page.display())));

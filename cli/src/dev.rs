@@ -19,9 +19,9 @@ use super::args::{Dev, loopback};
 use super::ca;
 use super::demo;
 use super::failure::Failure;
-use super::health::{self, Question};
+use super::health::{self, ProbeKind};
 use super::output::plural;
-use super::signals::Stops;
+use super::signals::ShutdownSignals;
 use admin::Admin;
 use tls::PortFiles;
 use weft_host::descriptors::raise_limit;
@@ -29,8 +29,8 @@ use weft_host::disk::OsDisk;
 use weft_host::production::Production;
 use weft_host::threads::Threads;
 use weft_host::{Disk, Host, VolatileDisk};
-use weft_node::config::{Config, LogConfig, Shares};
-use weft_tls::{Authority, Keys};
+use weft_node::config::{Config, DescriptorShares, LogConfig};
+use weft_tls::{Authority, KeyAlgorithm};
 
 /// Time limit for the nodes and the demo service to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -50,17 +50,17 @@ const REMOVALS_MAX: usize = 10;
 const PORT_STEP: u16 = 10;
 
 pub(crate) async fn run(dev: Dev) -> Result<(), Failure> {
-    let mut stops = Stops::of_dev()?;
+    let mut stops = ShutdownSignals::for_interactive()?;
     let log = LogConfig { filter: dev.log.clone(), ..LogConfig::default() };
     weft_node::start_log(&log).map_err(Failure::invalid)?;
     let started = Instant::now();
     eprintln!("starting {} ...", plural(dev.nodes, "node"));
-    let directory = Folder::open(dev.dir.clone())?;
+    let directory = DevDirectory::open(dev.dir.clone())?;
     let host: Arc<dyn Host> = Arc::new(Production::serving(directory.disk(), Threads::default())?);
     let ports = dev.tls.then(|| PortFiles::prepare(&directory.path, &*host)).transpose()?;
     let admin = dev.access.then(|| Admin::prepare(&directory.path, &*host)).transpose()?;
     let mut configs = prepare(&dev, &directory.path, &*host, ports.as_ref())?;
-    admin.iter().for_each(|admin| configs.iter_mut().for_each(|config| admin.guard(config)));
+    admin.iter().for_each(|admin| configs.iter_mut().for_each(|config| admin.configure(config)));
     let builder = Client::builder().tls(ports.as_ref().map(PortFiles::client).unwrap_or_default());
     let builder = admin.iter().fold(builder, |builder, admin| builder.token(admin.token.clone()));
 
@@ -108,17 +108,17 @@ pub(crate) async fn run(dev: Dev) -> Result<(), Failure> {
 }
 
 /// The directory of `--dir`, or a temporary directory that is deleted on drop.
-struct Folder/*=>DevDirectory*/ {
+struct DevDirectory {
     path: PathBuf,
     temporary: bool,
 }
 
-impl Folder {
-    fn open(dir: Option<PathBuf>) -> Result<Folder, Failure> {
+impl DevDirectory {
+    fn open(dir: Option<PathBuf>) -> Result<DevDirectory, Failure> {
         let temporary = dir.is_none();
         let path = dir.unwrap_or_else(|| std::env::temp_dir().join(format!("weft-dev-{}", std::process::id())));
         OsDisk.create_dir_all(&path)?;
-        Ok(Folder { path: std::path::absolute(&path)?, temporary })
+        Ok(DevDirectory { path: std::path::absolute(&path)?, temporary })
     }
 
     /// Returns the disk for the nodes. A temporary directory skips syncing, which would make shutdown wait for the
@@ -128,7 +128,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for DevDirectory {
     fn drop(&mut self) {
         // After a second stop signal, a node may still create a file during the removal, so retry.
         let gone = || std::fs::remove_dir_all(&self.path).is_ok() || !self.path.exists();
@@ -146,7 +146,7 @@ fn prepare(dev: &Dev, dir: &Path, host: &dyn Host, ports_tls: Option<&PortFiles>
     let authority = if disk.exists(&ca_cert) && disk.exists(&ca_key) {
         Authority::load(&*disk, &ca_cert, &ca_key)?
     } else {
-        ca::init(host, dir, "dev", Keys::Ed25519)?
+        ca::init(host, dir, "dev", KeyAlgorithm::Ed25519)?
     };
     let last = u32::from(dev.port) + u32::from(PORT_STEP) * u32::from(dev.nodes);
     if last > u32::from(u16::MAX) {
@@ -192,7 +192,7 @@ fn prepare(dev: &Dev, dir: &Path, host: &dyn Host, ports_tls: Option<&PortFiles>
         config.tls.cert = cert;
         config.tls.key = key;
         if let Some(tls) = ports_tls {
-            tls.show(&mut config);
+            tls.configure(&mut config);
         }
         config.link.mtu = LOOPBACK_MTU;
         config.node.stop_timeout = STOP_TIMEOUT;
@@ -204,7 +204,7 @@ fn prepare(dev: &Dev, dir: &Path, host: &dyn Host, ports_tls: Option<&PortFiles>
         config.storage.ballast_bytes = ByteSize::mib(4);
         config.storage.free_bytes_min = ByteSize::mib(128);
         config.validate()?;
-        Shares::of(&config, descriptors)?.bound(&mut config);
+        DescriptorShares::of(&config, descriptors)?.apply_to(&mut config);
         configs.push(config);
     }
     configs.iter().try_for_each(|config| check_ports(config, dev.port))?;
@@ -247,7 +247,7 @@ async fn until_ready(configs: &[Config], builder: &Builder) -> Result<Vec<Regist
 /// Returns the reasons that the nodes give for not being ready.
 async fn unready(configs: &[Config]) -> String {
     let probes = configs.iter().map(|config| async {
-        let why = health::ask(config.node.admin_listen, Question::Ready).await.err()?;
+        let why = health::probe(config.node.admin_listen, ProbeKind::Ready).await.err()?;
         Some(format!("node {}: {why}", config.node.name))
     });
     let found: Vec<String> = futures::future::join_all(probes).await.into_iter().flatten().collect();
@@ -305,7 +305,12 @@ fn print_kafka_settings(configs: &[Config], tls: Option<&PortFiles>, has_access_
     }
 }
 
-fn welcome(configs: &[Config], directory: &Folder, (tls, admin): (Option<&PortFiles>, Option<&Admin>), took: Duration) {
+fn welcome(
+    configs: &[Config],
+    directory: &DevDirectory,
+    (tls, admin): (Option<&PortFiles>, Option<&Admin>),
+    took: Duration,
+) {
     let program = std::env::current_exe().map_or_else(|_| "weft".to_owned(), |path| path.display().to_string());
     let server = configs.first().map(|config| config.node.listen.to_string()).unwrap_or_default();
     let program = if server.ends_with(":7400") { program } else { format!("{program} --server {server}") };

@@ -6,7 +6,7 @@ use weft_sdk::{Ticket, TicketState};
 use super::args::{Event as Command, TicketCommand};
 use super::failure::Failure;
 use super::output::Output;
-use super::schedule::date;
+use super::schedule::format_time;
 use super::server::Target;
 
 pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
@@ -20,12 +20,12 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
     match ticket.state() {
         TicketState::Waiting => {
             let object = json!({"state": "waiting", "deliver_at_ms": deliver_at_ms});
-            output.say(&object, format_args!("waiting, to be delivered at {}", date(deliver_at_ms)))
+            output.print_result(&object, format_args!("waiting, to be delivered at {}", format_time(deliver_at_ms)))
         }
-        TicketState::Cancelled => output.say(&json!({"state": "cancelled"}), "cancelled"),
+        TicketState::Cancelled => output.print_result(&json!({"state": "cancelled"}), "cancelled"),
         TicketState::Delivered => {
             let text = format!("delivered at offset {}", offset.unwrap_or_default());
-            output.say(&json!({"state": "delivered", "offset": offset}), text)?;
+            output.print_result(&json!({"state": "delivered", "offset": offset}), text)?;
             // A cancellation that came too late must fail.
             match command {
                 TicketCommand::Cancel { .. } => {

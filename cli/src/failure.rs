@@ -9,7 +9,7 @@ use serde_json::json;
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
 
-use weft_api::{DOMAIN, code_of, from_told, reason, retry_name, row_of};
+use weft_api::{DOMAIN, code_of, from_reflection_message, reason, retry_name, row_of};
 use weft_node::config::ConfigError;
 use weft_tls::PkiError;
 
@@ -74,7 +74,7 @@ impl Failure {
     }
 
     /// An operation exceeded its timeout.
-    pub(crate) fn late/*=>timed_out*/(problem: &str, timeout: Duration) -> Failure {
+    pub(crate) fn timed_out(problem: &str, timeout: Duration) -> Failure {
         Failure::new("DEADLINE", "IF_IDEMPOTENT", format!("{problem} in {timeout:?}"))
     }
 
@@ -82,7 +82,7 @@ impl Failure {
     /// code.
     pub(crate) fn status(status: &Status) -> Failure {
         if std::error::Error::source(status).is_some() {
-            return Failure::no_answer(status);
+            return Failure::from_transport(status);
         }
         let info = status.get_details_error_info().filter(|info| info.domain == DOMAIN);
         let Some(info) = info else {
@@ -101,7 +101,7 @@ impl Failure {
     }
 
     /// Converts a transport error. Only a failure to connect proves that the request was not sent.
-    fn no_answer/*=>from_transport*/(status: &Status) -> Failure {
+    fn from_transport(status: &Status) -> Failure {
         if has_cause::<tonic::TimeoutExpired>(status) {
             return Failure::new("DEADLINE", "IF_IDEMPOTENT", "the deadline passed before a response arrived");
         }
@@ -113,7 +113,7 @@ impl Failure {
     }
 
     /// Converts a Thrift exception. The message of one from Weft starts with its error code.
-    pub(crate) fn thrown/*=>from_thrift_exception*/(message: &str) -> Failure {
+    pub(crate) fn from_thrift_exception(message: &str) -> Failure {
         let own = message.split_once(": ").and_then(|(name, rest)| Some((row_of(code_of(name)?), rest)));
         match own {
             Some((row, rest)) => Failure::new(reason(row.code), retry_name(row.retry), rest),
@@ -138,8 +138,8 @@ impl Failure {
     }
 
     /// Converts the error response of gRPC reflection: a gRPC code and a message.
-    pub(crate) fn told/*=>from_reflection_error*/(code: i32, message: &str) -> Failure {
-        match from_told(code, message) {
+    pub(crate) fn from_reflection_error(code: i32, message: &str) -> Failure {
+        match from_reflection_message(code, message) {
             Some(error) => Failure::new(reason(error.code()), retry_name(error.retry()), error.message),
             None => Failure::status(&Status::new(Code::from_i32(code), message)),
         }
@@ -224,7 +224,7 @@ impl From<weft_backup::Error> for Failure {
             weft_backup::Error::Cluster(error) => error.into(),
             weft_backup::Error::Missing(_) => Failure::new("NOT_FOUND", "NEVER", message),
             weft_backup::Error::Damaged(_) => Failure::corrupt(message),
-            weft_backup::Error::Place(_) | weft_backup::Error::Refused(_) => Failure::failed(message),
+            weft_backup::Error::Location(_) | weft_backup::Error::Refused(_) => Failure::failed(message),
         }
     }
 }
@@ -268,12 +268,12 @@ mod tests {
     #[test]
     fn thrift_exception_keeps_weft_code() {
         let of = |failure: Failure| (failure.code, failure.retry, failure.message);
-        let late = of(Failure::thrown("DEADLINE: Cart/get has not ended in 50ms (node n1)"));
+        let late = of(Failure::from_thrift_exception("DEADLINE: Cart/get has not ended in 50ms (node n1)"));
         assert_eq!(
             late,
             ("DEADLINE".into(), "IF_IDEMPOTENT".into(), "Cart/get has not ended in 50ms (node n1)".into())
         );
-        let theirs = of(Failure::thrown("oops: it broke"));
+        let theirs = of(Failure::from_thrift_exception("oops: it broke"));
         assert_eq!((theirs.0.as_str(), theirs.2.as_str()), ("FAILED_PRECONDITION", "oops: it broke"));
     }
 
@@ -288,9 +288,10 @@ mod tests {
     #[test]
     fn reflection_error_keeps_weft_code() {
         let of = |failure: Failure| (failure.code, failure.retry, failure.message);
-        let own = of(Failure::told(Code::Unavailable as i32, "NO_INSTANCE: shop has no instance to call"));
+        let own =
+            of(Failure::from_reflection_error(Code::Unavailable as i32, "NO_INSTANCE: shop has no instance to call"));
         assert_eq!(own, ("NO_INSTANCE".into(), "SAME".into(), "shop has no instance to call".into()));
-        let theirs = of(Failure::told(Code::Internal as i32, "NO_INSTANCE: is what they say"));
+        let theirs = of(Failure::from_reflection_error(Code::Internal as i32, "NO_INSTANCE: is what they say"));
         assert_eq!(theirs.0, "INTERNAL");
     }
 }

@@ -5,7 +5,7 @@ use super::encode;
 use super::failure::Failure;
 use super::output::Output;
 use super::server::Target;
-use super::subscribe::{Form, Line, print};
+use super::subscribe::{EventFormat, EventLine, print};
 
 pub(crate) async fn run(get: Get, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let client = target.connect().await?;
@@ -14,6 +14,6 @@ pub(crate) async fn run(get: Get, target: &Target, output: &mut Output) -> Resul
         return Err(Failure::not_found(format!("key {key} has no value in topic {}", get.topic)));
     };
     let line =
-        Line { partition: entry.partition, offset: entry.offset, epoch: None, attempt: None, event: &entry.event };
-    print(&line, if get.raw { &Form::Raw } else { &Form::Whole }, output)
+        EventLine { partition: entry.partition, offset: entry.offset, epoch: None, attempt: None, event: &entry.event };
+    print(&line, if get.raw { &EventFormat::Raw } else { &EventFormat::Full }, output)
 }

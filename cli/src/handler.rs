@@ -18,12 +18,12 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
             let topic = &bind.topic;
             let group = &bind.group;
             let sentence = format_args!("pushing events of topic {topic} for group {group} to {}", bind.handler);
-            output.say(&handler_json(&handler), sentence)
+            output.print_result(&handler_json(&handler), sentence)
         }
         Command::Unbind { topic, group } => {
             client.handlers().unbind(&topic, &group).await?;
             let object = json!({"unbound": group, "topic": topic});
-            output.say(&object, format_args!("stopped pushing events of topic {topic} for group {group}"))
+            output.print_result(&object, format_args!("stopped pushing events of topic {topic} for group {group}"))
         }
         Command::List { topic } => list(&client.handlers().list(topic.as_deref()).await?, output),
     }

@@ -13,7 +13,7 @@ use super::failure::Failure;
 use super::output::Output;
 
 /// Polling interval while the command waits.
-const ASK_AGAIN/*=>POLL_INTERVAL*/: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -42,23 +42,23 @@ pub(crate) struct Health {
 }
 
 pub(crate) async fn run(health: Health, output: &mut Output) -> Result<(), Failure> {
-    let kind = if health.live { Question::Live } else { Question::Ready };
+    let kind = if health.live { ProbeKind::Live } else { ProbeKind::Ready };
     let deadline = Instant::now() + health.wait;
     loop {
-        match ask(health.admin_listen, kind).await {
+        match probe(health.admin_listen, kind).await {
             Ok(()) => {
                 let word = if health.live { "live" } else { "ready" };
-                return output.say(&json!({word: true}), word);
+                return output.print_result(&json!({word: true}), word);
             }
-            Err(why) if Instant::now() + ASK_AGAIN > deadline => return Err(Failure::not_ready(why)),
-            Err(_) => tokio::time::sleep(ASK_AGAIN).await,
+            Err(why) if Instant::now() + POLL_INTERVAL > deadline => return Err(Failure::not_ready(why)),
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
 
 /// The kind of health probe.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Question/*=>ProbeKind*/ {
+pub(super) enum ProbeKind {
     /// Whether the process responds.
     Live,
     /// Whether the node serves clients.
@@ -69,10 +69,10 @@ pub(super) enum Question/*=>ProbeKind*/ {
 ///
 /// # Errors
 /// Returns the reason why the node is not ready, or why it did not respond.
-pub(super) async fn ask/*=>probe*/(listen: SocketAddr, kind: Question) -> Result<(), String> {
+pub(super) async fn probe(listen: SocketAddr, kind: ProbeKind) -> Result<(), String> {
     let path = match kind {
-        Question::Live => "/livez",
-        Question::Ready => "/readyz",
+        ProbeKind::Live => "/livez",
+        ProbeKind::Ready => "/readyz",
     };
     AdminPort::plain(listen).page(path).await.map(drop)
 }
@@ -82,27 +82,27 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use super::*;
-    use crate::admin_port::tests::door;
+    use crate::admin_port::tests::stub_server;
 
     #[tokio::test]
     async fn probe_reports_nodes_response() {
-        let ready = door("HTTP/1.1 200 OK\r\ncontent-length: 6\r\n\r\nready\n").await;
-        assert_eq!(ask(ready, Question::Ready).await, Ok(()));
+        let ready = stub_server("HTTP/1.1 200 OK\r\ncontent-length: 6\r\n\r\nready\n").await;
+        assert_eq!(probe(ready, ProbeKind::Ready).await, Ok(()));
         let any = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), ready.port());
-        assert_eq!(ask(any, Question::Live).await, Ok(()));
-        let stops = door("HTTP/1.1 503 x\r\ncontent-length: 21\r\n\r\nthe node is stopping\n").await;
-        assert_eq!(ask(stops, Question::Ready).await, Err("the node is stopping".to_owned()));
-        let other = door("HTTP/1.1 404 x\r\ncontent-length: 2\r\n\r\n{}").await;
+        assert_eq!(probe(any, ProbeKind::Live).await, Ok(()));
+        let stops = stub_server("HTTP/1.1 503 x\r\ncontent-length: 21\r\n\r\nthe node is stopping\n").await;
+        assert_eq!(probe(stops, ProbeKind::Ready).await, Err("the node is stopping".to_owned()));
+        let other = stub_server("HTTP/1.1 404 x\r\ncontent-length: 2\r\n\r\n{}").await;
         assert_eq!(
-            ask(other, Question::Ready).await,
+            probe(other, ProbeKind::Ready).await,
             Err(format!("{other} is not a Weft admin port; check --admin-listen"))
         );
     }
 
     #[tokio::test]
     async fn error_names_unresponsive_node() {
-        let gone = door("").await;
-        let unanswered = ask(gone, Question::Ready).await.expect_err("an empty response");
+        let gone = stub_server("").await;
+        let unanswered = probe(gone, ProbeKind::Ready).await.expect_err("an empty response");
         assert!(unanswered.contains(&gone.to_string()), "{unanswered}");
     }
 }

@@ -26,11 +26,11 @@ pub(crate) async fn run(flags: TargetFlags, named: Option<&str>, output: &mut Ou
 
 async fn login(flags: TargetFlags, named: Option<&str>, output: &mut Output) -> Result<(), Failure> {
     let contexts = Contexts::open()?;
-    let name = whose(&contexts, &flags, named)?;
+    let name = select_context(&contexts, &flags, named)?;
     let context = contexts.get(&name)?.clone();
     let token = match flags.token.token()? {
         Some(token) => token,
-        None => Token::new(&ask(&name).await?)?,
+        None => Token::new(&read_token(&name).await?)?,
     };
     let token = TokenFlags::of(&token);
     let target = Target::new(TargetFlags { token: token.clone(), ..flags }.or(context));
@@ -42,11 +42,11 @@ async fn login(flags: TargetFlags, named: Option<&str>, output: &mut Output) -> 
     contexts.save()?;
     let more = if has_role { "" } else { "; it has no role yet, so grant one with `weft grant add`" };
     let sentence = format!("verified the token and saved it in context {name}{more}");
-    output.say(&json!({"context": name, "has_role": has_role}), sentence)
+    output.print_result(&json!({"context": name, "has_role": has_role}), sentence)
 }
 
 /// Returns the name of the context in which to save the token.
-fn whose/*=>select_context*/(contexts: &Contexts, flags: &TargetFlags, named: Option<&str>) -> Result<String, Failure> {
+fn select_context(contexts: &Contexts, flags: &TargetFlags, named: Option<&str>) -> Result<String, Failure> {
     let found = match named {
         None if !flags.server.is_empty() => {
             return Err(Failure::invalid(
@@ -78,11 +78,11 @@ async fn has_role(target: &Target) -> Result<bool, Failure> {
 }
 
 /// Reads the first line of stdin. On a terminal, prompts for it and turns off echo.
-async fn ask/*=>read_token*/(context: &str) -> Result<String, Failure> {
+async fn read_token(context: &str) -> Result<String, Failure> {
     let _echo_guard = match io::stdin().is_terminal() {
         true => {
             eprint!("token for {context}: ");
-            Some(Unseen::begin()?)
+            Some(EchoGuard::disable_echo()?)
         }
         false => None,
     };
@@ -93,21 +93,21 @@ async fn ask/*=>read_token*/(context: &str) -> Result<String, Failure> {
 }
 
 /// Turns off terminal echo until dropped. Holds the settings to restore.
-struct Unseen/*=>EchoGuard*/(Termios);
+struct EchoGuard(Termios);
 
-impl Unseen {
-    fn begin/*=>disable_echo*/() -> io::Result<Unseen> {
+impl EchoGuard {
+    fn disable_echo() -> io::Result<EchoGuard> {
         let before = tcgetattr(io::stdin())?;
         let mut hidden = before.clone();
         hidden.local_modes.remove(LocalModes::ECHO);
         // Still echo the newline, so that later output starts on its own line.
         hidden.local_modes.insert(LocalModes::ECHONL);
         tcsetattr(io::stdin(), OptionalActions::Flush, &hidden)?;
-        Ok(Unseen(before))
+        Ok(EchoGuard(before))
     }
 }
 
-impl Drop for Unseen {
+impl Drop for EchoGuard {
     fn drop(&mut self) {
         // Ignore the error: if the terminal is gone, there is nothing to restore.
         let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.0);
@@ -123,10 +123,10 @@ mod tests {
         let mut contexts = Contexts::default();
         let none = TargetFlags::default();
         let other = TargetFlags { server: vec!["n9:1".into()], ..none.clone() };
-        assert!(whose(&contexts, &none, None).expect_err("no context").message.contains("weft context add"));
+        assert!(select_context(&contexts, &none, None).expect_err("no context").message.contains("weft context add"));
         contexts.current = Some("prod".into());
-        assert_eq!(whose(&contexts, &none, None).expect("the current one"), "prod");
-        assert_eq!(whose(&contexts, &other, Some("test")).expect("the named context"), "test");
-        assert!(whose(&contexts, &other, None).expect_err("another cluster").message.contains("--context"));
+        assert_eq!(select_context(&contexts, &none, None).expect("the current one"), "prod");
+        assert_eq!(select_context(&contexts, &other, Some("test")).expect("the named context"), "test");
+        assert!(select_context(&contexts, &other, None).expect_err("another cluster").message.contains("--context"));
     }
 }

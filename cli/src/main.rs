@@ -99,7 +99,7 @@ fn parse_matches(matches: &clap::ArgMatches) -> Result<Cli, clap::Error> {
     let mut cli = Cli::from_arg_matches(matches)?;
     let is_typed = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
     if is_typed("node_token_file") && !is_typed("node_token") {
-        cli.target.token.read_file();
+        cli.target.token.prefer_file();
     }
     // `weft health` would ignore these flags, and report on a different node than the one they name.
     if matches!(cli.command, Command::Health(_)) && (is_typed("server") || is_typed("context")) {

@@ -11,7 +11,7 @@ use super::output::Output;
 pub(crate) fn run(dir: &Path, output: &mut Output) -> Result<(), Failure> {
     std::fs::create_dir_all(dir)?;
     clap_mangen::generate_to(super::command(), dir)?;
-    output.say(
+    output.print_result(
         &json!({"dir": dir}),
         format_args!("wrote man pages to {}; view them with: man -l {0}/weft.1", dir.display()),
     )

@@ -23,30 +23,30 @@ pub(crate) async fn run(command: Namespace, target: &Target, output: &mut Output
                 stored_bytes_max: stored_bytes.unwrap_or(0),
             };
             let quota = access.set_quota(quota).await?;
-            let summary = BOUNDS.iter().zip(bounds(&quota)).map(|(what, bound)| format!("{what} {bound}"));
+            let summary = LIMIT_NAMES.iter().zip(format_limits(&quota)).map(|(what, bound)| format!("{what} {bound}"));
             let summary = summary.collect::<Vec<_>>().join(", ");
-            output.say(&object(&quota), format_args!("quotas of namespace {}: {summary}", quota.namespace))
+            output.print_result(&quota_json(&quota), format_args!("quotas of namespace {}: {summary}", quota.namespace))
         }
         QuotaCommand::List => {
             let quotas = access.quotas().await?;
             if output.json {
-                return output.line(Value::from_iter(quotas.iter().map(object)));
+                return output.line(Value::from_iter(quotas.iter().map(quota_json)));
             }
-            let row = |quota: &Quota| [vec![quota.namespace.clone()], bounds(quota).to_vec()].concat();
-            output.table(&[&["namespace"][..], &BOUNDS[..]].concat(), quotas.iter().map(row).collect())
+            let row = |quota: &Quota| [vec![quota.namespace.clone()], format_limits(quota).to_vec()].concat();
+            output.table(&[&["namespace"][..], &LIMIT_NAMES[..]].concat(), quotas.iter().map(row).collect())
         }
         QuotaCommand::Delete { name } => {
             access.set_quota(Quota { namespace: name.clone(), ..Quota::default() }).await?;
-            output.say(&json!({"deleted": name}), format_args!("removed the quotas of namespace {name}"))
+            output.print_result(&json!({"deleted": name}), format_args!("removed the quotas of namespace {name}"))
         }
     }
 }
 
 /// Display names of the quotas, in the order of `format_limits`.
-const BOUNDS/*=>LIMIT_NAMES*/: [&str; 5] = ["topics", "publishes", "calls", "connections", "stored"];
+const LIMIT_NAMES: [&str; 5] = ["topics", "publishes", "calls", "connections", "stored"];
 
 /// Formats each limit for display. Zero means unlimited.
-fn bounds/*=>format_limits*/(quota: &Quota) -> [String; 5] {
+fn format_limits(quota: &Quota) -> [String; 5] {
     let shown = |value: u64, text: String| if value == 0 { "unlimited".to_owned() } else { text };
     let topics = quota.topics_max;
     let bytes = quota.publish_bytes_per_second;
@@ -60,7 +60,7 @@ fn bounds/*=>format_limits*/(quota: &Quota) -> [String; 5] {
     ]
 }
 
-fn object/*=>quota_json*/(quota: &Quota) -> Value {
+fn quota_json(quota: &Quota) -> Value {
     json!({
         "namespace": quota.namespace, "topics_max": quota.topics_max,
         "publish_bytes_per_second": quota.publish_bytes_per_second, "calls_per_second": quota.calls_per_second,

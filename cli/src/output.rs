@@ -13,10 +13,10 @@ use super::failure::Failure;
 use super::terminal;
 
 /// Streaming commands flush their output after being idle for this long.
-pub(super) const QUIET/*=>IDLE_FLUSH_DELAY*/: Duration = Duration::from_millis(20);
+pub(super) const IDLE_FLUSH_DELAY: Duration = Duration::from_millis(20);
 
 /// Interval between checks for a closed stdout pipe.
-const LOOK_EVERY/*=>POLL_INTERVAL*/: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Formats a count with a regular noun: "1 replica", "3 replicas".
 pub(crate) fn plural(count: impl std::fmt::Display, noun: &str) -> String {
@@ -74,12 +74,12 @@ impl Output {
     }
 
     /// Prints `object` with `--json`, and `lines` otherwise.
-    pub(crate) fn say_lines/*=>print_result_lines*/(&mut self, object: &Value, lines: &[String]) -> Result<(), Failure> {
+    pub(crate) fn print_result_lines(&mut self, object: &Value, lines: &[String]) -> Result<(), Failure> {
         if self.json { self.line(object) } else { lines.iter().try_for_each(|line| self.line(line)) }
     }
 
     /// Prints `object` with `--json`, and `sentence` otherwise.
-    pub(crate) fn say/*=>print_result*/(&mut self, object: &Value, sentence: impl std::fmt::Display) -> Result<(), Failure> {
+    pub(crate) fn print_result(&mut self, object: &Value, sentence: impl std::fmt::Display) -> Result<(), Failure> {
         if self.json { self.line(object) } else { self.line(sentence) }
     }
 
@@ -101,7 +101,7 @@ impl Output {
     /// Prints the version of this binary.
     pub(crate) fn version(&mut self) -> Result<(), Failure> {
         let version = env!("CARGO_PKG_VERSION");
-        self.say(&json!({"version": version}), format_args!("weft {version}"))
+        self.print_result(&json!({"version": version}), format_args!("weft {version}"))
     }
 
     /// Flushes buffered output.
@@ -113,7 +113,7 @@ impl Output {
 
     /// Resolves when the read end of stdout is closed. Without this, an idle command would not notice until its next
     /// write.
-    pub(crate) async fn reader_gone/*=>stdout_closed*/() {
+    pub(crate) async fn stdout_closed() {
         let stdout = io::stdout();
         loop {
             // `poll` reports `POLLERR` even if no events are requested.
@@ -122,7 +122,7 @@ impl Output {
             if polled.is_ok() && fds[0].revents().intersects(PollFlags::ERR) {
                 return;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

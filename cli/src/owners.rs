@@ -8,25 +8,31 @@ use weft_sdk::{Client, TopicDescription};
 use super::failure::Failure;
 
 /// How long an operation must stall before partition owners are checked, and the interval between checks.
-const LOOK_EVERY/*=>CHECK_INTERVAL*/: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a bounded read waits for a partition to get an owner.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Monitors the owners of the partitions that a command uses.
-pub(crate) struct Owners/*=>OwnerMonitor*/ {
+pub(crate) struct OwnerMonitor {
     client: Client,
     topic: String,
     partition: Option<u32>,
     /// Whether to fail after `TIMEOUT` without an owner, instead of waiting indefinitely.
-    ends/*=>fails_on_timeout*/: bool,
+    fails_on_timeout: bool,
     /// When a partition was first found without an owner. `None` while all have one.
-    since/*=>ownerless_since*/: Option<Instant>,
+    ownerless_since: Option<Instant>,
 }
 
-impl Owners {
+impl OwnerMonitor {
     /// Monitors `partition`, or all partitions of `topic` if it is `None`.
     pub(crate) fn new(client: &Client, topic: &str, partition: Option<u32>, fails_on_timeout: bool) -> Self {
-        Owners { client: client.clone(), topic: topic.to_owned(), partition, ends: fails_on_timeout, since: None }
+        OwnerMonitor {
+            client: client.clone(),
+            topic: topic.to_owned(),
+            partition,
+            fails_on_timeout,
+            ownerless_since: None,
+        }
     }
 
     /// Awaits `operation`. While it stalls, checks the partition owners periodically and warns on stderr if any is
@@ -40,26 +46,26 @@ impl Owners {
             tokio::select! {
                 biased;
                 done = &mut operation => return Ok(done),
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = tokio::time::sleep(CHECK_INTERVAL) => {}
             }
             let topics = self.client.topics();
             // Keep polling the operation during the check.
             tokio::select! {
                 biased;
                 done = &mut operation => return Ok(done),
-                described = topics.describe(&self.topic) => self.judge(described.ok())?,
+                described = topics.describe(&self.topic) => self.check_owners(described.ok())?,
             }
         }
     }
 
-    fn judge/*=>check_owners*/(&mut self, described: Option<TopicDescription>) -> Result<(), Failure> {
-        let Some(reason) = described.and_then(|described| ownerless(&described, self.partition)) else {
-            self.since = None;
+    fn check_owners(&mut self, described: Option<TopicDescription>) -> Result<(), Failure> {
+        let Some(reason) = described.and_then(|described| describe_ownerless(&described, self.partition)) else {
+            self.ownerless_since = None;
             return Ok(());
         };
-        let first = self.since.is_none();
-        let waited = self.since.get_or_insert_with(Instant::now).elapsed() + LOOK_EVERY;
-        if self.ends && waited >= TIMEOUT {
+        let first = self.ownerless_since.is_none();
+        let waited = self.ownerless_since.get_or_insert_with(Instant::now).elapsed() + CHECK_INTERVAL;
+        if self.fails_on_timeout && waited >= TIMEOUT {
             return Err(Failure::no_owner(reason));
         }
         if first && !super::wants_json() {
@@ -71,7 +77,7 @@ impl Owners {
 
 /// Returns a message that lists the partitions without a reachable owner, if there are any. A node that has lost its
 /// quorum may still claim ownership, but reports no end offset.
-fn ownerless/*=>describe_ownerless*/(described: &TopicDescription, wanted: Option<u32>) -> Option<String> {
+fn describe_ownerless(described: &TopicDescription, wanted: Option<u32>) -> Option<String> {
     let selected = described.partitions.iter().filter(|it| wanted.is_none_or(|wanted| wanted == it.partition));
     let is_ownerless = |it: &&weft_sdk::PartitionDescription| it.owner.is_empty() || it.end_offset.is_none();
     let without: Vec<String> = selected.filter(is_ownerless).map(|it| it.partition.to_string()).collect();
@@ -105,11 +111,11 @@ mod tests {
             ..Default::default()
         };
         assert!(
-            ownerless(&described, None)
+            describe_ownerless(&described, None)
                 .expect("three have none")
                 .contains("t has no reachable owner for partitions 1, 2, 3")
         );
-        assert!(ownerless(&described, Some(2)).expect("it has none").contains("partitions 2:"));
-        assert_eq!(ownerless(&described, Some(0)), None);
+        assert!(describe_ownerless(&described, Some(2)).expect("it has none").contains("partitions 2:"));
+        assert_eq!(describe_ownerless(&described, Some(0)), None);
     }
 }

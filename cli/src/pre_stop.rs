@@ -11,30 +11,31 @@ use weft_sdk::{Client, Cluster};
 
 use super::failure::Failure;
 use super::output::Output;
-use super::scaling::held;
+use super::scaling::assignment_count;
 use super::server::Target;
 use weft_node::StatefulSetPod;
 
 /// Interval between checks of the drain's progress and of the StatefulSet's size.
-const LOOK_EVERY/*=>POLL_INTERVAL*/: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Attempts to read the StatefulSet's size. If all fail, the pod is assumed to be restarting and is not drained.
-const TRIES/*=>ATTEMPTS_MAX*/: u32 = 3;
+const ATTEMPTS_MAX: u32 = 3;
 
 pub(super) async fn run(pod: &str, pause: Duration, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let balanced = Instant::now() + pause;
     let set = StatefulSetPod::of(pod).map_err(Failure::failed)?;
     let mut beyond = set.is_scaled_away().await;
-    for _ in 1..TRIES {
+    for _ in 1..ATTEMPTS_MAX {
         if beyond.is_err() {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
             beyond = set.is_scaled_away().await;
         }
     }
     if let Ok(true) = beyond {
-        let client = target.patient(LOOK_EVERY)?;
-        let removed = leave(&set, pod, &client).await;
+        let client = target.lazy_client(POLL_INTERVAL)?;
+        let removed = drain_and_remove(&set, pod, &client).await;
         let text = if removed { "was drained and removed" } else { "remains in the cluster" };
-        output.say(&serde_json::json!({"node": pod, "removed": removed}), format_args!("node {pod} {text}"))?;
+        output
+            .print_result(&serde_json::json!({"node": pod, "removed": removed}), format_args!("node {pod} {text}"))?;
     }
     sleep_until(balanced).await;
     beyond.map(drop).map_err(|why| {
@@ -46,7 +47,7 @@ pub(super) async fn run(pod: &str, pause: Duration, target: &Target, output: &mu
 ///
 /// Errors are retried indefinitely. The pod's grace period bounds the wait, and if it expires, the data is still on the
 /// pod's volume.
-async fn leave/*=>drain_and_remove*/(set: &StatefulSetPod, node: &str, client: &Client) -> bool {
+async fn drain_and_remove(set: &StatefulSetPod, node: &str, client: &Client) -> bool {
     let cluster = client.cluster();
     loop {
         if let Ok(false) = set.is_scaled_away().await {
@@ -60,7 +61,7 @@ async fn leave/*=>drain_and_remove*/(set: &StatefulSetPod, node: &str, client: &
             Ok(false) => {}
             Err(error) => eprintln!("weft: waiting: {error}"),
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -73,7 +74,7 @@ async fn step(set: &StatefulSetPod, node: &str, cluster: &Cluster) -> Result<boo
     }
     match members.iter().find(|member| member.name == node) {
         None => return Ok(true),
-        Some(member) if member.draining && held(member) == 0 => cluster.remove(node).await?,
+        Some(member) if member.draining && assignment_count(member) == 0 => cluster.remove(node).await?,
         Some(_) => {}
     }
     Ok(false)

@@ -16,15 +16,15 @@ use super::args::{AckLevel, Compression, Publish};
 use super::encode;
 use super::failure::Failure;
 use super::input::{self, CsvOptions, Defaults, Format, InputError, Row, Source};
-use super::output::{Output, QUIET, plural};
-use super::owners::Owners;
-use super::schedule::date;
+use super::output::{IDLE_FLUSH_DELAY, Output, plural};
+use super::owners::OwnerMonitor;
+use super::schedule::format_time;
 use super::server::Target;
 
 /// Maximum number of outstanding receipts with `--json`. Reading the input pauses at this limit.
 const RECEIPTS_WAITING_MAX: usize = 65_536;
 /// Interval between checks for a publish that is stuck retrying.
-const TELL_WAITS_AFTER/*=>RETRY_REPORT_INTERVAL*/: Duration = Duration::from_secs(1);
+const RETRY_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(publish: Publish, target: &Target, output: &mut Output) -> Result<(), Failure> {
     // With `--json`, programs parse all of stderr as one error object.
@@ -53,11 +53,11 @@ pub(crate) async fn run(publish: Publish, target: &Target, output: &mut Output) 
         deliver_at_ms: publish.deliver_at.or(delayed).unwrap_or(0),
     };
     // Read the file before connecting, so that a wrong path is reported immediately.
-    let single = single(&publish, &defaults)?;
+    let single = single_event(&publish, &defaults)?;
     let client = target.connect_within(timeout).await?;
     let expected = publish.if_offset.map(Expected::Offset).or(publish.if_absent.then_some(Expected::Absent(true)));
     if let (Some(expected), Some(event)) = (expected, &single) {
-        return conditional(&client, &publish, event.clone(), expected, output).await;
+        return publish_conditional(&client, &publish, event.clone(), expected, output).await;
     }
     let producer = client.producer(&publish.topic);
     let groups: Vec<&str> = publish.groups.iter().map(String::as_str).collect();
@@ -79,7 +79,7 @@ pub(crate) async fn run(publish: Publish, target: &Target, output: &mut Output) 
     let topic = publish.topic.clone();
     let publishing = async {
         if let Some(event) = single {
-            return one(&producer, event, matches!(publish.ack, AckLevel::Handled), output).await;
+            return publish_one(&producer, event, matches!(publish.ack, AckLevel::Handled), output).await;
         }
         let (path, format) = match (publish.csv, publish.json_lines, publish.lines) {
             (Some(path), ..) => {
@@ -97,13 +97,13 @@ pub(crate) async fn run(publish: Publish, target: &Target, output: &mut Output) 
         };
         let source =
             Source { path, format, encoding: publish.encoding, defaults, from_row: publish.from_row, warns: !json };
-        many(&producer, input::read(source), output).await
+        publish_many(&producer, input::read(source), output).await
     };
-    let mut owners = Owners::new(&client, &topic, None, false);
+    let mut owners = OwnerMonitor::new(&client, &topic, None, false);
     tokio::select! {
         biased;
         done = owners.wait(publishing) => done?,
-        () = tell_waits(&producer, timeout, json) => Ok(()),
+        () = report_retries(&producer, timeout, json) => Ok(()),
     }
 }
 
@@ -125,7 +125,7 @@ pub(super) fn headers(pairs: &[String]) -> Result<Vec<(String, String)>, Failure
 }
 
 /// Builds the event for `--data` or `--file`. Returns `None` if neither was given.
-fn single/*=>single_event*/(publish: &Publish, defaults: &Defaults) -> Result<Option<Event>, Failure> {
+fn single_event(publish: &Publish, defaults: &Defaults) -> Result<Option<Event>, Failure> {
     let data = match (&publish.data, &publish.file) {
         (Some(data), _) => Bytes::from(data.clone()),
         (None, Some(path)) => {
@@ -141,7 +141,7 @@ fn single/*=>single_event*/(publish: &Publish, defaults: &Defaults) -> Result<Op
 }
 
 /// Describes how a consumer group handled the event.
-fn outcome/*=>describe_outcome*/(handled: &Handled) -> String {
+fn describe_outcome(handled: &Handled) -> String {
     let Handled { group, reason, result, .. } = handled;
     match handled.outcome() {
         HandledAs::Acked if !reason.is_empty() => format!("group {group} handled the event; {reason}"),
@@ -158,7 +158,7 @@ fn outcome_name(handled: &Handled) -> String {
 }
 
 /// Publishes the event of `--if-offset` or `--if-absent`.
-async fn conditional/*=>publish_conditional*/(
+async fn publish_conditional(
     client: &Client,
     publish: &Publish,
     event: Event,
@@ -182,19 +182,32 @@ async fn conditional/*=>publish_conditional*/(
     print_receipt(&event, receipt, ack == Ack::Handled, output)
 }
 
-async fn one/*=>publish_one*/(producer: &Producer, event: Event, awaits_handled: bool, output: &mut Output) -> Result<(), Failure> {
+async fn publish_one(
+    producer: &Producer,
+    event: Event,
+    awaits_handled: bool,
+    output: &mut Output,
+) -> Result<(), Failure> {
     let receipt = producer.send(event.clone()).await?.await?;
     producer.close().await?;
     print_receipt(&event, receipt, awaits_handled, output)
 }
 
 /// Prints the receipt of a single event. `awaits_handled` is true with `--ack handled`.
-fn print_receipt(event: &Event, receipt: EventReceipt, awaits_handled: bool, output: &mut Output) -> Result<(), Failure> {
+fn print_receipt(
+    event: &Event,
+    receipt: EventReceipt,
+    awaits_handled: bool,
+    output: &mut Output,
+) -> Result<(), Failure> {
     let Event { key, deliver_at_ms, .. } = event;
     if let Some(ticket) = receipt.ticket {
-        let sentence =
-            format!("ticket {}/{ticket}: the event will be delivered at {}", receipt.partition, date(*deliver_at_ms));
-        return output.say(&line(1, key, &Ok(receipt)), sentence);
+        let sentence = format!(
+            "ticket {}/{ticket}: the event will be delivered at {}",
+            receipt.partition,
+            format_time(*deliver_at_ms)
+        );
+        return output.print_result(&receipt_json(1, key, &Ok(receipt)), sentence);
     }
     let offset = receipt.offset.map_or_else(|| "not yet known".to_owned(), |offset| offset.to_string());
     let nodes = receipt.batch.fsynced_nodes.join(", ");
@@ -210,13 +223,13 @@ fn print_receipt(event: &Event, receipt: EventReceipt, awaits_handled: bool, out
         _ if awaits_handled => sentence += "; NOT handled by all groups yet",
         _ => {}
     }
-    let outcomes = receipt.handled.iter().filter(|_| receipt.batch.ack() == Ack::Handled).map(outcome);
+    let outcomes = receipt.handled.iter().filter(|_| receipt.batch.ack() == Ack::Handled).map(describe_outcome);
     let lines: Vec<String> = std::iter::once(sentence).chain(outcomes).collect();
-    output.say_lines(&line(1, key, &Ok(receipt)), &lines)
+    output.print_result_lines(&receipt_json(1, key, &Ok(receipt)), &lines)
 }
 
 /// Builds the `--json` output line for one event.
-fn line/*=>receipt_json*/(row: u64, key: &[u8], result: &Result<EventReceipt, weft_sdk::Error>) -> Value {
+fn receipt_json(row: u64, key: &[u8], result: &Result<EventReceipt, weft_sdk::Error>) -> Value {
     let mut object = Map::new();
     object.insert("row".into(), row.into());
     encode::put(&mut object, "key", key);
@@ -261,11 +274,11 @@ fn line/*=>receipt_json*/(row: u64, key: &[u8], result: &Result<EventReceipt, we
 }
 
 /// Outstanding receipts, in input order.
-struct Receipts/*=>PendingReceipts*/ {
+struct PendingReceipts {
     waiting: VecDeque<(u64, Bytes, Pending)>,
 }
 
-impl Receipts {
+impl PendingReceipts {
     /// Prints the receipts that have arrived, in order. Waits for more while over `pending_max` are outstanding.
     async fn print(&mut self, pending_max: usize, output: &mut Output) -> Result<(), Failure> {
         loop {
@@ -273,7 +286,7 @@ impl Receipts {
             let Some((row, key, pending)) = self.waiting.front_mut() else { return Ok(()) };
             let result = if full { Some(pending.await) } else { pending.now_or_never() };
             let Some(result) = result else { return Ok(()) };
-            output.line(line(*row, key, &result))?;
+            output.line(receipt_json(*row, key, &result))?;
             self.waiting.pop_front();
         }
     }
@@ -284,14 +297,14 @@ struct InputSummary {
     /// Events handed to the producer.
     count: u64,
     interrupted: bool,
-    bad/*=>error*/: Option<InputError>,
+    error: Option<InputError>,
 }
 
-async fn many/*=>publish_many*/(producer: &Producer, mut rows: input::Rows, output: &mut Output) -> Result<(), Failure> {
+async fn publish_many(producer: &Producer, mut rows: input::Rows, output: &mut Output) -> Result<(), Failure> {
     let started = Instant::now();
     let progress = progress(output.json);
-    let mut receipts = Receipts { waiting: VecDeque::new() };
-    let sent = take(producer, &mut rows, &mut receipts, &progress, output).await?;
+    let mut receipts = PendingReceipts { waiting: VecDeque::new() };
+    let sent = send_rows(producer, &mut rows, &mut receipts, &progress, output).await?;
     drop(rows);
     // After Ctrl-C, still wait for the events already sent to the producer. A second Ctrl-C exits immediately.
     let closing = async {
@@ -307,11 +320,11 @@ async fn many/*=>publish_many*/(producer: &Producer, mut rows: input::Rows, outp
     progress.finish_and_clear();
     let published = producer.published();
     if let Err(error) = closed {
-        return Err(Failure::from(error).and(&tally(&published, sent.count)));
+        return Err(Failure::from(error).and(&summarize_failures(&published, sent.count)));
     }
     let events = published.events;
     let seconds = started.elapsed().as_secs_f64();
-    if let Some(InputError { row, failure }) = sent.bad {
+    if let Some(InputError { row, failure }) = sent.error {
         let before = format!("published {} before the error", plural(events, "event"));
         return Err(match row {
             None if events == 0 => failure.and("nothing was published"),
@@ -334,7 +347,7 @@ async fn many/*=>publish_many*/(producer: &Producer, mut rows: input::Rows, outp
 }
 
 /// Summarizes the results of `count` events, some of which failed.
-fn tally/*=>summarize_failures*/(published: &Published, count: u64) -> String {
+fn summarize_failures(published: &Published, count: u64) -> String {
     let Published { events, failed, unknown } = published;
     let mut text = format!("published {events} of {}", plural(count, "event"));
     if *failed > 0 {
@@ -347,14 +360,14 @@ fn tally/*=>summarize_failures*/(published: &Published, count: u64) -> String {
 }
 
 /// Sends rows to the producer until the input ends, a row is invalid, a publish fails or the user presses Ctrl-C.
-async fn take/*=>send_rows*/(
+async fn send_rows(
     producer: &Producer,
     rows: &mut input::Rows,
-    receipts: &mut Receipts,
+    receipts: &mut PendingReceipts,
     progress: &ProgressBar,
     output: &mut Output,
 ) -> Result<InputSummary, Failure> {
-    let mut summary = InputSummary { count: 0, interrupted: false, bad: None };
+    let mut summary = InputSummary { count: 0, interrupted: false, error: None };
     let stop = tokio::signal::ctrl_c();
     tokio::pin!(stop);
     loop {
@@ -364,14 +377,14 @@ async fn take/*=>send_rows*/(
             // The producer failed permanently, for example because its topic was deleted. `close` returns the error.
             _ = producer.ended() => return Ok(summary),
             // Flush when idle: a program that feeds rows one at a time expects each receipt before it closes the input.
-            () = tokio::time::sleep(QUIET), if !receipts.waiting.is_empty() || output.is_dirty() => {
+            () = tokio::time::sleep(IDLE_FLUSH_DELAY), if !receipts.waiting.is_empty() || output.is_dirty() => {
                 receipts.print(RECEIPTS_WAITING_MAX, output).await?;
                 output.flush()?;
                 continue;
             }
             chunk = rows.recv() => match chunk {
                 Some(Ok(chunk)) => chunk,
-                Some(Err(bad)) => { summary.bad = Some(bad); return Ok(summary); }
+                Some(Err(bad)) => { summary.error = Some(bad); return Ok(summary); }
                 None => return Ok(summary),
             },
         };
@@ -388,7 +401,7 @@ async fn take/*=>send_rows*/(
                     return Ok(summary);
                 }
                 let failure = Failure::from(error).context(&format!("row {number}"));
-                summary.bad = Some(InputError { row: Some(number), failure });
+                summary.error = Some(InputError { row: Some(number), failure });
                 return Ok(summary);
             }
             summary.count += 1;
@@ -404,11 +417,11 @@ async fn take/*=>send_rows*/(
 }
 
 /// Warns on stderr when the producer keeps retrying because of the same error. Never returns.
-async fn tell_waits/*=>report_retries*/(producer: &Producer, timeout: Duration, json: bool) {
+async fn report_retries(producer: &Producer, timeout: Duration, json: bool) {
     let mut previous = None;
     let mut reported = None;
     loop {
-        tokio::time::sleep(TELL_WAITS_AFTER).await;
+        tokio::time::sleep(RETRY_REPORT_INTERVAL).await;
         let retry_error = producer.waits_for();
         let code = retry_error.as_ref().map(weft_sdk::Error::code);
         // Report only an error seen at two consecutive checks. A normal failover is shorter than that.

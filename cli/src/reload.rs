@@ -8,14 +8,14 @@ use tokio::signal::unix::Signal;
 use tokio::sync::Notify;
 
 use super::args::Start;
-use super::config::{self, Examined};
+use super::config::{self, CheckedConfig};
 use super::failure::Failure;
 use super::supervisor::Supervisor;
 use weft_node::LogLevels;
 use weft_node::config::Config;
 
 /// The only key that can change at run time. Certificates are reloaded from their files, which needs no key to change.
-const LIVE/*=>RELOADABLE_KEY*/: &str = "log.filter";
+const RELOADABLE_KEY: &str = "log.filter";
 
 /// The state that the SIGHUP handler needs.
 pub(super) struct Reload {
@@ -25,34 +25,36 @@ pub(super) struct Reload {
     pub(super) config: Config,
     pub(super) levels: LogLevels,
     /// Triggers a reload of the certificate files.
-    pub(super) look/*=>reload_certificates*/: Arc<Notify>,
+    pub(super) reload_certificates: Arc<Notify>,
     pub(super) supervisor: Supervisor,
 }
 
 impl Reload {
     /// Reloads the configuration on every SIGHUP, for the life of the process.
-    pub(super) async fn mind/*=>run*/(mut self, mut hangups: Signal) {
+    pub(super) async fn run(mut self, mut hangups: Signal) {
         let supervisor = self.supervisor.clone();
         while hangups.recv().await.is_some() {
-            supervisor.around_reload(self.once()).await;
+            supervisor.around_reload(self.reload_once()).await;
         }
     }
 
-    async fn once/*=>reload_once*/(&mut self) {
+    async fn reload_once(&mut self) {
         let start = self.start.clone();
-        let read = tokio::task::spawn_blocking(move || config::examine(&start).map(|Examined { config, .. }| config));
+        let read =
+            tokio::task::spawn_blocking(move || config::examine(&start).map(|CheckedConfig { config, .. }| config));
         match read.await.unwrap_or_else(|error| Err(Failure::failed(error.to_string()))) {
-            Ok(config) => self.take(&config),
+            Ok(config) => self.apply(&config),
             Err(failure) => {
                 tracing::error!("SIGHUP: the configuration is invalid and was not applied: {}", failure.message)
             }
         }
     }
 
-    fn take/*=>apply*/(&mut self, new: &Config) {
-        self.look.notify_waiters();
+    fn apply(&mut self, new: &Config) {
+        self.reload_certificates.notify_waiters();
         let changed = changed(&self.config, new);
-        let (live, needs_restart): (Vec<String>, Vec<String>) = changed.into_iter().partition(|key| key == LIVE);
+        let (live, needs_restart): (Vec<String>, Vec<String>) =
+            changed.into_iter().partition(|key| key == RELOADABLE_KEY);
         if !live.is_empty() {
             match self.levels.set(&new.log.filter) {
                 Ok(()) => self.config.log.filter.clone_from(&new.log.filter),
@@ -65,7 +67,10 @@ impl Reload {
             if live.is_empty() { "unchanged" } else { "updated" },
         );
         if !needs_restart.is_empty() {
-            tracing::warn!(keys = needs_restart.join(", "), "SIGHUP: these changed keys take effect only after a restart");
+            tracing::warn!(
+                keys = needs_restart.join(", "),
+                "SIGHUP: these changed keys take effect only after a restart"
+            );
         }
     }
 }

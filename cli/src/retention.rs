@@ -10,7 +10,7 @@ use super::failure::Failure;
 use super::output::plural;
 
 /// Converts the flags to a `Retention`. Flags that were not given stay `None`.
-pub(super) fn of/*=>from_flags*/(flags: RetentionFlags) -> Retention {
+pub(super) fn from_flags(flags: RetentionFlags) -> Retention {
     Retention {
         age_ms: flags.age,
         partition_bytes: flags.bytes,

@@ -14,9 +14,9 @@ use super::failure::Failure;
 use super::output::{Output, plural};
 
 /// Interval between progress checks.
-const LOOK_EVERY/*=>POLL_INTERVAL*/: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Rebalancing is considered complete after this long without a move. The cluster plans moves twice a second.
-const STILL_AFTER/*=>SETTLE_TIME*/: Duration = Duration::from_secs(2);
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// A drain that makes no progress for this long prints the cluster's problems.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
 
@@ -31,7 +31,7 @@ pub(super) async fn drain(
     if undo {
         cluster.undrain(node).await?;
         let text = format_args!("cancelled the drain of node {node}; it will be assigned replicas again");
-        return output.say(&json!({"node": node, "draining": false}), text);
+        return output.print_result(&json!({"node": node, "draining": false}), text);
     }
     let warnings = cluster.drain(node).await?;
     if !output.json {
@@ -39,11 +39,15 @@ pub(super) async fn drain(
     }
     if detach {
         let text = format_args!("draining node {node}; follow the progress with `weft cluster members`");
-        return output.say(&json!({"node": node, "draining": true, "drained": false, "warnings": warnings}), text);
+        return output
+            .print_result(&json!({"node": node, "draining": true, "drained": false, "warnings": warnings}), text);
     }
-    let moved = drained(cluster, node, timeout, output.json).await?;
+    let moved = wait_until_drained(cluster, node, timeout, output.json).await?;
     let object = json!({"node": node, "draining": true, "drained": true, "moved": moved, "warnings": warnings});
-    output.say(&object, format_args!("drained node {node}: moved {} to other nodes", plural(moved, "assignment")))
+    output.print_result(
+        &object,
+        format_args!("drained node {node}: moved {} to other nodes", plural(moved, "assignment")),
+    )
 }
 
 /// `weft cluster remove`.
@@ -60,12 +64,12 @@ pub(super) async fn remove(
         if !output.json {
             warnings.iter().for_each(|warning| eprintln!("weft: {warning}"));
         }
-        moved = drained(cluster, node, timeout, output.json).await?;
+        moved = wait_until_drained(cluster, node, timeout, output.json).await?;
     }
     cluster.remove(node).await?;
     let stops = if is_alive { ", which is shutting down" } else { "" };
     let text = format_args!("removed node {node}{stops}; its data directory can no longer be used");
-    output.say(&json!({"node": node, "removed": true, "moved": moved}), text)
+    output.print_result(&json!({"node": node, "removed": true, "moved": moved}), text)
 }
 
 /// `weft cluster replace`.
@@ -76,10 +80,10 @@ pub(super) async fn replace(
     output: &mut Output,
 ) -> Result<(), Failure> {
     cluster.replace(old, new).await?;
-    let moved = drained(cluster, old, timeout, output.json).await?;
+    let moved = wait_until_drained(cluster, old, timeout, output.json).await?;
     cluster.remove(old).await?;
     let text = format_args!("replaced node {old} with {new}; the data directory of {old} can no longer be used");
-    output.say(&json!({"node": old, "successor": new, "removed": true, "moved": moved}), text)
+    output.print_result(&json!({"node": old, "successor": new, "removed": true, "moved": moved}), text)
 }
 
 /// `weft cluster rebalance`.
@@ -87,13 +91,13 @@ pub(super) async fn rebalance(cluster: &Cluster, watch: bool, output: &mut Outpu
     let leaders = cluster.rebalance().await?;
     if !watch {
         let text = format!("transferring the leadership of {}", plural(leaders, "shard"));
-        return output.say(&json!({"leaders_moved": leaders}), text);
+        return output.print_result(&json!({"leaders_moved": leaders}), text);
     }
     let mut previous: BTreeMap<u32, Shard> = BTreeMap::new();
     let mut last_move = Instant::now();
-    let bar = bar(output.json);
+    let bar = progress_bar(output.json);
     let mut total = 0;
-    while last_move.elapsed() < STILL_AFTER {
+    while last_move.elapsed() < SETTLE_TIME {
         let members = cluster.members().await?;
         let up = |name: &str| members.iter().any(|member| member.name == name && is_up(member));
         let moves =
@@ -110,22 +114,22 @@ pub(super) async fn rebalance(cluster: &Cluster, watch: bool, output: &mut Outpu
         bar.suspend(|| {
             for shard in shards {
                 if let Some(before) = previous.get(&shard.shard) {
-                    show(before, &shard, output)?;
+                    print_shard_changes(before, &shard, output)?;
                 } else if !shard.moving.is_empty() {
-                    show(&Shard { moving: Vec::new(), ..shard.clone() }, &shard, output)?;
+                    print_shard_changes(&Shard { moving: Vec::new(), ..shard.clone() }, &shard, output)?;
                 }
                 previous.insert(shard.shard, shard);
             }
             output.flush()
         })?;
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     bar.finish_and_clear();
-    output.say(&json!({"event": "done"}), "rebalancing is complete")
+    output.print_result(&json!({"event": "done"}), "rebalancing is complete")
 }
 
 /// Prints the changes to a shard's replicas and leader between two polls.
-fn show/*=>print_shard_changes*/(before: &Shard, now: &Shard, output: &mut Output) -> Result<(), Failure> {
+fn print_shard_changes(before: &Shard, now: &Shard, output: &mut Output) -> Result<(), Failure> {
     let shard = now.shard;
     if now.moving != before.moving && !now.moving.is_empty() {
         let (go, come): (Vec<_>, Vec<_>) = now.moving.iter().cloned().partition(|node| now.replicas.contains(node));
@@ -135,14 +139,15 @@ fn show/*=>print_shard_changes*/(before: &Shard, now: &Shard, output: &mut Outpu
             _ => format!("removing a replica from {}", go.join(", ")),
         };
         let object = json!({"event": "moving", "shard": shard, "come": come, "go": go});
-        output.say(&object, format_args!("shard {shard}: {text}"))?;
+        output.print_result(&object, format_args!("shard {shard}: {text}"))?;
     } else if now.replicas != before.replicas {
         let object = json!({"event": "moved", "shard": shard, "replicas": now.replicas});
-        output.say(&object, format_args!("shard {shard}: replicas are now on {}", now.replicas.join(", ")))?;
+        output.print_result(&object, format_args!("shard {shard}: replicas are now on {}", now.replicas.join(", ")))?;
     }
     if now.owner != before.owner && !now.owner.is_empty() {
         let object = json!({"event": "leader", "shard": shard, "owner": now.owner, "before": before.owner});
-        output.say(&object, format_args!("shard {shard}: leader is now {} (was {})", now.owner, before.owner))?;
+        output
+            .print_result(&object, format_args!("shard {shard}: leader is now {} (was {})", now.owner, before.owner))?;
     }
     Ok(())
 }
@@ -158,7 +163,7 @@ pub(super) async fn upgrade(command: Upgrade, cluster: &Cluster, output: &mut Ou
             true => format!("the cluster runs at feature level {now}, the highest that its nodes support"),
             false => format!("the cluster now runs at feature level {now}; older versions can no longer join"),
         };
-        return output.say(&json!({"feature_level": now, "before": level}), text);
+        return output.print_result(&json!({"feature_level": now, "before": level}), text);
     }
     let next = members.iter().map(|member| member.feature_level_max).min().unwrap_or(level).max(level);
     if output.json {
@@ -192,7 +197,7 @@ async fn member(cluster: &Cluster, name: &str) -> Result<Option<Member>, Failure
 }
 
 /// Counts a member's assignments: shard replicas, service instances and its registry vote.
-pub(super) fn held/*=>assignment_count*/(member: &Member) -> u64 {
+pub(super) fn assignment_count(member: &Member) -> u64 {
     u64::from(member.replicas) + u64::from(member.instances) + u64::from(member.voter)
 }
 
@@ -200,8 +205,13 @@ pub(super) fn held/*=>assignment_count*/(member: &Member) -> u64 {
 ///
 /// # Errors
 /// Fails with `DEADLINE` after `timeout`. The drain continues in the cluster.
-async fn drained/*=>wait_until_drained*/(cluster: &Cluster, node: &str, timeout: Option<Duration>, json: bool) -> Result<u64, Failure> {
-    let bar = bar(json);
+async fn wait_until_drained(
+    cluster: &Cluster,
+    node: &str,
+    timeout: Option<Duration>,
+    json: bool,
+) -> Result<u64, Failure> {
+    let bar = progress_bar(json);
     let started = Instant::now();
     let mut moved_last = Instant::now();
     let mut reported = String::new();
@@ -213,7 +223,7 @@ async fn drained/*=>wait_until_drained*/(cluster: &Cluster, node: &str, timeout:
         if !member.draining && member.successor.is_empty() {
             return Err(Failure::failed(format!("the drain of node {node} was cancelled by another client")));
         }
-        let left = held(&member);
+        let left = assignment_count(&member);
         total = total.max(left);
         if member.draining && left == 0 {
             bar.finish_and_clear();
@@ -244,15 +254,15 @@ async fn drained/*=>wait_until_drained*/(cluster: &Cluster, node: &str, timeout:
         }
         if timeout.is_some_and(|timeout| started.elapsed() >= timeout) {
             bar.finish_and_clear();
-            let late = Failure::late(&format!("node {node} was not drained"), timeout.unwrap_or_default());
+            let late = Failure::timed_out(&format!("node {node} was not drained"), timeout.unwrap_or_default());
             return Err(late.and(&format!("the drain continues, with {left} of {} left", plural(total, "assignment"))));
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Creates a progress bar on stderr. It is hidden with `--json` or if stderr is not a terminal.
-fn bar/*=>progress_bar*/(json: bool) -> ProgressBar {
+fn progress_bar(json: bool) -> ProgressBar {
     if json || !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }

@@ -18,38 +18,39 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
     let schedules = client.schedules();
     match command {
         Command::Create(create) => {
-            let created = schedules.create(of(*create)?).await?;
-            if let Some(warning) = past(&created) {
+            let created = schedules.create(build_schedule(*create)?).await?;
+            if let Some(warning) = past_time_warning(&created) {
                 eprintln!("weft: {warning}");
             }
-            let text = format!("schedule {} publishes to {} {}", created.name, created.topic, when(&created));
-            output.say(&object(&created), text)
+            let text =
+                format!("schedule {} publishes to {} {}", created.name, created.topic, describe_timing(&created));
+            output.print_result(&schedule_json(&created), text)
         }
         Command::List => list(&schedules.list().await?, output),
         Command::Describe { name } => describe(&schedules.describe(&name).await?, output),
         Command::Pause { name } => {
             let schedule = schedules.pause(&name, true).await?;
-            output.say(&object(&schedule), format_args!("paused schedule {name}"))
+            output.print_result(&schedule_json(&schedule), format_args!("paused schedule {name}"))
         }
         Command::Resume { name } => {
             let schedule = schedules.pause(&name, false).await?;
-            output.say(&object(&schedule), format_args!("resumed schedule {name}"))
+            output.print_result(&schedule_json(&schedule), format_args!("resumed schedule {name}"))
         }
         Command::Delete { name } => {
             schedules.delete(&name).await?;
-            output.say(&json!({"deleted": name}), format_args!("deleted schedule {name}"))
+            output.print_result(&json!({"deleted": name}), format_args!("deleted schedule {name}"))
         }
         Command::Fire { name } => {
             let receipt = schedules.fire(&name).await?;
             let partition = receipt.partition;
             let offset = receipt.offset();
             let fields = json!({"partition": partition, "offset": offset, "epoch": receipt.epoch});
-            output.say(&fields, format_args!("published to partition {partition} at offset {offset}"))
+            output.print_result(&fields, format_args!("published to partition {partition} at offset {offset}"))
         }
     }
 }
 
-fn of/*=>build_schedule*/(create: CreateSchedule) -> Result<Schedule, Failure> {
+fn build_schedule(create: CreateSchedule) -> Result<Schedule, Failure> {
     let when = match (create.cron, create.every, create.at) {
         (Some(expression), ..) => {
             schedule::When::Cron(Cron { expression, time_zone: create.time_zone.unwrap_or_default() })
@@ -84,23 +85,24 @@ fn of/*=>build_schedule*/(create: CreateSchedule) -> Result<Schedule, Failure> {
 }
 
 /// Returns a warning if a one-time schedule was created with a time in the past.
-fn past/*=>past_time_warning*/(schedule: &Schedule) -> Option<String> {
+fn past_time_warning(schedule: &Schedule) -> Option<String> {
     match schedule.when {
-        Some(schedule::When::AtMs(at)) if at < schedule.created_ms => {
-            Some(format!("{} is in the past, so the schedule fires immediately unless --catch-up is none", date(at)))
-        }
+        Some(schedule::When::AtMs(at)) if at < schedule.created_ms => Some(format!(
+            "{} is in the past, so the schedule fires immediately unless --catch-up is none",
+            format_time(at)
+        )),
         _ => None,
     }
 }
 
 /// Formats Unix milliseconds as an RFC 3339 timestamp in UTC.
-pub(super) fn date/*=>format_time*/(ms: i64) -> String {
+pub(super) fn format_time(ms: i64) -> String {
     let time = UNIX_EPOCH + Duration::from_millis(u64::try_from(ms).unwrap_or(0));
     humantime::format_rfc3339_millis(time).to_string()
 }
 
 /// Describes when a schedule fires, such as "every 30s".
-fn when/*=>describe_timing*/(schedule: &Schedule) -> String {
+fn describe_timing(schedule: &Schedule) -> String {
     match &schedule.when {
         Some(schedule::When::Cron(Cron { expression, time_zone })) => {
             let zone = if time_zone.is_empty() { "UTC" } else { time_zone };
@@ -109,12 +111,12 @@ fn when/*=>describe_timing*/(schedule: &Schedule) -> String {
         Some(schedule::When::EveryMs(ms)) => {
             format!("every {}", humantime::format_duration(Duration::from_millis(*ms)))
         }
-        Some(schedule::When::AtMs(ms)) => format!("once, at {}", date(*ms)),
+        Some(schedule::When::AtMs(ms)) => format!("once, at {}", format_time(*ms)),
         None => "never".to_owned(),
     }
 }
 
-fn object/*=>schedule_json*/(schedule: &Schedule) -> Value {
+fn schedule_json(schedule: &Schedule) -> Value {
     let mut object = json!({
         "name": schedule.name, "topic": schedule.topic, "paused": schedule.paused, "created_ms": schedule.created_ms,
         "catch_up": match schedule.catch_up() {
@@ -141,10 +143,10 @@ fn state(schedule: &Schedule) -> &'static str {
 
 fn list(schedules: &[Schedule], output: &mut Output) -> Result<(), Failure> {
     if output.json {
-        return output.line(Value::from_iter(schedules.iter().map(object)));
+        return output.line(Value::from_iter(schedules.iter().map(schedule_json)));
     }
     let row = |schedule: &Schedule| {
-        vec![schedule.name.clone(), schedule.topic.clone(), when(schedule), state(schedule).to_owned()]
+        vec![schedule.name.clone(), schedule.topic.clone(), describe_timing(schedule), state(schedule).to_owned()]
     };
     output.table(&["schedule", "topic", "fires", "state"], schedules.iter().map(row).collect())
 }
@@ -153,7 +155,7 @@ fn describe(description: &ScheduleDescription, output: &mut Output) -> Result<()
     let ScheduleDescription { schedule, partition, next_ms, ticks, last_ms } = description;
     let schedule = schedule.clone().unwrap_or_default();
     if output.json {
-        let mut fields = object(&schedule);
+        let mut fields = schedule_json(&schedule);
         fields["partition"] = json!(partition);
         fields["next_ms"] = json!(next_ms);
         fields["ticks"] = json!(ticks);
@@ -164,15 +166,16 @@ fn describe(description: &ScheduleDescription, output: &mut Output) -> Result<()
         "{} publishes to {} {}, {}",
         schedule.name,
         schedule.topic,
-        when(&schedule),
+        describe_timing(&schedule),
         state(&schedule)
     ))?;
-    let next = next_ms.map_or_else(|| "no further runs".to_owned(), |next| format!("next run at {}", date(next)));
+    let next =
+        next_ms.map_or_else(|| "no further runs".to_owned(), |next| format!("next run at {}", format_time(next)));
     let next = if schedule.paused { "no runs until resumed".to_owned() } else { next };
     let so_far = match ticks {
         None => "the partition's owner is unreachable".to_owned(),
         Some(0) => "not fired yet".to_owned(),
-        Some(ticks) => format!("fired {}, last for {}", plural(ticks, "time"), date(*last_ms)),
+        Some(ticks) => format!("fired {}, last for {}", plural(ticks, "time"), format_time(*last_ms)),
     };
     output.line(format_args!("partition {partition}; {so_far}; {next}"))
 }
@@ -196,15 +199,21 @@ mod tests {
             headers: vec![header.to_owned()],
             catch_up: "last".into(),
         };
-        let event = of(create("weft-reply-to=topic/default/answers")).expect("a schedule").event.expect("its event");
+        let event = build_schedule(create("weft-reply-to=topic/default/answers"))
+            .expect("a schedule")
+            .event
+            .expect("its event");
         assert_eq!(event.headers["weft-reply-to"], "topic/default/answers");
-        assert!(of(create("weft-reply-to")).is_err_and(|failure| failure.message.contains("NAME=VALUE")));
+        assert!(build_schedule(create("weft-reply-to")).is_err_and(|failure| failure.message.contains("NAME=VALUE")));
     }
 
     #[test]
     fn warns_about_time_in_the_past() {
         let at = |ms| Schedule { when: Some(schedule::When::AtMs(ms)), created_ms: 5_000, ..Schedule::default() };
-        assert!(past(&at(1_000)).is_some_and(|warning| warning.starts_with("1970-01-01T00:00:01.000Z is in the past")));
-        assert_eq!(past(&at(9_000)), None);
+        assert!(
+            past_time_warning(&at(1_000))
+                .is_some_and(|warning| warning.starts_with("1970-01-01T00:00:01.000Z is in the past"))
+        );
+        assert_eq!(past_time_warning(&at(9_000)), None);
     }
 }

@@ -25,13 +25,13 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
         Command::Set { topic, schema } => {
             let set = schemas.set(&topic, definition(&schema)?, rule(&schema)).await?;
             let text = format!("topic {topic} now validates events against schema version {}", set.version);
-            output.say(&object(&set), text)
+            output.print_result(&schema_json(&set), text)
         }
         Command::Show { topic, version } => show(&schemas.describe(&topic, version).await?, output),
         Command::List => list(&schemas.list().await?, output),
         Command::Delete { topic } => {
             schemas.delete(&topic).await?;
-            output.say(&json!({"deleted": topic}), format_args!("deleted the schema of topic {topic}"))
+            output.print_result(&json!({"deleted": topic}), format_args!("deleted the schema of topic {topic}"))
         }
         Command::Check { topic, is_schema: true, file, .. } => {
             let version = schemas.check_next(&topic, definition(&file)?, rule(&file)).await?;
@@ -39,7 +39,7 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
                 0 => format!("the schema is valid as the first schema of topic {topic}"),
                 version => format!("the schema is compatible with version {version} of topic {topic}"),
             };
-            output.say(&json!({"fits": true, "version": version}), text)
+            output.print_result(&json!({"fits": true, "version": version}), text)
         }
         Command::Check { topic, content_type, file, .. } => {
             let datacontenttype = content_type.unwrap_or_default();
@@ -49,7 +49,7 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
                 0 => format!("topic {topic} has no schema and accepts any event"),
                 version => format!("the data is valid for schema version {version} of topic {topic}"),
             };
-            output.say(&json!({"fits": true, "version": version}), text)
+            output.print_result(&json!({"fits": true, "version": version}), text)
         }
     }
 }
@@ -165,7 +165,7 @@ fn kind(schema: &Schema) -> Option<&Kind> {
     schema.definition.as_ref()?.kind.as_ref()
 }
 
-fn object/*=>schema_json*/(schema: &Schema) -> Value {
+fn schema_json(schema: &Schema) -> Value {
     let mut object = json!({
         "topic": schema.topic, "version": schema.version, "first_version": schema.first_version,
         "compatibility": compatibility(schema), "created_ms": schema.created_ms,
@@ -200,7 +200,7 @@ fn object/*=>schema_json*/(schema: &Schema) -> Value {
 
 fn list(schemas: &[Schema], output: &mut Output) -> Result<(), Failure> {
     if output.json {
-        return output.line(Value::from_iter(schemas.iter().map(object)));
+        return output.line(Value::from_iter(schemas.iter().map(schema_json)));
     }
     let row = |schema: &Schema| {
         let kind = match kind(schema) {
@@ -216,7 +216,7 @@ fn list(schemas: &[Schema], output: &mut Output) -> Result<(), Failure> {
 /// Prints only the schema, so that stdout can be redirected to a file.
 fn show(schema: &Schema, output: &mut Output) -> Result<(), Failure> {
     if output.json {
-        return output.line(object(schema));
+        return output.line(schema_json(schema));
     }
     match kind(schema) {
         Some(Kind::JsonSchema(text)) => output.document(text.trim_end()),

@@ -9,9 +9,9 @@ use super::args::{TargetFlags, TlsFlags, TokenFlags};
 use super::failure::Failure;
 
 /// The node to connect to if none is specified.
-const SERVER/*=>DEFAULT_SERVER*/: &str = "127.0.0.1:7400";
+const DEFAULT_SERVER: &str = "127.0.0.1:7400";
 /// The namespace to use if none is specified.
-const NAMESPACE/*=>DEFAULT_NAMESPACE*/: &str = "default";
+const DEFAULT_NAMESPACE: &str = "default";
 /// Timeout for the first connection and for each request, including retries.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout per node for opening a channel for service calls.
@@ -21,9 +21,9 @@ const STARTUP_GRACE: Duration = Duration::from_secs(5);
 /// Lower bound on the request timeout of `lazy_client`.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// How long a request must be blocked before the reason is printed.
-const TELL_AFTER/*=>REPORT_AFTER*/: Duration = Duration::from_secs(2);
+const REPORT_AFTER: Duration = Duration::from_secs(2);
 /// Interval between connection attempts, and between checks for blocked requests.
-const LOOK_EVERY/*=>POLL_INTERVAL*/: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The cluster, credentials and namespace that a command uses.
 pub(crate) struct Target {
@@ -41,8 +41,8 @@ impl Target {
     /// Builds a target from the flags, with defaults for those that are not set.
     pub(crate) fn new(flags: TargetFlags) -> Target {
         let TargetFlags { server, tls, token, namespace } = flags;
-        let servers = if server.is_empty() { vec![SERVER.to_owned()] } else { server };
-        Target { servers, tls, token, namespace: namespace.unwrap_or_else(|| NAMESPACE.to_owned()) }
+        let servers = if server.is_empty() { vec![DEFAULT_SERVER.to_owned()] } else { server };
+        Target { servers, tls, token, namespace: namespace.unwrap_or_else(|| DEFAULT_NAMESPACE.to_owned()) }
     }
 
     /// Connects to the first node that responds.
@@ -52,18 +52,18 @@ impl Target {
 
     /// Like `connect`, but limits the connection and each request to `timeout`.
     pub(crate) async fn connect_within(&self, timeout: Duration) -> Result<Client, Failure> {
-        self.connect_telling(timeout, !super::wants_json()).await
+        self.connect_with(timeout, !super::wants_json()).await
     }
 
     /// Like `connect`, but writes nothing to stderr. For full-screen commands.
     pub(crate) async fn connect_silently(&self) -> Result<Client, Failure> {
-        self.connect_telling(TIMEOUT, false).await
+        self.connect_with(TIMEOUT, false).await
     }
 
-    async fn connect_telling/*=>connect_with*/(&self, timeout: Duration, reports_waits: bool) -> Result<Client, Failure> {
+    async fn connect_with(&self, timeout: Duration, reports_waits: bool) -> Result<Client, Failure> {
         let client = self.client()?.timeout(timeout.min(TIMEOUT)).refused_at_once().start()?;
         if reports_waits {
-            tokio::spawn(tell_waits(client.clone()));
+            tokio::spawn(report_waits(client.clone()));
         }
         let mut connected = client.connected().await;
         let grace = timeout.min(STARTUP_GRACE);
@@ -72,7 +72,7 @@ impl Target {
             eprintln!("weft: waiting up to {grace:?} for a node to accept connections");
         }
         while self.is_not_listening(&connected) && Instant::now() < deadline {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             connected = client.connected().await;
         }
         connected?;
@@ -89,12 +89,12 @@ impl Target {
 
     /// Returns a client without waiting for a connection. Each request retries for up to `timeout`, even if the nodes
     /// are not listening yet.
-    pub(crate) fn patient/*=>lazy_client*/(&self, timeout: Duration) -> Result<Client, Failure> {
+    pub(crate) fn lazy_client(&self, timeout: Duration) -> Result<Client, Failure> {
         Ok(self.client()?.timeout(timeout.clamp(TIMEOUT_MIN, TIMEOUT)).start()?)
     }
 
     /// Returns a client for one node that presents no token and no certificate. It uses TLS if the target does.
-    pub(crate) fn stranger/*=>anonymous_client*/(&self, address: &str, timeout: Duration) -> Result<Client, Failure> {
+    pub(crate) fn anonymous_client(&self, address: &str, timeout: Duration) -> Result<Client, Failure> {
         let scheme = if self.servers.iter().any(|server| server.starts_with("https://")) { "https://" } else { "" };
         let tls = self.tls.clone().anonymous().tls().map_err(Failure::invalid)?;
         Ok(Client::builder()
@@ -147,16 +147,16 @@ impl Target {
 }
 
 /// Prints to stderr why a request is blocked, after `REPORT_AFTER` and whenever the reason changes. Never returns.
-async fn tell_waits/*=>report_waits*/(client: Client) {
+async fn report_waits(client: Client) {
     let mut since: Option<Instant> = None;
     let mut reported = String::new();
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let Some(reason) = client.waits_for() else {
             since = None;
             continue;
         };
-        if since.get_or_insert_with(Instant::now).elapsed() >= TELL_AFTER && reason != reported {
+        if since.get_or_insert_with(Instant::now).elapsed() >= REPORT_AFTER && reason != reported {
             eprintln!("weft: waiting: {reason}");
             reported = reason;
         }

@@ -19,7 +19,7 @@ use super::args::Service as Command;
 use super::call_stats::{CallReport, SUMMARY_COLUMNS};
 use super::failure::Failure;
 use super::output::{Output, plural};
-use super::schedule::date;
+use super::schedule::format_time;
 use super::server::Target;
 use super::slots::SlotReport;
 use weft_api::checks::thrift_text;
@@ -33,7 +33,7 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
         Command::Register(register) => register::run(&register, &client, output).await,
         Command::Deregister { name, address } => {
             client.services().deregister(&name, &address).await?;
-            output.say(&json!({"deregistered": address}), format_args!("deregistered {address} from {name}"))
+            output.print_result(&json!({"deregistered": address}), format_args!("deregistered {address} from {name}"))
         }
         Command::List => list(&client.services().list().await?, &CallReport::fetch(&client, "").await, output),
         Command::Describe { name } => describe(&client, &name, output).await,
@@ -54,13 +54,13 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
             }
             client.services().delete(&name).await?;
             let object = json!({"deleted": name, "instances": instances});
-            output.say(&object, format_args!("deleted service {name} and {counted}"))
+            output.print_result(&object, format_args!("deleted service {name} and {counted}"))
         }
     }
 }
 
 /// Fails unless `name` is an HTTP service, the only kind that is routed by host and path.
-fn has_routes/*=>require_http_service*/(name: &str) -> Result<(), Failure> {
+fn require_http_service(name: &str) -> Result<(), Failure> {
     match name.starts_with(HTTP) {
         true => Ok(()),
         false => Err(Failure::invalid(format!(
@@ -136,7 +136,7 @@ fn check_name(check: &HealthCheck) -> String {
 }
 
 /// Returns the table cells for an instance's health check, TTL and metadata.
-fn how/*=>registration_cells*/(instance: &Instance) -> Vec<String> {
+fn registration_cells(instance: &Instance) -> Vec<String> {
     let check = instance.check.as_ref().map_or_else(
         || "?".to_owned(),
         |check| format!("{} every {:?}", check_name(check), Duration::from_millis(check.interval_ms.into())),
@@ -154,7 +154,7 @@ fn how/*=>registration_cells*/(instance: &Instance) -> Vec<String> {
 fn health_of(instance: &Instance) -> String {
     let since = match instance.health_since_ms {
         0 => String::new(),
-        ms => format!(" (since {})", date(ms)),
+        ms => format!(" (since {})", format_time(ms)),
     };
     if instance.healthy { format!("healthy{since}") } else { format!("out: {}{since}", instance.reason) }
 }
@@ -228,7 +228,7 @@ fn print_instances(
             if instance.tls { "yes" } else { "no" }.to_owned(),
             problem.unwrap_or_else(|| health_of(instance)),
         ];
-        row.extend(how(instance));
+        row.extend(registration_cells(instance));
         row
     };
     let columns = ["address", "home", "zone", "weight", "tls", "health", "check", "ttl", "metadata"];
@@ -244,7 +244,7 @@ mod tests {
         let check = HealthCheck { kind: Some(Kind::HttpPath("/z".into())), interval_ms: 2_000, ..Default::default() };
         let metadata = [("b", "2"), ("a", "1")].map(|(name, value)| (name.to_owned(), value.to_owned()));
         let instance = Instance { check: Some(check), ttl_ms: 0, metadata: metadata.into(), ..Default::default() };
-        assert_eq!(how(&instance), ["http:/z every 2s", "none", "a=1,b=2"]);
+        assert_eq!(registration_cells(&instance), ["http:/z every 2s", "none", "a=1,b=2"]);
         assert_eq!(instance_json(&instance)["check"], "http:/z");
         assert_eq!(health_of(&Instance { healthy: true, ..Instance::default() }), "healthy");
         let out = Instance { reason: "refused".into(), health_since_ms: 1_700_000_000_000, ..Instance::default() };

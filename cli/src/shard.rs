@@ -13,7 +13,7 @@ use weft_storage::{DumpReport, dump};
 pub(crate) fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
     let Command::Dump { dir } = command;
     // Lock the directory: files that a running node is writing would look corrupt.
-    let _lock = hold(&dir)?;
+    let _lock = lock_data_dir(&dir)?;
     let report = dump(&OsDisk, &dir)?;
     if output.json {
         let object = serde_json::to_value(&report);
@@ -27,7 +27,7 @@ pub(crate) fn run(command: Command, output: &mut Output) -> Result<(), Failure> 
 ///
 /// # Errors
 /// Fails if a running node holds the lock.
-pub(super) fn hold/*=>lock_data_dir*/(dir: &Path) -> Result<Option<Box<dyn Send + Sync>>, Failure> {
+pub(super) fn lock_data_dir(dir: &Path) -> Result<Option<Box<dyn Send + Sync>>, Failure> {
     let path = dir.join("LOCK");
     if !OsDisk.exists(&path) {
         return Ok(None);
@@ -102,11 +102,11 @@ mod tests {
     #[test]
     fn refuses_data_dir_of_running_node() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        assert!(hold(dir.path()).is_ok_and(|lock| lock.is_none()), "there is no lock file to lock");
+        assert!(lock_data_dir(dir.path()).is_ok_and(|lock| lock.is_none()), "there is no lock file to lock");
         let node = OsDisk.lock(&dir.path().join("LOCK")).expect("lock");
-        let refused = hold(dir.path()).err().expect("the directory is locked");
+        let refused = lock_data_dir(dir.path()).err().expect("the directory is locked");
         assert!(refused.message.contains("is in use by a running node"), "{}", refused.message);
         drop(node);
-        assert!(hold(dir.path()).is_ok_and(|lock| lock.is_some()));
+        assert!(lock_data_dir(dir.path()).is_ok_and(|lock| lock.is_some()));
     }
 }

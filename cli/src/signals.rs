@@ -7,16 +7,16 @@ use std::task::Poll;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The signals that ask a command to shut down.
-pub(crate) struct Stops/*=>ShutdownSignals*/(Vec<Signal>);
+pub(crate) struct ShutdownSignals(Vec<Signal>);
 
-impl Stops {
+impl ShutdownSignals {
     /// Handles a node's shutdown signals, SIGINT and SIGTERM. As PID 1 in a container, a process ignores signals for
     /// which it has no handler.
     ///
     /// # Errors
     /// Fails if a handler cannot be installed.
-    pub(crate) fn of_node/*=>for_node*/() -> io::Result<Stops> {
-        Stops::of(&[SignalKind::interrupt(), SignalKind::terminate()])
+    pub(crate) fn for_node() -> io::Result<ShutdownSignals> {
+        ShutdownSignals::install(&[SignalKind::interrupt(), SignalKind::terminate()])
     }
 
     /// Handles the signals that would otherwise kill `weft dev` or `weft top`, so that they can clean up. If the parent
@@ -24,7 +24,7 @@ impl Stops {
     ///
     /// # Errors
     /// Fails if a handler cannot be installed.
-    pub(crate) fn of_dev/*=>for_interactive*/() -> io::Result<Stops> {
+    pub(crate) fn for_interactive() -> io::Result<ShutdownSignals> {
         let mut kinds = vec![
             SignalKind::interrupt(),
             SignalKind::terminate(),
@@ -37,11 +37,11 @@ impl Stops {
         if !hangup_is_ignored(&status) {
             kinds.push(SignalKind::hangup());
         }
-        Stops::of(&kinds)
+        ShutdownSignals::install(&kinds)
     }
 
-    fn of/*=>install*/(kinds: &[SignalKind]) -> io::Result<Stops> {
-        kinds.iter().map(|kind| signal(*kind)).collect::<io::Result<_>>().map(Stops)
+    fn install(kinds: &[SignalKind]) -> io::Result<ShutdownSignals> {
+        kinds.iter().map(|kind| signal(*kind)).collect::<io::Result<_>>().map(ShutdownSignals)
     }
 
     /// Waits for the next signal. Resolves immediately if one has arrived since the last call.

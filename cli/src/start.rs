@@ -7,34 +7,40 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::args::Start;
-use super::config::{self, Examined};
+use super::config::{self, CheckedConfig};
 use super::failure::Failure;
 use super::reload::Reload;
-use super::signals::{self, Stops};
+use super::signals::{self, ShutdownSignals};
 use super::supervisor::Supervisor;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
 
 /// Time allowed beyond `node.stop_timeout` for the final checkpoint and cleanup. The process then exits, because a hung
 /// node is useless and its supervisor might otherwise wait for hours.
-const LAST_TIMEOUT/*=>EXIT_GRACE*/: Duration = Duration::from_secs(60);
+const EXIT_GRACE: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run(start: Start) -> Result<(), Failure> {
-    let mut shutdown = Stops::of_node()?;
+    let mut shutdown = ShutdownSignals::for_node()?;
     let hangups = signals::hangups()?;
-    let Examined { mut config, shares, .. } = config::examine(&start)?;
+    let CheckedConfig { mut config, shares, .. } = config::examine(&start)?;
     let levels = weft_node::start_log(&config.log).map_err(Failure::invalid)?;
     let supervisor = Supervisor::default();
     let reload_certificates = Arc::new(Notify::new());
-    let reload = Reload { start, config: config.clone(), levels, look: reload_certificates.clone(), supervisor: supervisor.clone() };
-    tokio::spawn(reload.mind(hangups));
+    let reload = Reload {
+        start,
+        config: config.clone(),
+        levels,
+        reload_certificates: reload_certificates.clone(),
+        supervisor: supervisor.clone(),
+    };
+    tokio::spawn(reload.run(hangups));
     for warning in &config.deprecations {
         tracing::warn!("{warning}");
     }
-    if let Some(reductions) = shares.cut(&config) {
+    if let Some(reductions) = shares.describe_reductions(&config) {
         tracing::warn!("{reductions}");
     }
-    shares.bound(&mut config);
+    shares.apply_to(&mut config);
     if std::env::var("WEFT_NODE__ZONE").is_ok_and(|zone| zone.is_empty()) {
         let zone = &config.node.zone;
         tracing::warn!(
@@ -44,7 +50,7 @@ pub(crate) async fn run(start: Start) -> Result<(), Failure> {
         );
     }
     let stop = CancellationToken::new();
-    let stop_max = config.node.stop_timeout + LAST_TIMEOUT;
+    let stop_max = config.node.stop_timeout + EXIT_GRACE;
     tokio::spawn({
         let stop = stop.clone();
         let supervisor = supervisor.clone();
@@ -60,11 +66,13 @@ pub(crate) async fn run(start: Start) -> Result<(), Failure> {
         }
     });
     if config.telemetry.stages {
-        weft_host::stage::count();
+        weft_host::stage::enable();
     }
     let host = Arc::new(Production::serving(Arc::new(OsDisk), config.node.threads())?);
     supervisor.watch(config.node.admin_listen);
-    weft_node::run_reloading(config, host, stop, reload_certificates).await.map_err(|error| Failure::failed(format!("{error:#}")))
+    weft_node::run_reloading(config, host, stop, reload_certificates)
+        .await
+        .map_err(|error| Failure::failed(format!("{error:#}")))
 }
 
 /// Returns the flags that were given, as (flag, configuration key, value).

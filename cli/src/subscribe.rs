@@ -8,8 +8,8 @@ use weft_sdk::{Consumer, Event, Observer, StartAt};
 use super::args::Subscribe;
 use super::encode;
 use super::failure::Failure;
-use super::output::{Output, QUIET};
-use super::owners::Owners;
+use super::output::{IDLE_FLUSH_DELAY, Output};
+use super::owners::OwnerMonitor;
 use super::server::Target;
 use super::template::Template;
 
@@ -17,16 +17,16 @@ use super::template::Template;
 const CREDIT: u64 = 256;
 
 /// The output format of an event.
-pub(super) enum Form/*=>EventFormat*/ {
+pub(super) enum EventFormat {
     /// Partition, offset, key and data. With `--json`, all fields.
-    Whole/*=>Full*/,
+    Full,
     /// Only the data.
     Raw,
     Template(Template),
 }
 
 /// An event to print, with its position.
-pub(super) struct Line/*=>EventLine*/<'a> {
+pub(super) struct EventLine<'a> {
     pub(super) partition: u32,
     pub(super) offset: u64,
     /// `None` for a key lookup, which does not report it.
@@ -53,11 +53,11 @@ pub(crate) async fn run(subscribe: Subscribe, target: &Target, output: &mut Outp
     if subscribe.until_end {
         subscriber = subscriber.until_end();
     }
-    let mut owners = Owners::new(&client, &subscribe.topic, subscribe.partition, subscribe.until_end);
+    let mut owners = OwnerMonitor::new(&client, &subscribe.topic, subscribe.partition, subscribe.until_end);
     let form = match (&subscribe.format, subscribe.raw) {
-        (Some(template), _) => Form::Template(template.clone()),
-        (None, true) => Form::Raw,
-        (None, false) => Form::Whole,
+        (Some(template), _) => EventFormat::Template(template.clone()),
+        (None, true) => EventFormat::Raw,
+        (None, false) => EventFormat::Full,
     };
     let count = subscribe.count.unwrap_or(u64::MAX);
     if count == 0 {
@@ -82,12 +82,12 @@ fn start(subscribe: &Subscribe) -> Option<StartAt> {
 
 async fn observe(
     mut observer: Observer,
-    owners: &mut Owners,
+    owners: &mut OwnerMonitor,
     count: u64,
-    form: &Form,
+    form: &EventFormat,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let mut stop = pin!(told_to_stop());
+    let mut stop = pin!(stop_requested());
     let mut printed = 0;
     let mut skipped = 0;
     while printed < count {
@@ -95,7 +95,7 @@ async fn observe(
             biased;
             () = &mut stop => break,
             observed = owners.wait(observer.next()) => observed??,
-            () = tokio::time::sleep(QUIET), if output.is_dirty() => { output.flush()?; continue; }
+            () = tokio::time::sleep(IDLE_FLUSH_DELAY), if output.is_dirty() => { output.flush()?; continue; }
         };
         if observer.skipped() > skipped {
             eprintln!("weft: skipped stored records that are not valid events: {}", observer.skipped() - skipped);
@@ -106,26 +106,26 @@ async fn observe(
         let partition = observed.partition;
         let offset = observed.offset;
         let epoch = observed.epoch;
-        print(&Line { partition, offset, epoch: Some(epoch), attempt: None, event: &event }, form, output)?;
+        print(&EventLine { partition, offset, epoch: Some(epoch), attempt: None, event: &event }, form, output)?;
         printed += 1;
     }
     Ok(())
 }
 
 /// Resolves on Ctrl-C or when stdout is closed.
-async fn told_to_stop/*=>stop_requested*/() {
-    tokio::select! { _ = tokio::signal::ctrl_c() => {}, () = Output::reader_gone() => {} }
+async fn stop_requested() {
+    tokio::select! { _ = tokio::signal::ctrl_c() => {}, () = Output::stdout_closed() => {} }
 }
 
 /// Prints a group's events, and acks each one only after it has been flushed to stdout.
 async fn consume(
     mut consumer: Consumer,
-    owners: &mut Owners,
+    owners: &mut OwnerMonitor,
     count: u64,
-    form: &Form,
+    form: &EventFormat,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let mut stop = pin!(told_to_stop());
+    let mut stop = pin!(stop_requested());
     let mut printed = 0;
     // Events that are printed but not yet flushed, and therefore not yet acked.
     let mut handled = Vec::new();
@@ -134,13 +134,13 @@ async fn consume(
             biased;
             () = &mut stop => break,
             delivery = owners.wait(consumer.next()) => delivery??,
-            () = tokio::time::sleep(QUIET), if output.is_dirty() => { ack(&mut handled, output)?; continue; }
+            () = tokio::time::sleep(IDLE_FLUSH_DELAY), if output.is_dirty() => { ack(&mut handled, output)?; continue; }
         };
         let partition = delivery.partition;
         let offset = delivery.offset;
         let epoch = delivery.epoch;
         let attempt = Some(delivery.attempt);
-        print(&Line { partition, offset, epoch: Some(epoch), attempt, event: &delivery.event }, form, output)?;
+        print(&EventLine { partition, offset, epoch: Some(epoch), attempt, event: &delivery.event }, form, output)?;
         handled.push(delivery.handle);
         // Ack after a quarter of the credit, so that the node does not run out of it.
         if handled.len() as u64 >= CREDIT / 4 {
@@ -176,14 +176,14 @@ fn raw_header_json(header: &weft_sdk::RawHeader) -> Value {
     Value::Object(object)
 }
 
-pub(super) fn print(line: &Line<'_>, form: &Form, output: &mut Output) -> Result<(), Failure> {
-    let Line { partition, offset, epoch, attempt, event } = line;
+pub(super) fn print(line: &EventLine<'_>, form: &EventFormat, output: &mut Output) -> Result<(), Failure> {
+    let EventLine { partition, offset, epoch, attempt, event } = line;
     match form {
-        Form::Raw => return output.bytes(&event.data),
-        Form::Template(template) => {
-            return output.bytes(&template.fill(*partition, *offset, epoch.unwrap_or_default(), event));
+        EventFormat::Raw => return output.bytes(&event.data),
+        EventFormat::Template(template) => {
+            return output.bytes(&template.render(*partition, *offset, epoch.unwrap_or_default(), event));
         }
-        Form::Whole => {}
+        EventFormat::Full => {}
     }
     if !output.json {
         let key = encode::show(&event.key);

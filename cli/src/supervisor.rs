@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use sd_notify::NotifyState;
 
-use super::health::{self, Question};
+use super::health::{self, ProbeKind};
 
 /// Interval between readiness probes during startup.
-const STARTING_LOOK/*=>STARTUP_PROBE_INTERVAL*/: Duration = Duration::from_millis(250);
+const STARTUP_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval between readiness probes after startup. These only update the text in `systemctl status`.
-const SERVING_LOOK/*=>STATUS_PROBE_INTERVAL*/: Duration = Duration::from_secs(10);
+const STATUS_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// Number of keep-alive pings to send per watchdog timeout.
-const SIGNS_PER_TIMEOUT/*=>PINGS_PER_TIMEOUT*/: u32 = 3;
+const PINGS_PER_TIMEOUT: u32 = 3;
 
 /// The service manager that started this process. Without `NOTIFY_SOCKET`, all notifications are no-ops.
 #[derive(Clone, Debug, Default)]
@@ -29,26 +29,26 @@ impl Supervisor {
         if std::env::var_os("NOTIFY_SOCKET").is_none() {
             return;
         }
-        tokio::spawn(self.clone().tell_readiness(admin_listen));
+        tokio::spawn(self.clone().report_readiness(admin_listen));
         if let Some(timeout) = sd_notify::watchdog_enabled() {
-            tokio::spawn(give_signs(timeout / SIGNS_PER_TIMEOUT));
+            tokio::spawn(ping_watchdog(timeout / PINGS_PER_TIMEOUT));
         }
     }
 
-    async fn tell_readiness/*=>report_readiness*/(self, admin_listen: SocketAddr) {
+    async fn report_readiness(self, admin_listen: SocketAddr) {
         let mut reported = String::new();
         loop {
-            let ready = health::ask(admin_listen, Question::Ready).await;
+            let ready = health::probe(admin_listen, ProbeKind::Ready).await;
             let status = ready.as_ref().err().map_or("ready", String::as_str);
             if status != reported {
-                tell(&[NotifyState::Status(status)]);
+                notify(&[NotifyState::Status(status)]);
                 reported = status.to_owned();
             }
             if ready.is_ok() && !self.serving.swap(true, Ordering::Relaxed) {
-                tell(&[NotifyState::Ready]);
+                notify(&[NotifyState::Ready]);
             }
             let serving = self.serving.load(Ordering::Relaxed);
-            tokio::time::sleep(if serving { SERVING_LOOK } else { STARTING_LOOK }).await;
+            tokio::time::sleep(if serving { STATUS_PROBE_INTERVAL } else { STARTUP_PROBE_INTERVAL }).await;
         }
     }
 
@@ -57,18 +57,18 @@ impl Supervisor {
         // Skip both during startup, because `READY=1` would mark the node ready too early.
         let is_serving = self.serving.load(Ordering::Relaxed);
         match NotifyState::monotonic_usec_now() {
-            Ok(now) if is_serving => tell(&[NotifyState::Reloading, now]),
+            Ok(now) if is_serving => notify(&[NotifyState::Reloading, now]),
             _ => {}
         }
         reload.await;
         if is_serving {
-            tell(&[NotifyState::Ready]);
+            notify(&[NotifyState::Ready]);
         }
     }
 
     /// Reports that the node is shutting down gracefully.
     pub(super) fn stopping(&self) {
-        tell(&[
+        notify(&[
             NotifyState::Stopping,
             NotifyState::Status("stopping: transferring leadership and finishing in-flight requests"),
         ]);
@@ -77,15 +77,15 @@ impl Supervisor {
 
 /// Pings the watchdog. This shares a runtime with the tasks that peers depend on, so the pings stop if those tasks are
 /// starved.
-async fn give_signs/*=>ping_watchdog*/(every: Duration) {
+async fn ping_watchdog(every: Duration) {
     let mut due = tokio::time::interval(every.max(Duration::from_millis(1)));
     loop {
         due.tick().await;
-        tell(&[NotifyState::Watchdog]);
+        notify(&[NotifyState::Watchdog]);
     }
 }
 
-fn tell/*=>notify*/(states: &[NotifyState<'_>]) {
+fn notify(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         tracing::warn!(%error, "cannot notify the service manager");
     }

@@ -14,7 +14,7 @@ pub(crate) async fn run(args: Tap, target: &Target, output: &mut Output) -> Resu
     tokio::select! {
         ended = follow(args, target, output) => ended,
         _ = tokio::signal::ctrl_c() => Ok(()),
-        () = Output::reader_gone() => Ok(()),
+        () = Output::stdout_closed() => Ok(()),
     }
 }
 
@@ -33,7 +33,7 @@ async fn follow(args: Tap, target: &Target, output: &mut Output) -> Result<(), F
     while remaining > 0 {
         let batch = tap.next_batch().await?;
         for call in batch.calls.iter().take(usize::try_from(remaining).unwrap_or(usize::MAX)) {
-            output.say(&call_json(call), call_line(call))?;
+            output.print_result(&call_json(call), call_line(call))?;
             remaining -= 1;
         }
         output.flush()?;

@@ -56,7 +56,7 @@ impl std::str::FromStr for Template {
 
 impl Template {
     /// Renders an event. The key and the data are copied byte for byte.
-    pub(super) fn fill/*=>render*/(&self, partition: u32, offset: u64, epoch: u64, event: &Event) -> Vec<u8> {
+    pub(super) fn render(&self, partition: u32, offset: u64, epoch: u64, event: &Event) -> Vec<u8> {
         let mut line = Vec::new();
         for piece in &self.0 {
             match piece {
@@ -94,7 +94,7 @@ mod tests {
     fn renders_fields_and_preserves_bytes() {
         let event =
             Event { key: "k".into(), data: vec![0xff, b'{'].into(), time_ms: 1_700_000_000_123, ..Event::default() };
-        let fill = |text: &str| text.parse::<Template>().expect("a template").fill(1, 22, 3, &event);
+        let fill = |text: &str| text.parse::<Template>().expect("a template").render(1, 22, 3, &event);
         assert_eq!(fill("{partition}/{offset}\\t{key}"), b"1/22\tk");
         assert_eq!(fill("\\{{data}}"), b"{\xff{}");
         assert_eq!(fill("{time}"), b"2023-11-14T22:13:20.123Z");

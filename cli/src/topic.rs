@@ -11,7 +11,7 @@ use super::args::Topic as Command;
 use super::encode;
 use super::failure::Failure;
 use super::output::{Output, plural};
-use super::owners::Owners;
+use super::owners::OwnerMonitor;
 use super::retention;
 use super::server::Target;
 
@@ -24,7 +24,8 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
                 partitions,
                 event_bytes_max,
                 dedup_window_ms: dedup_window,
-                retention: Some(retention::of(retention)).filter(|retention| *retention != Retention::default()),
+                retention: Some(retention::from_flags(retention))
+                    .filter(|retention| *retention != Retention::default()),
                 partitioner: partitioner.value().into(),
                 ..CreateTopicRequest::default()
             };
@@ -35,12 +36,12 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
                     let differs = differs(&topic, &request);
                     let sentence =
                         format!("topic {name} already exists with {}{differs}", plural(topic.partitions, "partition"));
-                    return output.say(&topic_json(&topic), sentence);
+                    return output.print_result(&topic_json(&topic), sentence);
                 }
                 Err(error) => return Err(error.into()),
             };
             let sentence = format!("created topic {} with {}", topic.name, plural(topic.partitions, "partition"));
-            output.say(&topic_json(&topic), sentence)
+            output.print_result(&topic_json(&topic), sentence)
         }
         Command::Configure { name, event_bytes_max, dedup_window, retention: flags } => {
             let mut topic = Topic::default();
@@ -56,13 +57,13 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
                     _ => format!("deduplicates events by ID for {}", window(&topic)),
                 });
             }
-            let requested = retention::of(flags);
+            let requested = retention::from_flags(flags);
             if requested != Retention::default() {
                 topic = client.topics().retention(&name, requested).await?;
                 changes.push(retention::text(&topic));
                 retention::warn(&client, &topic).await?;
             }
-            output.say(&topic_json(&topic), format_args!("topic {name} {}", changes.join(", and ")))
+            output.print_result(&topic_json(&topic), format_args!("topic {name} {}", changes.join(", and ")))
         }
         Command::List => list(&client.topics().list().await?, output),
         Command::Describe { name } => {
@@ -73,10 +74,10 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
         Command::Dump { name, partition } => dump(&client, &name, partition, output).await,
         Command::Delete { name, yes } => {
             if !yes {
-                agreed(&client, &name, output).await?;
+                confirm_delete(&client, &name, output).await?;
             }
             client.topics().delete(&name).await?;
-            output.say(&json!({"deleted": name}), format_args!("deleted topic {name}"))
+            output.print_result(&json!({"deleted": name}), format_args!("deleted topic {name}"))
         }
     }
 }
@@ -118,7 +119,7 @@ fn differs(topic: &Topic, request: &CreateTopicRequest) -> String {
 
 /// Asks for confirmation before deleting a topic. Skips the prompt with `--json` or without a terminal, so that scripts
 /// do not block.
-async fn agreed/*=>confirm_delete*/(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
+async fn confirm_delete(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
     if output.json || !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
         return Ok(());
     }
@@ -274,7 +275,7 @@ async fn dump(client: &Client, name: &str, partition: Option<u32>, output: &mut 
     };
     for partition in partitions {
         let subscriber = client.subscriber(name).partition(partition).start(StartAt::Earliest).until_end();
-        let mut owners = Owners::new(client, name, Some(partition), true);
+        let mut owners = OwnerMonitor::new(client, name, Some(partition), true);
         let mut observer = owners.wait(subscriber.observe()).await??;
         while let Some(observed) = owners.wait(observer.next()).await?? {
             let event = observed.event()?;

@@ -23,10 +23,10 @@ pub(crate) async fn run(
         i64::try_from(now.saturating_sub(since).as_millis()).unwrap_or(i64::MAX)
     });
     let found = target.connect().await?.cluster().decisions(&about.join(":"), since_ms).await?;
-    if output.json { output.line(object(&found)) } else { tell(&found, output) }
+    if output.json { output.line(decisions_json(&found)) } else { print_decisions(&found, output) }
 }
 
-fn object/*=>decisions_json*/(found: &Decisions) -> Value {
+fn decisions_json(found: &Decisions) -> Value {
     let decisions = found.decisions.iter().map(|it| {
         json!({
             "at_ms": it.at_ms, "node": it.node, "text": it.text, "shards": it.shards, "registry": it.registry,
@@ -36,7 +36,7 @@ fn object/*=>decisions_json*/(found: &Decisions) -> Value {
     json!({"now": found.now, "decisions": Value::from_iter(decisions), "silent": found.silent})
 }
 
-fn tell/*=>print_decisions*/(found: &Decisions, output: &mut Output) -> Result<(), Failure> {
+fn print_decisions(found: &Decisions, output: &mut Output) -> Result<(), Failure> {
     for sentence in &found.now {
         output.line(sentence)?;
     }

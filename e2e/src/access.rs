@@ -2,15 +2,15 @@
 //! end when the token expires or is revoked at another node.
 
 mod certificates;
-mod doors/*=>operations*/;
 mod identity;
 mod instances;
 mod jwt;
 mod kafka;
 mod login;
 mod matrix;
+mod operations;
+mod probe;
 mod table;
-mod visit/*=>probe*/;
 
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -20,12 +20,12 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use weft_e2e::cluster::{Cluster, SMALL_FOLDERS, weft};
+use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS, weft};
 use weft_sdk::{Ack, Client, ErrorCode, StartAt, Token, event};
 
 use self::instances::Instances;
-use self::visit::{Ports, Shown, Visit};
-use crate::frame;
+use self::probe::{Credential, Ports, Probe};
+use crate::harness;
 use crate::report::Report;
 
 /// The longest wait for any condition.
@@ -43,11 +43,11 @@ pub(crate) enum Break {
 }
 
 /// The command-line arguments of the check.
-pub(crate) type Args = frame::Args<Break>;
+pub(crate) type Args = harness::Args<Break>;
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let mut report = frame::report("access", args.how);
+    let mut report = harness::report("access", args.how);
     if let Err(error) = start(&args, &mut report).await {
         report.fail(format!("{error:#}"));
     }
@@ -69,16 +69,16 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
     let authorities = certificates::Authorities::make(directory.path())?;
     let tls = authorities.variables();
     let tls: Vec<(&str, &str)> = tls.iter().map(|(name, value)| (&**name, &**value)).collect();
-    let variables = [&variables[..], &provider.variables()?, &tls, &SMALL_FOLDERS].concat();
+    let variables = [&variables[..], &provider.variables()?, &tls, &SMALL_DATA_DIRS].concat();
     let cluster = Cluster::start_with(3, &variables).await?;
     let check = async |cluster: &mut Cluster, report: &mut Report| {
         let nodes = cluster.addresses();
         let cli = |args: &[&str]| weft(&[&["--server", &nodes[0], "--token-file", admin], args].concat());
-        for topic in ["orders", "salaries"].into_iter().chain(doors::TOPICS) {
+        for topic in ["orders", "salaries"].into_iter().chain(operations::TOPICS) {
             cli(&["topic", "create", topic])?;
         }
-        cli(&["topic", "create", doors::KEYED, "--compacted"])?;
-        cli(&["publish", doors::KEYED, "--key", "k", "--data", "v"])?;
+        cli(&["topic", "create", operations::KEYED, "--compacted"])?;
+        cli(&["publish", operations::KEYED, "--key", "k", "--data", "v"])?;
         cli(&["role", "set", "reader", "--allow", "subscribe", "--topic", "ord*"])?;
         let token = cli(&["token", "create", "cart", "--role", "reader"])?.trim().to_owned();
         refused_tokens_change_nothing(&cli, report)?;
@@ -88,32 +88,34 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         by_http(&nodes[1], &token, report).await?;
         by_thrift(&cluster.thrift_addresses()[1], &token, directory.path(), report)?;
         by_console(&cluster.admin_addresses()[1], &token, report).await?;
-        let took = revoked(&nodes, &token, admin).await?;
+        let took = revocation_delay(&nodes, &token, admin).await?;
         report.within("revoked_s", took, REVOCATION_MAX);
         let instances = Instances::start(&cli).await?;
         weft(&["--server", &nodes[1], "--token-file", admin, "grant", "add", "admin", certificates::HOLDER])?;
         at_an_edge(cluster, admin, &instances, report).await?;
         identity::handlers(&cli, &instances).await?;
-        let administrator = Shown::Token(std::fs::read_to_string(admin)?.trim().to_owned());
-        let probe = Visit::new(&Ports::of(cluster, 0), administrator, &instances.served);
+        let administrator = Credential::Token(std::fs::read_to_string(admin)?.trim().to_owned());
+        let probe = Probe::new(&Ports::of(cluster, 0), administrator, &instances.served);
         identity::client_certificate(&cli, &authorities.own, probe).await?;
         // Run these three concurrently, because each waits for a token or a certificate to expire.
         let certified = certificates::check(authorities, cluster.ca_file()?, Ports::of(cluster, 1), instances.served);
         let certified = tokio::spawn(certified);
-        let (took, checked) =
-            tokio::join!(Box::pin(ended(&nodes, admin)), Box::pin(jwt::check(&mut provider, cluster, &cli, report)));
+        let (took, checked) = tokio::join!(
+            Box::pin(expiry_delay(&nodes, admin)),
+            Box::pin(jwt::check(&mut provider, cluster, &cli, report))
+        );
         report.within("ended_s", took?, REVOCATION_MAX);
         checked?;
         let (table, took) = certified.await??;
         table.end("certificates", report);
         report.within("certificate_ended_s", took, REVOCATION_MAX);
         audited(&cli, &token).await?;
-        bounded(cli)?;
-        crowded(&nodes[0], admin, &cli).await?;
-        filled(cli)?;
+        topic_and_publish_quotas(cli)?;
+        connection_quota(&nodes[0], admin, &cli).await?;
+        storage_quota(cli)?;
         no_token_is_logged(cluster)
     };
-    frame::on(cluster, args.keep, report, check).await;
+    harness::run_on(cluster, args.keep, report, check).await;
     Ok(())
 }
 
@@ -161,7 +163,7 @@ async fn known_everywhere(nodes: &[String], token: &str) -> Result<()> {
 }
 
 /// Reports a failure unless `outcome` is an error that contains `words`.
-fn refused/*=>expect_rejected*/(report: &mut Report, case: &str, outcome: Result<String>, words: &str) {
+fn expect_rejected(report: &mut Report, case: &str, outcome: Result<String>, words: &str) {
     let message = outcome.err().map(|error| format!("{error:#}"));
     report.check(message.as_ref().is_some_and(|message| message.contains(words)), || format!("{case}: {message:?}"));
 }
@@ -171,7 +173,7 @@ fn refused_tokens_change_nothing(cli: &impl Fn(&[&str]) -> Result<String>, repor
     let before = lists()?;
     let create = ["token", "create", "cart", "--role", "reader", "--role", "admin"];
     for (wrong, words) in [(["--role", "nosuch"], "there is no role"), (["--group", "node:n1"], "is not allowed")] {
-        refused(report, "a token with a wrong name in it", cli(&[&create[..], &wrong].concat()), words);
+        expect_rejected(report, "a token with a wrong name in it", cli(&[&create[..], &wrong].concat()), words);
         let after = lists()?;
         report.check(after == before, || format!("a token with {wrong:?} has left {after:?}"));
     }
@@ -181,11 +183,16 @@ fn refused_tokens_change_nothing(cli: &impl Fn(&[&str]) -> Result<String>, repor
 fn by_command_line(node: &str, token: &str, report: &mut Report) {
     let cli = |args: &[&str]| weft(&[&["--server", node], args].concat());
     let publish = ["publish", "orders", "--data", "x"];
-    refused(report, "an unauthenticated publish", cli(&publish), "send a token");
-    refused(report, "a publish of a reader", cli(&[&["--token", token], &publish[..]].concat()), "may not publish to");
+    expect_rejected(report, "an unauthenticated publish", cli(&publish), "send a token");
+    expect_rejected(
+        report,
+        "a publish of a reader",
+        cli(&[&["--token", token], &publish[..]].concat()),
+        "may not publish to",
+    );
     let other = ["--token", token, "subscribe", "salaries", "--from", "earliest", "--until-end"];
-    refused(report, "a subscription to another topic", cli(&other), "may not subscribe to");
-    refused(
+    expect_rejected(report, "a subscription to another topic", cli(&other), "may not subscribe to");
+    expect_rejected(
         report,
         "a token made by a reader",
         cli(&["--token", token, "token", "create", "me"]),
@@ -225,7 +232,7 @@ fn by_thrift(address: &str, token: &str, directory: &Path, report: &mut Report) 
     let idl = idl.to_str().context("the path is not UTF-8")?;
     let cli =
         |more: &[&str]| weft(&[&["thrift", "call", "Weft", "ping", "--idl", idl, "--address", address], more].concat());
-    refused(report, "an unauthenticated Thrift call", cli(&[]), "authentication is required");
+    expect_rejected(report, "an unauthenticated Thrift call", cli(&[]), "authentication is required");
     let pinged = cli(&["--token", token]);
     report.check(pinged.is_ok(), || format!("a Thrift call with a token: {pinged:?}"));
     Ok(())
@@ -262,7 +269,7 @@ async fn by_console(node: &str, token: &str, report: &mut Report) -> Result<()> 
 }
 
 /// Returns how long an observer on one node stays open after its token is revoked on another.
-async fn revoked/*=>revocation_delay*/(nodes: &[String], token: &str, admin: &str) -> Result<Duration> {
+async fn revocation_delay(nodes: &[String], token: &str, admin: &str) -> Result<Duration> {
     let reader = Client::builder().servers([&nodes[2]]).token(Token::new(token)?).connect().await?;
     let mut observer = reader.subscriber("orders").start(StartAt::Earliest).observe().await.context("observe")?;
     let writer = Client::builder().servers([&nodes[0]]).token(Token::read(admin)?).connect().await?;
@@ -306,7 +313,7 @@ async fn audited(cli: &impl Fn(&[&str]) -> Result<String>, token: &str) -> Resul
 }
 
 /// The topic quota rejects further topics. The publish quota delays publishes, and rejects those that would time out.
-fn bounded/*=>topic_and_publish_quotas*/(cli: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
+fn topic_and_publish_quotas(cli: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
     cli(&["namespace", "quota", "set", "shop", "--topics", "1", "--publish-bytes", "8kB/s"])?;
     cli(&["--namespace", "shop", "topic", "create", "carts"])?;
     let second = cli(&["--namespace", "shop", "topic", "create", "stock"]);
@@ -331,7 +338,7 @@ fn bounded/*=>topic_and_publish_quotas*/(cli: impl Fn(&[&str]) -> Result<String>
 }
 
 /// The connection quota rejects further connections until one closes.
-async fn crowded/*=>connection_quota*/(node: &str, admin: &str, cli: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
+async fn connection_quota(node: &str, admin: &str, cli: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
     cli(&["namespace", "quota", "set", "shop", "--connections", "1"])?;
     let client = Client::builder().servers([node]).namespace("shop").token(Token::read(admin)?).connect().await?;
     client
@@ -346,7 +353,7 @@ async fn crowded/*=>connection_quota*/(node: &str, admin: &str, cli: impl Fn(&[&
 }
 
 /// A namespace over its storage quota rejects events until one of its topics is deleted.
-fn filled/*=>storage_quota*/(cli: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
+fn storage_quota(cli: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
     cli(&["namespace", "quota", "set", "shop", "--stored-bytes", "10kB"])?;
     let publish = |timeout| cli(&["--namespace", "shop", "publish", "carts", "--data", "x", "--timeout", timeout]);
     let since = Instant::now();
@@ -364,7 +371,7 @@ fn filled/*=>storage_quota*/(cli: impl Fn(&[&str]) -> Result<String>) -> Result<
 
 /// Returns how long an observer stayed open after its token expired, and checks that another node then rejects the
 /// token.
-async fn ended/*=>expiry_delay*/(nodes: &[String], admin: &str) -> Result<Duration> {
+async fn expiry_delay(nodes: &[String], admin: &str) -> Result<Duration> {
     let administrator = Client::builder().servers([&nodes[0]]).token(Token::read(admin)?).connect().await?;
     administrator.access().grant("reader", "ci").await.context("grant a role")?;
     let earliest = SystemTime::now() + TTL - Duration::from_millis(1);

@@ -17,7 +17,7 @@ pub use crate::ports::free_ports;
 const HEALTHY_MAX: Duration = Duration::from_secs(180);
 /// Makes each node preallocate 68 MiB at startup instead of the default 320. That also speeds up checks that copy or
 /// read whole data directories.
-pub const SMALL_FOLDERS/*=>SMALL_DATA_DIRS*/: [(&str, &str); 2] =
+pub const SMALL_DATA_DIRS: [(&str, &str); 2] =
     [("WEFT_STORAGE__JOURNAL_SLOT_BYTES", "16 MiB"), ("WEFT_STORAGE__BALLAST_BYTES", "4 MiB")];
 
 /// Gives each node a Kafka listener, as does any other `WEFT_KAFKA__` variable.
@@ -28,12 +28,12 @@ pub const KAFKA_LISTENER: (&str, &str) = ("WEFT_KAFKA__NAMESPACE", "default");
 pub struct Cluster {
     nodes: Vec<Node>,
     /// The number of nodes that bootstrap the cluster. Later ones join it.
-    founders/*=>bootstrap_nodes*/: usize,
+    bootstrap_nodes: usize,
     dir: TempDir,
     /// The nodes' environment variables.
     variables: Vec<(String, String)>,
     /// The data directories of the first nodes, if they are not in `dir`.
-    folders/*=>data_dirs*/: Vec<PathBuf>,
+    data_dirs: Vec<PathBuf>,
     /// A command that receives a node's command line and executes it. Empty for none.
     wrapper: Vec<String>,
     /// A `weft` of another version to start nodes with, instead of the one beside this executable.
@@ -66,7 +66,7 @@ struct Node {
 impl Cluster {
     /// Creates a CA and `count` nodes with small data directories, starts them, and waits until the cluster is healthy.
     pub async fn start(count: usize) -> Result<Cluster> {
-        Cluster::start_with(count, &SMALL_FOLDERS).await
+        Cluster::start_with(count, &SMALL_DATA_DIRS).await
     }
 
     /// Like `start`, but with only these `WEFT_*` environment variables.
@@ -99,9 +99,9 @@ impl Cluster {
     /// Starts one node per relay. The nodes reach each other only through the relays, which can therefore partition them.
     pub async fn start_relayed(relays: Vec<RelayedPeer>, variables: &[(&str, &str)]) -> Result<Cluster> {
         let mut cluster = Cluster::start_with(0, variables).await?;
-        cluster.founders = relays.len();
+        cluster.bootstrap_nodes = relays.len();
         cluster.relays = relays;
-        cluster.grow(cluster.founders).await?;
+        cluster.grow(cluster.bootstrap_nodes).await?;
         Ok(cluster)
     }
 
@@ -117,8 +117,16 @@ impl Cluster {
         let directories = directories.to_vec();
         let other = other.map(Path::to_owned);
         let wrapper = wrapper.iter().map(|word| (*word).to_owned()).collect();
-        let mut cluster =
-            Cluster { nodes: Vec::new(), founders: count, dir, variables, folders: directories, wrapper, other, relays: Vec::new() };
+        let mut cluster = Cluster {
+            nodes: Vec::new(),
+            bootstrap_nodes: count,
+            dir,
+            variables,
+            data_dirs: directories,
+            wrapper,
+            other,
+            relays: Vec::new(),
+        };
         weft(&["ca", "init", "--dir", &cluster.ca()?])?;
         cluster.grow(count).await?;
         Ok(cluster)
@@ -177,10 +185,10 @@ impl Cluster {
     /// Starts (or starts again) a node.
     pub fn start_node(&mut self, index: usize) -> Result<()> {
         let root = self.dir.path();
-        let expect = self.founders.to_string();
+        let expect = self.bootstrap_nodes.to_string();
         let others = self.nodes.iter().enumerate().filter(|(other, node)| *other != index && !node.is_edge);
         let seeds: Vec<String> = others.map(|(_, node)| node.peer.clone()).collect();
-        let directory = self.folder(index);
+        let directory = self.data_dir(index);
         let node = &mut self.nodes[index];
         let log = OpenOptions::new().create(true).append(true).open(root.join(format!("{}.log", node.name)))?;
         let program = self.other.clone().map_or_else(binary, Ok)?;
@@ -277,7 +285,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The node is still running after `timeout`, or was killed by a signal.
-    pub async fn ended/*=>wait_for_exit*/(&mut self, index: usize, timeout: Duration) -> Result<i32> {
+    pub async fn wait_for_exit(&mut self, index: usize, timeout: Duration) -> Result<i32> {
         let node = &mut self.nodes[index];
         let process = node.process.as_mut().context("the node was started")?;
         let deadline = Instant::now() + timeout;
@@ -294,8 +302,8 @@ impl Cluster {
     }
 
     /// Returns a node's data directory.
-    pub fn folder/*=>data_dir*/(&self, index: usize) -> PathBuf {
-        self.folders.get(index).cloned().unwrap_or_else(|| self.dir.path().join(&self.nodes[index].name))
+    pub fn data_dir(&self, index: usize) -> PathBuf {
+        self.data_dirs.get(index).cloned().unwrap_or_else(|| self.dir.path().join(&self.nodes[index].name))
     }
 
     /// Returns a node's log, across all its restarts.

@@ -146,7 +146,9 @@ fn routes(node: &str) -> Result<()> {
 async fn hang_up(cluster: &mut Cluster) -> Result<()> {
     for count in 1..=2 {
         cluster.signal(0, Signal::HUP)?;
-        until("the node logs the reload", || Ok(cluster.log(0)?.matches("reloading certificate files").count() == count))?;
+        until("the node logs the reload", || {
+            Ok(cluster.log(0)?.matches("reloading certificate files").count() == count)
+        })?;
     }
     cluster.check_alive()?;
     weft(&["--server", &cluster.addresses()[0], "topic", "list"]).map(drop)
@@ -156,7 +158,8 @@ async fn hang_up(cluster: &mut Cluster) -> Result<()> {
 fn without_server() -> Result<()> {
     let unused_address = format!("127.0.0.1:{}", free_ports(1)?[0]);
     let began = Instant::now();
-    let refused = weft(&["--server", &unused_address, "topic", "list"]).err().context("a command without a server succeeded")?;
+    let refused =
+        weft(&["--server", &unused_address, "topic", "list"]).err().context("a command without a server succeeded")?;
     let took = began.elapsed();
     ensure!(refused.to_string().matches("nothing listens on").count() == 1, "the error lacks the reason: {refused:#}");
     ensure!(took < REFUSED_MAX, "it took {took:?} to report the refused connection");
@@ -212,7 +215,11 @@ fn dev_ends_by(signal: Signal) -> Result<()> {
 }
 
 fn is_empty(directory: &Path) -> Result<Option<bool>> {
-    Ok(directory.exists().then(|| std::fs::read_dir(directory)).transpose()?.map(|mut entries| entries.next().is_none()))
+    Ok(directory
+        .exists()
+        .then(|| std::fs::read_dir(directory))
+        .transpose()?
+        .map(|mut entries| entries.next().is_none()))
 }
 
 /// A running single-node `weft dev`. Dropping it kills the process.

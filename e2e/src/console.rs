@@ -9,8 +9,8 @@ use weft_e2e::cluster::{Cluster, binary, weft};
 use weft_e2e::machine::in_ci;
 use weft_sdk::{Client, event};
 
-use crate::beside;
 use crate::python::Python;
+use crate::python_harness;
 use crate::report::Report;
 
 /// The npm packages that the program needs in addition to the common ones.
@@ -35,11 +35,11 @@ pub(crate) enum Break {
 }
 
 /// The command-line arguments of the check.
-pub(crate) type Args = crate::frame::Args<Break>;
+pub(crate) type Args = crate::harness::Args<Break>;
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    beside::python("console", args.how, args.keep, async |python, directory, cluster, report| {
+    python_harness::python("console", args.how, args.keep, async |python, directory, cluster, report| {
         check(python, directory, cluster, report, args.how).await
     })
     .await

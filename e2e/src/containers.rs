@@ -12,7 +12,7 @@ use weft_e2e::cluster::{free_ports, memory_mib, weft};
 
 use crate::python::Python;
 use crate::report::Report;
-use crate::{beside, drain, frame, quiet};
+use crate::{drain, harness, python_harness, steady_load};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 /// How long a node may take to be ready, and the cluster to be healthy.
@@ -35,12 +35,12 @@ pub(crate) struct Args {
     #[arg(long, default_value = "weft:latest")]
     image: String,
     #[command(flatten)]
-    frame: frame::Args<drain::Break>,
+    frame: harness::Args<drain::Break>,
 }
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let mut report = frame::report("containers", args.frame.how);
+    let mut report = harness::report("containers", args.frame.how);
     if let Err(reason) = podman(&["run", "--rm", "--network", "none", &args.image, "version"]) {
         report.skip(&format!("no container runs on this machine: {reason:#}"));
         return report;
@@ -52,12 +52,16 @@ pub(crate) async fn run(args: Args) -> Report {
 }
 
 async fn check(args: &Args, report: &mut Report) -> Result<()> {
-    let Some(python) = beside::find_python(report)? else { return Ok(()) };
+    let Some(python) = python_harness::find_python(report)? else { return Ok(()) };
     let directory = TempDir::with_prefix("weft-e2e-containers-").context("create a directory for the servers")?;
     let containers = Containers::create(&args.image)?;
     let checked = containers.check(&python, directory.path(), args.frame.how.is_some(), report).await;
     if args.frame.keep || checked.is_err() || !report.passed() {
-        eprintln!("the servers' records are kept in {}, the nodes' logs in {}", directory.keep().display(), containers.logs()?);
+        eprintln!(
+            "the servers' records are kept in {}, the nodes' logs in {}",
+            directory.keep().display(),
+            containers.logs()?
+        );
     }
     match args.frame.keep {
         true => std::mem::forget(containers),
@@ -104,7 +108,7 @@ impl Containers {
         for node in 0..NODES.len() {
             self.ready(node)?;
         }
-        report.aim("ready_s", (began.elapsed().as_secs_f64() * 10.0).round() / 10.0, READY_S_MAX);
+        report.against_target("ready_s", (began.elapsed().as_secs_f64() * 10.0).round() / 10.0, READY_S_MAX);
         self.reload(NODES[0]).await?;
         tokio::time::sleep(IDLE).await;
         let idle = NODES.iter().map(|node| self.memory_mib(node)).collect::<Result<Vec<_>>>()?;
@@ -114,7 +118,7 @@ impl Containers {
         });
         report.figure("idle_memory_mib", idle);
 
-        quiet::under_load(python, directory, &self.host, &self.addresses, report, async |report: &mut Report| {
+        steady_load::under_load(python, directory, &self.host, &self.addresses, report, async |report: &mut Report| {
             let mut stops = Vec::new();
             for (node, name) in NODES.iter().enumerate() {
                 let began = Instant::now();

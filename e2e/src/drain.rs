@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use weft_e2e::cluster::Cluster;
 
-use crate::beside;
-use crate::quiet::under_load;
+use crate::python_harness;
 use crate::report::Report;
+use crate::steady_load::under_load;
 
 /// How long a node may take to stop, and the cluster to be healthy again.
 const STOP_MAX: Duration = Duration::from_secs(120);
@@ -21,12 +21,12 @@ pub(crate) enum Break {
 }
 
 /// The command-line arguments of the check.
-pub(crate) type Args = crate::frame::Args<Break>;
+pub(crate) type Args = crate::harness::Args<Break>;
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let start = || Cluster::start_with(3, &beside::STOPS_LATE);
-    beside::python_on(start, "drain", args.how, args.keep, async |python, directory, cluster, report| {
+    let start = || Cluster::start_with(3, &python_harness::LONG_STOP_TIMEOUT);
+    python_harness::python_on(start, "drain", args.how, args.keep, async |python, directory, cluster, report| {
         let nodes = cluster.addresses();
         let restarts = async |report: &mut Report| {
             report.figure("stop_s", restart(args.how.is_some(), cluster).await?);

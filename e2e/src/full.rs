@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use weft_e2e::cluster::Cluster;
 use weft_sdk::{Ack, Client, ErrorCode, Retry, StartAt};
 
-use crate::frame;
+use crate::harness;
 use crate::report::Report;
 
 const TOPIC: &str = "full";
@@ -51,11 +51,11 @@ pub(crate) enum Break {
 }
 
 /// The command-line arguments of the check.
-pub(crate) type Args = frame::Args<Break>;
+pub(crate) type Args = harness::Args<Break>;
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let mut report = frame::report("full", args.how);
+    let mut report = harness::report("full", args.how);
     if let Err(error) = prepared(&args, &mut report).await {
         report.fail(format!("{error:#}"));
     }
@@ -73,11 +73,11 @@ async fn prepared(args: &Args, report: &mut Report) -> Result<()> {
             }
         }
     }
-    let directories: Vec<PathBuf> = disks.iter().map(|disk| disk.folder.path().join("data")).collect();
+    let directories: Vec<PathBuf> = disks.iter().map(|disk| disk.directory.path().join("data")).collect();
     let cluster = Cluster::start_at(3, &SETTINGS, &directories).await?;
     // The nodes are stopped when this returns, before their disks are unmounted.
     let check = async |cluster: &mut Cluster, report: &mut Report| check(&disks, args.how, cluster, report).await;
-    frame::on(cluster, args.keep, report, check).await;
+    harness::run_on(cluster, args.keep, report, check).await;
     Ok(())
 }
 
@@ -223,7 +223,7 @@ pub(crate) async fn found<T, F: Future<Output = Result<Option<T>>>>(
 
 /// A background producer and consumer.
 struct Load {
-    going/*=>running*/: Arc<AtomicBool>,
+    running: Arc<AtomicBool>,
     acked: Arc<AtomicU64>,
     producer: weft_sdk::Producer,
     publishing: tokio::task::JoinHandle<Result<()>>,
@@ -263,7 +263,7 @@ impl Load {
                 Ok(())
             }
         });
-        Ok(Load { going: running, acked, producer, publishing, consuming })
+        Ok(Load { running, acked, producer, publishing, consuming })
     }
 
     fn confirmed(&self) -> u64 {
@@ -272,7 +272,7 @@ impl Load {
 
     /// Stops both once all events are consumed. Returns the number of events with a receipt.
     async fn stop(self) -> Result<u64> {
-        self.going.store(false, Ordering::Relaxed);
+        self.running.store(false, Ordering::Relaxed);
         self.publishing.await??;
         let published = tokio::time::timeout(TIMEOUT, self.producer.close()).await.context("close the producer")?;
         let confirmed = published.context("publish")?.events;
@@ -293,7 +293,7 @@ impl Load {
 
 /// A small file system in memory.
 struct Disk {
-    folder/*=>directory*/: TempDir,
+    directory: TempDir,
 }
 
 impl Disk {
@@ -302,13 +302,13 @@ impl Disk {
         let directory = TempDir::with_prefix("weft-e2e-disk-").context("create a directory for a disk")?;
         let size = format!("size={DISK_BYTES}");
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(directory.path()).output();
-        Ok(mounted.is_ok_and(|output| output.status.success()).then_some(Disk { folder: directory }))
+        Ok(mounted.is_ok_and(|output| output.status.success()).then_some(Disk { directory }))
     }
 
     /// Takes all free space and returns the file that holds it. It allocates once, so that the ballast that the node
     /// releases on a full disk stays available for its journal.
     fn fill(&self) -> Result<PathBuf> {
-        let path = self.folder.path().join("filler");
+        let path = self.directory.path().join("filler");
         let file = File::create(&path)?;
         let mut free = u64::MAX;
         loop {
@@ -330,7 +330,7 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        unmount(self.folder.path());
+        unmount(self.directory.path());
     }
 }
 

@@ -6,9 +6,9 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use weft_e2e::cluster::{Cluster, weft};
 
-use crate::beside;
-use crate::quiet::under_load;
+use crate::python_harness;
 use crate::report::Report;
+use crate::steady_load::under_load;
 
 /// How long a removed node may take to exit.
 const ENDED_MAX: Duration = Duration::from_secs(180);
@@ -21,12 +21,12 @@ pub(crate) enum Break {
 }
 
 /// The command-line arguments of the check.
-pub(crate) type Args = crate::frame::Args<Break>;
+pub(crate) type Args = crate::harness::Args<Break>;
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let start = || Cluster::start_with(3, &beside::STOPS_LATE);
-    beside::python_on(start, "grow", args.how, args.keep, async |python, directory, cluster, report| {
+    let start = || Cluster::start_with(3, &python_harness::LONG_STOP_TIMEOUT);
+    python_harness::python_on(start, "grow", args.how, args.keep, async |python, directory, cluster, report| {
         let nodes = cluster.addresses();
         let changes = async |report: &mut Report| change(args.how.is_some(), cluster, report).await;
         under_load(python, directory, "127.0.0.1", &nodes, report, changes).await
@@ -68,7 +68,7 @@ async fn change(abrupt: bool, cluster: &mut Cluster, report: &mut Report) -> Res
     );
     cli(&["remove", "n1"])?;
     if !abrupt {
-        let code = cluster.ended(0, ENDED_MAX).await.context("a node that is removed stops")?;
+        let code = cluster.wait_for_exit(0, ENDED_MAX).await.context("a node that is removed stops")?;
         ensure!(code == 0, "a node that was removed ended with code {code}");
     }
     cluster.wait_healthy(ENDED_MAX).await.context("after the removal")?;
@@ -83,7 +83,7 @@ async fn change(abrupt: bool, cluster: &mut Cluster, report: &mut Report) -> Res
     });
     cluster.add(1)?;
     replacing.await?.context("n5 takes the place of n2")?;
-    let code = cluster.ended(1, ENDED_MAX).await.context("a node that was replaced stops")?;
+    let code = cluster.wait_for_exit(1, ENDED_MAX).await.context("a node that was replaced stops")?;
     ensure!(code == 0, "a node that was replaced ended with code {code}");
     timed("replace", began);
     cluster.wait_healthy(ENDED_MAX).await.context("after the replacement")?;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use weft_e2e::cluster::{Cluster, weft};
 
-use crate::beside;
 use crate::python::Python;
+use crate::python_harness;
 use crate::report::{Case, Report};
 
 /// Cases of `http_client.py`, `http_client.js`, `webhooks.py`, `webhook_pauses.py`, `tus_client.js` and `uploads.py`.
@@ -34,7 +34,7 @@ pub(crate) enum Break {
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    frame: crate::frame::Args<Break>,
+    frame: crate::harness::Args<Break>,
     /// The size in MiB of the upload during which a node is killed.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(64..=4096))]
     upload_mib: u32,
@@ -42,8 +42,8 @@ pub(crate) struct Args {
 
 /// Runs the check.
 pub(crate) async fn run(Args { frame: args, upload_mib }: Args) -> Report {
-    let fault = args.spoil();
-    beside::python("http", args.how, args.keep, async |python, _, cluster, report| {
+    let fault = args.fault_name();
+    python_harness::python("http", args.how, args.keep, async |python, _, cluster, report| {
         check(python, cluster, &fault, upload_mib, report).await
     })
     .await
@@ -72,7 +72,7 @@ async fn check(
     let size = format!("--mib={upload_mib}");
     let upload = ["--pid", &pid, &size, &fault_flag, &nodes[0], &nodes[1], &nodes[2]];
     cases.extend(python.program("uploads.py", &upload)?.lines::<Case>()?);
-    ensure!(cluster.ended(0, ENDED_MAX).await.is_err(), "the node was not killed");
+    ensure!(cluster.wait_for_exit(0, ENDED_MAX).await.is_err(), "the node was not killed");
     cluster.start_node(0)?;
     cluster.wait_healthy(HEALTHY_MAX).await?;
     report.cases(cases, CASES);

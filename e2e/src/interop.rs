@@ -8,7 +8,7 @@ use weft_e2e::cluster::{Cluster, binary};
 use crate::go::{self, Source};
 use crate::python::Python;
 use crate::report::{Case, Report};
-use crate::{beside, frame};
+use crate::{harness, python_harness};
 
 const H2SPEC: &str = "github.com/summerwind/h2spec v2.2.1+incompatible";
 const GRPC: &str = "google.golang.org/grpc v1.84.0";
@@ -25,20 +25,20 @@ pub(crate) enum Break {
 }
 
 /// The command-line arguments of the check.
-pub(crate) type Args = frame::Args<Break>;
+pub(crate) type Args = harness::Args<Break>;
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let fault = args.spoil();
+    let fault = args.fault_name();
     let programs = match programs() {
         Ok(programs) => programs,
         Err(error) => {
-            let mut report = frame::report("interop", args.how);
+            let mut report = harness::report("interop", args.how);
             report.skip(&format!("{error:#}"));
             return report;
         }
     };
-    beside::python("interop", args.how, args.keep, async |python, directory, cluster, report| {
+    python_harness::python("interop", args.how, args.keep, async |python, directory, cluster, report| {
         check(python, directory, &programs, &fault, cluster, report)
     })
     .await
@@ -54,7 +54,8 @@ fn check(
 ) -> Result<()> {
     let weft = binary()?;
     let nodes = cluster.addresses().join(",");
-    let [weft, programs, directory] = [&weft, programs, directory].map(|path| path.to_str().context("the path is not UTF-8"));
+    let [weft, programs, directory] =
+        [&weft, programs, directory].map(|path| path.to_str().context("the path is not UTF-8"));
     let arguments =
         ["--weft", weft?, "--programs", programs?, "--folder", directory?, "--nodes", &nodes, "--spoil", fault];
     let cases: Vec<Case> = python.program("interop.py", &arguments)?.lines()?;

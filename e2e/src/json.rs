@@ -6,9 +6,9 @@ use std::path::Path;
 use anyhow::Result;
 use weft_e2e::cluster::{Cluster, weft};
 
-use crate::beside;
 use crate::grpc::{SERVICE, callable};
 use crate::python::Python;
+use crate::python_harness;
 use crate::report::{Case, Report};
 
 /// Cases of `json_api.py`, `openapi.py`, `openapi_spec.py` and `openapi_types.js`.
@@ -24,18 +24,24 @@ pub(crate) enum Break {
 }
 
 /// The command-line arguments of the check.
-pub(crate) type Args = crate::frame::Args<Break>;
+pub(crate) type Args = crate::harness::Args<Break>;
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let fault = args.spoil();
-    beside::python("json", args.how, args.keep, async |python, directory, cluster, report| {
+    let fault = args.fault_name();
+    python_harness::python("json", args.how, args.keep, async |python, directory, cluster, report| {
         check(python, directory, &fault, cluster, report).await
     })
     .await
 }
 
-async fn check(python: &Python, directory: &Path, fault: &str, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+async fn check(
+    python: &Python,
+    directory: &Path,
+    fault: &str,
+    cluster: &mut Cluster,
+    report: &mut Report,
+) -> Result<()> {
     let nodes = cluster.addresses();
     let server = python.server("json", directory, fault)?;
     // The instance's home is node 2, and the client connects to node 1.

@@ -18,19 +18,19 @@
 mod access;
 mod backup;
 mod behaviour;
-mod beside/*=>python_harness*/;
 mod bytes_codec;
 mod command_line;
 mod console;
 mod containers;
 mod drain;
+mod examples;
 mod faults;
 mod flights;
-mod frame/*=>harness*/;
 mod full;
 mod go;
 mod grow;
 mod grpc;
+mod harness;
 mod http;
 mod interop;
 mod json;
@@ -39,12 +39,12 @@ mod kubernetes;
 mod mesh;
 mod observe;
 mod python;
-mod quiet/*=>steady_load*/;
+mod python_harness;
 mod report;
 mod retention;
 mod sdk;
 mod sdk_driver;
-mod stories/*=>examples*/;
+mod steady_load;
 mod thrift;
 mod tls;
 mod tools;
@@ -104,7 +104,7 @@ enum Check {
     BackupS3,
     /// The programs in `examples`: Thrift programs in three languages, and the guarantees that they rely on.
     #[command(visible_alias = "examples")]
-    Stories(stories::Args),
+    Stories(examples::Args),
     /// Every page of the console and its user actions, in headless Chromium.
     Console(console::Args),
     /// Metrics, dashboards, alerts, traces and `weft check`, before and after a node is killed.
@@ -168,7 +168,7 @@ async fn main() -> ExitCode {
         Check::Backup(args) => backup::run(args).await.print(),
         Check::BackupRoundTrip(args) => backup::round_trip::run(args).await.print(),
         Check::BackupS3 => backup::s3::run().await.print(),
-        Check::Stories(args) => stories::run(args).print(),
+        Check::Stories(args) => examples::run(args).print(),
         Check::Console(args) => console::run(args).await.print(),
         Check::Observe(args) => observe::run(args).await.print(),
         Check::Drain(args) => drain::run(args).await.print(),

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use weft_e2e::machine::{in_ci, in_target, run};
 
 /// The longest wait for expected output from a running client.
-const SAID_MAX/*=>OUTPUT_TIMEOUT*/: Duration = Duration::from_secs(120);
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The modules that the programs need.
 const IMPORTS: &str = "import cloudevents, grpc, grpc_status, grpc_health, grpc_reflection, grpc_tools, gunicorn, kubernetes_validate, openapi_spec_validator, schemathesis, thrift, thriftpy2, websockets";
 
@@ -28,21 +28,21 @@ impl Python {
     /// # Errors
     /// There is no suitable interpreter, and the installation failed.
     pub(crate) fn find() -> Result<Python> {
-        let directory = own_folder()?;
+        let directory = venv_directory()?;
         let own = directory.join("bin/python");
         let system = PathBuf::from("python3");
         let stamp = directory.join("whole.txt");
         // The stamp file avoids importing all modules in every check, which takes seconds.
-        if fs::read_to_string(&stamp).is_ok_and(|recorded| made_of(&own).is_ok_and(|current| recorded == current)) {
+        if fs::read_to_string(&stamp).is_ok_and(|recorded| fingerprint(&own).is_ok_and(|current| recorded == current)) {
             return Ok(Python(own));
         }
-        if fits(&system) {
+        if has_packages(&system) {
             return Ok(Python(system));
         }
         eprintln!("found no Python with gRPC and Thrift: creating a virtual environment in {}", directory.display());
         install().context("install Python's gRPC and Thrift")?;
-        ensure!(fits(&own), "{} was installed, but cannot `{IMPORTS}`", own.display());
-        fs::write(&stamp, made_of(&own)?)?;
+        ensure!(has_packages(&own), "{} was installed, but cannot `{IMPORTS}`", own.display());
+        fs::write(&stamp, fingerprint(&own)?)?;
         Ok(Python(own))
     }
 
@@ -111,7 +111,7 @@ impl Python {
     ///
     /// # Errors
     /// The example failed, or one of its guarantees did not hold.
-    pub(crate) fn story/*=>run_example*/(&self, example: &str, first: u16, without: Option<&str>) -> Result<()> {
+    pub(crate) fn run_example(&self, example: &str, first: u16, without: Option<&str>) -> Result<()> {
         let built = std::env::current_exe().context("find this executable")?.with_file_name("");
         let mut command = Command::new(&self.0);
         command.arg("-B").arg(repository().join("examples/run.py")).args([
@@ -136,7 +136,7 @@ impl Python {
     }
 
     /// Installs the npm packages that an example lists in `PACKAGES`.
-    pub(crate) fn install_story_packages/*=>install_example_packages*/(&self, example: &str) -> Result<()> {
+    pub(crate) fn install_example_packages(&self, example: &str) -> Result<()> {
         const LIST_PACKAGES: &str = "import runpy, sys; print(*runpy.run_path(sys.argv[1]).get('PACKAGES', []))";
         let mut command = Command::new(&self.0);
         command
@@ -227,13 +227,13 @@ pub(crate) struct Call {
 
 impl Client {
     /// Collects the client's JSON lines in the background. The client runs until its stdin is closed.
-    pub(crate) fn running<T: DeserializeOwned + Send + 'static>(mut self) -> Result<Running<T>> {
+    pub(crate) fn running<T: DeserializeOwned + Send + 'static>(mut self) -> Result<RunningClient<T>> {
         let stdin = self.process.stdin.take().context("stdin is piped")?;
         let lines = Arc::new(Mutex::new(Vec::new()));
         let mut client = self;
         let output = lines.clone();
         let reading = tokio::task::spawn_blocking(move || client.read_into(&output));
-        Ok(Running { stdin, lines, reading })
+        Ok(RunningClient { stdin, lines, reading })
     }
 
     fn read_into<T: DeserializeOwned>(&mut self, output: &Mutex<Vec<T>>) -> Result<()> {
@@ -274,13 +274,13 @@ impl Drop for Client {
 }
 
 /// A client whose output is being collected. Dropping it closes the client's stdin, which makes it exit.
-pub(crate) struct Running/*=>RunningClient*/<T> {
+pub(crate) struct RunningClient<T> {
     stdin: ChildStdin,
     lines: Arc<Mutex<Vec<T>>>,
     reading: JoinHandle<Result<()>>,
 }
 
-impl<T> Running<T> {
+impl<T> RunningClient<T> {
     fn lines(&self) -> MutexGuard<'_, Vec<T>> {
         self.lines.lock().expect("nothing panics while it holds the lines")
     }
@@ -293,15 +293,15 @@ impl<T> Running<T> {
         let began = Instant::now();
         while !holds(self.lines().as_slice()) {
             ensure!(!self.reading.is_finished(), "a client exited before {what}");
-            ensure!(began.elapsed() < SAID_MAX, "timed out after {SAID_MAX:?} waiting until {what}");
+            ensure!(began.elapsed() < OUTPUT_TIMEOUT, "timed out after {OUTPUT_TIMEOUT:?} waiting until {what}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         Ok(())
     }
 
     /// Stops the client, and returns all lines that it printed.
-    pub(crate) async fn end/*=>finish*/(self) -> Result<Vec<T>> {
-        let Running { stdin, lines, reading } = self;
+    pub(crate) async fn finish(self) -> Result<Vec<T>> {
+        let RunningClient { stdin, lines, reading } = self;
         drop(stdin);
         reading.await??;
         let lines = std::mem::take(&mut *lines.lock().expect("nothing panics while it holds the lines"));
@@ -314,19 +314,19 @@ fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-fn fits/*=>has_packages*/(python: &Path) -> bool {
+fn has_packages(python: &Path) -> bool {
     let mut command = Command::new(python);
     let status = command.args(["-c", IMPORTS]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     status.status().is_ok_and(|status| status.success())
 }
 
 /// Returns the directory of the virtual environment.
-fn own_folder/*=>venv_directory*/() -> Result<PathBuf> {
+fn venv_directory() -> Result<PathBuf> {
     in_target("e2e-python")
 }
 
 /// Returns the inputs of a virtual environment: the Python version and the requirements.
-fn made_of/*=>fingerprint*/(python: &Path) -> Result<String> {
+fn fingerprint(python: &Path) -> Result<String> {
     let version = Command::new(python).arg("--version").output().context("start Python")?;
     Ok(String::from_utf8(version.stdout)? + &fs::read_to_string(requirements())?)
 }
@@ -336,7 +336,7 @@ fn requirements() -> PathBuf {
 }
 
 fn install() -> Result<()> {
-    let directory = own_folder()?;
+    let directory = venv_directory()?;
     let create = |directory: &Path| run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(directory));
     if let Err(error) = create(&directory) {
         // Debian's python3 lacks venv. System packages are installed only in CI, never on a developer's machine.

@@ -44,7 +44,7 @@ impl Report {
 
     /// Records a time that has a target. The whole check shares one machine, which may be busy, so the check fails only
     /// if the time exceeds `TOLERANCE` times the target.
-    pub(crate) fn aim/*=>against_target*/(&mut self, name: &str, took: f64, target: f64) {
+    pub(crate) fn against_target(&mut self, name: &str, took: f64, target: f64) {
         self.figure(name, took);
         self.check(took <= target * TOLERANCE, || format!("{name} is {took}; the target is {target}"));
     }

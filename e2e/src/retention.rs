@@ -13,8 +13,8 @@ use anyhow::{Context, Result, bail, ensure};
 use weft_e2e::cluster::{Cluster, weft};
 use weft_sdk::{Client, Consumer, ErrorCode, PartitionDescription, StartAt};
 
-use crate::frame;
 use crate::full::{found, until};
+use crate::harness;
 use crate::report::Report;
 
 const TOPIC: &str = "clicks";
@@ -29,7 +29,7 @@ const EVENTS: u64 = 5_000;
 /// active segment, one sealed segment and the keys.
 const PRICES: &str = "prices";
 const KEYS: u64 = 20;
-const LEFT_BYTES/*=>COMPACTED_BYTES_MAX*/: u64 = 3 << 20;
+const COMPACTED_BYTES_MAX: u64 = 3 << 20;
 /// Trimmed data leaves the disk only after some checkpoints, so checkpoints are small and frequent.
 const SETTINGS: [(&str, &str); 6] = [
     ("WEFT_STORAGE__SEGMENT_BYTES", "1 MiB"),
@@ -49,15 +49,15 @@ pub(crate) enum Break {
 }
 
 /// The command-line arguments of the check.
-pub(crate) type Args = frame::Args<Break>;
+pub(crate) type Args = harness::Args<Break>;
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let mut report = frame::report("retention", args.how);
+    let mut report = harness::report("retention", args.how);
     match Cluster::start_with(3, &SETTINGS).await {
         Ok(cluster) => {
             let check = async |cluster: &mut Cluster, report: &mut Report| check(args.how, cluster, report).await;
-            frame::on(cluster, args.keep, &mut report, check).await;
+            harness::run_on(cluster, args.keep, &mut report, check).await;
         }
         Err(error) => report.fail(format!("{error:#}")),
     }
@@ -74,34 +74,38 @@ async fn check(fault: Option<Break>, cluster: &mut Cluster, report: &mut Report)
     let consuming = tokio::spawn(consume(consumer, handled.clone()));
 
     let killed = publish(&client, cluster).await?;
-    let peak_bytes = files(cluster)?;
+    let peak_bytes = segment_bytes_max(cluster)?;
     cluster.start_node(killed)?;
     cluster.wait_healthy(HEALTHY_MAX).await.context("after restarting the killed leader")?;
     until("each partition is within its retention limit", || async {
-        let partitions = places(&client).await?;
+        let partitions = describe_partitions(&client).await?;
         Ok(partitions.iter().all(|partition| partition.bytes.is_some_and(|bytes| bytes <= KEPT_BYTES)))
     })
     .await?;
     let limit = PARTITIONS * KEPT_BYTES;
-    until("disk usage is within the retention limit", || async { Ok(files(cluster)? <= limit) }).await?;
+    until("disk usage is within the retention limit", || async { Ok(segment_bytes_max(cluster)? <= limit) }).await?;
     report.figure("published_mib", (EVENTS * EVENT_BYTES as u64) >> 20);
     report.figure("files_mib_after_publishing", peak_bytes >> 20);
-    report.figure("files_mib", files(cluster)? >> 20);
+    report.figure("files_mib", segment_bytes_max(cluster)? >> 20);
 
     until("the group has no lag", || async { Ok(lag(&client).await? == 0) }).await?;
     ensure!(!consuming.is_finished(), "the consumer has ended");
 
     let before = ranges(&client).await?;
-    report.check(before.iter().all(|(start, end)| 0 < *start && start < end), || format!("unexpected offset ranges: {before:?}"));
+    report.check(before.iter().all(|(start, end)| 0 < *start && start < end), || {
+        format!("unexpected offset ranges: {before:?}")
+    });
     for index in 0..nodes.len() {
         cluster.kill(index)?;
     }
     (0..nodes.len()).try_for_each(|index| cluster.start_node(index))?;
     cluster.wait_healthy(HEALTHY_MAX).await.context("after restarting all nodes")?;
     let after = ranges(&client).await?;
-    report.check(before == after, || format!("the offset ranges were {before:?} before the restart, and {after:?} after it"));
+    report.check(before == after, || {
+        format!("the offset ranges were {before:?} before the restart, and {after:?} after it")
+    });
 
-    let code = refusal(&client).await?;
+    let code = trimmed_offset_error(&client).await?;
     report.check(code == ErrorCode::OffsetTrimmed, || format!("a trimmed offset was rejected with {code:?}"));
     let handled_before = handled.load(Ordering::Relaxed);
     let retained = after.iter().map(|(start, end)| end - start).sum::<u64>();
@@ -111,11 +115,11 @@ async fn check(fault: Option<Break>, cluster: &mut Cluster, report: &mut Report)
     })
     .await?;
     consuming.abort();
-    compacted(&client, &nodes[0], report).await
+    check_compaction(&client, &nodes[0], report).await
 }
 
 /// Publishes many values for a few keys to a compacted topic, and checks that the newest value of each key remains.
-async fn compacted/*=>check_compaction*/(client: &Client, node: &str, report: &mut Report) -> Result<()> {
+async fn check_compaction(client: &Client, node: &str, report: &mut Report) -> Result<()> {
     weft(&["--server", node, "topic", "create", PRICES, "--partitions", "2", "--compacted"])?;
     let keyless = weft(&["--server", node, "publish", PRICES, "--data", "of what?"]);
     let is_rejected = keyless.as_ref().is_err_and(|error| format!("{error:#}").contains("needs a key"));
@@ -132,7 +136,7 @@ async fn compacted/*=>check_compaction*/(client: &Client, node: &str, report: &m
     producer.close().await.context("close the producer")?;
     until("the topic is compacted", || async {
         let partitions = client.topics().describe(PRICES).await?.partitions;
-        Ok(partitions.iter().all(|partition| partition.bytes.is_some_and(|bytes| bytes <= LEFT_BYTES)))
+        Ok(partitions.iter().all(|partition| partition.bytes.is_some_and(|bytes| bytes <= COMPACTED_BYTES_MAX)))
     })
     .await?;
     let mut observer = client.subscriber(PRICES).start(StartAt::Earliest).until_end().observe().await?;
@@ -160,7 +164,7 @@ async fn publish(client: &Client, cluster: &mut Cluster) -> Result<usize> {
         if number == EVENTS / 2 {
             let names = cluster.names();
             let index = found("a partition has a leader", || async {
-                let partitions = places(client).await?;
+                let partitions = describe_partitions(client).await?;
                 Ok(names.iter().position(|name| partitions.first().is_some_and(|partition| partition.owner == *name)))
             })
             .await?;
@@ -182,14 +186,15 @@ async fn consume(mut consumer: Consumer, handled: Arc<AtomicU64>) -> Result<()> 
     }
 }
 
-async fn places/*=>describe_partitions*/(client: &Client) -> Result<Vec<PartitionDescription>> {
+async fn describe_partitions(client: &Client) -> Result<Vec<PartitionDescription>> {
     Ok(client.topics().describe(TOPIC).await?.partitions)
 }
 
 /// Returns the start and end offsets of each partition.
 async fn ranges(client: &Client) -> Result<Vec<(u64, u64)>> {
     let range = |partition: PartitionDescription| Some((partition.start_offset?, partition.end_offset?));
-    found("all leaders respond", || async { Ok(places(client).await?.into_iter().map(range).collect()) }).await
+    found("all leaders respond", || async { Ok(describe_partitions(client).await?.into_iter().map(range).collect()) })
+        .await
 }
 
 /// Returns the group's total lag.
@@ -200,7 +205,7 @@ async fn lag(client: &Client) -> Result<u64> {
 }
 
 /// Returns the error code for observing from offset 1, which has been trimmed.
-async fn refusal/*=>trimmed_offset_error*/(client: &Client) -> Result<ErrorCode> {
+async fn trimmed_offset_error(client: &Client) -> Result<ErrorCode> {
     match client.subscriber(TOPIC).partition(0).start(StartAt::Offset(1)).observe().await {
         Err(error) => Ok(error.code()),
         Ok(mut observer) => match observer.next().await {
@@ -211,13 +216,13 @@ async fn refusal/*=>trimmed_offset_error*/(client: &Client) -> Result<ErrorCode>
 }
 
 /// Returns the largest total size of segment files on any node.
-fn files/*=>segment_bytes_max*/(cluster: &Cluster) -> Result<u64> {
-    let most = (0..cluster.names().len()).map(|index| segments(&cluster.folder(index))).max();
+fn segment_bytes_max(cluster: &Cluster) -> Result<u64> {
+    let most = (0..cluster.names().len()).map(|index| segment_bytes(&cluster.data_dir(index))).max();
     most.context("there are nodes")
 }
 
 /// Returns the size of the segment files under `directory`. Files that are deleted during the scan are ignored.
-fn segments/*=>segment_bytes*/(directory: &Path) -> u64 {
+fn segment_bytes(directory: &Path) -> u64 {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let bytes = entries.map(|entry| match entry.metadata() {
         Ok(data) if data.is_dir() => segments(&entry.path()),

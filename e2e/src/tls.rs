@@ -15,18 +15,18 @@ use weft_e2e::cluster::{Cluster, weft};
 
 use crate::python::Python;
 use crate::report::{Case, Report};
-use crate::{beside, frame};
+use crate::{harness, python_harness};
 
 /// The number of cases in `tls_client.py`.
 const CASES: usize = 4;
 /// How often certificates are replaced under load.
 const REPLACED: u32 = 3;
 /// How long the load runs with each certificate.
-const EACH/*=>LOAD_PER_CERTIFICATE*/: Duration = Duration::from_millis(1_500);
+const LOAD_PER_CERTIFICATE: Duration = Duration::from_millis(1_500);
 /// The minimum number of requests that the load must make.
 const REQUESTS: usize = 100;
 /// The longest wait for a node's log or metrics to show a change.
-const SAID_MAX/*=>RELOAD_TIMEOUT*/: Duration = Duration::from_secs(60);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Faults to inject. Each must make the check fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -36,11 +36,11 @@ pub(crate) enum Break {
 }
 
 /// The command-line arguments of the check.
-pub(crate) type Args = frame::Args<Break>;
+pub(crate) type Args = harness::Args<Break>;
 
 /// A progress line of `tls_client.py load`.
 #[derive(Deserialize)]
-struct Load/*=>LoadProgress*/ {
+struct LoadProgress {
     requests: u64,
     failures: Vec<String>,
     certificates: u32,
@@ -48,7 +48,7 @@ struct Load/*=>LoadProgress*/ {
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let mut report = frame::report("tls", args.how);
+    let mut report = harness::report("tls", args.how);
     if let Err(error) = start(&args, &mut report).await {
         report.fail(format!("{error:#}"));
     }
@@ -56,10 +56,14 @@ pub(crate) async fn run(args: Args) -> Report {
 }
 
 async fn start(args: &Args, report: &mut Report) -> Result<()> {
-    let Some(python) = beside::find_python(report)? else { return Ok(()) };
+    let Some(python) = python_harness::find_python(report)? else { return Ok(()) };
     let directory = TempDir::with_prefix("weft-e2e-tls-").context("create a directory for certificates")?;
-    let ports = Ports::make(directory.path())?;
-    let trusted_ca = if args.how.is_some() { Ports::make(&directory.path().join("other"))?.ca } else { ports.ca.clone() };
+    let ports = PortCertificates::create(directory.path())?;
+    let trusted_ca = if args.how.is_some() {
+        PortCertificates::create(&directory.path().join("other"))?.ca
+    } else {
+        ports.ca.clone()
+    };
     let cert = ports.file("ports.pem");
     let key = ports.file("ports.key");
     // The harness starts and monitors the nodes without TLS.
@@ -77,26 +81,26 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         let admin = cluster.admin_addresses()[0].clone();
         let arguments = ["conform", "--address", &node, "--admin", &admin, "--tls-ca", &trusted_ca];
         report.cases(python.program("tls_client.py", &arguments)?.lines::<Case>()?, CASES);
-        by_command_line(&node, &trusted_ca, report);
-        by_curl(&node, &trusted_ca, report)?;
-        replaced_under_load(&python, &ports, &trusted_ca, cluster, report).await?;
+        check_command_line(&node, &trusted_ca, report);
+        check_curl(&node, &trusted_ca, report)?;
+        check_replacement_under_load(&python, &ports, &trusted_ca, cluster, report).await?;
         rollover::check(cluster, report).await
     };
-    frame::on(cluster, args.keep, report, check).await;
+    harness::run_on(cluster, args.keep, report, check).await;
     Ok(())
 }
 
 /// A CA for the API and admin ports, and a certificate issued by it.
-struct Ports/*=>PortCertificates*/ {
-    folder/*=>directory*/: String,
+struct PortCertificates {
+    directory: String,
     ca: String,
 }
 
-impl Ports {
-    fn make/*=>create*/(directory: &Path) -> Result<Ports> {
+impl PortCertificates {
+    fn create(directory: &Path) -> Result<PortCertificates> {
         let directory = directory.to_str().context("the path is not UTF-8")?.to_owned();
         weft(&["ca", "init", "--dir", &directory, "--for-clients"])?;
-        let ports = Ports { ca: format!("{directory}/ca.pem"), folder: directory };
+        let ports = PortCertificates { ca: format!("{directory}/ca.pem"), directory };
         ports.issue()?;
         Ok(ports)
     }
@@ -104,15 +108,15 @@ impl Ports {
     /// Replaces the certificate with a new one.
     fn issue(&self) -> Result<()> {
         let names = ["--ip", "127.0.0.1", "--dns", "localhost"];
-        weft(&[&["ca", "issue", "ports", "--dir", &self.folder, "--replace"], &names[..]].concat()).map(drop)
+        weft(&[&["ca", "issue", "ports", "--dir", &self.directory, "--replace"], &names[..]].concat()).map(drop)
     }
 
     fn file(&self, name: &str) -> String {
-        format!("{}/{name}", self.folder)
+        format!("{}/{name}", self.directory)
     }
 }
 
-fn by_command_line/*=>check_command_line*/(node: &str, ca: &str, report: &mut Report) {
+fn check_command_line(node: &str, ca: &str, report: &mut Report) {
     let created = weft(&["--server", &format!("https://{node}"), "--tls-ca", ca, "topic", "create", "encrypted"]);
     report.check(created.is_ok(), || format!("a topic was not created: {created:?}"));
     let unknown = weft(&["--server", &format!("https://{node}"), "topic", "list"]).err().map(|error| error.to_string());
@@ -121,7 +125,7 @@ fn by_command_line/*=>check_command_line*/(node: &str, ca: &str, report: &mut Re
 }
 
 /// Checks HTTP/2 and HTTP/1.1, if curl is installed.
-fn by_curl/*=>check_curl*/(node: &str, ca: &str, report: &mut Report) -> Result<()> {
+fn check_curl(node: &str, ca: &str, report: &mut Report) -> Result<()> {
     let mut versions = Vec::new();
     for (flag, version) in [("--http2", "2"), ("--http1.1", "1.1")] {
         let mut curl = Command::new("curl");
@@ -139,32 +143,34 @@ fn by_curl/*=>check_curl*/(node: &str, ca: &str, report: &mut Report) -> Result<
 }
 
 /// Checks that no request fails while the certificate is replaced, even when the node reloads a half-written key.
-async fn replaced_under_load/*=>check_replacement_under_load*/(
+async fn check_replacement_under_load(
     python: &Python,
-    ports: &Ports,
+    ports: &PortCertificates,
     trusted_ca: &str,
     cluster: &Cluster,
     report: &mut Report,
 ) -> Result<()> {
     let node = &cluster.addresses()[0];
     let client = python.program("tls_client.py", &["load", "--address", node, "--tls-ca", trusted_ca])?;
-    let load = client.running::<Load>()?;
+    let load = client.running::<LoadProgress>()?;
     // A failed request ends the waits early. It is reported below.
     let has_seen = |count: u32| {
-        move |lines: &[Load]| lines.last().is_some_and(|load| load.certificates >= count || !load.failures.is_empty())
+        move |lines: &[LoadProgress]| {
+            lines.last().is_some_and(|load| load.certificates >= count || !load.failures.is_empty())
+        }
     };
     for replaced in 1..=REPLACED {
         load.until("the client sees the certificate", has_seen(replaced)).await?;
-        tokio::time::sleep(EACH).await;
+        tokio::time::sleep(LOAD_PER_CERTIFICATE).await;
         std::fs::write(ports.file("ports.key"), "half")?;
         cluster.signal(0, Signal::HUP)?;
-        says(cluster, "contains no PEM private key").await?;
+        wait_for_log(cluster, "contains no PEM private key").await?;
         ports.issue()?;
         cluster.signal(0, Signal::HUP)?;
     }
     load.until("the client sees the last certificate", has_seen(REPLACED + 1)).await?;
     load.until("there are enough requests", |lines| lines.len() >= REQUESTS).await?;
-    let load = load.end().await?.pop().context("the load printed nothing")?;
+    let load = load.finish().await?.pop().context("the load printed nothing")?;
     let failures = &load.failures;
     report.figure("requests", load.requests);
     report.check(load.requests >= REQUESTS as u64, || format!("only {} requests were made", load.requests));
@@ -174,10 +180,10 @@ async fn replaced_under_load/*=>check_replacement_under_load*/(
     Ok(())
 }
 
-async fn says/*=>wait_for_log*/(cluster: &Cluster, what: &str) -> Result<()> {
+async fn wait_for_log(cluster: &Cluster, what: &str) -> Result<()> {
     let began = Instant::now();
     while !cluster.log(0)?.contains(what) {
-        ensure!(began.elapsed() < SAID_MAX, "the node did not log {what:?}");
+        ensure!(began.elapsed() < RELOAD_TIMEOUT, "the node did not log {what:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     Ok(())

@@ -2,14 +2,14 @@
 
 use anyhow::Result;
 
-use crate::kubernetes::parts;
+use crate::kubernetes::programs;
 use crate::report::Report;
-use crate::{beside, console, frame, http, json, observe, stories};
+use crate::{console, examples, harness, http, json, observe, python_harness};
 
 /// Installs each missing tool of `checks`, or of all checks if that is empty. One failure does not prevent the other installations.
 pub(crate) fn run(checks: &[String]) -> Report {
     let is_wanted = |name: &str| checks.is_empty() || checks.iter().any(|check| check == name);
-    let mut report = frame::report("tools", None::<()>);
+    let mut report = harness::report("tools", None::<()>);
     let results = [
         is_wanted("console").then(|| console::chromium(&mut report).map(drop)),
         is_wanted("observe").then(|| observe::prometheus::find(&mut report).map(drop)),
@@ -22,18 +22,19 @@ pub(crate) fn run(checks: &[String]) -> Report {
 }
 
 fn install_packages(report: &mut Report, is_wanted: impl Fn(&str) -> bool) -> Result<()> {
-    let Some(python) = beside::find_python(report)? else { return Ok(()) };
+    let Some(python) = python_harness::find_python(report)? else { return Ok(()) };
     python.node_tools(&[])?;
-    for (check, packages) in [("console", &console::PACKAGES[..]), ("http", &http::PACKAGES), ("json", &json::PACKAGES)] {
+    for (check, packages) in [("console", &console::PACKAGES[..]), ("http", &http::PACKAGES), ("json", &json::PACKAGES)]
+    {
         if is_wanted(check) {
             python.node_tools(packages)?;
         }
     }
     if is_wanted("stories") {
-        stories::install_packages(&python)?;
+        examples::install_packages(&python)?;
     }
     if is_wanted("chart") {
-        parts::helm(&python)?;
+        programs::helm(&python)?;
     }
     Ok(())
 }

@@ -7,14 +7,14 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use weft_e2e::cluster::{Cluster, SMALL_FOLDERS, weft};
+use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS, weft};
 use weft_sdk::{Ack, Client, ErrorCode, Group, GroupSettings};
 
 use crate::flights::TOPIC;
 use crate::flights::load::Load;
 use crate::python::Python;
 use crate::report::Report;
-use crate::{beside, drain, frame, quiet};
+use crate::{drain, harness, python_harness, steady_load};
 
 /// The newest feature level. `check_rejected` uses a feature of each level.
 const LEVEL: u32 = 3;
@@ -37,41 +37,51 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE")]
     previous: PathBuf,
     #[command(flatten)]
-    frame: frame::Args<drain::Break>,
+    frame: harness::Args<drain::Break>,
 }
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let variables = [&SMALL_FOLDERS[..], &[stop_timeout(&args.previous)]].concat();
+    let variables = [&SMALL_DATA_DIRS[..], &[stop_timeout(&args.previous)]].concat();
     let start = || Cluster::start_other(3, &variables, &args.previous);
-    beside::python_on(start, "upgrade", args.frame.how, args.frame.keep, async |python, directory, cluster, report| {
-        check(python, directory, &args, cluster, report).await
-    })
+    python_harness::python_on(
+        start,
+        "upgrade",
+        args.frame.how,
+        args.frame.keep,
+        async |python, directory, cluster, report| check(python, directory, &args, cluster, report).await,
+    )
     .await
 }
 
 /// `python_harness::LONG_STOP_TIMEOUT` under a name that both the release and this version accept. Release 1 knows only
 /// the deprecated name.
 fn stop_timeout(previous: &Path) -> (&'static str, &'static str) {
-    let [(name, value)] = beside::STOPS_LATE;
+    let [(name, value)] = python_harness::LONG_STOP_TIMEOUT;
     let output = Command::new(previous).args(["config", "show"]).env(name, value).output();
     if output.is_ok_and(|output| output.status.success()) { (name, value) } else { ("WEFT_NODE__STOP_PATIENCE", value) }
 }
 
-async fn check(python: &Python, directory: &Path, args: &Args, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+async fn check(
+    python: &Python,
+    directory: &Path,
+    args: &Args,
+    cluster: &mut Cluster,
+    report: &mut Report,
+) -> Result<()> {
     let nodes = cluster.addresses();
     let client = Client::connect(nodes.clone()).await.context("connect")?;
     let level = client.cluster().status().await?.feature_level;
     let is_new = level < LEVEL;
     report.figure("brings_level", is_new.then_some(LEVEL));
     let load = Load::start(&nodes).await?;
-    load.goes_on().await?;
+    load.wait_for_progress().await?;
     client.topics().create(DEADLINE_TOPIC, 1).await?;
     create_group(&client, "by-the-release").await?;
 
     cluster.change_version(None);
     report.figure("there_stop_s", drain::restart(false, cluster).await.context("to this version")?);
-    load.goes_on().await?;
+    load.wait_for_progress().await?;
     create_group(&client, "by-this-version").await?;
     check_ack_deadlines(&client).await.context("after the upgrade")?;
     if is_new {
@@ -86,8 +96,8 @@ async fn check(python: &Python, directory: &Path, args: &Args, cluster: &mut Clu
         report.figure("back_stop_s", stops);
         Ok(())
     };
-    let servers = quiet::registered_servers(python, directory, "127.0.0.1", &nodes)?;
-    quiet::load(python, &nodes, (level == 1).then_some(RELEASE_1_UNKNOWN_OUTCOME), report, back).await?;
+    let servers = steady_load::registered_servers(python, directory, "127.0.0.1", &nodes)?;
+    steady_load::load(python, &nodes, (level == 1).then_some(RELEASE_1_UNKNOWN_OUTCOME), report, back).await?;
     drop(servers);
     check_ack_deadlines(&client).await.context("after the rollback")?;
 

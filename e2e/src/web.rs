@@ -6,10 +6,10 @@ use std::path::Path;
 use anyhow::Result;
 use weft_e2e::cluster::{Cluster, weft};
 
-use crate::beside;
 use crate::grpc::callable;
-use crate::grpc::calls::{Noted, check_instance_killed, under_load};
+use crate::grpc::calls::{ServerRecords, check_instance_killed, under_load};
 use crate::python::{Call, Python, Server};
+use crate::python_harness;
 use crate::report::{Case, Report};
 
 /// The number of cases in `web_client.py`, `web_client.js` and `proxy_client.py`.
@@ -25,18 +25,24 @@ pub(crate) enum Break {
 }
 
 /// The command-line arguments of the check.
-pub(crate) type Args = crate::frame::Args<Break>;
+pub(crate) type Args = crate::harness::Args<Break>;
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let fault = args.spoil();
-    beside::python("web", args.how, args.keep, async |python, directory, cluster, report| {
+    let fault = args.fault_name();
+    python_harness::python("web", args.how, args.keep, async |python, directory, cluster, report| {
         check(python, directory, &fault, cluster, report).await
     })
     .await
 }
 
-async fn check(python: &Python, directory: &Path, fault: &str, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+async fn check(
+    python: &Python,
+    directory: &Path,
+    fault: &str,
+    cluster: &mut Cluster,
+    report: &mut Report,
+) -> Result<()> {
     let nodes = cluster.addresses();
     let mut first = python.start("web_server.py", "first", directory, fault, &[])?;
     let second = python.start("web_server.py", "second", directory, fault, &[])?;
@@ -71,7 +77,7 @@ async fn check(python: &Python, directory: &Path, fault: &str, cluster: &mut Clu
     for call in idempotent.iter().filter(|call| call.status != "OK") {
         report.fail(format!("{} failed: {} {}", call.id, call.status, call.detail));
     }
-    let records = Noted::read(directory)?;
+    let records = ServerRecords::read(directory)?;
     records.check(&calls, report);
     check_instance_killed(&calls, &records, killed_ms, report);
     Ok(())

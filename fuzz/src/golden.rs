@@ -13,7 +13,7 @@ const LINE_BYTES: usize = 32;
 /// Panics if the bytes differ.
 pub fn golden(name: &str, bytes: &[u8]) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(format!("{name}.hex"));
-    let written = shown(bytes);
+    let written = hex_dump(bytes);
     if std::env::var_os("WEFT_BLESS").is_some() {
         std::fs::write(&path, &written).expect("the file can be written");
     }
@@ -29,7 +29,7 @@ pub fn golden(name: &str, bytes: &[u8]) {
 }
 
 /// Formats bytes as hex lines. Trailing zeros that fill more than a line are written as a count.
-fn shown/*=>hex_dump*/(bytes: &[u8]) -> String {
+fn hex_dump(bytes: &[u8]) -> String {
     let zeros = bytes.iter().rev().take_while(|byte| **byte == 0).count();
     let (data, zeros) = if zeros > LINE_BYTES { (&bytes[..bytes.len() - zeros], zeros) } else { (bytes, 0) };
     let mut text = String::new();
@@ -52,8 +52,11 @@ mod tests {
 
     #[test]
     fn zeros_at_the_end_are_counted() {
-        assert_eq!(shown(&[[1; 33].as_slice(), &[0; 40]].concat()), format!("{}\n01\nand 40 zeros\n", "01".repeat(32)));
-        assert_eq!(shown(&[1, 0]), "0100\n");
+        assert_eq!(
+            hex_dump(&[[1; 33].as_slice(), &[0; 40]].concat()),
+            format!("{}\n01\nand 40 zeros\n", "01".repeat(32))
+        );
+        assert_eq!(hex_dump(&[1, 0]), "0100\n");
     }
 
     #[test]

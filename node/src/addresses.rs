@@ -40,9 +40,8 @@ impl Addresses {
         }
         let peer_address = peer_address(node, host).await?;
         let client_address = match node.advertise.is_empty() {
-            true => {
-                SocketAddr::new(reachable(client.local_addr(), peer_address), client.local_addr().port()).to_string()
-            }
+            true => SocketAddr::new(advertised_ip(client.local_addr(), peer_address), client.local_addr().port())
+                .to_string(),
             false => node.advertise.clone(),
         };
         let kafka = kafka_sockets(config, host, peer_address).await?;
@@ -77,7 +76,7 @@ fn kafka_address(config: &Config, listen: SocketAddr, peer: SocketAddr) -> Strin
     match host_and_port(&config.node.advertise).filter(|_| !listen.ip().is_loopback()) {
         Some((host, _)) if host.contains(':') => format!("[{host}]:{port}"),
         Some((host, _)) => format!("{host}:{port}"),
-        None => SocketAddr::new(reachable(listen, peer), port).to_string(),
+        None => SocketAddr::new(advertised_ip(listen, peer), port).to_string(),
     }
 }
 
@@ -127,7 +126,7 @@ async fn outward_ip(seeds: &[String], listen: SocketAddr, host: &dyn Host) -> Op
 
 /// Returns the IP address advertised to clients: the listen address, or the advertised peer address if the former is a
 /// wildcard.
-fn reachable/*=>advertised_ip*/(listen: SocketAddr, peer: SocketAddr) -> IpAddr {
+fn advertised_ip(listen: SocketAddr, peer: SocketAddr) -> IpAddr {
     if listen.ip().is_unspecified() { peer.ip() } else { listen.ip() }
 }
 

@@ -109,7 +109,7 @@ pub async fn run_reloading(
     let storage = node.storage.clone();
     let replicas = node.replicas.clone();
     node.stop(config.node.stop_timeout).await;
-    if retired && config.node.erase_when_removed && replicas.are_elsewhere() {
+    if retired && config.node.erase_when_removed && replicas.is_decommissioned() {
         match storage.erase().await {
             Ok(()) => tracing::info!("the data directory is now empty: a new node can use it"),
             Err(error) => {
@@ -128,15 +128,15 @@ struct Node {
     gossip: Gossip,
     replicas: ReplicaManager,
     instances: InstanceManager,
-    frontend/*=>client_listener*/: weft_listener::ClientListener,
+    client_listener: weft_listener::ClientListener,
     thrift: weft_frontend_thrift::ThriftListener,
     kafka: weft_frontend_kafka::KafkaListener,
-    stopping: Stopping,
+    stopping: ShutdownSignals,
 }
 
 /// The signals for the phases of a graceful shutdown.
 #[derive(Default)]
-struct Stopping/*=>ShutdownSignals*/ {
+struct ShutdownSignals {
     /// Cancelled first. From then on the node reports that it is not ready, and completes its current work.
     draining: CancellationToken,
     /// Cancelled after the drain. The listeners stop accepting connections, and close the open ones gracefully.
@@ -163,7 +163,7 @@ impl Node {
             );
         }
         self.stopping.listeners.cancel();
-        let left = self.frontend.finished(deadline).await
+        let left = self.client_listener.finished(deadline).await
             + self.thrift.finished(deadline).await
             + self.kafka.finished(deadline).await;
         if left > 0 {
@@ -186,8 +186,8 @@ pub fn unusable_files(config: &Config, host: &Arc<dyn Host>) -> Vec<String> {
     if !webhook_ca.as_os_str().is_empty() {
         errors.extend(weft_control::handlers::roots(&**host, webhook_ca).err());
     }
-    errors.extend(config.open_doors());
-    errors.extend(config.tls_faults(&**host));
+    errors.extend(config.unprotected_port_errors());
+    errors.extend(config.tls_errors(&**host));
     errors.extend(read_admin_token(&*host.disk(), &config.access.admin_token_file).err());
     errors.extend(weft_auth::check_keys(&*host.disk(), &config.access).err());
     errors

@@ -139,7 +139,8 @@ impl ShareExchange {
         if node == view.me {
             return Ok(self.allocate(node, report));
         }
-        let reason = match self.links.ask(node, Request::RateShares(report.clone()), EXCHANGE_TIMEOUT).await {
+        let reason = match self.links.control_request(node, Request::RateShares(report.clone()), EXCHANGE_TIMEOUT).await
+        {
             Ok(Some(Response::RateShares(response))) => return Ok(response),
             Ok(Some(Response::Error(error))) => error.message,
             Ok(_) => "unexpected response".to_owned(),

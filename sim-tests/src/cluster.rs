@@ -12,10 +12,10 @@ use futures::future::try_join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng};
 
-use crate::history::{History, What};
-use crate::host::{Control, step};
+use crate::history::{History, HistoryEvent};
+use crate::host::{NodeControl, step};
 use crate::network::Network;
-use crate::node::{self, Ended};
+use crate::node::{self, ExitedNodes};
 use crate::operator;
 use crate::plan::{Fault, Plan};
 use crate::workload::counter::{CounterServer, CounterStore};
@@ -32,7 +32,7 @@ const LATENCY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_
 /// The delay before a node that exited is restarted.
 const RESTART: Duration = Duration::from_millis(500);
 /// How often the harness checks whether an operator has begun its leadership transfers.
-const LOOK_AGAIN/*=>POLL_INTERVAL*/: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// A node that exits more often than this counts as permanently broken, and is not restarted.
 const RESTARTS_MAX: u32 = 20;
 
@@ -41,9 +41,9 @@ pub struct Cluster<'a> {
     /// turmoil's simulation; the harness adds its clients.
     pub sim: turmoil::Sim<'a>,
     /// Each node's disk and fault settings.
-    pub controls: Vec<Arc<Control>>,
+    pub controls: Vec<Arc<NodeControl>>,
     history: History,
-    ended: Ended,
+    ended: ExitedNodes,
     network: Network,
     addresses: Vec<IpAddr>,
     servers: Vec<String>,
@@ -52,7 +52,7 @@ pub struct Cluster<'a> {
     down: Vec<bool>,
     disks_lie: bool,
     restarts: Vec<u32>,
-    due: Vec<(Duration, Due)>,
+    due: Vec<(Duration, ScheduledAction)>,
     rng: StdRng,
     /// The number of operator clients started so far, which gives each a unique host name.
     operators: u32,
@@ -62,7 +62,7 @@ pub struct Cluster<'a> {
 type Files = Vec<(PathBuf, Vec<u8>)>;
 
 /// An action that the harness has scheduled.
-enum Due/*=>ScheduledAction*/ {
+enum ScheduledAction {
     Start(usize),
     Unblock(Vec<IpAddr>, Vec<IpAddr>),
     Release(usize),
@@ -105,22 +105,25 @@ impl<'a> Cluster<'a> {
         let names: Vec<String> = (1..=plan.nodes).map(|number| format!("n{number}")).collect();
         let addresses: Vec<IpAddr> = (0..plan.nodes).map(|node| sim.lookup(names[plan.host(node)].as_str())).collect();
         let clients = sim.lookup(CLIENTS);
-        let control = |(number, name): (usize, &String)| Control::new(name, plan.seed.wrapping_mul(64) + number as u64);
-        let controls: Vec<Arc<Control>> = names.iter().enumerate().map(control).collect();
+        let control =
+            |(number, name): (usize, &String)| NodeControl::new(name, plan.seed.wrapping_mul(64) + number as u64);
+        let controls: Vec<Arc<NodeControl>> = names.iter().enumerate().map(control).collect();
         node::make_certificates(&controls, &addresses)?;
-        let ended = Ended::default();
+        let ended = ExitedNodes::default();
         controls.iter().for_each(|control| control.feature_level.store(plan.feature_level, Ordering::Relaxed));
         for (host, name) in names[..plan.nodes - plan.guests].iter().enumerate() {
             let here = (0..plan.nodes).filter(|node| plan.host(*node) == host);
             let here: Vec<_> = here.map(|it| (it, node::config(plan, it, &addresses), controls[it].clone())).collect();
             let ended = ended.clone();
             sim.host(name.as_str(), move || {
-                let lives =
-                    here.iter().cloned().map(|(it, config, control)| node::life(it, config, control, ended.clone()));
+                let lives = here
+                    .iter()
+                    .cloned()
+                    .map(|(it, config, control)| node::run_process(it, config, control, ended.clone()));
                 try_join_all(lives).map_ok(drop)
             });
         }
-        for late in &addresses[plan.founders()..] {
+        for late in &addresses[plan.bootstrap_nodes()..] {
             sim.crash(*late);
         }
         let instances = INSTANCES.map(|name| sim.lookup(name));
@@ -135,7 +138,7 @@ impl<'a> Cluster<'a> {
                 async move { Ok(tokio::try_join!(grpc, thrift, counter).map(drop)?) }
             });
         }
-        let due = plan.faults.iter().map(|(at, fault)| (*at, Due::Fault(fault.clone()))).collect();
+        let due = plan.faults.iter().map(|(at, fault)| (*at, ScheduledAction::Fault(fault.clone()))).collect();
         Ok(Cluster {
             sim,
             controls,
@@ -146,7 +149,7 @@ impl<'a> Cluster<'a> {
             addresses,
             clients,
             instances,
-            down: (0..plan.nodes).map(|node| node >= plan.founders()).collect(),
+            down: (0..plan.nodes).map(|node| node >= plan.bootstrap_nodes()).collect(),
             disks_lie: plan.disks_lie,
             restarts: vec![0; plan.nodes],
             due,
@@ -183,20 +186,20 @@ impl<'a> Cluster<'a> {
         let finished = step(&mut self.sim, &self.controls).map_err(anyhow::Error::msg)?;
         for node in 0..self.controls.len() {
             if let Some(reason) = self.controls[node].take_abort() {
-                self.ended_by_itself(node, &format!("aborted: {reason}"));
+                self.handle_exit(node, &format!("aborted: {reason}"));
             }
         }
         let ended = std::mem::take(&mut *self.ended.lock().unwrap_or_else(PoisonError::into_inner));
         for (node, reason) in ended {
             if !self.down[node] {
-                self.ended_by_itself(node, &reason);
+                self.handle_exit(node, &reason);
             }
         }
         if storm {
             let now = self.sim.elapsed();
             while let Some(next) = self.due.iter().position(|(at, _)| *at <= now) {
                 let (_, due) = self.due.remove(next);
-                self.carry_out(due);
+                self.execute(due);
             }
         }
         Ok(finished)
@@ -204,15 +207,15 @@ impl<'a> Cluster<'a> {
 
     /// Starts a fault at the next tick, for a scenario that chooses its target while it runs.
     pub fn inject(&mut self, fault: Fault) {
-        self.later(Duration::ZERO, Due::Fault(fault));
+        self.schedule(Duration::ZERO, ScheduledAction::Fault(fault));
     }
 
     /// Ends all active faults, cancels the scheduled ones, and restarts the nodes that faults have stopped.
     pub fn heal(&mut self) {
         self.note("heal");
         for (_, due) in std::mem::take(&mut self.due) {
-            if !matches!(due, Due::Fault(_) | Due::Strike { .. }) {
-                self.carry_out(due);
+            if !matches!(due, ScheduledAction::Fault(_) | ScheduledAction::Strike { .. }) {
+                self.execute(due);
             }
         }
         for control in &self.controls {
@@ -231,14 +234,14 @@ impl<'a> Cluster<'a> {
     fn note(&self, text: &str) {
         tracing::info!(at = ?self.sim.elapsed(), "fault: {text}");
         let at_us = self.sim.elapsed().as_micros() as u64;
-        self.history.add_at(at_us, "harness", What::Fault { text: text.to_owned() });
+        self.history.add_at(at_us, "harness", HistoryEvent::Fault { text: text.to_owned() });
     }
 
-    fn later/*=>schedule*/(&mut self, after: Duration, due: Due) {
+    fn schedule(&mut self, after: Duration, due: ScheduledAction) {
         self.due.push((self.sim.elapsed() + after, due));
     }
 
-    fn ended_by_itself/*=>handle_exit*/(&mut self, node: usize, reason: &str) {
+    fn handle_exit(&mut self, node: usize, reason: &str) {
         self.note(&format!("{} ended: {reason}", self.controls[node].name));
         self.stop(node);
         self.restarts[node] += 1;
@@ -248,7 +251,7 @@ impl<'a> Cluster<'a> {
             self.controls[node].disk.clear(DATA.as_ref());
         }
         if !self.is_broken(node) {
-            self.later(RESTART, Due::Start(node));
+            self.schedule(RESTART, ScheduledAction::Start(node));
         }
     }
 
@@ -261,7 +264,7 @@ impl<'a> Cluster<'a> {
         self.down[node] = true;
     }
 
-    fn everyone/*=>all_hosts*/(&self) -> Vec<IpAddr> {
+    fn all_hosts(&self) -> Vec<IpAddr> {
         self.addresses.iter().copied().chain([self.clients]).chain(self.instances).collect()
     }
 
@@ -270,40 +273,40 @@ impl<'a> Cluster<'a> {
         others.chain(clients.then_some(self.clients)).collect()
     }
 
-    fn carry_out/*=>execute*/(&mut self, due: Due) {
+    fn execute(&mut self, due: ScheduledAction) {
         match due {
-            Due::Fault(fault) => self.fault(fault),
-            Due::Start(node) if self.down[node] => {
+            ScheduledAction::Fault(fault) => self.fault(fault),
+            ScheduledAction::Start(node) if self.down[node] => {
                 self.note(&format!("{} starts", self.controls[node].name));
                 self.down[node] = false;
                 self.sim.bounce(self.addresses[node]);
             }
-            Due::Start(_) => {}
-            Due::Unblock(from, to) => {
+            ScheduledAction::Start(_) => {}
+            ScheduledAction::Unblock(from, to) => {
                 self.note("network restored");
                 self.network.unblock(&self.sim, &from, &to);
             }
-            Due::Release(node) => {
+            ScheduledAction::Release(node) => {
                 self.note(&format!("{} resumes", self.controls[node].name));
-                self.network.release(&self.sim, self.addresses[node], &self.everyone());
+                self.network.release(&self.sim, self.addresses[node], &self.all_hosts());
             }
-            Due::ReleaseInstance(instance) => {
-                self.network.release(&self.sim, self.instances[instance], &self.everyone())
+            ScheduledAction::ReleaseInstance(instance) => {
+                self.network.release(&self.sim, self.instances[instance], &self.all_hosts())
             }
-            Due::Calm => self.set_loss(0, 0),
-            Due::Latency(node) => self.set_latency(node, LATENCY.1),
-            Due::Unslow(node) => self.controls[node]
+            ScheduledAction::Calm => self.set_loss(0, 0),
+            ScheduledAction::Latency(node) => self.set_latency(node, LATENCY.1),
+            ScheduledAction::Unslow(node) => self.controls[node]
                 .disk
                 .set_faults(|faults| (faults.slow, faults.slow_sync) = (Duration::ZERO, Duration::ZERO)),
-            Due::Bounce(instance) => self.sim.bounce(self.instances[instance]),
-            Due::Restore { node, copy, away, forged } => self.restore(node, &copy, away, forged),
-            Due::Strike { begun, after, fault } => match begun.load(Ordering::Acquire) {
-                true => self.later(after, Due::Fault(fault)),
-                false => self.later(LOOK_AGAIN, Due::Strike { begun, after, fault }),
+            ScheduledAction::Bounce(instance) => self.sim.bounce(self.instances[instance]),
+            ScheduledAction::Restore { node, copy, away, forged } => self.restore(node, &copy, away, forged),
+            ScheduledAction::Strike { begun, after, fault } => match begun.load(Ordering::Acquire) {
+                true => self.schedule(after, ScheduledAction::Fault(fault)),
+                false => self.schedule(POLL_INTERVAL, ScheduledAction::Strike { begun, after, fault }),
             },
-            Due::Unhang(node) => self.controls[node].disk.set_faults(|faults| faults.hangs = false),
-            Due::Unfail(node) => self.controls[node].disk.set_faults(|faults| faults.fails = false),
-            Due::Unfill(node) => self.controls[node].disk.set_faults(|faults| {
+            ScheduledAction::Unhang(node) => self.controls[node].disk.set_faults(|faults| faults.hangs = false),
+            ScheduledAction::Unfail(node) => self.controls[node].disk.set_faults(|faults| faults.fails = false),
+            ScheduledAction::Unfill(node) => self.controls[node].disk.set_faults(|faults| {
                 faults.capacity = crate::disk::Faults::default().capacity;
             }),
         }
@@ -323,23 +326,23 @@ impl<'a> Cluster<'a> {
             Fault::Kill { node, away } => {
                 if !self.down[node] {
                     self.stop(node);
-                    self.later(away, Due::Start(node));
+                    self.schedule(away, ScheduledAction::Start(node));
                 }
             }
             // The node exits once it has drained, and is then restarted.
             Fault::Stop { node } => self.controls[node].stop(),
             Fault::Instance { instance, away } => {
                 self.sim.crash(self.instances[instance]);
-                self.later(away, Due::Bounce(instance));
+                self.schedule(away, ScheduledAction::Bounce(instance));
             }
             Fault::InstancePause { instance, lasts } => {
-                if self.network.hold(&self.sim, self.instances[instance], &self.everyone()) {
-                    self.later(lasts, Due::ReleaseInstance(instance));
+                if self.network.hold(&self.sim, self.instances[instance], &self.all_hosts()) {
+                    self.schedule(lasts, ScheduledAction::ReleaseInstance(instance));
                 }
             }
             Fault::Pause { node, lasts } => {
-                if self.network.hold(&self.sim, self.addresses[node], &self.everyone()) {
-                    self.later(lasts, Due::Release(node));
+                if self.network.hold(&self.sim, self.addresses[node], &self.all_hosts()) {
+                    self.schedule(lasts, ScheduledAction::Release(node));
                 }
             }
             Fault::Partition { side, clients, lasts } => {
@@ -354,46 +357,46 @@ impl<'a> Cluster<'a> {
                 let to = self.others(&[from], false);
                 let from = vec![self.addresses[from]];
                 self.network.block(&self.sim, &from, &to);
-                self.later(lasts, Due::Unblock(from, to));
+                self.schedule(lasts, ScheduledAction::Unblock(from, to));
             }
             Fault::Loss { lost_per_mille, doubled_per_mille, lasts } => {
                 self.set_loss(lost_per_mille, doubled_per_mille);
-                self.later(lasts, Due::Calm);
+                self.schedule(lasts, ScheduledAction::Calm);
             }
             Fault::Delay { up_to, lasts } => {
                 self.set_latency(None, up_to);
-                self.later(lasts, Due::Latency(None));
+                self.schedule(lasts, ScheduledAction::Latency(None));
             }
-            Fault::BitFlip { node, seed } => self.rot(node, seed, &["seg", "wal"], 1),
-            Fault::RottenSegments { node, seed } => self.rot(node, seed, &["seg"], usize::MAX),
+            Fault::BitFlip { node, seed } => self.corrupt_files(node, seed, &["seg", "wal"], 1),
+            Fault::CorruptSegments { node, seed } => self.corrupt_files(node, seed, &["seg"], usize::MAX),
             Fault::FailingDisk { node, lasts } => {
                 self.controls[node].disk.set_faults(|faults| faults.fails = true);
-                self.later(lasts, Due::Unfail(node));
+                self.schedule(lasts, ScheduledAction::Unfail(node));
             }
-            Fault::FullDisk { node, room, lasts } => {
-                self.controls[node].disk.leave_room(room);
-                self.later(lasts, Due::Unfill(node));
+            Fault::FullDisk { node, free_bytes, lasts } => {
+                self.controls[node].disk.set_free_bytes(free_bytes);
+                self.schedule(lasts, ScheduledAction::Unfill(node));
             }
-            Fault::Join { node } => self.carry_out(Due::Start(node)),
+            Fault::Join { node } => self.execute(ScheduledAction::Start(node)),
             Fault::HungDisk { node, lasts } => {
                 self.controls[node].disk.set_faults(|faults| faults.hangs = true);
-                self.later(lasts, Due::Unhang(node));
+                self.schedule(lasts, ScheduledAction::Unhang(node));
             }
             Fault::SlowDisk { node, by, lasts } => {
                 self.controls[node].disk.set_faults(|faults| faults.slow = by);
-                self.later(lasts, Due::Unslow(node));
+                self.schedule(lasts, ScheduledAction::Unslow(node));
             }
             Fault::SlowSyncs { node, by, lasts } => {
                 self.controls[node].disk.set_faults(|faults| faults.slow_sync = by);
-                self.later(lasts, Due::Unslow(node));
+                self.schedule(lasts, ScheduledAction::Unslow(node));
             }
             Fault::SlowLinks { node, up_to, lasts } => {
                 self.set_latency(Some(node), up_to);
-                self.later(lasts, Due::Latency(Some(node)));
+                self.schedule(lasts, ScheduledAction::Latency(Some(node)));
             }
             Fault::OldDisk { node, later, away, forged } => {
                 let copy = self.data_of(node);
-                self.later(later, Due::Restore { node, copy, away, forged });
+                self.schedule(later, ScheduledAction::Restore { node, copy, away, forged });
             }
             Fault::DeadSuccessor { node, after, paused, away } => {
                 let fault = match paused {
@@ -438,32 +441,32 @@ impl<'a> Cluster<'a> {
         servers.remove(node);
         let successor = self.controls[node].name.clone();
         let seed = self.rng.random();
-        let transfer = operator::hand_over(servers, successor, seed, begun.clone());
+        let transfer = operator::transfer_all_shards(servers, successor, seed, begun.clone());
         self.operators += 1;
         self.sim.client(format!("operator-{}", self.operators), async move {
             transfer.await;
             Ok(())
         });
-        self.later(LOOK_AGAIN, Due::Strike { begun, after, fault });
+        self.schedule(POLL_INTERVAL, ScheduledAction::Strike { begun, after, fault });
     }
 
     /// Silences the nodes at once. Unlike after a kill, no kernel closes their connections.
     fn lose_power(&mut self, nodes: &[usize], away: Duration) {
         let nodes: Vec<usize> = nodes.iter().copied().filter(|node| !self.down[*node]).collect();
         let dark: Vec<IpAddr> = nodes.iter().map(|node| self.addresses[*node]).collect();
-        let everyone = self.everyone();
+        let everyone = self.all_hosts();
         self.network.block(&self.sim, &dark, &everyone);
         for node in nodes {
             self.stop(node);
             self.controls[node].disk.lose_power(&mut self.rng);
-            self.later(away, Due::Start(node));
+            self.schedule(away, ScheduledAction::Start(node));
         }
-        self.later(away, Due::Unblock(dark, everyone));
+        self.schedule(away, ScheduledAction::Unblock(dark, everyone));
     }
 
     /// Stops the node, flips one bit in each of up to `files_max` data files with these extensions, and schedules a
     /// restart.
-    fn rot/*=>corrupt_files*/(&mut self, node: usize, seed: u64, extensions: &[&str], files_max: usize) {
+    fn corrupt_files(&mut self, node: usize, seed: u64, extensions: &[&str], files_max: usize) {
         if self.down[node] {
             return;
         }
@@ -483,7 +486,7 @@ impl<'a> Cluster<'a> {
                 self.note(&format!("{}: a bit of {} at {at} has flipped", self.controls[node].name, path.display()));
             }
         }
-        self.later(RESTART, Due::Start(node));
+        self.schedule(RESTART, ScheduledAction::Start(node));
     }
 
     fn data_of(&self, node: usize) -> Files {
@@ -496,13 +499,13 @@ impl<'a> Cluster<'a> {
     fn restore(&mut self, node: usize, copy: &Files, away: Duration, forged: bool) {
         if !self.down[node] {
             self.stop(node);
-            self.later(away, Due::Start(node));
+            self.schedule(away, ScheduledAction::Start(node));
         }
         self.note(&format!("{} has an old disk", self.controls[node].name));
         let disk = &self.controls[node].disk;
-        let kept: Files = self.data_of(node).into_iter().filter(|(path, _)| forged && tells_starts(path)).collect();
+        let kept: Files = self.data_of(node).into_iter().filter(|(path, _)| forged && records_starts(path)).collect();
         disk.clear(DATA.as_ref());
-        let back = copy.iter().filter(|(path, _)| !forged || !tells_starts(path)).chain(&kept);
+        let back = copy.iter().filter(|(path, _)| !forged || !records_starts(path)).chain(&kept);
         for (path, bytes) in back {
             disk.place(path, bytes).expect("a file can be placed");
         }
@@ -519,13 +522,13 @@ impl<'a> Cluster<'a> {
     fn part(&mut self, one: Vec<IpAddr>, other: Vec<IpAddr>, lasts: Duration) {
         self.network.block(&self.sim, &one, &other);
         self.network.block(&self.sim, &other, &one);
-        self.later(lasts, Due::Unblock(one.clone(), other.clone()));
-        self.later(lasts, Due::Unblock(other, one));
+        self.schedule(lasts, ScheduledAction::Unblock(one.clone(), other.clone()));
+        self.schedule(lasts, ScheduledAction::Unblock(other, one));
     }
 
     /// Sets the maximum latency of all links, or of one node's links.
     fn set_latency(&mut self, node: Option<usize>, up_to: Duration) {
-        let everyone = self.everyone();
+        let everyone = self.all_hosts();
         let concerned = |ip: &IpAddr| node.is_none_or(|node| *ip == self.addresses[node]);
         for (number, a) in everyone.iter().enumerate() {
             for b in everyone[number + 1..].iter().filter(|b| concerned(a) || concerned(b)) {
@@ -536,6 +539,6 @@ impl<'a> Cluster<'a> {
 }
 
 /// Returns whether a file records how often the node has started.
-fn tells_starts/*=>records_starts*/(path: &std::path::Path) -> bool {
+fn records_starts(path: &std::path::Path) -> bool {
     path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("FORMAT"))
 }

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 use rand::rngs::StdRng;
-use weft_host::blocking::refuse_outside;
-use weft_host::{Disk, DiskFile, Open};
+use weft_host::blocking::assert_may_block;
+use weft_host::{Disk, DiskFile, OpenMode};
 
 /// The size of an atomic write, in bytes.
 const BLOCK: usize = 512;
@@ -74,7 +74,7 @@ impl Default for Faults {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Entry {
-    Folder/*=>Directory*/,
+    Directory,
     File(u64),
 }
 
@@ -163,7 +163,7 @@ impl State {
         self.named_inodes().iter().filter_map(|inode| self.inodes.get(inode)).map(|inode| inode.data.len() as u64).sum()
     }
 
-    fn room_for/*=>check_capacity*/(&self, more: u64) -> io::Result<()> {
+    fn check_capacity(&self, more: u64) -> io::Result<()> {
         // Summing all files is only needed when the disk is small enough to fill.
         if self.faults.capacity < 1 << 30 && self.used() + more > self.faults.capacity {
             return Err(io::ErrorKind::StorageFull.into());
@@ -187,7 +187,7 @@ impl State {
     fn file(&self, path: &Path) -> io::Result<u64> {
         match self.names.get(path) {
             Some(Entry::File(inode)) => Ok(*inode),
-            Some(Entry::Folder) => Err(io::ErrorKind::IsADirectory.into()),
+            Some(Entry::Directory) => Err(io::ErrorKind::IsADirectory.into()),
             None => Err(io::ErrorKind::NotFound.into()),
         }
     }
@@ -195,14 +195,14 @@ impl State {
     fn parent_exists(&self, path: &Path) -> io::Result<()> {
         match path.parent() {
             Some(parent) if parent.as_os_str().is_empty() || parent == Path::new("/") => Ok(()),
-            Some(parent) if self.names.get(parent) == Some(&Entry::Folder) => Ok(()),
+            Some(parent) if self.names.get(parent) == Some(&Entry::Directory) => Ok(()),
             _ => Err(io::ErrorKind::NotFound.into()),
         }
     }
 
     fn create(&mut self, path: &Path) -> io::Result<u64> {
         self.parent_exists(path)?;
-        self.room_for(0)?;
+        self.check_capacity(0)?;
         self.next += 1;
         let inode = self.next;
         self.inodes.insert(inode, Inode::default());
@@ -227,7 +227,7 @@ impl SimDisk {
 
     /// Locks the state for a call by the node. A call outside blocking work fails the run.
     fn call(&self, name: &str) -> MutexGuard<'_, State> {
-        refuse_outside(name);
+        assert_may_block(name);
         let mut state = self.state();
         state.calls += 1;
         state
@@ -276,7 +276,7 @@ impl SimDisk {
     }
 
     /// Shrinks the disk so that only `bytes` are free.
-    pub fn leave_room/*=>set_free_bytes*/(&self, bytes: u64) {
+    pub fn set_free_bytes(&self, bytes: u64) {
         let mut state = self.state();
         state.faults.capacity = state.used() + bytes;
     }
@@ -291,7 +291,7 @@ impl SimDisk {
         let state = self.state();
         let files = state.names.iter().filter_map(|(path, entry)| match entry {
             Entry::File(inode) => Some((path.clone(), state.inodes.get(inode)?.data.len() as u64)),
-            Entry::Folder => None,
+            Entry::Directory => None,
         });
         files.collect()
     }
@@ -307,7 +307,7 @@ impl SimDisk {
     pub fn place(&self, path: &Path, data: &[u8]) -> io::Result<()> {
         let mut state = self.state();
         for dir in path.ancestors().skip(1).filter(|dir| !dir.as_os_str().is_empty()) {
-            state.names.entry(dir.to_owned()).or_insert(Entry::Folder);
+            state.names.entry(dir.to_owned()).or_insert(Entry::Directory);
         }
         state.next += 1;
         let inode = state.next;
@@ -377,25 +377,25 @@ impl Drop for LockGuard {
 }
 
 impl Disk for Mount {
-    fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
+    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let mut state = self.disk.call("open");
         state.usable(self.boot)?;
         let there = state.file(path);
         let inode = match (how, there) {
-            (Open::Read | Open::Write, there) => there?,
-            (Open::Create, Ok(_)) => return Err(io::ErrorKind::AlreadyExists.into()),
-            (Open::Replace, Ok(inode)) => {
+            (OpenMode::Read | OpenMode::Write, there) => there?,
+            (OpenMode::Create, Ok(_)) => return Err(io::ErrorKind::AlreadyExists.into()),
+            (OpenMode::Replace, Ok(inode)) => {
                 state.writable(self.boot)?;
                 state.inodes.get_mut(&inode).ok_or(io::ErrorKind::NotFound)?.set_len(0);
                 inode
             }
-            (Open::Create | Open::Replace, Err(error)) if error.kind() == io::ErrorKind::NotFound => {
+            (OpenMode::Create | OpenMode::Replace, Err(error)) if error.kind() == io::ErrorKind::NotFound => {
                 state.writable(self.boot)?;
                 state.create(path)?
             }
-            (Open::Create | Open::Replace, Err(error)) => return Err(error),
+            (OpenMode::Create | OpenMode::Replace, Err(error)) => return Err(error),
         };
-        let writable = how != Open::Read;
+        let writable = how != OpenMode::Read;
         Ok(Arc::new(SimFile { disk: self.disk.clone(), boot: self.boot, inode, writable }))
     }
 
@@ -408,7 +408,7 @@ impl Disk for Mount {
             .filter(|dir| !state.names.contains_key(*dir))
             .collect();
         missing.reverse();
-        missing.iter().for_each(|dir| state.change(dir, Some(Entry::Folder)));
+        missing.iter().for_each(|dir| state.change(dir, Some(Entry::Directory)));
         Ok(())
     }
 
@@ -442,7 +442,7 @@ impl Disk for Mount {
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut state = self.disk.call("remove_dir_all");
         state.writable(self.boot)?;
-        if state.names.get(path) != Some(&Entry::Folder) {
+        if state.names.get(path) != Some(&Entry::Directory) {
             return Err(io::ErrorKind::NotFound.into());
         }
         let changes = state.below(path).iter().rev().map(|name| state.set(name, None)).collect();
@@ -453,7 +453,7 @@ impl Disk for Mount {
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
         let state = self.disk.call("list");
         state.usable(self.boot)?;
-        if path != Path::new("/") && state.names.get(path) != Some(&Entry::Folder) {
+        if path != Path::new("/") && state.names.get(path) != Some(&Entry::Directory) {
             return Err(io::ErrorKind::NotFound.into());
         }
         let names = state.below(path);
@@ -524,7 +524,7 @@ impl DiskFile for SimFile {
     fn write_at(&self, data: &[u8], at: u64) -> io::Result<()> {
         self.change("write_at", |state| {
             let len = state.inodes.get(&self.inode).map_or(0, |inode| inode.data.len() as u64);
-            state.room_for((at + data.len() as u64).saturating_sub(len))?;
+            state.check_capacity((at + data.len() as u64).saturating_sub(len))?;
             state.inodes.get_mut(&self.inode).ok_or(io::ErrorKind::NotFound)?.write(data, at as usize);
             Ok(())
         })
@@ -553,7 +553,7 @@ impl DiskFile for SimFile {
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         self.change("set_len", |state| {
             let inode = state.inodes.get(&self.inode).ok_or(io::ErrorKind::NotFound)?;
-            state.room_for(bytes.saturating_sub(inode.data.len() as u64))?;
+            state.check_capacity(bytes.saturating_sub(inode.data.len() as u64))?;
             state.inodes.get_mut(&self.inode).ok_or(io::ErrorKind::NotFound)?.set_len(bytes as usize);
             Ok(())
         })

@@ -18,20 +18,20 @@ pub struct Entry {
     pub who: String,
     /// The observation.
     #[serde(flatten)]
-    pub what: What,
+    pub what: HistoryEvent,
 }
 
 /// A partition of the workload's topic, and an offset in it.
-pub type Place/*=>LogPosition*/ = (u32, u64);
+pub type LogPosition = (u32, u64);
 
 /// Identifies a delivery of an event within an epoch as (dispatch, attempt). Greater values were dispatched later.
-pub type Given/*=>DeliveryOrder*/ = (u32, u32);
+pub type DeliveryOrder = (u32, u32);
 
 /// The kinds of history entries. `id` is an event's number, which is unique in the history.
 #[derive(Clone, Debug, Serialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
 #[allow(missing_docs, reason = "the field names are self-explanatory")]
-pub enum What/*=>HistoryEvent*/ {
+pub enum HistoryEvent {
     /// A fault began or ended, or a process started or exited.
     Fault { text: String },
     /// A publish was sent for the first time.
@@ -45,7 +45,7 @@ pub enum What/*=>HistoryEvent*/ {
     /// An observer saw an event.
     Observed { partition: u32, offset: u64, epoch: u64, id: u64, intact: bool },
     /// A consumer of the group received an event.
-    Delivered { partition: u32, offset: u64, epoch: u64, given: Given, id: u64, key: String, intact: bool },
+    Delivered { partition: u32, offset: u64, epoch: u64, given: DeliveryOrder, id: u64, key: String, intact: bool },
     /// A consumer left the group gracefully, so its unacked events go to other consumers.
     Left,
     /// A consumer sent an ack.
@@ -112,14 +112,14 @@ pub struct History {
 
 impl History {
     /// Records an observation of `who` at the current simulated time. Call it on a simulated host.
-    pub fn add(&self, who: &str, what: What) {
+    pub fn add(&self, who: &str, what: HistoryEvent) {
         let at_us = turmoil::sim_elapsed().unwrap_or_default().as_micros() as u64;
         trace::note(&format!("{who} {what:?}"));
         self.add_at(at_us, who, what);
     }
 
     /// Records an observation with an explicit time, for the harness, which runs outside the simulated hosts.
-    pub fn add_at(&self, at_us: u64, who: &str, what: What) {
+    pub fn add_at(&self, at_us: u64, who: &str, what: HistoryEvent) {
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         entries.push(Entry { at_us, who: who.to_owned(), what });
     }
@@ -141,9 +141,9 @@ impl History {
 }
 
 /// Returns the event ID at each position of the final log, as the shard leaders serve it.
-pub fn final_log(entries: &[Entry]) -> BTreeMap<Place, u64> {
+pub fn final_log(entries: &[Entry]) -> BTreeMap<LogPosition, u64> {
     let finals = entries.iter().filter_map(|entry| match entry.what {
-        What::Final { partition, offset, id, .. } => Some(((partition, offset), id)),
+        HistoryEvent::Final { partition, offset, id, .. } => Some(((partition, offset), id)),
         _ => None,
     });
     finals.collect()

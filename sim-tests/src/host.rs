@@ -13,7 +13,7 @@ use rand::{Rng as _, RngExt as _, SeedableRng};
 use tokio_util::sync::CancellationToken;
 use weft_cluster_base::ids::Millis;
 use weft_cluster_registry::registry::limits::FEATURE_LEVEL;
-use weft_host::{BoxFuture, Connection, Disk, Host, Listener, SocketBuffers, Work, Workers};
+use weft_host::{BlockingWork, BoxFuture, Connection, Disk, Host, Listener, SocketBuffers, Workers};
 
 use crate::disk::SimDisk;
 use crate::net::{self, SimListener, SimUdp};
@@ -22,7 +22,7 @@ use crate::net::{self, SimListener, SimUdp};
 const HANG_POLL: Duration = Duration::from_millis(10);
 
 /// The harness's handle to a node: its disk and fault settings, which persist across restarts.
-pub struct Control/*=>NodeControl*/ {
+pub struct NodeControl {
     /// The simulated host's name.
     pub name: String,
     /// Its disk.
@@ -38,13 +38,13 @@ pub struct Control/*=>NodeControl*/ {
     aborted: Mutex<Option<String>>,
     stop: Mutex<CancellationToken>,
     rng: Mutex<StdRng>,
-    sockets: Mutex<Vec<Arc<net::Open>>>,
+    sockets: Mutex<Vec<Arc<net::BoundSocket>>>,
 }
 
-impl Control {
+impl NodeControl {
     /// Creates the state of a node that has never run.
-    pub fn new(name: &str, seed: u64) -> Arc<Control> {
-        Arc::new(Control {
+    pub fn new(name: &str, seed: u64) -> Arc<NodeControl> {
+        Arc::new(NodeControl {
             name: name.to_owned(),
             disk: SimDisk::default(),
             skew_ms: AtomicI64::new(0),
@@ -63,7 +63,7 @@ impl Control {
         self.rng.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn opened(&self, socket: Arc<net::Open>) {
+    pub(crate) fn opened(&self, socket: Arc<net::BoundSocket>) {
         self.sockets.lock().unwrap_or_else(PoisonError::into_inner).push(socket);
     }
 
@@ -123,13 +123,13 @@ pub(crate) struct Aborted;
 
 /// The `Host` of one process of a simulated node.
 pub struct SimHost {
-    control: Arc<Control>,
+    control: Arc<NodeControl>,
     disk: Arc<dyn Disk>,
 }
 
 impl SimHost {
     /// Creates the host for a newly started process.
-    pub fn new(control: Arc<Control>) -> Arc<SimHost> {
+    pub fn new(control: Arc<NodeControl>) -> Arc<SimHost> {
         Arc::new(SimHost { disk: control.disk.mount(), control })
     }
 }
@@ -184,7 +184,7 @@ impl Host for SimHost {
         self.control.rng().fill_bytes(buffer);
     }
 
-    fn blocking(&self, work: Work) -> BoxFuture<'static, ()> {
+    fn blocking(&self, work: BlockingWork) -> BoxFuture<'static, ()> {
         let control = self.control.clone();
         Box::pin(async move {
             while control.disk.faults().hangs {
@@ -244,7 +244,7 @@ pub(crate) fn resolve(name: &str) -> io::Result<SocketAddr> {
 ///
 /// # Errors
 /// turmoil's error, or the text of a panic in simulated code.
-pub fn step(sim: &mut turmoil::Sim<'_>, controls: &[Arc<Control>]) -> Result<bool, String> {
+pub fn step(sim: &mut turmoil::Sim<'_>, controls: &[Arc<NodeControl>]) -> Result<bool, String> {
     match std::panic::catch_unwind(AssertUnwindSafe(|| sim.step())) {
         Ok(result) => result.map_err(|error| error.to_string()),
         // tokio's runtime has shut down because a task that the Host did not spawn has aborted the process.

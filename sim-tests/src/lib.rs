@@ -21,6 +21,7 @@
 pub mod cluster;
 pub mod disk;
 pub mod entropy;
+pub mod guarantees;
 pub mod history;
 pub mod host;
 pub mod net;
@@ -29,7 +30,6 @@ mod node;
 mod ondisk;
 mod operator;
 pub mod plan;
-pub mod promises/*=>guarantees*/;
 pub mod run;
 pub mod trace;
 pub mod workload;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
 use weft_sim::plan::Plan;
-use weft_sim::run::{Outputs, Verdict, run};
+use weft_sim::run::{Outputs, RunReport, run};
 
 /// A run takes seconds, so one that has used this much CPU time is stuck in a loop. Its output is too small to fill the
 /// pipes, which are read only after it exits.
@@ -76,14 +76,14 @@ fn range(text: &str) -> Result<std::ops::Range<u64>, String> {
 fn main() -> Result<ExitCode> {
     match Args::parse().command {
         Action::Run(args) => match args.seeds.clone() {
-            Some(seeds) => many(seeds, &args),
-            None => one(args.seed.unwrap_or(0), &args),
+            Some(seeds) => run_seeds(seeds, &args),
+            None => run_seed(args.seed.unwrap_or(0), &args),
         },
         Action::Meta { seed } => meta(seed),
     }
 }
 
-fn one/*=>run_seed*/(seed: u64, args: &RunArgs) -> Result<ExitCode> {
+fn run_seed(seed: u64, args: &RunArgs) -> Result<ExitCode> {
     eprintln!("seed {seed}: rerun with `cargo xtask sim --seed {seed}`");
     if let Some(filter) = &args.log {
         let filter = tracing_subscriber::EnvFilter::try_new(filter).context("--log")?;
@@ -97,10 +97,10 @@ fn one/*=>run_seed*/(seed: u64, args: &RunArgs) -> Result<ExitCode> {
     let plan = if args.calm { Plan::calm(seed) } else { Plan::of(seed) };
     let verdict = run(&plan, &Outputs { history: args.history.clone(), trace: args.trace.clone() })?;
     println!("{}", serde_json::to_string(&verdict)?);
-    Ok(code(&verdict))
+    Ok(exit_code(&verdict))
 }
 
-fn code/*=>exit_code*/(verdict: &Verdict) -> ExitCode {
+fn exit_code(verdict: &RunReport) -> ExitCode {
     if verdict.broken.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
@@ -114,7 +114,7 @@ fn cpu_time(process: u32) -> Option<Duration> {
 }
 
 /// Runs one seed in a child process. Returns whether it passed, and its line of JSON or its error output.
-fn child/*=>run_in_child*/(seed: u64, calm: bool) -> Result<(bool, String)> {
+fn run_in_child(seed: u64, calm: bool) -> Result<(bool, String)> {
     let mut command = Command::new(std::env::current_exe().context("find this executable")?);
     command.args(["run", "--seed", &seed.to_string()]).stdin(Stdio::null()).stderr(Stdio::piped());
     if calm {
@@ -144,7 +144,7 @@ fn child/*=>run_in_child*/(seed: u64, calm: bool) -> Result<(bool, String)> {
     Ok((output.status.success(), line))
 }
 
-fn many/*=>run_seeds*/(seeds: std::ops::Range<u64>, args: &RunArgs) -> Result<ExitCode> {
+fn run_seeds(seeds: std::ops::Range<u64>, args: &RunArgs) -> Result<ExitCode> {
     let started = Instant::now();
     let next = AtomicU64::new(seeds.start);
     let passed = AtomicUsize::new(0);
@@ -154,11 +154,12 @@ fn many/*=>run_seeds*/(seeds: std::ops::Range<u64>, args: &RunArgs) -> Result<Ex
             scope.spawn(|| {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
-                    let is_out_of_time = args.minutes.is_some_and(|minutes| started.elapsed().as_secs() / 60 >= minutes);
+                    let is_out_of_time =
+                        args.minutes.is_some_and(|minutes| started.elapsed().as_secs() / 60 >= minutes);
                     if seed >= seeds.end || is_out_of_time {
                         return;
                     }
-                    match child(seed, args.calm) {
+                    match run_in_child(seed, args.calm) {
                         Ok((true, line)) => {
                             println!("{line}");
                             passed.fetch_add(1, Ordering::Relaxed);
@@ -185,7 +186,7 @@ fn many/*=>run_seeds*/(seeds: std::ops::Range<u64>, args: &RunArgs) -> Result<Ex
 
 fn meta(seed: u64) -> Result<ExitCode> {
     let hash = || -> Result<serde_json::Value> {
-        let (_, line) = child(seed, false)?;
+        let (_, line) = run_in_child(seed, false)?;
         let verdict: serde_json::Value = serde_json::from_str(&line).with_context(|| format!("read `{line}`"))?;
         Ok(serde_json::json!([verdict["hash"], verdict["messages"], verdict["stored"]]))
     };

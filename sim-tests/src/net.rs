@@ -13,22 +13,22 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::{TcpListener, TcpStream, UdpSocket};
 use weft_host::{BoxFuture, Connection, Listener};
 
-use crate::host::Control;
+use crate::host::NodeControl;
 use crate::trace;
 
 type Readable = Pin<Box<dyn Future<Output = io::Result<()>> + Send>>;
 
 /// A QUIC socket on turmoil's UDP. It drops and duplicates datagrams at the rates set in its `NodeControl`.
 pub(crate) struct SimUdp {
-    control: Arc<Control>,
+    control: Arc<NodeControl>,
     at: SocketAddr,
-    open: Arc<Open>,
+    open: Arc<BoundSocket>,
 }
 
 /// A bound socket. The node's `NodeControl` also holds it, so that it can be closed after a crash, as a kernel would,
 /// even if leaked state of the dead process still refers to it.
 #[derive(Default)]
-pub(crate) struct Open/*=>BoundSocket*/ {
+pub(crate) struct BoundSocket {
     state: Mutex<OpenState>,
 }
 
@@ -38,7 +38,7 @@ struct OpenState {
     readable: Option<Readable>,
 }
 
-impl Open {
+impl BoundSocket {
     fn state(&self) -> MutexGuard<'_, OpenState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -50,10 +50,10 @@ impl Open {
 }
 
 impl SimUdp {
-    pub(crate) async fn bind(control: Arc<Control>, at: SocketAddr) -> io::Result<Arc<Self>> {
+    pub(crate) async fn bind(control: Arc<NodeControl>, at: SocketAddr) -> io::Result<Arc<Self>> {
         let socket = UdpSocket::bind(at).await?;
         let at = socket.local_addr()?;
-        let open = Arc::new(Open::default());
+        let open = Arc::new(BoundSocket::default());
         open.state().socket = Some(Arc::new(socket));
         control.opened(open.clone());
         Ok(Arc::new(Self { control, at, open }))
@@ -142,13 +142,13 @@ impl AsyncUdpSocket for SimUdp {
 
 /// TCP of a simulated host.
 pub(crate) struct SimListener {
-    control: Arc<Control>,
+    control: Arc<NodeControl>,
     listener: TcpListener,
     at: SocketAddr,
 }
 
 impl SimListener {
-    pub(crate) async fn bind(control: Arc<Control>, at: SocketAddr) -> io::Result<Self> {
+    pub(crate) async fn bind(control: Arc<NodeControl>, at: SocketAddr) -> io::Result<Self> {
         let listener = TcpListener::bind(at).await?;
         let at = listener.local_addr()?;
         Ok(SimListener { control, listener, at })
@@ -169,13 +169,13 @@ impl Listener for SimListener {
 }
 
 /// Opens a connection from the current host. `control` is `None` for a client.
-pub(crate) async fn connect(control: Option<Arc<Control>>, to: SocketAddr) -> io::Result<SimTcp> {
+pub(crate) async fn connect(control: Option<Arc<NodeControl>>, to: SocketAddr) -> io::Result<SimTcp> {
     Ok(SimTcp { control, stream: TcpStream::connect(to).await? })
 }
 
 /// A TCP stream whose writes are part of the trace.
 pub struct SimTcp {
-    control: Option<Arc<Control>>,
+    control: Option<Arc<NodeControl>>,
     stream: TcpStream,
 }
 

@@ -11,7 +11,7 @@ use weft_node::config::{AccessMode, Config, Role};
 use weft_tls::Authority;
 
 use crate::cluster::DATA;
-use crate::host::{Control, SimHost, until_abort};
+use crate::host::{NodeControl, SimHost, until_abort};
 use crate::plan::Plan;
 use crate::workload::thrift;
 
@@ -28,7 +28,7 @@ const PEER: u16 = 1;
 pub(crate) const ADMIN: u16 = 3;
 
 /// The nodes whose `run` has returned, each with the reason.
-pub(crate) type Ended/*=>ExitedNodes*/ = Arc<Mutex<Vec<(usize, String)>>>;
+pub(crate) type ExitedNodes = Arc<Mutex<Vec<(usize, String)>>>;
 
 /// Returns a node's client port.
 pub(crate) fn port(plan: &Plan, node: usize) -> u16 {
@@ -36,7 +36,12 @@ pub(crate) fn port(plan: &Plan, node: usize) -> u16 {
 }
 
 /// Runs one process of a node until it is killed. If it exits, reports that to the harness through `ended`.
-pub(crate) async fn life/*=>run_process*/(node: usize, config: Config, control: Arc<Control>, ended: Ended) -> turmoil::Result {
+pub(crate) async fn run_process(
+    node: usize,
+    config: Config,
+    control: Arc<NodeControl>,
+    ended: ExitedNodes,
+) -> turmoil::Result {
     control.close_sockets();
     let stop = control.begin();
     let mut config = config;
@@ -51,8 +56,8 @@ pub(crate) async fn life/*=>run_process*/(node: usize, config: Config, control: 
     std::future::pending().await
 }
 
-pub(crate) fn make_certificates(controls: &[Arc<Control>], addresses: &[IpAddr]) -> Result<()> {
-    let maker = SimHost::new(Control::new("ca", 1));
+pub(crate) fn make_certificates(controls: &[Arc<NodeControl>], addresses: &[IpAddr]) -> Result<()> {
+    let maker = SimHost::new(NodeControl::new("ca", 1));
     let authority = Authority::create(&*maker, "simulated").context("make a CA")?;
     let ca = authority.issued().cert_pem;
     for (control, ip) in controls.iter().zip(addresses) {
@@ -86,7 +91,7 @@ pub(crate) fn config(plan: &Plan, node: usize, addresses: &[IpAddr]) -> Config {
         config.node.admin_listen.set_ip(Ipv4Addr::UNSPECIFIED.into());
     }
     if plan.thrift {
-        config.thrift.listen = format!("0.0.0.0:{}", thrift::DOOR);
+        config.thrift.listen = format!("0.0.0.0:{}", thrift::LISTENER_PORT);
         config.thrift.call_timeout = plan.thrift_timeout;
     }
     if let Some(port) = plan.kafka_port {
@@ -95,11 +100,11 @@ pub(crate) fn config(plan: &Plan, node: usize, addresses: &[IpAddr]) -> Config {
     config.tls.ca = "/tls/ca.pem".into();
     config.tls.cert = "/tls/node.pem".into();
     config.tls.key = "/tls/node.key".into();
-    if plan.guarded {
+    if plan.enforces_access {
         config.access.mode = AccessMode::Enforce;
         config.access.admin_token_file = ADMIN_TOKEN_FILE.into();
     }
-    config.raft.bootstrap_expect = plan.founders() as u32;
+    config.raft.bootstrap_expect = plan.bootstrap_nodes() as u32;
     config.raft.shards = plan.shards;
     config.raft.replication = 3;
     config.raft.in_flight_max = plan.in_flight_max;

@@ -12,11 +12,11 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::cluster::{Cluster, DATA};
 use crate::disk::SimDisk;
 use crate::entropy::EPOCH;
-use crate::history::{History, What};
+use crate::history::{History, HistoryEvent};
 use crate::plan::Plan;
 
 /// How far log time may be ahead: the tolerated clock skew (`link.clock_tolerance`).
-const CLOCKS_APART/*=>CLOCK_TOLERANCE*/: Duration = Duration::from_secs(60);
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
 
 /// The ID of the workload's topic, which is the first to be created.
 const EVENTS: u32 = 1;
@@ -38,9 +38,9 @@ struct Segment {
 /// A segment is corrupt, or a batch has a future log time although most clocks are correct.
 pub(crate) fn read(plan: &Plan, cluster: &Cluster<'_>, history: &History) -> Result<()> {
     let now = EPOCH + cluster.sim.elapsed();
-    let latest = plan.clocks_can_be_told().then(|| (now + CLOCKS_APART).as_millis() as i64);
+    let latest = plan.has_reliable_median_clock().then(|| (now + CLOCK_TOLERANCE).as_millis() as i64);
     for (number, control) in cluster.controls.iter().enumerate() {
-        if plan.heals || !plan.rots(number) {
+        if plan.heals || !plan.corrupts(number) {
             read_node(&control.name, &control.disk, latest, history)?;
         }
     }
@@ -51,7 +51,7 @@ fn read_node(node: &str, disk: &SimDisk, latest: Option<i64>, history: &History)
     let mut partitions: BTreeMap<(u32, u32), Vec<(Segment, std::path::PathBuf)>> = BTreeMap::new();
     for (path, _) in disk.files() {
         // Other topics hold dead letters.
-        if let Some(segment) = place(&path).filter(|segment| segment.topic == EVENTS) {
+        if let Some(segment) = parse_segment_path(&path).filter(|segment| segment.topic == EVENTS) {
             partitions.entry((segment.topic, segment.partition)).or_default().push((segment, path));
         }
     }
@@ -81,7 +81,7 @@ fn note(node: &str, partition: u32, batch: &Batch, history: &History) -> Result<
         let id = batch.decode(index)?.id.parse().unwrap_or(u64::MAX);
         let offset = batch.header().base_offset + u64::from(index);
         let digest = bytes.wrapping_add(u64::from(index));
-        history.add_at(0, "disks", What::OnDisk { node: node.to_owned(), partition, offset, id, digest });
+        history.add_at(0, "disks", HistoryEvent::OnDisk { node: node.to_owned(), partition, offset, id, digest });
     }
     Ok(())
 }
@@ -102,7 +102,7 @@ fn batches(data: Vec<u8>) -> Result<Vec<Batch>> {
     Ok(found)
 }
 
-fn place/*=>parse_segment_path*/(path: &Path) -> Option<Segment> {
+fn parse_segment_path(path: &Path) -> Option<Segment> {
     let mut parts = path.strip_prefix(DATA).ok()?.iter().map(|part| part.to_str());
     parts.next()??.strip_prefix("shard-")?;
     let replica = parts.next()??.strip_prefix('r')?.parse().ok()?;
@@ -126,7 +126,7 @@ mod tests {
     fn parses_segment_paths() {
         let path = Path::new("/data/shard-3/r17/t1-p2/00000000000000000042.v2.seg");
         let expected = Segment { topic: 1, partition: 2, replica: 17, version: 2, base: 42 };
-        assert_eq!(place(path), Some(expected));
-        assert_eq!(place(Path::new("/data/journal/J-0.wal")), None);
+        assert_eq!(parse_segment_path(path), Some(expected));
+        assert_eq!(parse_segment_path(Path::new("/data/journal/J-0.wal")), None);
     }
 }

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use weft_sdk::{Client, Connector, Error};
 
-use crate::history::{History, What};
+use crate::history::{History, HistoryEvent};
 
 /// The operator's request timeout.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the operator polls a draining node.
-const LOOK_EVERY/*=>POLL_INTERVAL*/: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 async fn connect(servers: Vec<String>, seed: u64) -> Result<Client, Error> {
     let connector =
@@ -31,13 +31,13 @@ async fn connect(servers: Vec<String>, seed: u64) -> Result<Client, Error> {
 
 /// Transfers all shards to the node `successor` concurrently. Sets `begun` just before it sends the requests. The
 /// result shows only in the other clients' history.
-pub(crate) async fn hand_over/*=>transfer_all_shards*/(servers: Vec<String>, successor: String, seed: u64, begun: Arc<AtomicBool>) {
-    if let Err(error) = ask(servers, &successor, seed, &begun).await {
+pub(crate) async fn transfer_all_shards(servers: Vec<String>, successor: String, seed: u64, begun: Arc<AtomicBool>) {
+    if let Err(error) = request_transfers(servers, &successor, seed, &begun).await {
         tracing::info!(%error, successor, "nothing was handed over");
     }
 }
 
-async fn ask/*=>request_transfers*/(servers: Vec<String>, successor: &str, seed: u64, begun: &AtomicBool) -> Result<(), Error> {
+async fn request_transfers(servers: Vec<String>, successor: &str, seed: u64, begun: &AtomicBool) -> Result<(), Error> {
     let client = connect(servers, seed).await?;
     let shards = client.cluster().shards().await?;
     begun.store(true, Ordering::Release);
@@ -51,9 +51,9 @@ async fn ask/*=>request_transfers*/(servers: Vec<String>, successor: &str, seed:
 /// Drains a node, and records in the history when the drain is complete.
 pub(crate) async fn drain(servers: Vec<String>, node: String, seed: u64, history: History) {
     while !matches!(is_drained(servers.clone(), &node, seed).await, Ok(true)) {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    history.add("operator", What::Fault { text: format!("{node} is drained") });
+    history.add("operator", HistoryEvent::Fault { text: format!("{node} is drained") });
 }
 
 /// Requests the drain and waits for it. Each attempt repeats the request, because an earlier one may have failed.
@@ -66,7 +66,7 @@ async fn is_drained(servers: Vec<String>, node: &str, seed: u64) -> Result<bool,
         if member.replicas == 0 && member.instances == 0 && !member.voter {
             return Ok(member.draining);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -77,5 +77,5 @@ pub(crate) async fn finalize(servers: Vec<String>, seed: u64, history: History) 
         Ok(level) => format!("the cluster runs at feature level {level}"),
         Err(error) => format!("not finalized: {error}"),
     };
-    history.add("operator", What::Fault { text });
+    history.add("operator", HistoryEvent::Fault { text });
 }

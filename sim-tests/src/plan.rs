@@ -40,7 +40,7 @@ pub struct Plan {
     /// Once the storm begins, syncs on all disks report success but persist nothing.
     pub disks_lie: bool,
     /// The behaviour of the group's consumers.
-    pub group: Habits,
+    pub group: ConsumerBehaviour,
     /// Both instances of the service have the first node as their home.
     pub one_home: bool,
     /// Segments are scrubbed every 2 s, and a corrupted disk must be repaired by the end.
@@ -54,7 +54,7 @@ pub struct Plan {
     /// The topic deduplicates by event ID, and some publishers wait until the group has handled their events.
     pub work: bool,
     /// The group has a filter and a delivery limit, and `workload::selective` replaces the plain publisher.
-    pub picky/*=>selective*/: bool,
+    pub selective: bool,
     /// Adds Thrift clients and instances.
     pub thrift: bool,
     /// The value of `thrift.call_timeout`.
@@ -66,7 +66,7 @@ pub struct Plan {
     /// Number of clients that call the owned counter service. With 0 the service does not exist.
     pub counter_callers: usize,
     /// Nodes enforce access control, and clients authenticate with an administrator's token.
-    pub guarded/*=>enforces_access*/: bool,
+    pub enforces_access: bool,
     /// The maximum number of proposals in flight per shard.
     pub in_flight_max: usize,
     /// Overrides `raft.accept_timeout`.
@@ -75,7 +75,7 @@ pub struct Plan {
 
 /// How consumers of the group behave while the storm lasts.
 #[derive(Clone, Copy, Debug)]
-pub struct Habits/*=>ConsumerBehaviour*/ {
+pub struct ConsumerBehaviour {
     /// Usually short, so that ignored events are redelivered within the run.
     pub ack_deadline: Duration,
     /// Deliveries per thousand after which the consumer leaves and rejoins.
@@ -90,9 +90,9 @@ pub struct Habits/*=>ConsumerBehaviour*/ {
     pub slow: usize,
 }
 
-impl Default for Habits {
-    fn default() -> Habits {
-        Habits {
+impl Default for ConsumerBehaviour {
+    fn default() -> ConsumerBehaviour {
+        ConsumerBehaviour {
             ack_deadline: Duration::from_secs(3),
             leaves_per_mille: 3,
             forgets_per_mille: 15,
@@ -131,11 +131,11 @@ pub enum Fault {
     /// One bit of a file of the journal or of a segment flips, while the process is down.
     BitFlip { node: usize, seed: u64 },
     /// One bit of each segment file flips, while the process is down.
-    RottenSegments/*=>CorruptSegments*/ { node: usize, seed: u64 },
+    CorruptSegments { node: usize, seed: u64 },
     /// Writes and syncs of a disk fail: EIO.
     FailingDisk { node: usize, lasts: Duration },
     /// A disk has only `free_bytes` left, and then returns ENOSPC.
-    FullDisk { node: usize, room/*=>free_bytes*/: u64, lasts: Duration },
+    FullDisk { node: usize, free_bytes: u64, lasts: Duration },
     /// A late node starts for the first time.
     Join { node: usize },
     /// Disk work blocks.
@@ -184,7 +184,7 @@ impl Fault {
             | Fault::SlowLinks { lasts, .. }
             | Fault::HungDisk { lasts, .. } => *lasts,
             Fault::BitFlip { .. }
-            | Fault::RottenSegments { .. }
+            | Fault::CorruptSegments { .. }
             | Fault::Join { .. }
             | Fault::Drain { .. }
             | Fault::Version { .. }
@@ -215,20 +215,20 @@ impl Plan {
             faults: Vec::new(),
             storm: STORM,
             disks_lie: false,
-            group: Habits::default(),
+            group: ConsumerBehaviour::default(),
             one_home: false,
             heals: false,
             producers: 2,
             gauges: false,
             feature_level: FEATURE_LEVEL,
             work: false,
-            picky: false,
+            selective: false,
             thrift: false,
             thrift_timeout: THRIFT_TIMEOUT,
             kafka_port: None,
             forget_after: FORGET_AFTER,
             counter_callers: 0,
-            guarded: false,
+            enforces_access: false,
             in_flight_max: if seed % 3 == 1 { 4 } else { 1 },
             accept_timeout: None,
         };
@@ -269,20 +269,20 @@ impl Plan {
             faults: Vec::new(),
             storm: Duration::from_secs(5),
             disks_lie: false,
-            group: Habits::default(),
+            group: ConsumerBehaviour::default(),
             one_home: false,
             heals: false,
             producers: 2,
             gauges: false,
             feature_level: FEATURE_LEVEL,
             work: false,
-            picky: false,
+            selective: false,
             thrift: false,
             thrift_timeout: THRIFT_TIMEOUT,
             kafka_port: None,
             forget_after: FORGET_AFTER,
             counter_callers: 0,
-            guarded: false,
+            enforces_access: false,
             in_flight_max: 1,
             accept_timeout: None,
         }
@@ -414,7 +414,7 @@ impl Plan {
     }
 
     /// Returns whether at most one node's clock jumps, so that the median of any three clocks is correct.
-    pub fn clocks_can_be_told/*=>has_reliable_median_clock*/(&self) -> bool {
+    pub fn has_reliable_median_clock(&self) -> bool {
         let jumped = self.faults.iter().filter_map(|(_, fault)| match fault {
             Fault::Clock { node, .. } => Some(*node),
             _ => None,
@@ -423,14 +423,14 @@ impl Plan {
     }
 
     /// Returns the number of nodes that bootstrap the cluster.
-    pub fn founders/*=>bootstrap_nodes*/(&self) -> usize {
+    pub fn bootstrap_nodes(&self) -> usize {
         self.nodes - self.late
     }
 
     /// Returns whether the plan corrupts a node's disk. Its replicas may then end up fenced.
-    pub fn rots/*=>corrupts*/(&self, node: usize) -> bool {
+    pub fn corrupts(&self, node: usize) -> bool {
         let rot = |fault: &Fault| match fault {
-            Fault::BitFlip { node: hit, .. } | Fault::RottenSegments { node: hit, .. } => *hit == node,
+            Fault::BitFlip { node: hit, .. } | Fault::CorruptSegments { node: hit, .. } => *hit == node,
             _ => false,
         };
         self.faults.iter().any(|(_, fault)| rot(fault))

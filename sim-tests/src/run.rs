@@ -7,13 +7,13 @@ use anyhow::{Result, bail};
 use serde::Serialize;
 
 use crate::cluster::{CLIENTS, Cluster};
-use crate::history::{Entry, History, What};
+use crate::history::{Entry, History, HistoryEvent};
 use crate::plan::Plan;
-use crate::workload::{self, Phase, Shared};
-use crate::{entropy, promises, trace};
+use crate::workload::{self, Phase, WorkloadContext};
+use crate::{entropy, guarantees, trace};
 
 /// The simulated time allowed for bootstrapping.
-const FOUND_MAX/*=>BOOTSTRAP_MAX*/: Duration = Duration::from_secs(60);
+const BOOTSTRAP_MAX: Duration = Duration::from_secs(60);
 /// The simulated time allowed after the storm for delivering and reading all events.
 const DRAIN_MAX: Duration = Duration::from_secs(120);
 /// How long the cluster idles before the disks are compared.
@@ -27,7 +27,7 @@ const BROKEN_SHOWN_MAX: usize = 40;
 
 /// The result of a run.
 #[derive(Debug, Serialize)]
-pub struct Verdict/*=>RunReport*/ {
+pub struct RunReport {
     /// The seed.
     pub seed: u64,
     /// Hash of all traffic, in hex.
@@ -62,17 +62,17 @@ pub struct Outputs {
 ///
 /// # Errors
 /// An output file cannot be written. Violations are not errors: the report lists them.
-pub fn run(plan: &Plan, outputs: &Outputs) -> Result<Verdict> {
+pub fn run(plan: &Plan, outputs: &Outputs) -> Result<RunReport> {
     let started = Instant::now();
     entropy::seed(plan.seed);
     trace::start(outputs.trace.as_deref())?;
     let history = History::default();
     let mut cluster = Cluster::new(plan, history.clone())?;
-    let outcome = weather(plan, &mut cluster, &history);
+    let outcome = run_phases(plan, &mut cluster, &history);
     let simulated_s = cluster.sim.elapsed().as_secs_f64();
     drop(cluster);
     let entries = history.entries();
-    let mut broken = promises::check(&entries);
+    let mut broken = guarantees::check(&entries);
     if let Err(error) = outcome {
         // An unfinished run has no final log, so the checkers' findings would only obscure the cause.
         broken = vec![format!("{error:#}")];
@@ -82,12 +82,12 @@ pub fn run(plan: &Plan, outputs: &Outputs) -> Result<Verdict> {
     }
     let count = |wanted: fn(&Entry) -> bool| entries.iter().filter(|entry| wanted(entry)).count();
     let traffic = trace::traffic();
-    Ok(Verdict {
+    Ok(RunReport {
         seed: plan.seed,
         hash: format!("{:016x}", traffic.hash),
         messages: traffic.messages,
-        stored: count(|entry| matches!(entry.what, What::Final { .. })),
-        faults: count(|entry| matches!(entry.what, What::Fault { .. })),
+        stored: count(|entry| matches!(entry.what, HistoryEvent::Final { .. })),
+        faults: count(|entry| matches!(entry.what, HistoryEvent::Fault { .. })),
         simulated_s,
         seconds: (started.elapsed().as_secs_f64() * 10.0).round() / 10.0,
         broken: shortened(broken),
@@ -105,15 +105,15 @@ fn shortened(mut broken: Vec<String>) -> Vec<String> {
     broken
 }
 
-fn weather/*=>run_phases*/(plan: &Plan, cluster: &mut Cluster<'_>, history: &History) -> Result<()> {
-    let shared = Shared::new(plan, cluster.client_addresses(), cluster.instance_addresses(), history.clone());
+fn run_phases(plan: &Plan, cluster: &mut Cluster<'_>, history: &History) -> Result<()> {
+    let shared = WorkloadContext::new(plan, cluster.client_addresses(), cluster.instance_addresses(), history.clone());
     let clients = shared.clone();
     let partitions = plan.partitions;
-    cluster.sim.client(CLIENTS, async move { Ok(workload::conduct(clients, partitions).await?) });
+    cluster.sim.client(CLIENTS, async move { Ok(workload::run_clients(clients, partitions).await?) });
 
-    until(cluster, &shared, Phase::Storm, FOUND_MAX, false)?;
+    run_until_phase(cluster, &shared, Phase::Storm, BOOTSTRAP_MAX, false)?;
     cluster.begin();
-    for_a_while(cluster, plan.storm, true)?;
+    run_for(cluster, plan.storm, true)?;
     cluster.heal();
     shared.phase.send_replace(Phase::Drain);
     cluster.sim.client("drain", {
@@ -123,13 +123,19 @@ fn weather/*=>run_phases*/(plan: &Plan, cluster: &mut Cluster<'_>, history: &His
             Ok(())
         }
     });
-    until(cluster, &shared, Phase::Done, DRAIN_MAX, true)?;
+    run_until_phase(cluster, &shared, Phase::Done, DRAIN_MAX, true)?;
     // Let committed entries reach the lagging replicas and their segments.
-    for_a_while(cluster, if plan.heals { HEAL } else { REST }, true)?;
+    run_for(cluster, if plan.heals { HEAL } else { REST }, true)?;
     crate::ondisk::read(plan, cluster, history)
 }
 
-fn until/*=>run_until_phase*/(cluster: &mut Cluster<'_>, shared: &Shared, phase: Phase, timeout: Duration, storm: bool) -> Result<()> {
+fn run_until_phase(
+    cluster: &mut Cluster<'_>,
+    shared: &WorkloadContext,
+    phase: Phase,
+    timeout: Duration,
+    storm: bool,
+) -> Result<()> {
     let deadline = cluster.sim.elapsed() + timeout;
     while *shared.phase.borrow() < phase {
         cluster.tick(storm)?;
@@ -140,7 +146,7 @@ fn until/*=>run_until_phase*/(cluster: &mut Cluster<'_>, shared: &Shared, phase:
     Ok(())
 }
 
-fn for_a_while/*=>run_for*/(cluster: &mut Cluster<'_>, time: Duration, storm: bool) -> Result<()> {
+fn run_for(cluster: &mut Cluster<'_>, time: Duration, storm: bool) -> Result<()> {
     let end = cluster.sim.elapsed() + time;
     while cluster.sim.elapsed() < end {
         cluster.tick(storm)?;

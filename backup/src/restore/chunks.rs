@@ -5,24 +5,24 @@ use weft_batch::{Batch, RESTORE_BATCHES_MAX};
 
 use crate::error::Error;
 use crate::object::{Object, batches};
-use crate::{Place, aside, place};
+use crate::{BackupLocation, location, run_blocking};
 
 /// The size of a request, unless a single batch is larger.
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// Returns the batches of an object, after checking its hash.
 pub(super) async fn read_object(
-    location: &Place,
+    location: &BackupLocation,
     directory: &str,
     partition: u32,
     object: &Object,
 ) -> Result<Vec<Batch>, Error> {
-    let path = place::object(directory, partition as usize, object);
+    let path = location::object(directory, partition as usize, object);
     let damaged =
         |why: String| Error::Damaged(format!("{path}: {why}; `weft backup verify` lists all corrupt objects"));
     let bytes = location.get(&path).await?.ok_or_else(|| damaged("it is missing".to_owned()))?;
     let object = object.clone();
-    aside(move || object.check(&bytes).and_then(|()| batches(bytes))).await.map_err(damaged)
+    run_blocking(move || object.check(&bytes).and_then(|()| batches(bytes))).await.map_err(damaged)
 }
 
 /// Collects consecutive batches into requests.

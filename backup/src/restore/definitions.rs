@@ -5,10 +5,10 @@ use weft_proto::v1;
 use weft_sdk::handlers::Binding;
 use weft_sdk::{Client, Error as Refusal, ErrorCode, GroupSettings, StartAt};
 
-use super::known;
-use super::plan::{Method, Target};
+use super::plan::{Method, TopicRestore};
+use super::retry_unknown_outcome;
 use super::services::set_service;
-use crate::cursors::{acked, handled};
+use crate::cursors::{acked, renumbered_acks};
 use crate::error::Error;
 use crate::manifest::{Cluster, Group};
 use crate::message::{Named, read};
@@ -28,7 +28,7 @@ fn message<M: Named>(json: &Value) -> Result<M, Error> {
 }
 
 /// Restores a topic's settings, schemas and groups. This follows the events, because schemas and deduplication could reject some.
-pub(super) async fn topic(target: &Target) -> Result<Vec<String>, Error> {
+pub(super) async fn topic(target: &TopicRestore) -> Result<Vec<String>, Error> {
     let topics = target.client.topics();
     let name = target.full_name();
     let schemas: Result<Vec<v1::Schema>, Error> = target.source.schemas.iter().map(message).collect();
@@ -57,7 +57,7 @@ pub(super) async fn topic(target: &Target) -> Result<Vec<String>, Error> {
 }
 
 /// Adds the schema versions that the topic lacks, then sets its compatibility rule.
-async fn set_schemas(target: &Target, versions: Vec<v1::Schema>) -> Result<(), Refusal> {
+async fn set_schemas(target: &TopicRestore, versions: Vec<v1::Schema>) -> Result<(), Refusal> {
     let Some(newest) = versions.last().cloned() else { return Ok(()) };
     let schemas = target.client.schemas();
     let there = match schemas.describe(&target.name, None).await {
@@ -87,7 +87,7 @@ fn with_fillers(versions: &[v1::Schema]) -> impl Iterator<Item = &v1::Schema> {
 /// Offset ranges of a topic: partition, first offset and last offset.
 type Ranges = Vec<(u32, u64, u64)>;
 
-async fn set_group(target: &Target, group: &Group, known: &v1::Group) -> Result<Result<(), Refusal>, Error> {
+async fn set_group(target: &TopicRestore, group: &Group, known: &v1::Group) -> Result<Result<(), Refusal>, Error> {
     let mut done = Ranges::new();
     let mut redeliveries = Ranges::new();
     for cursor in &group.cursors {
@@ -96,7 +96,7 @@ async fn set_group(target: &Target, group: &Group, known: &v1::Group) -> Result<
         let restored = |cursor: &v1::GroupCursor| {
             let ranges = match target.method {
                 Method::Exact => acked(cursor).collect(),
-                Method::Republish => handled(&partition.objects, cursor),
+                Method::Republish => renumbered_acks(&partition.objects, cursor),
             };
             ranges.into_iter().map(|(first, last)| (cursor.partition, first, last)).collect::<Ranges>()
         };
@@ -120,7 +120,7 @@ async fn set_group(target: &Target, group: &Group, known: &v1::Group) -> Result<
 
 /// Creates a group, which stays paused until it has its position.
 async fn place_group(
-    target: &Target,
+    target: &TopicRestore,
     group: &str,
     settings: GroupSettings,
     done: &[(u32, u64, u64)],
@@ -129,7 +129,7 @@ async fn place_group(
     let groups = target.client.groups();
     let topic = &target.name;
     let paused = GroupSettings { paused: Some(true), ..settings.clone() };
-    match known(|| groups.create(topic, group, StartAt::Earliest, paused.clone())).await {
+    match retry_unknown_outcome(|| groups.create(topic, group, StartAt::Earliest, paused.clone())).await {
         Ok(_) => {}
         // An earlier attempt created it.
         Err(error) if error.code() == ErrorCode::FailedPrecondition => {}
@@ -145,7 +145,7 @@ async fn place_group(
 }
 
 /// Binds a topic's handlers, and returns the rejections.
-pub(super) async fn handlers(target: &Target) -> Result<Vec<String>, Error> {
+pub(super) async fn handlers(target: &TopicRestore) -> Result<Vec<String>, Error> {
     let name = target.full_name();
     let mut refused = Vec::new();
     for handler in target.source.groups.iter().filter_map(|group| group.handler.as_ref()) {

@@ -13,15 +13,15 @@ use weft_batch::{Batch, BatchError};
 use weft_sdk::{Client, CreateTopicRequest, ErrorCode, Producer, StartAt, TopicDescription};
 
 use super::chunks::read_object;
-use super::plan::Target;
-use super::{Copied, illegal, known};
-use crate::definitions::answered;
+use super::plan::TopicRestore;
+use super::{CopyStats, illegal, retry_unknown_outcome};
+use crate::definitions::describe_fully;
 use crate::error::Error;
 use crate::object::Object;
-use crate::{AT_ONCE, Place, Progress, aside};
+use crate::{BackupLocation, CONCURRENT_PARTITIONS_MAX, Progress, run_blocking};
 
 /// Opens the named producer that restores one topic of a backup.
-pub(super) async fn producer(target: &Target, backup: &str) -> Result<Producer, Error> {
+pub(super) async fn producer(target: &TopicRestore, backup: &str) -> Result<Producer, Error> {
     let name = format!("restore.{backup}.{}", target.source.id);
     Ok(target.client.producer(&target.name).name(name).first_session().open().await?)
 }
@@ -29,13 +29,13 @@ pub(super) async fn producer(target: &Target, backup: &str) -> Result<Producer, 
 /// Creates the topic if necessary, and publishes the events that it lacks. Each partition holds one of `permits` while
 /// it is copied.
 pub(super) async fn copy(
-    target: &Target,
-    location: &Place,
+    target: &TopicRestore,
+    location: &BackupLocation,
     backup: &str,
     append: bool,
     progress: &Progress,
     permits: &Arc<Semaphore>,
-) -> Result<Copied, Error> {
+) -> Result<CopyStats, Error> {
     let settings = &target.settings;
     let topics = target.client.topics();
     let request = CreateTopicRequest {
@@ -46,17 +46,17 @@ pub(super) async fn copy(
         ..CreateTopicRequest::default()
     };
     let create = || topics.create_from(request.clone());
-    match known(create).await {
+    match retry_unknown_outcome(create).await {
         Ok(_) => {}
         Err(error) if error.code() == ErrorCode::TopicExists => {}
         Err(error) => return Err(error.into()),
     }
     let producer = producer(target, backup).await?;
-    let described = answered(&target.client, &target.name).await?;
+    let described = describe_fully(&target.client, &target.name).await?;
     let stored = stored(target, &described, producer.id(), append).await?;
     let copies = target.source.partitions.iter().enumerate().map(|(index, partition)| {
         let number = u32::try_from(index).expect("a topic has at most 1,024");
-        let copy = Copy {
+        let copy = PartitionRepublish {
             location: location.clone(),
             directory: target.directory.clone(),
             partition: number,
@@ -68,7 +68,7 @@ pub(super) async fn copy(
         (copy, partition.objects.clone())
     });
     let copies: Vec<_> = copies.collect();
-    let run = |(copy, objects): (Copy, Vec<Object>)| {
+    let run = |(copy, objects): (PartitionRepublish, Vec<Object>)| {
         let permit = permits.clone().acquire_owned();
         let copying = AbortOnDropHandle::new(tokio::spawn(async move {
             let _permit = permit.await.expect("the semaphore is never closed");
@@ -76,9 +76,9 @@ pub(super) async fn copy(
         }));
         async move { copying.await.expect("copies do not panic, and are not aborted elsewhere") }
     };
-    let mut running = futures::stream::iter(copies).map(run).buffer_unordered(AT_ONCE);
+    let mut running = futures::stream::iter(copies).map(run).buffer_unordered(CONCURRENT_PARTITIONS_MAX);
     let mut counts = BTreeMap::new();
-    let mut total = Copied { before: stored.values().sum(), ..Copied::default() };
+    let mut total = CopyStats { before: stored.values().sum(), ..CopyStats::default() };
     while let Some(copied) = running.next().await {
         let (partition, copied) = copied?;
         counts.insert(partition, copied.events);
@@ -87,15 +87,15 @@ pub(super) async fn copy(
     }
     producer.close().await?;
     if !append {
-        stand_alone(target, &counts, producer.id()).await?;
+        check_not_interleaved(target, &counts, producer.id()).await?;
     }
     Ok(total)
 }
 
 /// Checks that the restored events are the first in each partition. If another client published in between, the groups
 /// would resume at the wrong events.
-async fn stand_alone/*=>check_not_interleaved*/(target: &Target, counts: &BTreeMap<u32, u64>, id: u64) -> Result<(), Error> {
-    for partition in answered(&target.client, &target.name).await?.partitions {
+async fn check_not_interleaved(target: &TopicRestore, counts: &BTreeMap<u32, u64>, id: u64) -> Result<(), Error> {
+    for partition in describe_fully(&target.client, &target.name).await?.partitions {
         let count = counts.get(&partition.partition).copied().unwrap_or(0);
         if count == 0 || partition.end_offset == Some(count) {
             continue;
@@ -121,8 +121,8 @@ async fn stand_alone/*=>check_not_interleaved*/(target: &Target, counts: &BTreeM
 }
 
 /// Republishes one partition.
-struct Copy/*=>PartitionRepublish*/ {
-    location: Place,
+struct PartitionRepublish {
+    location: BackupLocation,
     directory: String,
     partition: u32,
     event_bytes_max: u32,
@@ -132,9 +132,9 @@ struct Copy/*=>PartitionRepublish*/ {
     progress: Progress,
 }
 
-impl Copy {
+impl PartitionRepublish {
     /// Publishes the objects' missing events. Returns the partition's number and its counts.
-    async fn run(&self, objects: Vec<Object>) -> Result<(u32, Copied), Error> {
+    async fn run(&self, objects: Vec<Object>) -> Result<(u32, CopyStats), Error> {
         let mut number = 0;
         let mut replaced = 0;
         for object in objects {
@@ -144,7 +144,7 @@ impl Copy {
             }
             number += count;
         }
-        Ok((self.partition, Copied { events: number, replaced, ..Copied::default() }))
+        Ok((self.partition, CopyStats { events: number, replaced, ..CopyStats::default() }))
     }
 
     /// Publishes an object whose first event has the sequence number `number`. Returns the number of replaced records.
@@ -152,7 +152,8 @@ impl Copy {
         let batches = read_object(&self.location, &self.directory, self.partition, object).await?;
         let event_bytes_max = self.event_bytes_max;
         let checked: Result<Vec<(Batch, u64)>, BatchError> =
-            aside(move || batches.into_iter().map(|batch| illegal::replace(batch, event_bytes_max)).collect()).await;
+            run_blocking(move || batches.into_iter().map(|batch| illegal::replace(batch, event_bytes_max)).collect())
+                .await;
         let damaged =
             |error: BatchError| Error::Damaged(format!("{}, partition {}: {error}", self.directory, self.partition));
         let checked = checked.map_err(damaged)?;
@@ -175,7 +176,7 @@ impl Copy {
 /// # Errors
 /// `Refused` if a partition holds other events and `append` is not set.
 pub(super) async fn stored(
-    target: &Target,
+    target: &TopicRestore,
     described: &TopicDescription,
     id: u64,
     append: bool,
@@ -188,7 +189,7 @@ pub(super) async fn stored(
         async move { (partition, stored_in(&client, &topic, partition, held, id, append).await) }
     };
     let queries: Vec<_> = described.partitions.iter().map(query).collect();
-    let mut answers = futures::stream::iter(queries).buffer_unordered(AT_ONCE);
+    let mut answers = futures::stream::iter(queries).buffer_unordered(CONCURRENT_PARTITIONS_MAX);
     let mut stored = BTreeMap::new();
     while let Some((partition, count)) = answers.next().await {
         stored.insert(partition, count?.ok_or_else(|| target.foreign_events(partition))?);

@@ -11,17 +11,17 @@ use weft_proto::v1::{GroupCursor, RestoreChunk, RestoreProgress, RestoreTopicReq
 use weft_sdk::{Client, ErrorCode, TopicDescription};
 
 use super::chunks::{Chunker, read_object};
-use super::plan::{Method, Target};
-use super::{Copied, known};
-use crate::definitions::answered;
+use super::plan::{Method, TopicRestore};
+use super::{CopyStats, retry_unknown_outcome};
+use crate::definitions::describe_fully;
 use crate::error::Error;
 use crate::manifest::Partition;
 use crate::message::read;
-use crate::{AT_ONCE, Place, Progress, place};
+use crate::{BackupLocation, CONCURRENT_PARTITIONS_MAX, Progress, location};
 
 /// Creates the missing topics, in an order that lets as many as possible keep their IDs.
-pub(super) async fn create_topics(client: &Client, targets: &[Target]) -> Result<(), Error> {
-    let mut targets: Vec<&Target> = targets.iter().filter(|target| target.method == Method::Exact).collect();
+pub(super) async fn create_topics(client: &Client, targets: &[TopicRestore]) -> Result<(), Error> {
+    let mut targets: Vec<&TopicRestore> = targets.iter().filter(|target| target.method == Method::Exact).collect();
     if targets.is_empty() {
         return Ok(());
     }
@@ -38,7 +38,7 @@ pub(super) async fn create_topics(client: &Client, targets: &[Target]) -> Result
             ..RestoreTopicRequest::default()
         };
         let backups = target.client.backups();
-        match known(|| backups.restore_topic(request.clone())).await {
+        match retry_unknown_outcome(|| backups.restore_topic(request.clone())).await {
             Err(error) if error.code() != ErrorCode::TopicExists => return Err(error.into()),
             _ => {}
         }
@@ -50,7 +50,7 @@ pub(super) async fn create_topics(client: &Client, targets: &[Target]) -> Result
 ///
 /// # Errors
 /// `Refused` if they are, but other clients have published since.
-pub(super) async fn can_resume(target: &Target, described: &TopicDescription) -> Result<bool, Error> {
+pub(super) async fn can_resume(target: &TopicRestore, described: &TopicDescription) -> Result<bool, Error> {
     for (held, saved) in described.partitions.iter().zip(&target.source.partitions) {
         if held.end_offset() == 0 {
             continue;
@@ -74,20 +74,20 @@ pub(super) async fn can_resume(target: &Target, described: &TopicDescription) ->
 
 /// Restores the events that a topic does not have yet. Each partition holds one of `permits` meanwhile.
 pub(super) async fn copy(
-    target: &Target,
-    location: &Place,
+    target: &TopicRestore,
+    location: &BackupLocation,
     progress: &Progress,
     permits: &Semaphore,
-) -> Result<Copied, Error> {
-    let described = answered(&target.client, &target.name).await?;
+) -> Result<CopyStats, Error> {
+    let described = describe_fully(&target.client, &target.name).await?;
     let starts = &first_offsets(target)?;
     let copies = described.partitions.iter().zip(&target.source.partitions).map(|(held, saved)| async move {
         let _permit = permits.acquire().await.expect("the semaphore is never closed");
         let restore = PartitionRestore { target, location, progress, index: held.partition, saved };
         restore.events(starts[held.partition as usize], held.end_offset() > 0).await
     });
-    let mut copies = futures::stream::iter(copies).buffer_unordered(AT_ONCE);
-    let mut total = Copied::default();
+    let mut copies = futures::stream::iter(copies).buffer_unordered(CONCURRENT_PARTITIONS_MAX);
+    let mut total = CopyStats::default();
     while let Some(copied) = copies.try_next().await? {
         total.events += copied.events;
         total.before += copied.before;
@@ -97,7 +97,7 @@ pub(super) async fn copy(
 }
 
 /// Returns the first retained offset of each partition.
-fn first_offsets(target: &Target) -> Result<Vec<u64>, Error> {
+fn first_offsets(target: &TopicRestore) -> Result<Vec<u64>, Error> {
     let mut lowest_cursors = BTreeMap::<u32, u64>::new();
     for cursor in target.source.groups.iter().flat_map(|group| &group.cursors) {
         let cursor: GroupCursor = read(cursor).map_err(Error::Damaged)?;
@@ -111,7 +111,11 @@ fn first_offsets(target: &Target) -> Result<Vec<u64>, Error> {
 }
 
 /// Restores a topic's delayed events. Those that are due by now are delivered immediately.
-pub(super) async fn copy_delayed(target: &Target, location: &Place, progress: &Progress) -> Result<(), Error> {
+pub(super) async fn copy_delayed(
+    target: &TopicRestore,
+    location: &BackupLocation,
+    progress: &Progress,
+) -> Result<(), Error> {
     for (saved, index) in target.source.partitions.iter().zip(0..) {
         PartitionRestore { target, location, progress, index, saved }.delayed().await?;
     }
@@ -119,8 +123,8 @@ pub(super) async fn copy_delayed(target: &Target, location: &Place, progress: &P
 }
 
 struct PartitionRestore<'a> {
-    target: &'a Target,
-    location: &'a Place,
+    target: &'a TopicRestore,
+    location: &'a BackupLocation,
     progress: &'a Progress,
     index: u32,
     saved: &'a Partition,
@@ -128,10 +132,13 @@ struct PartitionRestore<'a> {
 
 impl PartitionRestore<'_> {
     /// `start` is the first retained offset. `resumes`: the partition is not empty.
-    async fn events(&self, start: u64, resumes: bool) -> Result<Copied, Error> {
+    async fn events(&self, start: u64, resumes: bool) -> Result<CopyStats, Error> {
         let stored = if resumes { self.send(RestoreChunk::default()).await?.end_offset } else { 0 };
-        let mut copied =
-            Copied { events: self.count(start, u64::MAX), before: self.count(start, stored), ..Copied::default() };
+        let mut copied = CopyStats {
+            events: self.count(start, u64::MAX),
+            before: self.count(start, stored),
+            ..CopyStats::default()
+        };
 
         let from = start.max(stored);
         let mut chunker = Chunker::default();
@@ -154,7 +161,7 @@ impl PartitionRestore<'_> {
     }
 
     async fn delayed(&self) -> Result<(), Error> {
-        let directory = place::delayed(&self.target.directory);
+        let directory = location::delayed(&self.target.directory);
         let send = |delayed| self.send(RestoreChunk { delayed, ..RestoreChunk::default() });
         let mut chunker = Chunker::default();
         for object in &self.saved.delayed {

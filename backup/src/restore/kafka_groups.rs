@@ -3,16 +3,16 @@
 use weft_sdk::ErrorCode;
 use weft_sdk::kafka_groups::KafkaGroupOffset;
 
-use super::Restored;
-use super::plan::{Method, Target};
-use crate::cursors::moved;
+use super::RestoreReport;
+use super::plan::{Method, TopicRestore};
+use crate::cursors::renumbered_offset;
 use crate::manifest::{KafkaOffset, Partition};
 
 /// Offsets in one request. Each can have 4 KiB of metadata, and a request is limited to 1 MiB.
 const OFFSETS_PER_REQUEST: usize = 128;
 
 /// Restores a topic's Kafka groups, and records failures in `restored`. `is_copy`: the topic has a new name or namespace.
-pub(super) async fn restore(target: &Target, is_copy: bool, restored: &mut Restored) {
+pub(super) async fn restore(target: &TopicRestore, is_copy: bool, restored: &mut RestoreReport) {
     let topic = target.full_name();
     for (group, saved) in &target.source.kafka_groups {
         let Err(error) = restore_group(target, group, saved).await else { continue };
@@ -33,7 +33,7 @@ pub(super) async fn restore(target: &Target, is_copy: bool, restored: &mut Resto
     }
 }
 
-async fn restore_group(target: &Target, group: &str, saved: &[KafkaOffset]) -> Result<(), weft_sdk::Error> {
+async fn restore_group(target: &TopicRestore, group: &str, saved: &[KafkaOffset]) -> Result<(), weft_sdk::Error> {
     let groups = target.client.kafka_groups();
     let current = match groups.describe(group).await {
         Err(error) if error.code() == ErrorCode::UnknownGroup => Vec::new(),
@@ -59,7 +59,7 @@ fn offsets_to_commit(
         let objects = &partitions.get(saved.partition as usize)?.objects;
         let offset = match method {
             Method::Exact => saved.offset,
-            Method::Republish => moved(objects, saved.offset),
+            Method::Republish => renumbered_offset(objects, saved.offset),
         };
         let offset = i64::try_from(offset).ok()?;
         let existing = current.binary_search_by(|it| (&*it.topic, it.partition).cmp(&(topic, saved.partition)));

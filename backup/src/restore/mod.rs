@@ -19,16 +19,16 @@ use weft_sdk::{Client, Retry};
 
 use crate::error::Error;
 use crate::manifest::Partition;
-use crate::{AT_ONCE, Place, Progress};
-use plan::{Method, Plan, Target};
+use crate::{BackupLocation, CONCURRENT_PARTITIONS_MAX, Progress};
+use plan::{Method, RestorePlan, TopicRestore};
 
 /// Maximum number of topics that are restored concurrently. One topic with few partitions would not keep a cluster
 /// busy. Each topic's producer buffers up to 32 MiB.
-const TOPICS_AT_ONCE/*=>CONCURRENT_TOPICS_MAX*/: usize = 4;
+const CONCURRENT_TOPICS_MAX: usize = 4;
 
 /// The options of a restore.
 #[derive(Clone, Debug, Default)]
-pub struct Restore/*=>RestoreOptions*/ {
+pub struct RestoreOptions {
     /// The backup's ID, or `None` for the newest.
     pub backup: Option<String>,
     /// The topics to restore, in the client's namespace. If empty, everything is restored.
@@ -49,17 +49,17 @@ pub struct Restore/*=>RestoreOptions*/ {
     pub no_retention: bool,
 }
 
-impl Restore {
+impl RestoreOptions {
     /// Returns whether topics are restored under a new name or namespace. Such copies get no handlers or schedules,
     /// which would duplicate the work of the originals'.
-    fn is_beside/*=>is_copy*/(&self) -> bool {
+    fn is_copy(&self) -> bool {
         self.name.is_some() || !self.prefix.is_empty() || self.into.is_some()
     }
 }
 
 /// The result of [`restore`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Restored/*=>RestoreReport*/ {
+pub struct RestoreReport {
     /// The backup's id.
     pub backup: String,
     /// The number of topics.
@@ -82,20 +82,25 @@ pub struct Restored/*=>RestoreReport*/ {
 /// # Errors
 /// `Refused` if an existing topic has a different layout or foreign events, and `Damaged` if an object is missing or
 /// corrupt. Errors of the cluster and the location are passed on.
-pub async fn restore(client: &Client, location: &Place, options: &Restore, progress: Progress) -> Result<Restored, Error> {
-    let plan = Plan::make(client, location, options).await?;
+pub async fn restore(
+    client: &Client,
+    location: &BackupLocation,
+    options: &RestoreOptions,
+    progress: Progress,
+) -> Result<RestoreReport, Error> {
+    let plan = RestorePlan::make(client, location, options).await?;
     if !options.no_verify {
         plan.verify(location, &progress).await?;
     }
-    let mut restored = Restored {
+    let mut restored = RestoreReport {
         backup: plan.backup.clone(),
         topics: plan.targets.len(),
         warnings: plan.warnings.clone(),
-        ..Restored::default()
+        ..RestoreReport::default()
     };
     exact::create_topics(client, &plan.targets).await?;
 
-    let permits = Arc::new(Semaphore::new(AT_ONCE));
+    let permits = Arc::new(Semaphore::new(CONCURRENT_PARTITIONS_MAX));
     let copies = plan.targets.iter().map(|target| {
         let backup = &plan.backup;
         let progress = &progress;
@@ -108,7 +113,7 @@ pub async fn restore(client: &Client, location: &Place, options: &Restore, progr
             copied.map(|copied| (target, copied))
         }
     });
-    let mut copies = futures::stream::iter(copies).buffer_unordered(TOPICS_AT_ONCE);
+    let mut copies = futures::stream::iter(copies).buffer_unordered(CONCURRENT_TOPICS_MAX);
     while let Some((target, copied)) = copies.try_next().await? {
         restored.events += copied.events;
         restored.before += copied.before;
@@ -128,7 +133,7 @@ pub async fn restore(client: &Client, location: &Place, options: &Restore, progr
             restored.moved.push(target.full_name());
         }
         restored.refused.extend(definitions::topic(target).await?);
-        kafka_groups::restore(target, options.is_beside(), &mut restored).await;
+        kafka_groups::restore(target, options.is_copy(), &mut restored).await;
     }
     // Everything that publishes comes after all events, because it can publish to another topic.
     for target in &plan.targets {
@@ -140,7 +145,7 @@ pub async fn restore(client: &Client, location: &Place, options: &Restore, progr
             Method::Republish => {}
         }
     }
-    if !options.append && !options.is_beside() {
+    if !options.append && !options.is_copy() {
         for target in &plan.targets {
             schedules::restore(target, now_ms(), &mut restored).await?;
         }
@@ -156,7 +161,7 @@ pub async fn restore(client: &Client, location: &Place, options: &Restore, progr
 
 /// The result of restoring a topic's events.
 #[derive(Default)]
-struct Copied/*=>CopyStats*/ {
+struct CopyStats {
     events: u64,
     /// The events that an earlier attempt had stored.
     before: u64,
@@ -174,7 +179,7 @@ fn has_gaps(partition: &Partition) -> bool {
 }
 
 /// Warns if retention is about to delete events that were just restored.
-fn expiry_warning(target: &Target, oldest_ms: Option<i64>) -> Option<String> {
+fn expiry_warning(target: &TopicRestore, oldest_ms: Option<i64>) -> Option<String> {
     let limit_ms = target.settings.retention?.age_ms();
     let age_ms = u64::try_from(now_ms().saturating_sub(oldest_ms?)).ok()?;
     (limit_ms > 0 && age_ms >= limit_ms).then(|| {
@@ -196,7 +201,7 @@ const TRIES: usize = 5;
 
 /// Retries a change while its outcome is unknown. If an earlier attempt took effect, the result is an "already exists"
 /// error, which the caller must accept.
-async fn known/*=>retry_unknown_outcome*/<T, F>(request: impl Fn() -> F) -> Result<T, weft_sdk::Error>
+async fn retry_unknown_outcome<T, F>(request: impl Fn() -> F) -> Result<T, weft_sdk::Error>
 where
     F: Future<Output = Result<T, weft_sdk::Error>>,
 {

@@ -5,29 +5,29 @@ use std::collections::BTreeMap;
 use weft_proto::v1;
 use weft_sdk::{Client, ErrorCode, TopicDescription};
 
-use super::{Restore, events, exact};
-use crate::definitions::answered;
+use super::{RestoreOptions, events, exact};
+use crate::definitions::describe_fully;
 use crate::error::Error;
 use crate::manifest::{Cluster, Manifest, Topic};
 use crate::message::read;
 use crate::object::sha256;
 use crate::verify::Objects;
-use crate::{BACKUPS_LEVEL, Damage, Place, Progress, list, place};
+use crate::{BACKUPS_LEVEL, BackupLocation, CorruptObject, Progress, list, location};
 
 /// The warning for a topic that is restored by republishing.
 const NOT_KEPT: &str = "was restored without its original log times, and without the gaps in its offsets";
 
 /// The topics and metadata to restore.
-pub(super) struct Plan/*=>RestorePlan*/ {
+pub(super) struct RestorePlan {
     pub(super) backup: String,
-    pub(super) targets: Vec<Target>,
+    pub(super) targets: Vec<TopicRestore>,
     /// The metadata that belongs to no topic, if it is to be restored.
     pub(super) cluster: Option<Cluster>,
     pub(super) warnings: Vec<String>,
 }
 
 /// A topic in the backup, and the topic that it is restored to.
-pub(super) struct Target/*=>TopicRestore*/ {
+pub(super) struct TopicRestore {
     /// A client for the target namespace.
     pub(super) client: Client,
     pub(super) name: String,
@@ -50,7 +50,7 @@ pub(super) enum Method {
     Republish,
 }
 
-impl Target {
+impl TopicRestore {
     /// Returns `NAMESPACE/NAME`.
     pub(super) fn full_name(&self) -> String {
         format!("{}/{}", self.client.namespace(), self.name)
@@ -66,17 +66,21 @@ impl Target {
     }
 }
 
-impl Plan {
-    pub(super) async fn make(client: &Client, location: &Place, options: &Restore) -> Result<Plan, Error> {
+impl RestorePlan {
+    pub(super) async fn make(
+        client: &Client,
+        location: &BackupLocation,
+        options: &RestoreOptions,
+    ) -> Result<RestorePlan, Error> {
         let backup = match &options.backup {
             Some(id) => id.clone(),
             None => list(location).await?.pop().map(|newest| newest.id).unwrap_or_default(),
         };
         let (head, manifest) = location.manifest(&backup).await?;
         let Manifest { topics, cluster } = manifest;
-        let cluster = cluster.filter(|_| options.topics.is_empty() && !options.append && !options.is_beside());
+        let cluster = cluster.filter(|_| options.topics.is_empty() && !options.append && !options.is_copy());
         let topics = without(topics, client.namespace(), &options.exclude, &backup)?;
-        let topics = placed(wanted(topics, client.namespace(), &options.topics, &backup)?, options)?;
+        let topics = by_target_name(wanted(topics, client.namespace(), &options.topics, &backup)?, options)?;
         // Only administrators of the cluster may list quotas. Others learn of them when a topic is rejected.
         let quotas = match client.access().quotas().await {
             Err(error) if error.code() == ErrorCode::PermissionDenied => None,
@@ -88,15 +92,17 @@ impl Plan {
         let mut targets = Vec::new();
         let mut new = BTreeMap::<String, usize>::new();
         for ((namespace, name), source) in topics {
-            let directory = place::topic(&head.cluster, source.id);
+            let directory = location::topic(&head.cluster, source.id);
             let mut settings: v1::Topic = read(&source.settings).map_err(Error::Damaged)?;
             settings.retention = settings.retention.filter(|_| !options.no_retention);
             let source_id = source_id(&head.id, &directory);
             let client = client.in_namespace(&namespace);
-            let mut target = Target { client, name, source, directory, settings, source_id, method };
-            is_there(&target, location, &backup).await?;
-            match answered(&target.client, &target.name).await {
-                Ok(described) => target.method = fits(&target, &described, &backup, options.append).await?,
+            let mut target = TopicRestore { client, name, source, directory, settings, source_id, method };
+            check_objects_exist(&target, location, &backup).await?;
+            match describe_fully(&target.client, &target.name).await {
+                Ok(described) => {
+                    target.method = check_existing_topic(&target, &described, &backup, options.append).await?
+                }
                 Err(Error::Cluster(error)) if error.code() == ErrorCode::UnknownTopic => {
                     *new.entry(namespace).or_default() += 1
                 }
@@ -110,17 +116,17 @@ impl Plan {
             targets.push(target);
         }
         within_quotas(client, quotas.unwrap_or_default(), &new).await?;
-        Ok(Plan { backup, targets, cluster, warnings })
+        Ok(RestorePlan { backup, targets, cluster, warnings })
     }
 
     /// Reads and checks every object that will be restored.
-    pub(super) async fn verify(&self, location: &Place, progress: &Progress) -> Result<(), Error> {
+    pub(super) async fn verify(&self, location: &BackupLocation, progress: &Progress) -> Result<(), Error> {
         let mut objects = Objects::default();
         for target in &self.targets {
             objects.add(&target.source, &target.directory, &self.backup);
         }
         let damaged = objects.damaged(location, progress).await?;
-        let Some((Damage { path, why, events, .. }, more)) = damaged.split_first() else { return Ok(()) };
+        let Some((CorruptObject { path, why, events, .. }, more)) = damaged.split_first() else { return Ok(()) };
         let message = format!(
             "{path} is corrupt, and {} more in backup {}: {why}; it has {events}. Nothing was changed: `weft backup \
              verify` lists them; restore another backup, or other topics with --topic",
@@ -160,7 +166,7 @@ fn named(
 /// Returns the best method that the cluster and the caller's permissions allow, and warns if offsets cannot be kept.
 async fn choose_method(
     client: &Client,
-    options: &Restore,
+    options: &RestoreOptions,
     is_admin: bool,
     warnings: &mut Vec<String>,
 ) -> Result<Method, Error> {
@@ -202,7 +208,7 @@ async fn within_quotas(client: &Client, quotas: Vec<v1::Quota>, new: &BTreeMap<S
 }
 
 /// Keys the topics by their target namespace and name. Fails if two would collide.
-fn placed/*=>by_target_name*/(topics: Vec<Topic>, options: &Restore) -> Result<BTreeMap<(String, String), Topic>, Error> {
+fn by_target_name(topics: Vec<Topic>, options: &RestoreOptions) -> Result<BTreeMap<(String, String), Topic>, Error> {
     let mut placed = BTreeMap::<_, Topic>::new();
     for topic in topics {
         let namespace = options.into.as_ref().unwrap_or(&topic.namespace).clone();
@@ -222,8 +228,8 @@ fn placed/*=>by_target_name*/(topics: Vec<Topic>, options: &Restore) -> Result<B
 }
 
 /// Checks that the location has all of a topic's event objects, with the right sizes.
-async fn is_there/*=>check_objects_exist*/(target: &Target, location: &Place, backup: &str) -> Result<(), Error> {
-    let held = location.held(&target.directory).await?;
+async fn check_objects_exist(target: &TopicRestore, location: &BackupLocation, backup: &str) -> Result<(), Error> {
+    let held = location.list_objects(&target.directory).await?;
     let is_missing = |(partition, object): &(usize, &crate::object::Object)| {
         let held = u32::try_from(*partition).ok().and_then(|partition| held.get(&partition));
         !held.is_some_and(|held| held.contains(object))
@@ -233,7 +239,7 @@ async fn is_there/*=>check_objects_exist*/(target: &Target, location: &Place, ba
     let message = format!(
         "{} is missing or too short, and {} more of topic {} in backup {backup}: `weft backup verify` lists them; restore another \
          backup, or other topics with --topic",
-        place::object(&target.directory, partition, object),
+        location::object(&target.directory, partition, object),
         missing.count(),
         target.source.full_name(),
     );
@@ -241,7 +247,12 @@ async fn is_there/*=>check_objects_exist*/(target: &Target, location: &Place, ba
 }
 
 /// Checks that an existing topic can take the events, and returns the method that continues an earlier attempt.
-async fn fits/*=>check_existing_topic*/(target: &Target, described: &TopicDescription, backup: &str, append: bool) -> Result<Method, Error> {
+async fn check_existing_topic(
+    target: &TopicRestore,
+    described: &TopicDescription,
+    backup: &str,
+    append: bool,
+) -> Result<Method, Error> {
     let name = target.full_name();
     let partitions = target.source.partitions.len();
     if described.partitions.len() != partitions {
@@ -289,21 +300,22 @@ mod tests {
 
     #[test]
     fn topics_get_the_requested_names() {
-        let names = |topics: &[(&str, &str)], options: Restore| {
+        let names = |topics: &[(&str, &str)], options: RestoreOptions| {
             let topics = topics.iter().map(|(namespace, name)| topic(namespace, name)).collect();
-            let placed = placed(topics, &options).map_err(|error| error.to_string())?;
+            let placed = by_target_name(topics, &options).map_err(|error| error.to_string())?;
             let written = placed.into_keys().map(|(namespace, name)| format!("{namespace}/{name}"));
             Ok::<_, String>(written.collect::<Vec<_>>())
         };
         let prefix = || "old.".to_owned();
         let into = || Some("copies".to_owned());
         let two = [("default", "a"), ("shop", "a")];
-        assert_eq!(names(&two, Restore::default()).expect("as they were"), ["default/a", "shop/a"]);
-        let prefixed = Restore { prefix: prefix(), ..Restore::default() };
+        assert_eq!(names(&two, RestoreOptions::default()).expect("as they were"), ["default/a", "shop/a"]);
+        let prefixed = RestoreOptions { prefix: prefix(), ..RestoreOptions::default() };
         assert_eq!(names(&two, prefixed).expect("beside them"), ["default/old.a", "shop/old.a"]);
-        let one = Restore { name: Some("b".into()), into: into(), ..Restore::default() };
+        let one = RestoreOptions { name: Some("b".into()), into: into(), ..RestoreOptions::default() };
         assert_eq!(names(&two[..1], one).expect("one"), ["copies/b"]);
-        let refused = names(&two, Restore { into: into(), ..Restore::default() }).expect_err("the names collide");
+        let refused =
+            names(&two, RestoreOptions { into: into(), ..RestoreOptions::default() }).expect_err("the names collide");
         assert!(refused.contains("default/a and shop/a would both become copies/a"), "{refused}");
     }
 

@@ -5,21 +5,23 @@ use weft_proto::v1::{RestoredTicks, Schedule};
 use weft_sdk::ErrorCode;
 
 use super::definitions::refusal;
-use super::plan::{Method, Target};
-use super::{Restored, known};
+use super::plan::{Method, TopicRestore};
+use super::{RestoreReport, retry_unknown_outcome};
 use crate::error::Error;
 use crate::manifest::Ticks;
 use crate::message::read;
 
 /// Creates the schedules that can still fire after `now_ms`, which is Unix time in milliseconds.
-pub(super) async fn restore(target: &Target, now_ms: i64, restored: &mut Restored) -> Result<(), Error> {
+pub(super) async fn restore(target: &TopicRestore, now_ms: i64, restored: &mut RestoreReport) -> Result<(), Error> {
     for schedule in &target.source.schedules {
         let schedule: Schedule = read(schedule).map_err(Error::Damaged)?;
         let ticks = target.source.ticks.get(&schedule.name);
         let subject = format!("schedule {}", schedule.name);
         if matches!(schedule.when, Some(When::AtMs(at)) if at < now_ms) {
             if ticks.is_some_and(|ticks| ticks.count == 0) {
-                restored.warnings.push(format!("{subject} was not restored: its time has passed, and it had not fired"));
+                restored
+                    .warnings
+                    .push(format!("{subject} was not restored: its time has passed, and it had not fired"));
             }
             continue;
         }
@@ -33,7 +35,7 @@ pub(super) async fn restore(target: &Target, now_ms: i64, restored: &mut Restore
 }
 
 /// Creates a schedule that continues its numbering. Ticks get their IDs from their numbers, so those must not repeat.
-async fn continue_after(target: &Target, schedule: Schedule, saved: &Ticks) -> Result<(), weft_sdk::Error> {
+async fn continue_after(target: &TopicRestore, schedule: Schedule, saved: &Ticks) -> Result<(), weft_sdk::Error> {
     create(target, Schedule { paused: true, ..schedule.clone() }).await?;
     let ticks = RestoredTicks { schedule: schedule.name.clone(), ticks: saved.count, last_ms: saved.last_ms };
     target.client.backups().restore_ticks(&target.name, saved.partition, target.source_id, ticks).await?;
@@ -43,9 +45,9 @@ async fn continue_after(target: &Target, schedule: Schedule, saved: &Ticks) -> R
     Ok(())
 }
 
-async fn create(target: &Target, schedule: Schedule) -> Result<(), weft_sdk::Error> {
+async fn create(target: &TopicRestore, schedule: Schedule) -> Result<(), weft_sdk::Error> {
     let schedules = target.client.schedules();
-    match known(|| schedules.create(schedule.clone())).await {
+    match retry_unknown_outcome(|| schedules.create(schedule.clone())).await {
         // An earlier attempt created it.
         Err(error) if error.code() == ErrorCode::FailedPrecondition => Ok(()),
         created => created.map(drop),

@@ -12,20 +12,20 @@ use tempfile::TempDir;
 use weft_e2e::cluster::command;
 use weft_e2e::machine::run;
 
+use crate::closed_loop::{LoadClient, run_closed_loop};
 use crate::figure::Figure;
 use crate::parts::waits_for;
-use crate::race::{Asks, race};
 use crate::table;
 
 /// The table's columns, as (heading, measure), in the order of the library's counters.
 const COLUMNS: [(&str, &str); 3] =
     [("allocations", "allocations"), ("bytes allocated", "allocated_bytes"), ("bytes copied", "copied_bytes")];
 /// The suffix of these figures' names.
-pub(super) const ENDING/*=>SUFFIX*/: &str = ": memory";
+pub(super) const SUFFIX: &str = ": memory";
 
 /// The compiled library, and the directory that holds its counter file.
 pub(super) struct Counters {
-    folder/*=>directory*/: TempDir,
+    directory: TempDir,
     library: String,
 }
 
@@ -42,7 +42,7 @@ impl Counters {
         fs::write(&file, [0; COLUMNS.len() * size_of::<u64>()])?;
         let flags = ["-O2", "-shared", "-fPIC", "-fno-builtin", &format!("-DCOUNTERS={file:?}")];
         run(Command::new("cc").args(flags).args(["-o", &library, &source, "-ldl"]))?;
-        let counters = Counters { folder: directory, library };
+        let counters = Counters { directory, library };
         run(command()?.arg("--version").envs([counters.variable()]))?;
         ensure!(counters.read()?[0] > 0, "the node's binary is static, or has an allocator of its own");
         Ok(counters)
@@ -54,18 +54,18 @@ impl Counters {
     }
 
     /// Runs the clients in a closed loop, and divides the nodes' counters by the number of responses.
-    pub(super) async fn cost<A: Asks>(
+    pub(super) async fn cost<A: LoadClient>(
         &self,
         name: &str,
         clients: impl AsyncFn() -> Result<Vec<A>>,
         time: Duration,
     ) -> Result<Figure> {
         waits_for("responses");
-        race(clients().await?, time / 5).await?;
+        run_closed_loop(clients().await?, time / 5).await?;
         let ready = clients().await?;
         let before = self.read()?;
-        let responses = race(ready, time).await?.len().max(1) as f64;
-        let mut figure = Figure::new(format!("{name}{ENDING}"));
+        let responses = run_closed_loop(ready, time).await?.len().max(1) as f64;
+        let mut figure = Figure::new(format!("{name}{SUFFIX}"));
         for ((_, measure), (after, before)) in COLUMNS.iter().zip(self.read()?.into_iter().zip(before)) {
             figure.set(measure, after.saturating_sub(before) as f64 / responses);
         }
@@ -73,7 +73,7 @@ impl Counters {
     }
 
     fn read(&self) -> Result<Vec<u64>> {
-        let bytes = fs::read(self.folder.path().join("counters")).context("read the counters")?;
+        let bytes = fs::read(self.directory.path().join("counters")).context("read the counters")?;
         Ok(bytes.as_chunks().0.iter().map(|counter| u64::from_ne_bytes(*counter)).collect())
     }
 }

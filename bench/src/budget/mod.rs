@@ -13,12 +13,12 @@ use weft_e2e::cluster::Cluster;
 use weft_sdk::{Client, Producer};
 
 use self::memory::Counters;
-use self::syscalls::Counting;
+use self::syscalls::SyscallCounter;
+use crate::closed_loop::{LoadClient, run_closed_loop};
 use crate::events::{Events, settled_cluster, topic};
 use crate::figure::Figure;
 use crate::parts::{Parts, waits_for};
 use crate::process::Threads;
-use crate::race::{Asks, race};
 use crate::time::Time;
 use crate::{calls, table};
 
@@ -66,7 +66,7 @@ impl Count<'_> {
         }
     }
 
-    async fn cost<A: Asks>(
+    async fn cost<A: LoadClient>(
         self,
         cluster: &Cluster,
         name: &str,
@@ -115,7 +115,7 @@ async fn operations(parts: &mut Parts, time: Duration, count: Count<'_>) -> Resu
 
 /// Returns whether `perf` can count system calls on this machine. If not, prints the reason.
 async fn system_calls_are_counted() -> bool {
-    let tried = async { Counting::begin(&[std::process::id()]).await?.end().await };
+    let tried = async { SyscallCounter::begin(&[std::process::id()]).await?.end().await };
     tried
         .await
         .inspect_err(|error| eprintln!("system calls, and futex calls among them, are skipped: {error:#}"))
@@ -123,7 +123,7 @@ async fn system_calls_are_counted() -> bool {
 }
 
 /// Runs the clients in a closed loop, and divides the nodes' resource use by the number of responses.
-pub(crate) async fn cost<A: Asks>(
+pub(crate) async fn cost<A: LoadClient>(
     cluster: &Cluster,
     name: &str,
     clients: impl AsyncFn() -> Result<Vec<A>>,
@@ -133,11 +133,11 @@ pub(crate) async fn cost<A: Asks>(
     waits_for("responses");
     let nodes = cluster.pids();
     let mut figure = Figure::new(name);
-    race(clients().await?, time / 5).await?;
+    run_closed_loop(clients().await?, time / 5).await?;
     let ready = clients().await?;
     let before = Threads::of(&nodes)?;
     let started = Instant::now();
-    let responses = race(ready, time).await?.len().max(1) as f64;
+    let responses = run_closed_loop(ready, time).await?.len().max(1) as f64;
     let seconds = started.elapsed().as_secs_f64();
     let after = Threads::of(&nodes)?;
 
@@ -154,8 +154,8 @@ pub(crate) async fn cost<A: Asks>(
     if count_system_calls {
         // Use a separate run, because counting system calls costs CPU time.
         let ready = clients().await?;
-        let counting = Counting::begin(&nodes).await?;
-        let responses = race(ready, time).await?.len().max(1) as f64;
+        let counting = SyscallCounter::begin(&nodes).await?;
+        let responses = run_closed_loop(ready, time).await?.len().max(1) as f64;
         for (measure, count) in counting.end().await? {
             figure.set(measure, count as f64 / responses);
         }
@@ -165,11 +165,11 @@ pub(crate) async fn cost<A: Asks>(
 
 /// Prints one table per kind of count.
 fn print(figures: &[Figure]) {
-    let ending = |figure: &Figure| [stages::ENDING, memory::ENDING].into_iter().find(|end| figure.name.ends_with(end));
+    let ending = |figure: &Figure| [stages::SUFFIX, memory::SUFFIX].into_iter().find(|end| figure.name.ends_with(end));
     for figures in figures.chunk_by(|one, next| ending(one) == ending(next)) {
         eprintln!();
         match ending(&figures[0]) {
-            Some(stages::ENDING) => stages::print(figures),
+            Some(stages::SUFFIX) => stages::print(figures),
             Some(_) => memory::print(figures),
             None => print_threads(figures),
         }
@@ -204,22 +204,22 @@ pub(crate) async fn publishers_of(
     for (node, number) in nodes.iter().cycle().zip(0..count as u64) {
         let producer = node.producer(topic).open().await?;
         // Start at different keys, so that the publishers do not all hit one partition at once.
-        all.push(Publisher { producer, made: generator.clone(), events, next: number * 101 });
+        all.push(Publisher { producer, generator: generator.clone(), events, next: number * 101 });
     }
     Ok(all)
 }
 
 pub(crate) struct Publisher {
     producer: Producer,
-    made/*=>generator*/: Arc<Events>,
+    generator: Arc<Events>,
     events: u64,
     next: u64,
 }
 
-impl Asks for Publisher {
-    async fn ask(&mut self, _: usize) -> Result<()> {
+impl LoadClient for Publisher {
+    async fn send_request(&mut self, _: usize) -> Result<()> {
         for _ in 0..self.events {
-            self.producer.push(self.made.make(self.next)).await?;
+            self.producer.push(self.generator.make(self.next)).await?;
             self.next += 1;
         }
         self.producer.flush().await?;

@@ -6,16 +6,16 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use weft_e2e::cluster::Cluster;
 
+use crate::closed_loop::{LoadClient, run_closed_loop};
 use crate::figure::Figure;
 use crate::parts::waits_for;
 use crate::process::Threads;
-use crate::race::{Asks, race};
 use crate::table;
 
 /// The environment variable that turns on stage timing in a node.
 pub(super) const VARIABLE: (&str, &str) = ("WEFT_TELEMETRY__STAGES", "true");
 /// The suffix of these figures' names.
-pub(super) const ENDING/*=>SUFFIX*/: &str = ": stages";
+pub(super) const SUFFIX: &str = ": stages";
 /// The stages in the order that a publish passes through them, then the stages of calls. `runtime` is the time outside
 /// any stage.
 const STAGES: [&str; 15] = [
@@ -24,20 +24,20 @@ const STAGES: [&str; 15] = [
 ];
 
 /// Runs the clients in a closed loop, and divides each stage's microseconds by the number of responses.
-pub(super) async fn cost<A: Asks>(
+pub(super) async fn cost<A: LoadClient>(
     cluster: &Cluster,
     name: &str,
     clients: impl AsyncFn() -> Result<Vec<A>>,
     time: Duration,
 ) -> Result<Figure> {
     waits_for("responses");
-    race(clients().await?, time / 5).await?;
+    run_closed_loop(clients().await?, time / 5).await?;
     let ready = clients().await?;
     let before = seconds(cluster).await?;
     let threads = Threads::of(&cluster.pids())?;
-    let responses = race(ready, time).await?.len().max(1) as f64;
+    let responses = run_closed_loop(ready, time).await?.len().max(1) as f64;
     let all_ns: u64 = Threads::of(&cluster.pids())?.since(&threads).values().map(|used| used.cpu_ns).sum();
-    let mut figure = Figure::new(format!("{name}{ENDING}"));
+    let mut figure = Figure::new(format!("{name}{SUFFIX}"));
     let mut left_us = all_ns as f64 / 1e3;
     for (stage, after) in seconds(cluster).await? {
         let us = (after - before.get(&stage).unwrap_or(&0.0)) * 1e6;

@@ -15,11 +15,11 @@ const COUNTED: [(&str, &str); 2] =
 const BEGIN: Duration = Duration::from_millis(500);
 
 /// A running `perf stat`.
-pub(super) struct Counting/*=>SyscallCounter*/(Child);
+pub(super) struct SyscallCounter(Child);
 
-impl Counting {
+impl SyscallCounter {
     /// Starts counting the system calls of `pids`.
-    pub(super) async fn begin(pids: &[u32]) -> Result<Counting> {
+    pub(super) async fn begin(pids: &[u32]) -> Result<SyscallCounter> {
         let pids: Vec<String> = pids.iter().map(u32::to_string).collect();
         let mut perf = Command::new("perf");
         perf.args(["stat", "--field-separator", ",", "--pid", &pids.join(",")]);
@@ -27,7 +27,7 @@ impl Counting {
         perf.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
         let perf = perf.spawn().context("start perf")?;
         tokio::time::sleep(BEGIN).await;
-        Ok(Counting(perf))
+        Ok(SyscallCounter(perf))
     }
 
     /// Stops `perf` and returns the count for each measure.

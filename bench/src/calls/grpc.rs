@@ -35,8 +35,8 @@ pub(crate) async fn serve() -> Result<()> {
 }
 
 /// Connects to an echo server, or to a proxy in front of it.
-pub(crate) async fn connect(address: &str) -> Result<Echoing> {
-    Ok(Echoing::over(channel(address).await?))
+pub(crate) async fn connect(address: &str) -> Result<EchoClient> {
+    Ok(EchoClient::over(channel(address).await?))
 }
 
 /// Opens a plain channel to `address`.
@@ -46,21 +46,21 @@ pub(super) async fn channel(address: &str) -> Result<Channel> {
 }
 
 /// Either a tonic channel or an SDK channel, which adds TLS and a token.
-pub(crate) trait Carries/*=>GrpcChannel*/:
+pub(crate) trait GrpcChannel:
     GrpcService<Body, ResponseBody = Body, Error = tonic::transport::Error, Future: Send> + Clone + Send + 'static
 {
 }
 
-impl Carries for Channel {}
-impl Carries for weft_sdk::Channel {}
+impl GrpcChannel for Channel {}
+impl GrpcChannel for weft_sdk::Channel {}
 
 /// The client's side of one connection.
 #[derive(Clone)]
-pub(crate) struct Echoing/*=>EchoClient*/<C = Channel>(tonic::client::Grpc<C>);
+pub(crate) struct EchoClient<C = Channel>(tonic::client::Grpc<C>);
 
-impl<C: Carries> Echoing<C> {
-    pub(super) fn over(channel: C) -> Echoing<C> {
-        Echoing(tonic::client::Grpc::new(channel))
+impl<C: GrpcChannel> EchoClient<C> {
+    pub(super) fn over(channel: C) -> EchoClient<C> {
+        EchoClient(tonic::client::Grpc::new(channel))
     }
 
     /// Makes one unary call and checks the response's length.

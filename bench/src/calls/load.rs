@@ -9,11 +9,11 @@ use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use super::grpc::{self, Carries, Echoing};
+use super::grpc::{self, EchoClient, GrpcChannel};
 use super::thrift::{self, Wire};
+use crate::closed_loop::{LoadClient, gather, run_closed_loop};
 use crate::figure::micros;
-use crate::http1::Posts;
-use crate::race::{Asks, gather, race};
+use crate::http1::PostClient;
 
 #[derive(Clone, Copy)]
 pub(super) enum Load {
@@ -33,22 +33,22 @@ pub(super) enum Load {
 pub(super) async fn run(load: Load, address: &str, time: Duration) -> Result<Histogram<u64>> {
     match load {
         Load::Unary { connections, in_flight, bytes } => {
-            race(callers(address, connections, in_flight, bytes).await?, time).await
+            run_closed_loop(callers(address, connections, in_flight, bytes).await?, time).await
         }
         Load::Rate(per_second) => rate(address, per_second, time).await,
         Load::Chat { streams } => chat(address, streams, time).await,
         Load::Thrift { wire, connections, bytes } => {
             let connect = (0..connections).map(|_| thrift::connect(address, wire, bytes));
-            race(try_join_all(connect).await?, time).await
+            run_closed_loop(try_join_all(connect).await?, time).await
         }
         Load::Http { connections, bytes } => {
-            let connect = (0..connections).map(|_| Posts::to_echo(address, bytes));
-            race(try_join_all(connect).await?, time).await
+            let connect = (0..connections).map(|_| PostClient::to_echo(address, bytes));
+            run_closed_loop(try_join_all(connect).await?, time).await
         }
     }
 }
 
-async fn connections(address: &str, count: usize) -> Result<Vec<Echoing>> {
+async fn connections(address: &str, count: usize) -> Result<Vec<EchoClient>> {
     let mut all = Vec::new();
     for _ in 0..count {
         all.push(grpc::connect(address).await?);
@@ -62,20 +62,20 @@ pub(crate) async fn callers(address: &str, count: usize, in_flight: usize, bytes
 }
 
 /// Like [`callers`], but uses existing channels.
-pub(crate) fn callers_over<C: Carries>(channels: &[C], in_flight: usize, bytes: usize) -> Vec<Caller<C>> {
+pub(crate) fn callers_over<C: GrpcChannel>(channels: &[C], in_flight: usize, bytes: usize) -> Vec<Caller<C>> {
     let data = Bytes::from(vec![b'x'; bytes]);
-    let caller = |channel: &C| Caller { echo: Echoing::over(channel.clone()), data: data.clone() };
+    let caller = |channel: &C| Caller { echo: EchoClient::over(channel.clone()), data: data.clone() };
     channels.iter().cycle().take(in_flight).map(caller).collect()
 }
 
 /// A gRPC echo client that makes one call at a time.
 pub(crate) struct Caller<C = Channel> {
-    echo: Echoing<C>,
+    echo: EchoClient<C>,
     data: Bytes,
 }
 
-impl<C: Carries> Asks for Caller<C> {
-    async fn ask(&mut self, _: usize) -> Result<()> {
+impl<C: GrpcChannel> LoadClient for Caller<C> {
+    async fn send_request(&mut self, _: usize) -> Result<()> {
         self.echo.unary(self.data.clone()).await
     }
 }

@@ -4,30 +4,30 @@ mod envoy;
 mod grpc;
 mod load;
 mod proxies;
+mod routes;
 mod thrift;
-mod ways/*=>routes*/;
 
 use std::time::Duration;
 
 use anyhow::Result;
 
 use self::load::Load;
-use self::ways::{DIRECT, HAPROXY, ONE_HOP, TWO_ENVOYS, TWO_HOPS, Way, Ways};
+use self::routes::{DIRECT, HAPROXY, ONE_HOP, Route, Routes, TWO_ENVOYS, TWO_HOPS};
 use crate::figure::Figure;
-use crate::parts::{Parts, in_time, waits_for};
+use crate::parts::{Parts, waits_for, with_timeout};
 use crate::process::Cpu;
 use crate::rounds::Rounds;
 use crate::time::Time;
-use crate::{aims, http1, table};
+use crate::{http1, table, targets};
 
 pub(crate) use self::grpc::SERVICE;
 pub(crate) use self::load::{callers, callers_over};
 pub(crate) use self::proxies::{Process, installed, start_echo};
+pub(crate) use self::routes::start_behind;
 pub(crate) use self::thrift::{Wire, call as thrift_call, read_head};
-pub(crate) use self::ways::start_behind;
 
 /// How long a route may take to finish its last calls after the measured time.
-const ANSWER_MAX/*=>RESPONSE_TIMEOUT*/: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The table's columns, as (heading, measure).
 const COLUMNS: [(&str, &str); 4] = [
@@ -127,7 +127,7 @@ pub(crate) async fn run(args: Args, protocol: Protocol) -> Result<()> {
         let heads = figures.iter().take_while(|figure| figure.name.starts_with(thrift::HEADS)).count();
         table::print(&figures[heads..], &COLUMNS);
         eprintln!();
-        aims::print_aimed(figures);
+        targets::print_with_targets(figures);
     };
     outcome.and(parts.end(print))
 }
@@ -145,7 +145,7 @@ pub(crate) async fn measured(
     rounds: u32,
     time: Duration,
 ) -> Result<()> {
-    let mut routes = Ways::open(protocol).await?;
+    let mut routes = Routes::open(protocol).await?;
     routes.all.retain(|it| it.name.starts_with(route_prefix));
     let loads = match protocol {
         Protocol::Grpc => &GRPC[..],
@@ -160,12 +160,12 @@ pub(crate) async fn measured(
 }
 
 /// Measures every route under one load, in alternating rounds. A route that never responds gets no figure.
-async fn compare(name: &str, load: Load, routes: &[Way], rounds: u32, time: Duration) -> Result<Vec<Figure>> {
+async fn compare(name: &str, load: Load, routes: &[Route], rounds: u32, time: Duration) -> Result<Vec<Figure>> {
     let mut measured: Vec<Rounds> = routes.iter().map(|route| Rounds::new(name, route.name)).collect();
     for _ in 0..rounds.max(1) {
         for (route, measured) in routes.iter().zip(&mut measured) {
             waits_for("responses from the echo server");
-            measured.push(in_time(time + ANSWER_MAX, Box::pin(measure(route, load, time))).await);
+            measured.push(with_timeout(time + RESPONSE_TIMEOUT, Box::pin(measure(route, load, time))).await);
         }
     }
     let rounds_of = |name: &str| routes.iter().position(|route| route.name == name).map(|index| &measured[index]);
@@ -201,7 +201,7 @@ fn compare_with_haproxy(figure: &mut Figure, haproxy: &Figure, direct_us: Option
     }
 }
 
-async fn measure(route: &Way, load: Load, time: Duration) -> Result<Figure> {
+async fn measure(route: &Route, load: Load, time: Duration) -> Result<Figure> {
     let before = Cpu::of(&route.processes)?;
     let started = std::time::Instant::now();
     let micros = load::run(load, &route.address, time).await?;

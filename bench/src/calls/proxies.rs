@@ -51,7 +51,10 @@ pub(super) struct Proxy {
 /// If it is missing, the error includes `install_hint`.
 pub(crate) fn installed(program: &str, install_hint: &str) -> Result<()> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    ensure!(std::env::split_paths(&path).any(|it| it.join(program).is_file()), "{program} is not in PATH: {install_hint}");
+    ensure!(
+        std::env::split_paths(&path).any(|it| it.join(program).is_file()),
+        "{program} is not in PATH: {install_hint}"
+    );
     Ok(())
 }
 

@@ -7,10 +7,12 @@ use anyhow::{Context, Result, ensure};
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use weft_thrift_wire::{Envelope, Error, Head, Limits, Message, MessageType, Messages, Opening, Protocol, Transport};
+use weft_thrift_wire::{
+    Envelope, Error, Limits, Message, MessageDecoder, MessageHeader, MessageType, Opening, Protocol, Transport,
+};
 
+use crate::closed_loop::LoadClient;
 use crate::figure::Figure;
-use crate::race::Asks;
 
 /// A combination of Thrift transport and protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +24,7 @@ pub(crate) enum Wire {
 /// The name prefix of the figures from [`heads`].
 pub(super) const HEADS: &str = "detection and head";
 
-pub(super) const WAYS/*=>WIRES*/: [Wire; 2] = [Wire::FramedBinary, Wire::UnframedCompact];
+pub(super) const WIRES: [Wire; 2] = [Wire::FramedBinary, Wire::UnframedCompact];
 
 impl Wire {
     /// Returns the name of the service that is registered with this encoding.
@@ -34,7 +36,7 @@ impl Wire {
     }
 
     /// Returns the value for `weft service register --thrift`.
-    pub(super) fn speaks/*=>flag_value*/(self) -> &'static str {
+    pub(super) fn flag_value(self) -> &'static str {
         match self {
             Wire::FramedBinary => "binary,framed",
             Wire::UnframedCompact => "compact,unframed",
@@ -48,33 +50,35 @@ pub(crate) async fn serve() -> Result<()> {
     println!("{}", listener.local_addr()?.port());
     loop {
         let (io, _) = listener.accept().await.context("accept")?;
-        tokio::spawn(answer(io));
+        tokio::spawn(serve_connection(io));
     }
 }
 
 /// Serves one connection until it closes.
-async fn answer/*=>serve_connection*/(mut io: TcpStream) -> Result<()> {
+async fn serve_connection(mut io: TcpStream) -> Result<()> {
     io.set_nodelay(true)?;
     let mut buffer = BytesMut::new();
     let transport = loop {
         match weft_thrift_wire::detect(&buffer) {
             Ok(Opening::Thrift(transport)) => break transport,
             Ok(Opening::Tls) => anyhow::bail!("the echo server does not support TLS"),
-            Err(Error::Incomplete) => ensure!(io.read_buf(&mut buffer).await? > 0, "the connection closed before the first call"),
+            Err(Error::Incomplete) => {
+                ensure!(io.read_buf(&mut buffer).await? > 0, "the connection closed before the first call")
+            }
             Err(error) => return Err(error.into()),
         }
     };
-    let mut messages = Messages::new(transport, Limits::default());
+    let mut messages = MessageDecoder::new(transport, Limits::default());
     loop {
         let Message { payload, envelope } = next(&mut io, &mut messages, &mut buffer).await?;
-        let (head, arguments) = Head::split(&payload)?;
+        let (head, arguments) = MessageHeader::split(&payload)?;
         let name = head.name.rsplit(':').next().unwrap_or_default();
-        let reply = Head { kind: MessageType::Reply, name, ..head }.join(&result(head.protocol, &arguments));
+        let reply = MessageHeader { kind: MessageType::Reply, name, ..head }.join(&result(head.protocol, &arguments));
         io.write_all(&envelope.wrap(reply)).await?;
     }
 }
 
-async fn next(io: &mut TcpStream, messages: &mut Messages, buffer: &mut BytesMut) -> Result<Message> {
+async fn next(io: &mut TcpStream, messages: &mut MessageDecoder, buffer: &mut BytesMut) -> Result<Message> {
     loop {
         match messages.next(buffer) {
             Ok(message) => return Ok(message),
@@ -122,7 +126,7 @@ pub(crate) fn call(wire: Wire, bytes: usize) -> (Transport, Vec<u8>) {
         Wire::UnframedCompact => (Protocol::Compact, Transport::Unframed, Envelope::Unframed),
     };
     let name = format!("{}:echo", wire.service());
-    let head = Head { protocol, kind: MessageType::Call, name: &name, seqid: 1 };
+    let head = MessageHeader { protocol, kind: MessageType::Call, name: &name, seqid: 1 };
     (transport, envelope.wrap(head.join(&arguments(protocol, bytes))))
 }
 
@@ -131,7 +135,7 @@ pub(crate) fn call(wire: Wire, bytes: usize) -> (Transport, Vec<u8>) {
 pub(super) fn heads(time: Duration) -> Result<Vec<Figure>> {
     const CALLS: u32 = 1_000;
     let mut figures = Vec::new();
-    for (wire, name) in WAYS.into_iter().zip(["framed binary", "unframed compact"]) {
+    for (wire, name) in WIRES.into_iter().zip(["framed binary", "unframed compact"]) {
         let calls = call(wire, 100).1.repeat(CALLS as usize);
         let mut took = Duration::ZERO;
         let mut rounds = 0u32;
@@ -155,32 +159,32 @@ pub(crate) fn read_head(buffer: &mut BytesMut) -> Result<()> {
     let Opening::Thrift(transport) = weft_thrift_wire::detect(black_box(&buffer[..]))? else {
         anyhow::bail!("the call was detected as TLS")
     };
-    let message = Messages::new(transport, Limits::default()).next(buffer)?;
-    black_box(Head::read(&message.payload)?);
+    let message = MessageDecoder::new(transport, Limits::default()).next(buffer)?;
+    black_box(MessageHeader::read(&message.payload)?);
     Ok(())
 }
 
 /// A client connection to an echo server, or to a proxy in front of it.
-pub(super) struct Echoing/*=>EchoClient*/ {
+pub(super) struct EchoClient {
     io: TcpStream,
-    messages: Messages,
+    messages: MessageDecoder,
     buffer: BytesMut,
     call: Vec<u8>,
 }
 
 /// Connects a client whose calls carry a string of length `bytes`.
-pub(super) async fn connect(address: &str, wire: Wire, bytes: usize) -> Result<Echoing> {
+pub(super) async fn connect(address: &str, wire: Wire, bytes: usize) -> Result<EchoClient> {
     let io = TcpStream::connect(address).await.with_context(|| format!("connect to {address}"))?;
     io.set_nodelay(true)?;
     let (transport, call) = call(wire, bytes);
-    Ok(Echoing { io, messages: Messages::new(transport, Limits::default()), buffer: BytesMut::new(), call })
+    Ok(EchoClient { io, messages: MessageDecoder::new(transport, Limits::default()), buffer: BytesMut::new(), call })
 }
 
-impl Asks for Echoing {
-    async fn ask(&mut self, _: usize) -> Result<()> {
+impl LoadClient for EchoClient {
+    async fn send_request(&mut self, _: usize) -> Result<()> {
         self.io.write_all(&self.call).await?;
         let reply = next(&mut self.io, &mut self.messages, &mut self.buffer).await?;
-        let (head, result) = Head::split(&reply.payload)?;
+        let (head, result) = MessageHeader::split(&reply.payload)?;
         ensure!(head.kind == MessageType::Reply, "the echo server returned {:?}: {result:?}", head.kind);
         Ok(())
     }

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use weft_e2e::machine::{in_ci, in_target, unpack};
 
 use super::pieces::{COUNTED, PIECES, TURNS};
-use super::{Measurement, said};
+use super::{Measurement, stdout_of};
 
 /// A working Callgrind installation.
 pub(super) struct Callgrind {
@@ -30,14 +30,15 @@ impl Callgrind {
             return Ok(found);
         }
         ensure!(in_ci(), "valgrind is not installed; install the package `valgrind`");
-        unpack("valgrind", &directory).context("valgrind is not installed, and Debian's package could not be unpacked")?;
+        unpack("valgrind", &directory)
+            .context("valgrind is not installed, and Debian's package could not be unpacked")?;
         own().version().context("Debian's valgrind does not start here")?;
         Ok(own())
     }
 
     /// Returns `None` if Valgrind does not start.
     pub(super) fn version(&self) -> Option<String> {
-        said(self.command().arg("--version"))
+        stdout_of(self.command().arg("--version"))
     }
 
     /// Runs all pieces in one process. With `slower`, each runs 10% more iterations than its count is divided by.

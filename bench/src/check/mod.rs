@@ -89,7 +89,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let blessed: Counts = serde_json::from_value(baseline[section].take())
         .with_context(|| format!("the baseline has no {section:?}; {HOW_TO_BLESS}"))?;
     print(&blessed, &counted);
-    let failures = dearer(&blessed, &counted);
+    let failures = regressions(&blessed, &counted);
     if failures.is_empty() {
         return Ok(ExitCode::SUCCESS);
     }
@@ -130,9 +130,9 @@ fn conditions(callgrind: &Callgrind) -> Value {
     let has_avx2 = fs::read_to_string("/proc/cpuinfo").is_ok_and(|flags| flags.contains(" avx2"));
     let mut conditions = json!({
         "architecture": format!("{}{}", std::env::consts::ARCH, if has_avx2 { " with AVX2" } else { "" }),
-        "libc": said(Command::new("getconf").arg("GNU_LIBC_VERSION")),
+        "libc": stdout_of(Command::new("getconf").arg("GNU_LIBC_VERSION")),
         "profile": if cfg!(debug_assertions) { "dev" } else { "release" },
-        "rustc": said(Command::new("rustc").arg("--version")),
+        "rustc": stdout_of(Command::new("rustc").arg("--version")),
         "valgrind": callgrind.version(),
     });
     for (name, value) in SETTINGS {
@@ -142,13 +142,13 @@ fn conditions(callgrind: &Callgrind) -> Value {
 }
 
 /// Returns a command's trimmed stdout, or `None` if the command fails.
-fn said/*=>stdout_of*/(command: &mut Command) -> Option<String> {
+fn stdout_of(command: &mut Command) -> Option<String> {
     let output = command.output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 /// Returns a message for each piece that exceeds the tolerance, or that is missing from either set of counts.
-fn dearer/*=>regressions*/(blessed: &Counts, counted: &Counts) -> Vec<String> {
+fn regressions(blessed: &Counts, counted: &Counts) -> Vec<String> {
     let judge = |(name, count): (&String, &u64)| match blessed.get(name) {
         None => Some(format!("{name} has no baseline")),
         Some(before) if count * 100 > before * (100 + TOLERANCE_PERCENT) => {
@@ -186,7 +186,7 @@ mod tests {
     fn fails_above_five_percent_over_baseline() {
         let check = |counted: &[(&str, u64)]| {
             let counted = counted.iter().map(|(name, count)| ((*name).to_owned(), *count)).collect();
-            dearer(&Counts::from([("apply".to_owned(), 1_000)]), &counted)
+            regressions(&Counts::from([("apply".to_owned(), 1_000)]), &counted)
         };
         assert!(check(&[("apply", 1_050)]).is_empty());
         assert!(check(&[("apply", 10)]).is_empty());

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::{Bytes, BytesMut};
 use weft_batch::{Limits, Packer, Producer};
 use weft_cluster_base::ids::{Epoch, LogPosition};
-use weft_cluster_events::delivery::{Config, ConsumerId, Dispatcher, Effect, Input, OffsetRange, Outline};
+use weft_cluster_events::delivery::{Config, ConsumerId, Dispatcher, Effect, EventSummary, Input, OffsetRange};
 use weft_cluster_events::shard::{AppendResult, Cursor, Outcome, State};
 use weft_cluster_routing::route::{Candidate, choose};
 use weft_proto::internal::v1::{Append, PutPartition, ShardEntry};
@@ -103,8 +103,9 @@ fn group_dispatch() -> Result<Turn> {
     let open = Input::Open { partition, dispatch, cursor: Cursor::default(), failed: BTreeMap::new() };
     dispatcher.handle(now, open, &mut effects);
     dispatcher.handle(now, Input::Join { consumer, credit: EVENTS, room: i64::MAX }, &mut effects);
-    let outline = |key_hash| Outline { gone: 0, key_hash, bytes: EVENT_BYTES as u32, expires: None, skipped: false };
-    let events: Vec<Outline> = (1..=EVENTS).map(outline).collect();
+    let outline =
+        |key_hash| EventSummary { gap_before: 0, key_hash, bytes: EVENT_BYTES as u32, expires: None, skipped: false };
+    let events: Vec<EventSummary> = (1..=EVENTS).map(outline).collect();
     Ok(Box::new(move |token| {
         let first = token * EVENTS;
         let last = (token + 1) * EVENTS - 1;

@@ -12,11 +12,11 @@ use tokio::time::Interval;
 use weft_e2e::cluster::{Cluster, largest_mib};
 use weft_sdk::{Ack, Client, Event};
 
+use crate::closed_loop::{LoadClient, measured};
 use crate::events::{Events, PARTITIONS, settled_cluster};
 use crate::figure::Figure;
 use crate::parts::{Parts, waits_for};
 use crate::process::allow_all_descriptors;
-use crate::race::{Asks, measured};
 use crate::spine::{idle, kills};
 use crate::table;
 use crate::time::Time;
@@ -69,7 +69,7 @@ const EVENT_BYTES: usize = 128;
 /// How many topics are created, or connections opened, concurrently.
 const CREATED_AT_ONCE: usize = 64;
 /// Progress is printed after each group of this many topics.
-const TOLD_EVERY/*=>PROGRESS_EVERY*/: usize = 10_000;
+const PROGRESS_EVERY: usize = 10_000;
 /// The time allowed for creating one topic.
 const TOPIC_MAX: Duration = Duration::from_millis(5);
 /// Time for the shards to learn of new topics, before anything is measured.
@@ -184,14 +184,14 @@ fn pace(publisher: usize, rate: u32) -> Interval {
     tokio::time::interval_at(tokio::time::Instant::now() + spacing * publisher as u32, spacing * PUBLISHERS as u32)
 }
 
-impl Asks for Publisher {
+impl LoadClient for Publisher {
     async fn due(&mut self) {
         if let Some(pace) = &mut self.pace {
             pace.tick().await;
         }
     }
 
-    async fn ask(&mut self, turn: usize) -> Result<()> {
+    async fn send_request(&mut self, turn: usize) -> Result<()> {
         let topic = topic((self.first + turn * PUBLISHERS) % self.topics);
         let client = &self.clients[turn % self.clients.len()];
         for stored in client.publish(&topic, self.events.clone(), Ack::Committed).await? {
@@ -219,8 +219,8 @@ async fn unused(name: &str, count: usize, partitions: u32, time: Duration) -> Re
     let mut cluster = Cluster::start(3).await?;
     let client = Client::connect(cluster.addresses()).await.context("connect")?;
     let started = Instant::now();
-    for first in (0..count).step_by(TOLD_EVERY) {
-        let end = count.min(first + TOLD_EVERY);
+    for first in (0..count).step_by(PROGRESS_EVERY) {
+        let end = count.min(first + PROGRESS_EVERY);
         create(&client, first..end, partitions).await?;
         eprintln!("{end} topics after {:.1?}", started.elapsed());
     }

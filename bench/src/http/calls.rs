@@ -16,8 +16,8 @@ use weft_proto::demo::v1::{CountDownRequest, CountDownResponse, DESCRIPTORS, Gre
 use weft_sdk::{Channel, Tls};
 
 use super::posts;
+use crate::closed_loop::{LoadClient, measured};
 use crate::figure::Figure;
-use crate::race::{Asks, measured};
 
 const SERVICE: &str = "weft.demo.v1.Greeter";
 /// Calls in flight, each on its own connection.
@@ -50,16 +50,16 @@ async fn serve() -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await.context("bind")?;
     let address = listener.local_addr()?.to_string();
     let reflection = tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(DESCRIPTORS);
-    let server = Server::builder().add_service(GreeterServer::new(Greets)).add_service(reflection.build_v1()?);
+    let server = Server::builder().add_service(GreeterServer::new(GreeterService)).add_service(reflection.build_v1()?);
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     tokio::spawn(server.serve_with_incoming(incoming));
     Ok(address)
 }
 
-struct Greets/*=>GreeterService*/;
+struct GreeterService;
 
 #[tonic::async_trait]
-impl Greeter for Greets {
+impl Greeter for GreeterService {
     type CountDownStream = futures::stream::Empty<Result<CountDownResponse, Status>>;
 
     async fn greet(&self, request: Request<GreetRequest>) -> Result<Response<GreetResponse>, Status> {
@@ -80,8 +80,8 @@ async fn greeters(cluster: &Cluster) -> Result<Vec<GreeterClient<Channel>>> {
     Ok(all)
 }
 
-impl Asks for GreeterClient<Channel> {
-    async fn ask(&mut self, _: usize) -> Result<()> {
+impl LoadClient for GreeterClient<Channel> {
+    async fn send_request(&mut self, _: usize) -> Result<()> {
         self.greet(GreetRequest { name: "you".into() }).await?;
         Ok(())
     }

@@ -63,7 +63,7 @@ fn members() -> Value {
 /// Converts the data, or fails with the reason that it was left unconverted.
 fn converted(data: &Bytes, of: &str, wanted: &str, message: &MessageDescriptor) -> Result<Bytes> {
     let converted = convert(data, of, &Accept::parse(wanted)?, Some(message));
-    match converted.kept {
+    match converted.unconverted_reason {
         None => Ok(converted.data),
         Some(why) => bail!("cannot convert {of} to {wanted}: {why}"),
     }

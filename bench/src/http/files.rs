@@ -13,7 +13,7 @@ use weft_e2e::cluster::Cluster;
 use weft_sdk::Client;
 
 use crate::events::topic;
-use crate::figure::{Figure, Stretch};
+use crate::figure::{CostMeter, Figure};
 use crate::http1::Connection;
 use crate::parts::waits_for;
 
@@ -51,7 +51,7 @@ async fn measured(
     time: Duration,
     mut transfer: impl AsyncFnMut() -> Result<()>,
 ) -> Result<Figure> {
-    let meter = Stretch::begin(cluster)?;
+    let meter = CostMeter::begin(cluster)?;
     let started = Instant::now();
     let mut bytes = 0;
     while started.elapsed() < time {

@@ -15,10 +15,10 @@ use bytes::Bytes;
 use weft_e2e::cluster::Cluster;
 use weft_sdk::Client;
 
-use crate::aims;
 use crate::calls::{self as proxies, Protocol};
-use crate::http1::{Connection, Posts};
+use crate::http1::{Connection, PostClient};
 use crate::parts::Parts;
+use crate::targets;
 use crate::time::Time;
 
 #[derive(clap::Args)]
@@ -38,7 +38,7 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> Result<()> {
     let mut parts = Parts::new(&args.only);
     let outcome = all(&args, &mut parts).await;
-    outcome.and(parts.end(aims::print))
+    outcome.and(parts.end(targets::print))
 }
 
 async fn all(args: &Args, parts: &mut Parts) -> Result<()> {
@@ -62,14 +62,14 @@ async fn all(args: &Args, parts: &mut Parts) -> Result<()> {
 
 /// Opens `count` HTTP/1.1 clients, spread over the nodes, each on its own connection. `template` is the path, media
 /// type and bodies to post.
-async fn posts(cluster: &Cluster, count: usize, template: (&str, &'static str, &[Bytes])) -> Result<Vec<Posts>> {
+async fn posts(cluster: &Cluster, count: usize, template: (&str, &'static str, &[Bytes])) -> Result<Vec<PostClient>> {
     let (path, content_type, bodies) = template;
     let mut all = Vec::new();
     for node in cluster.addresses().iter().cycle().take(count) {
         let connection = Connection::open(node).await?;
         let path = path.to_owned();
         let bodies = bodies.to_vec();
-        all.push(Posts { connection, host: "localhost", path, content_type, bodies });
+        all.push(PostClient { connection, host: "localhost", path, content_type, bodies });
     }
     Ok(all)
 }

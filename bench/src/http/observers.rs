@@ -14,7 +14,7 @@ use weft_e2e::cluster::Cluster;
 use weft_sdk::Client;
 
 use crate::events::{Events, topic};
-use crate::figure::{Figure, Stretch, micros};
+use crate::figure::{CostMeter, Figure, micros};
 use crate::http1::Connection;
 use crate::parts::waits_for;
 use crate::process::allow_all_descriptors;
@@ -38,7 +38,7 @@ pub(super) async fn observers(cluster: &Cluster, client: &Client, time: Duration
     let streams: Vec<_> = stream::iter(opening).buffer_unordered(OPENING_MAX).try_collect().await?;
     let events = Events::of(EVENT_BYTES);
     let producer = client.producer(&topic).open().await?;
-    let meter = Stretch::begin(cluster)?;
+    let meter = CostMeter::begin(cluster)?;
     let began = Instant::now();
     let count = time.div_duration_f64(PACE) as u32;
     let mut observing = JoinSet::new();

@@ -11,9 +11,9 @@ use weft_proto::v1::{Event, PublishRequest, publish_result};
 use weft_sdk::{Channel, Client, Tls};
 
 use super::posts;
+use crate::closed_loop::{LoadClient, measured};
 use crate::events::{KEYS, topic};
 use crate::figure::Figure;
-use crate::race::{Asks, measured};
 
 /// Requests in flight, each on its own connection.
 const IN_FLIGHT: usize = 32;
@@ -64,12 +64,12 @@ fn batch(first: usize, count: usize) -> Bytes {
     Value::from_iter((first..first + count).map(event)).to_string().into()
 }
 
-struct Publishes/*=>GrpcPublisher*/ {
+struct GrpcPublisher {
     events: EventsClient<Channel>,
     requests: Vec<PublishRequest>,
 }
 
-async fn publishers(cluster: &Cluster, topic: &str, count: usize) -> Result<Vec<Publishes>> {
+async fn publishers(cluster: &Cluster, topic: &str, count: usize) -> Result<Vec<GrpcPublisher>> {
     let event = |number: usize| Event {
         key: key(number).into(),
         data: data(number).to_string().into(),
@@ -88,13 +88,13 @@ async fn publishers(cluster: &Cluster, topic: &str, count: usize) -> Result<Vec<
     let mut all = Vec::new();
     for node in cluster.addresses().iter().cycle().take(IN_FLIGHT) {
         let channel = weft_sdk::channel(node, &Tls::default(), None, CONNECT_TIMEOUT).await?;
-        all.push(Publishes { events: EventsClient::new(channel), requests: requests.clone() });
+        all.push(GrpcPublisher { events: EventsClient::new(channel), requests: requests.clone() });
     }
     Ok(all)
 }
 
-impl Asks for Publishes {
-    async fn ask(&mut self, turn: usize) -> Result<()> {
+impl LoadClient for GrpcPublisher {
+    async fn send_request(&mut self, turn: usize) -> Result<()> {
         let request = self.requests[turn % self.requests.len()].clone();
         let results = self.events.publish(request).await?.into_inner().results;
         let is_stored = |result: &Option<_>| matches!(result, Some(publish_result::Result::Receipt(_)));

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::program::JavaProgram;
 use crate::events::PARTITIONS;
-use crate::parts::{in_time, waits_for};
+use crate::parts::{waits_for, with_timeout};
 
 /// How long one command may take, including the start of Kafka.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
@@ -59,7 +59,7 @@ impl KafkaDriver {
     async fn run(&mut self, command: &str, topic: &BenchTopic, arguments: &str) -> Result<(Vec<String>, String)> {
         waits_for("the Kafka client");
         self.0.send(&format!("{command} {} {} {arguments}", topic.servers.join(","), topic.name)).await?;
-        let output = in_time(COMMAND_TIMEOUT, self.0.read_until("done ")).await;
+        let output = with_timeout(COMMAND_TIMEOUT, self.0.read_until("done ")).await;
         output.with_context(|| format!("{command} {}", topic.name))
     }
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 
 use super::BATCH_BYTES;
 use crate::events::{KEYS, PARTITIONS};
-use crate::figure::{Figure, Stretch};
+use crate::figure::{CostMeter, Figure};
 use crate::kafka::brokers::KafkaBrokers;
 use crate::kafka::program::JavaProgram;
 use crate::parts::waits_for;
@@ -38,14 +38,12 @@ impl Kafka {
         let mut events = 0;
         for second in 0..time_max.as_secs() {
             // Small batches exercise more requests for the same number of bytes.
-            events += self.race(second % 4 == 3, 128, 16 << 10, Duration::from_secs(1)).await?;
+            events += self.publish_for(second % 4 == 3, 128, 16 << 10, Duration::from_secs(1)).await?;
             if events >= WARM_UP_EVENTS {
                 return Ok(());
             }
         }
-        eprintln!(
-            "Kafka warmed up with only {events} of {WARM_UP_EVENTS} events, so its results may be too low"
-        );
+        eprintln!("Kafka warmed up with only {events} of {WARM_UP_EVENTS} events, so its results may be too low");
         Ok(())
     }
 
@@ -53,16 +51,22 @@ impl Kafka {
     pub(super) async fn bulk(&mut self, syncs: bool, event_bytes: usize, time: Duration) -> Result<Figure> {
         quiet_disk().await?;
         waits_for("Kafka's receipts");
-        self.race(syncs, event_bytes, BATCH_BYTES, time / 2).await?;
-        let meter = Stretch::of(self.brokers.pids())?;
-        let events = self.race(syncs, event_bytes, BATCH_BYTES, time).await?;
+        self.publish_for(syncs, event_bytes, BATCH_BYTES, time / 2).await?;
+        let meter = CostMeter::of(self.brokers.pids())?;
+        let events = self.publish_for(syncs, event_bytes, BATCH_BYTES, time).await?;
         let mut figure = Figure::new(bulk::name(event_bytes, BATCH_BYTES));
         meter.end()?.of_servers(events, &mut figure);
         Ok(figure)
     }
 
     /// Publishes for `time` and returns the number of events.
-    async fn race/*=>publish_for*/(&mut self, syncs: bool, event_bytes: usize, batch_bytes: usize, time: Duration) -> Result<u64> {
+    async fn publish_for(
+        &mut self,
+        syncs: bool,
+        event_bytes: usize,
+        batch_bytes: usize,
+        time: Duration,
+    ) -> Result<u64> {
         let topic = format!("bulk-{syncs}-{event_bytes}-{batch_bytes}");
         self.load.send(&format!("{topic} {syncs} {event_bytes} {batch_bytes} {}", time.as_millis())).await?;
         let (_, count) = self.load.read_until("published ").await?;

@@ -18,7 +18,7 @@ use self::nats::Nats;
 use crate::calls::{self, Protocol};
 use crate::events::settled_cluster;
 use crate::figure::Figure;
-use crate::parts::{Parts, in_time};
+use crate::parts::{Parts, with_timeout};
 use crate::rounds::{Ratio, Rounds};
 use crate::spine::{bulk, idle, latency, single};
 use crate::table;
@@ -237,7 +237,7 @@ async fn start_kafka(args: &Args) -> Result<Option<Kafka>> {
         return Ok(None);
     }
     let warm_up = Duration::from_secs(args.time.pick(90, 25));
-    in_time(START_MAX + 2 * warm_up, Box::pin(Kafka::start(&args.kafka, warm_up))).await.map(Some)
+    with_timeout(START_MAX + 2 * warm_up, Box::pin(Kafka::start(&args.kafka, warm_up))).await.map(Some)
 }
 
 fn print(figures: &[Figure]) {

@@ -17,16 +17,16 @@ use weft_e2e::cluster::free_ports;
 
 use super::nats_client::{Connection, HELLO, publish};
 use crate::calls::{Process, installed};
+use crate::closed_loop::gather;
 use crate::events::unique_name;
-use crate::figure::{Figure, Stretch, micros};
+use crate::figure::{CostMeter, Figure, micros};
 use crate::parts::waits_for;
-use crate::race::gather;
 use crate::spine::latency::{self, Schedule};
 use crate::spine::quiet_disk;
 
 const PROGRAM: &str = "nats-server";
 /// The timeout for creating a stream. The API does not respond until the servers have elected a leader.
-const ANSWER_MAX/*=>API_TIMEOUT*/: Duration = Duration::from_secs(2);
+const API_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the installed version, and whether it can sync before each acknowledgement.
 ///
@@ -48,8 +48,8 @@ fn can_sync(version: &str) -> bool {
 pub(super) struct Nats {
     servers: Vec<Process>,
     /// The client addresses. The server at index `i` is named `n{i}`.
-    doors/*=>addresses*/: Vec<String>,
-    _folder/*=>_directory*/: TempDir,
+    addresses: Vec<String>,
+    _directory: TempDir,
 }
 
 impl Nats {
@@ -75,7 +75,7 @@ impl Nats {
             let log = File::create(directory.path().join(format!("{index}.log")))?;
             servers.push(Process::start(Command::new(PROGRAM).arg("--config").arg(file).stderr(log))?);
         }
-        Ok(Nats { servers, doors: addresses, _folder: directory })
+        Ok(Nats { servers, addresses, _directory: directory })
     }
 
     pub(super) fn pids(&self) -> Vec<u32> {
@@ -87,13 +87,13 @@ impl Nats {
         waits_for("a stream with a leader");
         let config = json!({"name": name, "subjects": [name], "num_replicas": 3, "storage": "file"});
         let create = async || {
-            let mut connection = Connection::open(&self.doors[0], "created").await?;
+            let mut connection = Connection::open(&self.addresses[0], "created").await?;
             connection.request(&format!("$JS.API.STREAM.CREATE.{name}"), &config).await?;
             let info = connection.request(&format!("$JS.API.STREAM.INFO.{name}"), &json!({})).await?;
             self.leader(&info).context("it has no leader")
         };
         loop {
-            if let Ok(Ok(leader)) = tokio::time::timeout(ANSWER_MAX, create()).await {
+            if let Ok(Ok(leader)) = tokio::time::timeout(API_TIMEOUT, create()).await {
                 return Ok(leader);
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -102,7 +102,7 @@ impl Nats {
 
     fn leader(&self, info: &Value) -> Option<&str> {
         let index: usize = info["cluster"]["leader"].as_str()?.strip_prefix('n')?.parse().ok()?;
-        self.doors.get(index).map(String::as_str)
+        self.addresses.get(index).map(String::as_str)
     }
 
     /// Keeps `in_flight` individually acknowledged publishes in flight over all connections. Warms up first for a fifth
@@ -128,7 +128,7 @@ impl Nats {
             gather(tasks).await
         };
         run("before", time / 5).await?;
-        let meter = Stretch::of(self.pids())?;
+        let meter = CostMeter::of(self.pids())?;
         let micros = run("counted", time).await?;
         let mut figure = Figure::new(&stream);
         meter.end()?.of(micros.len(), &mut figure);
@@ -151,7 +151,7 @@ impl Nats {
         publisher.set_nodelay(true)?;
         publisher.write_all(HELLO.as_bytes())?;
         let schedule = Schedule::new(time);
-        let meter = Stretch::of(self.pids())?;
+        let meter = CostMeter::of(self.pids())?;
         let subject = stream.clone();
         let sender = std::thread::spawn(move || {
             let event = |number| {

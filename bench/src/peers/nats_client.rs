@@ -25,7 +25,11 @@ impl Message {
     /// Fails unless this message acknowledges a stored event.
     pub(super) fn receipt(&self) -> Result<()> {
         // An error response also names the stream, but only after its `error` field.
-        ensure!(self.data.starts_with(b"{\"stream\""), "NATS rejected the publish: {}", String::from_utf8_lossy(&self.data));
+        ensure!(
+            self.data.starts_with(b"{\"stream\""),
+            "NATS rejected the publish: {}",
+            String::from_utf8_lossy(&self.data)
+        );
         Ok(())
     }
 }

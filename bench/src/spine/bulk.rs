@@ -10,7 +10,7 @@ use weft_sdk::{Client, Producer};
 
 use super::quiet_disk;
 use crate::events::{Events, size, topic, unique_name};
-use crate::figure::{Figure, Stretch, micros};
+use crate::figure::{CostMeter, Figure, micros};
 use crate::parts::waits_for;
 
 /// One in this many events is timed from send to receipt.
@@ -39,7 +39,7 @@ pub(crate) async fn bulk(
     let before = load.producer.flush().await?.events;
     load.micros.reset();
     let mut figure = Figure::new(name);
-    let meter = Stretch::begin(cluster)?;
+    let meter = CostMeter::begin(cluster)?;
     load.run(time).await?;
     let published = load.producer.close().await.context("every event has its receipt")?;
     meter.end()?.of(published.events - before, &mut figure);

@@ -7,7 +7,7 @@ use weft_e2e::cluster::Cluster;
 use weft_sdk::{Client, StartAt};
 
 use crate::events::{Events, topic};
-use crate::figure::{Figure, Stretch};
+use crate::figure::{CostMeter, Figure};
 use crate::parts::waits_for;
 
 pub(super) const BULK: &str = "consume, bulk";
@@ -37,7 +37,7 @@ pub(super) async fn bulk(cluster: &Cluster, client: &Client) -> Result<Figure> {
     waits_for("events to be observed");
     let subscriber = client.subscriber(TOPIC).start(StartAt::Earliest).credit(16 << 20).until_end();
     let mut figure = Figure::new(BULK);
-    let meter = Stretch::begin(cluster)?;
+    let meter = CostMeter::begin(cluster)?;
     let mut observer = subscriber.observe().await?;
     let mut count = 0;
     while let Some(observed) = observer.next().await? {
@@ -55,7 +55,7 @@ pub(super) async fn acked(cluster: &Cluster, client: &Client, time: Duration) ->
     waits_for("events to be delivered and acked");
     let mut consumer = client.subscriber(TOPIC).credit(GROUP_CREDIT).group("bench").await.context("join")?;
     let mut figure = Figure::new(ACKED);
-    let meter = Stretch::begin(cluster)?;
+    let meter = CostMeter::begin(cluster)?;
     let end = Instant::now() + time;
     let mut count = 0;
     while Instant::now() < end && count < STORED {

@@ -10,7 +10,7 @@ use weft_sdk::{Ack, Client, Producer, StartAt};
 
 use super::{floor, quiet_disk};
 use crate::events::{Events, topic, unique_name};
-use crate::figure::{Figure, Stretch, micros};
+use crate::figure::{CostMeter, Figure, micros};
 use crate::parts::waits_for;
 
 pub(super) const UNARY: &str = "one at a time, unary";
@@ -58,7 +58,7 @@ async fn one_by_one(
     waits_for("a receipt");
     let mut histogram = micros()?;
     let mut figure = Figure::new(name);
-    let meter = Stretch::begin(cluster)?;
+    let meter = CostMeter::begin(cluster)?;
     let until = Instant::now() + time;
     while Instant::now() < until {
         let sent = Instant::now();
@@ -79,7 +79,7 @@ pub(crate) async fn end_to_end(cluster: &Cluster, client: &Client, time: Duratio
     let mut observer = client.subscriber(&topic).start(StartAt::Earliest).observe().await?;
     let producer = client.producer(&topic).open().await?;
     let schedule = Schedule::new(time);
-    let meter = Stretch::begin(cluster)?;
+    let meter = CostMeter::begin(cluster)?;
     let handle = Handle::current();
     // Send from a dedicated thread, because Tokio's timer resolution is as coarse as the latency being measured.
     let sender = std::thread::spawn(move || send(schedule, &producer, &handle));

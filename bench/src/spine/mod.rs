@@ -12,9 +12,9 @@ pub(crate) mod single;
 use anyhow::{Context, Result};
 use weft_sdk::Client;
 
-use crate::aims;
 use crate::events::settled_cluster;
 use crate::parts::{Parts, waits_for};
+use crate::targets;
 use crate::time::Time;
 
 /// Sizes of events, in bytes.
@@ -64,7 +64,7 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     if count > 0 {
         parts.run(kills::NAME, kills::EACH_MAX * count, || kills::kills(&mut cluster, count)).await;
     }
-    parts.end(aims::print)
+    parts.end(targets::print)
 }
 
 /// Flushes the page cache, so that a figure does not pay for the previous one's writes.

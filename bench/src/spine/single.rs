@@ -12,10 +12,10 @@ use weft_e2e::cluster::Cluster;
 use weft_sdk::{Client, Producer};
 
 use super::quiet_disk;
+use crate::closed_loop::gather;
 use crate::events::{Events, size, topic, unique_name};
-use crate::figure::{Figure, Stretch, micros};
+use crate::figure::{CostMeter, Figure, micros};
 use crate::parts::waits_for;
-use crate::race::gather;
 
 /// Publishes in flight, over all publishers.
 pub(crate) const IN_FLIGHT: usize = 1_000;
@@ -52,7 +52,7 @@ pub(crate) async fn single(cluster: &Cluster, event_bytes: usize, publishers: us
         running.spawn(publish(producer, events.clone(), publisher * 101, in_flight, begin, begin + time));
     }
     tokio::time::sleep_until(begin.into()).await;
-    let meter = Stretch::begin(cluster)?;
+    let meter = CostMeter::begin(cluster)?;
     tokio::time::sleep_until((begin + time).into()).await;
     let cost = meter.end()?;
     let all = gather(running).await?;

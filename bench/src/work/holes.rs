@@ -6,7 +6,7 @@ use weft_proto::v1::GroupOrder;
 use weft_sdk::{Client, GroupSettings, StartAt};
 
 use super::pushed::{CREDIT, STORED, fill};
-use crate::figure::{Figure, Stretch};
+use crate::figure::{CostMeter, Figure};
 use crate::parts::waits_for;
 use crate::process::resident_bytes;
 
@@ -52,7 +52,7 @@ pub(super) async fn holes(cluster: &Cluster, client: &Client) -> Result<Figure> 
 
     fill(client, topic, STORED).await?;
     waits_for("the events behind the holes");
-    let meter = Stretch::begin(cluster)?;
+    let meter = CostMeter::begin(cluster)?;
     for _ in 0..STORED {
         consumer.next().await?.handle.ack();
     }

@@ -10,9 +10,9 @@ mod timers;
 use anyhow::{Context, Result};
 use weft_sdk::Client;
 
-use crate::aims;
 use crate::events::settled_cluster;
 use crate::parts::Parts;
+use crate::targets;
 use crate::time::Time;
 
 #[derive(clap::Args)]
@@ -43,5 +43,5 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     for count in observers::COUNTS {
         parts.run(&observers::name(count), time, || observers::observers(&cluster, &client, count)).await;
     }
-    parts.end(aims::print)
+    parts.end(targets::print)
 }

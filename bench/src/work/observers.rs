@@ -8,7 +8,7 @@ use weft_e2e::cluster::Cluster;
 use weft_sdk::{Client, StartAt};
 
 use crate::events::{Events, topic};
-use crate::figure::{Figure, Stretch};
+use crate::figure::{CostMeter, Figure};
 use crate::parts::waits_for;
 
 /// Observers over all nodes.
@@ -32,7 +32,8 @@ pub(super) async fn observers(cluster: &Cluster, client: &Client, count: usize) 
     for address in cluster.addresses() {
         let node_client = Client::connect([address]).await.context("connect")?;
         for _ in 0..count / 3 {
-            let mut observer = node_client.subscriber(&topic).start(StartAt::Earliest).observe().await.context("observe")?;
+            let mut observer =
+                node_client.subscriber(&topic).start(StartAt::Earliest).observe().await.context("observe")?;
             observing.spawn(async move {
                 for _ in 0..EVENTS {
                     observer.next().await?.context("the observer's stream ended")?;
@@ -45,7 +46,7 @@ pub(super) async fn observers(cluster: &Cluster, client: &Client, count: usize) 
     let producer = client.producer(&topic).open().await?;
     let before = sent_bytes(cluster).await?;
     let mut figure = Figure::new(name(count));
-    let meter = Stretch::begin(cluster)?;
+    let meter = CostMeter::begin(cluster)?;
     for number in 0..EVENTS {
         producer.push(events.make(number)).await?;
     }

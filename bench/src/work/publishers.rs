@@ -8,7 +8,7 @@ use weft_e2e::cluster::Cluster;
 use weft_sdk::{Ack, Client, GroupSettings, StartAt, event};
 
 use crate::events::topic;
-use crate::figure::{Figure, Stretch, micros};
+use crate::figure::{CostMeter, Figure, micros};
 use crate::parts::waits_for;
 
 pub(super) const REQUESTS: [(&str, Ack); 2] =
@@ -76,7 +76,7 @@ async fn one_by_one(
     }
     let mut histogram: Histogram<u64> = micros()?;
     let mut figure = Figure::new(name);
-    let meter = Stretch::begin(cluster)?;
+    let meter = CostMeter::begin(cluster)?;
     let until = Instant::now() + time;
     while Instant::now() < until {
         let began = Instant::now();

@@ -13,7 +13,7 @@ use weft_sdk::handlers::{Binding, handled, service};
 use weft_sdk::{Client, GroupSettings, StartAt};
 
 use crate::events::{Events, topic};
-use crate::figure::{Figure, Stretch};
+use crate::figure::{CostMeter, Figure};
 use crate::parts::waits_for;
 
 pub(super) const CONSUMER: &str = "consumer, ack per event";
@@ -52,7 +52,7 @@ pub(super) async fn consumer(cluster: &Cluster, client: &Client) -> Result<Figur
     let mut consumer = client.subscriber(&topic).credit(CREDIT).group("bench").await.context("join")?;
     waits_for("events to be delivered and acked");
     let mut figure = Figure::new(CONSUMER);
-    let meter = Stretch::begin(cluster)?;
+    let meter = CostMeter::begin(cluster)?;
     for _ in 0..STORED {
         consumer.next().await?.handle.ack();
     }
@@ -76,7 +76,7 @@ pub(super) async fn handler(cluster: &Cluster, client: &Client) -> Result<Figure
     let serving = tokio::spawn(serving);
     client.services().instance(SERVICE, &address.to_string()).register_once().await.context("register")?;
     let mut figure = Figure::new(HANDLER);
-    let meter = Stretch::begin(cluster)?;
+    let meter = CostMeter::begin(cluster)?;
     client.handlers().bind(&topic, "bench", &format!("{SERVICE}/HandleBatch"), Binding::default()).await?;
     waits_for("the handler to have all events");
     while count.load(Ordering::Relaxed) < STORED {
@@ -94,7 +94,7 @@ pub(super) async fn retries(cluster: &Cluster, client: &Client) -> Result<Figure
     client.groups().create(&topic, "bench", StartAt::Earliest, settings).await.context("make the group")?;
     let mut consumer = client.subscriber(&topic).credit(CREDIT).group("bench").await.context("join")?;
     let mut figure = Figure::new(RETRIES);
-    let meter = Stretch::begin(cluster)?;
+    let meter = CostMeter::begin(cluster)?;
     waits_for("events to be redelivered");
     let mut acked = 0;
     while acked < STORED {

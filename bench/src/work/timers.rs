@@ -7,7 +7,7 @@ use weft_e2e::cluster::Cluster;
 use weft_sdk::{Client, StartAt, event};
 
 use crate::events::topic;
-use crate::figure::{Figure, Stretch, micros};
+use crate::figure::{CostMeter, Figure, micros};
 use crate::parts::waits_for;
 
 pub(super) const DELAYED: &str = "delayed, 10,000 waiting";
@@ -36,7 +36,7 @@ pub(super) async fn delayed(cluster: &Cluster, client: &Client) -> Result<Figure
     waits_for("delayed events");
     let mut histogram = micros()?;
     let mut figure = Figure::new(DELAYED);
-    let meter = Stretch::begin(cluster)?;
+    let meter = CostMeter::begin(cluster)?;
     for _ in 0..WAITING {
         let observed = observer.next().await?;
         let event = observed.context("the observer's stream ended")?.event()?;

@@ -59,5 +59,5 @@ pub(crate) async fn run(args: Apply, target: &Target, output: &mut Output) -> Re
         }
     }
     outcome?;
-    output.say(&report::to_json(&plan, args.dry_run), report::summary(&plan, args.dry_run))
+    output.print_result(&report::to_json(&plan, args.dry_run), report::summary(&plan, args.dry_run))
 }

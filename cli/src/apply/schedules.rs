@@ -168,7 +168,7 @@ impl ScheduleEntry {
         let latest = registry.schema_of(TopicId(topic.id)).and_then(|record| record.versions.last());
         let Some(latest) = latest else { return Ok(()) };
         let schema = checks::schema(&latest.definition.clone().unwrap_or_default());
-        checks::fits(&schema.map_err(|fault| invalid(fault.to_string()))?, latest.version, &self.event.0)
+        checks::matches_schema(&schema.map_err(|fault| invalid(fault.to_string()))?, latest.version, &self.event.0)
     }
 }
 

@@ -42,7 +42,7 @@ impl TokenFlags {
     }
 
     /// Drops the literal token, so that the token file applies.
-    pub(crate) fn read_file/*=>prefer_file*/(&mut self) {
+    pub(crate) fn prefer_file(&mut self) {
         self.token = None;
     }
 

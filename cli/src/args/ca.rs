@@ -86,14 +86,14 @@ pub(crate) enum Rotate {
     /// Step 1: create a new CA and trust it alongside the old one.
     Begin {
         #[command(flatten)]
-        folders: CaFolders,
+        folders: CaDirectories,
     },
     /// Step 2: once all nodes trust both CAs, reissue their certificates from the new CA.
     Renew {
         /// Names of the certificates to reissue. Default: all certificates in the output directory.
         names: Vec<String>,
         #[command(flatten)]
-        folders: CaFolders,
+        folders: CaDirectories,
         /// Validity in days from now, 1 to 36,500.
         #[arg(long, default_value_t = 3_650, value_parser = clap::value_parser!(u32).range(1..=36_500))]
         days: u32,
@@ -101,12 +101,12 @@ pub(crate) enum Rotate {
     /// Step 3: once all nodes use new certificates, stop trusting the old CA.
     Finish {
         #[command(flatten)]
-        folders: CaFolders,
+        folders: CaDirectories,
     },
 }
 
 #[derive(Clone, Debug, Args)]
-pub(crate) struct CaFolders/*=>CaDirectories*/ {
+pub(crate) struct CaDirectories {
     /// Directory that contains ca.pem and ca.key.
     #[arg(long, default_value = ".")]
     pub(crate) dir: PathBuf,

@@ -68,19 +68,19 @@ pub(crate) async fn run(args: SupportBundle, target: &Target, output: &mut Outpu
         0 => format!("wrote {shown} with {}", plural(files, "file")),
         _ => format!("wrote {shown} with {}; {missing} could not be collected, see missing.txt", plural(files, "file")),
     };
-    output.say(&json!({"file": shown, "files": files, "missing": missing}), sentence)
+    output.print_result(&json!({"file": shown, "files": files, "missing": missing}), sentence)
 }
 
 /// The contents of the archive.
 struct Bundle {
-    folder/*=>directory*/: String,
+    directory: String,
     files: Vec<(String, String)>,
     missing: Vec<String>,
 }
 
 impl Bundle {
     fn new(directory: &str) -> Bundle {
-        Bundle { folder: directory.to_owned(), files: Vec::new(), missing: Vec::new() }
+        Bundle { directory: directory.to_owned(), files: Vec::new(), missing: Vec::new() }
     }
 
     /// Adds a file with its secrets redacted, or records why it is missing.
@@ -107,7 +107,7 @@ impl Bundle {
             header.set_size(text.len() as u64);
             header.set_mode(0o600);
             header.set_cksum();
-            archive.append_data(&mut header, format!("{}/{name}", self.folder), text.as_bytes())?;
+            archive.append_data(&mut header, format!("{}/{name}", self.directory), text.as_bytes())?;
         }
         archive.into_inner()?.finish()?.flush()
     }
@@ -121,7 +121,7 @@ async fn cluster(bundle: &mut Bundle, target: &Target, args: &SupportBundle) -> 
     bundle.json("cluster/status.json", &status_json(&status));
     bundle.json("cluster/members.json", &Value::from_iter(members.iter().map(member_json)));
     bundle.json("cluster/shards.json", &Value::from_iter(cluster.shards().await?.iter().map(shard_json)));
-    let (found, _) = check::look(&status, &members, &args.nodes.admin_listen, target).await;
+    let (found, _) = check::collect_findings(&status, &members, &args.nodes.admin_listen, target).await;
     bundle.json("cluster/check.json", &check::json(&found));
     Ok(status.cluster_id)
 }

@@ -1,6 +1,6 @@
 //! Redacts secrets from the files of a support bundle.
 
-use weft_common::address::{LEFT_OUT, shown_url};
+use weft_common::address::{LEFT_OUT, redact_url};
 
 /// A configuration key whose name contains one of these words has a secret value. Keys that end in `_file` hold only a
 /// path, and are kept.
@@ -42,7 +42,7 @@ fn scrub_word(word: &str) -> String {
     {
         return format!("{}{LEFT_OUT}", &word[..start]);
     }
-    shown_url(word)
+    redact_url(word)
 }
 
 /// Whether `text` starts with a token ID. The prefix `weft_` is not enough, because metric names have it too.

@@ -7,12 +7,12 @@ use serde_json::json;
 use weft_host::Host;
 use weft_tls::Rollover;
 
-use crate::args::{CaFolders, Rotate};
+use crate::args::{CaDirectories, Rotate};
 use crate::failure::Failure;
 use crate::output::Output;
 
 /// The command that shows which CAs a node trusts.
-const LOOK/*=>VERIFY_COMMAND*/: &str = "curl -s localhost:7403/metrics | grep '^weft_link_authority'";
+const VERIFY_COMMAND: &str = "curl -s localhost:7403/metrics | grep '^weft_link_authority'";
 
 /// The result of a step, and the operator's next actions.
 struct Guide {
@@ -34,7 +34,7 @@ pub(super) fn run(host: &dyn Host, command: Rotate, output: &mut Output) -> Resu
     output.line(done)?;
     output.line(format_args!("copy:    {copy}"))?;
     output.line("         nodes reload it within a minute, or immediately on SIGHUP (systemctl reload weft)")?;
-    output.line(format_args!("verify:  {LOOK}"))?;
+    output.line(format_args!("verify:  {VERIFY_COMMAND}"))?;
     output.line(format_args!("         {seen}"))?;
     output.line(format_args!("next:    {}", next.as_deref().unwrap_or("nothing; the rotation is complete")))
 }
@@ -45,7 +45,7 @@ fn step(host: &dyn Host, command: Rotate) -> Result<Guide, Failure> {
             let authority = Rollover::new(host, &folders.dir).begin()?;
             Ok(Guide {
                 done: format!("the new CA {authority} is trusted alongside the old CA, which still signs certificates"),
-                copy: authorities(&folders)?,
+                copy: export_trusted_cas(&folders)?,
                 seen: format!("every node must show a line with {authority}"),
                 next: Some(command_of("renew", &folders)),
                 authority,
@@ -55,7 +55,7 @@ fn step(host: &dyn Host, command: Rotate) -> Result<Guide, Failure> {
             let out = out(&folders);
             let valid = Duration::from_secs(u64::from(days) * 86_400);
             let (authority, issued) = Rollover::new(host, &folders.dir).renew(&names, out, valid)?;
-            authorities(&folders)?;
+            export_trusted_cas(&folders)?;
             Ok(Guide {
                 done: match issued.is_empty() {
                     true => format!(
@@ -75,7 +75,7 @@ fn step(host: &dyn Host, command: Rotate) -> Result<Guide, Failure> {
             let authority = Rollover::new(host, &folders.dir).finish(out(&folders))?;
             Ok(Guide {
                 done: format!("only the new CA {authority} is trusted now"),
-                copy: authorities(&folders)?,
+                copy: export_trusted_cas(&folders)?,
                 seen: format!("every node must show only one line, with {authority}"),
                 next: None,
                 authority,
@@ -85,24 +85,25 @@ fn step(host: &dyn Host, command: Rotate) -> Result<Guide, Failure> {
 }
 
 /// Copies the trusted CA certificates to the output directory, and returns the instruction for distributing them.
-fn authorities/*=>export_trusted_cas*/(directories: &CaFolders) -> Result<String, Failure> {
+fn export_trusted_cas(directories: &CaDirectories) -> Result<String, Failure> {
     let destination = out(directories).join("ca.pem");
     let trusted = std::fs::read(directories.dir.join("ca.pem"))?;
     // Source and destination may be the same file, which would be briefly empty if it were overwritten.
     if std::fs::read(&destination).ok().as_ref() != Some(&trusted) {
         std::fs::create_dir_all(out(directories))?;
-        std::fs::write(&destination, &trusted).map_err(|error| Failure::failed(format!("{}: {error}", destination.display())))?;
+        std::fs::write(&destination, &trusted)
+            .map_err(|error| Failure::failed(format!("{}: {error}", destination.display())))?;
     }
     Ok(format!("{} to every node, as its tls.ca", destination.display()))
 }
 
 /// Returns the output directory for the files that nodes need.
-fn out(directories: &CaFolders) -> &Path {
+fn out(directories: &CaDirectories) -> &Path {
     directories.out.as_deref().unwrap_or(&directories.dir)
 }
 
 /// Returns the command line of a step, with the same directories.
-fn command_of(step: &str, directories: &CaFolders) -> String {
+fn command_of(step: &str, directories: &CaDirectories) -> String {
     let out = directories.out.as_ref().map_or_else(String::new, |out| format!(" --out {}", out.display()));
     format!("weft ca rotate {step} --dir {}{out}", directories.dir.display())
 }
@@ -124,7 +125,7 @@ mod tests {
         let out = directory.path().join("out");
         let host = Production::new(Arc::new(OsDisk));
         let add = |name: &str| ensure(&host, &[name.to_owned()], &dir, &out).expect("the same CA");
-        let folders = CaFolders { dir: dir.clone(), out: Some(out.clone()) };
+        let folders = CaDirectories { dir: dir.clone(), out: Some(out.clone()) };
         add("n1");
         let begun = step(&host, Rotate::Begin { folders: folders.clone() }).expect("a new CA");
         assert!(begun.next.expect("two more steps").starts_with("weft ca rotate renew --dir "));
@@ -144,7 +145,7 @@ mod tests {
         let out = directory.path().join("out");
         let host = Production::new(Arc::new(OsDisk));
         ensure(&host, &["n1".to_owned()], &dir, &dir).expect("a CA");
-        let folders = CaFolders { dir, out: Some(out.clone()) };
+        let folders = CaDirectories { dir, out: Some(out.clone()) };
         step(&host, Rotate::Begin { folders: folders.clone() }).expect("a new CA");
         let renewed = step(&host, Rotate::Renew { names: Vec::new(), folders, days: 30 });
         assert!(renewed.unwrap_or_else(|why| panic!("{}", why.message)).done.ends_with("for n1"));

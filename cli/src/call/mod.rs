@@ -31,7 +31,7 @@ pub(crate) async fn run(call: Call, target: &Target, output: &mut Output) -> Res
     let path = call.method.trim_start_matches('/');
     let (service, method) = path.split_once('/').map_or((path, None), |(service, method)| (service, Some(method)));
     if service.starts_with(HTTP) {
-        return Err(of_http(service, target).await);
+        return Err(http_service_error(service, target).await);
     }
     if let Some(name) = service.strip_prefix(THRIFT) {
         return Err(Failure::invalid(format!("{service} is a Thrift service; use `weft thrift call {name}`")));
@@ -44,14 +44,15 @@ pub(crate) async fn run(call: Call, target: &Target, output: &mut Output) -> Res
         None => {
             let described = describe(channel.clone(), service, &metadata);
             let described = tokio::time::timeout(call.timeout, described).await;
-            described.map_err(|_| Failure::late("the service did not respond to gRPC reflection", call.timeout))??
+            described
+                .map_err(|_| Failure::timed_out("the service did not respond to gRPC reflection", call.timeout))??
         }
     };
     match method {
         None | Some("") => list(&service, output),
         Some(method) => {
             let method = find(&service, method)?;
-            make(&call, requests, &method, channel, metadata, output).await
+            invoke(&call, requests, &method, channel, metadata, output).await
         }
     }
 }
@@ -78,7 +79,7 @@ impl Requests {
 }
 
 /// Returns the error for an HTTP service, which has no methods. It suggests a `curl` command.
-async fn of_http/*=>http_service_error*/(service: &str, target: &Target) -> Failure {
+async fn http_service_error(service: &str, target: &Target) -> Failure {
     let described = match target.connect().await {
         Ok(client) => client.services().describe(service).await.map_err(Failure::from),
         Err(failure) => Err(failure),
@@ -115,10 +116,12 @@ pub(super) async fn describe(
     let grpc = Grpc::new(channel.map_err(|error| Status::from_error(Box::new(error))));
     let described = reflection::describe(grpc, service, metadata).await;
     described.map(|(service, _)| service).map_err(|why| match why {
-        Undescribed::Refused(status) => Failure::status(&status).context("reflection"),
-        Undescribed::Told(code, message) => Failure::told(code, &message).context("reflection"),
+        Undescribed::CallFailed(status) => Failure::status(&status).context("reflection"),
+        Undescribed::ErrorResponse(code, message) => {
+            Failure::from_reflection_error(code, &message).context("reflection")
+        }
         Undescribed::Unknown(message) => Failure::unknown_service(message),
-        Undescribed::Silent(message) => Failure::failed(message).and("or pass its .proto file with --proto"),
+        Undescribed::NotReported(message) => Failure::failed(message).and("or pass its .proto file with --proto"),
         Undescribed::Misnamed(message) => Failure::invalid(message),
         Undescribed::Unusable(message) => Failure::failed(message),
     })
@@ -155,7 +158,7 @@ fn list(service: &ServiceDescriptor, output: &mut Output) -> Result<(), Failure>
 }
 
 /// Performs the call, and prints each response message as one line of JSON.
-async fn make/*=>invoke*/(
+async fn invoke(
     call: &Call,
     input: Requests,
     method: &MethodDescriptor,
@@ -174,7 +177,8 @@ async fn make/*=>invoke*/(
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         client.ready().await.map_err(|error| Failure::unreachable(chain(error)))?;
-        let response = client.streaming(request, path, Dynamic::new(method)).await.map_err(|it| Failure::status(&it))?;
+        let response =
+            client.streaming(request, path, Dynamic::new(method)).await.map_err(|it| Failure::status(&it))?;
         let mut responses = response.into_inner();
         while let Some(message) = responses.message().await.map_err(|it| Failure::status(&it))? {
             let json = serde_json::to_value(&message);
@@ -196,7 +200,7 @@ async fn make/*=>invoke*/(
         tokio::select! { biased; failed = feeding => failed, called = calling => called }
     };
     let ended = tokio::time::timeout(call.timeout, both).await;
-    ended.unwrap_or_else(|_| Err(Failure::late("the call did not finish", call.timeout)))
+    ended.unwrap_or_else(|_| Err(Failure::timed_out("the call did not finish", call.timeout)))
 }
 
 /// Sends the request messages. Each of `bodies` is a sequence of JSON values, or `-` for the lines of stdin.

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use weft_cluster_registry::operate::check::Measures;
-use weft_console::measures::{Measure, read, value};
+use weft_console::measures::{MetricSample, read, value};
 use weft_sdk::Member;
 
 /// Returns the node's name from its metrics.
@@ -14,13 +14,13 @@ pub(crate) fn name(page: &str) -> String {
 
 /// Extracts the measurements of a node and its machine from its metrics page.
 pub(super) fn measures(page: &str, members: &[Member]) -> Measures {
-    let clock = |measure: Measure<'_>| {
+    let clock = |measure: MetricSample<'_>| {
         (measure.name == "weft_link_clock_ahead_seconds").then(|| (measure.label("peer").to_owned(), measure.value))
     };
     let certificate = |port: &str| Some((port.to_owned(), value(page, &format!("weft_{port}_certificate_days_left"))?));
     let receive = value(page, "weft_link_socket_receive_bytes");
     let send = value(page, "weft_link_socket_send_bytes");
-    let mtu = || Some((value(page, "weft_link_mtu_bytes").filter(|mtu| *mtu > 0.0)?, carried(members)?));
+    let mtu = || Some((value(page, "weft_link_mtu_bytes").filter(|mtu| *mtu > 0.0)?, interface_mtu_min(members)?));
     Measures {
         clocks: read(page).filter_map(clock).collect(),
         // A port without TLS has no certificate, and reports 0 days.
@@ -38,7 +38,7 @@ pub(super) fn measures(page: &str, members: &[Member]) -> Measures {
 }
 
 /// Returns the smallest MTU, in bytes, of the network interfaces that route to the members.
-fn carried/*=>interface_mtu_min*/(members: &[Member]) -> Option<f64> {
+fn interface_mtu_min(members: &[Member]) -> Option<f64> {
     let routes = std::fs::read_to_string("/proc/net/route").ok()?;
     let addresses = members.iter().filter_map(|member| member.peer_address.parse::<SocketAddr>().ok());
     let interfaces = addresses.filter_map(|address| interface(&routes, address.ip()));

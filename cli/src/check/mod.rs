@@ -26,7 +26,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBES_AT_ONCE: usize = 64;
 
 /// A finding and the node that it concerns. `node` is empty for a finding about the whole cluster.
-pub(super) struct Found/*=>NodeFinding*/ {
+pub(super) struct NodeFinding {
     node: String,
     finding: Finding,
 }
@@ -35,7 +35,7 @@ pub(crate) async fn run(check: Check, target: &Target, output: &mut Output) -> R
     let cluster = target.connect().await?.cluster();
     let status = cluster.status().await?;
     let members = cluster.members().await?;
-    let (found, unseen) = look(&status, &members, &check.nodes.admin_listen, target).await;
+    let (found, unseen) = collect_findings(&status, &members, &check.nodes.admin_listen, target).await;
     show(&found, output)?;
     output.flush()?;
     for why in unseen {
@@ -50,16 +50,17 @@ pub(crate) async fn run(check: Check, target: &Target, output: &mut Output) -> R
 
 /// Checks the cluster, and the machines of the nodes whose admin ports are `nodes`. Returns the findings, and the
 /// reason for each node that could not be checked.
-pub(super) async fn look/*=>collect_findings*/(
+pub(super) async fn collect_findings(
     status: &ClusterStatus,
     members: &[Member],
     nodes: &[SocketAddr],
     target: &Target,
-) -> (Vec<Found>, Vec<String>) {
+) -> (Vec<NodeFinding>, Vec<String>) {
     let mut of_cluster = check::cluster(status, members);
     of_cluster.extend(access(members, target).await);
     of_cluster.extend(services(target).await);
-    let mut found: Vec<Found> = of_cluster.into_iter().map(|finding| Found { node: String::new(), finding }).collect();
+    let mut found: Vec<NodeFinding> =
+        of_cluster.into_iter().map(|finding| NodeFinding { node: String::new(), finding }).collect();
     let mut unseen = Vec::new();
     for listen in nodes {
         let metrics = async { AdminPort::open(*listen, target, Some(status.cluster_id)).await?.page("/metrics").await };
@@ -68,7 +69,7 @@ pub(super) async fn look/*=>collect_findings*/(
                 let node = machine::name(&page);
                 let measures = machine::measures(&page, members);
                 let of_node = check::node(&measures).into_iter().chain(warnings::kubernetes(&page));
-                found.extend(of_node.map(|finding| Found { node: node.clone(), finding }));
+                found.extend(of_node.map(|finding| NodeFinding { node: node.clone(), finding }));
             }
             Err(why) => unseen.push(why),
         }
@@ -90,7 +91,7 @@ async fn services(target: &Target) -> Vec<Finding> {
 /// unreachable, or requires a client certificate, gives no result.
 async fn access(members: &[Member], target: &Target) -> Option<Finding> {
     let probe = async |member: &Member| {
-        let anonymous = target.stranger(&member.client_address, PROBE_TIMEOUT).ok()?;
+        let anonymous = target.anonymous_client(&member.client_address, PROBE_TIMEOUT).ok()?;
         match anonymous.access().roles().await.map_err(|error| error.code()) {
             Ok(_) => Some((member.name.clone(), true)),
             Err(ErrorCode::Unauthenticated | ErrorCode::PermissionDenied) => Some((member.name.clone(), false)),
@@ -106,23 +107,23 @@ async fn access(members: &[Member], target: &Target) -> Option<Finding> {
 }
 
 /// Returns the findings for `--json`.
-pub(super) fn json(found: &[Found]) -> Value {
-    let object = |Found { node, finding }: &Found| {
-        let Finding { about, verdict, said, mend } = finding;
-        json!({"verdict": word(*verdict), "about": about, "node": node, "found": said, "mend": mend})
+pub(super) fn json(found: &[NodeFinding]) -> Value {
+    let object = |NodeFinding { node, finding }: &NodeFinding| {
+        let Finding { about, verdict, message, remedy } = finding;
+        json!({"verdict": word(*verdict), "about": about, "node": node, "found": message, "mend": remedy})
     };
     Value::from_iter(found.iter().map(object))
 }
 
-fn show(found: &[Found], output: &mut Output) -> Result<(), Failure> {
+fn show(found: &[NodeFinding], output: &mut Output) -> Result<(), Failure> {
     if output.json {
         return output.line(json(found));
     }
-    for Found { node, finding } in found {
+    for NodeFinding { node, finding } in found {
         let about = if node.is_empty() { finding.about.to_owned() } else { format!("{node}: {}", finding.about) };
-        output.line(format_args!("{:<5} {about:<20} {}", word(finding.verdict), finding.said))?;
-        if !finding.mend.is_empty() {
-            output.line(format_args!("{:<26} fix: {}", "", finding.mend))?;
+        output.line(format_args!("{:<5} {about:<20} {}", word(finding.verdict), finding.message))?;
+        if !finding.remedy.is_empty() {
+            output.line(format_args!("{:<26} fix: {}", "", finding.remedy))?;
         }
     }
     Ok(())

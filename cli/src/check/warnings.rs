@@ -12,8 +12,8 @@ pub(super) fn kubernetes(page: &str) -> Option<Finding> {
     Some(Finding {
         about: "kubernetes",
         verdict: Verdict::Warn,
-        said: format!("service discovery has {}", plural(faults, "fault")),
-        mend: "search this node's log for \"Kubernetes\"".to_owned(),
+        message: format!("service discovery has {}", plural(faults, "fault")),
+        remedy: "search this node's log for \"Kubernetes\"".to_owned(),
     })
 }
 
@@ -29,8 +29,8 @@ pub(super) fn unassigned_slots(services: &[Service]) -> Option<Finding> {
     Some(Finding {
         about: "slots",
         verdict: Verdict::Warn,
-        said: format!("no healthy instance can own the slots of {name}{others}"),
-        mend: format!("weft service describe {name} --namespace {namespace}"),
+        message: format!("no healthy instance can own the slots of {name}{others}"),
+        remedy: format!("weft service describe {name} --namespace {namespace}"),
     })
 }
 
@@ -41,7 +41,10 @@ mod tests {
     #[test]
     fn kubernetes_faults_are_reported() {
         assert_eq!(kubernetes("weft_kubernetes_errors_total 3\nweft_kubernetes_faults 0\n"), None);
-        assert_eq!(kubernetes("weft_kubernetes_faults 2\n").expect("a finding").said, "service discovery has 2 faults");
+        assert_eq!(
+            kubernetes("weft_kubernetes_faults 2\n").expect("a finding").message,
+            "service discovery has 2 faults"
+        );
     }
 
     #[test]
@@ -60,6 +63,6 @@ mod tests {
         ];
         assert_eq!(unassigned_slots(&services[..2]), None);
         let finding = unassigned_slots(&services).expect("a finding");
-        assert_eq!(finding.said, "no healthy instance can own the slots of c and 1 other service");
+        assert_eq!(finding.message, "no healthy instance can own the slots of c and 1 other service");
     }
 }

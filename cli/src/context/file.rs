@@ -34,18 +34,18 @@ impl Contexts {
     /// # Errors
     /// Names the file and the problem.
     pub(crate) fn open() -> Result<Contexts, Failure> {
-        place().map_or_else(|| Ok(Contexts::default()), Contexts::read)
+        default_path().map_or_else(|| Ok(Contexts::default()), Contexts::read)
     }
 
     /// Reads `file`.
     pub(super) fn read(file: PathBuf) -> Result<Contexts, Failure> {
         let text = match fs::read(&file) {
-            Ok(bytes) => weft_common::text::decode(&bytes).map_err(|error| wrong(&file, error))?,
+            Ok(bytes) => weft_common::text::decode(&bytes).map_err(|error| file_error(&file, error))?,
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => String::new(),
-            Err(error) => return Err(wrong(&file, error)),
+            Err(error) => return Err(file_error(&file, error)),
         };
         // Report only the message, because the full error quotes the line, which may contain a token.
-        let read = toml::from_str::<Contexts>(&text).map_err(|error| wrong(&file, error.message()));
+        let read = toml::from_str::<Contexts>(&text).map_err(|error| file_error(&file, error.message()));
         Ok(Contexts { file, ..read? })
     }
 
@@ -71,8 +71,8 @@ impl Contexts {
         let Some(directory) = self.file.parent() else {
             return Err(Failure::failed("cannot locate the contexts file; set HOME or XDG_CONFIG_HOME"));
         };
-        let text = toml::to_string(self).map_err(|error| wrong(&self.file, error))?;
-        self.replace(directory, &text).map_err(|error| wrong(&self.file, error))
+        let text = toml::to_string(self).map_err(|error| file_error(&self.file, error))?;
+        self.replace(directory, &text).map_err(|error| file_error(&self.file, error))
     }
 
     /// Replaces the file atomically, so that a concurrent reader sees either the complete old file or the complete new
@@ -94,12 +94,12 @@ impl Contexts {
 
 /// Returns the path of the user's contexts file. Follows the XDG Base Directory Specification, which ignores relative
 /// paths.
-fn place/*=>default_path*/() -> Option<PathBuf> {
+fn default_path() -> Option<PathBuf> {
     let configured = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).filter(|directory| directory.is_absolute());
     let home = || std::env::home_dir().filter(|directory| directory.is_absolute());
     Some(configured.or_else(|| Some(home()?.join(".config")))?.join(FILE))
 }
 
-fn wrong/*=>file_error*/(file: &Path, why: impl std::fmt::Display) -> Failure {
+fn file_error(file: &Path, why: impl std::fmt::Display) -> Failure {
     Failure::failed(format!("{}: {why}", file.display()))
 }

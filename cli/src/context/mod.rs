@@ -47,7 +47,7 @@ pub(crate) fn run(
                 true => "it is the current context".to_owned(),
                 false => format!("select it with `weft context use {name}`"),
             };
-            output.say(&json!({"context": name}), format_args!("saved context {name}; {next}"))
+            output.print_result(&json!({"context": name}), format_args!("saved context {name}; {next}"))
         }
         Command::List => list(&contexts, named, output),
         Command::Use { name } => {
@@ -59,7 +59,7 @@ pub(crate) fn run(
                 (None, false) => ", but WEFT_SERVER overrides it",
                 (None, true) => "",
             };
-            output.say(&json!({"current": name}), format_args!("the current context is now {name}{first}"))
+            output.print_result(&json!({"current": name}), format_args!("the current context is now {name}{first}"))
         }
         Command::Delete { name } => {
             contexts.get(&name)?;
@@ -68,7 +68,7 @@ pub(crate) fn run(
                 contexts.current = None;
             }
             contexts.save()?;
-            output.say(&json!({"deleted": name}), format_args!("deleted context {name}"))
+            output.print_result(&json!({"deleted": name}), format_args!("deleted context {name}"))
         }
     }
 }

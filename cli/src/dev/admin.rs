@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use weft_host::{Host, Open};
+use weft_host::{Host, OpenMode};
 use weft_sdk::Token;
 
 use crate::failure::Failure;
@@ -24,7 +24,7 @@ impl Admin {
         let file = dir.join("admin.token");
         let disk = host.disk();
         if !disk.exists(&file) {
-            let written = disk.open(&file, Open::Create)?;
+            let written = disk.open(&file, OpenMode::Create)?;
             written.write_at(new_token(host).as_bytes(), 0)?;
             written.sync_data()?;
         }
@@ -32,7 +32,7 @@ impl Admin {
     }
 
     /// Enables access control, the admin token and the audit log in a node's configuration.
-    pub(super) fn guard/*=>configure*/(&self, config: &mut Config) {
+    pub(super) fn configure(&self, config: &mut Config) {
         config.access.mode = AccessMode::Enforce;
         config.access.admin_token_file.clone_from(&self.file);
         config.access.audit_topic = AUDIT_TOPIC.into();
@@ -55,7 +55,7 @@ mod tests {
         let host = Production::new(Arc::new(OsDisk));
         let mut config = Config::default();
         let admin = Admin::prepare(directory.path(), &host).expect("it is made");
-        admin.guard(&mut config);
+        admin.configure(&mut config);
         let known =
             read_admin_token(&OsDisk, &config.access.admin_token_file).expect("it is one").expect("it is named");
         assert!(admin.token.text().starts_with(&format!("weft_{}_", known.id)));

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use weft_host::Host;
 use weft_sdk::Tls;
-use weft_tls::{Authority, Keys, ServerTlsConfig};
+use weft_tls::{Authority, KeyAlgorithm, ServerTlsConfig};
 
 use crate::args::loopback;
 use crate::ca;
@@ -14,7 +14,7 @@ use weft_node::config::Config;
 /// The certificate that all nodes present, and the CA that their clients must trust.
 pub(super) struct PortFiles {
     pub(super) ca: PathBuf,
-    shown/*=>certificate*/: ServerTlsConfig,
+    certificate: ServerTlsConfig,
 }
 
 impl PortFiles {
@@ -26,7 +26,7 @@ impl PortFiles {
         let ca_key = dir.join("ca.key");
         let authority = match disk.exists(&ca) && disk.exists(&ca_key) {
             true => Authority::load(&*disk, &ca, &ca_key)?,
-            false => ca::init(host, &dir, "dev-clients", Keys::P256)?,
+            false => ca::init(host, &dir, "dev-clients", KeyAlgorithm::P256)?,
         };
         let cert = dir.join("ports.pem");
         let key = dir.join("ports.key");
@@ -34,13 +34,13 @@ impl PortFiles {
             let issued = authority.issue(host, "weft-dev", &["localhost".to_owned()], &[loopback(0).ip()])?;
             issued.replace(&*disk, &cert, &key)?;
         }
-        Ok(PortFiles { ca, shown: ServerTlsConfig { cert, key, ..ServerTlsConfig::default() } })
+        Ok(PortFiles { ca, certificate: ServerTlsConfig { cert, key, ..ServerTlsConfig::default() } })
     }
 
     /// Makes all client-facing ports of a node present the certificate.
-    pub(super) fn show/*=>configure*/(&self, config: &mut Config) {
+    pub(super) fn configure(&self, config: &mut Config) {
         for tls in [&mut config.api.tls, &mut config.admin.tls, &mut config.thrift.tls, &mut config.kafka.tls] {
-            tls.clone_from(&self.shown);
+            tls.clone_from(&self.certificate);
         }
     }
 
@@ -65,8 +65,8 @@ mod tests {
         let host = Production::new(Arc::new(OsDisk));
         let mut config = Config::default();
         let first = PortFiles::prepare(directory.path(), &host).expect("it is made");
-        first.show(&mut config);
-        assert_eq!(config.tls_faults(&host), Vec::<String>::new());
+        first.configure(&mut config);
+        assert_eq!(config.tls_errors(&host), Vec::<String>::new());
         first.client().config(&[]).expect("clients can read it");
         let shown = std::fs::read(&config.admin.tls.cert).expect("it is there");
         PortFiles::prepare(directory.path(), &host).expect("it is there");

@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use tokio::io::AsyncWriteExt;
 use tonic::body::Body;
 
-use super::nodes::{Nodes, encoded, refusal, unwritable};
+use super::nodes::{FailoverClient, encoded, error_response, unwritable};
 use super::{progress, size, text};
 use crate::encode;
 use crate::failure::Failure;
@@ -19,8 +19,8 @@ use crate::output::Output;
 use crate::server::Target;
 
 pub(super) async fn run(id: &str, out: Option<&Path>, target: &Target, output: &mut Output) -> Result<(), Failure> {
-    let mut nodes = Nodes::of(target).await?;
-    let shown = nodes.show(id).await?;
+    let mut nodes = FailoverClient::of(target).await?;
+    let shown = nodes.describe(id).await?;
     let file = &shown["file"];
     if file.is_null() {
         return Err(Failure::failed(format!(
@@ -31,7 +31,7 @@ pub(super) async fn run(id: &str, out: Option<&Path>, target: &Target, output: &
     let name = text(file, "name");
     let sha256 = text(file, "sha256");
     let bytes = file["size"].as_u64().unwrap_or_default();
-    let target_path = Place::of(out, &name, &id)?;
+    let target_path = DownloadTarget::of(out, &name, &id)?;
     let progress = progress(output.json, Some(bytes));
     let mut download = Download { to: target_path.open(output).await?, hash: Sha256::new(), bytes: 0 };
     let fetched = fetch(&mut nodes, &id, bytes, &mut download, &progress).await;
@@ -42,17 +42,17 @@ pub(super) async fn run(id: &str, out: Option<&Path>, target: &Target, output: &
         if actual == sha256 { Ok(()) } else { Err(corrupt()) }
     });
     if let Err(failure) = whole {
-        target_path.give_up();
+        target_path.discard();
         return Err(failure);
     }
-    target_path.keep()?;
-    let Place::File { path, .. } = &target_path else { return Ok(()) };
+    target_path.commit()?;
+    let DownloadTarget::File { path, .. } = &target_path else { return Ok(()) };
     let shown = json!({"id": id, "name": name, "path": path.display().to_string(), "size": bytes, "sha256": sha256});
-    output.say(&shown, format_args!("saved {} ({})", path.display(), size(bytes)))
+    output.print_result(&shown, format_args!("saved {} ({})", path.display(), size(bytes)))
 }
 
 /// The destination of a download.
-enum Place/*=>DownloadTarget*/ {
+enum DownloadTarget {
     Stdout,
     /// The data is written to `part`, and renamed to `path` once it is complete.
     File {
@@ -61,10 +61,10 @@ enum Place/*=>DownloadTarget*/ {
     },
 }
 
-impl Place {
-    fn of(out: Option<&Path>, name: &str, id: &str) -> Result<Place, Failure> {
+impl DownloadTarget {
+    fn of(out: Option<&Path>, name: &str, id: &str) -> Result<DownloadTarget, Failure> {
         if out == Some(Path::new("-")) {
-            return Ok(Place::Stdout);
+            return Ok(DownloadTarget::Stdout);
         }
         // Use only the last component of the name, so that it cannot point outside the target directory.
         let own = Path::new(name).file_name().unwrap_or(id.as_ref());
@@ -83,26 +83,26 @@ impl Place {
         if is_file {
             part.push(".part");
         }
-        Ok(Place::File { path, part: part.into() })
+        Ok(DownloadTarget::File { path, part: part.into() })
     }
 
     async fn open<'a>(&self, output: &'a mut Output) -> Result<Destination<'a>, Failure> {
-        let Place::File { part, .. } = self else { return Ok(Destination::Stdout(output)) };
+        let DownloadTarget::File { part, .. } = self else { return Ok(Destination::Stdout(output)) };
         let file = tokio::fs::File::create(part).await;
         Ok(Destination::File(file.map_err(|error| Failure::from(error).context(&part.display().to_string()))?))
     }
 
     /// Moves the complete file to its final path.
-    fn keep/*=>commit*/(&self) -> Result<(), Failure> {
+    fn commit(&self) -> Result<(), Failure> {
         match self {
-            Place::File { path, part } if path != part => Ok(std::fs::rename(part, path)?),
+            DownloadTarget::File { path, part } if path != part => Ok(std::fs::rename(part, path)?),
             _ => Ok(()),
         }
     }
 
     /// Deletes the partial file, so that it is not mistaken for the complete one.
-    fn give_up/*=>discard*/(&self) {
-        if let Place::File { path, part } = self
+    fn discard(&self) {
+        if let DownloadTarget::File { path, part } = self
             && path != part
         {
             // The failure that caused this is reported, and an error here would add nothing.
@@ -142,7 +142,7 @@ impl Destination<'_> {
 
 /// Downloads a file of `size` bytes, and resumes on the next node after each failure.
 async fn fetch(
-    nodes: &mut Nodes,
+    nodes: &mut FailoverClient,
     id: &str,
     size: u64,
     download: &mut Download<'_>,
@@ -152,22 +152,27 @@ async fn fetch(
         let before = download.bytes;
         let failed = part(nodes, id, download, progress).await.err();
         if download.bytes > before {
-            nodes.came_further();
+            nodes.record_progress();
         }
         if download.bytes < size {
-            nodes.next(failed.unwrap_or_else(|| Failure::lost("the download was interrupted"))).await?;
+            nodes.fail_over(failed.unwrap_or_else(|| Failure::lost("the download was interrupted"))).await?;
         }
     }
     download.to.flush().await
 }
 
 /// Downloads as much of the remainder as the current node delivers.
-async fn part(nodes: &mut Nodes, id: &str, download: &mut Download<'_>, progress: &ProgressBar) -> Result<(), Failure> {
+async fn part(
+    nodes: &mut FailoverClient,
+    id: &str,
+    download: &mut Download<'_>,
+    progress: &ProgressBar,
+) -> Result<(), Failure> {
     let request = Request::get(format!("/v1/files/{}", encoded(id)));
     let request = request.header("range", format!("bytes={}-", download.bytes)).body(Body::empty());
-    let response = nodes.ask(request.map_err(unwritable)?).await?;
+    let response = nodes.send(request.map_err(unwritable)?).await?;
     if response.status() != StatusCode::PARTIAL_CONTENT {
-        return Err(refusal(response).await);
+        return Err(error_response(response).await);
     }
     let mut parts = response.into_body().into_data_stream();
     while let Some(bytes) = parts.try_next().await.map_err(|status| Failure::lost(status.message()))? {
@@ -186,9 +191,9 @@ mod tests {
     #[test]
     fn file_name_cannot_escape_target_directory() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let path = |out: &Path, name: &str| match Place::of(Some(out), name, "3-0-19").expect("a target") {
-            Place::Stdout => None,
-            Place::File { path, part } => Some((path, part)),
+        let path = |out: &Path, name: &str| match DownloadTarget::of(Some(out), name, "3-0-19").expect("a target") {
+            DownloadTarget::Stdout => None,
+            DownloadTarget::File { path, part } => Some((path, part)),
         };
         assert!(path(Path::new("-"), "a").is_none());
         let within = |name: &str| directory.path().join(name);
@@ -197,6 +202,6 @@ mod tests {
         assert_eq!(path(&within("b"), "a"), Some((within("b"), within("b.part"))));
         let device = PathBuf::from("/dev/null");
         assert_eq!(path(&device, "a"), Some((device.clone(), device.clone())));
-        assert!(Place::of(None, "src", "3-0-19").is_err_and(|failure| failure.message.contains("--out")));
+        assert!(DownloadTarget::of(None, "src", "3-0-19").is_err_and(|failure| failure.message.contains("--out")));
     }
 }

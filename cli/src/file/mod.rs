@@ -11,11 +11,11 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 use weft_sdk::StartAt;
 
-use self::nodes::Nodes;
+use self::nodes::FailoverClient;
 use super::args::File as Command;
 use super::failure::Failure;
 use super::output::{Output, plural};
-use super::schedule::date;
+use super::schedule::format_time;
 use super::server::Target;
 
 /// The filter for the events that announce a stored file.
@@ -26,7 +26,7 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
         Command::Upload(upload) => upload::run(upload, target, output).await,
         Command::Download { id, out } => download::run(&id, out.as_deref(), target, output).await,
         Command::List { topic } => list(&topic, target, output).await,
-        Command::Describe { id } => describe(&Nodes::of(target).await?.show(&id).await?, output),
+        Command::Describe { id } => describe(&FailoverClient::of(target).await?.describe(&id).await?, output),
     }
 }
 
@@ -51,7 +51,7 @@ async fn list(topic: &str, target: &Target, output: &mut Output) -> Result<(), F
     }
     let row = |file: &Value| {
         let size = size(file["size"].as_u64().unwrap_or_default());
-        let when = date(file["time_ms"].as_i64().unwrap_or_default());
+        let when = format_time(file["time_ms"].as_i64().unwrap_or_default());
         vec![text(file, "id"), text(file, "name"), size, text(file, "media_type"), when]
     };
     output.table(&["id", "name", "size", "type", "uploaded"], files.iter().map(row).collect())

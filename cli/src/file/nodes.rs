@@ -22,10 +22,10 @@ const TRIES_MAX: u32 = 40;
 /// The delay between attempts.
 const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(50), Duration::from_secs(2));
 /// Maximum size of a response that is read into memory.
-const ANSWER_BYTES_MAX/*=>RESPONSE_BYTES_MAX*/: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// An HTTP client for a cluster. It uses one node until that fails, then the next.
-pub(super) struct Nodes/*=>FailoverClient*/ {
+pub(super) struct FailoverClient {
     addresses: Vec<String>,
     tls: Tls,
     token: Option<Token>,
@@ -36,23 +36,23 @@ pub(super) struct Nodes/*=>FailoverClient*/ {
     tries: u32,
 }
 
-impl Nodes {
+impl FailoverClient {
     /// Creates a client for the target's servers, followed by the cluster's other members.
     ///
     /// # Errors
     /// Fails if none of the target's servers responds.
-    pub(super) async fn of(target: &Target) -> Result<Nodes, Failure> {
+    pub(super) async fn of(target: &Target) -> Result<FailoverClient, Failure> {
         let members = target.connect().await?.cluster().members().await?;
         let known = members.into_iter().map(|member| member.client_address).filter(|address| !address.is_empty());
         let addresses = addresses(&target.servers, known);
-        Ok(Nodes { addresses, tls: target.tls()?, token: target.token()?, turn: 0, channel: None, tries: 0 })
+        Ok(FailoverClient { addresses, tls: target.tls()?, token: target.token()?, turn: 0, channel: None, tries: 0 })
     }
 
     /// Sends a request to the current node, and returns its response, whatever the status.
     ///
     /// # Errors
     /// Fails if no response arrives. The node may still have processed the request.
-    pub(super) async fn ask/*=>send*/(&mut self, request: Request<Body>) -> Result<Response<Body>, Failure> {
+    pub(super) async fn send(&mut self, request: Request<Body>) -> Result<Response<Body>, Failure> {
         let address = &self.addresses[self.turn % self.addresses.len()];
         let channel = match &self.channel {
             Some(channel) => channel.clone(),
@@ -70,7 +70,7 @@ impl Nodes {
     ///
     /// # Errors
     /// Returns `failure` if it is not retryable, or if `TRIES_MAX` is exceeded.
-    pub(super) async fn next/*=>fail_over*/(&mut self, failure: Failure) -> Result<(), Failure> {
+    pub(super) async fn fail_over(&mut self, failure: Failure) -> Result<(), Failure> {
         self.tries += 1;
         if failure.retry == "NEVER" || self.tries > TRIES_MAX {
             return Err(failure);
@@ -82,7 +82,7 @@ impl Nodes {
     }
 
     /// Resets the count of failed attempts.
-    pub(super) fn came_further/*=>record_progress*/(&mut self) {
+    pub(super) fn record_progress(&mut self) {
         self.tries = 0;
     }
 
@@ -90,17 +90,17 @@ impl Nodes {
     ///
     /// # Errors
     /// Fails with `NOT_FOUND` or `OFFSET_TRIMMED`, or if no node responds.
-    pub(super) async fn show/*=>describe*/(&mut self, id: &str) -> Result<Value, Failure> {
+    pub(super) async fn describe(&mut self, id: &str) -> Result<Value, Failure> {
         loop {
             let request = Request::get(format!("/v1/uploads/{}", encoded(id))).body(Body::empty());
-            let result = match self.ask(request.map_err(unwritable)?).await {
+            let result = match self.send(request.map_err(unwritable)?).await {
                 Ok(response) if response.status() == StatusCode::OK => json(response).await,
-                Ok(response) => Err(refusal(response).await),
+                Ok(response) => Err(error_response(response).await),
                 Err(failure) => Err(failure),
             };
             match result {
                 Ok(shown) => return Ok(shown),
-                Err(failure) => self.next(failure).await?,
+                Err(failure) => self.fail_over(failure).await?,
             }
         }
     }
@@ -130,14 +130,14 @@ pub(super) fn unwritable(error: http::Error) -> Failure {
 
 /// Reads a response's body as JSON.
 pub(super) async fn json(response: Response<Body>) -> Result<Value, Failure> {
-    let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
+    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
     let body = body.map_err(|error| Failure::lost(format!("the response was interrupted: {error}")))?.to_bytes();
     serde_json::from_slice(&body)
         .map_err(|_| Failure::failed("the server did not return JSON; check that --server is a Weft client port"))
 }
 
 /// Converts a node's error response.
-pub(super) async fn refusal/*=>error_response*/(response: Response<Body>) -> Failure {
+pub(super) async fn error_response(response: Response<Body>) -> Failure {
     let status = response.status();
     match json(response).await {
         Ok(problem) => Failure::problem(&problem),

@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeekExt};
 use tokio_util::io::ReaderStream;
 use tonic::body::Body;
 
-use super::nodes::{Nodes, encoded, json, refusal, unwritable};
+use super::nodes::{FailoverClient, encoded, error_response, json, unwritable};
 use super::{progress, size, text};
 use crate::args::{AckLevel, Upload};
 use crate::encode;
@@ -34,27 +34,27 @@ pub(super) async fn run(upload: Upload, target: &Target, output: &mut Output) ->
         return Err(Failure::invalid("--groups requires --ack handled"));
     }
     // Check the file before connecting, so that a wrong path fails immediately.
-    let local = if upload.path == Path::new("-") { None } else { Some(Local::look(&upload.path)?) };
-    let mut nodes = Nodes::of(target).await?;
+    let local = if upload.path == Path::new("-") { None } else { Some(LocalFile::inspect(&upload.path)?) };
+    let mut nodes = FailoverClient::of(target).await?;
     let progress = progress(output.json, local.as_ref().map(|local| local.size));
     let stored = match &local {
         Some(local) => send(&mut nodes, &upload, &target.namespace, local, &progress).await,
-        None => pass(&mut nodes, &upload, &target.namespace, &progress).await,
+        None => send_stdin(&mut nodes, &upload, &target.namespace, &progress).await,
     };
     progress.finish_and_clear();
     let stored = stored?;
-    output.say_lines(&stored, &summary(&stored, matches!(upload.ack, AckLevel::Handled)))
+    output.print_result_lines(&stored, &summary(&stored, matches!(upload.ack, AckLevel::Handled)))
 }
 
 /// A local file, with its size and modification time at the start of the upload.
-struct Local/*=>LocalFile*/ {
+struct LocalFile {
     path: PathBuf,
     size: u64,
     changed: Option<SystemTime>,
 }
 
-impl Local {
-    fn look/*=>inspect*/(path: &Path) -> Result<Local, Failure> {
+impl LocalFile {
+    fn inspect(path: &Path) -> Result<LocalFile, Failure> {
         let unreadable = |error: std::io::Error| Failure::from(error).context(&path.display().to_string());
         let metadata = std::fs::metadata(path).map_err(unreadable)?;
         if !metadata.is_file() {
@@ -65,12 +65,12 @@ impl Local {
             return Err(Failure::invalid(message));
         }
         std::fs::File::open(path).map_err(unreadable)?;
-        Ok(Local { path: path.to_owned(), size: metadata.len(), changed: metadata.modified().ok() })
+        Ok(LocalFile { path: path.to_owned(), size: metadata.len(), changed: metadata.modified().ok() })
     }
 
     /// Returns the file's bytes from offset `at`. Fails if the file has changed since the upload began.
     async fn read(&self, at: u64, progress: &ProgressBar) -> Result<Body, Failure> {
-        let now = Local::look(&self.path)?;
+        let now = LocalFile::inspect(&self.path)?;
         if (now.size, now.changed) != (self.size, self.changed) {
             return Err(Failure::failed(format!(
                 "{} has changed during the upload; upload it again",
@@ -93,7 +93,7 @@ fn body(from: impl AsyncRead + Send + 'static, progress: &ProgressBar) -> Body {
 }
 
 /// The state of an upload, as a node reports it.
-enum Told/*=>UploadState*/ {
+enum UploadState {
     /// The upload is complete. Holds the file's description.
     Stored(Value),
     /// The upload continues at this offset. Holds the upload's ID if the response has one.
@@ -102,29 +102,29 @@ enum Told/*=>UploadState*/ {
 
 /// Uploads a file, and resumes on another node after a failure.
 async fn send(
-    nodes: &mut Nodes,
+    nodes: &mut FailoverClient,
     upload: &Upload,
     namespace: &str,
-    local: &Local,
+    local: &LocalFile,
     progress: &ProgressBar,
 ) -> Result<Value, Failure> {
     let id = match &upload.resume {
         Some(id) => id.clone(),
         None => match begin(nodes, upload, namespace, local.size).await? {
-            Told::Stored(file) => return Ok(file),
-            Told::At(_, id) => id.ok_or_else(|| Failure::failed("the node did not return an upload ID"))?,
+            UploadState::Stored(file) => return Ok(file),
+            UploadState::At(_, id) => id.ok_or_else(|| Failure::failed("the node did not return an upload ID"))?,
         },
     };
-    let path = format!("/v1/uploads/{}?{}", encoded(&id), handling(upload));
+    let path = format!("/v1/uploads/{}?{}", encoded(&id), ack_query(upload));
     // After a failure or with `--resume`, the stored offset is unknown, so an empty request queries it first.
     let mut at = 0;
     let mut is_known = upload.resume.is_none();
     loop {
         let piece = if is_known { local.read(at, progress).await? } else { Body::empty() };
         let request = Request::patch(&path).header("tus-resumable", "1.0.0").header("upload-offset", at).body(piece);
-        match tell(nodes, request.map_err(unwritable)?, Some(at)).await {
-            Ok(Told::Stored(file)) => return Ok(file),
-            Ok(Told::At(offset, _)) if offset > local.size => {
+        match exchange(nodes, request.map_err(unwritable)?, Some(at)).await {
+            Ok(UploadState::Stored(file)) => return Ok(file),
+            Ok(UploadState::At(offset, _)) if offset > local.size => {
                 let path = local.path.display();
                 let size = local.size;
                 return Err(Failure::invalid(format!(
@@ -132,12 +132,12 @@ async fn send(
                  original file"
                 )));
             }
-            Ok(Told::At(offset, _)) if is_known && offset == at => {
+            Ok(UploadState::At(offset, _)) if is_known && offset == at => {
                 return Err(Failure::failed(format!("{} is shorter than its reported size", local.path.display())));
             }
-            Ok(Told::At(offset, _)) => {
+            Ok(UploadState::At(offset, _)) => {
                 if offset > at {
-                    nodes.came_further();
+                    nodes.record_progress();
                 }
                 at = offset;
                 is_known = true;
@@ -145,7 +145,7 @@ async fn send(
             Err(failure) => {
                 is_known = false;
                 nodes
-                    .next(failure)
+                    .fail_over(failure)
                     .await
                     .map_err(|failure| failure.and(&format!("resume the upload with --resume {id}")))?;
             }
@@ -154,25 +154,35 @@ async fn send(
 }
 
 /// Creates an upload of `size` bytes.
-async fn begin(nodes: &mut Nodes, upload: &Upload, namespace: &str, size: u64) -> Result<Told, Failure> {
+async fn begin(
+    nodes: &mut FailoverClient,
+    upload: &Upload,
+    namespace: &str,
+    size: u64,
+) -> Result<UploadState, Failure> {
     loop {
         let request = announce(upload, namespace).header("upload-length", size).body(Body::empty());
-        match tell(nodes, request.map_err(unwritable)?, None).await {
+        match exchange(nodes, request.map_err(unwritable)?, None).await {
             Ok(state) => return Ok(state),
-            Err(failure) => nodes.next(failure).await?,
+            Err(failure) => nodes.fail_over(failure).await?,
         }
     }
 }
 
 /// Uploads stdin. It can be read only once, so the upload is not retried.
-async fn pass/*=>send_stdin*/(nodes: &mut Nodes, upload: &Upload, namespace: &str, progress: &ProgressBar) -> Result<Value, Failure> {
+async fn send_stdin(
+    nodes: &mut FailoverClient,
+    upload: &Upload,
+    namespace: &str,
+    progress: &ProgressBar,
+) -> Result<Value, Failure> {
     if upload.resume.is_some() {
         return Err(Failure::invalid("--resume requires a file; an upload from stdin cannot be resumed"));
     }
     let request = announce(upload, namespace).header("upload-complete", "?1").body(body(tokio::io::stdin(), progress));
-    match tell(nodes, request.map_err(unwritable)?, None).await? {
-        Told::Stored(file) => Ok(file),
-        Told::At(offset, _) => {
+    match exchange(nodes, request.map_err(unwritable)?, None).await? {
+        UploadState::Stored(file) => Ok(file),
+        UploadState::At(offset, _) => {
             Err(Failure::failed(format!("the upload is incomplete: the node stored only {} from stdin", size(offset))))
         }
     }
@@ -185,13 +195,13 @@ fn announce(upload: &Upload, namespace: &str) -> http::request::Builder {
         .append_pair("namespace", namespace)
         .append_pair("name", &name)
         .finish();
-    let path = format!("/v1/topics/{}/files?{named}&{}", encoded(&upload.topic), handling(upload));
+    let path = format!("/v1/topics/{}/files?{named}&{}", encoded(&upload.topic), ack_query(upload));
     let kind = format!("filetype {}", encode::encode(upload.media_type.as_bytes()));
     Request::post(path).header("tus-resumable", "1.0.0").header("upload-metadata", kind)
 }
 
 /// Returns the query string that selects the acknowledgement level and the groups to wait for.
-fn handling/*=>ack_query*/(upload: &Upload) -> String {
+fn ack_query(upload: &Upload) -> String {
     let mut query = form_urlencoded::Serializer::new(String::new());
     if let Some(ack) = upload.ack.to_possible_value() {
         query.append_pair("ack", ack.get_name());
@@ -206,18 +216,22 @@ fn handling/*=>ack_query*/(upload: &Upload) -> String {
 }
 
 /// Sends a request, and returns the upload's state. `sent_offset` is the offset at which the request's body starts.
-async fn tell/*=>exchange*/(nodes: &mut Nodes, request: Request<Body>, sent_offset: Option<u64>) -> Result<Told, Failure> {
-    let response = nodes.ask(request).await?;
+async fn exchange(
+    nodes: &mut FailoverClient,
+    request: Request<Body>,
+    sent_offset: Option<u64>,
+) -> Result<UploadState, Failure> {
+    let response = nodes.send(request).await?;
     let is_complete = header(&response, "upload-complete") == "?1";
     let offset = header(&response, "upload-offset").parse().ok();
     match (response.status(), offset) {
-        (StatusCode::OK | StatusCode::CREATED, _) if is_complete => Ok(Told::Stored(json(response).await?)),
+        (StatusCode::OK | StatusCode::CREATED, _) if is_complete => Ok(UploadState::Stored(json(response).await?)),
         (StatusCode::CREATED | StatusCode::NO_CONTENT, Some(offset)) => {
             let id = header(&response, "location").strip_prefix("/v1/uploads/").map(str::to_owned);
-            Ok(Told::At(offset, id))
+            Ok(UploadState::At(offset, id))
         }
-        (StatusCode::CONFLICT, Some(offset)) if sent_offset != Some(offset) => Ok(Told::At(offset, None)),
-        _ => Err(refusal(response).await),
+        (StatusCode::CONFLICT, Some(offset)) if sent_offset != Some(offset) => Ok(UploadState::At(offset, None)),
+        _ => Err(error_response(response).await),
     }
 }
 
@@ -266,11 +280,11 @@ mod tests {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = directory.path().join("file");
         std::fs::write(&path, "one").expect("it is written");
-        let local = Local::look(&path).expect("it is there");
+        let local = LocalFile::inspect(&path).expect("it is there");
         std::fs::write(&path, "other").expect("it is written again");
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
         let refused = runtime.block_on(local.read(0, &ProgressBar::hidden())).expect_err("the file has changed");
         assert!(refused.message.contains("has changed"), "{}", refused.message);
-        assert!(Local::look(directory.path()).is_err_and(|failure| failure.message.contains("tar")));
+        assert!(LocalFile::inspect(directory.path()).is_err_and(|failure| failure.message.contains("tar")));
     }
 }

@@ -33,17 +33,17 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
             let group = client.groups().create(&topic, &name, at, settings(flags)).await?;
             let text = settings_text(&group.settings.clone().unwrap_or_default());
             let text = format!("created group {name} of topic {topic}, starting at {}: {text}", start(&group));
-            output.say(&group_json(&group), text)
+            output.print_result(&group_json(&group), text)
         }
         Command::Configure(configure) => {
             let ConfigureGroup { topic, group: name, settings: flags } = *configure;
             let group = client.groups().configure(&topic, &name, settings(flags)).await?;
             let text = settings_text(&group.settings.clone().unwrap_or_default());
-            output.say(&group_json(&group), format_args!("group {name} of topic {topic}: {text}"))
+            output.print_result(&group_json(&group), format_args!("group {name} of topic {topic}: {text}"))
         }
         Command::Skip { topic, group, events } => {
             let skipped = client.groups().skip(&topic, &group, &events).await?;
-            output.say(
+            output.print_result(
                 &json!({"skipped": skipped}),
                 format_args!("skipped {} for group {group}", plural(skipped, "event")),
             )
@@ -52,19 +52,19 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
             let to = target_of(&seek);
             let SeekGroup { topic, group, partition, .. } = seek;
             let positions = client.groups().seek(&topic, &group, partition, to).await?;
-            sought(&topic, &group, &positions, output)
+            print_positions(&topic, &group, &positions, output)
         }
         Command::Redeliver { topic, group, events } => {
             let events = client.groups().redeliver(&topic, &group, &events).await?;
             let text = format!("redelivering {} to group {group}", plural(events, "event"));
-            output.say(&json!({"redelivered": events}), text)
+            output.print_result(&json!({"redelivered": events}), text)
         }
         Command::Parked(command) => parked::run(command, &client, output).await,
         Command::Kafka(command) => kafka::run(command, &client, output).await,
         Command::Delete { topic, group } => {
             client.groups().delete(&topic, &group).await?;
             let object = json!({"deleted": group, "topic": topic});
-            output.say(&object, format_args!("deleted group {group} of topic {topic}"))
+            output.print_result(&object, format_args!("deleted group {group} of topic {topic}"))
         }
     }
 }
@@ -76,7 +76,7 @@ fn target_of(seek: &SeekGroup) -> StartAt {
     seek.to_offset.map(StartAt::Offset).or(time).unwrap_or(edge)
 }
 
-fn sought/*=>print_positions*/(topic: &str, group: &str, positions: &[GroupPosition], output: &mut Output) -> Result<(), Failure> {
+fn print_positions(topic: &str, group: &str, positions: &[GroupPosition], output: &mut Output) -> Result<(), Failure> {
     if output.json {
         let position = |at: &GroupPosition| json!({"partition": at.partition, "offset": at.offset});
         return output.line(Value::from_iter(positions.iter().map(position)));

@@ -22,7 +22,7 @@ pub(super) async fn run(command: Command, client: &Client, output: &mut Output) 
             let left = parked.retry().await?.len();
             let count = count - left;
             let text = format!("redelivering {} to group {}", plural(count, "event"), which.group);
-            output.say(&json!({"retried": count}), text)?;
+            output.print_result(&json!({"retried": count}), text)?;
             if left == 0 {
                 return Ok(());
             }
@@ -41,7 +41,7 @@ pub(super) async fn run(command: Command, client: &Client, output: &mut Output) 
             parked.discard().await?;
             let text =
                 format!("removed {} from the parked list; topic {dead_letters} is unchanged", plural(count, "event"));
-            output.say(&json!({"dropped": count}), text)
+            output.print_result(&json!({"dropped": count}), text)
         }
     }
 }

@@ -7,28 +7,28 @@ use std::path::{Path, PathBuf};
 use weft_storage::RECOVERING;
 
 /// Subdirectory that keeps the state from before the recovery.
-const KEPT/*=>BACKUP*/: &str = "before-recovery";
+const BACKUP: &str = "before-recovery";
 /// Subdirectory for the working copy until it is complete.
 const DRAFT: &str = "recovering.tmp";
 /// File in the working copy that lists the entries to move into the data directory.
 const NAMES: &str = "NAMES";
 /// Entries that are not node state and are never copied or moved: the lock, the ballast, `lost+found` and the
 /// recovery's own directories.
-const LEFT/*=>IGNORED*/: [&str; 6] = ["LOCK", "BALLAST", "lost+found", KEPT, DRAFT, RECOVERING];
+const IGNORED: [&str; 6] = ["LOCK", "BALLAST", "lost+found", BACKUP, DRAFT, RECOVERING];
 
 /// A data directory whose lock the caller holds.
-pub(super) struct Folder/*=>DataDirectory*/ {
+pub(super) struct DataDirectory {
     dir: PathBuf,
 }
 
-impl Folder {
-    pub(super) fn new(dir: &Path) -> Folder {
-        Folder { dir: dir.to_owned() }
+impl DataDirectory {
+    pub(super) fn new(dir: &Path) -> DataDirectory {
+        DataDirectory { dir: dir.to_owned() }
     }
 
     /// Returns the directory that keeps the state from before the recovery.
-    pub(super) fn kept/*=>backup_dir*/(&self) -> PathBuf {
-        self.dir.join(KEPT)
+    pub(super) fn backup_dir(&self) -> PathBuf {
+        self.dir.join(BACKUP)
     }
 
     /// Returns whether `adopt` was interrupted, so that `finish` must be called.
@@ -38,11 +38,11 @@ impl Folder {
 
     /// Creates a working copy and returns its path. Segments are hard-linked, because their valid contents never
     /// change.
-    pub(super) fn draft/*=>create_draft*/(&self) -> io::Result<PathBuf> {
+    pub(super) fn create_draft(&self) -> io::Result<PathBuf> {
         let draft = self.dir.join(DRAFT);
         self.discard()?;
         fs::create_dir(&draft)?;
-        for name in names(&self.dir)?.iter().filter(|name| !LEFT.contains(&name.as_str())) {
+        for name in names(&self.dir)?.iter().filter(|name| !IGNORED.contains(&name.as_str())) {
             copy(&self.dir.join(name), &draft.join(name))?;
         }
         Ok(draft)
@@ -60,12 +60,12 @@ impl Folder {
     /// `finish` completes the replacement.
     pub(super) fn adopt(&self) -> io::Result<()> {
         let draft = self.dir.join(DRAFT);
-        let new: Vec<String> = names(&draft)?.into_iter().filter(|name| !LEFT.contains(&name.as_str())).collect();
+        let new: Vec<String> = names(&draft)?.into_iter().filter(|name| !IGNORED.contains(&name.as_str())).collect();
         let list = draft.join(NAMES);
         fs::write(&list, new.join("\n"))?;
         File::open(&list)?.sync_all()?;
         sync(&draft)?;
-        fs::create_dir(self.kept())?;
+        fs::create_dir(self.backup_dir())?;
         fs::rename(&draft, self.dir.join(RECOVERING))?;
         sync(&self.dir)?;
         self.finish()
@@ -75,10 +75,10 @@ impl Folder {
     /// shows how far it got.
     pub(super) fn finish(&self) -> io::Result<()> {
         let from = self.dir.join(RECOVERING);
-        let kept = self.kept();
+        let kept = self.backup_dir();
         let new = fs::read_to_string(from.join(NAMES))?;
         let new: Vec<&str> = new.lines().collect();
-        for name in names(&self.dir)?.iter().filter(|name| !LEFT.contains(&name.as_str())) {
+        for name in names(&self.dir)?.iter().filter(|name| !IGNORED.contains(&name.as_str())) {
             // An entry that is listed but missing from the copy has already been replaced.
             if !new.contains(&name.as_str()) || from.join(name).exists() {
                 fs::rename(self.dir.join(name), kept.join(name))?;
@@ -134,7 +134,7 @@ fn sync(dir: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn folder/*=>old_data_dir*/() -> tempfile::TempDir {
+    fn old_data_dir() -> tempfile::TempDir {
         let dir = tempfile::tempdir().expect("a temporary directory");
         for (name, text) in
             [("FORMAT", "old"), ("MANIFEST-1", "old"), ("journal/J-0.wal", "old"), ("s/a.seg", "old"), ("LOCK", "")]
@@ -150,8 +150,8 @@ mod tests {
         fs::read_to_string(path).ok()
     }
 
-    fn change(data_dir: &Folder) {
-        let draft = data_dir.draft().expect("a copy");
+    fn change(data_dir: &DataDirectory) {
+        let draft = data_dir.create_draft().expect("a copy");
         fs::write(draft.join("FORMAT"), "new").expect("written");
         fs::write(draft.join("MANIFEST-2"), "new").expect("written");
         let old = draft.join("MANIFEST-1");
@@ -162,7 +162,7 @@ mod tests {
         let there = |name: &str| read(dir.join(name));
         assert_eq!((there("FORMAT"), there("MANIFEST-2")), (Some("new".into()), Some("new".into())));
         assert_eq!((there("MANIFEST-1"), there("s/a.seg")), (None, Some("old".into())));
-        let kept = |name: &str| read(dir.join(KEPT).join(name));
+        let kept = |name: &str| read(dir.join(BACKUP).join(name));
         assert_eq!(
             (kept("FORMAT"), kept("MANIFEST-1"), kept("journal/J-0.wal")),
             (Some("old".into()), Some("old".into()), Some("old".into()))
@@ -172,8 +172,8 @@ mod tests {
 
     #[test]
     fn adopt_replaces_contents_and_keeps_backup() {
-        let dir = folder();
-        let data_dir = Folder::new(dir.path());
+        let dir = old_data_dir();
+        let data_dir = DataDirectory::new(dir.path());
         change(&data_dir);
         data_dir.adopt().expect("the copy is adopted");
         check(dir.path());
@@ -186,17 +186,17 @@ mod tests {
     fn finish_completes_interrupted_adoption() {
         for moved_away in 0..=4 {
             for moved_in in 0..=4 {
-                let dir = folder();
-                let data_dir = Folder::new(dir.path());
+                let dir = old_data_dir();
+                let data_dir = DataDirectory::new(dir.path());
                 change(&data_dir);
                 let draft = dir.path().join(DRAFT);
                 let new = ["FORMAT", "MANIFEST-2", "journal", "s"];
                 fs::write(draft.join(NAMES), new.join("\n")).expect("written");
-                fs::create_dir(data_dir.kept()).expect("a directory");
+                fs::create_dir(data_dir.backup_dir()).expect("a directory");
                 fs::rename(&draft, dir.path().join(RECOVERING)).expect("renamed");
                 let old = ["FORMAT", "MANIFEST-1", "journal", "s"];
                 for name in &old[..moved_away] {
-                    fs::rename(dir.path().join(name), data_dir.kept().join(name)).expect("moved away");
+                    fs::rename(dir.path().join(name), data_dir.backup_dir().join(name)).expect("moved away");
                 }
                 // New entries move in only after all old ones have moved out.
                 for name in &new[..if moved_away == 4 { moved_in } else { 0 }] {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use serde_json::{Value, json};
 use weft_cluster_base::ids::{NodeId, PartitionId, RaftGroup, ShardId};
-use weft_cluster_membership::recovery::Fate;
+use weft_cluster_membership::recovery::GroupRecovery;
 use weft_cluster_registry::registry::State;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
@@ -20,45 +20,45 @@ use super::args::Recover;
 use super::failure::Failure;
 use super::output::{Output, plural};
 use super::shard;
-use data_directory::Folder;
+use data_directory::DataDirectory;
 use weft_node::recover::{Plan, Survey, plan, survey};
 
 /// Time allowed for the storage tasks to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of lost partitions to list by name. The rest are only counted.
-const NAMED_MAX/*=>LISTED_PARTITIONS_MAX*/: usize = 20;
+const LISTED_PARTITIONS_MAX: usize = 20;
 
 pub(crate) async fn run(command: Recover, output: &mut Output) -> Result<(), Failure> {
     let dir = &command.dir;
-    let data_dir = Folder::new(dir);
+    let data_dir = DataDirectory::new(dir);
     if !dir.join("FORMAT").exists() && !data_dir.is_unfinished() {
         return Err(Failure::invalid(format!("{} is not a Weft data directory: it has no FORMAT file", dir.display())));
     }
-    let _lock = shard::hold(dir)?;
+    let _lock = shard::lock_data_dir(dir)?;
     if data_dir.is_unfinished() {
         data_dir.finish()?;
         let text = format_args!("finished an interrupted recovery; start this node");
-        return output.say(&json!({"recovered": true, "kept": data_dir.kept()}), text);
+        return output.print_result(&json!({"recovered": true, "kept": data_dir.backup_dir()}), text);
     }
-    if command.yes && data_dir.kept().exists() {
-        let kept = data_dir.kept();
+    if command.yes && data_dir.backup_dir().exists() {
+        let kept = data_dir.backup_dir();
         return Err(Failure::failed(format!(
             "{} exists from an earlier recovery; move or delete it first",
             kept.display()
         )));
     }
-    let draft = data_dir.draft()?;
-    let done = on_copy(&draft, &command, output).await;
+    let draft = data_dir.create_draft()?;
+    let done = recover_copy(&draft, &command, output).await;
     match done {
         Ok(true) => {
             data_dir.adopt()?;
-            let kept = data_dir.kept();
+            let kept = data_dir.backup_dir();
             let text = format_args!(
                 "recovery complete; start this node, then add new nodes with empty data directories. \
                  The previous state is saved in {}",
                 kept.display()
             );
-            output.say(&json!({"recovered": true, "kept": kept}), text)
+            output.print_result(&json!({"recovered": true, "kept": kept}), text)
         }
         outcome => {
             data_dir.discard()?;
@@ -68,7 +68,7 @@ pub(crate) async fn run(command: Recover, output: &mut Output) -> Result<(), Fai
 }
 
 /// Opens the working copy, plans the recovery and applies it if `--yes` was given. Returns whether it was applied.
-async fn on_copy/*=>recover_copy*/(draft: &Path, command: &Recover, output: &mut Output) -> Result<bool, Failure> {
+async fn recover_copy(draft: &Path, command: &Recover, output: &mut Output) -> Result<bool, Failure> {
     let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));
     let tasks = Tasks::new(host.clone());
     // Nothing is filled and nothing is scrubbed here.
@@ -80,13 +80,13 @@ async fn on_copy/*=>recover_copy*/(draft: &Path, command: &Recover, output: &mut
     };
     let (storage, recovered) = Storage::open(host, draft.to_owned(), config, &tasks).await?;
     let (local, registry) = survey(&storage, &recovered).await?;
-    let outcome = decide(&storage, &local, registry.as_ref(), command, output).await;
+    let outcome = plan_and_apply(&storage, &local, registry.as_ref(), command, output).await;
     storage.close().await;
     tasks.stop(STOP_TIMEOUT).await;
     outcome
 }
 
-async fn decide/*=>plan_and_apply*/(
+async fn plan_and_apply(
     storage: &Storage,
     local: &Survey,
     registry: Option<&State>,
@@ -99,10 +99,10 @@ async fn decide/*=>plan_and_apply*/(
         let file = file.display().to_string();
         let replicas = local.survivors.len();
         let text = format!("wrote a survey of {} to {file}; nothing was changed", plural(replicas, "replica"));
-        output.say(&json!({"survey": file, "replicas": replicas}), text)?;
+        output.print_result(&json!({"survey": file, "replicas": replicas}), text)?;
         return Ok(false);
     }
-    let surveys = surveys(local, command)?;
+    let surveys = load_surveys(local, command)?;
     let plan = plan(&surveys).map_err(Failure::failed)?;
     // Only the node whose registry replica survives can list the partitions of the lost shards.
     let registry = registry.filter(|_| plan.registry.0 == local.node);
@@ -114,17 +114,20 @@ async fn decide/*=>plan_and_apply*/(
              lost ones with `weft cluster remove`",
         ));
     }
-    tell(local, &surveys, &plan, (registry, after.as_ref(), &lost), output)?;
+    print_plan(local, &surveys, &plan, (registry, after.as_ref(), &lost), output)?;
     if !command.yes {
-        output.say(&json!({"recovered": false}), "nothing was changed; run again with --yes to apply this plan")?;
+        output.print_result(
+            &json!({"recovered": false}),
+            "nothing was changed; run again with --yes to apply this plan",
+        )?;
         return Ok(false);
     }
-    plan.carry_out(storage, local).await?;
+    plan.apply(storage, local).await?;
     Ok(true)
 }
 
 /// Loads the surveys of all surviving nodes, and checks that this node's survey is among them and up to date.
-fn surveys/*=>load_surveys*/(local: &Survey, command: &Recover) -> Result<Vec<Survey>, Failure> {
+fn load_surveys(local: &Survey, command: &Recover) -> Result<Vec<Survey>, Failure> {
     if command.with.is_empty() {
         return Ok(vec![local.clone()]);
     }
@@ -148,14 +151,14 @@ fn surveys/*=>load_surveys*/(local: &Survey, command: &Recover) -> Result<Vec<Su
 }
 
 /// The registry before and after the recovery, if this node has it, and the shards without a surviving replica.
-type Registry/*=>RegistryPreview*/<'a> = (Option<&'a State>, Option<&'a State>, &'a [ShardId]);
+type RegistryPreview<'a> = (Option<&'a State>, Option<&'a State>, &'a [ShardId]);
 
 /// Prints which nodes survive, which are excluded and which data may be lost.
-fn tell/*=>print_plan*/(
+fn print_plan(
     local: &Survey,
     surveys: &[Survey],
     plan: &Plan,
-    registry: Registry,
+    registry: RegistryPreview,
     output: &mut Output,
 ) -> Result<(), Failure> {
     let (before, after, lost) = registry;
@@ -167,9 +170,9 @@ fn tell/*=>print_plan*/(
     surviving.sort();
     excluded.sort();
     let shards = || plan.fates.iter().filter(|(group, _)| **group != RaftGroup::REGISTRY);
-    let alone = shards().filter(|(_, fate)| matches!(fate, Fate::Alone(..))).count();
+    let alone = shards().filter(|(_, fate)| matches!(fate, GroupRecovery::Alone(..))).count();
     let whole = shards().count() - alone;
-    let partitions: Vec<String> = before.map(|state| named(state, lost)).unwrap_or_default();
+    let partitions: Vec<String> = before.map(|state| partition_names(state, lost)).unwrap_or_default();
     let cluster = format!("{:016x}", plan.cluster);
     let registry_of = name(&plan.registry.0);
     let damaged: Vec<&String> = surveys.iter().flat_map(|survey| &survey.damaged).collect();
@@ -198,8 +201,8 @@ fn tell/*=>print_plan*/(
     match before {
         Some(_) if lost.is_empty() => {}
         Some(_) => {
-            let shown = partitions.iter().take(NAMED_MAX).cloned().collect::<Vec<_>>().join(", ");
-            let more = partitions.len().saturating_sub(NAMED_MAX);
+            let shown = partitions.iter().take(LISTED_PARTITIONS_MAX).cloned().collect::<Vec<_>>().join(", ");
+            let more = partitions.len().saturating_sub(LISTED_PARTITIONS_MAX);
             let more = if more > 0 { format!(" and {more} more") } else { String::new() };
             let events = if shown.is_empty() { "no partitions affected".to_owned() } else { shown + &more };
             output.line(format_args!(
@@ -220,7 +223,7 @@ fn tell/*=>print_plan*/(
 }
 
 /// Returns the partitions of `shards` as sorted `topic/index` names.
-fn named/*=>partition_names*/(state: &State, shards: &[ShardId]) -> Vec<String> {
+fn partition_names(state: &State, shards: &[ShardId]) -> Vec<String> {
     let partitions = shards.iter().flat_map(|shard| state.partitions_of_shard(*shard));
     let mut named: Vec<String> = partitions
         .filter_map(|PartitionId { topic, index }| Some(format!("{}/{index}", state.topic_by_id(topic)?.name)))

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use weft_cluster_registry::registry::names::{self, HTTP};
 use weft_sdk::{Balance, Client, ConfigureServiceRequest, Service};
 
-use super::{balance_name, has_routes, idempotent, policy, service_json};
+use super::{balance_name, idempotent, policy, require_http_service, service_json};
 use crate::args::{BalanceBy, ConfigureService};
 use crate::failure::Failure;
 use crate::output::Output;
@@ -22,7 +22,7 @@ pub(super) async fn run(
     let name = command.name;
     let set_routes = !command.hosts.is_empty() || !command.paths.is_empty();
     if set_routes {
-        has_routes(&name)?;
+        require_http_service(&name)?;
     }
     let descriptors = command.descriptors.as_deref().filter(|file| !file.is_empty());
     let descriptors = descriptors.map(|file| schema::descriptors(file.as_ref())).transpose()?;
@@ -68,7 +68,7 @@ pub(super) async fn run(
     }
     let mut lines = vec![format!("configured {name}: {}", settings(&service))];
     lines.extend(policy::lines(&service.policies));
-    output.say_lines(&service_json(&service), &lines)
+    output.print_result_lines(&service_json(&service), &lines)
 }
 
 /// Prefixes bare method names with their service, and drops empty names.

@@ -62,7 +62,9 @@ async fn confirm(target: &Target, entry: &str) -> Result<(), Unconfirmed> {
     };
     let descriptor = tokio::time::timeout(REFLECTION_TIMEOUT, reflection)
         .await
-        .unwrap_or_else(|_| Err(Failure::late("the service did not respond to gRPC reflection", REFLECTION_TIMEOUT)))
+        .unwrap_or_else(|_| {
+            Err(Failure::timed_out("the service did not respond to gRPC reflection", REFLECTION_TIMEOUT))
+        })
         .map_err(Unconfirmed::NoReflection)?;
     call::find(&descriptor, method).map(drop).map_err(Unconfirmed::NoSuchMethod)
 }

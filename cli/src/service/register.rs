@@ -7,7 +7,7 @@ use weft_sdk::{
     Balance, Client, HealthCheck, Instance, InstanceBuilder, RegisterInstanceResponse, Service, ServiceDescription,
 };
 
-use super::{balance_name, check_name, has_routes};
+use super::{balance_name, check_name, require_http_service};
 use crate::args::RegisterService;
 use crate::failure::Failure;
 use crate::output::Output;
@@ -18,21 +18,21 @@ const WEIGHT_DEFAULT: u32 = 100;
 
 pub(super) async fn run(register: &RegisterService, client: &Client, output: &mut Output) -> Result<(), Failure> {
     let instance = builder(client, register)?;
-    let before = look(client, &register.name).await.instances;
+    let before = describe_or_default(client, &register.name).await.instances;
     let before = before.into_iter().find(|instance| instance.address == register.address);
     let registered = instance.register_once().await?;
-    let now = look(client, &register.name).await;
+    let now = describe_or_default(client, &register.name).await;
     let known = now.service.unwrap_or_default();
-    let mut sentence = sentence(register, &registered, &known, before.as_ref());
+    let mut sentence = summarize(register, &registered, &known, before.as_ref());
     let instance = now.instances.into_iter().find(|instance| instance.address == register.address);
-    sentence.push_str(&instance.and_then(|instance| instance.thrift).map_or_else(String::new, speaks));
-    output.say(&registered_json(&registered, &known), format_args!("{sentence}; {}", health(&registered)))
+    sentence.push_str(&instance.and_then(|instance| instance.thrift).map_or_else(String::new, thrift_format_clause));
+    output.print_result(&registered_json(&registered, &known), format_args!("{sentence}; {}", health(&registered)))
 }
 
 /// Rejects invalid combinations of flags.
 pub(super) fn check(register: &RegisterService) -> Result<(), Failure> {
     if register.host.is_some() || register.path.is_some() {
-        has_routes(&register.name)?;
+        require_http_service(&register.name)?;
     }
     if register.tls_ca.is_some() && !register.tls {
         return Err(Failure::invalid(
@@ -45,12 +45,12 @@ pub(super) fn check(register: &RegisterService) -> Result<(), Failure> {
 
 /// Describes a service, to report what a registration changed. Errors are ignored, because a caller may be allowed to
 /// register but not to describe.
-async fn look/*=>describe_or_default*/(client: &Client, service: &str) -> ServiceDescription {
+async fn describe_or_default(client: &Client, service: &str) -> ServiceDescription {
     client.services().describe(service).await.unwrap_or_default()
 }
 
 /// Summarizes a registration, and points out a changed health check or an ignored weight.
-fn sentence/*=>summarize*/(
+fn summarize(
     register: &RegisterService,
     registered: &RegisterInstanceResponse,
     known: &Service,
@@ -79,7 +79,7 @@ fn sentence/*=>summarize*/(
 }
 
 /// Describes a Thrift instance's format, as a clause to append to the summary.
-fn speaks/*=>thrift_format_clause*/(thrift: ThriftInstance) -> String {
+fn thrift_format_clause(thrift: ThriftInstance) -> String {
     match (thrift_text(&thrift), thrift.protocol()) {
         (text, _) if text.is_empty() => "; its format is detected on the first call (set it with --thrift)".to_owned(),
         (text, ThriftProtocol::Json) => {
@@ -151,7 +151,8 @@ mod tests {
         assert_eq!(object["grpc_services"], json!(["shop.Cart"]));
         let other = RegisterInstanceResponse { reason: "it speaks Thrift".into(), ..healthy_response.clone() };
         assert_eq!(health(&other), "it passes its check, but it speaks Thrift");
-        let unhealthy_response = RegisterInstanceResponse { healthy: false, reason: "connection refused".into(), ..healthy_response };
+        let unhealthy_response =
+            RegisterInstanceResponse { healthy: false, reason: "connection refused".into(), ..healthy_response };
         assert!(health(&unhealthy_response).ends_with("until it passes its check: connection refused"));
         let object = registered_json(&unhealthy_response, &service);
         assert_eq!((&object["healthy"], &object["reason"]), (&json!(false), &json!("connection refused")));
@@ -173,7 +174,7 @@ mod tests {
         let healthz = HealthCheck { kind: Some(Kind::HttpPath("/healthz".into())), ..HealthCheck::default() };
         let before = Instance { check: Some(healthz), ..Instance::default() };
         let response = RegisterInstanceResponse { home: "n1".into(), ..Default::default() };
-        let summary = |line| sentence(&registration(line), &response, &service, Some(&before));
+        let summary = |line| summarize(&registration(line), &response, &service, Some(&before));
         let again = summary("http:shop");
         assert!(again.contains("routes: http://shop.example"), "{again}");
         assert!(again.contains("health check changed from http:/healthz to tcp"), "{again}");
@@ -182,7 +183,7 @@ mod tests {
 
     #[test]
     fn reports_thrift_format() {
-        let clause = |text: &str| speaks(weft_api::checks::thrift(text).expect("a valid format"));
+        let clause = |text: &str| thrift_format_clause(weft_api::checks::thrift(text).expect("a valid format"));
         assert_eq!(clause("binary,framed"), "; it uses binary,framed");
         assert!(clause("json,unframed").ends_with("only clients that use the JSON protocol can call it"));
         assert!(clause("").contains("detected on the first call"));

@@ -66,7 +66,7 @@ impl SectionChange {
         let mut lines = policy::lines(&service.policies);
         let suffix = if lines.is_empty() { ": no policies" } else { "" };
         lines.insert(0, format!("configured {}{suffix}", service.name));
-        output.say_lines(&service_json(&service), &lines)
+        output.print_result_lines(&service_json(&service), &lines)
     }
 }
 

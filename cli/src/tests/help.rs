@@ -3,7 +3,7 @@
 use clap::{Command, Parser};
 
 use crate::args::Cli;
-use crate::deploy_tests::typed;
+use crate::deploy_tests::weft_arguments;
 use crate::help::{COMMAND_GROUPS, GLOBAL_HEADING};
 
 /// A command and all commands below it.
@@ -50,7 +50,7 @@ fn the_examples_in_the_help_parse() {
     let root = crate::command();
     let texts = Vec::from_iter(tree(&root).into_iter().filter_map(Command::get_after_help).map(ToString::to_string));
     let lines = texts.iter().flat_map(|text| text.lines()).filter_map(|line| line.strip_prefix("  "));
-    let examples: Vec<Vec<String>> = lines.flat_map(|line| line.split(" | ")).filter_map(typed).collect();
+    let examples: Vec<Vec<String>> = lines.flat_map(|line| line.split(" | ")).filter_map(weft_arguments).collect();
     assert!(examples.len() > 80, "only {} examples", examples.len());
     for words in examples {
         let words = words.iter().map(String::as_str).take_while(|word| *word != "<");

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use weft_thrift_idl::{DEPTH_MAX, Requiredness};
 
-use super::idl::{Fields, Idl, Shape, Typed};
+use super::idl::{Fields, Idl, ResolvedType, ScopedType};
 
 impl Idl {
     /// Describes a struct of the main file and every struct that it references.
@@ -14,8 +14,9 @@ impl Idl {
     /// # Errors
     /// Fails if there is no such struct, or if it references two different structs with the same name.
     pub(super) fn describe(&self, name: &str) -> Result<Value, String> {
-        let mut describing = Describing { idl: self, waiting: vec![self.structure(name)?], structs: BTreeMap::new() };
-        while let Some(fields) = describing.waiting.pop() {
+        let mut describing =
+            DescriptionBuilder { idl: self, pending: vec![self.structure(name)?], structs: BTreeMap::new() };
+        while let Some(fields) = describing.pending.pop() {
             describing.add(fields)?;
         }
         let structs = Value::from_iter(describing.structs.into_values().map(|(_, described)| described));
@@ -23,15 +24,15 @@ impl Idl {
     }
 }
 
-struct Describing/*=>DescriptionBuilder*/<'a> {
+struct DescriptionBuilder<'a> {
     idl: &'a Idl,
     /// Referenced structs still to visit. Some may have been described already.
-    waiting/*=>pending*/: Vec<Fields<'a>>,
+    pending: Vec<Fields<'a>>,
     /// Finished descriptions by struct name, each with the index of its source file.
     structs: BTreeMap<&'a str, (usize, Value)>,
 }
 
-impl<'a> Describing<'a> {
+impl<'a> DescriptionBuilder<'a> {
     fn add(&mut self, of: Fields<'a>) -> Result<(), String> {
         match self.structs.get(of.name) {
             Some((source, _)) if *source == of.source => return Ok(()),
@@ -45,7 +46,7 @@ impl<'a> Describing<'a> {
         }
         let mut fields = Vec::new();
         for field in of.all {
-            let (id, inner) = self.written(of.typed(field), 0)?;
+            let (id, inner) = self.describe_type(of.field_type(field), 0)?;
             let required = match field.requiredness {
                 Requiredness::Required => "required",
                 Requiredness::Optional => "optional",
@@ -60,7 +61,7 @@ impl<'a> Describing<'a> {
     }
 
     /// Returns a type's `typeId` and its details, which are null for a primitive type.
-    fn written/*=>describe_type*/(&mut self, typed: Typed<'a>, depth: usize) -> Result<(&'static str, Value), String> {
+    fn describe_type(&mut self, typed: ScopedType<'a>, depth: usize) -> Result<(&'static str, Value), String> {
         // A typedef can contain itself, as in `typedef list<Tree> Tree`.
         if depth > DEPTH_MAX {
             return Err(format!(
@@ -68,24 +69,24 @@ impl<'a> Describing<'a> {
             ));
         }
         let plain = |id| Ok((id, Value::Null));
-        match self.idl.shape(typed)? {
-            Shape::Void => Err("a field cannot have the type void".to_owned()),
-            Shape::Bool => plain("bool"),
-            Shape::I8 => plain("i8"),
-            Shape::I16 => plain("i16"),
-            Shape::I32 | Shape::Enum(_) => plain("i32"),
-            Shape::I64 => plain("i64"),
-            Shape::Double => plain("double"),
-            Shape::Text => plain("string"),
-            Shape::Binary => plain("binary"),
-            Shape::Uuid => plain("uuid"),
-            Shape::Struct(fields) => {
-                self.waiting.push(fields);
+        match self.idl.resolve(typed)? {
+            ResolvedType::Void => Err("a field cannot have the type void".to_owned()),
+            ResolvedType::Bool => plain("bool"),
+            ResolvedType::I8 => plain("i8"),
+            ResolvedType::I16 => plain("i16"),
+            ResolvedType::I32 | ResolvedType::Enum(_) => plain("i32"),
+            ResolvedType::I64 => plain("i64"),
+            ResolvedType::Double => plain("double"),
+            ResolvedType::Text => plain("string"),
+            ResolvedType::Binary => plain("binary"),
+            ResolvedType::Uuid => plain("uuid"),
+            ResolvedType::Struct(fields) => {
+                self.pending.push(fields);
                 Ok(("struct", json!({"typeId": "struct", "class": fields.name})))
             }
-            Shape::List(of) => Ok(("list", self.elements("list", of, depth)?)),
-            Shape::Set(of) => Ok(("set", self.elements("set", of, depth)?)),
-            Shape::Map(key, value) => {
+            ResolvedType::List(of) => Ok(("list", self.elements("list", of, depth)?)),
+            ResolvedType::Set(of) => Ok(("set", self.elements("set", of, depth)?)),
+            ResolvedType::Map(key, value) => {
                 let (key_id, key) = self.written(key, depth + 1)?;
                 let (value_id, value) = self.written(value, depth + 1)?;
                 let map = json!({
@@ -96,8 +97,8 @@ impl<'a> Describing<'a> {
         }
     }
 
-    fn elements(&mut self, id: &str, of: Typed<'a>, depth: usize) -> Result<Value, String> {
-        let (of_id, of) = self.written(of, depth + 1)?;
+    fn elements(&mut self, id: &str, of: ScopedType<'a>, depth: usize) -> Result<Value, String> {
+        let (of_id, of) = self.describe_type(of, depth + 1)?;
         Ok(json!({"typeId": id, "elemTypeId": of_id, "elemType": of}))
     }
 }

@@ -22,7 +22,7 @@ struct Source {
 
 /// A type, with the index of the source file in which its name must be resolved.
 #[derive(Clone, Copy)]
-pub(super) struct Typed/*=>ScopedType*/<'a> {
+pub(super) struct ScopedType<'a> {
     source: usize,
     ty: &'a Type,
 }
@@ -47,7 +47,7 @@ pub(super) struct Method<'a> {
 }
 
 /// A type with all typedefs resolved.
-pub(super) enum Shape/*=>ResolvedType*/<'a> {
+pub(super) enum ResolvedType<'a> {
     Void,
     Bool,
     I8,
@@ -60,9 +60,9 @@ pub(super) enum Shape/*=>ResolvedType*/<'a> {
     Uuid,
     Enum(&'a Enum),
     Struct(Fields<'a>),
-    List(Typed<'a>),
-    Set(Typed<'a>),
-    Map(Typed<'a>, Typed<'a>),
+    List(ScopedType<'a>),
+    Set(ScopedType<'a>),
+    Map(ScopedType<'a>, ScopedType<'a>),
 }
 
 impl Idl {
@@ -142,23 +142,23 @@ impl Idl {
     ///
     /// # Errors
     /// Fails if the type is undefined or the typedefs form a cycle.
-    pub(super) fn shape/*=>resolve*/<'a>(&'a self, typed: Typed<'a>) -> Result<Shape<'a>, String> {
-        let Typed { mut source, mut ty } = typed;
+    pub(super) fn resolve<'a>(&'a self, typed: ScopedType<'a>) -> Result<ResolvedType<'a>, String> {
+        let ScopedType { mut source, mut ty } = typed;
         for _ in 0..ALIASES_MAX {
-            let of = |ty: &'a Type| Typed { source, ty };
+            let of = |ty: &'a Type| ScopedType { source, ty };
             let name = match ty {
-                Type::Void => return Ok(Shape::Void),
-                Type::Bool => return Ok(Shape::Bool),
-                Type::I8 => return Ok(Shape::I8),
-                Type::I16 => return Ok(Shape::I16),
-                Type::I32 => return Ok(Shape::I32),
-                Type::I64 => return Ok(Shape::I64),
-                Type::Double => return Ok(Shape::Double),
-                Type::String => return Ok(Shape::Text),
-                Type::Binary => return Ok(Shape::Binary),
-                Type::List(element) => return Ok(Shape::List(of(element))),
-                Type::Set(element) => return Ok(Shape::Set(of(element))),
-                Type::Map(key, value) => return Ok(Shape::Map(of(key), of(value))),
+                Type::Void => return Ok(ResolvedType::Void),
+                Type::Bool => return Ok(ResolvedType::Bool),
+                Type::I8 => return Ok(ResolvedType::I8),
+                Type::I16 => return Ok(ResolvedType::I16),
+                Type::I32 => return Ok(ResolvedType::I32),
+                Type::I64 => return Ok(ResolvedType::I64),
+                Type::Double => return Ok(ResolvedType::Double),
+                Type::String => return Ok(ResolvedType::Text),
+                Type::Binary => return Ok(ResolvedType::Binary),
+                Type::List(element) => return Ok(ResolvedType::List(of(element))),
+                Type::Set(element) => return Ok(ResolvedType::Set(of(element))),
+                Type::Map(key, value) => return Ok(ResolvedType::Map(of(key), of(value))),
                 // Files written for Thrift 0.17 or earlier may define a type with this name.
                 Type::Uuid => "uuid",
                 Type::Named(name) => name,
@@ -166,17 +166,17 @@ impl Idl {
             let (defining, name) = self.locate(source, name)?;
             let Source { path, document, .. } = &self.sources[defining];
             if let Some(found) = document.enums.iter().find(|found| found.name == name) {
-                return Ok(Shape::Enum(found));
+                return Ok(ResolvedType::Enum(found));
             }
             if let Some(found) = document.structs.iter().find(|found| found.name == name) {
-                return Ok(Shape::Struct(structure(defining, found)));
+                return Ok(ResolvedType::Struct(structure(defining, found)));
             }
             match document.typedefs.iter().find(|alias| alias.name == name) {
                 Some(alias) => {
                     source = defining;
                     ty = &alias.ty;
                 }
-                None if *ty == Type::Uuid => return Ok(Shape::Uuid),
+                None if *ty == Type::Uuid => return Ok(ResolvedType::Uuid),
                 None => return Err(format!("{} does not define {name}", path.display())),
             }
         }
@@ -204,8 +204,8 @@ fn structure(source: usize, found: &Struct) -> Fields<'_> {
 
 impl<'a> Fields<'a> {
     /// Returns the type of one of these fields.
-    pub(super) fn typed/*=>field_type*/(&self, field: &'a Field) -> Typed<'a> {
-        Typed { source: self.source, ty: &field.ty }
+    pub(super) fn field_type(&self, field: &'a Field) -> ScopedType<'a> {
+        ScopedType { source: self.source, ty: &field.ty }
     }
 }
 
@@ -222,7 +222,7 @@ impl<'a> Method<'a> {
         Fields { source: self.source, name: &self.function.name, all, is_strict: false, is_union: false }
     }
 
-    pub(super) fn result(&self) -> Typed<'a> {
-        Typed { source: self.source, ty: &self.function.result }
+    pub(super) fn result(&self) -> ScopedType<'a> {
+        ScopedType { source: self.source, ty: &self.function.result }
     }
 }

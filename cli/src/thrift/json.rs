@@ -4,7 +4,7 @@ use serde_json::{Map, Number, Value};
 use weft_thrift_idl::{Enum, Requiredness};
 use weft_thrift_wire::{Kind, Tree};
 
-use super::idl::{Fields, Idl, Shape, Typed};
+use super::idl::{Fields, Idl, ResolvedType, ScopedType};
 use crate::encode;
 
 impl Idl {
@@ -25,7 +25,7 @@ impl Idl {
             let name = field.name.as_str();
             match object.get(name).filter(|value| !value.is_null()) {
                 Some(value) => {
-                    let value = self.to_tree(fields.typed(field), value, &format!("{path}.{name}"))?;
+                    let value = self.to_tree(fields.field_type(field), value, &format!("{path}.{name}"))?;
                     tree.push((field.id, value));
                 }
                 None if fields.is_strict && field.requiredness == Requiredness::Required => {
@@ -37,35 +37,35 @@ impl Idl {
         Ok(Tree::Struct(tree))
     }
 
-    fn to_tree(&self, typed: Typed<'_>, json: &Value, path: &str) -> Result<Tree, String> {
+    fn to_tree(&self, typed: ScopedType<'_>, json: &Value, path: &str) -> Result<Tree, String> {
         let wrong = |wanted: &str| format!("{path}: expected {wanted}, found {json}");
         let text = |wanted: &str| json.as_str().ok_or_else(|| wrong(wanted));
         let elements = || json.as_array().ok_or_else(|| wrong("a list"));
-        let all = |of: Typed<'_>| {
+        let all = |of: ScopedType<'_>| {
             let element = |(at, value)| self.to_tree(of, value, &format!("{path}[{at}]"));
             elements()?.iter().enumerate().map(element).collect::<Result<Vec<_>, _>>()
         };
-        Ok(match self.shape(typed)? {
-            Shape::Void => return Err(wrong("no value")),
-            Shape::Bool => Tree::Bool(json.as_bool().ok_or_else(|| wrong("true or false"))?),
-            Shape::I8 => Tree::I8(whole(json).ok_or_else(|| wrong("an integer from -128 to 127"))?),
-            Shape::I16 => Tree::I16(whole(json).ok_or_else(|| wrong("a 16-bit integer"))?),
-            Shape::I32 => Tree::I32(whole(json).ok_or_else(|| wrong("a 32-bit integer"))?),
-            Shape::I64 => Tree::I64(whole(json).ok_or_else(|| wrong("a 64-bit integer"))?),
-            Shape::Double => Tree::Double(json.as_f64().ok_or_else(|| wrong("a number"))?),
-            Shape::Text => Tree::Bytes(text("a string")?.to_owned().into()),
-            Shape::Binary => Tree::Bytes(encode::decode(text("base64")?).map_err(|_| wrong("base64"))?.into()),
-            Shape::Uuid => Tree::Uuid(text("a UUID").ok().and_then(uuid).ok_or_else(|| wrong("a UUID"))?),
-            Shape::Enum(names) => {
+        Ok(match self.resolve(typed)? {
+            ResolvedType::Void => return Err(wrong("no value")),
+            ResolvedType::Bool => Tree::Bool(json.as_bool().ok_or_else(|| wrong("true or false"))?),
+            ResolvedType::I8 => Tree::I8(integer(json).ok_or_else(|| wrong("an integer from -128 to 127"))?),
+            ResolvedType::I16 => Tree::I16(integer(json).ok_or_else(|| wrong("a 16-bit integer"))?),
+            ResolvedType::I32 => Tree::I32(integer(json).ok_or_else(|| wrong("a 32-bit integer"))?),
+            ResolvedType::I64 => Tree::I64(integer(json).ok_or_else(|| wrong("a 64-bit integer"))?),
+            ResolvedType::Double => Tree::Double(json.as_f64().ok_or_else(|| wrong("a number"))?),
+            ResolvedType::Text => Tree::Bytes(text("a string")?.to_owned().into()),
+            ResolvedType::Binary => Tree::Bytes(encode::decode(text("base64")?).map_err(|_| wrong("base64"))?.into()),
+            ResolvedType::Uuid => Tree::Uuid(text("a UUID").ok().and_then(uuid).ok_or_else(|| wrong("a UUID"))?),
+            ResolvedType::Enum(names) => {
                 let found = json.as_str().and_then(|name| numbers(names).find(|(known, _)| *known == name));
-                let number = found.map(|(_, number)| number).or_else(|| whole(json));
+                let number = found.map(|(_, number)| number).or_else(|| integer(json));
                 let all = || numbers(names).map(|(name, _)| name).collect::<Vec<_>>().join(", ");
                 Tree::I32(number.ok_or_else(|| wrong(&format!("one of {}, or a number", all())))?)
             }
-            Shape::Struct(fields) => self.to_struct(&fields, json, path)?,
-            Shape::List(of) => Tree::List(self.kind(of)?, all(of)?),
-            Shape::Set(of) => Tree::Set(self.kind(of)?, all(of)?),
-            Shape::Map(key, value) => {
+            ResolvedType::Struct(fields) => self.to_struct(&fields, json, path)?,
+            ResolvedType::List(of) => Tree::List(self.kind(of)?, all(of)?),
+            ResolvedType::Set(of) => Tree::Set(self.kind(of)?, all(of)?),
+            ResolvedType::Map(key, value) => {
                 let entry = |key_json: &Value, value_json: &Value| {
                     let path = format!("{path}[{key_json}]");
                     Ok::<_, String>((self.to_tree(key, key_json, &path)?, self.to_tree(value, value_json, &path)?))
@@ -73,8 +73,10 @@ impl Idl {
                 let entries = match json {
                     Value::Object(object) => {
                         // JSON keys are always strings, so parse them if the IDL's key type is not.
-                        let is_text =
-                            matches!(self.shape(key)?, Shape::Text | Shape::Binary | Shape::Uuid | Shape::Enum(_));
+                        let is_text = matches!(
+                            self.resolve(key)?,
+                            ResolvedType::Text | ResolvedType::Binary | ResolvedType::Uuid | ResolvedType::Enum(_)
+                        );
                         let key_of = |key: &String| match is_text {
                             true => Value::from(key.as_str()),
                             false => serde_json::from_str(key).unwrap_or_else(|_| key.as_str().into()),
@@ -96,62 +98,64 @@ impl Idl {
     }
 
     /// Returns the wire type of a container's elements.
-    fn kind(&self, typed: Typed<'_>) -> Result<Kind, String> {
-        Ok(match self.shape(typed)? {
-            Shape::Void => return Err("a container element cannot have the type void".to_owned()),
-            Shape::Bool => Kind::Bool,
-            Shape::I8 => Kind::I8,
-            Shape::I16 => Kind::I16,
-            Shape::I32 | Shape::Enum(_) => Kind::I32,
-            Shape::I64 => Kind::I64,
-            Shape::Double => Kind::Double,
-            Shape::Text | Shape::Binary => Kind::Bytes,
-            Shape::Uuid => Kind::Uuid,
-            Shape::Struct(_) => Kind::Struct,
-            Shape::List(_) => Kind::List,
-            Shape::Set(_) => Kind::Set,
-            Shape::Map(..) => Kind::Map,
+    fn kind(&self, typed: ScopedType<'_>) -> Result<Kind, String> {
+        Ok(match self.resolve(typed)? {
+            ResolvedType::Void => return Err("a container element cannot have the type void".to_owned()),
+            ResolvedType::Bool => Kind::Bool,
+            ResolvedType::I8 => Kind::I8,
+            ResolvedType::I16 => Kind::I16,
+            ResolvedType::I32 | ResolvedType::Enum(_) => Kind::I32,
+            ResolvedType::I64 => Kind::I64,
+            ResolvedType::Double => Kind::Double,
+            ResolvedType::Text | ResolvedType::Binary => Kind::Bytes,
+            ResolvedType::Uuid => Kind::Uuid,
+            ResolvedType::Struct(_) => Kind::Struct,
+            ResolvedType::List(_) => Kind::List,
+            ResolvedType::Set(_) => Kind::Set,
+            ResolvedType::Map(..) => Kind::Map,
         })
     }
 
     /// Converts a Thrift value to JSON. Values that the IDL does not declare, or declares with another type, fall back
     /// to `to_untyped_json`.
-    pub(super) fn to_json(&self, typed: Typed<'_>, tree: &Tree) -> Result<Value, String> {
-        let all = |of: Typed<'_>, elements: &[Tree]| {
+    pub(super) fn to_json(&self, typed: ScopedType<'_>, tree: &Tree) -> Result<Value, String> {
+        let all = |of: ScopedType<'_>, elements: &[Tree]| {
             elements.iter().map(|element| self.to_json(of, element)).collect::<Result<Vec<_>, _>>()
         };
-        Ok(match (self.shape(typed)?, tree) {
-            (Shape::Binary, Tree::Bytes(bytes)) => encode::encode(bytes).into(),
-            (Shape::Enum(names), Tree::I32(number)) => match numbers(names).find(|(_, known)| known == number) {
+        Ok(match (self.resolve(typed)?, tree) {
+            (ResolvedType::Binary, Tree::Bytes(bytes)) => encode::encode(bytes).into(),
+            (ResolvedType::Enum(names), Tree::I32(number)) => match numbers(names).find(|(_, known)| known == number) {
                 Some((name, _)) => name.into(),
                 None => (*number).into(),
             },
-            (Shape::Struct(fields), Tree::Struct(values)) => {
+            (ResolvedType::Struct(fields), Tree::Struct(values)) => {
                 let mut object = Map::new();
                 for (number, value) in values {
                     match fields.all.iter().find(|field| field.id == *number) {
-                        Some(field) => object.insert(field.name.to_string(), self.to_json(fields.typed(field), value)?),
-                        None => object.insert(number.to_string(), plain(value)),
+                        Some(field) => {
+                            object.insert(field.name.to_string(), self.to_json(fields.field_type(field), value)?)
+                        }
+                        None => object.insert(number.to_string(), to_untyped_json(value)),
                     };
                 }
                 object.into()
             }
-            (Shape::List(of), Tree::List(_, elements)) | (Shape::Set(of), Tree::Set(_, elements)) => {
+            (ResolvedType::List(of), Tree::List(_, elements)) | (ResolvedType::Set(of), Tree::Set(_, elements)) => {
                 all(of, elements)?.into()
             }
-            (Shape::Map(key, value), Tree::Map(_, _, entries)) => {
+            (ResolvedType::Map(key, value), Tree::Map(_, _, entries)) => {
                 let entry = |(entry_key, entry_value): &(Tree, Tree)| {
                     Ok::<_, String>((self.to_json(key, entry_key)?, self.to_json(value, entry_value)?))
                 };
                 map(&entries.iter().map(entry).collect::<Result<Vec<_>, _>>()?)
             }
-            (_, tree) => plain(tree),
+            (_, tree) => to_untyped_json(tree),
         })
     }
 }
 
 /// Converts a Thrift value to JSON without an IDL. Fields are keyed by ID, and bytes are shown as text where possible.
-pub(super) fn plain/*=>to_untyped_json*/(tree: &Tree) -> Value {
+pub(super) fn to_untyped_json(tree: &Tree) -> Value {
     let all = |elements: &[Tree]| elements.iter().map(plain).collect::<Vec<_>>().into();
     match tree {
         Tree::Bool(value) => (*value).into(),
@@ -189,7 +193,7 @@ fn map(entries: &[(Value, Value)]) -> Value {
     named.map_or_else(pairs, Value::Object)
 }
 
-fn whole/*=>integer*/<T: TryFrom<i64>>(json: &Value) -> Option<T> {
+fn integer<T: TryFrom<i64>>(json: &Value) -> Option<T> {
     json.as_i64().and_then(|number| T::try_from(number).ok())
 }
 

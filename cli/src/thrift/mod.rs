@@ -20,7 +20,7 @@ use weft_host::production::Production;
 use weft_host::{Host, Io};
 use weft_sdk::Tls;
 use weft_thrift_wire::{
-    Envelope, Error, Exception, Head, Header, Limits, MessageType, Messages, Protocol, Transport, Tree,
+    Envelope, Error, Exception, Header, Limits, MessageDecoder, MessageHeader, MessageType, Protocol, Transport, Tree,
 };
 
 use super::args::{Thrift, ThriftCall};
@@ -33,11 +33,11 @@ use weft_node::TOKEN;
 /// The field ID of the return value in a reply. Other IDs are declared exceptions.
 const RESULT_ID: i16 = 0;
 /// Time to wait beyond the call's deadline, to allow for network latency.
-const ANSWER_MORE/*=>RESPONSE_GRACE*/: Duration = Duration::from_secs(1);
+const RESPONSE_GRACE: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(command: Thrift, target: &Target, output: &mut Output) -> Result<(), Failure> {
     match command {
-        Thrift::Call(call) => make(&call, target, output).await,
+        Thrift::Call(call) => make_call(&call, target, output).await,
         Thrift::Idl => output.document(weft_thrift::IDL.trim_end()),
         Thrift::Sniff { file } => sniff::run(&file, output),
     }
@@ -49,7 +49,7 @@ pub(super) fn description(file: &Path, name: &str) -> Result<String, Failure> {
     described.map(|described| described.to_string()).map_err(Failure::invalid)
 }
 
-async fn make/*=>make_call*/(call: &ThriftCall, target: &Target, output: &mut Output) -> Result<(), Failure> {
+async fn make_call(call: &ThriftCall, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let idl = Idl::read(&call.idl).map_err(Failure::invalid)?;
     let method = idl.method(&call.service, &call.method).map_err(Failure::invalid)?;
     let arguments = match call.data.as_deref() {
@@ -65,7 +65,7 @@ async fn make/*=>make_call*/(call: &ThriftCall, target: &Target, output: &mut Ou
         None => arguments(&idl, &method, &call.json)?,
     };
     let kind = if method.function.oneway { MessageType::Oneway } else { MessageType::Call };
-    let head = Head { protocol: Protocol::Binary, kind, name: &call.method, seqid: 1 };
+    let head = MessageHeader { protocol: Protocol::Binary, kind, name: &call.method, seqid: 1 };
     let info = [
         ("service", call.service.clone()),
         ("weft-namespace", target.namespace.clone()),
@@ -86,7 +86,7 @@ async fn make/*=>make_call*/(call: &ThriftCall, target: &Target, output: &mut Ou
             // Shut down gracefully, so that the node reads the call before the connection closes.
             return io.shutdown().await.map(|()| None).map_err(lost);
         }
-        let mut messages = Messages::new(Transport::Header, Limits::default());
+        let mut messages = MessageDecoder::new(Transport::Header, Limits::default());
         let mut buffer = BytesMut::new();
         loop {
             match messages.next(&mut buffer) {
@@ -99,9 +99,9 @@ async fn make/*=>make_call*/(call: &ThriftCall, target: &Target, output: &mut Ou
             }
         }
     };
-    let response = tokio::time::timeout(call.timeout + ANSWER_MORE, exchange).await;
-    match response.map_err(|_| Failure::late("the call did not complete", call.timeout))?? {
-        Some(response) => output.line(result(&idl, &method, &response)?),
+    let response = tokio::time::timeout(call.timeout + RESPONSE_GRACE, exchange).await;
+    match response.map_err(|_| Failure::timed_out("the call did not complete", call.timeout))?? {
+        Some(response) => output.line(decode_reply(&idl, &method, &response)?),
         None => Ok(()),
     }
 }
@@ -128,11 +128,13 @@ fn parse_arguments(idl: &Idl, method: &Method<'_>, text: &str, flag: &str) -> Re
 ///
 /// # Errors
 /// Fails with the exception that the method or a proxy threw, or if the reply is malformed.
-fn result/*=>decode_reply*/(idl: &Idl, method: &Method<'_>, response: &bytes::Bytes) -> Result<Value, Failure> {
+fn decode_reply(idl: &Idl, method: &Method<'_>, response: &bytes::Bytes) -> Result<Value, Failure> {
     let unreadable = |error: Error| Failure::failed(format!("cannot decode the response: {error}"));
-    let (head, body) = Head::split(response).map_err(unreadable)?;
+    let (head, body) = MessageHeader::split(response).map_err(unreadable)?;
     if head.kind == MessageType::Exception {
-        return Err(Failure::thrown(&Exception::read(head.protocol, &body).map_err(unreadable)?.message));
+        return Err(Failure::from_thrift_exception(
+            &Exception::read(head.protocol, &body).map_err(unreadable)?.message,
+        ));
     }
     let Tree::Struct(fields) = Tree::read(head.protocol, &body, Limits::default()).map_err(unreadable)? else {
         unreachable!("a body is a struct")
@@ -144,8 +146,8 @@ fn result/*=>decode_reply*/(idl: &Idl, method: &Method<'_>, response: &bytes::By
     let throws = method.throws();
     let thrown = throws.all.iter().find(|field| field.id == *id);
     let (name, value) = match thrown {
-        Some(field) => (field.name.as_str(), idl.to_json(throws.typed(field), value).map_err(Failure::failed)?),
-        None => ("an exception that the IDL does not declare", json::plain(value)),
+        Some(field) => (field.name.as_str(), idl.to_json(throws.field_type(field), value).map_err(Failure::failed)?),
+        None => ("an exception that the IDL does not declare", json::to_untyped_json(value)),
     };
     Err(Failure::failed(format!("{} threw {name}: {value}", method.function.name)))
 }

@@ -5,9 +5,11 @@ use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
 use serde_json::{Map, Value, json};
-use weft_thrift_wire::{Envelope, Error, Head, Limits, MessageType, Messages, Opening, Transport, Tree, detect};
+use weft_thrift_wire::{
+    Envelope, Error, Limits, MessageDecoder, MessageHeader, MessageType, Opening, Transport, Tree, detect,
+};
 
-use super::json::plain;
+use super::json::to_untyped_json;
 use crate::failure::Failure;
 use crate::output::Output;
 
@@ -23,16 +25,19 @@ pub(super) fn run(file: &Path, output: &mut Output) -> Result<(), Failure> {
     }
     let (found, truncated_bytes) = messages(bytes.into())?;
     for message in found {
-        output.say(&message.json(), message.sentence())?;
+        output.print_result(&message.json(), message.sentence())?;
     }
     if truncated_bytes > 0 {
-        output.say(&json!({ "cut_off_bytes": truncated_bytes }), format_args!("{truncated_bytes} bytes of a truncated message"))?;
+        output.print_result(
+            &json!({ "cut_off_bytes": truncated_bytes }),
+            format_args!("{truncated_bytes} bytes of a truncated message"),
+        )?;
     }
     Ok(())
 }
 
 /// A decoded message.
-pub(super) struct Found/*=>SniffedMessage*/ {
+pub(super) struct SniffedMessage {
     transport: &'static str,
     protocol: &'static str,
     kind: &'static str,
@@ -43,9 +48,9 @@ pub(super) struct Found/*=>SniffedMessage*/ {
     fields: Option<Value>,
 }
 
-impl Found {
-    fn read(transport: Transport, envelope: &Envelope, payload: &Bytes) -> Result<Found, Error> {
-        let (head, body) = Head::split(payload)?;
+impl SniffedMessage {
+    fn read(transport: Transport, envelope: &Envelope, payload: &Bytes) -> Result<SniffedMessage, Error> {
+        let (head, body) = MessageHeader::split(payload)?;
         let transport = match transport {
             Transport::Unframed => "unframed",
             Transport::Framed => "framed",
@@ -62,11 +67,11 @@ impl Found {
         let text =
             |bytes: &[u8]| std::str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned);
         let fields = match Tree::read(head.protocol, &body, Limits::default()) {
-            Ok(tree) => Some(plain(&tree)),
+            Ok(tree) => Some(to_untyped_json(&tree)),
             Err(Error::Untranslatable { .. }) => None,
             Err(error) => return Err(error),
         };
-        Ok(Found {
+        Ok(SniffedMessage {
             transport,
             protocol: head.protocol.name(),
             kind,
@@ -90,10 +95,12 @@ impl Found {
     }
 
     pub(super) fn sentence(&self) -> String {
-        let Found { transport, protocol, kind, method, seqid, headers, fields } = self;
+        let SniffedMessage { transport, protocol, kind, method, seqid, headers, fields } = self;
         let headers =
             if headers.is_empty() { String::new() } else { format!(", headers {}", Value::from(headers.clone())) };
-        let fields = fields.as_ref().map_or("decoding its fields requires the IDL".to_owned(), |fields| format!("fields {fields}"));
+        let fields = fields
+            .as_ref()
+            .map_or("decoding its fields requires the IDL".to_owned(), |fields| format!("fields {fields}"));
         format!("{transport}, {protocol}: {kind} {method}, seqid {seqid}{headers}, {fields}")
     }
 }
@@ -102,18 +109,18 @@ impl Found {
 ///
 /// # Errors
 /// Fails if the bytes are TLS, are not Thrift or contain an invalid message.
-pub(super) fn messages(bytes: Bytes) -> Result<(Vec<Found>, usize), Failure> {
+pub(super) fn messages(bytes: Bytes) -> Result<(Vec<SniffedMessage>, usize), Failure> {
     let transport = match detect(&bytes) {
         Ok(Opening::Thrift(transport)) => transport,
         Ok(Opening::Tls) => return Err(Failure::invalid("the input is TLS-encrypted and cannot be decoded")),
         Err(error) => return Err(Failure::invalid(format!("the input is not Thrift: {error}"))),
     };
-    let mut decoder = Messages::new(transport, Limits::default());
+    let mut decoder = MessageDecoder::new(transport, Limits::default());
     let mut found = Vec::new();
     let mut rest = BytesMut::from(bytes);
     while !rest.is_empty() {
         let left = rest.len();
-        let message = decoder.next(&mut rest).and_then(|it| Found::read(transport, &it.envelope, &it.payload));
+        let message = decoder.next(&mut rest).and_then(|it| SniffedMessage::read(transport, &it.envelope, &it.payload));
         match message {
             Ok(message) => found.push(message),
             Err(Error::Incomplete) if !found.is_empty() => return Ok((found, left)),

@@ -48,8 +48,8 @@ fn json_round_trips_through_thrift() {
     let Tree::Struct(fields) = &tree else { panic!("{tree:?}") };
     assert_eq!(fields[0], (1, Tree::Bytes("u1".into())));
     let reply = |id, value: &Tree| {
-        let head = Head { protocol: Protocol::Binary, kind: MessageType::Reply, name: "get", seqid: 1 };
-        result(&idl, &method, &head.join(&Tree::Struct(vec![(id, value.clone())]).write(head.protocol)).into())
+        let head = MessageHeader { protocol: Protocol::Binary, kind: MessageType::Reply, name: "get", seqid: 1 };
+        decode_reply(&idl, &method, &head.join(&Tree::Struct(vec![(id, value.clone())]).write(head.protocol)).into())
     };
     assert_eq!(reply(0, &fields[1].1).expect("a result"), item);
     let gone = reply(1, &Tree::Struct(vec![(1, Tree::Bytes("eaten".into()))])).expect_err("thrown");
@@ -122,12 +122,12 @@ fn rejects_invalid_files() {
 
 #[test]
 fn sniff_decodes_messages_and_rejects_other_input() {
-    let head = Head { protocol: Protocol::Compact, kind: MessageType::Call, name: "get", seqid: 7 };
+    let head = MessageHeader { protocol: Protocol::Compact, kind: MessageType::Call, name: "get", seqid: 7 };
     let body = Tree::Struct(vec![(1, Tree::Bytes("u1".into())), (2, Tree::I32(5))]).write(head.protocol);
     let call = Envelope::Framed.wrap(head.join(&body));
     let (found, truncated_bytes) =
         sniff::messages([call.clone(), call[..9].to_vec()].concat().into()).expect("a message, and a part");
-    let lines: Vec<String> = found.iter().map(sniff::Found::sentence).collect();
+    let lines: Vec<String> = found.iter().map(sniff::SniffedMessage::sentence).collect();
     assert_eq!(lines, ["framed, compact: call get, seqid 7, fields {\"1\":\"u1\",\"2\":5}"]);
     assert_eq!((&found[0].json()["fields"]["2"], truncated_bytes), (&serde_json::json!(5), 9));
     for (bytes, wanted) in [

@@ -9,16 +9,16 @@ use super::node_calls::NodeCalls;
 
 /// A topic's totals: events ever published, and bytes stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Stored/*=>TopicTotals*/ {
+pub(super) struct TopicTotals {
     pub(super) events: u64,
     pub(super) bytes: u64,
 }
 
-impl Stored {
+impl TopicTotals {
     /// Sums over the partitions whose owners responded.
-    pub(super) fn of(description: &TopicDescription) -> Stored {
+    pub(super) fn of(description: &TopicDescription) -> TopicTotals {
         let partitions = &description.partitions;
-        Stored {
+        TopicTotals {
             events: partitions.iter().filter_map(|partition| partition.end_offset).sum(),
             bytes: partitions.iter().filter_map(|partition| partition.bytes).sum(),
         }
@@ -28,7 +28,7 @@ impl Stored {
 /// The counters at one point in time.
 pub(super) struct Counts {
     pub(super) at: Instant,
-    pub(super) topics: BTreeMap<String, Stored>,
+    pub(super) topics: BTreeMap<String, TopicTotals>,
     /// Empty without `--json`.
     pub(super) calls: NodeCalls,
 }
@@ -52,7 +52,11 @@ mod tests {
     use super::*;
 
     fn counts(at: Instant, events: u64) -> Counts {
-        Counts { at, topics: [("orders".to_owned(), Stored { events, bytes: 0 })].into(), calls: NodeCalls::default() }
+        Counts {
+            at,
+            topics: [("orders".to_owned(), TopicTotals { events, bytes: 0 })].into(),
+            calls: NodeCalls::default(),
+        }
     }
 
     #[test]

@@ -26,7 +26,7 @@ use super::cluster;
 use super::failure::Failure;
 use super::output::Output;
 use super::server::Target;
-use counts::{Counts, Stored};
+use counts::{Counts, TopicTotals};
 use node_calls::NodeCalls;
 
 /// Maximum number of topics to describe per refresh. The first ones by name are used.
@@ -36,10 +36,10 @@ const TABLES: usize = 4;
 /// Minimum refresh interval. Polling faster would put noticeable load on the cluster.
 const INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// How long a refresh may take before the screen shows what it is waiting for.
-const TELL_AFTER/*=>REPORT_AFTER*/: Duration = Duration::from_secs(2);
+const REPORT_AFTER: Duration = Duration::from_secs(2);
 
 /// The cluster's state at one refresh.
-struct Picture/*=>Snapshot*/ {
+struct Snapshot {
     status: ClusterStatus,
     members: Vec<Member>,
     flows: Vec<(String, GroupFlow)>,
@@ -56,31 +56,31 @@ struct Table {
 }
 
 /// The screen's contents: the latest snapshot and, if refreshing fails, the reason.
-struct Seen/*=>View*/ {
+struct View {
     status: ClusterStatus,
     tables: [Table; TABLES],
     /// Problems of services, and gaps in their statistics.
     call_notices: Vec<String>,
-    trouble/*=>refresh_error*/: Option<String>,
+    refresh_error: Option<String>,
 }
 
-impl Seen {
-    fn of(snapshot: &Picture, before: &Counts) -> Seen {
+impl View {
+    fn of(snapshot: &Snapshot, before: &Counts) -> View {
         let call_notices = [snapshot.calls.problems(), snapshot.calls.notes()].concat();
-        Seen { status: snapshot.status.clone(), tables: tables(snapshot, before), call_notices, trouble: None }
+        View { status: snapshot.status.clone(), tables: tables(snapshot, before), call_notices, refresh_error: None }
     }
 }
 
 pub(crate) async fn run(top: Top, target: &Target, output: &mut Output) -> Result<(), Failure> {
-    let is_live = !top.once && !output.json && terminal::is_there();
+    let is_live = !top.once && !output.json && terminal::is_available();
     let client = if is_live { target.connect_silently().await? } else { target.connect().await? };
     let interval = top.interval.max(INTERVAL_MIN);
-    let first = look(&client).await?;
+    let first = fetch_snapshot(&client).await?;
     if is_live {
-        let (view_sender, view_receiver) = watch::channel(Seen::of(&first, &first.counts));
+        let (view_sender, view_receiver) = watch::channel(View::of(&first, &first.counts));
         return tokio::select! {
             ended = terminal::show(view_receiver) => ended,
-            never = follow(&client, first.counts, interval, &view_sender) => match never {},
+            never = refresh_loop(&client, first.counts, interval, &view_sender) => match never {},
         };
     }
     let nodes = if output.json { &top.admin_listen[..] } else { &[] };
@@ -90,9 +90,9 @@ pub(crate) async fn run(top: Top, target: &Target, output: &mut Output) -> Resul
         tokio::select! {
             () = sleep(interval) => {}
             _ = tokio::signal::ctrl_c() => return Ok(()),
-            () = Output::reader_gone() => return Ok(()),
+            () = Output::stdout_closed() => return Ok(()),
         }
-        let mut snapshot = look(&client).await?;
+        let mut snapshot = fetch_snapshot(&client).await?;
         snapshot.counts.calls = NodeCalls::fetch(nodes, target, snapshot.status.cluster_id).await;
         print(&snapshot, &before, output)?;
         output.flush()?;
@@ -104,20 +104,25 @@ pub(crate) async fn run(top: Top, target: &Target, output: &mut Output) -> Resul
 }
 
 /// Refreshes every `interval`, even after errors, and sends each result to the screen.
-async fn follow/*=>refresh_loop*/(client: &Client, mut before: Counts, interval: Duration, view: &watch::Sender<Seen>) -> Infallible {
-    let report_error = |error: String| view.send_modify(|view| view.trouble = Some(error));
+async fn refresh_loop(
+    client: &Client,
+    mut before: Counts,
+    interval: Duration,
+    view: &watch::Sender<View>,
+) -> Infallible {
+    let report_error = |error: String| view.send_modify(|view| view.refresh_error = Some(error));
     loop {
         sleep(interval).await;
-        let mut fetch = pin!(look(client));
+        let mut fetch = pin!(fetch_snapshot(client));
         let fetched = loop {
-            match timeout(TELL_AFTER, &mut fetch).await {
+            match timeout(REPORT_AFTER, &mut fetch).await {
                 Ok(fetched) => break fetched,
                 Err(_) => report_error(client.waits_for().unwrap_or_else(|| "a node has not responded yet".into())),
             }
         };
         match fetched {
             Ok(snapshot) => {
-                view.send_replace(Seen::of(&snapshot, &before));
+                view.send_replace(View::of(&snapshot, &before));
                 before = snapshot.counts;
             }
             Err(failure) => report_error(failure.message),
@@ -125,14 +130,14 @@ async fn follow/*=>refresh_loop*/(client: &Client, mut before: Counts, interval:
     }
 }
 
-async fn look/*=>fetch_snapshot*/(client: &Client) -> Result<Picture, Failure> {
+async fn fetch_snapshot(client: &Client) -> Result<Snapshot, Failure> {
     let status = client.cluster().status().await?;
     let members = client.cluster().members().await?;
     let topics: Vec<String> =
         client.topics().list().await?.into_iter().take(TOPICS_MAX).map(|topic| topic.name).collect();
     // Skip topics that were deleted after they were listed.
     let described = topics.iter().map(|topic| async move {
-        let stored = client.topics().describe(topic).await.map(|it| Stored::of(&it)).ok()?;
+        let stored = client.topics().describe(topic).await.map(|it| TopicTotals::of(&it)).ok()?;
         Some((topic.clone(), stored, client.groups().flow(topic, None, None).await.unwrap_or_default()))
     });
     let mut stored = BTreeMap::new();
@@ -144,12 +149,12 @@ async fn look/*=>fetch_snapshot*/(client: &Client) -> Result<Picture, Failure> {
     let counts = Counts { at: Instant::now(), topics: stored, calls: NodeCalls::default() };
     let services = client.services().list().await?;
     let calls = CallReport::request(client, GetTrafficRequest { details: true, ..GetTrafficRequest::default() }).await;
-    Ok(Picture { status, members, flows, services, calls, counts })
+    Ok(Snapshot { status, members, flows, services, calls, counts })
 }
 
-fn print(snapshot: &Picture, before: &Counts, output: &mut Output) -> Result<(), Failure> {
+fn print(snapshot: &Snapshot, before: &Counts, output: &mut Output) -> Result<(), Failure> {
     if output.json {
-        return output.line(picture_json(snapshot, before));
+        return output.line(snapshot_json(snapshot, before));
     }
     for table in tables(snapshot, before).into_iter().filter(|table| !table.rows.is_empty()) {
         output.table(table.columns, table.rows)?;
@@ -159,7 +164,7 @@ fn print(snapshot: &Picture, before: &Counts, output: &mut Output) -> Result<(),
     Ok(())
 }
 
-fn tables(snapshot: &Picture, before: &Counts) -> [Table; TABLES] {
+fn tables(snapshot: &Snapshot, before: &Counts) -> [Table; TABLES] {
     let nodes = snapshot.members.iter().map(|member| {
         let state = cluster::conditions(member);
         let counts = [member.shards_owned, member.replicas, member.instances].map(|count| count.to_string());
@@ -191,7 +196,7 @@ fn per_s(rate: Option<f64>) -> String {
     rate.map_or_else(|| "?".to_owned(), |rate| format!("{rate:.1}/s"))
 }
 
-fn picture_json/*=>snapshot_json*/(snapshot: &Picture, before: &Counts) -> Value {
+fn snapshot_json(snapshot: &Snapshot, before: &Counts) -> Value {
     let counts = &snapshot.counts;
     let topics = counts.topics.iter().map(|(name, stored)| {
         let rate = counts.events_per_s(before, name);

@@ -10,7 +10,7 @@ use ratatui_widgets::paragraph::{Paragraph, Wrap};
 use ratatui_widgets::table::{self, Row};
 
 use super::keys::Key;
-use super::{Seen, TABLES, Table};
+use super::{TABLES, Table, View};
 use crate::terminal::cell;
 
 const KEYS: &str = "Tab: next table   ↑ ↓ PgUp PgDn: scroll   q: quit";
@@ -19,32 +19,32 @@ const NOTICE_LINES_MAX: usize = 4;
 /// Lines above a table's rows: the title and the column headings.
 const HEAD_LINES: usize = 2;
 /// Columns wider than this are assumed to hold names. On a narrow screen they are truncated, so that numbers are not.
-const FIGURE_CHARS_MAX/*=>NUMBER_CHARS_MAX*/: u16 = 12;
+const NUMBER_CHARS_MAX: u16 = 12;
 
 /// The selection and scroll state.
 #[derive(Default)]
 pub(super) struct Screen {
     /// The index of the table that the scroll keys act on.
-    chosen/*=>selected*/: usize,
+    selected: usize,
     /// The first visible row of each table.
-    firsts/*=>scroll_offsets*/: [usize; TABLES],
+    scroll_offsets: [usize; TABLES],
     /// The number of rows that fit in the selected table when it was last drawn.
-    page/*=>page_rows*/: isize,
+    page_rows: isize,
 }
 
 impl Screen {
     pub(super) fn press(&mut self, key: Key) {
-        let first = &mut self.firsts[self.chosen];
+        let first = &mut self.scroll_offsets[self.selected];
         match key {
-            Key::NextTable => self.chosen = (self.chosen + 1) % TABLES,
-            Key::PreviousTable => self.chosen = (self.chosen + TABLES - 1) % TABLES,
+            Key::NextTable => self.selected = (self.selected + 1) % TABLES,
+            Key::PreviousTable => self.selected = (self.selected + TABLES - 1) % TABLES,
             Key::Rows(rows) => *first = first.saturating_add_signed(rows),
-            Key::Pages(pages) => *first = first.saturating_add_signed(pages * self.page),
+            Key::Pages(pages) => *first = first.saturating_add_signed(pages * self.page_rows),
             Key::Quit => {}
         }
     }
 
-    pub(super) fn draw(&mut self, frame: &mut Frame, view: &Seen) {
+    pub(super) fn draw(&mut self, frame: &mut Frame, view: &View) {
         let notices = notices(view);
         let width = usize::from(frame.area().width.max(1));
         let lines = notices.iter().map(|line| line.width().div_ceil(width)).sum::<usize>().min(NOTICE_LINES_MAX);
@@ -57,17 +57,17 @@ impl Screen {
         for (index, (table, area)) in view.tables.iter().zip(areas).enumerate() {
             self.draw_table(frame, index, table, area);
         }
-        if view.trouble.is_some() {
+        if view.refresh_error.is_some() {
             frame.buffer_mut().set_style(middle, Style::new().dim());
         }
         frame.render_widget(Line::from(KEYS).dim(), bottom);
     }
 
     /// Gives each table an equal share of the lines. Unused lines go to the selected table first.
-    fn heights(&self, view: &Seen, lines: usize) -> [usize; TABLES] {
+    fn heights(&self, view: &View, lines: usize) -> [usize; TABLES] {
         let wanted = view.tables.each_ref().map(|it| if it.rows.is_empty() { 1 } else { HEAD_LINES + it.rows.len() });
         let mut heights = wanted.map(|wanted| wanted.min(lines / TABLES));
-        for index in std::iter::once(self.chosen).chain(0..TABLES) {
+        for index in std::iter::once(self.selected).chain(0..TABLES) {
             let left = lines - heights.iter().sum::<usize>();
             heights[index] = wanted[index].min(heights[index] + left);
         }
@@ -77,22 +77,25 @@ impl Screen {
     fn draw_table(&mut self, frame: &mut Frame, index: usize, table: &Table, area: Rect) {
         let all = table.rows.len();
         let visible_rows = usize::from(area.height).saturating_sub(HEAD_LINES);
-        let first = self.firsts[index].min(all.saturating_sub(visible_rows));
-        self.firsts[index] = first;
+        let first = self.scroll_offsets[index].min(all.saturating_sub(visible_rows));
+        self.scroll_offsets[index] = first;
         let mut title = Line::from(match visible_rows {
-            1.. if visible_rows < all => format!(" {}: {} to {} of {all} ", table.title, first + 1, first + visible_rows),
+            1.. if visible_rows < all => {
+                format!(" {}: {} to {} of {all} ", table.title, first + 1, first + visible_rows)
+            }
             _ => format!(" {}: {all} ", table.title),
         });
-        if index == self.chosen {
-            self.page = visible_rows.cast_signed();
+        if index == self.selected {
+            self.page_rows = visible_rows.cast_signed();
             title = title.reversed();
         }
         let width = |(at, name): (usize, &&str)| {
             let chars = table.rows.iter().map(|row| row[at].len()).fold(name.len(), usize::max);
             let chars = u16::try_from(chars).unwrap_or(u16::MAX);
-            if chars > FIGURE_CHARS_MAX { Constraint::Max(chars) } else { Constraint::Length(chars) }
+            if chars > NUMBER_CHARS_MAX { Constraint::Max(chars) } else { Constraint::Length(chars) }
         };
-        let rows = table.rows.iter().skip(first).take(visible_rows).map(|row| Row::new(row.iter().map(|text| cell(text))));
+        let rows =
+            table.rows.iter().skip(first).take(visible_rows).map(|row| Row::new(row.iter().map(|text| cell(text))));
         let drawn = table::Table::new(rows, table.columns.iter().enumerate().map(width))
             .header(Row::new(table.columns.iter().map(|name| name.to_uppercase())).bold())
             .column_spacing(2)
@@ -105,9 +108,9 @@ fn length(lines: usize) -> Constraint {
     Constraint::Length(u16::try_from(lines).unwrap_or(u16::MAX))
 }
 
-fn health(view: &Seen) -> Line<'_> {
+fn health(view: &View) -> Line<'_> {
     let status = &view.status;
-    let verdict = match (&view.trouble, status.healthy) {
+    let verdict = match (&view.refresh_error, status.healthy) {
         (Some(_), _) => "no response".red(),
         (None, true) => "healthy".green(),
         (None, false) => "not healthy".yellow(),
@@ -120,8 +123,8 @@ fn health(view: &Seen) -> Line<'_> {
 }
 
 /// Returns the refresh error if there is one, and the cluster's problems otherwise.
-fn notices(view: &Seen) -> Vec<Line<'_>> {
-    match &view.trouble {
+fn notices(view: &View) -> Vec<Line<'_>> {
+    match &view.refresh_error {
         Some(trouble) => vec![Line::from(format!("retrying: {}", cell(trouble))).red()],
         None => {
             let problems = view.status.problems.iter().chain(&view.call_notices);
@@ -139,7 +142,7 @@ mod tests {
     use super::*;
 
     /// A healthy cluster of one node with 30 topics.
-    fn seen/*=>test_view*/() -> Seen {
+    fn test_view() -> View {
         let table = |title, rows: usize| {
             let row = |at: usize| vec![format!("{title}-{at}"), format!("{at}.0/s")];
             Table { title, columns: &["name", "rate"], rows: (1..=rows).map(row).collect() }
@@ -154,11 +157,11 @@ mod tests {
             ..ClusterStatus::default()
         };
         let tables = [table("nodes", 1), table("topics", 30), table("groups", 0), table("services", 0)];
-        Seen { status, tables, call_notices: Vec::new(), trouble: None }
+        View { status, tables, call_notices: Vec::new(), refresh_error: None }
     }
 
     /// Draws a screen of this size and returns its lines, without the horizontal rules.
-    fn drawn(screen: &mut Screen, view: &Seen, (width, height): (u16, u16)) -> Vec<String> {
+    fn drawn(screen: &mut Screen, view: &View, (width, height): (u16, u16)) -> Vec<String> {
         let mut terminal = Terminal::new(TestBackend::new(width, height)).expect("it cannot fail");
         let buffer = terminal.draw(|frame| screen.draw(frame, view)).expect("it cannot fail").buffer;
         let line = |y| (0..width).map(|x| buffer[(x, y)].symbol()).collect::<String>();
@@ -183,13 +186,13 @@ mod tests {
             "services: 0",
             KEYS,
         ];
-        assert_eq!(drawn(&mut Screen::default(), &seen(), (80, 14)), lines);
+        assert_eq!(drawn(&mut Screen::default(), &test_view(), (80, 14)), lines);
     }
 
     #[test]
     fn selected_table_scrolls_within_bounds() {
         let mut screen = Screen::default();
-        let view = seen();
+        let view = test_view();
         for (key, first) in [
             (Key::Rows(1), 1),
             (Key::NextTable, 1),
@@ -210,12 +213,12 @@ mod tests {
 
     #[test]
     fn shows_problems_above_latest_tables() {
-        let mut view = seen();
+        let mut view = test_view();
         view.status.healthy = false;
         view.status.problems = vec!["n2 is down".into()];
         let lines = drawn(&mut Screen::default(), &view, (80, 24));
         assert!(lines[0].starts_with("not healthy") && lines[1] == "n2 is down", "{lines:?}");
-        view.trouble = Some("connection refused".into());
+        view.refresh_error = Some("connection refused".into());
         let lines = drawn(&mut Screen::default(), &view, (80, 24));
         assert!(lines[0].starts_with("no response"), "{lines:?}");
         assert_eq!([&lines[1], &lines[4]], ["retrying: connection refused", "nodes-1  1.0/s"]);
@@ -223,14 +226,14 @@ mod tests {
 
     #[test]
     fn control_characters_are_escaped() {
-        let mut view = seen();
+        let mut view = test_view();
         view.status.problems = vec!["a\x1b[2J\u{202e}b".into()];
         assert_eq!(drawn(&mut Screen::default(), &view, (80, 24))[1], r"a\u001b[2J\u202eb");
     }
 
     #[test]
     fn truncates_names_first_and_draws_at_any_size() {
-        let mut view = seen();
+        let mut view = test_view();
         view.tables[0].rows[0][0] = "n".repeat(128);
         assert_eq!(drawn(&mut Screen::default(), &view, (20, 14))[3], format!("{}  1.0/s", "n".repeat(13)));
         for size in [(0, 0), (1, 1), (3, 5), (80, 2)] {

@@ -9,26 +9,26 @@ use rustix::termios::{OptionalActions, Termios, tcgetattr, tcsetattr};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 
-use super::Seen;
+use super::View;
 use super::keys::{self, Key};
 use super::screen::Screen;
 use crate::failure::Failure;
-use crate::signals::Stops;
+use crate::signals::ShutdownSignals;
 
 /// Returns whether stdin and stdout are a terminal that supports full-screen output.
-pub(super) fn is_there/*=>is_available*/() -> bool {
+pub(super) fn is_available() -> bool {
     let is_dumb = std::env::var_os("TERM").is_some_and(|name| name == "dumb");
     io::stdout().is_terminal() && io::stdin().is_terminal() && !is_dumb
 }
 
 /// Draws each new view until the user quits, a signal arrives or the terminal is closed.
-pub(super) async fn show(mut view: watch::Receiver<Seen>) -> Result<(), Failure> {
-    let mut shutdown = Stops::of_dev()?;
+pub(super) async fn show(mut view: watch::Receiver<View>) -> Result<(), Failure> {
+    let mut shutdown = ShutdownSignals::for_interactive()?;
     let mut resized = signal(SignalKind::window_change())?;
-    let _guard = Taken::new()?;
+    let _guard = RawModeGuard::new()?;
     let mut terminal = Terminal::new(TermionBackend::new(BufWriter::new(io::stdout())))?;
     let mut screen = Screen::default();
-    let mut typed = typed();
+    let mut typed = key_presses();
     loop {
         terminal.draw(|frame| screen.draw(frame, &view.borrow_and_update()))?;
         tokio::select! {
@@ -45,7 +45,7 @@ pub(super) async fn show(mut view: watch::Receiver<Seen>) -> Result<(), Failure>
 
 /// Returns a channel of key presses. A read of stdin cannot be cancelled, so it runs on a thread that ends with the
 /// process.
-fn typed/*=>key_presses*/() -> mpsc::Receiver<Key> {
+fn key_presses() -> mpsc::Receiver<Key> {
     let (pressed, typed) = mpsc::channel(1);
     std::thread::spawn(move || {
         let mut bytes = [0; 4096];
@@ -59,17 +59,17 @@ fn typed/*=>key_presses*/() -> mpsc::Receiver<Key> {
 }
 
 /// Keeps the terminal in raw mode and on the alternate screen until dropped. Holds the settings to restore.
-struct Taken/*=>RawModeGuard*/(Termios);
+struct RawModeGuard(Termios);
 
-impl Taken {
-    fn new() -> io::Result<Taken> {
-        let guard = Taken(tcgetattr(io::stdin())?);
+impl RawModeGuard {
+    fn new() -> io::Result<RawModeGuard> {
+        let guard = RawModeGuard(tcgetattr(io::stdin())?);
         // Restore the terminal in the panic hook too: release builds abort without running destructors, and the panic
         // message must appear on the main screen.
         let before = guard.0.clone();
         let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
-            give_back(&before);
+            restore(&before);
             previous_hook(panic);
         }));
         let mut raw = guard.0.clone();
@@ -80,13 +80,13 @@ impl Taken {
     }
 }
 
-impl Drop for Taken {
+impl Drop for RawModeGuard {
     fn drop(&mut self) {
-        give_back(&self.0);
+        restore(&self.0);
     }
 }
 
-fn give_back/*=>restore*/(before: &Termios) {
+fn restore(before: &Termios) {
     // Ignore errors: these fail only if the terminal is gone.
     let _ = write!(io::stdout(), "{}{}", screen::ToMainScreen, cursor::Show);
     let _ = io::stdout().flush();

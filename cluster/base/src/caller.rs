@@ -9,7 +9,7 @@ use std::sync::{Arc, LazyLock};
 
 use weft_proto::internal::v1 as wire;
 
-use crate::connections::Via;
+use crate::connections::ConnectionHandle;
 use crate::ids::Millis;
 
 /// The principal of an unauthenticated caller.
@@ -24,7 +24,7 @@ pub const TRACESTATE_BYTES_MAX: usize = 1024;
 
 /// How a caller authenticated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Proof/*=>Credential*/ {
+pub enum Credential {
     /// The caller has not authenticated, or another node has authenticated it.
     #[default]
     None,
@@ -53,13 +53,13 @@ pub struct Caller {
     /// The authenticated name, or [`ANONYMOUS`].
     pub principal: Arc<str>,
     /// How the caller authenticated. Only its own node knows this; other nodes receive just the principal.
-    pub proof/*=>credential*/: Proof,
+    pub credential: Credential,
     /// The trace that the request is part of.
     pub trace: Trace,
     /// The client's address. It is not sent to other nodes.
     pub remote: Option<SocketAddr>,
     /// The client's connection to this node, for its namespace's quota.
-    pub via: Via,
+    pub via: ConnectionHandle,
 }
 
 impl Caller {
@@ -69,28 +69,28 @@ impl Caller {
         static PRINCIPAL: LazyLock<Arc<str>> = LazyLock::new(|| ANONYMOUS.into());
         Caller {
             principal: PRINCIPAL.clone(),
-            proof: Proof::None,
+            credential: Credential::None,
             trace: Trace::default(),
             remote: None,
-            via: Via::default(),
+            via: ConnectionHandle::default(),
         }
     }
 
     /// Returns the caller for a node that acts on its own behalf.
     pub fn node(name: &str) -> Caller {
-        Caller::proven(&format!("{NODE}{name}"), Proof::Node)
+        Caller::authenticated(&format!("{NODE}{name}"), Credential::Node)
     }
 
     /// Returns the caller under which a node publishes the replies of a topic's handlers. It has the roles that are
     /// granted to `handler:NAMESPACE/TOPIC`.
     pub fn handler(namespace: &str, topic: &str) -> Caller {
         // As with a certificate, the identity is vouched for and has no groups.
-        Caller::proven(&format!("{HANDLER}{namespace}/{topic}"), Proof::Certificate)
+        Caller::authenticated(&format!("{HANDLER}{namespace}/{topic}"), Credential::Certificate)
     }
 
     /// Returns an authenticated caller.
-    pub fn proven/*=>authenticated*/(principal: &str, credential: Proof) -> Caller {
-        Caller { principal: principal.into(), proof: credential, ..Caller::anonymous() }
+    pub fn authenticated(principal: &str, credential: Credential) -> Caller {
+        Caller { principal: principal.into(), credential, ..Caller::anonymous() }
     }
 
     /// Returns this caller with another trace context.
@@ -117,9 +117,9 @@ impl Caller {
     pub fn from_wire(caller: Option<wire::Caller>) -> Caller {
         let Some(wire::Caller { principal, traceparent, tracestate }) = caller else { return Caller::anonymous() };
         let anonymous = Caller::anonymous();
-        let proof = if principal.starts_with(NODE) { Proof::Node } else { Proof::None };
+        let credential = if principal.starts_with(NODE) { Credential::Node } else { Credential::None };
         let principal = if principal.is_empty() { anonymous.principal } else { principal.into() };
-        Caller { principal, proof, trace: Trace::received(&traceparent, &tracestate), ..anonymous }
+        Caller { principal, credential, trace: Trace::received(&traceparent, &tracestate), ..anonymous }
     }
 }
 

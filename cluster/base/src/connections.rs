@@ -34,8 +34,8 @@ pub struct Connection(Arc<Open>);
 
 impl Connection {
     /// Returns the handle that the connection's requests carry.
-    pub fn via(&self) -> Via {
-        Via(Arc::downgrade(&self.0))
+    pub fn via(&self) -> ConnectionHandle {
+        ConnectionHandle(Arc::downgrade(&self.0))
     }
 }
 
@@ -61,9 +61,9 @@ impl Drop for Open {
 /// A weak handle to a request's connection. Empty for a node's own requests, and after the connection is closed. Cheap
 /// to clone.
 #[derive(Clone, Debug, Default)]
-pub struct Via/*=>ConnectionHandle*/(Weak<Open>);
+pub struct ConnectionHandle(Weak<Open>);
 
-impl Via {
+impl ConnectionHandle {
     /// Whether there is a connection that counts for no namespace yet.
     pub fn is_new(&self) -> bool {
         self.0.upgrade().is_some_and(|open| open.namespace.get().is_none())
@@ -93,13 +93,13 @@ impl Via {
     }
 }
 
-impl PartialEq for Via {
-    fn eq(&self, other: &Via) -> bool {
+impl PartialEq for ConnectionHandle {
+    fn eq(&self, other: &ConnectionHandle) -> bool {
         self.0.ptr_eq(&other.0)
     }
 }
 
-impl Eq for Via {}
+impl Eq for ConnectionHandle {}
 
 #[cfg(test)]
 mod tests {
@@ -119,6 +119,9 @@ mod tests {
         assert!(second.via().count_for("shop", 1), "the first one has ended");
         drop((second, other));
         assert!(all.lock().is_empty());
-        assert!(!Via::default().is_new() && Via::default().count_for("shop", 0), "nodes have none");
+        assert!(
+            !ConnectionHandle::default().is_new() && ConnectionHandle::default().count_for("shop", 0),
+            "nodes have none"
+        );
     }
 }

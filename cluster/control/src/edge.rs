@@ -80,7 +80,7 @@ pub fn news(view: &ClusterView) -> WatchNews {
         down: member.state == MemberState::Down,
         left: member.state == MemberState::Left,
     };
-    let others = view.members.values().filter(|member| !view.registry.is_apart(member.id));
+    let others = view.members.values().filter(|member| !view.registry.is_outside_gossip(member.id));
     let owned =
         view.owners.iter().map(|(shard, owner)| Owned { shard: shard.0, epoch: owner.epoch.0, owner: owner.node.0 });
     let registry_leader = view.registry_leader.map_or(0, |leader| leader.0);
@@ -88,7 +88,7 @@ pub fn news(view: &ClusterView) -> WatchNews {
 }
 
 /// Extracts the members and the shard leaders from a `WatchNews`.
-pub fn told/*=>parse_news*/(news: WatchNews) -> (BTreeMap<NodeId, Member>, Vec<(ShardId, Owner)>) {
+pub fn parse_news(news: WatchNews) -> (BTreeMap<NodeId, Member>, Vec<(ShardId, Owner)>) {
     let member = |node: NodeNews| Member {
         id: NodeId(node.id),
         name: node.name,
@@ -112,11 +112,11 @@ pub fn told/*=>parse_news*/(news: WatchNews) -> (BTreeMap<NodeId, Member>, Vec<(
 
 /// Tracks since when edge nodes have been missing from the node that the registry lists for them.
 #[derive(Debug, Default)]
-pub struct Missed/*=>MissingEdges*/ {
+pub struct MissingEdges {
     since: BTreeMap<NodeId, Instant>,
 }
 
-impl Missed {
+impl MissingEdges {
     /// Returns the commands that report lost edge nodes. A node reports those that should follow it and are not among
     /// `followers` or are unusable. If it `leads` the registry, it also reports those whose followed node is gone.
     pub fn gone(

@@ -28,7 +28,8 @@ pub enum Step {
 pub fn step(registry: &State, record: &OutboxRecord) -> Step {
     let source = TopicId(record.topic);
     let group = GroupId(record.group);
-    let destination = record.place.map(|destination| TopicId(destination.topic)).filter(|topic| !registry.topic_gone(*topic));
+    let destination =
+        record.place.map(|destination| TopicId(destination.topic)).filter(|topic| !registry.topic_gone(*topic));
     let knows = |topic: TopicId| registry.topic_by_id(topic).is_some();
     let gone = registry.topic_gone(source) || registry.group_gone(group);
     match destination {

@@ -35,7 +35,7 @@ pub fn overloaded(limit: &str, max: u64) -> Error {
 
 /// Returns `DISK_FULL`: the owner, or a majority of the shard's replicas, has less than `storage.free_bytes_min` free.
 pub fn disk_full(view: &ClusterView, shard: ShardId) -> Error {
-    let full = view.replicas_of(shard).filter(|node| !view.has_room(*node));
+    let full = view.replicas_of(shard).filter(|node| !view.has_disk_space(*node));
     let mut nodes: Vec<String> = full.map(|node| view.name_of(node)).collect();
     if nodes.is_empty() {
         // The owner detects its own full disk before the cluster view shows it.

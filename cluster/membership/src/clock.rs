@@ -33,9 +33,9 @@ struct Reading {
 
 /// The result of comparing this node's clock with the voters' clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Judgement/*=>ClockCheck*/ {
+pub enum ClockCheck {
     /// The node's own clock is good, or there is no majority to compare it with.
-    Taken/*=>Accepted*/(Millis),
+    Accepted(Millis),
     /// The node's clock is far from the voters' median, which must be used instead.
     Refused {
         /// The voters' median.
@@ -45,7 +45,7 @@ pub enum Judgement/*=>ClockCheck*/ {
 
 impl Clocks {
     /// Records that a peer's wall clock shows `wall` at `now` on this node's monotonic clock.
-    pub fn heard/*=>record*/(&mut self, now: Duration, peer: NodeId, wall: Millis) {
+    pub fn record(&mut self, now: Duration, peer: NodeId, wall: Millis) {
         self.readings.retain(|_, reading| now < reading.at + READING_LIFETIME);
         self.readings.insert(peer, Reading { base_ms: wall.0.saturating_sub(millis(now)), at: now });
     }
@@ -71,7 +71,7 @@ impl Clocks {
         mine: Millis,
         voters: impl IntoIterator<Item = NodeId>,
         tolerance: Duration,
-    ) -> Judgement {
+    ) -> ClockCheck {
         let mut count = 0;
         let known: BTreeMap<NodeId, i64> = self.fresh(now).collect();
         let mut walls = Vec::new();
@@ -80,13 +80,13 @@ impl Clocks {
             walls.extend(if voter == me { Some(mine.0) } else { known.get(&voter).copied() });
         }
         if walls.len() * 2 <= count {
-            return Judgement::Taken(mine);
+            return ClockCheck::Accepted(mine);
         }
         walls.sort_unstable();
         let median = walls[(walls.len() - 1) / 2];
         match mine.0.abs_diff(median) <= tolerance.as_millis() as u64 {
-            true => Judgement::Taken(mine),
-            false => Judgement::Refused { median: Millis(median) },
+            true => ClockCheck::Accepted(mine),
+            false => ClockCheck::Refused { median: Millis(median) },
         }
     }
 
@@ -136,10 +136,10 @@ mod tests {
     }
 
     /// Checks a clock that shows `mine` ms after the start at 10 s, against readings from `peers` at 5 s.
-    fn judge(mine: i64, peers: &[(u64, i64)], voters: u64) -> Judgement {
+    fn judge(mine: i64, peers: &[(u64, i64)], voters: u64) -> ClockCheck {
         let mut clocks = Clocks::default();
         for (peer, ahead) in peers {
-            clocks.heard(at(5), NodeId(*peer), Millis(START_MS + 5_000 + ahead));
+            clocks.record(at(5), NodeId(*peer), Millis(START_MS + 5_000 + ahead));
         }
         let mine = Millis(START_MS + mine);
         clocks.judge(at(10), ME, mine, (1..=voters).map(NodeId), TOLERANCE)
@@ -147,9 +147,9 @@ mod tests {
 
     #[test]
     fn a_clock_far_from_the_median_is_refused() {
-        let taken = |ms| Judgement::Taken(Millis(START_MS + ms));
-        let refused = |ms| Judgement::Refused { median: Millis(START_MS + ms) };
-        let table: &[(&str, i64, &[(u64, i64)], u64, Judgement)] = &[
+        let taken = |ms| ClockCheck::Accepted(Millis(START_MS + ms));
+        let refused = |ms| ClockCheck::Refused { median: Millis(START_MS + ms) };
+        let table: &[(&str, i64, &[(u64, i64)], u64, ClockCheck)] = &[
             ("alone", 10_000 + YEAR_MS, &[], 1, taken(10_000 + YEAR_MS)),
             ("all agree", 10_200, &[(2, 0), (3, 400)], 3, taken(10_200)),
             ("near the tolerance", 69_000, &[(2, 0), (3, 0)], 3, taken(69_000)),
@@ -170,30 +170,30 @@ mod tests {
     #[test]
     fn readings_are_forgotten() {
         let mut clocks = Clocks::default();
-        clocks.heard(at(0), NodeId(2), Millis(START_MS));
-        clocks.heard(at(0), NodeId(3), Millis(START_MS));
+        clocks.record(at(0), NodeId(2), Millis(START_MS));
+        clocks.record(at(0), NodeId(3), Millis(START_MS));
         let ahead = Millis(START_MS + YEAR_MS);
         let judged = |clocks: &Clocks, now| clocks.judge(now, ME, ahead, (1..=3).map(NodeId), TOLERANCE);
-        assert_eq!(judged(&clocks, at(59)), Judgement::Refused { median: Millis(START_MS + 59_000) });
+        assert_eq!(judged(&clocks, at(59)), ClockCheck::Refused { median: Millis(START_MS + 59_000) });
         assert!(!clocks.agree(at(59), ahead, TOLERANCE));
-        assert_eq!(judged(&clocks, at(60)), Judgement::Taken(ahead));
+        assert_eq!(judged(&clocks, at(60)), ClockCheck::Accepted(ahead));
         assert!(clocks.agree(at(60), ahead, TOLERANCE));
-        clocks.heard(at(61), NodeId(2), Millis(START_MS + 61_000));
+        clocks.record(at(61), NodeId(2), Millis(START_MS + 61_000));
         assert_eq!(clocks.readings.len(), 1);
         clocks.forget(NodeId(2));
-        assert_eq!(judged(&clocks, at(61)), Judgement::Taken(ahead));
+        assert_eq!(judged(&clocks, at(61)), ClockCheck::Accepted(ahead));
     }
 
     #[test]
     fn extreme_peer_clocks_do_not_overflow() {
         let mut clocks = Clocks::default();
         for wall in [i64::MIN, i64::MAX] {
-            clocks.heard(at(1_000_000), NodeId(2), Millis(wall));
-            clocks.heard(at(1_000_000), NodeId(3), Millis(wall));
+            clocks.record(at(1_000_000), NodeId(2), Millis(wall));
+            clocks.record(at(1_000_000), NodeId(3), Millis(wall));
             let now = Millis(START_MS);
             assert!(matches!(
                 clocks.judge(at(1_000_001), ME, now, (1..=3).map(NodeId), TOLERANCE),
-                Judgement::Refused { .. }
+                ClockCheck::Refused { .. }
             ));
         }
     }

@@ -16,7 +16,7 @@ const TRIES_PER_CANDIDATE: u32 = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Survivor {
     /// Whether it knows that it is a voter. One that does not know yet grants its vote, but does not campaign.
-    pub may_stand/*=>may_campaign*/: bool,
+    pub may_campaign: bool,
     /// False if its node is shutting down, and would have to transfer leadership immediately.
     pub stays: bool,
     /// Its last entry.
@@ -36,7 +36,7 @@ pub fn candidate(survivors: &[Survivor], voters: &[BTreeSet<u64>], tries: u32) -
     let wins = |one: &&Survivor| {
         // A replica does not vote for a log that ends before its own.
         let grants = |replica| survivors.iter().any(|voter| voter.replica == replica && voter.last <= one.last);
-        one.may_stand && voters.iter().any(|set| set.contains(&one.replica)) && is_quorum(voters, grants)
+        one.may_campaign && voters.iter().any(|set| set.contains(&one.replica)) && is_quorum(voters, grants)
     };
     let mut order: Vec<&Survivor> = survivors.iter().filter(wins).collect();
     order.sort_unstable_by_key(|one| Reverse(*one));
@@ -52,7 +52,7 @@ mod tests {
 
     fn survivor(node: u64, last: Option<(u64, u64)>, stays: bool) -> Survivor {
         Survivor {
-            may_stand: true,
+            may_campaign: true,
             stays,
             last: last.map(|(term, index)| LogPosition { term, index }),
             replica: node,
@@ -80,7 +80,7 @@ mod tests {
     /// Replica 4 is replacing 3, which is down. Leader 1 has not yet replicated the joint membership.
     #[test]
     fn replicas_that_know_other_voters_agree_on_the_one_who_can_win() {
-        let learner = Survivor { may_stand: false, ..survivor(4, Some((2, 8)), true) };
+        let learner = Survivor { may_campaign: false, ..survivor(4, Some((2, 8)), true) };
         let all = [survivor(1, Some((2, 9)), true), survivor(2, Some((2, 8)), true), learner];
         let old = [[1, 2, 3].into()];
         let joint = [[1, 2, 3].into(), [1, 2, 4].into()];
@@ -92,7 +92,8 @@ mod tests {
 
     #[test]
     fn a_voter_that_does_not_know_it_yet_is_counted_but_does_not_stand() {
-        let all = [survivor(1, Some((1, 1)), false), Survivor { may_stand: false, ..survivor(2, Some((1, 1)), true) }];
+        let all =
+            [survivor(1, Some((1, 1)), false), Survivor { may_campaign: false, ..survivor(2, Some((1, 1)), true) }];
         assert_eq!(turns(&all, &[[1, 2, 3].into()]), [1, 1, 1]);
     }
 

@@ -68,7 +68,7 @@ pub enum Input {
     /// immediately.
     Death,
     /// A poll for the survivors' log positions has completed.
-    Asked/*=>Polled*/ {
+    Polled {
         group: RaftGroup,
         /// The leaderless replicas that responded, including this node's.
         survivors: Vec<Survivor>,
@@ -112,7 +112,7 @@ impl Elections {
                 self.orphans = groups.into_iter().map(orphan).collect();
             }
             Input::Death => self.orphans.values_mut().for_each(|orphan| *orphan = Orphan { tries: 0, due: now }),
-            Input::Asked { group, survivors, voters, took, roll } => {
+            Input::Polled { group, survivors, voters, took, roll } => {
                 let Some(orphan) = self.orphans.get_mut(&group) else { return };
                 if candidate(&survivors, &voters, orphan.tries) == Some(self.me) {
                     effects.push(group);

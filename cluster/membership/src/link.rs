@@ -34,11 +34,11 @@ pub enum Verdict {
 
 impl Verdict {
     /// Returns a peer's status after its only link has closed. `dead` is whether it was already declared dead.
-    pub fn after(end: End, dead: bool) -> Verdict {
+    pub fn after(end: LinkEnd, dead: bool) -> Verdict {
         match end {
-            End::Stopped | End::Reset => Verdict::Dead,
-            End::Lost if dead => Verdict::Dead,
-            End::Lost => Verdict::Suspect,
+            LinkEnd::Stopped | LinkEnd::Reset => Verdict::Dead,
+            LinkEnd::Lost if dead => Verdict::Dead,
+            LinkEnd::Lost => Verdict::Suspect,
         }
     }
 
@@ -50,7 +50,7 @@ impl Verdict {
 
 /// How a link was closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End/*=>LinkEnd*/ {
+pub enum LinkEnd {
     /// The peer announced its shutdown.
     Stopped,
     /// A stateless reset. It needs the secret in the peer's data directory, so it proves that a later process is
@@ -64,7 +64,7 @@ pub enum End/*=>LinkEnd*/ {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Input {
     /// The periodic check, at the deadline or earlier.
-    Look/*=>Check*/(Sight),
+    Check(LinkSample),
     /// The peer may be dead: another node declared it so, or its TCP liveness connection closed. Follow with `Check`
     /// immediately.
     Probe,
@@ -74,7 +74,7 @@ pub enum Input {
 
 /// A link's counters and state at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sight/*=>LinkSample*/ {
+pub struct LinkSample {
     /// Datagrams received so far.
     pub datagrams: u64,
     /// The measured round-trip time.
@@ -99,12 +99,12 @@ pub enum Effect {
     /// Stop using the link for new traffic, at both ends.
     Retire,
     /// Close the link.
-    Close(Because),
+    Close(CloseReason),
 }
 
 /// Why a link is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Because/*=>CloseReason*/ {
+pub enum CloseReason {
     /// No ping of a probe was answered.
     Dead,
     /// The link is retired and idle.
@@ -123,9 +123,9 @@ pub struct Liveness {
     calm_pace: u32,
     /// The factor in effect at the last check.
     pace: u32,
-    heard_at/*=>received_at*/: Instant,
+    received_at: Instant,
     pinged_at: Instant,
-    looked_at/*=>checked_at*/: Instant,
+    checked_at: Instant,
     datagrams: u64,
     suspect: bool,
     retired: bool,
@@ -154,9 +154,9 @@ impl Liveness {
             unused_after: None,
             calm_pace: 1,
             pace: 1,
-            heard_at: now,
+            received_at: now,
             pinged_at: now,
-            looked_at: now,
+            checked_at: now,
             datagrams: 0,
             suspect: false,
             retired,
@@ -176,7 +176,7 @@ impl Liveness {
     /// Processes one input and appends the resulting actions to `effects`.
     pub fn handle(&mut self, now: Instant, input: Input, effects: &mut Vec<Effect>) {
         match input {
-            Input::Look(sample) => self.look(now, sample, effects),
+            Input::Check(sample) => self.check(now, sample, effects),
             Input::Probe => self.begin_probe(now),
             Input::Answered(number) => self.probe = self.probe.take().filter(|probe| probe.number != number),
         }
@@ -184,7 +184,7 @@ impl Liveness {
 
     /// Returns the time by which `Input::Check` is needed.
     pub fn next_deadline(&self) -> Instant {
-        let turn = self.looked_at + self.turn * self.pace;
+        let turn = self.checked_at + self.turn * self.pace;
         self.probe.as_ref().map_or(turn, |probe| probe.next_at.min(turn))
     }
 
@@ -196,23 +196,23 @@ impl Liveness {
         }
     }
 
-    fn look/*=>check*/(&mut self, now: Instant, sample: Sight, effects: &mut Vec<Effect>) {
-        if now > self.looked_at + self.turn * self.pace * STALL_TURNS {
+    fn check(&mut self, now: Instant, sample: LinkSample, effects: &mut Vec<Effect>) {
+        if now > self.checked_at + self.turn * self.pace * STALL_TURNS {
             // This node has stalled, and the peer's packets may not have been read yet.
-            self.heard_at = now;
+            self.received_at = now;
             if let Some(probe) = &mut self.probe {
                 (probe.sent, probe.next_at) = (0, now);
             }
         }
-        self.looked_at = now;
+        self.checked_at = now;
         let pace = if sample.calm && !sample.retired { self.calm_pace } else { 1 };
         if std::mem::replace(&mut self.pace, pace) > pace {
             // The timeouts become shorter, so the earlier silence must not count against them.
-            self.heard_at = now;
+            self.received_at = now;
         }
         let set = |verdict: Verdict| (!sample.retired).then_some(Effect::SetVerdict(verdict));
         if sample.datagrams != self.datagrams {
-            (self.datagrams, self.heard_at) = (sample.datagrams, now);
+            (self.datagrams, self.received_at) = (sample.datagrams, now);
             if std::mem::take(&mut self.suspect) | std::mem::take(&mut self.news) {
                 effects.extend(set(Verdict::Up));
             }
@@ -221,12 +221,12 @@ impl Liveness {
             Some(Ping::Next(number)) => effects.push(Effect::Probe(number)),
             Some(Ping::Over) => {
                 effects.extend(set(Verdict::Dead));
-                effects.push(Effect::Close(Because::Dead));
+                effects.push(Effect::Close(CloseReason::Dead));
             }
             None => {}
         }
         let early = self.turn / EARLY_PART;
-        let silence = now - self.heard_at + early;
+        let silence = now - self.received_at + early;
         if silence >= self.suspect_after * pace && !self.suspect {
             self.suspect = true;
             effects.extend(set(Verdict::Suspect));
@@ -251,7 +251,7 @@ impl Liveness {
         Some(Ping::Next(probe.number))
     }
 
-    fn retire(&mut self, now: Instant, sample: Sight, effects: &mut Vec<Effect>) {
+    fn retire(&mut self, now: Instant, sample: LinkSample, effects: &mut Vec<Effect>) {
         // A link is reactivated after another has closed, possibly as dead. Any datagram on this one then disproves
         // that.
         let was_retired = std::mem::replace(&mut self.retired, sample.retired);
@@ -263,7 +263,7 @@ impl Liveness {
         if let Some(after) = after.filter(|_| sample.idle)
             && now - *self.idle_since.get_or_insert(now) >= after
         {
-            effects.push(if sample.retired { Effect::Close(Because::Retired) } else { Effect::Retire });
+            effects.push(if sample.retired { Effect::Close(CloseReason::Retired) } else { Effect::Retire });
         }
     }
 }
@@ -288,10 +288,10 @@ mod tests {
         See(u64),
         /// A check of a retired link, and whether it is idle.
         Retired(u64, bool),
-        Doubted/*=>ProbeRequested*/,
+        ProbeRequested,
         Answered(u64),
     }
-    use Event::{Answered, Doubted, Retired, See};
+    use Event::{Answered, ProbeRequested, Retired, See};
 
     /// Runs a table of times in milliseconds, inputs and expected effects.
     fn play(case: &str, table: &[(u64, Event, &[Effect])]) {
@@ -299,12 +299,12 @@ mod tests {
         let mut liveness = Liveness::new(start, Duration::from_millis(200), Duration::from_millis(600), false);
         for (ms, event, expected) in table {
             let look = |datagrams: u64, retired, idle| {
-                Input::Look(Sight { datagrams, rtt: Duration::from_millis(1), retired, idle, calm: idle })
+                Input::Check(LinkSample { datagrams, rtt: Duration::from_millis(1), retired, idle, calm: idle })
             };
             let input = match event {
                 See(datagrams) => look(*datagrams, false, true),
                 Retired(datagrams, idle) => look(*datagrams, true, *idle),
-                Doubted => Input::Probe,
+                ProbeRequested => Input::Probe,
                 Answered(number) => Input::Answered(*number),
             };
             let mut effects = Vec::new();
@@ -345,22 +345,22 @@ mod tests {
             "a probe without answer is death in 60 ms, even if other datagrams arrive",
             &[
                 (100, See(1), &[]),
-                (110, Doubted, &[]),
+                (110, ProbeRequested, &[]),
                 (110, See(1), &[Probe(1)]),
                 (130, See(2), &[Probe(1)]),
                 (150, See(2), &[Probe(1)]),
                 (160, See(2), &[]),
-                (170, See(2), &[SetVerdict(Dead), Close(Because::Dead)]),
+                (170, See(2), &[SetVerdict(Dead), Close(CloseReason::Dead)]),
             ],
         );
         play(
             "an answer ends a probe, and a late one does not end the next",
             &[
-                (0, Doubted, &[]),
+                (0, ProbeRequested, &[]),
                 (0, See(1), &[Probe(1)]),
                 (1, Answered(1), &[]),
                 (100, See(2), &[]),
-                (100, Doubted, &[]),
+                (100, ProbeRequested, &[]),
                 (100, Answered(1), &[]),
                 (101, See(3), &[Probe(2)]),
             ],
@@ -368,7 +368,7 @@ mod tests {
         play(
             "a stall of this node is not held against the peer",
             &[
-                (0, Doubted, &[]),
+                (0, ProbeRequested, &[]),
                 (0, See(1), &[Probe(1)]),
                 (20, See(1), &[Probe(1)]),
                 (40, See(1), &[Probe(1)]),
@@ -387,11 +387,11 @@ mod tests {
                 (300, Retired(1, false), &[Ping]),
                 (500, Retired(1, false), &[Ping]),
                 (700, Retired(1, false), &[Ping]),
-                (700, Doubted, &[]),
+                (700, ProbeRequested, &[]),
                 (700, Retired(1, false), &[Probe(1)]),
                 (720, Retired(1, false), &[Probe(1)]),
                 (740, Retired(1, false), &[Probe(1)]),
-                (760, Retired(1, false), &[Close(Because::Dead)]),
+                (760, Retired(1, false), &[Close(CloseReason::Dead)]),
             ],
         );
         play(
@@ -405,7 +405,7 @@ mod tests {
                 (1_000, Retired(6, true), &[]),
                 (1_200, Retired(7, true), &[]),
                 (1_399, Retired(8, true), &[]),
-                (1_400, Retired(9, true), &[Close(Because::Retired)]),
+                (1_400, Retired(9, true), &[Close(CloseReason::Retired)]),
             ],
         );
         play(
@@ -434,11 +434,11 @@ mod tests {
         assert_eq!(liveness.next_deadline(), start + ms(100));
         liveness.handle(start + ms(50), Input::Probe, &mut Vec::new());
         assert_eq!(liveness.next_deadline(), start + ms(50));
-        let sight = Sight { datagrams: 1, rtt: ms(30), retired: false, idle: true, calm: true };
+        let sight = LinkSample { datagrams: 1, rtt: ms(30), retired: false, idle: true, calm: true };
         let mut waits = Vec::new();
         for _ in 0..4 {
             let now = liveness.next_deadline();
-            liveness.handle(now, Input::Look(sight), &mut Vec::new());
+            liveness.handle(now, Input::Check(sight), &mut Vec::new());
             waits.push((liveness.next_deadline() - now).as_millis());
         }
         assert_eq!(waits, [20, 20, 60, 100], "the last ping gets two round trips");
@@ -455,9 +455,9 @@ mod tests {
             let mut others = Vec::new();
             while liveness.next_deadline() <= start + ms(until) {
                 let now = liveness.next_deadline();
-                let sight = Sight { datagrams: 0, rtt: ms(1), retired, idle, calm };
+                let sight = LinkSample { datagrams: 0, rtt: ms(1), retired, idle, calm };
                 let mut effects = Vec::new();
-                liveness.handle(now, Input::Look(sight), &mut effects);
+                liveness.handle(now, Input::Check(sight), &mut effects);
                 for effect in effects {
                     match effect {
                         Ping => pings += 1,
@@ -471,16 +471,20 @@ mod tests {
         // The shorter timeouts count from 3,100 ms.
         assert_eq!(watch(3_700, false, false, false), (3, vec![(3_700, SetVerdict(Suspect))]), "requests wait");
         assert_eq!(watch(9_800, false, true, true).1, [(9_800, Effect::Retire)], "nothing runs on it");
-        assert_eq!(watch(11_300, true, true, true).1, [(11_300, Close(Because::Retired))], "out of use for a second");
+        assert_eq!(
+            watch(11_300, true, true, true).1,
+            [(11_300, Close(CloseReason::Retired))],
+            "out of use for a second"
+        );
     }
 
     #[test]
     fn only_certain_evidence_declares_a_peer_dead() {
         for (end, dead, expected) in [
-            (End::Stopped, false, Dead),
-            (End::Reset, false, Dead),
-            (End::Lost, false, Suspect),
-            (End::Lost, true, Dead),
+            (LinkEnd::Stopped, false, Dead),
+            (LinkEnd::Reset, false, Dead),
+            (LinkEnd::Lost, false, Suspect),
+            (LinkEnd::Lost, true, Dead),
         ] {
             assert_eq!(Verdict::after(end, dead), expected, "{end:?}, {dead}");
         }

@@ -111,7 +111,7 @@ pub fn config(timing: &Timing) -> Config {
 
 /// A node's status according to SWIM.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Standing/*=>GossipStatus*/ {
+pub struct GossipStatus {
     /// The newest identity known.
     pub identity: Identity,
     /// Suspected members count as up, because they can still refute the suspicion.
@@ -120,11 +120,11 @@ pub struct Standing/*=>GossipStatus*/ {
 
 /// Returns one status per node. A node that has moved may also be known at its old address. Its newest identity counts,
 /// and among equals the one that is up.
-pub fn standings/*=>statuses*/<'a>(known: impl Iterator<Item = &'a foca::Member<Identity>>) -> BTreeMap<NodeId, Standing> {
-    let mut newest: BTreeMap<NodeId, Standing> = BTreeMap::new();
+pub fn statuses<'a>(known: impl Iterator<Item = &'a foca::Member<Identity>>) -> BTreeMap<NodeId, GossipStatus> {
+    let mut newest: BTreeMap<NodeId, GossipStatus> = BTreeMap::new();
     for member in known.filter(|member| member.id().node != NodeId(0)) {
-        let found = Standing { identity: member.id().clone(), up: member.state() != State::Down };
-        let rank = |standing: &Standing| (standing.identity.age(), standing.up, standing.identity.address);
+        let found = GossipStatus { identity: member.id().clone(), up: member.state() != State::Down };
+        let rank = |standing: &GossipStatus| (standing.identity.age(), standing.up, standing.identity.address);
         match newest.get_mut(&found.identity.node) {
             Some(have) if rank(have) >= rank(&found) => {}
             Some(have) => *have = found,
@@ -177,15 +177,15 @@ mod tests {
     #[test]
     fn a_node_that_moved_is_listed_once() {
         let known = [Member::down(identity(1, 1, 1, 0)), Member::alive(identity(1, 2, 2, 0))];
-        let standings = standings(known.iter());
+        let standings = statuses(known.iter());
         assert_eq!(standings.len(), 1);
-        assert_eq!(standings[&NodeId(1)], Standing { identity: identity(1, 2, 2, 0), up: true });
+        assert_eq!(standings[&NodeId(1)], GossipStatus { identity: identity(1, 2, 2, 0), up: true });
     }
 
     #[test]
     fn the_newest_counts_even_if_it_is_down() {
         let known = [Member::alive(identity(1, 1, 1, 0)), Member::down(identity(1, 2, 2, 0))];
-        assert!(!standings(known.iter())[&NodeId(1)].up);
-        assert!(standings([Member::alive(Identity::seed(([127, 0, 0, 1], 1).into()))].iter()).is_empty());
+        assert!(!statuses(known.iter())[&NodeId(1)].up);
+        assert!(statuses([Member::alive(Identity::seed(([127, 0, 0, 1], 1).into()))].iter()).is_empty());
     }
 }

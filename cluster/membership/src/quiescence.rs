@@ -18,7 +18,7 @@ use weft_cluster_base::ids::{Epoch, LogPosition};
 #[derive(Debug)]
 pub struct Quiescence {
     lease: Duration,
-    asleep/*=>quiescent*/: bool,
+    quiescent: bool,
     /// At the leader, where all logs ended at the last check, if the group has been idle since.
     level: Option<LogPosition>,
     /// The epoch and the expiry of the leader's lease.
@@ -29,7 +29,7 @@ pub struct Quiescence {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// The leader, and all replicas have its whole log, which ends here.
-    Level/*=>CaughtUp*/(LogPosition),
+    CaughtUp(LogPosition),
     /// The leader, and some replica is behind.
     Leader,
     /// Not the leader in this epoch.
@@ -39,12 +39,12 @@ pub enum Role {
 impl Quiescence {
     /// Creates the state of an active replica. `lease` is how long a leader's request is valid.
     pub fn new(lease: Duration) -> Quiescence {
-        Quiescence { lease, asleep: false, level: None, led: None }
+        Quiescence { lease, quiescent: false, level: None, led: None }
     }
 
     /// Whether the replica's timers are off.
-    pub fn is_asleep/*=>is_quiescent*/(&self) -> bool {
-        self.asleep
+    pub fn is_quiescent(&self) -> bool {
+        self.quiescent
     }
 
     /// Whether the leader of `epoch` holds a valid lease, so that no other candidate gets a vote.
@@ -53,18 +53,18 @@ impl Quiescence {
     }
 
     /// Records activity in the group, which ends quiescence.
-    pub fn stir/*=>wake*/(&mut self) {
-        (self.asleep, self.level) = (false, None);
+    pub fn wake(&mut self) {
+        (self.quiescent, self.level) = (false, None);
     }
 
     /// Runs the periodic check. Returns the end of the log if the followers should be requested to become quiescent
     /// there.
-    pub fn look/*=>check*/(&mut self, now: Instant, role: Role) -> Option<LogPosition> {
+    pub fn check(&mut self, now: Instant, role: Role) -> Option<LogPosition> {
         match role {
-            Role::Level(end) if self.level == Some(end) => return Some(end),
-            Role::Level(end) => (self.asleep, self.level) = (false, Some(end)),
+            Role::CaughtUp(end) if self.level == Some(end) => return Some(end),
+            Role::CaughtUp(end) => (self.quiescent, self.level) = (false, Some(end)),
             Role::Follower(epoch) if self.is_led(now, epoch) => {}
-            Role::Leader | Role::Follower(_) => self.stir(),
+            Role::Leader | Role::Follower(_) => self.wake(),
         }
         None
     }
@@ -73,13 +73,13 @@ impl Quiescence {
     /// effect if there has been activity since.
     pub fn agreed(&mut self, requested_at: Instant, end: LogPosition) {
         if self.level == Some(end) {
-            self.sleep(requested_at, end);
+            self.quiesce(requested_at, end);
         }
     }
 
     /// Makes the replica quiescent. It must have the leader's whole log, which ends at `end`.
-    pub fn sleep/*=>quiesce*/(&mut self, now: Instant, end: LogPosition) {
-        (self.asleep, self.led) = (true, Some((Epoch(end.term), now + self.lease)));
+    pub fn quiesce(&mut self, now: Instant, end: LogPosition) {
+        (self.quiescent, self.led) = (true, Some((Epoch(end.term), now + self.lease)));
     }
 }
 
@@ -93,11 +93,11 @@ mod tests {
     const END: LogPosition = LogPosition { term: 3, index: 7 };
     const LATER: LogPosition = LogPosition { term: 3, index: 8 };
 
-    fn sleeping_leader/*=>quiescent_leader*/(now: Instant) -> Quiescence {
+    fn quiescent_leader(now: Instant) -> Quiescence {
         let mut leader = Quiescence::new(LEASE);
-        assert_eq!(leader.look(now, Role::Level(END)), None, "it may have been written a moment ago");
-        assert_eq!(leader.look(now, Role::Level(END)), Some(END));
-        assert!(!leader.is_asleep(), "no follower has agreed yet");
+        assert_eq!(leader.check(now, Role::CaughtUp(END)), None, "it may have been written a moment ago");
+        assert_eq!(leader.check(now, Role::CaughtUp(END)), Some(END));
+        assert!(!leader.is_quiescent(), "no follower has agreed yet");
         leader.agreed(now, END);
         leader
     }
@@ -106,24 +106,24 @@ mod tests {
     fn a_leader_stays_quiescent_while_all_logs_match() {
         let now = testing::origin();
         for (role, request, quiescent) in [
-            (Role::Level(END), Some(END), true),
-            (Role::Level(LATER), None, false),
+            (Role::CaughtUp(END), Some(END), true),
+            (Role::CaughtUp(LATER), None, false),
             (Role::Leader, None, false),
             (Role::Follower(Epoch(4)), None, false),
         ] {
-            let mut leader = sleeping_leader(now);
-            assert_eq!((leader.look(now, role), leader.is_asleep()), (request, quiescent), "{role:?}");
+            let mut leader = quiescent_leader(now);
+            assert_eq!((leader.check(now, role), leader.is_quiescent()), (request, quiescent), "{role:?}");
         }
     }
 
     #[test]
     fn activity_during_a_request_keeps_the_leader_active() {
         let now = testing::origin();
-        let mut leader = sleeping_leader(now);
-        assert_eq!(leader.look(now, Role::Level(END)), Some(END));
-        leader.stir();
+        let mut leader = quiescent_leader(now);
+        assert_eq!(leader.check(now, Role::CaughtUp(END)), Some(END));
+        leader.wake();
         leader.agreed(now, END);
-        assert!(!leader.is_asleep());
+        assert!(!leader.is_quiescent());
         assert!(leader.is_led(now, Epoch(3)), "its heartbeats have not been answered yet");
     }
 
@@ -133,10 +133,10 @@ mod tests {
         for (after, epoch, quiescent) in [(LEASE / 2, 3, true), (LEASE, 3, false), (Duration::ZERO, 4, false)] {
             let mut follower = Quiescence::new(LEASE);
             let now = began + after;
-            follower.sleep(began, END);
-            assert_eq!(follower.look(now, Role::Follower(Epoch(epoch))), None);
+            follower.quiesce(began, END);
+            assert_eq!(follower.check(now, Role::Follower(Epoch(epoch))), None);
             assert_eq!(
-                (follower.is_asleep(), follower.is_led(now, Epoch(epoch))),
+                (follower.is_quiescent(), follower.is_led(now, Epoch(epoch))),
                 (quiescent, quiescent),
                 "{after:?}, {epoch}"
             );

@@ -25,20 +25,20 @@ pub struct Survivor {
 
 /// How a group with surviving replicas recovers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fate/*=>GroupRecovery*/ {
+pub enum GroupRecovery {
     /// A quorum of these voters has survived, so the group loses nothing.
-    GoesOn/*=>Intact*/(BTreeMap<u64, NodeId>),
+    Intact(BTreeMap<u64, NodeId>),
     /// This replica continues alone, with its whole log. Entries that only other replicas had are lost, even if they
     /// were committed.
     Alone(u64, NodeId),
 }
 
-impl Fate {
+impl GroupRecovery {
     /// Returns the group's replicas after recovery, including voters that have not survived.
     pub fn replicas(&self) -> BTreeMap<u64, NodeId> {
         match self {
-            Fate::GoesOn(voters) => voters.clone(),
-            Fate::Alone(replica, node) => BTreeMap::from([(*replica, *node)]),
+            GroupRecovery::Intact(voters) => voters.clone(),
+            GroupRecovery::Alone(replica, node) => BTreeMap::from([(*replica, *node)]),
         }
     }
 
@@ -52,23 +52,23 @@ impl Fate {
 /// every node.
 ///
 /// The registry always continues with one replica, because a single log must record the recovery.
-pub fn fates/*=>plan_groups*/(survivors: &[Survivor]) -> BTreeMap<RaftGroup, Fate> {
+pub fn plan_groups(survivors: &[Survivor]) -> BTreeMap<RaftGroup, GroupRecovery> {
     let mut groups: BTreeMap<RaftGroup, Vec<&Survivor>> = BTreeMap::new();
     survivors.iter().for_each(|survivor| groups.entry(survivor.group).or_default().push(survivor));
-    groups.into_iter().filter_map(|(group, left)| Some((group, fate(group, &left)?))).collect()
+    groups.into_iter().filter_map(|(group, left)| Some((group, plan_group(group, &left)?))).collect()
 }
 
-fn fate/*=>plan_group*/(group: RaftGroup, left: &[&Survivor]) -> Option<Fate> {
+fn plan_group(group: RaftGroup, left: &[&Survivor]) -> Option<GroupRecovery> {
     let newest = &left.iter().max_by_key(|survivor| (survivor.last, survivor.replica))?.members;
     let is_left = |replica| left.iter().any(|survivor| survivor.replica == replica);
     if group != RaftGroup::REGISTRY && is_quorum(&newest.voters, is_left) {
         let node = |replica: &u64| Some((*replica, *newest.replicas.get(replica)?));
-        return Some(Fate::GoesOn(newest.voters.last()?.iter().filter_map(node).collect()));
+        return Some(GroupRecovery::Intact(newest.voters.last()?.iter().filter_map(node).collect()));
     }
     // Prefer a voter, but a learner is better than no replica.
     let votes = |replica: u64| newest.voters.iter().any(|set| set.contains(&replica));
     let best = left.iter().max_by_key(|survivor| (votes(survivor.replica), survivor.last, survivor.replica))?;
-    Some(Fate::Alone(best.replica, best.node))
+    Some(GroupRecovery::Alone(best.replica, best.node))
 }
 
 /// Returns the cluster's ID after recovery. It differs from the old one, so that abandoned nodes cannot rejoin, and is
@@ -102,8 +102,8 @@ mod tests {
     #[test]
     fn a_group_keeps_its_quorum_or_continues_with_the_newest_log() {
         let three: &[&[u64]] = &[&[1, 2, 3]];
-        let goes_on = |voters: &[u64]| Fate::GoesOn(voters.iter().map(|id| (*id, NodeId(id + 100))).collect());
-        let alone = |replica| Fate::Alone(replica, NodeId(replica + 100));
+        let goes_on = |voters: &[u64]| GroupRecovery::Intact(voters.iter().map(|id| (*id, NodeId(id + 100))).collect());
+        let alone = |replica| GroupRecovery::Alone(replica, NodeId(replica + 100));
         let cases = [
             ("one of three", vec![survivor(1, 2, (3, 9), three)], alone(2)),
             ("two of three", vec![survivor(1, 2, (3, 9), three), survivor(1, 1, (3, 7), three)], goes_on(&[1, 2, 3])),
@@ -135,10 +135,10 @@ mod tests {
         ];
         for (case, mut left, expected) in cases {
             let group = left[0].group;
-            assert_eq!(fates(&left).remove(&group), Some(expected.clone()), "{case}");
+            assert_eq!(plan_groups(&left).remove(&group), Some(expected.clone()), "{case}");
             left.reverse();
-            assert_eq!(fates(&left).remove(&group), Some(expected), "{case}, in reverse order");
+            assert_eq!(plan_groups(&left).remove(&group), Some(expected), "{case}, in reverse order");
         }
-        assert!(fates(&[]).is_empty());
+        assert!(plan_groups(&[]).is_empty());
     }
 }

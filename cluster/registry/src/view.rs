@@ -148,13 +148,13 @@ impl ClusterView {
     }
 
     /// Whether a node has disk space for more events, as far as is known.
-    pub fn has_room/*=>has_disk_space*/(&self, node: NodeId) -> bool {
+    pub fn has_disk_space(&self, node: NodeId) -> bool {
         !self.members.get(&node).is_some_and(|member| member.disk_full)
     }
 
     /// Whether a majority of a shard's replicas have disk space for more events. True before the shard is planned.
-    pub fn majority_has_room/*=>majority_has_disk_space*/(&self, shard: ShardId) -> bool {
-        let full = self.replicas_of(shard).filter(|node| !self.has_room(*node)).count();
+    pub fn majority_has_disk_space(&self, shard: ShardId) -> bool {
+        let full = self.replicas_of(shard).filter(|node| !self.has_disk_space(*node)).count();
         full == 0 || full * 2 < self.replicas_of(shard).count()
     }
 
@@ -167,7 +167,7 @@ impl ClusterView {
     /// The nodes that are assigned a replica of the registry, by ID. Unlike `State::registry_voters`, this includes
     /// those that do not vote yet.
     pub fn registry_voters(&self) -> impl Iterator<Item = NodeId> {
-        self.registry.registry_seats().map(|(node, _)| node)
+        self.registry.registry_members().map(|(node, _)| node)
     }
 
     /// The leader of a shard, unless it is unknown or not usable.
@@ -188,8 +188,8 @@ impl ClusterView {
 
     /// The node on which a failed replica of the shard is being rebuilt. It does not count towards a quorum until that
     /// is complete.
-    pub fn refilled/*=>rebuilding_node*/(&self, shard: ShardId) -> Option<NodeId> {
-        crate::registry::refilled(self.registry.shard(shard)?)
+    pub fn rebuilding_node(&self, shard: ShardId) -> Option<NodeId> {
+        crate::registry::rebuilding_node(self.registry.shard(shard)?)
     }
 
     /// The name of a node, or its id in hex if it has none here.
@@ -303,10 +303,10 @@ mod tests {
             ..Default::default()
         };
         view.registry = Arc::new(State::from_proto(record).expect("a good state"));
-        assert!(view.has_room(NodeId(2)) && !view.has_room(NodeId(3)));
-        assert!(view.majority_has_room(ShardId(0)) && view.majority_has_room(ShardId(9)));
+        assert!(view.has_disk_space(NodeId(2)) && !view.has_disk_space(NodeId(3)));
+        assert!(view.majority_has_disk_space(ShardId(0)) && view.majority_has_disk_space(ShardId(9)));
         view.members.get_mut(&NodeId(2)).expect("it is there").disk_full = true;
-        assert!(!view.majority_has_room(ShardId(0)));
+        assert!(!view.majority_has_disk_space(ShardId(0)));
     }
 
     #[test]

@@ -25,7 +25,7 @@ pub struct Limits {
 
 /// A connection's counters at one moment.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Seen/*=>ConnectionSample*/ {
+pub struct ConnectionSample {
     /// Bytes read from the client so far.
     pub read_bytes: u64,
     /// Bytes that the operating system has accepted so far.
@@ -40,7 +40,7 @@ pub struct Seen/*=>ConnectionSample*/ {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// No action is needed.
-    Well/*=>Healthy*/,
+    Healthy,
     /// Ping the client.
     Ping,
     /// The idle timeout has passed: close the connection gracefully.
@@ -58,8 +58,8 @@ pub struct ConnectionHealth {
     keepalive_timeout: Duration,
     idle_timeout: Duration,
     write_timeout: Duration,
-    last: Seen,
-    heard_at/*=>received_at*/: Instant,
+    last: ConnectionSample,
+    received_at: Instant,
     busy_at: Instant,
     pinged_at: Option<Instant>,
     stalled_at: Option<Instant>,
@@ -75,8 +75,8 @@ impl ConnectionHealth {
             keepalive_timeout: config.keepalive_timeout,
             idle_timeout: config.idle_timeout,
             write_timeout: config.write_timeout,
-            last: Seen::default(),
-            heard_at: now,
+            last: ConnectionSample::default(),
+            received_at: now,
             busy_at: now,
             pinged_at: None,
             stalled_at: None,
@@ -94,9 +94,9 @@ impl ConnectionHealth {
     }
 
     /// Runs the periodic check.
-    pub fn look/*=>check*/(&mut self, now: Instant, sample: Seen) -> Verdict {
+    pub fn check(&mut self, now: Instant, sample: ConnectionSample) -> Verdict {
         if sample.read_bytes != self.last.read_bytes {
-            (self.heard_at, self.pinged_at) = (now, None);
+            (self.received_at, self.pinged_at) = (now, None);
         }
         if sample.streams {
             self.busy_at = now;
@@ -109,21 +109,21 @@ impl ConnectionHealth {
             return Verdict::Stalled;
         }
         if let Some(at) = self.pinged_at {
-            return if has_elapsed(at, self.keepalive_timeout) { Verdict::Silent } else { Verdict::Well };
+            return if has_elapsed(at, self.keepalive_timeout) { Verdict::Silent } else { Verdict::Healthy };
         }
         if !sample.streams && has_elapsed(self.busy_at, self.idle_timeout) {
             return Verdict::Idle;
         }
-        if has_elapsed(self.heard_at, self.keepalive_interval) {
+        if has_elapsed(self.received_at, self.keepalive_interval) {
             self.pinged_at = Some(now);
             return Verdict::Ping;
         }
-        Verdict::Well
+        Verdict::Healthy
     }
 
     /// Whether the total number of `resets` so far exceeds the allowed burst and rate.
     pub fn is_flooded(&mut self, now: Instant, resets: u64) -> bool {
-        self.resets.is_over(now, resets)
+        self.resets.is_exceeded(now, resets)
     }
 
     /// Whether a connection that has received `read_bytes` so far is limited by its `window`.
@@ -137,7 +137,7 @@ impl ConnectionHealth {
     }
 
     /// Whether a whole window has arrived since `wants_window` last evaluated one. Cheap, and needs no clock.
-    pub fn window_is_through/*=>is_window_consumed*/(&self, read_bytes: u64, window: u32) -> bool {
+    pub fn is_window_consumed(&self, read_bytes: u64, window: u32) -> bool {
         read_bytes - self.window_mark.0 >= u64::from(window)
     }
 }
@@ -159,7 +159,7 @@ impl Bucket {
         Bucket { burst, per_second, left: burst, seen: 0, at: now }
     }
 
-    fn is_over/*=>is_exceeded*/(&mut self, now: Instant, total: u64) -> bool {
+    fn is_exceeded(&mut self, now: Instant, total: u64) -> bool {
         let gained = now.duration_since(self.at).as_secs_f64() * self.per_second;
         self.left = (self.left + gained).min(self.burst) - (total - self.seen) as f64;
         (self.seen, self.at) = (total, now);
@@ -187,10 +187,14 @@ mod tests {
     }
 
     /// Checks every five seconds, and returns the time and the first verdict other than `Healthy`.
-    fn until(health: &mut ConnectionHealth, from: Instant, mut seen: impl FnMut(u64) -> Seen) -> (u64, Verdict) {
+    fn until(
+        health: &mut ConnectionHealth,
+        from: Instant,
+        mut seen: impl FnMut(u64) -> ConnectionSample,
+    ) -> (u64, Verdict) {
         for seconds in (5..).step_by(5) {
-            let verdict = health.look(from + Duration::from_secs(seconds), seen(seconds));
-            if verdict != Verdict::Well {
+            let verdict = health.check(from + Duration::from_secs(seconds), seen(seconds));
+            if verdict != Verdict::Healthy {
                 return (seconds, verdict);
             }
             assert!(seconds < 1000, "the connection stays healthy");
@@ -203,10 +207,10 @@ mod tests {
         let now = testing::origin();
         let mut health = ConnectionHealth::new(&config(), now);
         assert_eq!(health.period(), 5 * SECOND);
-        let seen = Seen { streams: true, ..Seen::default() };
+        let seen = ConnectionSample { streams: true, ..ConnectionSample::default() };
         assert_eq!(until(&mut health, now, |_| seen), (20, Verdict::Ping));
-        let answered = Seen { read_bytes: 17, ..seen };
-        assert_eq!(health.look(now + 25 * SECOND, answered), Verdict::Well);
+        let answered = ConnectionSample { read_bytes: 17, ..seen };
+        assert_eq!(health.check(now + 25 * SECOND, answered), Verdict::Healthy);
         assert_eq!(until(&mut health, now + 25 * SECOND, |_| answered), (20, Verdict::Ping));
         assert_eq!(until(&mut health, now + 45 * SECOND, |_| answered), (10, Verdict::Silent));
     }
@@ -215,22 +219,24 @@ mod tests {
     fn a_client_without_streams_becomes_idle() {
         let now = testing::origin();
         let mut health = ConnectionHealth::new(&config(), now);
-        let pings = |seconds| Seen { read_bytes: seconds, ..Seen::default() };
+        let pings = |seconds| ConnectionSample { read_bytes: seconds, ..ConnectionSample::default() };
         assert_eq!(until(&mut health, now, pings), (100, Verdict::Idle));
         let mut health = ConnectionHealth::new(&config(), now);
-        let late = |seconds| Seen { read_bytes: seconds, streams: seconds < 50, ..Seen::default() };
+        let late =
+            |seconds| ConnectionSample { read_bytes: seconds, streams: seconds < 50, ..ConnectionSample::default() };
         assert_eq!(until(&mut health, now, late), (145, Verdict::Idle));
     }
 
     #[test]
     fn a_client_that_does_not_read_is_cut_off_and_a_slow_one_is_not() {
         let now = testing::origin();
-        let stalled = |seconds| Seen { read_bytes: seconds, written_bytes: 5, blocked: true, streams: true };
+        let stalled =
+            |seconds| ConnectionSample { read_bytes: seconds, written_bytes: 5, blocked: true, streams: true };
         assert_eq!(until(&mut ConnectionHealth::new(&config(), now), now, stalled), (40, Verdict::Stalled));
         let mut health = ConnectionHealth::new(&config(), now);
         for seconds in (5..1000).step_by(5) {
-            let slow = Seen { written_bytes: seconds / 20, ..stalled(seconds) };
-            assert_eq!(health.look(now + Duration::from_secs(seconds), slow), Verdict::Well);
+            let slow = ConnectionSample { written_bytes: seconds / 20, ..stalled(seconds) };
+            assert_eq!(health.check(now + Duration::from_secs(seconds), slow), Verdict::Healthy);
         }
     }
 
@@ -249,7 +255,7 @@ mod tests {
     fn a_window_that_is_used_up_fast_is_too_small() {
         let now = testing::origin();
         let mut health = ConnectionHealth::new(&config(), now);
-        assert!(!health.window_is_through(999, 1000) && health.window_is_through(1000, 1000));
+        assert!(!health.is_window_consumed(999, 1000) && health.is_window_consumed(1000, 1000));
         assert!(health.wants_window(now + SECOND / 10, 1000, 1000));
         assert!(!health.wants_window(now + SECOND / 10, 1500, 1000), "half of it");
         assert!(!health.wants_window(now + 2 * SECOND, 2500, 1000), "slowly");

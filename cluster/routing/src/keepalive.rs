@@ -8,7 +8,7 @@
 use std::time::{Duration, Instant};
 
 /// Checks per keepalive interval. Each timeout is therefore accurate to half an interval.
-const LOOKS_PER_INTERVAL/*=>CHECKS_PER_INTERVAL*/: u32 = 2;
+const CHECKS_PER_INTERVAL: u32 = 2;
 /// A connection with this many reset calls takes no new ones. Servers count resets too, and close the connection with
 /// all its calls: Netty from 200 in 30 seconds, Envoy from half of 500, and Node.js from 1,000.
 pub const RESETS_MAX: usize = 100;
@@ -17,7 +17,7 @@ pub const RESETS_MAX: usize = 100;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Input {
     /// The periodic check, at [`Keepalive::next_deadline`].
-    Look/*=>Check*/ {
+    Check {
         /// Bytes received since the connection was opened.
         read_bytes: u64,
     },
@@ -29,7 +29,7 @@ pub enum Input {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Ping the instance.
-    Ask/*=>Ping*/,
+    Ping,
     /// Send new calls over other connections. Emitted once.
     Drain,
     /// Close the connection and fail its calls: the instance has been silent for too long.
@@ -40,10 +40,10 @@ pub enum Effect {
 #[derive(Debug)]
 pub struct Keepalive {
     period: Duration,
-    look_at/*=>check_at*/: Instant,
-    looks_max/*=>silent_checks_max*/: u32,
+    check_at: Instant,
+    silent_checks_max: u32,
     read_bytes: u64,
-    quiet_looks/*=>silent_checks*/: u32,
+    silent_checks: u32,
     resets: usize,
     draining: bool,
 }
@@ -52,14 +52,14 @@ impl Keepalive {
     /// Starts monitoring a connection. A silent instance is pinged after `interval`, gets no new calls after twice
     /// that, and is disconnected after `timeout`.
     pub fn new(now: Instant, interval: Duration, timeout: Duration) -> Keepalive {
-        let period = interval / LOOKS_PER_INTERVAL;
+        let period = interval / CHECKS_PER_INTERVAL;
         let looks_max = timeout.as_nanos().div_ceil(period.as_nanos().max(1));
         Keepalive {
             period,
-            look_at: now,
-            looks_max: u32::try_from(looks_max).unwrap_or(u32::MAX),
+            check_at: now,
+            silent_checks_max: u32::try_from(looks_max).unwrap_or(u32::MAX),
             read_bytes: 0,
-            quiet_looks: 0,
+            silent_checks: 0,
             resets: 0,
             draining: false,
         }
@@ -68,7 +68,7 @@ impl Keepalive {
     /// Processes one input and appends the resulting actions to `effects`.
     pub fn handle(&mut self, now: Instant, input: Input, effects: &mut Vec<Effect>) {
         match input {
-            Input::Look { read_bytes } => self.look(now, read_bytes, effects),
+            Input::Check { read_bytes } => self.check(now, read_bytes, effects),
             Input::Reset(calls) => {
                 self.resets = self.resets.saturating_add(calls);
                 if self.resets >= RESETS_MAX {
@@ -80,20 +80,20 @@ impl Keepalive {
 
     /// When the next `Input::Check` is due.
     pub fn next_deadline(&self) -> Instant {
-        self.look_at
+        self.check_at
     }
 
-    fn look/*=>check*/(&mut self, now: Instant, read_bytes: u64, effects: &mut Vec<Effect>) {
-        self.look_at = now + self.period;
+    fn check(&mut self, now: Instant, read_bytes: u64, effects: &mut Vec<Effect>) {
+        self.check_at = now + self.period;
         if std::mem::replace(&mut self.read_bytes, read_bytes) != read_bytes {
-            self.quiet_looks = 0;
+            self.silent_checks = 0;
             return;
         }
-        self.quiet_looks = self.quiet_looks.saturating_add(1);
-        match self.quiet_looks {
-            looks if looks >= self.looks_max => effects.push(Effect::Close),
-            looks if looks >= 2 * LOOKS_PER_INTERVAL => self.drain(effects),
-            looks if looks >= LOOKS_PER_INTERVAL => effects.push(Effect::Ask),
+        self.silent_checks = self.silent_checks.saturating_add(1);
+        match self.silent_checks {
+            looks if looks >= self.silent_checks_max => effects.push(Effect::Close),
+            looks if looks >= 2 * CHECKS_PER_INTERVAL => self.drain(effects),
+            looks if looks >= CHECKS_PER_INTERVAL => effects.push(Effect::Ping),
             _ => {}
         }
     }
@@ -109,8 +109,8 @@ impl Keepalive {
 mod tests {
     use weft_cluster_base::testing;
 
-    use super::Effect::{Ask, Close, Drain};
-    use super::Input::{Look, Reset};
+    use super::Effect::{Close, Drain, Ping};
+    use super::Input::{Check, Reset};
     use super::*;
 
     /// Runs a table of inputs and expected effects, with one check per second.
@@ -123,22 +123,22 @@ mod tests {
             let mut effects = Vec::new();
             keepalive.handle(now, *input, &mut effects);
             assert_eq!(effects, *expected, "row {row}");
-            let is_look = matches!(input, Look { .. });
+            let is_look = matches!(input, Check { .. });
             assert_eq!(keepalive.next_deadline() - now, Duration::from_secs(u64::from(is_look)), "row {row}");
         }
     }
 
     #[test]
     fn a_silent_connection_is_pinged_then_drained_then_closed() {
-        let look = |read_bytes| Look { read_bytes };
+        let look = |read_bytes| Check { read_bytes };
         play(&[
             (look(1), &[]),
             (look(1), &[]),
-            (look(1), &[Ask]),
+            (look(1), &[Ping]),
             (look(2), &[]),
             (look(2), &[]),
-            (look(2), &[Ask]),
-            (look(2), &[Ask]),
+            (look(2), &[Ping]),
+            (look(2), &[Ping]),
             (look(2), &[Drain]),
             (look(2), &[Close]),
         ]);
@@ -148,10 +148,10 @@ mod tests {
     fn many_resets_drain_a_connection() {
         play(&[
             (Reset(RESETS_MAX - 1), &[]),
-            (Look { read_bytes: 7 }, &[]),
+            (Check { read_bytes: 7 }, &[]),
             (Reset(1), &[Drain]),
             (Reset(10), &[]),
-            (Look { read_bytes: 8 }, &[]),
+            (Check { read_bytes: 8 }, &[]),
         ]);
     }
 }

@@ -17,7 +17,7 @@ const CONNECT_AGAIN_MS: u32 = 1_000;
 /// The retry time for a publish to a full namespace. Retention runs every few seconds, and the total is updated after it.
 const STORE_AGAIN_MS: u32 = 10_000;
 /// The number of consecutive polls for which a namespace stays full while a shard leader does not respond.
-const SILENT_LOOKS_MAX/*=>INCOMPLETE_POLLS_MAX*/: u32 = 12;
+const INCOMPLETE_POLLS_MAX: u32 = 12;
 
 fn quota_of<'a>(view: &'a ClusterView, namespace: &str) -> Option<&'a Quota> {
     view.registry.quota(namespace)?.quota.as_ref()
@@ -97,7 +97,7 @@ fn is_full(record: &QuotaRecord, stored: u64) -> bool {
 pub fn store(view: &ClusterView, namespace: &str) -> Result<(), Error> {
     match view.registry.quota(namespace) {
         Some(record) if is_full(record, record.stored_bytes) => {
-            Err(no_room(namespace, record.quota.as_ref().map_or(0, |quota| quota.stored_bytes_max)))
+            Err(storage_exceeded(namespace, record.quota.as_ref().map_or(0, |quota| quota.stored_bytes_max)))
         }
         _ => Ok(()),
     }
@@ -105,16 +105,16 @@ pub fn store(view: &ClusterView, namespace: &str) -> Result<(), Error> {
 
 /// Whether a namespace's usage must be written to the registry, because it blocks or unblocks publishes. `is_complete`
 /// is false if a shard leader did not respond; `stored` is then only a lower bound, and cannot unblock.
-pub fn is_news/*=>should_report*/(record: &QuotaRecord, stored: u64, is_complete: bool) -> bool {
+pub fn should_report(record: &QuotaRecord, stored: u64, is_complete: bool) -> bool {
     let is_full_now = is_full(record, stored);
     is_full_now != is_full(record, record.stored_bytes) && (is_full_now || is_complete)
 }
 
 /// Counts, by namespace, the consecutive polls in which a shard leader did not respond.
 #[derive(Debug, Default)]
-pub struct Silent/*=>IncompletePolls*/(BTreeMap<String, u32>);
+pub struct IncompletePolls(BTreeMap<String, u32>);
 
-impl Silent {
+impl IncompletePolls {
     /// Forgets all namespaces but these.
     pub fn keep(&mut self, namespaces: &[String]) {
         self.0.retain(|namespace, _| namespaces.contains(namespace));
@@ -129,11 +129,11 @@ impl Silent {
         }
         let polls = self.0.entry(namespace.to_owned()).or_default();
         *polls = polls.saturating_add(1);
-        *polls > SILENT_LOOKS_MAX
+        *polls > INCOMPLETE_POLLS_MAX
     }
 }
 
-fn no_room/*=>storage_exceeded*/(namespace: &str, max: u64) -> Error {
+fn storage_exceeded(namespace: &str, max: u64) -> Error {
     let namespace = namespace_or_default(namespace);
     let message = format!(
         "namespace {namespace} has reached its storage quota of {max} bytes; shorten retention (`weft topic \
@@ -218,15 +218,15 @@ mod tests {
             (100, 99, false, false),
         ] {
             let record = QuotaRecord { quota: Some(quota.clone()), slot: 0, stored_bytes: recorded };
-            assert_eq!(is_news(&record, stored, is_complete), is_reported, "{recorded} {stored} {is_complete}");
+            assert_eq!(should_report(&record, stored, is_complete), is_reported, "{recorded} {stored} {is_complete}");
         }
     }
 
     #[test]
     fn owners_that_stay_silent_are_not_waited_for_in_the_end() {
-        let mut silent = Silent::default();
+        let mut silent = IncompletePolls::default();
         let mut looks = |count: u32, is_all| (0..count).map(|_| silent.counts("shop", is_all)).collect::<Vec<_>>();
-        assert!(!looks(SILENT_LOOKS_MAX, false).contains(&true));
+        assert!(!looks(INCOMPLETE_POLLS_MAX, false).contains(&true));
         assert_eq!([looks(1, false), looks(1, true), looks(1, false)], [[true], [true], [false]]);
         silent.keep(&[]);
         assert!(silent.0.is_empty());

@@ -14,10 +14,10 @@ use tokio::io::AsyncReadExt;
 use tokio::time::{sleep, timeout};
 use weft_e2e::cluster::weft;
 
-use super::doors::{Door, FOR_CLIENTS, METRICS};
 use super::matrix::{DENIED, UNKNOWN};
-use super::table::Table;
-use super::visit::{Outcome, Ports, Served, Shown, Visit};
+use super::operations::{FOR_CLIENTS, METRICS, Operation};
+use super::probe::{Credential, Outcome, Ports, Probe, ServedProbes};
+use super::table::OutcomeTable;
 use super::{TIMEOUT, TTL};
 
 /// The certificate name that is granted a role.
@@ -25,7 +25,7 @@ pub(super) const HOLDER: &str = "spiffe://shop.example/cart";
 const HOUR_S: i64 = 3_600;
 /// The lifetimes to try for a certificate that must expire. On a slow machine, the short one can expire before all
 /// operations have been served.
-const LIVES/*=>LIFETIMES*/: [Duration; 2] = [TTL, Duration::from_secs(60)];
+const LIFETIMES: [Duration; 2] = [TTL, Duration::from_secs(60)];
 
 /// The directories of two CAs: the one that signs the listeners' and clients' certificates, and an untrusted one.
 pub(super) struct Authorities {
@@ -63,19 +63,19 @@ impl Authorities {
 }
 
 /// Builds TLS client configurations that trust the listeners' certificates.
-struct Clients/*=>TlsClients*/ {
+struct TlsClients {
     roots: Arc<RootCertStore>,
     now_s: i64,
 }
 
-impl Clients {
+impl TlsClients {
     fn builder(&self) -> Result<rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>> {
         let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
         Ok(builder.with_safe_default_protocol_versions()?.with_root_certificates(self.roots.clone()))
     }
 
     /// Returns a certificate from the CA in `directory`, valid from `from_s` to `until_s` seconds after `now_s`.
-    fn showing/*=>certificate*/(&self, directory: &str, name: &str, (from_s, until_s): (i64, i64)) -> Result<Shown> {
+    fn certificate(&self, directory: &str, name: &str, (from_s, until_s): (i64, i64)) -> Result<Credential> {
         let read = |file: &str| std::fs::read_to_string(format!("{directory}/{file}"));
         let issuer = Issuer::from_ca_cert_pem(&read("ca.pem")?, KeyPair::from_pem(&read("ca.key")?)?)?;
         let at = |after_s: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs((self.now_s + after_s) as u64);
@@ -86,7 +86,7 @@ impl Clients {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         let chain = vec![params.signed_by(&key, &issuer)?.der().clone()];
         let config = self.builder()?.with_client_auth_cert(chain, PrivateKeyDer::Pkcs8(key.serialize_der().into()))?;
-        Ok(Shown::Certificate(Arc::new(config)))
+        Ok(Credential::Certificate(Arc::new(config)))
     }
 }
 
@@ -96,65 +96,72 @@ pub(super) async fn check(
     Authorities { own, foreign }: Authorities,
     nodes_ca: String,
     ports: Ports,
-    served: Served,
-) -> Result<(Table, Duration)> {
+    served: ServedProbes,
+) -> Result<(OutcomeTable, Duration)> {
     let mut roots = RootCertStore::empty();
     for file in [nodes_ca, format!("{own}/ca.pem")] {
         roots.add(CertificateDer::from_pem_file(file)?)?;
     }
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
-    let clients = Clients { roots: Arc::new(roots), now_s: now_s as i64 };
+    let clients = TlsClients { roots: Arc::new(roots), now_s: now_s as i64 };
     let good = (-HOUR_S, HOUR_S);
     let (mut table, took) = expires(&clients, &own, &ports, &served).await?;
 
-    let but_metrics = |operation: &Door, why: &Outcome| if operation.name == METRICS.name { Outcome::In } else { why.clone() };
+    let but_metrics = |operation: &Operation, why: &Outcome| {
+        if operation.name == METRICS.name { Outcome::Served } else { why.clone() }
+    };
     for (heading, name, expected) in [
-        ("good", HOLDER, Outcome::In),
+        ("good", HOLDER, Outcome::Served),
         ("no role", "spiffe://shop.example/till", DENIED),
         ("as a node", "node:n1", UNKNOWN),
     ] {
-        let shown = clients.showing(&own, name, good)?;
-        table.at_first(heading, |operation| (shown.clone(), but_metrics(operation, &expected))).await;
+        let shown = clients.certificate(&own, name, good)?;
+        table.check_initial(heading, |operation| (shown.clone(), but_metrics(operation, &expected))).await;
     }
 
     use AlertDescription::{CertificateExpired, CertificateRequired, DecryptError};
     for (heading, shown, expected) in [
-        ("none", Shown::Certificate(Arc::new(clients.builder()?.with_no_client_auth())), CertificateRequired),
-        ("expired", clients.showing(&own, HOLDER, (-2 * HOUR_S, -HOUR_S))?, CertificateExpired),
-        ("not valid yet", clients.showing(&own, HOLDER, (HOUR_S, 2 * HOUR_S))?, CertificateExpired),
+        ("none", Credential::Certificate(Arc::new(clients.builder()?.with_no_client_auth())), CertificateRequired),
+        ("expired", clients.certificate(&own, HOLDER, (-2 * HOUR_S, -HOUR_S))?, CertificateExpired),
+        ("not valid yet", clients.certificate(&own, HOLDER, (HOUR_S, 2 * HOUR_S))?, CertificateExpired),
         // The foreign CA has the same name as the trusted one, so the signature check is what fails.
-        ("foreign", clients.showing(&foreign, HOLDER, good)?, DecryptError),
+        ("foreign", clients.certificate(&foreign, HOLDER, good)?, DecryptError),
     ] {
         for address in [&ports.client, &ports.thrift, &ports.kafka, &ports.admin] {
-            let received = alert(Visit::new(&ports, shown.clone(), &served), address).await?;
+            let received = alert(Probe::new(&ports, shown.clone(), &served), address).await?;
             ensure!(received == expected, "{address} sends {received:?} to a certificate that is {heading}");
         }
-        table.at_first(heading, |_| (shown.clone(), Outcome::Ended)).await;
+        table.check_initial(heading, |_| (shown.clone(), Outcome::Ended)).await;
     }
     Ok((table, took))
 }
 
 /// Returns a table whose column is a certificate that expires while its clients are served, and the time until the last
 /// of them was disconnected.
-async fn expires(clients: &Clients, own: &str, ports: &Ports, served: &Served) -> Result<(Table, Duration)> {
-    for life in LIVES {
+async fn expires(
+    clients: &TlsClients,
+    own: &str,
+    ports: &Ports,
+    served: &ServedProbes,
+) -> Result<(OutcomeTable, Duration)> {
+    for life in LIFETIMES {
         let end_s = (SystemTime::now().duration_since(UNIX_EPOCH)? + life).as_secs();
-        let ending = clients.showing(own, HOLDER, (-HOUR_S, end_s as i64 - clients.now_s))?;
+        let ending = clients.certificate(own, HOLDER, (-HOUR_S, end_s as i64 - clients.now_s))?;
         let is_over = async {
             sleep((UNIX_EPOCH + Duration::from_secs(end_s)).duration_since(SystemTime::now())?).await;
             Ok(())
         };
-        let mut table = Table::new([&FOR_CLIENTS[..], &[METRICS]].concat(), ports.clone(), served.clone());
-        if let Ok(took) = table.later("expires", ending, is_over, |_| Outcome::Ended).await {
+        let mut table = OutcomeTable::new([&FOR_CLIENTS[..], &[METRICS]].concat(), ports.clone(), served.clone());
+        if let Ok(took) = table.check_after_change("expires", ending, is_over, |_| Outcome::Ended).await {
             return Ok((table, took));
         }
     }
-    anyhow::bail!("certificates that are valid for {LIVES:?} expired before all were served")
+    anyhow::bail!("certificates that are valid for {LIFETIMES:?} expired before all were served")
 }
 
 /// Returns the alert with which a listener rejects a handshake. In TLS 1.3 the client reads it only after its own
 /// handshake has finished.
-async fn alert(probe: Visit, address: &str) -> Result<AlertDescription> {
+async fn alert(probe: Probe, address: &str) -> Result<AlertDescription> {
     let mut io = probe.connect(address).await?;
     let read = timeout(TIMEOUT, io.read_u8()).await.with_context(|| format!("{address} accepts a bad certificate"))?;
     match read.as_ref().err().and_then(|error| error.get_ref()?.downcast_ref()) {

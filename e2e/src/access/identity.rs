@@ -16,34 +16,34 @@ use weft_e2e::cluster::Cluster;
 use weft_proto::v1::Permission::Call;
 use weft_proto::v1::Role;
 use weft_sdk::{Access, ErrorCode};
-use weft_thrift_wire::{Head, MessageType, Protocol};
+use weft_thrift_wire::{MessageHeader, MessageType, Protocol};
 
 use super::TIMEOUT;
-use super::doors::{Door, FOR_CLIENTS};
 use super::instances::{GRPC, Instances, THRIFT, mark};
 use super::matrix::{DENIED, holder, role};
-use super::table::{Table, enter};
-use super::visit::{FORGED, FORGED_HEADERS, Outcome, Ports, Shown, Visit};
+use super::operations::{FOR_CLIENTS, Operation};
+use super::probe::{Credential, FORGED, FORGED_HEADERS, Outcome, Ports, Probe};
+use super::table::{OutcomeTable, start_probe};
 use crate::report::Report;
 
 /// Calls that carry the forged headers in other places than those of [`FOR_CLIENTS`] do.
-const UNUSUAL_CALLS: [Door; 3] = [
-    Door { name: "WebSocket call", needs: Call, visit: |visit| Box::pin(upgrade(visit)) },
-    Door { name: "HTTP trailers", needs: Call, visit: |visit| Box::pin(http_trailers(visit)) },
-    Door { name: "gRPC trailers", needs: Call, visit: |visit| Box::pin(grpc_trailers(visit)) },
+const UNUSUAL_CALLS: [Operation; 3] = [
+    Operation { name: "WebSocket call", needs: Call, run: |visit| Box::pin(upgrade(visit)) },
+    Operation { name: "HTTP trailers", needs: Call, run: |visit| Box::pin(http_trailers(visit)) },
+    Operation { name: "gRPC trailers", needs: Call, run: |visit| Box::pin(grpc_trailers(visit)) },
 ];
 
-fn calls() -> Vec<Door> {
+fn calls() -> Vec<Operation> {
     FOR_CLIENTS.into_iter().filter(|operation| operation.needs == Call).chain(UNUSUAL_CALLS).collect()
 }
 
 /// Every kind of call reaches its instance with the caller's principal and without forged headers. `access` is connected to `node`.
 pub(super) async fn principals(cluster: &Cluster, node: usize, access: &Access, instances: &Instances) -> Result<()> {
     let principal = format!("caller-at-{node}");
-    let token = Shown::Token(holder(access, role(&principal, &[Call])).await?);
+    let token = Credential::Token(holder(access, role(&principal, &[Call])).await?);
     for operation in calls() {
-        let probe = Visit::new(&Ports::of(cluster, node), token.clone(), &instances.served);
-        let _open = enter(operation, probe.clone()).await.with_context(|| operation.name)?;
+        let probe = Probe::new(&Ports::of(cluster, node), token.clone(), &instances.served);
+        let _open = start_probe(operation, probe.clone()).await.with_context(|| operation.name)?;
         instances.expect_principal(&mark(&probe), &principal).await.context(operation.name)?;
     }
     ensure!(instances.find(FORGED).is_none(), "a forged header reached an instance: {:?}", instances.find(FORGED));
@@ -63,24 +63,25 @@ pub(super) async fn handlers(weft: impl Fn(&[&str]) -> Result<String>, instances
 pub(super) async fn methods(ports: Ports, access: &Access, instances: &Instances, report: &mut Report) -> Result<()> {
     let limited = async |name: &str, methods: &[&str]| {
         let methods = methods.iter().map(|method| (*method).to_owned()).collect();
-        holder(access, Role { methods, ..role(name, &[Call]) }).await.map(Shown::Token)
+        holder(access, Role { methods, ..role(name, &[Call]) }).await.map(Credential::Token)
     };
     let listed = limited("listed", &[&format!("{GRPC}/*"), &format!("thrift:{THRIFT}/*"), "/vault"]).await?;
     let others = limited("others", &["Close", "DELETE /vault", "/vault/public"]).await?;
-    let mut table = Table::new(calls(), ports.clone(), instances.served.clone());
-    table.at_first("listed methods", |_| (listed.clone(), Outcome::In)).await;
-    table.at_first("other methods", |_| (others.clone(), DENIED)).await;
+    let mut table = OutcomeTable::new(calls(), ports.clone(), instances.served.clone());
+    table.check_initial("listed methods", |_| (listed.clone(), Outcome::Served)).await;
+    table.check_initial("other methods", |_| (others.clone(), DENIED)).await;
     table.end("methods", report);
 
-    let probe = Visit::new(&ports, others, &instances.served);
+    let probe = Probe::new(&ports, others, &instances.served);
     for path in ["../secret", "%2e%2e/secret", "..%2fsecret", "..;/secret", "..\\secret"] {
         let request = probe.request("GET", &format!("/vault/public/{path}")).header("weft-timeout", "5s");
-        let outcome = Outcome::of(probe.http(&ports.client).await?.ask(request, "").await);
+        let outcome = Outcome::of(probe.http(&ports.client).await?.complete(request, "").await);
         report.check(outcome == DENIED, || format!("GET /vault/public/{path}: {outcome}"));
     }
     let empty_struct = [0];
-    let call =
-        |name: &str| Head { protocol: Protocol::Binary, kind: MessageType::Call, name, seqid: 0 }.join(&empty_struct);
+    let call = |name: &str| {
+        MessageHeader { protocol: Protocol::Binary, kind: MessageType::Call, name, seqid: 0 }.join(&empty_struct)
+    };
     let frame = [call(&format!("{THRIFT}:Close")), call("Open")].concat();
     let outcome = timeout(TIMEOUT, probe.thrift().await?.send(frame)).await.map(Outcome::of);
     let is_rejected = outcome == Ok(Outcome::Refused(ErrorCode::InvalidArgument));
@@ -92,7 +93,7 @@ pub(super) async fn methods(ports: Ports, access: &Access, instances: &Instances
 pub(super) async fn client_certificate(
     weft: impl Fn(&[&str]) -> Result<String>,
     directory: &str,
-    probe: Visit,
+    probe: Probe,
 ) -> Result<()> {
     let file = |name: &str| format!("{directory}/{name}");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -133,7 +134,7 @@ pub(super) async fn client_certificate(
         &ca,
     ])?;
     let calling = async {
-        while probe.http(&probe.ports.client).await?.ask(probe.request("GET", "/mutual"), "").await.is_err() {
+        while probe.http(&probe.ports.client).await?.complete(probe.request("GET", "/mutual"), "").await.is_err() {
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
         }
         anyhow::Ok(())
@@ -142,14 +143,14 @@ pub(super) async fn client_certificate(
 }
 
 /// The client also names the principal's header as hop-by-hop, which must not remove the node's.
-async fn upgrade(probe: Visit) -> Result<()> {
+async fn upgrade(probe: Probe) -> Result<()> {
     let request = probe.request("GET", &format!("/vault/{}", mark(&probe)));
     let request = request.header("connection", "upgrade, weft-principal").header("upgrade", "websocket");
-    probe.http(&probe.ports.client).await?.ask(request, "").await
+    probe.http(&probe.ports.client).await?.complete(request, "").await
 }
 
 /// The marker is in the trailers, so the call counts as served only once they have arrived.
-async fn http_trailers(probe: Visit) -> Result<()> {
+async fn http_trailers(probe: Probe) -> Result<()> {
     let headers = probe.request("POST", "/vault").body(())?.into_parts().0.headers;
     let head: String =
         headers.iter().map(|(name, value)| format!("{name}: {}\r\n", value.as_bytes().escape_ascii())).collect();
@@ -168,7 +169,7 @@ async fn http_trailers(probe: Visit) -> Result<()> {
     Ok(())
 }
 
-async fn grpc_trailers(probe: Visit) -> Result<()> {
+async fn grpc_trailers(probe: Probe) -> Result<()> {
     let mut trailers = HeaderMap::new();
     for name in FORGED_HEADERS {
         trailers.append(http::HeaderName::try_from(name)?, FORGED.parse()?);

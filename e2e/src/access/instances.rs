@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::TIMEOUT;
-use super::visit::{Served, Visit};
+use super::probe::{Probe, ServedProbes};
 
 /// The names of the gRPC and Thrift services. The HTTP service has the path `/vault`.
 pub(super) const GRPC: &str = "vault.Vault";
@@ -17,14 +17,14 @@ pub(super) const THRIFT: &str = "Vault";
 const PROTO: &str = "syntax = \"proto3\"; package vault; message Key {} service Vault { rpc Open(Key) returns (Key); }";
 
 /// Returns the method name or path segment that identifies a probe's call.
-pub(super) fn mark(probe: &Visit) -> String {
+pub(super) fn mark(probe: &Probe) -> String {
     format!("Visit{}x", probe.number)
 }
 
 /// The calls that the instances have received. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct Instances {
-    pub(super) served: Served,
+    pub(super) served: ServedProbes,
     /// The text of each call, once for each part of it that has arrived.
     calls: watch::Sender<Vec<String>>,
 }

@@ -10,7 +10,7 @@ use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::{Value, json};
 use weft_e2e::cluster::{Cluster, weft};
 
-use super::{REVOCATION_MAX, TTL, outlived, refused};
+use super::{REVOCATION_MAX, TTL, expect_rejected, outlived};
 use crate::report::Report;
 
 const ISSUER: &str = "https://id.shop.example";
@@ -84,9 +84,9 @@ pub(super) async fn check(
     admin_cli(&["grant", "add", "reader", "group:Domain Readers"])?;
     let cli = |token: &str, args: &[&str]| weft(&[&["--server", &nodes[1], "--token", token], args].concat());
     let good = provider.token(json!({}), json!({}), hour)?;
-    is_taken(|| cli(&good, &["topic", "list"])).await.context("a token of the provider")?;
+    wait_until_accepted(|| cli(&good, &["topic", "list"])).await.context("a token of the provider")?;
     let publish = ["publish", "orders", "--data", "x"];
-    refused(report, "a publish of a reader of the provider", cli(&good, &publish), "dana may not publish to");
+    expect_rejected(report, "a publish of a reader of the provider", cli(&good, &publish), "dana may not publish to");
     for (header, claims, words) in [
         (json!({"alg": "none"}), json!({}), "its algorithm is not allowed"),
         (json!({"alg": "HS256"}), json!({}), "its algorithm is not allowed"),
@@ -95,7 +95,7 @@ pub(super) async fn check(
         (json!({}), json!({"nbf": 32_503_680_000_i64}), "it is not valid yet"),
     ] {
         let token = provider.token(header, claims, hour)?;
-        refused(report, words, cli(&token, &["topic", "list"]), words);
+        expect_rejected(report, words, cli(&token, &["topic", "list"]), words);
     }
     let log = cluster.log(1)?;
     report.check(log.contains("rejected a JSON Web Token") && !log.contains("eyJ"), || {
@@ -118,12 +118,17 @@ pub(super) async fn check(
         "the first token of a new key is rejected"
     );
     cli(&fresh, &["topic", "list"]).context("a token by a new key")?;
-    refused(report, "a token by a key that is gone", cli(&good, &["topic", "list"]), "its signing key is unknown");
+    expect_rejected(
+        report,
+        "a token by a key that is gone",
+        cli(&good, &["topic", "list"]),
+        "its signing key is unknown",
+    );
     Ok(())
 }
 
 /// Waits until the node accepts the command's token.
-async fn is_taken/*=>wait_until_accepted*/(cli: impl Fn() -> Result<String>) -> Result<()> {
+async fn wait_until_accepted(cli: impl Fn() -> Result<String>) -> Result<()> {
     let since = Instant::now();
     while let Err(why) = cli() {
         ensure!(since.elapsed() < CHANGED_MAX, "it is refused after {CHANGED_MAX:?}: {why:#}");

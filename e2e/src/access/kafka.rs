@@ -11,9 +11,9 @@ use weft_kafka_wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 
-use super::doors::{EVERY, READ, WRITTEN};
 use super::matrix::{DENIED, UNKNOWN};
-use super::visit::{Outcome, Shown, Visit};
+use super::operations::{READ, REQUEST_INTERVAL, WRITTEN};
+use super::probe::{Credential, Outcome, Probe};
 use crate::kafka::batch::WireBatch;
 use crate::kafka::connection::{KafkaConnection, KafkaError};
 
@@ -35,14 +35,14 @@ pub(super) enum KafkaRequest {
 }
 
 /// Repeats a request until the node denies it or closes the connection.
-pub(super) async fn repeat(probe: Visit, request: KafkaRequest) -> Result<()> {
+pub(super) async fn repeat(probe: Probe, request: KafkaRequest) -> Result<()> {
     let mut was_served = false;
     let error = serve(&probe, request, &mut was_served).await.err().context("the requests ended without an error")?;
     let is_denied = denial(&error).is_some();
     if !is_denied && !error.is::<std::io::Error>() {
         return Err(error);
     }
-    if was_served && matches!(probe.shown, Shown::Certificate(_)) {
+    if was_served && matches!(probe.credential, Credential::Certificate(_)) {
         bail!(Outcome::Ended);
     }
 
@@ -60,20 +60,20 @@ fn denial(error: &anyhow::Error) -> Option<&str> {
     error.downcast_ref::<KafkaError>().filter(|error| DENIALS.contains(&error.code)).map(|error| &*error.message)
 }
 
-async fn connect(probe: &Visit) -> Result<KafkaConnection> {
+async fn connect(probe: &Probe) -> Result<KafkaConnection> {
     let mut connection = KafkaConnection::new(probe.connect(&probe.ports.kafka).await?);
-    if let Shown::Token(token) = &probe.shown {
+    if let Credential::Token(token) = &probe.credential {
         connection.authenticate(token).await?;
     }
     Ok(connection)
 }
 
-async fn reconnect(probe: &Visit) -> Result<()> {
+async fn reconnect(probe: &Probe) -> Result<()> {
     let response = connect(probe).await?.call(&FindCoordinatorRequest { key: GROUP.into(), key_type: 0 }).await?;
     KafkaError::check(response.error_code, response.error_message)
 }
 
-async fn serve(probe: &Visit, request: KafkaRequest, was_served: &mut bool) -> Result<()> {
+async fn serve(probe: &Probe, request: KafkaRequest, was_served: &mut bool) -> Result<()> {
     let mut connection = connect(probe).await?;
     loop {
         match request {
@@ -86,8 +86,8 @@ async fn serve(probe: &Visit, request: KafkaRequest, was_served: &mut bool) -> R
             KafkaRequest::CreateTopic => validate_topic(&mut connection).await?,
         }
         *was_served = true;
-        probe.is_in();
-        sleep(EVERY).await;
+        probe.mark_served();
+        sleep(REQUEST_INTERVAL).await;
     }
 }
 

@@ -10,7 +10,7 @@ use weft_e2e::cluster::command;
 /// `token` must be valid, and its holder must have a role.
 pub(super) fn check(node: &str, token: &str) -> Result<()> {
     let home = TempDir::with_prefix("weft-e2e-contexts-").context("create a directory for contexts")?;
-    let run = |args: &[&str], typed: &str| typed_into(&home, args, typed);
+    let run = |args: &[&str], typed: &str| run_with_input(&home, args, typed);
     run(&["context", "add", "test", "--server", node], "")?;
     run(&["context", "use", "test"], "")?;
     let foreign = "weft_00c0ffee00c0ffee_00c0ffee00c0ffee00c0ffee00c0ffee";
@@ -25,7 +25,7 @@ pub(super) fn check(node: &str, token: &str) -> Result<()> {
 }
 
 /// Runs `weft` with this configuration directory and `line` on stdin, and returns its output.
-fn typed_into/*=>run_with_input*/(home: &TempDir, args: &[&str], line: &str) -> Result<String> {
+fn run_with_input(home: &TempDir, args: &[&str], line: &str) -> Result<String> {
     let mut command = command()?;
     command.args(args).env("XDG_CONFIG_HOME", home.path());
     let mut weft = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;

@@ -8,12 +8,12 @@ use futures::future::{BoxFuture, join_all};
 use tokio::time::timeout;
 
 use super::TIMEOUT;
-use super::doors::Door;
-use super::visit::{Outcome, Ports, Served, Shown, Visit};
+use super::operations::Operation;
+use super::probe::{Credential, Outcome, Ports, Probe, ServedProbes};
 use crate::report::Report;
 
 /// Runs a probe until it is served or rejected. If it is served, returns a future of its final outcome.
-pub(super) async fn enter/*=>start_probe*/(operation: Door, probe: Visit) -> Result<BoxFuture<'static, Outcome>, Outcome> {
+pub(super) async fn start_probe(operation: Operation, probe: Probe) -> Result<BoxFuture<'static, Outcome>, Outcome> {
     let mut inside = (operation.visit)(probe.clone()).map(Outcome::of).boxed();
     tokio::select! {
         biased;
@@ -23,50 +23,61 @@ pub(super) async fn enter/*=>start_probe*/(operation: Door, probe: Visit) -> Res
 }
 
 /// The outcomes at one node. It is filled by column, and all operations of a column run concurrently.
-pub(super) struct Table/*=>OutcomeTable*/ {
-    doors/*=>operations*/: Vec<Door>,
+pub(super) struct OutcomeTable {
+    operations: Vec<Operation>,
     ports: Ports,
-    served: Served,
+    served: ServedProbes,
     /// Each column's heading, and its outcome for each operation.
     columns: Vec<(&'static str, Vec<Outcome>)>,
-    wrong/*=>mismatches*/: Vec<String>,
+    mismatches: Vec<String>,
 }
 
-impl Table {
-    pub(super) fn new(operations: Vec<Door>, ports: Ports, served: Served) -> Table {
-        Table { doors: operations, ports, served, columns: Vec::new(), wrong: Vec::new() }
+impl OutcomeTable {
+    pub(super) fn new(operations: Vec<Operation>, ports: Ports, served: ServedProbes) -> OutcomeTable {
+        OutcomeTable { operations, ports, served, columns: Vec::new(), mismatches: Vec::new() }
     }
 
-    fn visit/*=>probe*/(&self, operation: Door, credential: Shown) -> BoxFuture<'static, Result<BoxFuture<'static, Outcome>, Outcome>> {
-        enter(operation, Visit::new(&self.ports, credential, &self.served)).boxed()
+    fn probe(
+        &self,
+        operation: Operation,
+        credential: Credential,
+    ) -> BoxFuture<'static, Result<BoxFuture<'static, Outcome>, Outcome>> {
+        start_probe(operation, Probe::new(&self.ports, credential, &self.served)).boxed()
     }
 
     /// Adds a column of new connections. `of` returns each operation's credential and expected outcome.
-    pub(super) async fn at_first/*=>check_initial*/(&mut self, heading: &'static str, of: impl Fn(&Door) -> (Shown, Outcome)) {
-        let visits: Vec<_> = self.doors.iter().map(|operation| self.visit(*operation, of(operation).0)).collect();
-        let outcomes = join_all(visits).await.into_iter().map(|entered| entered.err().unwrap_or(Outcome::In));
+    pub(super) async fn check_initial(
+        &mut self,
+        heading: &'static str,
+        of: impl Fn(&Operation) -> (Credential, Outcome),
+    ) {
+        let visits: Vec<_> = self.operations.iter().map(|operation| self.probe(*operation, of(operation).0)).collect();
+        let outcomes = join_all(visits).await.into_iter().map(|entered| entered.err().unwrap_or(Outcome::Served));
         self.add(heading, outcomes.collect(), |operation| of(operation).1);
     }
 
     /// Adds a column of clients that are being served when `change` happens, and that it must cut off. Returns the time
     /// from the change until the last one was cut off.
-    pub(super) async fn later/*=>check_after_change*/(
+    pub(super) async fn check_after_change(
         &mut self,
         heading: &'static str,
-        credential: Shown,
+        credential: Credential,
         change: impl Future<Output = Result<()>>,
-        expected: impl Fn(&Door) -> Outcome,
+        expected: impl Fn(&Operation) -> Outcome,
     ) -> Result<Duration> {
-        let visits: Vec<_> = self.doors.iter().map(|operation| self.visit(*operation, credential.clone())).collect();
+        let visits: Vec<_> =
+            self.operations.iter().map(|operation| self.probe(*operation, credential.clone())).collect();
         let ends: Vec<_> = join_all(visits).await.into_iter().map(end).collect();
         let (outcomes, changed) = tokio::join!(join_all(ends), change.map(|changed| changed.map(|()| Instant::now())));
         self.add(heading, outcomes, expected);
         Ok(changed?.elapsed())
     }
 
-    fn add(&mut self, heading: &'static str, outcomes: Vec<Outcome>, wanted: impl Fn(&Door) -> Outcome) {
-        for (operation, outcome) in self.doors.iter().zip(&outcomes).filter(|(operation, outcome)| wanted(operation) != **outcome) {
-            self.wrong.push(format!("{}, {heading}: {outcome}, not {}", operation.name, wanted(operation)));
+    fn add(&mut self, heading: &'static str, outcomes: Vec<Outcome>, wanted: impl Fn(&Operation) -> Outcome) {
+        for (operation, outcome) in
+            self.operations.iter().zip(&outcomes).filter(|(operation, outcome)| wanted(operation) != **outcome)
+        {
+            self.mismatches.push(format!("{}, {heading}: {outcome}, not {}", operation.name, wanted(operation)));
         }
         self.columns.push((heading, outcomes));
     }
@@ -78,18 +89,18 @@ impl Table {
             eprintln!("{first:22}{}", cells.trim_end());
         };
         line(name, self.columns.iter().map(|(heading, _)| (*heading).to_owned()).collect());
-        for (row, operation) in self.doors.iter().enumerate() {
+        for (row, operation) in self.operations.iter().enumerate() {
             line(operation.name, self.columns.iter().map(|(_, outcomes)| outcomes[row].to_string()).collect());
         }
-        report.figure(&format!("cases_of_{name}"), self.doors.len() * self.columns.len());
-        self.wrong.into_iter().for_each(|wrong| report.fail(wrong));
+        report.figure(&format!("cases_of_{name}"), self.operations.len() * self.columns.len());
+        self.mismatches.into_iter().for_each(|wrong| report.fail(wrong));
     }
 }
 
 /// Returns the final outcome of a probe that should initially have been served.
 fn end(entered: Result<BoxFuture<'static, Outcome>, Outcome>) -> BoxFuture<'static, Outcome> {
     match entered {
-        Ok(inside) => timeout(TIMEOUT, inside).map(|ended| ended.unwrap_or(Outcome::In)).boxed(),
+        Ok(inside) => timeout(TIMEOUT, inside).map(|ended| ended.unwrap_or(Outcome::Served)).boxed(),
         Err(outcome) => std::future::ready(Outcome::Failed(format!("at first {outcome}"))).boxed(),
     }
 }

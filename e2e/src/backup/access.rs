@@ -7,8 +7,8 @@ use weft_e2e::cluster::{Cluster, weft};
 use weft_proto::v1::{RestoreChunk, RestoreTopicRequest};
 use weft_sdk::{Client, ErrorCode, Permission, Role, Token};
 
-use super::burnt;
-use crate::frame;
+use super::dataset;
+use crate::harness;
 use crate::report::Report;
 
 const AUDIT: &str = "weft.audit";
@@ -26,7 +26,7 @@ pub(super) async fn check(report: &mut Report) -> Result<()> {
     let run = async |cluster: &mut Cluster, _: &mut Report| {
         Box::pin(restore_as_both(&cluster.addresses()[0], Token::read(&admin_file)?, &format!("{root}/backup"))).await
     };
-    frame::on(Cluster::start_with(1, &variables).await?, false, report, run).await;
+    harness::run_on(Cluster::start_with(1, &variables).await?, false, report, run).await;
     Ok(())
 }
 
@@ -40,7 +40,7 @@ async fn restore_as_both(server: &str, admin_token: Token, location: &str) -> Re
     let tenant = connect(&tenant_token).await?;
     admin.topics().create("notes", 1).await?;
     admin.topics().create("empty", 1).await?;
-    burnt::publish(&admin, "notes", 0..10).await?;
+    dataset::publish(&admin, "notes", 0..10).await?;
 
     let chunk = RestoreChunk { start_offset: 5, ..RestoreChunk::default() };
     let topic = RestoreTopicRequest {

@@ -2,7 +2,7 @@
 //! node are killed. Every event must be there once, at its offset, and groups must keep their positions.
 
 mod access;
-mod burnt/*=>dataset*/;
+mod dataset;
 mod moto;
 pub(crate) mod round_trip;
 pub(crate) mod s3;
@@ -19,16 +19,16 @@ use tempfile::TempDir;
 use weft_e2e::cluster::{Cluster, command, weft};
 use weft_sdk::{Client, GroupSettings, Retention, StartAt};
 
-use self::burnt::{EVENTS, ORDERS, Was};
+use self::dataset::{ClusterState, EVENTS, ORDERS};
 use self::moto::Moto;
 use self::store::Store;
-use crate::frame;
+use crate::harness;
 use crate::report::Report;
 
 /// The longest wait for any condition.
 const TIMEOUT: Duration = Duration::from_secs(180);
 /// The number of objects that the S3 store accepts before it rejects uploads.
-const ROOM/*=>OBJECT_QUOTA*/: usize = 2;
+const OBJECT_QUOTA: usize = 2;
 
 /// Faults to inject. Each must make the check fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -41,7 +41,7 @@ pub(crate) enum Break {
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    frame: frame::Args<Break>,
+    frame: harness::Args<Break>,
     /// Also uses a real S3 server, moto. Installing it takes a minute.
     #[arg(long)]
     moto: bool,
@@ -57,17 +57,17 @@ struct Endpoint {
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let mut report = frame::report("backup", args.frame.how);
+    let mut report = harness::report("backup", args.frame.how);
     if let Err(error) = access::check(&mut report).await {
         report.fail(format!("{error:#}"));
     }
-    if let Err(error) = burn_down(&args, &mut report).await {
+    if let Err(error) = back_up_and_restore(&args, &mut report).await {
         report.fail(format!("{error:#}"));
     }
     report
 }
 
-async fn burn_down/*=>back_up_and_restore*/(args: &Args, report: &mut Report) -> Result<()> {
+async fn back_up_and_restore(args: &Args, report: &mut Report) -> Result<()> {
     let directory = TempDir::with_prefix("weft-e2e-backup-").context("create a directory for backups")?;
     let location = directory.path().to_str().context("the path is not UTF-8")?;
     let store = Store::start().await?;
@@ -78,7 +78,7 @@ async fn burn_down/*=>back_up_and_restore*/(args: &Args, report: &mut Report) ->
         was = Some(back_up(cluster, location, &store, report).await?);
         real.map_or(Ok(()), |real| back_up_to(real, &cluster.addresses(), report))
     };
-    frame::on(Cluster::start(3).await?, args.frame.keep, report, old).await;
+    harness::run_on(Cluster::start(3).await?, args.frame.keep, report, old).await;
     let Some(was) = was else { return Ok(()) };
 
     let object = largest(&directory.path().join("events"))?;
@@ -97,7 +97,7 @@ async fn burn_down/*=>back_up_and_restore*/(args: &Args, report: &mut Report) ->
         restore(cluster, location, s3, &was, report).await?;
         restore_queue(cluster).await
     };
-    frame::on(
+    harness::run_on(
         Cluster::start_with(3, &[("WEFT_SHARDS__RETENTION_INTERVAL", "100ms")]).await?,
         args.frame.keep,
         report,
@@ -108,13 +108,13 @@ async fn burn_down/*=>back_up_and_restore*/(args: &Args, report: &mut Report) ->
 }
 
 /// Fills a cluster and backs it up twice. Also backs up one topic to a store that starts rejecting uploads halfway.
-async fn back_up(cluster: &mut Cluster, location: &str, store: &Store, report: &mut Report) -> Result<Was> {
+async fn back_up(cluster: &mut Cluster, location: &str, store: &Store, report: &mut Report) -> Result<ClusterState> {
     let nodes = cluster.addresses();
     let client = Client::connect(nodes.clone()).await?;
-    burnt::fill(&client, &nodes[0]).await?;
+    dataset::fill(&client, &nodes[0]).await?;
 
     let began = Instant::now();
-    let mut creating = Running::start(&nodes, &["backup", "create", "--to", location])?;
+    let mut creating = BackupCommand::start(&nodes, &["backup", "create", "--to", location])?;
     creating.until("an object is written", async || Ok(largest(&Path::new(location).join("events")).is_ok())).await?;
     cluster.kill(0)?;
     let first = creating.json()?;
@@ -123,35 +123,42 @@ async fn back_up(cluster: &mut Cluster, location: &str, store: &Store, report: &
     cluster.wait_healthy(TIMEOUT).await?;
     ensure!(first["events"].as_u64() >= Some(EVENTS), "events are missing: {first}");
 
-    burnt::publish(&client, ORDERS, EVENTS..EVENTS + EVENTS / 10).await?;
-    let second = Running::start(&nodes, &["backup", "create", "--to", location])?.json()?;
+    dataset::publish(&client, ORDERS, EVENTS..EVENTS + EVENTS / 10).await?;
+    let second = BackupCommand::start(&nodes, &["backup", "create", "--to", location])?.json()?;
     let bytes = second["bytes"].as_u64();
     let written = second["written"].as_u64();
-    ensure!(written > Some(0) && written < bytes.map(|bytes| bytes / 2), "the second backup is not incremental: {second}");
+    ensure!(
+        written > Some(0) && written < bytes.map(|bytes| bytes / 2),
+        "the second backup is not incremental: {second}"
+    );
     report.figure("bytes", json!(bytes));
     report.figure("written", json!(written));
     let listed = weft(&["--json", "backup", "list", "--from", location])?;
     let listed: Value = serde_json::from_str(&listed).context("JSON")?;
     ensure!(listed.as_array().is_some_and(|backups| backups.len() == 2), "listed is {listed}");
 
-    store.limit(ROOM);
+    store.limit(OBJECT_QUOTA);
     let to_store = ["backup", "create", "--to", "s3://burnt/weft", "--topic", ORDERS];
-    let refused =
-        Running::start_with(&nodes, &to_store, Some(&store.endpoint))?.json().err().context("the store was full")?;
+    let refused = BackupCommand::start_with(&nodes, &to_store, Some(&store.endpoint))?
+        .json()
+        .err()
+        .context("the store was full")?;
     ensure!(refused.to_string().contains("QuotaExceeded"), "the store's error is not reported: {refused:#}");
     let list = ["backup", "list", "--from", "s3://burnt/weft"];
-    let none =
-        Running::start_with(&nodes, &list, Some(&store.endpoint))?.json().err().context("half a backup is listed")?;
+    let none = BackupCommand::start_with(&nodes, &list, Some(&store.endpoint))?
+        .json()
+        .err()
+        .context("half a backup is listed")?;
     ensure!(none.to_string().contains("holds no backup"), "{none:#}");
     store.limit(usize::MAX);
-    let stored = Running::start_with(&nodes, &to_store, Some(&store.endpoint))?.json()?;
+    let stored = BackupCommand::start_with(&nodes, &to_store, Some(&store.endpoint))?.json()?;
     ensure!(stored["written"].as_u64() < stored["bytes"].as_u64(), "existing objects were uploaded again: {stored}");
-    Was::read(&client).await
+    ClusterState::read(&client).await
 }
 
 /// Backs up a topic to a real store. It must be uploaded only once, and only with the right key.
 fn back_up_to(store: &Endpoint, nodes: &[String], report: &mut Report) -> Result<()> {
-    let run = |arguments: &[&str], store| Running::start_with(nodes, arguments, Some(store))?.json();
+    let run = |arguments: &[&str], store| BackupCommand::start_with(nodes, arguments, Some(store))?.json();
     let create = ["backup", "create", "--to", "s3://burnt/weft", "--topic", ORDERS];
     let wrong = Endpoint { secret: "wrong".into(), ..store.clone() };
     let refused = run(&create, &wrong).err().context("a wrong key is accepted")?;
@@ -168,7 +175,7 @@ fn back_up_to(store: &Endpoint, nodes: &[String], report: &mut Report) -> Result
 /// A backup with a flipped bit is rejected before anything is changed.
 async fn restore_damaged(cluster: &Cluster, location: &str) -> Result<()> {
     let nodes = cluster.addresses();
-    let restored = Running::start(&nodes, &["backup", "restore", "--from", location])?.json();
+    let restored = BackupCommand::start(&nodes, &["backup", "restore", "--from", location])?.json();
     let refused = restored.err().context("a flipped bit is restored")?;
     let topics = Client::connect(nodes).await?.topics().list().await?;
     ensure!(topics.is_empty(), "a damaged backup has left {} topics", topics.len());
@@ -177,18 +184,24 @@ async fn restore_damaged(cluster: &Cluster, location: &str) -> Result<()> {
 }
 
 /// Restores the backup while the restore command and a node are killed, and compares the result with the original.
-async fn restore(cluster: &mut Cluster, location: &str, store: &Endpoint, was: &Was, report: &mut Report) -> Result<()> {
+async fn restore(
+    cluster: &mut Cluster,
+    location: &str,
+    store: &Endpoint,
+    was: &ClusterState,
+    report: &mut Report,
+) -> Result<()> {
     let nodes = cluster.addresses();
     let client = Client::connect(nodes.clone()).await?;
     let arguments = ["backup", "restore", "--from", location];
-    let mut first = Running::start(&nodes, &arguments)?;
-    first.until("events are there", async || Ok(burnt::count(&client).await > 0)).await?;
+    let mut first = BackupCommand::start(&nodes, &arguments)?;
+    first.until("events are there", async || Ok(dataset::count(&client).await > 0)).await?;
     // The restore is repeated even if it has already finished.
     first.kill()?;
     let began = Instant::now();
-    let before = burnt::count(&client).await;
-    let mut second = Running::start(&nodes, &[&arguments[..], &["--no-verify"]].concat())?;
-    second.until("more events are there", async || Ok(burnt::count(&client).await > before)).await?;
+    let before = dataset::count(&client).await;
+    let mut second = BackupCommand::start(&nodes, &[&arguments[..], &["--no-verify"]].concat())?;
+    second.until("more events are there", async || Ok(dataset::count(&client).await > before)).await?;
     cluster.kill(0)?;
     let restored = second.json()?;
     report.figure("restore_s", round(began.elapsed()));
@@ -196,22 +209,25 @@ async fn restore(cluster: &mut Cluster, location: &str, store: &Endpoint, was: &
     cluster.start_node(0)?;
     cluster.wait_healthy(TIMEOUT).await?;
 
-    let again = Running::start(&nodes, &arguments)?.json()?;
+    let again = BackupCommand::start(&nodes, &arguments)?.json()?;
     ensure!(again["before"] == again["events"], "a restored backup was restored again: {again}");
-    let is = Was::read(&client).await?;
+    let is = ClusterState::read(&client).await?;
     was.compare(&is, report);
 
     let beside = ["backup", "restore", "--from", "s3://burnt/weft", "--topic", ORDERS, "--as", "beside"];
-    Running::start_with(&nodes, &beside, Some(store))?.json()?;
-    let copied = burnt::digests(&client, "beside").await?;
+    BackupCommand::start_with(&nodes, &beside, Some(store))?.json()?;
+    let copied = dataset::digests(&client, "beside").await?;
     report.check(copied == was.events[ORDERS], || "a topic restored from S3 has other events".to_owned());
     let apart = ["backup", "restore", "--from", location, "--topic", ORDERS, "--prefix", "old.", "--into", "copies"];
-    Running::start(&nodes, &apart)?.json()?;
-    let copied = burnt::digests(&client.in_namespace("copies"), &format!("old.{ORDERS}")).await?;
+    BackupCommand::start(&nodes, &apart)?.json()?;
+    let copied = dataset::digests(&client.in_namespace("copies"), &format!("old.{ORDERS}")).await?;
     report.check(copied == was.events[ORDERS], || "a topic in another namespace has other events".to_owned());
 
-    burnt::publish(&client, ORDERS, 0..1).await?;
-    let refused = Running::start(&nodes, &arguments)?.json().err().context("the restore wrote into a topic with other events")?;
+    dataset::publish(&client, ORDERS, 0..1).await?;
+    let refused = BackupCommand::start(&nodes, &arguments)?
+        .json()
+        .err()
+        .context("the restore wrote into a topic with other events")?;
     ensure!(refused.to_string().contains("--as"), "the error suggests no remedy: {refused:#}");
     Ok(())
 }
@@ -225,14 +241,14 @@ async fn restore_queue(cluster: &Cluster) -> Result<()> {
     let acked = Retention { acked: Some(true), ..Retention::default() };
     client.topics().create_kept("queue", 1, 0, Duration::ZERO, acked).await?;
     client.groups().create("queue", "waiting", StartAt::Earliest, GroupSettings::default()).await?;
-    burnt::publish(&client, "queue", 0..100).await?;
+    dataset::publish(&client, "queue", 0..100).await?;
     for number in 0..20 {
         let group = format!("done-{number}");
         client.groups().create("queue", &group, StartAt::Earliest, GroupSettings::default()).await?;
         client.groups().skip("queue", &group, &[(0, 0, 99)]).await?;
     }
-    Running::start(&nodes, &["backup", "create", "--to", location, "--topic", "queue"])?.json()?;
-    Running::start(&nodes, &["backup", "restore", "--from", location, "--prefix", "again."])?.json()?;
+    BackupCommand::start(&nodes, &["backup", "create", "--to", location, "--topic", "queue"])?.json()?;
+    BackupCommand::start(&nodes, &["backup", "restore", "--from", location, "--prefix", "again."])?.json()?;
     let partitions = client.topics().describe("again.queue").await?.partitions;
     let held: Vec<_> = partitions.iter().map(|partition| (partition.start_offset, partition.end_offset)).collect();
     ensure!(held == [(Some(0), Some(100))], "of 100 events that a group waits for, a restored topic holds {held:?}");
@@ -240,15 +256,15 @@ async fn restore_queue(cluster: &Cluster) -> Result<()> {
 }
 
 /// A running command. Dropping it kills the process.
-struct Running/*=>BackupCommand*/(Option<Child>);
+struct BackupCommand(Option<Child>);
 
-impl Running {
-    fn start(nodes: &[String], arguments: &[&str]) -> Result<Running> {
-        Running::start_with(nodes, arguments, None)
+impl BackupCommand {
+    fn start(nodes: &[String], arguments: &[&str]) -> Result<BackupCommand> {
+        BackupCommand::start_with(nodes, arguments, None)
     }
 
     /// Starts a command, with the environment variables for `store` if there is one.
-    fn start_with(nodes: &[String], arguments: &[&str], store: Option<&Endpoint>) -> Result<Running> {
+    fn start_with(nodes: &[String], arguments: &[&str], store: Option<&Endpoint>) -> Result<BackupCommand> {
         let mut command = command()?;
         command.args(["--json", "--server", &nodes.join(",")]).args(arguments);
         if let Some(store) = store {
@@ -258,7 +274,7 @@ impl Running {
             command.env("AWS_ACCESS_KEY_ID", &store.key).env("AWS_SECRET_ACCESS_KEY", &store.secret);
         }
         let process = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-        Ok(Running(Some(process.context("start weft backup")?)))
+        Ok(BackupCommand(Some(process.context("start weft backup")?)))
     }
 
     /// Waits until a condition holds or the command has exited.
@@ -293,7 +309,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for BackupCommand {
     fn drop(&mut self) {
         let _ = self.kill();
     }

@@ -8,9 +8,9 @@ use serde_json::Value;
 use weft_e2e::cluster::{Cluster, binary};
 use weft_sdk::Client;
 
-use super::burnt;
+use super::dataset;
 use super::store::{Stall, Store};
-use crate::frame;
+use crate::harness;
 use crate::report::Report;
 
 /// A command that runs for longer than this hangs.
@@ -21,9 +21,9 @@ type Variables<'a> = &'a [(&'a str, &'a str)];
 
 /// Runs the check.
 pub(crate) async fn run() -> Report {
-    let mut report = frame::report("backup-s3", None::<Infallible>);
+    let mut report = harness::report("backup-s3", None::<Infallible>);
     match Cluster::start(1).await {
-        Ok(cluster) => frame::on(cluster, false, &mut report, check).await,
+        Ok(cluster) => harness::run_on(cluster, false, &mut report, check).await,
         Err(error) => report.fail(format!("{error:#}")),
     }
     report
@@ -32,7 +32,7 @@ pub(crate) async fn run() -> Report {
 async fn check(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     let client = Client::connect(cluster.addresses()).await?;
     client.topics().create("notes", 1).await?;
-    burnt::publish(&client, "notes", 0..10).await?;
+    dataset::publish(&client, "notes", 0..10).await?;
     let setup =
         async || Ok::<_, anyhow::Error>(Setup { store: Store::start().await?, server: cluster.addresses().join(",") });
     let results = [

@@ -27,13 +27,13 @@ const MODIFIED_XML: &str = "2026-01-01T00:00:00.000Z";
 pub(super) struct Store {
     /// The store accepts any credentials.
     pub(super) endpoint: Endpoint,
-    held: Arc<Mutex<Held>>,
+    held: Arc<Mutex<StoreState>>,
 }
 
-struct Held/*=>StoreState*/ {
+struct StoreState {
     objects: BTreeMap<String, Bytes>,
     /// The number of further uploads that the store accepts.
-    room/*=>uploads_left*/: usize,
+    uploads_left: usize,
     stall: Stall,
 }
 
@@ -50,7 +50,11 @@ type Body = UnsyncBoxBody<Bytes, Infallible>;
 impl Store {
     pub(super) async fn start() -> Result<Store> {
         let listener = TcpListener::bind("127.0.0.1:0").await.context("listen as an S3 store")?;
-        let held = Arc::new(Mutex::new(Held { objects: BTreeMap::new(), room: usize::MAX, stall: Stall::Objects(0) }));
+        let held = Arc::new(Mutex::new(StoreState {
+            objects: BTreeMap::new(),
+            uploads_left: usize::MAX,
+            stall: Stall::Objects(0),
+        }));
         let url = format!("http://{}", listener.local_addr()?);
         let store = Store { endpoint: Endpoint { url, key: "key".into(), secret: "secret".into() }, held };
         let serving = store.clone();
@@ -59,7 +63,7 @@ impl Store {
                 let store = serving.clone();
                 let service = service_fn(move |request| {
                     let store = store.clone();
-                    async move { Ok::<_, Infallible>(store.answer(request).await) }
+                    async move { Ok::<_, Infallible>(store.respond(request).await) }
                 });
                 tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
             }
@@ -69,7 +73,7 @@ impl Store {
 
     /// Accepts only `uploads` more uploads, and rejects the rest.
     pub(super) fn limit(&self, uploads: usize) {
-        self.held().room = uploads;
+        self.held().uploads_left = uploads;
     }
 
     pub(super) fn stall(&self, stall: Stall) {
@@ -88,20 +92,20 @@ impl Store {
         held.objects = objects.map(|(key, object)| (key.replacen(from, to, 1), object)).collect();
     }
 
-    fn held(&self) -> MutexGuard<'_, Held> {
+    fn held(&self) -> MutexGuard<'_, StoreState> {
         self.held.lock().expect("nothing panics while it holds the objects")
     }
 
-    async fn answer/*=>respond*/(&self, request: Request<Incoming>) -> Response<Body> {
+    async fn respond(&self, request: Request<Incoming>) -> Response<Body> {
         let (head, body) = request.into_parts();
         let key = decoded(head.uri.path().trim_start_matches('/'));
         let listing = head.uri.query().filter(|query| query.contains("list-type=2"));
         let response = match (&head.method, listing, body.collect().await) {
-            (_, _, Err(_)) => said(StatusCode::BAD_REQUEST, "IncompleteBody"),
+            (_, _, Err(_)) => error_response(StatusCode::BAD_REQUEST, "IncompleteBody"),
             (&Method::PUT, _, Ok(body)) => self.put(key, body.to_bytes()),
             (&Method::GET, Some(query), _) => self.list(&key, query),
             (&Method::GET, None, _) => self.get(&key, head.headers.get("range").and_then(|range| range.to_str().ok())),
-            _ => said(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed"),
+            _ => error_response(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed"),
         };
         let stalls = match &mut self.held().stall {
             Stall::Listings => listing.is_some(),
@@ -116,28 +120,28 @@ impl Store {
 
     fn put(&self, key: String, body: Bytes) -> Response<Bytes> {
         let mut held = self.held();
-        if held.room == 0 {
-            return said(StatusCode::FORBIDDEN, "QuotaExceeded");
+        if held.uploads_left == 0 {
+            return error_response(StatusCode::FORBIDDEN, "QuotaExceeded");
         }
-        held.room -= 1;
+        held.uploads_left -= 1;
         held.objects.insert(key, body);
-        answer(StatusCode::OK, &[], Bytes::new())
+        build_response(StatusCode::OK, &[], Bytes::new())
     }
 
     /// `range` has the form `bytes=0-4095`.
     fn get(&self, key: &str, range: Option<&str>) -> Response<Bytes> {
         let Some(object) = self.held().objects.get(key).cloned() else {
-            return said(StatusCode::NOT_FOUND, "NoSuchKey");
+            return error_response(StatusCode::NOT_FOUND, "NoSuchKey");
         };
         let bounds = range.and_then(|range| range.strip_prefix("bytes=")?.split_once('-'));
         let Some((first, last)) =
             bounds.and_then(|(first, last)| Some((first.parse::<usize>().ok()?, last.parse::<usize>().ok()?)))
         else {
-            return answer(StatusCode::OK, &[], object);
+            return build_response(StatusCode::OK, &[], object);
         };
         let end = object.len().min(last + 1);
         let part = format!("bytes {first}-{}/{}", end - 1, object.len());
-        answer(StatusCode::PARTIAL_CONTENT, &[("content-range", &part)], object.slice(first..end))
+        build_response(StatusCode::PARTIAL_CONTENT, &[("content-range", &part)], object.slice(first..end))
     }
 
     fn list(&self, bucket: &str, query: &str) -> Response<Bytes> {
@@ -154,15 +158,15 @@ impl Store {
             )
         });
         let entries: String = entries.collect();
-        answer(StatusCode::OK, &[], format!("<ListBucketResult>{entries}</ListBucketResult>").into())
+        build_response(StatusCode::OK, &[], format!("<ListBucketResult>{entries}</ListBucketResult>").into())
     }
 }
 
-fn said/*=>error_response*/(status: StatusCode, code: &str) -> Response<Bytes> {
-    answer(status, &[], format!("<Error><Code>{code}</Code><Message>{code}</Message></Error>").into())
+fn error_response(status: StatusCode, code: &str) -> Response<Bytes> {
+    build_response(status, &[], format!("<Error><Code>{code}</Code><Message>{code}</Message></Error>").into())
 }
 
-fn answer/*=>build_response*/(status: StatusCode, headers: &[(&str, &str)], body: Bytes) -> Response<Bytes> {
+fn build_response(status: StatusCode, headers: &[(&str, &str)], body: Bytes) -> Response<Bytes> {
     let mut response = Response::builder().status(status).header("etag", "\"1\"").header("last-modified", MODIFIED);
     for (name, value) in headers {
         response = response.header(*name, *value);

@@ -14,13 +14,13 @@ use std::time::Instant;
 
 use anyhow::{Result, anyhow};
 use futures::StreamExt;
-use weft_e2e::cluster::{Cluster, KAFKA_LISTENER, SMALL_FOLDERS};
+use weft_e2e::cluster::{Cluster, KAFKA_LISTENER, SMALL_DATA_DIRS};
 use weft_sdk::Client;
 
 use self::fixture::{CASE_TIMEOUT, Fixture};
 use self::frontend::{Frontend, NotApplicable};
 use self::quiet_node::QuietNode;
-use crate::frame;
+use crate::harness;
 use crate::report::Report;
 
 /// Cases that run at the same time. Most of a case is waiting.
@@ -39,7 +39,7 @@ pub(crate) enum Break {
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    frame: frame::Args<Break>,
+    frame: harness::Args<Break>,
     /// Runs only the cases whose name, FRONTEND/CASE, contains this text.
     #[arg(long, default_value = "")]
     only: String,
@@ -47,11 +47,11 @@ pub(crate) struct Args {
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let mut report = frame::report("behaviour", args.frame.how);
-    match Cluster::start_with(3, &[&SMALL_FOLDERS[..], &[KAFKA_LISTENER]].concat()).await {
+    let mut report = harness::report("behaviour", args.frame.how);
+    match Cluster::start_with(3, &[&SMALL_DATA_DIRS[..], &[KAFKA_LISTENER]].concat()).await {
         Ok(cluster) => {
             let check = async |cluster: &mut Cluster, report: &mut Report| check(cluster, &args, report).await;
-            frame::on(cluster, args.frame.keep, &mut report, check).await;
+            harness::run_on(cluster, args.frame.keep, &mut report, check).await;
         }
         Err(error) => report.fail(format!("{error:#}")),
     }

@@ -29,7 +29,7 @@ pub(super) fn files(node: &str) -> Result<()> {
     std::fs::write(&film, &bytes)?;
     weft(&["--server", node, "topic", "create", "films", "--partitions", "2"])?;
 
-    let first = Cut::before(node)?;
+    let first = CuttingProxy::before(node)?;
     let output = weft(&["--server", &first.and(node), "--json", "file", "upload", "films", &film])?;
     ensure!(first.is_cut(), "the upload's connection did not break");
     let stored: Value = serde_json::from_str(&output).with_context(|| format!("no JSON: {output}"))?;
@@ -38,7 +38,7 @@ pub(super) fn files(node: &str) -> Result<()> {
 
     let listed = weft(&["--server", node, "file", "list", "films"])?;
     ensure!(listed.lines().count() == 2 && listed.contains(id) && listed.contains("film.bin"), "listed is: {listed}");
-    let second = Cut::before(node)?;
+    let second = CuttingProxy::before(node)?;
     weft(&["--server", &second.and(node), "file", "download", id, "--out", &copy])?;
     ensure!(second.is_cut(), "the download's connection did not break");
     ensure!(std::fs::read(&copy)? == bytes, "another file came back");
@@ -55,7 +55,8 @@ fn refusals(node: &str, nothing: &str) -> Result<()> {
     ];
     for (command, expected) in wrong {
         let began = Instant::now();
-        let refused = weft(&[&["--server", node, "file"], command].concat()).err().context("the command succeeded")?.to_string();
+        let refused =
+            weft(&[&["--server", node, "file"], command].concat()).err().context("the command succeeded")?.to_string();
         ensure!(refused.contains(expected), "{command:?}: the error lacks {expected:?}: {refused}");
         ensure!(began.elapsed() < REFUSED_MAX, "{command:?}: it took {:?} to fail", began.elapsed());
     }
@@ -63,13 +64,13 @@ fn refusals(node: &str, nothing: &str) -> Result<()> {
 }
 
 /// A TCP proxy in front of a node. It permanently closes all connections once `CUT_BYTES` have passed.
-struct Cut/*=>CuttingProxy*/ {
+struct CuttingProxy {
     address: String,
     left: Arc<AtomicI64>,
 }
 
-impl Cut {
-    fn before(node: &str) -> Result<Cut> {
+impl CuttingProxy {
+    fn before(node: &str) -> Result<CuttingProxy> {
         let listener = TcpListener::bind("127.0.0.1:0").context("listen before a node")?;
         let address = listener.local_addr()?.to_string();
         let left = Arc::new(AtomicI64::new(CUT_BYTES));
@@ -84,11 +85,11 @@ impl Cut {
                 let (Ok(back), Ok(forth)) = (server.try_clone(), client.try_clone()) else { return };
                 let up = passed.clone();
                 let down = passed.clone();
-                std::thread::spawn(move || carry(client, server, &up));
-                std::thread::spawn(move || carry(back, forth, &down));
+                std::thread::spawn(move || copy_until_cut(client, server, &up));
+                std::thread::spawn(move || copy_until_cut(back, forth, &down));
             }
         });
-        Ok(Cut { address, left })
+        Ok(CuttingProxy { address, left })
     }
 
     /// Returns a `--server` value with the proxy first and then the node.
@@ -101,7 +102,7 @@ impl Cut {
     }
 }
 
-fn carry/*=>copy_until_cut*/(mut from: TcpStream, mut to: TcpStream, left: &AtomicI64) {
+fn copy_until_cut(mut from: TcpStream, mut to: TcpStream, left: &AtomicI64) {
     let mut buffer = vec![0; 64 << 10];
     while left.load(Ordering::Relaxed) > 0
         && let Ok(count @ 1..) = from.read(&mut buffer)

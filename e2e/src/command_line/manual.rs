@@ -42,19 +42,19 @@ struct Page {
     /// Setup script, run before the commands.
     before: &'static str,
     /// Placeholders in the commands, such as hosts and IDs, and their replacements.
-    stands_for/*=>placeholders*/: &'static [(&'static str, &'static str)],
+    placeholders: &'static [(&'static str, &'static str)],
     /// Substrings of commands that must fail.
     refused: &'static [&'static str],
     /// Substrings of commands that never exit. They are stopped after their first output.
     endless: &'static [&'static str],
     /// Substrings of commands that are skipped, each with the reason.
-    left_out/*=>skipped*/: &'static [(&'static str, &'static str)],
+    skipped: &'static [(&'static str, &'static str)],
     /// Assertions, run after the commands.
     after: &'static str,
 }
 
 const PLAIN: Page =
-    Page { name: "", flags: &[], before: "", stands_for: &[], refused: &[], endless: &[], left_out: &[], after: "" };
+    Page { name: "", flags: &[], before: "", placeholders: &[], refused: &[], endless: &[], skipped: &[], after: "" };
 
 // Common reasons to skip a command.
 const RUNS: &str = "the runner has already started it, on other ports";
@@ -192,8 +192,8 @@ impl Page {
     /// Returns the page's commands as one shell script.
     fn script(&self, page: &str) -> Result<String> {
         let commands = shell_lines(page);
-        let left_out: Vec<&str> = self.left_out.iter().map(|(part, _)| *part).collect();
-        let made_up = self.stands_for.iter().map(|(part, _)| part);
+        let left_out: Vec<&str> = self.skipped.iter().map(|(part, _)| *part).collect();
+        let made_up = self.placeholders.iter().map(|(part, _)| part);
         for part in left_out.iter().chain(self.refused).chain(self.endless).chain(made_up) {
             ensure!(commands.iter().any(|line| line.contains(part)), "no command has {part}");
         }
@@ -202,7 +202,7 @@ impl Page {
         for line in commands.iter().filter(|line| !has(line, &left_out)) {
             let is_harmless = HARMLESS.iter().any(|start| line.starts_with(start));
             ensure!(is_harmless, "`{line}` cannot be run; give the reason in the page's `skipped`");
-            let here = self.stands_for.iter().fold(line.clone(), |line, (made_up, here)| line.replace(made_up, here));
+            let here = self.placeholders.iter().fold(line.clone(), |line, (made_up, here)| line.replace(made_up, here));
             script += &match (has(line, self.refused), has(line, self.endless)) {
                 (true, _) => format!("if {here}\nthen exit 1; fi\n"),
                 (_, true) => format!(": > printed; (exec {here}\n) > printed & until_printed\n"),

@@ -6,23 +6,23 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
-use weft_e2e::cluster::{Cluster, SMALL_FOLDERS, weft};
+use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS, weft};
 
 use super::eventually;
-use super::old_folder::copy_folder;
+use super::old_data_dir::copy_directory;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn check() -> Result<Value> {
-    let mut cluster = Cluster::start_with(3, &[&SMALL_FOLDERS[..], &[("WEFT_RAFT__SHARDS", "2")]].concat()).await?;
+    let mut cluster = Cluster::start_with(3, &[&SMALL_DATA_DIRS[..], &[("WEFT_RAFT__SHARDS", "2")]].concat()).await?;
     let nodes = cluster.addresses();
     let run = |node: usize, line: &str| weft(&[vec!["--server", &nodes[node]], line.split(' ').collect()].concat());
     run(0, "topic create orders --partitions 1")?;
     cluster.terminate(0, TIMEOUT).await?;
     cluster.terminate(2, TIMEOUT).await?;
-    let directory = cluster.folder(2);
+    let directory = cluster.data_dir(2);
     let copy = directory.with_extension("copy");
-    copy_folder(&directory, &copy)?;
+    copy_directory(&directory, &copy)?;
 
     // The history that is lost is the longer one.
     cluster.start_node(2)?;

@@ -46,7 +46,7 @@ pub(super) async fn check() -> Result<Value> {
     let served = Arc::new(AtomicUsize::new(0));
     let mut clients = JoinSet::new();
     for _ in 0..IDLE_CLIENTS {
-        clients.spawn(wander(addresses.clone(), served.clone()));
+        clients.spawn(idle_client(addresses.clone(), served.clone()));
     }
     let began = Instant::now();
     let mut events = 0u32;
@@ -75,7 +75,7 @@ pub(super) async fn check() -> Result<Value> {
 }
 
 /// Runs one idle client. It starts at the first node, stays while it is served, and otherwise tries the next node.
-async fn wander/*=>idle_client*/(addresses: Vec<String>, served: Arc<AtomicUsize>) {
+async fn idle_client(addresses: Vec<String>, served: Arc<AtomicUsize>) {
     for turn in 0.. {
         let address = &addresses[turn % addresses.len()];
         let Ok(Ok(mut connection)) = timeout(TIMEOUT, TcpStream::connect(address)).await else { continue };

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use weft_e2e::cluster::{Cluster, weft};
 
 /// The certificate lifetimes to try. On a slow machine, a short one can expire before the node has loaded it.
-const LIVES/*=>LIFETIMES*/: [Duration; 3] = [Duration::from_secs(2), Duration::from_secs(10), Duration::from_secs(60)];
+const LIFETIMES: [Duration; 3] = [Duration::from_secs(2), Duration::from_secs(10), Duration::from_secs(60)];
 
 pub(super) async fn check() -> Result<Value> {
     let mut cluster = Cluster::start(1).await?;
@@ -28,13 +28,15 @@ pub(super) async fn check() -> Result<Value> {
 
 /// Gives the node a certificate that expires soon, and returns the error of `weft health` after the expiry.
 async fn expire(cluster: &Cluster, ca: &Path, admin: &str) -> Result<String> {
-    for life in LIVES {
+    for life in LIFETIMES {
         shorten(ca, life)?;
         cluster.signal(0, Signal::HUP)?;
         let deadline = Instant::now() + 2 * life;
         while Instant::now() < deadline {
             let message = weft(&["health", "--admin-listen", admin]).err().map(|error| error.to_string());
-            if let Some(message) = message.filter(|message| message.contains("has expired") && message.contains("weft ca issue")) {
+            if let Some(message) =
+                message.filter(|message| message.contains("has expired") && message.contains("weft ca issue"))
+            {
                 return Ok(message);
             }
             tokio::time::sleep(Duration::from_millis(200)).await;

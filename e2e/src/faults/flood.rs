@@ -28,7 +28,7 @@ const CONNECTIONS: usize = 100;
 const TOPIC: &str = "beside";
 const PARTITIONS: u32 = 4;
 /// How long a flood's first response may take. The flood has the lowest scheduling priority.
-const ANSWERED_MAX/*=>FIRST_RESPONSE_MAX*/: Duration = Duration::from_secs(120);
+const FIRST_RESPONSE_MAX: Duration = Duration::from_secs(120);
 /// The counters of peer status changes, which must not increase.
 const VERDICTS: [&str; 2] = ["weft_link_deaths_total", "weft_link_suspicions_total"];
 
@@ -59,16 +59,16 @@ async fn flood(streams: usize, lasts: Duration) -> Result<Value> {
     let clients = threads()?;
     for channel in channels(&clients, &endpoint) {
         for _ in 0..streams {
-            clients.spawn(insist(channel.clone(), answered.clone(), refused.clone()));
+            clients.spawn(call_forever(channel.clone(), answered.clone(), refused.clone()));
         }
     }
-    go_on(lasts, &answered).await;
+    wait_for_flood(lasts, &answered).await;
     clients.shutdown_background();
     let clients = threads()?;
     for (number, channel) in channels(&clients, &endpoint).into_iter().enumerate() {
         clients.spawn(ack_without_end(channel, format!("flood-{}", number % 4), acks.clone()));
     }
-    go_on(lasts, &acks).await;
+    wait_for_flood(lasts, &acks).await;
     clients.shutdown_background();
     instances.shutdown_background();
     let given = verdicts(&cluster).await? - before;
@@ -104,16 +104,16 @@ fn channels(clients: &Runtime, endpoint: &Endpoint) -> Vec<Channel> {
 }
 
 /// Waits for the flood's first response, and then for `lasts`. The caller reports it if no response came.
-async fn go_on/*=>wait_for_flood*/(lasts: Duration, answered: &AtomicU64) {
+async fn wait_for_flood(lasts: Duration, answered: &AtomicU64) {
     let began = Instant::now();
-    while answered.load(Ordering::Relaxed) == 0 && began.elapsed() < ANSWERED_MAX {
+    while answered.load(Ordering::Relaxed) == 0 && began.elapsed() < FIRST_RESPONSE_MAX {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     tokio::time::sleep(lasts).await;
 }
 
 /// Calls in a loop, regardless of the results.
-async fn insist/*=>call_forever*/(channel: Channel, answered: Arc<AtomicU64>, refused: Arc<AtomicU64>) {
+async fn call_forever(channel: Channel, answered: Arc<AtomicU64>, refused: Arc<AtomicU64>) {
     let mut greeter = GreeterClient::new(channel);
     loop {
         let count = match greeter.greet(GreetRequest { name: "flood".into() }).await {

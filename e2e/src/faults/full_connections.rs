@@ -6,9 +6,9 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use serde_json::{Value, json};
-use weft_e2e::cluster::{Cluster, SMALL_FOLDERS};
+use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS};
 
-use super::http2::{TIMEOUT, answered, begin, connect, instance, read, register};
+use super::http2::{TIMEOUT, begin, call_until_success, connect, instance, read, register};
 
 const STREAMS_MAX: u32 = 2;
 const CONNECTIONS_MAX: u32 = 3;
@@ -16,7 +16,7 @@ const CONNECTIONS_MAX: u32 = 3;
 pub(super) async fn check() -> Result<Value> {
     let connections = CONNECTIONS_MAX.to_string();
     let limits = [("WEFT_CALLS__CONNECTIONS_MAX", &*connections), ("WEFT_CALLS__ROOM_TIMEOUT", "500ms")];
-    let cluster = Cluster::start_with(1, &[limits, SMALL_FOLDERS].concat()).await?;
+    let cluster = Cluster::start_with(1, &[limits, SMALL_DATA_DIRS].concat()).await?;
     let nodes = cluster.addresses();
     let mut builder = h2::server::Builder::new();
     builder.max_concurrent_streams(STREAMS_MAX);
@@ -45,6 +45,6 @@ pub(super) async fn check() -> Result<Value> {
     ensure!(overloaded.is_some_and(|count| count != "0"), "the refusal is not counted");
 
     drop(held.pop());
-    answered(&client).await.context("with one free stream")?;
+    call_until_success(&client).await.context("with one free stream")?;
     Ok(json!({"connections": CONNECTIONS_MAX, "refusal": refusal}))
 }

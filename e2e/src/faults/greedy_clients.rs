@@ -53,7 +53,7 @@ async fn flooded(nodes: usize) -> Result<Value> {
     let node = format!("http://{}", cluster.addresses()[0]);
     let client = Client::builder().servers([&cluster.addresses()[0]]).timeout(ANSWER_MAX).connect().await?;
     client.topics().create(TOPIC, 2).await?;
-    own(&client, cluster.names().last().context("a node")?).await?;
+    transfer_shards(&client, cluster.names().last().context("a node")?).await?;
     let pids = cluster.pids();
     let before = largest_mib(&pids, "VmRSS")?;
     let mut peaks = serde_json::Map::new();
@@ -85,11 +85,12 @@ async fn flooded(nodes: usize) -> Result<Value> {
 type Flood = fn(Channel) -> std::pin::Pin<Box<dyn Future<Output = Result<()>>>>;
 
 /// Transfers the topic's shards to a node, and retries transfers that fail.
-async fn own/*=>transfer_shards*/(client: &Client, name: &str) -> Result<()> {
+async fn transfer_shards(client: &Client, name: &str) -> Result<()> {
     let began = Instant::now();
     loop {
         let partitions = client.topics().describe(TOPIC).await?.partitions;
-        let others: Vec<u32> = partitions.iter().filter(|partition| partition.owner != name).map(|partition| partition.shard).collect();
+        let others: Vec<u32> =
+            partitions.iter().filter(|partition| partition.owner != name).map(|partition| partition.shard).collect();
         if others.is_empty() {
             return Ok(());
         }

@@ -41,7 +41,7 @@ pub(super) async fn instance_at(builder: Builder, address: &str) -> Result<Strin
                 let _ = stream.set_nodelay(true);
                 let Ok(mut connection) = builder.handshake::<_, Bytes>(stream).await else { return };
                 while let Some(Ok((request, respond))) = connection.accept().await {
-                    tokio::spawn(answer(request, respond, at.clone()));
+                    tokio::spawn(handle_call(request, respond, at.clone()));
                 }
             });
         }
@@ -59,17 +59,17 @@ pub(super) async fn register_as(service: &str, nodes: &[String], address: &str) 
     let client = Client::connect(nodes.to_vec()).await?;
     let registration = client.services().instance(service, address).register().await.context("register")?;
     for node in nodes {
-        answered_by(service, &connect(node).await?).await.with_context(|| format!("through {node}"))?;
+        call_service_until_success(service, &connect(node).await?).await.with_context(|| format!("through {node}"))?;
     }
     Ok(registration)
 }
 
 /// Retries a call until it succeeds.
-pub(super) async fn answered/*=>call_until_success*/(client: &SendRequest<Bytes>) -> Result<()> {
-    answered_by(SERVICE, client).await
+pub(super) async fn call_until_success(client: &SendRequest<Bytes>) -> Result<()> {
+    call_service_until_success(SERVICE, client).await
 }
 
-async fn answered_by/*=>call_service_until_success*/(service: &str, client: &SendRequest<Bytes>) -> Result<()> {
+async fn call_service_until_success(service: &str, client: &SendRequest<Bytes>) -> Result<()> {
     let answered = async {
         while echo_of(service, client, 1).await.is_err() {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -78,7 +78,7 @@ async fn answered_by/*=>call_service_until_success*/(service: &str, client: &Sen
     tokio::time::timeout(TIMEOUT, answered).await.context("no call succeeds")
 }
 
-async fn answer/*=>handle_call*/(request: Request<RecvStream>, mut respond: SendResponse<Bytes>, at: HeaderValue) {
+async fn handle_call(request: Request<RecvStream>, mut respond: SendResponse<Bytes>, at: HeaderValue) {
     let method = request.uri().path().rsplit('/').next().unwrap_or_default().to_owned();
     let mut body = request.into_body();
     let mut head = Response::new(());

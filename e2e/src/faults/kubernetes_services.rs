@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
-use weft_e2e::cluster::{Cluster, SMALL_FOLDERS, weft};
+use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS, weft};
 
 use super::kubernetes_api::{FORBIDDEN, MockApi};
 use super::{Unsupported, eventually, http2};
@@ -47,7 +47,7 @@ pub(super) async fn check() -> Result<Value> {
         ("WEFT_KUBERNETES__NAMESPACES", &namespaces),
         ("WEFT_RAFT__SHARDS", "1"),
     ];
-    let mut cluster = Cluster::start_wrapped(1, &[&settings[..], &SMALL_FOLDERS].concat(), &wrapper).await?;
+    let mut cluster = Cluster::start_wrapped(1, &[&settings[..], &SMALL_DATA_DIRS].concat(), &wrapper).await?;
     let node = &cluster.addresses()[0];
     responds(node, "/home", "200 site").await.context("beside a forbidden namespace")?;
     responds(node, "/cart/1", "503").await.context("a Service that never had a pod")?;

@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 use weft_sdk::{Client, StartAt};
 
 /// The interval between events.
-const EVERY/*=>PUBLISH_INTERVAL*/: Duration = Duration::from_millis(2);
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(2);
 /// How long the events may take to be read.
 const READ_MAX: Duration = Duration::from_secs(300);
 /// How long a receipt may take. A shard has no leader while two of three nodes are down.
@@ -19,7 +19,7 @@ const RECEIPT_MAX: Duration = Duration::from_secs(900);
 pub(crate) struct Load {
     client: Client,
     topic: &'static str,
-    going/*=>running*/: Arc<AtomicBool>,
+    running: Arc<AtomicBool>,
     task: JoinHandle<Result<Published>>,
 }
 
@@ -38,12 +38,12 @@ impl Load {
         client.topics().create(topic, partitions).await.context("create the topic")?;
         let running = Arc::new(AtomicBool::new(true));
         let task = tokio::spawn(publish(client.clone(), topic, running.clone()));
-        Ok(Load { client, topic, going: running, task })
+        Ok(Load { client, topic, running, task })
     }
 
     /// Stops publishing, and checks that every event with a receipt is stored exactly once.
     pub(crate) async fn finish(self) -> Result<Published> {
-        self.going.store(false, Ordering::Relaxed);
+        self.running.store(false, Ordering::Relaxed);
         let published = self.task.await??;
         let mut reader = self.client.subscriber(self.topic).start(StartAt::Earliest).until_end().observe().await?;
         let mut seen = vec![0_u32; usize::try_from(published.events).context("few enough")?];
@@ -73,7 +73,7 @@ async fn publish(client: Client, topic: &str, running: Arc<AtomicBool>) -> Resul
         events += 1;
         longest_gap = longest_gap.max(last.elapsed());
         last = Instant::now();
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(PUBLISH_INTERVAL).await;
     }
     producer.close().await.context("close the producer")?;
     Ok(Published { events, longest_gap })

@@ -4,11 +4,11 @@
 //! file, a `mod` line and a row in `CONCURRENT` or `EXCLUSIVE`.
 
 mod contradiction;
-mod damaged_folder/*=>corrupt_data_dir*/;
+mod corrupt_data_dir;
 mod descriptors;
 mod expired_certificate;
 mod flood;
-mod foreign_folder/*=>foreign_data_dir*/;
+mod foreign_data_dir;
 mod full_connections;
 mod greedy_clients;
 mod half_open;
@@ -17,7 +17,7 @@ mod kubernetes_api;
 mod kubernetes_services;
 pub(crate) mod load;
 mod neighbours;
-mod old_folder/*=>old_data_dir*/;
+mod old_data_dir;
 mod recover;
 mod reload;
 mod several_addresses;
@@ -44,18 +44,18 @@ type Checking = Pin<Box<dyn Future<Output = Result<Value>>>>;
 type Check = (&'static str, fn() -> Checking);
 
 /// Checks that mostly wait, and measure neither latency nor CPU time. They run concurrently, the longest first.
-const BESIDE/*=>CONCURRENT*/: &[Check] = &[
-    ("damaged-folder", || Box::pin(damaged_folder::check())),
+const CONCURRENT: &[Check] = &[
+    ("damaged-folder", || Box::pin(corrupt_data_dir::check())),
     ("recover", || Box::pin(recover::check())),
     ("silent-observers", || Box::pin(silent_observers::check())),
     ("greedy-clients", || Box::pin(greedy_clients::check())),
     ("voters", || Box::pin(voters::check())),
-    ("old-folder", || Box::pin(old_folder::check())),
+    ("old-folder", || Box::pin(old_data_dir::check())),
     ("small-mtu", || Box::pin(small_mtu::check())),
     ("contradiction", || Box::pin(contradiction::check())),
     ("transfers", || Box::pin(transfers::check())),
     ("successor", || Box::pin(successor::check())),
-    ("foreign-folder", || Box::pin(foreign_folder::check())),
+    ("foreign-folder", || Box::pin(foreign_data_dir::check())),
     ("half-open", || Box::pin(half_open::check())),
     ("expired-certificate", || Box::pin(expired_certificate::check())),
     ("full-connections", || Box::pin(full_connections::check())),
@@ -64,10 +64,10 @@ const BESIDE/*=>CONCURRENT*/: &[Check] = &[
     ("reload", || Box::pin(reload::check())),
 ];
 /// The number of concurrent checks that run at a time.
-const BESIDE_MAX/*=>CONCURRENT_MAX*/: usize = 2;
+const CONCURRENT_MAX: usize = 2;
 
 /// Checks that measure time or need the whole machine. They run sequentially, after the concurrent ones.
-const ALONE/*=>EXCLUSIVE*/: &[Check] = &[
+const EXCLUSIVE: &[Check] = &[
     ("descriptors", || Box::pin(descriptors::check())),
     ("neighbours", || Box::pin(neighbours::check())),
     ("flood", || Box::pin(flood::check())),
@@ -76,7 +76,7 @@ const ALONE/*=>EXCLUSIVE*/: &[Check] = &[
 
 /// Checks that are too long for routine runs. They run only when named, and sequentially.
 const LONG: &[Check] = &[
-    ("damaged-folder-all", || Box::pin(damaged_folder::check_all())),
+    ("damaged-folder-all", || Box::pin(corrupt_data_dir::check_all())),
     ("flood-long", || Box::pin(flood::check_long())),
     // Needs a binary with the Cargo feature `kubernetes`.
     ("kubernetes-services", || Box::pin(kubernetes_services::check())),
@@ -126,7 +126,7 @@ pub(crate) struct Args {
 }
 
 fn named() -> clap::builder::PossibleValuesParser {
-    [BESIDE, ALONE, LONG].concat().into_iter().map(|(name, _)| name).collect::<Vec<_>>().into()
+    [CONCURRENT, EXCLUSIVE, LONG].concat().into_iter().map(|(name, _)| name).collect::<Vec<_>>().into()
 }
 
 /// Runs the selected checks, and continues after a failure.
@@ -136,10 +136,10 @@ pub(crate) async fn run(args: Args) -> Report {
     let wanted = |group: Group, check: &&Check| {
         named(check) || (args.only.is_empty() && args.group.is_none_or(|selected| selected == group))
     };
-    let beside = BESIDE.iter().filter(|check| wanted(Group::Concurrent, check));
-    let beside = stream::iter(beside).map(end).buffer_unordered(BESIDE_MAX);
-    let alone = ALONE.iter().filter(|check| wanted(Group::Exclusive, check));
-    let alone = stream::iter(alone.chain(LONG.iter().filter(named))).then(end);
+    let beside = CONCURRENT.iter().filter(|check| wanted(Group::Concurrent, check));
+    let beside = stream::iter(beside).map(run_check).buffer_unordered(CONCURRENT_MAX);
+    let alone = EXCLUSIVE.iter().filter(|check| wanted(Group::Exclusive, check));
+    let alone = stream::iter(alone.chain(LONG.iter().filter(named))).then(run_check);
     let mut ended = pin!(beside.chain(alone));
     while let Some((name, outcome)) = ended.next().await {
         match outcome {
@@ -152,7 +152,7 @@ pub(crate) async fn run(args: Args) -> Report {
 }
 
 /// Runs a check on its own thread, because checks block on commands and files.
-async fn end/*=>run_check*/(&(name, check): &'static Check) -> (&'static str, Result<Value>) {
+async fn run_check(&(name, check): &'static Check) -> (&'static str, Result<Value>) {
     let began = Instant::now();
     let runtime = Handle::current();
     let outcome = tokio::task::spawn_blocking(move || runtime.block_on(check())).await;

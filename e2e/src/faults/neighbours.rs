@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use h2::client::SendRequest;
 use serde_json::{Value, json};
-use weft_e2e::cluster::{Cluster, SMALL_FOLDERS};
+use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS};
 
 use super::http2::{begin, connect, echo, echo_of, instance, read, register, register_as, request};
 
@@ -21,8 +21,8 @@ const DEAF: usize = 300;
 const DEAF_BYTES: usize = 2 << 20;
 /// The number of calls that a client cancels immediately, and the number of such clients. A node closes a connection
 /// with more than 200 of them.
-const GIVEN_UP/*=>CANCELLED*/: usize = 90;
-const GIVEN_UP_CLIENTS/*=>CANCELLING_CLIENTS*/: usize = 10;
+const CANCELLED: usize = 90;
+const CANCELLING_CLIENTS: usize = 10;
 /// The instance's limits for metadata, and for streams per connection.
 const HEADER_BYTES_MAX: u32 = 8 << 10;
 const STREAMS_MAX: u32 = 200;
@@ -58,7 +58,7 @@ pub(super) async fn check_many() -> Result<Value> {
 async fn run(plan: Plan) -> Result<Value> {
     // The connection with a thousand unread requests needs one more stream.
     let cluster =
-        Cluster::start_with(2, &[&[("WEFT_API__STREAMS_MAX", "1001")][..], &SMALL_FOLDERS[..]].concat()).await?;
+        Cluster::start_with(2, &[&[("WEFT_API__STREAMS_MAX", "1001")][..], &SMALL_DATA_DIRS[..]].concat()).await?;
     let nodes = cluster.addresses();
     let mut builder = h2::server::Builder::new();
     builder.max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEADER_BYTES_MAX);
@@ -98,9 +98,9 @@ async fn run(plan: Plan) -> Result<Value> {
     drop(held);
 
     let (long, mut send) = begin(&others[0], "Echo", 10).await?;
-    for _ in 0..GIVEN_UP_CLIENTS {
+    for _ in 0..CANCELLING_CLIENTS {
         let client = connect(&nodes[0]).await?;
-        for _ in 0..GIVEN_UP {
+        for _ in 0..CANCELLED {
             drop(begin(&client, "Deaf", 1).await?);
         }
     }

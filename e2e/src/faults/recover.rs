@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use weft_e2e::cluster::{Cluster, weft};
 use weft_sdk::{Client, StartAt};
 
-use super::old_folder::copy_folder;
+use super::old_data_dir::copy_directory;
 
 const HEALTHY_MAX: Duration = Duration::from_secs(300);
 const TOPIC: &str = "recovered";
@@ -27,14 +27,14 @@ async fn one_of_three() -> Result<Value> {
     publish(&client, 0).await?;
     // Wait until all three nodes have all events.
     cluster.wait_healthy(HEALTHY_MAX).await?;
-    let directory_of = |cluster: &Cluster, index| cluster.folder(index).display().to_string();
+    let directory_of = |cluster: &Cluster, index| cluster.data_dir(index).display().to_string();
     let left = directory_of(&cluster, 0);
     let runs = weft(&["recover", "--dir", &left]).err().context("the data directory of a running node is accepted")?;
     ensure!(runs.to_string().contains("is in use by a running node"), "{runs:#}");
     (0..3).try_for_each(|index| cluster.kill(index))?;
-    let old = cluster.folder(1).with_extension("old");
-    copy_folder(&cluster.folder(1), &old)?;
-    (1..3).try_for_each(|index| fs::remove_dir_all(cluster.folder(index)))?;
+    let old = cluster.data_dir(1).with_extension("old");
+    copy_directory(&cluster.data_dir(1), &old)?;
+    (1..3).try_for_each(|index| fs::remove_dir_all(cluster.data_dir(index)))?;
 
     let before = listed(&left)?;
     let output = weft(&["recover", "--dir", &left])?;
@@ -53,7 +53,7 @@ async fn one_of_three() -> Result<Value> {
     publish(&client, EVENTS).await?;
 
     // A node that recovery excluded must not rejoin with its old data.
-    copy_folder(&old, &cluster.folder(1))?;
+    copy_directory(&old, &cluster.data_dir(1))?;
     cluster.start_node(1)?;
     let refused = Instant::now();
     while !cluster.log(1)?.contains("belongs to cluster") {
@@ -61,7 +61,7 @@ async fn one_of_three() -> Result<Value> {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     cluster.kill(1)?;
-    fs::remove_dir_all(cluster.folder(1))?;
+    fs::remove_dir_all(cluster.data_dir(1))?;
     (1..3).try_for_each(|index| cluster.start_node(index))?;
     cluster.wait_healthy(HEALTHY_MAX).await.context("with two new nodes")?;
     cluster.kill(0)?;
@@ -76,22 +76,25 @@ async fn two_of_five() -> Result<Value> {
     publish(&client, 0).await?;
     cluster.wait_healthy(HEALTHY_MAX).await?;
     (0..5).try_for_each(|index| cluster.kill(index))?;
-    (2..5).try_for_each(|index| fs::remove_dir_all(cluster.folder(index)))?;
-    let directories = [0, 1].map(|index| cluster.folder(index).display().to_string());
-    let files = [0, 1].map(|index| cluster.folder(index).with_extension("json").display().to_string());
+    (2..5).try_for_each(|index| fs::remove_dir_all(cluster.data_dir(index)))?;
+    let directories = [0, 1].map(|index| cluster.data_dir(index).display().to_string());
+    let files = [0, 1].map(|index| cluster.data_dir(index).with_extension("json").display().to_string());
     for (directory, file) in directories.iter().zip(&files) {
         weft(&["recover", "--dir", directory, "--survey", file])?;
     }
-    let other =
-        weft(&["recover", "--dir", &directories[0], "--with", &files[1]]).err().context("recovery ran without the node's own survey")?;
+    let other = weft(&["recover", "--dir", &directories[0], "--with", &files[1]])
+        .err()
+        .context("recovery ran without the node's own survey")?;
     ensure!(other.to_string().contains("none of the surveys is from this data directory"), "{other:#}");
     let mut reports = Vec::new();
     for directory in &directories {
-        let output = weft(&["--json", "recover", "--dir", directory, "--with", &files[0], "--with", &files[1], "--yes"])?;
+        let output =
+            weft(&["--json", "recover", "--dir", directory, "--with", &files[0], "--with", &files[1], "--yes"])?;
         reports.push(serde_json::from_str::<Value>(output.lines().next().context("a report")?)?);
     }
     ensure!(reports[0]["new_cluster"] == reports[1]["new_cluster"], "the two make different clusters: {reports:?}");
-    let report = reports.iter().find(|report| report["shards_lost"].is_array()).context("no node reports the lost shards")?;
+    let report =
+        reports.iter().find(|report| report["shards_lost"].is_array()).context("no node reports the lost shards")?;
     let lost = report["shards_lost"].as_array().map_or(0, Vec::len);
     let count = |field: &str| report[field].as_u64().unwrap_or(0) as usize;
     ensure!(count("shards_whole") + count("shards_alone") + lost == 64, "{report}");

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use weft_e2e::cluster::Cluster;
 
 /// How long a log line may take to appear.
-const SAID_MAX/*=>LOG_TIMEOUT*/: Duration = Duration::from_secs(60);
+const LOG_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn check() -> Result<Value> {
     let directory = TempDir::with_prefix("weft-e2e-reload-")?;
@@ -23,20 +23,20 @@ pub(super) async fn check() -> Result<Value> {
 
     fs::write(&file, "[log]\nfilter = \"info\"\n[link]\nmtu = 1400\n")?;
     cluster.signal(0, Signal::HUP)?;
-    says(&cluster, "log.filter is updated").await?;
-    says(&cluster, "link.mtu").await?;
+    wait_for_log(&cluster, "log.filter is updated").await?;
+    wait_for_log(&cluster, "link.mtu").await?;
 
     fs::write(&file, "[log]\nfiltre = \"debug\"\n")?;
     cluster.signal(0, Signal::HUP)?;
-    says(&cluster, "was not applied").await?;
-    says(&cluster, "did you mean `log.filter`").await?;
+    wait_for_log(&cluster, "was not applied").await?;
+    wait_for_log(&cluster, "did you mean `log.filter`").await?;
     Ok(json!({"reloads": 2}))
 }
 
-async fn says/*=>wait_for_log*/(cluster: &Cluster, text: &str) -> Result<()> {
+async fn wait_for_log(cluster: &Cluster, text: &str) -> Result<()> {
     let began = Instant::now();
     while !cluster.log(0)?.contains(text) {
-        ensure!(began.elapsed() < SAID_MAX, "the log lacks {text:?} after a SIGHUP");
+        ensure!(began.elapsed() < LOG_TIMEOUT, "the log lacks {text:?} after a SIGHUP");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     Ok(())

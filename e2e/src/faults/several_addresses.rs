@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use weft_e2e::cluster::{Cluster, SMALL_FOLDERS};
+use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS};
 
 use super::Unsupported;
 use super::http2::{INSTANCE, TIMEOUT, begin, connect, instance_at, register};
@@ -30,7 +30,7 @@ pub(super) async fn check() -> Result<Value> {
     ensure!(is_supported, Unsupported("`unshare` cannot give a process its own /etc/hosts on this machine"));
     // Without `RESOLV_MULTI`, glibc uses only the first matching line of the file.
     let settings = [("WEFT_CALLS__RESOLVE_INTERVAL", "200ms"), ("RESOLV_MULTI", "on")];
-    let cluster = Cluster::start_wrapped(1, &[settings, SMALL_FOLDERS].concat(), &wrapper).await?;
+    let cluster = Cluster::start_wrapped(1, &[settings, SMALL_DATA_DIRS].concat(), &wrapper).await?;
     let nodes = cluster.addresses();
     let before = instance_at(h2::server::Builder::new(), &format!("{first}:0")).await?;
     let (_, port) = before.rsplit_once(':').context("an address has a port")?;

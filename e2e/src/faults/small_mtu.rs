@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::process::Child;
-use weft_e2e::cluster::{SMALL_FOLDERS, command, weft};
+use weft_e2e::cluster::{SMALL_DATA_DIRS, command, weft};
 
 use super::{Unsupported, eventually};
 
@@ -84,7 +84,7 @@ impl Pair {
             weft(&["ca", "issue", &name, "--dir", ca])?;
             let log = File::create(Path::new(ca).join(format!("{name}.log")))?;
             let mut start = tokio::process::Command::from(command()?);
-            start.current_dir(ca).envs(SMALL_FOLDERS).env("WEFT_RAFT__SHARDS", "1");
+            start.current_dir(ca).envs(SMALL_DATA_DIRS).env("WEFT_RAFT__SHARDS", "1");
             start.args(["start", "--name", &name, "--dir", &name, "--bootstrap-expect", "2"]).args(args);
             start.args(["--listen", &address(node, 0), "--peer-listen", &address(node, 1)]);
             start.args(["--admin-listen", &address(node, 3), "--seed", &address(1 - node, 1)]);

@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::net::UnixDatagram;
 use tokio::sync::mpsc;
-use weft_e2e::cluster::{Cluster, SMALL_FOLDERS};
+use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS};
 
 /// How long a notification may take.
-const SAID_MAX/*=>NOTIFY_TIMEOUT*/: Duration = Duration::from_secs(60);
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn check() -> Result<Value> {
     let directory = TempDir::with_prefix("weft-e2e-notify-")?;
@@ -29,10 +29,10 @@ pub(super) async fn check() -> Result<Value> {
     });
     let mut expect_notification = async |word: &str| {
         let received = async { while notifications.recv().await.expect("the reading task keeps running") != word {} };
-        tokio::time::timeout(SAID_MAX, received).await.with_context(|| format!("the node does not send {word}"))
+        tokio::time::timeout(NOTIFY_TIMEOUT, received).await.with_context(|| format!("the node does not send {word}"))
     };
     let path = path.to_str().context("the path is not UTF-8")?;
-    let variables = [[("NOTIFY_SOCKET", path), ("WATCHDOG_USEC", "600000")], SMALL_FOLDERS].concat();
+    let variables = [[("NOTIFY_SOCKET", path), ("WATCHDOG_USEC", "600000")], SMALL_DATA_DIRS].concat();
     let wrapper = ["sh", "-c", "export WATCHDOG_PID=$$; exec \"$0\" \"$@\""];
     let mut cluster = Cluster::start_wrapped(1, &variables, &wrapper).await?;
     for word in ["READY=1", "WATCHDOG=1", "WATCHDOG=1"] {
@@ -42,7 +42,7 @@ pub(super) async fn check() -> Result<Value> {
     for word in ["RELOADING=1", "READY=1", "WATCHDOG=1"] {
         expect_notification(word).await.context("after a SIGHUP")?;
     }
-    cluster.terminate(0, SAID_MAX).await?;
+    cluster.terminate(0, NOTIFY_TIMEOUT).await?;
     expect_notification("STOPPING=1").await?;
     Ok(json!({"heard": ["ready", "watchdog", "reloading", "stopping"]}))
 }

@@ -2,13 +2,13 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use weft_e2e::cluster::{Cluster, SMALL_FOLDERS, weft};
+use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS, weft};
 use weft_sdk::Client;
 
 use super::eventually;
 
 pub(super) async fn check() -> Result<Value> {
-    let mut cluster = Cluster::start_with(3, &[&SMALL_FOLDERS[..], &[("WEFT_RAFT__SHARDS", "32")]].concat()).await?;
+    let mut cluster = Cluster::start_with(3, &[&SMALL_DATA_DIRS[..], &[("WEFT_RAFT__SHARDS", "32")]].concat()).await?;
     let nodes = cluster.addresses();
     let admin = Client::connect([nodes[0].clone()]).await?.cluster();
     let shards = admin.shards().await?;

@@ -10,9 +10,9 @@ use weft_e2e::cluster::{Cluster, weft};
 use weft_sdk::{Client, ErrorCode, MemberState};
 
 /// How long five nodes may take to have five voters.
-const SEATED_MAX/*=>FIVE_VOTERS_MAX*/: Duration = Duration::from_secs(180);
+const FIVE_VOTERS_MAX: Duration = Duration::from_secs(180);
 /// How long the registry may be unavailable after its leader is killed.
-const AWAY_MAX/*=>UNAVAILABLE_MAX*/: Duration = Duration::from_secs(60);
+const UNAVAILABLE_MAX: Duration = Duration::from_secs(60);
 /// How long the status may take to show that nodes are down or removed.
 const KNOWN_MAX: Duration = Duration::from_secs(120);
 
@@ -23,7 +23,10 @@ pub(super) async fn check() -> Result<Value> {
     let client = Client::connect(nodes[2..].to_vec()).await.context("connect")?;
     let began = Instant::now();
     while client.cluster().status().await?.registry_failures_max < 2 {
-        ensure!(began.elapsed() < SEATED_MAX, "the registry does not tolerate two failures after {SEATED_MAX:?}");
+        ensure!(
+            began.elapsed() < FIVE_VOTERS_MAX,
+            "the registry does not tolerate two failures after {FIVE_VOTERS_MAX:?}"
+        );
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     let seated = began.elapsed();
@@ -35,7 +38,10 @@ pub(super) async fn check() -> Result<Value> {
     while let Err(error) = client.topics().create("after", 4).await
         && error.code() != ErrorCode::TopicExists
     {
-        ensure!(killed.elapsed() < AWAY_MAX, "no topic can be made {AWAY_MAX:?} after two of five nodes died: {error}");
+        ensure!(
+            killed.elapsed() < UNAVAILABLE_MAX,
+            "no topic can be made {UNAVAILABLE_MAX:?} after two of five nodes died: {error}"
+        );
     }
     // Creating a topic returns once its shard leaders know it, or after 3 s. Some shards have lost their majority.
     let made = killed.elapsed();

@@ -18,7 +18,7 @@ pub(crate) struct Ledger {
 }
 
 struct State {
-    rows: Vec<Seen>,
+    rows: Vec<RowState>,
     /// Per key, the last row delivered for the first time.
     newest: HashMap<Bytes, u32>,
     deliveries: usize,
@@ -26,7 +26,7 @@ struct State {
 }
 
 #[derive(Clone, Copy, Default)]
-struct Seen/*=>RowState*/ {
+struct RowState {
     /// The newest attempt delivered, as epoch, dispatch and number.
     newest: Option<(u64, u32, u32)>,
     /// The newest attempt when the ack was confirmed.
@@ -35,8 +35,12 @@ struct Seen/*=>RowState*/ {
 
 impl Ledger {
     pub(crate) fn new(rows: usize) -> Arc<Ledger> {
-        let state =
-            State { rows: vec![Seen::default(); rows], newest: HashMap::new(), deliveries: 0, violations: Vec::new() };
+        let state = State {
+            rows: vec![RowState::default(); rows],
+            newest: HashMap::new(),
+            deliveries: 0,
+            violations: Vec::new(),
+        };
         Arc::new(Ledger { state: Mutex::new(state), confirmed: watch::Sender::new(0) })
     }
 

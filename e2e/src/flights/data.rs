@@ -58,7 +58,7 @@ pub(crate) fn rows() -> Result<Vec<Row>> {
 }
 
 /// Returns the rows to publish, with the fault `how` applied.
-pub(crate) fn spoil/*=>apply_fault*/(rows: &[Row], how: Option<Break>) -> Vec<Row> {
+pub(crate) fn apply_fault(rows: &[Row], how: Option<Break>) -> Vec<Row> {
     let mut published = rows.to_vec();
     let middle = rows.len() / 2;
     match how {

@@ -21,7 +21,7 @@ const MORE: u64 = 350;
 pub(crate) struct Load {
     client: Client,
     producer: Producer,
-    going/*=>running*/: Arc<AtomicBool>,
+    running: Arc<AtomicBool>,
     /// The longest time without a new receipt since it was last read, in milliseconds.
     gap_ms: Arc<AtomicU64>,
     /// Returns how many flights were given to the producer.
@@ -46,7 +46,7 @@ impl Load {
         let running = Arc::new(AtomicBool::new(true));
         let gap_ms = Arc::new(AtomicU64::new(0));
         let publishing = tokio::spawn(publish(producer.clone(), rows, running.clone(), gap_ms.clone()));
-        Ok(Load { client, producer, going: running, gap_ms, publishing, ledger, consumers })
+        Ok(Load { client, producer, running, gap_ms, publishing, ledger, consumers })
     }
 
     /// The longest time without a new receipt since the last call.
@@ -55,7 +55,7 @@ impl Load {
     }
 
     /// Waits for receipts of flights that are published from now on.
-    pub(crate) async fn goes_on/*=>wait_for_progress*/(&self) -> Result<()> {
+    pub(crate) async fn wait_for_progress(&self) -> Result<()> {
         let deadline = Instant::now() + STEP_MAX;
         let before = self.producer.published().events;
         while self.producer.published().events < before + MORE {
@@ -68,7 +68,7 @@ impl Load {
 
     /// Stops the load. Checks that each published flight is stored once, and that the group has handled all.
     pub(crate) async fn stop(self, report: &mut Report) -> Result<()> {
-        self.going.store(false, Ordering::Relaxed);
+        self.running.store(false, Ordering::Relaxed);
         let given = self.publishing.await??;
         let published = tokio::time::timeout(STEP_MAX, self.producer.close()).await.context("close the producer")?;
         let published = published.context("publish")?.events;
@@ -97,7 +97,12 @@ impl Load {
     }
 }
 
-async fn publish(producer: Producer, rows: Vec<Row>, running: Arc<AtomicBool>, gap_ms: Arc<AtomicU64>) -> Result<usize> {
+async fn publish(
+    producer: Producer,
+    rows: Vec<Row>,
+    running: Arc<AtomicBool>,
+    gap_ms: Arc<AtomicU64>,
+) -> Result<usize> {
     let mut given = 0;
     let mut due = tokio::time::Instant::now();
     let mut receipts = 0;

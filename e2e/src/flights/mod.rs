@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use weft_e2e::cluster::{self, Cluster};
 use weft_sdk::Client;
 
-use crate::frame;
+use crate::harness;
 use crate::report::Report;
 use consume::Ledger;
 use data::{Break, ROWS, Row};
@@ -26,7 +26,7 @@ pub(crate) const TOPIC: &str = "flights";
 const GROUP: &str = "board";
 const PARTITIONS: u32 = 8;
 /// How long the first killed node stays down.
-const AWAY/*=>DOWNTIME*/: Duration = Duration::from_secs(5);
+const DOWNTIME: Duration = Duration::from_secs(5);
 /// How long any one step may take.
 const STEP_MAX: Duration = Duration::from_secs(600);
 
@@ -34,7 +34,7 @@ const STEP_MAX: Duration = Duration::from_secs(600);
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    frame: frame::Args<Break>,
+    frame: harness::Args<Break>,
     /// Uses only this many rows.
     #[arg(long, default_value_t = ROWS)]
     rows: usize,
@@ -45,11 +45,11 @@ pub(crate) struct Args {
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let mut report = frame::report("flights", args.frame.how);
+    let mut report = harness::report("flights", args.frame.how);
     let check = async |cluster: &mut Cluster, report: &mut Report| check(&args, cluster, report).await;
     // This check also measures performance, so the nodes have their default settings.
     match Cluster::start_with(3, &[]).await {
-        Ok(cluster) => frame::on(cluster, args.frame.keep, &mut report, check).await,
+        Ok(cluster) => harness::run_on(cluster, args.frame.keep, &mut report, check).await,
         Err(error) => report.fail(format!("{error:#}")),
     }
     report
@@ -68,7 +68,7 @@ async fn check(args: &Args, cluster: &mut Cluster, report: &mut Report) -> Resul
     let consumers = start_group(&servers, &ledger).await?;
     let progress = Arc::new(Progress::default());
     let (gate, opened) = watch::channel(if args.calm { usize::MAX } else { rows.len() * 2 / 3 });
-    let published = data::spoil(&rows, args.frame.how);
+    let published = data::apply_fault(&rows, args.frame.how);
     let publisher = tokio::spawn(publish::publish(client, TOPIC, published, PARTITIONS, opened, progress.clone()));
 
     if !args.calm {
@@ -163,7 +163,7 @@ async fn kill_two(
     cluster.kill(0)?;
     let first = Instant::now();
     eprintln!("killed n1 at {} rows", progress.committed.load(Ordering::Relaxed));
-    tokio::time::sleep(AWAY).await;
+    tokio::time::sleep(DOWNTIME).await;
     cluster.start_node(0)?;
     wait_committed(cluster, progress, rows * 2 / 3).await?;
     cluster.wait_healthy(STEP_MAX).await.context("n1 catches up")?;

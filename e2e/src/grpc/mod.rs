@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use weft_e2e::cluster::{Cluster, weft};
 
-use crate::beside;
 use crate::python::{Call, Client, Python, Server};
+use crate::python_harness;
 use crate::report::Report;
-use calls::{Noted, under_load};
+use calls::{ServerRecords, under_load};
 
 /// The service, as the programs name it.
 pub(crate) const SERVICE: &str = "e2e.Echo";
@@ -34,18 +34,24 @@ pub(crate) enum Break {
 }
 
 /// The command-line arguments of the check.
-pub(crate) type Args = crate::frame::Args<Break>;
+pub(crate) type Args = crate::harness::Args<Break>;
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let fault = args.spoil();
-    beside::python("grpc", args.how, args.keep, async |python, directory, cluster, report| {
+    let fault = args.fault_name();
+    python_harness::python("grpc", args.how, args.keep, async |python, directory, cluster, report| {
         check(python, directory, &fault, cluster, report).await
     })
     .await
 }
 
-async fn check(python: &Python, directory: &Path, fault: &str, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+async fn check(
+    python: &Python,
+    directory: &Path,
+    fault: &str,
+    cluster: &mut Cluster,
+    report: &mut Report,
+) -> Result<()> {
     let nodes = cluster.addresses();
     let mut first = python.server("first", directory, fault)?;
     // The instances' home is node 2, and the clients start at node 1.
@@ -58,12 +64,12 @@ async fn check(python: &Python, directory: &Path, fault: &str, cluster: &mut Clu
     register(&nodes[1], &second, "tcp")?;
     callable(&nodes, SERVICE, 2).await?;
     let calls = under_load(load(python, &nodes[..1], "instance")?, || first.kill()).await?;
-    let records = Noted::read(directory)?;
+    let records = ServerRecords::read(directory)?;
     records.check(&calls.0, report);
     calls::check_instance_killed(&calls.0, &records, calls.1, report);
 
     let calls = under_load(load(python, &nodes[..2], "node")?, || cluster.kill(0)).await?;
-    let records = Noted::read(directory)?;
+    let records = ServerRecords::read(directory)?;
     records.check(&calls.0, report);
     calls::check_node_killed(&calls.0, calls.1, report);
     Ok(())

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
-use weft_e2e::cluster::{KAFKA_LISTENER, SMALL_FOLDERS};
+use weft_e2e::cluster::{KAFKA_LISTENER, SMALL_DATA_DIRS};
 
 use super::endpoint::{BATCH_RECORDS, DEFAULT_CODEC, Endpoint, KafkaClient};
 use super::on_extra_cluster;
@@ -27,7 +27,7 @@ pub(super) async fn check(kafka: &Endpoint<'_>, server: &str) -> Result<()> {
 
     let location = jobs.path("backup");
     jobs.weft(server, &["backup", "create", "--to", &location, "--topic", TOPIC]).await?;
-    on_extra_cluster(&[&SMALL_FOLDERS[..], &[KAFKA_LISTENER]].concat(), async |cluster| {
+    on_extra_cluster(&[&SMALL_DATA_DIRS[..], &[KAFKA_LISTENER]].concat(), async |cluster| {
         jobs.weft(&cluster.addresses()[0], &["backup", "restore", "--from", &location]).await?;
         Endpoint::new(jobs, &cluster.kafka_addresses()).consume(CLIENT, TOPIC, GROUP, &["lz4"]).await
     })

@@ -22,14 +22,14 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum;
 use futures::future::{LocalBoxFuture, join_all};
 use tempfile::TempDir;
-use weft_e2e::cluster::{Cluster, KAFKA_LISTENER, SMALL_FOLDERS};
+use weft_e2e::cluster::{Cluster, KAFKA_LISTENER, SMALL_DATA_DIRS};
 use weft_e2e::machine;
 use weft_sdk::Client;
 
 use self::endpoint::Endpoint;
 use self::jobs::{JobRunner, script};
-use crate::beside::STOPS_LATE;
-use crate::frame;
+use crate::harness;
+use crate::python_harness::LONG_STOP_TIMEOUT;
 use crate::report::Report;
 
 type Part<'a> = LocalBoxFuture<'a, Result<()>>;
@@ -73,7 +73,7 @@ pub(crate) enum Break {
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    frame: frame::Args<Break>,
+    frame: harness::Args<Break>,
     /// Runs only these parts, separated by commas.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<PartName>,
@@ -100,7 +100,7 @@ impl Args {
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let mut report = frame::report("kafka", args.frame.how);
+    let mut report = harness::report("kafka", args.frame.how);
     if let Err(error) = check(&args, &mut report).await {
         report.fail(format!("{error:#}"));
     }
@@ -116,9 +116,9 @@ async fn check(args: &Args, report: &mut Report) -> Result<()> {
     let jobs = JobRunner::new(directory.path())?;
     if args.bootstrap.is_empty() {
         let settings = [KAFKA_LISTENER, ("WEFT_SHARDS__RETENTION_INTERVAL", "1s")];
-        let cluster = Cluster::start_with(3, &[&settings[..], &SMALL_FOLDERS, &STOPS_LATE].concat()).await?;
+        let cluster = Cluster::start_with(3, &[&settings[..], &SMALL_DATA_DIRS, &LONG_STOP_TIMEOUT].concat()).await?;
         let check = async |cluster: &mut Cluster, report: &mut Report| check_weft(&jobs, cluster, args, report).await;
-        frame::on(cluster, args.frame.keep, report, check).await;
+        harness::run_on(cluster, args.frame.keep, report, check).await;
     } else {
         let kafka = Endpoint::new(&jobs, &args.bootstrap);
         let parts = args.parts().into_iter().map(|name| {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
-use weft_e2e::cluster::{Cluster, SMALL_FOLDERS, weft};
+use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS, weft};
 use weft_sdk::{Client, Token};
 
 use super::connection::KafkaConnection;
@@ -36,7 +36,7 @@ pub(super) async fn check(jobs: &JobRunner) -> Result<()> {
         ("WEFT_KAFKA__TLS__PLAIN", "true"),
     ];
 
-    on_extra_cluster(&[&variables[..], &SMALL_FOLDERS].concat(), async |cluster| {
+    on_extra_cluster(&[&variables[..], &SMALL_DATA_DIRS].concat(), async |cluster| {
         let server = cluster.addresses().swap_remove(0);
         let admin = async |args: &[&str]| jobs.weft(&server, &[&["--token-file", &admin_file], args].concat()).await;
         admin(&["role", "set", "app", "--allow", "publish", "--allow", "subscribe", "--topic", "secure.*"]).await?;

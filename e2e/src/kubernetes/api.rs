@@ -39,9 +39,9 @@ impl Api {
 
     /// Gets an object or a list. Returns `None` if it does not exist.
     pub(super) async fn get(&self, path: &str) -> Result<Option<Value>> {
-        match self.ask(Method::GET, path, None).await? {
+        match self.request(Method::GET, path, None).await? {
             (404, _) => Ok(None),
-            response => wanted(path, response).map(Some),
+            response => require_success(path, response).map(Some),
         }
     }
 
@@ -56,32 +56,34 @@ impl Api {
 
     /// Creates an object, and succeeds if it already exists.
     pub(super) async fn create(&self, path: &str, object: &Value) -> Result<()> {
-        match self.ask(Method::POST, path, Some(object)).await? {
+        match self.request(Method::POST, path, Some(object)).await? {
             (409, _) => Ok(()),
-            response => wanted(path, response).map(drop),
+            response => require_success(path, response).map(drop),
         }
     }
 
     /// Patches an object. Returns false if it does not exist, or was replaced by another of the same name.
     pub(super) async fn patch(&self, path: &str, change: &Value) -> Result<bool> {
-        match self.ask(Method::PATCH, path, Some(change)).await? {
+        match self.request(Method::PATCH, path, Some(change)).await? {
             (404 | 409, _) => Ok(false),
             // The server validates a patch before it compares UIDs, so a stale UID appears as a validation error.
-            (422, response) if response["message"].as_str().is_some_and(|why| why.contains("metadata.uid")) => Ok(false),
-            response => wanted(path, response).map(|_| true),
+            (422, response) if response["message"].as_str().is_some_and(|why| why.contains("metadata.uid")) => {
+                Ok(false)
+            }
+            response => require_success(path, response).map(|_| true),
         }
     }
 
     /// Deletes an object with these options, and succeeds if it does not exist.
     pub(super) async fn delete(&self, path: &str, options: &Value) -> Result<()> {
-        match self.ask(Method::DELETE, path, Some(options)).await? {
+        match self.request(Method::DELETE, path, Some(options)).await? {
             (404 | 409, _) => Ok(()),
-            response => wanted(path, response).map(drop),
+            response => require_success(path, response).map(drop),
         }
     }
 
     /// Sends a request, and returns the response's status and body.
-    pub(super) async fn ask/*=>request*/(&self, method: Method, path: &str, body: Option<&Value>) -> Result<(u16, Value)> {
+    pub(super) async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<(u16, Value)> {
         let tcp = TcpStream::connect(self.address).await.context("connect to the API server")?;
         let name = ServerName::from(self.address.ip());
         let tls = self.tls.connect(name, tcp).await.context("TLS handshake with the API server")?;
@@ -103,7 +105,7 @@ impl Api {
     }
 }
 
-fn wanted/*=>require_success*/(path: &str, (status, response): (u16, Value)) -> Result<Value> {
+fn require_success(path: &str, (status, response): (u16, Value)) -> Result<Value> {
     if status >= 300 {
         bail!("{path}: {status} {}", response["message"].as_str().unwrap_or_default());
     }

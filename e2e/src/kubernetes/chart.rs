@@ -9,14 +9,14 @@ use serde_json::{Value, json};
 use weft_e2e::cluster::repository_file;
 use weft_e2e::machine::in_ci;
 
-use super::parts::{self, KUBERNETES};
+use super::programs::{self, KUBERNETES};
 use crate::python::Python;
 use crate::report::Report;
-use crate::{beside, frame};
+use crate::{harness, python_harness};
 
 /// Runs the check.
 pub(crate) fn run() -> Report {
-    let mut report = frame::report("chart", None::<()>);
+    let mut report = harness::report("chart", None::<()>);
     if let Err(error) = start(&mut report) {
         report.fail(format!("{error:#}"));
     }
@@ -24,8 +24,8 @@ pub(crate) fn run() -> Report {
 }
 
 fn start(report: &mut Report) -> Result<()> {
-    let Some(python) = beside::find_python(report)? else { return Ok(()) };
-    match parts::helm(&python) {
+    let Some(python) = python_harness::find_python(report)? else { return Ok(()) };
+    match programs::helm(&python) {
         Ok(Some(helm)) => return check(&helm, &python, report),
         Ok(None) => report.skip("there is no helm, and no Go (https://go.dev) that could build it"),
         Err(error) if in_ci() => return Err(error.context("build helm")),
@@ -35,7 +35,7 @@ fn start(report: &mut Report) -> Result<()> {
 }
 
 /// Returns the chart's directory.
-pub(super) fn folder/*=>directory*/() -> Result<PathBuf> {
+pub(super) fn directory() -> Result<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("e2e is a directory of the repository")?;
     Ok(root.join("deploy/helm/weft"))
 }
@@ -56,7 +56,7 @@ pub(super) fn options() -> Value {
 }
 
 fn check(helm: &Path, python: &Python, report: &mut Report) -> Result<()> {
-    let chart = folder()?;
+    let chart = directory()?;
     let linted = Command::new(helm).args(["lint", "--strict"]).arg(&chart).output().context("start helm")?;
     report.check(linted.status.success(), || format!("helm lint: {}", String::from_utf8_lossy(&linted.stdout)));
     let render = |values: &Value| -> Result<Output> {
@@ -67,9 +67,9 @@ fn check(helm: &Path, python: &Python, report: &mut Report) -> Result<()> {
         }
         command.output().context("start helm")
     };
-    takes_what_is_right(&render, python, report)?;
-    refuses_what_is_wrong(&render, report)?;
-    understands_the_manual(helm, &chart, report)
+    accepts_valid_values(&render, python, report)?;
+    rejects_invalid_values(&render, report)?;
+    accepts_manual_commands(helm, &chart, report)
 }
 
 type Render<'a> = &'a dyn Fn(&Value) -> Result<Output>;
@@ -88,7 +88,7 @@ const NODES_ALONE: &str = "from:
               weft.dev/backup-of: weft
 ";
 
-fn takes_what_is_right/*=>accepts_valid_values*/(render: Render<'_>, python: &Python, report: &mut Report) -> Result<()> {
+fn accepts_valid_values(render: Render<'_>, python: &Python, report: &mut Report) -> Result<()> {
     let following = json!({"config": {"kubernetes": {"services": true, "namespaces": "shop, bank"}}});
     let namespace = format!("{NODES_ALONE}        - podSelector: {{}}\n");
     let no_clients = format!("{NODES_ALONE}    - ports:\n");
@@ -220,7 +220,7 @@ fn takes_what_is_right/*=>accepts_valid_values*/(render: Render<'_>, python: &Py
     Ok(())
 }
 
-fn refuses_what_is_wrong/*=>rejects_invalid_values*/(render: Render<'_>, report: &mut Report) -> Result<()> {
+fn rejects_invalid_values(render: Render<'_>, report: &mut Report) -> Result<()> {
     let refused = [
         (json!({"replicas": 0}), "replicas"),
         (json!({"replica": 3}), "replica"),
@@ -248,14 +248,15 @@ fn refuses_what_is_wrong/*=>rejects_invalid_values*/(render: Render<'_>, report:
     for (values, expected) in refused {
         let output = render(&values)?;
         let stderr = String::from_utf8_lossy(&output.stderr);
-        report
-            .check(!output.status.success() && stderr.contains(expected), || format!("{values} should be refused: {stderr}"));
+        report.check(!output.status.success() && stderr.contains(expected), || {
+            format!("{values} should be refused: {stderr}")
+        });
     }
     Ok(())
 }
 
 /// Checks that Helm accepts the flags of the manual's commands, and that their values render.
-fn understands_the_manual/*=>accepts_manual_commands*/(helm: &Path, chart: &Path, report: &mut Report) -> Result<()> {
+fn accepts_manual_commands(helm: &Path, chart: &Path, report: &mut Report) -> Result<()> {
     let manual = std::io::read_to_string(repository_file("docs/deploy/kubernetes.md")?)?;
     let mut count = 0;
     for line in manual.lines().filter(|line| line.starts_with("helm ")) {

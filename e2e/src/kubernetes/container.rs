@@ -12,13 +12,13 @@ use tokio::process::{Child, Command};
 use super::network::API_SERVICE;
 
 /// The network, volumes and files that a pod's containers share.
-pub(super) struct Place/*=>Sandbox*/ {
+pub(super) struct Sandbox {
     /// The name of the pod's network namespace.
     pub(super) network: String,
     pub(super) address: Ipv4Addr,
     /// Each volume's name and directory.
     pub(super) volumes: Vec<(String, PathBuf)>,
-    pub(super) folder/*=>directory*/: PathBuf,
+    pub(super) directory: PathBuf,
     pub(super) hosts: PathBuf,
     pub(super) log: PathBuf,
 }
@@ -58,7 +58,13 @@ exec chroot --userspec="$user" --groups="$groups" "$root" /weft "$@"
 ///
 /// # Errors
 /// The same as for `start`.
-pub(super) fn execute(pod: &Value, container: &Value, command: &Value, sandbox: &Place, program: &Path) -> Result<Child> {
+pub(super) fn execute(
+    pod: &Value,
+    container: &Value,
+    command: &Value,
+    sandbox: &Sandbox,
+    program: &Path,
+) -> Result<Child> {
     let (first, arguments) = command.as_array().and_then(|words| words.split_first()).context("a command has words")?;
     ensure!(*first == "weft", "the image has one program, weft, and no {first}");
     let mut process = container.clone();
@@ -70,7 +76,7 @@ pub(super) fn execute(pod: &Value, container: &Value, command: &Value, sandbox: 
 ///
 /// # Errors
 /// The container uses a feature that this stub kubelet does not support.
-pub(super) fn start(pod: &Value, container: &Value, sandbox: &Place, program: &Path) -> Result<Child> {
+pub(super) fn start(pod: &Value, container: &Value, sandbox: &Sandbox, program: &Path) -> Result<Child> {
     let name = container["name"].as_str().context("a container has a name")?;
     ensure!(container["command"].is_null(), "{name}: the image has one program, and that is its entrypoint");
     ensure!(container["envFrom"].is_null(), "{name}: envFrom is not known here");
@@ -83,7 +89,7 @@ pub(super) fn start(pod: &Value, container: &Value, sandbox: &Place, program: &P
     let log = OpenOptions::new().create(true).append(true).open(&sandbox.log)?;
     let mut command = Command::new("ip");
     command.args(["netns", "exec", &sandbox.network, "unshare", "--mount", "sh", "-c", ENTER, "sh"]);
-    command.arg(sandbox.folder.join("root")).arg(&sandbox.hosts).arg(program);
+    command.arg(sandbox.directory.join("root")).arg(&sandbox.hosts).arg(program);
     command.args([format!("{}:{}", id("runAsUser"), id("runAsGroup")), id("fsGroup").to_string(), writable.into()]);
     for mount in container["volumeMounts"].as_array().into_iter().flatten() {
         let volume = sandbox.volumes.iter().find(|(volume, _)| mount["name"] == **volume);
@@ -101,7 +107,7 @@ pub(super) fn start(pod: &Value, container: &Value, sandbox: &Place, program: &P
     command.spawn().with_context(|| format!("start {name}"))
 }
 
-fn variables(pod: &Value, container: &Value, sandbox: &Place) -> Result<Vec<(String, String)>> {
+fn variables(pod: &Value, container: &Value, sandbox: &Sandbox) -> Result<Vec<(String, String)>> {
     let api = [
         ("KUBERNETES_SERVICE_HOST", API_SERVICE.ip().to_string()),
         ("KUBERNETES_SERVICE_PORT", API_SERVICE.port().to_string()),
@@ -111,7 +117,9 @@ fn variables(pod: &Value, container: &Value, sandbox: &Place) -> Result<Vec<(Str
         let name = variable["name"].as_str().context("a variable has a name")?;
         let value = match &variable["valueFrom"] {
             Value::Null => expand(variable["value"].as_str().unwrap_or_default(), &known),
-            from => field(pod, sandbox, from["fieldRef"]["fieldPath"].as_str().context("fieldRef alone is known here")?)?,
+            from => {
+                field(pod, sandbox, from["fieldRef"]["fieldPath"].as_str().context("fieldRef alone is known here")?)?
+            }
         };
         known.push((name.to_owned(), value));
     }
@@ -119,7 +127,7 @@ fn variables(pod: &Value, container: &Value, sandbox: &Place) -> Result<Vec<(Str
 }
 
 /// Resolves a field of the downward API. A missing label is empty.
-fn field(pod: &Value, sandbox: &Place, path: &str) -> Result<String> {
+fn field(pod: &Value, sandbox: &Sandbox, path: &str) -> Result<String> {
     if let Some(label) = path.strip_prefix("metadata.labels['").and_then(|rest| rest.strip_suffix("']")) {
         return Ok(pod["metadata"]["labels"][label].as_str().unwrap_or_default().to_owned());
     }
@@ -153,15 +161,16 @@ mod tests {
             {"name": "GONE", "valueFrom": from("metadata.labels['zone']")},
             {"name": "BOTH", "value": "$(POD).$(HERE):$(NONE)"},
         ]});
-        let sandbox = Place {
+        let sandbox = Sandbox {
             network: String::new(),
             address: Ipv4Addr::LOCALHOST,
             volumes: Vec::new(),
-            folder: PathBuf::new(),
+            directory: PathBuf::new(),
             hosts: PathBuf::new(),
             log: PathBuf::new(),
         };
-        let found: BTreeMap<String, String> = variables(&pod, &container, &sandbox).expect("known").into_iter().collect();
+        let found: BTreeMap<String, String> =
+            variables(&pod, &container, &sandbox).expect("known").into_iter().collect();
         assert_eq!(found["BOTH"], "weft-0.here:$(NONE)");
         assert_eq!(found["GONE"], "");
         assert!(field(&pod, &sandbox, "spec.nodeName").is_err());

@@ -15,13 +15,13 @@ use weft_e2e::cluster::binary;
 use super::api::Api;
 use super::network::{GATEWAY, Network};
 use super::pod::Pod;
-use super::services::{self, Doors};
+use super::services::{self, ServiceProxies};
 use super::volumes;
 
 /// The interval for polling the API server.
-const LOOK_EVERY/*=>POLL_INTERVAL*/: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between the machines' heartbeats.
-const BEAT_EVERY/*=>HEARTBEAT_INTERVAL*/: Duration = Duration::from_secs(10);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// The time allowed for killed processes to exit.
 const END_MAX: Duration = Duration::from_millis(500);
 /// The tag of the image of the next version.
@@ -33,22 +33,22 @@ pub(super) const ZONES: [&str; 3] = ["east", "north", "west"];
 pub(super) struct Machines {
     pub(super) api: Api,
     pub(super) network: Network,
-    pub(super) folder/*=>directory*/: PathBuf,
+    pub(super) directory: PathBuf,
     /// The programs in the current image and in the next version's.
     programs: [PathBuf; 2],
     /// The processes of running pods, by the pods' names.
     pub(super) processes: Mutex<BTreeMap<String, u32>>,
     /// Unexpected errors, which fail the check.
-    notes/*=>errors*/: Mutex<Vec<String>>,
+    errors: Mutex<Vec<String>>,
     /// One task per running pod. Aborting it kills the pod's processes.
-    lives/*=>pod_tasks*/: tokio::sync::Mutex<JoinSet<()>>,
+    pod_tasks: tokio::sync::Mutex<JoinSet<()>>,
 }
 
 impl Machines {
     pub(super) fn new(api: Api, network: Network, directory: PathBuf, next: PathBuf) -> Result<Arc<Machines>> {
         let programs = [binary()?, next];
-        let (processes, notes, lives) = Default::default();
-        Ok(Arc::new(Machines { api, network, folder: directory, programs, processes, notes, lives }))
+        let (processes, errors, pod_tasks) = Default::default();
+        Ok(Arc::new(Machines { api, network, directory, programs, processes, errors, pod_tasks }))
     }
 
     /// The program that is in a container's image.
@@ -59,40 +59,40 @@ impl Machines {
 
     /// Kills all pods, so that their directories can be removed.
     pub(super) async fn end(&self) {
-        self.lives.lock().await.shutdown().await;
+        self.pod_tasks.lock().await.shutdown().await;
         sleep(END_MAX).await;
     }
 
-    pub(super) fn note/*=>record_error*/(&self, message: String) {
+    pub(super) fn record_error(&self, message: String) {
         eprintln!("{message}");
-        self.notes.lock().expect("no holder panics").push(message);
+        self.errors.lock().expect("no holder panics").push(message);
     }
 
     /// Returns the errors recorded since the last call.
-    pub(super) fn notes/*=>take_errors*/(&self) -> Vec<String> {
-        std::mem::take(&mut self.notes.lock().expect("no holder panics"))
+    pub(super) fn take_errors(&self) -> Vec<String> {
+        std::mem::take(&mut self.errors.lock().expect("no holder panics"))
     }
 
     /// Reconciles pods, volumes and Services with the API server, until the task is cancelled.
     pub(super) async fn run(self: Arc<Machines>) -> Result<()> {
-        volumes::announce(&self).await?;
+        volumes::create_storage_class(&self).await?;
         let mut pods = BTreeMap::new();
-        let mut proxies = Doors::default();
+        let mut proxies = ServiceProxies::default();
         let mut beat: Option<Instant> = None;
         loop {
-            if beat.is_none_or(|beat| beat.elapsed() > BEAT_EVERY) {
-                self.beat().await?;
+            if beat.is_none_or(|beat| beat.elapsed() > HEARTBEAT_INTERVAL) {
+                self.heartbeat().await?;
                 beat = Some(Instant::now());
             }
-            volumes::provide(&self).await?;
+            volumes::provision(&self).await?;
             self.follow(&mut pods).await?;
-            services::follow(&self, &mut proxies).await?;
-            sleep(LOOK_EVERY).await;
+            services::reconcile(&self, &mut proxies).await?;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Registers the machines and reports them as ready.
-    async fn beat/*=>heartbeat*/(&self) -> Result<()> {
+    async fn heartbeat(&self) -> Result<()> {
         let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
         for zone in ZONES {
             let name = format!("machine-{zone}");
@@ -138,10 +138,10 @@ impl Machines {
             let (doom, deletion) = watch::channel(left);
             known.insert(id.to_owned(), doom);
             let machines = self.clone();
-            let life = Pod::new(self.clone(), pod, deletion).live();
-            self.lives.lock().await.spawn(async move {
+            let life = Pod::new(self.clone(), pod, deletion).run_to_completion();
+            self.pod_tasks.lock().await.spawn(async move {
                 if let Err(error) = life.await {
-                    machines.note(format!("{error:#}"));
+                    machines.record_error(format!("{error:#}"));
                 }
             });
         }

@@ -6,13 +6,13 @@
 mod api;
 pub(crate) mod chart;
 mod container;
+mod control_plane;
+mod discovered_service;
 mod kubelet;
 mod network;
-mod offer/*=>discovered_service*/;
-pub(crate) mod parts/*=>programs*/;
-mod plane/*=>control_plane*/;
 mod pod;
 mod probes;
+pub(crate) mod programs;
 mod release;
 mod services;
 mod volumes;
@@ -30,12 +30,12 @@ use crate::flights::load::Load;
 use crate::grpc::{SERVICE, callable};
 use crate::python::Python;
 use crate::report::Report;
-use crate::{beside, frame, quiet};
+use crate::{harness, python_harness, steady_load};
+use control_plane::ControlPlane;
+use discovered_service::DiscoveredService;
 use kubelet::Machines;
 use network::{GATEWAY, Network};
-use offer::Offer;
-use parts::Parts;
-use plane::Plane;
+use programs::Programs;
 use release::Release;
 
 /// Faults to inject. Each must make the check fail.
@@ -69,7 +69,7 @@ enum Step {
 
 impl Step {
     /// Returns whether clients must see no errors during this step (P10).
-    fn is_quiet/*=>is_graceful*/(self) -> bool {
+    fn is_graceful(self) -> bool {
         matches!(self, Step::Evict | Step::Roll | Step::Scale)
     }
 }
@@ -78,7 +78,7 @@ impl Step {
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    frame: frame::Args<Break>,
+    frame: harness::Args<Break>,
     /// Runs only these steps.
     #[arg(long, value_enum)]
     only: Vec<Step>,
@@ -90,7 +90,7 @@ pub(crate) struct Args {
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let mut report = frame::report("kubernetes", args.frame.how);
+    let mut report = harness::report("kubernetes", args.frame.how);
     if let Err(error) = prepared(&args, &mut report).await {
         report.fail(format!("{error:#}"));
     }
@@ -98,17 +98,17 @@ pub(crate) async fn run(args: Args) -> Report {
 }
 
 async fn prepared(args: &Args, report: &mut Report) -> Result<()> {
-    let parts = match network::possible().and_then(|()| Parts::find()) {
+    let parts = match network::possible().and_then(|()| Programs::find()) {
         Ok(parts) => parts,
         Err(error) => {
             report.skip(&format!("no Kubernetes control plane can run here: {error:#}"));
             return Ok(());
         }
     };
-    let Some(python) = beside::find_python(report)? else { return Ok(()) };
+    let Some(python) = python_harness::find_python(report)? else { return Ok(()) };
     network::enter()?;
     let mut directory = TempDir::with_prefix("weft-e2e-kubernetes-").context("create a directory for the cluster")?;
-    if let Err(error) = on(&parts, &python, &directory, args, report).await {
+    if let Err(error) = run_with_control_plane(&parts, &python, &directory, args, report).await {
         report.fail(format!("{error:#}"));
     }
     if args.frame.keep || !report.passed() {
@@ -118,9 +118,15 @@ async fn prepared(args: &Args, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-async fn on/*=>run_with_control_plane*/(parts: &Parts, python: &Python, directory: &TempDir, args: &Args, report: &mut Report) -> Result<()> {
+async fn run_with_control_plane(
+    parts: &Programs,
+    python: &Python,
+    directory: &TempDir,
+    args: &Args,
+    report: &mut Report,
+) -> Result<()> {
     let network = Network::open(directory.path()).await?;
-    let mut plane = Plane::start(parts, directory.path()).await?;
+    let mut plane = ControlPlane::start(parts, directory.path()).await?;
     let next = next_version(args, report)?;
     let machines = Machines::new(plane.api.clone(), network, directory.path().to_owned(), next)?;
     let mut running = tokio::spawn(machines.clone().run());
@@ -130,7 +136,7 @@ async fn on/*=>run_with_control_plane*/(parts: &Parts, python: &Python, director
     };
     running.abort();
     machines.end().await;
-    machines.notes().into_iter().for_each(|note| report.fail(note));
+    machines.take_errors().into_iter().for_each(|note| report.fail(note));
     plane.check_alive()?;
     checked
 }
@@ -144,28 +150,34 @@ fn next_version(args: &Args, report: &mut Report) -> Result<PathBuf> {
     Ok(next.unwrap_or(this))
 }
 
-async fn check(plane: &Plane, machines: &Machines, python: &Python, args: &Args, report: &mut Report) -> Result<()> {
+async fn check(
+    plane: &ControlPlane,
+    machines: &Machines,
+    python: &Python,
+    args: &Args,
+    report: &mut Report,
+) -> Result<()> {
     let began = Instant::now();
     let release = Release::install(plane, machines, 3).await?;
-    report.aim("install_s", seconds(began), READY_S_MAX);
+    report.against_target("install_s", seconds(began), READY_S_MAX);
     tokio::time::sleep(IDLE).await;
     let pods: Vec<u32> = machines.processes.lock().expect("no holder panics").values().copied().collect();
-    report.aim("idle_memory_mib", largest_mib(&pods, "VmRSS")? as f64, IDLE_MIB_MAX as f64);
+    report.against_target("idle_memory_mib", largest_mib(&pods, "VmRSS")? as f64, IDLE_MIB_MAX as f64);
     release.test(release::NAME).await?;
     let zones = release.zones().await?;
     report.check(zones == kubelet::ZONES, || format!("the nodes report the zones {zones:?}"));
-    let servers = quiet::servers(python, &machines.folder, &GATEWAY.to_string())?;
-    let offer = Offer::create(&plane.api, &servers).await?;
+    let servers = steady_load::servers(python, &machines.directory, &GATEWAY.to_string())?;
+    let offer = DiscoveredService::create(&plane.api, &servers).await?;
     let load = Load::start(std::slice::from_ref(&release.address)).await?;
-    load.goes_on().await?;
+    load.wait_for_progress().await?;
 
     let steps = Step::value_variants().iter().filter(|step| args.only.is_empty() || args.only.contains(step));
-    let (quiet, disruptive): (Vec<Step>, Vec<Step>) = steps.partition(|step| step.is_quiet());
+    let (quiet, disruptive): (Vec<Step>, Vec<Step>) = steps.partition(|step| step.is_graceful());
     let client_sees = [release.ip().await?];
     if !quiet.is_empty() {
-        quiet::load(python, &client_sees, None, report, async |report: &mut Report| {
+        steady_load::load(python, &client_sees, None, report, async |report: &mut Report| {
             for step in quiet {
-                let taken = take(step, &release, args.frame.how);
+                let taken = run_step(step, &release, args.frame.how);
                 timed(step, &load, report, taken).await?;
             }
             Ok(())
@@ -175,15 +187,15 @@ async fn check(plane: &Plane, machines: &Machines, python: &Python, args: &Args,
     for step in disruptive {
         let taken = async {
             if step != Step::Services {
-                return take(step, &release, args.frame.how).await;
+                return run_step(step, &release, args.frame.how).await;
             }
             let [first, _] = &servers;
-            offer.take(first).await?;
+            offer.remove(first).await?;
             callable(&client_sees, SERVICE, 1).await.context("an endpoint is gone")?;
             release.kill(&release.registry_leader().await?)?;
             offer.add(first).await?;
             callable(&client_sees, SERVICE, 2).await.context("an endpoint was added while no node watched")?;
-            release.wait_whole(3).await
+            release.wait_healthy(3).await
         };
         timed(step, &load, report, taken).await?;
     }
@@ -196,19 +208,19 @@ async fn timed(step: Step, load: &Load, report: &mut Report, taken: impl Future<
     let began = Instant::now();
     load.gap_ms();
     taken.await.with_context(|| name.clone())?;
-    load.goes_on().await.with_context(|| name.clone())?;
+    load.wait_for_progress().await.with_context(|| name.clone())?;
     report.figure(&format!("{name}_s"), seconds(began));
     let gap = format!("{name}_gap_ms");
     let gap_ms = load.gap_ms() as f64;
-    match step.is_quiet() {
-        true => report.aim(&gap, gap_ms, GAP_MS_MAX),
+    match step.is_graceful() {
+        true => report.against_target(&gap, gap_ms, GAP_MS_MAX),
         false => report.figure(&gap, gap_ms),
     }
     Ok(())
 }
 
 /// Runs one step, and waits until the cluster is healthy.
-async fn take/*=>run_step*/(step: Step, release: &Release<'_>, how: Option<Break>) -> Result<()> {
+async fn run_step(step: Step, release: &Release<'_>, how: Option<Break>) -> Result<()> {
     match step {
         // The caller runs this step, because it needs more than the release.
         Step::Services => {}
@@ -224,29 +236,29 @@ async fn take/*=>run_step*/(step: Step, release: &Release<'_>, how: Option<Break
         Step::Roll => {
             release.upgrade(&["image.tag=next", "updatePartition=2"]).await?;
             release.wait_rolled(1).await?;
-            release.wait_whole(3).await.context("with one node of the next version")?;
+            release.wait_healthy(3).await.context("with one node of the next version")?;
             release.upgrade(&["updatePartition=0"]).await?;
             release.wait_rolled(3).await?;
         }
         Step::Scale => {
             release.upgrade(&["replicas=5"]).await?;
-            release.wait_whole(5).await.context("grown to 5 nodes")?;
+            release.wait_healthy(5).await.context("grown to 5 nodes")?;
             // The two nodes that are removed form a majority of some shards, so they must move their replicas first.
             release.roll_back().await?;
-            release.wait_whole(3).await.context("back to 3 nodes")?;
+            release.wait_healthy(3).await.context("back to 3 nodes")?;
             release.scale(4).await?;
-            release.wait_whole(4).await.context("grown again, onto a volume that is left")?;
+            release.wait_healthy(4).await.context("grown again, onto a volume that is left")?;
             release.scale(3).await?;
         }
         Step::Volume if how == Some(Break::Volumes) => release.lose_volumes(&["weft-0", "weft-2"]).await?,
         Step::Volume => release.lose_volumes(&["weft-2"]).await?,
         Step::Again => release.reinstall().await?,
         Step::Other => {
-            release.tell_missing().await?;
+            release.check_missing_secret_notice().await?;
             release.install_other().await?;
         }
     }
-    release.wait_whole(3).await
+    release.wait_healthy(3).await
 }
 
 /// Returns the seconds since `began`, rounded to one decimal.

@@ -78,12 +78,12 @@ impl Network {
         }
         let names = Mutex::new(Names { file, text: String::new() });
         let network = Network { hosts, names, pods: AtomicU16::new(1) };
-        network.tell("")?;
+        network.set_hosts("")?;
         Ok(network)
     }
 
     /// Replaces the resolvable names with these lines of `/etc/hosts`.
-    pub(super) fn tell/*=>set_hosts*/(&self, lines: &str) -> Result<()> {
+    pub(super) fn set_hosts(&self, lines: &str) -> Result<()> {
         let mut names = self.names.lock().expect("no holder panics");
         let text = format!("127.0.0.1 localhost\n{lines}");
         if names.text.trim_end() == text.trim_end() {

@@ -12,15 +12,15 @@ use tokio::process::Child;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::container::{self, Place};
+use super::container::{self, Sandbox};
 use super::kubelet::Machines;
-use super::probes::{self, Found};
+use super::probes::{self, ProbeEvent};
 use super::volumes;
 
 /// The delay before a failed mount or container is retried. A real kubelet backs off for 10 s or more.
-const AGAIN_AFTER/*=>RETRY_DELAY*/: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The capacity of the channel from a container's probes to its pod.
-const FOUND_MAX/*=>PROBE_EVENTS_MAX*/: usize = 16;
+const PROBE_EVENTS_MAX: usize = 16;
 
 /// A pod that the scheduler has bound to a machine.
 pub(super) struct Pod {
@@ -29,12 +29,12 @@ pub(super) struct Pod {
     object: Value,
     path: String,
     /// The grace period in seconds, once the pod is being deleted.
-    doom/*=>termination*/: watch::Receiver<Option<u64>>,
-    state: State,
+    termination: watch::Receiver<Option<u64>>,
+    state: PodStatus,
 }
 
 /// The values reported in the pod's status.
-struct State/*=>PodStatus*/ {
+struct PodStatus {
     address: Option<IpAddr>,
     phase: &'static str,
     initialized: bool,
@@ -45,17 +45,17 @@ struct State/*=>PodStatus*/ {
 }
 
 /// Why a container stopped.
-enum End/*=>ContainerExit*/ {
+enum ContainerExit {
     Exited(i32),
     /// It was stopped because its pod is being deleted.
-    Doomed/*=>Terminated*/,
+    Terminated,
 }
 
 impl Pod {
     pub(super) fn new(machines: Arc<Machines>, object: Value, termination: watch::Receiver<Option<u64>>) -> Pod {
         let text = |key: &str| object["metadata"][key].as_str().unwrap_or_default();
         let path = format!("/api/v1/namespaces/{}/pods/{}", text("namespace"), text("name"));
-        let state = State {
+        let state = PodStatus {
             address: None,
             phase: "Pending",
             initialized: false,
@@ -64,30 +64,30 @@ impl Pod {
             restarts: 0,
             exit: None,
         };
-        Pod { machines, object, path, doom: termination, state }
+        Pod { machines, object, path, termination, state }
     }
 
     /// Runs the pod until it completes or is deleted, then removes its network.
-    pub(super) async fn live/*=>run_to_completion*/(mut self) -> Result<()> {
+    pub(super) async fn run_to_completion(mut self) -> Result<()> {
         let machines = self.machines.clone();
         let name = self.name().to_owned();
         let (network, address) = machines.network.add().await?;
         self.state.address = Some(address.into());
-        let directory = machines.folder.join("pods").join(&network);
-        let log = machines.folder.join(format!("{name}.log"));
+        let directory = machines.directory.join("pods").join(&network);
+        let log = machines.directory.join(format!("{name}.log"));
         let hosts = machines.network.hosts.clone();
-        let mut sandbox = Place { network, address, volumes: Vec::new(), folder: directory, hosts, log };
+        let mut sandbox = Sandbox { network, address, volumes: Vec::new(), directory, hosts, log };
         let result = self.run(&mut sandbox).await;
         machines.processes.lock().expect("no holder panics").remove(&name);
-        if self.doom.borrow().is_some() {
+        if self.termination.borrow().is_some() {
             self.state.ready = false;
-            self.tell().await?;
+            self.report_status().await?;
             let uid = &self.object["metadata"]["uid"];
             let options = json!({"gracePeriodSeconds": 0, "preconditions": {"uid": uid}});
             machines.api.delete(&self.path, &options).await?;
         }
         // Give peers time to receive the last packets of the pod's connections.
-        sleep(AGAIN_AFTER).await;
+        sleep(RETRY_DELAY).await;
         machines.network.remove(&sandbox.network).await?;
         result.with_context(|| format!("the pod {name}"))
     }
@@ -96,26 +96,26 @@ impl Pod {
         self.object["metadata"]["name"].as_str().unwrap_or_default()
     }
 
-    async fn run(&mut self, sandbox: &mut Place) -> Result<()> {
-        self.tell().await?;
+    async fn run(&mut self, sandbox: &mut Sandbox) -> Result<()> {
+        self.report_status().await?;
         while let Err(missing) = volumes::mount(&self.machines, &self.object, sandbox).await {
             eprintln!("{} waits: {missing:#}", self.name());
-            if self.doomed_within(AGAIN_AFTER).await {
+            if self.is_terminated_within(RETRY_DELAY).await {
                 return Ok(());
             }
         }
         let spec = self.object["spec"].clone();
         for container in spec["initContainers"].as_array().into_iter().flatten() {
-            while let End::Exited(code) = self.container(container, sandbox, false).await? {
+            while let ContainerExit::Exited(code) = self.run_container(container, sandbox, false).await? {
                 if code == 0 {
                     break;
                 }
                 self.state.restarts += 1;
-                if self.doomed_within(AGAIN_AFTER).await {
+                if self.is_terminated_within(RETRY_DELAY).await {
                     return Ok(());
                 }
             }
-            if self.doom.borrow().is_some() {
+            if self.termination.borrow().is_some() {
                 return Ok(());
             }
         }
@@ -124,61 +124,61 @@ impl Pod {
         self.state.initialized = true;
         loop {
             self.state.phase = "Running";
-            let code = match self.container(&containers[0], sandbox, true).await? {
-                End::Doomed => return Ok(()),
-                End::Exited(code) => code,
+            let code = match self.run_container(&containers[0], sandbox, true).await? {
+                ContainerExit::Terminated => return Ok(()),
+                ContainerExit::Exited(code) => code,
             };
             (self.state.started, self.state.ready, self.state.exit) = (false, false, Some(code));
             let restarts = spec["restartPolicy"] == "Always" || (spec["restartPolicy"] == "OnFailure" && code != 0);
             if !restarts {
                 self.state.phase = if code == 0 { "Succeeded" } else { "Failed" };
-                return self.tell().await;
+                return self.report_status().await;
             }
             eprintln!("{} exited with {code} and is being restarted", self.name());
             self.state.restarts += 1;
-            self.tell().await?;
-            if self.doomed_within(AGAIN_AFTER).await {
+            self.report_status().await?;
+            if self.is_terminated_within(RETRY_DELAY).await {
                 return Ok(());
             }
         }
     }
 
     /// Runs a container until it stops. The main container is also probed, and its state is reported.
-    async fn container/*=>run_container*/(&mut self, container: &Value, sandbox: &Place, is_main: bool) -> Result<End> {
+    async fn run_container(&mut self, container: &Value, sandbox: &Sandbox, is_main: bool) -> Result<ContainerExit> {
         let program = self.machines.program(container)?;
         let mut process = container::start(&self.object, container, sandbox, &program)?;
         self.state.exit = None;
-        let (sender, mut events) = mpsc::channel(FOUND_MAX);
+        let (sender, mut events) = mpsc::channel(PROBE_EVENTS_MAX);
         let mut probing = None;
         if is_main {
             let id = process.id().context("the container has no process ID")?;
             self.machines.processes.lock().expect("no holder panics").insert(self.name().to_owned(), id);
-            self.tell().await?;
+            self.report_status().await?;
             probing = Some(tokio::spawn(probes::run(container.clone(), sandbox.address.into(), sender.clone())));
         }
         let end = loop {
             tokio::select! {
-                status = process.wait() => break End::Exited(status?.code().unwrap_or(137)),
-                grace_seconds = doomed(&mut self.doom) => {
+                status = process.wait() => break ContainerExit::Exited(status?.code().unwrap_or(137)),
+                grace_seconds = wait_for_termination(&mut self.termination) => {
                     let hook = &container["lifecycle"]["preStop"]["exec"]["command"];
                     let hook = match hook {
                         Value::Null => None,
                         command => Some(container::execute(&self.object, container, command, sandbox, &program)?),
                     };
                     self.stop(&mut process, hook, grace_seconds).await?;
-                    break End::Doomed;
+                    break ContainerExit::Terminated;
                 }
                 Some(event) = events.recv() => match event {
-                    Found::Started => {
+                    ProbeEvent::Started => {
                         self.state.started = true;
-                        self.tell().await?;
+                        self.report_status().await?;
                     }
-                    Found::Ready(ready) => {
+                    ProbeEvent::Ready(ready) => {
                         self.state.ready = ready;
-                        self.tell().await?;
+                        self.report_status().await?;
                     }
-                    Found::Dead => {
-                        self.machines.note(format!("{} failed its probes and was killed", self.name()));
+                    ProbeEvent::Dead => {
+                        self.machines.record_error(format!("{} failed its probes and was killed", self.name()));
                         process.start_kill()?;
                     }
                 },
@@ -212,23 +212,24 @@ impl Pod {
             Ok(exit) => self.state.exit = exit?.code(),
             Err(_) => {
                 if seconds > 0 {
-                    self.machines.note(format!("{} was still running after {seconds} s and was killed", self.name()));
+                    self.machines
+                        .record_error(format!("{} was still running after {seconds} s and was killed", self.name()));
                 }
                 process.kill().await?;
             }
         }
         if let Some(code) = self.state.exit.filter(|code| *code != 0) {
-            self.machines.note(format!("{} was terminated and exited with {code}", self.name()));
+            self.machines.record_error(format!("{} was terminated and exited with {code}", self.name()));
         }
         Ok(())
     }
 
-    async fn doomed_within/*=>is_terminated_within*/(&mut self, time: Duration) -> bool {
-        timeout_at(Instant::now() + time, doomed(&mut self.doom)).await.is_ok()
+    async fn is_terminated_within(&mut self, time: Duration) -> bool {
+        timeout_at(Instant::now() + time, wait_for_termination(&mut self.termination)).await.is_ok()
     }
 
-    async fn tell/*=>report_status*/(&self) -> Result<()> {
-        let State { address, phase, initialized, started, ready, restarts, exit } = &self.state;
+    async fn report_status(&self) -> Result<()> {
+        let PodStatus { address, phase, initialized, started, ready, restarts, exit } = &self.state;
         let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
         let condition = |kind: &str, holds: bool| {
             let status = if holds { "True" } else { "False" };
@@ -261,7 +262,7 @@ impl Pod {
 }
 
 /// Resolves to the grace period in seconds when the pod is being deleted.
-async fn doomed/*=>wait_for_termination*/(termination: &mut watch::Receiver<Option<u64>>) -> u64 {
+async fn wait_for_termination(termination: &mut watch::Receiver<Option<u64>>) -> u64 {
     match termination.wait_for(Option::is_some).await.map(|seconds| *seconds) {
         Ok(Some(seconds)) => seconds,
         _ => pending().await,

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 /// A state change detected by the probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Found/*=>ProbeEvent*/ {
+pub(super) enum ProbeEvent {
     Started,
     Ready(bool),
     /// The liveness or startup probe has reached its failure threshold.
@@ -28,7 +28,7 @@ struct Probe {
 }
 
 /// Runs the container's probes and sends each state change, until the receiver is dropped.
-pub(super) async fn run(container: Value, address: IpAddr, events: mpsc::Sender<Found>) -> Result<()> {
+pub(super) async fn run(container: Value, address: IpAddr, events: mpsc::Sender<ProbeEvent>) -> Result<()> {
     let probe = |key: &str| Probe::new(&container, key, address);
     let startup = probe("startupProbe")?;
     let liveness = probe("livenessProbe")?;
@@ -38,14 +38,14 @@ pub(super) async fn run(container: Value, address: IpAddr, events: mpsc::Sender<
         while !startup.passes().await {
             failures += 1;
             if failures >= startup.failures_max {
-                return Ok(events.send(Found::Dead).await?);
+                return Ok(events.send(ProbeEvent::Dead).await?);
             }
             sleep(startup.period).await;
         }
     }
-    events.send(Found::Started).await?;
+    events.send(ProbeEvent::Started).await?;
     let ready = async {
-        let Some(readiness) = readiness else { return Ok(events.send(Found::Ready(true)).await?) };
+        let Some(readiness) = readiness else { return Ok(events.send(ProbeEvent::Ready(true)).await?) };
         let mut ready = false;
         let mut failures = 0;
         loop {
@@ -53,7 +53,7 @@ pub(super) async fn run(container: Value, address: IpAddr, events: mpsc::Sender<
             let is_ready = if ready { failures < readiness.failures_max } else { failures == 0 };
             if is_ready != ready {
                 ready = is_ready;
-                events.send(Found::Ready(ready)).await?;
+                events.send(ProbeEvent::Ready(ready)).await?;
             }
             sleep(readiness.period).await;
         }
@@ -65,7 +65,7 @@ pub(super) async fn run(container: Value, address: IpAddr, events: mpsc::Sender<
             sleep(liveness.period).await;
             failures = if liveness.passes().await { 0 } else { failures + 1 };
         }
-        anyhow::Ok(events.send(Found::Dead).await?)
+        anyhow::Ok(events.send(ProbeEvent::Dead).await?)
     };
     let (ready, alive): (Result<()>, _) = tokio::join!(ready, alive);
     ready.and(alive)
@@ -94,10 +94,10 @@ impl Probe {
     }
 
     async fn passes(&self) -> bool {
-        matches!(timeout(self.timeout, self.ask()).await, Ok(Ok(true)))
+        matches!(timeout(self.timeout, self.request()).await, Ok(Ok(true)))
     }
 
-    async fn ask/*=>request*/(&self) -> Result<bool> {
+    async fn request(&self) -> Result<bool> {
         let mut stream = TcpStream::connect(self.address).await?;
         let request = format!("GET {} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n\r\n", self.path, self.address);
         stream.write_all(request.as_bytes()).await?;

@@ -8,17 +8,17 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use weft_sdk::Client;
 
+use super::control_plane::ControlPlane;
 use super::kubelet::Machines;
-use super::plane::Plane;
 use super::{CHANGE_MAX, chart};
 
 /// The release's name, which is also the prefix of its pod names.
 pub(super) const NAME: &str = "weft";
 const NAMESPACE: &str = "bus";
-const LOOK_EVERY/*=>POLL_INTERVAL*/: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) struct Release<'a> {
-    plane: &'a Plane,
+    plane: &'a ControlPlane,
     machines: &'a Machines,
     chart: String,
     /// The address of the Service that clients connect to.
@@ -27,8 +27,12 @@ pub(super) struct Release<'a> {
 
 impl<'a> Release<'a> {
     /// Installs the chart with `replicas` nodes, and waits until all are ready.
-    pub(super) async fn install(plane: &'a Plane, machines: &'a Machines, replicas: usize) -> Result<Release<'a>> {
-        let chart = chart::folder()?.display().to_string();
+    pub(super) async fn install(
+        plane: &'a ControlPlane,
+        machines: &'a Machines,
+        replicas: usize,
+    ) -> Result<Release<'a>> {
+        let chart = chart::directory()?.display().to_string();
         let address = format!("{NAME}.{NAMESPACE}.svc:7400");
         let release = Release { plane, machines, chart, address };
         release.install_as(NAME, &values(replicas)).await?;
@@ -36,7 +40,7 @@ impl<'a> Release<'a> {
     }
 
     async fn install_as(&self, name: &str, values: &Value) -> Result<()> {
-        let file = self.machines.folder.join(format!("{name}.json"));
+        let file = self.machines.directory.join(format!("{name}.json"));
         std::fs::write(&file, values.to_string())?;
         let file = file.display().to_string();
         let wait = format!("{}s", CHANGE_MAX.as_secs());
@@ -76,12 +80,16 @@ impl<'a> Release<'a> {
     }
 
     /// Checks with a dry run that an installation names the one configured Secret that does not exist.
-    pub(super) async fn tell_missing/*=>check_missing_secret_notice*/(&self) -> Result<()> {
+    pub(super) async fn check_missing_secret_notice(&self) -> Result<()> {
         let set = format!("certificates.caSecret=nowhere,tls.secretName={NAME}-ca");
-        let arguments = ["install", "lacking", &self.chart, "--namespace", NAMESPACE, "--dry-run=server", "--set", &set];
+        let arguments =
+            ["install", "lacking", &self.chart, "--namespace", NAMESPACE, "--dry-run=server", "--set", &set];
         let output = self.plane.helm(&arguments).await?;
         let missing: Vec<&str> = output.lines().filter(|line| line.contains("is not there yet")).collect();
-        ensure!(missing.len() == 1 && missing[0].contains("Secret nowhere"), "unexpected notices about missing Secrets: {missing:?}");
+        ensure!(
+            missing.len() == 1 && missing[0].contains("Secret nowhere"),
+            "unexpected notices about missing Secrets: {missing:?}"
+        );
         Ok(())
     }
 
@@ -126,7 +134,7 @@ impl<'a> Release<'a> {
     pub(super) async fn evict(&self, pod: &str) -> Result<()> {
         let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}});
         let path = format!("{}/eviction", pod_path(pod));
-        match self.plane.api.ask(Method::POST, &path, Some(&eviction)).await? {
+        match self.plane.api.request(Method::POST, &path, Some(&eviction)).await? {
             (200..300, _) => Ok(()),
             (status, response) => bail!("{pod} was not evicted: {status} {}", response["message"]),
         }
@@ -184,9 +192,12 @@ impl<'a> Release<'a> {
     /// Waits until `count` pods have the newest revision and all pods are ready.
     pub(super) async fn wait_rolled(&self, count: usize) -> Result<()> {
         self.until("the pods have the newest revision", || async {
-            let set = self.set().await?;
+            let set = self.stateful_set().await?;
             let status = &set["status"];
-            ensure!(status["observedGeneration"] == set["metadata"]["generation"], "the controller has not observed the change");
+            ensure!(
+                status["observedGeneration"] == set["metadata"]["generation"],
+                "the controller has not observed the change"
+            );
             let all_ready = status["readyReplicas"] == status["replicas"];
             ensure!(status["updatedReplicas"] == count && all_ready, "{status}");
             Ok(())
@@ -195,9 +206,9 @@ impl<'a> Release<'a> {
     }
 
     /// Waits until there are exactly `replicas` nodes, all ready, and the cluster reports that it is healthy.
-    pub(super) async fn wait_whole/*=>wait_healthy*/(&self, replicas: usize) -> Result<()> {
+    pub(super) async fn wait_healthy(&self, replicas: usize) -> Result<()> {
         self.until("the cluster is healthy", || async {
-            let set = self.set().await?;
+            let set = self.stateful_set().await?;
             let status = &set["status"];
             ensure!(status["replicas"] == replicas && status["readyReplicas"] == replicas, "{status}");
             let client = Client::builder().servers([&self.address]).timeout(Duration::from_secs(2)).connect().await?;
@@ -205,13 +216,16 @@ impl<'a> Release<'a> {
             ensure!(health.healthy, "{}", health.problems.join("; "));
             let alive = health.members_alive as usize;
             let total = health.members_total as usize;
-            ensure!(alive == replicas && total == replicas, "{alive} of {total} members are alive, expected {replicas}");
+            ensure!(
+                alive == replicas && total == replicas,
+                "{alive} of {total} members are alive, expected {replicas}"
+            );
             Ok(())
         })
         .await
     }
 
-    async fn set/*=>stateful_set*/(&self) -> Result<Value> {
+    async fn stateful_set(&self) -> Result<Value> {
         self.plane.api.get(&set_path()).await?.context("the StatefulSet does not exist")
     }
 
@@ -224,7 +238,7 @@ impl<'a> Release<'a> {
                 Err(why) if Instant::now() > deadline => {
                     bail!("timed out after {CHANGE_MAX:?} waiting until {what}: {why:#}")
                 }
-                Err(_) => tokio::time::sleep(LOOK_EVERY).await,
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }

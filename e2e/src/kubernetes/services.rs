@@ -17,10 +17,10 @@ type Targets = Arc<Mutex<Vec<SocketAddr>>>;
 
 /// A TCP proxy for each port of each Service that has a cluster IP.
 #[derive(Default)]
-pub(super) struct Doors/*=>ServiceProxies*/(BTreeMap<SocketAddr, Targets>);
+pub(super) struct ServiceProxies(BTreeMap<SocketAddr, Targets>);
 
 /// Updates the hosts file and the proxies from the current Services and EndpointSlices.
-pub(super) async fn follow/*=>reconcile*/(machines: &Machines, proxies: &mut Doors) -> Result<()> {
+pub(super) async fn reconcile(machines: &Machines, proxies: &mut ServiceProxies) -> Result<()> {
     let services = machines.api.list("/api/v1/services").await?;
     let slices = machines.api.list("/apis/discovery.k8s.io/v1/endpointslices").await?;
     let mut names = String::new();
@@ -50,13 +50,13 @@ pub(super) async fn follow/*=>reconcile*/(machines: &Machines, proxies: &mut Doo
                 let own_slices: Vec<&Value> = own_slices.collect();
                 for port in spec["ports"].as_array().into_iter().flatten() {
                     let number = u16::try_from(port["port"].as_u64().context("a port has a number")?)?;
-                    proxies.lead(SocketAddr::new(address.parse()?, number), targets(&own_slices, port)).await?;
+                    proxies.set_targets(SocketAddr::new(address.parse()?, number), targets(&own_slices, port)).await?;
                 }
             }
             None => {}
         }
     }
-    machines.network.tell(&names)
+    machines.network.set_hosts(&names)
 }
 
 fn ready(slice: &Value) -> impl Iterator<Item = &Value> {
@@ -74,8 +74,8 @@ fn targets(slices: &[&Value], port: &Value) -> Vec<SocketAddr> {
     slices.iter().flat_map(of_slice).collect()
 }
 
-impl Doors {
-    async fn lead/*=>set_targets*/(&mut self, at: SocketAddr, targets: Vec<SocketAddr>) -> Result<()> {
+impl ServiceProxies {
+    async fn set_targets(&mut self, at: SocketAddr, targets: Vec<SocketAddr>) -> Result<()> {
         if let Some(known) = self.0.get(&at) {
             *known.lock().expect("no holder panics") = targets;
             return Ok(());

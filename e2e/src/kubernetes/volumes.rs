@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::container::Place;
+use super::container::Sandbox;
 use super::kubelet::Machines;
 
 /// The default storage class.
@@ -20,13 +20,13 @@ const CLASS: &str = "folders";
 ///
 /// # Errors
 /// A volume is not available yet: a Secret is missing, or a claim is not bound.
-pub(super) async fn mount(machines: &Machines, pod: &Value, sandbox: &mut Place) -> Result<()> {
+pub(super) async fn mount(machines: &Machines, pod: &Value, sandbox: &mut Sandbox) -> Result<()> {
     sandbox.volumes.clear();
     let namespace = pod["metadata"]["namespace"].as_str().context("a pod has a namespace")?;
     let group = pod["spec"]["securityContext"]["fsGroup"].as_u64().and_then(|group| u32::try_from(group).ok());
     for volume in pod["spec"]["volumes"].as_array().into_iter().flatten() {
         let name = volume["name"].as_str().context("a volume has a name")?;
-        let mut directory = sandbox.folder.join(name);
+        let mut directory = sandbox.directory.join(name);
         if let Some(secret) = volume["secret"]["secretName"].as_str() {
             let path = format!("/api/v1/namespaces/{namespace}/secrets/{secret}");
             let found = machines.api.get(&path).await?.with_context(|| format!("there is no Secret {secret}"))?;
@@ -36,7 +36,7 @@ pub(super) async fn mount(machines: &Machines, pod: &Value, sandbox: &mut Place)
                 let file = item["path"].as_str().unwrap_or_default();
                 let data = found["data"][key].as_str().with_context(|| format!("{secret} has no {key}"))?;
                 let mode = volume["secret"]["defaultMode"].as_u64().and_then(|mode| u32::try_from(mode).ok());
-                put(&directory.join(file), &STANDARD.decode(data)?, mode.unwrap_or(0o644), group)?;
+                write_file(&directory.join(file), &STANDARD.decode(data)?, mode.unwrap_or(0o644), group)?;
             }
         } else if let Some(sources) = volume["projected"]["sources"].as_array() {
             fs::create_dir_all(&directory)?;
@@ -49,7 +49,7 @@ pub(super) async fn mount(machines: &Machines, pod: &Value, sandbox: &mut Place)
             let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{claim}");
             let found = machines.api.get(&path).await?.with_context(|| format!("there is no claim {claim}"))?;
             let bound = found["spec"]["volumeName"].as_str().with_context(|| format!("{claim} has no volume yet"))?;
-            directory = machines.folder.join("volumes").join(bound);
+            directory = machines.directory.join("volumes").join(bound);
         } else {
             bail!("{name}: unsupported volume type");
         }
@@ -72,10 +72,11 @@ async fn project(machines: &Machines, pod: &Value, source: &Value, directory: &P
             "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
             "spec": {"expirationSeconds": source["serviceAccountToken"]["expirationSeconds"], "boundObjectRef": owner},
         });
-        let (status, response) = machines.api.ask(Method::POST, &path, Some(&request)).await?;
-        let token = response["status"]["token"].as_str().with_context(|| format!("no token for {account}: {status}"))?;
+        let (status, response) = machines.api.request(Method::POST, &path, Some(&request)).await?;
+        let token =
+            response["status"]["token"].as_str().with_context(|| format!("no token for {account}: {status}"))?;
         let file = source["serviceAccountToken"]["path"].as_str().context("a token has a path")?;
-        return put(&directory.join(file), token.as_bytes(), 0o640, group);
+        return write_file(&directory.join(file), token.as_bytes(), 0o640, group);
     }
     let (items, found) = match source["configMap"]["name"].as_str() {
         Some(name) => {
@@ -91,19 +92,19 @@ async fn project(machines: &Machines, pod: &Value, source: &Value, directory: &P
             None => Some(namespace).filter(|_| item["fieldRef"]["fieldPath"] == "metadata.namespace"),
         };
         let value = value.with_context(|| format!("there is no {item}"))?;
-        put(&directory.join(item["path"].as_str().unwrap_or_default()), value.as_bytes(), 0o644, group)?;
+        write_file(&directory.join(item["path"].as_str().unwrap_or_default()), value.as_bytes(), 0o644, group)?;
     }
     Ok(())
 }
 
-fn put/*=>write_file*/(file: &Path, data: &[u8], mode: u32, group: Option<u32>) -> Result<()> {
+fn write_file(file: &Path, data: &[u8], mode: u32, group: Option<u32>) -> Result<()> {
     fs::write(file, data)?;
     chown(file, None, group)?;
     Ok(fs::set_permissions(file, fs::Permissions::from_mode(mode))?)
 }
 
 /// Creates the storage class that `provision` serves.
-pub(super) async fn announce/*=>create_storage_class*/(machines: &Machines) -> Result<()> {
+pub(super) async fn create_storage_class(machines: &Machines) -> Result<()> {
     let class = json!({
         "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "provisioner": "weft.dev/e2e",
         "metadata": {"name": CLASS, "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
@@ -112,7 +113,7 @@ pub(super) async fn announce/*=>create_storage_class*/(machines: &Machines) -> R
 }
 
 /// Creates a volume with its own directory for each pending claim, and deletes released volumes.
-pub(super) async fn provide/*=>provision*/(machines: &Machines) -> Result<()> {
+pub(super) async fn provision(machines: &Machines) -> Result<()> {
     for claim in machines.api.list("/api/v1/persistentvolumeclaims").await? {
         let metadata = &claim["metadata"];
         let spec = &claim["spec"];
@@ -120,7 +121,7 @@ pub(super) async fn provide/*=>provision*/(machines: &Machines) -> Result<()> {
             continue;
         }
         let name = format!("pvc-{}", metadata["uid"].as_str().context("a claim has an id")?);
-        let directory = machines.folder.join("volumes").join(&name);
+        let directory = machines.directory.join("volumes").join(&name);
         fs::create_dir_all(&directory)?;
         let volume = json!({
             "apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name},
@@ -136,7 +137,7 @@ pub(super) async fn provide/*=>provision*/(machines: &Machines) -> Result<()> {
         if volume["status"]["phase"] == "Released" && volume["metadata"]["deletionTimestamp"].is_null() {
             let name = volume["metadata"]["name"].as_str().context("a volume has a name")?;
             machines.api.delete(&format!("/api/v1/persistentvolumes/{name}"), &json!({})).await?;
-            fs::remove_dir_all(machines.folder.join("volumes").join(name))?;
+            fs::remove_dir_all(machines.directory.join("volumes").join(name))?;
         }
     }
     Ok(())

@@ -14,7 +14,7 @@ use weft_e2e::cluster::Cluster;
 
 use crate::python::Python;
 use crate::report::Report;
-use crate::{beside, frame};
+use crate::{harness, python_harness};
 use client::Protocol;
 use services::Backends;
 
@@ -46,7 +46,7 @@ pub(crate) struct Args {
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Part>,
     #[command(flatten)]
-    frame: frame::Args<Break>,
+    frame: harness::Args<Break>,
 }
 
 impl Args {
@@ -64,10 +64,11 @@ impl Args {
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let mut report = beside::python("mesh", args.frame.how, args.frame.keep, async |python, _, cluster, report| {
-        check(&args, python, cluster, report).await
-    })
-    .await;
+    let mut report =
+        python_harness::python("mesh", args.frame.how, args.frame.keep, async |python, _, cluster, report| {
+            check(&args, python, cluster, report).await
+        })
+        .await;
     if args.runs(Part::Ownership) {
         match ownership::check().await {
             Ok(figures) => report.figure("ownership", figures),

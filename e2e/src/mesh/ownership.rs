@@ -14,7 +14,7 @@ use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Map, Value, json};
 use tokio::net::TcpListener;
-use weft_e2e::cluster::{Cluster, SMALL_FOLDERS, weft};
+use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS, weft};
 use weft_proto::v1::{HealthCheck, health_check};
 use weft_sdk::Client;
 
@@ -32,7 +32,7 @@ const STEADY_CALLS: usize = 300;
 /// Runs the check on a cluster of its own, and returns its figures.
 pub(super) async fn check() -> Result<Value> {
     let network = PeerNetwork::start(NODES).await?;
-    let cluster = Cluster::start_relayed(network.peers.clone(), &SMALL_FOLDERS).await?;
+    let cluster = Cluster::start_relayed(network.peers.clone(), &SMALL_DATA_DIRS).await?;
     let store = CounterStore::default();
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let store_port = listener.local_addr()?.port();

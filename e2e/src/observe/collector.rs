@@ -46,7 +46,7 @@ impl Collector {
     ///
     /// # Errors
     /// The trace is incomplete at the timeout. The error lists what is missing.
-    pub(super) async fn is_whole/*=>wait_complete*/(&self, trace: u128, client: u64, names: &[&str]) -> Result<()> {
+    pub(super) async fn wait_complete(&self, trace: u128, client: u64, names: &[&str]) -> Result<()> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let missing = self.missing(trace, client, names);
@@ -71,11 +71,12 @@ impl Collector {
         let headers: Vec<String> = spans.iter().map(|span| format!("00-{trace:032x}-{}-01", hex(span))).collect();
         let called = self.called.lock().map(|called| called.clone()).unwrap_or_default();
         let is_called = called.iter().any(|parent| headers.contains(parent));
-        let uncalled = (!is_called).then(|| format!("no call to the instance belongs to the trace; the calls had {called:?}"));
+        let uncalled =
+            (!is_called).then(|| format!("no call to the instance belongs to the trace; the calls had {called:?}"));
         absent.chain(orphans).chain(uncalled).collect()
     }
 
-    fn note/*=>record_call*/(&self, metadata: &MetadataMap) {
+    fn record_call(&self, metadata: &MetadataMap) {
         let parent = metadata.get("traceparent").and_then(|parent| parent.to_str().ok()).unwrap_or_default();
         if let Ok(mut called) = self.called.lock() {
             called.push(parent.to_owned());
@@ -102,7 +103,7 @@ fn handled() -> HandleResponse {
 #[tonic::async_trait]
 impl EventHandler for Collector {
     async fn handle(&self, request: Request<HandleRequest>) -> Result<Response<HandleResponse>, Status> {
-        self.note(request.metadata());
+        self.record_call(request.metadata());
         Ok(Response::new(handled()))
     }
 
@@ -110,7 +111,7 @@ impl EventHandler for Collector {
         &self,
         request: Request<HandleBatchRequest>,
     ) -> Result<Response<HandleBatchResponse>, Status> {
-        self.note(request.metadata());
+        self.record_call(request.metadata());
         let responses = request.into_inner().events.iter().map(|_| handled()).collect();
         Ok(Response::new(HandleBatchResponse { responses }))
     }
@@ -121,7 +122,7 @@ impl Greeter for Collector {
     type CountDownStream = tokio_stream::Empty<Result<CountDownResponse, Status>>;
 
     async fn greet(&self, request: Request<GreetRequest>) -> Result<Response<GreetResponse>, Status> {
-        self.note(request.metadata());
+        self.record_call(request.metadata());
         Ok(Response::new(GreetResponse { greeting: "hello".into(), ..GreetResponse::default() }))
     }
 

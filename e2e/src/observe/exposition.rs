@@ -35,7 +35,8 @@ pub(super) fn read(page: &str) -> Result<Vec<Sample>> {
             continue;
         }
         let sample = sample(line).with_context(|| format!("invalid sample: {line}"))?;
-        let suffix = sample.name.strip_prefix(family.0).with_context(|| format!("{line} does not belong to {}", family.0))?;
+        let suffix =
+            sample.name.strip_prefix(family.0).with_context(|| format!("{line} does not belong to {}", family.0))?;
         let fits = match family.1 {
             "counter" => suffix == "_total",
             "gauge" | "unknown" => suffix.is_empty(),
@@ -47,7 +48,7 @@ pub(super) fn read(page: &str) -> Result<Vec<Sample>> {
         ensure!(series.insert((sample.name.clone(), sample.labels.clone())), "duplicate series: {line}");
         samples.push(sample);
     }
-    histograms(&samples)?;
+    check_histograms(&samples)?;
     Ok(samples)
 }
 
@@ -73,7 +74,7 @@ fn sample(line: &str) -> Option<Sample> {
 }
 
 /// Checks that bucket counts never decrease, and that the last bucket is `+Inf` and equals the total count.
-fn histograms/*=>check_histograms*/(samples: &[Sample]) -> Result<()> {
+fn check_histograms(samples: &[Sample]) -> Result<()> {
     let mut last = BTreeMap::new();
     for sample in samples {
         let mut labels = sample.labels.clone();

@@ -1,8 +1,8 @@
 //! Observability: the metrics format, dashboards and alerts in a real Prometheus, traces that span several nodes, and
 //! the result of `weft check` before and after a node is killed.
 
-mod asked/*=>dashboards*/;
 mod collector;
+mod dashboards;
 mod exposition;
 pub(crate) mod prometheus;
 
@@ -20,8 +20,8 @@ use weft_proto::v1::publish_stream_request::Frame;
 use weft_proto::v1::{Event, PublishEvents, PublishOpen, PublishRequest, PublishStreamRequest};
 use weft_sdk::{Client, StartAt};
 
-use crate::frame;
 use crate::grpc::callable;
+use crate::harness;
 use crate::report::Report;
 use collector::Collector;
 use exposition::Sample;
@@ -44,11 +44,11 @@ pub(crate) enum Break {
 }
 
 /// The command-line arguments of the check.
-pub(crate) type Args = frame::Args<Break>;
+pub(crate) type Args = harness::Args<Break>;
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let mut report = frame::report("observe", args.how);
+    let mut report = harness::report("observe", args.how);
     if let Err(error) = start(&args, &mut report).await {
         report.fail(format!("{error:#}"));
     }
@@ -71,24 +71,24 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         weft(&["--server", &nodes[0], "topic", "create", "orders", "--partitions", "1"])?;
         weft(&["--server", &nodes[0], "handler", "bind", "orders", "billing", &format!("{BILLING}/Handle")])?;
         let targets = cluster.admin_addresses();
-        let rules = asked::read(asked::RULES)?;
+        let rules = dashboards::read(dashboards::RULES)?;
         // Make one call fail, so that the error panels have data. It happens before the first scrape, so it causes no
         // error rate.
         let mut greeter = GreeterClient::connect(format!("http://{}", nodes[2])).await?;
         greeter.count_down(CountDownRequest::default()).await.err().context("CountDown must fail")?;
         let mut prometheus = program.map(|program| Prometheus::start(&program, &targets, &rules)).transpose()?;
-        a_call_is_one_trace(&nodes[0], &collector).await?;
-        a_publish_is_one_trace(&nodes[0], &collector).await?;
-        metrics_are_what_is_asked_for(cluster, report).await?;
-        commands(cluster, report)?;
-        a_producer_gives_its_trace(&nodes[0], &collector).await?;
-        a_stream_gives_its_trace(&nodes[1], &collector).await?;
+        check_call_trace(&nodes[0], &collector).await?;
+        check_publish_trace(&nodes[0], &collector).await?;
+        check_metrics(cluster, report).await?;
+        check_commands(cluster, report)?;
+        check_producer_trace(&nodes[0], &collector).await?;
+        check_stream_trace(&nodes[1], &collector).await?;
         if let Some(prometheus) = &mut prometheus {
-            all_is_answered(prometheus, &rules, report).await?;
+            check_queries_and_rules(prometheus, &rules, report).await?;
         }
-        a_dead_node_is_seen(cluster, prometheus.as_ref()).await
+        check_dead_node_is_reported(cluster, prometheus.as_ref()).await
     };
-    frame::on(cluster, args.keep, report, check).await;
+    harness::run_on(cluster, args.keep, report, check).await;
     Ok(())
 }
 
@@ -103,48 +103,57 @@ fn traceparent(trace: u128) -> String {
     format!("00-{trace:032x}-{CLIENT_SPAN:016x}-01")
 }
 
-async fn a_call_is_one_trace/*=>check_call_trace*/(node: &str, collector: &Collector) -> Result<()> {
+async fn check_call_trace(node: &str, collector: &Collector) -> Result<()> {
     const TRACE: u128 = 0xca11;
     let mut client = GreeterClient::connect(format!("http://{node}")).await?;
     client.greet(traced(TRACE, GreetRequest::default())?).await?;
-    collector.is_whole(TRACE, CLIENT_SPAN, &["weft.demo.v1.Greeter/Greet", "call an instance"]).await
+    collector.wait_complete(TRACE, CLIENT_SPAN, &["weft.demo.v1.Greeter/Greet", "call an instance"]).await
 }
 
-async fn a_publish_is_one_trace/*=>check_publish_trace*/(node: &str, collector: &Collector) -> Result<()> {
+async fn check_publish_trace(node: &str, collector: &Collector) -> Result<()> {
     const TRACE: u128 = 0xe7e7;
     let mut client = EventsClient::connect(format!("http://{node}")).await?;
     let events = vec![Event { data: "one".into(), ..Event::default() }];
     let request = PublishRequest { topic: "orders".into(), events, ..PublishRequest::default() };
     client.publish(traced(TRACE, request)?).await?;
-    collector.is_whole(TRACE, CLIENT_SPAN, &PUBLISH_SPANS).await
+    collector.wait_complete(TRACE, CLIENT_SPAN, &PUBLISH_SPANS).await
 }
 
 /// On a publish stream, a frame joins the trace of its first event.
-async fn a_stream_gives_its_trace/*=>check_stream_trace*/(node: &str, collector: &Collector) -> Result<()> {
+async fn check_stream_trace(node: &str, collector: &Collector) -> Result<()> {
     const TRACE: u128 = 0x57e;
     let events = vec![weft_sdk::traced(weft_sdk::event("k", "three"), traceparent(TRACE))];
     let open = Frame::Open(PublishOpen { topic: "orders".into(), ..PublishOpen::default() });
     let frames = [open, Frame::Events(PublishEvents { first_request_id: 1, events })];
     let frames = futures::stream::iter(frames.map(|frame| PublishStreamRequest { frame: Some(frame) }));
     let mut client = EventsClient::connect(format!("http://{node}")).await?;
-    client.publish_stream(frames).await?.into_inner().message().await?.context("the stream ended without a response")?;
-    collector.is_whole(TRACE, CLIENT_SPAN, &PUBLISH_SPANS).await
+    client
+        .publish_stream(frames)
+        .await?
+        .into_inner()
+        .message()
+        .await?
+        .context("the stream ended without a response")?;
+    collector.wait_complete(TRACE, CLIENT_SPAN, &PUBLISH_SPANS).await
 }
 
 /// Nodes do not modify the SDK's batches, so a subscriber must see the producer's original `traceparent`.
-async fn a_producer_gives_its_trace/*=>check_producer_trace*/(node: &str, collector: &Collector) -> Result<()> {
+async fn check_producer_trace(node: &str, collector: &Collector) -> Result<()> {
     const TRACE: u128 = 0x5d4;
     let client = Client::connect([node]).await?;
     let producer = client.producer("orders").open().await?;
     producer.push(weft_sdk::traced(weft_sdk::event("k", "two"), traceparent(TRACE))).await?;
     producer.close().await?;
-    collector.is_whole(TRACE, CLIENT_SPAN, &PUBLISH_SPANS).await?;
+    collector.wait_complete(TRACE, CLIENT_SPAN, &PUBLISH_SPANS).await?;
     let mut observer = client.subscriber("orders").start(StartAt::Earliest).observe().await?;
     loop {
         let observed = tokio::time::timeout(TIMEOUT, observer.next()).await.context("wait for the event")??;
         let event = observed.context("the subscription ended")?.event()?;
         if event.data == "two" {
-            ensure!(weft_sdk::traceparent(&event) == Some(&traceparent(TRACE)), "the event's traceparent has changed: {event:?}");
+            ensure!(
+                weft_sdk::traceparent(&event) == Some(&traceparent(TRACE)),
+                "the event's traceparent has changed: {event:?}"
+            );
             return Ok(());
         }
     }
@@ -162,15 +171,15 @@ async fn scrape(cluster: &Cluster, nodes: &[usize]) -> Result<Vec<Sample>> {
 }
 
 /// Checks that every metric in the dashboards and alerts exists, and that two counters have the expected values.
-async fn metrics_are_what_is_asked_for/*=>check_metrics*/(cluster: &Cluster, report: &mut Report) -> Result<()> {
+async fn check_metrics(cluster: &Cluster, report: &mut Report) -> Result<()> {
     let samples = scrape(cluster, &[0, 1, 2]).await?;
     report.figure("samples", samples.len());
     let names: BTreeSet<&str> = samples.iter().map(|sample| &*sample.name).collect();
-    for file in asked::BOARDS.into_iter().chain([asked::RULES]) {
-        let text = asked::read(file)?;
+    for file in dashboards::DASHBOARDS.into_iter().chain([dashboards::RULES]) {
+        let text = dashboards::read(file)?;
         // These nodes have no TLS on their API ports, so they have no certificate metrics.
         let exists = |name: &str| names.contains(name) || name.starts_with("weft_api_certificate");
-        let missing: Vec<&str> = asked::metrics(&text).into_iter().filter(|name| !exists(name)).collect();
+        let missing: Vec<&str> = dashboards::metrics(&text).into_iter().filter(|name| !exists(name)).collect();
         report.check(missing.is_empty(), || format!("{file} uses metrics that no node exports: {missing:?}"));
     }
     let orders: f64 = values(&samples, "weft_shard_topic_events_total", ("topic", "orders")).sum();
@@ -190,7 +199,7 @@ fn values<'a>(
 }
 
 /// Runs `weft top` and `weft support-bundle`.
-fn commands/*=>check_commands*/(cluster: &Cluster, report: &mut Report) -> Result<()> {
+fn check_commands(cluster: &Cluster, report: &mut Report) -> Result<()> {
     let node = &cluster.addresses()[0];
     let admin = cluster.admin_addresses().join(",");
     let output = weft(&["--server", node, "top", "--once", "--json", "--interval", "1s", "--admin-listen", &admin])?;
@@ -218,9 +227,9 @@ async fn until(what: &str, mut problems: impl FnMut() -> Result<Vec<String>>) ->
 }
 
 /// Checks that every dashboard query returns data and that every alert rule is evaluated.
-async fn all_is_answered/*=>check_queries_and_rules*/(prometheus: &mut Prometheus, rules: &str, report: &mut Report) -> Result<()> {
+async fn check_queries_and_rules(prometheus: &mut Prometheus, rules: &str, report: &mut Report) -> Result<()> {
     until("Prometheus is ready", || Ok(Vec::from_iter((!prometheus.is_ready()?).then(String::new)))).await?;
-    let mut empty = asked::queries()?;
+    let mut empty = dashboards::queries()?;
     ensure!(!empty.is_empty(), "the dashboards have no queries");
     report.figure("queries_answered", empty.len());
     until("every query returns data", || {
@@ -247,7 +256,7 @@ fn firing(prometheus: Option<&Prometheus>) -> Result<Vec<String>> {
     Ok(firing.filter_map(|rule| rule["name"].as_str().map(str::to_owned)).collect())
 }
 
-async fn a_dead_node_is_seen/*=>check_dead_node_is_reported*/(cluster: &mut Cluster, prometheus: Option<&Prometheus>) -> Result<()> {
+async fn check_dead_node_is_reported(cluster: &mut Cluster, prometheus: Option<&Prometheus>) -> Result<()> {
     let nodes = cluster.addresses();
     let admin = cluster.admin_addresses()[..2].join(",");
     let fault = || weft(&["--server", &nodes[0], "check", "--admin-listen", &admin]).err().map(|it| it.to_string());

@@ -33,7 +33,7 @@ pub(crate) fn find(report: &mut Report) -> Result<Option<PathBuf>> {
 pub(super) struct Prometheus {
     process: Child,
     address: String,
-    folder/*=>directory*/: TempDir,
+    directory: TempDir,
 }
 
 impl Prometheus {
@@ -57,7 +57,7 @@ impl Prometheus {
         command.arg("--scrape.discovery-reload-interval=200ms").current_dir(&directory);
         let log = File::create(directory.path().join("log"))?;
         let process = command.stdin(Stdio::null()).stderr(log).spawn().context("start Prometheus")?;
-        Ok(Prometheus { process, address, folder: directory })
+        Ok(Prometheus { process, address, directory })
     }
 
     /// Returns whether Prometheus responds to requests.
@@ -66,27 +66,28 @@ impl Prometheus {
     /// The process has exited, for example because of an invalid rule. The error contains its log.
     pub(super) fn is_ready(&mut self) -> Result<bool> {
         let has_exited = self.process.try_wait()?.is_some();
-        ensure!(!has_exited, "Prometheus has exited: {}", fs::read_to_string(self.folder.path().join("log"))?);
-        Ok(self.ask("rules", &[]).is_ok())
+        ensure!(!has_exited, "Prometheus has exited: {}", fs::read_to_string(self.directory.path().join("log"))?);
+        Ok(self.get("rules", &[]).is_ok())
     }
 
     /// Returns the number of series that an instant query yields.
     pub(super) fn series(&self, query: &str) -> Result<usize> {
-        let data = self.ask("query", &["--data-urlencode", &format!("query={query}")])?;
+        let data = self.get("query", &["--data-urlencode", &format!("query={query}")])?;
         Ok(data["result"].as_array().context("a list of series")?.len())
     }
 
     /// Returns all rules, each with its `name`, `health` and `state`.
     pub(super) fn rules(&self) -> Result<Vec<Value>> {
-        let data = self.ask("rules", &[])?;
+        let data = self.get("rules", &[])?;
         let groups = data["groups"].as_array().context("a list of groups")?;
         Ok(groups.iter().filter_map(|group| group["rules"].as_array()).flatten().cloned().collect())
     }
 
-    fn ask/*=>get*/(&self, path: &str, curl_arguments: &[&str]) -> Result<Value> {
+    fn get(&self, path: &str, curl_arguments: &[&str]) -> Result<Value> {
         let url = format!("http://{}/api/v1/{path}", self.address);
         let mut curl = Command::new("curl");
-        let output = curl.args(["--silent", "--max-time", "60", &url]).args(curl_arguments).output().context("start curl")?;
+        let output =
+            curl.args(["--silent", "--max-time", "60", &url]).args(curl_arguments).output().context("start curl")?;
         let mut response: Value = serde_json::from_slice(&output.stdout).with_context(|| format!("query {url}"))?;
         ensure!(response["status"] == "success", "Prometheus rejected {curl_arguments:?}: {}", response["error"]);
         Ok(response["data"].take())

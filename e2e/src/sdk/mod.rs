@@ -16,12 +16,12 @@ use anyhow::{Context, Result};
 use futures::future::join_all;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use weft_e2e::cluster::{Cluster, SMALL_FOLDERS, weft};
+use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS, weft};
 use weft_sdk::{Client, Token};
 
 use self::driver::{Driver, DriverClient, Language};
 use self::failover::Fault;
-use crate::frame;
+use crate::harness;
 use crate::report::Report;
 
 /// The longest wait for anything that must happen.
@@ -61,7 +61,7 @@ pub(crate) struct Args {
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Part>,
     #[command(flatten)]
-    frame: frame::Args<Break>,
+    frame: harness::Args<Break>,
 }
 
 impl Args {
@@ -140,7 +140,7 @@ impl Suite {
 
 /// Runs the suite.
 pub(crate) async fn run(args: Args) -> Report {
-    let mut report = frame::report("sdk", args.frame.how);
+    let mut report = harness::report("sdk", args.frame.how);
     if let Err(error) = start(&args, &mut report).await {
         report.fail(format!("{error:#}"));
     }
@@ -167,13 +167,15 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         ("WEFT_API__TLS__KEY", &path("ca/ports.key")),
         ("WEFT_API__TLS__PLAIN", "true"),
     ];
-    let cluster = Cluster::start_with(3, &[&variables[..], &SMALL_FOLDERS].concat()).await?;
+    let cluster = Cluster::start_with(3, &[&variables[..], &SMALL_DATA_DIRS].concat()).await?;
 
     let nodes = cluster.addresses();
     let admin = Client::builder().servers(nodes.iter().rev()).token(Token::read(&token_file)?).connect().await?;
     let suite = Suite { drivers, nodes, token, token_file, ca_file: path("ca/ca.pem"), admin };
-    frame::on(cluster, args.frame.keep, report, async |cluster, report| check(args, &suite, cluster, report).await)
-        .await;
+    harness::run_on(cluster, args.frame.keep, report, async |cluster, report| {
+        check(args, &suite, cluster, report).await
+    })
+    .await;
     Ok(())
 }
 

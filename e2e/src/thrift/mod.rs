@@ -11,10 +11,10 @@ use std::time::Instant;
 use anyhow::{Result, bail};
 use weft_e2e::cluster::{Cluster, weft};
 
-use crate::beside;
-use crate::grpc::calls::{Noted, check_instance_killed, under_load};
+use crate::grpc::calls::{ServerRecords, check_instance_killed, under_load};
 use crate::grpc::{CALLABLE_MAX, callable};
 use crate::python::Python;
+use crate::python_harness;
 use crate::report::{Case, Report};
 
 /// The service and wire format of each server. The home nodes detect the formats.
@@ -47,20 +47,26 @@ pub(crate) enum Break {
 }
 
 /// The command-line arguments of the check.
-pub(crate) type Args = crate::frame::Args<Break>;
+pub(crate) type Args = crate::harness::Args<Break>;
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let fault = args.spoil();
+    let fault = args.fault_name();
     let generous = [("WEFT_THRIFT__MESSAGE_BYTES_MAX", "64MiB")];
     let start = || Cluster::start_with(3, if fault == "limits" { &generous } else { &[] });
-    beside::python_on(start, "thrift", args.how, args.keep, async |python, directory, cluster, report| {
+    python_harness::python_on(start, "thrift", args.how, args.keep, async |python, directory, cluster, report| {
         check(python, directory, &fault, cluster, report).await
     })
     .await
 }
 
-async fn check(python: &Python, directory: &Path, fault: &str, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+async fn check(
+    python: &Python,
+    directory: &Path,
+    fault: &str,
+    cluster: &mut Cluster,
+    report: &mut Report,
+) -> Result<()> {
     let nodes = cluster.addresses();
     let addresses = cluster.thrift_addresses();
     let mut servers = Vec::new();
@@ -75,10 +81,12 @@ async fn check(python: &Python, directory: &Path, fault: &str, cluster: &mut Clu
     let mut cases = conform(python, &addresses[0], &plain, &[])?;
     cases.extend(conform(python, &addresses[0], &["Json"], &["--json"])?);
     let ca = cluster.ca_file()?;
-    let trusted_ca = if fault == "tls" { other_authority(directory)? } else { ca.clone() };
+    let trusted_ca = if fault == "tls" { unrelated_ca(directory)? } else { ca.clone() };
     cases.extend(conform(python, &addresses[0], &plain[..1], &["--tls-ca", &trusted_ca])?);
     cases.extend(
-        python.program("thrift_client.py", &["limits", "--address", &addresses[0], "--service", "Unframed"])?.lines()?,
+        python
+            .program("thrift_client.py", &["limits", "--address", &addresses[0], "--service", "Unframed"])?
+            .lines()?,
     );
     cases.extend(others::check(python, &nodes[1], &addresses[0], fault == "others")?);
     report.cases(cases, CASES);
@@ -94,7 +102,7 @@ async fn check(python: &Python, directory: &Path, fault: &str, cluster: &mut Clu
     callable(&nodes, &name_of("Load"), 2).await?;
     let load = ["load", "--address", &addresses[0], "--service", "Load"];
     let (calls, killed_ms) = under_load(python.program("thrift_client.py", &load)?, || first.kill()).await?;
-    let records = Noted::read(directory)?;
+    let records = ServerRecords::read(directory)?;
     records.check(&calls, report);
     check_instance_killed(&calls, &records, killed_ms, report);
     Ok(())
@@ -109,14 +117,16 @@ fn check_command_line(thrift_address: &str, ca: &str, report: &mut Report) {
         weft(&[&call[..], &["--address", thrift_address, "--tls-ca", ca]].concat())
     };
     let output = say("--data", "Grüße");
-    report.check(matches!(&output, Ok(output) if output == "\"Grüße\"\n"), || format!("weft thrift call printed {output:?}"));
+    report.check(matches!(&output, Ok(output) if output == "\"Grüße\"\n"), || {
+        format!("weft thrift call printed {output:?}")
+    });
     let exception = say("--json", "refuse").err().map(|error| error.to_string()).unwrap_or_default();
     let is_expected = exception.contains("say threw refusal: ") && exception.contains("asked to refuse");
     report.check(is_expected, || format!("weft thrift call failed with {exception:?}"));
 }
 
 /// Creates a CA that has signed nothing, and returns its certificate file.
-fn other_authority/*=>unrelated_ca*/(directory: &Path) -> Result<String> {
+fn unrelated_ca(directory: &Path) -> Result<String> {
     let directory = directory.join("other").display().to_string();
     weft(&["ca", "init", "--dir", &directory])?;
     Ok(format!("{directory}/ca.pem"))

@@ -8,13 +8,14 @@ use rustix::process::Signal;
 use serde_json::Value;
 use weft_e2e::cluster::{Cluster, weft};
 
-use super::SAID_MAX;
+use super::RELOAD_TIMEOUT;
 use crate::faults::load::Load;
 use crate::report::Report;
 
 pub(super) async fn check(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     let file = cluster.ca_file()?;
-    let directory = Path::new(&file).parent().and_then(Path::to_str).context("the CA file has no UTF-8 parent directory")?;
+    let directory =
+        Path::new(&file).parent().and_then(Path::to_str).context("the CA file has no UTF-8 parent directory")?;
     let load = Load::start(cluster.addresses(), "rolled", 4).await?;
     let connects = series(cluster, "weft_link_connects_total").await?;
     ensure!(!connects.is_empty(), "the metrics show no link connects");
@@ -27,10 +28,11 @@ pub(super) async fn check(cluster: &mut Cluster, report: &mut Report) -> Result<
         (0..nodes).try_for_each(|node| cluster.signal(node, Signal::HUP))?;
         loop {
             let lines = series(cluster, "weft_link_authority").await?;
-            if lines.len() == nodes * ca_count && lines.iter().filter(|line| line.ends_with(&expected)).count() == nodes {
+            if lines.len() == nodes * ca_count && lines.iter().filter(|line| line.ends_with(&expected)).count() == nodes
+            {
                 break;
             }
-            ensure!(since.elapsed() < SAID_MAX, "after `{step}` the nodes do not show {expected}: {lines:?}");
+            ensure!(since.elapsed() < RELOAD_TIMEOUT, "after `{step}` the nodes do not show {expected}: {lines:?}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
@@ -39,7 +41,7 @@ pub(super) async fn check(cluster: &mut Cluster, report: &mut Report) -> Result<
     // The surviving node must accept the new link with the certificate that it reloaded during the rotation.
     cluster.kill(1)?;
     cluster.start_node(1)?;
-    cluster.wait_healthy(3 * SAID_MAX).await.context("with only the new CA")?;
+    cluster.wait_healthy(3 * RELOAD_TIMEOUT).await.context("with only the new CA")?;
     report.figure("events_in_rollover", load.finish().await?.events);
     Ok(())
 }

@@ -13,7 +13,7 @@ use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::{StartAt, SubscribeOpen, SubscribeRequest, subscribe_request, subscribe_response};
 use weft_sdk::{Client, Event, event};
 
-use super::{Break, TIMEOUT, kill_an_owner};
+use super::{Break, TIMEOUT, restart_leader};
 
 const TOPIC: &str = "requests-log";
 const PARTITIONS: u32 = 2;
@@ -41,7 +41,7 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
         producer.push(entry(number)).await?;
         if number == EVENTS / 2 {
             producer.flush().await?;
-            kill_an_owner(cluster, &client, TOPIC).await?;
+            restart_leader(cluster, &client, TOPIC).await?;
         }
     }
     for producer in producers {
@@ -90,7 +90,9 @@ async fn read(address: &str, compressions: &[Compression]) -> Result<(BTreeSet<S
     let mut responses = events.subscribe(stream::iter([open]).chain(stream::pending())).await?.into_inner();
     let mut ids = BTreeSet::new();
     let mut bytes = 0;
-    while let Some(response) = tokio::time::timeout(TIMEOUT, responses.message()).await.context("wait for the end of the topic")?? {
+    while let Some(response) =
+        tokio::time::timeout(TIMEOUT, responses.message()).await.context("wait for the end of the topic")??
+    {
         match response.frame {
             Some(subscribe_response::Frame::Packed(frame)) => {
                 bytes += frame.packed.len();

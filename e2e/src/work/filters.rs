@@ -7,18 +7,18 @@ use serde_json::{Value, json};
 use weft_e2e::cluster::{Cluster, weft};
 use weft_sdk::{Client, Event};
 
-use super::{Break, TIMEOUT, kill_an_owner, until};
+use super::{Break, TIMEOUT, restart_leader, until};
 
 const TOPIC: &str = "readings";
 const PARTITIONS: u32 = 4;
 const EVENTS: usize = 10_000;
 /// One in this many events matches the filter.
-const WANTED_EVERY/*=>MATCH_EVERY*/: usize = 50;
+const MATCH_EVERY: usize = 50;
 const FILTER: &str = "type = alarm and subject = eu/* and header.sensor";
 const EVENT_BYTES: usize = 1_000;
 
 fn reading(number: usize) -> Event {
-    let matches = number.is_multiple_of(WANTED_EVERY);
+    let matches = number.is_multiple_of(MATCH_EVERY);
     Event {
         id: number.to_string(),
         r#type: if matches || number.is_multiple_of(3) { "alarm" } else { "reading" }.into(),
@@ -40,11 +40,11 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
         producer.push(reading(number)).await?;
         if number == EVENTS / 2 {
             producer.flush().await?;
-            kill_an_owner(cluster, &client, TOPIC).await?;
+            restart_leader(cluster, &client, TOPIC).await?;
         }
     }
     producer.flush().await.context("publish")?;
-    let expected: BTreeSet<String> = (0..EVENTS).step_by(WANTED_EVERY).map(|number| number.to_string()).collect();
+    let expected: BTreeSet<String> = (0..EVENTS).step_by(MATCH_EVERY).map(|number| number.to_string()).collect();
     let mut delivered = BTreeSet::new();
     while delivered.len() < expected.len() {
         let delivery = tokio::time::timeout(TIMEOUT, consumer.next()).await.context("wait for a delivery")??;

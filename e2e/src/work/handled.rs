@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use weft_e2e::cluster::{Cluster, weft};
 use weft_sdk::{Ack, Client, GroupSettings, HandledAs, StartAt, event};
 
-use super::{Break, TIMEOUT, kill_an_owner, stored};
+use super::{Break, TIMEOUT, restart_leader, stored_count};
 
 const TOPIC: &str = "invoices";
 const PARTITIONS: u32 = 4;
@@ -34,7 +34,7 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
     for number in 0..EVENTS {
         pending.push(producer.send(event(format!("customer-{}", number % 97), number.to_string())).await?);
         if number == EVENTS / 2 {
-            kill_an_owner(cluster, &client, TOPIC).await?;
+            restart_leader(cluster, &client, TOPIC).await?;
         }
     }
     for (number, pending) in pending.into_iter().enumerate() {
@@ -48,7 +48,7 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
         let paid = payment.outcome() == HandledAs::Acked && payment.result == format!("paid {number}");
         ensure!(paid, "event {number}: {payment:?}");
     }
-    let stored = stored(&client, TOPIC).await?;
+    let stored = stored_count(&client, TOPIC).await?;
     ensure!(stored == EVENTS as u64, "{stored} events are stored, {EVENTS} were published");
 
     let one = weft(&[

@@ -16,7 +16,7 @@ use weft_e2e::cluster::{Cluster, weft};
 use weft_sdk::handlers::{HandleResponse, PushedEvent, Verdict, accepted, handled, park, service};
 use weft_sdk::{Client, ErrorCode, GroupSettings, HandledAs, event};
 
-use super::{Break, TIMEOUT, kill_an_owner, until};
+use super::{Break, TIMEOUT, restart_leader, until};
 
 const TOPIC: &str = "shipments";
 const GROUP: &str = "stock";
@@ -26,16 +26,16 @@ const EVENTS: usize = 20_000;
 /// The handler dead-letters one in this many events.
 const BAD_EVERY: usize = 1_000;
 
-type Seen/*=>HandledEvents*/ = Arc<Mutex<BTreeSet<String>>>;
+type HandledEvents = Arc<Mutex<BTreeSet<String>>>;
 
 /// A handler on its own runtime. Dropping it closes all its connections, as if its process were killed.
-struct Served/*=>HandlerServer*/ {
+struct HandlerServer {
     address: SocketAddr,
     runtime: Option<Runtime>,
 }
 
-impl Served {
-    async fn start<F>(at: SocketAddr, handle: F) -> Result<Served>
+impl HandlerServer {
+    async fn start<F>(at: SocketAddr, handle: F) -> Result<HandlerServer>
     where
         F: Fn(PushedEvent) -> HandleResponse + Send + Sync + 'static,
     {
@@ -56,11 +56,11 @@ impl Served {
             let serving = Server::builder().add_service(handler).serve_with_incoming(TcpListenerStream::new(listener));
             drop(serving.await);
         });
-        Ok(Served { address, runtime: Some(runtime) })
+        Ok(HandlerServer { address, runtime: Some(runtime) })
     }
 }
 
-impl Drop for Served {
+impl Drop for HandlerServer {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
@@ -68,7 +68,7 @@ impl Drop for Served {
     }
 }
 
-fn handle(pushed: PushedEvent, fault: Option<Break>, seen: &Seen) -> HandleResponse {
+fn handle(pushed: PushedEvent, fault: Option<Break>, seen: &HandledEvents) -> HandleResponse {
     let data = pushed.event.map(|event| String::from_utf8_lossy(&event.data).into_owned()).unwrap_or_default();
     if data.starts_with("bad") {
         return park("it is bad");
@@ -107,9 +107,9 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
     })
     .await?;
 
-    let seen = Seen::default();
+    let seen = HandledEvents::default();
     let recorded = seen.clone();
-    let serving = Served::start("127.0.0.1:0".parse()?, move |pushed| handle(pushed, fault, &recorded)).await?;
+    let serving = HandlerServer::start("127.0.0.1:0".parse()?, move |pushed| handle(pushed, fault, &recorded)).await?;
     let address = serving.address;
     // Register without a TTL, because nothing would renew the lease.
     client
@@ -120,12 +120,12 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
         .await
         .context("register")?;
     publish(EVENTS / 4, EVENTS / 2).await?;
-    kill_an_owner(cluster, &client, TOPIC).await?;
+    restart_leader(cluster, &client, TOPIC).await?;
     // The instance dies, and restarts on the same address.
     drop(serving);
     publish(EVENTS / 2, EVENTS).await?;
     let recorded = seen.clone();
-    let serving = Served::start(address, move |pushed| handle(pushed, fault, &recorded)).await?;
+    let serving = HandlerServer::start(address, move |pushed| handle(pushed, fault, &recorded)).await?;
 
     let bad = EVENTS.div_ceil(BAD_EVERY);
     let began = Instant::now();
@@ -142,8 +142,8 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
     ensure!(listed().await?.len() == bad, "other events were parked while the instance was down");
     until("the handler is ready", async || state().await.is_some_and(|(state, _)| state.ends_with("READY"))).await?;
     drop(serving);
-    results(&client, address).await?;
-    figures.insert("later".into(), finished_later(&client, address).await?);
+    check_results(&client, address).await?;
+    figures.insert("later".into(), check_deferred_finish(&client, address).await?);
     Ok(figures.into())
 }
 
@@ -155,8 +155,8 @@ async fn lag(client: &Client) -> Option<u64> {
 }
 
 /// Checks that a waiting publisher receives the handler's result, or a reason if the result is too long.
-async fn results/*=>check_results*/(client: &Client, at: SocketAddr) -> Result<()> {
-    let _serving = Served::start(at, |pushed| HandleResponse { result: pushed.event, ..handled() }).await?;
+async fn check_results(client: &Client, at: SocketAddr) -> Result<()> {
+    let _serving = HandlerServer::start(at, |pushed| HandleResponse { result: pushed.event, ..handled() }).await?;
     let producer = client.producer(TOPIC).handled(&[GROUP], TIMEOUT).open().await?;
     let omitted = "its result of 4097 bytes is left out: result_bytes_max is 4096";
     for (bytes, result_bytes, reason) in [(4_096, 4_096, ""), (4_097, 0, omitted)] {
@@ -169,9 +169,9 @@ async fn results/*=>check_results*/(client: &Client, at: SocketAddr) -> Result<(
 }
 
 /// Checks a handler that accepts an event and reports its outcome later, through any node.
-async fn finished_later/*=>check_deferred_finish*/(client: &Client, at: SocketAddr) -> Result<Value> {
+async fn check_deferred_finish(client: &Client, at: SocketAddr) -> Result<Value> {
     let (tokens_in, mut tokens) = tokio::sync::mpsc::unbounded_channel();
-    let _serving = Served::start(at, move |pushed| {
+    let _serving = HandlerServer::start(at, move |pushed| {
         let _ = tokens_in.send(pushed.token);
         accepted()
     })

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use weft_e2e::cluster::{Cluster, weft};
 use weft_sdk::{Ack, Client, Event, Receipt, event};
 
-use super::{Break, TIMEOUT, kill_an_owner, stored};
+use super::{Break, TIMEOUT, restart_leader, stored_count};
 
 const TOPIC: &str = "payments";
 const EVENTS: usize = 300;
@@ -24,9 +24,9 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
     let any = Client::connect(nodes.clone()).await?;
     let mut first = Vec::new();
     for number in 0..EVENTS {
-        first.push(surely(&any, named(number)).await?);
+        first.push(publish_until_acked(&any, event_with_id(number)).await?);
         if number == EVENTS / 3 {
-            kill_an_owner(cluster, &any, TOPIC).await?;
+            restart_leader(cluster, &any, TOPIC).await?;
         }
     }
     cluster.wait_healthy(TIMEOUT).await?;
@@ -38,21 +38,21 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
     }
     cluster.wait_healthy(TIMEOUT).await?;
     for (number, before) in first.iter().enumerate() {
-        let again = surely(&clients[number % clients.len()], named(number)).await?;
+        let again = publish_until_acked(&clients[number % clients.len()], event_with_id(number)).await?;
         let same = (again.partition, again.offset) == (before.partition, before.offset);
         ensure!(same && again.duplicate, "event {number} has two receipts: {before:?} and {again:?}");
     }
-    let stored = stored(&any, TOPIC).await?;
+    let stored = stored_count(&any, TOPIC).await?;
     ensure!(stored == EVENTS as u64, "{stored} events are stored, {EVENTS} were published");
     Ok(json!({ "events": EVENTS }))
 }
 
-fn named/*=>event_with_id*/(number: usize) -> Event {
+fn event_with_id(number: usize) -> Event {
     Event { id: number.to_string(), source: "till".into(), ..event(format!("k{number}"), "12 euro") }
 }
 
 /// Resends the event until it has a receipt. Deduplication requires nothing else of the client.
-async fn surely/*=>publish_until_acked*/(client: &Client, event: Event) -> Result<Receipt> {
+async fn publish_until_acked(client: &Client, event: Event) -> Result<Receipt> {
     let began = std::time::Instant::now();
     loop {
         let sent = client.publish(TOPIC, vec![event.clone()], Ack::Committed).await;

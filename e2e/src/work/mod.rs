@@ -22,7 +22,7 @@ use serde_json::Value;
 use weft_e2e::cluster::Cluster;
 use weft_sdk::Client;
 
-use crate::frame;
+use crate::harness;
 use crate::report::Report;
 
 /// The longest wait for anything that must happen.
@@ -77,7 +77,7 @@ pub(crate) enum Break {
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    frame: frame::Args<Break>,
+    frame: harness::Args<Break>,
     /// Runs only these checks.
     #[arg(long = "only", value_name = "NAME", value_parser = named())]
     only: Vec<String>,
@@ -103,17 +103,17 @@ impl Args {
     }
 }
 
-fn named/*=>check_names*/() -> clap::builder::PossibleValuesParser {
+fn check_names() -> clap::builder::PossibleValuesParser {
     CHECKS.iter().map(|(name, _)| *name).collect::<Vec<_>>().into()
 }
 
 /// Runs the checks one after another. A failure does not prevent the remaining checks.
 pub(crate) async fn run(args: Args) -> Report {
-    let mut report = frame::report("work", args.frame.how);
+    let mut report = harness::report("work", args.frame.how);
     match Cluster::start_with(3, &[("WEFT_EVENTS__SCHEDULE_INTERVAL_MIN", "100ms")]).await {
         Ok(cluster) => {
             let check = async |cluster: &mut Cluster, report: &mut Report| check(cluster, &args, report).await;
-            frame::on(cluster, args.frame.keep, &mut report, check).await;
+            harness::run_on(cluster, args.frame.keep, &mut report, check).await;
         }
         Err(error) => report.fail(format!("{error:#}")),
     }
@@ -134,40 +134,42 @@ async fn check(cluster: &mut Cluster, args: &Args, report: &mut Report) -> Resul
 }
 
 /// Kills and restarts the leader of a topic's first partition.
-async fn kill_an_owner/*=>restart_leader*/(cluster: &mut Cluster, client: &Client, topic: &str) -> Result<()> {
-    let index = owner_of(cluster, client, topic, 0).await?;
+async fn restart_leader(cluster: &mut Cluster, client: &Client, topic: &str) -> Result<()> {
+    let index = leader_of(cluster, client, topic, 0).await?;
     cluster.kill(index)?;
     tokio::time::sleep(Duration::from_millis(500)).await;
     cluster.start_node(index)
 }
 
 /// Waits until a partition has a leader, and returns the index of that node.
-async fn owner_of/*=>leader_of*/(cluster: &Cluster, client: &Client, topic: &str, partition: u32) -> Result<usize> {
+async fn leader_of(cluster: &Cluster, client: &Client, topic: &str, partition: u32) -> Result<usize> {
     let names = cluster.names();
-    found("the partition has a leader", async || {
+    wait_for("the partition has a leader", async || {
         let partitions = client.topics().describe(topic).await.ok()?.partitions;
-        let owner = partitions.into_iter().find(|described_partition| described_partition.partition == partition)?.owner;
+        let owner =
+            partitions.into_iter().find(|described_partition| described_partition.partition == partition)?.owner;
         names.iter().position(|name| *name == owner)
     })
     .await
 }
 
 /// Waits until all leaders report their end offsets, and returns the sum.
-async fn stored/*=>stored_count*/(client: &Client, topic: &str) -> Result<u64> {
-    found("all leaders report their end offsets", async || {
+async fn stored_count(client: &Client, topic: &str) -> Result<u64> {
+    wait_for("all leaders report their end offsets", async || {
         let described = client.topics().describe(topic).await.ok()?;
-        let ends: Vec<u64> = described.partitions.iter().filter_map(|described_partition| described_partition.end_offset).collect();
+        let ends: Vec<u64> =
+            described.partitions.iter().filter_map(|described_partition| described_partition.end_offset).collect();
         (ends.len() == described.topic?.partitions as usize).then(|| ends.iter().sum::<u64>())
     })
     .await
 }
 
 async fn until(what: &str, holds: impl AsyncFn() -> bool) -> Result<()> {
-    found(what, async || holds().await.then_some(())).await
+    wait_for(what, async || holds().await.then_some(())).await
 }
 
 /// Polls `find` until it returns a value. `what` describes the condition in the timeout error.
-async fn found/*=>wait_for*/<T>(what: &str, find: impl AsyncFn() -> Option<T>) -> Result<T> {
+async fn wait_for<T>(what: &str, find: impl AsyncFn() -> Option<T>) -> Result<T> {
     let began = Instant::now();
     loop {
         if let Some(found) = find().await {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use weft_e2e::cluster::Cluster;
 use weft_sdk::{Client, Event, Observer, Producer, StartAt, event};
 
-use super::{Break, TIMEOUT, kill_an_owner, owner_of, until};
+use super::{Break, TIMEOUT, leader_of, restart_leader, until};
 
 const TOPIC: &str = "scores";
 const PARTITIONS: u32 = 4;
@@ -19,9 +19,9 @@ const OBSERVERS: usize = 30;
 /// The number of events published while link traffic is measured.
 const EVENTS: usize = 10_000;
 /// Events are published in chunks of this size, because an observer that falls behind the shared feed reads on its own.
-const ROUND/*=>CHUNK*/: usize = 1_000;
+const CHUNK: usize = 1_000;
 /// The number of events published before the kill, and again after it.
-const MORE/*=>FAILOVER_EVENTS*/: usize = 500;
+const FAILOVER_EVENTS: usize = 500;
 const EVENT_BYTES: usize = 1_000;
 /// Bytes that the observers' node receives over links, per byte of events. Other nodes own most partitions, and their
 /// events arrive twice: once for the replica, and once for all observers together.
@@ -54,24 +54,24 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
     };
     let before = received().await?;
     let producer = client.producer(TOPIC).open().await?;
-    for first in (0..EVENTS).step_by(ROUND) {
-        publish(&producer, first..first + ROUND).await?;
+    for first in (0..EVENTS).step_by(CHUNK) {
+        publish(&producer, first..first + CHUNK).await?;
         for observer in &mut observers {
-            sees(observer, first..first + ROUND).await?;
+            expect_events(observer, first..first + CHUNK).await?;
         }
     }
     let ratio = (received().await? - before) / (EVENTS * EVENT_BYTES) as f64;
     ensure!(ratio >= RATIO_MIN, "the links carried only {ratio:.2} times the events, so their cost was not measured");
     ensure!(ratio < RATIO_MAX, "{OBSERVERS} observers cost {ratio:.1} times the events on the links");
 
-    publish(&producer, EVENTS..EVENTS + MORE).await?;
-    kill_an_owner(cluster, &client, TOPIC).await?;
+    publish(&producer, EVENTS..EVENTS + FAILOVER_EVENTS).await?;
+    restart_leader(cluster, &client, TOPIC).await?;
     if fault == Some(Break::Observe) {
         observers[0] = node_client.subscriber(TOPIC).start(StartAt::Earliest).observe().await?;
     }
-    publish(&producer, EVENTS + MORE..EVENTS + 2 * MORE).await?;
+    publish(&producer, EVENTS + FAILOVER_EVENTS..EVENTS + 2 * FAILOVER_EVENTS).await?;
     for observer in &mut observers {
-        sees(observer, EVENTS..EVENTS + 2 * MORE).await?;
+        expect_events(observer, EVENTS..EVENTS + 2 * FAILOVER_EVENTS).await?;
     }
     until("all observers are listed again", &all_connected).await?;
     drop(observers);
@@ -86,7 +86,7 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
 async fn node_with_fewest_partitions(cluster: &Cluster, client: &Client) -> Result<usize> {
     let mut owned = vec![0; cluster.names().len()];
     for partition in 0..PARTITIONS {
-        owned[owner_of(cluster, client, TOPIC, partition).await?] += 1;
+        owned[leader_of(cluster, client, TOPIC, partition).await?] += 1;
     }
     (0..owned.len()).min_by_key(|node| owned[*node]).context("the cluster has no nodes")
 }
@@ -99,7 +99,7 @@ async fn publish(producer: &Producer, numbers: Range<usize>) -> Result<()> {
 }
 
 /// Checks that the observer's next events are exactly `numbers`, each once.
-async fn sees/*=>expect_events*/(observer: &mut Observer, numbers: Range<usize>) -> Result<()> {
+async fn expect_events(observer: &mut Observer, numbers: Range<usize>) -> Result<()> {
     let mut missing: BTreeSet<usize> = numbers.collect();
     while !missing.is_empty() {
         let next = tokio::time::timeout(TIMEOUT, observer.next()).await;

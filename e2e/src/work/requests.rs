@@ -11,20 +11,20 @@ use serde_json::{Value, json};
 use weft_e2e::cluster::{Cluster, weft};
 use weft_sdk::{Client, ErrorCode, Event, StartAt, event};
 
-use super::{Break, TIMEOUT, kill_an_owner, stored, until};
+use super::{Break, TIMEOUT, restart_leader, stored_count, until};
 
 const TOPIC: &str = "prices";
 const PARTITIONS: u32 = 4;
 const REQUESTS: usize = 2_000;
 /// The number of concurrent requesters.
-const ASKERS/*=>REQUESTERS*/: usize = 8;
+const REQUESTERS: usize = 8;
 /// How long a requester waits before it retries. With `ACCEPTED`, a request may be lost with the leader.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit for a `NO_RESPONDER` error. It is far below that request's timeout.
-const NOBODY_MAX/*=>NO_RESPONDER_MAX*/: Duration = Duration::from_secs(30);
+const NO_RESPONDER_MAX: Duration = Duration::from_secs(30);
 
 /// The number of times that the responder received each request, by request number.
-type Seen/*=>ReceivedCounts*/ = Arc<Mutex<BTreeMap<usize, u32>>>;
+type ReceivedCounts = Arc<Mutex<BTreeMap<usize, u32>>>;
 
 /// Counters shared by the requesters.
 #[derive(Default)]
@@ -40,41 +40,46 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
     let responder = Client::connect([1, 2, 0].map(|node| nodes[node].clone())).await?;
     requester.topics().create(TOPIC, PARTITIONS).await?;
     let began = Instant::now();
-    let error = requester.request(TOPIC, event("k", "7"), TIMEOUT).await.err().context("a request without a responder succeeded")?;
-    ensure!(error.code() == ErrorCode::NoResponder && began.elapsed() < NOBODY_MAX, "{error}");
+    let error = requester
+        .request(TOPIC, event("k", "7"), TIMEOUT)
+        .await
+        .err()
+        .context("a request without a responder succeeded")?;
+    ensure!(error.code() == ErrorCode::NoResponder && began.elapsed() < NO_RESPONDER_MAX, "{error}");
 
-    let seen = Seen::default();
+    let seen = ReceivedCounts::default();
     let replying = tokio::spawn(reply(responder.clone(), seen.clone(), fault));
     until("the responder's group exists", async || requester.groups().describe(TOPIC, "pricing").await.is_ok()).await?;
     let progress = Arc::new(Progress::default());
     let began = Instant::now();
     for number in 0..100 {
-        ask(&requester, number, &progress).await?;
+        request_until_replied(&requester, number, &progress).await?;
     }
     let reply_ms = began.elapsed().as_secs_f64() * 10.0;
-    durable(&nodes[0]).await?;
-    correlated(&requester).await?;
+    check_durable_request(&nodes[0]).await?;
+    check_correlation_id(&requester).await?;
 
-    let requesters = (0..ASKERS).map(|first| {
+    let requesters = (0..REQUESTERS).map(|first| {
         let requester = requester.clone();
         let progress = progress.clone();
         tokio::spawn(async move {
-            for number in (100 + first..REQUESTS).step_by(ASKERS) {
-                ask(&requester, number, &progress).await?;
+            for number in (100 + first..REQUESTS).step_by(REQUESTERS) {
+                request_until_replied(&requester, number, &progress).await?;
             }
             anyhow::Ok(())
         })
     });
     let requesters: Vec<_> = requesters.collect();
     let answered =
-        |share: usize| progress.answered.load(Ordering::Relaxed) > REQUESTS * share / 3 || one_is_over(&requesters);
+        |share: usize| progress.answered.load(Ordering::Relaxed) > REQUESTS * share / 3 || any_finished(&requesters);
     until("a third is answered", async || answered(1)).await?;
-    kill_an_owner(cluster, &requester, TOPIC).await?;
+    restart_leader(cluster, &requester, TOPIC).await?;
     until("two thirds are answered", async || answered(2)).await?;
     cluster.wait_healthy(TIMEOUT).await?;
     responder.connected().await?;
     let node = responder.connected_to().context("the responder is not connected")?;
-    let node = nodes.iter().position(|address| *address == node).context("the responder is connected to an unknown node")?;
+    let node =
+        nodes.iter().position(|address| *address == node).context("the responder is connected to an unknown node")?;
     cluster.kill(node)?;
     tokio::time::sleep(Duration::from_millis(500)).await;
     cluster.start_node(node)?;
@@ -88,14 +93,14 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
     ensure!(seen.keys().copied().eq(0..REQUESTS), "{} of {REQUESTS} requests reached the responder", seen.len());
     // Only requests that are in flight at a kill, or sent before a new leader is elected, need a retry.
     ensure!(repeated <= REQUESTS / 10, "{repeated} requests had to be retried");
-    let stored = stored(&requester, TOPIC).await?;
+    let stored = stored_count(&requester, TOPIC).await?;
     let made = (2 + REQUESTS + repeated) as u64;
     ensure!(stored <= made, "{stored} requests are stored, {made} were made");
     Ok(json!({ "reply_ms": reply_ms, "repeated": repeated }))
 }
 
 /// Checks a request with `COMMITTED` from the command line.
-async fn durable/*=>check_durable_request*/(node: &str) -> Result<()> {
+async fn check_durable_request(node: &str) -> Result<()> {
     let node = node.to_owned();
     let request =
         move || weft(&["--server", &node, "request", TOPIC, "--data", "7", "--ack", "committed", "--timeout", "3m"]);
@@ -105,7 +110,7 @@ async fn durable/*=>check_durable_request*/(node: &str) -> Result<()> {
 }
 
 /// Checks that a reply sent to a topic carries the request's ID as its correlation ID.
-async fn correlated/*=>check_correlation_id*/(client: &Client) -> Result<()> {
+async fn check_correlation_id(client: &Client) -> Result<()> {
     client.topics().create("answers", 1).await?;
     let headers = [("weft-reply-to".to_owned(), "topic/default/answers".to_owned())].into();
     client.reply(&Event { id: "question-7".into(), headers, ..Event::default() }, event("", "7 euro")).await?;
@@ -116,12 +121,12 @@ async fn correlated/*=>check_correlation_id*/(client: &Client) -> Result<()> {
 }
 
 /// Returns whether a requester has exited. After a failure, the expected progress might never be reached.
-fn one_is_over/*=>any_finished*/(requesters: &[tokio::task::JoinHandle<Result<()>>]) -> bool {
+fn any_finished(requesters: &[tokio::task::JoinHandle<Result<()>>]) -> bool {
     requesters.iter().any(tokio::task::JoinHandle::is_finished)
 }
 
 /// Retries a request until it has a reply, which must match the request.
-async fn ask/*=>request_until_replied*/(client: &Client, number: usize, progress: &Progress) -> Result<()> {
+async fn request_until_replied(client: &Client, number: usize, progress: &Progress) -> Result<()> {
     let began = Instant::now();
     let reply = loop {
         match client.request(TOPIC, event(format!("k{number}"), number.to_string()), REPLY_TIMEOUT).await {
@@ -135,7 +140,7 @@ async fn ask/*=>request_until_replied*/(client: &Client, number: usize, progress
     Ok(())
 }
 
-async fn reply(client: Client, seen: Seen, fault: Option<Break>) -> Result<()> {
+async fn reply(client: Client, seen: ReceivedCounts, fault: Option<Break>) -> Result<()> {
     let mut consumer = client.subscriber(TOPIC).start(StartAt::Now).group("pricing").await?;
     loop {
         let delivery = consumer.next().await?;

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use weft_e2e::cluster::{Cluster, weft};
 use weft_sdk::{Client, GroupSettings, StartAt, event};
 
-use super::{Break, TIMEOUT, kill_an_owner, until};
+use super::{Break, TIMEOUT, restart_leader, until};
 
 const TOPIC: &str = "orders";
 const GROUP: &str = "billing";
@@ -23,8 +23,8 @@ const REASON: &str = "no such customer";
 
 /// The number of nacks of each event, and the events that were acked.
 #[derive(Default)]
-struct Seen/*=>ConsumerRecords*/ {
-    refused/*=>nacked*/: BTreeMap<String, u32>,
+struct ConsumerRecords {
+    nacked: BTreeMap<String, u32>,
     handled: BTreeSet<String>,
 }
 
@@ -32,7 +32,7 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
     let nodes = cluster.addresses();
     let client = Client::connect(nodes.clone()).await.context("connect")?;
     client.topics().create(TOPIC, PARTITIONS).await.context("create the topic")?;
-    let seen = Arc::new(Mutex::new(Seen::default()));
+    let seen = Arc::new(Mutex::new(ConsumerRecords::default()));
     let consumers: Vec<_> = (0..2).map(|_| tokio::spawn(consume(client.clone(), fault, seen.clone()))).collect();
     until("the group exists", async || client.groups().describe(TOPIC, GROUP).await.is_ok()).await?;
     let settings = GroupSettings {
@@ -48,7 +48,7 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
         let data = format!("{}-{number}", if number % BAD_EVERY == 0 { "bad" } else { "good" });
         producer.send(event(format!("customer-{}", number % 500), data)).await?;
         if number == EVENTS / 2 {
-            kill_an_owner(cluster, &client, TOPIC).await?;
+            restart_leader(cluster, &client, TOPIC).await?;
         }
     }
     producer.close().await.context("publish")?;
@@ -63,10 +63,8 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
     };
     until("all events are handled or parked", async || lag().await == Some(0)).await?;
     figures.insert("settled_s".into(), began.elapsed().as_secs_f64().into());
-    until("all bad events are in the dead-letter topic", async || {
-        parked(&nodes[0]).is_ok_and(|it| it.len() >= bad)
-    })
-    .await?;
+    until("all bad events are in the dead-letter topic", async || parked(&nodes[0]).is_ok_and(|it| it.len() >= bad))
+        .await?;
     let listed = parked(&nodes[0])?;
     ensure!(listed.len() == bad, "{} events are parked, expected {bad}", listed.len());
     for event in &listed {
@@ -77,7 +75,7 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
         let seen = seen.lock().expect("no consumer panics");
         ensure!(seen.handled.len() == EVENTS - bad, "{} events are handled", seen.handled.len());
         // A nack that is lost with its leader is not counted, so that event is delivered an extra time.
-        let excess = seen.refused.values().filter(|nacks| **nacks > MAX_DELIVERIES).count();
+        let excess = seen.nacked.values().filter(|nacks| **nacks > MAX_DELIVERIES).count();
         figures.insert("refused_more_often".into(), excess.into());
         ensure!(excess < bad / 2, "{excess} of {bad} events were delivered more than {MAX_DELIVERIES} times");
     }
@@ -85,14 +83,14 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
     for consumer in consumers {
         consumer.abort();
     }
-    dropped(&nodes[0], &listed)?;
-    retried(&client, &nodes[0], bad - 1).await?;
-    made_again(&client, &nodes[0]).await.context("after the dead-letter topic was deleted")?;
+    check_show_and_drop(&nodes[0], &listed)?;
+    check_retry_all(&client, &nodes[0], bad - 1).await?;
+    check_topic_recreated(&client, &nodes[0]).await.context("after the dead-letter topic was deleted")?;
     Ok(figures.into())
 }
 
 /// Shows one dead-lettered event, finds it with a filter, and drops it from the list.
-fn dropped/*=>check_show_and_drop*/(node: &str, listed: &[Value]) -> Result<()> {
+fn check_show_and_drop(node: &str, listed: &[Value]) -> Result<()> {
     // For some events, the last failure was not a nack but a consumer disconnected by the kill.
     let nacked = listed.iter().filter(|event| event["reason"] == REASON);
     ensure!(nacked.clone().count() > listed.len() / 2, "too few events have the nack's reason: {listed:?}");
@@ -119,7 +117,7 @@ fn dropped/*=>check_show_and_drop*/(node: &str, listed: &[Value]) -> Result<()> 
 }
 
 /// Acks good events, and nacks the others.
-async fn consume(client: Client, fault: Option<Break>, seen: Arc<Mutex<Seen>>) -> Result<()> {
+async fn consume(client: Client, fault: Option<Break>, seen: Arc<Mutex<ConsumerRecords>>) -> Result<()> {
     let mut consumer = client.subscriber(TOPIC).group(GROUP).await?;
     loop {
         let delivery = consumer.next().await?;
@@ -130,7 +128,7 @@ async fn consume(client: Client, fault: Option<Break>, seen: Arc<Mutex<Seen>>) -
             seen.handled.insert(data);
             delivery.handle.ack();
         } else {
-            *seen.refused.entry(data).or_default() += 1;
+            *seen.nacked.entry(data).or_default() += 1;
             delivery.handle.nack_because(Duration::ZERO, REASON);
         }
     }
@@ -142,7 +140,7 @@ fn parked(node: &str) -> Result<Vec<Value>> {
 }
 
 /// Checks that retrying the dead-lettered events redelivers all of them, without appending them to the topic again.
-async fn retried/*=>check_retry_all*/(client: &Client, node: &str, bad: usize) -> Result<()> {
+async fn check_retry_all(client: &Client, node: &str, bad: usize) -> Result<()> {
     weft(&["--server", node, "group", "parked", "retry", TOPIC, GROUP, "--all"])?;
     let left = parked(node)?;
     ensure!(left.is_empty(), "{} events are still listed", left.len());
@@ -169,7 +167,7 @@ async fn retried/*=>check_retry_all*/(client: &Client, node: &str, bad: usize) -
 }
 
 /// Checks that a deleted dead-letter topic is recreated when the next event is dead-lettered.
-async fn made_again/*=>check_topic_recreated*/(client: &Client, node: &str) -> Result<()> {
+async fn check_topic_recreated(client: &Client, node: &str) -> Result<()> {
     weft(&["--server", node, "topic", "delete", &format!("{TOPIC}.{GROUP}.parked"), "--yes"])?;
     client.producer(TOPIC).open().await?.send(event("k", "bad-last")).await?.await?;
     let mut consumer = client.subscriber(TOPIC).group(GROUP).await?;

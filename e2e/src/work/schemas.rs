@@ -6,14 +6,14 @@ use serde_json::{Value, json};
 use weft_e2e::cluster::{Cluster, weft};
 use weft_sdk::{Ack, Client, ErrorCode, StartAt};
 
-use super::{Break, TIMEOUT, kill_an_owner, until};
+use super::{Break, TIMEOUT, restart_leader, until};
 
 const TOPIC: &str = "orders-by-schema";
 const EVENTS: usize = 400;
 /// An invalid event, which a node accepts only until it has received the schema.
 const PROBE: &str = r#"{"probe": true}"#;
 /// One in this many events violates the schema.
-const WRONG_EVERY/*=>INVALID_EVERY*/: usize = 100;
+const INVALID_EVERY: usize = 100;
 
 const SCHEMA: &str = r#"{
     "type": "object", "required": ["number"], "additionalProperties": false,
@@ -21,7 +21,7 @@ const SCHEMA: &str = r#"{
 }"#;
 
 fn order(number: usize) -> String {
-    if number.is_multiple_of(WRONG_EVERY) { json!({"number": "many"}) } else { json!({"number": number}) }.to_string()
+    if number.is_multiple_of(INVALID_EVERY) { json!({"number": "many"}) } else { json!({"number": number}) }.to_string()
 }
 
 pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result<Value> {
@@ -38,10 +38,10 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
     let first = file("first.json", SCHEMA)?;
     if fault != Some(Break::Schema) {
         schema(&["set", TOPIC, &first])?;
-        known_everywhere(&nodes).await?;
+        wait_until_enforced(&nodes).await?;
     }
     let rejected = publish(cluster, &client).await?;
-    let expected: Vec<usize> = (0..EVENTS).filter(|number| !number.is_multiple_of(WRONG_EVERY)).collect();
+    let expected: Vec<usize> = (0..EVENTS).filter(|number| !number.is_multiple_of(INVALID_EVERY)).collect();
     ensure!(rejected == EVENTS - expected.len(), "{rejected} events were rejected, not {}", EVENTS - expected.len());
     ensure!(stored(&client).await? == expected, "the log is not exactly the valid events in order");
 
@@ -59,19 +59,19 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
 }
 
 /// Waits until every node enforces the schema, which propagates asynchronously.
-async fn known_everywhere/*=>wait_until_enforced*/(nodes: &[String]) -> Result<()> {
+async fn wait_until_enforced(nodes: &[String]) -> Result<()> {
     for node in nodes {
         let client = Client::connect([node.clone()]).await.context("connect to one node")?;
         until("the node rejects invalid events", async || {
             let published = client.publish(TOPIC, vec![weft_sdk::event("", PROBE)], Ack::Committed).await;
-            published.is_ok_and(|results| results.iter().all(|result| is_misfit(result.as_ref().err())))
+            published.is_ok_and(|results| results.iter().all(|result| is_schema_mismatch(result.as_ref().err())))
         })
         .await?;
     }
     Ok(())
 }
 
-fn is_misfit/*=>is_schema_mismatch*/(error: Option<&weft_sdk::Error>) -> bool {
+fn is_schema_mismatch(error: Option<&weft_sdk::Error>) -> bool {
     error.is_some_and(|error| error.code() == ErrorCode::SchemaMismatch)
 }
 
@@ -86,16 +86,21 @@ async fn publish(cluster: &mut Cluster, client: &Client) -> Result<usize> {
             let _ = producer.flush().await;
         }
         receipts.push((number, producer.send(weft_sdk::event("k", order(number))).await?));
-        if number == EVENTS / 2 + WRONG_EVERY / 2 {
-            kill_an_owner(cluster, client, TOPIC).await?;
+        if number == EVENTS / 2 + INVALID_EVERY / 2 {
+            restart_leader(cluster, client, TOPIC).await?;
         }
     }
     let mut rejected = 0;
     for (number, receipt) in receipts {
         let outcome = tokio::time::timeout(TIMEOUT, receipt).await.context("wait for an event's result")?;
-        let is_invalid = number.is_multiple_of(WRONG_EVERY);
-        ensure!(outcome.is_err() == is_misfit(outcome.as_ref().err()), "event {number}: {:?}", outcome.err());
-        ensure!(outcome.is_err() == is_invalid, "event {number} fits: {}, and was rejected: {}", !is_invalid, outcome.is_err());
+        let is_invalid = number.is_multiple_of(INVALID_EVERY);
+        ensure!(outcome.is_err() == is_schema_mismatch(outcome.as_ref().err()), "event {number}: {:?}", outcome.err());
+        ensure!(
+            outcome.is_err() == is_invalid,
+            "event {number} fits: {}, and was rejected: {}",
+            !is_invalid,
+            outcome.is_err()
+        );
         rejected += usize::from(is_invalid);
     }
     Ok(rejected)

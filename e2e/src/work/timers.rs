@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use weft_e2e::cluster::{Cluster, weft};
 use weft_sdk::{Client, Event, StartAt, TicketState, event};
 
-use super::{Break, TIMEOUT, found, kill_an_owner, owner_of, until};
+use super::{Break, TIMEOUT, leader_of, restart_leader, until, wait_for};
 
 const TOPIC: &str = "reminders";
 const PULSES: &str = "pulses";
@@ -22,9 +22,9 @@ const CANCEL_EVERY: usize = 40;
 const CANCELS: usize = 16;
 /// The events are due within `SPREAD`, starting after `FIRST_DUE`. All are published by then, even on a slow machine.
 const SPREAD: Duration = Duration::from_secs(6);
-const FIRST/*=>FIRST_DUE*/: Duration = Duration::from_secs(12);
+const FIRST_DUE: Duration = Duration::from_secs(12);
 /// The schedule's interval.
-const EVERY_MS/*=>INTERVAL_MS*/: u64 = 200;
+const INTERVAL_MS: u64 = 200;
 
 pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result<Value> {
     let nodes = cluster.addresses();
@@ -32,8 +32,8 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
     for topic in [TOPIC, PULSES] {
         client.topics().create(topic, PARTITIONS).await.context("create a topic")?;
     }
-    refusals(&nodes[0])?;
-    let every = format!("{EVERY_MS}ms");
+    check_invalid_schedules(&nodes[0])?;
+    let every = format!("{INTERVAL_MS}ms");
     weft(&[
         "--server",
         &nodes[0],
@@ -47,14 +47,14 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
         "--catch-up",
         "1000",
     ])?;
-    let due = tokio::time::Instant::now() + FIRST;
-    let cancelled = delay(&client).await.context("publish the delayed events")?;
+    let due = tokio::time::Instant::now() + FIRST_DUE;
+    let cancelled = publish_delayed(&client).await.context("publish the delayed events")?;
     let far = far_ticket(&client).await?;
     // This fits in the time before the first delayed event is due.
-    let expired = expiring(cluster, &client, fault).await?;
+    let expired = check_expiry(cluster, &client, fault).await?;
     cluster.wait_healthy(TIMEOUT).await?;
     tokio::time::sleep_until(due + SPREAD / 4).await;
-    kill_the_owner(cluster, &client).await?;
+    restart_schedule_leader(cluster, &client).await?;
 
     let expected = EVENTS - cancelled.len() + usize::from(fault == Some(Break::Double));
     if fault == Some(Break::Double) {
@@ -66,9 +66,9 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
         stored.is_ok_and(|stored| stored.len() >= expected)
     })
     .await?;
-    let lateness = delivered_once(&client, &cancelled).await?;
-    cancel_by_hand(&nodes[0], &far).await?;
-    let ticks = dense(&client, fault).await.context("the schedule's ticks")?;
+    let lateness = check_delivered_once(&client, &cancelled).await?;
+    check_cancel_command(&nodes[0], &far).await?;
+    let ticks = check_ticks(&client, fault).await.context("the schedule's ticks")?;
     let within = |share: f64| lateness[((lateness.len() - 1) as f64 * share) as usize];
     Ok(json!({
         "late_ms_p50": within(0.5), "late_ms_p90": within(0.9), "late_ms_max": within(1.0), "ticks": ticks,
@@ -82,7 +82,7 @@ fn wall_ms() -> i64 {
 }
 
 /// Checks that invalid schedules are rejected with the reason.
-fn refusals/*=>check_invalid_schedules*/(node: &str) -> Result<()> {
+fn check_invalid_schedules(node: &str) -> Result<()> {
     let cases = [
         (&["--cron", "0 0 30 2 *"][..], "never fires"),
         (&["--cron", "* * * * * *", "--time-zone", "Mars/Olympus"], "time_zone"),
@@ -98,7 +98,7 @@ fn refusals/*=>check_invalid_schedules*/(node: &str) -> Result<()> {
 }
 
 /// Checks that a late group skips expired events, also after a leader change. Returns the number of skipped events.
-async fn expiring/*=>check_expiry*/(cluster: &mut Cluster, client: &Client, fault: Option<Break>) -> Result<u64> {
+async fn check_expiry(cluster: &mut Cluster, client: &Client, fault: Option<Break>) -> Result<u64> {
     let topic = "offers";
     client.topics().create(topic, 1).await?;
     let producer = client.producer(topic).open().await?;
@@ -111,7 +111,8 @@ async fn expiring/*=>check_expiry*/(cluster: &mut Cluster, client: &Client, faul
     let mut consumer = client.subscriber(topic).group("late").await?;
     let mut acked = 0;
     while acked < 10 {
-        let delivery = tokio::time::timeout(TIMEOUT, consumer.next()).await.context("wait for an event without a TTL")??;
+        let delivery =
+            tokio::time::timeout(TIMEOUT, consumer.next()).await.context("wait for an event without a TTL")??;
         let number: usize = String::from_utf8_lossy(&delivery.event.data).parse()?;
         ensure!(number == acked * 2, "{number} was delivered instead of {}", acked * 2);
         // If the ack fails, the leader has changed and the event will be redelivered.
@@ -120,7 +121,7 @@ async fn expiring/*=>check_expiry*/(cluster: &mut Cluster, client: &Client, faul
         }
         acked += 1;
         if acked == 5 {
-            kill_an_owner(cluster, client, topic).await?;
+            restart_leader(cluster, client, topic).await?;
         }
     }
     consumer.close().await?;
@@ -128,16 +129,16 @@ async fn expiring/*=>check_expiry*/(cluster: &mut Cluster, client: &Client, faul
         let group = client.groups().describe(topic, "late").await.ok()?;
         group.cursors.first().filter(|cursor| cursor.lag == 0).map(|cursor| cursor.expired)
     };
-    let expired = found("the group has skipped the rest", settled).await?;
+    let expired = wait_for("the group has skipped the rest", settled).await?;
     ensure!(expired == 10, "{expired} events are reported as expired");
     ensure!(observe(client, topic).await?.len() == 20, "an observer must still see the expired events");
     Ok(expired)
 }
 
 /// Publishes the delayed events and cancels some. Returns the numbers of the cancelled events.
-async fn delay/*=>publish_delayed*/(client: &Client) -> Result<Vec<usize>> {
+async fn publish_delayed(client: &Client) -> Result<Vec<usize>> {
     let producer = client.producer(TOPIC).linger(Duration::from_millis(1)).open().await?;
-    let now = wall_ms() + FIRST.as_millis() as i64;
+    let now = wall_ms() + FIRST_DUE.as_millis() as i64;
     let step = SPREAD.as_millis() as usize;
     let mut receipts = Vec::new();
     for number in 0..EVENTS {
@@ -174,7 +175,7 @@ async fn far_ticket(client: &Client) -> Result<String> {
 }
 
 /// Checks that the ticket has survived the kills, and cancels it with the command line.
-async fn cancel_by_hand/*=>check_cancel_command*/(node: &str, ticket: &str) -> Result<()> {
+async fn check_cancel_command(node: &str, ticket: &str) -> Result<()> {
     let cli = |command| weft(&["--server", node, "event", "ticket", command, TOPIC, ticket, "--json"]);
     until("the node is back", async || cli("show").is_ok()).await?;
     for (command, state) in [("show", "waiting"), ("cancel", "cancelled"), ("show", "cancelled")] {
@@ -184,9 +185,9 @@ async fn cancel_by_hand/*=>check_cancel_command*/(node: &str, ticket: &str) -> R
     Ok(())
 }
 
-async fn kill_the_owner/*=>restart_schedule_leader*/(cluster: &mut Cluster, client: &Client) -> Result<()> {
+async fn restart_schedule_leader(cluster: &mut Cluster, client: &Client) -> Result<()> {
     let schedule = client.schedules().describe("pulse").await?;
-    let index = owner_of(cluster, client, PULSES, schedule.partition).await?;
+    let index = leader_of(cluster, client, PULSES, schedule.partition).await?;
     cluster.kill(index)?;
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     cluster.start_node(index)
@@ -208,7 +209,7 @@ async fn observe(client: &Client, topic: &str) -> Result<Vec<(Event, i64)>> {
 
 /// Checks that each event that was not cancelled is stored once and not early. Returns the delays in milliseconds,
 /// sorted.
-async fn delivered_once/*=>check_delivered_once*/(client: &Client, cancelled: &[usize]) -> Result<Vec<i64>> {
+async fn check_delivered_once(client: &Client, cancelled: &[usize]) -> Result<Vec<i64>> {
     let mut times = BTreeMap::<usize, u32>::new();
     let mut lateness = Vec::new();
     for (event, log_time) in observe(client, TOPIC).await? {
@@ -230,7 +231,7 @@ async fn delivered_once/*=>check_delivered_once*/(client: &Client, cancelled: &[
 
 /// Deletes the schedule, and checks that its ticks are numbered consecutively from 1 and evenly spaced. Returns their
 /// number.
-async fn dense/*=>check_ticks*/(client: &Client, fault: Option<Break>) -> Result<usize> {
+async fn check_ticks(client: &Client, fault: Option<Break>) -> Result<usize> {
     client.schedules().delete("pulse").await?;
     if fault == Some(Break::Tick) {
         let (copy, _) = observe(client, PULSES).await?.pop().context("a tick")?;
@@ -243,7 +244,7 @@ async fn dense/*=>check_ticks*/(client: &Client, fault: Option<Break>) -> Result
         ensure!(tick == Some(before + 1), "tick {tick:?} comes after {before}");
     }
     let times: Vec<_> = ticks.iter().filter_map(|(event, _)| number(event, "weft-tick-ms")).collect();
-    ensure!(times.len() == ticks.len() && times.windows(2).all(|pair| pair[1] - pair[0] == EVERY_MS), "{times:?}");
+    ensure!(times.len() == ticks.len() && times.windows(2).all(|pair| pair[1] - pair[0] == INTERVAL_MS), "{times:?}");
     ensure!(ticks.len() > 20, "{} ticks", ticks.len());
     Ok(ticks.len())
 }

@@ -17,7 +17,7 @@ use weft_proto::v1::{
 };
 
 pub use schedules::{plan, schedule};
-pub use schemas::{fits, mismatch, next_schema, schema};
+pub use schemas::{matches_schema, mismatch, next_schema, schema};
 pub use services::check_kind;
 pub use services::{configure_service, deregister_instance, register_instance, service};
 pub use thrift::{thrift, thrift_text};

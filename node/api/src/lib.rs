@@ -29,8 +29,8 @@ pub use heartbeat::{HEARTBEAT_MS_MAX, HEARTBEAT_MS_MIN, HeartbeatTimer, WithHear
 pub use pagination::{Listed, paginate};
 pub use problem::Problem;
 pub use protocol_error::ProtocolError;
-pub use status::{DOMAIN, from_status, from_told};
-pub use status::{status, told};
+pub use status::{DOMAIN, from_reflection_message, from_status};
+pub use status::{status, to_reflection_message};
 use weft_cluster_base::caller::Caller;
 pub use weft_cluster_base::errors::over;
 pub use weft_cluster_base::errors::{code_of, error, reason, retry_name, row_of};

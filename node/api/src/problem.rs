@@ -29,7 +29,7 @@ pub struct Problem {
 
 impl Problem {
     /// Creates a problem with an HTTP-specific status, such as 405 or 406.
-    pub fn of_http/*=>from_http_status*/(status: StatusCode, message: impl Into<String>) -> Problem {
+    pub fn from_http_status(status: StatusCode, message: impl Into<String>) -> Problem {
         let code = match status {
             StatusCode::NOT_FOUND => ErrorCode::NotFound,
             StatusCode::PAYLOAD_TOO_LARGE | StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE => ErrorCode::TooLarge,
@@ -156,7 +156,7 @@ mod tests {
         let later = Error { retry_after_ms: 94_001, ..over(ErrorCode::Overloaded, "quota.calls_per_second", 7, "no") };
         assert_eq!(Problem::from(later.clone()).json()["retry_after"], 94.001);
         assert_eq!(Problem::from(later).into_response().headers()[RETRY_AFTER], "95");
-        let missing = Problem::of_http(StatusCode::NOT_ACCEPTABLE, "no such form");
+        let missing = Problem::from_http_status(StatusCode::NOT_ACCEPTABLE, "no such form");
         assert_eq!(
             (missing.json()["status"].as_u64(), missing.json()["code"].as_str()),
             (Some(406), Some("INVALID_ARGUMENT"))

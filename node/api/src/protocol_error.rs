@@ -6,17 +6,17 @@ use weft_proto::v1::Error;
 /// The error type of a protocol's streams.
 pub trait ProtocolError: Send + 'static {
     /// Converts an API error into this protocol's form.
-    fn of/*=>from_api_error*/(error: Error) -> Self;
+    fn from_api_error(error: Error) -> Self;
 }
 
 impl ProtocolError for Error {
-    fn of(error: Error) -> Error {
+    fn from_api_error(error: Error) -> Error {
         error
     }
 }
 
 impl ProtocolError for Status {
-    fn of(error: Error) -> Status {
+    fn from_api_error(error: Error) -> Status {
         crate::status(error)
     }
 }

@@ -3,7 +3,7 @@
 use weft_batch::{handler_name, is_webhook};
 use weft_cluster_events::delivery::Config;
 use weft_cluster_registry::registry::{dead_letter_topic, names};
-use weft_common::address::shown_url;
+use weft_common::address::redact_url;
 use weft_proto::internal::v1::{GroupRecord, HandlerRecord, TopicRecord};
 use weft_proto::v1::{Group, GroupSettings, Topic};
 
@@ -35,7 +35,7 @@ pub fn group(record: &GroupRecord, topic: &TopicRecord) -> Group {
         accept: Some(explicit.accept().to_owned()),
         ..Config::of(&explicit).settings()
     };
-    let name_of = |handler: &HandlerRecord| handler_name(&shown_url(&handler.service), handler_method(handler));
+    let name_of = |handler: &HandlerRecord| handler_name(&redact_url(&handler.service), handler_method(handler));
     Group {
         id: record.id,
         name: record.name.clone(),

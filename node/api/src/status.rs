@@ -99,13 +99,13 @@ pub fn from_status(status: &Status) -> Error {
 }
 
 /// Formats a status as one line, for reflection error responses, which have no details. Weft's own errors start with their code.
-pub fn told/*=>to_reflection_message*/(status: &Status) -> String {
+pub fn to_reflection_message(status: &Status) -> String {
     let info = status.get_details_error_info().filter(|info| info.domain == DOMAIN);
     info.map_or_else(|| status.message().to_owned(), |info| format!("{}: {}", info.reason, status.message()))
 }
 
 /// Parses a message that [`to_reflection_message`] produced. Returns `None` if it is not a Weft error.
-pub fn from_told/*=>from_reflection_message*/(code: i32, message: &str) -> Option<Error> {
+pub fn from_reflection_message(code: i32, message: &str) -> Option<Error> {
     let (name, message) = message.split_once(": ")?;
     let row = code_of(name).map(row_of).filter(|row| row.grpc as i32 == code)?;
     Some(error(row.code, message))
@@ -128,8 +128,11 @@ mod tests {
             let status = status(sent.clone());
             assert_eq!(status.code() as i32, row.grpc as i32);
             assert_eq!(from_status(&status), sent);
-            assert_eq!(from_told(row.grpc as i32, &told(&status)), Some(error(row.code, "one sentence")));
-            assert_eq!(from_told(Code::Ok as i32, &told(&status)), None);
+            assert_eq!(
+                from_reflection_message(row.grpc as i32, &to_reflection_message(&status)),
+                Some(error(row.code, "one sentence"))
+            );
+            assert_eq!(from_reflection_message(Code::Ok as i32, &to_reflection_message(&status)), None);
             let retry_info = status.get_details_retry_info().is_some();
             assert_eq!(retry_info, row.retry == Retry::Same, "{:?}", row.code);
         }

@@ -8,9 +8,9 @@ use prometheus_client::registry::Registry;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use weft_batch::codes::reason;
-use weft_cluster_base::caller::{Caller, Proof};
+use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_base::ids::Millis;
-use weft_cluster_registry::access::{self, On};
+use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::view::ClusterView;
 use weft_host::Host;
 use weft_proto::v1::{Error, ErrorCode, Permission};
@@ -18,7 +18,7 @@ use weft_proto::v1::{Error, ErrorCode, Permission};
 /// The maximum number of records waiting to be published. Further ones are dropped and counted.
 const WAITING_MAX: usize = 1_000;
 /// The maximum number of denials recorded per second, so that a client that retries forever cannot fill the topic.
-const REFUSALS_PER_SECOND/*=>DENIALS_PER_SECOND*/: u32 = 20;
+const DENIALS_PER_SECOND: u32 = 20;
 
 /// An action that a caller performed or attempted. It contains no token secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -50,18 +50,18 @@ pub struct AuditLog(Option<Arc<Inner>>);
 
 struct Inner {
     host: Arc<dyn Host>,
-    notes/*=>records*/: mpsc::Sender<AuditRecord>,
+    records: mpsc::Sender<AuditRecord>,
     /// The current second, and the number of denials in it.
-    refusals/*=>denials*/: Mutex<(i64, u32)>,
-    left_out/*=>dropped*/: Counter,
+    denials: Mutex<(i64, u32)>,
+    dropped: Counter,
 }
 
 impl AuditLog {
     /// Creates a log and the receiver of its records. Records beyond 1,000 queued ones are dropped and counted.
     pub fn new(host: Arc<dyn Host>) -> (AuditLog, mpsc::Receiver<AuditRecord>) {
-        let (notes, receiver) = mpsc::channel(WAITING_MAX);
+        let (records, receiver) = mpsc::channel(WAITING_MAX);
         (
-            AuditLog(Some(Arc::new(Inner { host, notes, refusals: Mutex::default(), left_out: Counter::default() }))),
+            AuditLog(Some(Arc::new(Inner { host, records, denials: Mutex::default(), dropped: Counter::default() }))),
             receiver,
         )
     }
@@ -72,7 +72,7 @@ impl AuditLog {
         registry.register(
             "weft_audit_left_out",
             "Number of audit records dropped because the queue was full or the rate limit for denials was exceeded",
-            inner.left_out.clone(),
+            inner.dropped.clone(),
         );
     }
 
@@ -80,25 +80,25 @@ impl AuditLog {
     ///
     /// # Errors
     /// Returns the errors of `cluster::access::check`.
-    pub fn check(&self, view: &ClusterView, caller: &Caller, wants: Permission, on: On<'_>) -> Result<(), Error> {
+    pub fn check(&self, view: &ClusterView, caller: &Caller, wants: Permission, on: Resource<'_>) -> Result<(), Error> {
         access::check(view, caller, wants, on).inspect_err(|denial| {
             let action = wants.as_str_name().trim_start_matches("PERMISSION_").to_lowercase();
-            self.note(caller, &action, || on.to_string(), Some(denial));
+            self.record(caller, &action, || on.to_string(), Some(denial));
         })
     }
 
     /// Returns whether a caller's actions are audited. Those of nodes are not, because they are in the nodes' logs.
-    pub fn follows/*=>is_audited*/(&self, caller: &Caller) -> bool {
-        self.0.is_some() && caller.proof != Proof::Node
+    pub fn is_audited(&self, caller: &Caller) -> bool {
+        self.0.is_some() && caller.credential != Credential::Node
     }
 
     /// Records an action and its result. At most 20 denials per second are recorded.
-    pub fn note/*=>record*/(&self, caller: &Caller, action: &str, on: impl FnOnce() -> String, failure: Option<&Error>) {
-        let Some(inner) = self.0.as_ref().filter(|_| self.follows(caller)) else { return };
+    pub fn record(&self, caller: &Caller, action: &str, on: impl FnOnce() -> String, failure: Option<&Error>) {
+        let Some(inner) = self.0.as_ref().filter(|_| self.is_audited(caller)) else { return };
         let at = inner.host.wall();
         let is_refusal = failure.is_some_and(is_refusal);
-        if is_refusal && !inner.has_room(at) {
-            inner.left_out.inc();
+        if is_refusal && !inner.admit_denial(at) {
+            inner.dropped.inc();
             return;
         }
         let record = AuditRecord {
@@ -111,21 +111,21 @@ impl AuditLog {
             outcome: failure.map_or("done", |failure| reason(failure.code())),
             why: failure.map_or_else(String::new, |failure| access::without_secrets(&failure.message)),
         };
-        if inner.notes.try_send(record).is_err() {
-            inner.left_out.inc();
+        if inner.records.try_send(record).is_err() {
+            inner.dropped.inc();
         }
     }
 }
 
 impl Inner {
     /// Counts a denial, and returns whether it is within this second's limit.
-    fn has_room/*=>admit_denial*/(&self, Millis(now): Millis) -> bool {
-        let mut denials = self.refusals.lock();
+    fn admit_denial(&self, Millis(now): Millis) -> bool {
+        let mut denials = self.denials.lock();
         if denials.0 != now / 1_000 {
             *denials = (now / 1_000, 0);
         }
         denials.1 += 1;
-        denials.1 <= REFUSALS_PER_SECOND
+        denials.1 <= DENIALS_PER_SECOND
     }
 }
 
@@ -148,18 +148,18 @@ mod tests {
         let caller = Caller::anonymous().at(([10, 0, 0, 7], 5_000).into());
         let refusal = error(ErrorCode::PermissionDenied, "no");
         let mut noted = |failure: Option<&Error>, times: u32| {
-            (0..times).for_each(|_| audit.note(&caller, "publish", || "topic t".into(), failure));
+            (0..times).for_each(|_| audit.record(&caller, "publish", || "topic t".into(), failure));
             std::iter::from_fn(|| notes.try_recv().ok()).collect::<Vec<_>>()
         };
-        let all = noted(Some(&refusal), REFUSALS_PER_SECOND + 5);
-        assert_eq!(all.len() as u32, REFUSALS_PER_SECOND);
+        let all = noted(Some(&refusal), DENIALS_PER_SECOND + 5);
+        assert_eq!(all.len() as u32, DENIALS_PER_SECOND);
         let text = serde_json::to_string(&all[0]).expect("it is plain");
         let wanted = r#"{"who":"anonymous","from":"10.0.0.7:5000","what":"publish","on":"topic t","outcome":"PERMISSION_DENIED","why":"no"}"#;
         assert_eq!(text, wanted);
         assert_eq!(noted(None, 2).len(), 2, "successful actions are not rate limited");
         host.set_wall(host.wall().0 + 1_000);
         assert_eq!(noted(Some(&refusal), 1).len(), 1);
-        audit.note(&Caller::node("n1"), "publish", String::new, None);
+        audit.record(&Caller::node("n1"), "publish", String::new, None);
         assert!(notes.try_recv().is_err(), "nodes are not audited");
     }
 
@@ -168,7 +168,7 @@ mod tests {
         let (audit, mut notes) = AuditLog::new(TestHost::new(MemoryDisk::default(), 1));
         let token = access::Token::write(0xab, &[0xcd; 32]);
         let refusal = error(ErrorCode::NotFound, format!("there is no role \"{}\" nor weft_up", &token[..64]));
-        audit.note(&Caller::anonymous(), "grant role", || format!("role r of {token}"), Some(&refusal));
+        audit.record(&Caller::anonymous(), "grant role", || format!("role r of {token}"), Some(&refusal));
         let AuditRecord { on, why, .. } = notes.try_recv().expect("it is noted");
         assert_eq!([on, why], ["role r of 00000000000000ab", "there is no role \"00000000000000ab\" nor weft_up"]);
     }

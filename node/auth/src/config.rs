@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::Uri;
 use serde::{Deserialize, Serialize};
-use weft_common::address::shown_url;
+use weft_common::address::redact_url;
 
 /// The maximum of `leeway`.
 const LEEWAY_MAX: Duration = Duration::from_secs(300);
@@ -83,7 +83,7 @@ impl JwtConfig {
         if self.jwks.contains("://") && !self.url().is_some_and(|url| is_safe(&url)) {
             return Err(format!(
                 "access.jwt.jwks is {:?}: use a file or https://HOST/PATH; over plain HTTP an attacker could substitute the keys",
-                shown_url(&self.jwks)
+                redact_url(&self.jwks)
             ));
         }
         if self.leeway > LEEWAY_MAX {

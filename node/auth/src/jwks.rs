@@ -25,7 +25,7 @@ enum Public {
     /// The modulus and the exponent. An RSA key works with several algorithms.
     Rsa(Vec<u8>, Vec<u8>),
     /// A key that works with only the named algorithm.
-    Of/*=>SingleAlgorithm*/(&'static str, &'static dyn VerificationAlgorithm, Vec<u8>),
+    SingleAlgorithm(&'static str, &'static dyn VerificationAlgorithm, Vec<u8>),
 }
 
 #[derive(Deserialize)]
@@ -87,9 +87,9 @@ impl Key {
         }
         let public = match (&*jwk.kty, &*jwk.crv) {
             ("RSA", _) => Public::Rsa(number(&jwk.n)?, number(&jwk.e)?),
-            ("EC", "P-256") => Public::Of("ES256", &signature::ECDSA_P256_SHA256_FIXED, point(&jwk, 32)?),
-            ("EC", "P-384") => Public::Of("ES384", &signature::ECDSA_P384_SHA384_FIXED, point(&jwk, 48)?),
-            ("OKP", "Ed25519") => Public::Of("EdDSA", &signature::ED25519, decoded(&jwk.x)?),
+            ("EC", "P-256") => Public::SingleAlgorithm("ES256", &signature::ECDSA_P256_SHA256_FIXED, point(&jwk, 32)?),
+            ("EC", "P-384") => Public::SingleAlgorithm("ES384", &signature::ECDSA_P384_SHA384_FIXED, point(&jwk, 48)?),
+            ("OKP", "Ed25519") => Public::SingleAlgorithm("EdDSA", &signature::ED25519, decoded(&jwk.x)?),
             _ => return None,
         };
         Some(Key { id: jwk.kid, algorithm: jwk.alg, public })
@@ -97,11 +97,11 @@ impl Key {
 
     /// Whether this key matches a token's algorithm and key ID. The algorithm must fit the key's type, which prevents
     /// algorithm confusion, such as using a public key as an HMAC secret.
-    pub(super) fn may_be/*=>matches*/(&self, algorithm: &str, id: Option<&str>) -> bool {
+    pub(super) fn matches(&self, algorithm: &str, id: Option<&str>) -> bool {
         let algorithm = canonical(algorithm);
         let is_its_kind = match &self.public {
             Public::Rsa(..) => rsa(algorithm).is_some(),
-            Public::Of(own, ..) => *own == algorithm,
+            Public::SingleAlgorithm(own, ..) => *own == algorithm,
         };
         is_its_kind
             && self.algorithm.as_deref().is_none_or(|own| canonical(own) == algorithm)
@@ -109,14 +109,14 @@ impl Key {
     }
 
     /// Verifies a signature with this key.
-    pub(super) fn has_signed/*=>verifies*/(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
+    pub(super) fn verifies(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
         let checked = match &self.public {
             Public::Rsa(n, e) => match rsa(algorithm) {
                 Some(parameters) => RsaPublicKeyComponents { n, e }.verify(parameters, message, signature),
                 None => return false,
             },
-            Public::Of(own, ..) if *own != canonical(algorithm) => return false,
-            Public::Of(_, scheme, key) => UnparsedPublicKey::new(*scheme, key).verify(message, signature),
+            Public::SingleAlgorithm(own, ..) if *own != canonical(algorithm) => return false,
+            Public::SingleAlgorithm(_, scheme, key) => UnparsedPublicKey::new(*scheme, key).verify(message, signature),
         };
         checked.is_ok()
     }
@@ -181,14 +181,14 @@ mod tests {
         let keys = read(set.as_bytes()).expect("a set");
         let [key] = &keys[..] else { panic!("secrets are no public keys: {keys:?}") };
         let has_signed = |algorithm: &str, signature: &str, message: &str| {
-            key.has_signed(algorithm, message.as_bytes(), &decoded(signature).expect("base64"))
+            key.verifies(algorithm, message.as_bytes(), &decoded(signature).expect("base64"))
         };
         assert!(has_signed("RS256", pkcs1, "a message") && has_signed("PS256", pss, "a message"));
         assert!(!has_signed("RS256", pkcs1, "another") && !has_signed("RS256", pss, "a message"));
         for foreign in ["HS256", "none", "ES256", ""] {
-            assert!(!key.may_be(foreign, None) && !has_signed(foreign, pkcs1, "a message"), "{foreign}");
+            assert!(!key.matches(foreign, None) && !has_signed(foreign, pkcs1, "a message"), "{foreign}");
         }
-        assert!(key.may_be("RS256", Some("a")) && !key.may_be("RS256", Some("b")));
+        assert!(key.matches("RS256", Some("a")) && !key.matches("RS256", Some("b")));
     }
 
     #[test]
@@ -213,7 +213,7 @@ mod tests {
         let good = format!(r#"{{"keys":[{{"kty":"RSA","n":"{}","e":"AQAB"}}]}}"#, RSA[0]);
         weft_fuzz::run(&[good.into()], |input| {
             for key in read(input).unwrap_or_default() {
-                key.has_signed("RS256", b"a message", &[7; 256]);
+                key.verifies("RS256", b"a message", &[7; 256]);
             }
         });
     }

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use prometheus_client::encoding::EncodeLabelValue;
 use serde::Deserialize;
 use serde_json::{Map, Value};
-use weft_cluster_base::caller::{Caller, Claims, Proof};
+use weft_cluster_base::caller::{Caller, Claims, Credential};
 use weft_cluster_base::ids::Millis;
 use weft_cluster_registry::registry::check_principal;
 use weft_cluster_registry::registry::names::shown;
@@ -31,7 +31,7 @@ const OTHER_TYPES: [&str; 7] = [
 
 /// The reason why a token is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
-pub(super) enum Fault/*=>RejectReason*/ {
+pub(super) enum RejectReason {
     /// The token is malformed.
     Form,
     /// The algorithm is not allowed.
@@ -56,28 +56,28 @@ pub(super) enum Fault/*=>RejectReason*/ {
     Bound,
 }
 
-impl Fault {
+impl RejectReason {
     /// Returns the explanation for the client.
     pub(super) fn text(self) -> &'static str {
         match self {
-            Fault::Form => "it is malformed",
-            Fault::Algorithm => "its algorithm is not allowed",
-            Fault::Key => "its signing key is unknown",
-            Fault::Signature => "its signature is invalid",
-            Fault::Issuer => "it has the wrong issuer",
-            Fault::Audience => "it has the wrong audience",
-            Fault::Expired => "it has expired",
-            Fault::NotYet => "it is not valid yet",
-            Fault::Subject => "its subject is not a valid principal name",
-            Fault::Purpose => "it is not an access token or ID token",
-            Fault::Bound => "it is bound to a key (`cnf`), but only bearer tokens are supported",
+            RejectReason::Form => "it is malformed",
+            RejectReason::Algorithm => "its algorithm is not allowed",
+            RejectReason::Key => "its signing key is unknown",
+            RejectReason::Signature => "its signature is invalid",
+            RejectReason::Issuer => "it has the wrong issuer",
+            RejectReason::Audience => "it has the wrong audience",
+            RejectReason::Expired => "it has expired",
+            RejectReason::NotYet => "it is not valid yet",
+            RejectReason::Subject => "its subject is not a valid principal name",
+            RejectReason::Purpose => "it is not an access token or ID token",
+            RejectReason::Bound => "it is bound to a key (`cnf`), but only bearer tokens are supported",
         }
     }
 }
 
 /// The reason why a token is rejected, and a message for the log. The message never reveals a usable token.
 #[derive(Debug)]
-pub(super) struct Refused/*=>TokenRejection*/(pub(super) Fault, pub(super) String);
+pub(super) struct TokenRejection(pub(super) RejectReason, pub(super) String);
 
 #[derive(Deserialize)]
 struct Header {
@@ -109,7 +109,7 @@ impl Parts<'_> {
 }
 
 /// Whether `token` claims to be from `issuer`. The signature is not verified.
-pub(super) fn is_of/*=>claims_issuer*/(token: &str, issuer: &str) -> bool {
+pub(super) fn claims_issuer(token: &str, issuer: &str) -> bool {
     Parts::read(token).is_some_and(|parts| parts.claims.get("iss").and_then(Value::as_str) == Some(issuer))
 }
 
@@ -119,98 +119,110 @@ pub(super) fn lacks_key(token: &str, keys: &[Key]) -> bool {
     let json = encoded.and_then(|(header, _)| URL_SAFE_NO_PAD.decode(header).ok());
     let header = json.and_then(|json| serde_json::from_slice::<Header>(&json).ok());
     header.is_some_and(|Header { alg, kid, .. }| {
-        ALGORITHMS.contains(&&*alg) && !keys.iter().any(|key| key.may_be(&alg, kid.as_deref()))
+        ALGORITHMS.contains(&&*alg) && !keys.iter().any(|key| key.matches(&alg, kid.as_deref()))
     })
 }
 
 /// Verifies a token against `keys` at time `now`, and returns its caller.
-pub(super) fn holder/*=>verify*/(token: &str, keys: &[Key], config: &JwtConfig, now: Millis) -> Result<Caller, Refused> {
+pub(super) fn verify(token: &str, keys: &[Key], config: &JwtConfig, now: Millis) -> Result<Caller, TokenRejection> {
     let unreadable = || {
-        Refused(Fault::Form, "it does not consist of three base64url parts with a JSON header and JSON claims".into())
+        TokenRejection(
+            RejectReason::Form,
+            "it does not consist of three base64url parts with a JSON header and JSON claims".into(),
+        )
     };
     let Parts { header: Header { alg, kid, typ, crit }, claims, signed, signature } =
         Parts::read(token).ok_or_else(unreadable)?;
     if crit.is_some() {
-        return Err(Refused(Fault::Form, "its header has `crit`, but no extensions are supported".into()));
+        return Err(TokenRejection(
+            RejectReason::Form,
+            "its header has `crit`, but no extensions are supported".into(),
+        ));
     }
     if !ALGORITHMS.contains(&&*alg) {
         let why = format!("its algorithm is {}; the allowed algorithms are {}", shown(&alg), ALGORITHMS.join(", "));
-        return Err(Refused(Fault::Algorithm, why));
+        return Err(TokenRejection(RejectReason::Algorithm, why));
     }
-    let mut fitting = keys.iter().filter(|key| key.may_be(&alg, kid.as_deref())).peekable();
+    let mut fitting = keys.iter().filter(|key| key.matches(&alg, kid.as_deref())).peekable();
     if fitting.peek().is_none() {
         let named = kid.as_deref().map_or_else(|| "(any)".to_owned(), shown);
-        return Err(Refused(Fault::Key, format!("access.jwt.jwks has no {alg} key with the ID {named}")));
+        return Err(TokenRejection(RejectReason::Key, format!("access.jwt.jwks has no {alg} key with the ID {named}")));
     }
-    if !fitting.any(|key| key.has_signed(&alg, signed.as_bytes(), &signature)) {
-        return Err(Refused(Fault::Signature, format!("its signature does not match any {alg} key")));
+    if !fitting.any(|key| key.verifies(&alg, signed.as_bytes(), &signature)) {
+        return Err(TokenRejection(RejectReason::Signature, format!("its signature does not match any {alg} key")));
     }
     check_is_bearer_token(typ.as_ref().and_then(Value::as_str).unwrap_or_default(), &claims)?;
-    believed(&claims, config, now)
+    validate_claims(&claims, config, now)
 }
 
 /// Rejects tokens whose possession alone must not grant access.
 ///
 /// Source: RFC 8725 §3.11, RFC 7800, and OpenID Connect Back-Channel Logout §2.4.
-fn check_is_bearer_token(media_type: &str, claims: &Map<String, Value>) -> Result<(), Refused> {
+fn check_is_bearer_token(media_type: &str, claims: &Map<String, Value>) -> Result<(), TokenRejection> {
     let media_type = media_type.to_ascii_lowercase();
     if OTHER_TYPES.contains(&media_type.trim_start_matches("application/")) {
-        return Err(Refused(Fault::Purpose, format!("its type is {}", shown(&media_type))));
+        return Err(TokenRejection(RejectReason::Purpose, format!("its type is {}", shown(&media_type))));
     }
     // The type is optional for logout tokens and other security events. Their `events` claim has URIs as keys.
     let events = claims.get("events").and_then(Value::as_object);
     if events.is_some_and(|events| events.keys().any(|event| event.contains(':'))) {
-        return Err(Refused(
-            Fault::Purpose,
+        return Err(TokenRejection(
+            RejectReason::Purpose,
             "its `events` claim marks it as a security event, such as a logout".into(),
         ));
     }
     if claims.get("cnf").is_some_and(|confirmation| !confirmation.is_null()) {
-        return Err(Refused(Fault::Bound, "its `cnf` claim requires proof of possession, which is unsupported".into()));
+        return Err(TokenRejection(
+            RejectReason::Bound,
+            "its `cnf` claim requires proof of possession, which is unsupported".into(),
+        ));
     }
     Ok(())
 }
 
 /// Validates the claims of a token whose signature has been verified, and returns its caller.
-fn believed/*=>validate_claims*/(claims: &Map<String, Value>, config: &JwtConfig, now: Millis) -> Result<Caller, Refused> {
+fn validate_claims(claims: &Map<String, Value>, config: &JwtConfig, now: Millis) -> Result<Caller, TokenRejection> {
     let text = |name: &str| claims.get(name).and_then(Value::as_str);
     if text("iss") != Some(config.issuer.as_str()) {
         let why =
             format!("its issuer is {}, which differs from access.jwt.issuer", shown(text("iss").unwrap_or_default()));
-        return Err(Refused(Fault::Issuer, why));
+        return Err(TokenRejection(RejectReason::Issuer, why));
     }
     let is_ours = |value: &Value| value.as_str() == Some(config.audience.as_str());
     let audience = claims.get("aud");
     if !audience.is_some_and(|all| all.as_array().map_or_else(|| is_ours(all), |all| all.iter().any(is_ours))) {
         let named = shown(&audience.map(Value::to_string).unwrap_or_default());
-        return Err(Refused(
-            Fault::Audience,
+        return Err(TokenRejection(
+            RejectReason::Audience,
             format!("its audience is {named}, which does not include access.jwt.audience"),
         ));
     }
     let leeway = i64::try_from(config.leeway.as_millis()).unwrap_or(i64::MAX);
-    let endless = || Refused(Fault::Form, "it has no `exp` claim, so it would never expire".into());
+    let endless = || TokenRejection(RejectReason::Form, "it has no `exp` claim, so it would never expire".into());
     let until = Millis(time(claims, "exp")?.ok_or_else(endless)?.saturating_add(leeway));
     if until <= now {
-        return Err(Refused(
-            Fault::Expired,
+        return Err(TokenRejection(
+            RejectReason::Expired,
             format!("it expired {} s ago", now.0.saturating_sub(until.0).saturating_add(leeway) / 1_000),
         ));
     }
     if let Some(from) = time(claims, "nbf")?.filter(|from| from.saturating_sub(leeway) > now.0) {
-        return Err(Refused(Fault::NotYet, format!("it becomes valid in {} s", (from - now.0) / 1_000)));
+        return Err(TokenRejection(RejectReason::NotYet, format!("it becomes valid in {} s", (from - now.0) / 1_000)));
     }
     let subject = text("sub").unwrap_or_default();
-    check_principal(subject).map_err(|wrong| Refused(Fault::Subject, format!("`sub`: {}", wrong.message)))?;
+    check_principal(subject)
+        .map_err(|wrong| TokenRejection(RejectReason::Subject, format!("`sub`: {}", wrong.message)))?;
     let claims = Claims { groups: groups(claims, &config.groups_claim), until };
-    Ok(Caller::proven(subject, Proof::Claims(claims.into())))
+    Ok(Caller::authenticated(subject, Credential::Claims(claims.into())))
 }
 
 /// Returns a time claim in Unix milliseconds. A claim that is not a number is an error, rather than being treated as
 /// absent.
-fn time(claims: &Map<String, Value>, name: &str) -> Result<Option<i64>, Refused> {
+fn time(claims: &Map<String, Value>, name: &str) -> Result<Option<i64>, TokenRejection> {
     let Some(value) = claims.get(name) else { return Ok(None) };
-    let seconds = value.as_f64().ok_or_else(|| Refused(Fault::Form, format!("its `{name}` claim is not a number")))?;
+    let seconds = value
+        .as_f64()
+        .ok_or_else(|| TokenRejection(RejectReason::Form, format!("its `{name}` claim is not a number")))?;
     Ok(Some((seconds * 1_000.0) as i64))
 }
 

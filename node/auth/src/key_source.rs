@@ -12,7 +12,7 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use rustls::RootCertStore;
 use tokio::time::timeout;
-use weft_host::{Connection, Disk, Host, Open};
+use weft_host::{Connection, Disk, Host, OpenMode};
 use weft_net::endpoint::{AppProtocol, Dialer, InstanceEndpoint};
 
 use super::config::JwtConfig;
@@ -46,7 +46,7 @@ pub(super) async fn read(host: &Arc<dyn Host>, config: &JwtConfig) -> Result<Byt
 /// Returns the I/O error's message.
 pub(super) fn file_text(disk: &dyn Disk, file: &Path, bytes_max: u64) -> Result<Bytes, String> {
     let read = || {
-        let file = disk.open(file, Open::Read)?;
+        let file = disk.open(file, OpenMode::Read)?;
         file.read_exact_at(file.len()?.min(bytes_max) as usize, 0)
     };
     read().map_err(|error: std::io::Error| error.to_string())
@@ -81,7 +81,7 @@ async fn get(host: &Arc<dyn Host>, url: &Uri, config: &JwtConfig) -> Result<Byte
     let roots = if tls { roots(host, config.tls_ca.clone()).await? } else { RootCertStore::empty() };
     let endpoint =
         InstanceEndpoint { address: address.clone(), tls, tls_ca_pem: String::new(), tls_name: String::new() };
-    let Connection { io, .. } = Dialer::believing(host.clone(), roots).open(&endpoint, AppProtocol::Http1).await?;
+    let Connection { io, .. } = Dialer::with_roots(host.clone(), roots).open(&endpoint, AppProtocol::Http1).await?;
     let text = |error: hyper::Error| error.to_string();
     let (mut server, connection) = http1::handshake(TokioIo::new(io)).await.map_err(text)?;
     let target = url.path_and_query().map_or("/", |target| target.as_str());

@@ -33,7 +33,7 @@ use http::{HeaderMap, HeaderName};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use weft_api::error;
-use weft_cluster_base::caller::{Caller, Proof};
+use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_base::connections::{Connection, Connections};
 use weft_cluster_base::ids::Millis;
 use weft_cluster_registry::access::{self, Token, is_token};
@@ -165,24 +165,24 @@ impl Authenticator {
     /// Creates a test authenticator with access control off.
     #[cfg(any(test, feature = "testing"))]
     pub fn off() -> Authenticator {
-        Authenticator::over(ClusterView::empty(weft_cluster_base::ids::NodeId(1)))
+        Authenticator::with_view(ClusterView::empty(weft_cluster_base::ids::NodeId(1)))
     }
 
     #[cfg(any(test, feature = "testing"))]
-    fn over/*=>with_view*/(view: ClusterView) -> Authenticator {
+    fn with_view(view: ClusterView) -> Authenticator {
         Authenticator::new(watch::channel(Arc::new(view)).1)
     }
 
     /// Creates a test authenticator that enforces access control and accepts `token` for the administrator `alice`.
     #[cfg(any(test, feature = "testing"))]
-    pub fn of_alice/*=>for_alice*/(token: &str) -> Authenticator {
+    pub fn for_alice(token: &str) -> Authenticator {
         use weft_proto::internal::v1::RegistryState;
         let tokens = vec![Token::read(token).expect("the token is well-formed").record("alice".into(), vec![])];
         let grants = vec![weft_proto::v1::Grant { role: ADMIN.into(), to: "alice".into() }];
         let state = RegistryState { tokens, grants, ..RegistryState::default() };
         let registry = Arc::new(weft_cluster_registry::registry::State::from_proto(state).expect("a good state"));
         let view = ClusterView::empty(weft_cluster_base::ids::NodeId(1));
-        Authenticator::over(ClusterView { registry, enforces_access: true, ..view })
+        Authenticator::with_view(ClusterView { registry, enforces_access: true, ..view })
     }
 
     /// Returns a future to await before [`Authenticator::caller`] if `token` is signed with a key that this node lacks.
@@ -199,8 +199,8 @@ impl Authenticator {
         match headers.get(TOKEN_HEADER) {
             Some(token) => provider.refresh_for(token.to_str().ok()?),
             None => {
-                let token =
-                    bearer_token(headers).filter(|token| provider.lacks_key(token) && provider.is_its(token))?;
+                let token = bearer_token(headers)
+                    .filter(|token| provider.lacks_key(token) && provider.is_claimed_issuer(token))?;
                 provider.refresh_for(token)
             }
         }
@@ -213,7 +213,7 @@ impl Authenticator {
     ///
     /// # Errors
     /// `UNAUTHENTICATED` if the token is invalid. `NOT_READY` if the identity provider's keys are unavailable.
-    pub fn of_request/*=>authenticate_request*/(
+    pub fn authenticate_request(
         &self,
         headers: &mut HeaderMap,
         certified: Option<&Arc<str>>,
@@ -225,9 +225,11 @@ impl Authenticator {
         let own = headers.remove(TOKEN_HEADER);
         // A service may need a token from the same provider. If `weft-token` is present, such a token is left for the
         // service.
-        let is_from_provider =
-            |token: &str| own.is_none() && self.provider.as_ref().is_some_and(|provider| provider.is_its(token));
-        let bearer = bearer_token(headers).filter(|token| is_token(token) || is_from_provider(token)).map(str::to_owned);
+        let is_from_provider = |token: &str| {
+            own.is_none() && self.provider.as_ref().is_some_and(|provider| provider.is_claimed_issuer(token))
+        };
+        let bearer =
+            bearer_token(headers).filter(|token| is_token(token) || is_from_provider(token)).map(str::to_owned);
         if bearer.is_some() {
             headers.remove(AUTHORIZATION);
         }
@@ -240,28 +242,28 @@ impl Authenticator {
     /// # Errors
     /// As for [`Authenticator::authenticate_request`].
     pub fn caller(&self, token: Option<&str>, certified: Option<&Arc<str>>, from: SocketAddr) -> Result<Caller, Error> {
-        let caller = self.shown(token, certified).map(|caller| caller.at(from));
+        let caller = self.identify(token, certified).map(|caller| caller.at(from));
         caller.inspect_err(|failure| self.audit_failed_sign_in(&Caller::anonymous().at(from), failure))
     }
 
     /// Records a failed authentication in the audit log.
     pub fn audit_failed_sign_in(&self, caller: &Caller, failure: &Error) {
-        self.audit.note(caller, "sign in", String::new, Some(failure));
+        self.audit.record(caller, "sign in", String::new, Some(failure));
     }
 
     /// Returns the time at which a caller's token expires, or `None` if it has no token that does.
     pub fn expires_at(&self, caller: &Caller) -> Option<Millis> {
-        match &caller.proof {
-            Proof::Claims(claims) => Some(claims.until),
-            Proof::Token(id) => {
+        match &caller.credential {
+            Credential::Claims(claims) => Some(claims.until),
+            Credential::Token(id) => {
                 let expires_ms = self.view.borrow().registry.token(id)?.expires_ms;
                 (expires_ms != 0).then_some(Millis(expires_ms))
             }
-            Proof::None | Proof::Node | Proof::Certificate => None,
+            Credential::None | Credential::Node | Credential::Certificate => None,
         }
     }
 
-    fn shown/*=>identify*/(&self, token: Option<&str>, certified: Option<&Arc<str>>) -> Result<Caller, Error> {
+    fn identify(&self, token: Option<&str>, certified: Option<&Arc<str>>) -> Result<Caller, Error> {
         if !self.is_enforced {
             return Ok(Caller::anonymous());
         }
@@ -271,11 +273,11 @@ impl Authenticator {
         if let Some(token) = token {
             let unreadable =
                 || error(ErrorCode::Unauthenticated, "malformed token: Weft tokens have the form weft_ID_SECRET");
-            return Token::read(token).ok_or_else(unreadable)?.holder(&self.view.borrow().registry);
+            return Token::read(token).ok_or_else(unreadable)?.authenticate(&self.view.borrow().registry);
         }
         // A client cannot use a name that is reserved for nodes, handlers or groups, even with a valid certificate.
         let certified = certified.filter(|name| check_principal(name).is_ok());
-        Ok(certified.map_or_else(Caller::anonymous, |name| Caller::proven(name, Proof::Certificate)))
+        Ok(certified.map_or_else(Caller::anonymous, |name| Caller::authenticated(name, Credential::Certificate)))
     }
 
     /// Counts a client connection on any port until the result is dropped.
@@ -290,7 +292,7 @@ impl Authenticator {
 
     /// Returns whether [`Authenticator::check_known`] would succeed, without recording a denial.
     pub fn is_known(&self, caller: &Caller) -> bool {
-        !self.is_enforced || access::check_known(&self.view.borrow(), caller).is_ok()
+        !self.is_enforced || access::check_read_metadata(&self.view.borrow(), caller).is_ok()
     }
 
     /// Checks that a caller can use Weft's own API at all.
@@ -301,8 +303,8 @@ impl Authenticator {
         if !self.is_enforced {
             return Ok(());
         }
-        let checked = access::check_known(&self.view.borrow(), caller);
-        checked.inspect_err(|denial| self.audit.note(caller, "look", || "the cluster".to_owned(), Some(denial)))
+        let checked = access::check_read_metadata(&self.view.borrow(), caller);
+        checked.inspect_err(|denial| self.audit.record(caller, "look", || "the cluster".to_owned(), Some(denial)))
     }
 }
 
@@ -328,10 +330,10 @@ mod tests {
     #[test]
     fn token_identifies_caller_and_is_removed() {
         let token = Token::write(1, &[7; 32]);
-        let access = Authenticator::of_alice(&token);
+        let access = Authenticator::for_alice(&token);
         let certified: Arc<str> = "bob".into();
         let who = |headers: &mut HeaderMap| {
-            access.of_request(headers, Some(&certified), FROM).map(|caller| caller.principal.to_string())
+            access.authenticate_request(headers, Some(&certified), FROM).map(|caller| caller.principal.to_string())
         };
         let mut bearer = headers(&[(AUTHORIZATION, &format!("bearer {token}"))]);
         assert_eq!((who(&mut bearer), bearer.len()), (Ok("alice".into()), 0));
@@ -352,11 +354,12 @@ mod tests {
         let exp = weft_host::Host::wall(&*host).0 / 1_000 + 100;
         let issuer = Issuer::new(1);
         let provider = IdentityProvider::new(host, config(), Arc::new(|_| {}));
-        provider.believe(issuer.keys(), tokio::time::Instant::now());
+        provider.set_keys(issuer.keys(), tokio::time::Instant::now());
         let own = Token::write(1, &[7; 32]);
-        let access = Authenticator::of_alice(&own).with(Some(Arc::new(provider)), AuditLog::default());
-        let who =
-            |headers: &mut HeaderMap| access.of_request(headers, None, FROM).map(|caller| caller.principal.to_string());
+        let access = Authenticator::for_alice(&own).with(Some(Arc::new(provider)), AuditLog::default());
+        let who = |headers: &mut HeaderMap| {
+            access.authenticate_request(headers, None, FROM).map(|caller| caller.principal.to_string())
+        };
         let token = |changes| format!("Bearer {}", issuer.token(&claims(changes)));
         let good = token(serde_json::json!({"sub": "erin", "exp": exp}));
         let mut shown = headers(&[(AUTHORIZATION, &good)]);
@@ -369,7 +372,7 @@ mod tests {
 
     #[test]
     fn no_certificate_makes_a_client_a_node_or_a_handler() {
-        let access = Authenticator::of_alice(&Token::write(1, &[7; 32]));
+        let access = Authenticator::for_alice(&Token::write(1, &[7; 32]));
         for name in ["node:n1", "handler:default/orders", "group:ops", "anonymous"] {
             let caller = access.caller(None, Some(&name.into()), FROM).expect("an anonymous caller");
             assert_eq!(caller, Caller::anonymous().at(FROM), "{name}");

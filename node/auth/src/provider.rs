@@ -14,21 +14,21 @@ use sha2::{Digest, Sha256};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use weft_api::error;
-use weft_cluster_base::caller::{Caller, Proof};
+use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_base::ids::Millis;
-use weft_common::address::shown_url;
+use weft_common::address::redact_url;
 use weft_host::{BoxFuture, Host, Tasks};
 use weft_proto::v1::{Error, ErrorCode};
 
 use super::config::JwtConfig;
 use super::jwks::{self, Key};
-use super::jwt::{self, Fault, Refused};
+use super::jwt::{self, RejectReason, TokenRejection};
 use super::key_source;
 use super::{AccessConfig, AccessMode};
 
 /// The interval between refreshes, and the shorter one after a failure.
-const LOOK_EVERY/*=>REFRESH_INTERVAL*/: Duration = Duration::from_secs(60);
-const AGAIN_AFTER/*=>RETRY_INTERVAL*/: Duration = Duration::from_secs(10);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum time between refreshes, so that tokens with invented key IDs cannot flood the provider.
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(2);
 /// Maximum time for which a request waits for a refresh.
@@ -38,34 +38,34 @@ const WAITING_MAX: usize = 1_024;
 /// The maximum number of verified tokens in the cache. A full cache is cleared.
 const CALLERS_MAX: usize = 10_000;
 /// The minimum time between log lines about rejected tokens. Rejections in between are only counted.
-const TOLD_EVERY_MS/*=>LOG_INTERVAL_MS*/: u64 = 1_000;
+const LOG_INTERVAL_MS: u64 = 1_000;
 
 /// A callback that receives a token's expiry time, so that the caller's open streams can be closed then.
 pub(crate) type CredentialExpiry = Arc<dyn Fn(Millis) + Send + Sync>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Why/*=>RejectLabels*/ {
-    reason: Fault,
+struct RejectLabels {
+    reason: RejectReason,
 }
 
 /// Verifies JSON Web Tokens with the issuer's keys.
 pub struct IdentityProvider {
     host: Arc<dyn Host>,
     config: JwtConfig,
-    ending/*=>on_expiry*/: CredentialExpiry,
-    known/*=>key_set*/: Mutex<Option<Arc<Known>>>,
+    on_expiry: CredentialExpiry,
+    key_set: Mutex<Option<Arc<CachedKeySet>>>,
     /// Notified when a token needs a key that this node lacks.
     missed: Notify,
     refreshes_started: AtomicU64,
     /// The number of finished refreshes, including failed ones. Each receiver is a waiting request.
     refreshes_finished: watch::Sender<u64>,
-    told_ms/*=>last_logged_ms*/: AtomicI64,
-    refused: Family<Why, Counter>,
+    last_logged_ms: AtomicI64,
+    refused: Family<RejectLabels, Counter>,
     failed: Counter,
 }
 
 /// The most recently loaded keys.
-struct Known/*=>CachedKeySet*/ {
+struct CachedKeySet {
     keys: Vec<Key>,
     at: Instant,
     /// Verified callers, by the hash of their token. The cache is discarded with the keys, so a withdrawn key stops
@@ -95,9 +95,9 @@ impl IdentityProvider {
         if config.url().is_none() {
             let keys = provider.load().await?;
             jwks::check_usable(&keys).map_err(|reason| provider.failure(&reason))?;
-            provider.believe(keys, Instant::now());
+            provider.set_keys(keys, Instant::now());
         }
-        tasks.spawn("keys of JSON Web Tokens", provider.clone().follow(reload));
+        tasks.spawn("keys of JSON Web Tokens", provider.clone().refresh_loop(reload));
         Ok(Some(provider))
     }
 
@@ -105,12 +105,12 @@ impl IdentityProvider {
         IdentityProvider {
             host,
             config,
-            ending: on_expiry,
-            known: Mutex::default(),
+            on_expiry,
+            key_set: Mutex::default(),
             missed: Notify::new(),
             refreshes_started: AtomicU64::new(0),
             refreshes_finished: watch::Sender::new(0),
-            told_ms: AtomicI64::new(0),
+            last_logged_ms: AtomicI64::new(0),
             refused: Family::default(),
             failed: Counter::default(),
         }
@@ -130,7 +130,7 @@ impl IdentityProvider {
         );
     }
 
-    async fn follow/*=>refresh_loop*/(self: Arc<Self>, reload: Arc<Notify>) {
+    async fn refresh_loop(self: Arc<Self>, reload: Arc<Notify>) {
         loop {
             let number = self.refreshes_started.fetch_add(1, Ordering::SeqCst) + 1;
             let pause = match self.load().await {
@@ -138,13 +138,13 @@ impl IdentityProvider {
                     if keys.is_empty() && self.current().is_none_or(|known| !known.keys.is_empty()) {
                         tracing::warn!("the JSON Web Key Set has no signature key; rejecting all JSON Web Tokens");
                     }
-                    self.believe(keys, Instant::now());
-                    LOOK_EVERY
+                    self.set_keys(keys, Instant::now());
+                    REFRESH_INTERVAL
                 }
                 Err(why) => {
                     self.failed.inc();
                     tracing::warn!(why, "cannot refresh the JSON Web Key Set; keeping the previous keys");
-                    AGAIN_AFTER
+                    RETRY_INTERVAL
                 }
             };
             self.refreshes_finished.send_replace(number);
@@ -167,12 +167,12 @@ impl IdentityProvider {
     }
 
     fn failure(&self, reason: &str) -> String {
-        format!("access.jwt.jwks: {}: {reason}", shown_url(&self.config.jwks))
+        format!("access.jwt.jwks: {}: {reason}", redact_url(&self.config.jwks))
     }
 
     /// The keys, unless they are older than `keys_age_max`.
-    fn current(&self) -> Option<Arc<Known>> {
-        self.known.lock().clone().filter(|known| known.at.elapsed() < self.config.keys_age_max)
+    fn current(&self) -> Option<Arc<CachedKeySet>> {
+        self.key_set.lock().clone().filter(|known| known.at.elapsed() < self.config.keys_age_max)
     }
 
     /// Returns whether `token` needs a key that this node lacks.
@@ -196,13 +196,13 @@ impl IdentityProvider {
     }
 
     /// Replaces the keys, and clears the cache of verified tokens.
-    pub(super) fn believe/*=>set_keys*/(&self, keys: Vec<Key>, at: Instant) {
-        *self.known.lock() = Some(Arc::new(Known { keys, at, callers: Mutex::default() }));
+    pub(super) fn set_keys(&self, keys: Vec<Key>, at: Instant) {
+        *self.key_set.lock() = Some(Arc::new(CachedKeySet { keys, at, callers: Mutex::default() }));
     }
 
     /// Whether `token` claims to be from this provider. The signature is not verified.
-    pub(super) fn is_its/*=>is_claimed_issuer*/(&self, token: &str) -> bool {
-        jwt::is_of(token, &self.config.issuer)
+    pub(super) fn is_claimed_issuer(&self, token: &str) -> bool {
+        jwt::claims_issuer(token, &self.config.issuer)
     }
 
     /// Returns the caller that a token identifies.
@@ -216,22 +216,22 @@ impl IdentityProvider {
         })?;
         let hash: [u8; 32] = Sha256::digest(token.as_bytes()).into();
         let now = self.host.wall();
-        let is_good = |caller: &&Caller| matches!(&caller.proof, Proof::Claims(claims) if claims.until > now);
+        let is_good = |caller: &&Caller| matches!(&caller.credential, Credential::Claims(claims) if claims.until > now);
         if let Some(caller) = known.callers.lock().get(&hash).filter(is_good) {
             return Ok(caller.clone());
         }
-        let caller = match jwt::holder(token, &known.keys, &self.config, now) {
+        let caller = match jwt::verify(token, &known.keys, &self.config, now) {
             Ok(caller) => caller,
             // Clients discard a token after `UNAUTHENTICATED`, so only a fresh key set may reject it.
-            Err(Refused(Fault::Key, _)) if known.at.elapsed() >= REFRESH_INTERVAL_MIN => {
+            Err(TokenRejection(RejectReason::Key, _)) if known.at.elapsed() >= REFRESH_INTERVAL_MIN => {
                 self.missed.notify_one();
                 let message = "the token cannot be verified yet: its signing key is unknown, and this node has not \
                                been able to refresh the issuer's keys (access.jwt.jwks)";
                 return Err(error(ErrorCode::NotReady, message));
             }
-            Err(refused) => return Err(self.refuse(refused, now)),
+            Err(refused) => return Err(self.reject(refused, now)),
         };
-        if let Proof::Claims(claims) = &caller.proof {
+        if let Credential::Claims(claims) = &caller.credential {
             (self.ending)(claims.until);
         }
         let mut callers = known.callers.lock();
@@ -242,14 +242,14 @@ impl IdentityProvider {
         Ok(caller)
     }
 
-    fn refuse/*=>reject*/(&self, Refused(fault, why): Refused, Millis(now): Millis) -> Error {
-        self.refused.get_or_create(&Why { reason: fault }).inc();
-        if fault == Fault::Key {
+    fn reject(&self, TokenRejection(fault, why): TokenRejection, Millis(now): Millis) -> Error {
+        self.refused.get_or_create(&RejectLabels { reason: fault }).inc();
+        if fault == RejectReason::Key {
             self.missed.notify_one();
         }
-        let last_logged = self.told_ms.load(Ordering::Relaxed);
-        if now.abs_diff(last_logged) >= TOLD_EVERY_MS {
-            self.told_ms.store(now, Ordering::Relaxed);
+        let last_logged = self.last_logged_ms.load(Ordering::Relaxed);
+        if now.abs_diff(last_logged) >= LOG_INTERVAL_MS {
+            self.last_logged_ms.store(now, Ordering::Relaxed);
             tracing::warn!(why, "rejected a JSON Web Token; at most one rejection per second is logged");
         }
         error(ErrorCode::Unauthenticated, format!("the token was rejected: {}", fault.text()))
@@ -277,7 +277,7 @@ mod tests {
         let issuer = Issuer::new(1);
         let token = issuer.token(&claims(json!({"exp": now + 1_000_000})));
         assert_eq!(provider.caller(&token).expect_err("no keys yet").code(), ErrorCode::NotReady);
-        provider.believe(issuer.keys(), Instant::now());
+        provider.set_keys(issuer.keys(), Instant::now());
         for _ in 0..2 {
             assert_eq!(&*provider.caller(&token).expect("it is good").principal, "alice");
         }
@@ -286,7 +286,7 @@ mod tests {
         assert_eq!(refused.message, "the token was rejected: its signature is invalid");
         tokio::time::advance(config().keys_age_max).await;
         assert_eq!(provider.caller(&token).expect_err("the keys are too old").code(), ErrorCode::NotReady);
-        provider.believe(Issuer::new(2).keys(), Instant::now());
+        provider.set_keys(Issuer::new(2).keys(), Instant::now());
         assert_eq!(provider.caller(&token).expect_err("its key is gone").code(), ErrorCode::Unauthenticated);
     }
 

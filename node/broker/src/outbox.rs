@@ -148,7 +148,7 @@ impl OutboxRelay {
 
     async fn change(&self, command: Command) -> Result<Outcome> {
         let command = weft_cluster_registry::registry::command(command);
-        let outcome = self.registry.propose(&self.caller, command, CHANGE_TIMEOUT).await.map_err(described)?;
+        let outcome = self.registry.propose(&self.caller, command, CHANGE_TIMEOUT).await.map_err(to_anyhow)?;
         outcome.outcome.context("the registry returned an empty result")
     }
 
@@ -175,6 +175,6 @@ fn destination_bytes_max(event_bytes: usize) -> u32 {
     u32::try_from((event_bytes + HEADROOM_BYTES).min(EVENT_BYTES_MAX)).unwrap_or(u32::MAX)
 }
 
-fn described/*=>to_anyhow*/(error: weft_proto::v1::Error) -> anyhow::Error {
+fn to_anyhow(error: weft_proto::v1::Error) -> anyhow::Error {
     anyhow!("{}: {}", error.code().as_str_name(), error.message)
 }

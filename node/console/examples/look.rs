@@ -1,7 +1,11 @@
 //! Serves the console of a fake cluster, for previewing pages during development: `cargo run -p weft-console --example
 //! look`.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a development tool, which never runs inside a node")]
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "a development tool, which never runs inside a node"
+)]
 
 #[path = "../src/tests/fake/mod.rs"]
 mod fake;
@@ -24,7 +28,7 @@ const ADDRESS: &str = "127.0.0.1:7493";
 async fn main() -> std::io::Result<()> {
     let address = std::env::args().nth(1).unwrap_or_else(|| ADDRESS.to_owned());
     let is_empty = std::env::args().nth(2).is_some_and(|how| how == "empty");
-    let console = Console::new(Arc::new(fake::Fake::new(is_empty)), Vec::new());
+    let console = Console::new(Arc::new(fake::FakeBackend::new(is_empty)), Vec::new());
     if !is_empty {
         fake::incident::record(&console);
     }
@@ -35,7 +39,7 @@ async fn main() -> std::io::Result<()> {
         let console = console.clone();
         let service = service_fn(move |request| {
             let console = console.clone();
-            async move { Ok::<_, Infallible>(console.answer(request, from, CancellationToken::new()).await) }
+            async move { Ok::<_, Infallible>(console.respond(request, from, CancellationToken::new()).await) }
         });
         tokio::spawn(async move { http1::Builder::new().serve_connection(TokioIo::new(stream), service).await });
     }

@@ -11,28 +11,28 @@ use http_body_util::Full;
 use http_body_util::combinators::UnsyncBoxBody;
 use weft_proto::v1::{self, Error, Event};
 
-use crate::{Sample, Scan, Scanned};
+use crate::{Sample, ScanRequest, ScanResult};
 
 /// The future result of a backend request.
-pub type Answer/*=>BackendFuture*/<'a, T> = BoxFuture<'a, Result<T, Error>>;
+pub type BackendFuture<'a, T> = BoxFuture<'a, Result<T, Error>>;
 
 /// The body of a JSON API response.
-pub type Reply/*=>JsonBody*/ = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
+pub type JsonBody = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
 
 /// A cluster as one node sees it, with the permissions of one viewer. An empty namespace means `default`.
 pub trait Backend: Send + Sync + 'static {
     /// The viewer's identity.
-    fn visitor/*=>viewer*/(&self) -> Visitor;
+    fn viewer(&self) -> Viewer;
     /// Returns a backend with the permissions of this token.
     ///
     /// # Errors
     /// `UNAUTHENTICATED` if the token is invalid or has expired.
-    fn enter/*=>authenticate*/(&self, token: &str, from: SocketAddr) -> Result<Arc<dyn Backend>, Error>;
+    fn authenticate(&self, token: &str, from: SocketAddr) -> Result<Arc<dyn Backend>, Error>;
     /// Checks that the viewer currently has a role.
     ///
     /// # Errors
     /// `UNAUTHENTICATED`, `PERMISSION_DENIED`.
-    fn admits/*=>authorize*/(&self) -> Result<(), Error>;
+    fn authorize(&self) -> Result<(), Error>;
 
     /// Runs `work` on the client workers.
     fn spawn(&self, work: BoxFuture<'static, ()>);
@@ -45,89 +45,94 @@ pub trait Backend: Send + Sync + 'static {
     /// Free disk space by node ID, omitting nodes that do not respond.
     fn free_bytes(&self) -> BoxFuture<'_, BTreeMap<u64, u64>>;
     /// Recent decisions about a subject; `about` is as in `ListDecisionsRequest`.
-    fn decisions<'a>(&'a self, namespace: &'a str, about: &'a str) -> Answer<'a, v1::ListDecisionsResponse>;
+    fn decisions<'a>(&'a self, namespace: &'a str, about: &'a str) -> BackendFuture<'a, v1::ListDecisionsResponse>;
     /// The node's metrics as OpenMetrics text.
     fn metrics(&self) -> String;
     /// Samples the cluster for the history, without waking idle shards. Returns `None` while the node is not ready.
     fn sample(&self) -> BoxFuture<'_, Option<Sample>>;
 
     /// The topics of a namespace, by name.
-    fn topics<'a>(&'a self, namespace: &'a str) -> Answer<'a, Vec<v1::Topic>>;
+    fn topics<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Topic>>;
     /// Sizes by topic ID, omitting topics of which an owner does not respond.
-    fn totals<'a>(&'a self, topics: &'a [v1::Topic]) -> BoxFuture<'a, BTreeMap<u32, Totals>>;
+    fn totals<'a>(&'a self, topics: &'a [v1::Topic]) -> BoxFuture<'a, BTreeMap<u32, TopicTotals>>;
     /// One topic with its partitions, groups and observers.
-    fn topic<'a>(&'a self, namespace: &'a str, topic: &'a str) -> Answer<'a, v1::TopicDescription>;
+    fn topic<'a>(&'a self, namespace: &'a str, topic: &'a str) -> BackendFuture<'a, v1::TopicDescription>;
     /// Stored events, by partition and offset. Fails if none arrived because an owner did not respond.
-    fn browse<'a>(&'a self, browse: Browse<'a>) -> Answer<'a, Vec<Stored>>;
+    fn browse<'a>(&'a self, browse: BrowseRequest<'a>) -> BackendFuture<'a, Vec<StoredEvent>>;
     /// Reads a range of one partition and returns the matching events.
-    fn scan<'a>(&'a self, scan: Scan<'a>) -> Answer<'a, Scanned>;
+    fn scan<'a>(&'a self, scan: ScanRequest<'a>) -> BackendFuture<'a, ScanResult>;
     /// Converts an event as for a consumer that accepts this media type.
     fn convert(&self, namespace: &str, topic: &str, event: Event, accept: &str) -> Event;
     /// Publishes one event.
-    fn publish<'a>(&'a self, namespace: &'a str, topic: &'a str, event: Event) -> Answer<'a, v1::Receipt>;
+    fn publish<'a>(&'a self, namespace: &'a str, topic: &'a str, event: Event) -> BackendFuture<'a, v1::Receipt>;
 
     /// The groups of a namespace, by topic and name.
-    fn groups<'a>(&'a self, namespace: &'a str) -> Answer<'a, Vec<v1::Group>>;
+    fn groups<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Group>>;
     /// One group with its cursors and consumers.
-    fn group<'a>(&'a self, namespace: &'a str, topic: &'a str, group: &'a str) -> Answer<'a, v1::GroupDescription>;
+    fn group<'a>(
+        &'a self,
+        namespace: &'a str,
+        topic: &'a str,
+        group: &'a str,
+    ) -> BackendFuture<'a, v1::GroupDescription>;
     /// Queueing metrics of a topic's groups, or of one group.
-    fn flow(&self, which: v1::DescribeFlowRequest) -> Answer<'_, Vec<v1::GroupFlow>>;
+    fn flow(&self, which: v1::DescribeFlowRequest) -> BackendFuture<'_, Vec<v1::GroupFlow>>;
     /// Changes a group's settings.
-    fn configure_group(&self, change: v1::ConfigureGroupRequest) -> Answer<'_, ()>;
+    fn configure_group(&self, change: v1::ConfigureGroupRequest) -> BackendFuture<'_, ()>;
     /// Moves a group, and returns its new positions.
-    fn seek_group(&self, seek: v1::SeekGroupRequest) -> Answer<'_, Vec<v1::GroupPosition>>;
+    fn seek_group(&self, seek: v1::SeekGroupRequest) -> BackendFuture<'_, Vec<v1::GroupPosition>>;
     /// Skips or redelivers events of a group, and returns how many were affected.
-    fn settle(&self, settle: v1::SettleEventsRequest) -> Answer<'_, u64>;
+    fn settle(&self, settle: v1::SettleEventsRequest) -> BackendFuture<'_, u64>;
 
     /// The Kafka groups of a namespace that the viewer may see, by name.
-    fn kafka_groups<'a>(&'a self, namespace: &'a str) -> Answer<'a, Vec<v1::KafkaGroupSummary>>;
+    fn kafka_groups<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::KafkaGroupSummary>>;
     /// One Kafka group with its members, offsets and lag.
-    fn kafka_group<'a>(&'a self, namespace: &'a str, group: &'a str) -> Answer<'a, v1::KafkaGroup>;
+    fn kafka_group<'a>(&'a self, namespace: &'a str, group: &'a str) -> BackendFuture<'a, v1::KafkaGroup>;
 
     /// The services of a namespace, by name. `*` selects all namespaces.
-    fn services<'a>(&'a self, namespace: &'a str) -> Answer<'a, Vec<v1::Service>>;
+    fn services<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Service>>;
     /// One service with its instances.
-    fn service<'a>(&'a self, namespace: &'a str, service: &'a str) -> Answer<'a, v1::ServiceDescription>;
+    fn service<'a>(&'a self, namespace: &'a str, service: &'a str) -> BackendFuture<'a, v1::ServiceDescription>;
     /// Call statistics, summed over the cluster.
-    fn traffic(&self, request: v1::GetTrafficRequest) -> Answer<'_, v1::TrafficReport>;
+    fn traffic(&self, request: v1::GetTrafficRequest) -> BackendFuture<'_, v1::TrafficReport>;
     /// The owners of a service's keys; `None` unless it uses key ownership.
     fn slots(&self, namespace: &str, service: &str) -> Option<v1::DescribeSlotsResponse>;
 
     /// The methods of a gRPC service, from its descriptors or by reflection.
-    fn methods<'a>(&'a self, namespace: &'a str, grpc_service: &'a str) -> Answer<'a, Vec<Method>>;
+    fn methods<'a>(&'a self, namespace: &'a str, grpc_service: &'a str) -> BackendFuture<'a, Vec<MethodInfo>>;
     /// Serves `POST /v1/call/{service}/{method}` as the JSON API does.
-    fn call(&self, request: Request<Full<Bytes>>) -> BoxFuture<'_, Response<Reply>>;
+    fn call(&self, request: Request<Full<Bytes>>) -> BoxFuture<'_, Response<JsonBody>>;
     /// Calls through this node, by service and caller.
-    fn callers(&self, namespace: &str) -> Vec<Calls>;
+    fn callers(&self, namespace: &str) -> Vec<CallerCount>;
 
     /// The schedules of a namespace, by name.
-    fn schedules<'a>(&'a self, namespace: &'a str) -> Answer<'a, Vec<v1::Schedule>>;
+    fn schedules<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Schedule>>;
     /// One schedule with its progress.
-    fn schedule(&self, which: v1::ScheduleRequest) -> Answer<'_, v1::ScheduleDescription>;
+    fn schedule(&self, which: v1::ScheduleRequest) -> BackendFuture<'_, v1::ScheduleDescription>;
     /// Pauses or resumes a schedule.
-    fn pause_schedule(&self, pause: v1::PauseScheduleRequest) -> Answer<'_, ()>;
+    fn pause_schedule(&self, pause: v1::PauseScheduleRequest) -> BackendFuture<'_, ()>;
     /// Publishes a schedule's event now.
-    fn fire_schedule(&self, which: v1::ScheduleRequest) -> Answer<'_, v1::Receipt>;
+    fn fire_schedule(&self, which: v1::ScheduleRequest) -> BackendFuture<'_, v1::Receipt>;
 
     /// The services that events of groups are pushed to.
-    fn handlers<'a>(&'a self, namespace: &'a str) -> Answer<'a, Vec<v1::Handler>>;
+    fn handlers<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Handler>>;
 }
 
 /// The viewer of the console.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Visitor/*=>Viewer*/ {
+pub enum Viewer {
     /// Access control is disabled.
     #[default]
-    Anybody/*=>Unrestricted*/,
+    Unrestricted,
     /// The viewer has not signed in.
-    Unknown/*=>Anonymous*/,
+    Anonymous,
     /// The viewer has signed in as this principal.
-    Known/*=>SignedIn*/(Arc<str>),
+    SignedIn(Arc<str>),
 }
 
 /// The size of a topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Totals/*=>TopicTotals*/ {
+pub struct TopicTotals {
     /// Events ever stored.
     pub stored: u64,
     /// Events that are retained.
@@ -138,7 +143,7 @@ pub struct Totals/*=>TopicTotals*/ {
 
 /// A method of a gRPC service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Method/*=>MethodInfo*/ {
+pub struct MethodInfo {
     /// The name without the service, such as "Get".
     pub name: String,
     /// The full name of the request message.
@@ -146,16 +151,16 @@ pub struct Method/*=>MethodInfo*/ {
     /// The full name of the response message.
     pub output: String,
     /// Whether the request is a stream.
-    pub takes_stream/*=>is_client_streaming*/: bool,
+    pub is_client_streaming: bool,
     /// Whether the response is a stream.
-    pub answers_stream/*=>is_server_streaming*/: bool,
+    pub is_server_streaming: bool,
     /// An example request with all fields, as JSON on one line.
     pub example: String,
 }
 
 /// The calls from one caller to one service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Calls/*=>CallerCount*/ {
+pub struct CallerCount {
     /// The caller's `weft-caller` header.
     pub caller: String,
     /// The service's name.
@@ -166,7 +171,7 @@ pub struct Calls/*=>CallerCount*/ {
 
 /// A request for stored events.
 #[derive(Clone, Debug)]
-pub struct Browse/*=>BrowseRequest*/<'a> {
+pub struct BrowseRequest<'a> {
     /// The topic's namespace. Empty means `default`.
     pub namespace: &'a str,
     /// The topic's name.
@@ -190,7 +195,7 @@ pub enum BrowseStart {
 
 /// An event with its position.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Stored/*=>StoredEvent*/ {
+pub struct StoredEvent {
     /// The partition's number.
     pub partition: u32,
     /// The offset in that partition.
@@ -203,7 +208,7 @@ pub struct Stored/*=>StoredEvent*/ {
     pub json: Option<Bytes>,
 }
 
-impl Stored {
+impl StoredEvent {
     /// The data in its most readable form.
     pub(crate) fn readable(&self) -> &Bytes {
         self.json.as_ref().unwrap_or(&self.event.data)

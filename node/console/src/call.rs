@@ -11,10 +11,10 @@ use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 
 use crate::query::encoded;
-use crate::{Backend, Reply, show};
+use crate::{Backend, JsonBody, show};
 
 /// Maximum number of response bytes that are read.
-pub(crate) const ANSWER_BYTES_MAX/*=>RESPONSE_BYTES_MAX*/: usize = 64 << 10;
+pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// Added to a call's timeout. The JSON API enforces the timeout itself, but may first need time to fetch the method's
 /// descriptors.
 const GRACE: Duration = Duration::from_secs(10);
@@ -34,17 +34,17 @@ pub(crate) struct Call<'a> {
 
 /// The result of a call.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Answer/*=>CallOutcome*/ {
+pub(crate) struct CallOutcome {
     /// The response messages, each as indented JSON.
     pub(crate) messages: Vec<String>,
     /// The error code and message, if the call failed. A streaming call can fail after some messages.
     pub(crate) failure: Option<(String, String)>,
     /// Whether the response was truncated at `RESPONSE_BYTES_MAX`.
-    pub(crate) is_cut/*=>is_truncated*/: bool,
+    pub(crate) is_truncated: bool,
 }
 
 /// Performs a call, and returns its outcome and duration.
-pub(crate) async fn make/*=>invoke*/(backend: &dyn Backend, call: &Call<'_>) -> (Answer, Duration) {
+pub(crate) async fn invoke(backend: &dyn Backend, call: &Call<'_>) -> (CallOutcome, Duration) {
     let began = Instant::now();
     let until = began + call.timeout + GRACE;
     let outcome = match timeout_at(until, backend.call(request(call))).await {
@@ -68,16 +68,16 @@ fn request(call: &Call<'_>) -> Request<Full<Bytes>> {
     request.expect("percent-encoded segments form a valid URI")
 }
 
-fn failed(code: &str, why: &str) -> Answer {
-    Answer { messages: Vec::new(), failure: Some((code.to_owned(), why.to_owned())), is_cut: false }
+fn failed(code: &str, why: &str) -> CallOutcome {
+    CallOutcome { messages: Vec::new(), failure: Some((code.to_owned(), why.to_owned())), is_truncated: false }
 }
 
-async fn read(response: Response<Reply>, until: Instant) -> Answer {
+async fn read(response: Response<JsonBody>, until: Instant) -> CallOutcome {
     let (head, mut body) = response.into_parts();
     let kind = head.headers.get(CONTENT_TYPE).map(|kind| String::from_utf8_lossy(kind.as_bytes()).into_owned());
     let mut bytes = Vec::new();
     let mut end = None;
-    while bytes.len() <= ANSWER_BYTES_MAX {
+    while bytes.len() <= RESPONSE_BYTES_MAX {
         match timeout_at(until, body.frame()).await {
             Ok(Some(Ok(frame))) => bytes.extend_from_slice(&frame.into_data().unwrap_or_default()),
             Ok(None) => break,
@@ -91,15 +91,15 @@ async fn read(response: Response<Reply>, until: Instant) -> Answer {
             }
         }
     }
-    let is_cut = bytes.len() > ANSWER_BYTES_MAX;
-    bytes.truncate(ANSWER_BYTES_MAX);
+    let is_truncated = bytes.len() > RESPONSE_BYTES_MAX;
+    bytes.truncate(RESPONSE_BYTES_MAX);
     let text = String::from_utf8_lossy(&bytes);
     let (messages, failure) = match kind.unwrap_or_default() {
         kind if kind.starts_with("text/event-stream") => events(&text),
         _ if head.status.is_success() => (vec![show::data(text.as_bytes()).1], None),
         _ => (Vec::new(), Some(problem(&text, head.status.as_str()))),
     };
-    Answer { messages, failure: failure.or(end), is_cut }
+    CallOutcome { messages, failure: failure.or(end), is_truncated }
 }
 
 /// Parses server-sent events into the complete messages and the error, if any. An incomplete last event is dropped.
@@ -137,21 +137,26 @@ mod tests {
 
     use super::*;
 
-    async fn answer/*=>outcome_of*/(status: u16, kind: &str, body: impl Into<Bytes>) -> Answer {
+    async fn outcome_of(status: u16, kind: &str, body: impl Into<Bytes>) -> CallOutcome {
         let frames = [Ok::<_, Infallible>(Frame::data(body.into()))];
-        let body: Reply = StreamBody::new(futures::stream::iter(frames)).map_err(|never| match never {}).boxed_unsync();
+        let body: JsonBody =
+            StreamBody::new(futures::stream::iter(frames)).map_err(|never| match never {}).boxed_unsync();
         let response = Response::builder().status(status).header(CONTENT_TYPE, kind).body(body).expect("a response");
         read(response, Instant::now() + GRACE).await
     }
 
     #[tokio::test]
     async fn response_yields_message_or_error() {
-        let one = answer(200, "application/json", r#"{"id":"c7"}"#).await;
-        assert_eq!(one, Answer { messages: vec!["{\n  \"id\": \"c7\"\n}".into()], failure: None, is_cut: false });
-        let refused = answer(404, "application/problem+json", r#"{"code":"NOT_FOUND","detail":"no such cart"}"#).await;
+        let one = outcome_of(200, "application/json", r#"{"id":"c7"}"#).await;
+        assert_eq!(
+            one,
+            CallOutcome { messages: vec!["{\n  \"id\": \"c7\"\n}".into()], failure: None, is_truncated: false }
+        );
+        let refused =
+            outcome_of(404, "application/problem+json", r#"{"code":"NOT_FOUND","detail":"no such cart"}"#).await;
         assert_eq!(refused.failure, Some(("NOT_FOUND".into(), "no such cart".into())));
         assert_eq!(
-            answer(502, "text/html", "<p>").await.failure,
+            outcome_of(502, "text/html", "<p>").await.failure,
             Some(("502".into(), "no details were returned".into()))
         );
     }
@@ -159,11 +164,14 @@ mod tests {
     #[tokio::test]
     async fn stream_yields_complete_messages_before_error_or_limit() {
         let text = "data: 1\n\n:\n\ndata: 2\n\nevent: error\ndata: {\"code\":\"DEADLINE\",\"detail\":\"late\"}\n\n";
-        let outcome = answer(200, "text/event-stream", text).await;
+        let outcome = outcome_of(200, "text/event-stream", text).await;
         assert_eq!(outcome.messages, ["1", "2"]);
         assert_eq!(outcome.failure, Some(("DEADLINE".into(), "late".into())));
-        assert_eq!(answer(200, "text/event-stream", "data: 1\n\nevent: end\ndata: {}\n\n").await.failure, None);
-        let long = answer(200, "text/event-stream", "data: 123\n\n".repeat(10_000)).await;
-        assert!(long.is_cut && long.messages.iter().all(|message| message == "123"), "a truncated message is dropped");
+        assert_eq!(outcome_of(200, "text/event-stream", "data: 1\n\nevent: end\ndata: {}\n\n").await.failure, None);
+        let long = outcome_of(200, "text/event-stream", "data: 123\n\n".repeat(10_000)).await;
+        assert!(
+            long.is_truncated && long.messages.iter().all(|message| message == "123"),
+            "a truncated message is dropped"
+        );
     }
 }

@@ -8,7 +8,7 @@ use http::StatusCode;
 use http_body_util::{BodyExt, Limited};
 use maud::{Markup, html};
 
-use crate::Refusal;
+use crate::PageError;
 
 /// Maximum size of an encoded form. `console.js` checks the same limit before it sends one.
 const BYTES_MAX: usize = 256 << 10;
@@ -70,14 +70,14 @@ pub(crate) fn error_note(message: &str) -> Markup {
 }
 
 /// Parses an optional non-negative number. `label` names the field in the error.
-pub(crate) fn parse_number<T: FromStr>(label: &str, text: &str) -> Result<Option<T>, Refusal> {
+pub(crate) fn parse_number<T: FromStr>(label: &str, text: &str) -> Result<Option<T>, PageError> {
     let text = text.trim();
-    let invalid = |_| Refusal::invalid(format!("{label} {text:?} is not valid. Enter a whole number, such as 0"));
+    let invalid = |_| PageError::invalid(format!("{label} {text:?} is not valid. Enter a whole number, such as 0"));
     (!text.is_empty()).then(|| text.parse().map_err(invalid)).transpose()
 }
 
 /// Parses an optional UTC time into Unix time in milliseconds. `label` names the field in the error.
-pub(crate) fn parse_time(label: &str, text: &str) -> Result<Option<i64>, Refusal> {
+pub(crate) fn parse_time(label: &str, text: &str) -> Result<Option<i64>, PageError> {
     let text = text.trim();
     if text.is_empty() {
         return Ok(None);
@@ -85,23 +85,23 @@ pub(crate) fn parse_time(label: &str, text: &str) -> Result<Option<i64>, Refusal
     // Browsers omit seconds that are 0.
     let seconds = if text.len() == "2026-01-31T08:00".len() { ":00" } else { "" };
     let invalid =
-        |_| Refusal::invalid(format!("{label} {text:?} is not a valid time. Use the form 2026-01-31T08:00:00"));
+        |_| PageError::invalid(format!("{label} {text:?} is not a valid time. Use the form 2026-01-31T08:00:00"));
     let time = humantime::parse_rfc3339_weak(&format!("{text}{seconds}")).map_err(invalid)?;
     let ms = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     Ok(Some(i64::try_from(ms).unwrap_or(i64::MAX)))
 }
 
 /// Reads a whole form.
-pub(crate) async fn read<B>(body: B) -> Result<Form, Refusal>
+pub(crate) async fn read<B>(body: B) -> Result<Form, PageError>
 where
     B: http_body::Body<Data = Bytes> + Send + Unpin,
     B::Error: std::error::Error + Send + Sync + 'static,
 {
     let collected = tokio::time::timeout(TIMEOUT, Limited::new(body, BYTES_MAX).collect()).await;
-    let late = |_| Refusal::new(StatusCode::REQUEST_TIMEOUT, format!("The form was not received within {TIMEOUT:?}"));
+    let late = |_| PageError::new(StatusCode::REQUEST_TIMEOUT, format!("The form was not received within {TIMEOUT:?}"));
     let over = |_| {
         let message = format!("The form exceeds {} KiB or is incomplete", BYTES_MAX >> 10);
-        Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, message)
+        PageError::new(StatusCode::PAYLOAD_TOO_LARGE, message)
     };
     let bytes = collected.map_err(late)?.map_err(over)?.to_bytes();
     Ok(Form(form_urlencoded::parse(&bytes).into_owned().collect()))

@@ -17,7 +17,7 @@ const STEP: (usize, usize) = (312, 44);
 const TOP: usize = 30;
 
 /// Identifies a node of the graph by its column and its name.
-pub(crate) type Point/*=>NodeKey*/ = (usize, String);
+pub(crate) type NodeKey = (usize, String);
 
 struct Node {
     text: String,
@@ -29,7 +29,7 @@ struct Node {
 pub(crate) struct Graph<const COLUMNS: usize> {
     titles: [&'static str; COLUMNS],
     columns: [BTreeMap<String, Node>; COLUMNS],
-    edges: BTreeSet<(Point, Point)>,
+    edges: BTreeSet<(NodeKey, NodeKey)>,
 }
 
 impl<const COLUMNS: usize> Graph<COLUMNS> {
@@ -39,13 +39,13 @@ impl<const COLUMNS: usize> Graph<COLUMNS> {
     }
 
     /// Adds a node to a column, replacing any node of the same name. `link` is empty if the node has no link.
-    pub(crate) fn add(&mut self, column: usize, name: &str, text: &str, link: String) -> Point {
+    pub(crate) fn add(&mut self, column: usize, name: &str, text: &str, link: String) -> NodeKey {
         self.columns[column].insert(name.to_owned(), Node { text: text.to_owned(), link });
         (column, name.to_owned())
     }
 
     /// Adds an edge. `to` must be in a column to the right of `from`.
-    pub(crate) fn connect(&mut self, from: Point, to: Point) {
+    pub(crate) fn connect(&mut self, from: NodeKey, to: NodeKey) {
         self.edges.insert((from, to));
     }
 
@@ -67,12 +67,12 @@ impl<const COLUMNS: usize> Graph<COLUMNS> {
                         text.kind x=(column * STEP.0 + 1) y="16" { (title) }
                     }
                     @for (from, to) in &self.edges {
-                        @if let (Some(from), Some(to)) = (self.place(from), self.place(to)) { path.edge d=(curve(from, to)) {} }
+                        @if let (Some(from), Some(to)) = (self.position(from), self.position(to)) { path.edge d=(curve(from, to)) {} }
                     }
                     @for (column, nodes) in self.columns.iter().enumerate() {
                         @for (row, (name, node)) in nodes.iter().take(EACH_MAX).enumerate() {
-                            @if node.link.is_empty() { g { (drawn(name, node, at(column, row))) } }
-                            @else { a href=(node.link) { (drawn(name, node, at(column, row))) } }
+                            @if node.link.is_empty() { g { (draw_node(name, node, at(column, row))) } }
+                            @else { a href=(node.link) { (draw_node(name, node, at(column, row))) } }
                         }
                     }
                 }
@@ -82,7 +82,7 @@ impl<const COLUMNS: usize> Graph<COLUMNS> {
     }
 
     /// Returns the coordinates of a node's box, or `None` if the node is omitted because its column is full.
-    fn place/*=>position*/(&self, (column, name): &Point) -> Option<(usize, usize)> {
+    fn position(&self, (column, name): &NodeKey) -> Option<(usize, usize)> {
         let row = self.columns[*column].keys().take(EACH_MAX).position(|it| it == name)?;
         Some(at(*column, row))
     }
@@ -92,7 +92,7 @@ fn at(column: usize, row: usize) -> (usize, usize) {
     (column * STEP.0 + 1, TOP + row * STEP.1)
 }
 
-fn drawn/*=>draw_node*/(name: &str, node: &Node, (x, y): (usize, usize)) -> Markup {
+fn draw_node(name: &str, node: &Node, (x, y): (usize, usize)) -> Markup {
     html! {
         title { (name) }
         rect x=(x) y=(y) width=(WIDTH) height=(HEIGHT) rx="6" {}

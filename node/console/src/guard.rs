@@ -3,29 +3,29 @@
 
 use http::header::{HOST, ORIGIN};
 use http::{HeaderMap, StatusCode};
-use weft_common::address::{is_local, name_of};
+use weft_common::address::{host_without_port, is_local};
 
-use crate::Refusal;
+use crate::PageError;
 
 /// Rejects a `Host` header that is not allowed, to prevent DNS rebinding.
 ///
 /// The owner of `evil.example` can make that name resolve to 127.0.0.1, and the browser then treats the console as part
 /// of that site. IP addresses and names without a dot are always allowed, because an attacker cannot register them.
-pub(crate) fn host(headers: &HeaderMap, allowed: &[String]) -> Result<(), Refusal> {
+pub(crate) fn host(headers: &HeaderMap, allowed: &[String]) -> Result<(), PageError> {
     let host = text(headers, HOST.as_str());
-    let name = name_of(host);
+    let name = host_without_port(host);
     if is_local(host) || allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(name)) {
         return Ok(());
     }
     let message = format!(
         "The host name {name:?} is not allowed. Open the console by IP address, or add the name to admin.console_hosts"
     );
-    Err(Refusal::new(StatusCode::MISDIRECTED_REQUEST, message))
+    Err(PageError::new(StatusCode::MISDIRECTED_REQUEST, message))
 }
 
 /// Rejects a form posted by another site's page. All browsers send `Origin` or `Sec-Fetch-Site` with a POST, so a
 /// request with neither is rejected too.
-pub(crate) fn origin(headers: &HeaderMap) -> Result<(), Refusal> {
+pub(crate) fn origin(headers: &HeaderMap) -> Result<(), PageError> {
     let site = text(headers, "sec-fetch-site");
     let origin = text(headers, ORIGIN.as_str());
     let host = text(headers, HOST.as_str());
@@ -38,7 +38,7 @@ pub(crate) fn origin(headers: &HeaderMap) -> Result<(), Refusal> {
         return Ok(());
     }
     let message = "Cross-site request rejected. Submit changes from the console's own pages";
-    Err(Refusal::new(StatusCode::FORBIDDEN, message))
+    Err(PageError::new(StatusCode::FORBIDDEN, message))
 }
 
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {

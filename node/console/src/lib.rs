@@ -15,6 +15,7 @@
 
 mod assets;
 mod backend;
+mod cache;
 mod call;
 mod chart;
 mod form;
@@ -22,7 +23,6 @@ mod graph;
 mod guard;
 mod health;
 mod history;
-mod kept/*=>cache*/;
 mod live;
 pub mod measures;
 mod methods;
@@ -53,16 +53,19 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use weft_proto::v1::Error;
 
-pub use backend::{Answer, Backend, Browse, Calls, BrowseStart, Method, Reply, Stored, Totals, Visitor};
+pub use backend::{
+    Backend, BackendFuture, BrowseRequest, BrowseStart, CallerCount, JsonBody, MethodInfo, StoredEvent, TopicTotals,
+    Viewer,
+};
 pub use history::{GroupProgress, GroupSample, SAMPLE_INTERVAL, Sample};
-pub use search::{EventPredicate, Scan, Scanned};
+pub use search::{EventPredicate, ScanRequest, ScanResult};
 
+use cache::ViewerCache;
 use form::Form;
 use history::{History, Recorder, SeriesKey};
-use kept::Kept;
-use live::Live;
-use methods::Methods;
-use pages::{Done, Page};
+use live::LiveStreams;
+use methods::MethodCache;
+use pages::{FormOutcome, Page};
 use query::Query;
 use rates::Rates;
 
@@ -85,10 +88,10 @@ struct Inner {
     /// Host names that are allowed in addition to those that `guard` always accepts.
     hosts: Vec<String>,
     rates: Rates,
-    methods: Methods,
+    methods: MethodCache,
     /// Cache for the map page: the sources of recent events, each with its topic.
-    sources: Kept<BTreeSet<(String, String)>>,
-    live: Live,
+    sources: ViewerCache<BTreeSet<(String, String)>>,
+    live: LiveStreams,
     recorder: Recorder,
 }
 
@@ -121,7 +124,7 @@ impl Console {
     }
 
     /// Serves a request below `/console`. Live updates end when `closing` is cancelled, and browsers then reconnect.
-    pub async fn answer/*=>respond*/<B>(&self, request: Request<B>, from: SocketAddr, closing: CancellationToken) -> Response<Body>
+    pub async fn respond<B>(&self, request: Request<B>, from: SocketAddr, closing: CancellationToken) -> Response<Body>
     where
         B: http_body::Body<Data = Bytes> + Send + Unpin,
         B::Error: std::error::Error + Send + Sync + 'static,
@@ -135,49 +138,49 @@ impl Console {
         if let Some(asset) = assets::find(&query).filter(|_| reads) {
             return asset;
         }
-        let console = match self.entered(&parts.headers, from) {
+        let console = match self.authenticated(&parts.headers, from) {
             Ok(console) => console,
             // A viewer whose token has expired must be able to sign in again.
-            Err(_) if sign_in::Asked::at(&query).is_some() => self.clone(),
+            Err(_) if sign_in::SessionAction::at(&query).is_some() => self.clone(),
             Err(refusal) => return secured(sign_in::page(&query, &refusal.message).response(self, &query)),
         };
         let result = match parts.method {
             // Live streams are limited, so only authorized viewers get one.
-            _ if reads && live::is_asked(&parts.headers) && console.backend.admits().is_ok() => {
+            _ if reads && live::is_requested(&parts.headers) && console.backend.authorize().is_ok() => {
                 Ok(console.inner.live.serve(console.clone(), query.clone(), closing))
             }
             _ if reads => Ok(console.page(&query).await.response(&console, &query)),
-            http::Method::POST => console.take(&parts.headers, from, &query, body).await,
-            _ => Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "Use GET, or submit one of the console's forms")),
+            http::Method::POST => console.handle_post(&parts.headers, from, &query, body).await,
+            _ => Err(PageError::new(StatusCode::METHOD_NOT_ALLOWED, "Use GET, or submit one of the console's forms")),
         };
         secured(result.unwrap_or_else(|rejection| rejection.into_page().response(&console, &query)))
     }
 
     /// Returns the console with the permissions of the browser's token, if it has one.
-    fn entered/*=>authenticated*/(&self, headers: &HeaderMap, from: SocketAddr) -> Result<Console, Error> {
-        match sign_in::token(headers).filter(|_| self.backend.visitor() != Visitor::Anybody) {
-            Some(token) => Ok(Console { backend: self.backend.enter(token, from)?, ..self.clone() }),
+    fn authenticated(&self, headers: &HeaderMap, from: SocketAddr) -> Result<Console, Error> {
+        match sign_in::token(headers).filter(|_| self.backend.viewer() != Viewer::Unrestricted) {
+            Some(token) => Ok(Console { backend: self.backend.authenticate(token, from)?, ..self.clone() }),
             None => Ok(self.clone()),
         }
     }
 
     /// Handles a posted form.
-    async fn take/*=>handle_post*/<B>(
+    async fn handle_post<B>(
         &self,
         headers: &HeaderMap,
         from: SocketAddr,
         query: &Query,
         body: B,
-    ) -> Result<Response<Body>, Refusal>
+    ) -> Result<Response<Body>, PageError>
     where
         B: http_body::Body<Data = Bytes> + Send + Unpin,
         B::Error: std::error::Error + Send + Sync + 'static,
     {
         guard::origin(headers)?;
         let form = form::read(body).await;
-        match sign_in::Asked::at(query) {
-            Some(sign_in::Asked::In) => sign_in::enter(self, headers, from, &form?),
-            Some(sign_in::Asked::Out) => Ok(sign_in::leave(headers)),
+        match sign_in::SessionAction::at(query) {
+            Some(sign_in::Asked::SignIn) => sign_in::handle_sign_in(self, headers, from, &form?),
+            Some(sign_in::Asked::SignOut) => Ok(sign_in::handle_sign_out(headers)),
             None => self.change(query, form).await,
         }
     }
@@ -185,34 +188,34 @@ impl Console {
     /// Returns the requested page, or an error page.
     async fn page(&self, query: &Query) -> Page {
         // Checked for each live update too, so that updates end when the token does.
-        if let Err(refusal) = self.backend.admits() {
-            return sign_in::refused(refusal, query, &self.backend.visitor());
+        if let Err(refusal) = self.backend.authorize() {
+            return sign_in::access_denied(refusal, query, &self.backend.viewer());
         }
-        if sign_in::Asked::at(query).is_some() {
+        if sign_in::SessionAction::at(query).is_some() {
             return sign_in::page(query, "");
         }
         let console = self.clone();
         let query = query.clone();
-        let page = self.beside(async move { pages::find(&console, &query).await });
-        page.await.unwrap_or_else(Refusal::into_page)
+        let page = self.run_on_workers(async move { pages::find(&console, &query).await });
+        page.await.unwrap_or_else(PageError::into_page)
     }
 
-    async fn change(&self, query: &Query, form: Result<Form, Refusal>) -> Result<Response<Body>, Refusal> {
-        self.backend.admits()?;
+    async fn change(&self, query: &Query, form: Result<Form, PageError>) -> Result<Response<Body>, PageError> {
+        self.backend.authorize()?;
         let console = self.clone();
         let at = query.clone();
-        let done = self.beside(async move { pages::submit(&console, &at, form).await }).await?;
+        let done = self.run_on_workers(async move { pages::submit(&console, &at, form).await }).await?;
         Ok(match done {
-            Done::Next(location) => see_other(&location),
-            Done::Shown(page) => page.response(self, query),
+            FormOutcome::Redirect(location) => see_other(&location),
+            FormOutcome::Render(page) => page.response(self, query),
         })
     }
 
     /// Runs `work` on the client workers, and cancels it when this future is dropped.
-    async fn beside/*=>run_on_workers*/<T: Send + 'static>(
+    async fn run_on_workers<T: Send + 'static>(
         &self,
-        work: impl Future<Output = Result<T, Refusal>> + Send + 'static,
-    ) -> Result<T, Refusal> {
+        work: impl Future<Output = Result<T, PageError>> + Send + 'static,
+    ) -> Result<T, PageError> {
         let (mut sender, result) = oneshot::channel();
         self.backend().spawn(Box::pin(async move {
             let done = tokio::select! {
@@ -223,7 +226,7 @@ impl Console {
             // The browser may have disconnected.
             let _ = sender.send(done);
         }));
-        let stopping = |_| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "The node is shutting down");
+        let stopping = |_| PageError::new(StatusCode::SERVICE_UNAVAILABLE, "The node is shutting down");
         result.await.map_err(stopping)?
     }
 
@@ -250,22 +253,22 @@ impl Console {
 
 /// Why a request was rejected, worded for the viewer.
 #[derive(Debug)]
-struct Refusal/*=>PageError*/ {
+struct PageError {
     status: StatusCode,
     message: String,
 }
 
-impl Refusal {
-    fn new(status: StatusCode, message: impl Into<String>) -> Refusal {
-        Refusal { status, message: message.into() }
+impl PageError {
+    fn new(status: StatusCode, message: impl Into<String>) -> PageError {
+        PageError { status, message: message.into() }
     }
 
-    fn invalid(message: impl Into<String>) -> Refusal {
-        Refusal::new(StatusCode::BAD_REQUEST, message)
+    fn invalid(message: impl Into<String>) -> PageError {
+        PageError::new(StatusCode::BAD_REQUEST, message)
     }
 
     fn into_page(self) -> Page {
-        pages::refused(self.status, &self.message)
+        pages::error_page(self.status, &self.message)
     }
 }
 

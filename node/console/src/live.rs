@@ -19,25 +19,29 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use crate::query::Query;
-use crate::{Body, Console, Refusal};
+use crate::{Body, Console, PageError};
 
 /// Maximum number of concurrent live pages. Each holds one of the admin port's connections, which probes and metric
 /// scrapes need too.
 const STREAMS_MAX: usize = 16;
 /// Interval at which a live page is rendered again.
-const EVERY/*=>REFRESH_INTERVAL*/: Duration = Duration::from_secs(2);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 const KIND: &str = "text/event-stream";
 
 /// Limits and counts the live streams.
-pub(crate) struct Live/*=>LiveStreams*/ {
-    places/*=>permits*/: Arc<Semaphore>,
+pub(crate) struct LiveStreams {
+    permits: Arc<Semaphore>,
     open: Gauge,
     refused: Counter,
 }
 
-impl Default for Live {
-    fn default() -> Live {
-        Live { places: Arc::new(Semaphore::new(STREAMS_MAX)), open: Gauge::default(), refused: Counter::default() }
+impl Default for LiveStreams {
+    fn default() -> LiveStreams {
+        LiveStreams {
+            permits: Arc::new(Semaphore::new(STREAMS_MAX)),
+            open: Gauge::default(),
+            refused: Counter::default(),
+        }
     }
 }
 
@@ -54,11 +58,11 @@ impl Drop for StreamPermit {
 }
 
 /// Whether a request accepts server-sent events, that is, subscribes to a page's live updates.
-pub(crate) fn is_asked/*=>is_requested*/(headers: &HeaderMap) -> bool {
+pub(crate) fn is_requested(headers: &HeaderMap) -> bool {
     headers.get(ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(KIND.as_bytes()))
 }
 
-impl Live {
+impl LiveStreams {
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register(
             "weft_console_live_pages",
@@ -74,11 +78,11 @@ impl Live {
 
     /// Streams a page's content whenever it changes, until the client disconnects or `closing` is cancelled.
     pub(crate) fn serve(&self, console: Console, query: Query, closing: CancellationToken) -> Response<Body> {
-        let Ok(permit) = self.places.clone().try_acquire_owned() else {
+        let Ok(permit) = self.permits.clone().try_acquire_owned() else {
             self.refused.inc();
             let message =
                 format!("The limit of {STREAMS_MAX} live pages is reached. Reload this page to see current data");
-            return Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message).into_page().response(&console, &query);
+            return PageError::new(StatusCode::SERVICE_UNAVAILABLE, message).into_page().response(&console, &query);
         };
         self.open.inc();
         let slot = StreamPermit { open: self.open.clone(), _permit: permit };
@@ -102,7 +106,7 @@ fn changes(
             tokio::select! {
                 biased;
                 () = closing.cancelled() => return None,
-                () = tokio::time::sleep(EVERY) => {}
+                () = tokio::time::sleep(REFRESH_INTERVAL) => {}
             }
             let content = console.page(&query).await.content().into_string();
             // If nothing changed, send a comment as a keep-alive. The write detects a client that has disconnected.

@@ -2,7 +2,7 @@
 
 /// One sample of a metric, with its labels.
 #[derive(Debug, PartialEq)]
-pub struct Measure/*=>MetricSample*/<'a> {
+pub struct MetricSample<'a> {
     /// The metric's name, including a suffix such as `_total`.
     pub name: &'a str,
     labels: &'a str,
@@ -10,7 +10,7 @@ pub struct Measure/*=>MetricSample*/<'a> {
     pub value: f64,
 }
 
-impl<'a> Measure<'a> {
+impl<'a> MetricSample<'a> {
     /// Returns a label's value, or an empty string. Escapes are not handled, because Weft's label values are only names
     /// and codes.
     pub fn label(&self, name: &str) -> &'a str {
@@ -20,11 +20,11 @@ impl<'a> Measure<'a> {
 }
 
 /// Parses the samples of a page in the OpenMetrics format.
-pub fn read(page: &str) -> impl Iterator<Item = Measure<'_>> {
+pub fn read(page: &str) -> impl Iterator<Item = MetricSample<'_>> {
     page.lines().filter(|line| !line.starts_with('#')).filter_map(|line| {
         let (series, value) = line.rsplit_once(' ')?;
         let (name, labels) = series.split_once('{').unwrap_or((series, ""));
-        Some(Measure { name, labels: labels.trim_end_matches('}'), value: value.parse().ok()? })
+        Some(MetricSample { name, labels: labels.trim_end_matches('}'), value: value.parse().ok()? })
     })
 }
 

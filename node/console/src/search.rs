@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use weft_proto::v1::{Error, Event};
 
 use crate::table::ROWS_MAX;
-use crate::{Backend, Stored};
+use crate::{Backend, StoredEvent};
 
 /// A search stops after the round in which it reaches one of these limits.
 const EVENTS_MAX: u64 = 100_000;
@@ -28,7 +28,7 @@ pub type EventPredicate<'a> = &'a (dyn Fn(&Event) -> bool + Sync);
 
 /// A request to read one chunk of a partition.
 #[derive(Clone)]
-pub struct Scan/*=>ScanRequest*/<'a> {
+pub struct ScanRequest<'a> {
     pub namespace: &'a str,
     pub topic: &'a str,
     pub partition: u32,
@@ -38,9 +38,9 @@ pub struct Scan/*=>ScanRequest*/<'a> {
 
 /// The result of a [`ScanRequest`].
 #[derive(Debug, Default)]
-pub struct Scanned/*=>ScanResult*/ {
+pub struct ScanResult {
     /// The matching events, by offset.
-    pub matches: Vec<Stored>,
+    pub matches: Vec<StoredEvent>,
     /// Bytes that were read.
     pub bytes: usize,
     /// When the chunk's first event was stored, as Unix time in milliseconds.
@@ -78,7 +78,7 @@ impl PartitionSearch {
     }
 
     /// Moves past the chunk that was read, or shrinks it if it was too large.
-    fn advance(&mut self, scanned: &Scanned, since_ms: i64) {
+    fn advance(&mut self, scanned: &ScanResult, since_ms: i64) {
         if !scanned.is_complete {
             self.chunk = (self.chunk / 8).max(1);
             return;
@@ -110,7 +110,7 @@ impl Search<'_> {
     ///
     /// # Errors
     /// Fails if the topic may not be read, or a partition's owner does not respond.
-    pub(crate) async fn run(&mut self, backend: &dyn Backend) -> Result<Vec<Stored>, Error> {
+    pub(crate) async fn run(&mut self, backend: &dyn Backend) -> Result<Vec<StoredEvent>, Error> {
         let deadline = Instant::now() + DURATION_MAX;
         let mut matches = Vec::new();
         let mut bytes = 0;
@@ -144,7 +144,7 @@ impl Search<'_> {
     }
 
     /// Returns the indexes of the partitions that have gone back the least far in time, if they can improve `matches`.
-    fn next_partitions(&self, matches: &[Stored]) -> Vec<usize> {
+    fn next_partitions(&self, matches: &[StoredEvent]) -> Vec<usize> {
         let page_ends_ms = matches.get(ROWS_MAX - 1).map_or(i64::MIN, |stored| stored.stored_ms);
         let is_open = |it: &PartitionSearch| {
             let has_left_page = matches.len() == ROWS_MAX && it.reached_ms <= page_ends_ms;
@@ -157,13 +157,13 @@ impl Search<'_> {
         next
     }
 
-    fn scan(&self, partition: &PartitionSearch) -> Scan<'_> {
+    fn scan(&self, partition: &PartitionSearch) -> ScanRequest<'_> {
         let Search { namespace, topic, predicate, .. } = *self;
-        Scan { namespace, topic, predicate, partition: partition.partition, offsets: partition.next_chunk() }
+        ScanRequest { namespace, topic, predicate, partition: partition.partition, offsets: partition.next_chunk() }
     }
 
     /// Keeps the newest matches, and returns the offsets of the others to their partitions for the next page.
-    fn keep_one_page(&mut self, matches: &mut Vec<Stored>) {
+    fn keep_one_page(&mut self, matches: &mut Vec<StoredEvent>) {
         matches.sort_by_key(|stored| Reverse((stored.stored_ms, stored.offset)));
         for stored in matches.split_off(matches.len().min(ROWS_MAX)) {
             for partition in self.partitions.iter_mut().filter(|it| it.partition == stored.partition) {

@@ -11,7 +11,7 @@ use weft_proto::v1::{Error, ErrorCode};
 use crate::form::Form;
 use crate::pages::Page;
 use crate::query::Query;
-use crate::{Body, Console, ROOT, Refusal, Visitor};
+use crate::{Body, Console, PageError, ROOT, Viewer};
 
 /// The cookie that holds the token. Cookies are not scoped by port, so other ports of this host also receive it for
 /// paths below `/console`.
@@ -21,17 +21,17 @@ const IN: &str = "sign-in";
 const OUT: &str = "sign-out";
 
 /// The action of a sign-in or sign-out request.
-pub(crate) enum Asked/*=>SessionAction*/ {
-    In/*=>SignIn*/,
-    Out/*=>SignOut*/,
+pub(crate) enum SessionAction {
+    SignIn,
+    SignOut,
 }
 
-impl Asked {
+impl SessionAction {
     /// Returns `None` if the request is for another page.
-    pub(crate) fn at(query: &Query) -> Option<Asked> {
+    pub(crate) fn at(query: &Query) -> Option<SessionAction> {
         match query.segments().as_slice() {
-            [IN] => Some(Asked::In),
-            [OUT] => Some(Asked::Out),
+            [IN] => Some(SessionAction::SignIn),
+            [OUT] => Some(SessionAction::SignOut),
             _ => None,
         }
     }
@@ -46,19 +46,19 @@ pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
 
 /// Returns the page for a viewer who was denied access: the sign-in form if another token could help, or else an error
 /// page.
-pub(crate) fn refused/*=>access_denied*/(refusal: Error, query: &Query, visitor: &Visitor) -> Page {
+pub(crate) fn access_denied(refusal: Error, query: &Query, visitor: &Viewer) -> Page {
     match (refusal.code(), visitor) {
         // The viewer has not presented a token yet, so there is no error to show.
-        (ErrorCode::Unauthenticated, Visitor::Unknown) => page(query, ""),
+        (ErrorCode::Unauthenticated, Viewer::Anonymous) => page(query, ""),
         (ErrorCode::Unauthenticated | ErrorCode::PermissionDenied, _) => page(query, &refusal.message),
-        _ => Refusal::from(refusal).into_page(),
+        _ => PageError::from(refusal).into_page(),
     }
 }
 
 /// Returns the sign-in page. `why` is the reason why the last token was rejected, or empty.
 pub(crate) fn page(query: &Query, why: &str) -> Page {
     // After signing in, the viewer continues to the page that they requested.
-    form_page(&if Asked::at(query).is_some() { ROOT.to_owned() } else { query.with(&[]) }, why)
+    form_page(&if SessionAction::at(query).is_some() { ROOT.to_owned() } else { query.with(&[]) }, why)
 }
 
 fn form_page(next: &str, why: &str) -> Page {
@@ -77,12 +77,12 @@ fn form_page(next: &str, why: &str) -> Page {
 }
 
 /// Renders the account area of the page frame: a sign-in link, or the viewer's name and a sign-out button.
-pub(crate) fn sign/*=>account_controls*/(visitor: &Visitor) -> Markup {
+pub(crate) fn account_controls(visitor: &Viewer) -> Markup {
     html! {
         @match visitor {
-            Visitor::Anybody => {},
-            Visitor::Unknown => { a.person href=(format!("{ROOT}/{IN}")) { "Sign in" } },
-            Visitor::Known(name) => {
+            Viewer::Unrestricted => {},
+            Viewer::Anonymous => { a.person href=(format!("{ROOT}/{IN}")) { "Sign in" } },
+            Viewer::SignedIn(name) => {
                 form.person method="post" action=(format!("{ROOT}/{OUT}")) {
                     span { (name) }
                     button.second { "Sign out" }
@@ -96,14 +96,14 @@ pub(crate) fn sign/*=>account_controls*/(visitor: &Visitor) -> Markup {
 ///
 /// # Errors
 /// Fails if access control is not enforced.
-pub(crate) fn enter/*=>handle_sign_in*/(
+pub(crate) fn handle_sign_in(
     console: &Console,
     headers: &HeaderMap,
     from: SocketAddr,
     form: &Form,
-) -> Result<Response<Body>, Refusal> {
-    if console.backend().visitor() == Visitor::Anybody {
-        return Err(Refusal::new(
+) -> Result<Response<Body>, PageError> {
+    if console.backend().viewer() == Viewer::Unrestricted {
+        return Err(PageError::new(
             StatusCode::CONFLICT,
             "Sign-in is disabled because access control is not enforced (access.mode)",
         ));
@@ -111,20 +111,20 @@ pub(crate) fn enter/*=>handle_sign_in*/(
     let token = form.get("token").trim();
     let next = next(form.get("next"));
     let rejected = |why: &str| form_page(&next, why).response(console, &Query::default());
-    let entered = console.backend().enter(token, from).and_then(|entered| entered.admits());
+    let entered = console.backend().authenticate(token, from).and_then(|entered| entered.authorize());
     // `cookie` rejects characters that could end the cookie's value. Valid tokens never contain them.
     let cookie = cookie(token, "", headers);
     match (entered, cookie) {
-        (Ok(()), Some(cookie)) => Ok(go_on(&next, cookie)),
+        (Ok(()), Some(cookie)) => Ok(redirect_with_cookie(&next, cookie)),
         (Ok(()), None) => Ok(rejected("this is not a valid token")),
         (Err(refusal), _) => Ok(rejected(&refusal.message)),
     }
 }
 
 /// Deletes the cookie. The token itself stays valid until it is revoked.
-pub(crate) fn leave/*=>handle_sign_out*/(headers: &HeaderMap) -> Response<Body> {
+pub(crate) fn handle_sign_out(headers: &HeaderMap) -> Response<Body> {
     let cookie = cookie("", "; Max-Age=0", headers).expect("an empty token is a valid cookie");
-    go_on(ROOT, cookie)
+    redirect_with_cookie(ROOT, cookie)
 }
 
 /// Builds the `Set-Cookie` value. Scripts cannot read the cookie, other sites cannot send it, and it is `Secure` if the
@@ -148,7 +148,7 @@ fn next(wanted: &str) -> String {
     target.map_or_else(|| ROOT.to_owned(), |target| target.to_string())
 }
 
-fn go_on/*=>redirect_with_cookie*/(to: &str, cookie: HeaderValue) -> Response<Body> {
+fn redirect_with_cookie(to: &str, cookie: HeaderValue) -> Response<Body> {
     let mut response = Response::new(Full::default().boxed_unsync());
     *response.status_mut() = StatusCode::SEE_OTHER;
     let to = HeaderValue::try_from(to).expect("paths of the console are ASCII");

@@ -100,7 +100,7 @@ impl<'a, T> Table<'a, T> {
     }
 
     fn sort(&self, query: &Query, rows: &mut [T]) {
-        let (name, is_descending) = asked(query);
+        let (name, is_descending) = requested_sort(query);
         let column = self.columns.iter().find(|column| column.title == name);
         let Some(key) = column.and_then(|column| column.key.as_ref()) else { return };
         rows.sort_by(|a, b| {
@@ -144,7 +144,7 @@ impl<'a, T> Table<'a, T> {
     }
 
     fn head(&self, query: &Query, column: &Column<'_, T>) -> Markup {
-        let (name, is_descending) = asked(query);
+        let (name, is_descending) = requested_sort(query);
         let is_sorted = column.key.is_some() && name == column.title;
         let order = if is_descending { "descending" } else { "ascending" };
         // Numbers are sorted in descending order first.
@@ -166,7 +166,7 @@ fn text_length(markup: &Markup) -> usize {
 }
 
 /// Returns the title of the sort column, and whether the order is descending.
-fn asked/*=>requested_sort*/(query: &Query) -> (&str, bool) {
+fn requested_sort(query: &Query) -> (&str, bool) {
     let by = query.get("sort");
     by.strip_prefix('-').map_or((by, false), |name| (name, true))
 }

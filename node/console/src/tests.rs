@@ -9,7 +9,7 @@ use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt, Full};
 
 use super::*;
-use fake::{Fake, HOSTILE, TOKEN};
+use fake::{FakeBackend, HOSTILE, TOKEN};
 
 /// The paths of all pages, each with text that it must contain if the cluster has data.
 const PAGES: [(&str, &str); 38] = [
@@ -56,40 +56,40 @@ const PAGES: [(&str, &str); 38] = [
 /// The browser's address.
 const FROM: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 5_000);
 
-struct Got/*=>TestResponse*/ {
+struct TestResponse {
     status: StatusCode,
     headers: HeaderMap,
     body: String,
 }
 
-async fn send(fake: &Arc<Fake>, request: http::request::Builder, form: &str) -> Got {
+async fn send(fake: &Arc<FakeBackend>, request: http::request::Builder, form: &str) -> TestResponse {
     let console = Console::new(fake.clone(), Vec::new());
     if !fake.is_empty {
         fake::incident::record(&console);
     }
     let request = request.header("host", "127.0.0.1:7403").body(Full::new(Bytes::from(form.to_owned()))).unwrap();
-    let (parts, body) = console.answer(request, FROM, CancellationToken::new()).await.into_parts();
+    let (parts, body) = console.respond(request, FROM, CancellationToken::new()).await.into_parts();
     let body = String::from_utf8(body.collect().await.unwrap().to_bytes().to_vec()).unwrap();
-    Got { status: parts.status, headers: parts.headers, body }
+    TestResponse { status: parts.status, headers: parts.headers, body }
 }
 
-async fn get(fake: &Arc<Fake>, path: &str) -> Got {
+async fn get(fake: &Arc<FakeBackend>, path: &str) -> TestResponse {
     send(fake, Request::get(format!("/console{path}")), "").await
 }
 
-async fn post(fake: &Arc<Fake>, path: &str, form: &str) -> Got {
+async fn post(fake: &Arc<FakeBackend>, path: &str, form: &str) -> TestResponse {
     let request = Request::post(format!("/console{path}"));
     send(fake, request.header("origin", "http://127.0.0.1:7403").header("sec-fetch-site", "same-origin"), form).await
 }
 
-fn used/*=>fake_cluster*/(is_empty: bool) -> Arc<Fake> {
-    Arc::new(Fake::new(is_empty))
+fn fake_cluster(is_empty: bool) -> Arc<FakeBackend> {
+    Arc::new(FakeBackend::new(is_empty))
 }
 
 #[tokio::test]
 async fn every_page_renders_its_data_with_security_headers() {
     for (path, word) in PAGES {
-        let got = get(&used(false), path).await;
+        let got = get(&fake_cluster(false), path).await;
         assert_eq!(got.status, StatusCode::OK, "{path}: {}", got.body);
         assert!(got.body.contains(word), "{path} has no {word:?}: {}", got.body);
         assert_eq!(got.body.matches("<h1>").count(), 1, "{path}");
@@ -121,7 +121,7 @@ async fn empty_pages_suggest_next_command() {
         ("/topics/orders/events", "No events at or after"),
         ("", "healthy"),
     ] {
-        let got = get(&used(true), path).await;
+        let got = get(&fake_cluster(true), path).await;
         assert_eq!(got.status, StatusCode::OK, "{path}");
         assert!(got.body.contains(command), "{path} has no {command:?}: {}", got.body);
     }
@@ -129,7 +129,7 @@ async fn empty_pages_suggest_next_command() {
 
 #[tokio::test]
 async fn unreadable_topic_is_not_shown_as_empty() {
-    let got = get(&used(false), "/topics/payments").await;
+    let got = get(&fake_cluster(false), "/topics/payments").await;
     assert_eq!(got.status, StatusCode::OK);
     assert!(got.body.contains("There is no role that allows it."), "{}", got.body);
     assert!(!got.body.contains("This topic is empty"), "{}", got.body);
@@ -137,7 +137,7 @@ async fn unreadable_topic_is_not_shown_as_empty() {
 
 #[tokio::test(start_paused = true)]
 async fn the_map_reads_events_once_in_a_minute() {
-    let fake = used(false);
+    let fake = fake_cluster(false);
     let console = Console::new(fake.clone(), Vec::new());
     let query = Query::new(&http::Uri::from_static("/console/map"));
     for (after_s, reads) in [(0, true), (59, false), (2, true)] {
@@ -150,7 +150,7 @@ async fn the_map_reads_events_once_in_a_minute() {
 #[tokio::test]
 async fn escapes_event_content() {
     for path in ["/topics/orders/events/1/1200", "/topics/orders", "/groups/orders/billing", "/map"] {
-        let got = get(&used(false), path).await;
+        let got = get(&fake_cluster(false), path).await;
         assert!(!got.body.contains(HOSTILE), "{path}");
         assert!(got.body.contains("&lt;script&gt;alert('x')&lt;/script&gt;"), "{path}: {}", got.body);
     }
@@ -168,7 +168,7 @@ async fn missing_objects_and_invalid_parameters_get_error_pages() {
         ("/topics/orders/events/1/x", "has no event 1/x"),
         ("/nothing", "This page does not exist"),
     ] {
-        let got = get(&used(false), path).await;
+        let got = get(&fake_cluster(false), path).await;
         assert_eq!(got.status, StatusCode::NOT_FOUND, "{path}");
         assert!(got.body.contains(expected) && got.body.contains("<h1>Not Found</h1>"), "{path}: {}", got.body);
     }
@@ -179,7 +179,7 @@ async fn missing_objects_and_invalid_parameters_get_error_pages() {
         "topics/orders/events?format=yaml",
         "flow?within=soon",
     ] {
-        let got = get(&used(false), &format!("/{wrong}")).await;
+        let got = get(&fake_cluster(false), &format!("/{wrong}")).await;
         assert_eq!(got.status, StatusCode::BAD_REQUEST, "{wrong}: {}", got.body);
     }
 }
@@ -198,7 +198,7 @@ async fn forms_apply_change_and_redirect() {
         ("/schedules/wake/pause", "paused=true", "schedule wake paused=true", "/schedules/wake"),
         ("/schedules/wake/fire", "", "fire wake", "/topics/orders/events/1/1217"),
     ] {
-        let fake = used(false);
+        let fake = fake_cluster(false);
         let got = post(&fake, path, form).await;
         assert_eq!(got.status, StatusCode::SEE_OTHER, "{path}: {}", got.body);
         assert_eq!(got.headers[header::LOCATION], format!("/console{next}"), "{path}");
@@ -208,13 +208,13 @@ async fn forms_apply_change_and_redirect() {
 
 #[tokio::test]
 async fn parked_events_are_retried_or_dropped() {
-    let listed = get(&used(false), "/groups/orders/billing").await.body;
+    let listed = get(&fake_cluster(false), "/groups/orders/billing").await.body;
     assert!(listed.contains("value=\"3/1001/0/1\"") && listed.contains("value=\"3/1002/0/2\""), "{listed}");
     for (action, changes) in [
         ("retry", &["retry_parked orders billing 0/1 0/2"][..]),
         ("drop", &["skip orders.billing.parked billing 0/1 0/2"][..]),
     ] {
-        let fake = used(false);
+        let fake = fake_cluster(false);
         let form = format!("event=3/1001/0/1&event=3%2F1002%2F0%2F2&do={action}");
         let got = post(&fake, "/groups/orders/billing/parked", &form).await;
         let next = format!("/console/groups/orders/billing?settled=2&as={action}");
@@ -222,7 +222,7 @@ async fn parked_events_are_retried_or_dropped() {
         assert_eq!(*fake.changes.lock(), changes, "{action}");
     }
     for wrong in ["do=retry", "event=1/2&do=drop"] {
-        let fake = used(false);
+        let fake = fake_cluster(false);
         assert_eq!(
             post(&fake, "/groups/orders/billing/parked", wrong).await.status,
             StatusCode::BAD_REQUEST,
@@ -234,7 +234,7 @@ async fn parked_events_are_retried_or_dropped() {
 
 #[tokio::test]
 async fn call_form_invokes_method_and_shows_outcome() {
-    let fake = used(false);
+    let fake = fake_cluster(false);
     let get = "/services/shop.Cart/call/shop.Cart/Get?namespace=eu";
     let got = post(&fake, get, "timeout=5&message=%7B%22id%22%3A%0D%0A%22c7%22%7D").await;
     assert_eq!(got.status, StatusCode::OK, "{}", got.body);
@@ -257,14 +257,14 @@ async fn call_form_invokes_method_and_shows_outcome() {
 
 #[tokio::test]
 async fn suggests_cli_call_for_service_without_reflection() {
-    let fake = used(false);
+    let fake = fake_cluster(false);
     let got = get(&fake, "/services/shop.Audit").await.body;
     assert!(got.contains("there is no gRPC reflection") && got.contains("--proto"), "{got}");
 }
 
 #[tokio::test]
 async fn rejects_cross_site_posts() {
-    let fake = used(false);
+    let fake = fake_cluster(false);
     for path in ["/console/topics/orders/publish", "/console/services/shop.Cart/call/shop.Cart/Get"] {
         let request = || Request::post(path);
         for request in [
@@ -281,8 +281,8 @@ async fn rejects_cross_site_posts() {
 
 #[tokio::test]
 async fn sign_in_grants_permissions_of_token() {
-    let mut fake = Fake::new(false);
-    fake.visitor = Visitor::Unknown;
+    let mut fake = FakeBackend::new(false);
+    fake.visitor = Visitor::Anonymous;
     let fake = Arc::new(fake);
     let shut = get(&fake, "/topics?namespace=eu").await;
     assert_eq!(shut.status, StatusCode::UNAUTHORIZED);
@@ -331,7 +331,7 @@ async fn sign_in_grants_permissions_of_token() {
 
 #[tokio::test]
 async fn rejects_form_over_limit() {
-    let fake = used(false);
+    let fake = fake_cluster(false);
     let got = post(&fake, "/topics/orders/publish", &format!("data={}", "x".repeat(300 << 10))).await;
     assert_eq!(got.status, StatusCode::PAYLOAD_TOO_LARGE);
     assert!(fake.changes.lock().is_empty());
@@ -339,10 +339,10 @@ async fn rejects_form_over_limit() {
 
 #[tokio::test(start_paused = true)]
 async fn live_page_streams_changes_up_to_stream_limit() {
-    let console = Console::new(used(false), Vec::new());
+    let console = Console::new(fake_cluster(false), Vec::new());
     let follow = |closing: &CancellationToken| {
         let request = Request::get("/console/topics").header("accept", "text/event-stream");
-        console.answer(request.body(Full::<Bytes>::default()).unwrap(), FROM, closing.clone())
+        console.respond(request.body(Full::<Bytes>::default()).unwrap(), FROM, closing.clone())
     };
     let closing = CancellationToken::new();
     let mut body = follow(&closing).await.into_body();
@@ -367,10 +367,10 @@ async fn live_page_streams_changes_up_to_stream_limit() {
 
 #[tokio::test]
 async fn live_updates_require_authorization() {
-    let mut fake = Fake::new(false);
-    fake.visitor = Visitor::Unknown;
+    let mut fake = FakeBackend::new(false);
+    fake.visitor = Visitor::Anonymous;
     let request = Request::get("/console/topics").header("accept", "text/event-stream").header("host", "127.0.0.1");
     let request = request.body(Full::<Bytes>::default()).unwrap();
-    let response = Console::new(Arc::new(fake), Vec::new()).answer(request, FROM, CancellationToken::new()).await;
+    let response = Console::new(Arc::new(fake), Vec::new()).respond(request, FROM, CancellationToken::new()).await;
     assert_eq!(response.status(), StatusCode::UNAUTHORIZED);
 }

@@ -19,7 +19,7 @@ use crate::metadata::MetadataStore;
 /// Maximum number of events in one publish.
 const EVENTS_MAX: usize = 100;
 /// Delay before a failed publish is retried.
-const AGAIN_AFTER/*=>RETRY_AFTER*/: Duration = Duration::from_secs(1);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Publishes audit records as events.
 pub struct AuditPublisher {
@@ -67,21 +67,21 @@ impl AuditPublisher {
             while !events.is_empty() {
                 match self.publish(&mut events).await {
                     Ok(()) => {}
-                    Err(failure) if is_final(&failure) => self.lose(std::mem::take(&mut events).len(), &failure),
+                    Err(failure) if is_final(&failure) => self.drop_events(std::mem::take(&mut events).len(), &failure),
                     Err(failure) => {
                         tracing::warn!(
                             why = failure.message,
                             topic = self.topic,
                             "cannot publish audit events; retrying"
                         );
-                        sleep(AGAIN_AFTER).await;
+                        sleep(RETRY_AFTER).await;
                     }
                 }
             }
         }
     }
 
-    fn lose/*=>drop_events*/(&self, events: usize, failure: &Error) {
+    fn drop_events(&self, events: usize, failure: &Error) {
         self.refused.inc_by(events as u64);
         tracing::warn!(
             why = failure.message,
@@ -118,7 +118,7 @@ impl AuditPublisher {
         for (event, answer) in std::mem::take(events).into_iter().zip(response.results) {
             match answer.result {
                 // A user-created audit topic may have a schema or a low size limit. Events that it rejects are dropped.
-                Some(publish_result::Result::Error(error)) if is_final(&error) => self.lose(1, &error),
+                Some(publish_result::Result::Error(error)) if is_final(&error) => self.drop_events(1, &error),
                 Some(publish_result::Result::Error(error)) => {
                     failed.push(event);
                     last = Some(error);
@@ -206,7 +206,9 @@ mod tests {
             records.try_send(record).expect("the channel holds two records");
         }
         drop(records);
-        tokio::time::timeout(Duration::from_secs(20), publisher.run(receiver)).await.expect("the publisher does not retry forever");
+        tokio::time::timeout(Duration::from_secs(20), publisher.run(receiver))
+            .await
+            .expect("the publisher does not retry forever");
         (published.get(), refused.get())
     }
 

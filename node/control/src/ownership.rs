@@ -123,7 +123,7 @@ impl OwnershipDriver {
         let view = self.registry.view().borrow().clone();
         let tables = view.registry.slot_tables();
         for table in tables.filter(|table| table.slots.iter().any(|record| record.home == view.me.0)) {
-            self.decisions.of_service(&table.namespace, &table.service, text);
+            self.decisions.record_for_service(&table.namespace, &table.service, text);
         }
     }
 
@@ -200,7 +200,7 @@ impl OwnershipDriver {
         };
         for note in notes {
             tracing::info!(namespace, service, "this node {note}");
-            self.decisions.of_service(&namespace, &service, note);
+            self.decisions.record_for_service(&namespace, &service, note);
         }
         let mut views = self.registry.view();
         let applied = views.wait_for(|view| view.registry.applied().is_some_and(|at| at.index >= index));
@@ -208,7 +208,7 @@ impl OwnershipDriver {
     }
 
     async fn propose(&self, command: Command) -> Result<u64, weft_proto::v1::Error> {
-        let caller = self.registry.own();
+        let caller = self.registry.node_caller();
         Ok(self.registry.propose(&caller, registry::command(command), CHANGE_TIMEOUT).await?.index)
     }
 }

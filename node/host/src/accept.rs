@@ -68,13 +68,13 @@ pub struct ConnectionLimits {
 pub struct Acceptor {
     name: &'static str,
     listener: Box<dyn Listener>,
-    places/*=>permits*/: Arc<Permits>,
+    permits: Arc<Permits>,
     stop: CancellationToken,
 }
 
 /// The connection slots of a listener.
 struct Permits {
-    room/*=>limits*/: ConnectionLimits,
+    limits: ConnectionLimits,
     metrics: AcceptMetrics,
     taken: Mutex<Occupancy>,
     /// Notified when a slot may have become free.
@@ -85,7 +85,7 @@ struct Permits {
 struct Occupancy {
     connections: u32,
     /// The number of permits issued so far.
-    given/*=>issued*/: u64,
+    issued: u64,
     /// Unfinished handshakes by permit number, so the first is the oldest.
     handshakes: BTreeMap<u64, Handshake>,
 }
@@ -98,7 +98,7 @@ struct Handshake {
 
 /// A connection slot, held while the connection is open. It counts as an unfinished handshake at first.
 pub struct ConnectionPermit {
-    places/*=>permits*/: Arc<Permits>,
+    permits: Arc<Permits>,
     number: u64,
     displaced: CancellationToken,
 }
@@ -111,24 +111,24 @@ impl ConnectionPermit {
             made = timeout(within, handshake) => made.ok(),
             () = self.displaced.cancelled() => None,
         };
-        made.inspect(|_| self.settle())
+        made.inspect(|_| self.complete_handshake())
     }
 
     /// Marks the handshake as complete or unnecessary, so that no newer connection can take the slot.
-    pub fn settle/*=>complete_handshake*/(&self) {
-        if self.places.taken.lock().handshakes.remove(&self.number).is_some() {
-            self.places.metrics.handshakes.dec();
-            self.places.freed.notify_one();
+    pub fn complete_handshake(&self) {
+        if self.permits.taken.lock().handshakes.remove(&self.number).is_some() {
+            self.permits.metrics.handshakes.dec();
+            self.permits.freed.notify_one();
         }
     }
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.settle();
-        self.places.taken.lock().connections -= 1;
-        self.places.metrics.open.dec();
-        self.places.freed.notify_one();
+        self.complete_handshake();
+        self.permits.taken.lock().connections -= 1;
+        self.permits.metrics.open.dec();
+        self.permits.freed.notify_one();
     }
 }
 
@@ -149,17 +149,17 @@ impl Permits {
     /// Takes a free slot. If there is none, displaces the oldest handshake, or returns the time at which it may be
     /// displaced.
     fn take(self: &Arc<Permits>, now: Instant) -> Result<ConnectionPermit, Option<Instant>> {
-        let ConnectionLimits { connections_max, handshakes_max } = self.room;
+        let ConnectionLimits { connections_max, handshakes_max } = self.limits;
         let mut taken = self.taken.lock();
         if taken.connections < connections_max && taken.handshakes.len() < handshakes_max as usize {
             taken.connections += 1;
-            taken.given += 1;
-            let number = taken.given;
+            taken.issued += 1;
+            let number = taken.issued;
             let displaced = CancellationToken::new();
             taken.handshakes.insert(number, Handshake { since: now, displaced: displaced.clone() });
             self.metrics.open.inc();
             self.metrics.handshakes.inc();
-            return Ok(ConnectionPermit { places: self.clone(), number, displaced });
+            return Ok(ConnectionPermit { permits: self.clone(), number, displaced });
         }
         let Some((_, Handshake { since, displaced })) = taken.handshakes.first_key_value() else { return Err(None) };
         let until = *since + HANDSHAKE_TIME_MIN;
@@ -183,8 +183,8 @@ impl Acceptor {
         metrics: AcceptMetrics,
         stop: CancellationToken,
     ) -> Acceptor {
-        let permits = Permits { room: limits, metrics, taken: Mutex::default(), freed: Notify::new() };
-        Acceptor { name, listener, places: Arc::new(permits), stop }
+        let permits = Permits { limits, metrics, taken: Mutex::default(), freed: Notify::new() };
+        Acceptor { name, listener, permits: Arc::new(permits), stop }
     }
 
     /// Runs `serve` for each connection in a task called `task_name`, until the node stops.
@@ -223,11 +223,11 @@ impl Acceptor {
         loop {
             match self.listener.accept().await {
                 Ok(connection) => {
-                    self.places.metrics.accepted.inc();
-                    return (connection, self.places.next().await);
+                    self.permits.metrics.accepted.inc();
+                    return (connection, self.permits.next().await);
                 }
                 Err(error) => {
-                    self.places.metrics.refused.inc();
+                    self.permits.metrics.refused.inc();
                     if refused == 0 {
                         tracing::warn!(door = self.name, %error, "cannot accept a connection; retrying");
                     }
@@ -280,13 +280,13 @@ mod tests {
         let (_, first) = acceptor.next().await.expect("one after the refusal");
         let (_, second) = acceptor.next().await.expect("another");
         assert_eq!((metrics.refused.get(), metrics.accepted.get(), metrics.open.get()), (1, 2, 2));
-        [&first, &second].into_iter().for_each(ConnectionPermit::settle);
+        [&first, &second].into_iter().for_each(ConnectionPermit::complete_handshake);
         {
             let mut third = std::pin::pin!(acceptor.next());
             assert!(third.as_mut().now_or_never().is_none(), "the acceptor is full");
             drop(first);
             let (_, third) = third.now_or_never().expect("a slot is free").expect("not stopped");
-            third.settle();
+            third.complete_handshake();
             assert_eq!((metrics.open.get(), metrics.handshakes.get(), metrics.displaced.get()), (2, 0, 0));
         }
         // A waiting acceptor stops too.
@@ -345,7 +345,7 @@ mod tests {
             let stop = CancellationToken::new();
             let mut acceptor = Acceptor::new("test", Box::new(script), limits, metrics.clone(), stop);
             let (_, served) = acceptor.next().await.expect("a slot is free");
-            served.settle();
+            served.complete_handshake();
             let (_, oldest) = acceptor.next().await.expect("a slot is free");
             let (_, other) = acceptor.next().await.expect("a slot is free");
             let idle = async move { oldest.handshake(LONG, std::future::pending::<()>()).await };

@@ -9,16 +9,16 @@ thread_local! {
 }
 
 /// Marks the thread as in blocking work until it is dropped, including by a panic.
-struct Inside/*=>BlockingGuard*/;
+struct BlockingGuard;
 
-impl Inside {
-    fn enter() -> Inside {
+impl BlockingGuard {
+    fn enter() -> BlockingGuard {
         DEPTH.set(DEPTH.get() + 1);
-        Inside
+        BlockingGuard
     }
 }
 
-impl Drop for Inside {
+impl Drop for BlockingGuard {
     fn drop(&mut self) {
         DEPTH.set(DEPTH.get() - 1);
     }
@@ -26,7 +26,7 @@ impl Drop for Inside {
 
 /// Runs `work` as blocking work. Called by `Host::run_blocking`, and by tests that run no node.
 pub fn may_block<T>(work: impl FnOnce() -> T) -> T {
-    let _inside = Inside::enter();
+    let _inside = BlockingGuard::enter();
     work()
 }
 
@@ -35,7 +35,7 @@ pub fn may_block<T>(work: impl FnOnce() -> T) -> T {
 ///
 /// # Panics
 /// Panics, naming `call`, if this thread is not in blocking work.
-pub fn refuse_outside/*=>assert_may_block*/(call: &str) {
+pub fn assert_may_block(call: &str) {
     assert!(DEPTH.get() > 0, "{call} outside of blocking work: wrap it in `Host::run_blocking`");
 }
 
@@ -45,10 +45,10 @@ mod tests {
 
     #[test]
     fn a_thread_may_block_in_blocking_work_only() {
-        let refused = || std::panic::catch_unwind(|| refuse_outside("read")).is_err();
+        let refused = || std::panic::catch_unwind(|| assert_may_block("read")).is_err();
         assert!(refused());
         may_block(|| {
-            may_block(|| refuse_outside("read"));
+            may_block(|| assert_may_block("read"));
             assert!(!refused());
         });
         assert!(std::panic::catch_unwind(|| may_block(|| panic!("work fails"))).is_err());

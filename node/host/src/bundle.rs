@@ -26,7 +26,7 @@ impl Bundle {
     }
 
     /// Runs `main` and the futures that it adds. Those still running when `main` ends continue in a task of `tasks`.
-    pub async fn beside/*=>run*/<T>(&self, mut main: Pin<&mut impl Future<Output = T>>, tasks: &Tasks) -> T {
+    pub async fn run<T>(&self, mut main: Pin<&mut impl Future<Output = T>>, tasks: &Tasks) -> T {
         let mut all = Subtask::default();
         let mut of_main = Subtask::default();
         let mut running = Unordered::default();
@@ -72,7 +72,7 @@ mod tests {
             answered.await
         });
         let task = Arc::new(Task::default());
-        let mut all = pin!(bundle.beside(main, &tasks));
+        let mut all = pin!(bundle.run(main, &tasks));
         assert_eq!((task.poll(|cx| all.as_mut().poll(cx)), task.woken()), (Poll::Pending, 0));
         from_outside.send(7).expect("it waits");
         assert_eq!(task.woken(), 1);
@@ -87,7 +87,7 @@ mod tests {
         let (go, gone) = oneshot::channel();
         let (end, ended) = oneshot::channel();
         let main = pin!(async { bundle.spawn(async move { end.send(gone.await).expect("it waits") }) });
-        bundle.beside(main, &tasks).await;
+        bundle.run(main, &tasks).await;
         assert_eq!(tasks.count(), 1);
         go.send(7).expect("it waits");
         assert_eq!(ended.await, Ok(Ok(7)));

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::descriptors::{is_out_of_descriptors, out_of_descriptors};
-use super::{BLOCK_BYTES, Disk, DiskFile, Open};
+use super::{BLOCK_BYTES, Disk, DiskFile, OpenMode};
 
 /// Parts up to this total size are concatenated and written with one call.
 const JOIN_BYTES_MAX: usize = 64 * 1024;
@@ -27,26 +27,26 @@ fn context(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> io
     }
 }
 
-fn open(path: &Path, how: Open) -> io::Result<File> {
+fn open(path: &Path, how: OpenMode) -> io::Result<File> {
     let mut options = OpenOptions::new();
     // Owner-only access, because the data directory holds the secret of the reset keys, and `weft ca` writes private
     // keys.
-    options.read(true).write(how != Open::Read).mode(0o600);
+    options.read(true).write(how != OpenMode::Read).mode(0o600);
     match how {
-        Open::Read | Open::Write => {}
-        Open::Create => drop(options.create_new(true)),
-        Open::Replace => drop(options.create(true).truncate(true)),
+        OpenMode::Read | OpenMode::Write => {}
+        OpenMode::Create => drop(options.create_new(true)),
+        OpenMode::Replace => drop(options.create(true).truncate(true)),
     }
     options.open(path).map_err(context("open", path))
 }
 
 impl Disk for OsDisk {
-    fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
+    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         Ok(Arc::new(OsFile { file: open(path, how)?, direct: None }))
     }
 
     #[cfg(target_os = "linux")]
-    fn open_direct(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
+    fn open_direct(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let file = open(path, how)?;
         // Fall back to buffered writes if the file system lacks `O_DIRECT` or no descriptor is left.
         let direct = OpenOptions::new().write(true).custom_flags(rustix::fs::OFlags::DIRECT.bits() as i32).open(path);
@@ -225,8 +225,8 @@ mod tests {
     fn writes_parts_and_reads_them_back() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("file");
-        let file = OsDisk.open(&path, Open::Create).expect("create");
-        assert!(OsDisk.open(&path, Open::Create).is_err());
+        let file = OsDisk.open(&path, OpenMode::Create).expect("create");
+        assert!(OsDisk.open(&path, OpenMode::Create).is_err());
         let big = vec![7u8; JOIN_BYTES_MAX];
         file.write_parts_at(&[IoSlice::new(b"ab"), IoSlice::new(b""), IoSlice::new(&big)], 3).expect("write");
         file.write_parts_at(&[IoSlice::new(b"x"), IoSlice::new(b"yz")], 0).expect("write");
@@ -245,7 +245,7 @@ mod tests {
     #[test]
     fn reads_see_direct_writes() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let file = OsDisk.open_direct(&dir.path().join("file"), Open::Replace).expect("create");
+        let file = OsDisk.open_direct(&dir.path().join("file"), OpenMode::Replace).expect("create");
         let mut expected = vec![0; 4 * BLOCK_BYTES];
         file.write_at(&expected, 0).expect("write");
         let memory: Vec<u8> = (0..4 * BLOCK_BYTES).map(|index| (index % 251) as u8).collect();

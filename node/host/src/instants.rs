@@ -10,11 +10,11 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 pub const SHARED_EVERY: Duration = Duration::from_millis(100);
 
 /// The origin of each runtime's alignment. In simulation every node has its own runtime and clock.
-static BEGAN/*=>ORIGINS*/: Mutex<Vec<(Id, Instant)>> = Mutex::new(Vec::new());
+static ORIGINS: Mutex<Vec<(Id, Instant)>> = Mutex::new(Vec::new());
 
 /// Rounds `at` down to a multiple of `every`, counted from this runtime's origin.
 pub fn shared(at: Instant, every: Duration) -> Instant {
-    let past = at.saturating_duration_since(began()).as_nanos() % every.as_nanos();
+    let past = at.saturating_duration_since(origin()).as_nanos() % every.as_nanos();
     at - Duration::from_nanos(u64::try_from(past).unwrap_or_default())
 }
 
@@ -26,8 +26,8 @@ pub fn interval(every: Duration) -> Interval {
     interval
 }
 
-fn began/*=>origin*/() -> Instant {
-    let mut all = BEGAN.lock();
+fn origin() -> Instant {
+    let mut all = ORIGINS.lock();
     let here = Handle::current().id();
     let known = all.iter().find(|(runtime, _)| *runtime == here).map(|(_, began)| *began);
     known.unwrap_or_else(|| {

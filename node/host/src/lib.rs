@@ -28,19 +28,19 @@ use std::time::Duration;
 pub mod accept;
 pub mod blocking;
 mod bundle;
+mod connect;
 pub mod descriptors;
 pub mod disk;
 mod hang_up;
 pub mod instants;
 pub mod production;
-mod race/*=>connect*/;
 pub mod stage;
 mod subtask;
 pub mod tasks;
 pub mod testing;
 pub mod threads;
-mod turn/*=>yield_once*/;
 mod volatile;
+mod yield_once;
 
 pub use accept::{AcceptMetrics, Acceptor, ConnectionLimits, ConnectionPermit};
 pub use bundle::Bundle;
@@ -48,8 +48,8 @@ pub use hang_up::hang_up;
 pub use stage::Stage;
 pub use subtask::{Subtask, Unordered};
 pub use tasks::Tasks;
-pub use turn::YieldOnce;
 pub use volatile::VolatileDisk;
+pub use yield_once::YieldOnce;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -91,7 +91,7 @@ pub struct SocketBuffers {
 }
 
 /// Work that blocks a thread.
-pub type Work/*=>BlockingWork*/ = Box<dyn FnOnce() + Send>;
+pub type BlockingWork = Box<dyn FnOnce() + Send>;
 
 /// The threads that run a task. Each set has its own run queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -149,7 +149,7 @@ pub trait Host: Send + Sync + 'static {
     fn entropy(&self, buffer: &mut [u8]);
 
     /// Runs work that blocks: on a thread in production, inline in simulation.
-    fn blocking(&self, work: Work) -> BoxFuture<'static, ()>;
+    fn blocking(&self, work: BlockingWork) -> BoxFuture<'static, ()>;
 
     /// Spawns a task on these workers. Only `Tasks` calls it.
     fn spawn(&self, on: Workers, task: BoxFuture<'static, ()>) -> tokio::task::JoinHandle<()>;
@@ -185,7 +185,7 @@ pub const BLOCK_BYTES: usize = 4096;
 
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Open/*=>OpenMode*/ {
+pub enum OpenMode {
     /// For reading; must exist.
     Read,
     /// For reading and writing; must exist.
@@ -204,10 +204,10 @@ pub trait Disk: Send + Sync + 'static {
     /// # Errors
     /// An error for which `descriptors::is_out_of_descriptors` is true is not a disk failure: nothing was done, and the
     /// call can be retried. This also applies to `list`, `sync_dir`, `lock` and `remove_dir_all`.
-    fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>>;
+    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
     /// Opens a file that is rarely read. Writes of whole blocks bypass the page cache if the file system supports
     /// `O_DIRECT`, and avoid a copy if the buffer is block-aligned too. They still need a sync.
-    fn open_direct(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
+    fn open_direct(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         self.open(path, how)
     }
     /// Creates a directory and its missing ancestors.

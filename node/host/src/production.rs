@@ -16,20 +16,20 @@ use tokio::runtime::Handle;
 use weft_cluster_base::ids::Millis;
 
 use super::threads::{Runtimes, Threads};
-use super::{BoxFuture, Connection, Disk, Host, Listener, SocketBuffers, Stage, Work, Workers};
+use super::{BlockingWork, BoxFuture, Connection, Disk, Host, Listener, SocketBuffers, Stage, Workers};
 
 /// The host of a real process.
 pub struct Production {
     disk: Arc<dyn Disk>,
     rng: SystemRandom,
     /// The node's own runtimes. Without them, tasks run on the runtime that spawns them.
-    apart/*=>runtimes*/: Option<Runtimes>,
+    runtimes: Option<Runtimes>,
 }
 
 impl Production {
     /// Creates a host that uses `disk` and runs all tasks on the caller's runtime.
     pub fn new(disk: Arc<dyn Disk>) -> Self {
-        Production { disk, rng: SystemRandom::new(), apart: None }
+        Production { disk, rng: SystemRandom::new(), runtimes: None }
     }
 
     /// Creates a host for a node that serves clients, with separate Raft threads and client workers. The calling
@@ -38,7 +38,7 @@ impl Production {
     /// # Errors
     /// Fails if the threads cannot be created.
     pub fn serving(disk: Arc<dyn Disk>, threads: Threads) -> io::Result<Self> {
-        Ok(Production { apart: Some(Runtimes::start(threads)?), ..Production::new(disk) })
+        Ok(Production { runtimes: Some(Runtimes::start(threads)?), ..Production::new(disk) })
     }
 }
 
@@ -56,17 +56,20 @@ fn tcp(bind: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// The idle time before TCP keepalive probes start, unless the listener sets another.
-const SILENCE_MAX/*=>KEEPALIVE_IDLE*/: Duration = Duration::from_secs(60);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 /// The connection is closed if the probes go unanswered for this long.
-const ANSWER_TIMEOUT/*=>KEEPALIVE_TIMEOUT*/: Duration = Duration::from_secs(30);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of probes sent within the timeout.
-const QUESTIONS/*=>KEEPALIVE_PROBES*/: u32 = 3;
+const KEEPALIVE_PROBES: u32 = 3;
 
 /// TCP keepalive detects a machine that lost power or its network, even if the protocol has no pings.
 fn keepalive(after: Duration, timeout: Duration) -> TcpKeepalive {
     // The range that Linux accepts (tcp(7)).
     let allowed = |time: Duration| time.clamp(Duration::from_secs(1), Duration::from_secs(32_767));
-    TcpKeepalive::new().with_time(allowed(after)).with_interval(allowed(timeout / QUESTIONS)).with_retries(QUESTIONS)
+    TcpKeepalive::new()
+        .with_time(allowed(after))
+        .with_interval(allowed(timeout / KEEPALIVE_PROBES))
+        .with_retries(KEEPALIVE_PROBES)
 }
 
 /// Enables keepalive and disables Nagle's algorithm.
@@ -99,7 +102,7 @@ impl Host for Production {
         Box::pin(async move {
             let listener = tcp(bind)?;
             let local = listener.local_addr()?;
-            let keepalive = keepalive(SILENCE_MAX, ANSWER_TIMEOUT);
+            let keepalive = keepalive(KEEPALIVE_IDLE, KEEPALIVE_TIMEOUT);
             Ok(Box::new(Tcp { listener, local, keepalive }) as Box<dyn Listener>)
         })
     }
@@ -107,7 +110,7 @@ impl Host for Production {
     fn connect<'a>(&'a self, to: SocketAddr) -> BoxFuture<'a, io::Result<Connection>> {
         Box::pin(async move {
             let stream = TcpStream::connect(to).await?;
-            tune(&stream, &keepalive(SILENCE_MAX, ANSWER_TIMEOUT))?;
+            tune(&stream, &keepalive(KEEPALIVE_IDLE, KEEPALIVE_TIMEOUT))?;
             Ok(Connection { io: Box::new(stream), remote: to })
         })
     }
@@ -135,7 +138,7 @@ impl Host for Production {
         }
     }
 
-    fn blocking(&self, work: Work) -> BoxFuture<'static, ()> {
+    fn blocking(&self, work: BlockingWork) -> BoxFuture<'static, ()> {
         let running = tokio::task::spawn_blocking(work);
         Box::pin(async move {
             match running.await {
@@ -148,14 +151,14 @@ impl Host for Production {
     }
 
     fn spawn(&self, on: Workers, task: BoxFuture<'static, ()>) -> tokio::task::JoinHandle<()> {
-        match &self.apart {
+        match &self.runtimes {
             Some(runtimes) => runtimes.of(on).spawn(task),
             None => tokio::spawn(task),
         }
     }
 
     fn runtime(&self, of: Workers) -> Handle {
-        self.apart.as_ref().map_or_else(Handle::current, |runtimes| runtimes.of(of).clone())
+        self.runtimes.as_ref().map_or_else(Handle::current, |runtimes| runtimes.of(of).clone())
     }
 
     fn abort(&self, reason: &str) -> ! {
@@ -262,7 +265,7 @@ mod tests {
         let socket = SockRef::from(&stream);
         let seconds = Duration::from_secs;
         for (after, timeout, time, interval) in [
-            (SILENCE_MAX, ANSWER_TIMEOUT, SILENCE_MAX, seconds(10)),
+            (KEEPALIVE_IDLE, KEEPALIVE_TIMEOUT, KEEPALIVE_IDLE, seconds(10)),
             (Duration::from_millis(10), Duration::from_millis(10), seconds(1), seconds(1)),
             (seconds(604_800), seconds(604_800), seconds(32_767), seconds(32_767)),
         ] {

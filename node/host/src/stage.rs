@@ -17,7 +17,7 @@ use rustix::time::{ClockId, clock_gettime};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// Client connections: sockets, HTTP/2, decoding and encoding.
-    Door/*=>Frontend*/,
+    Frontend,
     /// Protocol-independent validation, budgets, packing and responses.
     Session,
     /// Forwarding to the shard leader: windows, attempts and link requests.
@@ -49,7 +49,7 @@ pub enum Stage {
 impl Stage {
     /// Each stage with its metric label, in the order of the variants.
     const ALL: [(Stage, &'static str); 14] = [
-        (Stage::Door, "door"),
+        (Stage::Frontend, "door"),
         (Stage::Session, "session"),
         (Stage::Forward, "forward"),
         (Stage::LinkOut, "link_out"),
@@ -68,7 +68,7 @@ impl Stage {
     /// Does work in this stage.
     #[inline]
     pub fn run<T>(self, work: impl FnOnce() -> T) -> T {
-        let _within = COUNTS.load(Ordering::Relaxed).then(|| Within(switch(Some(self))));
+        let _within = ENABLED.load(Ordering::Relaxed).then(|| StageGuard(switch(Some(self))));
         work()
     }
 
@@ -78,30 +78,30 @@ impl Stage {
     }
 }
 
-static COUNTS/*=>ENABLED*/: AtomicBool = AtomicBool::new(false);
+static ENABLED: AtomicBool = AtomicBool::new(false);
 /// Nanoseconds, by stage.
 static SPENT: [AtomicU64; Stage::ALL.len()] = [const { AtomicU64::new(0) }; Stage::ALL.len()];
 
 thread_local! {
     /// This thread's current stage, and its CPU clock when the stage began.
-    static PRESENT/*=>CURRENT*/: Cell<(Option<Stage>, u64)> = const { Cell::new((None, 0)) };
+    static CURRENT: Cell<(Option<Stage>, u64)> = const { Cell::new((None, 0)) };
 }
 
 /// Enables measuring for the whole process.
-pub fn count/*=>enable*/() {
-    COUNTS.store(true, Ordering::Relaxed);
+pub fn enable() {
+    ENABLED.store(true, Ordering::Relaxed);
 }
 
 /// Returns each stage's name and its user and system CPU time since [`enable`]. Returns nothing before that call.
 pub fn spent() -> impl Iterator<Item = (&'static str, Duration)> {
-    let counted = Stage::ALL.into_iter().filter(|_| COUNTS.load(Ordering::Relaxed));
+    let counted = Stage::ALL.into_iter().filter(|_| ENABLED.load(Ordering::Relaxed));
     counted.map(|(stage, name)| (name, Duration::from_nanos(SPENT[stage as usize].load(Ordering::Relaxed))))
 }
 
 /// Ends this thread's stage, begins the next, and returns the one that has ended.
 fn switch(next: Option<Stage>) -> Option<Stage> {
     let now = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default().as_nanos() as u64;
-    let (ended, since) = PRESENT.replace((next, now));
+    let (ended, since) = CURRENT.replace((next, now));
     if let Some(stage) = ended {
         SPENT[stage as usize].fetch_add(now.saturating_sub(since), Ordering::Relaxed);
     }
@@ -109,9 +109,9 @@ fn switch(next: Option<Stage>) -> Option<Stage> {
 }
 
 /// Restores the enclosing stage when dropped.
-struct Within/*=>StageGuard*/(Option<Stage>);
+struct StageGuard(Option<Stage>);
 
-impl Drop for Within {
+impl Drop for StageGuard {
     fn drop(&mut self) {
         switch(self.0);
     }
@@ -151,7 +151,7 @@ mod tests {
     fn a_stage_within_another_is_taken_out_of_it_and_sleep_counts_for_none() {
         let ms = Duration::from_millis;
         assert!(Stage::ALL.iter().enumerate().all(|(index, (stage, _))| *stage as usize == index));
-        count();
+        enable();
         Stage::Receipt.run(|| {
             work(ms(2));
             Stage::Instance.run(|| work(ms(100)));

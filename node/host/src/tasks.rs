@@ -21,7 +21,7 @@ pub struct Tasks {
     tracker: TaskTracker,
     stop: CancellationToken,
     /// Mirrors `stop`, and can be read without a lock.
-    stops/*=>is_stopping*/: Arc<AtomicBool>,
+    is_stopping: Arc<AtomicBool>,
     failed: CancellationToken,
     retired: CancellationToken,
     /// The reason given to the first call of `fail`.
@@ -32,13 +32,13 @@ impl Tasks {
     /// An empty set of tasks on `host`.
     pub fn new(host: Arc<dyn Host>) -> Self {
         let stop = CancellationToken::new();
-        let stops = Arc::default();
+        let is_stopping = Arc::default();
         Tasks {
             host,
             workers: Workers::default(),
             tracker: TaskTracker::new(),
             stop,
-            stops,
+            is_stopping,
             failed: CancellationToken::new(),
             retired: CancellationToken::new(),
             reason: Arc::default(),
@@ -75,7 +75,7 @@ impl Tasks {
     /// Like `spawn`, on the given workers.
     pub fn spawn_on(&self, workers: Workers, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         let stopped = self.stop.clone().cancelled_owned();
-        let stops = self.stops.clone();
+        let stops = self.is_stopping.clone();
         let task = UntilStop { task, stopped, stops, waits: false }.instrument(tracing::debug_span!("task", name));
         self.host.spawn(workers, Box::pin(self.tracker.track_future(task)));
     }
@@ -96,7 +96,7 @@ impl Tasks {
     }
 
     /// Stops the node with an error that an operator must resolve.
-    pub fn give_up/*=>fail*/(&self, reason: String) {
+    pub fn fail(&self, reason: String) {
         let _ = self.reason.set(reason);
         self.failed.cancel();
     }
@@ -129,7 +129,7 @@ impl Tasks {
 
     /// Cancels all tasks and waits up to `timeout` for them to end.
     pub async fn stop(&self, timeout: Duration) {
-        self.stops.store(true, Ordering::Release);
+        self.is_stopping.store(true, Ordering::Release);
         self.stop.cancel();
         self.tracker.close();
         if tokio::time::timeout(timeout, self.tracker.wait()).await.is_err() {

@@ -14,9 +14,9 @@ use weft_cluster_base::ids::Millis;
 
 use weft_common::rng::SeededRng;
 
-use super::blocking::refuse_outside;
+use super::blocking::assert_may_block;
 use super::descriptors::out_of_descriptors;
-use super::{BoxFuture, Connection, Disk, DiskFile, Host, Listener, Open, SocketBuffers, Work, Workers};
+use super::{BlockingWork, BoxFuture, Connection, Disk, DiskFile, Host, Listener, OpenMode, SocketBuffers, Workers};
 
 /// On a power loss, each sector of this size is written completely or not at all.
 const SECTOR_BYTES: u64 = 512;
@@ -80,7 +80,7 @@ impl Host for TestHost {
         let mut rng = self.rng.lock();
         buffer.iter_mut().for_each(|byte| *byte = rng.draw() as u8);
     }
-    fn blocking(&self, work: Work) -> BoxFuture<'static, ()> {
+    fn blocking(&self, work: BlockingWork) -> BoxFuture<'static, ()> {
         let hang = self.disk.state.lock().hang;
         Box::pin(async move {
             if hang {
@@ -154,7 +154,7 @@ enum EntryChange {
 }
 
 impl EntryChange {
-    fn folder/*=>dir*/(&self) -> Option<&Path> {
+    fn dir(&self) -> Option<&Path> {
         match self {
             EntryChange::Link(path, _) | EntryChange::Unlink(path) | EntryChange::Rename(_, path, _) => path.parent(),
         }
@@ -232,7 +232,7 @@ impl MemoryDisk {
     }
 
     /// Flips one bit of a file, durably.
-    pub fn flip/*=>flip_bit*/(&self, path: &Path, byte: u64, bit: u8) {
+    pub fn flip_bit(&self, path: &Path, byte: u64, bit: u8) {
         self.corrupt(path, |bytes| bytes[byte as usize] ^= 1 << bit);
     }
 
@@ -328,17 +328,17 @@ impl State {
 }
 
 impl Disk for MemoryDisk {
-    fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
-        refuse_outside("open");
+    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+        assert_may_block("open");
         let mut state = self.state.lock();
         state.descriptor(path)?;
         let found = state.live.get(path).copied();
         let inode = match (found, how) {
             (Some(None), _) => return Err(io::ErrorKind::IsADirectory.into()),
-            (Some(Some(_)), Open::Create) => return Err(io::ErrorKind::AlreadyExists.into()),
+            (Some(Some(_)), OpenMode::Create) => return Err(io::ErrorKind::AlreadyExists.into()),
             (Some(Some(inode)), _) => inode,
-            (None, Open::Read | Open::Write) => return Err(State::missing(path)),
-            (None, Open::Create | Open::Replace) => {
+            (None, OpenMode::Read | OpenMode::Write) => return Err(State::missing(path)),
+            (None, OpenMode::Create | OpenMode::Replace) => {
                 if path.parent().is_none_or(|dir| state.live.get(dir) != Some(&None)) {
                     return Err(State::missing(path.parent().unwrap_or(path)));
                 }
@@ -353,14 +353,14 @@ impl Disk for MemoryDisk {
         *state.open.entry(inode).or_default() += 1;
         let file = MemoryFile { disk: self.clone(), inode };
         drop(state);
-        if how == Open::Replace {
+        if how == OpenMode::Replace {
             file.set_len(0)?;
         }
         Ok(Arc::new(file))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        refuse_outside("create_dir_all");
+        assert_may_block("create_dir_all");
         let mut state = self.state.lock();
         let mut above: Vec<_> = path.ancestors().filter(|dir| !dir.as_os_str().is_empty()).collect();
         above.reverse();
@@ -374,7 +374,7 @@ impl Disk for MemoryDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        refuse_outside("rename");
+        assert_may_block("rename");
         let mut state = self.state.lock();
         state.check(to)?;
         let inode = state.live.get(from).copied().flatten().ok_or_else(|| State::missing(from))?;
@@ -385,7 +385,7 @@ impl Disk for MemoryDisk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        refuse_outside("remove");
+        assert_may_block("remove");
         let mut state = self.state.lock();
         state.live.get(path).copied().flatten().ok_or_else(|| State::missing(path))?;
         state.live.remove(path);
@@ -394,7 +394,7 @@ impl Disk for MemoryDisk {
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        refuse_outside("remove_dir_all");
+        assert_may_block("remove_dir_all");
         let mut state = self.state.lock();
         if state.live.get(path) != Some(&None) {
             return Err(State::missing(path));
@@ -408,7 +408,7 @@ impl Disk for MemoryDisk {
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
-        refuse_outside("list");
+        assert_may_block("list");
         let state = self.state.lock();
         if state.live.get(path) != Some(&None) {
             return Err(State::missing(path));
@@ -418,32 +418,31 @@ impl Disk for MemoryDisk {
     }
 
     fn exists(&self, path: &Path) -> bool {
-        refuse_outside("exists");
+        assert_may_block("exists");
         self.state.lock().live.contains_key(path)
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        refuse_outside("sync_dir");
+        assert_may_block("sync_dir");
         let mut state = self.state.lock();
         let state = &mut *state;
         state.descriptor(path)?;
         state.check(path)?;
-        let (now, later) = std::mem::take(&mut state.entries)
-            .into_iter()
-            .partition::<Vec<_>, _>(|change| change.folder() == Some(path));
+        let (now, later) =
+            std::mem::take(&mut state.entries).into_iter().partition::<Vec<_>, _>(|change| change.dir() == Some(path));
         state.entries = later;
         now.into_iter().for_each(|change| change.apply(&mut state.durable));
         Ok(())
     }
 
     fn free_bytes(&self, _path: &Path) -> io::Result<u64> {
-        refuse_outside("free_bytes");
+        assert_may_block("free_bytes");
         let state = self.state.lock();
         Ok(state.capacity.unwrap_or(u64::MAX / 2).saturating_sub(state.used()))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
-        refuse_outside("lock");
+        assert_may_block("lock");
         if !self.state.lock().locks.insert(path.to_owned()) {
             return Err(io::Error::new(
                 io::ErrorKind::WouldBlock,
@@ -501,7 +500,7 @@ impl MemoryFile {
 
 impl DiskFile for MemoryFile {
     fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<usize> {
-        refuse_outside("read_at");
+        assert_may_block("read_at");
         let state = self.disk.state.lock();
         let live = &state.inodes.get(&self.inode).expect("inodes stay").live;
         let from = live.len().min(at as usize);
@@ -510,11 +509,11 @@ impl DiskFile for MemoryFile {
         Ok(count)
     }
     fn write_at(&self, data: &[u8], at: u64) -> io::Result<()> {
-        refuse_outside("write_at");
+        assert_may_block("write_at");
         self.change(Change::Write(at, data.to_vec()))
     }
     fn sync_data(&self) -> io::Result<()> {
-        refuse_outside("sync_data");
+        assert_may_block("sync_data");
         let mut state = self.disk.state.lock();
         state.syncs += 1;
         let inode = state.inodes.get(&self.inode).expect("inodes stay");
@@ -526,15 +525,15 @@ impl DiskFile for MemoryFile {
         Ok(())
     }
     fn evict(&self, bytes: u64) {
-        refuse_outside("evict");
+        assert_may_block("evict");
         self.disk.state.lock().evicted.push(bytes);
     }
     fn len(&self) -> io::Result<u64> {
-        refuse_outside("len");
+        assert_may_block("len");
         Ok(self.disk.state.lock().inodes.get(&self.inode).expect("inodes stay").live.len() as u64)
     }
     fn set_len(&self, bytes: u64) -> io::Result<()> {
-        refuse_outside("set_len");
+        assert_may_block("set_len");
         self.change(Change::Length(bytes))
     }
 }

@@ -15,7 +15,7 @@ use super::Workers;
 
 /// A new runtime waits for its workers for at most this many pauses, which is 5 s or more. Only the thread names depend
 /// on it.
-const WORKERS_LOOKS_MAX/*=>WORKERS_CHECKS_MAX*/: u32 = 50_000;
+const WORKERS_CHECKS_MAX: u32 = 50_000;
 const WORKERS_PAUSE: Duration = Duration::from_micros(100);
 
 /// The number of threads of each kind, not counting those for blocking work. 0 selects a default for this machine.
@@ -71,7 +71,7 @@ fn runtime(workers: &'static str, count: usize) -> io::Result<Runtime> {
     // tokio queues its workers' loops like any blocking work, for whichever thread starts first. So no other thread may
     // start until every worker is running, which shows when it parks for the first time.
     let metrics = runtime.metrics();
-    for _ in 0..WORKERS_LOOKS_MAX {
+    for _ in 0..WORKERS_CHECKS_MAX {
         if (0..count).all(|worker| metrics.worker_park_count(worker) > 0) {
             break;
         }

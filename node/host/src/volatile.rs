@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::disk::OsDisk;
-use super::{Disk, DiskFile, Open};
+use super::{Disk, DiskFile, OpenMode};
 
 /// The operating system's file system without syncs, for data that need not survive a crash.
 #[derive(Clone, Copy, Debug, Default)]
@@ -15,7 +15,7 @@ pub struct VolatileDisk;
 struct VolatileFile(Arc<dyn DiskFile>);
 
 impl Disk for VolatileDisk {
-    fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
+    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         Ok(Arc::new(VolatileFile(OsDisk.open(path, how)?)))
     }
 
@@ -94,12 +94,15 @@ mod tests {
     fn files_are_those_of_the_system_and_nothing_is_synced() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("file");
-        let file = VolatileDisk.open(&path, Open::Create).expect("it is made");
+        let file = VolatileDisk.open(&path, OpenMode::Create).expect("it is made");
         file.write_at(b"tea", 0).expect("it is written");
         file.sync_data().expect("nothing is done");
-        let read = OsDisk.open(&path, Open::Read).expect("it is there").read_exact_at(3, 0);
+        let read = OsDisk.open(&path, OpenMode::Read).expect("it is there").read_exact_at(3, 0);
         assert_eq!(&read.expect("3 bytes")[..], b"tea");
         let gone = dir.path().join("gone");
-        assert!(OsDisk.sync_dir(&gone).is_err() && VolatileDisk.sync_dir(&gone).is_ok(), "sync_dir does not access the path");
+        assert!(
+            OsDisk.sync_dir(&gone).is_err() && VolatileDisk.sync_dir(&gone).is_ok(),
+            "sync_dir does not access the path"
+        );
     }
 }

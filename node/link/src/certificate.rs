@@ -31,14 +31,14 @@ impl Links {
             tls::settings(&inner.host, &inner.config, &inner.me, credentials).map_err(|error| error.to_string())?;
         inner.endpoint.set_server_config(Some(settings.server));
         *inner.client.lock() = settings.client;
-        inner.metrics.tell_authorities(&certificate, inner.host.wall());
+        inner.metrics.set_authorities(&certificate, inner.host.wall());
         *inner.certificate.lock() = certificate;
         Ok(())
     }
 
     /// Why no link can come up, if this node's certificate has expired.
     pub fn certificate_expired(&self) -> Option<String> {
-        let until = self.inner.certificate.lock().until;
+        let until = self.inner.certificate.lock().expires_at;
         (self.inner.host.wall() > until).then(|| {
             "this node's certificate has expired, so new peer connections fail; issue a new one with `weft ca issue`"
                 .to_owned()

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use weft_cluster_base::ids::{Millis, NodeId};
-use weft_cluster_membership::clock::{Clocks, Judgement};
+use weft_cluster_membership::clock::{ClockCheck, Clocks};
 
 use super::peers::Link;
 use super::{Inner, Links};
 
 /// How often a node sends its wall clock to each peer.
-pub(super) const TELL_EVERY/*=>CLOCK_SEND_INTERVAL*/: Duration = Duration::from_secs(2);
+pub(super) const CLOCK_SEND_INTERVAL: Duration = Duration::from_secs(2);
 /// Every connected peer sends a new reading within this time.
 const CONFIRM_AFTER: Duration = Duration::from_secs(5);
 /// The minimum interval between log messages about a wrong clock.
@@ -38,7 +38,7 @@ impl Clock {
 }
 
 impl Inner {
-    fn judge_clock(&self, voters: &[NodeId]) -> Judgement {
+    fn judge_clock(&self, voters: &[NodeId]) -> ClockCheck {
         let now = self.clock.origin.elapsed();
         let tolerance = self.config.clock_tolerance;
         self.clock.clocks.lock().judge(now, self.me.id, self.host.wall(), voters.iter().copied(), tolerance)
@@ -51,7 +51,7 @@ impl Inner {
 
     /// Records a peer's wall clock, or ignores it if it is 0 (absent). The Hello has a reading too, so that a new
     /// leader already knows its voters' clocks.
-    pub(super) fn clock_heard/*=>record_clock*/(&self, link: &Link, wall_ms: u64) {
+    pub(super) fn record_clock(&self, link: &Link, wall_ms: u64) {
         if wall_ms == 0 {
             return;
         }
@@ -59,7 +59,7 @@ impl Inner {
         let now = self.clock.origin.elapsed();
         // Add the one-way latency, by which the reading is out of date.
         let wall = Millis(wall.saturating_add((link.connection.rtt() / 2).as_millis() as i64));
-        self.clock.clocks.lock().heard(now, link.peer.id, wall);
+        self.clock.clocks.lock().record(now, link.peer.id, wall);
         let ahead_ms = wall.0.saturating_sub(self.host.wall().0);
         self.metrics.clock_ahead_seconds.get_or_create(&link.label()).set(ahead_ms as f64 / 1000.0);
     }
@@ -81,8 +81,8 @@ impl Links {
         }
         let voters = voters();
         let time = match inner.judge_clock(&voters) {
-            Judgement::Taken(mine) => mine,
-            Judgement::Refused { median } => {
+            ClockCheck::Accepted(mine) => mine,
+            ClockCheck::Refused { median } => {
                 inner.metrics.clock_refused.inc();
                 if !inner.clock.is_reporting.swap(true, Ordering::AcqRel) {
                     inner.tasks.spawn("link clock", report_if_confirmed(inner.clone(), voters));
@@ -97,7 +97,7 @@ impl Links {
 /// Logs a wrong clock if new readings confirm it. After a machine was suspended, only the old readings are wrong.
 async fn report_if_confirmed(inner: Arc<Inner>, voters: Vec<NodeId>) {
     sleep(CONFIRM_AFTER).await;
-    if let Judgement::Refused { median } = inner.judge_clock(&voters) {
+    if let ClockCheck::Refused { median } = inner.judge_clock(&voters) {
         let mine = inner.host.wall();
         tracing::error!(
             wall_ms = mine.0,

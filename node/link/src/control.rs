@@ -14,7 +14,7 @@ impl Links {
     ///
     /// # Errors
     /// See `request`.
-    pub async fn ask/*=>control_request*/(
+    pub async fn control_request(
         &self,
         to: NodeId,
         request: control_request::Request,

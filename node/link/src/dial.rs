@@ -15,11 +15,11 @@ use weft_proto::internal::v1::Hello;
 
 use super::frame::FrameReader;
 use super::hello::{self, HELLO_BYTES_MAX};
-use super::peers::{Link, Refusal, Slot, code};
+use super::peers::{Link, PeerSlot, Refusal, code};
 use super::{Inner, KIND_HELLO, Lane, LinkError, Peer, open_stream};
 
 /// The node with the higher ID delays its first dial by this long, so that usually only one link is created.
-const COURTESY/*=>FIRST_DIAL_DELAY*/: Duration = Duration::from_millis(200);
+const FIRST_DIAL_DELAY: Duration = Duration::from_millis(200);
 /// The minimum pause after a rejection, before jitter.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// An on-demand peer is dialled at most this many times in a row, and then only when it is needed again.
@@ -50,17 +50,17 @@ pub(super) enum DialError {
     Foreign(String),
     /// The peer rejected this node, because a running node has the same name or ID.
     #[error("{0}")]
-    Namesake/*=>Duplicate*/(String),
+    Duplicate(String),
     /// The peer rejected this node as an old copy of its data directory.
     #[error("{0}")]
     Outdated(String),
 }
 
 /// Maintains the link to a peer until the peer is forgotten. An on-demand link is dialled only when a request needs it.
-pub(super) async fn keep/*=>maintain*/(inner: Arc<Inner>, slot: Arc<Slot>) {
+pub(super) async fn maintain(inner: Arc<Inner>, slot: Arc<PeerSlot>) {
     let mut links = slot.link.subscribe();
     if inner.me.id > slot.id && !slot.is_on_demand() {
-        pause(&slot, COURTESY).await;
+        pause(&slot, FIRST_DIAL_DELAY).await;
     }
     let mut failures = 0;
     let mut name = None;
@@ -71,9 +71,9 @@ pub(super) async fn keep/*=>maintain*/(inner: Arc<Inner>, slot: Arc<Slot>) {
         let linked = links.borrow_and_update().as_ref().map(|link| link.peer.name.clone());
         if linked.is_some() {
             (failures, name) = (0, linked);
-            *slot.missing.lock() = None;
+            *slot.failing_since.lock() = None;
             // A dial may have failed while the peer was connecting to this node.
-            slot.in_vain.store(false, Ordering::Release);
+            slot.dial_failed.store(false, Ordering::Release);
             tokio::select! {
                 changed = links.changed() => if changed.is_err() { return },
                 () = slot.forgotten.cancelled() => return,
@@ -84,11 +84,11 @@ pub(super) async fn keep/*=>maintain*/(inner: Arc<Inner>, slot: Arc<Slot>) {
             let since = Instant::now();
             pause(&slot, UNWANTED_MAX).await;
             if since.elapsed() >= UNWANTED_MAX {
-                if inner.let_go(&slot, name.as_deref()) {
+                if inner.evict_if_unused(&slot, name.as_deref()) {
                     return;
                 }
                 failures = 0;
-                slot.in_vain.store(false, Ordering::Release);
+                slot.dial_failed.store(false, Ordering::Release);
             }
             continue;
         }
@@ -107,13 +107,13 @@ pub(super) async fn keep/*=>maintain*/(inner: Arc<Inner>, slot: Arc<Slot>) {
             dial(&inner, address).await
         };
         if let Err(error) = &result {
-            let since = slot.missing.lock().take().map_or_else(Instant::now, |(since, _)| since);
-            *slot.missing.lock() = Some((since, error.to_string()));
+            let since = slot.failing_since.lock().take().map_or_else(Instant::now, |(since, _)| since);
+            *slot.failing_since.lock() = Some((since, error.to_string()));
         }
         let least = match result {
             Ok(peer) if peer.id == slot.id => continue,
             Ok(_) => REFUSED_PAUSE,
-            Err(DialError::Refused(..) | DialError::Foreign(_) | DialError::Namesake(_) | DialError::Outdated(_)) => {
+            Err(DialError::Refused(..) | DialError::Foreign(_) | DialError::Duplicate(_) | DialError::Outdated(_)) => {
                 REFUSED_PAUSE
             }
             Err(DialError::Failed(reason)) => {
@@ -123,7 +123,7 @@ pub(super) async fn keep/*=>maintain*/(inner: Arc<Inner>, slot: Arc<Slot>) {
         };
         if slot.is_on_demand() {
             // Fail the waiting requests, whose callers can try other nodes.
-            slot.in_vain.store(true, Ordering::Release);
+            slot.dial_failed.store(true, Ordering::Release);
             slot.link.send_modify(|_| {});
         }
         let backoff = Backoff::doubling(inner.config.backoff_min, inner.config.backoff_max);
@@ -136,7 +136,7 @@ pub(super) async fn keep/*=>maintain*/(inner: Arc<Inner>, slot: Arc<Slot>) {
     }
 }
 
-async fn pause(slot: &Slot, pause: Duration) {
+async fn pause(slot: &PeerSlot, pause: Duration) {
     let mut links = slot.link.subscribe();
     tokio::select! {
         () = sleep(pause) => {}
@@ -166,18 +166,18 @@ pub(super) async fn dial(inner: &Arc<Inner>, address: SocketAddr) -> Result<Peer
     }
     if let Err(error) = &result {
         inner.metrics.dials_failed.inc();
-        if let DialError::Namesake(reason) = error {
-            inner.refused_for_name(reason);
+        if let DialError::Duplicate(reason) = error {
+            inner.record_duplicate_rejection(reason);
         }
         if let DialError::Outdated(reason) = error {
-            inner.ledger.over(&format!("{address}: {reason}"));
+            inner.ledger.mark_outdated(&format!("{address}: {reason}"));
         }
         if let DialError::Foreign(reason) = error {
             *inner.foreign.lock() = Some(format!("{address}: {reason}"));
         }
         if let DialError::Refused(_, reason)
         | DialError::Foreign(reason)
-        | DialError::Namesake(reason)
+        | DialError::Duplicate(reason)
         | DialError::Outdated(reason) = error
         {
             inner.refuse(&format!("{address}: {reason}"));
@@ -193,16 +193,17 @@ async fn dial_now(inner: &Arc<Inner>, address: SocketAddr) -> Result<Peer, DialE
         .map_err(|error| DialError::Failed(error.to_string()))?;
     let deadline = Instant::now() + inner.config.handshake_timeout;
     let shake = async {
-        let connection = connecting.await.map_err(why)?;
+        let connection = connecting.await.map_err(dial_error)?;
         inner.announce().await;
         let exchange = async {
-            let (mut send, receive) =
-                open_stream(&connection, KIND_HELLO, Lane::Control).await.ok_or_else(|| ended(&connection))?;
-            write_hello(inner, &mut send).await.ok_or_else(|| ended(&connection))?;
+            let (mut send, receive) = open_stream(&connection, KIND_HELLO, Lane::Control)
+                .await
+                .ok_or_else(|| close_without_hello(&connection))?;
+            write_hello(inner, &mut send).await.ok_or_else(|| close_without_hello(&connection))?;
             let hello = read_hello(receive).await;
             match hello {
                 Ok(hello) => Ok((hello, send)),
-                Err(None) => Err(ended(&connection)),
+                Err(None) => Err(close_without_hello(&connection)),
                 Err(Some(reason)) => Err(DialError::Refused(NodeId(0), reason)),
             }
         };
@@ -222,7 +223,7 @@ async fn dial_now(inner: &Arc<Inner>, address: SocketAddr) -> Result<Peer, DialE
     };
     let peer = check(inner, &connection, &hello).map_err(refuse)?;
     let link = Arc::new(Link::new(connection.clone(), peer.clone(), hello.cluster_id, true, inner));
-    hear_clock(inner, &link, &hello, deadline);
+    record_hello_clock(inner, &link, &hello, deadline);
     inner.register(link).await.map_err(refuse)?;
     Ok(peer)
 }
@@ -259,7 +260,8 @@ pub(super) async fn accept(inner: Arc<Inner>) {
 
 async fn shake_hands(inner: &Arc<Inner>, incoming: quinn::Incoming) -> Result<(), String> {
     let shake = async {
-        let connection = incoming.await.map_err(|error| certificate(&error).unwrap_or_else(|| error.to_string()))?;
+        let connection =
+            incoming.await.map_err(|error| certificate_error(&error).unwrap_or_else(|| error.to_string()))?;
         let (send, mut receive) = connection.accept_bi().await.map_err(|error| error.to_string())?;
         let mut head = [0; 2];
         receive.read_exact(&mut head).await.map_err(|_| "it sent no Hello".to_owned())?;
@@ -278,7 +280,7 @@ async fn shake_hands(inner: &Arc<Inner>, incoming: quinn::Incoming) -> Result<()
     };
     let peer = check(inner, &connection, &hello).map_err(refuse)?;
     let link = Arc::new(Link::new(connection.clone(), peer, hello.cluster_id, false, inner));
-    hear_clock(inner, &link, &hello, deadline);
+    record_hello_clock(inner, &link, &hello, deadline);
     inner.announce().await;
     inner.register(link).await.map_err(refuse)?;
     let _ = timeout(inner.config.handshake_timeout, write_hello(inner, &mut send)).await;
@@ -287,9 +289,9 @@ async fn shake_hands(inner: &Arc<Inner>, incoming: quinn::Incoming) -> Result<()
 }
 
 /// A handshake completes after its deadline only if this process was paused, and then the clock reading is stale.
-fn hear_clock/*=>record_hello_clock*/(inner: &Inner, link: &Link, hello: &Hello, deadline: Instant) {
+fn record_hello_clock(inner: &Inner, link: &Link, hello: &Hello, deadline: Instant) {
     if Instant::now() <= deadline {
-        inner.clock_heard(link, hello.wall_ms);
+        inner.record_clock(link, hello.wall_ms);
     }
 }
 
@@ -297,7 +299,7 @@ fn check(inner: &Inner, connection: &Connection, hello: &Hello) -> Result<Peer, 
     let certified = hello::certified_name(connection);
     hello::check(&inner.me, inner.cluster(), certified.as_deref(), connection.remote_address(), hello).map_err(
         |reason| match hello.node == inner.me.id.0 && !hello::is_itself(&inner.me, hello) {
-            true => Refusal::Namesake(reason),
+            true => Refusal::Duplicate(reason),
             false if hello::is_foreign(inner.cluster(), hello) => Refusal::Foreign(reason),
             false => Refusal::Other(reason),
         },
@@ -306,7 +308,8 @@ fn check(inner: &Inner, connection: &Connection, hello: &Hello) -> Result<Peer, 
 
 async fn write_hello(inner: &Inner, send: &mut SendStream) -> Option<()> {
     let lineage = Some(inner.ledger.lineage.to_wire());
-    let hello = Hello { wall_ms: inner.wall_ms(), lineage, ..hello::mine(&inner.me, inner.cluster()) }.encode_to_vec();
+    let hello =
+        Hello { wall_ms: inner.wall_ms(), lineage, ..hello::local_hello(&inner.me, inner.cluster()) }.encode_to_vec();
     let length = u32::try_from(hello.len()).ok()?.to_be_bytes();
     send.write_all_chunks(&mut [length.to_vec().into(), hello.into()]).await.ok()
 }
@@ -317,20 +320,20 @@ async fn read_hello(receive: RecvStream) -> Result<Hello, Option<String>> {
     match reader.next().await {
         Ok(Some(frame)) => Hello::decode(frame).map_err(|_| Some("its Hello cannot be decoded".into())),
         Ok(None) => Err(Some("it sent no Hello".into())),
-        Err(super::frame::Broken::Rules(reason)) => Err(Some(reason)),
-        Err(super::frame::Broken::Lost) => Err(None),
+        Err(super::frame::Broken::Protocol(reason)) => Err(Some(reason)),
+        Err(super::frame::StreamError::Lost) => Err(None),
     }
 }
 
-fn ended/*=>close_without_hello*/(connection: &Connection) -> DialError {
+fn close_without_hello(connection: &Connection) -> DialError {
     let reason = connection.close_reason();
     connection.close(0u32.into(), b"no Hello");
-    reason.map_or_else(|| DialError::Failed("the stream of its Hello ended".into()), why)
+    reason.map_or_else(|| DialError::Failed("the stream of its Hello ended".into()), dial_error)
 }
 
 /// Classifies a connection error. A rejection by the peer or by either certificate check arrives as a closed
 /// connection.
-fn why/*=>dial_error*/(error: ConnectionError) -> DialError {
+fn dial_error(error: ConnectionError) -> DialError {
     match error {
         ConnectionError::ApplicationClosed(close) if close.error_code == code::REFUSED => {
             let reason = String::from_utf8_lossy(&close.reason).into_owned();
@@ -340,13 +343,13 @@ fn why/*=>dial_error*/(error: ConnectionError) -> DialError {
             let reason = String::from_utf8_lossy(&close.reason).into_owned();
             DialError::Foreign(format!("it rejects this node: {reason}"))
         }
-        ConnectionError::ApplicationClosed(close) if close.error_code == code::NAMESAKE => {
-            DialError::Namesake(String::from_utf8_lossy(&close.reason).into_owned())
+        ConnectionError::ApplicationClosed(close) if close.error_code == code::DUPLICATE => {
+            DialError::Duplicate(String::from_utf8_lossy(&close.reason).into_owned())
         }
         ConnectionError::ApplicationClosed(close) if close.error_code == code::OLD => {
             DialError::Outdated(String::from_utf8_lossy(&close.reason).into_owned())
         }
-        error => match certificate(&error) {
+        error => match certificate_error(&error) {
             Some(reason) => DialError::Refused(NodeId(0), reason),
             None => DialError::Failed(error.to_string()),
         },
@@ -354,7 +357,7 @@ fn why/*=>dial_error*/(error: ConnectionError) -> DialError {
 }
 
 /// Describes which side rejected the other's certificate, why, and the remedy. Returns `None` for other errors.
-fn certificate/*=>certificate_error*/(error: &ConnectionError) -> Option<String> {
+fn certificate_error(error: &ConnectionError) -> Option<String> {
     let (side, code, reason) = match error {
         ConnectionError::TransportError(error) => {
             ("this node rejects its certificate", u64::from(error.code), error.reason.clone())
@@ -397,7 +400,7 @@ impl From<DialError> for LinkError {
         match error {
             DialError::Failed(_) => LinkError::NotSent(NodeId(0)),
             DialError::Refused(node, reason) => LinkError::Refused(node, reason),
-            DialError::Foreign(reason) | DialError::Namesake(reason) | DialError::Outdated(reason) => {
+            DialError::Foreign(reason) | DialError::Duplicate(reason) | DialError::Outdated(reason) => {
                 LinkError::Refused(NodeId(0), reason)
             }
         }

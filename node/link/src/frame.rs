@@ -8,7 +8,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use quinn::VarInt;
 use weft_cluster_base::ids::NodeId;
 
-use super::{Inner, Lane, LinkError, Parts};
+use super::{FrameParts, Inner, Lane, LinkError};
 
 /// Bytes of a frame's length.
 const LENGTH_BYTES: usize = 4;
@@ -46,7 +46,7 @@ impl Decoder {
     }
 
     /// Whether the decoder holds an incomplete frame.
-    pub(super) fn midway/*=>has_partial_frame*/(&self) -> bool {
+    pub(super) fn has_partial_frame(&self) -> bool {
         self.bytes > 0
     }
 
@@ -113,11 +113,11 @@ pub fn count_frames(chunks: &[Bytes]) -> usize {
 }
 
 /// The reason why a stream yields no further frame.
-pub(super) enum Broken/*=>StreamError*/ {
+pub(super) enum StreamError {
     /// The link was lost, or the peer reset the stream.
     Lost,
     /// The peer violated the protocol.
-    Rules/*=>Protocol*/(String),
+    Protocol(String),
 }
 
 /// Reads frames from a QUIC stream.
@@ -136,7 +136,7 @@ impl FrameReader {
 
     /// Returns the next frame, or `None` at a clean end of the stream. Cancel-safe, because partial data stays in the
     /// decoder.
-    pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Broken> {
+    pub(super) async fn next(&mut self) -> Result<Option<Bytes>, StreamError> {
         loop {
             match self.decoder.next() {
                 Ok(Some(frame)) => return Ok(Some(frame)),
@@ -144,16 +144,18 @@ impl FrameReader {
                 Err(Oversized(bytes)) => {
                     let _ = self.stream.stop(RESET_BROKEN);
                     let bytes_max = self.decoder.frame_bytes_max;
-                    return Err(Broken::Rules(format!("a frame of {bytes} bytes is over the limit of {bytes_max}")));
+                    return Err(StreamError::Protocol(format!(
+                        "a frame of {bytes} bytes is over the limit of {bytes_max}"
+                    )));
                 }
             }
             match self.stream.read_chunks(&mut *self.chunks).await {
                 Ok(Some(count)) => self.chunks[..count].iter_mut().for_each(|it| self.decoder.push(std::mem::take(it))),
-                Ok(None) if self.decoder.midway() => {
-                    return Err(Broken::Rules("the stream ended in the middle of a frame".into()));
+                Ok(None) if self.decoder.has_partial_frame() => {
+                    return Err(StreamError::Protocol("the stream ended in the middle of a frame".into()));
                 }
                 Ok(None) => return Ok(None),
-                Err(_) => return Err(Broken::Lost),
+                Err(_) => return Err(StreamError::Lost),
             }
         }
     }
@@ -177,7 +179,7 @@ impl FrameSender {
     /// # Errors
     /// `TooLarge` if the frame is over the limit, in which case nothing was sent. `Lost` if the link is lost or the
     /// peer stopped reading.
-    pub async fn send(&mut self, parts: Parts) -> Result<(), LinkError> {
+    pub async fn send(&mut self, parts: FrameParts) -> Result<(), LinkError> {
         let bytes: usize = parts.iter().map(Bytes::len).sum();
         if bytes > self.frame_bytes_max {
             return Err(LinkError::TooLarge { bytes, bytes_max: self.frame_bytes_max });
@@ -227,8 +229,8 @@ impl FrameReceiver {
     pub async fn next(&mut self) -> Result<Option<Bytes>, LinkError> {
         match self.reader.next().await {
             Ok(frame) => Ok(frame),
-            Err(Broken::Lost) => Err(LinkError::Lost(self.from)),
-            Err(Broken::Rules(reason)) => {
+            Err(StreamError::Lost) => Err(LinkError::Lost(self.from)),
+            Err(StreamError::Protocol(reason)) => {
                 self.inner.broken_stream(self.from, self.lane, &reason);
                 Err(LinkError::Lost(self.from))
             }
@@ -264,7 +266,7 @@ mod tests {
                 while let Some(frame) = decoder.next().expect("within the limit") { found.push(frame.to_vec()); }
             }
             prop_assert_eq!(found, frames);
-            prop_assert!(!decoder.midway());
+            prop_assert!(!decoder.has_partial_frame());
         }
 
         #[test]

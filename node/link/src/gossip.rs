@@ -13,7 +13,7 @@ impl Inner {
     /// Passes a SWIM packet to the handler, or drops it if no handler is set yet. Packets from and to edge nodes are
     /// dropped too, because those nodes do not gossip.
     pub(super) fn gossip_in(&self, link: &Link, packet: Bytes) {
-        match &*self.door.borrow() {
+        match &*self.handler.borrow() {
             Some(handler) if !link.on_demand => handler.gossip(link.peer.peer_address, packet),
             _ => drop(self.metrics.gossip_dropped.inc()),
         }

@@ -8,7 +8,7 @@ use rustls::pki_types::CertificateDer;
 use weft_cluster_base::ids::{Generation, NodeId};
 use weft_proto::internal::v1::Hello;
 
-use super::{Me, Peer};
+use super::{LocalNode, Peer};
 
 /// The oldest link protocol version that this node supports.
 pub(super) const PROTOCOL_MIN: u32 = 1;
@@ -21,7 +21,7 @@ pub(super) const HELLO_BYTES_MAX: usize = 4_096;
 const TEXT_BYTES_MAX: usize = 256;
 
 /// Returns this node's Hello, without its clock and lineage.
-pub(super) fn mine/*=>local_hello*/(me: &Me, cluster: u64) -> Hello {
+pub(super) fn local_hello(me: &LocalNode, cluster: u64) -> Hello {
     Hello {
         cluster_id: cluster,
         node: me.id.0,
@@ -48,7 +48,7 @@ pub(super) fn certified_name(connection: &Connection) -> Option<String> {
 }
 
 /// Whether this node has dialled itself, which happens because a seed name may resolve to any node.
-pub(super) fn is_itself(me: &Me, hello: &Hello) -> bool {
+pub(super) fn is_itself(me: &LocalNode, hello: &Hello) -> bool {
     hello.node == me.id.0 && hello.name == me.name && hello.generation == me.generation.0 && hello.start == me.start
 }
 
@@ -62,7 +62,7 @@ pub(super) fn is_foreign(cluster: u64, hello: &Hello) -> bool {
 /// # Errors
 /// The reason for rejecting the peer, as a sentence about it.
 pub(super) fn check(
-    me: &Me,
+    me: &LocalNode,
     cluster: u64,
     certified: Option<&str>,
     from: SocketAddr,

@@ -21,9 +21,9 @@ use tokio_util::sync::CancellationToken;
 use weft_cluster_base::ids::NodeId;
 use weft_host::Stage;
 
-use super::frame::{Broken, COPIED_BYTES_MAX, FrameReader};
+use super::frame::{COPIED_BYTES_MAX, FrameReader, StreamError};
 use super::peers::Link;
-use super::{Inner, KIND_REQUESTS, Lane, LinkError, Parts};
+use super::{FrameParts, Inner, KIND_REQUESTS, Lane, LinkError};
 
 mod inline;
 
@@ -48,31 +48,31 @@ const CANCELLED: u8 = 2;
 pub(super) struct Outgoing {
     number: u64,
     flags: u8,
-    parts: Parts,
+    parts: FrameParts,
     bytes: usize,
     // For requests: moves from `QUEUED` to `WRITTEN` or `CANCELLED`, whichever happens first. This makes `NotSent`
     // reliable.
     claim: Option<Arc<AtomicU8>>,
-    _room/*=>_permit*/: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
     // For requests: the frame's share of the queue metric.
-    _queued: Option<Queued>,
+    _queued: Option<QueuedBytes>,
 }
 
 /// Counts a queued request's bytes in the metric until it is dropped.
-struct Queued/*=>QueuedBytes*/ {
+struct QueuedBytes {
     gauge: Gauge,
     bytes: i64,
 }
 
-impl Queued {
-    fn new(gauge: &Gauge, bytes: usize) -> Queued {
+impl QueuedBytes {
+    fn new(gauge: &Gauge, bytes: usize) -> QueuedBytes {
         let bytes = i64::try_from(bytes).expect("limits of frames are below 4 GiB");
         gauge.inc_by(bytes);
-        Queued { gauge: gauge.clone(), bytes }
+        QueuedBytes { gauge: gauge.clone(), bytes }
     }
 }
 
-impl Drop for Queued {
+impl Drop for QueuedBytes {
     fn drop(&mut self) {
         self.gauge.dec_by(self.bytes);
     }
@@ -80,7 +80,7 @@ impl Drop for Queued {
 
 type Answer = Result<Bytes, String>;
 
-struct Waiting/*=>PendingResponses*/ {
+struct PendingResponses {
     open: bool,
     next: u64,
     answers: BTreeMap<u64, oneshot::Sender<Answer>>,
@@ -90,16 +90,16 @@ struct Waiting/*=>PendingResponses*/ {
 pub(super) struct LaneClient {
     to: NodeId,
     queue: mpsc::Sender<Outgoing>,
-    room/*=>capacity*/: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
     queue_bytes: Gauge,
     bytes_max: usize,
     cost_min: usize,
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<PendingResponses>,
     down: CancellationToken,
 }
 
 /// A request that is queued or in flight.
-pub(super) struct Pending/*=>PendingRequest*/ {
+pub(super) struct PendingRequest {
     lane: Arc<LaneClient>,
     number: u64,
     claim: Arc<AtomicU8>,
@@ -140,11 +140,11 @@ impl LaneClient {
         let client = Arc::new(LaneClient {
             to: link.peer.id,
             queue,
-            room: Arc::new(Semaphore::new(bytes_max)),
+            capacity: Arc::new(Semaphore::new(bytes_max)),
             queue_bytes: inner.metrics.queue_bytes.get_or_create_owned(&link.label()),
             bytes_max,
             cost_min: bytes_max.div_ceil(inner.config.queue_requests_max),
-            waiting: Mutex::new(Waiting { open: true, next: 1, answers: BTreeMap::new() }),
+            waiting: Mutex::new(PendingResponses { open: true, next: 1, answers: BTreeMap::new() }),
             down: CancellationToken::new(),
         });
         let run = run(inner.clone(), client.clone(), link.connection.clone(), lane, queued);
@@ -153,9 +153,9 @@ impl LaneClient {
     }
 
     /// Queues a request, in the order of first polls. Returns `Err` without queueing if the lane is closed.
-    pub(super) async fn push(self: &Arc<Self>, parts: &Parts, bytes: usize) -> Result<Pending, ()> {
+    pub(super) async fn push(self: &Arc<Self>, parts: &FrameParts, bytes: usize) -> Result<PendingRequest, ()> {
         let cost = bytes.clamp(self.cost_min, self.bytes_max) as u32;
-        let permit = self.room.clone().acquire_many_owned(cost).await.map_err(drop)?;
+        let permit = self.capacity.clone().acquire_many_owned(cost).await.map_err(drop)?;
         let (answered, answer) = oneshot::channel();
         let claim = Arc::new(AtomicU8::new(QUEUED));
         let number = {
@@ -168,11 +168,11 @@ impl LaneClient {
             waiting.answers.insert(number, answered);
             number
         };
-        let pending = Pending { lane: self.clone(), number, claim: claim.clone(), answer, window: None };
+        let pending = PendingRequest { lane: self.clone(), number, claim: claim.clone(), answer, window: None };
         let parts = parts.clone();
         let claim = Some(claim);
-        let queued = Some(Queued::new(&self.queue_bytes, bytes));
-        let out = Outgoing { number, flags: 0, parts, bytes, claim, _room: Some(permit), _queued: queued };
+        let queued = Some(QueuedBytes::new(&self.queue_bytes, bytes));
+        let out = Outgoing { number, flags: 0, parts, bytes, claim, _permit: Some(permit), _queued: queued };
         // Each permit costs at least `cost_min`, so the channel has a free slot for every permit.
         self.queue.try_send(out).map_err(drop)?;
         Ok(pending)
@@ -180,9 +180,9 @@ impl LaneClient {
 
     /// Sends a cancellation for a call.
     fn cancel(&self, number: u64, window: OwnedSemaphorePermit) {
-        let parts = Parts::new();
+        let parts = FrameParts::new();
         let permit = Some(window);
-        let out = Outgoing { number, flags: FLAG_CANCEL, parts, bytes: 0, claim: None, _room: permit, _queued: None };
+        let out = Outgoing { number, flags: FLAG_CANCEL, parts, bytes: 0, claim: None, _permit: permit, _queued: None };
         // The channel has a free slot for every permit, so this fails only if the lane has ended.
         let _ = self.queue.try_send(out);
     }
@@ -195,7 +195,7 @@ impl LaneClient {
             std::mem::take(&mut waiting.answers)
         };
         drop(answers);
-        self.room.close();
+        self.capacity.close();
         self.down.cancel();
     }
 
@@ -204,12 +204,12 @@ impl LaneClient {
         !self.down.is_cancelled()
     }
 
-    fn waiting(&self) -> parking_lot::MutexGuard<'_, Waiting> {
+    fn waiting(&self) -> parking_lot::MutexGuard<'_, PendingResponses> {
         self.waiting.lock()
     }
 }
 
-impl Pending {
+impl PendingRequest {
     /// Waits for the response, until the deadline if there is one. Returns `NotSent` only if the request was never
     /// written.
     pub(super) async fn answer(mut self, deadline: Option<Instant>) -> Result<Bytes, LinkError> {
@@ -217,21 +217,21 @@ impl Pending {
         match until(deadline, &mut self.answer).await {
             Some(Ok(Ok(body))) => Ok(body),
             Some(Ok(Err(reason))) => Err(LinkError::Refused(to, reason)),
-            _ if self.give_up() => Err(LinkError::NotSent(to)),
+            _ if self.cancel_if_queued() => Err(LinkError::NotSent(to)),
             Some(Err(_)) => Err(LinkError::Lost(to)),
             None => Err(LinkError::Deadline(to)),
         }
     }
 
     /// Cancels the request if it is still queued. Returns true if no byte was or will be sent.
-    fn give_up/*=>cancel_if_queued*/(&self) -> bool {
+    fn cancel_if_queued(&self) -> bool {
         self.claim.compare_exchange(QUEUED, CANCELLED, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 }
 
-impl Drop for Pending {
+impl Drop for PendingRequest {
     fn drop(&mut self) {
-        let written = !self.give_up() && self.claim.load(Ordering::Acquire) == WRITTEN;
+        let written = !self.cancel_if_queued() && self.claim.load(Ordering::Acquire) == WRITTEN;
         let unanswered = self.lane.waiting().answers.remove(&self.number).is_some();
         if let Some(window) = self.window.take().filter(|_| written && unanswered) {
             self.lane.cancel(self.number, window);
@@ -262,7 +262,7 @@ async fn run(
         let answers = read_answers(inner.clone(), client.clone(), receive, lane);
         inner.tasks.spawn_on(lane.workers(), "link answers", Stage::LinkIn.of(answers));
         tokio::select! {
-            () = pump(send, queued) => {}
+            () = write_frames(send, queued) => {}
             () = client.down.cancelled() => {}
             _ = connection.closed() => {}
         }
@@ -276,8 +276,8 @@ async fn read_answers(inner: Arc<Inner>, client: Arc<LaneClient>, receive: quinn
         let mut frame = match reader.next().await {
             Ok(Some(frame)) if frame.len() >= HEAD_BYTES => frame,
             Ok(Some(_)) => break Some("a response is shorter than its header".to_owned()),
-            Ok(None) | Err(Broken::Lost) => break None,
-            Err(Broken::Rules(reason)) => break Some(reason),
+            Ok(None) | Err(StreamError::Lost) => break None,
+            Err(StreamError::Protocol(reason)) => break Some(reason),
         };
         let number = frame.get_u64();
         let flags = frame.get_u8();
@@ -296,7 +296,7 @@ async fn read_answers(inner: Arc<Inner>, client: Arc<LaneClient>, receive: quinn
 
 /// Writes queued frames in batches. It yields before each write, so that other ready tasks can add their frames to the
 /// same datagram.
-async fn pump/*=>write_frames*/(mut stream: quinn::SendStream, mut queue: mpsc::Receiver<Outgoing>) {
+async fn write_frames(mut stream: quinn::SendStream, mut queue: mpsc::Receiver<Outgoing>) {
     let mut batch = Vec::with_capacity(BATCH_FRAMES);
     let mut chunks = Vec::new();
     while queue.recv_many(&mut batch, BATCH_FRAMES).await > 0 {
@@ -306,7 +306,7 @@ async fn pump/*=>write_frames*/(mut stream: quinn::SendStream, mut queue: mpsc::
         {
             batch.push(more);
         }
-        join(&batch, &mut chunks);
+        encode_frames(&batch, &mut chunks);
         if stream.write_all_chunks(&mut chunks).await.is_err() {
             return;
         }
@@ -317,7 +317,7 @@ async fn pump/*=>write_frames*/(mut stream: quinn::SendStream, mut queue: mpsc::
     let _ = stream.finish();
 }
 
-fn join/*=>encode_frames*/(batch: &[Outgoing], chunks: &mut Vec<Bytes>) {
+fn encode_frames(batch: &[Outgoing], chunks: &mut Vec<Bytes>) {
     let mut joined = BytesMut::with_capacity(batch.len() * (4 + HEAD_BYTES));
     for out in batch {
         let taken = |claim: &Arc<AtomicU8>| {
@@ -356,9 +356,9 @@ pub(super) async fn serve(
     if matches!(lane, Lane::Raft | Lane::Publish | Lane::Call) {
         return inline::serve(inner, link, lane, send, receive).await;
     }
-    let Some(handler) = inner.door().await else { return };
+    let Some(handler) = inner.handler().await else { return };
     let (answers, queue) = mpsc::channel(ANSWERING_MAX);
-    inner.tasks.spawn_on(lane.workers(), "link answering", Stage::LinkOut.of(pump(send, queue)));
+    inner.tasks.spawn_on(lane.workers(), "link answering", Stage::LinkOut.of(write_frames(send, queue)));
     let from = link.peer.id;
     let capacity = Arc::new(Semaphore::new(ANSWERING_BYTES_MAX));
     let mut reader = FrameReader::new(receive, lane.frame_bytes_max() + HEAD_BYTES);
@@ -366,8 +366,8 @@ pub(super) async fn serve(
         let mut frame = match reader.next().await {
             Ok(Some(frame)) if frame.len() >= HEAD_BYTES => frame,
             Ok(Some(_)) => break "a request is shorter than its header".to_owned(),
-            Ok(None) | Err(Broken::Lost) => return,
-            Err(Broken::Rules(reason)) => break reason,
+            Ok(None) | Err(StreamError::Lost) => return,
+            Err(StreamError::Protocol(reason)) => break reason,
         };
         let cost = frame.len().clamp(ANSWERING_BYTES_MAX / ANSWERING_MAX, ANSWERING_BYTES_MAX) as u32;
         let number = frame.get_u64();
@@ -391,7 +391,12 @@ pub(super) async fn serve(
     inner.broken_stream(from, lane, &reason);
 }
 
-fn outgoing(number: u64, answered: Result<Parts, String>, lane: Lane, permit: Option<OwnedSemaphorePermit>) -> Outgoing {
+fn outgoing(
+    number: u64,
+    answered: Result<FrameParts, String>,
+    lane: Lane,
+    permit: Option<OwnedSemaphorePermit>,
+) -> Outgoing {
     let (flags, parts) = match answered {
         Ok(parts) => (0, parts),
         Err(reason) => (FLAG_REFUSED, vec![reason.into()]),
@@ -401,7 +406,7 @@ fn outgoing(number: u64, answered: Result<Parts, String>, lane: Lane, permit: Op
         let reason = format!("the response of {bytes} bytes is over the limit of {}", lane.frame_bytes_max());
         return outgoing(number, Err(reason), lane, permit);
     }
-    Outgoing { number, flags, parts, bytes, claim: None, _room: permit, _queued: None }
+    Outgoing { number, flags, parts, bytes, claim: None, _permit: permit, _queued: None }
 }
 
 #[cfg(test)]

@@ -48,13 +48,13 @@ mod clock;
 mod config;
 mod control;
 mod dial;
+mod duplicates;
 mod frame;
 mod gossip;
 mod hello;
 mod lane;
 mod metrics;
 mod mtu;
-mod namesake/*=>duplicates*/;
 mod peers;
 mod serve;
 mod starts;
@@ -86,7 +86,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// This node's identity, as announced in its Hello, and its data directory's secret.
 #[derive(Clone, Debug)]
-pub struct Me/*=>LocalNode*/ {
+pub struct LocalNode {
     /// Store id.
     pub id: NodeId,
     /// The node's name, which must match its certificate.
@@ -158,7 +158,7 @@ pub struct Peer {
 }
 
 impl Peer {
-    fn begun/*=>current_start*/(&self) -> Start {
+    fn current_start(&self) -> Start {
         Start { generation: self.generation, id: self.start }
     }
 }
@@ -193,14 +193,14 @@ pub type Verdicts = BTreeMap<NodeId, (Generation, Verdict)>;
 
 /// Called with each status change and its reason, such as "it did not respond to pings", before watchers see the
 /// change. Must not block or read the verdicts, whose lock is held.
-pub type OnVerdict/*=>VerdictCallback*/ = Arc<dyn Fn(&Peer, Verdict, &str) + Send + Sync>;
+pub type VerdictCallback = Arc<dyn Fn(&Peer, Verdict, &str) + Send + Sync>;
 
 /// Looks up the address of a node that is linked on demand. Returns `None` for unknown nodes and for nodes with
 /// permanent links. Must not block.
-pub type Locate/*=>AddressLookup*/ = Arc<dyn Fn(NodeId) -> Option<SocketAddr> + Send + Sync>;
+pub type AddressLookup = Arc<dyn Fn(NodeId) -> Option<SocketAddr> + Send + Sync>;
 
 /// One frame as parts, so that headers and payloads are joined without a copy.
-pub type Parts/*=>FrameParts*/ = Vec<Bytes>;
+pub type FrameParts = Vec<Bytes>;
 
 /// A dedicated bidirectional stream of length-delimited frames.
 pub struct LinkStream {
@@ -212,9 +212,9 @@ pub struct LinkStream {
 
 /// Handles requests, streams and gossip from peers. A slow response does not delay others. Each request runs as its own
 /// task, except on the Raft, publish and call lanes, whose requests mostly wait and share one task per peer and lane.
-pub trait Inbound/*=>InboundHandler*/: Send + Sync + 'static {
+pub trait InboundHandler: Send + Sync + 'static {
     /// Handles a request. The response is sent as one frame. `Err` becomes `LinkError::Refused` at the sender.
-    fn request(&self, from: NodeId, lane: Lane, body: Bytes) -> BoxFuture<'static, Result<Parts, String>>;
+    fn request(&self, from: NodeId, lane: Lane, body: Bytes) -> BoxFuture<'static, Result<FrameParts, String>>;
     /// Serves a dedicated stream, which ends when the future does.
     fn stream(&self, from: NodeId, lane: Lane, stream: LinkStream) -> BoxFuture<'static, ()>;
     /// Handles a SWIM packet. Must not block.
@@ -265,7 +265,7 @@ impl Lane {
 struct Inner {
     host: Arc<dyn Host>,
     config: LinkConfig,
-    me: Me,
+    me: LocalNode,
     cluster: AtomicU64,
     endpoint: quinn::Endpoint,
     client: Mutex<quinn::ClientConfig>,
@@ -273,13 +273,13 @@ struct Inner {
     tasks: Tasks,
     metrics: Metrics,
     clock: clock::Clock,
-    namesake/*=>duplicates*/: namesake::Namesake,
-    ledger: starts::Ledger,
+    duplicates: duplicates::DuplicateDetector,
+    ledger: starts::StartLedger,
     table: Mutex<Table>,
     verdicts: watch::Sender<Arc<Verdicts>>,
-    on_verdict: OnceLock<OnVerdict>,
-    locate: OnceLock<Locate>,
-    door/*=>handler*/: watch::Sender<Option<Arc<dyn Inbound>>>,
+    on_verdict: OnceLock<VerdictCallback>,
+    locate: OnceLock<AddressLookup>,
+    handler: watch::Sender<Option<Arc<dyn InboundHandler>>>,
     rng: Mutex<SeededRng>,
     reasons: Mutex<BTreeSet<String>>,
     /// The address and rejection reason of the last dialled node that belongs to another cluster.
@@ -298,7 +298,7 @@ impl Links {
         host: Arc<dyn Host>,
         config: LinkConfig,
         bind: SocketAddr,
-        me: Me,
+        me: LocalNode,
         credentials: Credentials,
         tasks: &Tasks,
     ) -> io::Result<Links> {
@@ -313,7 +313,7 @@ impl Links {
         host: Arc<dyn Host>,
         config: LinkConfig,
         bind: SocketAddr,
-        mut me: Me,
+        mut me: LocalNode,
         credentials: Credentials,
         history: StartHistory,
         tasks: &Tasks,
@@ -332,7 +332,7 @@ impl Links {
         }
         let metrics = Metrics::default();
         report(&config, granted, &metrics);
-        metrics.tell_authorities(&certificate, host.wall());
+        metrics.set_authorities(&certificate, host.wall());
         let rng = Mutex::new(SeededRng::new(host.random_id()));
         let inner = Arc::new(Inner {
             cluster: AtomicU64::new(me.cluster),
@@ -345,13 +345,13 @@ impl Links {
             tasks: tasks.clone(),
             metrics,
             clock: clock::Clock::new(),
-            namesake: namesake::Namesake::new(),
-            ledger: starts::Ledger::new(history),
+            duplicates: duplicates::DuplicateDetector::new(),
+            ledger: starts::StartLedger::new(history),
             table: Mutex::default(),
             verdicts: watch::Sender::default(),
             on_verdict: OnceLock::new(),
             locate: OnceLock::new(),
-            door: watch::Sender::new(None),
+            handler: watch::Sender::new(None),
             rng,
             reasons: Mutex::default(),
             foreign: Mutex::default(),
@@ -363,7 +363,7 @@ impl Links {
     }
 
     /// This node as it was started, with the bound port filled in.
-    pub fn me(&self) -> &Me {
+    pub fn me(&self) -> &LocalNode {
         &self.inner.me
     }
 
@@ -392,13 +392,13 @@ impl Links {
     }
 
     /// Records a node's address, so that a link to it is opened and maintained. An edge node opens it only on demand.
-    pub fn learn/*=>learn_address*/(&self, node: NodeId, at: SocketAddr) {
-        self.inner.learn(node, at, self.inner.me.edge);
+    pub fn learn_address(&self, node: NodeId, at: SocketAddr) {
+        self.inner.upsert_slot(node, at, self.inner.me.edge);
     }
 
     /// Enables links on demand: a link to a node that `locate` knows is opened when needed and closed when unused. Only
     /// the first call has an effect.
-    pub fn open_on_demand(&self, locate: Locate) {
+    pub fn open_on_demand(&self, locate: AddressLookup) {
         let _ = self.inner.locate.set(locate);
     }
 
@@ -422,7 +422,13 @@ impl Links {
     ///
     /// # Errors
     /// See [`LinkError`]. `NotSent` is returned only if no byte has left this node.
-    pub async fn request(&self, to: NodeId, lane: Lane, body: Parts, timeout: Duration) -> Result<Bytes, LinkError> {
+    pub async fn request(
+        &self,
+        to: NodeId,
+        lane: Lane,
+        body: FrameParts,
+        timeout: Duration,
+    ) -> Result<Bytes, LinkError> {
         let deadline = tokio::time::Instant::now() + timeout;
         self.request_by(to, lane, body, deadline, Some(deadline)).await
     }
@@ -439,7 +445,7 @@ impl Links {
         &self,
         to: NodeId,
         lane: Lane,
-        body: Parts,
+        body: FrameParts,
         mut sent_by: tokio::time::Instant,
         deadline: Option<tokio::time::Instant>,
     ) -> Result<Bytes, LinkError> {
@@ -490,7 +496,7 @@ impl Links {
             let link = slot.linked().await?;
             let opened = open_stream(&link.connection, KIND_STREAM, lane).await;
             let (send, receive) = opened.ok_or(LinkError::NotSent(to))?;
-            Ok(serve::own_stream(&self.inner, &link, lane, send, receive))
+            Ok(serve::dedicated_stream(&self.inner, &link, lane, send, receive))
         });
         opened.await.unwrap_or(Err(LinkError::NotSent(to)))
     }
@@ -512,10 +518,10 @@ impl Links {
     }
 
     /// Returns the peers whose dials have been failing for at least `least`, each with the last error.
-    pub fn missing/*=>unreachable_peers*/(&self, least: Duration) -> Vec<(NodeId, String)> {
+    pub fn unreachable_peers(&self, least: Duration) -> Vec<(NodeId, String)> {
         let slots: Vec<_> = self.inner.table().slots.values().cloned().collect();
-        let of = |slot: Arc<peers::Slot>| {
-            let missing = slot.missing.lock().clone();
+        let of = |slot: Arc<peers::PeerSlot>| {
+            let missing = slot.failing_since.lock().clone();
             missing.filter(|(since, _)| since.elapsed() >= least).map(|(_, reason)| (slot.id, reason))
         };
         slots.into_iter().filter(|slot| slot.current().is_none()).filter_map(of).collect()
@@ -527,14 +533,14 @@ impl Links {
     }
 
     /// Sets the callback for status changes. Only the first call has an effect.
-    pub fn tell_verdicts/*=>set_verdict_callback*/(&self, callback: OnVerdict) {
+    pub fn set_verdict_callback(&self, callback: VerdictCallback) {
         let _ = self.inner.on_verdict.set(callback);
     }
 
     /// Resolves with the reason once peers have rejected this node for 10 s because another running node has its name
     /// or ID.
-    pub async fn doubled/*=>wait_until_duplicate*/(&self) -> String {
-        self.inner.namesake.stays().await
+    pub async fn wait_until_duplicate(&self) -> String {
+        self.inner.duplicates.confirmed().await
     }
 
     /// Records in the data directory that other nodes can learn of this start. Links do so before their first Hello. Call it before
@@ -544,17 +550,17 @@ impl Links {
     }
 
     /// Adopts the starts that the registry records, and closes links to peers that contradict them.
-    pub fn met/*=>adopt_starts*/(&self, starts: impl IntoIterator<Item = (NodeId, Start)>) {
-        self.inner.met(starts);
+    pub fn adopt_starts(&self, starts: impl IntoIterator<Item = (NodeId, Start)>) {
+        self.inner.adopt_starts(starts);
     }
 
     /// Resolves with the reason once a peer rejects this node because its data directory is an old copy.
-    pub async fn outdated/*=>wait_until_outdated*/(&self) -> String {
-        self.inner.ledger.is_over().await
+    pub async fn wait_until_outdated(&self) -> String {
+        self.inner.ledger.wait_until_outdated().await
     }
 
     /// Describes the last dialled node that belongs to another cluster, if any.
-    pub fn foreign/*=>foreign_peer*/(&self) -> Option<String> {
+    pub fn foreign_peer(&self) -> Option<String> {
         self.inner.foreign.lock().clone()
     }
 
@@ -566,8 +572,8 @@ impl Links {
     }
 
     /// Sets the handler for peers' requests. Requests that arrive earlier wait for it.
-    pub fn serve/*=>set_handler*/(&self, inbound: Arc<dyn Inbound>) {
-        self.inner.door.send_replace(Some(inbound));
+    pub fn set_handler(&self, inbound: Arc<dyn InboundHandler>) {
+        self.inner.handler.send_replace(Some(inbound));
     }
 }
 
@@ -577,8 +583,8 @@ impl Inner {
     }
 
     /// Waits until the handler is set, and returns it.
-    async fn door/*=>handler*/(&self) -> Option<Arc<dyn Inbound>> {
-        let mut handler = self.door.subscribe();
+    async fn handler(&self) -> Option<Arc<dyn InboundHandler>> {
+        let mut handler = self.handler.subscribe();
         handler.wait_for(Option::is_some).await.ok()?.clone()
     }
 

@@ -194,7 +194,7 @@ impl Metrics {
     }
 
     /// Reports which CAs are trusted, and which of them signed this node's certificate.
-    pub(super) fn tell_authorities/*=>set_authorities*/(&self, certificate: &Certificate, now: Millis) {
+    pub(super) fn set_authorities(&self, certificate: &Certificate, now: Millis) {
         self.authority.clear();
         for (authority, is_own) in certificate.authorities(now) {
             self.authority.get_or_create(&AuthorityLabel { authority }).set(if is_own { 2 } else { 1 });

@@ -15,7 +15,7 @@ use weft_cluster_base::ids::NodeId;
 
 use super::lane::LaneClient;
 use super::metrics::PeerLabel;
-use super::{Inner, Lane, LinkError, Parts, Peer, Verdict, lane};
+use super::{FrameParts, Inner, Lane, LinkError, Peer, Verdict, lane};
 
 /// The maximum number of known peers, far more than a cluster has.
 const PEERS_MAX: usize = 16_384;
@@ -39,7 +39,7 @@ pub(super) mod code {
     /// The peer was removed from the cluster.
     pub(in super::super) const FORGOTTEN: VarInt = VarInt::from_u32(6);
     /// The peer is rejected, because a running node has the same name or ID.
-    pub(in super::super) const NAMESAKE/*=>DUPLICATE*/: VarInt = VarInt::from_u32(7);
+    pub(in super::super) const DUPLICATE: VarInt = VarInt::from_u32(7);
     /// The peer is rejected, because it runs on an old copy of its data directory.
     pub(in super::super) const OLD: VarInt = VarInt::from_u32(8);
     /// The peer is rejected, because it belongs to another cluster.
@@ -62,7 +62,7 @@ pub(super) struct Link {
     /// idle.
     pub(super) retired: AtomicBool,
     /// Whether an on-demand link is being closed by both ends. Unlike other retired links, it is never used again.
-    pub(super) aside/*=>draining*/: AtomicBool,
+    pub(super) draining: AtomicBool,
     /// Wakes the link's task to start a probe.
     pub(super) probe: Notify,
     /// Each request and stream in progress holds a clone, so the reference count is their number plus one.
@@ -86,7 +86,7 @@ impl Link {
             opened_at: Instant::now(),
             dialled,
             retired: AtomicBool::new(false),
-            aside: AtomicBool::new(false),
+            draining: AtomicBool::new(false),
             probe: Notify::new(),
             activity: Arc::new(()),
             watches: Arc::new(()),
@@ -103,7 +103,7 @@ impl Link {
     }
 
     /// Returns the token that a stream of `lane` holds while it is open.
-    pub(super) fn stream_runs/*=>stream_token*/(&self, lane: Lane) -> Arc<()> {
+    pub(super) fn stream_token(&self, lane: Lane) -> Arc<()> {
         if lane == Lane::Control { self.watches.clone() } else { self.activity.clone() }
     }
 
@@ -134,7 +134,7 @@ impl Link {
 }
 
 /// The state of one peer.
-pub(super) struct Slot/*=>PeerSlot*/ {
+pub(super) struct PeerSlot {
     pub(super) id: NodeId,
     pub(super) address: Mutex<SocketAddr>,
     /// Whether the link is opened only when needed, rather than maintained.
@@ -148,9 +148,9 @@ pub(super) struct Slot/*=>PeerSlot*/ {
     /// Whether the peer is dead, in which case requests do not wait for a link.
     pub(super) dead: AtomicBool,
     /// Whether the last on-demand dial failed, in which case requests do not wait either.
-    pub(super) in_vain/*=>dial_failed*/: AtomicBool,
+    pub(super) dial_failed: AtomicBool,
     /// When dials started failing, and the last error.
-    pub(super) missing/*=>failing_since*/: Mutex<Option<(Instant, String)>>,
+    pub(super) failing_since: Mutex<Option<(Instant, String)>>,
     /// Wakes the dialler before its pause is over.
     pub(super) wake: Notify,
     pub(super) forgotten: CancellationToken,
@@ -160,9 +160,9 @@ pub(super) struct Slot/*=>PeerSlot*/ {
     pub(super) calls: lane::CallWindow,
 }
 
-impl Slot {
+impl PeerSlot {
     fn new(id: NodeId, address: SocketAddr, on_demand: bool) -> Self {
-        Slot {
+        PeerSlot {
             id,
             address: Mutex::new(address),
             on_demand: AtomicBool::new(on_demand),
@@ -170,8 +170,8 @@ impl Slot {
             link: watch::Sender::new(None),
             retired: Mutex::default(),
             dead: AtomicBool::new(false),
-            in_vain: AtomicBool::new(false),
-            missing: Mutex::default(),
+            dial_failed: AtomicBool::new(false),
+            failing_since: Mutex::default(),
             wake: Notify::new(),
             forgotten: CancellationToken::new(),
             tripwires: Arc::new(Semaphore::new(TRIPWIRES_MAX)),
@@ -196,8 +196,8 @@ impl Slot {
     }
 
     /// Permanently retires an on-demand link. Later requests use another link.
-    pub(super) fn set_aside/*=>drain*/(&self, link: &Link) {
-        link.aside.store(true, Ordering::Release);
+    pub(super) fn drain(&self, link: &Link) {
+        link.draining.store(true, Ordering::Release);
         self.link.send_if_modified(|current| match current.take() {
             Some(used) if std::ptr::eq(Arc::as_ptr(&used), link) => {
                 *current = self.promote();
@@ -221,7 +221,7 @@ impl Slot {
             // Request the dial even if this call fails below, so that the next request finds a link if the peer is
             // back.
             self.want();
-            let is_unreachable = self.dead.load(Ordering::Acquire) || self.in_vain.load(Ordering::Acquire);
+            let is_unreachable = self.dead.load(Ordering::Acquire) || self.dial_failed.load(Ordering::Acquire);
             if is_unreachable || self.forgotten.is_cancelled() {
                 return Err(LinkError::NotSent(self.id));
             }
@@ -237,9 +237,9 @@ impl Slot {
         &self,
         inner: &Arc<Inner>,
         lane: Lane,
-        body: &Parts,
+        body: &FrameParts,
         bytes: usize,
-    ) -> Result<(lane::Pending, Arc<Link>), LinkError> {
+    ) -> Result<(lane::PendingRequest, Arc<Link>), LinkError> {
         let _turn = self.gates[lane as usize].acquire().await.map_err(|_| LinkError::NotSent(self.id))?;
         loop {
             let link = self.linked().await?;
@@ -255,7 +255,7 @@ impl Slot {
 /// All peers.
 #[derive(Default)]
 pub(super) struct Table {
-    pub(super) slots: BTreeMap<NodeId, Arc<Slot>>,
+    pub(super) slots: BTreeMap<NodeId, Arc<PeerSlot>>,
     /// The node that last responded at each address.
     pub(super) at: BTreeMap<SocketAddr, NodeId>,
     /// One dial at a time per address.
@@ -266,7 +266,7 @@ pub(super) struct Table {
 #[derive(Debug)]
 pub(super) enum Refusal {
     /// A running node has the same name or ID.
-    Namesake/*=>Duplicate*/(String),
+    Duplicate(String),
     /// The peer runs on an old copy of its data directory.
     Old(String),
     /// The peer belongs to another cluster.
@@ -276,7 +276,7 @@ pub(super) enum Refusal {
 
 impl Refusal {
     pub(super) fn reason(&self) -> &str {
-        let (Refusal::Namesake(reason) | Refusal::Old(reason) | Refusal::Foreign(reason) | Refusal::Other(reason)) =
+        let (Refusal::Duplicate(reason) | Refusal::Old(reason) | Refusal::Foreign(reason) | Refusal::Other(reason)) =
             self;
         reason
     }
@@ -284,7 +284,7 @@ impl Refusal {
     /// The code with which the rejected link is closed.
     pub(super) fn code(&self) -> VarInt {
         match self {
-            Refusal::Namesake(_) => code::NAMESAKE,
+            Refusal::Duplicate(_) => code::DUPLICATE,
             Refusal::Old(_) => code::OLD,
             Refusal::Foreign(_) => code::FOREIGN,
             Refusal::Other(_) => code::REFUSED,
@@ -297,13 +297,13 @@ impl Inner {
         self.table.lock()
     }
 
-    pub(super) fn slot(&self, node: NodeId) -> Option<Arc<Slot>> {
+    pub(super) fn slot(&self, node: NodeId) -> Option<Arc<PeerSlot>> {
         self.table().slots.get(&node).cloned()
     }
 
     /// Returns the slot of a request's destination, creating it if the node is linked on demand.
-    pub(super) fn reach(self: &Arc<Self>, node: NodeId) -> Option<Arc<Slot>> {
-        self.slot(node).or_else(|| self.learn(node, self.located(node)?, true))
+    pub(super) fn reach(self: &Arc<Self>, node: NodeId) -> Option<Arc<PeerSlot>> {
+        self.slot(node).or_else(|| self.upsert_slot(node, self.located(node)?, true))
     }
 
     /// Looks up the address of a node that is linked on demand.
@@ -313,7 +313,7 @@ impl Inner {
 
     /// Forgets an on-demand peer, unless it has a link or a request is about to use it. Returns whether it did. `name`
     /// is the peer's name, if it was ever linked.
-    pub(super) fn let_go/*=>evict_if_unused*/(&self, slot: &Arc<Slot>, name: Option<&str>) -> bool {
+    pub(super) fn evict_if_unused(&self, slot: &Arc<PeerSlot>, name: Option<&str>) -> bool {
         let mut table = self.table();
         // The table and the dial task hold one reference each. A third means that the slot is in use.
         if Arc::strong_count(slot) > 2 || !slot.is_on_demand() || slot.current().is_some() {
@@ -341,7 +341,12 @@ impl Inner {
     }
 
     /// Returns a node's slot, creating it if necessary, and updates its address and mode.
-    pub(super) fn learn/*=>upsert_slot*/(self: &Arc<Self>, node: NodeId, address: SocketAddr, on_demand: bool) -> Option<Arc<Slot>> {
+    pub(super) fn upsert_slot(
+        self: &Arc<Self>,
+        node: NodeId,
+        address: SocketAddr,
+        on_demand: bool,
+    ) -> Option<Arc<PeerSlot>> {
         if node == self.me.id || node == NodeId(0) {
             return None;
         }
@@ -359,11 +364,11 @@ impl Inner {
                 tracing::error!(%node, "more than {PEERS_MAX} peers are known; ignoring this one");
                 return None;
             }
-            let slot = Arc::new(Slot::new(node, address, on_demand));
+            let slot = Arc::new(PeerSlot::new(node, address, on_demand));
             table.slots.insert(node, slot.clone());
             slot
         };
-        self.tasks.spawn("link connection", super::dial::keep(self.clone(), slot.clone()));
+        self.tasks.spawn("link connection", super::dial::maintain(self.clone(), slot.clone()));
         Some(slot)
     }
 
@@ -378,7 +383,7 @@ impl Inner {
         // look outdated.
         self.check_name(&link)?;
         self.admit(&link.peer).await?;
-        let slot = self.learn(id, link.peer.peer_address, link.on_demand);
+        let slot = self.upsert_slot(id, link.peer.peer_address, link.on_demand);
         let slot = slot.ok_or_else(|| Refusal::Other("too many peers are known".into()))?;
         self.table().at.insert(link.peer.peer_address, id);
         let me = self.me.id;
@@ -412,7 +417,7 @@ impl Inner {
         self.set_verdict(&slot, &link.peer, Verdict::Up, "it is connected");
         self.tasks.spawn("link", super::serve::run(self.clone(), slot.clone(), link.clone()));
         if link.dialled {
-            self.tasks.spawn("link tripwire", super::tripwire::keep(self.clone(), link));
+            self.tasks.spawn("link tripwire", super::tripwire::maintain(self.clone(), link));
         }
         Ok(())
     }
@@ -423,36 +428,36 @@ impl Inner {
         let id = link.peer.id;
         if *name == self.me.name {
             let reason = format!("its name `{name}` is this node's own: two nodes have one name");
-            return Err(Refusal::Namesake(reason));
+            return Err(Refusal::Duplicate(reason));
         }
-        let slots: Vec<Arc<Slot>> = self.table().slots.values().cloned().collect();
+        let slots: Vec<Arc<PeerSlot>> = self.table().slots.values().cloned().collect();
         let verdicts = self.verdicts.borrow().clone();
         let up = |other: &NodeId| verdicts.get(other).is_some_and(|(_, verdict)| *verdict == Verdict::Up);
         let same = slots.iter().filter(|slot| slot.id == id && up(&id)).find_map(|slot| slot.current());
         if let Some(same) = same.filter(|same| same.peer.name != *name && !same.is_closed()) {
             same.probe.notify_one();
             let reason = format!("its data directory is that of node `{}`, which is running", same.peer.name);
-            return Err(Refusal::Namesake(reason));
+            return Err(Refusal::Duplicate(reason));
         }
         let mut others = slots.iter().filter(|slot| slot.id != id && up(&slot.id)).filter_map(|slot| slot.current());
         let Some(other) = others.find(|other| other.peer.name == *name && !other.is_closed()) else { return Ok(()) };
         // The newcomer may be replacing that node, in which case the probe declares the old one dead.
         other.probe.notify_one();
-        Err(Refusal::Namesake(format!("its name `{name}` is used by node {}, which is running", other.peer.id)))
+        Err(Refusal::Duplicate(format!("its name `{name}` is used by node {}, which is running", other.peer.id)))
     }
 
     /// Handles a peer's report that another node has this node's name or data directory. It is ignored while this node
     /// has any link, because the other node is then the likely duplicate: a copy running at a third node's address must
     /// not stop the original.
-    pub(super) fn refused_for_name/*=>record_duplicate_rejection*/(&self, reason: &str) {
-        let slots: Vec<Arc<Slot>> = self.table().slots.values().cloned().collect();
+    pub(super) fn record_duplicate_rejection(&self, reason: &str) {
+        let slots: Vec<Arc<PeerSlot>> = self.table().slots.values().cloned().collect();
         if !slots.iter().filter_map(|slot| slot.current()).any(|link| !link.is_closed()) {
-            self.namesake.refused(reason);
+            self.duplicates.refused(reason);
         }
     }
 
     /// Removes a closed link. Returns whether it was the current link and no other can replace it.
-    pub(super) fn unlink(&self, slot: &Slot, link: &Arc<Link>) -> bool {
+    pub(super) fn unlink(&self, slot: &PeerSlot, link: &Arc<Link>) -> bool {
         slot.retired.lock().retain(|other| !Arc::ptr_eq(other, link));
         let mut alone = false;
         slot.link.send_if_modified(|current| {
@@ -468,18 +473,18 @@ impl Inner {
 
     /// Publishes a peer's status with its reason, unless a newer generation of the peer is known. Returns whether the
     /// status changed.
-    pub(super) fn set_verdict(&self, slot: &Slot, peer: &Peer, verdict: Verdict, because: &str) -> bool {
+    pub(super) fn set_verdict(&self, slot: &PeerSlot, peer: &Peer, verdict: Verdict, because: &str) -> bool {
         self.set_verdict_if(slot, peer, verdict, because, || true)
     }
 
     /// Like `set_verdict`, after a link has closed. Does nothing if another link has opened meanwhile.
-    pub(super) fn set_verdict_unlinked(&self, slot: &Slot, peer: &Peer, verdict: Verdict, because: &str) -> bool {
+    pub(super) fn set_verdict_unlinked(&self, slot: &PeerSlot, peer: &Peer, verdict: Verdict, because: &str) -> bool {
         self.set_verdict_if(slot, peer, verdict, because, || slot.current().is_none())
     }
 
     fn set_verdict_if(
         &self,
-        slot: &Slot,
+        slot: &PeerSlot,
         peer: &Peer,
         verdict: Verdict,
         because: &str,
@@ -525,9 +530,9 @@ impl Inner {
     }
 
     /// Declares a peer dead because it does not respond to pings.
-    pub(super) fn mark_dead(&self, slot: &Slot, peer: &Peer) {
+    pub(super) fn mark_dead(&self, slot: &PeerSlot, peer: &Peer) {
         if self.set_verdict(slot, peer, Verdict::Dead, "it did not respond to pings") {
-            told_dead(peer);
+            log_dead(peer);
         }
     }
 
@@ -555,11 +560,11 @@ impl Inner {
     }
 }
 
-pub(super) fn told_dead/*=>log_dead*/(peer: &Peer) {
+pub(super) fn log_dead(peer: &Peer) {
     tracing::warn!(peer = peer.name, generation = %peer.generation, "dead");
 }
 
-impl Slot {
+impl PeerSlot {
     fn retire(&self, link: Arc<Link>) {
         link.retired.store(true, Ordering::Release);
         self.retired.lock().push(link);
@@ -568,7 +573,7 @@ impl Slot {
     /// Takes the newest open retired link that is not draining, to make it current again.
     fn promote(&self) -> Option<Arc<Link>> {
         let mut retired = self.retired.lock();
-        let at = retired.iter().rposition(|link| !link.is_closed() && !link.aside.load(Ordering::Acquire))?;
+        let at = retired.iter().rposition(|link| !link.is_closed() && !link.draining.load(Ordering::Acquire))?;
         let link = retired.remove(at);
         link.retired.store(false, Ordering::Release);
         Some(link)

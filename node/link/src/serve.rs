@@ -8,14 +8,14 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quinn::{ConnectionError, ConnectionStats, RecvStream, SendStream};
 use tokio::time::{Instant, sleep_until};
 use weft_cluster_membership::clock::ReadBacklog;
-use weft_cluster_membership::link::{Because, Effect, End, Input, Liveness, Sight};
+use weft_cluster_membership::link::{CloseReason, Effect, Input, LinkEnd, LinkSample, Liveness};
 use weft_host::Stage;
 use weft_host::instants::{SHARED_EVERY, shared};
 
-use super::clock::TELL_EVERY;
+use super::clock::CLOCK_SEND_INTERVAL;
 use super::frame::{FrameReader, FrameReceiver, FrameSender};
 use super::mtu::MtuWatch;
-use super::peers::{Link, Slot, code, told_dead};
+use super::peers::{Link, PeerSlot, code, log_dead};
 use super::{GOSSIP_BYTES_MAX, Inner, KIND_REQUESTS, KIND_STREAM, Lane, LinkStream, Verdict, lane};
 
 /// A ping that QUIC's own acknowledgement answers.
@@ -29,7 +29,7 @@ pub(super) const DATAGRAM_GOSSIP: u8 = 4;
 /// The sender's wall clock follows, in milliseconds since 1970.
 const DATAGRAM_CLOCK: u8 = 5;
 /// The sender starts nothing new on this link, and closes it once it is idle.
-const DATAGRAM_ASIDE/*=>DATAGRAM_DRAIN*/: u8 = 6;
+const DATAGRAM_DRAIN: u8 = 6;
 
 /// How often the counters of a link are read.
 const METRICS_EVERY: Duration = Duration::from_secs(5);
@@ -38,8 +38,8 @@ const METRICS_EVERY: Duration = Duration::from_secs(5);
 const USED_BYTES: u64 = 4 << 10;
 
 /// Runs a link to its end.
-pub(super) async fn run(inner: Arc<Inner>, slot: Arc<Slot>, link: Arc<Link>) {
-    let mut watch = Watch::new(&inner, &link);
+pub(super) async fn run(inner: Arc<Inner>, slot: Arc<PeerSlot>, link: Arc<Link>) {
+    let mut watch = LinkMonitor::new(&inner, &link);
     inner.metrics.open.inc();
     let ended = loop {
         let connection = &link.connection;
@@ -60,24 +60,24 @@ pub(super) async fn run(inner: Arc<Inner>, slot: Arc<Slot>, link: Arc<Link>) {
                 Err(error) => break error,
             },
             () = link.probe.notified() => {
-                watch.tell(Input::Probe);
-                watch.look(&inner, &slot, &link);
+                watch.handle(Input::Probe);
+                watch.check(&inner, &slot, &link);
             }
-            () = sleep_until(watch.due()) => watch.look(&inner, &slot, &link),
+            () = sleep_until(watch.due()) => watch.check(&inner, &slot, &link),
         }
     };
     inner.metrics.open.dec();
     watch.count(&inner, &link);
     let alone = inner.unlink(&slot, &link);
     if let ConnectionError::ApplicationClosed(close) = &ended
-        && close.error_code == code::NAMESAKE
+        && close.error_code == code::DUPLICATE
     {
-        inner.refused_for_name(&String::from_utf8_lossy(&close.reason));
+        inner.record_duplicate_rejection(&String::from_utf8_lossy(&close.reason));
     }
     if let ConnectionError::ApplicationClosed(close) = &ended
         && close.error_code == code::OLD
     {
-        inner.ledger.over(&format!("{}: {}", link.peer.name, String::from_utf8_lossy(&close.reason)));
+        inner.ledger.mark_outdated(&format!("{}: {}", link.peer.name, String::from_utf8_lossy(&close.reason)));
     }
     tracing::info!(peer = link.peer.name, reason = %ended, in_use = alone, "link ended");
     // A node that is shutting down closed the link itself, which implies nothing about the peer.
@@ -86,19 +86,19 @@ pub(super) async fn run(inner: Arc<Inner>, slot: Arc<Slot>, link: Arc<Link>) {
     }
     let end = end_of(&ended);
     let because = match end {
-        End::Stopped => "it announced its shutdown",
-        End::Reset => "its process exited, and a new process responds at its address",
-        End::Lost => "the connection to it was lost",
+        LinkEnd::Stopped => "it announced its shutdown",
+        LinkEnd::Reset => "its process exited, and a new process responds at its address",
+        LinkEnd::Lost => "the connection to it was lost",
     };
     match Verdict::after(end, slot.dead.load(Ordering::Acquire)) {
-        Verdict::Dead if end == End::Stopped => {
+        Verdict::Dead if end == LinkEnd::Stopped => {
             if inner.set_verdict_unlinked(&slot, &link.peer, Verdict::Dead, because) {
                 tracing::info!(peer = link.peer.name, generation = %link.peer.generation, "has stopped");
             }
         }
         Verdict::Dead => {
             if inner.set_verdict_unlinked(&slot, &link.peer, Verdict::Dead, because) {
-                told_dead(&link.peer);
+                log_dead(&link.peer);
             }
         }
         verdict => drop(inner.set_verdict_unlinked(&slot, &link.peer, verdict, because)),
@@ -107,35 +107,35 @@ pub(super) async fn run(inner: Arc<Inner>, slot: Arc<Slot>, link: Arc<Link>) {
     slot.want();
 }
 
-fn end_of(ended: &ConnectionError) -> End {
+fn end_of(ended: &ConnectionError) -> LinkEnd {
     match ended {
-        ConnectionError::Reset => End::Reset,
-        ConnectionError::ApplicationClosed(close) if close.error_code == code::STOPPING => End::Stopped,
-        _ => End::Lost,
+        ConnectionError::Reset => LinkEnd::Reset,
+        ConnectionError::ApplicationClosed(close) if close.error_code == code::STOPPING => LinkEnd::Stopped,
+        _ => LinkEnd::Lost,
     }
 }
 
 /// The link's liveness monitor, and the state that it keeps between checks.
-struct Watch/*=>LinkMonitor*/ {
+struct LinkMonitor {
     liveness: Liveness,
     effects: Vec<Effect>,
     counted_at: Instant,
-    counted: Counted,
+    counted: ReportedStats,
     /// The bytes sent and received as of the last check.
-    carried/*=>traffic_bytes*/: u64,
+    traffic_bytes: u64,
     clock_at: Instant,
     backlog: ReadBacklog,
     mtu: MtuWatch,
 }
 
 #[derive(Default)]
-struct Counted/*=>ReportedStats*/ {
+struct ReportedStats {
     sent_bytes: u64,
     received_bytes: u64,
     lost_packets: u64,
 }
 
-impl Watch {
+impl LinkMonitor {
     fn new(inner: &Inner, link: &Link) -> Self {
         let now = Instant::now();
         inner.metrics.rtt_seconds.get_or_create(&link.label()).set(link.connection.rtt().as_secs_f64());
@@ -145,15 +145,15 @@ impl Watch {
         let liveness = Liveness::new(now.into_std(), ping_after, suspect_after, retired);
         let mut backlog = ReadBacklog::default();
         backlog.served(now.into_std(), link.opened_at.into_std());
-        Watch {
+        LinkMonitor {
             liveness: match link.on_demand {
                 true => liveness.on_demand(inner.config.unused_after, inner.config.calm_pace()),
                 false => liveness,
             },
             effects: Vec::new(),
             counted_at: now,
-            counted: Counted::default(),
-            carried: 0,
+            counted: ReportedStats::default(),
+            traffic_bytes: 0,
             clock_at: now,
             backlog,
             mtu: MtuWatch::default(),
@@ -168,18 +168,18 @@ impl Watch {
         if together > Instant::now() { together } else { latest }
     }
 
-    fn look/*=>check*/(&mut self, inner: &Inner, slot: &Slot, link: &Link) {
+    fn check(&mut self, inner: &Inner, slot: &PeerSlot, link: &Link) {
         let now = Instant::now();
         let stats = link.connection.stats();
         let retired = link.retired.load(Ordering::Acquire);
         let datagrams = stats.udp_rx.datagrams;
         let rtt = stats.path.rtt;
         let traffic_bytes = stats.udp_rx.bytes + stats.udp_tx.bytes;
-        let fresh = traffic_bytes - std::mem::replace(&mut self.carried, traffic_bytes);
+        let fresh = traffic_bytes - std::mem::replace(&mut self.traffic_bytes, traffic_bytes);
         // A large request counts as active only once it has fully arrived, and a response is still in transit after its
         // request has finished. Closing would lose them, so recent traffic counts as use.
         let idle = link.is_idle() && !(link.on_demand && fresh >= USED_BYTES);
-        self.tell(Input::Look(Sight { datagrams, rtt, retired, idle, calm: link.is_calm() }));
+        self.handle(Input::Check(LinkSample { datagrams, rtt, retired, idle, calm: link.is_calm() }));
         for effect in self.effects.drain(..) {
             match effect {
                 Effect::Ping => drop(link.connection.send_datagram(Bytes::from_static(&[DATAGRAM_PING]))),
@@ -189,17 +189,17 @@ impl Watch {
                     let reason = if verdict == Verdict::Up { "it is responding again" } else { "it is silent" };
                     inner.set_verdict(slot, &link.peer, verdict, reason);
                 }
-                Effect::Retire => slot.set_aside(link),
-                Effect::Close(Because::Dead) => link.connection.close(code::DEAD, b"it did not respond to pings"),
-                Effect::Close(Because::Retired) => link.connection.close(code::RETIRED, b"the link is idle"),
+                Effect::Retire => slot.drain(link),
+                Effect::Close(CloseReason::Dead) => link.connection.close(code::DEAD, b"it did not respond to pings"),
+                Effect::Close(CloseReason::Retired) => link.connection.close(code::RETIRED, b"the link is idle"),
             }
         }
-        if link.aside.load(Ordering::Acquire) {
+        if link.draining.load(Ordering::Acquire) {
             // Repeat on every check until the link closes, because a peer that missed it would lose requests sent at
             // that moment.
-            drop(link.connection.send_datagram(Bytes::from_static(&[DATAGRAM_ASIDE])));
+            drop(link.connection.send_datagram(Bytes::from_static(&[DATAGRAM_DRAIN])));
         }
-        if now - self.clock_at >= TELL_EVERY && !retired {
+        if now - self.clock_at >= CLOCK_SEND_INTERVAL && !retired {
             self.clock_at = now;
             drop(link.connection.send_datagram(numbered(DATAGRAM_CLOCK, inner.wall_ms())));
         }
@@ -210,29 +210,29 @@ impl Watch {
         }
     }
 
-    fn tell/*=>handle*/(&mut self, input: Input) {
+    fn handle(&mut self, input: Input) {
         let now = Instant::now().into_std();
         self.backlog.served(now, self.liveness.next_deadline());
         self.liveness.handle(now, input, &mut self.effects);
     }
 
     /// Datagrams of unknown kinds are ignored, because a newer node may send them.
-    fn on_datagram(&mut self, inner: &Inner, slot: &Slot, link: &Link, mut datagram: Bytes) {
+    fn on_datagram(&mut self, inner: &Inner, slot: &PeerSlot, link: &Link, mut datagram: Bytes) {
         let Some(kind) = datagram.try_get_u8().ok() else { return };
         match kind {
             DATAGRAM_PROBE if datagram.len() == 8 => {
                 drop(link.connection.send_datagram(numbered(DATAGRAM_ANSWER, datagram.get_u64())));
             }
-            DATAGRAM_ANSWER if datagram.len() == 8 => self.tell(Input::Answered(datagram.get_u64())),
+            DATAGRAM_ANSWER if datagram.len() == 8 => self.handle(Input::Answered(datagram.get_u64())),
             DATAGRAM_CLOCK if datagram.len() == 8 => {
                 let now = Instant::now().into_std();
                 self.backlog.served(now, self.liveness.next_deadline());
                 if !self.backlog.is_draining(now) {
-                    inner.clock_heard(link, datagram.get_u64());
+                    inner.record_clock(link, datagram.get_u64());
                 }
             }
             DATAGRAM_GOSSIP => inner.gossip_in(link, datagram),
-            DATAGRAM_ASIDE if link.on_demand => slot.set_aside(link),
+            DATAGRAM_DRAIN if link.on_demand => slot.drain(link),
             _ => {}
         }
     }
@@ -244,7 +244,7 @@ impl Watch {
     fn count_stats(&mut self, inner: &Inner, link: &Link, stats: &ConnectionStats) {
         let label = link.label();
         let metrics = &inner.metrics;
-        let now = Counted {
+        let now = ReportedStats {
             sent_bytes: stats.udp_tx.bytes,
             received_bytes: stats.udp_rx.bytes,
             lost_packets: stats.path.lost_packets,
@@ -294,8 +294,8 @@ async fn serve_stream(inner: Arc<Inner>, link: Arc<Link>, send: SendStream, mut 
         match head[0] {
             KIND_REQUESTS => Stage::LinkIn.of(lane::serve(inner, link, lane, send, receive)).await,
             KIND_STREAM => {
-                let Some(handler) = inner.door().await else { return };
-                let stream = own_stream(&inner, &link, lane, send, receive);
+                let Some(handler) = inner.handler().await else { return };
+                let stream = dedicated_stream(&inner, &link, lane, send, receive);
                 handler.stream(from, lane, stream).await;
             }
             kind => inner.broken_stream(from, lane, &format!("it opened a stream of unknown kind {kind}")),
@@ -303,7 +303,7 @@ async fn serve_stream(inner: Arc<Inner>, link: Arc<Link>, send: SendStream, mut 
     });
 }
 
-pub(super) fn own_stream/*=>dedicated_stream*/(
+pub(super) fn dedicated_stream(
     inner: &Arc<Inner>,
     link: &Link,
     lane: Lane,
@@ -318,14 +318,14 @@ pub(super) fn own_stream/*=>dedicated_stream*/(
             frame_bytes_max,
             stream: send,
             finished: false,
-            _activity: link.stream_runs(lane),
+            _activity: link.stream_token(lane),
         },
         receive: FrameReceiver {
             from: node,
             lane,
             reader: FrameReader::new(receive, frame_bytes_max),
             inner: inner.clone(),
-            _activity: link.stream_runs(lane),
+            _activity: link.stream_token(lane),
         },
     }
 }

@@ -36,7 +36,7 @@ pub struct StartHistory {
 }
 
 /// The starts that this node knows from links, from the registry and from its disk.
-pub(super) struct Ledger/*=>StartLedger*/ {
+pub(super) struct StartLedger {
     pub(super) lineage: Lineage,
     known: Mutex<KnownStarts>,
     store: Option<Arc<dyn StartStore>>,
@@ -45,7 +45,7 @@ pub(super) struct Ledger/*=>StartLedger*/ {
     is_announcing: AtomicBool,
     announced: SetOnce<()>,
     /// Why a peer rejected this node as an old copy.
-    over/*=>outdated*/: watch::Sender<Option<String>>,
+    outdated: watch::Sender<Option<String>>,
 }
 
 struct KnownStarts {
@@ -54,27 +54,27 @@ struct KnownStarts {
     registered: Starts,
 }
 
-impl Ledger {
-    pub(super) fn new(history: StartHistory) -> Ledger {
-        Ledger {
+impl StartLedger {
+    pub(super) fn new(history: StartHistory) -> StartLedger {
+        StartLedger {
             lineage: history.lineage,
             known: Mutex::new(KnownStarts { latest: history.peers, registered: Starts::new() }),
             store: history.store,
             saving: tokio::sync::Mutex::default(),
             is_announcing: AtomicBool::new(false),
             announced: SetOnce::new(),
-            over: watch::Sender::new(None),
+            outdated: watch::Sender::new(None),
         }
     }
 
     /// Records that a peer rejected this node as an old copy.
-    pub(super) fn over/*=>mark_outdated*/(&self, reason: &str) {
-        self.over.send_replace(Some(reason.to_owned()));
+    pub(super) fn mark_outdated(&self, reason: &str) {
+        self.outdated.send_replace(Some(reason.to_owned()));
     }
 
     /// Resolves with the reason once a peer has rejected this node as an old copy.
-    pub(super) async fn is_over/*=>wait_until_outdated*/(&self) -> String {
-        let mut outdated = self.over.subscribe();
+    pub(super) async fn wait_until_outdated(&self) -> String {
+        let mut outdated = self.outdated.subscribe();
         let reason = outdated.wait_for(Option::is_some).await.expect("the sender is borrowed").clone();
         reason.unwrap_or_default()
     }
@@ -96,7 +96,7 @@ impl Inner {
             for seen in [&known.latest, &known.registered].into_iter().filter_map(|starts| starts.get(&peer.id)) {
                 check(peer, *seen)?;
             }
-            known.latest.insert(peer.id, peer.begun()) != Some(peer.begun())
+            known.latest.insert(peer.id, peer.current_start()) != Some(peer.current_start())
         };
         if is_new {
             self.ledger.save().await;
@@ -118,7 +118,7 @@ impl Inner {
     }
 
     /// Adopts the starts that the registry records, and closes links to peers that contradict them. Called periodically.
-    pub(super) fn met/*=>adopt_starts*/(self: &Arc<Self>, starts: impl IntoIterator<Item = (NodeId, Start)>) {
+    pub(super) fn adopt_starts(self: &Arc<Self>, starts: impl IntoIterator<Item = (NodeId, Start)>) {
         let mut has_changed = false;
         for (node, start) in starts {
             self.ledger.known.lock().registered.insert(node, start);
@@ -127,7 +127,7 @@ impl Inner {
                 && let Err(refusal) = check(&link.peer, start)
             {
                 link.connection.close(code::OLD, refusal.reason().as_bytes());
-                rejected = Some(link.peer.begun());
+                rejected = Some(link.peer.current_start());
             }
             // The start of a rejected copy must not lock out the original.
             let mut known = self.ledger.known.lock();
@@ -157,7 +157,7 @@ fn check(peer: &Peer, seen: Start) -> Result<(), Refusal> {
     if current < known {
         return Err(Refusal::Old(format!("its generation {known} was seen before, but this is generation {current}")));
     }
-    if peer.begun().is_old(seen) || peer.lineage.lacks(seen) {
+    if peer.current_start().is_old(seen) || peer.lineage.lacks(seen) {
         return Err(Refusal::Old(format!("a different start with generation {known} was seen before")));
     }
     Ok(())

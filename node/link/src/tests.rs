@@ -36,8 +36,8 @@ struct Echo {
     gossip: mpsc::UnboundedSender<Bytes>,
 }
 
-impl Inbound for Echo {
-    fn request(&self, _from: NodeId, _lane: Lane, body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
+impl InboundHandler for Echo {
+    fn request(&self, _from: NodeId, _lane: Lane, body: Bytes) -> BoxFuture<'static, Result<FrameParts, String>> {
         Box::pin(async move {
             match &body[..] {
                 b"no" => Err("rejected on request".into()),
@@ -66,7 +66,7 @@ impl Inbound for Echo {
 
 struct Node {
     links: Links,
-    heard/*=>gossip_packets*/: mpsc::UnboundedReceiver<Bytes>,
+    gossip_packets: mpsc::UnboundedReceiver<Bytes>,
 }
 
 impl Node {
@@ -79,7 +79,7 @@ impl Node {
     fn verdict(&self, of: &Node) -> Option<(Generation, Verdict)> {
         self.links.verdicts().borrow().get(&of.id()).copied()
     }
-    async fn ask/*=>request*/(&self, to: NodeId, body: &'static [u8]) -> Result<Bytes, LinkError> {
+    async fn request(&self, to: NodeId, body: &'static [u8]) -> Result<Bytes, LinkError> {
         self.links.request(to, Lane::Publish, vec![Bytes::from_static(body)], TIMEOUT).await
     }
     async fn until(&self, of: NodeId, generation: u64, verdict: Verdict) -> Duration {
@@ -99,8 +99,8 @@ impl Node {
     }
 }
 
-fn me(id: u64, name: &str, generation: u64) -> Me {
-    Me {
+fn me(id: u64, name: &str, generation: u64) -> LocalNode {
+    LocalNode {
         id: NodeId(id),
         name: name.into(),
         zone: "a".into(),
@@ -121,15 +121,21 @@ fn credentials(ca: &Authority, name: &str) -> Credentials {
     weft_tls::credentials(&ca.issued().cert_pem, &issued).expect("credentials")
 }
 
-async fn started(ca: &Authority, me: Me, port: u16) -> io::Result<Node> {
+async fn started(ca: &Authority, me: LocalNode, port: u16) -> io::Result<Node> {
     started_with(LinkConfig { unused_after: Duration::from_secs(1), ..LinkConfig::default() }, ca, me, port).await
 }
 
-async fn started_with(config: LinkConfig, ca: &Authority, me: Me, port: u16) -> io::Result<Node> {
+async fn started_with(config: LinkConfig, ca: &Authority, me: LocalNode, port: u16) -> io::Result<Node> {
     resumed(config, ca, me, port, StartHistory::default()).await
 }
 
-async fn resumed(config: LinkConfig, ca: &Authority, me: Me, port: u16, history: StartHistory) -> io::Result<Node> {
+async fn resumed(
+    config: LinkConfig,
+    ca: &Authority,
+    me: LocalNode,
+    port: u16,
+    history: StartHistory,
+) -> io::Result<Node> {
     let host = host();
     let tasks = Tasks::new(host.clone());
     let credentials = credentials(ca, &me.name);
@@ -137,8 +143,8 @@ async fn resumed(config: LinkConfig, ca: &Authority, me: Me, port: u16, history:
     let config = LinkConfig { mtu: 6_000, ..config };
     let links = Links::resume(host, config, bind, me, credentials, history, &tasks).await?;
     let (gossip, gossip_packets) = mpsc::unbounded_channel();
-    links.serve(Arc::new(Echo { gossip }));
-    Ok(Node { links, heard: gossip_packets })
+    links.set_handler(Arc::new(Echo { gossip }));
+    Ok(Node { links, gossip_packets })
 }
 
 async fn node(ca: &Authority, id: u64, name: &str) -> Node {
@@ -156,13 +162,13 @@ async fn pair() -> (Node, Node) {
 }
 
 /// A node on its own runtime that can be killed: it sends no notification, and the kernel closes its sockets.
-struct Victim/*=>KillableNode*/ {
+struct KillableNode {
     runtime: Option<tokio::runtime::Runtime>,
     node: Option<Node>,
 }
 
-impl Victim {
-    async fn start(ca: &Authority, me: Me, port: u16) -> (Victim, SocketAddr) {
+impl KillableNode {
+    async fn start(ca: &Authority, me: LocalNode, port: u16) -> (KillableNode, SocketAddr) {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.expect("a runtime");
         let ca_pem = ca.issued();
@@ -191,12 +197,12 @@ impl Victim {
             }
             let links = last.expect("started");
             let (gossip, gossip_packets) = mpsc::unbounded_channel();
-            links.serve(Arc::new(Echo { gossip }));
-            Node { links, heard: gossip_packets }
+            links.set_handler(Arc::new(Echo { gossip }));
+            Node { links, gossip_packets }
         });
         let node = tokio::time::timeout(TIMEOUT, starting).await.expect("in time").expect("links start");
         let at = node.at();
-        (Victim { runtime: Some(runtime), node: Some(node) }, at)
+        (KillableNode { runtime: Some(runtime), node: Some(node) }, at)
     }
 
     fn kill(&mut self) {
@@ -205,7 +211,7 @@ impl Victim {
     }
 }
 
-impl Drop for Victim {
+impl Drop for KillableNode {
     fn drop(&mut self) {
         if self.runtime.is_some() {
             self.kill();
@@ -216,9 +222,9 @@ impl Drop for Victim {
 #[tokio::test]
 async fn requests_are_answered_both_ways_on_one_link() {
     let (a, b) = pair().await;
-    assert_eq!(a.ask(b.id(), b"hello").await, Ok(Bytes::from_static(b"hello")));
-    assert_eq!(b.ask(a.id(), b"back").await, Ok(Bytes::from_static(b"back")));
-    assert_eq!(a.ask(b.id(), b"no").await, Err(LinkError::Refused(b.id(), "rejected on request".into())));
+    assert_eq!(a.request(b.id(), b"hello").await, Ok(Bytes::from_static(b"hello")));
+    assert_eq!(b.request(a.id(), b"back").await, Ok(Bytes::from_static(b"back")));
+    assert_eq!(a.request(b.id(), b"no").await, Err(LinkError::Refused(b.id(), "rejected on request".into())));
     assert_eq!(a.links.peers().len(), 1);
     assert_eq!(b.links.peers()[0].client_address, "127.0.0.1:1");
     assert_eq!(a.links.dial(b.at()).await.expect("the same").id, b.id());
@@ -230,10 +236,10 @@ async fn a_peer_that_is_learned_is_dialled() {
     let ca = authority();
     let a = node(&ca, 1, "n1").await;
     let b = node(&ca, 2, "n2").await;
-    a.links.learn(b.id(), b.at());
-    b.links.learn(a.id(), a.at());
-    assert_eq!(a.ask(b.id(), b"x").await, Ok(Bytes::from_static(b"x")));
-    assert_eq!(b.ask(a.id(), b"y").await, Ok(Bytes::from_static(b"y")));
+    a.links.learn_address(b.id(), b.at());
+    b.links.learn_address(a.id(), a.at());
+    assert_eq!(a.request(b.id(), b"x").await, Ok(Bytes::from_static(b"x")));
+    assert_eq!(b.request(a.id(), b"y").await, Ok(Bytes::from_static(b"y")));
 }
 
 #[tokio::test]
@@ -242,13 +248,13 @@ async fn both_dial_at_once_and_nothing_is_lost() {
         let ca = authority();
         let a = node(&ca, 1, "n1").await;
         let b = node(&ca, 2, "n2").await;
-        a.links.learn(b.id(), b.at());
-        b.links.learn(a.id(), a.at());
+        a.links.learn_address(b.id(), b.at());
+        b.links.learn_address(a.id(), a.at());
         let dials = async { tokio::join!(a.links.dial(b.at()), b.links.dial(a.at())) };
         let requests = async {
             for _ in 0..50 {
-                assert!(a.ask(b.id(), b"x").await.is_ok());
-                assert!(b.ask(a.id(), b"y").await.is_ok());
+                assert!(a.request(b.id(), b"x").await.is_ok());
+                assert!(b.request(a.id(), b"y").await.is_ok());
             }
         };
         let ((one, two), ()) = tokio::join!(dials, requests);
@@ -325,11 +331,11 @@ async fn reports_unreachable_peer_with_reason() {
     let a = node(&ours, 1, "n1").await;
     let b = node(&theirs, 2, "n2").await;
     let c = node(&ours, 3, "n3").await;
-    a.links.learn(b.id(), b.at());
-    a.links.learn(c.id(), c.at());
+    a.links.learn_address(b.id(), b.at());
+    a.links.learn_address(c.id(), c.at());
     let missing = async {
         loop {
-            match &a.links.missing(Duration::ZERO)[..] {
+            match &a.links.unreachable_peers(Duration::ZERO)[..] {
                 [(node, reason)] if *node == b.id() => break reason.clone(),
                 _ => tokio::time::sleep(Duration::from_millis(10)).await,
             }
@@ -337,7 +343,7 @@ async fn reports_unreachable_peer_with_reason() {
     };
     let reason = tokio::time::timeout(TIMEOUT, missing).await.expect("the peer is reported");
     assert!(reason.contains("this node rejects its certificate"), "{reason}");
-    assert_eq!(a.links.missing(Duration::from_secs(600)), []);
+    assert_eq!(a.links.unreachable_peers(Duration::from_secs(600)), []);
 }
 
 fn lock_reasons(node: &Node) -> usize {
@@ -355,7 +361,7 @@ async fn a_certificate_of_another_name_is_refused() {
     assert!(error.contains("`n2`") && error.contains("`n1`"), "{error}");
 
     let a = node(&ca, 1, "n1").await;
-    let liar = Raw::connect(&ca, "n2", me(3, "n3", 1), a.at()).await;
+    let liar = RawPeer::connect(&ca, "n2", me(3, "n3", 1), a.at()).await;
     let reason = liar.refused().await;
     assert!(reason.contains("identifies as `n3`") && reason.contains("names `n2`"), "{reason}");
 }
@@ -364,65 +370,67 @@ async fn a_certificate_of_another_name_is_refused() {
 async fn another_cluster_and_a_second_node_of_one_name_are_refused() {
     let ca = authority();
     let a = node(&ca, 1, "n1").await;
-    let foreign = Raw::connect(&ca, "n2", Me { cluster: 8, ..me(2, "n2", 1) }, a.at()).await;
+    let foreign = RawPeer::connect(&ca, "n2", LocalNode { cluster: 8, ..me(2, "n2", 1) }, a.at()).await;
     assert!(foreign.refused().await.contains("cluster 0000000000000008"));
-    let empty = Raw::connect(&ca, "n2", Me { cluster: 0, ..me(2, "n2", 1) }, a.at()).await;
+    let empty = RawPeer::connect(&ca, "n2", LocalNode { cluster: 0, ..me(2, "n2", 1) }, a.at()).await;
     assert!(empty.accepted().await);
-    let duplicate = Raw::connect(&ca, "n1", me(3, "n1", 1), a.at()).await;
+    let duplicate = RawPeer::connect(&ca, "n1", me(3, "n1", 1), a.at()).await;
     assert!(duplicate.refused().await.contains("this node's own"));
-    let duplicate = Raw::connect(&ca, "n2", me(4, "n2", 1), a.at()).await;
+    let duplicate = RawPeer::connect(&ca, "n2", me(4, "n2", 1), a.at()).await;
     assert!(duplicate.refused().await.contains("which is running"));
     let duplicate = node(&ca, 5, "n1").await;
     let refused = duplicate.links.dial(a.at()).await;
     assert!(matches!(&refused, Err(LinkError::Refused(_, reason)) if reason.contains("two nodes")), "{refused:?}");
-    assert!(!duplicate.links.inner.namesake.is_quiet());
+    assert!(!duplicate.links.inner.duplicates.is_quiet());
     let itself = duplicate.links.dial(duplicate.at()).await;
     assert!(matches!(&itself, Err(LinkError::Refused(_, reason)) if reason.contains("itself")), "{itself:?}");
     let alone = node(&ca, 6, "n6").await;
-    assert!(alone.links.dial(alone.at()).await.is_err() && alone.links.inner.namesake.is_quiet());
+    assert!(alone.links.dial(alone.at()).await.is_err() && alone.links.inner.duplicates.is_quiet());
     // A node that has a link to any peer ignores a rejection as a duplicate.
     alone.links.dial(a.at()).await.expect("a link");
-    alone.links.inner.refused_for_name("rejected by a copy");
-    assert!(alone.links.inner.namesake.is_quiet());
-    let copy = Raw::connect(&ca, "n3", me(1, "n3", 1), a.at()).await;
+    alone.links.inner.record_duplicate_rejection("rejected by a copy");
+    assert!(alone.links.inner.duplicates.is_quiet());
+    let copy = RawPeer::connect(&ca, "n3", me(1, "n3", 1), a.at()).await;
     assert!(copy.refused().await.contains("copies of one data directory"));
     // A copy of n2's data directory under another name is rejected, and does not make the real n2 outdated. The first
     // n2 was probed meanwhile, which a `RawPeer` cannot answer, so n2 connects again.
-    let real = Raw::connect(&ca, "n2", Me { cluster: 0, ..me(2, "n2", 1) }, a.at()).await;
+    let real = RawPeer::connect(&ca, "n2", LocalNode { cluster: 0, ..me(2, "n2", 1) }, a.at()).await;
     assert!(real.accepted().await);
-    let copy = Raw::connect(&ca, "n3", me(2, "n3", 5), a.at()).await;
+    let copy = RawPeer::connect(&ca, "n3", me(2, "n3", 5), a.at()).await;
     assert!(copy.refused().await.contains("is that of node `n2`, which is running"));
-    let again = Raw::connect(&ca, "n2", Me { cluster: 0, ..me(2, "n2", 1) }, a.at()).await;
+    let again = RawPeer::connect(&ca, "n2", LocalNode { cluster: 0, ..me(2, "n2", 1) }, a.at()).await;
     assert!(again.accepted().await);
-    let old = Raw::connect(&ca, "n2", me(2, "n2", 0), a.at()).await;
+    let old = RawPeer::connect(&ca, "n2", me(2, "n2", 0), a.at()).await;
     assert!(old.refused().await.contains("its generation 1 was seen before, but this is generation 0"));
 }
 
 #[tokio::test]
 async fn rejects_and_notifies_old_copy_of_data_directory() {
     let ca = authority();
-    let of = |generation, start| Me { start, ..me(2, "n2", generation) };
+    let of = |generation, start| LocalNode { start, ..me(2, "n2", generation) };
     let (kept, mut keeping) = mpsc::unbounded_channel();
     let peers = [(NodeId(2), Start { generation: Generation(3), id: 30 })].into();
     let history = StartHistory { peers, store: Some(Arc::new(starts::SavedStarts(kept))), ..StartHistory::default() };
     let a = resumed(LinkConfig::default(), &ca, me(1, "n1", 1), 0, history).await.expect("links start");
-    let before = Raw::connect(&ca, "n2", of(2, 20), a.at()).await;
+    let before = RawPeer::connect(&ca, "n2", of(2, 20), a.at()).await;
     assert!(before.refused().await.contains("its generation 3 was seen before, but this is generation 2"));
-    let beside = Raw::connect(&ca, "n2", of(3, 31), a.at()).await;
+    let beside = RawPeer::connect(&ca, "n2", of(3, 31), a.at()).await;
     assert!(beside.refused().await.contains("a different start with generation 3 was seen before"));
-    let same = Raw::connect(&ca, "n2", of(3, 30), a.at()).await;
+    let same = RawPeer::connect(&ca, "n2", of(3, 30), a.at()).await;
     assert!(same.accepted().await);
-    let newer = Raw::connect(&ca, "n2", of(4, 40), a.at()).await;
+    let newer = RawPeer::connect(&ca, "n2", of(4, 40), a.at()).await;
     assert!(newer.accepted().await);
     // The start was saved before the peer was accepted.
     assert_eq!(keeping.try_recv().expect("kept")[&NodeId(2)].generation, Generation(4));
     // A newer start from the registry closes the existing link.
-    a.links.met([(NodeId(2), Start { generation: Generation(5), id: 50 })]);
+    a.links.adopt_starts([(NodeId(2), Start { generation: Generation(5), id: 50 })]);
     assert!(newer.refused().await.contains("its generation 5 was seen before"));
     let copy = started(&ca, of(4, 41), 0).await.expect("links start");
     let refused = copy.links.dial(a.at()).await;
     assert!(matches!(&refused, Err(LinkError::Refused(_, why)) if why.contains("generation 5")), "{refused:?}");
-    let reason = tokio::time::timeout(TIMEOUT, copy.links.outdated()).await.expect("the copy learns that it is outdated");
+    let reason = tokio::time::timeout(TIMEOUT, copy.links.wait_until_outdated())
+        .await
+        .expect("the copy learns that it is outdated");
     assert!(reason.contains("its generation 5 was seen before, but this is generation 4"), "{reason}");
 }
 
@@ -448,8 +456,8 @@ async fn many_requests_share_writes() {
 #[tokio::test]
 async fn requests_arrive_in_the_order_of_their_polls() {
     struct Order(mpsc::UnboundedSender<Bytes>);
-    impl Inbound for Order {
-        fn request(&self, _from: NodeId, _lane: Lane, body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
+    impl InboundHandler for Order {
+        fn request(&self, _from: NodeId, _lane: Lane, body: Bytes) -> BoxFuture<'static, Result<FrameParts, String>> {
             let _ = self.0.send(body);
             Box::pin(async { Ok(vec![]) })
         }
@@ -462,8 +470,8 @@ async fn requests_arrive_in_the_order_of_their_polls() {
     let a = node(&ca, 1, "n1").await;
     let b = node(&ca, 2, "n2").await;
     let (sender, mut order) = mpsc::unbounded_channel();
-    b.links.serve(Arc::new(Order(sender)));
-    a.links.learn(b.id(), b.at());
+    b.links.set_handler(Arc::new(Order(sender)));
+    a.links.learn_address(b.id(), b.at());
     // Some requests are issued before the link exists, and together they exceed the queue's capacity.
     let requests = (0..500u32).map(|n| {
         let body = vec![Bytes::copy_from_slice(&n.to_be_bytes()), vec![0; 200_000].into()];
@@ -496,8 +504,8 @@ async fn distinguishes_deadline_from_not_sent() {
     let answer = a.links.request(b.id(), Lane::Raft, never, Duration::from_secs(2)).await;
     assert_eq!(answer, Err(LinkError::Deadline(b.id())));
     let stranger = NodeId(99);
-    assert_eq!(a.ask(stranger, b"x").await, Err(LinkError::NotSent(stranger)));
-    a.links.learn(stranger, ([127, 0, 0, 1], 9).into());
+    assert_eq!(a.request(stranger, b"x").await, Err(LinkError::NotSent(stranger)));
+    a.links.learn_address(stranger, ([127, 0, 0, 1], 9).into());
     let x = vec![Bytes::from_static(b"x")];
     assert_eq!(a.links.request(stranger, Lane::Raft, x, short).await, Err(LinkError::NotSent(stranger)));
 }
@@ -528,7 +536,7 @@ async fn gossip_of_any_size_arrives() {
     for bytes in [1, 1_150, 40_000] {
         let packet = Bytes::from(vec![5; bytes]);
         a.links.gossip(b.at(), packet.clone());
-        let received = tokio::time::timeout(TIMEOUT, b.heard.recv()).await.expect("in time");
+        let received = tokio::time::timeout(TIMEOUT, b.gossip_packets.recv()).await.expect("in time");
         assert_eq!(received, Some(packet));
     }
 }
@@ -537,13 +545,13 @@ async fn gossip_of_any_size_arrives() {
 async fn a_killed_peer_is_dead_at_once_and_its_successor_is_up() {
     let ca = authority();
     let a = node(&ca, 1, "n1").await;
-    let (mut victim, at) = Victim::start(&ca, me(2, "n2", 1), 0).await;
+    let (mut victim, at) = KillableNode::start(&ca, me(2, "n2", 1), 0).await;
     let id = NodeId(2);
     a.links.dial(at).await.expect("n2 answers");
-    assert_eq!(a.ask(id, b"x").await, Ok(Bytes::from_static(b"x")));
+    assert_eq!(a.request(id, b"x").await, Ok(Bytes::from_static(b"x")));
     // Wait for the TCP liveness connection.
     tokio::time::sleep(Duration::from_millis(100)).await;
-    let request = a.ask(id, b"never");
+    let request = a.request(id, b"never");
     let killing = async {
         tokio::time::sleep(Duration::from_millis(50)).await;
         victim.kill();
@@ -553,19 +561,19 @@ async fn a_killed_peer_is_dead_at_once_and_its_successor_is_up() {
     assert_eq!(answer, Err(LinkError::Lost(id)));
     assert!(took < AT_ONCE, "dead after {took:?}");
     let start = Instant::now();
-    assert_eq!(a.ask(id, b"x").await, Err(LinkError::NotSent(id)));
+    assert_eq!(a.request(id, b"x").await, Err(LinkError::NotSent(id)));
     assert!(start.elapsed() < AT_ONCE, "a dead peer is not waited for");
 
-    let (_successor, _) = Victim::start(&ca, me(2, "n2", 2), at.port()).await;
+    let (_successor, _) = KillableNode::start(&ca, me(2, "n2", 2), at.port()).await;
     a.until(id, 2, Verdict::Up).await;
-    assert_eq!(a.ask(id, b"y").await, Ok(Bytes::from_static(b"y")));
+    assert_eq!(a.request(id, b"y").await, Ok(Bytes::from_static(b"y")));
 }
 
 #[tokio::test]
 async fn paused_peer_is_suspect_until_it_resumes() {
     let ca = authority();
     let a = node(&ca, 1, "n1").await;
-    let (victim, at) = Victim::start(&ca, me(2, "n2", 1), 0).await;
+    let (victim, at) = KillableNode::start(&ca, me(2, "n2", 1), 0).await;
     a.links.dial(at).await.expect("n2 answers");
     let (wake, still) = std::sync::mpsc::channel::<()>();
     victim.runtime.as_ref().expect("alive").spawn(async move {
@@ -575,7 +583,7 @@ async fn paused_peer_is_suspect_until_it_resumes() {
     assert!(took > Duration::from_millis(500), "suspect after {took:?}");
     drop(wake);
     a.until(NodeId(2), 1, Verdict::Up).await;
-    assert_eq!(a.ask(NodeId(2), b"x").await, Ok(Bytes::from_static(b"x")));
+    assert_eq!(a.request(NodeId(2), b"x").await, Ok(Bytes::from_static(b"x")));
 }
 
 #[tokio::test]
@@ -593,7 +601,7 @@ async fn probing_live_peer_changes_nothing() {
     a.links.probe(b.id());
     tokio::time::sleep(Duration::from_millis(150)).await;
     assert!(!verdicts.has_changed().expect("links live"));
-    assert_eq!(a.ask(b.id(), b"x").await, Ok(Bytes::from_static(b"x")));
+    assert_eq!(a.request(b.id(), b"x").await, Ok(Bytes::from_static(b"x")));
 }
 
 #[tokio::test]
@@ -601,7 +609,7 @@ async fn a_forgotten_peer_is_gone() {
     let (a, b) = pair().await;
     a.links.forget(b.id());
     assert_eq!(a.verdict(&b), None);
-    assert_eq!(a.ask(b.id(), b"x").await, Err(LinkError::NotSent(b.id())));
+    assert_eq!(a.request(b.id(), b"x").await, Err(LinkError::NotSent(b.id())));
 }
 
 #[tokio::test]
@@ -610,7 +618,7 @@ async fn hostile_bytes_close_a_stream_and_nothing_else() {
     let a = node(&ca, 1, "n1").await;
     let b = node(&ca, 2, "n2").await;
     b.links.dial(a.at()).await.expect("n1 answers");
-    let hostile = Raw::connect(&ca, "n3", me(3, "n3", 1), a.at()).await;
+    let hostile = RawPeer::connect(&ca, "n3", me(3, "n3", 1), a.at()).await;
     assert!(hostile.accepted().await);
     let attacks: [&[u8]; 6] = [
         &[KIND_STREAM, 4, 0xff, 0xff, 0xff, 0xff],
@@ -634,7 +642,7 @@ async fn hostile_bytes_close_a_stream_and_nothing_else() {
     }
     assert_eq!(a.broken_streams(), 6);
     assert!(hostile.connection.close_reason().is_none());
-    assert_eq!(b.ask(a.id(), b"x").await, Ok(Bytes::from_static(b"x")));
+    assert_eq!(b.request(a.id(), b"x").await, Ok(Bytes::from_static(b"x")));
 }
 
 #[tokio::test]
@@ -654,20 +662,20 @@ async fn scanners_are_survived() {
         }
     }
     assert_eq!(b.links.dial(a.at()).await.expect("n1 answers").id, a.id());
-    assert_eq!(b.ask(a.id(), b"x").await, Ok(Bytes::from_static(b"x")));
+    assert_eq!(b.request(a.id(), b"x").await, Ok(Bytes::from_static(b"x")));
 }
 
 /// A bare QUIC peer with a valid certificate, which sends the Hello that a test specifies.
-struct Raw/*=>RawPeer*/ {
+struct RawPeer {
     connection: quinn::Connection,
     hello: tokio::sync::Mutex<quinn::RecvStream>,
     _endpoint: quinn::Endpoint,
 }
 
-impl Raw {
-    async fn connect(ca: &Authority, certified: &str, claimed: Me, to: SocketAddr) -> Raw {
+impl RawPeer {
+    async fn connect(ca: &Authority, certified: &str, claimed: LocalNode, to: SocketAddr) -> RawPeer {
         let host = host();
-        let me = Me { name: certified.into(), ..claimed.clone() };
+        let me = LocalNode { name: certified.into(), ..claimed.clone() };
         let settings = tls::settings(&host, &LinkConfig::default(), &me, credentials(ca, certified)).expect("settings");
         let buffers = SocketBuffers { receive_bytes: 1 << 16, send_bytes: 1 << 16 };
         let bind = ([127, 0, 0, 1], 0).into();
@@ -676,12 +684,12 @@ impl Raw {
         let connecting = endpoint.connect_with(settings.client, to, "weft").expect("a dial");
         let connection = connecting.await.expect("a connection");
         let (mut send, receive) = open_stream(&connection, KIND_HELLO, Lane::Control).await.expect("a stream");
-        let claimed = Me { peer_address: endpoint.local_addr().expect("bound"), ..claimed };
-        let hello = hello::mine(&claimed, claimed.cluster).encode_to_vec();
+        let claimed = LocalNode { peer_address: endpoint.local_addr().expect("bound"), ..claimed };
+        let hello = hello::local_hello(&claimed, claimed.cluster).encode_to_vec();
         let length = u32::try_from(hello.len()).expect("short").to_be_bytes();
         send.write_all(&[&length[..], &hello].concat()).await.expect("sent");
         let _ = send.finish();
-        Raw { connection, hello: receive.into(), _endpoint: endpoint }
+        RawPeer { connection, hello: receive.into(), _endpoint: endpoint }
     }
 
     async fn accepted(&self) -> bool {

@@ -17,9 +17,9 @@ use rustls::server::ParsedCertificate;
 use rustls::time_provider::TimeProvider;
 use rustls::{DigitallySignedStruct, RootCertStore, SignatureScheme};
 
-use super::{LinkConfig, Me, mtu};
+use super::{LinkConfig, LocalNode, mtu};
 use weft_host::Host;
-use weft_tls::{Clients, Clock, Credentials};
+use weft_tls::{ClientAuth, Credentials, HostClock};
 
 /// The protocol's name in the handshake.
 const ALPN: &[u8] = b"weft-link/1";
@@ -47,10 +47,10 @@ pub(super) struct Settings {
 pub(super) fn settings(
     host: &Arc<dyn Host>,
     config: &LinkConfig,
-    me: &Me,
+    me: &LocalNode,
     credentials: Credentials,
 ) -> io::Result<Settings> {
-    let time = Arc::new(Clock(host.clone()));
+    let time = Arc::new(HostClock(host.clone()));
     let provider = weft_tls::provider();
     if credentials.name != me.name {
         let name = &credentials.name;
@@ -60,7 +60,7 @@ pub(super) fn settings(
         .map_err(|error| bad(format!("the certificate of `{}` is not valid for the CA: {error}", credentials.name)))?;
     let transport = Arc::new(transport(config)?);
 
-    let mut server = weft_tls::server(host, &credentials, Clients::Certified, &[ALPN]).map_err(bad)?;
+    let mut server = weft_tls::server(host, &credentials, ClientAuth::RequiredWithTls13, &[ALPN]).map_err(bad)?;
     server.send_tls13_tickets = 0;
 
     let Credentials { chain, key, roots, .. } = credentials;
@@ -68,7 +68,7 @@ pub(super) fn settings(
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(bad)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AnyNode { roots, provider }))
+        .with_custom_certificate_verifier(Arc::new(ClusterCaVerifier { roots, provider }))
         .with_client_auth_cert(chain, key)
         .map_err(bad)?;
     client.alpn_protocols = vec![ALPN.to_vec()];
@@ -79,7 +79,7 @@ pub(super) fn settings(
     let token_key = hkdf::Salt::new(hkdf::HKDF_SHA256, b"weft link tokens").extract(&random::<32>(host));
     let mut server = quinn::ServerConfig::new(Arc::new(server_crypto), Arc::new(token_key));
     server.transport_config(transport.clone());
-    server.time_source(Arc::new(Wall(time)));
+    server.time_source(Arc::new(WallClock(time)));
     server.max_incoming(config.handshakes_max);
     // A running node does not change its address, so connection migration is disabled.
     server.migration(false);
@@ -94,21 +94,21 @@ pub(super) fn settings(
 
 /// The reset key is derived from the data directory's secret, so a restarted node can reset its peers' old connections.
 /// They then notice within 20 ms rather than after the idle timeout.
-fn endpoint(host: &Arc<dyn Host>, config: &LinkConfig, me: &Me) -> io::Result<EndpointConfig> {
+fn endpoint(host: &Arc<dyn Host>, config: &LinkConfig, me: &LocalNode) -> io::Result<EndpointConfig> {
     let secret = hmac::Key::new(hmac::HMAC_SHA256, &me.secret);
     let reset = hmac::sign(&secret, b"weft link reset key");
     let mut endpoint = EndpointConfig::new(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, reset.as_ref())));
     let ids = host.clone();
-    endpoint.cid_generator(move || Box::new(Ids(ids.clone())));
+    endpoint.cid_generator(move || Box::new(ConnectionIds(ids.clone())));
     endpoint.max_udp_payload_size(mtu::ceiling(config)).map_err(bad)?;
     endpoint.rng_seed(Some(random(host)));
     Ok(endpoint)
 }
 
 /// Connection ids from the host's random numbers.
-struct Ids/*=>ConnectionIds*/(Arc<dyn Host>);
+struct ConnectionIds(Arc<dyn Host>);
 
-impl ConnectionIdGenerator for Ids {
+impl ConnectionIdGenerator for ConnectionIds {
     fn generate_cid(&mut self) -> ConnectionId {
         ConnectionId::new(&random::<8>(&self.0))
     }
@@ -148,12 +148,12 @@ fn transport(config: &LinkConfig) -> io::Result<TransportConfig> {
 /// Trusts every certificate issued by the cluster's CA, without checking the host name, because nodes change addresses.
 /// The peer's identity is checked later: the name in its Hello must match its certificate.
 #[derive(Debug)]
-struct AnyNode/*=>ClusterCaVerifier*/ {
+struct ClusterCaVerifier {
     roots: Arc<RootCertStore>,
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for AnyNode {
+impl ServerCertVerifier for ClusterCaVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -192,9 +192,9 @@ impl ServerCertVerifier for AnyNode {
 }
 
 /// The host's wall clock, for QUIC's address validation tokens.
-struct Wall/*=>WallClock*/(Arc<Clock>);
+struct WallClock(Arc<HostClock>);
 
-impl quinn::TimeSource for Wall {
+impl quinn::TimeSource for WallClock {
     fn now(&self) -> SystemTime {
         UNIX_EPOCH + self.0.since_epoch()
     }

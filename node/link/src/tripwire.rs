@@ -27,7 +27,7 @@ const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(250), Duration:
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Maintains the liveness connection of a link that this node dialled.
-pub(super) async fn keep/*=>maintain*/(inner: Arc<Inner>, link: Arc<Link>) {
+pub(super) async fn maintain(inner: Arc<Inner>, link: Arc<Link>) {
     let mut failures = 0u32;
     let timeout = inner.config.handshake_timeout;
     loop {

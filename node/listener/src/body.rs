@@ -16,25 +16,25 @@ use weft_net::http2::{BodySendError, SendBody};
 use super::split::SplitMessages;
 
 /// The body of an HTTP/2 request. Reading it releases flow control capacity to the client.
-pub(super) struct Received/*=>H2RequestBody*/ {
+pub(super) struct H2RequestBody {
     stream: RecvStream,
     /// For a gRPC request: its message checks, and the counter of rejected messages.
     messages: Option<(SplitMessages, Counter)>,
     data_ended: bool,
 }
 
-impl Received {
-    pub(super) fn new(stream: RecvStream, messages: SplitMessages, refused: Counter) -> Received {
-        Received { data_ended: stream.is_end_stream(), stream, messages: Some((messages, refused)) }
+impl H2RequestBody {
+    pub(super) fn new(stream: RecvStream, messages: SplitMessages, refused: Counter) -> H2RequestBody {
+        H2RequestBody { data_ended: stream.is_end_stream(), stream, messages: Some((messages, refused)) }
     }
 
     /// Wraps a non-gRPC body, which passes unchecked.
-    pub(super) fn of_http/*=>from_http*/(stream: RecvStream) -> Received {
-        Received { data_ended: stream.is_end_stream(), stream, messages: None }
+    pub(super) fn from_http(stream: RecvStream) -> H2RequestBody {
+        H2RequestBody { data_ended: stream.is_end_stream(), stream, messages: None }
     }
 }
 
-impl http_body::Body for Received {
+impl http_body::Body for H2RequestBody {
     type Data = Bytes;
     type Error = Status;
 

@@ -13,12 +13,12 @@ pub(super) const WINDOW_BYTES_MIN: u32 = 64 << 10;
 /// The window of a new connection while more than half of the budget is free.
 const WINDOW_BYTES_START: u32 = 1 << 20;
 /// The largest window (RFC 9113 §6.9.1).
-const WINDOW_BYTES_MOST/*=>WINDOW_BYTES_MAX*/: u32 = u32::MAX >> 1;
+const WINDOW_BYTES_MAX: u32 = u32::MAX >> 1;
 /// A request's fixed memory cost, apart from its headers and send buffer: its task and its stream's state.
 const REQUEST_BYTES: u64 = 4 << 10;
 
 /// A connection's memory reservation, which covers its fixed cost and its flow control window.
-pub(super) struct Share/*=>ConnectionBudget*/ {
+pub(super) struct ConnectionBudget {
     grant: MemoryGrant,
     window: u32,
     window_max: u32,
@@ -26,19 +26,19 @@ pub(super) struct Share/*=>ConnectionBudget*/ {
 
 /// Reserves the memory for one request: its headers, its send buffer and its state. Returns `None` if the budget is
 /// exhausted.
-pub(super) fn request/*=>reserve_request*/(budget: &MemoryBudget, headers_bytes: usize, config: &ApiConfig) -> Option<MemoryGrant> {
+pub(super) fn reserve_request(budget: &MemoryBudget, headers_bytes: usize, config: &ApiConfig) -> Option<MemoryGrant> {
     budget.take(REQUEST_BYTES + headers_bytes as u64 + config.send_buffer_max.as_u64())
 }
 
-impl Share {
+impl ConnectionBudget {
     /// Reserves memory for a new connection. The window is small unless more than half of the budget is free. Returns
     /// `None` if the budget is exhausted.
-    pub(super) fn new(budget: &MemoryBudget, config: &ApiConfig) -> Option<Share> {
+    pub(super) fn new(budget: &MemoryBudget, config: &ApiConfig) -> Option<ConnectionBudget> {
         let window_max = bytes(config.connection_window);
         let start = if budget.left() > budget.bytes_max() / 2 { WINDOW_BYTES_START } else { WINDOW_BYTES_MIN };
         let window = start.min(window_max);
         let grant = budget.take(u64::from(CONNECTION_BYTES + window))?;
-        Some(Share { grant, window, window_max })
+        Some(ConnectionBudget { grant, window, window_max })
     }
 
     /// Releases the window's memory, for an HTTP/1.1 connection.
@@ -83,7 +83,7 @@ impl Share {
     /// Doubles the window because unread data fills most of it, even beyond `api.connection_window`. Fails unless a
     /// quarter of the budget stays free.
     pub(super) fn widen(&mut self) -> bool {
-        self.grow_to(self.window.saturating_mul(2).min(WINDOW_BYTES_MOST))
+        self.grow_to(self.window.saturating_mul(2).min(WINDOW_BYTES_MAX))
     }
 
     fn grow_to(&mut self, window: u32) -> bool {
@@ -98,7 +98,7 @@ impl Share {
 
 /// Converts a size to an HTTP/2 window size, capped at 2^31 - 1.
 pub(super) fn bytes(size: ByteSize) -> u32 {
-    u32::try_from(size.as_u64()).unwrap_or(u32::MAX).min(WINDOW_BYTES_MOST)
+    u32::try_from(size.as_u64()).unwrap_or(u32::MAX).min(WINDOW_BYTES_MAX)
 }
 
 #[cfg(test)]
@@ -111,18 +111,19 @@ mod tests {
     fn windows_shrink_with_budget_and_memory_is_released() {
         let config = ApiConfig { memory_max: ByteSize::mib(8), ..ApiConfig::default() };
         let budget = MemoryBudget::new(config.memory_max.as_u64(), Gauge::default());
-        let mut shares: Vec<Share> = std::iter::from_fn(|| Share::new(&budget, &config)).collect();
-        let windows: Vec<u32> = shares.iter().map(Share::window).collect();
+        let mut shares: Vec<ConnectionBudget> =
+            std::iter::from_fn(|| ConnectionBudget::new(&budget, &config)).collect();
+        let windows: Vec<u32> = shares.iter().map(ConnectionBudget::window).collect();
         assert_eq!(windows[..4], [WINDOW_BYTES_START; 4]);
         assert_eq!(windows[4], WINDOW_BYTES_MIN);
         assert!(windows.len() > 35, "{windows:?}");
-        assert!(request(&budget, 100, &config).is_none() || budget.left() >= 0);
+        assert!(reserve_request(&budget, 100, &config).is_none() || budget.left() >= 0);
         assert!(!shares[0].grow(), "nothing is left");
         shares.truncate(1);
         assert!(shares[0].grow() && shares[0].grow());
         assert_eq!(shares[0].window(), 4 * WINDOW_BYTES_START);
         assert!(!shares[0].grow(), "a quarter is left to others");
-        let held = request(&budget, 100, &config);
+        let held = reserve_request(&budget, 100, &config);
         assert!(held.is_some());
         drop((held, shares));
         assert_eq!(budget.left(), budget.bytes_max());
@@ -132,7 +133,7 @@ mod tests {
     fn unread_data_widens_connection_window_and_narrows_streams() {
         let config = ApiConfig::default();
         let budget = MemoryBudget::new(config.memory_max.as_u64(), Gauge::default());
-        let mut share = Share::new(&budget, &config).expect("the budget is free");
+        let mut share = ConnectionBudget::new(&budget, &config).expect("the budget is free");
         let mut seen = Vec::new();
         loop {
             seen.push((share.window() >> 20, share.stream_window(&config) >> 10));

@@ -19,9 +19,9 @@ use weft_net::http2;
 use weft_net::http2::BodySendError;
 use weft_proto::v1::{Error, ErrorCode};
 
-use super::Inner;
-use super::body::{self, Received};
-use super::message_limits::Messages;
+use super::ListenerState;
+use super::body::{self, H2RequestBody};
+use super::message_limits::MessageLimiter;
 use super::split::{SUBSCRIBE_PATH, SplitMessages};
 
 /// The services that the node itself implements.
@@ -48,7 +48,7 @@ pub(super) const PUBLISH_STREAM: &str = "/weft.v1.Events/PublishStream";
 const OWN_PACKAGE: &str = "weft.v1.";
 
 /// Whether a path (`/package.Service/Method`) belongs to Weft's own API.
-pub fn is_own/*=>is_builtin_path*/(path: &str) -> bool {
+pub fn is_builtin_path(path: &str) -> bool {
     let service = path.strip_prefix('/').and_then(|path| path.split_once('/')).map_or("", |(service, _)| service);
     service.starts_with(OWN_PACKAGE) || is_service(service)
 }
@@ -69,7 +69,7 @@ pub fn is_service(name: &str) -> bool {
 
 /// Serves one request, until its response is sent, its client disconnects or its deadline passes.
 pub(super) async fn serve(
-    listener: Arc<Inner>,
+    listener: Arc<ListenerState>,
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
     caller: Caller,
@@ -77,10 +77,10 @@ pub(super) async fn serve(
 ) {
     let timeout = http2::grpc_timeout(request.headers());
     let path = request.uri().path().to_owned();
-    let messages = Messages::new(&path, listener.config.message_bytes_max.as_u64(), &listener.budget);
+    let messages = MessageLimiter::new(&path, listener.config.message_bytes_max.as_u64(), &listener.budget);
     let messages = SplitMessages::new(&path, messages);
     let refused = listener.metrics.messages_refused.clone();
-    let mut request = request.map(|stream| Received::new(stream, messages, refused));
+    let mut request = request.map(|stream| H2RequestBody::new(stream, messages, refused));
     request.extensions_mut().insert(caller);
     request.extensions_mut().insert(remote);
     let mut routes = listener.routes.clone();
@@ -96,7 +96,7 @@ pub(super) async fn serve(
         };
         match response {
             Some(response) => {
-                body::send(explained(response, &path), &mut respond, listener.config.stream_write_timeout).await
+                body::send(clarify_error(response, &path), &mut respond, listener.config.stream_write_timeout).await
             }
             None => Ok(()),
         }
@@ -107,7 +107,7 @@ pub(super) async fn serve(
             Ok(outcome) => outcome,
             Err(_) => {
                 // If the response headers have already been sent, the stream can only be reset.
-                if respond.send_response(late().into_http::<()>(), true).is_err() {
+                if respond.send_response(deadline_exceeded().into_http::<()>(), true).is_err() {
                     respond.send_reset(h2::Reason::CANCEL);
                 }
                 return;
@@ -124,12 +124,12 @@ pub(super) async fn serve(
 }
 
 /// The status of a request whose deadline has passed.
-pub fn late/*=>deadline_exceeded*/() -> Status {
+pub fn deadline_exceeded() -> Status {
     weft_api::status(weft_api::error(ErrorCode::Deadline, "the request's deadline (grpc-timeout) was exceeded"))
 }
 
 /// Improves two of tonic's errors: names the path of an unknown method, and reports an undecodable request as a client error.
-pub fn explained/*=>clarify_error*/(mut response: Response<Body>, path: &str) -> Response<Body> {
+pub fn clarify_error(mut response: Response<Body>, path: &str) -> Response<Body> {
     /// The prefix of prost's decode errors.
     const UNREADABLE: &str = "failed to decode Protobuf message: ";
     let headers = response.headers_mut();
@@ -167,7 +167,7 @@ mod tests {
         ];
         let calls =
             ["/shop.Cart/Get", "/weft.v1.Events", "/weft.v1x.Events/Get", "", "*", "//", "/grpc.health.v1/Check"];
-        assert!(own.iter().all(|path| is_own(path)));
-        assert!(!calls.iter().any(|path| is_own(path)));
+        assert!(own.iter().all(|path| is_builtin_path(path)));
+        assert!(!calls.iter().any(|path| is_builtin_path(path)));
     }
 }

@@ -13,20 +13,20 @@ use h2::{Ping, PingPong, Reason, RecvStream};
 use http::Request;
 use tokio::time::{Instant, Interval, MissedTickBehavior, sleep_until};
 use tokio_util::sync::CancellationToken;
-use weft_cluster_routing::connection_health::{ConnectionHealth, Limits, Seen, Verdict};
+use weft_cluster_routing::connection_health::{ConnectionHealth, ConnectionSample, Limits, Verdict};
 use weft_host::{Bundle, Stage, YieldOnce, hang_up};
 use weft_net::http2::{IoStats, MeteredIo, WriteBuffer};
 
 use super::authority_list::AuthorityListIo;
-use super::budget::{Share, bytes};
-use super::handshake::{Client, Peer};
-use super::metrics::Ending;
+use super::budget::{ConnectionBudget, bytes};
+use super::handshake::{DetectedConnection, Peer};
+use super::metrics::CloseReason;
 use super::sniff::PREFACE;
 use super::stream_windows::StreamWindows;
-use super::{ApiConfig, Inner, request};
+use super::{ApiConfig, ListenerState, request};
 
 /// The time allowed for sending the final GOAWAY when a connection is closed abruptly.
-const FAREWELL/*=>GOAWAY_TIMEOUT*/: Duration = Duration::from_secs(1);
+const GOAWAY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The time that a client usually needs to acknowledge new settings.
 const SETTINGS_ACK_DELAY: Duration = Duration::from_millis(100);
@@ -34,22 +34,27 @@ const SETTINGS_ACK_DELAY: Duration = Duration::from_millis(100);
 type Accepted = Option<Result<(Request<RecvStream>, SendResponse<Bytes>), h2::Error>>;
 
 /// Serves a connection whose client has sent its preface, until either side closes it.
-pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, stop: CancellationToken) {
-    let Client { io, peer, first, .. } = client;
+pub(super) async fn serve(
+    listener: &Arc<ListenerState>,
+    client: DetectedConnection,
+    share: ConnectionBudget,
+    stop: CancellationToken,
+) {
+    let DetectedConnection { io, peer, first, .. } = client;
     let remote = peer.remote;
     debug_assert_eq!(first.bytes(), PREFACE);
-    let wire = MeteredIo::new(Box::new(AuthorityListIo::new(io))).after(first.bytes()).of_http2_client();
+    let wire = MeteredIo::new(Box::new(AuthorityListIo::new(io))).after(first.bytes()).for_http2_client();
     let stats = wire.stats();
     let mut outbox = wire.outbox();
     let handshake = builder(&listener.config, &share).handshake::<_, Bytes>(wire);
     let connection = match tokio::time::timeout(listener.config.handshake_timeout, handshake).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return tracing::debug!(%remote, %error, "a client's HTTP/2 handshake failed"),
-        Err(_) => return listener.metrics.refused(super::Refusal::Handshake),
+        Err(_) => return listener.metrics.refused(super::RejectReason::Handshake),
     };
     let requests = Bundle::default();
-    let served = Served::new(listener, connection, stats, outbox.clone(), share, peer).run(&requests, stop);
-    requests.beside(pin!(Stage::Door.of(served)), &listener.tasks).await;
+    let served = Http2Connection::new(listener, connection, stats, outbox.clone(), share, peer).run(&requests, stop);
+    requests.run(pin!(Stage::Frontend.of(served)), &listener.tasks).await;
     // Close gracefully, so that the client can still read the last responses.
     hang_up(&mut outbox).await;
 }
@@ -58,9 +63,9 @@ pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, s
 ///
 /// Above it, h2 responds with a bare HTTP 431. Below it, the listener can return a descriptive gRPC error. The factor
 /// is small because headers take memory before they are charged to the budget.
-const HEADERS_SEEN/*=>H2_HEADER_LIMIT_FACTOR*/: u32 = 4;
+const H2_HEADER_LIMIT_FACTOR: u32 = 4;
 
-fn builder(config: &ApiConfig, share: &Share) -> server::Builder {
+fn builder(config: &ApiConfig, share: &ConnectionBudget) -> server::Builder {
     let mut builder = server::Builder::new();
     builder
         // Required for WebSockets over HTTP/2 (RFC 8441).
@@ -69,7 +74,7 @@ fn builder(config: &ApiConfig, share: &Share) -> server::Builder {
         .initial_connection_window_size(share.window())
         .max_concurrent_streams(config.streams_max)
         .max_frame_size(bytes(config.frame_bytes_max))
-        .max_header_list_size(bytes(config.header_bytes_max) * HEADERS_SEEN)
+        .max_header_list_size(bytes(config.header_bytes_max) * H2_HEADER_LIMIT_FACTOR)
         .max_send_buffer_size(bytes(config.send_buffer_max) as usize)
         .max_pending_accept_reset_streams(config.resets_pending_max as usize)
         .max_local_error_reset_streams(Some(config.resets_error_max as usize));
@@ -92,16 +97,16 @@ fn limits(config: &ApiConfig) -> Limits {
 const GATHERED_REQUESTS_MIN: u32 = 4;
 
 /// The state of one HTTP/2 connection.
-struct Served/*=>Http2Connection*/<'a> {
-    listener: &'a Arc<Inner>,
+struct Http2Connection<'a> {
+    listener: &'a Arc<ListenerState>,
     connection: server::Connection<MeteredIo, Bytes>,
     ping_pong: PingPong,
     stats: Arc<IoStats>,
     outbox: WriteBuffer,
-    share: Share,
+    share: ConnectionBudget,
     health: ConnectionHealth,
     turn: YieldOnce,
-    look/*=>check_timer*/: Interval,
+    check_timer: Interval,
     /// The number of the client's stream resets that have been reported to `health`.
     resets: u64,
     /// Whether a graceful shutdown has started, so that no new requests are accepted.
@@ -110,7 +115,7 @@ struct Served/*=>Http2Connection*/<'a> {
     /// settings.
     window_due: bool,
     /// Whether widening the window failed for lack of memory. It is retried after the next periodic check.
-    short/*=>is_out_of_memory*/: bool,
+    is_out_of_memory: bool,
     windows: StreamWindows,
     peer: Peer,
 }
@@ -120,30 +125,30 @@ struct Served/*=>Http2Connection*/<'a> {
 enum Step {
     Accepted(Accepted),
     /// The connection's counters show new resets, or that its window may need to grow.
-    Marked/*=>CountersChanged*/,
-    Look/*=>Check*/,
-    Leave/*=>Shutdown*/,
+    CountersChanged,
+    Check,
+    Shutdown,
 }
 
-impl<'a> Served<'a> {
+impl<'a> Http2Connection<'a> {
     fn new(
-        listener: &'a Arc<Inner>,
+        listener: &'a Arc<ListenerState>,
         mut connection: server::Connection<MeteredIo, Bytes>,
         stats: Arc<IoStats>,
         outbox: WriteBuffer,
-        share: Share,
+        share: ConnectionBudget,
         peer: Peer,
-    ) -> Served<'a> {
+    ) -> Http2Connection<'a> {
         let ping_pong = connection.ping_pong().expect("it is taken once");
         let health = ConnectionHealth::new(&limits(&listener.config), Instant::now().into_std());
-        let mut look = tokio::time::interval(health.period());
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut check_timer = tokio::time::interval(health.period());
+        check_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let turn = YieldOnce::default();
         let resets = 0;
         let leaving = false;
         let window_due = false;
-        let short = false;
-        Served {
+        let is_out_of_memory = false;
+        Http2Connection {
             listener,
             connection,
             ping_pong,
@@ -152,11 +157,11 @@ impl<'a> Served<'a> {
             share,
             health,
             turn,
-            look,
+            check_timer,
             resets,
             leaving,
             window_due,
-            short,
+            is_out_of_memory,
             windows: StreamWindows::default(),
             peer,
         }
@@ -169,28 +174,28 @@ impl<'a> Served<'a> {
             match step {
                 Step::Accepted(Some(Ok((request, respond)))) => {
                     if !request::dispatch(self.listener, request, respond, &self.peer, requests, &self.windows) {
-                        sleep_until(self.listener.refusals.next(Instant::now())).await;
+                        sleep_until(self.listener.throttle.next(Instant::now())).await;
                     }
                 }
-                Step::Accepted(Some(Err(error))) => return self.broken(&error),
+                Step::Accepted(Some(Err(error))) => return self.record_error(&error),
                 Step::Accepted(None) => return,
-                Step::Leave => self.leave(),
-                Step::Marked => {
+                Step::Shutdown => self.start_shutdown(),
+                Step::CountersChanged => {
                     if self.is_flooded() {
-                        return self.end(Ending::Resets).await;
+                        return self.abort(CloseReason::Resets).await;
                     }
                     self.grow();
                     self.widen();
                 }
-                Step::Look => match self.look() {
-                    Verdict::Well => {}
+                Step::Check => match self.check_health() {
+                    Verdict::Healthy => {}
                     Verdict::Ping => drop(self.ping_pong.send_ping(Ping::opaque())),
                     Verdict::Idle => {
-                        self.listener.metrics.ended(Ending::Idle);
-                        self.leave();
+                        self.listener.metrics.ended(CloseReason::Idle);
+                        self.start_shutdown();
                     }
-                    Verdict::Silent => return self.end(Ending::Silent).await,
-                    Verdict::Stalled => return self.end(Ending::Stalled).await,
+                    Verdict::Silent => return self.abort(CloseReason::Silent).await,
+                    Verdict::Stalled => return self.abort(CloseReason::Stalled).await,
                 },
             }
         }
@@ -201,7 +206,7 @@ impl<'a> Served<'a> {
         ready!(self.turn.poll(cx, busy));
         let step = self.poll_now(cx, stopped);
         if step.is_pending() {
-            self.turn.sleeps();
+            self.turn.mark_idle();
         }
         step
     }
@@ -215,51 +220,53 @@ impl<'a> Served<'a> {
             return Poll::Ready(Step::Accepted(accepted));
         }
         let window_is_through =
-            self.share.can_grow() && self.health.window_is_through(self.stats.read_bytes(), self.share.window());
+            self.share.can_grow() && self.health.is_window_consumed(self.stats.read_bytes(), self.share.window());
         if window_is_through || self.is_full() || self.stats.resets() != self.resets {
-            return Poll::Ready(Step::Marked);
+            return Poll::Ready(Step::CountersChanged);
         }
-        if self.look.poll_tick(cx).is_ready() {
-            return Poll::Ready(Step::Look);
+        if self.check_timer.poll_tick(cx).is_ready() {
+            return Poll::Ready(Step::Check);
         }
         if !self.leaving && stopped.poll(cx).is_ready() {
-            return Poll::Ready(Step::Leave);
+            return Poll::Ready(Step::Shutdown);
         }
         Poll::Pending
     }
 
     /// Sends a GOAWAY. Requests in flight continue.
-    fn leave/*=>start_shutdown*/(&mut self) {
+    fn start_shutdown(&mut self) {
         self.leaving = true;
         self.connection.graceful_shutdown();
     }
 
-    fn look/*=>check_health*/(&mut self) -> Verdict {
+    fn check_health(&mut self) -> Verdict {
         // Consume any pong, because h2 allows only one outstanding ping.
         let _ = std::future::poll_fn(|cx| self.ping_pong.poll_pong(cx)).now_or_never();
-        let seen = Seen {
+        let seen = ConnectionSample {
             read_bytes: self.stats.read_bytes(),
             written_bytes: self.stats.written_bytes(),
             blocked: self.stats.is_blocked(),
             streams: self.leaving || self.connection.has_streams(),
         };
-        self.follow_window();
+        self.sync_stream_window();
         // Only a wide connection has shrunk its streams' windows.
         if self.share.is_wide() {
             self.windows.update();
         }
-        self.short = false;
-        let verdict = self.health.look(Instant::now().into_std(), seen);
+        self.is_out_of_memory = false;
+        let verdict = self.health.check(Instant::now().into_std(), seen);
         // A granted window cannot be taken back, so an idle connection with a widened window is closed to free its
         // memory.
-        let is_done = verdict == Verdict::Well && !seen.streams && self.share.is_wide();
+        let is_done = verdict == Verdict::Healthy && !seen.streams && self.share.is_wide();
         if is_done { Verdict::Idle } else { verdict }
     }
 
     /// Whether unread data fills so much of the connection's window that all streams may soon be blocked.
     fn is_full(&self) -> bool {
         // The free window is derived from the updates that were written, so it is unknown while writes are blocked.
-        !self.short && !self.stats.is_blocked() && self.stats.may_come_bytes() < i64::from(self.share.window() / 4)
+        !self.is_out_of_memory
+            && !self.stats.is_blocked()
+            && self.stats.receive_window_bytes() < i64::from(self.share.window() / 4)
     }
 
     fn is_flooded(&mut self) -> bool {
@@ -279,7 +286,7 @@ impl<'a> Served<'a> {
         if self.share.widen() {
             self.window_has_grown();
         } else {
-            self.short = true;
+            self.is_out_of_memory = true;
             self.listener.metrics.windows_short.inc();
         }
     }
@@ -287,7 +294,7 @@ impl<'a> Served<'a> {
     fn window_has_grown(&mut self) {
         self.connection.set_target_window_size(self.share.window());
         self.window_due = true;
-        self.follow_window();
+        self.sync_stream_window();
     }
 
     /// Grows the window if it limits throughput, and the budget allows it.
@@ -305,29 +312,29 @@ impl<'a> Served<'a> {
     }
 
     /// Sends the streams' new window. If earlier settings are still unacknowledged, the next periodic check retries.
-    fn follow_window/*=>sync_stream_window*/(&mut self) {
+    fn sync_stream_window(&mut self) {
         if self.window_due {
             let window = self.share.stream_window(&self.listener.config);
             self.window_due = self.connection.set_initial_window_size(window).is_err();
             // The smaller window applies once the client acknowledges it, and can make window updates due.
             if self.share.is_wide() && !self.window_due {
-                self.look.reset_after(SETTINGS_ACK_DELAY);
+                self.check_timer.reset_after(SETTINGS_ACK_DELAY);
             }
         }
     }
 
     /// Closes the connection immediately, with a best-effort `ENHANCE_YOUR_CALM`.
-    async fn end/*=>abort*/(mut self, reason: Ending) {
+    async fn abort(mut self, reason: CloseReason) {
         tracing::debug!(remote = %self.peer.remote, ?reason, "closing a client connection");
         self.listener.metrics.ended(reason);
         self.connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
         let closed = std::future::poll_fn(|cx| self.connection.poll_closed(cx));
-        let _ = tokio::time::timeout(FAREWELL, closed).await;
+        let _ = tokio::time::timeout(GOAWAY_TIMEOUT, closed).await;
     }
 
-    fn broken/*=>record_error*/(&self, error: &h2::Error) {
+    fn record_error(&self, error: &h2::Error) {
         if error.is_library() {
-            self.listener.metrics.ended(Ending::Protocol);
+            self.listener.metrics.ended(CloseReason::Protocol);
         }
         tracing::debug!(remote = %self.peer.remote, %error, "a client connection failed");
     }

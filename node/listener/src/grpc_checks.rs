@@ -37,8 +37,8 @@ fn is_grpc_web(content_type: &[u8]) -> bool {
 const GRPC: &[u8] = b"application/grpc";
 
 /// Returns the error response if `request` is not valid gRPC. The body and the gRPC status contain the same message.
-pub(super) fn refusal/*=>rejection*/<T>(request: &Request<T>) -> Option<Response<Bytes>> {
-    let (code, message) = wrong(request)?;
+pub(super) fn rejection<T>(request: &Request<T>) -> Option<Response<Bytes>> {
+    let (code, message) = find_violation(request)?;
     let text = if request.method() == Method::HEAD { Bytes::new() } else { format!("{message}\n").into() };
     let mut response =
         weft_api::status(weft_api::error(ErrorCode::InvalidArgument, message)).into_http::<()>().map(|()| text);
@@ -50,7 +50,7 @@ pub(super) fn refusal/*=>rejection*/<T>(request: &Request<T>) -> Option<Response
     Some(response)
 }
 
-fn wrong/*=>find_violation*/<T>(request: &Request<T>) -> Option<(StatusCode, String)> {
+fn find_violation<T>(request: &Request<T>) -> Option<(StatusCode, String)> {
     let method = request.method();
     if method == Method::CONNECT {
         return Some((

@@ -6,19 +6,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::uri::Scheme;
-use weft_cluster_base::connections::Via;
+use weft_cluster_base::connections::ConnectionHandle;
 use weft_host::{Connection, Io};
 use weft_tls::ServerTls;
 
-use super::sniff::{First, Protocol, sniff};
+use super::sniff::{FirstBytes, Protocol, sniff};
 
 /// A client connection whose protocol has been detected.
-pub(super) struct Client/*=>DetectedConnection*/ {
+pub(super) struct DetectedConnection {
     pub(super) io: Box<dyn Io>,
     pub(super) peer: Peer,
     pub(super) protocol: Protocol,
     /// The bytes that detection has consumed.
-    pub(super) first: First,
+    pub(super) first: FirstBytes,
 }
 
 /// The other end of a connection.
@@ -30,7 +30,7 @@ pub(super) struct Peer {
     /// The name in the client's certificate, if it presented one.
     pub(super) certified: Option<Arc<str>>,
     /// The connection's handle, which is attached to the caller of each request.
-    pub(super) via: Via,
+    pub(super) via: ConnectionHandle,
 }
 
 impl Peer {
@@ -42,7 +42,7 @@ impl Peer {
 
 /// A failure before the client's protocol was detected.
 #[derive(Debug)]
-pub(super) enum Silence/*=>HandshakeError*/ {
+pub(super) enum HandshakeError {
     /// The client disconnected.
     Gone(io::Error),
     /// The TLS handshake failed.
@@ -51,17 +51,26 @@ pub(super) enum Silence/*=>HandshakeError*/ {
 
 /// Detects the client's protocol. If the client starts with TLS and the port supports it, completes the handshake
 /// first.
-pub(super) async fn greet/*=>detect_protocol*/(connection: Connection, tls: Option<&ServerTls>) -> Result<Client, Silence> {
+pub(super) async fn detect_protocol(
+    connection: Connection,
+    tls: Option<&ServerTls>,
+) -> Result<DetectedConnection, HandshakeError> {
     let Connection { mut io, remote } = connection;
-    let (protocol, first) = sniff(&mut io).await.map_err(Silence::Gone)?;
+    let (protocol, first) = sniff(&mut io).await.map_err(HandshakeError::Gone)?;
     let (Protocol::Tls, Some(tls)) = (protocol, tls) else {
-        let peer = Peer { remote, is_encrypted: false, certified: None, via: Via::default() };
-        return Ok(Client { io, peer, protocol, first });
+        let peer = Peer { remote, is_encrypted: false, certified: None, via: ConnectionHandle::default() };
+        return Ok(DetectedConnection { io, peer, protocol, first });
     };
-    let (mut io, certified) = tls.accept(Bytes::copy_from_slice(first.bytes()), io).await.map_err(Silence::Tls)?;
-    let (protocol, first) = match sniff(&mut io).await.map_err(Silence::Gone)? {
+    let (mut io, certified) =
+        tls.accept(Bytes::copy_from_slice(first.bytes()), io).await.map_err(HandshakeError::Tls)?;
+    let (protocol, first) = match sniff(&mut io).await.map_err(HandshakeError::Gone)? {
         (Protocol::Tls, first) => (Protocol::Unknown, first),
         known => known,
     };
-    Ok(Client { io, peer: Peer { remote, is_encrypted: true, certified, via: Via::default() }, protocol, first })
+    Ok(DetectedConnection {
+        io,
+        peer: Peer { remote, is_encrypted: true, certified, via: ConnectionHandle::default() },
+        protocol,
+        first,
+    })
 }

@@ -27,24 +27,29 @@ use weft_host::{Subtask, hang_up};
 use weft_net::http1::InterimResponses;
 use weft_net::http2::MeteredIo;
 
-use super::budget::Share;
-use super::handshake::{Client, Peer};
+use super::budget::ConnectionBudget;
+use super::handshake::{DetectedConnection, Peer};
 use super::http_requests;
-use super::http1_errors::Explained;
+use super::http1_errors::ProblemRewriter;
 use super::http1_io::ClientIo;
 use super::http1_normalize::{HeadChanges, RequestNormalizer};
-use super::metrics::Ending;
-use super::request::Open;
-use super::{ApiConfig, Inner};
+use super::metrics::CloseReason;
+use super::request::RequestGuard;
+use super::{ApiConfig, ListenerState};
 
 /// The smallest buffer that hyper reads into.
 const BUFFER_BYTES_MIN: usize = 8 << 10;
 /// The response to a request whose headers time out.
-const LATE/*=>TIMEOUT_RESPONSE*/: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+const TIMEOUT_RESPONSE: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 
 /// Serves a connection until either side closes it. After an upgrade, waits until the handler drops it.
-pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, stop: CancellationToken) {
-    let Client { io, peer, first, .. } = client;
+pub(super) async fn serve(
+    listener: &Arc<ListenerState>,
+    client: DetectedConnection,
+    share: ConnectionBudget,
+    stop: CancellationToken,
+) {
+    let DetectedConnection { io, peer, first, .. } = client;
     let remote = peer.remote;
     let _grant = share.without_window();
     let dropped = CancellationToken::new();
@@ -53,7 +58,7 @@ pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, s
     let mut outbox = wire.outbox();
     let header_bytes_max = usize::try_from(listener.config.header_bytes_max.as_u64()).unwrap_or(usize::MAX);
     let buffer_bytes_max = header_bytes_max.max(BUFFER_BYTES_MIN);
-    let state = Arc::new(Talk::new(buffer_bytes_max));
+    let state = Arc::new(Http1State::new(buffer_bytes_max));
     let shared_listener = listener.clone();
     let shared_state = state.clone();
     let service = service_fn(move |request: Request<Incoming>| {
@@ -62,7 +67,7 @@ pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, s
         let listener = shared_listener.clone();
         let state = shared_state.clone();
         let peer = peer.clone();
-        async move { Ok::<_, Infallible>(state.answer(&listener, request, changes, peer).await) }
+        async move { Ok::<_, Infallible>(state.handle_request(&listener, request, changes, peer).await) }
     });
     let io = ClientIo::new(wire, state.clone(), listener.config.idle_timeout);
     let serving = http1::Builder::new()
@@ -72,10 +77,10 @@ pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, s
         .max_headers(http_requests::headers_max(&listener.config))
         // `ClientIo` detects clients that have left.
         .half_close(true)
-        .serve_connection(TokioIo::new(Explained::new(io, state.clone())), service)
+        .serve_connection(TokioIo::new(ProblemRewriter::new(io, state.clone())), service)
         .with_upgrades();
     let mut serving = Box::pin(serving);
-    let mut watch = Watch::new(&listener.config, Instant::now());
+    let mut watch = TimeoutTracker::new(&listener.config, Instant::now());
     let mut checks = interval(watch.period());
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut leaving = false;
@@ -92,18 +97,18 @@ pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, s
                 if let Err(error) = ended {
                     tracing::debug!(%remote, %error, "an HTTP/1.1 connection ended");
                 }
-                break Verdict::Well;
+                break Verdict::Healthy;
             }
             () = poll_fn(|cx| stop_signal.poll(cx, |cx| stopped.as_mut().poll(cx))), if !leaving => {
                 leaving = true;
                 serving.as_mut().graceful_shutdown();
             }
             _ = checks.tick() => {
-                let snapshot = state.seen(stats.read_bytes(), stats.written_bytes(), stats.is_blocked());
-                match watch.look(Instant::now(), snapshot) {
-                    Verdict::Well => {}
+                let snapshot = state.snapshot(stats.read_bytes(), stats.written_bytes(), stats.is_blocked());
+                match watch.check(Instant::now(), snapshot) {
+                    Verdict::Healthy => {}
                     Verdict::Idle => {
-                        listener.metrics.ended(Ending::Idle);
+                        listener.metrics.ended(CloseReason::Idle);
                         serving.as_mut().graceful_shutdown();
                     }
                     end => break end,
@@ -115,12 +120,12 @@ pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, s
     };
     drop(serving);
     match verdict {
-        Verdict::Late => {
-            listener.metrics.refused(super::Refusal::Handshake);
+        Verdict::HeadTimeout => {
+            listener.metrics.refused(super::RejectReason::Handshake);
             // A client that cannot accept so few bytes is unreachable.
-            let _ = tokio::time::timeout(Duration::from_secs(1), outbox.write_all(LATE)).await;
+            let _ = tokio::time::timeout(Duration::from_secs(1), outbox.write_all(TIMEOUT_RESPONSE)).await;
         }
-        Verdict::Stalled => return listener.metrics.ended(Ending::Stalled),
+        Verdict::Stalled => return listener.metrics.ended(CloseReason::Stalled),
         // The upgrade's handler owns the connection.
         _ if state.upgraded.load(Ordering::Relaxed) => dropped.cancelled().await,
         _ => {}
@@ -140,7 +145,7 @@ pub(super) enum RequestPhase {
 }
 
 /// The state that a connection's requests share with its socket.
-pub(super) struct Talk/*=>Http1State*/ {
+pub(super) struct Http1State {
     pub(super) normalizer: Mutex<RequestNormalizer>,
     /// The interim responses to the current request, until its final response is ready.
     interim: Mutex<Option<InterimResponses>>,
@@ -157,9 +162,9 @@ pub(super) struct Talk/*=>Http1State*/ {
     unread: AtomicBool,
 }
 
-impl Talk {
-    fn new(head_bytes_max: usize) -> Talk {
-        Talk {
+impl Http1State {
+    fn new(head_bytes_max: usize) -> Http1State {
+        Http1State {
             normalizer: Mutex::new(RequestNormalizer::new(head_bytes_max)),
             interim: Mutex::default(),
             interim_sent: AtomicWaker::new(),
@@ -171,18 +176,18 @@ impl Talk {
         }
     }
 
-    async fn answer/*=>handle_request*/(
+    async fn handle_request(
         self: Arc<Self>,
-        listener: &Arc<Inner>,
+        listener: &Arc<ListenerState>,
         mut request: Request<Incoming>,
         changes: HeadChanges,
         peer: Peer,
-    ) -> Response<Held> {
+    ) -> Response<ResponseBody> {
         self.open.fetch_add(1, Ordering::Relaxed);
         self.requests.fetch_add(1, Ordering::Relaxed);
         self.unread.store(false, Ordering::Relaxed);
         self.body_ended.store(false, Ordering::Relaxed);
-        let busy = Busy(self.clone());
+        let busy = BusyGuard(self.clone());
 
         let interim = InterimResponses::default();
         *self.interim.lock() = Some(interim.clone());
@@ -194,14 +199,14 @@ impl Talk {
             request.extensions_mut().insert(target);
         }
 
-        let request = request.map(|body| RequestBody { body, talk: self.clone() });
+        let request = request.map(|body| RequestBody { body, state: self.clone() });
         // With both Content-Length and chunked encoding, a proxy in front may disagree about where the body ends
         // (request smuggling). The connection is therefore closed after any chunked request (RFC 9112 §6.1).
         let encoding = request.headers().get(TRANSFER_ENCODING).cloned();
         let is_known = encoding.as_ref().is_none_or(|encoding| encoding.as_bytes().eq_ignore_ascii_case(b"chunked"));
         let admitted = if is_known { http_requests::admit(listener, &request) } else { Err(unknown_encoding()) };
         let (mut response, open) = match admitted {
-            Ok(open) => (http_requests::answer(listener, request, &peer).await, Some(open)),
+            Ok(open) => (http_requests::route(listener, request, &peer).await, Some(open)),
             Err(problem) => {
                 let response = super::event_source::rejection(&request, problem);
                 drop(request);
@@ -217,7 +222,7 @@ impl Talk {
             // The following bytes may belong to this request's body, so they must not be read as a request.
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        response.map(|body| Held { body, _open: open, _busy: busy })
+        response.map(|body| ResponseBody { body, _open: open, _busy: busy })
     }
 
     /// Waits until the socket has taken all interim responses, which must precede the final one.
@@ -270,7 +275,7 @@ impl Talk {
         is_answered.then(|| self.requests())
     }
 
-    fn seen/*=>snapshot*/(&self, read_bytes: u64, written_bytes: u64, blocked: bool) -> ConnectionSnapshot {
+    fn snapshot(&self, read_bytes: u64, written_bytes: u64, blocked: bool) -> ConnectionSnapshot {
         let busy = self.open.load(Ordering::Relaxed) > 0;
         ConnectionSnapshot { read_bytes, written_bytes, blocked, busy, requests: self.requests() }
     }
@@ -279,13 +284,13 @@ impl Talk {
 /// Source: RFC 9112 §6.1.
 fn unknown_encoding() -> Problem {
     let message = "the transfer encoding is not chunked: send the body with Content-Length or chunked encoding";
-    Problem::of_http(StatusCode::NOT_IMPLEMENTED, message)
+    Problem::from_http_status(StatusCode::NOT_IMPLEMENTED, message)
 }
 
 /// Counts a request as open until its response has been sent.
-struct Busy/*=>BusyGuard*/(Arc<Talk>);
+struct BusyGuard(Arc<Http1State>);
 
-impl Drop for Busy {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
         self.0.open.fetch_sub(1, Ordering::Relaxed);
     }
@@ -294,13 +299,13 @@ impl Drop for Busy {
 /// A request body that records whether it was read to its end.
 struct RequestBody {
     body: Incoming,
-    talk/*=>state*/: Arc<Talk>,
+    state: Arc<Http1State>,
 }
 
 impl Drop for RequestBody {
     fn drop(&mut self) {
         if !http_body::Body::is_end_stream(&self.body) {
-            self.talk.unread.store(true, Ordering::Relaxed);
+            self.state.unread.store(true, Ordering::Relaxed);
         }
     }
 }
@@ -312,7 +317,7 @@ impl http_body::Body for RequestBody {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         if frame.as_ref().is_none_or(|frame| frame.as_ref().is_ok_and(Frame::is_trailers)) {
-            self.talk.body_ended.store(true, Ordering::Relaxed);
+            self.state.body_ended.store(true, Ordering::Relaxed);
         }
         Poll::Ready(frame)
     }
@@ -327,13 +332,13 @@ impl http_body::Body for RequestBody {
 }
 
 /// A response body that keeps its request open until it is dropped.
-struct Held/*=>ResponseBody*/ {
+struct ResponseBody {
     body: Body,
-    _open: Option<Open>,
-    _busy: Busy,
+    _open: Option<RequestGuard>,
+    _busy: BusyGuard,
 }
 
-impl http_body::Body for Held {
+impl http_body::Body for ResponseBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -365,17 +370,17 @@ struct ConnectionSnapshot {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
-    Well/*=>Healthy*/,
+    Healthy,
     /// The connection is idle and is closed gracefully.
     Idle,
     /// A request's headers did not arrive before the timeout.
-    Late/*=>HeadTimeout*/,
+    HeadTimeout,
     /// The client does not read.
     Stalled,
 }
 
 /// Applies the header, idle and write timeouts to periodic snapshots of a connection.
-struct Watch/*=>TimeoutTracker*/ {
+struct TimeoutTracker {
     handshake_timeout: Duration,
     idle_timeout: Duration,
     write_timeout: Duration,
@@ -388,10 +393,10 @@ struct Watch/*=>TimeoutTracker*/ {
     quiet_bytes: u64,
 }
 
-impl Watch {
+impl TimeoutTracker {
     /// Creates the tracker for a connection whose first request has begun.
-    fn new(config: &ApiConfig, now: Instant) -> Watch {
-        Watch {
+    fn new(config: &ApiConfig, now: Instant) -> TimeoutTracker {
+        TimeoutTracker {
             handshake_timeout: config.handshake_timeout,
             idle_timeout: config.idle_timeout,
             write_timeout: config.write_timeout,
@@ -408,7 +413,7 @@ impl Watch {
         self.handshake_timeout.min(self.idle_timeout).min(self.write_timeout) / 2
     }
 
-    fn look/*=>check*/(&mut self, now: Instant, snapshot: ConnectionSnapshot) -> Verdict {
+    fn check(&mut self, now: Instant, snapshot: ConnectionSnapshot) -> Verdict {
         let stalls = snapshot.blocked && self.last.blocked && snapshot.written_bytes == self.last.written_bytes;
         self.stalled_at = stalls.then(|| self.stalled_at.unwrap_or(now));
         if snapshot.busy || snapshot.requests != self.last.requests {
@@ -420,9 +425,11 @@ impl Watch {
         let has_expired = |since: Instant, timeout| now.duration_since(since) >= timeout;
         match () {
             () if self.stalled_at.is_some_and(|at| has_expired(at, self.write_timeout)) => Verdict::Stalled,
-            () if self.begun_at.is_some_and(|at| has_expired(at, self.handshake_timeout)) => Verdict::Late,
-            () if self.begun_at.is_none() && !snapshot.busy && has_expired(self.idle_since, self.idle_timeout) => Verdict::Idle,
-            () => Verdict::Well,
+            () if self.begun_at.is_some_and(|at| has_expired(at, self.handshake_timeout)) => Verdict::HeadTimeout,
+            () if self.begun_at.is_none() && !snapshot.busy && has_expired(self.idle_since, self.idle_timeout) => {
+                Verdict::Idle
+            }
+            () => Verdict::Healthy,
         }
     }
 }
@@ -435,21 +442,21 @@ mod tests {
     async fn applies_idle_header_and_write_timeouts() {
         let config = ApiConfig { handshake_timeout: Duration::from_secs(10), ..ApiConfig::default() };
         let start = Instant::now();
-        let mut watch = Watch::new(&config, start);
+        let mut watch = TimeoutTracker::new(&config, start);
         let mut at = |seconds, (read_bytes, written_bytes, blocked, busy, requests)| {
             let seen = ConnectionSnapshot { read_bytes, written_bytes, blocked, busy, requests };
-            watch.look(start + Duration::from_secs(seconds), seen)
+            watch.check(start + Duration::from_secs(seconds), seen)
         };
-        assert_eq!(at(5, (100, 0, false, false, 0)), Verdict::Well, "the headers are arriving");
-        assert_eq!(at(300, (100, 0, false, true, 1)), Verdict::Well, "a slow response is allowed");
-        assert_eq!(at(310, (100, 9, false, false, 1)), Verdict::Well);
-        assert_eq!(at(1_190, (100, 9, false, false, 1)), Verdict::Well, "idle");
-        assert_eq!(at(1_195, (101, 9, false, false, 1)), Verdict::Well, "the next one begins");
-        assert_eq!(at(1_205, (102, 9, false, false, 1)), Verdict::Late, "its headers arrive too slowly");
-        assert_eq!(at(1_206, (200, 9, false, false, 2)), Verdict::Well, "the request is complete");
+        assert_eq!(at(5, (100, 0, false, false, 0)), Verdict::Healthy, "the headers are arriving");
+        assert_eq!(at(300, (100, 0, false, true, 1)), Verdict::Healthy, "a slow response is allowed");
+        assert_eq!(at(310, (100, 9, false, false, 1)), Verdict::Healthy);
+        assert_eq!(at(1_190, (100, 9, false, false, 1)), Verdict::Healthy, "idle");
+        assert_eq!(at(1_195, (101, 9, false, false, 1)), Verdict::Healthy, "the next one begins");
+        assert_eq!(at(1_205, (102, 9, false, false, 1)), Verdict::HeadTimeout, "its headers arrive too slowly");
+        assert_eq!(at(1_206, (200, 9, false, false, 2)), Verdict::Healthy, "the request is complete");
         assert_eq!(at(2_106, (200, 9, false, false, 2)), Verdict::Idle);
-        assert_eq!(at(2_110, (300, 9, true, true, 3)), Verdict::Well);
-        assert_eq!(at(2_115, (300, 9, true, true, 3)), Verdict::Well);
+        assert_eq!(at(2_110, (300, 9, true, true, 3)), Verdict::Healthy);
+        assert_eq!(at(2_115, (300, 9, true, true, 3)), Verdict::Healthy);
         assert_eq!(at(2_145, (300, 9, true, true, 3)), Verdict::Stalled);
     }
 }

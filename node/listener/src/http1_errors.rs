@@ -10,7 +10,7 @@ use http::StatusCode;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use weft_api::Problem;
 
-use super::http1::Talk;
+use super::http1::Http1State;
 use super::http1_io::ClientIo;
 
 /// The headers that follow the status line in hyper's own error responses.
@@ -19,9 +19,9 @@ const BARE: &[u8] = b"connection: close\r\ncontent-length: 0\r\ndate: ";
 const START: &[u8] = b"HTTP/1.1 ";
 
 /// A connection that replaces hyper's bare error responses with problem details.
-pub(super) struct Explained/*=>ProblemRewriter*/ {
+pub(super) struct ProblemRewriter {
     wire: ClientIo,
-    talk/*=>state*/: Arc<Talk>,
+    state: Arc<Http1State>,
     /// The request count when the last response was flushed. Until the next request, only hyper itself writes. The
     /// check is needed because a service's response could look like one of hyper's errors.
     answered: u64,
@@ -29,14 +29,14 @@ pub(super) struct Explained/*=>ProblemRewriter*/ {
     left: Bytes,
 }
 
-impl Explained {
-    pub(super) fn new(wire: ClientIo, state: Arc<Talk>) -> Explained {
-        Explained { wire, talk: state, answered: 0, left: Bytes::new() }
+impl ProblemRewriter {
+    pub(super) fn new(wire: ClientIo, state: Arc<Http1State>) -> ProblemRewriter {
+        ProblemRewriter { wire, state, answered: 0, left: Bytes::new() }
     }
 }
 
 /// Returns the replacement for `written`, if it is one of hyper's bare error responses.
-fn explained/*=>replacement_for*/(written: &[u8]) -> Option<Bytes> {
+fn replacement_for(written: &[u8]) -> Option<Bytes> {
     let line = written.iter().position(|byte| *byte == b'\n')?;
     let status = written.get(START.len()..START.len() + 3).filter(|_| written.starts_with(START))?;
     let message = match (written.get(line + 1..)?.starts_with(BARE), status) {
@@ -49,7 +49,7 @@ fn explained/*=>replacement_for*/(written: &[u8]) -> Option<Bytes> {
         _ => return None,
     };
     let status = StatusCode::from_bytes(status).ok()?;
-    let problem = Problem::of_http(status, message).json().to_string();
+    let problem = Problem::from_http_status(status, message).json().to_string();
     let head = format!(
         "HTTP/1.1 {status}\r\nconnection: close\r\ncontent-type: application/problem+json\r\ncontent-length: {}\r\n\r\n",
         problem.len()
@@ -57,7 +57,7 @@ fn explained/*=>replacement_for*/(written: &[u8]) -> Option<Bytes> {
     Some((head + &problem).into())
 }
 
-impl AsyncWrite for Explained {
+impl AsyncWrite for ProblemRewriter {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(data)])
     }
@@ -70,11 +70,11 @@ impl AsyncWrite for Explained {
         let this = &mut *self;
         // hyper writes such an error as a single slice, with nothing after it.
         if this.left.is_empty()
-            && this.talk.requests() == this.answered
+            && this.state.requests() == this.answered
             && let Some(first) =
                 parts.first().filter(|first| parts.iter().map(|part| part.len()).sum::<usize>() == first.len())
         {
-            this.left = explained(first).unwrap_or_default();
+            this.left = replacement_for(first).unwrap_or_default();
         }
         if this.left.is_empty() {
             return Pin::new(&mut this.wire).poll_write_vectored(cx, parts);
@@ -97,7 +97,7 @@ impl AsyncWrite for Explained {
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.wire).poll_flush(cx))?;
         // Update only after a flush: the end of a response can still be buffered after its body has been dropped.
-        self.answered = self.talk.answered().unwrap_or(self.answered);
+        self.answered = self.state.answered().unwrap_or(self.answered);
         Poll::Ready(Ok(()))
     }
 
@@ -106,7 +106,7 @@ impl AsyncWrite for Explained {
     }
 }
 
-impl AsyncRead for Explained {
+impl AsyncRead for ProblemRewriter {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.wire).poll_read(cx, buffer)
     }

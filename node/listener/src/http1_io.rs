@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 use weft_net::http2::MeteredIo;
 
-use super::http1::{RequestPhase, Talk};
+use super::http1::{Http1State, RequestPhase};
 
 /// The bytes that start every response.
 const STATUS_LINE_PREFIX: &[u8; 7] = b"HTTP/1.";
@@ -31,7 +31,7 @@ const READ_AHEAD_BYTES: usize = 256;
 /// A client's HTTP/1.1 connection.
 pub(super) struct ClientIo {
     wire: MeteredIo,
-    talk/*=>state*/: Arc<Talk>,
+    state: Arc<Http1State>,
     input_ended: bool,
     /// The input ended within a request. Its handler gets an error from the body and is not cancelled, so that it can store the
     /// part that has arrived.
@@ -49,10 +49,10 @@ pub(super) struct ClientIo {
 }
 
 impl ClientIo {
-    pub(super) fn new(wire: MeteredIo, state: Arc<Talk>, half_close_timeout: Duration) -> ClientIo {
+    pub(super) fn new(wire: MeteredIo, state: Arc<Http1State>, half_close_timeout: Duration) -> ClientIo {
         ClientIo {
             wire,
-            talk: state,
+            state,
             input_ended: false,
             is_truncated: false,
             interim: Bytes::new(),
@@ -99,13 +99,13 @@ impl ClientIo {
 
     /// Looks for the end of the input once the request has been read, which hyper does not do if it allows half-closes.
     fn read_ahead(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        if self.input_ended || !self.talk.is_input_consumed() {
+        if self.input_ended || !self.state.is_input_consumed() {
             return Ok(());
         }
         let mut space = [0; READ_AHEAD_BYTES];
         let mut buffer = ReadBuf::new(&mut space);
         if self.poll_socket(cx, &mut buffer)?.is_ready() {
-            self.talk.normalizer.lock().buffer(buffer.filled());
+            self.state.normalizer.lock().buffer(buffer.filled());
         }
         Ok(())
     }
@@ -152,20 +152,20 @@ impl AsyncRead for ClientIo {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let start = buffer.filled().len();
         loop {
-            self.talk.normalizer.lock().read(buffer);
+            self.state.normalizer.lock().read(buffer);
             if buffer.filled().len() > start || buffer.remaining() == 0 {
                 return Poll::Ready(Ok(()));
             }
             if self.input_ended {
                 self.is_truncated = true;
                 // hyper reports an incomplete last line.
-                let mut normalizer = self.talk.normalizer.lock();
+                let mut normalizer = self.state.normalizer.lock();
                 normalizer.pass_through();
                 normalizer.read(buffer);
                 return Poll::Ready(Ok(()));
             }
             ready!(self.poll_socket(cx, buffer))?;
-            let unchanged = self.talk.normalizer.lock().receive(&buffer.filled()[start..]);
+            let unchanged = self.state.normalizer.lock().receive(&buffer.filled()[start..]);
             buffer.set_filled(start + unchanged);
             if unchanged > 0 {
                 return Poll::Ready(Ok(()));
@@ -200,13 +200,13 @@ impl AsyncWrite for ClientIo {
     /// be inserted between its messages.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_write_interim(cx))?;
-        let phase = self.talk.phase();
+        let phase = self.state.phase();
         if phase != RequestPhase::Idle {
             self.read_ahead(cx)?;
         }
         match phase {
             RequestPhase::Waiting => {
-                while let Some(response) = self.talk.next_interim() {
+                while let Some(response) = self.state.next_interim() {
                     // hyper sends its own 100 when the body is first read.
                     if response.status() != StatusCode::CONTINUE {
                         self.interim = encode_interim(&response);

@@ -22,11 +22,11 @@ use weft_net::http2::BodySendError;
 use weft_net::http2::headers::request_bytes;
 use weft_proto::v1::ErrorCode;
 
-use super::body::{self, Received};
+use super::body::{self, H2RequestBody};
 use super::handshake::Peer;
-use super::request::{self, Open};
+use super::request::{self, RequestGuard};
 use super::stream_windows::TrackedWindow;
-use super::{ApiConfig, Inner, budget, event_source, query_token};
+use super::{ApiConfig, ListenerState, budget, event_source, query_token};
 
 /// HTTP/2 counts 32 bytes per header in addition to its name and value. HTTP/1.1 sends 4.
 const HTTP1_HEADER_DISCOUNT_BYTES: usize = 32 - 4;
@@ -37,7 +37,7 @@ pub(super) fn headers_max(config: &ApiConfig) -> usize {
 }
 
 /// Checks the size of a request's headers and reserves its memory.
-pub(super) fn admit<B>(listener: &Arc<Inner>, request: &Request<B>) -> Result<Open, Problem> {
+pub(super) fn admit<B>(listener: &Arc<ListenerState>, request: &Request<B>) -> Result<RequestGuard, Problem> {
     let memory_bytes = request_bytes(request.uri(), request.headers());
     let bytes = match request.version() {
         Version::HTTP_2 => memory_bytes,
@@ -51,13 +51,14 @@ pub(super) fn admit<B>(listener: &Arc<Inner>, request: &Request<B>) -> Result<Op
         let problem = Problem::from(over(ErrorCode::TooLarge, LIMIT, bytes_max, message));
         return Err(problem.with_status(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE));
     }
-    let grant = budget::request(&listener.budget, memory_bytes, &listener.config).ok_or_else(|| no_memory(listener))?;
+    let grant =
+        budget::reserve_request(&listener.budget, memory_bytes, &listener.config).ok_or_else(|| no_memory(listener))?;
     listener.metrics.http_requests.inc();
-    Ok(Open::new(listener.clone(), grant))
+    Ok(RequestGuard::new(listener.clone(), grant))
 }
 
 /// Counts a request that is rejected for lack of memory, and returns the error.
-pub(super) fn no_memory(listener: &Inner) -> Problem {
+pub(super) fn no_memory(listener: &ListenerState) -> Problem {
     const LIMIT: &str = "api.memory_max";
     listener.metrics.requests_refused.inc();
     let message = format!("this node has no memory for another request ({LIMIT})");
@@ -65,7 +66,7 @@ pub(super) fn no_memory(listener: &Inner) -> Problem {
 }
 
 /// Authenticates a request and passes it to the router.
-pub(super) async fn answer/*=>route*/<B>(listener: &Arc<Inner>, mut request: Request<B>, peer: &Peer) -> Response<Body>
+pub(super) async fn route<B>(listener: &Arc<ListenerState>, mut request: Request<B>, peer: &Peer) -> Response<Body>
 where
     B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<BoxError>,
@@ -86,7 +87,7 @@ where
         request.headers_mut().remove(weft_auth::TOKEN);
     }
     let within = listener.config.body_timeout;
-    let mut request = request.map(|body| Body::new(Paced { body, within, late: None }));
+    let mut request = request.map(|body| Body::new(TimeoutBody { body, within, timer: None }));
     request.extensions_mut().insert(caller);
     request.extensions_mut().insert(peer.scheme());
     let Ok(response) = listener.http.clone().oneshot(request).await;
@@ -95,7 +96,7 @@ where
 
 /// Serves an HTTP/2 request in its own task.
 pub(super) fn dispatch(
-    listener: &Arc<Inner>,
+    listener: &Arc<ListenerState>,
     mut request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
     peer: Peer,
@@ -110,8 +111,8 @@ pub(super) fn dispatch(
             Ok(open) => {
                 let interim = InterimResponses::default();
                 request.extensions_mut().insert(interim.clone());
-                let routed = answer(&listener, request.map(Received::of_http), &peer);
-                let Some(response) = unless_gone(routed, &interim, &mut respond).await else { return };
+                let routed = route(&listener, request.map(H2RequestBody::from_http), &peer);
+                let Some(response) = cancel_on_reset(routed, &interim, &mut respond).await else { return };
                 (response, Some(open))
             }
             Err(problem) => (event_source::rejection(&request, problem), None),
@@ -125,7 +126,7 @@ pub(super) fn dispatch(
 }
 
 /// Runs `work` and sends the interim responses that it queues. Returns `None`, cancelling it, if the client resets the stream.
-pub(super) async fn unless_gone/*=>cancel_on_reset*/<T>(
+pub(super) async fn cancel_on_reset<T>(
     work: impl Future<Output = T>,
     interim: &InterimResponses,
     respond: &mut SendResponse<Bytes>,
@@ -146,13 +147,13 @@ pub(super) async fn unless_gone/*=>cancel_on_reset*/<T>(
 }
 
 /// A request body that fails if no data arrives for `within` while it is being read.
-struct Paced/*=>TimeoutBody*/<B> {
+struct TimeoutBody<B> {
     body: B,
     within: Duration,
-    late/*=>timer*/: Option<Pin<Box<Sleep>>>,
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl<B> http_body::Body for Paced<B>
+impl<B> http_body::Body for TimeoutBody<B>
 where
     B: http_body::Body<Data = Bytes> + Unpin,
     B::Error: Into<BoxError>,
@@ -163,11 +164,11 @@ where
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = &mut *self;
         if let Poll::Ready(frame) = Pin::new(&mut this.body).poll_frame(cx) {
-            this.late = None;
+            this.timer = None;
             return Poll::Ready(frame.map(|frame| frame.map_err(Into::into)));
         }
         let within = this.within;
-        let timer = this.late.get_or_insert_with(|| Box::pin(sleep(within)));
+        let timer = this.timer.get_or_insert_with(|| Box::pin(sleep(within)));
         timer.as_mut().poll(cx).map(|()| {
             let message = format!("no part of the request body arrived for {within:?} (api.body_timeout)");
             Some(Err(io::Error::new(io::ErrorKind::TimedOut, message).into()))

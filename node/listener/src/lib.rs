@@ -67,11 +67,11 @@ use weft_tls::ServerTls;
 pub use config::ApiConfig;
 pub use metrics::ListenerMetrics;
 
-use budget::Share;
-use handshake::{Client, Silence, greet};
-use metrics::Refusal;
+use budget::ConnectionBudget;
+use handshake::{DetectedConnection, HandshakeError, detect_protocol};
+use metrics::RejectReason;
 use sniff::Protocol;
-use throttle::Refusals;
+use throttle::RejectionThrottle;
 
 /// Serves one call to a user's service, from the request headers to the end of the response. Dropping the future resets the stream.
 pub type CallHandler =
@@ -89,7 +89,7 @@ pub struct ClientRoutes {
     /// The router for non-gRPC requests. Each request has its `Caller` in its extensions.
     pub http: axum::Router,
     /// Identifies requests for HTTP services among those whose paths look like gRPC paths.
-    pub takes/*=>http_matcher*/: HttpRouteMatcher,
+    pub http_matcher: HttpRouteMatcher,
     /// Authenticates callers.
     pub access: Authenticator,
 }
@@ -100,27 +100,27 @@ const FINISHED_POLL: Duration = Duration::from_millis(10);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The buffer memory of a TLS connection: one record in each direction (RFC 8446 §5.1).
-const RECORDS_BYTES/*=>TLS_BUFFER_BYTES*/: u64 = 32 << 10;
+const TLS_BUFFER_BYTES: u64 = 32 << 10;
 
 /// Maximum number of connections that are being sent a rejection at one time. Further connections wait in the kernel's backlog.
-pub const REFUSALS_MAX/*=>REJECTIONS_MAX*/: u32 = 64;
+pub const REJECTIONS_MAX: u32 = 64;
 
 /// The listener for gRPC and HTTP clients. Cheap to clone.
 #[derive(Clone)]
 pub struct ClientListener {
-    inner: Arc<Inner>,
+    inner: Arc<ListenerState>,
 }
 
-struct Inner/*=>ListenerState*/ {
+struct ListenerState {
     routes: Routes,
     calls: CallHandler,
     http: axum::Router,
-    takes/*=>http_matcher*/: HttpRouteMatcher,
+    http_matcher: HttpRouteMatcher,
     config: ApiConfig,
     metrics: ListenerMetrics,
     accept_metrics: AcceptMetrics,
     budget: MemoryBudget,
-    refusals/*=>throttle*/: Refusals,
+    throttle: RejectionThrottle,
     tasks: Tasks,
     /// The number of connections being served.
     open: AtomicU32,
@@ -129,7 +129,7 @@ struct Inner/*=>ListenerState*/ {
     /// `None` if TLS is disabled.
     tls: Option<Arc<ServerTls>>,
     /// Whether the one-time warning about a TLS client on a plaintext port has been logged.
-    tls_told/*=>tls_warning_logged*/: AtomicBool,
+    tls_warning_logged: AtomicBool,
     access: Authenticator,
 }
 
@@ -142,21 +142,21 @@ impl ClientListener {
         tls: Option<Arc<ServerTls>>,
         tasks: Tasks,
     ) -> ClientListener {
-        let metrics = ListenerMetrics::over(&budget);
-        let inner = Inner {
+        let metrics = ListenerMetrics::with_budget(&budget);
+        let inner = ListenerState {
             routes: routes.routes.prepare(),
             calls: routes.calls,
             http: routes.http,
-            takes: routes.takes,
+            http_matcher: routes.http_matcher,
             metrics,
             accept_metrics: AcceptMetrics::default(),
             budget,
-            refusals: Refusals::default(),
+            throttle: RejectionThrottle::default(),
             tasks,
             open: AtomicU32::new(0),
             requests: AtomicU32::new(0),
             tls,
-            tls_told: AtomicBool::new(false),
+            tls_warning_logged: AtomicBool::new(false),
             access: routes.access,
             config,
         };
@@ -187,12 +187,12 @@ impl ClientListener {
         let listener = self.clone();
         let ApiConfig { connections_max, handshakes_max, .. } = self.inner.config;
         socket.keep_alive(self.inner.config.keepalive_interval, self.inner.config.keepalive_timeout);
-        let limits = ConnectionLimits { connections_max: connections_max + REFUSALS_MAX, handshakes_max };
+        let limits = ConnectionLimits { connections_max: connections_max + REJECTIONS_MAX, handshakes_max };
         let acceptor = Acceptor::new("api", socket, limits, self.inner.accept_metrics.clone(), stop);
         let tasks = &self.inner.tasks;
         let serving = acceptor.serve(tasks.clone(), "api connection", move |connection, permit, stop| {
             let listener = listener.clone();
-            async move { listener.converse(connection, &permit, stop).await }
+            async move { listener.handle_connection(connection, &permit, stop).await }
         });
         tasks.spawn("api accept", serving);
     }
@@ -220,13 +220,14 @@ impl ClientListener {
         requests()
     }
 
-    async fn converse/*=>handle_connection*/(&self, connection: Connection, permit: &ConnectionPermit, stop: CancellationToken) {
+    async fn handle_connection(&self, connection: Connection, permit: &ConnectionPermit, stop: CancellationToken) {
         let listener = &self.inner;
         let remote = connection.remote;
         // The handshake proceeds even if this reservation fails. The memory limit is enforced afterwards, in
         // `serve_client`.
-        let records = listener.budget.take(RECORDS_BYTES);
-        let handshake = permit.handshake(listener.config.handshake_timeout, greet(connection, listener.tls.as_deref()));
+        let records = listener.budget.take(TLS_BUFFER_BYTES);
+        let handshake =
+            permit.handshake(listener.config.handshake_timeout, detect_protocol(connection, listener.tls.as_deref()));
         let outcome = tokio::select! {
             biased;
             outcome = handshake => outcome,
@@ -234,41 +235,41 @@ impl ClientListener {
         };
         let client = match outcome {
             Some(Ok(client)) => client,
-            Some(Err(Silence::Gone(error))) => {
+            Some(Err(HandshakeError::Gone(error))) => {
                 return tracing::debug!(%remote, %error, "a connection closed before its handshake");
             }
-            Some(Err(Silence::Tls(error))) => {
-                listener.metrics.refused(Refusal::Tls);
+            Some(Err(HandshakeError::Tls(error))) => {
+                listener.metrics.refused(RejectReason::Tls);
                 return tracing::debug!(%remote, %error, "a client's TLS handshake failed");
             }
-            None => return listener.metrics.refused(Refusal::Handshake),
+            None => return listener.metrics.refused(RejectReason::Handshake),
         };
         let _records = client.peer.is_encrypted.then_some(records);
-        let lacks_tls = !client.peer.is_encrypted && listener.tls.as_ref().is_some_and(|tls| !tls.takes_plain());
+        let lacks_tls = !client.peer.is_encrypted && listener.tls.as_ref().is_some_and(|tls| !tls.allows_plaintext());
         match client.protocol {
-            Protocol::Http2 | Protocol::Http1 if lacks_tls => self.refuse_plain(client).await,
+            Protocol::Http2 | Protocol::Http1 if lacks_tls => self.reject_plaintext(client).await,
             Protocol::Http2 | Protocol::Http1 => self.serve_client(client, stop).await,
-            Protocol::Tls => self.refuse_tls(client).await,
+            Protocol::Tls => self.reject_tls(client).await,
             Protocol::Unknown => {
                 let mut io = client.io;
                 let first = client.first;
                 tracing::debug!(%remote, ?first, "a client uses neither HTTP/2 nor HTTP/1.1");
-                listener.metrics.refused(Refusal::Protocol);
+                listener.metrics.refused(RejectReason::Protocol);
                 hang_up(&mut io).await;
             }
         }
     }
 
     /// Serves an HTTP/1.1 or HTTP/2 client, unless the connection limit or the memory budget is exhausted.
-    async fn serve_client(&self, mut client: Client, stop: CancellationToken) {
+    async fn serve_client(&self, mut client: DetectedConnection, stop: CancellationToken) {
         let listener = &self.inner;
-        let Some(_open) = Open::take(listener) else {
+        let Some(_open) = ConnectionSlot::take(listener) else {
             let message = format!("this node has {} connections already (api.connections_max)", self.connections());
-            return self.refuse(client, Refusal::Connections, &message).await;
+            return self.reject_over_limit(client, RejectReason::Connections, &message).await;
         };
-        let Some(share) = Share::new(&listener.budget, &listener.config) else {
+        let Some(share) = ConnectionBudget::new(&listener.budget, &listener.config) else {
             let message = "this node is out of memory for connections (api.memory_max)";
-            return self.refuse(client, Refusal::Memory, message).await;
+            return self.reject_over_limit(client, RejectReason::Memory, message).await;
         };
         let connected = listener.access.connected();
         client.peer.via = connected.via();
@@ -279,50 +280,54 @@ impl ClientListener {
         http1::serve(listener, client, share, stop).await;
     }
 
-    async fn refuse_plain/*=>reject_plaintext*/(&self, client: Client) {
+    async fn reject_plaintext(&self, client: DetectedConnection) {
         const MESSAGE: &str = "this port requires TLS (api.tls): use https://";
-        self.inner.metrics.refused(Refusal::Plain);
+        self.inner.metrics.refused(RejectReason::Plain);
         tracing::debug!(remote = %client.peer.remote, "rejected a plaintext client on a TLS port");
         match client.protocol {
-            Protocol::Http2 => reject::refuse(client.io, Reason::INADEQUATE_SECURITY, MESSAGE).await,
-            _ => reject::refuse_http1(client.io, StatusCode::BAD_REQUEST, MESSAGE).await,
+            Protocol::Http2 => reject::send_goaway(client.io, Reason::INADEQUATE_SECURITY, MESSAGE).await,
+            _ => reject::send_http1_error(client.io, StatusCode::BAD_REQUEST, MESSAGE).await,
         }
     }
 
-    async fn refuse_tls/*=>reject_tls*/(&self, client: Client) {
+    async fn reject_tls(&self, client: DetectedConnection) {
         let remote = client.peer.remote;
-        self.inner.metrics.refused(Refusal::Tls);
-        if !self.inner.tls_told.swap(true, Ordering::Relaxed) {
+        self.inner.metrics.refused(RejectReason::Tls);
+        if !self.inner.tls_warning_logged.swap(true, Ordering::Relaxed) {
             tracing::warn!(%remote, "a client started a TLS handshake, but TLS is disabled on this port (api.tls); this is logged once");
         }
         let message = "this port does not use TLS (api.tls): use http://";
-        reject::refuse_http1(client.io, StatusCode::BAD_REQUEST, message).await;
+        reject::send_http1_error(client.io, StatusCode::BAD_REQUEST, message).await;
     }
 
-    async fn refuse/*=>reject_over_limit*/(&self, mut client: Client, reason: Refusal, message: &str) {
+    async fn reject_over_limit(&self, mut client: DetectedConnection, reason: RejectReason, message: &str) {
         self.inner.metrics.refused(reason);
         tracing::debug!(remote = %client.peer.remote, message, "rejected a connection");
         match client.protocol {
-            Protocol::Http2 => reject::refuse(client.io, Reason::ENHANCE_YOUR_CALM, message).await,
+            Protocol::Http2 => reject::send_goaway(client.io, Reason::ENHANCE_YOUR_CALM, message).await,
             _ => match event_source::raw_retry(client.first.bytes(), &mut client.io).await {
-                Some(retry) => reject::say(client.io, retry.as_bytes()).await,
-                None => reject::refuse_http1(client.io, StatusCode::SERVICE_UNAVAILABLE, message).await,
+                Some(retry) => reject::send_and_close(client.io, retry.as_bytes()).await,
+                None => reject::send_http1_error(client.io, StatusCode::SERVICE_UNAVAILABLE, message).await,
             },
         }
     }
 }
 
 /// Counts a connection against `api.connections_max` until it is dropped.
-struct Open/*=>ConnectionSlot*/(Arc<Inner>);
+struct ConnectionSlot(Arc<ListenerState>);
 
-impl Open {
-    fn take(listener: &Arc<Inner>) -> Option<Open> {
+impl ConnectionSlot {
+    fn take(listener: &Arc<ListenerState>) -> Option<ConnectionSlot> {
         let more = |open: u32| (open < listener.config.connections_max).then_some(open + 1);
-        listener.open.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok().map(|_| Open(listener.clone()))
+        listener
+            .open
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, more)
+            .ok()
+            .map(|_| ConnectionSlot(listener.clone()))
     }
 }
 
-impl Drop for Open {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.0.open.fetch_sub(1, Ordering::Relaxed);
     }

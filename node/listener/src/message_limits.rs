@@ -66,7 +66,7 @@ const SUBSCRIBE: &[Rule] = &[
 ];
 
 /// Tracks message boundaries in a request body, and checks each message against the limits.
-pub(super) struct Messages/*=>MessageLimiter*/ {
+pub(super) struct MessageLimiter {
     budget: MemoryBudget,
     limit: &'static str,
     bytes_max: u64,
@@ -74,14 +74,14 @@ pub(super) struct Messages/*=>MessageLimiter*/ {
     head_bytes: usize,
     /// The remaining bytes of the current message.
     left: usize,
-    entries: Entries,
+    entries: EntryCounter,
     /// Memory reserved for a large message. It is released when the next message starts.
     held: Option<MemoryGrant>,
 }
 
-impl Messages {
+impl MessageLimiter {
     /// Creates the limiter for a request to `path`. Large messages are charged to `budget`.
-    pub(super) fn new(path: &str, message_bytes_max: u64, budget: &MemoryBudget) -> Messages {
+    pub(super) fn new(path: &str, message_bytes_max: u64, budget: &MemoryBudget) -> MessageLimiter {
         let rules = match path.strip_prefix(EVENTS) {
             Some("Publish") => PUBLISH,
             Some("PublishStream") => PUBLISH_STREAM,
@@ -95,14 +95,14 @@ impl Messages {
             true => ("api.message_bytes_max", message_bytes_max),
             false => ("request_bytes_max", REQUEST_BYTES_MAX),
         };
-        Messages {
+        MessageLimiter {
             budget: budget.clone(),
             limit,
             bytes_max,
             head: [0; HEAD_BYTES],
             head_bytes: 0,
             left: 0,
-            entries: Entries::new(rules),
+            entries: EntryCounter::new(rules),
             held: None,
         }
     }
@@ -126,7 +126,7 @@ impl Messages {
     /// # Errors
     /// `TOO_LARGE`, with the limit.
     pub(super) fn count_entries(&self, message: &[u8]) -> Result<(), Status> {
-        Entries::new(self.entries.rules).read(message).map_err(too_many_entries)
+        EntryCounter::new(self.entries.rules).read(message).map_err(too_many_entries)
     }
 
     fn scan(&mut self, mut bytes: &[u8], counted: bool) -> Result<(), Status> {
@@ -171,7 +171,7 @@ impl Messages {
             return Err(status(error(ErrorCode::InvalidArgument, message)));
         }
         (self.head_bytes, self.left) = (0, length as usize);
-        self.entries = Entries::new(self.entries.rules);
+        self.entries = EntryCounter::new(self.entries.rules);
         self.held = (self.left > SMALL_BYTES).then(|| self.budget.grant());
         Ok(())
     }
@@ -183,7 +183,7 @@ fn too_many_entries(Rule { limit, max, .. }: &Rule) -> Status {
 }
 
 /// Counts the entries of a message's repeated fields while its bytes stream in. Source: the Protocol Buffers encoding.
-struct Entries/*=>EntryCounter*/ {
+struct EntryCounter {
     rules: &'static [Rule],
     /// The count for each rule.
     counts: [usize; RULES_MAX],
@@ -197,11 +197,11 @@ struct Entries/*=>EntryCounter*/ {
     /// The partly read varint.
     number: u64,
     number_bits: u32,
-    awaits: Awaits,
+    awaits: NextVarint,
 }
 
 #[derive(Clone, Copy)]
-enum Awaits/*=>NextVarint*/ {
+enum NextVarint {
     /// A field's number and wire type.
     Key,
     Number,
@@ -209,13 +209,13 @@ enum Awaits/*=>NextVarint*/ {
     Length(u32),
 }
 
-impl Entries {
-    fn new(rules: &'static [Rule]) -> Entries {
+impl EntryCounter {
+    fn new(rules: &'static [Rule]) -> EntryCounter {
         let fields = Vec::new();
         let ends = Vec::new();
-        let awaits = Awaits::Key;
+        let awaits = NextVarint::Key;
         assert!(rules.len() <= RULES_MAX, "each rule has a count");
-        Entries { rules, counts: [0; RULES_MAX], fields, ends, at: 0, skip: 0, number: 0, number_bits: 0, awaits }
+        EntryCounter { rules, counts: [0; RULES_MAX], fields, ends, at: 0, skip: 0, number: 0, number_bits: 0, awaits }
     }
 
     /// Scans the next bytes, and returns the rule that they violate, if any. Malformed input is left for the decoder to
@@ -227,7 +227,7 @@ impl Entries {
                 (self.skip, self.at, bytes) = (self.skip - skipped, self.at + skipped, &bytes[skipped..]);
                 continue;
             }
-            if self.number_bits == 0 && matches!(self.awaits, Awaits::Key) {
+            if self.number_bits == 0 && matches!(self.awaits, NextVarint::Key) {
                 while self.ends.pop_if(|end| *end <= self.at).is_some() {
                     self.fields.pop();
                 }
@@ -240,13 +240,13 @@ impl Entries {
             }
             self.number_bits = 0;
             let number = std::mem::take(&mut self.number);
-            match std::mem::replace(&mut self.awaits, Awaits::Key) {
-                Awaits::Number => {}
-                Awaits::Length(field) => self.enter(field, usize::try_from(number).unwrap_or(usize::MAX))?,
-                Awaits::Key => match (number & 7, u32::try_from(number >> 3).unwrap_or(u32::MAX)) {
-                    (0, _) => self.awaits = Awaits::Number,
+            match std::mem::replace(&mut self.awaits, NextVarint::Key) {
+                NextVarint::Number => {}
+                NextVarint::Length(field) => self.enter(field, usize::try_from(number).unwrap_or(usize::MAX))?,
+                NextVarint::Key => match (number & 7, u32::try_from(number >> 3).unwrap_or(u32::MAX)) {
+                    (0, _) => self.awaits = NextVarint::Number,
                     (1, _) => self.skip = 8,
-                    (2, field) => self.awaits = Awaits::Length(field),
+                    (2, field) => self.awaits = NextVarint::Length(field),
                     (5, _) => self.skip = 4,
                     // A group or an invalid wire type. The API uses neither, and a group's contents would escape
                     // counting.
@@ -299,12 +299,12 @@ mod tests {
     use super::*;
 
     /// Returns the error code and limit for `message`, and asserts that they do not depend on chunking.
-    fn said/*=>violation*/(path: &str, message: &impl Message) -> Option<(ErrorCode, String)> {
+    fn violation(path: &str, message: &impl Message) -> Option<(ErrorCode, String)> {
         let length = u32::try_from(message.encoded_len()).expect("a small one").to_be_bytes();
         let bytes = [&[0], &length[..], &message.encode_to_vec()].concat();
         let results = [1, 3, 7, 1_000, bytes.len()].map(|size| {
             let budget = MemoryBudget::new(1 << 20, Gauge::default());
-            let mut messages = Messages::new(path, 9 << 20, &budget);
+            let mut messages = MessageLimiter::new(path, 9 << 20, &budget);
             // Send the message twice, to check that the counts are reset.
             let read = bytes.chunks(size).chain(bytes.chunks(size)).try_for_each(|chunk| messages.read(chunk));
             let error = read.map_err(|status| weft_api::from_status(&status)).err();
@@ -322,19 +322,19 @@ mod tests {
         let too_many = |limit: &str| Some((ErrorCode::TooLarge, limit.to_owned()));
 
         let publish = |events| PublishRequest { topic: "t".into(), ack: 2, events, ..PublishRequest::default() };
-        assert_eq!(said("/weft.v1.Events/Publish", &publish(events(1_000))), None);
-        assert_eq!(said("/weft.v1.Events/Publish", &publish(events(1_001))), too_many("publish_events_max"));
+        assert_eq!(violation("/weft.v1.Events/Publish", &publish(events(1_000))), None);
+        assert_eq!(violation("/weft.v1.Events/Publish", &publish(events(1_001))), too_many("publish_events_max"));
         let crowded = Event { headers: headers(64_001), ..Event::default() };
-        assert_eq!(said("/weft.v1.Events/Publish", &publish(vec![crowded])), too_many("headers_max"));
+        assert_eq!(violation("/weft.v1.Events/Publish", &publish(vec![crowded])), too_many("headers_max"));
 
         let stream = |frame| PublishStreamRequest { frame: Some(frame) };
         let frame = |events| stream(Frame::Events(PublishEvents { first_request_id: 1 << 40, events }));
-        assert_eq!(said("/weft.v1.Events/PublishStream", &frame(events(1_000))), None);
+        assert_eq!(violation("/weft.v1.Events/PublishStream", &frame(events(1_000))), None);
         let empty = frame(vec![Event::default(); 1_001]);
-        assert_eq!(said("/weft.v1.Events/PublishStream", &empty), too_many("publish_events_max"));
+        assert_eq!(violation("/weft.v1.Events/PublishStream", &empty), too_many("publish_events_max"));
         // A packed batch is opaque, even if its bytes look like events.
         let batch = PublishBatch { packed: [0x12, 0].repeat(5_000).into(), ..PublishBatch::default() };
-        assert_eq!(said("/weft.v1.Events/PublishStream", &stream(Frame::Batch(batch))), None);
+        assert_eq!(violation("/weft.v1.Events/PublishStream", &stream(Frame::Batch(batch))), None);
 
         let ranges = |count| vec![OffsetRange { partition: 3, epoch: 1, first: 5, last: 5, dispatch: 1 }; count];
         let frames = |ranges: Vec<OffsetRange>| {
@@ -353,7 +353,7 @@ mod tests {
             ]
         };
         for (good, bad) in frames(ranges(4_096)).into_iter().zip(frames(ranges(4_097))) {
-            let check = |frame| said("/weft.v1.Events/Subscribe", &SubscribeRequest { frame: Some(frame) });
+            let check = |frame| violation("/weft.v1.Events/Subscribe", &SubscribeRequest { frame: Some(frame) });
             assert_eq!((check(good), check(bad)), (None, too_many("ack_ranges_max")));
         }
     }
@@ -362,13 +362,14 @@ mod tests {
     fn rejects_large_messages_by_length_or_memory() {
         let budget = MemoryBudget::new(1 << 20, Gauge::default());
         let feed = |path: &str, length: u32, bytes: usize| {
-            let mut messages = Messages::new(path, 9 << 20, &budget);
+            let mut messages = MessageLimiter::new(path, 9 << 20, &budget);
             messages.read(&[&[0], &length.to_be_bytes()[..]].concat())?;
             // A field that the API does not define.
             messages.read(&[&[0x7a, 0xff, 0xff, 0xff, 0x7f][..], &vec![0; bytes]].concat())?;
             Ok(messages)
         };
-        let limit = |result: Result<Messages, Status>| result.map(drop).map_err(|status| weft_api::from_status(&status));
+        let limit =
+            |result: Result<MessageLimiter, Status>| result.map(drop).map_err(|status| weft_api::from_status(&status));
         let large = limit(feed("/weft.v1.Events/Publish", (9 << 20) + 1, 0)).expect_err("too large");
         assert_eq!(
             (large.code(), &*large.limit, large.limit_max),
@@ -402,7 +403,7 @@ mod tests {
             for path in ["/weft.v1.Events/PublishStream", "/weft.v1.Events/Subscribe", "/weft.v1.Topics/CreateTopic"] {
                 let results = [1, 7, usize::MAX].map(|size| {
                     let budget = MemoryBudget::new(1 << 20, Gauge::default());
-                    let mut messages = Messages::new(path, 9 << 20, &budget);
+                    let mut messages = MessageLimiter::new(path, 9 << 20, &budget);
                     let read = input.chunks(size).try_for_each(|chunk| messages.read(chunk));
                     read.map_err(|status| (status.code(), status.message().to_owned()))
                 });

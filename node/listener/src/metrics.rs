@@ -11,7 +11,7 @@ use weft_tls::CertificateMetrics;
 
 /// The reason why a connection was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
-pub(super) enum Refusal/*=>RejectReason*/ {
+pub(super) enum RejectReason {
     /// `api.connections_max`.
     Connections,
     /// `api.memory_max`.
@@ -28,7 +28,7 @@ pub(super) enum Refusal/*=>RejectReason*/ {
 
 /// The reason why the node closed a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
-pub(super) enum Ending/*=>CloseReason*/ {
+pub(super) enum CloseReason {
     /// `api.idle_timeout`.
     Idle,
     /// `api.keepalive_timeout`.
@@ -42,20 +42,20 @@ pub(super) enum Ending/*=>CloseReason*/ {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Refused/*=>RejectLabels*/ {
-    reason: Refusal,
+struct RejectLabels {
+    reason: RejectReason,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Ended/*=>CloseLabels*/ {
-    reason: Ending,
+struct CloseLabels {
+    reason: CloseReason,
 }
 
 /// Metrics of the client listener. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct ListenerMetrics {
-    refused: Family<Refused, Counter>,
-    ended: Family<Ended, Counter>,
+    refused: Family<RejectLabels, Counter>,
+    ended: Family<CloseLabels, Counter>,
     /// Requests to Weft's own services.
     pub requests: Counter,
     /// Calls to users' services.
@@ -86,26 +86,26 @@ pub struct ListenerMetrics {
 
 impl ListenerMetrics {
     /// Metrics that report the use of `budget`.
-    pub(super) fn over/*=>with_budget*/(budget: &MemoryBudget) -> ListenerMetrics {
-        ListenerMetrics { memory_bytes: budget.shown(), ..ListenerMetrics::default() }
+    pub(super) fn with_budget(budget: &MemoryBudget) -> ListenerMetrics {
+        ListenerMetrics { memory_bytes: budget.gauge(), ..ListenerMetrics::default() }
     }
 
-    pub(super) fn refused(&self, reason: Refusal) {
-        self.refused.get_or_create(&Refused { reason }).inc();
+    pub(super) fn refused(&self, reason: RejectReason) {
+        self.refused.get_or_create(&RejectLabels { reason }).inc();
     }
 
-    pub(super) fn ended(&self, reason: Ending) {
-        self.ended.get_or_create(&Ended { reason }).inc();
-    }
-
-    #[cfg(test)]
-    pub(super) fn refused_count(&self, reason: Refusal) -> u64 {
-        self.refused.get_or_create(&Refused { reason }).get()
+    pub(super) fn ended(&self, reason: CloseReason) {
+        self.ended.get_or_create(&CloseLabels { reason }).inc();
     }
 
     #[cfg(test)]
-    pub(super) fn ended_count(&self, reason: Ending) -> u64 {
-        self.ended.get_or_create(&Ended { reason }).get()
+    pub(super) fn refused_count(&self, reason: RejectReason) -> u64 {
+        self.refused.get_or_create(&RejectLabels { reason }).get()
+    }
+
+    #[cfg(test)]
+    pub(super) fn ended_count(&self, reason: CloseReason) -> u64 {
+        self.ended.get_or_create(&CloseLabels { reason }).get()
     }
 
     /// Registers the `weft_api_*` metrics.

@@ -49,7 +49,7 @@ fn with_query(uri: &Uri, query: &str) -> Option<Uri> {
 }
 
 fn invalid(problem: &str) -> Problem {
-    Problem::of_http(StatusCode::BAD_REQUEST, format!("the parameter {TOKEN} {problem}"))
+    Problem::from_http_status(StatusCode::BAD_REQUEST, format!("the parameter {TOKEN} {problem}"))
 }
 
 #[cfg(test)]

@@ -13,21 +13,21 @@ const GOAWAY: u8 = 7;
 
 /// Sends the mandatory SETTINGS frame, then a GOAWAY with last stream ID 0, so that the client can safely retry all its
 /// requests.
-pub(super) async fn refuse/*=>send_goaway*/(io: Box<dyn Io>, reason: Reason, message: &str) {
-    say(io, &goaway(reason, message)).await;
+pub(super) async fn send_goaway(io: Box<dyn Io>, reason: Reason, message: &str) {
+    send_and_close(io, &goaway(reason, message)).await;
 }
 
 /// Sends an HTTP/1.1 error without reading the request. This also serves a TLS client on a plaintext port, whose
 /// library then reports that the server does not use TLS.
-pub(super) async fn refuse_http1/*=>send_http1_error*/(io: Box<dyn Io>, status: StatusCode, message: &str) {
+pub(super) async fn send_http1_error(io: Box<dyn Io>, status: StatusCode, message: &str) {
     let bytes = message.len() + 1;
     let head = format!(
         "HTTP/1.1 {status}\r\nconnection: close\r\ncontent-type: text/plain; charset=utf-8\r\ncontent-length: {bytes}\r\n"
     );
-    say(io, format!("{head}\r\n{message}\n").as_bytes()).await;
+    send_and_close(io, format!("{head}\r\n{message}\n").as_bytes()).await;
 }
 
-pub(super) async fn say/*=>send_and_close*/(mut io: Box<dyn Io>, last: &[u8]) {
+pub(super) async fn send_and_close(mut io: Box<dyn Io>, last: &[u8]) {
     // These few bytes fit into a new connection's send buffer, so a failure means that the client has disconnected.
     if io.write_all(last).await.is_ok() {
         hang_up(&mut io).await;

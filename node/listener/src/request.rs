@@ -17,14 +17,14 @@ use weft_telemetry::{GaugeGuard, TRACESTATE};
 
 use super::handshake::Peer;
 use super::stream_windows::{StreamWindows, TrackedWindow};
-use super::{Inner, budget, builtin, grpc_checks, http_requests, websocket};
+use super::{ListenerState, budget, builtin, grpc_checks, http_requests, websocket};
 
 /// Starts serving an HTTP/2 request. Returns false if a gRPC request was rejected for lack of memory.
 ///
 /// Proxied calls and publish streams mostly pass data to the connection, so they run in its `bundle`. Other requests
 /// get their own tasks.
 pub(super) fn dispatch(
-    listener: &Arc<Inner>,
+    listener: &Arc<ListenerState>,
     mut request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
     peer: &Peer,
@@ -32,7 +32,7 @@ pub(super) fn dispatch(
     windows: &StreamWindows,
 ) -> bool {
     let window = windows.track(request.body_mut());
-    if websocket::is_asked(&request) {
+    if websocket::is_extended_connect(&request) {
         websocket::dispatch(listener, request, respond, peer.clone(), window);
         return true;
     }
@@ -43,10 +43,10 @@ pub(super) fn dispatch(
     let headers_bytes = request_bytes(request.uri(), request.headers());
     if headers_bytes as u64 > listener.config.header_bytes_max.as_u64() {
         listener.metrics.headers_refused.inc();
-        too_large(headers_bytes, listener.config.header_bytes_max.as_u64(), &mut respond);
+        reject_large_headers(headers_bytes, listener.config.header_bytes_max.as_u64(), &mut respond);
         return true;
     }
-    if let Some(rejection) = grpc_checks::refusal(&request) {
+    if let Some(rejection) = grpc_checks::rejection(&request) {
         let (head, text) = rejection.into_parts();
         // Sending fails only if the client has disconnected.
         if let Ok(mut stream) = respond.send_response(Response::from_parts(head, ()), text.is_empty())
@@ -56,13 +56,13 @@ pub(super) fn dispatch(
         }
         return true;
     }
-    let Some(grant) = budget::request(&listener.budget, headers_bytes, &listener.config) else {
+    let Some(grant) = budget::reserve_request(&listener.budget, headers_bytes, &listener.config) else {
         listener.metrics.requests_refused.inc();
         // `REFUSED_STREAM` guarantees that nothing was processed, so the client can retry on any node.
         respond.send_reset(Reason::REFUSED_STREAM);
         return false;
     };
-    let open = Open::new(listener.clone(), grant).with_window(window);
+    let open = RequestGuard::new(listener.clone(), grant).with_window(window);
     let Some(refresh) = listener.access.key_refresh_for_request(request.headers()) else {
         serve(listener, request, respond, peer, open, Some(bundle));
         return true;
@@ -78,14 +78,14 @@ pub(super) fn dispatch(
 
 /// Authenticates an admitted gRPC request and starts it. Without `bundle`, it gets its own task.
 fn serve(
-    listener: &Arc<Inner>,
+    listener: &Arc<ListenerState>,
     mut request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
     peer: &Peer,
-    open: Open,
+    open: RequestGuard,
     bundle: Option<&Bundle>,
 ) {
-    let is_own = builtin::is_own(request.uri().path());
+    let is_own = builtin::is_builtin_path(request.uri().path());
     let caller = caller(listener, request.headers_mut(), peer);
     // `check_known` applies only to Weft's own API, and passes all other paths.
     let caller = caller.and_then(|caller| {
@@ -94,13 +94,13 @@ fn serve(
     });
     let caller = match caller {
         Ok(caller) => caller,
-        Err(rejection) => return refuse(rejection, &mut respond),
+        Err(rejection) => return reject(rejection, &mut respond),
     };
     if is_own {
         listener.metrics.requests.inc();
         let is_publish_stream = request.uri().path() == builtin::PUBLISH_STREAM;
         let serving =
-            Stage::Door.of(open.during(builtin::serve(listener.clone(), request, respond, caller, peer.remote)));
+            Stage::Frontend.of(open.during(builtin::serve(listener.clone(), request, respond, caller, peer.remote)));
         match bundle.filter(|_| is_publish_stream) {
             Some(bundle) => bundle.spawn(serving),
             None => listener.tasks.spawn("api request", serving),
@@ -116,21 +116,26 @@ fn serve(
 }
 
 /// Counts a request as in flight, and holds its memory, until it is dropped.
-pub(super) struct Open/*=>RequestGuard*/ {
-    listener: Arc<Inner>,
+pub(super) struct RequestGuard {
+    listener: Arc<ListenerState>,
     _counted: GaugeGuard,
     _grant: MemoryGrant,
     _window: Option<TrackedWindow>,
 }
 
-impl Open {
-    pub(super) fn new(listener: Arc<Inner>, grant: MemoryGrant) -> Open {
+impl RequestGuard {
+    pub(super) fn new(listener: Arc<ListenerState>, grant: MemoryGrant) -> RequestGuard {
         listener.requests.fetch_add(1, Ordering::Relaxed);
-        Open { _counted: GaugeGuard::new(listener.metrics.open.clone()), _grant: grant, _window: None, listener }
+        RequestGuard {
+            _counted: GaugeGuard::new(listener.metrics.open.clone()),
+            _grant: grant,
+            _window: None,
+            listener,
+        }
     }
 
     /// Tracks the request's HTTP/2 window for as long as the request is open.
-    pub(super) fn with_window(mut self, window: Option<TrackedWindow>) -> Open {
+    pub(super) fn with_window(mut self, window: Option<TrackedWindow>) -> RequestGuard {
         self._window = window;
         self
     }
@@ -141,20 +146,20 @@ impl Open {
     }
 }
 
-impl Drop for Open {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
         self.listener.requests.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// Rejects a request whose metadata exceeds the limit.
-fn too_large/*=>reject_large_headers*/(bytes: usize, bytes_max: u64, respond: &mut SendResponse<Bytes>) {
+fn reject_large_headers(bytes: usize, bytes_max: u64, respond: &mut SendResponse<Bytes>) {
     const LIMIT: &str = "api.header_bytes_max";
     let message = format!("the request's metadata has {bytes} bytes, more than {LIMIT} ({bytes_max})");
-    refuse(weft_api::over(ErrorCode::TooLarge, LIMIT, bytes_max, message), respond);
+    reject(weft_api::over(ErrorCode::TooLarge, LIMIT, bytes_max, message), respond);
 }
 
-fn refuse/*=>reject*/(error: Error, respond: &mut SendResponse<Bytes>) {
+fn reject(error: Error, respond: &mut SendResponse<Bytes>) {
     // Sending fails only if the client has disconnected.
     let _ = respond.send_response(weft_api::status(error).into_http::<()>(), true);
 }
@@ -163,8 +168,8 @@ fn refuse/*=>reject*/(error: Error, respond: &mut SendResponse<Bytes>) {
 ///
 /// # Errors
 /// Fails if the request has invalid credentials.
-pub(super) fn caller(listener: &Inner, headers: &mut HeaderMap, peer: &Peer) -> Result<Caller, Error> {
-    let caller = listener.access.of_request(headers, peer.certified.as_ref(), peer.remote)?;
+pub(super) fn caller(listener: &ListenerState, headers: &mut HeaderMap, peer: &Peer) -> Result<Caller, Error> {
+    let caller = listener.access.authenticate_request(headers, peer.certified.as_ref(), peer.remote)?;
     let caller = Caller { via: peer.via.clone(), ..caller };
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let Some(parent) = text(HeaderName::from_static("traceparent")) else { return Ok(caller) };

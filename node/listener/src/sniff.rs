@@ -9,18 +9,18 @@ pub(super) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// The bytes that detection has consumed, which must be replayed to the protocol's parser.
 #[derive(Clone, Copy, Default)]
-pub(super) struct First/*=>FirstBytes*/ {
+pub(super) struct FirstBytes {
     bytes: [u8; PREFACE.len()],
     count: usize,
 }
 
-impl First {
+impl FirstBytes {
     pub(super) fn bytes(&self) -> &[u8] {
         &self.bytes[..self.count]
     }
 }
 
-impl std::fmt::Debug for First {
+impl std::fmt::Debug for FirstBytes {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}", self.bytes().escape_ascii())
     }
@@ -39,8 +39,8 @@ pub(super) enum Protocol {
 ///
 /// # Errors
 /// Fails if the read fails or the connection closes first.
-pub(super) async fn sniff(io: &mut (impl AsyncRead + Unpin)) -> io::Result<(Protocol, First)> {
-    let mut first = First::default();
+pub(super) async fn sniff(io: &mut (impl AsyncRead + Unpin)) -> io::Result<(Protocol, FirstBytes)> {
+    let mut first = FirstBytes::default();
     loop {
         let read = io.read(&mut first.bytes[first.count..]).await?;
         if read == 0 {
@@ -75,7 +75,7 @@ fn protocol(bytes: &[u8]) -> Option<Protocol> {
     if bytes == b"\r" {
         return None;
     }
-    let method = bytes.iter().take_while(|byte| is_of_method(**byte)).count();
+    let method = bytes.iter().take_while(|byte| is_method_byte(**byte)).count();
     match bytes.get(method) {
         Some(b' ') if method > 0 => match bytes.get(method + 1) {
             Some(byte) if byte.is_ascii_uppercase() => Some(Protocol::Unknown),
@@ -90,7 +90,7 @@ fn protocol(bytes: &[u8]) -> Option<Protocol> {
 }
 
 /// Whether `byte` is valid in a method, which can be any token, such as `M-SEARCH`. Source: RFC 9110 §5.6.2 and §9.1.
-fn is_of_method/*=>is_method_byte*/(byte: u8) -> bool {
+fn is_method_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
 }
 

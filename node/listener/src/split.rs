@@ -10,7 +10,7 @@ use weft_api::checks::{ACK_RANGES_MAX, PUBLISH_EVENTS_MAX};
 use weft_cluster_events::shard::{FRAME_BATCHES_MAX, SPAN_EVENTS_MAX};
 use weft_proto::v1::{AckFrame, NackFrame, PublishEvents};
 
-use super::message_limits::{HEAD_BYTES, Messages};
+use super::message_limits::{HEAD_BYTES, MessageLimiter};
 
 /// The path of the gRPC method that consumers and observers call.
 pub(super) const SUBSCRIBE_PATH: &str = "/weft.v1.Events/Subscribe";
@@ -83,7 +83,7 @@ fn nack_header(bytes: &[u8]) -> Option<FrameHeader> {
 
 /// A request body whose messages are checked by [`MessageLimiter`], and split if they have too many entries.
 pub(super) struct SplitMessages {
-    messages: Messages,
+    messages: MessageLimiter,
     kinds: &'static [FrameKind],
     /// Received and not yet examined.
     input: Bytes,
@@ -104,7 +104,7 @@ enum ReadState {
 
 impl SplitMessages {
     /// Wraps the checks of a request to `path`.
-    pub(super) fn new(path: &str, messages: Messages) -> SplitMessages {
+    pub(super) fn new(path: &str, messages: MessageLimiter) -> SplitMessages {
         let kinds = match path {
             PUBLISH_STREAM_PATH => PUBLISH_STREAM_FRAMES,
             SUBSCRIBE_PATH => SUBSCRIBE_FRAMES,

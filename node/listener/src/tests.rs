@@ -57,7 +57,7 @@ impl Listener for Streams {
 
 /// A listener with a health service, and a call handler that echoes (`ECHO`), responds endlessly (`POUR`) or does not
 /// read (`DEAF`).
-struct House/*=>TestServer*/ {
+struct TestServer {
     listener: ClientListener,
     connect: mpsc::Sender<DuplexStream>,
     stop: CancellationToken,
@@ -66,16 +66,16 @@ struct House/*=>TestServer*/ {
     tasks: Tasks,
 }
 
-impl House {
-    fn open(config: ApiConfig) -> House {
-        House::open_with(config, None)
+impl TestServer {
+    fn open(config: ApiConfig) -> TestServer {
+        TestServer::open_with(config, None)
     }
 
-    fn open_with(config: ApiConfig, tls: Option<Arc<ServerTls>>) -> House {
-        House::open_for(config, tls, Authenticator::off())
+    fn open_with(config: ApiConfig, tls: Option<Arc<ServerTls>>) -> TestServer {
+        TestServer::open_for(config, tls, Authenticator::off())
     }
 
-    fn open_for(config: ApiConfig, tls: Option<Arc<ServerTls>>, access: Authenticator) -> House {
+    fn open_for(config: ApiConfig, tls: Option<Arc<ServerTls>>, access: Authenticator) -> TestServer {
         let host: Arc<dyn Host> = TestHost::new(MemoryDisk::default(), 1);
         let tasks = Tasks::new(host);
         let (_, health) = tonic_health::server::health_reporter();
@@ -102,15 +102,18 @@ impl House {
             .route("/silent", axum::routing::get(std::future::pending::<&'static str>))
             .route(
                 "/ws",
-                axum::routing::get(async |upgrade: WebSocketUpgrade| upgrade.protocols(["chat"]).on_upgrade(talk)),
+                axum::routing::get(async |upgrade: WebSocketUpgrade| {
+                    upgrade.protocols(["chat"]).on_upgrade(echo_websocket)
+                }),
             );
         let budget = MemoryBudget::new(config.memory_max.as_u64(), prometheus_client::metrics::gauge::Gauge::default());
-        let routes = ClientRoutes { routes: Routes::new(health), calls, http, takes: Arc::new(|_, _| false), access };
+        let routes =
+            ClientRoutes { routes: Routes::new(health), calls, http, http_matcher: Arc::new(|_, _| false), access };
         let listener = ClientListener::new(routes, budget, config, tls, tasks.clone());
         let (connect, streams) = mpsc::channel(1);
         let stop = CancellationToken::new();
         listener.serve(Box::new(Streams(streams)), stop.clone());
-        House { listener, connect, stop, hang_up: CancellationToken::new(), tasks }
+        TestServer { listener, connect, stop, hang_up: CancellationToken::new(), tasks }
     }
 
     async fn connect(&self) -> DuplexStream {
@@ -133,9 +136,9 @@ impl House {
     }
 
     /// Disconnects all clients, and waits until everything but the listener's own task is released.
-    async fn becomes_clean/*=>assert_released*/(&self) {
+    async fn assert_released(&self) {
         self.hang_up.cancel();
-        self.becomes(|server| server.held() == (0, 0, 0, 1)).await;
+        self.wait_until(|server| server.held() == (0, 0, 0, 1)).await;
     }
 
     /// Returns the numbers of open connections, requests, reserved bytes and tasks.
@@ -144,7 +147,7 @@ impl House {
         (self.listener.connections(), metrics.open.get(), metrics.memory_bytes.get(), self.tasks.count())
     }
 
-    async fn becomes/*=>wait_until*/(&self, wanted: impl Fn(&House) -> bool) {
+    async fn wait_until(&self, wanted: impl Fn(&TestServer) -> bool) {
         for _ in 0..TIMEOUT_MS / 10 {
             if wanted(self) {
                 return;
@@ -156,7 +159,7 @@ impl House {
 }
 
 /// Echoes WebSocket messages.
-async fn talk/*=>echo_websocket*/(mut socket: WebSocket) {
+async fn echo_websocket(mut socket: WebSocket) {
     while let Some(Ok(message)) = socket.recv().await {
         if socket.send(message).await.is_err() {
             return;
@@ -194,7 +197,7 @@ async fn call(request: Request<RecvStream>, mut respond: SendResponse<Bytes>, ca
 }
 
 /// Sends `bytes` on a new connection, and returns the listener's output until it closes.
-async fn say_to/*=>exchange*/(server: &House, bytes: &[u8]) -> String {
+async fn exchange(server: &TestServer, bytes: &[u8]) -> String {
     let mut stream = server.connect().await;
     stream.write_all(bytes).await.expect("a write");
     let mut response = Vec::new();
@@ -207,14 +210,14 @@ fn request(path: &str) -> Request<()> {
     request.header("traceparent", "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01").body(()).expect("good")
 }
 
-fn ask/*=>send_request*/(client: &mut SendRequest<Bytes>, path: &str, body: &[u8]) -> (ResponseFuture, SendStream<Bytes>) {
+fn send_request(client: &mut SendRequest<Bytes>, path: &str, body: &[u8]) -> (ResponseFuture, SendStream<Bytes>) {
     let (response, mut stream) = client.send_request(request(path), false).expect("the client is ready");
     stream.send_data(Bytes::copy_from_slice(body), true).expect("the stream is open");
     (response, stream)
 }
 
 /// Reads a response to its end, and returns its body and gRPC status.
-async fn whole/*=>read_response*/(response: ResponseFuture) -> Result<(BytesMut, String), h2::Error> {
+async fn read_response(response: ResponseFuture) -> Result<(BytesMut, String), h2::Error> {
     let (head, mut body) = response.await?.into_parts();
     let mut data = BytesMut::new();
     while let Some(part) = body.data().await {
@@ -229,21 +232,22 @@ async fn whole/*=>read_response*/(response: ResponseFuture) -> Result<(BytesMut,
 
 /// Makes a health check, as an example of a small built-in request.
 async fn check(client: &mut SendRequest<Bytes>) -> Result<(), h2::Error> {
-    let (body, status) = whole(ask(client, CHECK, &EMPTY).0).await?;
+    let (body, status) = read_response(send_request(client, CHECK, &EMPTY).0).await?;
     assert_eq!((&body[..], &*status), (&[0, 0, 0, 0, 2, 8, 1][..], "0"));
     Ok(())
 }
 
 #[tokio::test]
 async fn dispatches_builtin_requests_and_proxied_calls() {
-    let server = House::open(ApiConfig::default());
+    let server = TestServer::open(ApiConfig::default());
     let mut client = server.client().await;
     check(&mut client).await.expect("a response");
-    let (_, status) = whole(ask(&mut client, "/grpc.health.v1.Health/Nothing", &EMPTY).0).await.expect("a response");
+    let (_, status) =
+        read_response(send_request(&mut client, "/grpc.health.v1.Health/Nothing", &EMPTY).0).await.expect("a response");
     assert_eq!(status, "12");
     echoes(&mut client).await;
     assert_eq!((server.metrics().requests.get(), server.metrics().calls.get()), (2, 1));
-    server.becomes_clean().await;
+    server.assert_released().await;
 }
 
 /// Asserts that a large request is echoed.
@@ -275,7 +279,7 @@ async fn echoes(client: &mut SendRequest<Bytes>) {
 #[tokio::test]
 async fn unread_uploads_do_not_block_other_streams() {
     const UPLOADS: usize = 300;
-    let server = House::open(ApiConfig::default());
+    let server = TestServer::open(ApiConfig::default());
     let mut client = server.client().await;
     let mut held = Vec::new();
     for _ in 0..UPLOADS {
@@ -293,15 +297,15 @@ async fn unread_uploads_do_not_block_other_streams() {
     assert!(bytes < 300 << 20, "{bytes}");
     drop(held);
     // The widened window is released only when the connection closes.
-    server.becomes(|server| server.metrics().open.get() == 0).await;
-    server.becomes_clean().await;
+    server.wait_until(|server| server.metrics().open.get() == 0).await;
+    server.assert_released().await;
 }
 
 #[tokio::test]
 async fn an_idle_stream_continues_after_unread_uploads_shrink_the_stream_window() {
     /// Too little for a window update, and more than the stream window will be.
     const SENT: usize = 150_000;
-    let server = House::open(ApiConfig::default());
+    let server = TestServer::open(ApiConfig::default());
     let mut client = server.client().await;
     let (response, mut idle) = client.send_request(request(ECHO), false).expect("ready");
     let mut echoed = response.await.expect("a response").into_body();
@@ -323,34 +327,34 @@ async fn an_idle_stream_continues_after_unread_uploads_shrink_the_stream_window(
         uploads.push((response, stream));
     }
     // A connection window of 256 MiB has stream windows of 128 KiB.
-    server.becomes(|server| server.metrics().memory_bytes.get() > 256 << 20).await;
+    server.wait_until(|server| server.metrics().memory_bytes.get() > 256 << 20).await;
     check(&mut client).await.expect("the client has applied the new settings");
     tokio::time::timeout(Duration::from_millis(TIMEOUT_MS), echo(SENT)).await.expect("the stream gets a window update");
 }
 
 #[tokio::test]
 async fn deadlines_and_resets_end_requests() {
-    let server = House::open(ApiConfig::default());
+    let server = TestServer::open(ApiConfig::default());
     let mut client = server.client().await;
     let mut late = request(WATCH);
     late.headers_mut().insert("grpc-timeout", "500m".parse().expect("good"));
     let (response, mut stream) = client.send_request(late, false).expect("ready");
     stream.send_data(Bytes::from_static(&EMPTY), true).expect("open");
-    let error = whole(response).await.expect_err("a watch has no end of its own");
+    let error = read_response(response).await.expect_err("a watch has no end of its own");
     assert_eq!(error.reason(), Some(Reason::CANCEL));
-    let (response, mut stream) = ask(&mut client, WATCH, &EMPTY);
+    let (response, mut stream) = send_request(&mut client, WATCH, &EMPTY);
     let open = response.await.expect("a head");
     assert_eq!(server.metrics().open.get(), 1);
     stream.send_reset(Reason::CANCEL);
     drop(open);
     check(&mut client).await.expect("the connection stays open");
-    server.becomes_clean().await;
+    server.assert_released().await;
 }
 
 #[tokio::test]
 async fn other_protocols_get_a_page_or_nothing() {
-    let server = House::open(ApiConfig::default());
-    let send = async |bytes: &[u8]| say_to(&server, bytes).await;
+    let server = TestServer::open(ApiConfig::default());
+    let send = async |bytes: &[u8]| exchange(&server, bytes).await;
     let page = send(b"GET / HTTP/1.1\r\nhost: n\r\nconnection: close\r\n\r\n").await;
     assert!(page.starts_with("HTTP/1.1 200") && page.contains("This is Weft"), "{page}");
     let post = b"POST / HTTP/1.1\r\nhost: n\r\nconnection: close\r\ncontent-length: 2\r\n\r\n{}";
@@ -363,20 +367,20 @@ async fn other_protocols_get_a_page_or_nothing() {
     let encrypted = send(&[b"\x16\x03\x01\x02\x00".as_slice(), &[1; 512]].concat()).await;
     assert!(encrypted.starts_with("HTTP/1.1 400") && encrypted.contains("does not use TLS"), "{encrypted}");
     assert_eq!(send(b"INVALID CONNECTION PREFACE\r\n\r\n").await, "");
-    let refused = [Refusal::Tls, Refusal::Protocol].map(|reason| server.metrics().refused_count(reason));
+    let refused = [RejectReason::Tls, RejectReason::Protocol].map(|reason| server.metrics().refused_count(reason));
     assert_eq!(refused, [1, 1]);
     assert_eq!(server.metrics().http1_connections.get(), 4);
-    server.becomes_clean().await;
-    let server = House::open(ApiConfig { handshake_timeout: Duration::from_millis(50), ..ApiConfig::default() });
-    let send = async |bytes: &[u8]| say_to(&server, bytes).await;
+    server.assert_released().await;
+    let server = TestServer::open(ApiConfig { handshake_timeout: Duration::from_millis(50), ..ApiConfig::default() });
+    let send = async |bytes: &[u8]| exchange(&server, bytes).await;
     assert_eq!(send(b"").await, "", "closed after the handshake timeout");
     assert_eq!(send(b"PRI * HTTP/2.0\r\n\r\n").await, "");
-    server.becomes_clean().await;
+    server.assert_released().await;
 }
 
 #[tokio::test]
 async fn a_node_that_stops_lets_calls_end() {
-    let server = House::open(ApiConfig::default());
+    let server = TestServer::open(ApiConfig::default());
     let mut client = server.client().await;
     let (response, mut stream) = client.send_request(request(ECHO), false).expect("ready");
     stream.send_data(Bytes::from_static(b"one"), false).expect("open");
@@ -391,12 +395,12 @@ async fn a_node_that_stops_lets_calls_end() {
     assert!(client.clone().ready().await.is_err() || check(&mut client).await.is_err(), "new requests are rejected");
     drop((client, stream, body));
     server.hang_up.cancel();
-    server.becomes(|server| server.held() == (0, 0, 0, 0)).await;
+    server.wait_until(|server| server.held() == (0, 0, 0, 0)).await;
 }
 
 #[tokio::test]
 async fn non_grpc_request_to_grpc_path_gets_http_error() {
-    let server = House::open(ApiConfig::default());
+    let server = TestServer::open(ApiConfig::default());
     let mut client = server.client().await;
     let mut answered = async |method: &str, uri: &str, kind: &str| {
         let request = Request::builder().method(method).uri(uri).header("content-type", kind).body(()).expect("good");
@@ -422,5 +426,5 @@ async fn non_grpc_request_to_grpc_path_gets_http_error() {
     for kind in ["application/grpc+proto", "application/grpc;charset=utf-8", "Application/GRPC"] {
         assert_eq!(answered("POST", &uri, kind).await, 200, "{kind}");
     }
-    server.becomes_clean().await;
+    server.assert_released().await;
 }

@@ -12,11 +12,11 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Limits the rate of rejections across all connections.
 #[derive(Debug, Default)]
-pub(super) struct Refusals/*=>RejectionThrottle*/ {
+pub(super) struct RejectionThrottle {
     due: Mutex<Option<Instant>>,
 }
 
-impl Refusals {
+impl RejectionThrottle {
     /// Records a rejection at `now`, and returns when its connection may be read again.
     pub(super) fn next(&self, now: Instant) -> Instant {
         let mut due = self.due.lock();
@@ -31,7 +31,7 @@ mod tests {
 
     #[test]
     fn spaces_rejections_and_caps_the_pause() {
-        let refusals = Refusals::default();
+        let refusals = RejectionThrottle::default();
         let now = Instant::now();
         assert_eq!(refusals.next(now), now + INTERVAL);
         assert_eq!(refusals.next(now), now + INTERVAL * 2);

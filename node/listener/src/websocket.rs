@@ -25,13 +25,13 @@ use tokio_util::io::ReaderStream;
 use weft_api::{Problem, over};
 use weft_net::http1::{InterimResponses, RESPONSE_HEADERS_MAX};
 use weft_net::http2::BodySendError;
-use weft_net::http2::headers::OF_CONNECTION;
+use weft_net::http2::headers::CONNECTION_HEADERS;
 use weft_proto::v1::ErrorCode;
 
-use super::body::{self, Received};
+use super::body::{self, H2RequestBody};
 use super::handshake::Peer;
 use super::stream_windows::TrackedWindow;
-use super::{Inner, Open, Refusal, http_requests};
+use super::{ConnectionSlot, ListenerState, RejectReason, http_requests};
 
 /// The value of `:protocol` for a WebSocket.
 const WEBSOCKET: &str = "websocket";
@@ -43,7 +43,7 @@ const SOCKET_BYTES: u64 = 6 * PIPE_BYTES as u64;
 const KEY: HeaderValue = HeaderValue::from_static("d2l0aGluIGEgbm9kZSEhIQ==");
 
 /// Whether a request opens a WebSocket.
-pub(super) fn is_asked/*=>is_extended_connect*/<T>(request: &Request<T>) -> bool {
+pub(super) fn is_extended_connect<T>(request: &Request<T>) -> bool {
     let protocol = request.extensions().get::<h2::ext::Protocol>();
     request.method() == Method::CONNECT
         && protocol.is_some_and(|protocol| protocol.as_str().eq_ignore_ascii_case(WEBSOCKET))
@@ -51,7 +51,7 @@ pub(super) fn is_asked/*=>is_extended_connect*/<T>(request: &Request<T>) -> bool
 
 /// Serves a WebSocket in its own task.
 pub(super) fn dispatch(
-    listener: &Arc<Inner>,
+    listener: &Arc<ListenerState>,
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
     peer: Peer,
@@ -60,7 +60,7 @@ pub(super) fn dispatch(
     let admitted = http_requests::admit(listener, &request).and_then(|open| {
         let grant = listener.budget.take(SOCKET_BYTES).ok_or_else(|| http_requests::no_memory(listener))?;
         // A proxied WebSocket occupies a connection to an instance, so it counts against the connection limit.
-        let slot = Open::take(listener).ok_or_else(|| no_place(listener))?;
+        let slot = ConnectionSlot::take(listener).ok_or_else(|| connection_limit_error(listener))?;
         Ok((open.with_window(window), grant, slot))
     });
     let tasks = listener.tasks.clone();
@@ -81,9 +81,9 @@ pub(super) fn dispatch(
 }
 
 /// Counts a WebSocket that is rejected at the connection limit, and returns the error.
-fn no_place/*=>connection_limit_error*/(listener: &Inner) -> Problem {
+fn connection_limit_error(listener: &ListenerState) -> Problem {
     const LIMIT: &str = "api.connections_max";
-    listener.metrics.refused(Refusal::Connections);
+    listener.metrics.refused(RejectReason::Connections);
     let max = listener.config.connections_max;
     let message = format!("this node has {max} connections already, including WebSockets over HTTP/2 ({LIMIT})");
     over(ErrorCode::Overloaded, LIMIT, max.into(), message).into()
@@ -91,7 +91,7 @@ fn no_place/*=>connection_limit_error*/(listener: &Inner) -> Problem {
 
 /// Sends the request to the router over an in-memory HTTP/1.1 connection, then relays data in both directions.
 async fn serve(
-    listener: &Arc<Inner>,
+    listener: &Arc<ListenerState>,
     request: Request<RecvStream>,
     respond: &mut SendResponse<Bytes>,
     peer: Peer,
@@ -102,7 +102,7 @@ async fn serve(
     let service = service_fn(move |request: Request<Incoming>| {
         let listener = shared_listener.clone();
         let peer = peer.clone();
-        async move { Ok::<_, Infallible>(http_requests::answer(&listener, request, &peer).await) }
+        async move { Ok::<_, Infallible>(http_requests::route(&listener, request, &peer).await) }
     });
     let server = hyper::server::conn::http1::Builder::new()
         .max_headers(http_requests::headers_max(&listener.config))
@@ -120,14 +120,14 @@ async fn serve(
     let relaying = async {
         let (request, client_data) = to_http1(request);
         let sent = requests.send_request(request);
-        match http_requests::unless_gone(sent, &InterimResponses::default(), respond)
+        match http_requests::cancel_on_reset(sent, &InterimResponses::default(), respond)
             .await
             .ok_or(BodySendError::Gone)?
         {
-            Ok(response) => talk(response, client_data, respond, timeout).await,
+            Ok(response) => relay(response, client_data, respond, timeout).await,
             Err(error) => {
                 let message = format!("the request is invalid: {error}");
-                let problem = Problem::of_http(StatusCode::BAD_REQUEST, message).into_response();
+                let problem = Problem::from_http_status(StatusCode::BAD_REQUEST, message).into_response();
                 body::send(problem, respond, timeout).await
             }
         }
@@ -140,7 +140,7 @@ async fn serve(
 }
 
 /// Converts the request to an HTTP/1.1 upgrade. Also returns its body, which carries the client's frames.
-fn to_http1(request: Request<RecvStream>) -> (Request<Empty<Bytes>>, Received) {
+fn to_http1(request: Request<RecvStream>) -> (Request<Empty<Bytes>>, H2RequestBody) {
     let (head, body) = request.into_parts();
     let mut upgrade = Request::new(Empty::new());
     *upgrade.uri_mut() = head.uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
@@ -154,12 +154,12 @@ fn to_http1(request: Request<RecvStream>) -> (Request<Empty<Bytes>>, Received) {
     headers.insert(UPGRADE, HeaderValue::from_static(WEBSOCKET));
     headers.insert(SEC_WEBSOCKET_KEY, KEY);
     headers.entry(SEC_WEBSOCKET_VERSION).or_insert(HeaderValue::from_static("13"));
-    (upgrade, Received::of_http(body))
+    (upgrade, H2RequestBody::from_http(body))
 }
 
-async fn talk/*=>relay*/(
+async fn relay(
     mut response: Response<Incoming>,
-    client_data: Received,
+    client_data: H2RequestBody,
     respond: &mut SendResponse<Bytes>,
     timeout: std::time::Duration,
 ) -> Result<(), BodySendError> {
@@ -168,13 +168,14 @@ async fn talk/*=>relay*/(
         _ => None,
     };
     let (mut head, body) = response.into_parts();
-    for name in OF_CONNECTION.iter().chain(&[SEC_WEBSOCKET_ACCEPT]) {
+    for name in CONNECTION_HEADERS.iter().chain(&[SEC_WEBSOCKET_ACCEPT]) {
         head.headers.remove(name);
     }
     let Some(opened) = opened else {
         if head.status.is_informational() || head.status.is_success() {
             // In HTTP/2, a success status would mean that the WebSocket is open.
-            let problem = Problem::of_http(StatusCode::BAD_REQUEST, "this path does not support WebSocket: use GET");
+            let problem =
+                Problem::from_http_status(StatusCode::BAD_REQUEST, "this path does not support WebSocket: use GET");
             return body::send(problem.into_response(), respond, timeout).await;
         }
         // Forward the handler's error response.
@@ -184,7 +185,7 @@ async fn talk/*=>relay*/(
     let (read, write) = tokio::io::split(TokioIo::new(opened));
     let server_data = Body::from_stream(ReaderStream::with_capacity(read, PIPE_BYTES));
     let up = async {
-        pass_on(client_data, write).await;
+        forward_client_data(client_data, write).await;
         pending().await
     };
     let down = pin!(body::send(Response::from_parts(head, server_data), respond, timeout));
@@ -196,7 +197,7 @@ async fn talk/*=>relay*/(
 }
 
 /// Copies the client's data to the upgraded connection.
-async fn pass_on/*=>forward_client_data*/(mut body: Received, mut to: WriteHalf<TokioIo<hyper::upgrade::Upgraded>>) {
+async fn forward_client_data(mut body: H2RequestBody, mut to: WriteHalf<TokioIo<hyper::upgrade::Upgraded>>) {
     while let Some(Ok(frame)) = body.frame().await {
         let data = frame.into_data().unwrap_or_default();
         if to.write_all(&data).await.is_err() || to.flush().await.is_err() {

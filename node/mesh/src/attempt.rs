@@ -7,7 +7,7 @@ use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::policy::Outcome;
 use weft_cluster_routing::route::{self, RetryPlan};
 
-use super::balancer::{Member, Rotation};
+use super::balancer::{BalancerPool, Member};
 use super::body::{BodySource, CallClient, ReplayableRequest};
 use super::call::CallSpec;
 use super::failure::CallError;
@@ -25,7 +25,7 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 /// The inputs that all attempts of a call share while the view is the same.
 pub(super) struct AttemptContext<'a, P: Protocol> {
     pub(super) router: &'a CallRouter,
-    pub(super) rotation: &'a Rotation,
+    pub(super) rotation: &'a BalancerPool,
     pub(super) call: &'a CallSpec<'a>,
     pub(super) head: &'a P::Request,
     pub(super) upload: &'a UploadProgress,
@@ -92,14 +92,14 @@ impl<P: Protocol> CallProxy<P> {
         let member = start.choice.map(|choice| &context.rotation.members[choice.index]);
         *state = AttemptState { instance: member.map(Member::id), response: ResponseProgress::default() };
         let mut recorder = AttemptRecorder { context, start, state, is_recorded: false };
-        let _in_flight = member.map(|member| member.seen.enter());
+        let _in_flight = member.map(|member| member.stats.enter());
 
         let AttemptState { instance, response } = &mut *recorder.state;
         let probed = member.filter(|_| start.choice.is_some_and(|choice| choice.is_probe));
         let mut gate = ResponseGate::new(client, context, response, probed, start.may_retry, start.at);
         let caller = &context.call.caller;
         // The rarer paths are boxed, so that they do not enlarge the future of a local call.
-        let mut result = match (request.left(start.at), member) {
+        let mut result = match (request.time_left(start.at), member) {
             (Err(late), _) => Err(late),
             (Ok(_), Some(member)) if member.home == self.router.me => {
                 self.local(&member.instance, TrustedHeaders::of(caller), request, &mut gate).await
@@ -148,7 +148,7 @@ impl<P: Protocol> AttemptRecorder<'_, P> {
         let response = &self.state.response;
         let verdict = Verdict::of(result, response, is_at_deadline(upload.began(), call.deadline, now));
         let latency = response.began.unwrap_or(now) - self.start.at;
-        member.seen.meter.record(verdict.call_result(), latency);
+        member.stats.meter.record(verdict.call_result(), latency);
         if response.began.is_some() {
             router.shared.metrics.head_seconds.observe(latency.as_secs_f64());
         }
@@ -156,7 +156,7 @@ impl<P: Protocol> AttemptRecorder<'_, P> {
         let now_us = router.micros(now);
         if let Some(Err(CallError::Failed(failed))) = result
             && failed.unreachable
-            && member.seen.mark_unreachable(now_us, now_us + router.shared.config.instance_backoff.as_micros() as u64)
+            && member.stats.mark_unreachable(now_us, now_us + router.shared.config.instance_backoff.as_micros() as u64)
         {
             router.note_unreachable(call, member, &failed.error.message);
         }
@@ -182,22 +182,22 @@ impl<P: Protocol> AttemptRecorder<'_, P> {
             Verdict::MissedDeadline | Verdict::Cancelled | Verdict::Rejected => Outcome::Neutral,
         };
 
-        let ejections = &rotation.tally.ejections;
+        let ejections = &rotation.state.ejections;
         if self.start.choice.is_some_and(|choice| choice.is_probe) {
             ejections.finish_probe(rotation, member, outcome, now_us);
         } else if outcome == Outcome::Failure {
             ejections.record_failure(rotation, member, verdict != Verdict::Failure, now_us);
         }
         match outcome {
-            Outcome::Success => member.seen.record_success(),
-            Outcome::Failure => member.seen.record_failure(),
+            Outcome::Success => member.stats.record_success(),
+            Outcome::Failure => member.stats.record_failure(),
             Outcome::Neutral => {}
         }
 
         // Only responses measure latency. One wait for a broken or cancelled call would keep calls away from an instance long
         // after it has recovered.
         if verdict == Verdict::Success || (verdict == Verdict::Cancelled && responded) {
-            member.seen.record_latency(now_us, waited_us);
+            member.stats.record_latency(now_us, waited_us);
         }
     }
 

@@ -1,6 +1,6 @@
 //! Checks a call against its caller's roles.
 
-use weft_cluster_registry::access::{self, On};
+use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::policy::CallTarget;
 use weft_cluster_registry::registry::names;
 use weft_cluster_registry::view::ClusterView;
@@ -15,12 +15,12 @@ use super::{CallProxy, CallSpec, Protocol};
 /// `UNAUTHENTICATED` or `PERMISSION_DENIED`.
 pub(super) fn allowed(view: &ClusterView, call: &CallSpec<'_>, path: &str) -> Result<(), Error> {
     let Ok(service) = route::service(view, call.namespace, call.service) else {
-        return access::check(view, &call.caller, Permission::Call, On::Anything);
+        return access::check(view, &call.caller, Permission::Call, Resource::Anything);
     };
     let name = &service.record().name;
     // Calling any method with JSON requires the service's descriptors.
     if is_reflection(call, path) {
-        return access::check(view, &call.caller, Permission::Call, On::Service(call.namespace, name));
+        return access::check(view, &call.caller, Permission::Call, Resource::Service(call.namespace, name));
     }
     let path = if name.starts_with(names::HTTP) { path } else { "" };
     let target = CallTarget { service: call.service, method: call.method, path };

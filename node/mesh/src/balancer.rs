@@ -17,22 +17,22 @@ use super::callers::{CallerStats, Callers};
 use super::config::CallsConfig;
 use super::ejection::Ejections;
 use super::instance_stats::InstanceStats;
-use super::metrics::{MeshMetrics, Times};
+use super::metrics::{CallDurations, MeshMetrics};
 use super::overload::{OverloadState, ServiceLimits};
-use super::sampling::Turns;
+use super::sampling::IntervalSampler;
 use super::stats::{CallStats, ServiceMeter};
 
 /// This node's state for a service, which outlives views.
-pub(super) struct Tally/*=>ServiceState*/ {
+pub(super) struct ServiceState {
     /// The number of calls, without retries.
     pub(super) calls: AtomicU64,
     budget: Mutex<Budget>,
     pub(super) calls_metric: Counter,
     pub(super) retries_metric: Counter,
-    pub(super) times: Times,
+    pub(super) times: CallDurations,
     pub(super) callers: Callers,
     /// Samples choices for `weft why`.
-    pub(super) choices: Turns,
+    pub(super) choices: IntervalSampler,
     pub(super) ejections: Ejections,
     pub(super) overload: OverloadState,
     pub(super) meter: Arc<ServiceMeter>,
@@ -43,37 +43,44 @@ pub(super) struct Member {
     pub(super) instance: Arc<InstanceRecord>,
     pub(super) home: NodeId,
     pub(super) hash: u64,
-    pub(super) seen/*=>stats*/: Arc<InstanceStats>,
+    pub(super) stats: Arc<InstanceStats>,
 }
 
 /// The instances of a service as of one view.
-pub(super) struct Rotation/*=>BalancerPool*/ {
+pub(super) struct BalancerPool {
     pub(super) view: Arc<ClusterView>,
     pub(super) service: Service,
     pub(super) members: Vec<Member>,
     pub(super) subsets: Subsets,
     /// `None` if the service has neither limits nor a circuit breaker.
     pub(super) limits: Option<ServiceLimits>,
-    pub(super) tally/*=>state*/: Arc<Tally>,
+    pub(super) state: Arc<ServiceState>,
 }
 
 type ByName<T> = BTreeMap<String, BTreeMap<String, Arc<T>>>;
 
 /// The load-balancing pools of all services that are called through this node. Each is rebuilt when the view changes.
-pub(super) struct Rotations/*=>BalancerPools*/ {
+pub(super) struct BalancerPools {
     metrics: MeshMetrics,
     config: CallsConfig,
     stats: CallStats,
     /// By namespace and gRPC service.
-    made/*=>pools*/: RwLock<ByName<Rotation>>,
+    pools: RwLock<ByName<BalancerPool>>,
     /// By namespace and service.
-    tallies/*=>services*/: Mutex<ByName<Tally>>,
-    seen/*=>instance_stats*/: Mutex<BTreeMap<InstanceId, Arc<InstanceStats>>>,
+    services: Mutex<ByName<ServiceState>>,
+    instance_stats: Mutex<BTreeMap<InstanceId, Arc<InstanceStats>>>,
 }
 
-impl Rotations {
+impl BalancerPools {
     pub(super) fn new(config: CallsConfig, metrics: MeshMetrics, stats: CallStats) -> Self {
-        Rotations { metrics, config, stats, made: RwLock::default(), tallies: Mutex::default(), seen: Mutex::default() }
+        BalancerPools {
+            metrics,
+            config,
+            stats,
+            pools: RwLock::default(),
+            services: Mutex::default(),
+            instance_stats: Mutex::default(),
+        }
     }
 
     /// Returns the load-balancing pool of a service, by the name that clients call.
@@ -85,53 +92,53 @@ impl Rotations {
         view: &Arc<ClusterView>,
         namespace: &str,
         grpc_service: &str,
-    ) -> Result<Arc<Rotation>, Error> {
+    ) -> Result<Arc<BalancerPool>, Error> {
         {
-            let pools = self.made.read();
+            let pools = self.pools.read();
             let found = pools.get(namespace).and_then(|of| of.get(grpc_service));
             if let Some(rotation) = found.filter(|rotation| Arc::ptr_eq(&rotation.view, view)) {
                 return Ok(rotation.clone());
             }
         }
-        let rotation = Arc::new(self.make(view, route::service(view, namespace, grpc_service)?));
-        let mut pools = self.made.write();
+        let rotation = Arc::new(self.build(view, route::service(view, namespace, grpc_service)?));
+        let mut pools = self.pools.write();
         let of = pools.entry(namespace.to_owned()).or_default();
         of.insert(grpc_service.to_owned(), rotation.clone());
         Ok(rotation)
     }
 
-    fn make/*=>build*/(&self, view: &Arc<ClusterView>, service: &Service) -> Rotation {
-        let tally = self.tally(service);
-        let mut seen = self.seen.lock();
+    fn build(&self, view: &Arc<ClusterView>, service: &Service) -> BalancerPool {
+        let state = self.service_state(service);
+        let mut seen = self.instance_stats.lock();
         let new_stats = |instance: &InstanceRecord| Arc::new(InstanceStats::new(self.stats.instance(instance)));
         let member = |instance: &Arc<InstanceRecord>| Member {
             instance: instance.clone(),
             home: NodeId(instance.home),
             hash: route::key_hash(instance.address.as_bytes()),
-            seen: seen.entry(InstanceId(instance.id)).or_insert_with(|| new_stats(instance)).clone(),
+            stats: seen.entry(InstanceId(instance.id)).or_insert_with(|| new_stats(instance)).clone(),
         };
         let members: Vec<Member> = route::callable(view, service).map(member).collect();
         drop(seen);
         let subsets = Subsets::new(view, service, members.iter().map(|member| &*member.instance));
-        let limits = ServiceLimits::new(service, &tally.overload, &tally.meter);
-        Rotation { view: view.clone(), service: service.clone(), members, subsets, limits, tally }
+        let limits = ServiceLimits::new(service, &state.overload, &state.meter);
+        BalancerPool { view: view.clone(), service: service.clone(), members, subsets, limits, state }
     }
 
-    fn tally/*=>service_state*/(&self, service: &Service) -> Arc<Tally> {
+    fn service_state(&self, service: &Service) -> Arc<ServiceState> {
         let record = service.record();
-        let mut tallies = self.tallies.lock();
+        let mut tallies = self.services.lock();
         let of = tallies.entry(record.namespace.clone()).or_default();
         let tally = of.entry(record.name.clone()).or_insert_with(|| {
             let label = self.metrics.label(&record.namespace, &record.name);
             let config = &self.config;
-            Arc::new(Tally {
+            Arc::new(ServiceState {
                 calls: AtomicU64::new(0),
                 budget: Mutex::new(Budget::new(config.retry_percent, config.retry_per_second_min, 0)),
                 calls_metric: self.metrics.calls.get_or_create_owned(&label),
                 retries_metric: self.metrics.retries.get_or_create_owned(&label),
                 times: self.metrics.times(label),
                 callers: Callers::default(),
-                choices: Turns::default(),
+                choices: IntervalSampler::default(),
                 ejections: Ejections::default(),
                 overload: OverloadState::default(),
                 meter: self.stats.service(record),
@@ -142,7 +149,7 @@ impl Rotations {
 
     /// Returns the named clients of a namespace's services, ordered by service and name.
     pub(super) fn callers(&self, namespace: &str) -> Vec<CallerStats> {
-        let tallies = self.tallies.lock();
+        let tallies = self.services.lock();
         let of = tallies.get(namespace).into_iter().flatten();
         of.flat_map(|(service, tally)| tally.callers.of(service)).collect()
     }
@@ -152,18 +159,18 @@ impl Rotations {
         let keep = |namespace: &String, grpc_service: &String| {
             view.registry.service_of_grpc(namespace, grpc_service).is_some()
         };
-        let mut pools = self.made.write();
+        let mut pools = self.pools.write();
         retain(&mut pools, keep);
         drop(pools);
         let known = |namespace: &String, service: &String| view.registry.service(namespace, service).is_some();
-        let mut tallies = self.tallies.lock();
+        let mut tallies = self.services.lock();
         for (namespace, of) in tallies.iter() {
             for (service, tally) in of.iter().filter(|(service, _)| !known(namespace, service)) {
                 self.metrics.forget(namespace, service, &tally.times);
             }
         }
         retain(&mut tallies, known);
-        let mut seen = self.seen.lock();
+        let mut seen = self.instance_stats.lock();
         for (namespace, of) in tallies.iter() {
             for (name, tally) in of {
                 if let Some(service) = view.registry.service(namespace, name) {
@@ -182,11 +189,11 @@ fn retain<T>(by_name: &mut ByName<T>, keep: impl Fn(&String, &String) -> bool) {
     });
 }
 
-impl Rotation {
+impl BalancerPool {
     /// Returns the mean latency of the other members that are not ejected, or 0 if it is unknown.
     pub(super) fn peers_latency_us(&self, member: &Member) -> u64 {
-        let peers = self.members.iter().filter(|peer| peer.id() != member.id() && !peer.seen.is_ejected());
-        let known = peers.map(|peer| peer.seen.latency().average_us).filter(|latency_us| *latency_us > 0);
+        let peers = self.members.iter().filter(|peer| peer.id() != member.id() && !peer.stats.is_ejected());
+        let known = peers.map(|peer| peer.stats.latency().average_us).filter(|latency_us| *latency_us > 0);
         let (count, sum_us) = known.fold((0, 0), |(count, sum_us), latency_us| (count + 1, sum_us + latency_us));
         u64::checked_div(sum_us, count).unwrap_or(0)
     }
@@ -198,7 +205,7 @@ impl Member {
     }
 }
 
-impl Tally {
+impl ServiceState {
     /// Takes one retry from the budget, if one is left.
     pub(super) fn may_retry(&self, now_us: u64) -> bool {
         self.budget.lock().take(now_us / 1_000, self.calls.load(Ordering::Relaxed))

@@ -17,10 +17,10 @@ use super::protocol::{Head, Protocol};
 
 /// Bytes of a request body that are buffered for a retry. A complete request of at most this size goes to another node
 /// as a single frame.
-pub(super) const KEPT_BYTES_MAX/*=>REPLAY_BYTES_MAX*/: usize = 64 << 10;
+pub(super) const REPLAY_BYTES_MAX: usize = 64 << 10;
 
 /// The smallest timeout that can be sent to an instance.
-const LEFT_MIN/*=>TIME_LEFT_MIN*/: Duration = Duration::from_micros(1);
+const TIME_LEFT_MIN: Duration = Duration::from_micros(1);
 
 /// A part of a body.
 pub enum BodyPart<P: Protocol> {
@@ -83,7 +83,7 @@ pub trait CallClient<P: Protocol>: BodySink<P> {
 
 /// The end of a body transfer that failed.
 #[derive(Debug)]
-pub(super) enum Cut/*=>TransferError*/ {
+pub(super) enum TransferError {
     Source(CallError),
     Target,
 }
@@ -92,17 +92,17 @@ pub(super) enum Cut/*=>TransferError*/ {
 ///
 /// # Errors
 /// Identifies the end that failed.
-pub(super) async fn pass/*=>transfer*/<P: Protocol>(
+pub(super) async fn transfer<P: Protocol>(
     source: &mut impl BodySource<P>,
     target: &mut impl BodySink<P>,
-) -> Result<(), Cut> {
+) -> Result<(), TransferError> {
     loop {
         let part = tokio::select! {
             biased;
-            part = source.next() => part.map_err(Cut::Source)?,
+            part = source.next() => part.map_err(TransferError::Source)?,
             due = target.due() => {
-                due.map_err(|_| Cut::Target)?;
-                target.attend().await.map_err(|_| Cut::Target)?;
+                due.map_err(|_| TransferError::Target)?;
+                target.attend().await.map_err(|_| TransferError::Target)?;
                 continue;
             }
         };
@@ -112,8 +112,8 @@ pub(super) async fn pass/*=>transfer*/<P: Protocol>(
         };
         tokio::select! {
             biased;
-            done = target.put(part) => done.map_err(|_| Cut::Target)?,
-            failure = source.read_ahead() => return Err(Cut::Source(failure)),
+            done = target.put(part) => done.map_err(|_| TransferError::Target)?,
+            failure = source.read_ahead() => return Err(TransferError::Source(failure)),
         }
         if bytes > 0 {
             source.release(bytes);
@@ -129,32 +129,32 @@ pub(super) async fn pass/*=>transfer*/<P: Protocol>(
 ///
 /// Resolves only if the source fails. A target that stops accepting data gives the reason in its response. The source
 /// is still read meanwhile, because it also carries the flow-control credit for that response.
-pub(super) async fn pass_and_stay/*=>send_request_body*/<P: Protocol>(
+pub(super) async fn send_request_body<P: Protocol>(
     source: &mut impl BodySource<P>,
     target: &mut impl BodySink<P>,
     ended: bool,
 ) -> CallError {
-    match carry_and_stay(source, target, ended).await {
-        Err(Cut::Source(failure)) => failure,
-        Err(Cut::Target) => source.read_ahead().await,
+    match transfer_then_watch(source, target, ended).await {
+        Err(TransferError::Source(failure)) => failure,
+        Err(TransferError::Target) => source.read_ahead().await,
     }
 }
 
-async fn carry_and_stay/*=>transfer_then_watch*/<P: Protocol>(
+async fn transfer_then_watch<P: Protocol>(
     source: &mut impl BodySource<P>,
     target: &mut impl BodySink<P>,
     ended: bool,
-) -> Result<Infallible, Cut> {
+) -> Result<Infallible, TransferError> {
     if !ended {
-        pass(source, target).await?;
+        transfer(source, target).await?;
     }
     loop {
         tokio::select! {
             biased;
-            failure = source.read_ahead() => return Err(Cut::Source(failure)),
-            due = target.due() => due.map_err(|_| Cut::Target)?,
+            failure = source.read_ahead() => return Err(TransferError::Source(failure)),
+            due = target.due() => due.map_err(|_| TransferError::Target)?,
         }
-        target.attend().await.map_err(|_| Cut::Target)?;
+        target.attend().await.map_err(|_| TransferError::Target)?;
     }
 }
 
@@ -181,12 +181,12 @@ pub struct ReplayableRequest<'a, P: Protocol, S> {
     head: &'a P::Request,
     deadline: Option<Instant>,
     source: S,
-    kept/*=>buffered*/: VecDeque<Bytes>,
-    kept_bytes/*=>buffered_bytes*/: usize,
+    buffered: VecDeque<Bytes>,
+    buffered_bytes: usize,
     /// The number of buffered parts that the current attempt has read.
-    given/*=>replayed*/: usize,
+    replayed: usize,
     /// Whether the body has outgrown the buffer, so that it cannot be replayed.
-    lost/*=>overflowed*/: bool,
+    overflowed: bool,
     /// Bytes forwarded by the current attempt. `released_bytes` is the maximum over all attempts, so that credit is
     /// released once.
     passed_bytes: usize,
@@ -200,10 +200,10 @@ impl<'a, P: Protocol, S: BodySource<P>> ReplayableRequest<'a, P, S> {
             head,
             deadline,
             source,
-            kept: VecDeque::new(),
-            kept_bytes: 0,
-            given: 0,
-            lost: false,
+            buffered: VecDeque::new(),
+            buffered_bytes: 0,
+            replayed: 0,
+            overflowed: false,
             end: End::Open,
             passed_bytes: 0,
             released_bytes: 0,
@@ -224,10 +224,10 @@ impl<'a, P: Protocol, S: BodySource<P>> ReplayableRequest<'a, P, S> {
     ///
     /// # Errors
     /// `DEADLINE` if the deadline has passed.
-    pub(super) fn left/*=>time_left*/(&self, now: Instant) -> Result<Option<Duration>, CallError> {
+    pub(super) fn time_left(&self, now: Instant) -> Result<Option<Duration>, CallError> {
         let left = self.deadline.map(|deadline| deadline.saturating_duration_since(now));
         match left {
-            Some(left) if left < LEFT_MIN => Err(CallError::refused(
+            Some(left) if left < TIME_LEFT_MIN => Err(CallError::refused(
                 ErrorCode::Deadline,
                 "the call's deadline passed before it was sent to an instance",
             )),
@@ -242,7 +242,7 @@ impl<'a, P: Protocol, S: BodySource<P>> ReplayableRequest<'a, P, S> {
 
     /// Buffers the body until it ends or the buffer is full. Cancel-safe.
     pub(super) async fn buffer(&mut self) -> Result<(), CallError> {
-        while matches!(self.end, End::Open) && self.kept_bytes < KEPT_BYTES_MAX && !self.lost {
+        while matches!(self.end, End::Open) && self.buffered_bytes < REPLAY_BYTES_MAX && !self.overflowed {
             let part = without_trusted_headers(self.source.next().await?);
             self.keep(part);
         }
@@ -251,15 +251,15 @@ impl<'a, P: Protocol, S: BodySource<P>> ReplayableRequest<'a, P, S> {
 
     /// Releases the flow-control credit of the buffered data. Only for use before an attempt has sent any of it.
     pub(super) fn release_buffered(&mut self) {
-        self.release(self.kept_bytes);
+        self.release(self.buffered_bytes);
         self.passed_bytes = 0;
     }
 
     fn keep(&mut self, part: BodyPart<P>) {
         match part {
             BodyPart::Data(data, end) => {
-                self.kept_bytes += data.len();
-                self.kept.push_back(data);
+                self.buffered_bytes += data.len();
+                self.buffered.push_back(data);
                 self.end = if end { End::Plain } else { End::Open };
             }
             BodyPart::Trailers(trailers) => self.end = End::Trailers(trailers),
@@ -269,38 +269,38 @@ impl<'a, P: Protocol, S: BodySource<P>> ReplayableRequest<'a, P, S> {
 
     /// Returns the whole body if it is completely buffered, small and without trailers.
     pub(super) fn take_whole(&mut self) -> Option<Vec<Bytes>> {
-        let whole = !self.lost && matches!(self.end, End::Plain) && self.kept_bytes <= KEPT_BYTES_MAX;
+        let whole = !self.overflowed && matches!(self.end, End::Plain) && self.buffered_bytes <= REPLAY_BYTES_MAX;
         if !whole {
             return None;
         }
-        self.given = self.kept.len();
+        self.replayed = self.buffered.len();
         // Release the credit now, so that other calls can use the connection's window while this one runs.
-        self.release(self.kept_bytes);
-        Some(self.kept.iter().cloned().collect())
+        self.release(self.buffered_bytes);
+        Some(self.buffered.iter().cloned().collect())
     }
 
     /// Whether no data or trailers remain to be read.
     pub(super) fn is_empty(&self) -> bool {
-        self.given == self.kept.len() && matches!(self.end, End::Plain)
+        self.replayed == self.buffered.len() && matches!(self.end, End::Plain)
     }
 
     /// Whether everything read so far is still buffered.
     pub(super) fn is_replayable(&self) -> bool {
-        !self.lost
+        !self.overflowed
     }
 
     /// Restarts the body for another attempt.
     pub(super) fn rewind(&mut self) {
-        assert!(!self.lost, "cannot replay a body that outgrew its buffer");
-        (self.given, self.passed_bytes) = (0, 0);
+        assert!(!self.overflowed, "cannot replay a body that outgrew its buffer");
+        (self.replayed, self.passed_bytes) = (0, 0);
     }
 
     /// Returns the next buffered part, or the end of the body if it is known.
-    fn next_kept/*=>next_buffered*/(&mut self) -> Option<BodyPart<P>> {
-        if self.given < self.kept.len() {
-            let data = self.kept[self.given].clone();
-            self.given += 1;
-            let last = self.given == self.kept.len() && matches!(self.end, End::Plain);
+    fn next_buffered(&mut self) -> Option<BodyPart<P>> {
+        if self.replayed < self.buffered.len() {
+            let data = self.buffered[self.replayed].clone();
+            self.replayed += 1;
+            let last = self.replayed == self.buffered.len() && matches!(self.end, End::Plain);
             return Some(BodyPart::Data(data, last));
         }
         match &self.end {
@@ -313,23 +313,23 @@ impl<'a, P: Protocol, S: BodySource<P>> ReplayableRequest<'a, P, S> {
 
 impl<P: Protocol, S: BodySource<P>> BodySource<P> for ReplayableRequest<'_, P, S> {
     async fn next(&mut self) -> Result<BodyPart<P>, CallError> {
-        if let Some(part) = self.next_kept() {
+        if let Some(part) = self.next_buffered() {
             return Ok(part);
         }
         let part = without_trusted_headers(self.source.next().await?);
-        if self.lost {
+        if self.overflowed {
             return Ok(part);
         }
         if let BodyPart::Data(data, _) = &part
-            && self.kept_bytes + data.len() > KEPT_BYTES_MAX
+            && self.buffered_bytes + data.len() > REPLAY_BYTES_MAX
         {
-            self.lost = true;
-            self.kept.clear();
-            self.given = 0;
+            self.overflowed = true;
+            self.buffered.clear();
+            self.replayed = 0;
             return Ok(part);
         }
         self.keep(part);
-        Ok(self.next_kept().expect("a part was just buffered"))
+        Ok(self.next_buffered().expect("a part was just buffered"))
     }
 
     fn release(&mut self, bytes: usize) {

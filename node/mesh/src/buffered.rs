@@ -32,9 +32,9 @@ impl<P: Protocol> CallProxy<P> {
         head: &P::Request,
         body: Bytes,
     ) -> Result<BufferedResponse<P>, CallError> {
-        let mut buffer = Answer { head: None, data: BytesMut::new(), trailers: None };
-        self.carry(call, head, Body(Some(body)), &mut buffer).await?;
-        let Answer { head, data, trailers } = buffer;
+        let mut buffer = ResponseBuffer { head: None, data: BytesMut::new(), trailers: None };
+        self.proxy(call, head, Body(Some(body)), &mut buffer).await?;
+        let ResponseBuffer { head, data, trailers } = buffer;
         Ok(BufferedResponse { head: head.expect("a response starts with its headers"), data: data.freeze(), trailers })
     }
 }
@@ -51,13 +51,13 @@ impl<P: Protocol> BodySource<P> for Body {
     fn release(&mut self, _: usize) {}
 }
 
-struct Answer/*=>ResponseBuffer*/<P: Protocol> {
+struct ResponseBuffer<P: Protocol> {
     head: Option<P::Response>,
     data: BytesMut,
     trailers: Option<P::Trailers>,
 }
 
-impl<P: Protocol> BodySink<P> for Answer<P> {
+impl<P: Protocol> BodySink<P> for ResponseBuffer<P> {
     async fn put(&mut self, part: BodyPart<P>) -> Result<(), CallError> {
         match part {
             BodyPart::Data(data, _) if self.data.len() + data.len() > RESPONSE_BYTES_MAX => {
@@ -76,7 +76,7 @@ impl<P: Protocol> BodySink<P> for Answer<P> {
     }
 }
 
-impl<P: Protocol> CallClient<P> for Answer<P> {
+impl<P: Protocol> CallClient<P> for ResponseBuffer<P> {
     async fn head(&mut self, head: P::Response, _: bool) -> Result<(), CallError> {
         self.head = Some(head);
         Ok(())

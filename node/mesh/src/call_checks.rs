@@ -1,7 +1,7 @@
 //! The checks that a call passes before it is routed: loops, quotas and revoked access.
 
 use tokio::time::Instant;
-use weft_cluster_base::caller::Proof;
+use weft_cluster_base::caller::Credential;
 use weft_cluster_registry::registry::names::shown;
 use weft_cluster_routing::quota;
 use weft_proto::v1::{Error, ErrorCode};
@@ -17,7 +17,7 @@ impl CallRouter {
         let mut view = self.view.clone();
         loop {
             if let Err(denial) = allowed(&view.borrow_and_update(), call, path) {
-                self.audit.note(&call.caller, "call", || format!("service {}", shown(call.service)), Some(&denial));
+                self.audit.record(&call.caller, "call", || format!("service {}", shown(call.service)), Some(&denial));
                 return denial;
             }
             if view.changed().await.is_err() {
@@ -32,7 +32,10 @@ impl CallRouter {
         let caller = &call.caller;
         let counts = view.registry.quota(call.namespace).is_some() || caller.via.is_new();
         // Handler deliveries are exempt. A denied caller is rejected later, and must not use up the quota of others.
-        if !counts || caller.proof == Proof::Node || (self.enforces_access && allowed(&view, call, path).is_err()) {
+        if !counts
+            || caller.credential == Credential::Node
+            || (self.enforces_access && allowed(&view, call, path).is_err())
+        {
             return Ok(());
         }
         let now = now.into_std();

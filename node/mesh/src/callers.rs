@@ -26,7 +26,7 @@ pub(super) struct Callers(Mutex<BTreeMap<Box<str>, u64>>);
 
 impl Callers {
     /// Counts a call. Returns false if the name is too long, or is new and the table is full.
-    pub(super) fn note/*=>record*/(&self, caller: &str) -> bool {
+    pub(super) fn record(&self, caller: &str) -> bool {
         let mut callers = self.0.lock();
         if let Some(made) = callers.get_mut(caller) {
             *made += 1;
@@ -58,9 +58,9 @@ mod tests {
     #[test]
     fn limits_number_and_length_of_names() {
         let callers = Callers::default();
-        assert!((0..NAMES_MAX).all(|number| callers.note(&format!("client-{number}"))));
-        assert!(!callers.note("one more") && callers.note("client-7"), "known names are still counted");
-        assert!(!Callers::default().note(&"x".repeat(NAME_BYTES_MAX + 1)));
+        assert!((0..NAMES_MAX).all(|number| callers.record(&format!("client-{number}"))));
+        assert!(!callers.record("one more") && callers.record("client-7"), "known names are still counted");
+        assert!(!Callers::default().record(&"x".repeat(NAME_BYTES_MAX + 1)));
         let kept = callers.of("shop.Cart");
         let seventh = kept.iter().find(|called| called.caller == "client-7").expect("it is kept");
         assert_eq!((kept.len(), seventh.made, &*seventh.service), (NAMES_MAX, 2, "shop.Cart"));

@@ -17,27 +17,27 @@ type Index = Result<u64, Error>;
 pub type CommitIndexSource = Arc<dyn Fn() -> BoxFuture<'static, Index> + Send + Sync>;
 
 /// Coalesces commit index queries to the registry's leader, so that one is in flight however many calls wait.
-pub(super) struct News/*=>CommitIndexFetcher*/ {
+pub(super) struct CommitIndexFetcher {
     newest: CommitIndexSource,
-    last: Mutex<Question>,
+    last: Mutex<IndexQuery>,
 }
 
 #[derive(Default)]
-struct Question/*=>IndexQuery*/ {
+struct IndexQuery {
     number: u64,
-    answer/*=>response*/: Option<Shared<BoxFuture<'static, Index>>>,
+    response: Option<Shared<BoxFuture<'static, Index>>>,
 }
 
-impl News {
-    pub(super) fn new(newest: CommitIndexSource) -> News {
-        News { newest, last: Mutex::default() }
+impl CommitIndexFetcher {
+    pub(super) fn new(newest: CommitIndexSource) -> CommitIndexFetcher {
+        CommitIndexFetcher { newest, last: Mutex::default() }
     }
 
     /// Returns a commit index from a query that started after this call.
     pub(super) async fn index(&self) -> Index {
         let before = self.lock().number;
         loop {
-            let (number, response) = self.question(before);
+            let (number, response) = self.current_query(before);
             let index = response.await;
             if number > before {
                 return index;
@@ -46,19 +46,19 @@ impl News {
     }
 
     /// Returns the last query if it is newer than number `before` or still in flight. Otherwise starts a new one.
-    fn question/*=>current_query*/(&self, before: u64) -> (u64, Shared<BoxFuture<'static, Index>>) {
+    fn current_query(&self, before: u64) -> (u64, Shared<BoxFuture<'static, Index>>) {
         let mut last = self.lock();
-        match &last.answer {
+        match &last.response {
             Some(response) if last.number > before || response.peek().is_none() => (last.number, response.clone()),
             _ => {
                 let response = (self.newest)().shared();
-                *last = Question { number: last.number + 1, answer: Some(response.clone()) };
+                *last = IndexQuery { number: last.number + 1, response: Some(response.clone()) };
                 (last.number, response)
             }
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Question> {
+    fn lock(&self) -> MutexGuard<'_, IndexQuery> {
         self.last.lock()
     }
 }
@@ -80,7 +80,7 @@ mod tests {
         let answers = Arc::new(Semaphore::new(0));
         let count = queries.clone();
         let permits = answers.clone();
-        let fetcher = News::new(Arc::new(move || {
+        let fetcher = CommitIndexFetcher::new(Arc::new(move || {
             let number = count.fetch_add(1, Ordering::Relaxed) + 1;
             let permits = permits.clone();
             Box::pin(async move {

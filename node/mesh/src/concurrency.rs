@@ -18,26 +18,26 @@ pub(super) struct ConcurrencyLimit {
     /// The configuration key that sets `max`, for error messages.
     limit: &'static str,
     max: usize,
-    places/*=>permits*/: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     waiting: AtomicUsize,
 }
 
 impl ConcurrencyLimit {
     /// Creates a limit of `max` calls, set by the configuration key `limit`.
     pub(super) fn new(limit: &'static str, max: usize) -> ConcurrencyLimit {
-        ConcurrencyLimit { limit, max, places: Arc::new(Semaphore::new(max)), waiting: AtomicUsize::new(0) }
+        ConcurrencyLimit { limit, max, permits: Arc::new(Semaphore::new(max)), waiting: AtomicUsize::new(0) }
     }
 
     /// Waits for a permit for one call.
     ///
     /// # Errors
     /// `OVERLOADED` if too many calls are waiting, or after `calls.room_timeout`. Nothing has been sent then.
-    pub(super) async fn enter/*=>acquire*/(
+    pub(super) async fn acquire(
         &self,
         shared: &PoolContext,
         endpoint: &InstanceEndpoint,
     ) -> Result<OwnedSemaphorePermit, CallError> {
-        if let Ok(permit) = self.places.clone().try_acquire_owned() {
+        if let Ok(permit) = self.permits.clone().try_acquire_owned() {
             return Ok(permit);
         }
         let config = &shared.config;
@@ -53,7 +53,7 @@ impl ConcurrencyLimit {
             );
             return Err(overloaded("calls.waiting_max", config.waiting_max, message));
         }
-        match timeout(config.room_timeout, self.places.clone().acquire_owned()).await {
+        match timeout(config.room_timeout, self.permits.clone().acquire_owned()).await {
             Ok(permit) => Ok(permit.expect("the semaphore is never closed")),
             Err(_) => {
                 let max = self.max;

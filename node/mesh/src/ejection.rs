@@ -12,7 +12,7 @@ use weft_cluster_registry::registry::Service;
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route::{self, EjectionChange, InstanceFailure, OutlierDetector, OutlierSettings};
 
-use super::balancer::{Member, Rotation};
+use super::balancer::{BalancerPool, Member};
 use super::instance_stats::InstanceStats;
 
 /// The outlier detection of a service. Successful calls other than probes never take its lock.
@@ -31,24 +31,24 @@ impl Ejections {
         self.ejected.load(Ordering::Relaxed) > 0
     }
 
-    pub(super) fn record_failure(&self, rotation: &Rotation, member: &Member, missed_deadline: bool, now_us: u64) {
+    pub(super) fn record_failure(&self, rotation: &BalancerPool, member: &Member, missed_deadline: bool, now_us: u64) {
         let mut detector = self.detector.lock();
         let instance = member.id();
-        let failure = InstanceFailure { instance, earlier_successes: member.seen.take_successes(), missed_deadline };
+        let failure = InstanceFailure { instance, earlier_successes: member.stats.take_successes(), missed_deadline };
         let change = detector.record_failure(&settings(&rotation.service), rotation.members.len(), failure, now_us);
         if change.is_some() {
-            self.publish(&detector, instance, &member.seen, change, now_us);
+            self.publish(&detector, instance, &member.stats, change, now_us);
         }
     }
 
     /// Makes a call the member's only probe, if one is due.
     pub(super) fn start_probe(&self, member: &Member, now_us: u64) -> bool {
-        if !member.seen.is_probe_due(now_us) {
+        if !member.stats.is_probe_due(now_us) {
             return false;
         }
         let mut detector = self.detector.lock();
         let started = detector.start_probe(member.id(), now_us);
-        self.publish(&detector, member.id(), &member.seen, None, now_us);
+        self.publish(&detector, member.id(), &member.stats, None, now_us);
         started
     }
 
@@ -56,10 +56,10 @@ impl Ejections {
         self.detector.lock().probe_responded(member.id(), now_us);
     }
 
-    pub(super) fn finish_probe(&self, rotation: &Rotation, member: &Member, outcome: Outcome, now_us: u64) {
+    pub(super) fn finish_probe(&self, rotation: &BalancerPool, member: &Member, outcome: Outcome, now_us: u64) {
         let mut detector = self.detector.lock();
         let change = detector.finish_probe(&settings(&rotation.service), member.id(), outcome, now_us);
-        self.publish(&detector, member.id(), &member.seen, change, now_us);
+        self.publish(&detector, member.id(), &member.stats, change, now_us);
     }
 
     /// Compares the failure rates of the service's instances, about once per second.

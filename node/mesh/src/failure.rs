@@ -26,7 +26,7 @@ pub struct ProxyFailure {
     /// Whether the instance was unreachable, so others should be tried first.
     pub unreachable: bool,
     /// Whether the home node was unreachable or did not know the instance. The cluster view is then about to change.
-    pub homeless/*=>home_unavailable*/: bool,
+    pub home_unavailable: bool,
 }
 
 impl CallError {
@@ -36,45 +36,45 @@ impl CallError {
             error: error(code, message),
             not_sent: true,
             unreachable: false,
-            homeless: false,
+            home_unavailable: false,
         })
     }
 
     /// The instance is unreachable, and no byte was sent.
     pub(super) fn unreachable(message: impl Into<String>) -> CallError {
         let error = error(ErrorCode::Unreachable, message);
-        CallError::Failed(ProxyFailure { error, not_sent: true, unreachable: true, homeless: false })
+        CallError::Failed(ProxyFailure { error, not_sent: true, unreachable: true, home_unavailable: false })
     }
 
     /// The instance's home node is unreachable or does not know the instance, and no byte was sent.
-    pub(super) fn homeless/*=>home_unavailable*/(message: impl Into<String>) -> CallError {
+    pub(super) fn home_unavailable(message: impl Into<String>) -> CallError {
         let error = error(ErrorCode::Unreachable, message);
-        CallError::Failed(ProxyFailure { error, not_sent: true, unreachable: true, homeless: true })
+        CallError::Failed(ProxyFailure { error, not_sent: true, unreachable: true, home_unavailable: true })
     }
 
     /// The call may or may not have run.
     pub(super) fn unknown(message: impl Into<String>) -> CallError {
         let error = error(ErrorCode::OutcomeUnknown, message);
-        CallError::Failed(ProxyFailure { error, not_sent: false, unreachable: false, homeless: false })
+        CallError::Failed(ProxyFailure { error, not_sent: false, unreachable: false, home_unavailable: false })
     }
 
     /// The call may have run, but its response exceeds a configured limit.
     pub(super) fn over(limit: &str, max: u64, message: impl Into<String>) -> CallError {
         let error = over(ErrorCode::OutcomeUnknown, limit, max, message);
-        CallError::Failed(ProxyFailure { error, not_sent: false, unreachable: false, homeless: false })
+        CallError::Failed(ProxyFailure { error, not_sent: false, unreachable: false, home_unavailable: false })
     }
 
     /// The instance did not respond within the retry policy's attempt timeout.
     pub(super) fn attempt_timed_out(timeout: Duration) -> CallError {
         let message = format!("the instance did not respond within the attempt timeout of {timeout:?}");
         let error = error(ErrorCode::Deadline, message);
-        CallError::Failed(ProxyFailure { error, not_sent: false, unreachable: false, homeless: false })
+        CallError::Failed(ProxyFailure { error, not_sent: false, unreachable: false, home_unavailable: false })
     }
 
     /// Returns the error for an expired deadline.
-    pub fn late/*=>deadline_exceeded*/() -> CallError {
+    pub fn deadline_exceeded() -> CallError {
         let error = error(ErrorCode::Deadline, "the call's deadline passed before the response arrived");
-        CallError::Failed(ProxyFailure { error, not_sent: false, unreachable: false, homeless: false })
+        CallError::Failed(ProxyFailure { error, not_sent: false, unreachable: false, home_unavailable: false })
     }
 }
 
@@ -87,6 +87,6 @@ impl ProxyFailure {
 
 impl From<Error> for CallError {
     fn from(error: Error) -> CallError {
-        CallError::Failed(ProxyFailure { error, not_sent: true, unreachable: false, homeless: false })
+        CallError::Failed(ProxyFailure { error, not_sent: true, unreachable: false, home_unavailable: false })
     }
 }

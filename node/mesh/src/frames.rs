@@ -7,7 +7,7 @@ use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::InstanceId;
-use weft_link::Parts;
+use weft_link::FrameParts;
 use weft_proto::internal::v1::{
     CallAnswer, CallFailure, CallFrame, CallHead, CallHeader, CallOpen, CallProtocol, SlotRoute, call_answer,
     call_frame, call_open,
@@ -57,20 +57,20 @@ pub(super) fn whole_call<'a>(
     left: Option<Duration>,
     id: u64,
     body: impl Iterator<Item = &'a Bytes> + Clone,
-) -> Parts {
+) -> FrameParts {
     let mut head = head(instance, caller, request, left, id);
     let bytes: usize = body.clone().map(Bytes::len).sum();
     if bytes > 0 {
         key(&mut head, field::HEAD_BODY, bytes);
     }
-    let mut parts = Parts::with_capacity(3);
+    let mut parts = FrameParts::with_capacity(3);
     parts.push(head.freeze());
     parts.extend(body.cloned());
     parts
 }
 
 /// Encodes the first frame of a call that has its own stream.
-pub(super) fn open(instance: InstanceId, caller: &Caller, request: &impl Head, left: Option<Duration>) -> Parts {
+pub(super) fn open(instance: InstanceId, caller: &Caller, request: &impl Head, left: Option<Duration>) -> FrameParts {
     let head = head(instance, caller, request, left, 0);
     let mut open = BytesMut::with_capacity(8);
     key(&mut open, field::OPEN_HEAD, head.len());
@@ -113,7 +113,7 @@ fn head(instance: InstanceId, caller: &Caller, request: &impl Head, left: Option
 }
 
 /// Encodes a complete response to a single-frame call.
-pub(super) fn whole_answer(head: &impl Head, data: &[Bytes], trailers: Option<&impl Head>) -> Parts {
+pub(super) fn whole_answer(head: &impl Head, data: &[Bytes], trailers: Option<&impl Head>) -> FrameParts {
     let mut inner = BytesMut::with_capacity(16 + headers_bytes(head) + trailers.map_or(0, headers_bytes));
     let Fields { status, headers: pairs, .. } = head.fields();
     number(&mut inner, field::WHOLE_STATUS, status.into());
@@ -127,7 +127,7 @@ pub(super) fn whole_answer(head: &impl Head, data: &[Bytes], trailers: Option<&i
     }
     let mut outer = BytesMut::with_capacity(8);
     key(&mut outer, field::ANSWER_WHOLE, inner.len() + data_bytes);
-    let mut parts = Parts::with_capacity(2 + data.len());
+    let mut parts = FrameParts::with_capacity(2 + data.len());
     parts.push(outer.freeze());
     parts.push(inner.freeze());
     parts.extend(data.iter().cloned());
@@ -135,12 +135,12 @@ pub(super) fn whole_answer(head: &impl Head, data: &[Bytes], trailers: Option<&i
 }
 
 /// Encodes any other response to a single-frame call.
-pub(super) fn answer(answer: call_answer::Answer) -> Parts {
+pub(super) fn answer(answer: call_answer::Answer) -> FrameParts {
     vec![CallAnswer { answer: Some(answer) }.encode_to_vec().into()]
 }
 
 /// Encodes the frame with a response's headers. `end` means that there is no body.
-pub(super) fn response(head: &impl Head, end: bool) -> Parts {
+pub(super) fn response(head: &impl Head, end: bool) -> FrameParts {
     let mut inner = BytesMut::with_capacity(8 + headers_bytes(head));
     let Fields { status, headers: pairs, .. } = head.fields();
     number(&mut inner, field::RESPONSE_STATUS, status.into());
@@ -150,37 +150,37 @@ pub(super) fn response(head: &impl Head, end: bool) -> Parts {
 }
 
 /// Encodes a frame of body data.
-pub(super) fn data(data: Bytes) -> Parts {
+pub(super) fn data(data: Bytes) -> FrameParts {
     let mut head = BytesMut::with_capacity(8);
     key(&mut head, field::FRAME_DATA, data.len());
     vec![head.freeze(), data]
 }
 
 /// Encodes the end of a body without trailers.
-pub(super) fn end() -> Parts {
+pub(super) fn end() -> FrameParts {
     wrapped(field::FRAME_TRAILERS, BytesMut::new())
 }
 
 /// Encodes the end of a body with trailers.
-pub(super) fn trailers(trailers: &impl Head) -> Parts {
+pub(super) fn trailers(trailers: &impl Head) -> FrameParts {
     let mut inner = BytesMut::with_capacity(headers_bytes(trailers));
     headers(&mut inner, field::TRAILERS, trailers.fields().headers);
     wrapped(field::FRAME_TRAILERS, inner)
 }
 
 /// Encodes any other frame.
-pub(super) fn frame(frame: call_frame::Frame) -> Parts {
+pub(super) fn frame(frame: call_frame::Frame) -> FrameParts {
     vec![CallFrame { frame: Some(frame) }.encode_to_vec().into()]
 }
 
 /// Encodes the first frame of a stream that carries the response to the single-frame call `id`.
-pub(super) fn continued(id: u64) -> Parts {
+pub(super) fn continued(id: u64) -> FrameParts {
     vec![CallOpen { open: Some(call_open::Open::Continued(id)) }.encode_to_vec().into()]
 }
 
 /// Converts a failure to its wire form.
 pub(super) fn failure(failed: ProxyFailure) -> CallFailure {
-    CallFailure { error: Some(failed.error), not_sent: failed.not_sent, homeless: failed.homeless }
+    CallFailure { error: Some(failed.error), not_sent: failed.not_sent, homeless: failed.home_unavailable }
 }
 
 /// Converts a failure from its wire form. `unreachable` is derived from the home node's error, because only that node
@@ -188,7 +188,12 @@ pub(super) fn failure(failed: ProxyFailure) -> CallFailure {
 pub(super) fn failed(failure: CallFailure) -> CallError {
     let error = failure.error.unwrap_or_default();
     let unreachable = failure.not_sent && error.code() == weft_proto::v1::ErrorCode::Unreachable;
-    CallError::Failed(ProxyFailure { error, not_sent: failure.not_sent, unreachable, homeless: failure.homeless })
+    CallError::Failed(ProxyFailure {
+        error,
+        not_sent: failure.not_sent,
+        unreachable,
+        home_unavailable: failure.homeless,
+    })
 }
 
 /// Decodes a request's headers.
@@ -224,7 +229,7 @@ fn read<H: Head>(fields: Fields<String, Vec<CallHeader>>) -> Result<H, String> {
     }
 }
 
-fn wrapped(number: u32, inner: BytesMut) -> Parts {
+fn wrapped(number: u32, inner: BytesMut) -> FrameParts {
     let mut outer = BytesMut::with_capacity(8 + inner.len());
     key(&mut outer, number, inner.len());
     outer.extend_from_slice(&inner);

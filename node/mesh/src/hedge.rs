@@ -11,11 +11,11 @@ use tokio::time::{Instant, sleep};
 use weft_host::BoxFuture;
 
 use super::attempt::{AttemptContext, AttemptEnd, AttemptStart, AttemptState};
-use super::body::{BodyPart, BodySink, BodySource, CallClient, Cut, ReplayableRequest, pass};
+use super::body::{BodyPart, BodySink, BodySource, CallClient, ReplayableRequest, TransferError, transfer};
 use super::buffered::Body;
 use super::failure::CallError;
 use super::outcome::AttemptHistory;
-use super::relay::beside;
+use super::relay::while_connected;
 use super::selection::Alternatives;
 use super::{CallProxy, Protocol};
 
@@ -45,7 +45,7 @@ impl<P: Protocol> CallProxy<P> {
                 }
                 if may_hedge { timer.as_mut().poll(task).map(|()| None) } else { Poll::Pending }
             });
-            let event = beside(client, pin!(event)).await;
+            let event = while_connected(client, pin!(event)).await;
             match event {
                 Err(gone) => return gone.into(),
                 Ok(None) => {
@@ -79,10 +79,10 @@ impl<P: Protocol> CallProxy<P> {
     fn start_hedge(&self, context: &AttemptContext<'_, P>, history: &mut AttemptHistory) -> Option<AttemptStart> {
         let now = Instant::now();
         let selection = context.selection(&history.tried, now);
-        if selection.alternatives() != Alternatives::Available || !context.rotation.tally.may_retry(selection.now_us) {
+        if selection.alternatives() != Alternatives::Available || !context.rotation.state.may_retry(selection.now_us) {
             return None;
         }
-        let choice = selection.choose(self.router.roll()).ok()?;
+        let choice = selection.choose(self.router.random()).ok()?;
         history.attempts += 1;
         self.router.shared.metrics.hedges.inc();
         Some(AttemptStart { choice: Some(choice), may_retry: true, at: now })
@@ -166,7 +166,7 @@ impl<P: Protocol> Racer<'_, P> {
         if let Err(gone) = client.head(head, end).await {
             return gone.into();
         }
-        if !end && let Err(Cut::Target) = pass(&mut self, client).await {
+        if !end && let Err(TransferError::Target) = transfer(&mut self, client).await {
             return CallError::Gone.into();
         }
         let (end, final_state) = self.finish().await;

@@ -12,7 +12,7 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{InstanceId, NodeId};
 use weft_cluster_registry::registry::Service;
 use weft_host::{BoxFuture, Stage};
-use weft_link::{Lane, LinkStream, Parts};
+use weft_link::{FrameParts, Lane, LinkStream};
 use weft_proto::internal::v1::{CallHead, CallProtocol, InstanceRecord, SlotRoute, call_answer};
 use weft_proto::v1::ErrorCode;
 use weft_telemetry::{GaugeGuard, SpanKind, TraceSpan};
@@ -24,11 +24,11 @@ use super::protocol::Head;
 use super::{CallProxy, CallRouter, Protocol, TrustedHeaders, frames, link_stream, ownership};
 
 /// The largest response that is returned as a single frame.
-const WHOLE_ANSWER_BYTES_MAX/*=>WHOLE_RESPONSE_BYTES_MAX*/: usize = 64 << 10;
+const WHOLE_RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// The reset code of a cancelled call: CANCEL in HTTP/2.
 const CANCELLED: u32 = 8;
 /// How long after its headers a response may take to end and still be returned as a single frame.
-const WHOLE_ANSWER_TIMEOUT/*=>WHOLE_RESPONSE_TIMEOUT*/: Duration = Duration::from_millis(5);
+const WHOLE_RESPONSE_TIMEOUT: Duration = Duration::from_millis(5);
 
 /// A call that a peer has forwarded.
 struct ForwardedCall<P: Protocol> {
@@ -58,14 +58,14 @@ impl<P: Protocol> PeerClient<P> for LinkClient<P> {
 
 impl<P: Protocol> CallProxy<P> {
     /// Serves a single-frame call from another node. The result is the encoded response, which may report a failure.
-    pub fn serve_whole(&self, from: NodeId, mut head: CallHead) -> BoxFuture<'static, Result<Parts, String>> {
+    pub fn serve_whole(&self, from: NodeId, mut head: CallHead) -> BoxFuture<'static, Result<FrameParts, String>> {
         let calls = self.clone();
         Box::pin(Stage::Call.of(async move {
             let body = std::mem::take(&mut head.body);
             let id = head.call;
             let call = match calls.accept(head).await {
                 Ok(accepted) => accepted,
-                Err(failure) => return Ok(answer_of(failure)),
+                Err(failure) => return Ok(failure_response(failure)),
             };
             let (stream_opened, continues) = oneshot::channel();
             let mut client = WholeClient::new(calls.router.clone(), from, id, stream_opened);
@@ -87,8 +87,8 @@ impl<P: Protocol> CallProxy<P> {
     }
 
     /// Attaches the stream on which `home` sends the response to this node's single-frame call `id`.
-    pub fn go_on/*=>attach_response_stream*/(&self, home: NodeId, id: u64, stream: LinkStream) {
-        self.router.continuations.give(home, id, stream);
+    pub fn attach_response_stream(&self, home: NodeId, id: u64, stream: LinkStream) {
+        self.router.continuations.attach(home, id, stream);
     }
 
     /// Serves a call from another node on its own stream, whose first frame was `head`.
@@ -119,9 +119,11 @@ impl<P: Protocol> CallProxy<P> {
         let instance = match known {
             Some(instance) => instance,
             // Boxed, so that it does not enlarge the future of calls that do not wait.
-            None => Box::pin(self.router.learn(id, now, deadline)).await.ok_or_else(|| {
+            None => Box::pin(self.router.await_instance(id, now, deadline)).await.ok_or_else(|| {
                 tracing::debug!(%caller, instance = %id, "received a call for an unknown instance");
-                CallError::homeless(format!("instance {id} is unknown to its home node; it may have been deregistered"))
+                CallError::home_unavailable(format!(
+                    "instance {id} is unknown to its home node; it may have been deregistered"
+                ))
             })?,
         };
         if has_slot_tables && head.route.is_none() && needs_owner(&head) {
@@ -161,7 +163,9 @@ impl<P: Protocol> CallProxy<P> {
             }
         });
         match call.deadline {
-            Some(deadline) => timeout_at(deadline, exchange).await.unwrap_or_else(|_| Err(CallError::late())),
+            Some(deadline) => {
+                timeout_at(deadline, exchange).await.unwrap_or_else(|_| Err(CallError::deadline_exceeded()))
+            }
             None => exchange.await,
         }
     }
@@ -210,8 +214,13 @@ impl CallRouter {
 
     /// Waits for an unknown instance to appear in this node's registry, which may be behind, for example just after
     /// startup. Waits at most `calls.instance_wait`.
-    async fn learn/*=>await_instance*/(&self, id: InstanceId, now: Instant, deadline: Option<Instant>) -> Option<Arc<InstanceRecord>> {
-        let _waiting = self.wait_in_line()?;
+    async fn await_instance(
+        &self,
+        id: InstanceId,
+        now: Instant,
+        deadline: Option<Instant>,
+    ) -> Option<Arc<InstanceRecord>> {
+        let _waiting = self.enter_wait_queue()?;
         let until = now + self.shared.config.instance_wait;
         let mut views = self.view.clone();
         let settled = views.wait_for(|view| view.registry.instance(id).is_some() || view.registry.instance_gone(id));
@@ -220,7 +229,7 @@ impl CallRouter {
     }
 }
 
-fn answer_of/*=>failure_response*/(failure: CallError) -> Parts {
+fn failure_response(failure: CallError) -> FrameParts {
     frames::answer(match failure {
         CallError::Failed(failed) => call_answer::Answer::Failure(frames::failure(failed)),
         CallError::Reset(code) => call_answer::Answer::Reset(code),
@@ -250,7 +259,7 @@ struct WholeClient<P: Protocol> {
     id: u64,
     state: State<P>,
     /// Signalled when the response has moved to its own stream.
-    tell/*=>stream_opened*/: Option<oneshot::Sender<()>>,
+    stream_opened: Option<oneshot::Sender<()>>,
 }
 
 enum State<P: Protocol> {
@@ -261,11 +270,11 @@ enum State<P: Protocol> {
 
 impl<P: Protocol> WholeClient<P> {
     fn new(router: Arc<CallRouter>, from: NodeId, id: u64, stream_opened: oneshot::Sender<()>) -> Self {
-        WholeClient { router, from, id, state: State::Waiting, tell: Some(stream_opened) }
+        WholeClient { router, from, id, state: State::Waiting, stream_opened: Some(stream_opened) }
     }
 
     /// Finishes the call. Returns the single-frame response, or `None` if the response was sent on a stream.
-    async fn end(self, ended: Result<(), CallError>) -> Option<Parts> {
+    async fn end(self, ended: Result<(), CallError>) -> Option<FrameParts> {
         match (self.state, ended) {
             (State::Streaming { client, .. }, ended) => {
                 client.end(ended).await;
@@ -274,7 +283,7 @@ impl<P: Protocol> WholeClient<P> {
             (State::Gathering { head, data, trailers, .. }, Ok(())) => {
                 Some(frames::whole_answer(&head, &data, trailers.as_ref()))
             }
-            (_, Err(failure)) => Some(answer_of(failure)),
+            (_, Err(failure)) => Some(failure_response(failure)),
             (State::Waiting, Ok(())) => unreachable!("a successful call has response headers"),
         }
     }
@@ -285,8 +294,8 @@ impl<P: Protocol> WholeClient<P> {
         let gathered = std::mem::replace(&mut self.state, State::Waiting);
         let opened = self.router.links.open(self.from, Lane::Call).await;
         let (back, mut target) = link_stream::ends(opened.map_err(|_| CallError::Gone)?, true);
-        target.say(frames::continued(self.id)).await?;
-        if let Some(stream_opened) = self.tell.take() {
+        target.send_frame(frames::continued(self.id)).await?;
+        if let Some(stream_opened) = self.stream_opened.take() {
             let _ = stream_opened.send(());
         }
         let mut client = LinkClient::new(target, self.router.has_http_extensions());
@@ -317,7 +326,7 @@ impl<P: Protocol> BodySink<P> for WholeClient<P> {
         match &mut self.state {
             State::Waiting => unreachable!("a response starts with its headers"),
             State::Gathering { data, bytes, trailers, .. } => match part {
-                BodyPart::Data(more, _) if *bytes + more.len() <= WHOLE_ANSWER_BYTES_MAX => {
+                BodyPart::Data(more, _) if *bytes + more.len() <= WHOLE_RESPONSE_BYTES_MAX => {
                     *bytes += more.len();
                     data.push(more);
                     Ok(())
@@ -340,7 +349,7 @@ impl<P: Protocol> BodySink<P> for WholeClient<P> {
         match &mut self.state {
             State::Waiting => pending().await,
             State::Gathering { since, .. } => {
-                tokio::time::sleep_until(*since + WHOLE_ANSWER_TIMEOUT).await;
+                tokio::time::sleep_until(*since + WHOLE_RESPONSE_TIMEOUT).await;
                 Ok(())
             }
             State::Streaming { client, back } => tokio::select! {

@@ -12,7 +12,7 @@ use weft_proto::v1::{Error, ErrorCode, Retry};
 use super::body::CallClient;
 use super::call::CallSpec;
 use super::failure::CallError;
-use super::relay::beside;
+use super::relay::while_connected;
 use super::{CallRouter, Protocol};
 
 /// The waiting state of one call.
@@ -43,7 +43,7 @@ impl CallRouter {
         if std::mem::replace(&mut wait.caught_up, true) {
             return Err(rejection.into());
         }
-        match beside(client, pin!(self.catch_up(call.deadline))).await?? {
+        match while_connected(client, pin!(self.catch_up(call.deadline))).await?? {
             true => Ok(()),
             false => Err(as_temporary(rejection).into()),
         }
@@ -66,10 +66,10 @@ impl CallRouter {
             let until = now + self.shared.config.instance_wait;
             call.deadline.map_or(until, |deadline| deadline.min(until))
         });
-        let Some(_waiting) = self.wait_in_line().filter(|_| now < until) else { return Err(failure) };
+        let Some(_waiting) = self.enter_wait_queue().filter(|_| now < until) else { return Err(failure) };
         let mut views = self.view.clone();
         let changed = pin!(timeout_at(until, async { views.wait_for(|new| !Arc::ptr_eq(new, view)).await.is_ok() }));
-        match beside(client, changed).await? {
+        match while_connected(client, changed).await? {
             Ok(true) => Ok(()),
             Ok(false) | Err(_) => Err(failure),
         }
@@ -82,7 +82,7 @@ impl CallRouter {
     /// `OVERLOADED` if too many calls are waiting.
     pub(super) async fn catch_up(&self, deadline: Option<Instant>) -> Result<bool, Error> {
         let config = &self.shared.config;
-        let Some(_waiting) = self.wait_in_line() else {
+        let Some(_waiting) = self.enter_wait_queue() else {
             let max = config.waiting_max;
             let message = format!("the queue of calls waiting for an instance is full (calls.waiting_max is {max})");
             return Err(over(ErrorCode::Overloaded, "calls.waiting_max", max as u64, message));
@@ -90,7 +90,7 @@ impl CallRouter {
         let until = Instant::now() + config.instance_wait;
         let mut views = self.view.clone();
         let caught_up = timeout_at(deadline.map_or(until, |deadline| deadline.min(until)), async {
-            let index = self.news.index().await.ok()?;
+            let index = self.commit_index.index().await.ok()?;
             let has = |view: &Arc<ClusterView>| view.registry.applied().map_or(0, |at| at.index) >= index;
             views.wait_for(has).await.ok().map(drop)
         });

@@ -100,7 +100,7 @@ pub use callers::CallerStats;
 pub use commit_index::CommitIndexSource;
 pub use config::CallsConfig;
 pub use failure::CallError;
-pub use http1::bodies::{HttpBodySource, HttpResponseSink, PendingResponse, answer};
+pub use http1::bodies::{HttpBodySource, HttpResponseSink, PendingResponse, start_response};
 #[cfg(any(test, feature = "testing"))]
 pub use http1::testing as http1_testing;
 pub use http1::trusted::remove_trusted_headers;
@@ -113,13 +113,13 @@ pub use metrics::ServiceLabel;
 pub use ownership::{HeldSlots, OwnershipMetrics};
 pub use protocol::Protocol;
 pub use stats::{CallStats, TapSession};
-pub use thrift::{ThriftAnswer, ThriftClientInfo, ThriftPool, ThriftRequest};
+pub use thrift::{ThriftClientInfo, ThriftPool, ThriftRequest, ThriftResponse};
 pub use trusted::{Fence, TrustedHeaders, is_trusted_header};
 
-use balancer::Rotations;
-use commit_index::News;
+use balancer::BalancerPools;
+use commit_index::CommitIndexFetcher;
 use remote::Continuations;
-use sampling::Turns;
+use sampling::IntervalSampler;
 
 /// Interval between sweeps for idle connections and changed instances. It is short enough to notice an unhealthy
 /// instance before it recovers.
@@ -176,14 +176,14 @@ pub struct CallRouter {
     tracer: Tracer,
     links: Links,
     view: watch::Receiver<Arc<ClusterView>>,
-    news/*=>commit_index*/: News,
-    rotations/*=>balancer_pools*/: Rotations,
+    commit_index: CommitIndexFetcher,
+    balancer_pools: BalancerPools,
     stats: CallStats,
     continuations: Continuations,
     slots: Arc<HeldSlots>,
     decisions: DecisionLog,
     /// Samples failed calls for the decision log.
-    failures: Turns,
+    failures: IntervalSampler,
     rng: AtomicU64,
     /// The number of calls that wait for the registry or for an instance.
     waiting: AtomicUsize,
@@ -204,7 +204,7 @@ pub struct PoolContext {
     /// The memory budget for call data that its receiver has not read (`calls.unread_bytes_max`).
     unread: MemoryBudget,
     /// Limits the connections to instances (`calls.connections_total_max`).
-    places/*=>connection_permits*/: Arc<Semaphore>,
+    connection_permits: Arc<Semaphore>,
     failed: OnFailed,
 }
 
@@ -229,7 +229,7 @@ impl CallRouter {
         } = parts;
         let metrics = MeshMetrics::new(telemetry.label_sets_max);
         let rng = AtomicU64::new(host.random_id());
-        let rotations = Rotations::new(config.clone(), metrics.clone(), stats.clone());
+        let balancer_pools = BalancerPools::new(config.clone(), metrics.clone(), stats.clone());
         let unread = MemoryBudget::new(config.unread_bytes_max.as_u64(), metrics.unread_bytes.clone());
         let connection_permits = Arc::new(Semaphore::new(config.connections_total_max as usize));
         let shared = Arc::new(PoolContext {
@@ -239,7 +239,7 @@ impl CallRouter {
             thrift_bytes_max,
             metrics,
             unread,
-            places: connection_permits,
+            connection_permits,
             failed,
         });
         let enforces_access = view.borrow().enforces_access;
@@ -253,12 +253,12 @@ impl CallRouter {
             tracer: telemetry.tracer,
             links,
             view,
-            news: News::new(newest),
-            rotations,
+            commit_index: CommitIndexFetcher::new(newest),
+            balancer_pools,
             stats,
             continuations: Continuations::default(),
             decisions,
-            failures: Turns::default(),
+            failures: IntervalSampler::default(),
             rng,
             waiting: AtomicUsize::new(0),
             mirror_permits: Arc::new(Semaphore::new(mirror::MIRRORS_MAX)),
@@ -269,14 +269,14 @@ impl CallRouter {
 
     /// Counts a call as waiting until the guard is dropped. Returns `None` if `calls.waiting_max` calls are already
     /// waiting.
-    fn wait_in_line/*=>enter_wait_queue*/(&self) -> Option<InLine<'_>> {
-        self.wait_in_line_leaving(0)
+    fn enter_wait_queue(&self) -> Option<WaitingCall<'_>> {
+        self.enter_wait_queue_leaving(0)
     }
 
     /// Like `enter_wait_queue`, but only if `spare` more calls could wait after this one.
-    fn wait_in_line_leaving/*=>enter_wait_queue_leaving*/(&self, spare: usize) -> Option<InLine<'_>> {
+    fn enter_wait_queue_leaving(&self, spare: usize) -> Option<WaitingCall<'_>> {
         let counted = GaugeGuard::new(&self.shared.metrics.waiting);
-        let line = InLine { waiting: &self.waiting, _counted: counted };
+        let line = WaitingCall { waiting: &self.waiting, _counted: counted };
         (self.waiting.fetch_add(1, Ordering::Relaxed) + spare < self.shared.config.waiting_max).then_some(line)
     }
 
@@ -284,7 +284,7 @@ impl CallRouter {
         self.started.elapsed().as_micros() as u64
     }
 
-    fn roll/*=>random*/(&self) -> u64 {
+    fn random(&self) -> u64 {
         rng::mix(self.rng.fetch_add(rng::STEP, Ordering::Relaxed))
     }
 }
@@ -321,7 +321,7 @@ impl<P: Protocol> CallProxy<P> {
 
     /// Returns the named clients that have called a namespace's services through this node, in any protocol.
     pub fn callers(&self, namespace: &str) -> Vec<CallerStats> {
-        self.router.rotations.callers(names::namespace_or_default(namespace))
+        self.router.balancer_pools.callers(names::namespace_or_default(namespace))
     }
 
     /// Returns the number of single-frame calls whose response may still arrive on its own stream.
@@ -351,7 +351,7 @@ impl<P: Protocol> CallProxy<P> {
         loop {
             sweeps.tick().await;
             let view = self.router.view.borrow().clone();
-            self.router.rotations.sweep(&view, self.router.now_us());
+            self.router.balancer_pools.sweep(&view, self.router.now_us());
             let mut pools = self.pools.lock();
             pools.retain(|id, _| view.registry.instance(*id).is_some_and(|it| NodeId(it.home) == view.me));
             for (id, pool) in pools.iter() {
@@ -365,7 +365,7 @@ impl<P: Protocol> CallProxy<P> {
     fn pool(&self, instance: &InstanceRecord) -> Arc<P> {
         let id = InstanceId(instance.id);
         let mut pools = self.pools.lock();
-        if let Some(pool) = pools.get(&id).filter(|pool| pool.fits(instance)) {
+        if let Some(pool) = pools.get(&id).filter(|pool| pool.matches_record(instance)) {
             return pool.clone();
         }
         let pool = P::new(instance, self.router.shared.clone());
@@ -375,12 +375,12 @@ impl<P: Protocol> CallProxy<P> {
 }
 
 /// Counts a call towards `calls.waiting_max` until it is dropped.
-struct InLine/*=>WaitingCall*/<'a> {
+struct WaitingCall<'a> {
     waiting: &'a AtomicUsize,
     _counted: GaugeGuard<&'a Gauge>,
 }
 
-impl Drop for InLine<'_> {
+impl Drop for WaitingCall<'_> {
     fn drop(&mut self) {
         self.waiting.fetch_sub(1, Ordering::Relaxed);
     }

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use bytes::Bytes;
 use prost::Message;
 use tokio::sync::{Notify, Semaphore};
-use weft_link::{FrameReceiver, FrameSender, LinkStream, Parts};
+use weft_link::{FrameParts, FrameReceiver, FrameSender, LinkStream};
 use weft_proto::internal::v1::{CallFrame, call_frame};
 
 use super::body::{BodyPart, BodySink, BodySource, CallClient};
@@ -140,7 +140,7 @@ impl<P: Protocol> LinkSource<P> {
     async fn read(&mut self) {
         match self.receive.next().await {
             Ok(Some(frame)) => {
-                if let Err(reason) = self.take(frame) {
+                if let Err(reason) = self.handle_frame(frame) {
                     tracing::warn!(reason, "a peer violated the call protocol");
                     self.items.push_back(Item::Failure(broken(&reason)));
                     self.closed = true;
@@ -150,7 +150,7 @@ impl<P: Protocol> LinkSource<P> {
         }
     }
 
-    fn take/*=>handle_frame*/(&mut self, frame: Bytes) -> Result<(), String> {
+    fn handle_frame(&mut self, frame: Bytes) -> Result<(), String> {
         let frame = CallFrame::decode(frame).map_err(|error| format!("malformed call frame: {error}"))?;
         let frame = frame.frame.ok_or("empty call frame")?;
         if let call_frame::Frame::Credit(bytes) = frame {
@@ -243,7 +243,7 @@ impl<P: Protocol> BodySource<P> for LinkSource<P> {
 
 impl<P: Protocol> LinkTarget<P> {
     /// Sends an encoded frame without waiting for credit.
-    pub(super) async fn say/*=>send_frame*/(&mut self, frame: Parts) -> Result<(), CallError> {
+    pub(super) async fn send_frame(&mut self, frame: FrameParts) -> Result<(), CallError> {
         self.send.send(frame).await.map_err(|_| CallError::Gone)
     }
 
@@ -253,7 +253,7 @@ impl<P: Protocol> LinkTarget<P> {
     }
 
     /// Waits for credit for up to `wanted` bytes, and returns the amount acquired.
-    async fn take/*=>acquire_credit*/(&mut self, wanted: usize) -> Result<usize, CallError> {
+    async fn acquire_credit(&mut self, wanted: usize) -> Result<usize, CallError> {
         let bytes = wanted.min(DATA_BYTES_MAX);
         loop {
             tokio::select! {
@@ -274,14 +274,14 @@ impl<P: Protocol> BodySink<P> for LinkTarget<P> {
         match part {
             BodyPart::Data(mut data, end) => {
                 while !data.is_empty() {
-                    let bytes = self.take(data.len()).await?;
+                    let bytes = self.acquire_credit(data.len()).await?;
                     let frame = frames::data(data.split_to(bytes));
-                    self.say(frame).await?;
+                    self.send_frame(frame).await?;
                 }
-                if end { self.say(frames::end()).await } else { Ok(()) }
+                if end { self.send_frame(frames::end()).await } else { Ok(()) }
             }
-            BodyPart::Trailers(trailers) => self.say(frames::trailers(&trailers)).await,
-            BodyPart::End => self.say(frames::end()).await,
+            BodyPart::Trailers(trailers) => self.send_frame(frames::trailers(&trailers)).await,
+            BodyPart::End => self.send_frame(frames::end()).await,
         }
     }
 
@@ -293,7 +293,7 @@ impl<P: Protocol> BodySink<P> for LinkTarget<P> {
     async fn attend(&mut self) -> Result<(), CallError> {
         match self.credit.owed.swap(0, Ordering::AcqRel) {
             0 => Ok(()),
-            bytes => self.say(frames::frame(call_frame::Frame::Credit(bytes))).await,
+            bytes => self.send_frame(frames::frame(call_frame::Frame::Credit(bytes))).await,
         }
     }
 }
@@ -313,7 +313,7 @@ impl<P: Protocol> LinkClient<P> {
 
     /// Signals to the client's node that it may send the body of a call of an owned service.
     pub(super) async fn report_admission(&mut self) -> Result<(), CallError> {
-        self.target.say(frames::frame(call_frame::Frame::Admitted(true))).await
+        self.target.send_frame(frames::frame(call_frame::Frame::Admitted(true))).await
     }
 
     /// Ends the stream with the call's result. Sends nothing if the client's node is gone.
@@ -325,7 +325,7 @@ impl<P: Protocol> LinkClient<P> {
             Err(CallError::Gone) => return,
         };
         let sent = match last {
-            Some(frame) => self.target.say(frames::frame(frame)).await,
+            Some(frame) => self.target.send_frame(frames::frame(frame)).await,
             None => Ok(()),
         };
         if sent.is_ok() {
@@ -349,11 +349,11 @@ impl<P: Protocol> BodySink<P> for LinkClient<P> {
 impl<P: Protocol> CallClient<P> for LinkClient<P> {
     async fn head(&mut self, head: P::Response, end: bool) -> Result<(), CallError> {
         self.answered = true;
-        self.target.say(frames::response(&head, end)).await
+        self.target.send_frame(frames::response(&head, end)).await
     }
 
     async fn interim(&mut self, head: P::Response) -> Result<(), CallError> {
-        if self.accepts_interim { self.target.say(frames::response(&head, false)).await } else { Ok(()) }
+        if self.accepts_interim { self.target.send_frame(frames::response(&head, false)).await } else { Ok(()) }
     }
 
     fn is_answered(&self) -> bool {

@@ -20,7 +20,7 @@ impl<P: Protocol> CallProxy<P> {
     ) -> Result<(), CallError> {
         let mut again = true;
         loop {
-            match self.pool(instance).carry(request, trusted, client).await {
+            match self.pool(instance).send(request, trusted, client).await {
                 // A connection that was already closed does not imply that the instance is down, so try one more.
                 Err(CallError::Failed(failed)) if again && failed.is_stale() && request.is_replayable() => {
                     request.rewind();

@@ -46,20 +46,20 @@ pub(crate) struct OutcomeLabels {
 
 /// The duration histograms of a service, by result code. They are cached, so that a call neither looks up nor allocates
 /// labels.
-pub(super) struct Times/*=>CallDurations*/ {
+pub(super) struct CallDurations {
     label: ServiceLabel,
     seconds: Family<OutcomeLabels, Histogram>,
-    answered/*=>succeeded*/: OnceLock<Histogram>,
+    succeeded: OnceLock<Histogram>,
     /// The histograms for codes other than OK. Successful calls never take this lock.
-    complained/*=>failed*/: Mutex<BTreeMap<&'static str, Histogram>>,
+    failed: Mutex<BTreeMap<&'static str, Histogram>>,
 }
 
-impl Times {
+impl CallDurations {
     /// Records the duration of a call that ended with `code`.
-    pub(super) fn note/*=>record*/(&self, code: &'static str, seconds: f64) {
+    pub(super) fn record(&self, code: &'static str, seconds: f64) {
         match code {
-            OK => self.answered.get_or_init(|| self.of(code)).observe(seconds),
-            _ => self.complained.lock().entry(code).or_insert_with(|| self.of(code)).observe(seconds),
+            OK => self.succeeded.get_or_init(|| self.of(code)).observe(seconds),
+            _ => self.failed.lock().entry(code).or_insert_with(|| self.of(code)).observe(seconds),
         }
     }
 
@@ -73,7 +73,7 @@ impl Times {
     }
 
     fn forget(&self) {
-        for code in std::iter::once(OK).chain(self.complained.lock().keys().copied()) {
+        for code in std::iter::once(OK).chain(self.failed.lock().keys().copied()) {
             self.seconds.remove(&self.labels(code));
         }
     }
@@ -178,16 +178,16 @@ impl MeshMetrics {
 
     /// Returns the label under which a service's calls are counted.
     pub(super) fn label(&self, namespace: &str, service: &str) -> ServiceLabel {
-        self.services.place(ServiceLabel { namespace: namespace.to_owned(), service: service.to_owned() })
+        self.services.admit(ServiceLabel { namespace: namespace.to_owned(), service: service.to_owned() })
     }
 
     /// Returns the duration histograms for a service's label.
-    pub(super) fn times(&self, label: ServiceLabel) -> Times {
-        Times { label, seconds: self.seconds.clone(), answered: OnceLock::new(), complained: Mutex::default() }
+    pub(super) fn times(&self, label: ServiceLabel) -> CallDurations {
+        CallDurations { label, seconds: self.seconds.clone(), succeeded: OnceLock::new(), failed: Mutex::default() }
     }
 
     /// Removes the series of a deregistered service.
-    pub(super) fn forget(&self, namespace: &str, service: &str, times: &Times) {
+    pub(super) fn forget(&self, namespace: &str, service: &str, times: &CallDurations) {
         for gone in self.services.sweep(|label| (&*label.namespace, &*label.service) != (namespace, service)) {
             self.calls.remove(&gone);
             self.retries.remove(&gone);
@@ -211,7 +211,7 @@ impl MeshMetrics {
         registry.register(
             "weft_calls_services_left_out",
             "Number of services aggregated under the label `other` because of telemetry.label_sets_max",
-            self.services.left_out(),
+            self.services.overflow_gauge(),
         );
         registry.register("weft_calls_retries", "Number of call retries, by service", self.retries.clone());
         self.traffic.register(registry);

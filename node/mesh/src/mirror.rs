@@ -17,7 +17,7 @@ use weft_proto::v1::CallResult;
 use weft_telemetry::GaugeGuard;
 
 use super::authorization::is_reflection;
-use super::balancer::{Member, Rotation};
+use super::balancer::{BalancerPool, Member};
 use super::body::{BodyPart, BodySink, BodySource, CallClient, ReplayableRequest};
 use super::buffered::Body;
 use super::protocol::{Fields, Head};
@@ -32,7 +32,7 @@ const MIRROR_TIMEOUT: Duration = Duration::from_secs(10);
 /// The header that marks a copy.
 const MIRROR_HEADER: &str = "weft-mirror";
 
-impl Rotation {
+impl BalancerPool {
     /// Returns whether call number `turn` is copied. A copy runs the call twice, so only idempotent calls qualify (P8).
     #[inline]
     pub(super) fn mirrors(&self, call: &CallSpec<'_>, path: &str, turn: u64) -> bool {
@@ -48,7 +48,7 @@ impl Rotation {
         let indexes = self.subsets.mirror(&call.policy(&self.service, path), turn)?;
         let candidate = |position: usize| {
             let member = &self.members[indexes[position]];
-            let candidate = member.seen.candidate(true, member.instance.weight, member.hash, 0);
+            let candidate = member.stats.candidate(true, member.instance.weight, member.hash, 0);
             route::Candidate { open: candidate.in_flight < INSTANCE_IN_FLIGHT_MAX, ..candidate }
         };
         let position = route::choose(self.service.record().balance(), call.key, indexes.len(), candidate, turn, roll)?;
@@ -60,7 +60,7 @@ impl<P: Protocol> CallProxy<P> {
     /// Starts a copy of a call whose attempt has ended, and rewinds `request`.
     pub(super) fn mirror(
         &self,
-        rotation: &Arc<Rotation>,
+        rotation: &Arc<BalancerPool>,
         call: &CallSpec<'_>,
         request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
         turn: u64,
@@ -77,14 +77,14 @@ impl<P: Protocol> CallProxy<P> {
 
     fn spawn_copy(
         &self,
-        rotation: &Arc<Rotation>,
+        rotation: &Arc<BalancerPool>,
         call: &CallSpec<'_>,
         head: &P::Request,
         turn: u64,
         body: &[Bytes],
     ) -> Option<()> {
         let permit = self.router.mirror_permits.clone().try_acquire_owned().ok()?;
-        let index = rotation.choose_mirror(call, head.path(), turn, self.router.roll())?;
+        let index = rotation.choose_mirror(call, head.path(), turn, self.router.random())?;
         let head = marked_copy(head)?;
         // Copied, because the parts can keep large read buffers alive.
         let body = Bytes::from(body.concat());
@@ -102,7 +102,7 @@ impl<P: Protocol> CallProxy<P> {
         let metrics = &self.metrics().traffic;
         metrics.mirrored.inc();
         let _open = GaugeGuard::new(&metrics.mirrors_open);
-        let _in_flight = member.seen.enter();
+        let _in_flight = member.stats.enter();
         let began = Instant::now();
         let deadline = began + MIRROR_TIMEOUT;
         let mut request = ReplayableRequest::new(head, Some(deadline), Body(Some(body)));
@@ -118,7 +118,7 @@ impl<P: Protocol> CallProxy<P> {
 
         let succeeded = is_complete && !client.status.is_some_and(ResponseStatus::is_failure);
         let result = if succeeded { CallResult::Success } else { CallResult::Failure };
-        member.seen.meter.record(result, client.responded.unwrap_or_else(Instant::now) - began);
+        member.stats.meter.record(result, client.responded.unwrap_or_else(Instant::now) - began);
     }
 }
 

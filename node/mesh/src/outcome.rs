@@ -13,7 +13,7 @@ use weft_telemetry::TraceSpan;
 
 use super::CallRouter;
 use super::attempt::AttemptState;
-use super::balancer::{Rotation, Tally};
+use super::balancer::{BalancerPool, ServiceState};
 use super::call::CallSpec;
 use super::failure::CallError;
 use super::overload::Admission;
@@ -54,7 +54,7 @@ pub(super) struct CallRecord<'a> {
     pub(super) began: Instant,
     span: Option<TraceSpan>,
     /// The counters of its service, once that is known.
-    tally: Option<Arc<Tally>>,
+    tally: Option<Arc<ServiceState>>,
     /// See `Selection::turn`.
     pub(super) turn: u64,
     pub(super) admission: Option<Admission>,
@@ -82,14 +82,14 @@ impl<'a> CallRecord<'a> {
     }
 
     /// Counts the call for its service. Returns false if it has been counted already.
-    pub(super) fn count_once(&mut self, rotation: &Rotation) -> bool {
+    pub(super) fn count_once(&mut self, rotation: &BalancerPool) -> bool {
         if self.tally.is_some() {
             return false;
         }
-        let tally = self.tally.insert(rotation.tally.clone());
+        let tally = self.tally.insert(rotation.state.clone());
         self.turn = tally.calls.fetch_add(1, Ordering::Relaxed);
         tally.calls_metric.inc();
-        if self.call.client_name().is_some_and(|client| !tally.callers.note(client)) {
+        if self.call.client_name().is_some_and(|client| !tally.callers.record(client)) {
             self.router.shared.metrics.callers_left_out.inc();
         }
         true
@@ -122,7 +122,7 @@ impl<'a> CallRecord<'a> {
             });
         }
         if let Some(tally) = &self.tally {
-            tally.times.note(code, (now - self.began).as_secs_f64());
+            tally.times.record(code, (now - self.began).as_secs_f64());
             let latency = response.began.unwrap_or(now) - self.began;
             let result = self.call_result(verdict, result);
             tally.meter.record(result, latency);

@@ -24,14 +24,14 @@ pub trait Protocol: Sized + Send + Sync + 'static {
     fn new(instance: &InstanceRecord, shared: Arc<PoolContext>) -> Arc<Self>;
 
     /// Returns whether the pool's endpoint still matches the instance's record.
-    fn fits/*=>matches_record*/(&self, instance: &InstanceRecord) -> bool;
+    fn matches_record(&self, instance: &InstanceRecord) -> bool;
 
     /// Sends a request to the instance and the response to `client`.
     /// Both ends must be polled until the call ends, which `relay` does.
     ///
     /// # Errors
     /// The error must state accurately whether any byte may have reached the instance.
-    fn carry/*=>send*/(
+    fn send(
         self: &Arc<Self>,
         request: &mut ReplayableRequest<'_, Self, impl BodySource<Self>>,
         trusted: TrustedHeaders<'_>,

@@ -12,14 +12,14 @@ use weft_telemetry::{GaugeGuard, SpanKind, TraceSpan};
 
 use super::attempt::{AttemptContext, AttemptEnd, AttemptState};
 use super::authorization::allowed;
-use super::balancer::Rotation;
+use super::balancer::BalancerPool;
 use super::body::{BodySource, CallClient, ReplayableRequest};
 use super::call::CallSpec;
 use super::failure::CallError;
 use super::instance_wait::InstanceWait;
 use super::outcome::CallRecord;
 use super::protocol::Head;
-use super::relay::beside;
+use super::relay::while_connected;
 use super::response_gate::HeldResponse;
 use super::retry::{NextStep, next_step, start_attempt};
 use super::upload::{TrackedBody, UploadProgress};
@@ -36,7 +36,7 @@ impl<P: Protocol> CallProxy<P> {
     ///
     /// # Errors
     /// Returns the reason why there is no complete response. `client` may have received part of it.
-    pub async fn carry/*=>proxy*/(
+    pub async fn proxy(
         &self,
         call: &CallSpec<'_>,
         head: &P::Request,
@@ -122,7 +122,7 @@ impl<P: Protocol> CallProxy<P> {
             if router.enforces_access {
                 allowed(&view, call, path)?;
             }
-            let rotation = match router.rotations.get(&view, call.namespace, call.service) {
+            let rotation = match router.balancer_pools.get(&view, call.namespace, call.service) {
                 Ok(rotation) => rotation,
                 Err(unknown) => {
                     Box::pin(router.wait_for_instance(&view, call, &mut wait, unknown, client)).await?;
@@ -172,9 +172,9 @@ impl<P: Protocol> CallProxy<P> {
                     if let (Ok(()), Some(response)) = (result, held) {
                         *fallback = Some((response, history.last));
                     }
-                    rotation.tally.retries_metric.inc();
+                    rotation.state.retries_metric.inc();
                     if !backoff.is_zero() {
-                        beside(client, Box::pin(sleep(backoff)).as_mut()).await?;
+                        while_connected(client, Box::pin(sleep(backoff)).as_mut()).await?;
                     }
                 }
                 (NextStep::AwaitView, AttemptEnd { result: Err(failure), .. }) => {
@@ -195,7 +195,7 @@ impl<P: Protocol> CallProxy<P> {
     /// Applies the policies that act once per call: limits and fault injection.
     async fn apply_policies(
         &self,
-        rotation: &Arc<Rotation>,
+        rotation: &Arc<BalancerPool>,
         request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
         client: &mut impl CallClient<P>,
         record: &mut CallRecord<'_>,
@@ -234,7 +234,7 @@ impl CallRouter {
         Some(span.with("service.namespace", namespace).with("weft.caller", call.client_name().unwrap_or_default()))
     }
 
-    fn retry_plan<'a>(&self, rotation: &'a Rotation, call: &CallSpec<'_>, path: &str) -> RetryPlan<'a> {
+    fn retry_plan<'a>(&self, rotation: &'a BalancerPool, call: &CallSpec<'_>, path: &str) -> RetryPlan<'a> {
         let service = &rotation.service;
         let idempotent = !call.once && (call.idempotent || service.is_idempotent(call.service, call.method));
         RetryPlan::new(call.policy(service, path).retry(), idempotent, self.shared.config.attempts_max)

@@ -5,7 +5,7 @@
 use std::future::Future;
 use std::pin::{Pin, pin};
 
-use super::body::{BodySource, CallClient, Cut, pass};
+use super::body::{BodySource, CallClient, TransferError, transfer};
 use super::failure::CallError;
 use super::protocol::Protocol;
 
@@ -24,13 +24,13 @@ pub(super) async fn relay<P: Protocol, A: BodySource<P>>(
     if end {
         return Ok(());
     }
-    let mut down = pin!(pass(&mut body, client));
+    let mut down = pin!(transfer(&mut body, client));
     tokio::select! {
         biased;
         done = &mut down => match done {
             Ok(()) => Ok(()),
-            Err(Cut::Source(failure)) => Err(failure),
-            Err(Cut::Target) => Err(CallError::Gone),
+            Err(TransferError::Source(failure)) => Err(failure),
+            Err(TransferError::Target) => Err(CallError::Gone),
         },
         failure = &mut up => Err(failure),
     }
@@ -60,7 +60,7 @@ pub(super) async fn while_sending<P: Protocol, T>(
 ///
 /// # Errors
 /// `Gone` if the client cancels.
-pub(super) async fn beside/*=>while_connected*/<P: Protocol, T>(
+pub(super) async fn while_connected<P: Protocol, T>(
     client: &mut impl CallClient<P>,
     mut work: Pin<&mut impl Future<Output = T>>,
 ) -> Result<T, CallError> {

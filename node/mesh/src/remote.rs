@@ -15,9 +15,9 @@ use weft_proto::internal::v1::{CallAnswer, CallWhole, InstanceRecord, SlotRoute,
 use weft_proto::v1::ErrorCode;
 
 use super::balancer::Member;
-use super::body::{BodyPart, BodySource, CallClient, ReplayableRequest, pass_and_stay};
+use super::body::{BodyPart, BodySource, CallClient, ReplayableRequest, send_request_body};
 use super::failure::CallError;
-use super::relay::beside;
+use super::relay::while_connected;
 use super::{CallProxy, CallRouter, Protocol, frames, link_stream, ownership};
 
 /// An instance, and the node through which it is reached.
@@ -59,7 +59,7 @@ impl Continuations {
     }
 
     /// Passes a stream from `home` to the call `id`. If no such call is waiting, drops the stream, which resets it.
-    pub(super) fn give/*=>attach*/(&self, home: NodeId, id: u64, stream: LinkStream) {
+    pub(super) fn attach(&self, home: NodeId, id: u64, stream: LinkStream) {
         let mut waiting = self.lock();
         if waiting.streams.get(&id).is_some_and(|(of, _)| *of == home)
             && let Some((_, sender)) = waiting.streams.remove(&id)
@@ -131,7 +131,7 @@ impl<P: Protocol> CallProxy<P> {
         let router = &self.router;
         let mut slot = router.continuations.enter(to.home);
         let now = Instant::now();
-        let left = request.left(now)?;
+        let left = request.time_left(now)?;
         let mut frame =
             frames::whole_call(InstanceId(to.instance.id), caller, request.head(), left, slot.id, body.iter());
         drop(body);
@@ -140,7 +140,7 @@ impl<P: Protocol> CallProxy<P> {
         }
         let sent_by = now + router.shared.config.connect_timeout;
         let sending = router.links.request_by(to.home, Lane::Call, frame, sent_by, request.deadline());
-        let answer = beside(client, pin!(sending)).await?.map_err(|error| router.of_link(to, error))?;
+        let answer = while_connected(client, pin!(sending)).await?.map_err(|error| router.of_link(to, error))?;
         let answer = CallAnswer::decode(answer).map_err(|error| unreadable(&error.to_string()))?;
         match answer.answer {
             Some(call_answer::Answer::Whole(whole)) => pass_whole(whole, client).await,
@@ -158,12 +158,12 @@ impl<P: Protocol> CallProxy<P> {
         client: &mut impl CallClient<P>,
     ) -> Result<(), CallError> {
         let stream = tokio::time::timeout(self.router.shared.config.connect_timeout, stream);
-        let Ok(Ok(stream)) = beside(client, pin!(stream)).await? else {
+        let Ok(Ok(stream)) = while_connected(client, pin!(stream)).await? else {
             return Err(unreadable("the stream for the rest of the response did not arrive"));
         };
         let (source, mut target) = link_stream::ends(stream, false);
         let mut no_more = NoMore;
-        let up = pass_and_stay(&mut no_more, &mut target, true);
+        let up = send_request_body(&mut no_more, &mut target, true);
         source.relay_to(pin!(up), client).await
     }
 
@@ -174,19 +174,19 @@ impl<P: Protocol> CallProxy<P> {
         request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
         client: &mut impl CallClient<P>,
     ) -> Result<(), CallError> {
-        let opened = beside(client, pin!(self.router.links.open(to.home, Lane::Call))).await?;
+        let opened = while_connected(client, pin!(self.router.links.open(to.home, Lane::Call))).await?;
         let opened = opened.map_err(|error| self.router.of_link(to, error))?;
         let (mut source, mut target) = link_stream::ends(opened, false);
-        let left = request.left(Instant::now())?;
+        let left = request.time_left(Instant::now())?;
         let mut head = frames::open(InstanceId(to.instance.id), caller, request.head(), left);
         head.extend(to.route.map(frames::open_route));
         let lost =
             |_| CallError::unknown("the link to the instance's home node was lost while the call was being sent");
-        target.say(head).await.map_err(lost)?;
+        target.send_frame(head).await.map_err(lost)?;
         if to.route.is_some() {
             Box::pin(ownership::wait(request, client, source.admitted())).await?;
         }
-        source.relay_to(pin!(pass_and_stay(request, &mut target, false)), client).await
+        source.relay_to(pin!(send_request_body(request, &mut target, false)), client).await
     }
 }
 
@@ -221,7 +221,7 @@ impl CallRouter {
     fn of_link(&self, to: RemoteTarget<'_>, error: LinkError) -> CallError {
         let home = || format!("{}'s home node {}", to.instance.address, self.view.borrow().name_of(to.home));
         match error {
-            LinkError::NotSent(_) => CallError::homeless(format!("there is no link to {}", home())),
+            LinkError::NotSent(_) => CallError::home_unavailable(format!("there is no link to {}", home())),
             LinkError::Refused(_, why) => {
                 CallError::refused(ErrorCode::Unreachable, format!("{} rejected the call: {why}", home()))
             }
@@ -229,7 +229,7 @@ impl CallRouter {
             LinkError::Lost(_) => {
                 CallError::unknown(format!("the link to {} was lost before the response arrived", home()))
             }
-            LinkError::Deadline(_) => CallError::late(),
+            LinkError::Deadline(_) => CallError::deadline_exceeded(),
         }
     }
 }

@@ -7,7 +7,7 @@ use weft_proto::internal::v1::CallProtocol;
 
 use super::attempt::AttemptContext;
 use super::balancer::Member;
-use super::body::{BodyPart, BodySink, CallClient, KEPT_BYTES_MAX};
+use super::body::{BodyPart, BodySink, CallClient, REPLAY_BYTES_MAX};
 use super::failure::CallError;
 use super::protocol::{Head, Protocol};
 use super::verdict::ResponseProgress;
@@ -103,7 +103,7 @@ impl<P: Protocol, C: CallClient<P>> BodySink<P> for ResponseGate<'_, P, C> {
         if self.held.is_some() {
             if self.has_retryable_status()
                 && let Some(held) = &mut self.held
-                && held.bytes + bytes <= KEPT_BYTES_MAX
+                && held.bytes + bytes <= REPLAY_BYTES_MAX
                 && held.parts.len() < HELD_PARTS_MAX
             {
                 held.bytes += bytes;
@@ -156,7 +156,7 @@ impl<P: Protocol, C: CallClient<P>> CallClient<P> for ResponseGate<'_, P, C> {
         let upload_idle = self.context.upload.idle_at(now);
         *self.progress = ResponseProgress { began: Some(now), upload_idle, status, timed_out: false };
         if let Some(member) = self.probed.filter(|_| status.is_none_or(|status| !status.is_failure())) {
-            self.context.rotation.tally.ejections.probe_responded(member, self.context.router.micros(now));
+            self.context.rotation.state.ejections.probe_responded(member, self.context.router.micros(now));
         }
         if self.may_retry && (self.has_retryable_status() || (!end && self.awaits_status())) {
             self.held = Some(HeldResponse { head, end, parts: Vec::new(), bytes: 0 });

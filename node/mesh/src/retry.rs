@@ -37,7 +37,7 @@ pub(super) fn start_attempt<P: Protocol>(
     let mut choice = None;
     if !rotation.service.is_owned() || needs_no_owner(call, path) {
         let selection = context.selection(&history.tried, now);
-        let chosen = selection.choose(router.roll())?;
+        let chosen = selection.choose(router.random())?;
         if history.attempts == 0 {
             router.note_choice(call, rotation, chosen, selection.now_us);
         }
@@ -86,7 +86,7 @@ pub(super) fn next_step<P: Protocol>(
                 ErrorCode::Unreachable | ErrorCode::NotReady | ErrorCode::OutcomeUnknown => true,
                 _ => response.timed_out,
             };
-            (is_retryable, failed.not_sent, failed.homeless)
+            (is_retryable, failed.not_sent, failed.home_unavailable)
         }
         Err(_) => (has_target && Verdict::of(Some(&end.result), response, false) == Verdict::Failure, false, false),
         Ok(()) => (has_target, false, false),
@@ -96,7 +96,7 @@ pub(super) fn next_step<P: Protocol>(
     let is_wanted = !matches!(end.result, Err(CallError::Gone)) && (not_sent || left != Some(Duration::ZERO));
     let failed =
         route::Failed { attempts: history.attempts, not_sent, idempotent: plan.idempotent, replayable, answered };
-    let budget = || rotation.tally.may_retry(router.micros(now));
+    let budget = || rotation.state.may_retry(router.micros(now));
     if !is_retryable || !is_wanted || !route::may_retry(failed, plan.attempts_max, budget) {
         return NextStep::Finish;
     }
@@ -104,6 +104,6 @@ pub(super) fn next_step<P: Protocol>(
         return NextStep::AwaitView;
     }
     let left_us = left.map(|left| left.as_micros() as u64);
-    let backoff_us = if not_sent { 0 } else { plan.backoff_us(history.attempts, left_us, router.roll()) };
+    let backoff_us = if not_sent { 0 } else { plan.backoff_us(history.attempts, left_us, router.random()) };
     NextStep::Retry { backoff: Duration::from_micros(backoff_us) }
 }

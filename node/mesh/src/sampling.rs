@@ -12,7 +12,7 @@ use weft_proto::internal::v1::DecisionRecord;
 use weft_proto::v1::Balance;
 
 use super::CallRouter;
-use super::balancer::{Member, Rotation};
+use super::balancer::{BalancerPool, Member};
 use super::call::CallSpec;
 use super::selection::Choice;
 
@@ -23,11 +23,11 @@ const FAILURES_EVERY: Duration = Duration::from_millis(50);
 
 /// Lets one event pass per interval.
 #[derive(Debug, Default)]
-pub(super) struct Turns/*=>IntervalSampler*/ {
+pub(super) struct IntervalSampler {
     next_us: AtomicU64,
 }
 
-impl Turns {
+impl IntervalSampler {
     fn take(&self, now_us: u64, every: Duration) -> bool {
         let next = self.next_us.load(Ordering::Relaxed);
         let later = now_us + every.as_micros() as u64;
@@ -37,8 +37,8 @@ impl Turns {
 
 impl CallRouter {
     /// Records the first instance of a sampled call, and why it was chosen.
-    pub(super) fn note_choice(&self, call: &CallSpec<'_>, rotation: &Rotation, choice: Choice, now_us: u64) {
-        if !rotation.tally.choices.take(now_us, CHOICES_EVERY) {
+    pub(super) fn note_choice(&self, call: &CallSpec<'_>, rotation: &BalancerPool, choice: Choice, now_us: u64) {
+        if !rotation.state.choices.take(now_us, CHOICES_EVERY) {
             return;
         }
         let view = self.view.borrow().clone();
@@ -84,7 +84,7 @@ impl CallRouter {
         let namespace = weft_cluster_registry::registry::names::namespace_or_default(call.namespace).to_owned();
         let trace = call.caller.trace.id().unwrap_or_default().to_owned();
         let method = if call.method.is_empty() { "-" } else { call.method }.to_owned();
-        self.decisions.note(DecisionRecord { text, namespace, service, method, trace, ..DecisionRecord::default() });
+        self.decisions.record(DecisionRecord { text, namespace, service, method, trace, ..DecisionRecord::default() });
     }
 }
 
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn passes_one_event_per_interval() {
-        let turns = Turns::default();
+        let turns = IntervalSampler::default();
         let passed: Vec<u64> = (0..100).filter(|now| turns.take(*now, Duration::from_micros(30))).collect();
         assert_eq!(passed, [0, 30, 60, 90]);
     }

@@ -5,7 +5,7 @@ use weft_cluster_routing::route::{self, Availability};
 use weft_common::rng;
 use weft_proto::v1::{Balance, Error};
 
-use super::balancer::{Member, Rotation};
+use super::balancer::{BalancerPool, Member};
 use super::call::CallSpec;
 use super::protocol::Head;
 
@@ -40,7 +40,7 @@ enum Requirement {
 
 /// One call's view of a load-balancing pool.
 pub(super) struct Selection<'a, H> {
-    pub(super) rotation: &'a Rotation,
+    pub(super) rotation: &'a BalancerPool,
     pub(super) call: &'a CallSpec<'a>,
     pub(super) head: &'a H,
     /// The call's number among those of its service. It is the same for all attempts, which keeps them in one subset.
@@ -59,7 +59,7 @@ impl<'a, H: Head> Selection<'a, H> {
         let pool = self.eligible()?;
         let balance = rotation.service.record().balance();
         let key = self.call.key.filter(|_| balance == Balance::Keyed);
-        let ejections = &rotation.tally.ejections;
+        let ejections = &rotation.state.ejections;
         // A retry is never a probe: the call has been delayed enough.
         let may_probe = self.tried.is_empty() && ejections.is_any_ejected();
         // Scores must not keep an instance from being probed, but a keyed call probes only the instance of its key.
@@ -75,13 +75,14 @@ impl<'a, H: Head> Selection<'a, H> {
             [Requirement::Warm, Requirement::Available, Requirement::AvailableOrTried, Requirement::Untried]
         {
             let is_open = |member: &Member| {
-                self.meets(member, requirement, key.unwrap_or(roll)) || (may_probe && member.seen.is_probe_due(now_us))
+                self.meets(member, requirement, key.unwrap_or(roll)) || (may_probe && member.stats.is_probe_due(now_us))
             };
             let candidate_at = |position: usize| {
                 let member = &rotation.members[pool.index(position)];
-                member.seen.candidate(is_open(member), member.instance.weight, member.hash, now_us)
+                member.stats.candidate(is_open(member), member.instance.weight, member.hash, now_us)
             };
-            chosen = route::choose(balance, key, pool.len(), candidate_at, self.turn + 1, roll).map(|it| pool.index(it));
+            chosen =
+                route::choose(balance, key, pool.len(), candidate_at, self.turn + 1, roll).map(|it| pool.index(it));
             if chosen.is_none_or(|index| is_open(&rotation.members[index])) {
                 break;
             }
@@ -102,12 +103,12 @@ impl<'a, H: Head> Selection<'a, H> {
 
     fn meets(&self, member: &Member, requirement: Requirement, roll: u64) -> bool {
         let is_untried = !self.tried.contains(&member.id());
-        let is_available = !member.seen.is_ejected() && !member.seen.is_unreachable(self.now_us);
+        let is_available = !member.stats.is_ejected() && !member.stats.is_unreachable(self.now_us);
         match requirement {
             Requirement::Warm => {
                 // Mixed twice, because `mix(key ^ hash)` is already the instance's rank for the key.
                 let roll = || rng::mix(rng::mix(roll ^ member.hash));
-                is_untried && is_available && member.seen.is_warm_for(self.now_us, roll)
+                is_untried && is_available && member.stats.is_warm_for(self.now_us, roll)
             }
             Requirement::Available => is_untried && is_available,
             Requirement::AvailableOrTried => is_available,
@@ -118,8 +119,8 @@ impl<'a, H: Head> Selection<'a, H> {
     fn eligible(&self) -> Result<EligibleMembers<'a>, Error> {
         let availability = |index: usize| {
             let member = &self.rotation.members[index];
-            let is_waiting = member.seen.is_ejected() && !member.seen.is_probe_due(self.now_us);
-            if member.seen.is_unreachable(self.now_us) {
+            let is_waiting = member.stats.is_ejected() && !member.stats.is_probe_due(self.now_us);
+            if member.stats.is_unreachable(self.now_us) {
                 Availability::Unreachable
             } else if is_waiting || self.tried.contains(&member.id()) {
                 Availability::Avoided

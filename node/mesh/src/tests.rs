@@ -97,7 +97,7 @@ async fn samples_calls_with_target_and_reason() {
     }
     assert_eq!(code(call(&node, "Vanish", true, "x").await), ErrorCode::OutcomeUnknown);
     let query = AskDecisions { namespace: "default".into(), service: "echo".into(), ..AskDecisions::default() };
-    let noted = node.calls.router.decisions.here(&query, node.id());
+    let noted = node.calls.router.decisions.local_matches(&query, node.id());
     assert!((2..50).contains(&noted.len()), "{noted:?}");
     let sent = &noted[0];
     let failed = &noted[noted.len() - 1];

@@ -13,10 +13,10 @@ use weft_cluster_routing::route::{Availability, Fault, RoutedCall};
 use weft_proto::v1::{Error, ErrorCode};
 
 use super::authorization::is_reflection;
-use super::balancer::Rotation;
+use super::balancer::BalancerPool;
 use super::body::CallClient;
 use super::protocol::Head;
-use super::relay::beside;
+use super::relay::while_connected;
 use super::{CallError, CallRouter, CallSpec, Protocol};
 
 /// Metrics of fault injection and mirroring.
@@ -62,7 +62,7 @@ impl<'a> CallSpec<'a> {
     }
 }
 
-impl Rotation {
+impl BalancerPool {
     /// Returns the indexes of the members that a call may go to, or `None` for all. `turn` is the call's number.
     ///
     /// # Errors
@@ -104,9 +104,9 @@ impl CallRouter {
         if fault.delay_ms > 0 {
             let end = Instant::now() + Duration::from_millis(fault.delay_ms.into());
             let deadline = call.deadline.filter(|deadline| *deadline <= end);
-            beside(client, pin!(sleep_until(deadline.unwrap_or(end)))).await?;
+            while_connected(client, pin!(sleep_until(deadline.unwrap_or(end)))).await?;
             if deadline.is_some() {
-                return Err(CallError::late());
+                return Err(CallError::deadline_exceeded());
             }
         }
         if fault.abort {

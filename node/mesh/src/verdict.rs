@@ -49,11 +49,7 @@ impl Verdict {
         match (result, progress.status) {
             _ if progress.timed_out => Verdict::Failure,
             (Some(Err(CallError::Failed(failed))), _) if failed.not_sent => {
-                if failed.unreachable && !failed.homeless {
-                    Verdict::Failure
-                } else {
-                    Verdict::Rejected
-                }
+                if failed.unreachable && !failed.home_unavailable { Verdict::Failure } else { Verdict::Rejected }
             }
             (_, Some(status)) if at_deadline && status.may_report_deadline() => Verdict::MissedDeadline,
             (_, Some(status)) if status.is_failure() => Verdict::Failure,
@@ -107,9 +103,9 @@ mod tests {
             (error(CallError::Reset(RESET_CANCEL)), None, Cancelled, MissedDeadline),
             (error(CallError::Reset(2)), None, Failure, MissedDeadline),
             (error(CallError::unknown("broken")), None, Failure, MissedDeadline),
-            (error(CallError::late()), None, MissedDeadline, MissedDeadline),
+            (error(CallError::deadline_exceeded()), None, MissedDeadline, MissedDeadline),
             (error(CallError::unreachable("refused")), None, Failure, Failure),
-            (error(CallError::homeless("no link")), None, Rejected, Rejected),
+            (error(CallError::home_unavailable("no link")), None, Rejected, Rejected),
             (error(CallError::refused(ErrorCode::Overloaded, "full")), None, Rejected, Rejected),
             (error(CallError::over("calls.unread_bytes_max", 1, "unread")), None, Rejected, Rejected),
         ];

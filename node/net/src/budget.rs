@@ -11,7 +11,7 @@ pub struct MemoryBudget {
     bytes_max: i64,
     used: Arc<AtomicI64>,
     /// Reports the reserved bytes as a metric. Decisions use `used` instead.
-    shown/*=>gauge*/: Gauge,
+    gauge: Gauge,
 }
 
 /// Bytes reserved from a budget, which are released on drop.
@@ -23,7 +23,7 @@ pub struct MemoryGrant {
 impl MemoryBudget {
     /// Creates a budget of `bytes_max` bytes. The gauge `gauge` reports the reserved bytes.
     pub fn new(bytes_max: u64, gauge: Gauge) -> MemoryBudget {
-        MemoryBudget { bytes_max: i64::try_from(bytes_max).unwrap_or(i64::MAX), used: Arc::default(), shown: gauge }
+        MemoryBudget { bytes_max: i64::try_from(bytes_max).unwrap_or(i64::MAX), used: Arc::default(), gauge }
     }
 
     /// Returns an empty grant.
@@ -43,8 +43,8 @@ impl MemoryBudget {
     }
 
     /// Returns the gauge of reserved bytes.
-    pub fn shown/*=>gauge*/(&self) -> Gauge {
-        self.shown.clone()
+    pub fn gauge(&self) -> Gauge {
+        self.gauge.clone()
     }
 
     /// Returns the unreserved bytes.
@@ -67,7 +67,7 @@ impl MemoryGrant {
             return false;
         }
         assert!((0..=self.budget.bytes_max).contains(&bytes), "a grant is a part of its budget");
-        self.budget.shown.inc_by(more);
+        self.budget.gauge.inc_by(more);
         self.bytes = bytes;
         true
     }

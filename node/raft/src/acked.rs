@@ -16,15 +16,15 @@ use super::types::Membership;
 /// Each acknowledgement is recorded before openraft receives it, so all acknowledgements behind a commit are here when
 /// the commit happens. openraft's own metrics are updated later, and not at all while its core task is waiting.
 #[derive(Clone, Default)]
-pub(super) struct Acked/*=>AckedIndexes*/(Arc<Mutex<BTreeMap<u64, (u64, u64)>>>);
+pub(super) struct AckedIndexes(Arc<Mutex<BTreeMap<u64, (u64, u64)>>>);
 
-impl Acked {
+impl AckedIndexes {
     pub(super) fn of(&self, replica: u64, term: u64) -> Option<u64> {
         let acked = self.0.lock();
         acked.get(&replica).filter(|(of, _)| *of == term).map(|(_, index)| *index)
     }
 
-    pub(super) fn note/*=>record*/(&self, replica: u64, term: u64, index: u64) {
+    pub(super) fn record(&self, replica: u64, term: u64, index: u64) {
         let mut acked = self.0.lock();
         let known = acked.entry(replica).or_insert((term, index));
         // Responses may arrive in any order.
@@ -43,7 +43,11 @@ impl Acked {
             return Vec::new();
         }
         let votes = |replica: &u64| sets.iter().any(|set| set.contains(replica));
-        members.nodes().filter(|(replica, _)| votes(replica) && has(**replica)).map(|(_, address)| address.node).collect()
+        members
+            .nodes()
+            .filter(|(replica, _)| votes(replica) && has(**replica))
+            .map(|(_, address)| address.node)
+            .collect()
     }
 }
 
@@ -58,8 +62,8 @@ mod tests {
             (1..=5).map(|id| (id, ReplicaAddress { node: NodeId(id) })).collect();
         let voters = voters.iter().map(|set| set.iter().copied().collect()).collect();
         let members = Membership::new(voters, addresses).expect("each voter has a node");
-        let acked = Acked::default();
-        acks.iter().for_each(|(replica, term, index)| acked.note(*replica, *term, *index));
+        let acked = AckedIndexes::default();
+        acks.iter().for_each(|(replica, term, index)| acked.record(*replica, *term, *index));
         acked.witnesses(&members, 2, 10).into_iter().map(|node| node.0).collect()
     }
 
@@ -77,7 +81,11 @@ mod tests {
         let three: &[&[u64]] = &[&[1, 2, 3]];
         assert_eq!(witnesses(three, &[(1, 2, 10), (2, 1, 20)]), [0; 0]);
         assert_eq!(witnesses(three, &[(1, 2, 10), (2, 3, 20)]), [0; 0]);
-        assert_eq!(witnesses(three, &[(1, 2, 10), (2, 2, 11), (2, 1, 20), (2, 2, 9)]), [1, 2], "late responses are ignored");
+        assert_eq!(
+            witnesses(three, &[(1, 2, 10), (2, 2, 11), (2, 1, 20), (2, 2, 9)]),
+            [1, 2],
+            "late responses are ignored"
+        );
     }
 
     #[test]

@@ -7,19 +7,19 @@ use bytes::Bytes;
 use weft_cluster_base::ids::{LogPosition, NodeId};
 use weft_host::BoxFuture;
 
-use super::{Manifest, PinnedSnapshot, StateMachine};
+use super::{PinnedSnapshot, SnapshotManifest, StateMachine};
 
 /// A value returned by a state machine. An enum would have to name the registry's and the shards' types, which depend
 /// on this crate, and a type parameter would compile openraft once per kind of state machine.
-pub(super) type Made/*=>ErasedValue*/ = Box<dyn Any + Send>;
+pub(super) type ErasedValue = Box<dyn Any + Send>;
 
 /// An object-safe [`StateMachine`], with its associated types boxed.
 #[allow(missing_docs)]
 pub trait AnyMachine: Send {
     fn applied(&self) -> Option<LogPosition>;
     fn membership(&self) -> Bytes;
-    fn apply(&mut self, at: LogPosition, command: Bytes) -> io::Result<Made>;
-    fn note/*=>apply_raft_entry*/(&mut self, at: LogPosition, membership: Option<Bytes>);
+    fn apply(&mut self, at: LogPosition, command: Bytes) -> io::Result<ErasedValue>;
+    fn apply_raft_entry(&mut self, at: LogPosition, membership: Option<Bytes>);
     fn publish(&mut self);
     fn write(&self) -> Option<BoxFuture<'static, io::Result<()>>>;
     fn snapshot(&self) -> BoxFuture<'static, io::Result<PinnedSnapshot>>;
@@ -28,9 +28,9 @@ pub trait AnyMachine: Send {
         from: NodeId,
         at: LogPosition,
         membership: Bytes,
-        manifest: Manifest,
-    ) -> BoxFuture<'static, io::Result<Made>>;
-    fn install(&mut self, at: LogPosition, staged: Made) -> BoxFuture<'_, io::Result<()>>;
+        manifest: SnapshotManifest,
+    ) -> BoxFuture<'static, io::Result<ErasedValue>>;
+    fn install(&mut self, at: LogPosition, staged: ErasedValue) -> BoxFuture<'_, io::Result<()>>;
 }
 
 impl<M: StateMachine> AnyMachine for M {
@@ -42,12 +42,12 @@ impl<M: StateMachine> AnyMachine for M {
         StateMachine::membership(self)
     }
 
-    fn apply(&mut self, at: LogPosition, command: Bytes) -> io::Result<Made> {
-        StateMachine::apply(self, at, command).map(|applied| Box::new(applied) as Made)
+    fn apply(&mut self, at: LogPosition, command: Bytes) -> io::Result<ErasedValue> {
+        StateMachine::apply(self, at, command).map(|applied| Box::new(applied) as ErasedValue)
     }
 
-    fn note(&mut self, at: LogPosition, membership: Option<Bytes>) {
-        StateMachine::note(self, at, membership);
+    fn apply_raft_entry(&mut self, at: LogPosition, membership: Option<Bytes>) {
+        StateMachine::apply_raft_entry(self, at, membership);
     }
 
     fn publish(&mut self) {
@@ -67,13 +67,13 @@ impl<M: StateMachine> AnyMachine for M {
         from: NodeId,
         at: LogPosition,
         membership: Bytes,
-        manifest: Manifest,
-    ) -> BoxFuture<'static, io::Result<Made>> {
+        manifest: SnapshotManifest,
+    ) -> BoxFuture<'static, io::Result<ErasedValue>> {
         let staging = StateMachine::stage(self, from, at, membership, manifest);
-        Box::pin(async move { Ok(Box::new(staging.await?) as Made) })
+        Box::pin(async move { Ok(Box::new(staging.await?) as ErasedValue) })
     }
 
-    fn install(&mut self, at: LogPosition, staged: Made) -> BoxFuture<'_, io::Result<()>> {
+    fn install(&mut self, at: LogPosition, staged: ErasedValue) -> BoxFuture<'_, io::Result<()>> {
         let staged = staged.downcast().expect("the same state machine staged this snapshot");
         StateMachine::install(self, at, *staged)
     }

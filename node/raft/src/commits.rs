@@ -16,21 +16,21 @@ use super::types::Append;
 
 /// Yields the appends of `S` in order. An empty append is held for up to `linger`, and is dropped if another append
 /// arrives meanwhile, because the later one carries the same information.
-pub(super) struct Commits/*=>CommitCoalescer*/<S> {
+pub(super) struct CommitCoalescer<S> {
     appends: Fuse<S>,
     linger: Duration,
     waiting: Option<Append>,
     due: Option<Pin<Box<Sleep>>>,
 }
 
-impl<S: Stream<Item = Append> + Unpin> Commits<S> {
+impl<S: Stream<Item = Append> + Unpin> CommitCoalescer<S> {
     /// If `linger` is zero, no append is held.
-    pub(super) fn new(appends: S, linger: Duration) -> Commits<S> {
-        Commits { appends: appends.fuse(), linger, waiting: None, due: None }
+    pub(super) fn new(appends: S, linger: Duration) -> CommitCoalescer<S> {
+        CommitCoalescer { appends: appends.fuse(), linger, waiting: None, due: None }
     }
 }
 
-impl<S: Stream<Item = Append> + Unpin> Stream for Commits<S> {
+impl<S: Stream<Item = Append> + Unpin> Stream for CommitCoalescer<S> {
     type Item = Append;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Append>> {
@@ -80,7 +80,7 @@ mod tests {
     #[tokio::test]
     async fn a_commit_travels_with_the_entries_that_come_soon() {
         let (appends, input) = unbounded();
-        let mut commits = Commits::new(input, LONG);
+        let mut commits = CommitCoalescer::new(input, LONG);
         appends.unbounded_send(append(1, 1, 1)).expect("it is open");
         assert_eq!(seen(commits.next().await), Some((1, Some(1))), "entries are not delayed");
         appends.unbounded_send(append(2, 0, 2)).expect("it is open");
@@ -93,7 +93,7 @@ mod tests {
     #[tokio::test]
     async fn sends_commit_alone_after_linger() {
         let (appends, input) = unbounded();
-        let mut commits = Commits::new(input, Duration::from_millis(1));
+        let mut commits = CommitCoalescer::new(input, Duration::from_millis(1));
         for commit in [2, 3] {
             appends.unbounded_send(append(3, 0, commit)).expect("it is open");
         }
@@ -103,11 +103,11 @@ mod tests {
 
     #[tokio::test]
     async fn heartbeats_and_groups_that_do_not_linger_are_not_held_up() {
-        let mut heartbeat = Commits::new(stream::iter([append(3, 0, 3)]), LONG);
+        let mut heartbeat = CommitCoalescer::new(stream::iter([append(3, 0, 3)]), LONG);
         assert_eq!(seen(heartbeat.next().now_or_never().flatten()), Some((0, Some(3))));
         assert!(heartbeat.next().await.is_none());
         let (appends, input) = unbounded();
-        let mut prompt = Commits::new(input, Duration::ZERO);
+        let mut prompt = CommitCoalescer::new(input, Duration::ZERO);
         appends.unbounded_send(append(3, 0, 3)).expect("it is open");
         assert_eq!(seen(prompt.next().now_or_never().flatten()), Some((0, Some(3))));
     }

@@ -35,11 +35,11 @@ impl RaftGroupConfig {
     /// # Errors
     /// A description of the problem, for operators.
     pub fn check(&self) -> Result<(), String> {
-        self.of_openraft(RaftGroup(1)).map(drop).map_err(|error| error.to_string())
+        self.to_openraft(RaftGroup(1)).map(drop).map_err(|error| error.to_string())
     }
 
     /// Converts this to openraft's configuration.
-    pub(super) fn of_openraft/*=>to_openraft*/(&self, group: RaftGroup) -> Result<openraft::Config, openraft::ConfigError> {
+    pub(super) fn to_openraft(&self, group: RaftGroup) -> Result<openraft::Config, openraft::ConfigError> {
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).max(1);
         openraft::Config {
             cluster_name: group.to_string(),

@@ -17,7 +17,7 @@ use super::types::{
     Command, Committed, Entry, LogId, Membership, Payload, ReplicaAddress, SnapshotMeta, StoredMembership, TypeConfig,
     Vote,
 };
-use weft_link::Parts;
+use weft_link::FrameParts;
 use weft_storage::{LogEntry, StoredVote};
 
 /// Payloads up to this size are copied into the frame's buffer. Larger ones become separate parts, without a copy.
@@ -142,7 +142,7 @@ pub(super) fn entry_from_log(entry: &LogEntry) -> io::Result<Entry> {
 }
 
 /// Encodes a `RaftRequest` from `envelope`, whose `request` is unset, and an append, without copying large payloads.
-pub(super) fn append_to_parts(envelope: &wire::RaftRequest, request: &AppendEntriesRequest<TypeConfig>) -> Parts {
+pub(super) fn append_to_parts(envelope: &wire::RaftRequest, request: &AppendEntriesRequest<TypeConfig>) -> FrameParts {
     let vote = vote_to_wire(&request.vote);
     let prev = request.prev_log_id.as_ref().map(log_id_to_wire);
     let commit = request.leader_commit.as_ref().map(log_id_to_wire);
@@ -159,7 +159,7 @@ pub(super) fn append_to_parts(envelope: &wire::RaftRequest, request: &AppendEntr
         + entries.iter().map(|entry| nested(entry_len(entry))).sum::<usize>()
         + commit.as_ref().map_or(0, |id| message::encoded_len(4, id));
 
-    let mut parts = Parts::new();
+    let mut parts = FrameParts::new();
     let mut head = BytesMut::with_capacity(256);
     envelope.encode(&mut head).expect("BytesMut grows");
     encode_key(4, WireType::LengthDelimited, &mut head);

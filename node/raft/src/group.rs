@@ -18,15 +18,15 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use weft_cluster_base::ids::{Epoch, LogPosition, NodeId, RaftGroup, ReplicaId};
 use weft_cluster_membership::quiescence::Quiescence;
 
-use super::acked::Acked;
+use super::acked::AckedIndexes;
 use super::convert::position;
 use super::groups;
-use super::log::{Log, Unwritten};
+use super::log::{Log, UnsyncedBytes};
 use super::machine::Machine;
-use super::metrics::Fenced;
+use super::metrics::FencedGroups;
 use super::network::Network;
 use super::types::{Command, LogId, Raft, TypeConfig};
-use super::{AnyMachine, Committed, Leadership, Metrics, ProposeError, RaftGroupConfig};
+use super::{AnyMachine, CommittedProposal, Leadership, Metrics, ProposeError, RaftGroupConfig};
 use weft_host::Tasks;
 use weft_storage::GroupLog;
 
@@ -36,9 +36,9 @@ const WITNESS_TIMEOUT: Duration = Duration::from_millis(500);
 const MARK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The log is kept for a lagging replica, to spare it a snapshot, if it needs at most this many times the entries and
 /// bytes that are always kept.
-const LAG_IN_TAILS/*=>LAG_FACTOR_MAX*/: u64 = 16;
+const LAG_FACTOR_MAX: u64 = 16;
 /// How long a stopping replica waits for the peer requests in progress.
-const SERVED_TIMEOUT/*=>DRAIN_TIMEOUT*/: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One replica of a group on this node. Cheap to clone.
 #[derive(Clone)]
@@ -53,7 +53,7 @@ pub(super) struct Inner {
     pub(super) raft: Raft,
     pub(super) machine: Machine,
     pub(super) log: GroupLog,
-    unwritten: Unwritten,
+    unwritten: UnsyncedBytes,
     pub(super) config: RaftGroupConfig,
     pub(super) leadership: watch::Sender<Leadership>,
     pub(super) quiescence: Mutex<Quiescence>,
@@ -64,15 +64,15 @@ pub(super) struct Inner {
     /// Each proposal holds the read lock until its outcome is known. A leadership transfer takes the write lock.
     pub(super) gate: RwLock<()>,
     /// Held by the first proposal that waits for `gate`, so that waiting proposals continue in arrival order.
-    line/*=>gate_queue*/: tokio::sync::Mutex<()>,
+    gate_queue: tokio::sync::Mutex<()>,
     pub(super) network: Network,
     /// The newest term whose leader has contacted this process. A leader known only from the stored vote may be long
     /// gone.
-    heard/*=>leader_contact_term*/: watch::Sender<u64>,
+    leader_contact_term: watch::Sender<u64>,
     pub(super) metrics: Metrics,
-    fenced: Fenced,
+    fenced: FencedGroups,
     /// The term whose leader is known to be dead, so that its lease does not bind this voter. 0 if there is none.
-    waived/*=>waived_term*/: AtomicU64,
+    waived_term: AtomicU64,
     pub(super) stopped: CancellationToken,
     /// Tracks the peer requests in progress.
     serving: TaskTracker,
@@ -91,7 +91,7 @@ impl RaftReplica {
     ) -> io::Result<RaftReplica> {
         let replica = ReplicaId(log.replica());
         let config = groups.machines.config(id);
-        let openraft_config = Arc::new(config.of_openraft(id).map_err(io::Error::other)?);
+        let openraft_config = Arc::new(config.to_openraft(id).map_err(io::Error::other)?);
         let metrics = groups.metrics.clone();
         let stopped = CancellationToken::new();
         let machine = Machine::new(groups.host.clone(), tasks.clone(), metrics.clone(), machine, stopped.clone());
@@ -101,7 +101,7 @@ impl RaftReplica {
             group: id.0,
             from: replica.0,
             log: log.clone(),
-            acked: Acked::default(),
+            acked: AckedIndexes::default(),
             kept_from: Arc::default(),
             commit_linger: config.commit_linger,
             in_flight_max: config.in_flight_max,
@@ -127,19 +127,19 @@ impl RaftReplica {
                 config,
                 receiving: AtomicBool::new(false),
                 gate: RwLock::default(),
-                line: tokio::sync::Mutex::default(),
+                gate_queue: tokio::sync::Mutex::default(),
                 network,
-                heard: watch::Sender::default(),
+                leader_contact_term: watch::Sender::default(),
                 metrics,
                 fenced: groups.fenced.clone(),
-                waived: AtomicU64::new(0),
+                waived_term: AtomicU64::new(0),
                 stopped,
                 serving: TaskTracker::new(),
                 leaderships: groups.leaderships.clone(),
             }),
         };
         group.inner.raft.run();
-        tasks.spawn("raft leadership", group.clone().follow(groups.host.clone()));
+        tasks.spawn("raft leadership", group.clone().track_leadership(groups.host.clone()));
         tasks.spawn("raft purge", group.clone().purge());
         Ok(group)
     }
@@ -166,12 +166,12 @@ impl RaftReplica {
     /// without the leader's disk, and unwritten entries stay in memory, so heavy proposers must then wait for
     /// [`RaftReplica::disk_caught_up`].
     pub fn is_ahead_of_disk(&self) -> bool {
-        self.inner.unwritten.is_over()
+        self.inner.unwritten.is_over_limit()
     }
 
     /// Waits until the replica is not [ahead of its disk](RaftReplica::is_ahead_of_disk). Cancel-safe.
     pub async fn disk_caught_up(&self) {
-        self.inner.unwritten.within().await;
+        self.inner.unwritten.wait_within_limit().await;
     }
 
     /// Proposes a command and waits until it is applied on this node. During a leadership transfer the command waits,
@@ -180,14 +180,14 @@ impl RaftReplica {
     ///
     /// # Errors
     /// `NotLeader` or `Stopped` if the command was not proposed. `Unknown` if it may or may not be committed.
-    pub async fn propose<A: 'static>(&self, command: Command) -> Result<Committed<A>, ProposeError> {
+    pub async fn propose<A: 'static>(&self, command: Command) -> Result<CommittedProposal<A>, ProposeError> {
         if self.inner.stopped.is_cancelled() {
             return Err(ProposeError::Stopped("the replica has stopped".into()));
         }
         self.through_gate(pin!(self.write(command))).await
     }
 
-    async fn write<A: 'static>(&self, command: Command) -> Result<Committed<A>, ProposeError> {
+    async fn write<A: 'static>(&self, command: Command) -> Result<CommittedProposal<A>, ProposeError> {
         let begun = Instant::now();
         let written = self.inner.raft.client_write(command).await;
         self.inner.metrics.proposals.inc();
@@ -196,9 +196,9 @@ impl RaftReplica {
             Ok(response) => {
                 let at = position(&response.log_id);
                 let fsynced = self.witnesses(&response.log_id).await;
-                let lag_max = self.inner.config.entries_kept.saturating_mul(LAG_IN_TAILS);
-                self.inner.log.release(self.slowest(at.index, lag_max).min(at.index));
-                Ok(Committed { at, applied: response.data.take(), fsynced })
+                let lag_max = self.inner.config.entries_kept.saturating_mul(LAG_FACTOR_MAX);
+                self.inner.log.release(self.slowest_match_index(at.index, lag_max).min(at.index));
+                Ok(CommittedProposal { at, applied: response.data.take(), fsynced })
             }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => Err(self.not_leader(forward).await),
             Err(RaftError::APIError(_)) => Err(ProposeError::Unknown),
@@ -211,7 +211,7 @@ impl RaftReplica {
     /// full disk the gate is released early: `work` cannot finish until there is space, and leadership must be able to
     /// move.
     pub(super) async fn through_gate<T>(&self, mut work: Pin<&mut impl Future<Output = T>>) -> T {
-        let first = self.inner.line.lock().await;
+        let first = self.inner.gate_queue.lock().await;
         let open = self.inner.gate.read().await;
         drop(first);
         let mut paused = self.inner.machine.paused().subscribe();
@@ -288,16 +288,16 @@ impl RaftReplica {
 
     /// Releases this voter from the lease of the leader of `epoch`, which has stopped leading. Returns false if it was
     /// already released.
-    pub fn waive/*=>waive_lease*/(&self, epoch: Epoch) -> bool {
-        self.inner.waived.fetch_max(epoch.0, Ordering::AcqRel) < epoch.0
+    pub fn waive_lease(&self, epoch: Epoch) -> bool {
+        self.inner.waived_term.fetch_max(epoch.0, Ordering::AcqRel) < epoch.0
     }
 
     /// Handles a report that `node` does not lead in any term up to `term`, by waiving its lease if it is the known
     /// leader.
-    pub fn not_led_by/*=>record_not_leading*/(&self, node: NodeId, term: u64) {
+    pub fn record_not_leading(&self, node: NodeId, term: u64) {
         let known = self.inner.leadership.borrow().clone();
         if known.leader == Some(node) && known.epoch.0 <= term {
-            self.waive(known.epoch);
+            self.waive_lease(known.epoch);
         }
     }
 
@@ -309,19 +309,19 @@ impl RaftReplica {
     }
 
     /// Makes the leader's lease binding again, because the leader turned out to be alive.
-    pub fn unwaive/*=>restore_lease*/(&self) {
-        self.inner.waived.store(0, Ordering::Release);
+    pub fn restore_lease(&self) {
+        self.inner.waived_term.store(0, Ordering::Release);
     }
 
     /// Whether this replica has had no contact with the current term's leader since it started, or has waived that
     /// leader's lease.
     pub fn is_leaderless(&self) -> bool {
-        self.inner.leadership.borrow().leader.is_none() || self.waived()
+        self.inner.leadership.borrow().leader.is_none() || self.is_lease_waived()
     }
 
     /// Records a message from the leader of `term`.
-    pub(super) fn hear/*=>record_leader_contact*/(&self, term: u64) {
-        self.inner.heard.send_if_modified(|latest| {
+    pub(super) fn record_leader_contact(&self, term: u64) {
+        self.inner.leader_contact_term.send_if_modified(|latest| {
             let newer = term > *latest;
             *latest = term.max(*latest);
             newer
@@ -329,13 +329,13 @@ impl RaftReplica {
     }
 
     /// Whether the lease of this voter's current leader is waived.
-    pub fn waived/*=>is_lease_waived*/(&self) -> bool {
+    pub fn is_lease_waived(&self) -> bool {
         let vote = self.inner.raft.server_metrics().borrow_watched().vote;
-        vote.committed && vote.leader_id.term == self.inner.waived.load(Ordering::Acquire)
+        vote.committed && vote.leader_id.term == self.inner.waived_term.load(Ordering::Acquire)
     }
 
     /// Returns a token to hold while serving a peer's request, or `None` if the replica is stopping.
-    pub(super) fn serves/*=>begin_request*/(&self) -> Option<TaskTrackerToken> {
+    pub(super) fn begin_request(&self) -> Option<TaskTrackerToken> {
         // Take the token before the check, so that a concurrent `stop` waits for this request.
         let served = self.inner.serving.token();
         (!self.inner.stopped.is_cancelled()).then_some(served)
@@ -346,14 +346,14 @@ impl RaftReplica {
     pub async fn stop(&self) {
         self.inner.stopped.cancel();
         self.inner.serving.close();
-        if timeout(SERVED_TIMEOUT, self.inner.serving.wait()).await.is_err() {
+        if timeout(DRAIN_TIMEOUT, self.inner.serving.wait()).await.is_err() {
             tracing::info!(group = %self.inner.id, "stopping the replica while peer requests are in progress");
         }
         if let Err(error) = self.inner.raft.shutdown().await {
             tracing::warn!(group = %self.inner.id, %error, "the replica did not shut down gracefully");
         }
         self.withdraw();
-        self.stir();
+        self.mark_active();
     }
 
     async fn not_leader(&self, forward: ForwardToLeader<TypeConfig>) -> ProposeError {
@@ -372,12 +372,12 @@ impl RaftReplica {
             return nodes;
         }
         // Boxed, so that this rare path does not enlarge the future of every proposal.
-        timeout(WITNESS_TIMEOUT, Box::pin(self.ask_later_leader(id))).await.ok().flatten().unwrap_or_default()
+        timeout(WITNESS_TIMEOUT, Box::pin(self.query_later_leader(id))).await.ok().flatten().unwrap_or_default()
     }
 
     /// Queries the leader of a later term that committed the entry. The commit may be applied here before that leader
     /// is known.
-    async fn ask_later_leader/*=>query_later_leader*/(&self, id: &LogId) -> Option<Vec<NodeId>> {
+    async fn query_later_leader(&self, id: &LogId) -> Option<Vec<NodeId>> {
         let is_later = |now: &Leadership| now.epoch.0 > id.leader_id.term && now.leader.is_some();
         let leader = self.leadership().wait_for(is_later).await.ok()?.leader?;
         if leader == self.inner.me {
@@ -397,14 +397,14 @@ impl RaftReplica {
     }
 
     /// Publishes the leadership until the replica stops or fails.
-    async fn follow/*=>track_leadership*/(self, host: Arc<dyn weft_host::Host>) {
+    async fn track_leadership(self, host: Arc<dyn weft_host::Host>) {
         let mut metrics = self.inner.raft.server_metrics();
         let mut term = self.inner.machine.term();
-        let mut leader_contact = self.inner.heard.subscribe();
+        let mut leader_contact = self.inner.leader_contact_term.subscribe();
         let mut counted_term = 0;
         loop {
             leader_contact.borrow_and_update();
-            let now = self.present(*term.borrow_and_update());
+            let now = self.current_leadership(*term.borrow_and_update());
             self.count_election(&mut counted_term);
             self.publish(now);
             tokio::select! {
@@ -466,18 +466,18 @@ impl RaftReplica {
             changed
         });
         if changed {
-            self.stir();
+            self.mark_active();
             self.inner.leaderships.send_modify(|count| *count = count.wrapping_add(1));
         }
     }
 
-    fn present/*=>current_leadership*/(&self, applied_term: u64) -> Leadership {
+    fn current_leadership(&self, applied_term: u64) -> Leadership {
         let metrics = self.inner.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let node_of = |id: u64| metrics.membership_config.get_node(&id).map(|address| address.node);
         let term = metrics.vote.leader_id.term;
         let leads = metrics.state == ServerState::Leader && metrics.current_leader == Some(self.inner.replica.0);
-        let known = metrics.current_leader.filter(|_| leads || *self.inner.heard.borrow() == term);
+        let known = metrics.current_leader.filter(|_| leads || *self.inner.leader_contact_term.borrow() == term);
         Leadership {
             epoch: Epoch(term),
             leader: known.and_then(node_of),
@@ -498,7 +498,7 @@ impl RaftReplica {
             }
             let Some(covered) = *checkpointed.borrow_and_update() else { continue };
             let purged = raft.data_metrics().borrow_watched().purged.as_ref().map_or(0, |id| id.index);
-            let unneeded = covered.min(self.slowest(covered, self.tail(covered, LAG_IN_TAILS)));
+            let unneeded = covered.min(self.slowest_match_index(covered, self.tail(covered, LAG_FACTOR_MAX)));
             let upto = unneeded.saturating_sub(self.tail(unneeded, 1));
             if upto <= purged {
                 continue;
@@ -533,7 +533,7 @@ impl RaftReplica {
 
     /// Returns the lowest match index among replicas at most `lag_max` entries behind index `last`, or `last` if there
     /// are none or this is not the leader.
-    fn slowest/*=>slowest_match_index*/(&self, last: u64, lag_max: u64) -> u64 {
+    fn slowest_match_index(&self, last: u64, lag_max: u64) -> u64 {
         let data = self.inner.raft.data_metrics();
         let data = data.borrow_watched();
         let matched = data.replication.iter().flat_map(|map| map.values()).flatten().map(|id| id.index);

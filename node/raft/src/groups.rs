@@ -11,10 +11,10 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use weft_cluster_base::ids::{LogPosition, NodeId, RaftGroup};
 use weft_host::{BoxFuture, Host, Stage, Tasks, Workers};
-use weft_link::{Links, Parts as Frame};
+use weft_link::{FrameParts as Frame, Links};
 use weft_storage::{GroupLog, RecoveredGroup, Storage};
 
-use super::metrics::Fenced;
+use super::metrics::FencedGroups;
 use super::network::RaftLane;
 use super::{AnyMachine, Metrics, RaftGroupConfig, RaftReplica, quiescence, serve, types};
 
@@ -22,10 +22,10 @@ use super::{AnyMachine, Metrics, RaftGroupConfig, RaftReplica, quiescence, serve
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Called with a replica once it has started.
-pub type Started/*=>StartedCallback*/ = Box<dyn FnOnce(&RaftReplica) + Send>;
+pub type StartedCallback = Box<dyn FnOnce(&RaftReplica) + Send>;
 
 /// Supplies the configuration and state machine of each group.
-pub trait Machines/*=>MachineFactory*/: Send + Sync + 'static {
+pub trait MachineFactory: Send + Sync + 'static {
     /// The timeouts and limits of a group.
     fn config(&self, id: RaftGroup) -> RaftGroupConfig;
 
@@ -37,21 +37,21 @@ pub trait Machines/*=>MachineFactory*/: Send + Sync + 'static {
         &self,
         id: RaftGroup,
         checkpoint: Option<(LogPosition, Bytes)>,
-    ) -> io::Result<(Box<dyn AnyMachine>, Started)>;
+    ) -> io::Result<(Box<dyn AnyMachine>, StartedCallback)>;
 
     /// The replica is about to stop, or did not start after `open`.
     fn stopped(&self, id: RaftGroup);
 }
 
 /// The dependencies of [`RaftGroups`].
-pub struct Parts/*=>RaftDependencies*/ {
+pub struct RaftDependencies {
     pub host: Arc<dyn Host>,
     /// Where the groups' tasks run.
     pub tasks: Tasks,
     pub storage: Storage,
     pub links: Links,
     pub me: NodeId,
-    pub machines: Arc<dyn Machines>,
+    pub machines: Arc<dyn MachineFactory>,
 }
 
 /// The replicas that run on this node, by group. Cheap to clone.
@@ -64,19 +64,19 @@ pub(super) struct Inner {
     pub(super) storage: Storage,
     pub(super) lane: RaftLane,
     pub(super) me: NodeId,
-    pub(super) machines: Arc<dyn Machines>,
+    pub(super) machines: Arc<dyn MachineFactory>,
     /// Incremented on every leadership change of any group on this node.
     pub(super) leaderships: watch::Sender<u64>,
     running: Mutex<BTreeMap<RaftGroup, RaftReplica>>,
     /// Replicas that lack acknowledged entries or contradict their leader. They serve nothing until they are fenced.
-    forgetful/*=>diverged*/: Mutex<BTreeMap<RaftGroup, String>>,
-    pub(super) fenced: Fenced,
+    diverged: Mutex<BTreeMap<RaftGroup, String>>,
+    pub(super) fenced: FencedGroups,
     pub(super) metrics: Metrics,
 }
 
 impl RaftGroups {
     /// Creates an empty set of groups.
-    pub fn new(parts: Parts) -> RaftGroups {
+    pub fn new(parts: RaftDependencies) -> RaftGroups {
         types::seed(parts.host.as_ref());
         let metrics = Metrics::default();
         RaftGroups(Arc::new(Inner {
@@ -88,24 +88,24 @@ impl RaftGroups {
             machines: parts.machines,
             leaderships: watch::Sender::default(),
             running: Mutex::default(),
-            forgetful: Mutex::default(),
-            fenced: Fenced::new(metrics.fenced_groups.clone()),
+            diverged: Mutex::default(),
+            fenced: FencedGroups::new(metrics.fenced_groups.clone()),
             metrics,
         }))
     }
 
     /// Allows the replicas to exchange Raft messages. Until then, outgoing and incoming requests wait.
-    pub fn take_part/*=>start_participating*/(&self) {
+    pub fn start_participating(&self) {
         self.0.lane.open();
     }
 
     /// Whether `start_participating` was called.
-    pub fn takes_part/*=>is_participating*/(&self) -> bool {
+    pub fn is_participating(&self) -> bool {
         self.0.lane.is_open()
     }
 
     /// Waits until `start_participating` was called.
-    pub async fn taking_part/*=>wait_until_participating*/(&self) {
+    pub async fn wait_until_participating(&self) {
         self.0.lane.opened().await;
     }
 
@@ -200,7 +200,7 @@ impl RaftGroups {
     /// # Errors
     /// The data cannot be deleted.
     pub async fn delete(&self, id: RaftGroup) -> io::Result<()> {
-        self.take_out(id).await;
+        self.stop_replica(id).await;
         self.0.storage.delete_group(id).await?;
         self.0.fenced.remove(id);
         Ok(())
@@ -210,17 +210,17 @@ impl RaftGroups {
     /// another replica replaces it.
     pub async fn fence(&self, id: RaftGroup, reason: String) {
         tracing::error!(group = %id, reason, "the replica is fenced: its data failed an integrity check");
-        self.take_out(id).await;
+        self.stop_replica(id).await;
         self.0.storage.fence(id, &reason);
         self.0.fenced.insert(id, reason);
     }
 
     /// Fences the replicas that lack acknowledged entries or contradict their leader.
-    pub async fn fence_forgetful/*=>fence_diverged*/(&self) {
-        let diverged = self.lock_forgetful().clone();
+    pub async fn fence_diverged(&self) {
+        let diverged = self.lock_diverged().clone();
         for (id, reason) in diverged {
             self.fence(id, reason).await;
-            self.lock_forgetful().remove(&id);
+            self.lock_diverged().remove(&id);
         }
     }
 
@@ -243,14 +243,14 @@ impl RaftGroups {
 
     /// Records that a replica lacks acknowledged entries or contradicts its leader. Wakes the watcher of `leaderships`, which calls
     /// `fence_diverged`.
-    pub(super) fn note_forgetful/*=>mark_diverged*/(&self, id: RaftGroup, reason: String) {
-        self.lock_forgetful().insert(id, reason);
+    pub(super) fn mark_diverged(&self, id: RaftGroup, reason: String) {
+        self.lock_diverged().insert(id, reason);
         self.0.leaderships.send_modify(|changes| *changes += 1);
     }
 
     /// Why a replica was marked as diverged, if it was.
-    pub(super) fn forgetful/*=>divergence*/(&self, id: RaftGroup) -> Option<String> {
-        self.lock_forgetful().get(&id).cloned()
+    pub(super) fn divergence(&self, id: RaftGroup) -> Option<String> {
+        self.lock_diverged().get(&id).cloned()
     }
 
     /// Starts a replica whose log exists. The future is boxed so that openraft is compiled only with this crate: the
@@ -279,7 +279,7 @@ impl RaftGroups {
     }
 
     /// Stops a replica, if it runs.
-    async fn take_out/*=>stop_replica*/(&self, id: RaftGroup) {
+    async fn stop_replica(&self, id: RaftGroup) {
         let group = self.running().remove(&id);
         if let Some(group) = group {
             self.0.machines.stopped(id);
@@ -291,7 +291,7 @@ impl RaftGroups {
         self.0.running.lock()
     }
 
-    fn lock_forgetful/*=>lock_diverged*/(&self) -> parking_lot::MutexGuard<'_, BTreeMap<RaftGroup, String>> {
-        self.0.forgetful.lock()
+    fn lock_diverged(&self) -> parking_lot::MutexGuard<'_, BTreeMap<RaftGroup, String>> {
+        self.0.diverged.lock()
     }
 }

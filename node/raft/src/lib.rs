@@ -66,20 +66,20 @@ mod watch;
 pub use any::AnyMachine;
 pub use config::RaftGroupConfig;
 pub use group::RaftReplica;
-pub use groups::{Machines, Parts, RaftGroups, Started};
+pub use groups::{MachineFactory, RaftDependencies, RaftGroups, StartedCallback};
 pub use metrics::Metrics;
 pub use types::Command;
 
 /// The small part of a snapshot that is sent in the Raft message. The files that it lists are fetched over bulk
 /// streams.
 #[derive(Clone, Debug)]
-pub struct Manifest/*=>SnapshotManifest*/ {
+pub struct SnapshotManifest {
     /// Opaque bytes, defined by the state machine.
     pub bytes: Bytes,
 }
 
 /// A snapshot on the sending node: its position, its manifest, and a guard that pins its files.
-pub type PinnedSnapshot = (LogPosition, Manifest, Box<dyn Send + Sync>);
+pub type PinnedSnapshot = (LogPosition, SnapshotManifest, Box<dyn Send + Sync>);
 
 /// The state of one group, driven by its log. Calls are never concurrent. No method may touch the disk directly: disk
 /// work belongs in the returned futures.
@@ -96,7 +96,7 @@ pub trait StateMachine: Send + 'static {
     /// Applies a committed command. An error aborts the process.
     fn apply(&mut self, at: LogPosition, command: Bytes) -> io::Result<Self::Applied>;
     /// Applies a membership entry, or a blank entry if `membership` is `None`.
-    fn note/*=>apply_raft_entry*/(&mut self, at: LogPosition, membership: Option<Bytes>);
+    fn apply_raft_entry(&mut self, at: LogPosition, membership: Option<Bytes>);
     /// Makes the entries applied so far visible to readers. Called after each run of entries.
     fn publish(&mut self);
     /// Returns a write of buffered data, if enough has accumulated. Entries continue to be applied meanwhile, until the
@@ -116,7 +116,7 @@ pub trait StateMachine: Send + 'static {
         from: NodeId,
         at: LogPosition,
         membership: Bytes,
-        manifest: Manifest,
+        manifest: SnapshotManifest,
     ) -> BoxFuture<'static, io::Result<Self::Staged>>;
     /// Replaces the state, which is older than `at`, with the staged snapshot. Durable on return.
     fn install(&mut self, at: LogPosition, staged: Self::Staged) -> BoxFuture<'_, io::Result<()>>;
@@ -148,7 +148,7 @@ pub enum ProposeError {
 }
 
 /// A committed and applied proposal.
-pub struct Committed/*=>CommittedProposal*/<A> {
+pub struct CommittedProposal<A> {
     /// The entry's position in the log.
     pub at: LogPosition,
     /// The state machine's result, or `None` if the entry was applied on this node as part of a snapshot.

@@ -8,10 +8,10 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use tokio::sync::{oneshot, watch};
 
-use super::acked::Acked;
+use super::acked::AckedIndexes;
 use super::convert::{entry_from_log, entry_to_log, log_id, position, vote_from_stored, vote_to_stored};
 use super::types::{Entry, LogId, TypeConfig, Vote};
-use weft_storage::{Done, GroupLog, LogEntry};
+use weft_storage::{GroupLog, LogEntry, WriteCallback};
 
 /// The limit of a read that does not continue the previous one. It is for a probe or a retry, whose entries are often not needed.
 const PROBE_BYTES_MAX: usize = 64 << 10;
@@ -20,8 +20,8 @@ const PROBE_BYTES_MAX: usize = 64 << 10;
 #[derive(Clone)]
 pub(super) struct Log {
     log: GroupLog,
-    acked: Acked,
-    pub(super) unwritten: Unwritten,
+    acked: AckedIndexes,
+    pub(super) unwritten: UnsyncedBytes,
     append_bytes: usize,
     /// The index after this reader's last read for a follower. Each replication stream has its own reader.
     next_index: Option<u64>,
@@ -29,11 +29,11 @@ pub(super) struct Log {
 
 impl Log {
     /// `append_bytes` limits the size of one read for a peer, which still returns at least one entry.
-    pub(super) fn new(log: GroupLog, acked: Acked, append_bytes: usize) -> Log {
+    pub(super) fn new(log: GroupLog, acked: AckedIndexes, append_bytes: usize) -> Log {
         Log {
             log,
             acked,
-            unwritten: Unwritten { bytes: watch::Sender::default(), bytes_max: append_bytes },
+            unwritten: UnsyncedBytes { bytes: watch::Sender::default(), bytes_max: append_bytes },
             append_bytes,
             next_index: None,
         }
@@ -56,17 +56,17 @@ impl Log {
 
 /// Counts the bytes of a group's entries that are queued in the journal but not yet synced.
 #[derive(Clone)]
-pub(super) struct Unwritten/*=>UnsyncedBytes*/ {
+pub(super) struct UnsyncedBytes {
     bytes: watch::Sender<usize>,
     bytes_max: usize,
 }
 
-impl Unwritten {
-    pub(super) fn is_over/*=>is_over_limit*/(&self) -> bool {
+impl UnsyncedBytes {
+    pub(super) fn is_over_limit(&self) -> bool {
         *self.bytes.borrow() > self.bytes_max
     }
 
-    pub(super) async fn within/*=>wait_within_limit*/(&self) {
+    pub(super) async fn wait_within_limit(&self) {
         // This cannot fail, because `self` holds the sender.
         let _ = self.bytes.subscribe().wait_for(|bytes| *bytes <= self.bytes_max).await;
     }
@@ -78,9 +78,9 @@ impl Unwritten {
 }
 
 /// Returns a write callback and a future that resolves to its result.
-fn wait() -> (Done, impl Future<Output = io::Result<()>>) {
+fn wait() -> (WriteCallback, impl Future<Output = io::Result<()>>) {
     let (sender, receiver) = oneshot::channel();
-    let done: Done = Box::new(move |result| drop(sender.send(result)));
+    let done: WriteCallback = Box::new(move |result| drop(sender.send(result)));
     let wait = async move {
         receiver.await.unwrap_or_else(|_| Err(io::Error::other("the journal stopped before the write was durable")))
     };
@@ -163,7 +163,7 @@ impl RaftLogStorage<TypeConfig> for Log {
         let done = move |result: io::Result<()>| {
             unwritten.change(|before| before - bytes);
             if let (Ok(()), Some(last)) = (&result, last) {
-                acked.note(replica, last.term, last.index);
+                acked.record(replica, last.term, last.index);
             }
             callback.io_completed(result);
         };
@@ -207,7 +207,7 @@ mod tests {
         let host = TestHost::new(MemoryDisk::default(), 1);
         let config = StorageConfig { ballast_bytes: Default::default(), ..StorageConfig::default() };
         let (storage, _) = Storage::open(host.clone(), "/data".into(), config, &Tasks::new(host)).await.unwrap();
-        let mut log = Log::new(storage.create_group(RaftGroup(1), 1).await.unwrap(), Acked::default(), 1 << 10);
+        let mut log = Log::new(storage.create_group(RaftGroup(1), 1).await.unwrap(), AckedIndexes::default(), 1 << 10);
         // The journal task shares this thread, so it runs only when the test yields.
         log.purge(log_id(LogPosition::default())).now_or_never().expect("it does not wait").unwrap();
     }

@@ -11,16 +11,16 @@ use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 use weft_cluster_base::ids::NodeId;
 
-use super::any::{AnyMachine, Made as Staged};
+use super::any::{AnyMachine, ErasedValue as Staged};
 use super::convert::{log_id, position, stored_from_bytes, stored_to_bytes};
 use super::types::{LogId, Response, SnapshotMeta, StoredMembership, TypeConfig};
-use super::{Manifest, Metrics};
+use super::{Metrics, SnapshotManifest};
 use weft_host::{BoxFuture, Host, Stage, Tasks};
 
 /// The snapshot data that is passed through openraft.
 pub(super) struct Snapshot {
     /// The manifest, on the sending node.
-    pub(super) manifest: Manifest,
+    pub(super) manifest: SnapshotManifest,
     /// Pins the files on the sending node.
     pin: Option<Box<dyn Send + Sync>>,
     /// The received snapshot, on the receiving node. `None` if the state machine already has this state.
@@ -30,7 +30,7 @@ pub(super) struct Snapshot {
 impl Snapshot {
     /// An empty snapshot that only marks a position which the state machine has already reached.
     fn marker() -> Snapshot {
-        Snapshot { manifest: Manifest { bytes: bytes::Bytes::new() }, pin: None, staged: None }
+        Snapshot { manifest: SnapshotManifest { bytes: bytes::Bytes::new() }, pin: None, staged: None }
     }
 
     /// Whether there is nothing to send.
@@ -42,7 +42,7 @@ impl Snapshot {
 /// A write returned by `StateMachine::write`.
 type Write = BoxFuture<'static, io::Result<()>>;
 
-type Made/*=>OpenraftSnapshot*/ = openraft::Snapshot<super::types::Committed, u64, super::types::ReplicaAddress, Snapshot>;
+type OpenraftSnapshot = openraft::Snapshot<super::types::Committed, u64, super::types::ReplicaAddress, Snapshot>;
 
 struct Shared {
     host: Arc<dyn Host>,
@@ -97,14 +97,14 @@ impl Machine {
         let exclusive = self.0.writing.clone().lock_owned().await;
         let shared = self.0.clone();
         self.0.tasks.spawn("raft apply write", async move {
-            written(&shared, write).await;
+            write_with_retries(&shared, write).await;
             drop(exclusive);
         });
     }
 
     /// Aborts the process, because a replica that cannot apply a committed entry must not continue. The abort runs in a
     /// `Host` task, because the simulated host does not control openraft's tasks.
-    async fn end/*=>abort*/<T>(&self, reason: String) -> T {
+    async fn abort<T>(&self, reason: String) -> T {
         let host = self.0.host.clone();
         self.0.tasks.spawn("abort", async move { host.abort(&reason) });
         std::future::pending().await
@@ -121,7 +121,12 @@ impl Machine {
     }
 
     /// Receives a peer's snapshot completely. The state is replaced only when openraft calls `install_snapshot`.
-    pub(super) async fn stage(&self, from: NodeId, meta: &SnapshotMeta, manifest: Manifest) -> io::Result<Snapshot> {
+    pub(super) async fn stage(
+        &self,
+        from: NodeId,
+        meta: &SnapshotMeta,
+        manifest: SnapshotManifest,
+    ) -> io::Result<Snapshot> {
         let Some(at) = meta.last_log_id.as_ref().map(position) else { return Ok(Snapshot::marker()) };
         let staged = {
             let machine = self.0.machine.lock().await;
@@ -136,7 +141,7 @@ impl Machine {
 
 /// Writes applied data, retrying for as long as the disk is full. The data stays buffered meanwhile, and applying stops
 /// once the next write is due.
-async fn written/*=>write_with_retries*/(shared: &Shared, mut write: Write) {
+async fn write_with_retries(shared: &Shared, mut write: Write) {
     let mut pause = None;
     loop {
         match write.await {
@@ -163,7 +168,7 @@ struct Pause<'a>(&'a Shared);
 
 impl<'a> Pause<'a> {
     fn begin(shared: &'a Shared, error: &io::Error) -> Pause<'a> {
-        let lack = weft_storage::lack(error);
+        let lack = weft_storage::describe_shortage(error);
         tracing::error!(%error, lack, "a replica has paused applying entries");
         shared.paused.send_replace(true);
         shared.metrics.paused_groups.inc();
@@ -189,9 +194,9 @@ impl RaftSnapshotBuilder<TypeConfig> for Machine {
     type SnapshotData = Snapshot;
 
     /// Builds only a marker, which lets openraft purge the log. A real snapshot is taken when a peer needs one.
-    async fn build_snapshot(&mut self) -> io::Result<Made> {
+    async fn build_snapshot(&mut self) -> io::Result<OpenraftSnapshot> {
         let machine = self.0.machine.lock().await;
-        Ok(Made { meta: meta_of(machine.as_ref())?, snapshot: Snapshot::marker() })
+        Ok(OpenraftSnapshot { meta: meta_of(machine.as_ref())?, snapshot: Snapshot::marker() })
     }
 }
 
@@ -221,17 +226,17 @@ impl RaftStateMachine<TypeConfig> for Machine {
             assert!(at.term >= term, "terms in a log must not decrease");
             let response = match entry.payload {
                 EntryPayload::Blank => {
-                    machine.note(at, None);
+                    machine.apply_raft_entry(at, None);
                     Response::none()
                 }
                 EntryPayload::Membership(membership) => {
                     let stored = StoredMembership::new(Some(entry.log_id), membership);
-                    machine.note(at, Some(stored_to_bytes(&stored)));
+                    machine.apply_raft_entry(at, Some(stored_to_bytes(&stored)));
                     Response::none()
                 }
                 EntryPayload::Normal(command) => match Stage::Apply.run(|| machine.apply(at, command.body())) {
                     Ok(applied) => Response::new(applied),
-                    Err(error) => return self.end(format!("apply committed entry {at}: {error}")).await,
+                    Err(error) => return self.abort(format!("apply committed entry {at}: {error}")).await,
                 },
             };
             (term, last) = (at.term, Some(at));
@@ -279,7 +284,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<Made>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<OpenraftSnapshot>> {
         let (mut meta, taking) = {
             let machine = self.0.machine.lock().await;
             if machine.applied().is_none() {
@@ -290,18 +295,18 @@ impl RaftStateMachine<TypeConfig> for Machine {
         };
         let taken = match taking {
             Some(taking) => taking.await,
-            None => return Ok(Some(Made { meta, snapshot: Snapshot::marker() })),
+            None => return Ok(Some(OpenraftSnapshot { meta, snapshot: Snapshot::marker() })),
         };
         let (at, manifest, pin) = match taken {
             // Any error would stop the replica. Return a marker instead, which `full_snapshot` does not send, so
             // openraft retries.
             Err(error) if weft_storage::is_full(&error) => {
-                return Ok(Some(Made { meta, snapshot: Snapshot::marker() }));
+                return Ok(Some(OpenraftSnapshot { meta, snapshot: Snapshot::marker() }));
             }
             taken => taken?,
         };
         meta.last_log_id = Some(log_id(at));
-        Ok(Some(Made { meta, snapshot: Snapshot { manifest, pin: Some(pin), staged: None } }))
+        Ok(Some(OpenraftSnapshot { meta, snapshot: Snapshot { manifest, pin: Some(pin), staged: None } }))
     }
 }
 
@@ -330,7 +335,7 @@ mod tests {
         fn apply(&mut self, _at: LogPosition, _command: Bytes) -> io::Result<()> {
             unreachable!("nothing is applied here")
         }
-        fn note(&mut self, _at: LogPosition, _membership: Option<Bytes>) {}
+        fn apply_raft_entry(&mut self, _at: LogPosition, _membership: Option<Bytes>) {}
         fn publish(&mut self) {}
         fn write(&self) -> Option<Write> {
             let full = self.0.clone();
@@ -341,7 +346,13 @@ mod tests {
         fn snapshot(&self) -> BoxFuture<'static, io::Result<PinnedSnapshot>> {
             Box::pin(async { Err(io::ErrorKind::StorageFull.into()) })
         }
-        fn stage(&self, _: NodeId, _: LogPosition, _: Bytes, _: Manifest) -> BoxFuture<'static, io::Result<()>> {
+        fn stage(
+            &self,
+            _: NodeId,
+            _: LogPosition,
+            _: Bytes,
+            _: SnapshotManifest,
+        ) -> BoxFuture<'static, io::Result<()>> {
             unreachable!("the tests send no snapshot")
         }
         fn install(&mut self, _: LogPosition, (): ()) -> BoxFuture<'_, io::Result<()>> {

@@ -115,16 +115,16 @@ impl Metrics {
 
 /// The groups whose replica on this node must not be used, each with a reason for operators. Clones share the set.
 #[derive(Clone, Default)]
-pub(super) struct Fenced/*=>FencedGroups*/ {
+pub(super) struct FencedGroups {
     reasons: Arc<Mutex<BTreeMap<RaftGroup, String>>>,
     count: Gauge,
-    told/*=>count_watch*/: watch::Sender<u32>,
+    count_watch: watch::Sender<u32>,
 }
 
-impl Fenced {
+impl FencedGroups {
     /// Creates an empty set that reports its size in `count`.
-    pub(super) fn new(count: Gauge) -> Fenced {
-        Fenced { reasons: Arc::default(), count, told: watch::Sender::default() }
+    pub(super) fn new(count: Gauge) -> FencedGroups {
+        FencedGroups { reasons: Arc::default(), count, count_watch: watch::Sender::default() }
     }
 
     pub(super) fn insert(&self, group: RaftGroup, reason: String) {
@@ -145,7 +145,7 @@ impl Fenced {
 
     /// Watches the number of fenced groups.
     pub(super) fn count(&self) -> watch::Receiver<u32> {
-        self.told.subscribe()
+        self.count_watch.subscribe()
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut BTreeMap<RaftGroup, String>) -> T) -> T {
@@ -153,7 +153,7 @@ impl Fenced {
         let result = change(&mut reasons);
         let count = u32::try_from(reasons.len()).unwrap_or(u32::MAX);
         self.count.set(i64::from(count));
-        self.told.send_if_modified(|last| std::mem::replace(last, count) != count);
+        self.count_watch.send_if_modified(|last| std::mem::replace(last, count) != count);
         result
     }
 }

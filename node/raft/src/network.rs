@@ -23,14 +23,14 @@ use weft_proto::internal::v1::raft_request::Request;
 use weft_proto::internal::v1::raft_response::Response;
 
 use super::Metrics;
-use super::acked::Acked;
-use super::commits::Commits;
+use super::acked::AckedIndexes;
+use super::commits::CommitCoalescer;
 use super::convert;
 use super::machine::Snapshot;
 use super::pipeline::pipeline;
 use super::probe::Probes;
 use super::types::{Append, Committed, LogId, ReplicaAddress, TypeConfig, Vote};
-use weft_link::{Lane, LinkError, Links, Parts, Verdict, Verdicts};
+use weft_link::{FrameParts, Lane, LinkError, Links, Verdict, Verdicts};
 use weft_storage::GroupLog;
 
 /// The timeout for an append with entries. It is long because a link is reliable and reports its own failure. A resend
@@ -69,7 +69,7 @@ impl RaftLane {
     }
 
     /// Sends an encoded `RaftRequest`. A `Refused` response is returned as an error.
-    pub(super) async fn request(&self, to: NodeId, body: Parts, timeout: Duration) -> Result<Response, Failure> {
+    pub(super) async fn request(&self, to: NodeId, body: FrameParts, timeout: Duration) -> Result<Response, Failure> {
         if !self.is_open() && tokio::time::timeout(timeout, self.opened()).await.is_err() {
             return Err(RPCError::Unreachable(Unreachable::from_string("this node is not participating in Raft yet")));
         }
@@ -92,7 +92,7 @@ pub(super) struct Network {
     pub(super) group: u64,
     pub(super) from: u64,
     pub(super) log: GroupLog,
-    pub(super) acked: Acked,
+    pub(super) acked: AckedIndexes,
     /// The first index that the log must keep. Earlier entries are due to be purged.
     pub(super) kept_from: Arc<AtomicU64>,
     pub(super) commit_linger: Duration,
@@ -133,7 +133,7 @@ impl Client {
         wire::RaftRequest { group, from, to: self.to, request: None, acked: None }
     }
 
-    async fn ask/*=>call*/(&self, request: Request, timeout: Duration) -> Result<Response, Failure> {
+    async fn call(&self, request: Request, timeout: Duration) -> Result<Response, Failure> {
         let request = wire::RaftRequest { request: Some(request), ..self.envelope() };
         self.network.lane.request(self.node, vec![request.encode_to_vec().into()], timeout).await
     }
@@ -162,7 +162,7 @@ impl Client {
             AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => None,
         };
         if let Some(matched) = matched {
-            self.network.acked.note(self.to, term, matched.index);
+            self.network.acked.record(self.to, term, matched.index);
         }
         Ok(response)
     }
@@ -173,7 +173,7 @@ impl Client {
         request: &TransferLeaderRequest<TypeConfig>,
         timeout: Duration,
     ) -> Result<(), Failure> {
-        match self.ask(Request::Transfer(convert::transfer_to_wire(request)), timeout).await? {
+        match self.call(Request::Transfer(convert::transfer_to_wire(request)), timeout).await? {
             Response::Transfer(response) if response.accepted => Ok(()),
             Response::Transfer(response) => Err(unexpected(&response.reason)),
             _ => Err(unexpected("unexpected response to a transfer request")),
@@ -182,7 +182,7 @@ impl Client {
 
     /// Queries a leader for the nodes that have fsynced a committed entry.
     pub(super) async fn fsynced(&self, entry: &LogId, timeout: Duration) -> Result<Vec<NodeId>, Failure> {
-        match self.ask(Request::Fsynced(convert::log_id_to_wire(entry)), timeout).await? {
+        match self.call(Request::Fsynced(convert::log_id_to_wire(entry)), timeout).await? {
             Response::Fsynced(answer) => Ok(answer.nodes.into_iter().map(NodeId).collect()),
             _ => Err(unexpected("unexpected response to an fsync query")),
         }
@@ -234,7 +234,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
     where
         S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
     {
-        let appends = Commits::new(input, self.network.commit_linger);
+        let appends = CommitCoalescer::new(input, self.network.commit_linger);
         let client = &*self;
         let timeout = option.soft_ttl();
         let send = move |append: Append| {
@@ -257,7 +257,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Failure> {
-        match self.ask(Request::Vote(convert::vote_request_to_wire(&request)), option.soft_ttl()).await? {
+        match self.call(Request::Vote(convert::vote_request_to_wire(&request)), option.soft_ttl()).await? {
             Response::Vote(response) => convert::voted_from_wire(response).map_err(invalid),
             _ => Err(unexpected("unexpected response to a vote request")),
         }
@@ -268,7 +268,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Failure> {
-        match self.ask(Request::PreVote(convert::vote_request_to_wire(&request)), option.soft_ttl()).await? {
+        match self.call(Request::PreVote(convert::vote_request_to_wire(&request)), option.soft_ttl()).await? {
             Response::Vote(response) => convert::voted_from_wire(response).map_err(invalid),
             _ => Err(unexpected("unexpected response to a pre-vote request")),
         }
@@ -294,7 +294,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         let answer = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
-            answer = self.ask(Request::Snapshot(request), option.hard_ttl()) => answer?,
+            answer = self.call(Request::Snapshot(request), option.hard_ttl()) => answer?,
         };
         match answer {
             Response::Snapshot(response) => {

@@ -18,7 +18,7 @@ use super::types::{Command, Membership, Payload, ReplicaAddress};
 const READ_BYTES: usize = 4 << 20;
 
 /// A decoded log entry.
-pub enum Logged/*=>LoggedEntry*/ {
+pub enum LoggedEntry {
     /// A state machine command.
     Command(Bytes),
     /// A new membership.
@@ -31,7 +31,7 @@ pub enum Logged/*=>LoggedEntry*/ {
 ///
 /// # Errors
 /// Fails if the log is corrupt or `each` fails.
-pub async fn read(log: &GroupLog, mut each: impl FnMut(LogPosition, Logged) -> io::Result<()>) -> io::Result<()> {
+pub async fn read(log: &GroupLog, mut each: impl FnMut(LogPosition, LoggedEntry) -> io::Result<()>) -> io::Result<()> {
     let state = log.state();
     let end = state.last.map_or(0, |last| last.index + 1);
     let mut from = state.purged.map_or(0, |purged| purged.index + 1);
@@ -41,9 +41,9 @@ pub async fn read(log: &GroupLog, mut each: impl FnMut(LogPosition, Logged) -> i
         from = last.at.index + 1;
         for entry in &entries {
             let logged = match payload_from_bytes(&entry.payload)? {
-                EntryPayload::Blank => Logged::Blank,
-                EntryPayload::Normal(command) => Logged::Command(command.body()),
-                EntryPayload::Membership(membership) => Logged::Members(members(&membership)),
+                EntryPayload::Blank => LoggedEntry::Blank,
+                EntryPayload::Normal(command) => LoggedEntry::Command(command.body()),
+                EntryPayload::Membership(membership) => LoggedEntry::Members(members(&membership)),
             };
             each(entry.at, logged)?;
         }
@@ -72,7 +72,7 @@ pub(super) fn members(membership: &Membership) -> Members {
 ///
 /// # Errors
 /// A storage error.
-pub async fn go_on_alone/*=>force_single_voter*/(log: &GroupLog, me: NodeId, commands: Vec<Bytes>) -> io::Result<()> {
+pub async fn force_single_voter(log: &GroupLog, me: NodeId, commands: Vec<Bytes>) -> io::Result<()> {
     let addresses = BTreeMap::from([(log.replica(), ReplicaAddress { node: me })]);
     let alone = Membership::new(vec![BTreeSet::from([log.replica()])], addresses).map_err(io::Error::other)?;
     let alone = Payload::Membership(alone);

@@ -14,7 +14,7 @@ use super::network::Failure;
 use super::types::{Append, LogId, TypeConfig, command_bytes};
 
 /// Up to this many bytes, sending entries is cheaper than another round trip.
-const UNASKED_BYTES_MAX/*=>UNPROBED_BYTES_MAX*/: usize = 64 << 10;
+const UNPROBED_BYTES_MAX: usize = 64 << 10;
 /// The entries to probe, as distances from the newest candidate. A follower is rarely more than one round behind.
 const DISTANCES: [u64; 3] = [0, 1, 3];
 /// The size of the range that openraft probes (its private `MAX_ENTRIES_PER_PROBE`). It asserts that no acknowledgement goes beyond.
@@ -24,12 +24,12 @@ const PROBE_ENTRIES_MAX: u64 = 8;
 pub(super) struct Probes {
     /// The lowest index that the follower is known to lack. Later entries are not probed, so a follower that is
     /// catching up loses no round trips.
-    lacks/*=>first_missing*/: AtomicU64,
+    first_missing: AtomicU64,
 }
 
 impl Probes {
     pub(super) fn new() -> Probes {
-        Probes { lacks: AtomicU64::new(u64::MAX) }
+        Probes { first_missing: AtomicU64::new(u64::MAX) }
     }
 
     /// Has `send` deliver an append, without the entries of earlier terms that the follower turns out to have. If it has entries
@@ -66,7 +66,7 @@ impl Probes {
     }
 
     fn note_missing(&self, entry: LogId) {
-        self.lacks.fetch_min(entry.index, Ordering::Relaxed);
+        self.first_missing.fetch_min(entry.index, Ordering::Relaxed);
     }
 
     /// Returns the entries of earlier terms that are worth probing, newest first.
@@ -74,13 +74,13 @@ impl Probes {
         let term = append.vote.leader_id.term;
         let earlier = &append.entries[..append.entries.partition_point(|entry| entry.log_id.leader_id.term < term)];
         let (Some(first), Some(last)) = (earlier.first(), earlier.last()) else { return Vec::new() };
-        let first_missing = self.lacks.load(Ordering::Relaxed);
+        let first_missing = self.first_missing.load(Ordering::Relaxed);
         let earlier_at = |index| term_at(index).filter(|of| *of < term).map(|term| log_id(LogPosition { term, index }));
 
         let beyond = last.log_id.index + 1..first_missing.min(first.log_id.index + PROBE_ENTRIES_MAX);
         let newest = beyond.clone().rev().find_map(earlier_at);
         let indexes = DISTANCES.into_iter().filter_map(|distance| newest?.index.checked_sub(distance));
-        let is_large = command_bytes(earlier) > UNASKED_BYTES_MAX;
+        let is_large = command_bytes(earlier) > UNPROBED_BYTES_MAX;
         let own_last = Some(last.log_id).filter(|last| is_large && last.index < first_missing);
         indexes.filter(|index| beyond.contains(index)).filter_map(earlier_at).chain(own_last).collect()
     }

@@ -31,22 +31,22 @@ pub(super) async fn run(groups: RaftGroups, heartbeat: Duration) {
     let mut checks = interval(heartbeat);
     loop {
         checks.tick().await;
-        look(&groups, heartbeat / 2).await;
+        check_groups(&groups, heartbeat / 2).await;
     }
 }
 
 /// Requests that the followers of each idle group led by this node become or stay quiescent. A group is quiescent only
 /// if all agree.
-async fn look/*=>check_groups*/(groups: &RaftGroups, timeout: Duration) {
+async fn check_groups(groups: &RaftGroups, timeout: Duration) {
     let now = Instant::now().into_std();
     let level = |group: RaftReplica| {
         let role = group.role();
-        group.quiescence(|it| it.look(now, role)).map(|end| (group, end))
+        group.quiescence(|it| it.check(now, role)).map(|end| (group, end))
     };
     let mut quiet: Vec<_> =
         groups.all().into_iter().filter(|group| group.inner.config.quiesces).filter_map(level).collect();
-    let mut fit = join_all(quiet.iter().map(|(group, _)| may_sleep(groups, group, timeout))).await.into_iter();
-    quiet.extract_if(.., |_| fit.next() != Some(true)).for_each(|(group, _)| group.stir());
+    let mut fit = join_all(quiet.iter().map(|(group, _)| may_quiesce(groups, group, timeout))).await.into_iter();
+    quiet.extract_if(.., |_| fit.next() != Some(true)).for_each(|(group, _)| group.mark_active());
     let mut requests = BTreeMap::<NodeId, Vec<wire::QuietGroup>>::new();
     for (group, LogPosition { term, index }) in &quiet {
         for (to, node) in group.replicas().into_iter().filter(|(to, _)| *to != group.replica().0) {
@@ -58,11 +58,12 @@ async fn look/*=>check_groups*/(groups: &RaftGroups, timeout: Duration) {
             });
         }
     }
-    let answers = join_all(requests.into_iter().map(|(node, quiet)| ask(groups, node, quiet, timeout))).await;
+    let answers =
+        join_all(requests.into_iter().map(|(node, quiet)| request_quiescence(groups, node, quiet, timeout))).await;
     let awake: BTreeSet<u64> = answers.into_iter().flatten().collect();
     for (group, end) in quiet {
         match awake.contains(&group.id().0) {
-            true => group.stir(),
+            true => group.mark_active(),
             false => group.quiescence(|it| it.agreed(now, end)),
         }
     }
@@ -70,7 +71,7 @@ async fn look/*=>check_groups*/(groups: &RaftGroups, timeout: Duration) {
 
 /// Whether all followers are reachable and the leader's core task responds. A leader whose Raft thread is stuck could
 /// not send heartbeats, so it must not keep its followers quiescent.
-async fn may_sleep/*=>may_quiesce*/(groups: &RaftGroups, group: &RaftReplica, within: Duration) -> bool {
+async fn may_quiesce(groups: &RaftGroups, group: &RaftReplica, within: Duration) -> bool {
     let verdicts = groups.0.lane.verdicts();
     let is_up = |node: NodeId| node == groups.0.me || matches!(verdicts.borrow().get(&node), Some((_, Verdict::Up)));
     group.replicas().into_values().all(is_up)
@@ -79,7 +80,12 @@ async fn may_sleep/*=>may_quiesce*/(groups: &RaftGroups, group: &RaftReplica, wi
 
 /// Requests that the followers on `node` become quiescent, and returns the groups that decline. If the request fails,
 /// for example because the node's version lacks quiescence, all groups are returned.
-async fn ask/*=>request_quiescence*/(groups: &RaftGroups, node: NodeId, quiet: Vec<wire::QuietGroup>, timeout: Duration) -> Vec<u64> {
+async fn request_quiescence(
+    groups: &RaftGroups,
+    node: NodeId,
+    quiet: Vec<wire::QuietGroup>,
+    timeout: Duration,
+) -> Vec<u64> {
     let all = quiet.iter().map(|it| it.group).collect();
     let request =
         wire::RaftRequest { request: Some(Request::Quiesce(wire::Quiesce { groups: quiet })), ..Default::default() };
@@ -96,8 +102,8 @@ pub(super) fn serve(groups: &RaftGroups, from: NodeId, request: &wire::Quiesce) 
     for quiet in &request.groups {
         let end = LogPosition { term: quiet.term, index: quiet.index };
         let group = groups.get(RaftGroup(quiet.group));
-        match group.filter(|group| group.replica().0 == quiet.to && group.rests_with(from, end)) {
-            Some(group) => group.quiescence(|it| it.sleep(now, end)),
+        match group.filter(|group| group.replica().0 == quiet.to && group.can_quiesce_with(from, end)) {
+            Some(group) => group.quiescence(|it| it.quiesce(now, end)),
             None => awake.push(quiet.group),
         }
     }
@@ -108,8 +114,8 @@ impl RaftReplica {
     /// Call this on the leader before proposing. If the group was quiescent, waits until it accepts proposals again,
     /// which takes one heartbeat round trip and at most 1 s.
     pub async fn wake(&self) {
-        self.stir();
-        if !self.has_slept() {
+        self.mark_active();
+        if !self.was_recently_quiescent() {
             return;
         }
         let mut metrics = self.inner.raft.data_metrics();
@@ -134,34 +140,34 @@ impl RaftReplica {
     pub fn has_recent_quorum(&self) -> bool {
         let acked = self.inner.raft.data_metrics().borrow_watched().last_quorum_acked;
         acked.is_some_and(|at| at.elapsed() < self.inner.config.election)
-            || self.has_slept()
+            || self.was_recently_quiescent()
             || self.voters().len() == 1
     }
 
     /// Records activity, which ends quiescence and restarts the replica's timers.
-    pub(super) fn stir/*=>mark_active*/(&self) {
-        self.quiescence(Quiescence::stir);
+    pub(super) fn mark_active(&self) {
+        self.quiescence(Quiescence::wake);
     }
 
     /// Returns a rejection for a candidate if the leader recently confirmed quiescence. openraft would grant the vote,
     /// because it has received no heartbeat for a long time.
     pub(super) fn withheld_vote(&self) -> Option<VoteResponse<TypeConfig>> {
-        self.has_slept().then(|| {
+        self.was_recently_quiescent().then(|| {
             let vote = self.inner.raft.server_metrics().borrow_watched().vote;
             VoteResponse::new(vote, self.inner.raft.data_metrics().borrow_watched().last_log, false)
         })
     }
 
     /// Whether the group is, or recently was, quiescent under its current leader.
-    fn has_slept/*=>was_recently_quiescent*/(&self) -> bool {
+    fn was_recently_quiescent(&self) -> bool {
         let epoch = self.inner.leadership.borrow().epoch;
         self.inner.quiescence.lock().is_led(Instant::now().into_std(), epoch)
     }
 
     /// Whether this replica follows `leader`, and has applied all of its log, which ends at `end`.
-    fn rests_with/*=>can_quiesce_with*/(&self, leader: NodeId, end: LogPosition) -> bool {
+    fn can_quiesce_with(&self, leader: NodeId, end: LogPosition) -> bool {
         let now = self.inner.leadership.borrow().clone();
-        let follows = (now.leader, now.epoch) == (Some(leader), Epoch(end.term)) && !self.waived();
+        let follows = (now.leader, now.epoch) == (Some(leader), Epoch(end.term)) && !self.is_lease_waived();
         self.inner.config.quiesces && follows && self.last() == Some(end) && self.applied() == Some(end)
     }
 
@@ -176,19 +182,19 @@ impl RaftReplica {
             let has_all = metrics.replication.iter().flat_map(|all| all.values()).all(|it| *it == metrics.last_log);
             metrics.last_log.filter(|last| has_all && metrics.last_applied == Some(*last))
         };
-        level.filter(|_| self.settled()).map_or(Role::Leader, |last| Role::Level(position(&last)))
+        level.filter(|_| self.settled()).map_or(Role::Leader, |last| Role::CaughtUp(position(&last)))
     }
 
     /// Applies `change` to the quiescence state, and stops or restarts openraft's timers to match.
     fn quiescence<T>(&self, change: impl FnOnce(&mut Quiescence) -> T) -> T {
         let mut quiescence = self.inner.quiescence.lock();
-        let was_quiescent = quiescence.is_asleep();
+        let was_quiescent = quiescence.is_quiescent();
         let result = change(&mut quiescence);
-        if quiescence.is_asleep() && self.inner.stopped.is_cancelled() {
+        if quiescence.is_quiescent() && self.inner.stopped.is_cancelled() {
             // A stopped replica is never checked again, so it would be counted as quiescent forever.
-            quiescence.stir();
+            quiescence.wake();
         }
-        if quiescence.is_asleep() != was_quiescent {
+        if quiescence.is_quiescent() != was_quiescent {
             self.inner.raft.runtime_config().tick(was_quiescent);
             self.inner.metrics.quiescent_groups.inc_by(if was_quiescent { -1 } else { 1 });
         }

@@ -13,12 +13,12 @@ use weft_proto::internal::v1::raft_request::Request;
 use weft_proto::internal::v1::raft_response::Response;
 
 use super::types::{Append, LogId, TypeConfig, command_bytes};
-use super::{Manifest, RaftGroups, RaftReplica, convert, quiescence};
-use weft_link::Parts;
+use super::{RaftGroups, RaftReplica, SnapshotManifest, convert, quiescence};
+use weft_link::FrameParts;
 use weft_storage::LogState;
 
 /// Serves one request. Returns `Err` only for a frame that cannot be decoded.
-pub(super) async fn request(groups: &RaftGroups, from: NodeId, body: Bytes) -> Result<Parts, String> {
+pub(super) async fn request(groups: &RaftGroups, from: NodeId, body: Bytes) -> Result<FrameParts, String> {
     let request = wire::RaftRequest::decode(body).map_err(|error| format!("invalid raft frame: {error}"))?;
     groups.0.lane.opened().await;
     let response = match serve(groups, from, request).await {
@@ -37,11 +37,11 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
     if group.replica().0 != request.to {
         return Err(format!("{id} is on this node as {}, not as r{}", group.replica(), request.to));
     }
-    if let Some(reason) = groups.forgetful(id) {
+    if let Some(reason) = groups.divergence(id) {
         return Err(format!("{id} must be rebuilt on this node: {reason}"));
     }
     // Hold the token until the response is ready, so that a stopping replica waits for this request.
-    let _served = group.serves().ok_or_else(|| format!("{id} is stopping on this node"))?;
+    let _served = group.begin_request().ok_or_else(|| format!("{id} is stopping on this node"))?;
     let raft = &group.inner.raft;
     let text = |error: &dyn std::fmt::Display| error.to_string();
     match request.request.ok_or("an empty raft request")? {
@@ -50,19 +50,19 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
             check_disk_space(groups, &group, &append)?;
             let term = append.vote.leader_id.term;
             if let Some(acked) = request.acked {
-                has_what_it_acked(groups, &group, term, acked)?;
+                check_acked_entries(groups, &group, term, acked)?;
             }
             let applied = group.applied();
             let leader_ids = append.prev_log_id.iter().chain(append.entries.iter().map(|entry| &entry.log_id));
-            agrees(groups, &group, applied, term, leader_ids)?;
+            check_leader_consistency(groups, &group, applied, term, leader_ids)?;
             // A follower does not replicate its entries, so applied ones can leave the cache.
             if let Some(applied) = applied {
                 group.inner.log.release(applied.index);
             }
             let response = raft.append_entries(append).await.map_err(|e| text(&e))?;
             if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-                group.hear(term);
-                group.stir();
+                group.record_leader_contact(term);
+                group.mark_active();
             }
             Ok(Response::Append(convert::appended_to_wire(&response)))
         }
@@ -88,7 +88,7 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
         }
         Request::Transfer(transfer) => {
             let transfer = convert::transfer_from_wire(transfer).map_err(|e| text(&e))?;
-            let outcome = Box::pin(inherit(&group, transfer)).await.map_err(|e| text(&e))?;
+            let outcome = Box::pin(accept_transfer(&group, transfer)).await.map_err(|e| text(&e))?;
             let reason = outcome.as_ref().err().map(|e| text(e)).unwrap_or_default();
             Ok(Response::Transfer(wire::TransferResponse { accepted: outcome.is_ok(), reason }))
         }
@@ -100,7 +100,7 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
             if group.inner.receiving.swap(true, Ordering::AcqRel) {
                 return Err("a snapshot is being received already".into());
             }
-            let _receiving = Receiving(&group);
+            let _receiving = ReceivingGuard(&group);
             // Boxed, so that this rare path does not enlarge the future of every append.
             let response = Box::pin(install(groups, &group, from, snapshot)).await.map_err(|e| text(&e))?;
             Ok(Response::Snapshot(response))
@@ -115,7 +115,7 @@ fn check_disk_space(groups: &RaftGroups, group: &RaftReplica, append: &Append) -
     let id = group.id();
     let storage = &groups.0.storage;
     // Entries that cannot be applied cannot be purged either, and would starve the other groups.
-    if group.paused() && storage.cramped() {
+    if group.paused() && storage.is_critically_full() {
         return Err(format!("{id} cannot accept entries on this node: the disk is full"));
     }
     // A majority already has these entries. The registry is exempt: it is small, and routing depends on it.
@@ -134,7 +134,7 @@ fn check_disk_space(groups: &RaftGroups, group: &RaftReplica, append: &Append) -
 ///
 /// # Errors
 /// Fails if acknowledged entries are missing.
-fn has_what_it_acked/*=>check_acked_entries*/(groups: &RaftGroups, group: &RaftReplica, term: u64, acked: u64) -> Result<(), String> {
+fn check_acked_entries(groups: &RaftGroups, group: &RaftReplica, term: u64, acked: u64) -> Result<(), String> {
     let id = group.id();
     let log = group.inner.log.state();
     let last = log.last.map(|last| last.index);
@@ -144,7 +144,7 @@ fn has_what_it_acked/*=>check_acked_entries*/(groups: &RaftGroups, group: &RaftR
     let ends = last.map_or_else(|| "is empty".to_owned(), |last| format!("ends at {last}"));
     let reason =
         format!("its log {ends}, but it has acknowledged entries up to {acked}: part of its data directory is lost");
-    groups.note_forgetful(id, reason.clone());
+    groups.mark_diverged(id, reason.clone());
     Err(format!("{id} is missing entries on this node: {reason}"))
 }
 
@@ -156,7 +156,7 @@ fn has_what_it_acked/*=>check_acked_entries*/(groups: &RaftGroups, group: &RaftR
 ///
 /// # Errors
 /// Fails if the leader contradicts this replica.
-fn agrees/*=>check_leader_consistency*/<'a>(
+fn check_leader_consistency<'a>(
     groups: &RaftGroups,
     group: &RaftReplica,
     applied: Option<LogPosition>,
@@ -180,7 +180,7 @@ fn agrees/*=>check_leader_consistency*/<'a>(
             );
             let reason =
                 format!("the leader's entry {at} contradicts the log committed on this node up to {committed}");
-            groups.note_forgetful(id, reason.clone());
+            groups.mark_diverged(id, reason.clone());
             return Err(format!("{id}: {reason}"));
         }
     }
@@ -190,7 +190,7 @@ fn agrees/*=>check_leader_consistency*/<'a>(
 /// Handles a leadership transfer request. openraft waits until the leader's last entry is flushed under the leader's
 /// vote, and after a restart it knows of no flush until an append arrives, even if the entry is on disk. A transferring
 /// leader sends no heartbeat, so one is synthesized from the vote and last log ID in its request.
-async fn inherit/*=>accept_transfer*/(
+async fn accept_transfer(
     group: &RaftReplica,
     transfer: TransferLeaderRequest<TypeConfig>,
 ) -> Result<TransferLeaderResponse<TypeConfig>, Fatal<TypeConfig>> {
@@ -203,7 +203,7 @@ async fn inherit/*=>accept_transfer*/(
             AppendEntriesRequest { vote, prev_log_id: last.copied(), entries: Vec::new(), leader_commit: None };
         match raft.append_entries(heartbeat).await {
             Ok(AppendEntriesResponse::HigherVote(_)) | Err(RaftError::APIError(_)) => {}
-            Ok(_) => group.hear(vote.leader_id.term),
+            Ok(_) => group.record_leader_contact(vote.leader_id.term),
             Err(RaftError::Fatal(error)) => return Err(error),
         }
     }
@@ -211,9 +211,9 @@ async fn inherit/*=>accept_transfer*/(
 }
 
 /// Clears the replica's `receiving` flag when dropped, which admits the next snapshot.
-struct Receiving/*=>ReceivingGuard*/<'a>(&'a RaftReplica);
+struct ReceivingGuard<'a>(&'a RaftReplica);
 
-impl Drop for Receiving<'_> {
+impl Drop for ReceivingGuard<'_> {
     fn drop(&mut self) {
         self.0.inner.receiving.store(false, Ordering::Release);
     }
@@ -231,12 +231,13 @@ async fn install(
     let vote = convert::vote_from_wire(request.vote)?;
     let meta = request.meta.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "no snapshot metadata"))?;
     let meta = convert::meta_from_wire(meta)?;
-    agrees(groups, group, group.applied(), vote.leader_id.term, meta.last_log_id.iter()).map_err(io::Error::other)?;
-    let snapshot = group.inner.machine.stage(from, &meta, Manifest { bytes: request.manifest }).await?;
+    check_leader_consistency(groups, group, group.applied(), vote.leader_id.term, meta.last_log_id.iter())
+        .map_err(io::Error::other)?;
+    let snapshot = group.inner.machine.stage(from, &meta, SnapshotManifest { bytes: request.manifest }).await?;
     let snapshot = openraft::Snapshot { meta, snapshot };
     let response = group.inner.raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
     if response.vote == vote {
-        group.hear(vote.leader_id.term);
+        group.record_leader_contact(vote.leader_id.term);
     }
     Ok(wire::SnapshotResponse { vote: Some(convert::vote_to_wire(&response.vote)) })
 }

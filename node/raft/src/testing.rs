@@ -16,7 +16,7 @@ pub fn is_gate_closed(group: &RaftReplica) -> bool {
 }
 
 /// Simulates a proposal that never finishes.
-pub async fn propose_for_good/*=>propose_forever*/(group: &RaftReplica) {
+pub async fn propose_forever(group: &RaftReplica) {
     group.through_gate(std::pin::pin!(std::future::pending())).await
 }
 
@@ -27,7 +27,7 @@ pub fn fill_disk(group: &RaftReplica) {
 
 /// Simulates a peer request that is in progress until the token is dropped. Returns `None` if the replica is stopping.
 pub fn serve_slowly(group: &RaftReplica) -> Option<TaskTrackerToken> {
-    group.serves()
+    group.begin_request()
 }
 
 /// The replica sends no heartbeats from now on.

@@ -41,6 +41,9 @@ mod tests {
             assert!(end >= before + wait && end < Instant::now() + wait + every, "{wait:?}");
             assert_eq!(shared(end, every), end, "{wait:?}");
         }
-        assert!(sleep(Duration::from_micros(1)).deadline() < Instant::now() + SHORT, "a very short wait is not rounded");
+        assert!(
+            sleep(Duration::from_micros(1)).deadline() < Instant::now() + SHORT,
+            "a very short wait is not rounded"
+        );
     }
 }

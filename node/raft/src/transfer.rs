@@ -22,11 +22,11 @@ use super::types::LogId;
 use super::{ProposeError, RaftReplica};
 
 /// The timeout for the check that the successor is following, which runs before proposals are blocked.
-const ANSWER_TIMEOUT/*=>FOLLOW_CHECK_TIMEOUT*/: Duration = Duration::from_secs(1);
+const FOLLOW_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum time that a transfer blocks proposals. It ends immediately if the successor becomes suspect or dead.
 const GATE_TIMEOUT: Duration = Duration::from_millis(1_800);
 /// How long to wait for a message from the new leader after the old one is deposed.
-const SHOW_TIMEOUT/*=>NEW_LEADER_TIMEOUT*/: Duration = Duration::from_secs(1);
+const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl RaftReplica {
     /// Transfers leadership to the voter on node `to`, and waits until it leads. If the successor does not start an
@@ -46,7 +46,7 @@ impl RaftReplica {
         }
         let replica = self.voter_on(to).ok_or(ProposeError::NotLeader(before.leader))?;
         let mut successor = self.inner.network.client(replica, to);
-        self.answers(&mut successor).await?;
+        self.check_following(&mut successor).await?;
         let deposed = tokio::select! {
             biased;
             deposed = timeout(GATE_TIMEOUT, self.depose(&successor, replica, before.epoch)) => deposed,
@@ -54,7 +54,7 @@ impl RaftReplica {
         };
         deposed.unwrap_or(Err(ProposeError::Unknown))?;
         let new_leader = leadership.wait_for(|now| now.epoch > before.epoch && now.leader.is_some());
-        match timeout(SHOW_TIMEOUT, new_leader).await {
+        match timeout(NEW_LEADER_TIMEOUT, new_leader).await {
             Ok(Ok(now)) if now.leader == Some(to) => Ok(now.epoch),
             Ok(Ok(now)) => Err(ProposeError::NotLeader(now.leader)),
             Ok(Err(_)) => Err(ProposeError::Stopped("the replica has stopped".into())),
@@ -63,10 +63,12 @@ impl RaftReplica {
     }
 
     /// Checks that the successor follows this leader, by sending it an empty heartbeat.
-    async fn answers/*=>check_following*/(&self, successor: &mut Client) -> Result<(), ProposeError> {
+    async fn check_following(&self, successor: &mut Client) -> Result<(), ProposeError> {
         let vote = self.inner.raft.server_metrics().borrow_watched().vote;
         let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-        match timeout(ANSWER_TIMEOUT, successor.append_entries(heartbeat, RPCOption::new(ANSWER_TIMEOUT))).await {
+        match timeout(FOLLOW_CHECK_TIMEOUT, successor.append_entries(heartbeat, RPCOption::new(FOLLOW_CHECK_TIMEOUT)))
+            .await
+        {
             Ok(Ok(AppendEntriesResponse::Success)) => Ok(()),
             answer => {
                 tracing::debug!(group = %self.inner.id, ?answer, "the transfer target is not following this leader");

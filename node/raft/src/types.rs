@@ -15,7 +15,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use weft_cluster_base::ids::NodeId;
 
-use super::any::Made;
+use super::any::ErasedValue;
 use super::ticks;
 use super::watch::WatchChannel;
 use weft_host::{Host, Stage};
@@ -123,11 +123,11 @@ impl fmt::Display for Command {
 }
 
 /// The state machine's result, which is taken once. The lock exists only because openraft requires `Sync`.
-pub(super) struct Response(Mutex<Option<Made>>);
+pub(super) struct Response(Mutex<Option<ErasedValue>>);
 
 impl Response {
     /// The result of a command.
-    pub(super) fn new(applied: Made) -> Response {
+    pub(super) fn new(applied: ErasedValue) -> Response {
         Response(Mutex::new(Some(applied)))
     }
 

@@ -22,7 +22,7 @@ use crate::owners::ShardOwners;
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// How long this node's replica may be without a leader before the node follows a member instead. An election takes
 /// less time.
-const UNLED_MAX/*=>LEADERLESS_MAX*/: Duration = Duration::from_secs(2);
+const LEADERLESS_MAX: Duration = Duration::from_secs(2);
 
 /// Serves one follower until the stream ends, the node shuts down, or this node's copy stops advancing. `first` is the `WatchRequest`.
 pub async fn serve_watch(registry: &RegistryHandle, from: NodeId, first: Bytes, stream: LinkStream) {
@@ -33,7 +33,8 @@ pub async fn serve_watch(registry: &RegistryHandle, from: NodeId, first: Bytes, 
     }
     let is_edge = request.edge;
     let _guard = is_edge.then(|| FollowerGuard::take(registry, from));
-    let silent = async { if is_edge { unfed(registry).await } else { unled(registry).await } };
+    let silent =
+        async { if is_edge { wait_until_stale(registry).await } else { wait_until_leaderless(registry).await } };
     tokio::select! {
         biased;
         () = silent => {}
@@ -71,10 +72,10 @@ async fn serve(registry: &RegistryHandle, request: WatchRequest, mut stream: Lin
     loop {
         let state = states.borrow_and_update().clone();
         let now = view.borrow_and_update().clone();
-        let (mut frames, after) = registry.inner.answers.lock().since(next, &state);
+        let (mut frames, after) = registry.inner.responses.lock().since(next, &state);
         next = after;
         if frames.is_empty() && request.edge {
-            let news = registry.inner.answers.lock().news(&now);
+            let news = registry.inner.responses.lock().news(&now);
             if news != last_news {
                 frames.push(news.clone());
                 last_news = news;
@@ -106,7 +107,7 @@ pub async fn follow(registry: RegistryHandle, owners: ShardOwners) {
     let mut failed = false;
     let mut turn = 0;
     loop {
-        unled(&registry).await;
+        wait_until_leaderless(&registry).await;
         let chosen = if is_edge { edge::source(&registry.view().borrow(), turn) } else { None };
         let leader = registry.leader().filter(|leader| !is_edge && !failed && *leader != registry.inner.me);
         failed = false;
@@ -120,8 +121,8 @@ pub async fn follow(registry: RegistryHandle, owners: ShardOwners) {
             };
             tokio::select! {
                 biased;
-                () = until_led(&registry, true) => {},
-                () = better_elsewhere(&registry, chosen), if is_edge => {},
+                () = wait_for_leadership(&registry, true) => {},
+                () = wait_for_better_source(&registry, chosen), if is_edge => {},
                 ended = followed => {
                     turn += 1;
                     if let Err(error) = ended {
@@ -146,7 +147,7 @@ pub async fn follow(registry: RegistryHandle, owners: ShardOwners) {
 ///
 /// That is when the `chosen` node becomes unusable. If none was chosen because the members were unknown, it is as soon
 /// as the current source has reported enough members to choose one.
-async fn better_elsewhere/*=>wait_for_better_source*/(registry: &RegistryHandle, chosen: Option<NodeId>) {
+async fn wait_for_better_source(registry: &RegistryHandle, chosen: Option<NodeId>) {
     let mut view = registry.view();
     let should_switch = |view: &Arc<ClusterView>| match chosen {
         Some(chosen) => !view.usable(chosen),
@@ -157,11 +158,11 @@ async fn better_elsewhere/*=>wait_for_better_source*/(registry: &RegistryHandle,
 }
 
 /// Waits until this node receives no registry updates, neither through a replica nor from a source.
-async fn unfed/*=>wait_until_stale*/(registry: &RegistryHandle) {
+async fn wait_until_stale(registry: &RegistryHandle) {
     let mut source = registry.source();
     loop {
-        unled(registry).await;
-        if timeout(UNLED_MAX, source.wait_for(|source| source.0.is_some())).await.is_err() {
+        wait_until_leaderless(registry).await;
+        if timeout(LEADERLESS_MAX, source.wait_for(|source| source.0.is_some())).await.is_err() {
             return;
         }
         let _ = source.wait_for(|source| source.0.is_none()).await;
@@ -170,10 +171,10 @@ async fn unfed/*=>wait_until_stale*/(registry: &RegistryHandle) {
 
 /// Waits until this node has no replica, or one that has been without a leader for too long. Such a node must not be
 /// followed, because two of them could follow each other and neither would receive updates.
-async fn unled/*=>wait_until_leaderless*/(registry: &RegistryHandle) {
+async fn wait_until_leaderless(registry: &RegistryHandle) {
     loop {
-        until_led(registry, false).await;
-        if registry.group().is_none() || timeout(UNLED_MAX, until_led(registry, true)).await.is_err() {
+        wait_for_leadership(registry, false).await;
+        if registry.group().is_none() || timeout(LEADERLESS_MAX, wait_for_leadership(registry, true)).await.is_err() {
             return;
         }
     }
@@ -183,7 +184,7 @@ async fn unled/*=>wait_until_leaderless*/(registry: &RegistryHandle) {
 ///
 /// A replica that the registry no longer lists counts as absent. It still remembers its leader, but receives no more
 /// entries, not even the one that removes it.
-async fn until_led/*=>wait_for_leadership*/(registry: &RegistryHandle, wanted: bool) {
+async fn wait_for_leadership(registry: &RegistryHandle, wanted: bool) {
     let mut group = registry.inner.group.subscribe();
     let mut states = registry.states();
     loop {
@@ -245,7 +246,7 @@ async fn follow_stream(
                 }
                 match &entry.entry {
                     Some(command) => drop(state.apply(at, command)),
-                    None => state.note(at),
+                    None => state.apply_raft_entry(at),
                 }
                 registry.publish(&state, vec![entry]);
             }
@@ -253,9 +254,9 @@ async fn follow_stream(
                 if news.registry_leader != 0 {
                     registry.hint(Some(NodeId(news.registry_leader)));
                 }
-                let (members, owned) = edge::told(news);
+                let (members, owned) = edge::parse_news(news);
                 owners.learn(owned);
-                registry.inner.told.send_replace(Arc::new(members));
+                registry.inner.reported_members.send_replace(Arc::new(members));
             }
         }
     }

@@ -50,10 +50,10 @@ pub use machine::RegistryReplica;
 pub use propose::{serve as serve_propose, serve_read_index};
 pub use view::compose;
 
-use responses::Answers;
+use responses::ResponseCache;
 
 /// Returns the error message for a cluster whose feature level this node does not support.
-pub fn outgrown/*=>unsupported_level_message*/(level: u32, known: u32) -> String {
+pub fn unsupported_level_message(level: u32, known: u32) -> String {
     format!(
         "the cluster runs at feature level {level}, but this version of weft supports levels up to {known}; start a newer version (a \
          downgrade is not possible after `weft cluster upgrade finalize`)"
@@ -63,36 +63,36 @@ pub fn outgrown/*=>unsupported_level_message*/(level: u32, known: u32) -> String
 /// Access to the registry from any node. Cheap to clone.
 #[derive(Clone)]
 pub struct RegistryHandle {
-    inner: Arc<Inner>,
+    inner: Arc<HandleState>,
 }
 
-struct Inner/*=>HandleState*/ {
+struct HandleState {
     links: Links,
     me: NodeId,
     generation: Generation,
     /// The newest state that this node has: a prefix of the log.
     state: watch::Sender<Arc<State>>,
     /// Encoded responses, shared by all followers.
-    answers/*=>responses*/: Mutex<Answers>,
+    responses: Mutex<ResponseCache>,
     /// The node that this node follows, if any, and when that last changed.
     source: watch::Sender<(Option<NodeId>, Instant)>,
     /// The edge nodes that follow this node, with one entry per open watch.
     followers: Mutex<Vec<NodeId>>,
     /// On an edge node: the members, as reported by the node that it follows.
-    told/*=>reported_members*/: watch::Sender<Arc<BTreeMap<NodeId, Member>>>,
+    reported_members: watch::Sender<Arc<BTreeMap<NodeId, Member>>>,
     /// This node's replica, if it has one.
     group: watch::Sender<Option<RaftReplica>>,
     leader: watch::Sender<Option<NodeId>>,
     view: watch::Sender<Arc<ClusterView>>,
     /// The reason why this node is not ready yet. Permanently `None` once it has caught up with its cluster.
-    awaited/*=>not_ready_reason*/: watch::Sender<Option<String>>,
+    not_ready_reason: watch::Sender<Option<String>>,
     /// Whether the data directory is known to belong to the seeds' cluster, or there are no seeds to check it against.
-    placed/*=>cluster_verified*/: watch::Sender<bool>,
+    cluster_verified: watch::Sender<bool>,
     turn: AtomicUsize,
     /// The next command ID. It starts at a number that is unique to this start of the node.
     command_ids: AtomicU64,
     /// The expiry times of credentials that are not in the registry, such as JSON Web Tokens.
-    ends/*=>credential_expiries*/: watch::Sender<BTreeSet<Millis>>,
+    credential_expiries: watch::Sender<BTreeSet<Millis>>,
 }
 
 impl RegistryHandle {
@@ -109,23 +109,23 @@ impl RegistryHandle {
         let view = ClusterView { enforces_access, audit_topic, ..ClusterView::empty(me) };
         let command_ids = AtomicU64::new(links.me().start);
         RegistryHandle {
-            inner: Arc::new(Inner {
+            inner: Arc::new(HandleState {
                 links,
                 me,
                 generation,
                 state: watch::Sender::default(),
-                answers: Mutex::default(),
+                responses: Mutex::default(),
                 source: watch::Sender::new((None, Instant::now())),
                 followers: Mutex::default(),
-                told: watch::Sender::default(),
+                reported_members: watch::Sender::default(),
                 group: watch::Sender::default(),
                 leader: watch::Sender::default(),
                 view: watch::Sender::new(Arc::new(view)),
-                awaited: watch::Sender::new(Some("this node has just started".into())),
-                placed: watch::Sender::new(placed),
+                not_ready_reason: watch::Sender::new(Some("this node has just started".into())),
+                cluster_verified: watch::Sender::new(placed),
                 turn: AtomicUsize::new(0),
                 command_ids,
-                ends: watch::Sender::default(),
+                credential_expiries: watch::Sender::default(),
             }),
         }
     }
@@ -156,7 +156,7 @@ impl RegistryHandle {
     }
 
     /// Returns this node's identity as a caller.
-    pub fn own/*=>node_caller*/(&self) -> Caller {
+    pub fn node_caller(&self) -> Caller {
         Caller::node(&self.inner.links.me().name)
     }
 
@@ -193,8 +193,8 @@ impl RegistryHandle {
     }
 
     /// Schedules a recheck of permissions at `time`, when a caller's credential expires.
-    pub fn look_again_at/*=>recheck_access_at*/(&self, time: Millis) {
-        self.inner.ends.send_if_modified(|ends| ends.insert(time));
+    pub fn recheck_access_at(&self, time: Millis) {
+        self.inner.credential_expiries.send_if_modified(|ends| ends.insert(time));
     }
 
     /// Checks that this node has caught up with its cluster since it started. Until then it serves no cluster queries,
@@ -203,31 +203,31 @@ impl RegistryHandle {
     /// # Errors
     ///
     /// `NOT_READY`, with the reason.
-    pub fn settled/*=>check_caught_up*/(&self) -> Result<(), v1::Error> {
-        match &*self.inner.awaited.borrow() {
+    pub fn check_caught_up(&self) -> Result<(), v1::Error> {
+        match &*self.inner.not_ready_reason.borrow() {
             None => Ok(()),
             Some(awaited) => Err(error(ErrorCode::NotReady, awaited.clone())),
         }
     }
 
     /// Returns whether the data directory is known to belong to the cluster that the seeds lead to.
-    pub fn is_placed/*=>is_cluster_verified*/(&self) -> bool {
-        *self.inner.placed.borrow()
+    pub fn is_cluster_verified(&self) -> bool {
+        *self.inner.cluster_verified.borrow()
     }
 
     /// Waits until [`Self::is_cluster_verified`] is true.
-    pub async fn wait_placed/*=>wait_cluster_verified*/(&self) {
-        let _ = self.inner.placed.subscribe().wait_for(|placed| *placed).await;
+    pub async fn wait_cluster_verified(&self) {
+        let _ = self.inner.cluster_verified.subscribe().wait_for(|placed| *placed).await;
     }
 
     /// Records that the data directory belongs to the seeds' cluster, or that this cannot be determined.
-    pub fn place/*=>mark_cluster_verified*/(&self) {
-        self.inner.placed.send_replace(true);
+    pub fn mark_cluster_verified(&self) {
+        self.inner.cluster_verified.send_replace(true);
     }
 
     /// Updates the reason why this node is not ready. Does nothing once it has caught up.
-    pub fn waits_for/*=>set_not_ready_reason*/(&self, reason: impl Into<String>) {
-        self.inner.awaited.send_if_modified(|awaited| {
+    pub fn set_not_ready_reason(&self, reason: impl Into<String>) {
+        self.inner.not_ready_reason.send_if_modified(|awaited| {
             awaited.as_mut().is_some_and(|awaited| {
                 *awaited = reason.into();
                 true
@@ -288,7 +288,7 @@ impl RegistryHandle {
             if state.applied() <= known.applied() {
                 return false;
             }
-            self.inner.answers.lock().publish(state.applied().map_or(0, |at| at.index), entries);
+            self.inner.responses.lock().publish(state.applied().map_or(0, |at| at.index), entries);
             *known = Arc::new(state.clone());
             true
         });
@@ -298,7 +298,7 @@ impl RegistryHandle {
     fn next_peer(&self) -> Option<NodeId> {
         let state = self.state();
         let mut peers: Vec<NodeId> =
-            state.registry_seats().map(|(node, _)| node).filter(|node| *node != self.inner.me).collect();
+            state.registry_members().map(|(node, _)| node).filter(|node| *node != self.inner.me).collect();
         if peers.is_empty() {
             peers = self.inner.links.peers().iter().filter(|peer| !peer.edge).map(|peer| peer.id).collect();
             peers.sort_unstable();

@@ -12,8 +12,8 @@ use weft_host::BoxFuture;
 use weft_proto::internal::v1::{
     RegistryCheckpoint, RegistryEntry, RegistryOutcome, RegistryState, StoredMembership, WatchEntry,
 };
-use weft_raft::{Manifest, PinnedSnapshot, RaftReplica, StateMachine};
-use weft_storage::{Checkpointed, Extents, FULL_PAUSE, Frozen, Storage, is_full};
+use weft_raft::{PinnedSnapshot, RaftReplica, SnapshotManifest, StateMachine};
+use weft_storage::{Checkpointed, Extents, FULL_PAUSE, FrozenReplica, Storage, is_full};
 
 use super::RegistryHandle;
 
@@ -47,7 +47,7 @@ impl CheckpointContext {
 }
 
 impl Checkpointed for CheckpointContext {
-    fn freeze(&self, _anew: bool) -> Option<Frozen> {
+    fn freeze(&self, _anew: bool) -> Option<FrozenReplica> {
         let (at, state, membership) = self.with(|inner| {
             let at = inner.state.applied().filter(|at| Some(*at) != inner.frozen)?;
             Some((at, inner.state.clone(), inner.membership.clone()))
@@ -55,7 +55,7 @@ impl Checkpointed for CheckpointContext {
         let membership = StoredMembership::decode(membership).expect("encoded by weft-raft");
         let state = state.to_proto().encode_to_vec().into();
         let state = RegistryCheckpoint { state, membership: Some(membership) }.encode_to_vec().into();
-        Some(Frozen { at, state, extents: Extents::default() })
+        Some(FrozenReplica { at, state, extents: Extents::default() })
     }
 
     fn checkpointed(&self, at: LogPosition) {
@@ -68,7 +68,7 @@ impl Checkpointed for CheckpointContext {
 
 /// This node's replica of the registry.
 pub struct RegistryReplica {
-    kept/*=>context*/: Arc<CheckpointContext>,
+    context: Arc<CheckpointContext>,
     registry: RegistryHandle,
     storage: Storage,
     entries: Vec<WatchEntry>,
@@ -94,7 +94,7 @@ impl RegistryReplica {
             registry.publish(&inner.state, Vec::new());
         }
         let context = Arc::new(CheckpointContext { inner: Mutex::new(inner), group: OnceLock::new() });
-        Ok((RegistryReplica { kept: context.clone(), registry, storage, entries: Vec::new() }, context))
+        Ok((RegistryReplica { context: context.clone(), registry, storage, entries: Vec::new() }, context))
     }
 }
 
@@ -109,29 +109,29 @@ impl StateMachine for RegistryReplica {
     type Staged = ReceivedSnapshot;
 
     fn applied(&self) -> Option<LogPosition> {
-        self.kept.with(|inner| inner.state.applied())
+        self.context.with(|inner| inner.state.applied())
     }
 
     fn membership(&self) -> Bytes {
-        self.kept.with(|inner| inner.membership.clone())
+        self.context.with(|inner| inner.membership.clone())
     }
 
     fn apply(&mut self, at: LogPosition, command: Bytes) -> io::Result<RegistryOutcome> {
         let entry = RegistryEntry::decode(command).map_err(invalid)?;
         // Later entries may use features that this version lacks, and applying them would make this replica diverge.
-        let level = self.kept.with(|inner| inner.state.level());
+        let level = self.context.with(|inner| inner.state.level());
         let known = self.registry.feature_level_max();
         if level > known {
-            return Err(io::Error::other(super::outgrown(level, known)));
+            return Err(io::Error::other(super::unsupported_level_message(level, known)));
         }
-        let outcome = self.kept.with(|inner| inner.state.apply(at, &entry));
+        let outcome = self.context.with(|inner| inner.state.apply(at, &entry));
         self.entries.push(WatchEntry { index: at.index, term: at.term, entry: Some(entry) });
         Ok(outcome)
     }
 
-    fn note(&mut self, at: LogPosition, membership: Option<Bytes>) {
-        self.kept.with(|inner| {
-            inner.state.note(at);
+    fn apply_raft_entry(&mut self, at: LogPosition, membership: Option<Bytes>) {
+        self.context.with(|inner| {
+            inner.state.apply_raft_entry(at);
             if let Some(membership) = membership {
                 inner.membership = membership;
             }
@@ -140,15 +140,15 @@ impl StateMachine for RegistryReplica {
     }
 
     fn publish(&mut self) {
-        let state = self.kept.with(|inner| inner.state.clone());
+        let state = self.context.with(|inner| inner.state.clone());
         self.registry.publish(&state, std::mem::take(&mut self.entries));
     }
 
     fn snapshot(&self) -> BoxFuture<'static, io::Result<PinnedSnapshot>> {
-        let state = self.kept.with(|inner| inner.state.clone());
+        let state = self.context.with(|inner| inner.state.clone());
         Box::pin(async move {
             let at = state.applied().ok_or_else(|| invalid("there is no state to snapshot"))?;
-            let manifest = Manifest { bytes: state.to_proto().encode_to_vec().into() };
+            let manifest = SnapshotManifest { bytes: state.to_proto().encode_to_vec().into() };
             Ok((at, manifest, Box::new(()) as Box<dyn Send + Sync>))
         })
     }
@@ -158,7 +158,7 @@ impl StateMachine for RegistryReplica {
         _from: NodeId,
         at: LogPosition,
         membership: Bytes,
-        manifest: Manifest,
+        manifest: SnapshotManifest,
     ) -> BoxFuture<'static, io::Result<ReceivedSnapshot>> {
         Box::pin(async move {
             let state = RegistryState::decode(manifest.bytes).map_err(invalid)?;
@@ -173,7 +173,7 @@ impl StateMachine for RegistryReplica {
     fn install(&mut self, _at: LogPosition, staged: ReceivedSnapshot) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
             let ReceivedSnapshot { state, membership } = staged;
-            self.kept.with(|inner| {
+            self.context.with(|inner| {
                 inner.state = state;
                 inner.membership = membership;
             });

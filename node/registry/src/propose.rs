@@ -22,14 +22,14 @@ use super::RegistryHandle;
 /// The delay between attempts.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// The time for which one attempt waits for the leader's response.
-const TRY_TIMEOUT/*=>ATTEMPT_TIMEOUT*/: Duration = Duration::from_secs(2);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The outcome of one attempt.
-enum Try/*=>Attempt*/<T> {
+enum Attempt<T> {
     Done(T),
-    Refused/*=>Rejected*/(v1::Error),
+    Rejected(v1::Error),
     /// The command has not taken effect, and never will.
-    NotTaken/*=>NotApplied*/,
+    NotApplied,
     /// The command may or may not take effect.
     Unknown,
 }
@@ -80,22 +80,22 @@ pub(super) async fn propose(
     let mut unknown = false;
     loop {
         match attempt(registry, caller, &command, deadline).await {
-            Try::Done(RegistryOutcome { index, outcome: Some(Outcome::Error(rejection)) }) => {
+            Attempt::Done(RegistryOutcome { index, outcome: Some(Outcome::Error(rejection)) }) => {
                 return match unknown && is_done(&command, &rejection) {
                     true => Ok(RegistryOutcome { index, outcome: Some(Outcome::Done(Done {})) }),
                     false => Err(rejection),
                 };
             }
-            Try::Done(mut outcome) => {
+            Attempt::Done(mut outcome) => {
                 // The leader may run release 1.
                 if let Some(Outcome::Group(group)) = &mut outcome.outcome {
                     migrate_group(group);
                 }
                 return Ok(outcome);
             }
-            Try::Refused(rejection) => return Err(rejection),
-            Try::NotTaken => {}
-            Try::Unknown => unknown = true,
+            Attempt::Rejected(rejection) => return Err(rejection),
+            Attempt::NotApplied => {}
+            Attempt::Unknown => unknown = true,
         }
         let is_last_attempt = Instant::now() + RETRY_AFTER >= deadline;
         if unknown && (is_last_attempt || !repeatable && command.id == 0) {
@@ -118,11 +118,11 @@ pub async fn serve(
     caller: &Caller,
     command: RegistryCommand,
 ) -> Result<RegistryOutcome, v1::Error> {
-    match here(registry, caller, &command).await {
-        Try::Done(outcome) => Ok(outcome),
-        Try::Refused(rejection) => Err(rejection),
-        Try::NotTaken => Err(led_elsewhere(registry)),
-        Try::Unknown => Err(error(ErrorCode::OutcomeUnknown, "leadership was lost before the commit")),
+    match propose_locally(registry, caller, &command).await {
+        Attempt::Done(outcome) => Ok(outcome),
+        Attempt::Rejected(rejection) => Err(rejection),
+        Attempt::NotApplied => Err(not_leader_error(registry)),
+        Attempt::Unknown => Err(error(ErrorCode::OutcomeUnknown, "leadership was lost before the commit")),
     }
 }
 
@@ -132,10 +132,10 @@ pub async fn serve(
 ///
 /// `NOT_OWNER` if this node does not lead the registry or has no quorum.
 pub async fn serve_read_index(registry: &RegistryHandle) -> Result<u64, v1::Error> {
-    read_index_here(registry).await.ok_or_else(|| led_elsewhere(registry))
+    read_index_here(registry).await.ok_or_else(|| not_leader_error(registry))
 }
 
-fn led_elsewhere/*=>not_leader_error*/(registry: &RegistryHandle) -> v1::Error {
+fn not_leader_error(registry: &RegistryHandle) -> v1::Error {
     let leader = registry.leader().filter(|leader| *leader != registry.inner.me);
     not_owner(leader, "this node does not lead the registry")
 }
@@ -145,63 +145,68 @@ async fn attempt(
     caller: &Caller,
     command: &RegistryCommand,
     deadline: Instant,
-) -> Try<RegistryOutcome> {
+) -> Attempt<RegistryOutcome> {
     if registry.acting() {
-        return here(registry, caller, command).await;
+        return propose_locally(registry, caller, command).await;
     }
     let propose = RegistryPropose { command: Some(command.clone()), caller: caller.to_wire() };
     let request = Request::RegistryPropose(propose);
-    match ask_leader(registry, request, deadline).await {
-        Try::Done(Response::Registry(outcome)) => Try::Done(outcome),
-        Try::Done(_) => Try::Unknown,
-        Try::Refused(rejection) => Try::Refused(rejection),
-        Try::NotTaken => Try::NotTaken,
-        Try::Unknown => Try::Unknown,
+    match send_to_leader(registry, request, deadline).await {
+        Attempt::Done(Response::Registry(outcome)) => Attempt::Done(outcome),
+        Attempt::Done(_) => Attempt::Unknown,
+        Attempt::Rejected(rejection) => Attempt::Rejected(rejection),
+        Attempt::NotApplied => Attempt::NotApplied,
+        Attempt::Unknown => Attempt::Unknown,
     }
 }
 
 /// Proposes a command on this node's replica. `caller` is used only to log a rejection.
-async fn here/*=>propose_locally*/(registry: &RegistryHandle, caller: &Caller, command: &RegistryCommand) -> Try<RegistryOutcome> {
-    let Some(group) = registry.group() else { return Try::NotTaken };
+async fn propose_locally(
+    registry: &RegistryHandle,
+    caller: &Caller,
+    command: &RegistryCommand,
+) -> Attempt<RegistryOutcome> {
+    let Some(group) = registry.group() else { return Attempt::NotApplied };
     let state = registry.state();
     if state.cluster_id() != 0
-        && let Err(rejection) = state.knows(command.level)
+        && let Err(rejection) = state.require_level(command.level)
     {
-        return Try::Refused(rejection);
+        return Attempt::Rejected(rejection);
     }
     let voters = || group.voters().into_values().collect();
     let log_time = registry.inner.links.log_time(registry.state().log_time(), voters);
     let entry = RegistryEntry { log_time_ms: log_time.0, command: Some(command.clone()) };
-    match tokio::time::timeout(TRY_TIMEOUT, group.propose::<RegistryOutcome>(weft_raft::Command::of(&entry))).await {
+    match tokio::time::timeout(ATTEMPT_TIMEOUT, group.propose::<RegistryOutcome>(weft_raft::Command::of(&entry))).await
+    {
         Ok(Ok(committed)) => match committed.applied {
             Some(outcome) => {
                 if let Some(Outcome::Error(rejection)) = &outcome.outcome {
                     tracing::debug!(%caller, reason = rejection.message, "the registry rejected a command");
                 }
-                Try::Done(outcome)
+                Attempt::Done(outcome)
             }
-            None => Try::Unknown,
+            None => Attempt::Unknown,
         },
         Ok(Err(ProposeError::NotLeader(leader))) => {
             registry.hint(leader);
-            Try::NotTaken
+            Attempt::NotApplied
         }
-        Ok(Err(ProposeError::Stopped(_))) => Try::NotTaken,
-        Ok(Err(ProposeError::Unknown)) | Err(_) => Try::Unknown,
+        Ok(Err(ProposeError::Stopped(_))) => Attempt::NotApplied,
+        Ok(Err(ProposeError::Unknown)) | Err(_) => Attempt::Unknown,
     }
 }
 
-async fn ask_leader/*=>send_to_leader*/(registry: &RegistryHandle, request: Request, deadline: Instant) -> Try<Response> {
+async fn send_to_leader(registry: &RegistryHandle, request: Request, deadline: Instant) -> Attempt<Response> {
     let known = registry.leader().filter(|leader| *leader != registry.inner.me);
-    let Some(to) = known.or_else(|| registry.next_peer()) else { return Try::NotTaken };
-    let timeout = deadline.saturating_duration_since(Instant::now()).min(TRY_TIMEOUT);
-    let reply = match registry.inner.links.ask(to, request, timeout).await {
+    let Some(to) = known.or_else(|| registry.next_peer()) else { return Attempt::NotApplied };
+    let timeout = deadline.saturating_duration_since(Instant::now()).min(ATTEMPT_TIMEOUT);
+    let reply = match registry.inner.links.control_request(to, request, timeout).await {
         Ok(reply) => reply,
         Err(lost) => {
             registry.hint(None);
             return match lost {
-                LinkError::NotSent(_) | LinkError::Refused(..) | LinkError::TooLarge { .. } => Try::NotTaken,
-                LinkError::Lost(_) | LinkError::Deadline(_) => Try::Unknown,
+                LinkError::NotSent(_) | LinkError::Refused(..) | LinkError::TooLarge { .. } => Attempt::NotApplied,
+                LinkError::Lost(_) | LinkError::Deadline(_) => Attempt::Unknown,
             };
         }
     };
@@ -209,17 +214,17 @@ async fn ask_leader/*=>send_to_leader*/(registry: &RegistryHandle, request: Requ
         Some(Response::Error(rejection)) => match rejection.code() {
             ErrorCode::NotOwner => {
                 registry.hint((rejection.owner != 0).then_some(NodeId(rejection.owner)));
-                Try::NotTaken
+                Attempt::NotApplied
             }
-            ErrorCode::NotReady | ErrorCode::NoOwner => Try::NotTaken,
-            ErrorCode::OutcomeUnknown => Try::Unknown,
-            _ => Try::Refused(rejection),
+            ErrorCode::NotReady | ErrorCode::NoOwner => Attempt::NotApplied,
+            ErrorCode::OutcomeUnknown => Attempt::Unknown,
+            _ => Attempt::Rejected(rejection),
         },
         Some(response) => {
             registry.hint(Some(to));
-            Try::Done(response)
+            Attempt::Done(response)
         }
-        None => Try::Unknown,
+        None => Attempt::Unknown,
     }
 }
 
@@ -230,8 +235,8 @@ pub(super) async fn read_index(registry: &RegistryHandle, deadline: Instant) -> 
             if let Some(index) = read_index_here(registry).await {
                 return Ok(index);
             }
-        } else if let Try::Done(Response::ReadIndex(reply)) =
-            ask_leader(registry, Request::ReadIndex(ReadIndex {}), deadline).await
+        } else if let Attempt::Done(Response::ReadIndex(reply)) =
+            send_to_leader(registry, Request::ReadIndex(ReadIndex {}), deadline).await
         {
             return Ok(reply.index);
         }
@@ -245,7 +250,7 @@ pub(super) async fn read_index(registry: &RegistryHandle, deadline: Instant) -> 
 /// Returns this node's read index, or `None` if it is not the leader or has no quorum.
 async fn read_index_here(registry: &RegistryHandle) -> Option<u64> {
     let group = registry.group()?;
-    let read = tokio::time::timeout(TRY_TIMEOUT, group.read_index()).await.ok()?;
+    let read = tokio::time::timeout(ATTEMPT_TIMEOUT, group.read_index()).await.ok()?;
     read.ok().map(|at| at.index)
 }
 

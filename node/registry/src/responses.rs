@@ -16,7 +16,7 @@ const TAIL_ENTRIES_MAX: usize = 1024;
 
 /// A cache of encoded responses for followers.
 #[derive(Default)]
-pub(super) struct Answers/*=>ResponseCache*/ {
+pub(super) struct ResponseCache {
     /// The newest entries, by index.
     tail: VecDeque<(u64, Bytes)>,
     /// An encoded state that `tail` continues without a gap, and its index.
@@ -25,7 +25,7 @@ pub(super) struct Answers/*=>ResponseCache*/ {
     news: Option<(Arc<ClusterView>, Bytes)>,
 }
 
-impl Answers {
+impl ResponseCache {
     /// Appends the entries since the last call. `applied` is the index of the newest state. A gap clears the tail.
     pub(super) fn publish(&mut self, applied: u64, entries: Vec<WatchEntry>) {
         if self.state.as_ref().is_some_and(|(at, _)| *at >= applied) {
@@ -49,7 +49,7 @@ impl Answers {
         while self.tail.len() > TAIL_ENTRIES_MAX {
             self.tail.pop_front();
         }
-        self.state = self.state.take().filter(|(at, _)| self.leads_on(*at));
+        self.state = self.state.take().filter(|(at, _)| self.covers_after(*at));
     }
 
     /// Returns the frames for a follower whose next index is `next` (0 if it has nothing), and its next index after
@@ -61,14 +61,14 @@ impl Answers {
         let Some(applied) = newest.applied().map(|at| at.index).filter(|applied| *applied >= next) else {
             return (Vec::new(), next);
         };
-        if next > 0 && self.leads_on(next - 1) {
+        if next > 0 && self.covers_after(next - 1) {
             let lacking = self.tail.iter().filter(|(index, _)| *index >= next);
             let frames: Vec<Bytes> = lacking.map(|(_, frame)| frame.clone()).collect();
             let after = next + frames.len() as u64;
             return (frames, after);
         }
         let (at, frame) = match &self.state {
-            Some((at, frame)) if *at >= applied || self.leads_on(*at) => (*at, frame.clone()),
+            Some((at, frame)) if *at >= applied || self.covers_after(*at) => (*at, frame.clone()),
             _ => (applied, encoded(Item::State(newest.to_proto()))),
         };
         self.state = Some((at, frame.clone()));
@@ -86,7 +86,7 @@ impl Answers {
     }
 
     /// Whether the tail contains every entry after index `after`.
-    fn leads_on/*=>covers_after*/(&self, after: u64) -> bool {
+    fn covers_after(&self, after: u64) -> bool {
         self.tail.front().is_some_and(|(first, _)| *first <= after + 1)
     }
 }
@@ -123,8 +123,8 @@ mod tests {
 
     #[test]
     fn followers_get_entries_or_a_state_to_continue_from() {
-        let mut cache = Answers::default();
-        let fetch = |cache: &mut Answers, next, newest| {
+        let mut cache = ResponseCache::default();
+        let fetch = |cache: &mut ResponseCache, next, newest| {
             let (frames, after) = cache.since(next, &state(newest));
             (read(&frames), after)
         };
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn all_followers_are_sent_the_same_bytes() {
-        let mut cache = Answers::default();
+        let mut cache = ResponseCache::default();
         cache.publish(1, entries(1..=1));
         let newest = state(1);
         let view = Arc::new(ClusterView::empty(weft_cluster_base::ids::NodeId(1)));

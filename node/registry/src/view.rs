@@ -15,7 +15,7 @@ use weft_link::{Verdict, Verdicts};
 use super::RegistryHandle;
 
 /// The longest wait for a credential's expiry, because the wall clock may be changed meanwhile.
-const CLOCK_LOOK/*=>CLOCK_CHECK_INTERVAL*/: Duration = Duration::from_secs(60);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 type Members = Arc<BTreeMap<NodeId, Member>>;
 type OwnerMap = Arc<BTreeMap<ShardId, Owner>>;
@@ -36,16 +36,16 @@ pub async fn compose(
     let mut states = registry.states();
     let mut group = inner.group.subscribe();
     let mut hint = inner.leader.subscribe();
-    let mut placed = inner.placed.subscribe();
-    let mut ends = inner.ends.subscribe();
-    let mut reported = inner.told.subscribe();
+    let mut placed = inner.cluster_verified.subscribe();
+    let mut ends = inner.credential_expiries.subscribe();
+    let mut reported = inner.reported_members.subscribe();
     loop {
         let mut leadership = group.borrow_and_update().as_ref().map(weft_raft::RaftReplica::leadership);
         hint.borrow_and_update();
         let led = leadership.as_mut().and_then(|leadership| leadership.borrow_and_update().leader);
         let state = states.borrow_and_update().clone();
         let all = edge::members(&members.borrow_and_update(), &reported.borrow_and_update(), &state);
-        let (judged, cut_off) = judge(all, &verdicts.borrow_and_update(), inner.me);
+        let (judged, cut_off) = apply_peer_statuses(all, &verdicts.borrow_and_update(), inner.me);
         let view = ClusterView {
             me: inner.me,
             registry: state,
@@ -57,13 +57,13 @@ pub async fn compose(
             audit_topic: audit_topic.clone(),
             as_of: host.wall(),
         };
-        inner.ends.send_if_modified(|ends| {
+        inner.credential_expiries.send_if_modified(|ends| {
             *ends = ends.split_off(&view.as_of);
             false
         });
-        let ending = enforces_access.then(|| next_end(&view, &ends.borrow_and_update())).flatten();
+        let ending = enforces_access.then(|| next_expiry(&view, &ends.borrow_and_update())).flatten();
         if view.settled() && *placed.borrow_and_update() {
-            inner.awaited.send_if_modified(|awaited| awaited.take().is_some());
+            inner.not_ready_reason.send_if_modified(|awaited| awaited.take().is_some());
         }
         inner.view.send_replace(Arc::new(view));
         let led = async {
@@ -99,16 +99,16 @@ pub async fn compose(
 }
 
 /// Returns the time until the next token or other credential expires, capped at `CLOCK_CHECK_INTERVAL`.
-fn next_end/*=>next_expiry*/(view: &ClusterView, ends: &BTreeSet<Millis>) -> Option<Duration> {
+fn next_expiry(view: &ClusterView, ends: &BTreeSet<Millis>) -> Option<Duration> {
     let other = ends.iter().copied().find(|end| *end > view.as_of);
-    let Millis(next) = view.registry.next_token_end(view.as_of).into_iter().chain(other).min()?;
+    let Millis(next) = view.registry.next_token_expiry(view.as_of).into_iter().chain(other).min()?;
     let left = u64::try_from(next.saturating_sub(view.as_of.0)).unwrap_or_default();
-    Some(Duration::from_millis(left).min(CLOCK_LOOK))
+    Some(Duration::from_millis(left).min(CLOCK_CHECK_INTERVAL))
 }
 
 /// Applies the links' peer statuses to the members, so that routing avoids a failed peer before gossip confirms the
 /// failure. Also returns the peers that gossip reports alive although their link is not up.
-fn judge/*=>apply_peer_statuses*/(
+fn apply_peer_statuses(
     mut judged: BTreeMap<NodeId, Member>,
     verdicts: &Verdicts,
     me: NodeId,

@@ -22,7 +22,7 @@ use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{Bootstrap, Found, NodeRecord, Probe, ProbeAnswer, RegisterNode};
 use weft_proto::v1;
 use weft_proto::v1::ErrorCode;
-use weft_registry::outgrown;
+use weft_registry::unsupported_level_message;
 
 use super::{Context, edges, old_copy};
 use crate::gossip::seeds::ADDRESSES_MAX;
@@ -30,13 +30,13 @@ use crate::gossip::seeds::ADDRESSES_MAX;
 /// How long a restarted member looks for another node of its cluster before it continues alone.
 const ALONE_AFTER: Duration = Duration::from_secs(5);
 /// The pause between two rounds of probes.
-const ROUND_AFTER/*=>PROBE_INTERVAL*/: Duration = Duration::from_millis(250);
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout of one probe.
-const ANSWER_TIMEOUT/*=>PROBE_TIMEOUT*/: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout of one registration attempt.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Startup delays are logged as warnings only after this long, because the other nodes may be starting too.
-const NORMAL_FOR/*=>WARN_AFTER*/: Duration = Duration::from_secs(10);
+const WARN_AFTER: Duration = Duration::from_secs(10);
 /// The maximum number of voters of a new registry.
 const VOTERS_MAX: u64 = 5;
 
@@ -45,21 +45,21 @@ pub(super) async fn run(context: Arc<Context>) {
     // The rejection is saved outside the `select!`, so that the other branches make no progress meanwhile.
     let exit = tokio::select! {
         biased;
-        reason = context.links.outdated() => Exit::OldCopy(reason),
+        reason = context.links.wait_until_outdated() => Exit::OldCopy(reason),
         refused = become_member(&context) => match old_copy::is_reported_by(&refused) {
             true => Exit::OldCopy("the registry records a later start".into()),
             false => Exit::Other(exit_message(&refused)),
         },
-        never = take_part(&context) => match never {},
-        reason = left_behind(&context) => Exit::Other(reason),
-        reason = astray(&context) => Exit::Other(reason),
-        reason = context.links.doubled() => Exit::Other(format!(
+        never = participate_when_accepted(&context) => match never {},
+        reason = detect_unsupported_level(&context) => Exit::Other(reason),
+        reason = detect_wrong_cluster(&context) => Exit::Other(reason),
+        reason = context.links.wait_until_duplicate() => Exit::Other(format!(
             "another running node has the name or the data directory of `{}` ({reason}); stop one of the two, or give this one its own \
              node.name, a certificate for that name and an empty data directory",
             context.record.name
         )),
     };
-    context.tasks.give_up(match exit {
+    context.tasks.fail(match exit {
         Exit::OldCopy(reason) => old_copy::reject(&context, reason).await,
         Exit::Other(error) => error,
     });
@@ -74,17 +74,17 @@ enum Exit {
 /// Lets the replicas participate in Raft once each of their peers has accepted this start, or has had time to reject
 /// it. A peer that was down cannot recognize an old copy of this node's data directory. Together with that peer alone,
 /// this node could elect leaders that lack committed entries.
-async fn take_part/*=>participate_when_accepted*/(context: &Context) -> Infallible {
+async fn participate_when_accepted(context: &Context) -> Infallible {
     let accepts = |peer: NodeId| async move {
         let mut verdicts = context.links.verdicts();
         let is_up = |verdicts: &Arc<Verdicts>| matches!(verdicts.get(&peer), Some((_, Verdict::Up)));
         // A link may be up here before the peer has decided. A response proves that the peer has accepted it.
         loop {
             let _ = verdicts.wait_for(is_up).await;
-            if context.ask(peer, Request::Probe(Probe {}), ANSWER_TIMEOUT).await.is_ok() {
+            if context.request(peer, Request::Probe(Probe {}), PROBE_TIMEOUT).await.is_ok() {
                 return;
             }
-            sleep(ROUND_AFTER).await;
+            sleep(PROBE_INTERVAL).await;
         }
     };
     let timed_out = async {
@@ -100,20 +100,20 @@ async fn take_part/*=>participate_when_accepted*/(context: &Context) -> Infallib
             context.groups.metrics().accept_timeouts.inc();
         }
     }
-    context.groups.take_part();
+    context.groups.start_participating();
     std::future::pending().await
 }
 
 /// Resolves if this node's data directory belongs to one cluster and its seeds to another. If the directory held a
 /// single-voter registry, the node would otherwise serve clients meant for the other cluster. The node is not ready
 /// until this check has passed.
-async fn astray/*=>detect_wrong_cluster*/(context: &Arc<Context>) -> String {
+async fn detect_wrong_cluster(context: &Arc<Context>) -> String {
     let deadline = Instant::now() + ALONE_AFTER;
     let cluster = context.storage.identity().cluster.unwrap_or_default();
-    while !context.registry.is_placed() {
-        let Probed { answers, others, .. } = probe(context).await;
+    while !context.registry.is_cluster_verified() {
+        let ProbeResults { answers, others, .. } = probe(context).await;
         let met = answers.values().any(|answer| answer.cluster_id == cluster);
-        if let Some(other) = context.links.foreign().filter(|_| !met) {
+        if let Some(other) = context.links.foreign_peer().filter(|_| !met) {
             let name = &context.record.name;
             return format!(
                 "NODE_REFUSED: the data directory of `{name}` belongs to cluster {cluster:016x}, but only a node of another cluster \
@@ -122,21 +122,21 @@ async fn astray/*=>detect_wrong_cluster*/(context: &Arc<Context>) -> String {
             );
         }
         if others == 0 || met || Instant::now() >= deadline {
-            context.registry.place();
+            context.registry.mark_cluster_verified();
         } else {
-            sleep(ROUND_AFTER).await;
+            sleep(PROBE_INTERVAL).await;
         }
     }
     std::future::pending().await
 }
 
 /// Resolves if the cluster runs at a feature level that this node does not support.
-async fn left_behind/*=>detect_unsupported_level*/(context: &Context) -> String {
+async fn detect_unsupported_level(context: &Context) -> String {
     let known = context.record.level_max;
     let mut states = context.registry.states();
     let level = states.wait_for(|state| state.level() > known).await.map(|state| state.level());
     match level {
-        Ok(level) => outgrown(level, known),
+        Ok(level) => unsupported_level_message(level, known),
         Err(_) => std::future::pending().await,
     }
 }
@@ -146,19 +146,19 @@ async fn left_behind/*=>detect_unsupported_level*/(context: &Context) -> String 
 async fn become_member(context: &Arc<Context>) -> v1::Error {
     if registers_alone(context).await {
         // A data directory of another cluster must not record this start.
-        context.registry.wait_placed().await;
+        context.registry.wait_cluster_verified().await;
         // Peers learn of the start from the registry's log.
         context.links.announce_start().await;
     }
     let mut since = None;
     while let Err(problem) = begin(context).await {
-        grumble(
+        log_delay(
             *since.get_or_insert_with(Instant::now),
             "cannot join or bootstrap a cluster yet",
             &problem.to_string(),
         );
-        context.registry.waits_for(format!("this node cannot join or bootstrap a cluster yet: {problem}"));
-        sleep(ROUND_AFTER * 4).await;
+        context.registry.set_not_ready_reason(format!("this node cannot join or bootstrap a cluster yet: {problem}"));
+        sleep(PROBE_INTERVAL * 4).await;
     }
     if let Err(refused) = register(context).await {
         return refused;
@@ -175,7 +175,7 @@ async fn become_member(context: &Arc<Context>) -> v1::Error {
     let is_removed = tokio::select! {
         biased;
         is_removed = removal => is_removed,
-        () = edges::stay_known(context), if is_edge => false,
+        () = edges::maintain_record(context), if is_edge => false,
     };
     if is_removed && is_edge && context.registry.state().node_by_name(name).is_some() {
         let message = format!("another node has joined with the name `{name}`; this node is shutting down");
@@ -202,8 +202,8 @@ fn exit_message(rejection: &v1::Error) -> String {
 }
 
 /// Logs a startup delay: at info level during the first `WARN_AFTER`, and as a warning afterwards.
-fn grumble/*=>log_delay*/(since: Instant, problem: &str, reason: &str) {
-    if since.elapsed() < NORMAL_FOR {
+fn log_delay(since: Instant, problem: &str, reason: &str) {
+    if since.elapsed() < WARN_AFTER {
         tracing::info!("{problem}: {reason}");
     } else {
         tracing::warn!("{problem}: {reason}");
@@ -221,12 +221,12 @@ async fn begin(context: &Arc<Context>) -> io::Result<()> {
         // The bootstrap was interrupted before any other node was contacted.
         let voters = group.replicas();
         tracing::info!(voters = voters.len(), "resuming an interrupted bootstrap");
-        return finish_founding(context, context.host.random_id()).await;
+        return finish_bootstrap(context, context.host.random_id()).await;
     }
     let mut last = 0;
     let mut since = Some(Instant::now());
     loop {
-        let Probed { answers, problem, .. } = probe(context).await;
+        let ProbeResults { answers, problem, .. } = probe(context).await;
         if let Some((node, cluster)) = answers.iter().find(|(_, a)| a.cluster_id != 0).map(|(n, a)| (*n, a.cluster_id))
         {
             return join(context, node, cluster).await;
@@ -247,11 +247,12 @@ async fn begin(context: &Arc<Context>) -> io::Result<()> {
             last = empty.len();
             tracing::info!(met = last, expected, "discovered empty nodes");
         }
-        let awaited = unfounded(last, expected) + &problem.map(|problem| format!("; {problem}")).unwrap_or_default();
-        if since.take_if(|since| since.elapsed() > NORMAL_FOR).is_some() {
+        let awaited =
+            bootstrap_status(last, expected) + &problem.map(|problem| format!("; {problem}")).unwrap_or_default();
+        if since.take_if(|since| since.elapsed() > WARN_AFTER).is_some() {
             tracing::warn!("still waiting: {awaited}");
         }
-        context.registry.waits_for(awaited);
+        context.registry.set_not_ready_reason(awaited);
         if expected > 0 && empty.len() > expected {
             tracing::error!(
                 met = last,
@@ -260,14 +261,14 @@ async fn begin(context: &Arc<Context>) -> io::Result<()> {
             );
         }
         if empty.len() == expected && empty.keys().next() == Some(&context.me) {
-            return start_founding(context, empty.into_values().collect()).await;
+            return start_bootstrap(context, empty.into_values().collect()).await;
         }
-        sleep(ROUND_AFTER).await;
+        sleep(PROBE_INTERVAL).await;
     }
 }
 
 /// Describes why an empty node is still waiting, given the number of empty nodes found, including itself.
-fn unfounded/*=>bootstrap_status*/(met: usize, expected: usize) -> String {
+fn bootstrap_status(met: usize, expected: usize) -> String {
     match (met, expected) {
         (_, 0) => "this node is not in a cluster, and neither is any reachable node in node.seeds".into(),
         _ if met > expected => {
@@ -278,7 +279,7 @@ fn unfounded/*=>bootstrap_status*/(met: usize, expected: usize) -> String {
 }
 
 /// The results of one round of probes.
-pub(super) struct Probed/*=>ProbeResults*/ {
+pub(super) struct ProbeResults {
     /// The responses by node, excluding this node.
     answers: BTreeMap<NodeId, ProbeAnswer>,
     /// The number of addresses and members that were probed.
@@ -288,7 +289,7 @@ pub(super) struct Probed/*=>ProbeResults*/ {
 }
 
 /// Queries all seeds and members for their identity and cluster.
-pub(super) async fn probe(context: &Arc<Context>) -> Probed {
+pub(super) async fn probe(context: &Arc<Context>) -> ProbeResults {
     let mut addresses = Vec::<SocketAddr>::new();
     let mut problem = None;
     for seed in &context.seeds {
@@ -303,7 +304,7 @@ pub(super) async fn probe(context: &Arc<Context>) -> Probed {
     addresses.retain(|at| *at != context.links.me().peer_address);
     let others = addresses.len() + nodes.len();
     let dialled = addresses.into_iter().map(|at| async move {
-        match timeout(ANSWER_TIMEOUT, context.links.dial(at)).await {
+        match timeout(PROBE_TIMEOUT, context.links.dial(at)).await {
             Ok(Ok(peer)) => Some(Ok(peer.id)),
             Ok(Err(LinkError::Refused(_, reason))) => Some(Err(format!("{at}: {reason}"))),
             _ => None,
@@ -318,12 +319,12 @@ pub(super) async fn probe(context: &Arc<Context>) -> Probed {
     nodes.sort_unstable();
     nodes.dedup();
     let probes = nodes.into_iter().filter(|node| *node != context.me).map(|node| async move {
-        match context.ask(node, Request::Probe(Probe {}), ANSWER_TIMEOUT).await {
+        match context.request(node, Request::Probe(Probe {}), PROBE_TIMEOUT).await {
             Ok(Response::Probe(answer)) => Some((node, answer)),
             _ => None,
         }
     });
-    Probed { answers: futures::future::join_all(probes).await.into_iter().flatten().collect(), others, problem }
+    ProbeResults { answers: futures::future::join_all(probes).await.into_iter().flatten().collect(), others, problem }
 }
 
 /// Chooses an odd number of voters for a new registry, spread over the zones, lowest node IDs first.
@@ -351,8 +352,8 @@ fn choose_voters(nodes: &mut [NodeRecord]) {
     }
 }
 
-async fn start_founding/*=>start_bootstrap*/(context: &Arc<Context>, mut nodes: Vec<NodeRecord>) -> io::Result<()> {
-    if context.storage.lost() {
+async fn start_bootstrap(context: &Arc<Context>, mut nodes: Vec<NodeRecord>) -> io::Result<()> {
+    if context.storage.has_lost_frames() {
         return Err(io::Error::other(
             "part of the journal in this data directory is lost; start with an empty data directory",
         ));
@@ -377,10 +378,10 @@ async fn start_founding/*=>start_bootstrap*/(context: &Arc<Context>, mut nodes: 
     group.initialize(&voters).await?;
     let cluster = context.host.random_id();
     tracing::info!(nodes = nodes.len(), voters = voters.len(), "bootstrapping the cluster");
-    finish_founding(context, cluster).await
+    finish_bootstrap(context, cluster).await
 }
 
-async fn finish_founding/*=>finish_bootstrap*/(context: &Arc<Context>, cluster: u64) -> io::Result<()> {
+async fn finish_bootstrap(context: &Arc<Context>, cluster: u64) -> io::Result<()> {
     context.storage.join_cluster(cluster).await?;
     context.links.join(cluster);
     resume(context).await
@@ -396,11 +397,13 @@ async fn resume(context: &Arc<Context>) -> io::Result<()> {
         let voters = group.replicas();
         if voters.is_empty() {
             // This node was included in the bootstrap, but has not yet received the registry's log.
-            sleep(ROUND_AFTER).await;
+            sleep(PROBE_INTERVAL).await;
             continue;
         }
-        let nodes = founding_nodes(context, &voters).await;
-        context.registry.waits_for(unfounded(nodes.len(), context.config.bootstrap_expect.max(1) as usize));
+        let nodes = bootstrap_nodes(context, &voters).await;
+        context
+            .registry
+            .set_not_ready_reason(bootstrap_status(nodes.len(), context.config.bootstrap_expect.max(1) as usize));
         let found = Found {
             cluster_id: cluster,
             shards: context.config.shards,
@@ -412,8 +415,8 @@ async fn resume(context: &Arc<Context>) -> io::Result<()> {
             let name = node.name.clone();
             let request = Request::Found(found.clone());
             async move {
-                if let Err(refused) = context.ask(to, request, ANSWER_TIMEOUT).await {
-                    grumble(since, &format!("{name} has not joined the bootstrap yet"), &refused.message);
+                if let Err(refused) = context.request(to, request, PROBE_TIMEOUT).await {
+                    log_delay(since, &format!("{name} has not joined the bootstrap yet"), &refused.message);
                 }
             }
         });
@@ -425,11 +428,13 @@ async fn resume(context: &Arc<Context>) -> io::Result<()> {
             let bootstrap =
                 Bootstrap { cluster_id: cluster, shards: found.shards, replication: found.replication, nodes, level };
             let command = registry::command(Command::Bootstrap(bootstrap));
-            if let Err(refused) = context.registry.propose(&context.registry.own(), command, REGISTER_TIMEOUT).await {
-                grumble(since, "the registry did not commit its first entry", &refused.message);
+            if let Err(refused) =
+                context.registry.propose(&context.registry.node_caller(), command, REGISTER_TIMEOUT).await
+            {
+                log_delay(since, "the registry did not commit its first entry", &refused.message);
             }
         }
-        sleep(ROUND_AFTER / 5).await;
+        sleep(PROBE_INTERVAL / 5).await;
     }
     Ok(())
 }
@@ -439,8 +444,8 @@ fn replication(context: &Context, nodes: usize) -> u32 {
 }
 
 /// Returns the records of the bootstrap's nodes that respond, with their replica IDs from the first membership.
-async fn founding_nodes/*=>bootstrap_nodes*/(context: &Arc<Context>, voters: &BTreeMap<u64, NodeId>) -> Vec<NodeRecord> {
-    let Probed { answers, .. } = probe(context).await;
+async fn bootstrap_nodes(context: &Arc<Context>, voters: &BTreeMap<u64, NodeId>) -> Vec<NodeRecord> {
+    let ProbeResults { answers, .. } = probe(context).await;
     let others = answers.into_iter().filter_map(|(node, answer)| {
         let ours = answer.empty || Some(answer.cluster_id) == context.storage.identity().cluster;
         answer.node.filter(|_| ours).map(|record| (node, record))
@@ -475,7 +480,7 @@ pub(super) async fn found(context: &Arc<Context>, from: NodeId, found: &Found) -
         && context.groups.get(RaftGroup::REGISTRY).is_none()
         && context.groups.fenced(RaftGroup::REGISTRY).is_none()
         && context.registry.state().cluster_id() == 0
-        && !context.storage.lost()
+        && !context.storage.has_lost_frames()
     {
         context.groups.create(RaftGroup::REGISTRY, mine.registry_replica_id).await.map_err(failed)?;
     }
@@ -487,7 +492,7 @@ async fn join(context: &Arc<Context>, through: NodeId, cluster: u64) -> io::Resu
     context.registry.hint(Some(through));
     if let Err(refused) = register_once(context).await {
         if is_final(&refused) {
-            context.tasks.give_up(exit_message(&refused));
+            context.tasks.fail(exit_message(&refused));
         }
         return Err(io::Error::other(refused.message));
     }
@@ -513,7 +518,7 @@ fn record(context: &Context) -> NodeRecord {
 pub(super) async fn register_once(context: &Context) -> Result<(), v1::Error> {
     let register = Command::RegisterNode(RegisterNode { node: Some(record(context)) });
     let command = registry::command(register);
-    context.registry.propose(&context.registry.own(), command, REGISTER_TIMEOUT).await.map(drop)
+    context.registry.propose(&context.registry.node_caller(), command, REGISTER_TIMEOUT).await.map(drop)
 }
 
 /// Registers this start, retrying until the registry has its record.
@@ -534,9 +539,9 @@ async fn register(context: &Arc<Context>) -> Result<(), v1::Error> {
             }
             // Dial the seeds, so that peers can report another node with this node's name or data directory.
             drop(probe(context).await);
-            grumble(since, "this node is not registered yet", &refused.message);
-            context.registry.waits_for(unregistered(context, &refused.message));
-            sleep(ROUND_AFTER * 4).await;
+            log_delay(since, "this node is not registered yet", &refused.message);
+            context.registry.set_not_ready_reason(registration_status(context, &refused.message));
+            sleep(PROBE_INTERVAL * 4).await;
         } else {
             // Wait until the local copy of the registry has the record.
             let mut states = context.registry.states();
@@ -550,7 +555,7 @@ async fn register(context: &Arc<Context>) -> Result<(), v1::Error> {
 }
 
 /// Describes why a member is not yet registered.
-fn unregistered/*=>registration_status*/(context: &Context, why: &str) -> String {
+fn registration_status(context: &Context, why: &str) -> String {
     let view = context.registry.view().borrow().clone();
     let silent = view.registry.nodes().filter(|node| !view.usable(NodeId(node.id))).map(|node| node.name.as_str());
     let silent: Vec<&str> = silent.collect();
@@ -568,9 +573,9 @@ mod tests {
 
     #[test]
     fn bootstrap_status_names_missing_nodes() {
-        assert_eq!(unfounded(1, 3), "the cluster is not bootstrapped: found 1 of 3 nodes");
-        assert!(unfounded(4, 3).ends_with("found 4 empty nodes, but raft.bootstrap_expect is 3"));
-        assert!(unfounded(1, 0).contains("neither is any reachable node in node.seeds"));
+        assert_eq!(bootstrap_status(1, 3), "the cluster is not bootstrapped: found 1 of 3 nodes");
+        assert!(bootstrap_status(4, 3).ends_with("found 4 empty nodes, but raft.bootstrap_expect is 3"));
+        assert!(bootstrap_status(1, 0).contains("neither is any reachable node in node.seeds"));
     }
 
     #[test]

@@ -67,7 +67,7 @@ impl Context {
         let registry = RegistryHandle::new(parts.links.clone(), me, generation, is_new, enforces, audit_topic);
         let machines = NodeMachines::new(registry.clone(), parts.storage.clone(), parts.config.clone());
         let machines = Arc::new(machines);
-        let groups = RaftGroups::new(weft_raft::Parts {
+        let groups = RaftGroups::new(weft_raft::RaftDependencies {
             host: parts.host.clone(),
             tasks: parts.tasks.clone(),
             storage: parts.storage.clone(),
@@ -105,7 +105,7 @@ impl Context {
     }
 
     /// Records that a peer is shutting down.
-    pub(super) fn leaves/*=>mark_leaving*/(&self, node: NodeId) {
+    pub(super) fn mark_leaving(&self, node: NodeId) {
         let generation = self.members.borrow().get(&node).map(|member| member.generation);
         if let Some(generation) = generation {
             self.leaving.lock().insert(node, generation);
@@ -113,9 +113,9 @@ impl Context {
     }
 
     /// Passes the starts that the registry records to the links.
-    pub(super) fn tell_starts/*=>sync_starts*/(&self, state: &State) {
+    pub(super) fn sync_starts(&self, state: &State) {
         let others = state.nodes().filter(|node| node.id != self.me.0);
-        self.links.met(others.map(|node| (NodeId(node.id), start_of(node))));
+        self.links.adopt_starts(others.map(|node| (NodeId(node.id), start_of(node))));
     }
 
     /// The display name of a node.
@@ -124,8 +124,8 @@ impl Context {
     }
 
     /// Sends a control request to a peer. Link failures become `NOT_READY`.
-    pub(super) async fn ask/*=>request*/(&self, to: NodeId, request: Request, timeout: Duration) -> Result<Response, v1::Error> {
-        let answer = self.links.ask(to, request, timeout).await;
+    pub(super) async fn request(&self, to: NodeId, request: Request, timeout: Duration) -> Result<Response, v1::Error> {
+        let answer = self.links.control_request(to, request, timeout).await;
         match answer.map_err(|lost| error(ErrorCode::NotReady, lost.to_string()))? {
             Some(Response::Error(refusal)) => Err(refusal),
             Some(response) => Ok(response),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use weft_cluster_base::ids::NodeId;
-use weft_cluster_control::edge::Missed;
+use weft_cluster_control::edge::MissingEdges;
 use weft_cluster_registry::registry::{command, gossips, is_present};
 use weft_host::instants::interval;
 use weft_proto::internal::v1::registry_command::Command;
@@ -15,11 +15,11 @@ use weft_proto::internal::v1::registry_command::Command;
 use super::{Context, bootstrap};
 
 /// How often to check for lost edge nodes, in addition to every change of the view.
-const LOOK_EVERY/*=>CHECK_INTERVAL*/: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout for recording a loss in the registry.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between an edge node's attempts to update its record or to find a node to follow.
-const AGAIN_AFTER/*=>RETRY_INTERVAL*/: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// An edge node that has followed no node for this long probes the seeds.
 const ALONE_MAX: Duration = Duration::from_secs(2);
 
@@ -43,10 +43,10 @@ pub(super) fn follows(context: &Context) -> Option<NodeId> {
 }
 
 /// Reports lost edge nodes to the registry, for as long as this node runs.
-pub(super) async fn watch_over/*=>report_lost*/(context: Arc<Context>) {
+pub(super) async fn report_lost(context: Arc<Context>) {
     let mut view = context.registry.view();
-    let mut missed = Missed::default();
-    let mut checks = interval(LOOK_EVERY);
+    let mut missed = MissingEdges::default();
+    let mut checks = interval(CHECK_INTERVAL);
     loop {
         tokio::select! {
             biased;
@@ -59,7 +59,8 @@ pub(super) async fn watch_over/*=>report_lost*/(context: Arc<Context>) {
             let names: Vec<String> = lost.nodes.iter().map(|node| now.name_of(NodeId(*node))).collect();
             tracing::info!(names = names.join(", "), "edge nodes are down");
             let lost = command(Command::EdgesLost(lost));
-            if let Err(refused) = context.registry.propose(&context.registry.own(), lost, PROPOSE_TIMEOUT).await {
+            if let Err(refused) = context.registry.propose(&context.registry.node_caller(), lost, PROPOSE_TIMEOUT).await
+            {
                 tracing::info!(reason = refused.message, "cannot record in the registry yet that edge nodes are down");
             }
         }
@@ -68,7 +69,7 @@ pub(super) async fn watch_over/*=>report_lost*/(context: Arc<Context>) {
 
 /// Keeps the `follows` field of this edge node's record up to date. While the node follows no other, it probes the
 /// seeds, because the nodes that it knows may have new addresses.
-pub(super) async fn stay_known/*=>maintain_record*/(context: &Arc<Context>) {
+pub(super) async fn maintain_record(context: &Arc<Context>) {
     let mut states = context.registry.states();
     let mut source = context.registry.source();
     loop {
@@ -90,7 +91,7 @@ pub(super) async fn stay_known/*=>maintain_record*/(context: &Arc<Context>) {
             biased;
             changed = states.changed() => if changed.is_err() { return },
             changed = source.changed() => if changed.is_err() { return },
-            () = sleep(AGAIN_AFTER) => {}
+            () = sleep(RETRY_INTERVAL) => {}
         }
     }
 }

@@ -28,12 +28,12 @@ const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Runs for as long as the node does.
 pub(super) async fn run(context: Arc<Context>) {
     let deaths = watch::Sender::new(());
-    let elections = stand(&context, deaths.subscribe());
-    tokio::join!(follow(&context, &deaths), elections);
+    let elections = run_elections(&context, deaths.subscribe());
+    tokio::join!(watch_deaths(&context, &deaths), elections);
 }
 
 /// Watches the peers' status, and waives the leases of dead leaders.
-async fn follow/*=>watch_deaths*/(context: &Arc<Context>, deaths: &watch::Sender<()>) {
+async fn watch_deaths(context: &Arc<Context>, deaths: &watch::Sender<()>) {
     let mut verdicts = context.links.verdicts();
     let mut leaderships = context.groups.leaderships();
     let mut known = Deaths::default();
@@ -44,12 +44,12 @@ async fn follow/*=>watch_deaths*/(context: &Arc<Context>, deaths: &watch::Sender
         for change in known.follow(&now) {
             match change {
                 // An edge node leads no groups.
-                Change::Lost(node, _) if state.is_apart(node) => {}
+                Change::Lost(node, _) if state.is_outside_gossip(node) => {}
                 Change::Lost(node, generation) => {
-                    lost(context, node, generation);
+                    on_node_dead(context, node, generation);
                     deaths.send_replace(());
                 }
-                Change::Back(node) => led_by(context, node).iter().for_each(RaftReplica::unwaive),
+                Change::Back(node) => led_by(context, node).iter().for_each(RaftReplica::restore_lease),
             }
         }
         // A replica can process a leader's append after the leader was declared dead, and only then learn who leads.
@@ -76,7 +76,7 @@ fn waive_leases(context: &Context, is_lost: impl Fn(NodeId) -> bool) -> usize {
     let mut waived = 0;
     for group in context.groups.all() {
         let known = group.leadership().borrow().clone();
-        if known.leader.is_some_and(&is_lost) && group.waive(known.epoch) {
+        if known.leader.is_some_and(&is_lost) && group.waive_lease(known.epoch) {
             waived += 1;
         }
     }
@@ -88,25 +88,25 @@ fn led_by(context: &Context, node: NodeId) -> Vec<RaftReplica> {
     context.groups.all().into_iter().filter(|group| group.leadership().borrow().leader == Some(node)).collect()
 }
 
-fn lost/*=>on_node_dead*/(context: &Arc<Context>, node: NodeId, generation: Generation) {
+fn on_node_dead(context: &Arc<Context>, node: NodeId, generation: Generation) {
     let groups = waive_leases(context, |leader| leader == node);
     tracing::info!(%node, groups, "a node is dead; starting elections in the Raft groups that it led");
     let name = context.name_of(node);
-    context.decisions.of_node(node, format!("starts elections in the Raft groups that {name} led ({groups})"));
+    context.decisions.record_for_node(node, format!("starts elections in the Raft groups that {name} led ({groups})"));
     for peer in context.links.peers() {
         if peer.id != node && !peer.edge {
             let context = context.clone();
             let request = Request::Dead(DeadNotice { node: node.0, generation: generation.0 });
             context.tasks.clone().spawn("dead notice", async move {
                 // A peer that misses the notice has its own failure detector.
-                let _ = context.ask(peer.id, request, NOTICE_TIMEOUT).await;
+                let _ = context.request(peer.id, request, NOTICE_TIMEOUT).await;
             });
         }
     }
 }
 
 /// Elects leaders for the groups that have none.
-async fn stand/*=>run_elections*/(context: &Arc<Context>, mut deaths: watch::Receiver<()>) {
+async fn run_elections(context: &Arc<Context>, mut deaths: watch::Receiver<()>) {
     let mut leaderships = context.groups.leaderships();
     let mut elections = Elections::new(context.me);
     let mut rng = SeededRng::new(context.host.random_id());
@@ -114,7 +114,7 @@ async fn stand/*=>run_elections*/(context: &Arc<Context>, mut deaths: watch::Rec
         leaderships.borrow_and_update();
         let mut groups = context.groups.all();
         groups.retain(|group| group.votes() && group.is_leaderless());
-        let leaderless = groups.iter().map(|group| (group.id(), group.waived())).collect();
+        let leaderless = groups.iter().map(|group| (group.id(), group.is_lease_waived())).collect();
         elections.handle(Instant::now().into_std(), Input::Leaderless(leaderless), &mut Vec::new());
         let due = elections.next_deadline().map(Instant::from_std);
         let death = if due.is_some_and(|due| due <= Instant::now()) {
@@ -144,16 +144,16 @@ async fn stand/*=>run_elections*/(context: &Arc<Context>, mut deaths: watch::Rec
 async fn round(context: &Arc<Context>, groups: &[RaftReplica], elections: &mut Elections, rng: &mut SeededRng) {
     // Before then a replica cannot request votes, and its increased terms would later depose leaders that the others
     // have elected.
-    context.groups.taking_part().await;
+    context.groups.wait_until_participating().await;
     let begun = Instant::now();
-    let ends = ask_voters(context, groups).await;
+    let ends = query_voters(context, groups).await;
     let took = begun.elapsed();
     let view = context.registry.view().borrow().clone();
     for group in groups {
         let mine = (log_end(group), context.me);
         let others = ends.get(&group.id()).into_iter().flatten().copied();
         let survivors = others.chain([mine]).map(|(end, node)| Survivor {
-            may_stand: end.voter,
+            may_campaign: end.voter,
             stays: context.may_lead(&view, node),
             // A last position of 0 means an empty log, except on a voter, which has the first membership at index 0 in
             // term 0.
@@ -165,14 +165,14 @@ async fn round(context: &Arc<Context>, groups: &[RaftReplica], elections: &mut E
         let answered = survivors.len();
         let voters = group.voters().len();
         let input =
-            Input::Asked { group: group.id(), survivors, voters: group.members().voters, took, roll: rng.roll() };
+            Input::Polled { group: group.id(), survivors, voters: group.members().voters, took, roll: rng.roll() };
         let mut stands = Vec::new();
         elections.handle(Instant::now().into_std(), input, &mut stands);
         if !stands.is_empty() && group.is_leaderless() {
             let text = format!(
                 "stands for election: it is next in line among the remaining replicas ({answered} of {voters})"
             );
-            context.decisions.of_group(group.id(), text);
+            context.decisions.record_for_group(group.id(), text);
             group.elect().await;
         }
     }
@@ -180,7 +180,7 @@ async fn round(context: &Arc<Context>, groups: &[RaftReplica], elections: &mut E
 
 /// Returns, by group, the log ends of the other voters that also have no leader. Sends one request per node. Voters are
 /// taken from this replica's membership: a peer may not yet know that it is a voter, but still grants its vote.
-async fn ask_voters/*=>query_voters*/(context: &Arc<Context>, groups: &[RaftReplica]) -> BTreeMap<RaftGroup, Vec<(LogEnd, NodeId)>> {
+async fn query_voters(context: &Arc<Context>, groups: &[RaftReplica]) -> BTreeMap<RaftGroup, Vec<(LogEnd, NodeId)>> {
     let mut wanted: BTreeMap<NodeId, LogEnds> = BTreeMap::new();
     for group in groups {
         let id = group.id().0;
@@ -193,10 +193,10 @@ async fn ask_voters/*=>query_voters*/(context: &Arc<Context>, groups: &[RaftRepl
         }
     }
     let verdicts = context.links.verdicts().borrow().clone();
-    let requests = wanted
-        .into_iter()
-        .filter(|(node, _)| !is_dead(&verdicts, *node))
-        .map(|(node, request)| async move { (node, context.ask(node, Request::LogEnds(request), ENDS_TIMEOUT).await) });
+    let requests =
+        wanted.into_iter().filter(|(node, _)| !is_dead(&verdicts, *node)).map(|(node, request)| async move {
+            (node, context.request(node, Request::LogEnds(request), ENDS_TIMEOUT).await)
+        });
     let mut ends: BTreeMap<RaftGroup, Vec<(LogEnd, NodeId)>> = BTreeMap::new();
     for (node, answer) in futures::future::join_all(requests).await {
         let Ok(Response::LogEnds(answer)) = answer else { continue };
@@ -213,10 +213,10 @@ pub(super) fn log_ends(context: &Context, from: NodeId, request: &LogEnds) -> Lo
         // The requester leads in none of these terms, even if this replica still considers it the leader. That happens
         // when a leader has voted for a candidate that then failed to win.
         if let Some(group) = context.groups.get(RaftGroup(*id)) {
-            group.not_led_by(from, *term);
+            group.record_not_leading(from, *term);
         }
     }
-    if !context.groups.takes_part() {
+    if !context.groups.is_participating() {
         // Report nothing, so that the requester does not wait for a replica that cannot campaign yet.
         return LogEndsAnswer::default();
     }

@@ -133,7 +133,7 @@ impl ReplicaManager {
 
     /// Returns the nodes that this node has been unable to connect to for a while, each with the last error.
     pub fn missing_links(&self) -> Vec<(NodeId, String)> {
-        self.context.links.missing(LINK_MISSING_AFTER)
+        self.context.links.unreachable_peers(LINK_MISSING_AFTER)
     }
 
     /// The free bytes on this node's disk.
@@ -149,19 +149,19 @@ impl ReplicaManager {
             if node == me {
                 return Some((node, self.free_bytes()));
             }
-            match self.context.links.ask(node, Request::DiskSpace(DiskSpace {}), DISK_SPACE_TIMEOUT).await {
+            match self.context.links.control_request(node, Request::DiskSpace(DiskSpace {}), DISK_SPACE_TIMEOUT).await {
                 Ok(Some(Response::DiskSpace(answer))) => Some((node, answer.free_bytes)),
                 _ => None,
             }
         };
-        let is_data_node = |node: &NodeId| view.usable(*node) && !view.registry.is_apart(*node);
+        let is_data_node = |node: &NodeId| view.usable(*node) && !view.registry.is_outside_gossip(*node);
         let queries: Vec<_> = view.members.keys().copied().filter(is_data_node).map(query).collect();
         futures::future::join_all(queries).await.into_iter().flatten().collect()
     }
 
     /// Returns this node's recorded decisions that match a query.
     pub fn decisions(&self, query: &AskDecisions) -> Vec<DecisionRecord> {
-        self.context.decisions.here(query, self.context.me)
+        self.context.decisions.local_matches(query, self.context.me)
     }
 
     /// Builds an explanation from the recorded decisions of all nodes.
@@ -176,11 +176,11 @@ impl ReplicaManager {
     }
 
     /// Returns the reason if this node has not confirmed that it is in the intended cluster, or receives no updates from it.
-    pub fn displaced/*=>isolation_reason*/(&self) -> Option<String> {
+    pub fn isolation_reason(&self) -> Option<String> {
         let Context { registry, links, .. } = &*self.context;
         let (follows, since) = *registry.source().borrow();
         let is_alone = links.me().edge && follows.is_none() && since.elapsed() >= LINK_MISSING_AFTER;
-        let unknown = !registry.is_placed() || is_alone;
+        let unknown = !registry.is_cluster_verified() || is_alone;
         unknown.then(|| "this node is looking for another member of its cluster at node.seeds".into())
     }
 
@@ -198,7 +198,7 @@ impl ReplicaManager {
             }
         }
         let registry = context.registry.clone();
-        context.tell_starts(&registry.state());
+        context.sync_starts(&registry.state());
         edges::locate(&context);
         let members = context.members.clone();
         let owners = context.owners.subscribe();
@@ -225,7 +225,7 @@ impl ReplicaManager {
             // An edge node has no Raft groups and no followers.
             tasks.spawn("failover", failover::run(context.clone()));
             tasks.spawn("quiescence", context.groups.quiesce(context.config.shard_heartbeat));
-            tasks.spawn("edge nodes", edges::watch_over(context.clone()));
+            tasks.spawn("edge nodes", edges::report_lost(context.clone()));
         }
         tasks.spawn("registry follow", weft_registry::follow(context.registry.clone(), context.owners.clone()));
         tasks.spawn("bootstrap", bootstrap::run(context.clone()));
@@ -257,16 +257,16 @@ impl ReplicaManager {
         let peers = context.links.peers().into_iter();
         let left = peers.map(|peer| async move {
             // A peer that misses the notice detects the shutdown when the link closes.
-            let _ = context.ask(peer.id, Request::Leaving(Leaving {}), Duration::from_millis(200)).await;
+            let _ = context.request(peer.id, Request::Leaving(Leaving {}), Duration::from_millis(200)).await;
         });
         futures::future::join_all(left).await;
-        let hand = |group| transfer::hand_over(context, group, deadline, "this node is shutting down");
+        let hand = |group| transfer::transfer_away(context, group, deadline, "this node is shutting down");
         let handed = context.groups.all().into_iter().map(hand);
         futures::future::join_all(handed).await;
     }
 
     /// Returns whether this node was removed from its cluster after all its replicas had moved, so that its data is no longer needed.
-    pub fn are_elsewhere/*=>is_decommissioned*/(&self) -> bool {
+    pub fn is_decommissioned(&self) -> bool {
         let state = self.context.registry.state();
         let me = self.context.me;
         let here = |row: &ShardRecord| row.replicas.iter().chain(&row.target).any(|replica| replica.node == me.0);
@@ -314,7 +314,7 @@ impl ReplicaManager {
             return self.transfer_here(caller, group, to).await;
         }
         let request = Request::Transfer(Transfer { group: group.0, to: to.0, caller: caller.to_wire() });
-        match self.context.ask(owner, request, CONTROL_TIMEOUT * 2).await? {
+        match self.context.request(owner, request, CONTROL_TIMEOUT * 2).await? {
             Response::Transfer(answer) => Ok(Epoch(answer.epoch)),
             _ => Err(error(ErrorCode::Internal, "cannot decode the peer's response")),
         }
@@ -335,7 +335,7 @@ impl ReplicaManager {
         let name = self.context.name_of(to);
         self.context
             .decisions
-            .of_group(id, format!("transfers leadership to {name}: requested by {}", caller.principal));
+            .record_for_group(id, format!("transfers leadership to {name}: requested by {}", caller.principal));
         let before = group.leadership().borrow().epoch;
         let handed = group.transfer(to).await;
         // This replica learns of its successor only once the new term is on its disk, and a slow disk may be the reason

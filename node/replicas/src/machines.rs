@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 use weft_cluster_base::ids::{LogPosition, RaftGroup};
-use weft_raft::{AnyMachine, Machines, RaftGroupConfig, Started};
+use weft_raft::{AnyMachine, MachineFactory, RaftGroupConfig, StartedCallback};
 use weft_registry::{RegistryHandle, RegistryReplica};
 use weft_shard::ShardManager;
 use weft_storage::Storage;
@@ -34,7 +34,7 @@ impl NodeMachines {
     }
 }
 
-impl Machines for NodeMachines {
+impl MachineFactory for NodeMachines {
     fn config(&self, id: RaftGroup) -> RaftGroupConfig {
         self.config.of_group(id)
     }
@@ -43,12 +43,12 @@ impl Machines for NodeMachines {
         &self,
         id: RaftGroup,
         checkpoint: Option<(LogPosition, Bytes)>,
-    ) -> io::Result<(Box<dyn AnyMachine>, Started)> {
+    ) -> io::Result<(Box<dyn AnyMachine>, StartedCallback)> {
         let Some(shard) = id.shard() else {
             let registry = self.registry.clone();
             let storage = self.storage.clone();
             let (replica, kept) = RegistryReplica::recover(registry.clone(), storage.clone(), checkpoint)?;
-            let started: Started = Box::new(move |group| {
+            let started: StartedCallback = Box::new(move |group| {
                 kept.started(group.clone());
                 storage.register(id, kept);
                 registry.attach(Some(group.clone()));

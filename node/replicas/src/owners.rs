@@ -20,7 +20,7 @@ const REPEAT_AFTER: Duration = Duration::from_secs(10);
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the shards of which this node is the acting leader.
-fn mine/*=>led_shards*/(context: &Context) -> OwnerMap {
+fn led_shards(context: &Context) -> OwnerMap {
     let mut mine = OwnerMap::new();
     for group in context.groups.all() {
         let leadership = group.leadership().borrow().clone();
@@ -46,7 +46,7 @@ pub(super) async fn announce(context: Arc<Context>) {
             changed = verdicts.changed() => if changed.is_err() { return } else { false },
             _ = repeat.tick() => true,
         };
-        let now = mine(&context);
+        let now = led_shards(&context);
         context.owners.learn(now.clone());
         let fresh: OwnerMap =
             now.iter().filter(|(shard, owner)| announced.get(shard) != Some(owner)).map(|(s, o)| (*s, *o)).collect();
@@ -54,25 +54,25 @@ pub(super) async fn announce(context: Arc<Context>) {
         let up: BTreeSet<NodeId> = {
             let verdicts = verdicts.borrow_and_update();
             let up = verdicts.iter().filter(|(_, (_, verdict))| *verdict == Verdict::Up).map(|(node, _)| *node);
-            up.filter(|node| !state.is_apart(*node)).collect()
+            up.filter(|node| !state.is_outside_gossip(*node)).collect()
         };
         for peer in &up {
             let all = again || !notified.contains(peer);
             let owned = if all { &now } else { &fresh };
             if !owned.is_empty() {
-                tell(&context, *peer, owned);
+                send_notice(&context, *peer, owned);
             }
         }
         (announced, notified) = (now, up);
     }
 }
 
-fn tell/*=>send_notice*/(context: &Arc<Context>, peer: NodeId, owned: &OwnerMap) {
+fn send_notice(context: &Arc<Context>, peer: NodeId, owned: &OwnerMap) {
     let owned = owned.iter().map(|(shard, owner)| Owned { shard: shard.0, epoch: owner.epoch.0, owner: owner.node.0 });
     let request = Request::Owned(OwnedNotice { owned: owned.collect() });
     let context = context.clone();
     context.tasks.clone().spawn("owned notice", async move {
-        if let Err(error) = context.ask(peer, request, NOTICE_TIMEOUT).await {
+        if let Err(error) = context.request(peer, request, NOTICE_TIMEOUT).await {
             tracing::debug!(%peer, error = error.message, "cannot announce shard leadership to a peer");
         }
     });

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{NodeId, RaftGroup};
-use weft_link::{LinkStream, Parts as Frame};
+use weft_link::{FrameParts as Frame, LinkStream};
 use weft_proto::internal::v1::{
     Found, LogEnds, LogEndsAnswer, OwnedNotice, ProbeAnswer, RegistryCommand, RegistryOutcome,
 };
@@ -76,7 +76,7 @@ impl ReplicaManager {
     /// Records that `from` is shutting down, so that no leadership is transferred to it.
     pub fn leaving(&self, from: NodeId) {
         tracing::info!(node = %from, "a peer is shutting down");
-        self.context.leaves(from);
+        self.context.mark_leaving(from);
     }
 
     /// Serves a registry watch of `from`. `first` is the stream's first frame, a `WatchRequest`.

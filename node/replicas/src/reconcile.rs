@@ -10,8 +10,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use weft_cluster_base::ids::{NodeId, RaftGroup, ShardId};
 use weft_cluster_control::reconcile::{
-    Absences, Founding, Repair, Repairs, Seated, Successions, is_left_over, plan_seats, plan_shards, replica_on,
-    spares, wanted,
+    Absences, GroupBootstrap, RegistryMembership, Repair, Repairs, Successions, has_quorum_without, is_left_over,
+    plan_shards, plan_voters, replica_on, wanted,
 };
 use weft_cluster_registry::placement::{Membership, Move, next_move};
 use weft_cluster_registry::registry::{self, State};
@@ -22,7 +22,7 @@ use weft_proto::internal::v1::{PlannedShard, ReplaceReplica, SeatsTaken, ShardMo
 use weft_raft::RaftReplica;
 
 use super::Context;
-use super::transfer::{balance, hand_over};
+use super::transfer::{balance, transfer_away};
 
 /// The interval between rounds, which also run on every change of a leadership, the nodes or the table.
 const ROUND_EVERY: Duration = Duration::from_millis(500);
@@ -32,25 +32,25 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pseudo group IDs that mark a plan for the shard table, or for the registry's voters, as in flight in `busy`.
 const TABLE: RaftGroup = RaftGroup(u64::MAX);
-const SEATS/*=>VOTERS*/: RaftGroup = RaftGroup(u64::MAX - 1);
+const VOTERS: RaftGroup = RaftGroup(u64::MAX - 1);
 
 /// The state kept between rounds.
 #[derive(Default)]
-struct Memory/*=>ReconcileState*/ {
-    founding: Founding,
+struct ReconcileState {
+    founding: GroupBootstrap,
     absences: Absences,
     successions: Successions,
     repairs: Repairs,
     /// The highest replica ID that may have been in use before the journal lost frames. Read from the registry once per
     /// process.
-    doubtful/*=>suspect_replica_id_max*/: Option<u64>,
+    suspect_replica_id_max: Option<u64>,
     /// The groups that a background task is changing.
     busy: Arc<Mutex<BTreeSet<RaftGroup>>>,
 }
 
 /// Runs for as long as the node does.
 pub(super) async fn run(context: Arc<Context>) {
-    let mut memory = Memory::default();
+    let mut memory = ReconcileState::default();
     let mut states = context.registry.states();
     let mut leaderships = context.groups.leaderships();
     let mut every = interval(ROUND_EVERY);
@@ -64,7 +64,7 @@ pub(super) async fn run(context: Arc<Context>) {
         };
         let state = states.borrow_and_update().clone();
         // Skip changes that move no replica, such as new topics, of which there may be thousands.
-        if state.cluster_id() == 0 || !is_due && state.has_places_of(&seen) {
+        if state.cluster_id() == 0 || !is_due && state.has_placement_of(&seen) {
             continue;
         }
         leaderships.borrow_and_update();
@@ -75,16 +75,16 @@ pub(super) async fn run(context: Arc<Context>) {
     }
 }
 
-async fn round(context: &Arc<Context>, state: &Arc<State>, memory: &mut Memory) -> io::Result<()> {
+async fn round(context: &Arc<Context>, state: &Arc<State>, memory: &mut ReconcileState) -> io::Result<()> {
     let view = context.registry.view().borrow().clone();
     let draining = *context.draining.borrow();
-    context.tell_starts(state);
-    context.groups.fence_forgetful().await;
-    fence(context, state, &view, memory).await;
-    heal(context, state, &view, memory).await?;
+    context.sync_starts(state);
+    context.groups.fence_diverged().await;
+    fence_corrupt(context, state, &view, memory).await;
+    rebuild_fenced(context, state, &view, memory).await?;
     create(context, state, memory).await?;
     initialize(context, state, memory).await;
-    change(context, state, memory);
+    change_memberships(context, state, memory);
     if !draining {
         balance(context, state, &view, &mut memory.successions);
     }
@@ -101,17 +101,18 @@ async fn round(context: &Arc<Context>, state: &Arc<State>, memory: &mut Memory) 
 ///
 /// The registry must agree first, and replaces one replica of a group at a time, so that two replicas that rely on each
 /// other are not both fenced.
-async fn fence/*=>fence_corrupt*/(context: &Arc<Context>, state: &State, view: &ClusterView, memory: &mut Memory) {
+async fn fence_corrupt(context: &Arc<Context>, state: &State, view: &ClusterView, memory: &mut ReconcileState) {
     for group in context.groups.all() {
         let id = group.id();
         let now = Instant::now();
         let Some(reason) = context.storage.damage(id) else { continue };
         let Some(given) = replica_on(state, id, context.me) else { continue };
         let is_settled = state.is_settled(id);
-        let may_go = is_settled && spares(context.me, &group.members(), |node| view.usable(node));
-        let leave = || hand_over(context, group.clone(), now + LEAVE_TIMEOUT, "the data of this replica is corrupt");
+        let may_go = is_settled && has_quorum_without(context.me, &group.members(), |node| view.usable(node));
+        let leave =
+            || transfer_away(context, group.clone(), now + LEAVE_TIMEOUT, "the data of this replica is corrupt");
         match memory.repairs.next(now.into_std(), id, given, Some(group.replica().0), may_go) {
-            Repair::Ask(failed) => ask_for_successor(context, id, failed),
+            Repair::RequestReplacement(failed) => request_replacement(context, id, failed),
             Repair::Renew(_) => {
                 leave().await;
                 context.groups.fence(id, reason).await;
@@ -128,7 +129,7 @@ async fn fence/*=>fence_corrupt*/(context: &Arc<Context>, state: &State, view: &
 }
 
 /// Requests that the registry replace a failed replica of this node. The new replica ID arrives with the shard table.
-fn ask_for_successor/*=>request_replacement*/(context: &Arc<Context>, id: RaftGroup, failed: u64) {
+fn request_replacement(context: &Arc<Context>, id: RaftGroup, failed: u64) {
     let context = context.clone();
     context.tasks.clone().spawn("replica replacement", async move {
         propose(&context, Command::ReplaceReplica(ReplaceReplica { group: id.0, replica_id: failed })).await;
@@ -136,7 +137,12 @@ fn ask_for_successor/*=>request_replacement*/(context: &Arc<Context>, id: RaftGr
 }
 
 /// Replaces fenced replicas with empty ones under new IDs, which their leaders then rebuild.
-async fn heal/*=>rebuild_fenced*/(context: &Arc<Context>, state: &State, view: &ClusterView, memory: &mut Memory) -> io::Result<()> {
+async fn rebuild_fenced(
+    context: &Arc<Context>,
+    state: &State,
+    view: &ClusterView,
+    memory: &mut ReconcileState,
+) -> io::Result<()> {
     for id in context.groups.all_fenced().into_keys() {
         let Some(given) = replica_on(state, id, context.me) else { continue };
         // The ID is 0 if the record that held it was in a corrupt part of the journal.
@@ -148,10 +154,12 @@ async fn heal/*=>rebuild_fenced*/(context: &Arc<Context>, state: &State, view: &
         let is_led = leader.is_some_and(|leader| leader != context.me && view.usable(leader));
         match memory.repairs.next(Instant::now().into_std(), id, given, had, is_led) {
             Repair::Wait => {}
-            Repair::Ask(failed) => ask_for_successor(context, id, failed),
+            Repair::RequestReplacement(failed) => request_replacement(context, id, failed),
             Repair::Renew(replica) => {
                 tracing::info!(group = %id, replica, "replacing a failed replica");
-                context.decisions.of_group(id, "rebuilds its replica: the previous one failed an integrity check");
+                context
+                    .decisions
+                    .record_for_group(id, "rebuilds its replica: the previous one failed an integrity check");
                 context.groups.delete(id).await?;
                 memory.repairs.renewed(id);
             }
@@ -162,14 +170,14 @@ async fn heal/*=>rebuild_fenced*/(context: &Arc<Context>, state: &State, view: &
 
 /// Creates the replicas that the table assigns to this node. Fenced ones must not vote, and are left to
 /// `rebuild_fenced`.
-async fn create(context: &Arc<Context>, state: &State, memory: &mut Memory) -> io::Result<()> {
+async fn create(context: &Arc<Context>, state: &State, memory: &mut ReconcileState) -> io::Result<()> {
     let shards = state.shards().map(|row| RaftGroup::of(ShardId(row.shard)));
     for id in std::iter::once(RaftGroup::REGISTRY).chain(shards) {
         let Some(replica) = replica_on(state, id, context.me) else { continue };
         if context.groups.get(id).is_some() || context.groups.fenced(id).is_some() {
             continue;
         }
-        if context.storage.lost() && replica <= doubtful(context, memory).await? {
+        if context.storage.has_lost_frames() && replica <= suspect_replica_id_max(context, memory).await? {
             let reason = "it may have been created, and have voted, in a part of the journal that is damaged";
             context.groups.fence(id, reason.to_owned()).await;
             continue;
@@ -181,16 +189,16 @@ async fn create(context: &Arc<Context>, state: &State, memory: &mut Memory) -> i
 
 /// Returns the highest replica ID that this node may have had before it lost part of its journal: the highest that the
 /// registry's leader has assigned so far.
-async fn doubtful/*=>suspect_replica_id_max*/(context: &Arc<Context>, memory: &mut Memory) -> io::Result<u64> {
-    if let Some(newest) = memory.doubtful {
+async fn suspect_replica_id_max(context: &Arc<Context>, memory: &mut ReconcileState) -> io::Result<u64> {
+    if let Some(newest) = memory.suspect_replica_id_max {
         return Ok(newest);
     }
     let state = context.registry.read(PROPOSE_TIMEOUT).await.map_err(|error| io::Error::other(error.message))?;
-    Ok(*memory.doubtful.insert(state.replica_id_max()))
+    Ok(*memory.suspect_replica_id_max.insert(state.replica_id_max()))
 }
 
 /// Gives new groups their first membership.
-async fn initialize(context: &Arc<Context>, state: &State, memory: &mut Memory) {
+async fn initialize(context: &Arc<Context>, state: &State, memory: &mut ReconcileState) {
     for row in state.shards() {
         let id = RaftGroup::of(ShardId(row.shard));
         let Some(group) = context.groups.get(id) else { continue };
@@ -199,7 +207,7 @@ async fn initialize(context: &Arc<Context>, state: &State, memory: &mut Memory) 
             continue;
         }
         if !group.replicas().is_empty() || group.initialized().await {
-            memory.founding.founded(id);
+            memory.founding.bootstrapped(id);
             continue;
         }
         if !memory.founding.writes(Instant::now().into_std(), id, row.preferred == context.me.0) {
@@ -214,7 +222,7 @@ async fn initialize(context: &Arc<Context>, state: &State, memory: &mut Memory) 
 }
 
 /// Moves the memberships of the groups that this node leads towards the table, a step at a time.
-fn change/*=>change_memberships*/(context: &Arc<Context>, state: &Arc<State>, memory: &Memory) {
+fn change_memberships(context: &Arc<Context>, state: &Arc<State>, memory: &ReconcileState) {
     for group in context.groups.all() {
         if !group.leadership().borrow().acting {
             continue;
@@ -251,30 +259,42 @@ async fn step(
         return group.finish_change().await;
     }
     let voters: BTreeSet<u64> = group.voters().into_keys().collect();
-    let now = Membership { leader: (group.replica().0, context.me), replicas: group.replicas(), voters, told: is_settled };
+    let now = Membership {
+        leader: (group.replica().0, context.me),
+        replicas: group.replicas(),
+        voters,
+        is_reported: is_settled,
+    };
     let view = context.registry.view().borrow().clone();
     let node = |replica: u64| wanted.get(&replica).or(now.replicas.get(&replica)).copied();
     let answers = |replica: u64| node(replica).is_some_and(|node| view.usable(node));
     match next_move(&now, wanted, |replica| answers(replica) && group.caught_up(replica)) {
         None => Ok(()),
-        Some(Move::HandOver) => {
-            hand_over(context, group.clone(), Instant::now() + LEAVE_TIMEOUT, "this node's replica is being removed")
-                .await;
+        Some(Move::TransferLeadership) => {
+            transfer_away(
+                context,
+                group.clone(),
+                Instant::now() + LEAVE_TIMEOUT,
+                "this node's replica is being removed",
+            )
+            .await;
             Ok(())
         }
         Some(Move::AddLearner(replica, node)) => {
             tracing::info!(group = %group.id(), replica, %node, "adding a replica");
-            context.decisions.of_group(group.id(), format!("builds a new replica on {}", view.name_of(node)));
+            context.decisions.record_for_group(group.id(), format!("builds a new replica on {}", view.name_of(node)));
             group.add_learner(replica, node).await
         }
         Some(Move::ChangeVoters(voters)) => {
             tracing::info!(group = %group.id(), from = ?now.voters, to = ?voters, "changing the voters");
             let names: Vec<String> = voters.iter().filter_map(|id| node(*id)).map(|node| view.name_of(node)).collect();
-            context.decisions.of_group(group.id(), format!("makes the replicas on {} the voters", names.join(", ")));
+            context
+                .decisions
+                .record_for_group(group.id(), format!("makes the replicas on {} the voters", names.join(", ")));
             group.change_voters(voters).await
         }
         Some(Move::DropLearners(idle)) => group.drop_learners(idle).await,
-        Some(Move::Tell) => {
+        Some(Move::ReportMoved) => {
             let replica_ids = wanted.keys().copied().collect();
             let completed = match group.id().shard() {
                 None => Command::SeatsTaken(SeatsTaken { replica_ids }),
@@ -287,7 +307,7 @@ async fn step(
 }
 
 async fn propose(context: &Context, command: Command) {
-    let caller = context.registry.own();
+    let caller = context.registry.node_caller();
     if let Err(refused) = context.registry.propose(&caller, registry::command(command), PROPOSE_TIMEOUT).await {
         tracing::info!(reason = refused.message, "the registry did not commit a change to the shard table");
     }
@@ -295,24 +315,24 @@ async fn propose(context: &Context, command: Command) {
 
 /// On the registry's leader, plans changes to the registry's voters and the shard table. At most one plan of each kind
 /// is in flight.
-fn replan(context: &Arc<Context>, state: &Arc<State>, view: &ClusterView, memory: &mut Memory) {
+fn replan(context: &Arc<Context>, state: &Arc<State>, view: &ClusterView, memory: &mut ReconcileState) {
     let now = Instant::now().into_std();
-    memory.absences.look(now, state, view);
+    memory.absences.observe(now, state, view);
     let gone = memory.absences.gone(now, context.config.forget_after);
     if let Some(group) = context.groups.get(RaftGroup::REGISTRY).filter(RaftReplica::settled) {
-        let group = Seated { replicas: group.replicas(), voters: group.voters() };
+        let group = RegistryMembership { replicas: group.replicas(), voters: group.voters() };
         let voters_max = context.config.registry_voters_max as usize;
-        if let Some(plan) = plan_seats(state, &group, &memory.absences, &gone, voters_max) {
-            plan_alone(context, memory, SEATS, "the registry's voters", Command::PlanSeats(plan));
+        if let Some(plan) = plan_voters(state, &group, &memory.absences, &gone, voters_max) {
+            propose_plan(context, memory, VOTERS, "the registry's voters", Command::PlanSeats(plan));
         }
     }
     if let Some(plan) = plan_shards(state, &memory.absences, &gone) {
-        plan_alone(context, memory, TABLE, "the shard table", Command::PlanShards(plan));
+        propose_plan(context, memory, TABLE, "the shard table", Command::PlanShards(plan));
     }
 }
 
 /// Proposes a plan, unless one of the same kind is in flight.
-fn plan_alone/*=>propose_plan*/(context: &Arc<Context>, memory: &Memory, mark: RaftGroup, of: &'static str, plan: Command) {
+fn propose_plan(context: &Arc<Context>, memory: &ReconcileState, mark: RaftGroup, of: &'static str, plan: Command) {
     if !memory.busy.lock().insert(mark) {
         return;
     }
@@ -320,7 +340,7 @@ fn plan_alone/*=>propose_plan*/(context: &Arc<Context>, memory: &Memory, mark: R
         Command::PlanSeats(plan) => tracing::info!(from = ?plan.present, to = ?plan.nodes, "planning {of}"),
         Command::PlanShards(plan) => {
             tracing::info!(rows = plan.shards.len(), "planning {of}");
-            plan.shards.iter().for_each(|planned| note_plan(context, planned));
+            plan.shards.iter().for_each(|planned| record_plan(context, planned));
         }
         _ => {}
     }
@@ -333,7 +353,7 @@ fn plan_alone/*=>propose_plan*/(context: &Arc<Context>, memory: &Memory, mark: R
 }
 
 /// Records a shard's planned placement in the decision log, with the reason for each node that loses its replica.
-fn note_plan/*=>record_plan*/(context: &Context, planned: &PlannedShard) {
+fn record_plan(context: &Context, planned: &PlannedShard) {
     let view = context.registry.view().borrow().clone();
     let name = |node: &u64| view.name_of(NodeId(*node));
     let names: Vec<String> = planned.nodes.iter().map(name).collect();
@@ -349,7 +369,7 @@ fn note_plan/*=>record_plan*/(context: &Context, planned: &PlannedShard) {
         };
         text.push_str(&format!("; {} {why}", view.name_of(left)));
     }
-    context.decisions.of_group(RaftGroup::of(ShardId(planned.shard)), text);
+    context.decisions.record_for_group(RaftGroup::of(ShardId(planned.shard)), text);
 }
 
 /// Deletes the replicas that the table does not assign to this node. The local copy of the table may be stale, so a
@@ -368,7 +388,7 @@ async fn delete(context: &Arc<Context>, state: &State) -> io::Result<()> {
             continue;
         }
         tracing::info!(group = %group.id(), replica = %group.replica(), "removing a replica that has moved to another node");
-        context.decisions.of_group(group.id(), "removes its replica: other nodes have replaced it");
+        context.decisions.record_for_group(group.id(), "removes its replica: other nodes have replaced it");
         context.groups.delete(group.id()).await?;
     }
     Ok(())

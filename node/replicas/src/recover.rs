@@ -9,14 +9,14 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 use weft_cluster_base::ids::{Generation, LogPosition, NodeId, RaftGroup, ShardId};
 use weft_cluster_membership::quorum::{Members, is_quorum};
-use weft_cluster_membership::recovery::{Fate, Survivor, fates, next_cluster};
+use weft_cluster_membership::recovery::{GroupRecovery, Survivor, next_cluster, plan_groups};
 use weft_cluster_registry::registry::{self, State};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{
     Recover, RegistryCheckpoint, RegistryEntry, RegistryState, ReplicaRecord, ShardRecord, ShardState,
 };
-use weft_raft::offline::{self, Logged};
+use weft_raft::offline::{self, LoggedEntry};
 use weft_storage::{RecoveredGroup, Storage};
 
 fn invalid(problem: impl std::fmt::Display) -> io::Error {
@@ -68,8 +68,8 @@ pub async fn survey(storage: &Storage, recovered: &[RecoveredGroup]) -> io::Resu
         };
         offline::read(&log, |at, logged| {
             match (logged, &mut state) {
-                (Logged::Members(newer), _) => members = newer,
-                (Logged::Command(command), Some(state)) if state.applied() < Some(at) => {
+                (LoggedEntry::Members(newer), _) => members = newer,
+                (LoggedEntry::Command(command), Some(state)) if state.applied() < Some(at) => {
                     state.apply(at, &RegistryEntry::decode(command).map_err(invalid)?);
                 }
                 _ => {}
@@ -117,7 +117,7 @@ pub struct Plan {
     /// The surviving nodes.
     pub nodes: BTreeSet<NodeId>,
     /// The outcome for each Raft group that has surviving data.
-    pub fates: BTreeMap<RaftGroup, Fate>,
+    pub fates: BTreeMap<RaftGroup, GroupRecovery>,
     /// The node whose copy of the registry is kept, and that copy's last position.
     pub registry: (NodeId, LogPosition),
     /// Whether no group has lost quorum, as far as these nodes can determine.
@@ -139,8 +139,8 @@ pub fn plan(surveys: &[Survey]) -> Result<Plan, String> {
         return Err("two surveys are from the same node; pass only the newest survey of each node".into());
     }
     let survivors: Vec<Survivor> = surveys.iter().flat_map(|survey| survey.survivors.clone()).collect();
-    let fates = fates(&survivors);
-    let Some(Fate::Alone(replica, node)) = fates.get(&RaftGroup::REGISTRY) else {
+    let fates = plan_groups(&survivors);
+    let Some(GroupRecovery::Alone(replica, node)) = fates.get(&RaftGroup::REGISTRY) else {
         return Err("none of these nodes has a copy of the registry, which records what the shards contain; add a node that was a registry \
              voter (see earlier output of `weft cluster members`), or inspect the data with `weft shard dump`"
             .into());
@@ -149,7 +149,9 @@ pub fn plan(surveys: &[Survey]) -> Result<Plan, String> {
     let left: BTreeSet<u64> = of_registry.clone().map(|survivor| survivor.replica).collect();
     let chosen = of_registry.clone().find(|survivor| survivor.replica == *replica);
     let chosen = chosen.ok_or("the registry's replica is not among the surveys")?;
-    let whole = |(group, fate): (&RaftGroup, &Fate)| *group == RaftGroup::REGISTRY || matches!(fate, Fate::GoesOn(_));
+    let whole = |(group, fate): (&RaftGroup, &GroupRecovery)| {
+        *group == RaftGroup::REGISTRY || matches!(fate, GroupRecovery::Intact(_))
+    };
     let needless = is_quorum(&chosen.members.voters, |replica| left.contains(&replica)) && fates.iter().all(whole);
     let starts = surveys.iter().map(|survey| (survey.node, survey.generation));
     let cluster = next_cluster(clusters.into_iter().next().unwrap_or(0), starts);
@@ -158,12 +160,12 @@ pub fn plan(surveys: &[Survey]) -> Result<Plan, String> {
 
 impl Plan {
     fn command(&self) -> Recover {
-        let shard = |(group, fate): (&RaftGroup, &Fate)| {
+        let shard = |(group, fate): (&RaftGroup, &GroupRecovery)| {
             let replica = |(replica_id, node): (u64, NodeId)| ReplicaRecord { replica_id, node: node.0 };
             let replicas = fate.replicas().into_iter().map(replica).collect();
             Some(ShardRecord { shard: group.shard()?.0, replicas, ..Default::default() })
         };
-        let registry = self.fates.get(&RaftGroup::REGISTRY).map(Fate::replicas).unwrap_or_default();
+        let registry = self.fates.get(&RaftGroup::REGISTRY).map(GroupRecovery::replicas).unwrap_or_default();
         Recover {
             cluster_id: self.cluster,
             nodes: self.nodes.iter().map(|node| node.0).collect(),
@@ -203,15 +205,15 @@ impl Plan {
     /// # Errors
     ///
     /// Fails on a disk error.
-    pub async fn carry_out/*=>apply*/(&self, storage: &Storage, here: &Survey) -> io::Result<()> {
+    pub async fn apply(&self, storage: &Storage, here: &Survey) -> io::Result<()> {
         storage.move_to_cluster(self.cluster).await?;
         for survivor in &here.survivors {
             let group = survivor.group;
             let Some(log) = storage.log(group) else { continue };
             match self.fates.get(&group) {
-                Some(Fate::Alone(replica, _)) if *replica == survivor.replica => {
+                Some(GroupRecovery::Alone(replica, _)) if *replica == survivor.replica => {
                     let entry = (group == RaftGroup::REGISTRY).then(|| self.entry().encode_to_vec().into());
-                    offline::go_on_alone(&log, here.node, entry.into_iter().collect()).await?;
+                    offline::force_single_voter(&log, here.node, entry.into_iter().collect()).await?;
                 }
                 Some(fate) if fate.keeps(survivor.replica) => {}
                 _ => storage.delete_group(group).await?,

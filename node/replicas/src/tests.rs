@@ -24,7 +24,7 @@ use weft_cluster_registry::view::{ClusterView, MemberState};
 use weft_host::BoxFuture;
 use weft_host::production::Production;
 use weft_host::testing::{Crash, MemoryDisk};
-use weft_link::{Inbound, Lane, LinkConfig, LinkStream, Me, Parts as Frame};
+use weft_link::{FrameParts as Frame, InboundHandler, Lane, LinkConfig, LinkStream, LocalNode};
 use weft_proto::internal::v1 as wire;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{ControlRequest, ControlResponse, CreateTopic, RegistryCommand, RegistryOutcome};
@@ -45,15 +45,15 @@ type Members = Arc<BTreeMap<NodeId, Member>>;
 
 /// Dispatches peer requests. Emptied when the node is killed, so that it does not keep the node's sockets open.
 #[derive(Clone)]
-struct Door/*=>PeerHandler*/(Arc<parking_lot::Mutex<Option<ReplicaManager>>>);
+struct PeerHandler(Arc<parking_lot::Mutex<Option<ReplicaManager>>>);
 
-impl Door {
+impl PeerHandler {
     fn replicas(&self) -> ReplicaManager {
         self.0.lock().clone().expect("the node runs")
     }
 }
 
-impl Inbound for Door {
+impl InboundHandler for PeerHandler {
     fn request(&self, from: NodeId, lane: Lane, body: Bytes) -> BoxFuture<'static, Result<Frame, String>> {
         let replicas = self.replicas();
         Box::pin(async move {
@@ -125,7 +125,7 @@ struct Machine {
 struct Node {
     runtime: Option<Runtime>,
     id: NodeId,
-    door/*=>handler*/: Door,
+    handler: PeerHandler,
     replicas: ReplicaManager,
     registry: RegistryHandle,
     storage: Storage,
@@ -201,7 +201,7 @@ impl Cluster {
             let opened = Storage::open(host.clone(), PathBuf::from("/data"), storage_config(), &tasks).await;
             let (storage, recovered) = opened.unwrap();
             let identity = storage.identity();
-            let me = Me {
+            let me = LocalNode {
                 id: identity.node,
                 name: name.clone(),
                 zone: String::new(),
@@ -256,9 +256,9 @@ impl Cluster {
                 tasks,
             );
             replicas.serve(shards).await.unwrap();
-            let handler = Door(Arc::new(parking_lot::Mutex::new(Some(replicas.clone()))));
-            links.serve(Arc::new(handler.clone()));
-            Node { runtime: None, id: identity.node, door: handler, replicas, registry, storage }
+            let handler = PeerHandler(Arc::new(parking_lot::Mutex::new(Some(replicas.clone()))));
+            links.set_handler(Arc::new(handler.clone()));
+            Node { runtime: None, id: identity.node, handler, replicas, registry, storage }
         });
         self.nodes[which] = Some(Node { runtime: Some(runtime), ..node });
     }
@@ -276,7 +276,7 @@ impl Cluster {
     fn kill(&mut self, which: usize) {
         let mut node = self.nodes[which].take().expect("the node runs");
         let runtime = node.runtime.take().unwrap();
-        node.door.0.lock().take();
+        node.handler.0.lock().take();
         drop(node);
         runtime.shutdown_timeout(Duration::from_secs(5));
         self.machines[which].disk.crash(Crash::LoseAll);
@@ -289,7 +289,7 @@ impl Cluster {
 async fn links(
     host: &Arc<dyn Host>,
     address: SocketAddr,
-    me: &Me,
+    me: &LocalNode,
     credentials: weft_tls::Credentials,
     tasks: &Tasks,
 ) -> Links {
@@ -344,7 +344,9 @@ impl Node {
             let found = tokio::time::timeout(TIMEOUT, view.wait_for(|view| condition(view))).await;
             match found {
                 Ok(found) => found.unwrap().clone(),
-                Err(_) => panic!("timed out waiting for: {description}; the view is {:?}", self.registry.view().borrow()),
+                Err(_) => {
+                    panic!("timed out waiting for: {description}; the view is {:?}", self.registry.view().borrow())
+                }
             }
         })
     }
@@ -373,11 +375,11 @@ impl Node {
     }
 }
 
-fn founded/*=>bootstrapped*/(count: u32) -> Cluster {
-    found(Cluster::new(count))
+fn bootstrapped(count: u32) -> Cluster {
+    bootstrap_cluster(Cluster::new(count))
 }
 
-fn found/*=>bootstrap_cluster*/(mut cluster: Cluster) -> Cluster {
+fn bootstrap_cluster(mut cluster: Cluster) -> Cluster {
     let count = cluster.config.bootstrap_expect;
     for _ in 0..count {
         cluster.add();
@@ -399,7 +401,7 @@ fn found/*=>bootstrap_cluster*/(mut cluster: Cluster) -> Cluster {
 
 #[test]
 fn single_node_bootstraps_and_survives_power_loss() {
-    let mut cluster = founded(1);
+    let mut cluster = bootstrapped(1);
     let before = cluster.node(0).all_owned();
     assert_eq!(before.registry.replication(), 1);
     cluster.node(0).create_topic("kept");
@@ -422,9 +424,9 @@ fn single_node_bootstraps_and_survives_power_loss() {
 fn dead_leader_is_replaced_before_election_timeout() {
     let mut cluster = Cluster::new(3);
     cluster.config.shard_election = TIMEOUT;
-    let mut cluster = found(cluster);
+    let mut cluster = bootstrap_cluster(cluster);
     let view = cluster.node(0).all_owned();
-    assert_eq!(view.registry.registry_seats().count(), 3);
+    assert_eq!(view.registry.registry_members().count(), 3);
     assert_eq!(view.registry.shards().filter(|row| row.replicas.len() == 3).count(), 4);
     cluster.node(1).create_topic("before");
     (0..3).for_each(|which| drop(cluster.node(which).has_topic("before")));
@@ -462,13 +464,13 @@ fn dead_leader_is_replaced_before_election_timeout() {
 
 #[test]
 fn a_fourth_node_joins_and_follows_and_a_drained_one_leads_nothing() {
-    let mut cluster = founded(3);
+    let mut cluster = bootstrapped(3);
     let fourth = cluster.add();
     cluster.start(fourth);
     block(async { tokio::time::timeout(TIMEOUT, cluster.node(fourth).registry.ready()).await }).expect("it joins");
     cluster.node(0).create_topic("followed");
     let view = cluster.node(fourth).has_topic("followed");
-    assert_eq!(view.registry.registry_seats().count(), 3, "the fourth node is not a voter");
+    assert_eq!(view.registry.registry_members().count(), 3, "the fourth node is not a voter");
     assert!(cluster.node(fourth).replicas.group(RaftGroup::REGISTRY).is_none());
     let moved = |view: &ClusterView| {
         let rows = || view.registry.shards();
@@ -496,14 +498,14 @@ fn a_fourth_node_joins_and_follows_and_a_drained_one_leads_nothing() {
 
 #[test]
 fn voter_that_missed_purged_entries_gets_snapshot() {
-    catches_up_by_a_snapshot(founded(3));
+    catches_up_by_a_snapshot(bootstrapped(3));
 }
 
 #[test]
 fn purges_log_by_bytes_while_voter_is_down() {
     let mut cluster = Cluster::new(3);
     (cluster.config.entries_kept, cluster.config.bytes_kept) = (1_000, ByteSize::b(100));
-    catches_up_by_a_snapshot(found(cluster));
+    catches_up_by_a_snapshot(bootstrap_cluster(cluster));
 }
 
 fn catches_up_by_a_snapshot(mut cluster: Cluster) {
@@ -534,7 +536,7 @@ fn catches_up_by_a_snapshot(mut cluster: Cluster) {
 fn only_a_leader_that_a_replica_can_name_keeps_it_from_voting() {
     let mut cluster = Cluster::new(3);
     cluster.config.shard_election = TIMEOUT;
-    let cluster = found(cluster);
+    let cluster = bootstrap_cluster(cluster);
     // Only the test sends Raft messages. The other nodes stay up, because a dead leader's lease binds no voter.
     for which in 1..3 {
         block(cluster.node(which).replicas.group(RaftGroup::of(ShardId(0))).unwrap().stop());
@@ -574,12 +576,12 @@ fn only_a_leader_that_a_replica_can_name_keeps_it_from_voting() {
 
 #[test]
 fn a_snapshot_that_raft_refuses_leaves_the_state_as_it_was() {
-    let cluster = founded(1);
+    let cluster = bootstrapped(1);
     let node = cluster.node(0);
     let group = node.registry.group().unwrap();
     let at = LogPosition { term: 999, index: 100_000 };
     let mut state = State::clone(&node.registry.state());
-    state.note(at);
+    state.apply_raft_entry(at);
     let snapshot = wire::SnapshotRequest {
         // From a stale leader.
         vote: Some(wire::Vote { term: 0, voted_for: Some(7), committed: true }),
@@ -603,7 +605,7 @@ fn a_snapshot_that_raft_refuses_leaves_the_state_as_it_was() {
 
 #[test]
 fn a_replica_that_stops_refuses_its_peers_after_it_has_answered_them() {
-    let cluster = founded(1);
+    let cluster = bootstrapped(1);
     let group = cluster.node(0).registry.group().unwrap();
     let served = testing::serve_slowly(&group).expect("it runs");
     let mut stop = std::pin::pin!(group.stop());
@@ -618,7 +620,7 @@ fn a_replica_that_stops_refuses_its_peers_after_it_has_answered_them() {
 
 #[test]
 fn a_replica_that_fails_while_it_runs_is_fenced() {
-    let cluster = founded(1);
+    let cluster = bootstrapped(1);
     let node = cluster.node(0);
     assert!(node.replicas.context.groups.all_fenced().is_empty());
     let group = node.registry.group().unwrap();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use weft_cluster_base::ids::{Epoch, NodeId, RaftGroup};
-use weft_cluster_control::reconcile::{Successions, Voter, next_to_ask, successor};
+use weft_cluster_control::reconcile::{Successions, Voter, next_transfer_target, successor};
 use weft_cluster_registry::registry::State;
 use weft_cluster_registry::view::{ClusterView, Owner};
 use weft_raft::RaftReplica;
@@ -14,7 +14,7 @@ use weft_raft::RaftReplica;
 use super::Context;
 
 /// The pause between two transfer attempts.
-const ASK_AGAIN_PAUSE/*=>RETRY_PAUSE*/: Duration = Duration::from_millis(50);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// How long a new leader may take to announce itself.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,7 +46,7 @@ fn others(context: &Context, view: &ClusterView, group: &RaftReplica) -> Vec<Vot
         .map(|(replica, node)| Voter {
             node,
             is_ready: context.may_lead(view, node) && group.caught_up(replica),
-            is_fit: view.has_room(node) && !view.registry.drains(node),
+            is_fit: view.has_disk_space(node) && !view.registry.drains(node),
         })
         .collect()
 }
@@ -73,7 +73,7 @@ pub(super) fn balance(context: &Arc<Context>, state: &State, view: &ClusterView,
         }
         let Some(successor) = successor(preferred, must_step_down, &others(context, view, &group)) else { continue };
         successions.handed(now, id);
-        context.decisions.of_group(id, format!("transfers leadership to {}: {why}", view.name_of(successor)));
+        context.decisions.record_for_group(id, format!("transfers leadership to {}: {why}", view.name_of(successor)));
         context.tasks.spawn("leadership transfer", async move {
             if let Err(error) = group.transfer(successor).await {
                 tracing::info!(group = %id, to = %successor, %error, "leadership transfer failed");
@@ -84,15 +84,19 @@ pub(super) fn balance(context: &Arc<Context>, state: &State, view: &ClusterView,
 
 /// Transfers a group's leadership to a live, caught-up peer, retrying until `deadline`. A peer that failed to take over
 /// is tried again only after the others. `why` is recorded in the decision log.
-pub(super) async fn hand_over/*=>transfer_away*/(context: &Arc<Context>, group: RaftReplica, deadline: Instant, why: &str) {
+pub(super) async fn transfer_away(context: &Arc<Context>, group: RaftReplica, deadline: Instant, why: &str) {
     let mut attempts: BTreeMap<NodeId, u32> = BTreeMap::new();
     while group.leadership().borrow().leader == Some(context.me) && Instant::now() < deadline {
         let view = context.registry.view().borrow().clone();
         let row = group.id().shard().and_then(|shard| view.registry.shard(shard));
         let preferred = row.map(|row| NodeId(row.preferred));
-        let Some(successor) = next_to_ask(preferred, &others(context, &view, &group), &attempts) else { return };
+        let Some(successor) = next_transfer_target(preferred, &others(context, &view, &group), &attempts) else {
+            return;
+        };
         *attempts.entry(successor).or_default() += 1;
-        context.decisions.of_group(group.id(), format!("transfers leadership to {}: {why}", view.name_of(successor)));
+        context
+            .decisions
+            .record_for_group(group.id(), format!("transfers leadership to {}: {why}", view.name_of(successor)));
         let transfer = async {
             let _turn = context.transfers.acquire().await;
             group.transfer(successor).await
@@ -104,6 +108,6 @@ pub(super) async fn hand_over/*=>transfer_away*/(context: &Arc<Context>, group: 
             }
             Err(_) => return,
         }
-        sleep(ASK_AGAIN_PAUSE).await;
+        sleep(RETRY_PAUSE).await;
     }
 }

@@ -34,7 +34,7 @@ pub(super) fn append(
     let leadership = replica.acting()?;
     let metrics = &replica.shared.metrics;
     let view = replica.shared.view();
-    if replica.shared.storage.full() || !view.majority_has_room(replica.shard) {
+    if replica.shared.storage.full() || !view.majority_has_disk_space(replica.shard) {
         metrics.disk_full.inc();
         return Err(disk_full(&view, replica.shard));
     }
@@ -87,7 +87,7 @@ pub(super) fn append(
         let config = &replica.shared.config;
         let waited = tokio::time::timeout(config.queue_timeout, slot.admitted()).await;
         let full = replica.queue.is_full(bytes);
-        if waited.is_ok() || !slot.give_up() {
+        if waited.is_ok() || !slot.cancel() {
             return stored.await;
         }
         replica.shared.metrics.overloaded.inc();
@@ -115,7 +115,7 @@ fn check(
         return Err(error(ErrorCode::UnknownPartition, message));
     }
     if append.ack() == Ack::Handled {
-        view.registry.knows(HANDLED_SINCE)?;
+        view.registry.require_level(HANDLED_SINCE)?;
         append.groups.iter().try_for_each(|group| known_group(view, GroupId(*group)))?;
     }
     let partition = PartitionId { topic: id, index: append.partition };
@@ -143,7 +143,7 @@ fn check(
     }
     // Replicas of earlier releases cannot parse the dead-letter copy of an event of the maximum size.
     if batch.record_bytes_max() as usize > weft_batch::EVENT_BYTES_MAX + weft_batch::TIME_BYTES_MAX {
-        view.registry.knows(weft_cluster_events::outbox::DEAD_LETTERS_LEVEL)?;
+        view.registry.require_level(weft_cluster_events::outbox::DEAD_LETTERS_LEVEL)?;
     }
     let header = batch.header();
     if header.topic != 0 && (header.topic, header.partition) != (append.topic, append.partition) {
@@ -177,7 +177,7 @@ fn check_skipped(view: &ClusterView, append: &ForwardAppend, batch: Option<&Batc
 fn check_times(view: &ClusterView, replica: &ShardReplica, batch: &Batch) -> Result<(), Error> {
     let due = batch.header().log_time_ms;
     if view.registry.level() < 2 && (due != 0 || batch.envelopes().any(|envelope| envelope.ttl_s != 0)) {
-        view.registry.knows(2)?;
+        view.registry.require_level(2)?;
     }
     if due != 0 && due > replica.log_time(Millis(0)).0.saturating_add(DELAY_MS_MAX) {
         return Err(delay_too_long(due));
@@ -200,8 +200,8 @@ fn check_delay(
     if append.ack() == Ack::Handled {
         return Err(delay_with_handled());
     }
-    if topic.dedup_window_ms > 0 && first_named(batch)?.is_some() {
-        view.registry.knows(DEDUP_DELAYED_SINCE)?;
+    if topic.dedup_window_ms > 0 && first_with_id(batch)?.is_some() {
+        view.registry.require_level(DEDUP_DELAYED_SINCE)?;
     }
     Ok(())
 }
@@ -215,7 +215,7 @@ fn check_ids(topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
     if topic.dedup_window_ms == 0 || batch.count() == 1 && is_plain {
         return Ok(());
     }
-    match first_named(batch)? {
+    match first_with_id(batch)? {
         None => Ok(()),
         Some(index) => Err(caused_by(
             index,
@@ -230,7 +230,7 @@ fn check_ids(topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
 }
 
 /// Returns the index of the first event that has an ID.
-fn first_named/*=>first_with_id*/(batch: &Batch) -> Result<Option<u32>, Error> {
+fn first_with_id(batch: &Batch) -> Result<Option<u32>, Error> {
     let mut records = batch.records().map_err(bad_batch)?;
     let named = records.find(|(_, record)| Event::decode(record.clone()).is_ok_and(|event| !event.id.is_empty()));
     Ok(named.map(|(index, _)| index))

@@ -10,13 +10,13 @@ use weft_proto::internal::v1::FlowCounts;
 
 use super::ShardManager;
 use super::replica::ShardReplica;
-use super::topic_metrics::Waiting;
+use super::topic_metrics::GroupBacklog;
 
 /// The maximum number of batches read per scrape to determine event ages. The rest are read by later scrapes.
 const READS_MAX: usize = 256;
 
 /// Caches the offset and log time of each group's oldest unprocessed event, per partition.
-pub(super) type Stamps/*=>OldestEventTimes*/ = BTreeMap<(PartitionId, GroupId), (u64, Millis)>;
+pub(super) type OldestEventTimes = BTreeMap<(PartitionId, GroupId), (u64, Millis)>;
 
 /// A group on a partition.
 struct GroupPartition {
@@ -28,32 +28,32 @@ struct GroupPartition {
 
 /// A group's flow measurements and number of consumers.
 #[derive(Default)]
-struct Measured/*=>GroupMeasurements*/ {
+struct GroupMeasurements {
     shards: BTreeMap<ShardId, Vec<FlowCounts>>,
     consumers: usize,
 }
 
-impl Measured {
-    fn waiting(self) -> Waiting {
+impl GroupMeasurements {
+    fn waiting(self) -> GroupBacklog {
         let shards = Vec::from_iter(self.shards.into_values());
         let consumers = self.consumers.try_into();
-        Waiting::of_flow(&flow::report("", &shards, 0, consumers.unwrap_or(u32::MAX), 0))
+        GroupBacklog::of_flow(&flow::report("", &shards, 0, consumers.unwrap_or(u32::MAX), 0))
     }
 }
 
 impl ShardManager {
     /// Refreshes the backlog of all groups on the partitions that this node leads.
-    pub async fn look_at_groups/*=>refresh_group_backlogs*/(&self) {
+    pub async fn refresh_group_backlogs(&self) {
         let replicas: Vec<_> = self.replicas().values().filter(|replica| replica.acting().is_ok()).cloned().collect();
         let known = std::mem::take(&mut *self.inner.stamps.lock());
         let now = self.inner.shared.host.wall();
-        let mut stamps = Stamps::new();
+        let mut stamps = OldestEventTimes::new();
         let mut reads = 0;
-        let mut groups = BTreeMap::<(TopicId, GroupId), Waiting>::new();
-        let mut measured = BTreeMap::<(TopicId, GroupId), Measured>::new();
+        let mut groups = BTreeMap::<(TopicId, GroupId), GroupBacklog>::new();
+        let mut measured = BTreeMap::<(TopicId, GroupId), GroupMeasurements>::new();
         for replica in replicas {
-            for GroupPartition { at, next, lag } in places(&replica) {
-                let mut waiting = Waiting { lag, ..Waiting::default() };
+            for GroupPartition { at, next, lag } in group_partitions(&replica) {
+                let mut waiting = GroupBacklog { lag, ..GroupBacklog::default() };
                 if let Some(counts) = replica.dispatchers.flow(at.0, at.1) {
                     waiting.in_flight = counts.in_flight;
                     let of_group = measured.entry((at.0.topic, at.1)).or_default();
@@ -64,7 +64,7 @@ impl ShardManager {
                     let mut stamp = known.get(&at).copied().filter(|(offset, _)| *offset == next);
                     if stamp.is_none() && reads < READS_MAX {
                         reads += 1;
-                        stamp = stored(&replica, at.0, next).await.map(|stored| (next, stored));
+                        stamp = log_time_at(&replica, at.0, next).await.map(|stored| (next, stored));
                     }
                     if let Some((_, stored)) = stamp {
                         waiting.oldest_seconds = (now.0 - stored.0).max(0) as f64 / 1e3;
@@ -78,11 +78,11 @@ impl ShardManager {
             groups.entry(group).or_default().add(measured.waiting());
         }
         *self.inner.stamps.lock() = stamps;
-        self.inner.shared.metrics.named.look(&self.inner.shared.view().registry, groups);
+        self.inner.shared.metrics.by_topic.update(&self.inner.shared.view().registry, groups);
     }
 }
 
-fn places/*=>group_partitions*/(replica: &ShardReplica) -> Vec<GroupPartition> {
+fn group_partitions(replica: &ShardReplica) -> Vec<GroupPartition> {
     let state = replica.state();
     let of_partition = |(id, partition): (PartitionId, &weft_cluster_events::shard::Partition)| {
         let start = partition.start().0;
@@ -98,7 +98,7 @@ fn places/*=>group_partitions*/(replica: &ShardReplica) -> Vec<GroupPartition> {
 }
 
 /// Returns the log time of the event at an offset.
-async fn stored/*=>log_time_at*/(replica: &Arc<ShardReplica>, partition: PartitionId, offset: u64) -> Option<Millis> {
+async fn log_time_at(replica: &Arc<ShardReplica>, partition: PartitionId, offset: u64) -> Option<Millis> {
     let batch = replica.read(partition, offset, 1).await.ok()?.into_iter().next()?;
     Header::read(&batch).ok().map(|header| Millis(header.log_time_ms))
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use weft_batch::{Batch, BatchError};
 use weft_cluster_base::ids::{Offset, PartitionId};
-use weft_cluster_base::retention::compaction::{Newest, join_bytes};
+use weft_cluster_base::retention::compaction::{NewestOffsets, join_bytes};
 use weft_cluster_events::shard::Compaction;
 use weft_host::instants::interval;
 use weft_storage::Rewrite;
@@ -27,7 +27,8 @@ pub(super) async fn run(replica: Arc<ShardReplica>) {
         checks.tick().await;
         let compacted: Vec<PartitionId> = {
             let state = replica.state();
-            let compacted = state.shard.limited().filter(|(_, partition)| partition.retention().compacted());
+            let compacted =
+                state.shard.partitions_with_retention().filter(|(_, partition)| partition.retention().compacted());
             compacted.map(|(id, _)| id).collect()
         };
         for id in compacted {
@@ -42,7 +43,7 @@ pub(super) async fn run(replica: Arc<ShardReplica>) {
 /// Compacts a partition up to the target offset, in several passes if its keys do not fit in memory at once.
 async fn compact(replica: &Arc<ShardReplica>, id: PartitionId) -> io::Result<()> {
     loop {
-        let Some((wanted, snapshots)) = wanted(replica, id) else { return Ok(()) };
+        let Some((wanted, snapshots)) = compaction_target(replica, id) else { return Ok(()) };
         // One pass at a time across all shards, because each holds its keys in memory.
         let _turn = replica.shared.compacting.lock().await;
         let newest = gather(replica, id, &wanted).await?;
@@ -53,7 +54,7 @@ async fn compact(replica: &Arc<ShardReplica>, id: PartitionId) -> io::Result<()>
         let rewrite = Rewrite {
             partition: id,
             below: done,
-            stays: Arc::new(move |batch: &Batch| newest.stay(batch)),
+            retain: Arc::new(move |batch: &Batch| newest.retained(batch)),
             join_bytes: replica.state().shard.partition(id).map_or(0, |partition| join_bytes(partition.retention())),
             bytes_per_second: replica.shared.config.compaction_bytes_per_second.as_u64(),
             snapshots,
@@ -70,27 +71,27 @@ async fn compact(replica: &Arc<ShardReplica>, id: PartitionId) -> io::Result<()>
 }
 
 /// Returns the compaction target, limited to closed segments, and the snapshot counter of the files that it refers to.
-fn wanted/*=>compaction_target*/(replica: &ShardReplica, id: PartitionId) -> Option<(Compaction, u64)> {
+fn compaction_target(replica: &ShardReplica, id: PartitionId) -> Option<(Compaction, u64)> {
     let state = replica.state();
     if state.installing {
         return None;
     }
     let wanted = state.shard.to_rewrite(id)?;
-    let closed = replica.segments.held(id).iter().nth_back(1).map(|segment| segment.end)?;
+    let closed = replica.segments.list(id).iter().nth_back(1).map(|segment| segment.end)?;
     let below = wanted.below.min(closed);
     (wanted.rewritten < below).then(|| (Compaction { below, ..wanted }, replica.segments.snapshots()))
 }
 
 /// Finds the newest offset of each key among the events not yet compacted, stopping at the limit on keys.
-async fn gather(replica: &Arc<ShardReplica>, id: PartitionId, wanted: &Compaction) -> io::Result<Newest> {
-    let mut newest = Newest::new(wanted.tombstones_below);
+async fn gather(replica: &Arc<ShardReplica>, id: PartitionId, wanted: &Compaction) -> io::Result<NewestOffsets> {
+    let mut newest = NewestOffsets::new(wanted.tombstones_below);
     let mut next = wanted.rewritten;
     let below = wanted.below;
     while next < below {
         let batches = replica.segments.read(id, next, READ_BYTES_MAX).await?;
         let bytes: usize = batches.iter().map(Bytes::len).sum();
         // Run on a blocking thread, because scanning this many events is slow, especially if they are compressed.
-        let (noted, ends) = replica.shared.host.run_blocking(move || note(newest, batches, below)).await?;
+        let (noted, ends) = replica.shared.host.run_blocking(move || index_keys(newest, batches, below)).await?;
         newest = noted;
         if ends || newest.end() <= next {
             break;
@@ -103,11 +104,11 @@ async fn gather(replica: &Arc<ShardReplica>, id: PartitionId, wanted: &Compactio
 }
 
 /// Adds the keys of the batches that end at or before `below`. Also returns whether the pass is complete.
-fn note/*=>index_keys*/(mut newest: Newest, batches: Vec<Bytes>, below: Offset) -> io::Result<(Newest, bool)> {
+fn index_keys(mut newest: NewestOffsets, batches: Vec<Bytes>, below: Offset) -> io::Result<(NewestOffsets, bool)> {
     let damaged = |error: BatchError| io::Error::new(io::ErrorKind::InvalidData, error);
     for batch in batches {
         let batch = Batch::parse(batch).map_err(damaged)?;
-        if batch.header().end_offset() > below.0 || !newest.note(&batch).map_err(damaged)? {
+        if batch.header().end_offset() > below.0 || !newest.add(&batch).map_err(damaged)? {
             return Ok((newest, true));
         }
     }

@@ -94,7 +94,7 @@ pub(super) async fn evaluate(replica: &Arc<ShardReplica>, works: Vec<Work>) -> V
                         queued.verdict = ConditionVerdict { log_index, holds: holds(&queued.condition, latest) }
                     }
                     Err(error) if error.code() == ErrorCode::NotReady => {
-                        work.refuse(&error);
+                        work.reject(&error);
                         continue;
                     }
                     Err(error) => queued.failure = Some(error),

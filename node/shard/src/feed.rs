@@ -28,9 +28,9 @@ struct Cursor {
     partition: PartitionId,
     next: u64,
     /// Whether the feed starts after the requested offset, which must be reported to an observer that reads to the end.
-    later/*=>starts_later*/: bool,
+    starts_later: bool,
     _reader: Reader,
-    listed/*=>registration*/: Listed,
+    registration: ObserverRegistration,
 }
 
 /// The observers that a shard serves, by partition.
@@ -63,31 +63,31 @@ impl Observers {
 }
 
 /// An observer's entry in `Observers`, which is removed on drop.
-struct Listed/*=>ObserverRegistration*/ {
+struct ObserverRegistration {
     replica: Arc<ShardReplica>,
     key: (PartitionId, u64),
     next: Arc<AtomicU64>,
 }
 
-impl Listed {
+impl ObserverRegistration {
     fn new(
         replica: &Arc<ShardReplica>,
         partition: PartitionId,
         next: u64,
         member: GroupMember,
         shared: bool,
-    ) -> Listed {
+    ) -> ObserverRegistration {
         let observers = &replica.observers;
         let key = (partition, observers.opened.fetch_add(1, Ordering::Relaxed));
         let next = Arc::new(AtomicU64::new(next));
         let since_ms = replica.shared.host.wall().0;
         observers.all.lock().insert(key, Observer { member, shared, since_ms, next: next.clone() });
         replica.shared.metrics.observers.inc();
-        Listed { replica: replica.clone(), key, next }
+        ObserverRegistration { replica: replica.clone(), key, next }
     }
 }
 
-impl Drop for Listed {
+impl Drop for ObserverRegistration {
     fn drop(&mut self) {
         self.replica.observers.all.lock().remove(&self.key);
         self.replica.shared.metrics.observers.dec();
@@ -127,11 +127,12 @@ pub(super) async fn serve(
             let bytes_max = bytes_max.min(READ_BYTES_MAX);
             let batches = replica.read(cursor.partition, cursor.next, bytes_max).await;
             let batches = batches.map_err(|error| unreadable(cursor.partition, &error))?;
-            let mut skipped = pass_over(&replica, cursor, &batches, open.shared)? || std::mem::take(&mut cursor.later);
+            let mut skipped =
+                skip_deleted(&replica, cursor, &batches, open.shared)? || std::mem::take(&mut cursor.starts_later);
             for packed in batches {
-                let (header, places) = look(&packed, filter.as_ref())?;
+                let (header, places) = inspect_batch(&packed, filter.as_ref())?;
                 let from_offset = std::mem::replace(&mut cursor.next, header.end_offset());
-                cursor.listed.next.store(cursor.next, Ordering::Relaxed);
+                cursor.registration.next.store(cursor.next, Ordering::Relaxed);
                 read = true;
                 skipped = filter.is_some() && places.is_empty();
                 if skipped {
@@ -174,7 +175,7 @@ async fn send(responses: &Sender<DeliverResponse>, frame: PackedFrame) -> bool {
 }
 
 /// Returns a batch's header and, if there is a filter, the indexes of its matching events.
-fn look/*=>inspect_batch*/(packed: &Bytes, filter: Option<&Filter>) -> Result<(Header, Vec<u32>), Error> {
+fn inspect_batch(packed: &Bytes, filter: Option<&Filter>) -> Result<(Header, Vec<u32>), Error> {
     let corrupt = |error: BatchError| rejections::corrupt(error.to_string());
     let Some(filter) = filter else { return Ok((Header::read(packed).map_err(corrupt)?, Vec::new())) };
     let batch = Batch::parse(packed.clone()).map_err(corrupt)?;
@@ -185,7 +186,7 @@ fn look/*=>inspect_batch*/(packed: &Bytes, filter: Option<&Filter>) -> Result<(H
 ///
 /// # Errors
 /// `OFFSET_TRIMMED` if retention deleted them and the observer must be notified of the gap. See `start_offset`.
-fn pass_over/*=>skip_deleted*/(replica: &ShardReplica, cursor: &mut Cursor, batches: &[Bytes], shared: bool) -> Result<bool, Error> {
+fn skip_deleted(replica: &ShardReplica, cursor: &mut Cursor, batches: &[Bytes], shared: bool) -> Result<bool, Error> {
     let begins = match batches.first().and_then(|first| Header::read(first).ok()) {
         Some(first) => first.base_offset,
         None if cursor.next < replica.end(cursor.partition) => replica.start(cursor.partition),
@@ -196,13 +197,13 @@ fn pass_over/*=>skip_deleted*/(replica: &ShardReplica, cursor: &mut Cursor, batc
     }
     // A gap from compaction is not a loss, because newer events have the same keys.
     let trimmed = cursor.next < replica.start(cursor.partition);
-    cursor.next = begin(cursor.partition, cursor.next, begins, shared || !trimmed)?;
-    cursor.listed.next.store(cursor.next, Ordering::Relaxed);
+    cursor.next = start_offset(cursor.partition, cursor.next, begins, shared || !trimmed)?;
+    cursor.registration.next.store(cursor.next, Ordering::Relaxed);
     Ok(true)
 }
 
 /// Returns the offset at which an observer that requests `next` starts, in a partition whose first offset is `start`.
-fn begin/*=>start_offset*/(partition: PartitionId, next: u64, start: u64, shared: bool) -> Result<u64, Error> {
+fn start_offset(partition: PartitionId, next: u64, start: u64, shared: bool) -> Result<u64, Error> {
     // Offset 0 means the earliest retained event. Observers of a shared feed detect gaps themselves.
     if next >= start || next == 0 || shared {
         return Ok(next.max(start));
@@ -225,9 +226,15 @@ fn cursors(
     }
     let cursor = |(index, requested): (&u32, &u64)| {
         let partition = PartitionId { topic: TopicId(open.topic), index: *index };
-        let next = begin(partition, *requested, replica.start(partition), open.shared)?;
-        let registration = Listed::new(replica, partition, next, member.clone(), open.shared);
-        Ok(Cursor { partition, next, later: next > *requested, _reader: replica.listen(partition, notify), listed: registration })
+        let next = start_offset(partition, *requested, replica.start(partition), open.shared)?;
+        let registration = ObserverRegistration::new(replica, partition, next, member.clone(), open.shared);
+        Ok(Cursor {
+            partition,
+            next,
+            starts_later: next > *requested,
+            _reader: replica.listen(partition, notify),
+            registration,
+        })
     };
     open.partitions.iter().zip(&open.offsets).map(cursor).collect()
 }

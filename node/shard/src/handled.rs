@@ -17,12 +17,12 @@ use super::ShardManager;
 use super::replica::ShardReplica;
 
 /// The maximum wait before responding, so that the requester notices a leader change.
-const ANSWER_AFTER/*=>POLL_TIMEOUT*/: Duration = Duration::from_secs(1);
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum size of one response. The last event may exceed it.
 const ANSWER_BYTES: usize = 1 << 20;
 /// The maximum number of reported ranges that await a proposal. Outcomes beyond it stay in the shard's state until they
 /// expire.
-const TOLD_MAX/*=>REPORTED_RANGES_MAX*/: usize = 4_096;
+const REPORTED_RANGES_MAX: usize = 4_096;
 
 impl ShardManager {
     /// Returns the groups' results for the first requested event and for the following ones that are complete. Waits briefly if there
@@ -37,13 +37,13 @@ impl ShardManager {
         let shard = self.inner.shared.view().shard_of(id);
         let replica = shard.and_then(|shard| self.replica(shard)).ok_or_else(|| rejections::elsewhere(None))?;
         let mut settled = replica.settled.subscribe();
-        let until = Instant::now() + ANSWER_AFTER;
+        let until = Instant::now() + POLL_TIMEOUT;
         loop {
             settled.mark_unchanged();
             replica.acting()?;
-            let answer = look(&replica, id, &request)?;
+            let answer = collect_outcomes(&replica, id, &request)?;
             if answer.count > 0 || Instant::now() >= until {
-                told(&replica, &request, answer.count);
+                record_reported(&replica, &request, answer.count);
                 return Ok(answer);
             }
             // The replica holds the sender.
@@ -52,7 +52,11 @@ impl ShardManager {
     }
 }
 
-fn look/*=>collect_outcomes*/(replica: &Arc<ShardReplica>, id: PartitionId, request: &AwaitHandled) -> Result<AwaitHandledAnswer, Error> {
+fn collect_outcomes(
+    replica: &Arc<ShardReplica>,
+    id: PartitionId,
+    request: &AwaitHandled,
+) -> Result<AwaitHandledAnswer, Error> {
     let registry = replica.shared.view().registry.clone();
     let state = replica.state();
     let mut answer = AwaitHandledAnswer::default();
@@ -81,9 +85,9 @@ fn look/*=>collect_outcomes*/(replica: &Arc<ShardReplica>, id: PartitionId, requ
 
 /// Records that outcomes were reported, so that the next proposal deletes them. This never triggers a proposal of its
 /// own.
-fn told/*=>record_reported*/(replica: &ShardReplica, request: &AwaitHandled, count: u32) {
-    let mut reported = replica.told.lock();
-    if count > 0 && reported.len() < TOLD_MAX {
+fn record_reported(replica: &ShardReplica, request: &AwaitHandled, count: u32) {
+    let mut reported = replica.reported_outcomes.lock();
+    if count > 0 && reported.len() < REPORTED_RANGES_MAX {
         let offsets = Range { first: request.first, last: request.first + u64::from(count) - 1 };
         reported.push(HandledTold { topic: request.topic, partition: request.partition, offsets: Some(offsets) });
     }

@@ -89,18 +89,18 @@ use weft_storage::Storage;
 use weft_telemetry::{GaugeGuard, SpanKind, Telemetry, Tracer};
 
 pub use config::ShardConfig;
-pub use dispatch::room_of;
+pub use dispatch::delivery_cost;
 pub use metrics::ShardMetrics;
 pub use read_query::{READ_BYTES_MAX, READ_PARTITIONS_MAX};
 pub use stalls::StallTracker;
 
 use cache::TailCache;
 use keys::KeyIndexes;
-use queue::NodeRoom;
+use queue::QueueBudget;
 use replica::ShardReplica;
 
 /// The services and limits that all shards of the node share.
-struct Shared/*=>ShardContext*/ {
+struct ShardContext {
     host: Arc<dyn Host>,
     storage: Storage,
     links: Links,
@@ -112,7 +112,7 @@ struct Shared/*=>ShardContext*/ {
     cache: TailCache,
     keys: KeyIndexes,
     /// The byte limit for queued work across all shards.
-    room/*=>queue_budget*/: Arc<NodeRoom>,
+    queue_budget: Arc<QueueBudget>,
     /// Signals that an outbox has records to publish.
     outboxes: watch::Sender<()>,
     stalls: StallTracker,
@@ -120,7 +120,7 @@ struct Shared/*=>ShardContext*/ {
     compacting: tokio::sync::Mutex<()>,
 }
 
-impl Shared {
+impl ShardContext {
     fn me(&self) -> NodeId {
         self.view.borrow().me
     }
@@ -129,13 +129,13 @@ impl Shared {
         self.view.borrow().clone()
     }
 
-    fn room_bytes/*=>node_queue_bytes*/(config: &ShardConfig) -> usize {
+    fn node_queue_bytes(config: &ShardConfig) -> usize {
         bytes_of(config.queue_bytes_max).max(weft_batch::BATCH_BYTES_MAX)
     }
 
     /// The bytes queued or being committed, across all shards.
     fn queued_bytes(&self) -> i64 {
-        i64::try_from(self.room.taken()).unwrap_or(i64::MAX)
+        i64::try_from(self.queue_budget.used()).unwrap_or(i64::MAX)
     }
 
     // One batch of the maximum size must always fit, regardless of the configuration.
@@ -155,9 +155,9 @@ pub struct ShardManager {
 }
 
 struct Inner {
-    shared: Arc<Shared>,
+    shared: Arc<ShardContext>,
     replicas: Mutex<BTreeMap<ShardId, Arc<ShardReplica>>>,
-    stamps: Mutex<backlog::Stamps>,
+    stamps: Mutex<backlog::OldestEventTimes>,
 }
 
 impl ShardManager {
@@ -176,12 +176,12 @@ impl ShardManager {
         let metrics = ShardMetrics::new(telemetry.label_sets_max);
         let cache = TailCache::new(bytes_of(config.tail_bytes_max), metrics.tail_bytes.clone());
         let keys = KeyIndexes::new(bytes_of(config.key_index_bytes_max), metrics.key_index_bytes.clone());
-        let queue_budget = NodeRoom::new(Shared::room_bytes(&config));
+        let queue_budget = QueueBudget::new(ShardContext::node_queue_bytes(&config));
         let outboxes = watch::Sender::new(());
         let tracer = telemetry.tracer;
         let compacting = tokio::sync::Mutex::default();
-        let stalls = StallTracker::start(links.clone(), view.clone(), metrics.held.stalls.clone(), &tasks);
-        let shared = Shared {
+        let stalls = StallTracker::start(links.clone(), view.clone(), metrics.state_gauges.stalls.clone(), &tasks);
+        let shared = ShardContext {
             host,
             storage,
             links,
@@ -192,7 +192,7 @@ impl ShardManager {
             tasks,
             cache,
             keys,
-            room: queue_budget,
+            queue_budget,
             outboxes,
             stalls,
             compacting,
@@ -297,7 +297,7 @@ impl ShardManager {
         responses: Sender<DeliverResponse>,
     ) {
         let _counted = GaugeGuard::new(&self.inner.shared.metrics.deliver_streams);
-        let ended = match self.seat_of(&open) {
+        let ended = match self.replica_for_stream(&open) {
             Ok(replica) if open.group == 0 => feed::serve(replica, from, caller, open, requests, &responses).await,
             Ok(replica) => dispatch::serve(replica, from, caller, open, requests, &responses).await,
             Err(error) => Err(error),
@@ -325,7 +325,7 @@ impl ShardManager {
     }
 
     /// Resolves when a node is declared dead. Its link may still be open, because nothing closes a connection into a black hole.
-    pub async fn lost/*=>wait_until_dead*/(&self, node: NodeId) {
+    pub async fn wait_until_dead(&self, node: NodeId) {
         let mut view = self.inner.shared.view.clone();
         if view.wait_for(|view| view.down(node)).await.is_err() {
             // This node is stopping, and its tasks with it.
@@ -382,7 +382,7 @@ impl ShardManager {
 
     /// Returns the replica that serves a deliver stream, if all its partitions are in one shard and this node leads
     /// that shard.
-    fn seat_of/*=>replica_for_stream*/(&self, open: &DeliverOpen) -> Result<Arc<ShardReplica>, v1::Error> {
+    fn replica_for_stream(&self, open: &DeliverOpen) -> Result<Arc<ShardReplica>, v1::Error> {
         let view = self.inner.shared.view();
         let topic = TopicId(open.topic);
         let mut shards = open.partitions.iter().map(|index| view.shard_of(PartitionId { topic, index: *index }));

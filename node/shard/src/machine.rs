@@ -13,8 +13,8 @@ use weft_proto::internal::v1::{
     GroupStat, PartitionStat, SegmentFile, ShardEntry, ShardState, SnapshotManifest, StoredMembership,
 };
 use weft_proto::v1::AckedRange;
-use weft_raft::{Manifest, PinnedSnapshot, StateMachine};
-use weft_storage::{Checkpointed, Frozen, SegmentInfo, Segments, Staging};
+use weft_raft::{PinnedSnapshot, SnapshotManifest, StateMachine};
+use weft_storage::{Checkpointed, FrozenReplica, SegmentInfo, Segments, Staging};
 
 use super::fetch::fetch_file;
 use super::replica::{ReplicaState, ShardReplica};
@@ -76,7 +76,7 @@ impl Machine {
             let partition = stored.partition;
             let base = stored.base_offset;
             let end = base.0 + u64::from(stored.count);
-            let append = if stored.begins_segment { Segments::begin } else { Segments::append };
+            let append = if stored.begins_segment { Segments::append_to_new_segment } else { Segments::append };
             append(&self.replica.segments, partition, base, stored.header.clone(), stored.body.clone())?;
             if self.replica.has_readers(partition) {
                 let header = stored.header.clone();
@@ -98,19 +98,19 @@ impl Machine {
 }
 
 /// A snapshot whose files have all been received.
-pub(super) struct Received/*=>ReceivedSnapshot*/ {
+pub(super) struct ReceivedSnapshot {
     staging: Staging,
     state: State,
     bytes: Bytes,
 }
 
-impl Received {
+impl ReceivedSnapshot {
     async fn fetch(
         replica: Arc<ShardReplica>,
         from: NodeId,
         at: LogPosition,
-        manifest: Manifest,
-    ) -> io::Result<Received> {
+        manifest: SnapshotManifest,
+    ) -> io::Result<ReceivedSnapshot> {
         let shard = replica.shard;
         let group = RaftGroup::of(replica.shard);
         let manifest = SnapshotManifest::decode(manifest.bytes)
@@ -125,13 +125,13 @@ impl Received {
             fetch_file(&replica.shared.links, from, group, &file, &mut staging).await?;
         }
         let staging = staging.check().await?;
-        Ok(Received { staging, state, bytes: manifest.state })
+        Ok(ReceivedSnapshot { staging, state, bytes: manifest.state })
     }
 }
 
 impl StateMachine for Machine {
     type Applied = Outcome;
-    type Staged = Received;
+    type Staged = ReceivedSnapshot;
 
     fn applied(&self) -> Option<LogPosition> {
         self.replica.state().shard.applied()
@@ -174,10 +174,10 @@ impl StateMachine for Machine {
         Ok(outcome)
     }
 
-    fn note(&mut self, at: LogPosition, membership: Option<Bytes>) {
+    fn apply_raft_entry(&mut self, at: LogPosition, membership: Option<Bytes>) {
         // weft-raft encoded the membership. If it cannot be decoded, the previous one is kept.
         let membership = membership.and_then(|bytes| StoredMembership::decode(bytes).ok());
-        self.replica.state().shard.note(at, membership);
+        self.replica.state().shard.apply_raft_entry(at, membership);
     }
 
     fn publish(&mut self) {
@@ -186,7 +186,7 @@ impl StateMachine for Machine {
 
     fn write(&self) -> Option<BoxFuture<'static, io::Result<()>>> {
         let segments = &self.replica.segments;
-        segments.is_due().then(|| {
+        segments.needs_flush().then(|| {
             let segments = segments.clone();
             Box::pin(async move { segments.flush().await }) as BoxFuture<'static, io::Result<()>>
         })
@@ -203,7 +203,7 @@ impl StateMachine for Machine {
             let (files, pin) = segments.manifest(extents).await?;
             let segments = files.iter().map(file).collect();
             let bytes = SnapshotManifest { state: state.encode_to_vec().into(), segments }.encode_to_vec().into();
-            Ok((at, Manifest { bytes }, pin))
+            Ok((at, SnapshotManifest { bytes }, pin))
         })
     }
 
@@ -212,13 +212,13 @@ impl StateMachine for Machine {
         from: NodeId,
         at: LogPosition,
         membership: Bytes,
-        manifest: Manifest,
-    ) -> BoxFuture<'static, io::Result<Received>> {
+        manifest: SnapshotManifest,
+    ) -> BoxFuture<'static, io::Result<ReceivedSnapshot>> {
         let replica = self.replica.clone();
         Box::pin(async move {
             let shard = replica.shard;
             tracing::debug!(%shard, %from, %at, "fetching a snapshot");
-            let received = Received::fetch(replica, from, at, manifest).await?;
+            let received = ReceivedSnapshot::fetch(replica, from, at, manifest).await?;
             let expected = received.state.membership().map(Message::encode_to_vec).unwrap_or_default();
             if expected != membership {
                 tracing::debug!(%shard, "the snapshot's membership is newer than its state");
@@ -227,10 +227,10 @@ impl StateMachine for Machine {
         })
     }
 
-    fn install(&mut self, at: LogPosition, staged: Received) -> BoxFuture<'_, io::Result<()>> {
+    fn install(&mut self, at: LogPosition, staged: ReceivedSnapshot) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
             tracing::info!(shard = %self.replica.shard, %at, "installing a snapshot");
-            let Received { staging, state: received, bytes } = staged;
+            let ReceivedSnapshot { staging, state: received, bytes } = staged;
             // A checkpoint now would pair the old state with the new files.
             self.replica.state().installing = true;
             let committed = staging.commit(at, bytes).await;
@@ -271,7 +271,7 @@ fn file(info: &SegmentInfo) -> SegmentFile {
 pub(super) struct Checkpoints(pub(super) Arc<ShardReplica>);
 
 impl Checkpointed for Checkpoints {
-    fn freeze(&self, force: bool) -> Option<Frozen> {
+    fn freeze(&self, force: bool) -> Option<FrozenReplica> {
         let (at, state, extents) = {
             let state = self.0.state();
             let applied = state.shard.applied()?;
@@ -280,7 +280,7 @@ impl Checkpointed for Checkpoints {
             }
             (applied, state.shard.to_proto(), self.0.segments.extents())
         };
-        Some(Frozen { at, state: state.encode_to_vec().into(), extents })
+        Some(FrozenReplica { at, state: state.encode_to_vec().into(), extents })
     }
 
     fn checkpointed(&self, at: LogPosition) {
@@ -300,7 +300,7 @@ impl Checkpointed for Checkpoints {
 }
 
 /// The maximum number of acked ranges above a cursor that are reported in statistics.
-const ACKED_RANGES_TOLD/*=>REPORTED_ACK_RANGES_MAX*/: usize = 1_000;
+const REPORTED_ACK_RANGES_MAX: usize = 1_000;
 
 /// Returns a partition's offsets, size and cursors, or `None` if the shard lacks the partition. The epoch is left at 0.
 pub(super) fn stat(replica: &ShardReplica, id: PartitionId) -> Option<PartitionStat> {
@@ -312,7 +312,12 @@ pub(super) fn stat(replica: &ShardReplica, id: PartitionId) -> Option<PartitionS
         group: group.0,
         acked_below: state.cursor.acked_below(),
         acked_above: state.cursor.acked_above(),
-        acked: state.cursor.ranges().take(ACKED_RANGES_TOLD).map(|(first, last)| AckedRange { first, last }).collect(),
+        acked: state
+            .cursor
+            .ranges()
+            .take(REPORTED_ACK_RANGES_MAX)
+            .map(|(first, last)| AckedRange { first, last })
+            .collect(),
         retrying: (state.failed.len() + redrives.pending(id, group, 0).count()) as u64,
         expired: state.expired,
         missed: state.missed,

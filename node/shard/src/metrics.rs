@@ -3,10 +3,10 @@
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge, histogram::Histogram};
 use prometheus_client::registry::Registry;
 use weft_cluster_events::flow::Timed;
-use weft_cluster_events::shard::Trimmed;
+use weft_cluster_events::shard::TrimmedPartition;
 
 use super::kafka_groups::KafkaGroupMetrics;
-use super::state_gauges::Gauges;
+use super::state_gauges::StateGauges;
 use super::topic_metrics::TopicMetrics;
 
 /// Metrics of shard leaders. Cheap to clone.
@@ -57,7 +57,7 @@ pub struct ShardMetrics {
     /// Partitions on which a group has reached `aside_events_max`, counted per group.
     pub stalled: Gauge,
     /// Sizes of the limited parts of the state of the shards that this node leads.
-    pub(super) held/*=>state_gauges*/: Gauges,
+    pub(super) state_gauges: StateGauges,
     /// Delayed events published when due.
     pub delayed_delivered: Counter,
     /// Ticks of schedules published.
@@ -77,7 +77,7 @@ pub struct ShardMetrics {
     /// Observed partitions, counted per observer.
     pub observers: Gauge,
     /// Metrics by topic and group.
-    pub(super) named/*=>by_topic*/: TopicMetrics,
+    pub(super) by_topic: TopicMetrics,
     pub(super) kafka_groups: KafkaGroupMetrics,
 }
 
@@ -109,7 +109,7 @@ impl ShardMetrics {
             parked: Counter::default(),
             results_left_out: Counter::default(),
             stalled: Gauge::default(),
-            held: Gauges::default(),
+            state_gauges: StateGauges::default(),
             delayed_delivered: Counter::default(),
             schedule_ticks: Counter::default(),
             expired: Counter::default(),
@@ -119,7 +119,7 @@ impl ShardMetrics {
             response_seconds: times(),
             work_seconds: times(),
             observers: Gauge::default(),
-            named: TopicMetrics::new(label_sets_max),
+            by_topic: TopicMetrics::new(label_sets_max),
             kafka_groups: KafkaGroupMetrics::default(),
         }
     }
@@ -131,7 +131,7 @@ impl ShardMetrics {
     }
 
     /// Records events deleted by retention.
-    pub(super) fn trimmed(&self, trimmed: &Trimmed) {
+    pub(super) fn trimmed(&self, trimmed: &TrimmedPartition) {
         self.trimmed.inc_by(trimmed.events);
         self.missed.inc_by(trimmed.missed);
     }
@@ -204,8 +204,8 @@ impl ShardMetrics {
             "Number of partitions on which a group has reached aside_events_max, counted per group",
             &self.stalled,
         );
-        self.held.register(registry);
-        self.named.register(registry);
+        self.state_gauges.register(registry);
+        self.by_topic.register(registry);
         self.kafka_groups.register(registry);
         let mut histogram = |name: &str, help: &str, histogram: &Histogram| {
             registry.register(name, help, histogram.clone());

@@ -20,39 +20,39 @@ use weft_cluster_registry::view::ClusterView;
 use weft_host::{BoxFuture, Stage};
 use weft_proto::internal::v1::{Append as AppendCommand, KafkaGroupError, ShardEntry, Skipped};
 use weft_proto::v1::{Ack as AckLevel, Error, ErrorCode, Receipt, RestoreProgress};
-use weft_raft::{Command, Committed, Leadership, ProposeError, RaftReplica};
+use weft_raft::{Command, CommittedProposal, Leadership, ProposeError, RaftReplica};
 
-use super::queue::{Ack, Append, KafkaGroupWrite, OutboxProgress, Restore, Timed, Trim, Work};
+use super::queue::{Ack, Append, KafkaGroupWrite, OutboxProgress, Restore, TimerWork, Trim, Work};
 use super::replica::ShardReplica;
 use super::settings::{self, SETTINGS_MAX};
-use super::state_gauges::Held;
-use super::topic_metrics::Topics;
+use super::state_gauges::ShardGaugeShare;
+use super::topic_metrics::TopicCounterCache;
 use super::{bytes_of, conditions};
 
 /// How long to wait for the outcome of proposals in flight after leadership is lost. Callers that can retry safely do
 /// not wait.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause after a failed proposal, unless the leadership changes first.
-const REFUSED_PAUSE/*=>FAILURE_PAUSE*/: Duration = Duration::from_millis(10);
+const FAILURE_PAUSE: Duration = Duration::from_millis(10);
 /// After a proposal with at least this many work items, the task yields, so that responses are sent and new requests
 /// join the next proposal. Under light load nothing is delayed.
-const GATHERED_MIN/*=>YIELD_WORKS_MIN*/: usize = 4;
+const YIELD_WORKS_MIN: usize = 4;
 
 /// Proposes the shard's queued work whenever this node leads it, until the replica stops.
 pub(super) async fn run(replica: Arc<ShardReplica>) {
     let (Some(group), Some(leadership)) = (replica.group().cloned(), replica.leaderships()) else { return };
     let view = replica.shared.view.clone();
-    let gauges = Held::new(replica.shared.metrics.held.clone());
+    let gauges = ShardGaugeShare::new(replica.shared.metrics.state_gauges.clone());
     let synced_registry = None;
-    let topics = Topics::default();
-    let in_flight = UnderWay::default();
-    let mut owner = Owner { replica, group, leadership, view, settled: synced_registry, held: gauges, topics, under_way: in_flight };
+    let topics = TopicCounterCache::default();
+    let in_flight = InFlightProposals::default();
+    let mut owner = Owner { replica, group, leadership, view, synced_registry, gauges, topics, in_flight };
     while owner.turn().await {}
 }
 
 /// Rejects all queued work, because the replica has stopped.
 pub(super) fn leave(replica: &ShardReplica) {
-    refuse(replica, None);
+    reject_queued(replica, None);
 }
 
 struct Owner {
@@ -61,11 +61,11 @@ struct Owner {
     leadership: watch::Receiver<Leadership>,
     view: watch::Receiver<Arc<ClusterView>>,
     /// A registry state whose settings the shard is known to have, and the epoch in which that was established.
-    settled/*=>synced_registry*/: Option<(Epoch, Arc<registry::State>)>,
-    held/*=>gauges*/: Held,
+    synced_registry: Option<(Epoch, Arc<registry::State>)>,
+    gauges: ShardGaugeShare,
     /// Cached per-topic counters. Reset when the registry changes, because a topic's labels may have been released.
-    topics: Topics,
-    under_way/*=>in_flight*/: UnderWay,
+    topics: TopicCounterCache,
+    in_flight: InFlightProposals,
 }
 
 impl Owner {
@@ -73,26 +73,26 @@ impl Owner {
     /// stopped.
     async fn turn(&mut self) -> bool {
         let leadership = self.leadership.borrow_and_update().clone();
-        if self.under_way.epoch().is_some_and(|epoch| !leadership.acting || epoch != leadership.epoch) {
+        if self.in_flight.epoch().is_some_and(|epoch| !leadership.acting || epoch != leadership.epoch) {
             return self.wait(false).await;
         }
         if !leadership.acting {
-            self.settled = None;
-            self.held.clear();
+            self.synced_registry = None;
+            self.gauges.clear();
             let me = self.replica.shared.me();
-            refuse(&self.replica, leadership.leader.filter(|leader| *leader != me));
+            reject_queued(&self.replica, leadership.leader.filter(|leader| *leader != me));
             return tokio::select! {
                 biased;
                 changed = self.leadership.changed() => changed.is_ok(),
-                () = self.replica.queue.rung() => true,
+                () = self.replica.queue.notified() => true,
             };
         }
-        self.replica.acts(leadership.epoch);
-        while self.has_room() {
+        self.replica.record_acting(leadership.epoch);
+        while self.can_propose() {
             let mut works = self.replica.queue.take(bytes_of(self.replica.shared.config.proposal_bytes_max));
             if works.iter().any(Work::is_conditional) {
                 // Conditions are evaluated against the applied state, which lacks the proposals in flight.
-                if !self.under_way.0.is_empty() {
+                if !self.in_flight.0.is_empty() {
                     self.replica.queue.put_back(works);
                     break;
                 }
@@ -112,8 +112,8 @@ impl Owner {
 
     /// Whether another proposal may be sent. None may follow unapplied settings, because it would contain them again.
     /// None is sent while this node's disk is far behind.
-    fn has_room/*=>can_propose*/(&self) -> bool {
-        let proposals = &self.under_way.0;
+    fn can_propose(&self) -> bool {
+        let proposals = &self.in_flight.0;
         proposals.len() < self.group.in_flight_max()
             && proposals.back().is_none_or(|last| last.round.settings == 0)
             && !self.group.is_ahead_of_disk()
@@ -125,53 +125,54 @@ impl Owner {
         metrics.queued_bytes.set(self.replica.shared.queued_bytes());
         metrics.proposal_bytes.observe(entry.bytes() as f64);
         // With a proposal in flight, the group is either not quiescent or has no majority.
-        if self.under_way.0.is_empty() {
+        if self.in_flight.0.is_empty() {
             self.group.wake().await;
         }
         let group = self.group.clone();
-        let outcome = maybe_done(Box::pin(async move { group.propose(entry).await }) as BoxFuture<'static, Proposed>);
-        self.under_way.0.push_back(Proposal { round, outcome });
+        let outcome =
+            maybe_done(Box::pin(async move { group.propose(entry).await }) as BoxFuture<'static, ProposalResult>);
+        self.in_flight.0.push_back(Proposal { round, outcome });
     }
 
     /// Waits for the outcome of the oldest proposal, or for more work if `can_propose` is set.
     async fn wait(&mut self, can_propose: bool) -> bool {
-        let Some(epoch) = self.under_way.epoch() else {
+        let Some(epoch) = self.in_flight.epoch() else {
             return tokio::select! {
                 biased;
                 changed = self.leadership.changed() => changed.is_ok(),
                 () = self.group.disk_caught_up(), if !can_propose => true,
-                () = self.replica.queue.rung(), if can_propose => true,
+                () = self.replica.queue.notified(), if can_propose => true,
                 // When the last view is gone the node is stopping, and this task is about to be cancelled.
                 changed = self.view.changed() => changed.is_ok(),
             };
         };
         tokio::select! {
             biased;
-            Some((round, proposed)) = self.under_way.next() => return self.ended(round, proposed).await,
-            () = self.group.deposed(epoch) => self.leave_open(),
-            () = self.replica.queue.rung(), if can_propose => {}
+            Some((round, proposed)) = self.in_flight.next() => return self.finish_proposal(round, proposed).await,
+            () = self.group.deposed(epoch) => self.detach_in_flight(),
+            () = self.replica.queue.notified(), if can_propose => {}
         }
         true
     }
 
-    async fn ended/*=>finish_proposal*/(&mut self, round: Round, proposed: Proposed) -> bool {
+    async fn finish_proposal(&mut self, round: Round, proposed: ProposalResult) -> bool {
         let failed = proposed.is_err();
         let works = round.works.len();
         if !failed && round.settings < SETTINGS_MAX {
-            self.settled = Some((round.epoch, round.registry.clone()));
+            self.synced_registry = Some((round.epoch, round.registry.clone()));
         }
         Stage::Receipt.run(|| round.answer(&self.replica, &self.view.borrow(), proposed));
         self.replica.shared.metrics.queued_bytes.set(self.replica.shared.queued_bytes());
-        if failed && self.under_way.0.is_empty() {
+        if failed && self.in_flight.0.is_empty() {
             // A leader whose lease has expired still counts as acting, but its proposals fail immediately. Settings are
             // proposed again on every turn, so without a pause this task would spin.
             return tokio::select! {
                 biased;
                 changed = self.leadership.changed() => changed.is_ok(),
-                () = tokio::time::sleep(REFUSED_PAUSE) => true,
+                () = tokio::time::sleep(FAILURE_PAUSE) => true,
             };
         }
-        if works >= GATHERED_MIN {
+        if works >= YIELD_WORKS_MIN {
             tokio::task::yield_now().await;
         }
         true
@@ -185,26 +186,26 @@ impl Owner {
         let previous;
         {
             let state = self.replica.state();
-            let settled = self.settled.take().filter(|(of, _)| *of == epoch).map(|(_, settled)| settled);
+            let settled = self.synced_registry.take().filter(|(of, _)| *of == epoch).map(|(_, settled)| settled);
             if settled.as_ref().is_none_or(|settled| settled.applied() != view.registry.applied()) {
                 let shard = self.replica.shard;
                 settings = settings::add(&mut entry, &view.registry, settled.as_deref(), shard, &state.shard);
-                self.topics = Topics::default();
+                self.topics = TopicCounterCache::default();
                 if state.shard.outbox().records().len() > 0 {
                     // These records were left by a previous leader, or were waiting for a topic that may now exist.
                     self.replica.shared.outboxes.send_replace(());
                 }
             }
             // If settings were added, the shard is in sync only once they are committed.
-            self.settled = (settings == 0).then(|| (epoch, view.registry.clone()));
-            self.held.look(&state.shard);
+            self.synced_registry = (settings == 0).then(|| (epoch, view.registry.clone()));
+            self.gauges.update(&state.shard);
             previous = state.shard.log_time();
         }
         entry.log_time_ms = self.replica.log_time(previous).0;
         for work in &works {
             match work {
                 Work::Append(append) => {
-                    self.topics.meet(append.partition.topic, &self.replica.shared.metrics.named, &view.registry);
+                    self.topics.register(append.partition.topic, &self.replica.shared.metrics.by_topic, &view.registry);
                     entry.appends.push(AppendCommand {
                         topic: append.partition.topic.0,
                         partition: append.partition.index,
@@ -232,7 +233,7 @@ impl Owner {
         let topics = self.topics.clone();
         let round = Round { epoch, works, settings, registry, topics };
         if !round.is_empty() {
-            entry.handled_told = std::mem::take(&mut *self.replica.told.lock());
+            entry.handled_told = std::mem::take(&mut *self.replica.reported_outcomes.lock());
         }
         (entry, round)
     }
@@ -240,10 +241,10 @@ impl Owner {
     /// Moves the proposals in flight to a background task after leadership is lost. The next leader may or may not
     /// commit them. Their callers get the outcome if this replica learns it within `OUTCOME_TIMEOUT`, and
     /// `OUTCOME_UNKNOWN` otherwise.
-    fn leave_open/*=>detach_in_flight*/(&mut self) {
+    fn detach_in_flight(&mut self) {
         let replica = self.replica.clone();
         let view = self.view.clone();
-        let mut open = std::mem::take(&mut self.under_way);
+        let mut open = std::mem::take(&mut self.in_flight);
         self.replica.shared.tasks.spawn("open proposals", async move {
             let deadline = Instant::now() + OUTCOME_TIMEOUT;
             let answer = |round: Round, proposed| round.answer(&replica, &view.borrow().clone(), proposed);
@@ -255,24 +256,24 @@ impl Owner {
     }
 }
 
-type Proposed/*=>ProposalResult*/ = Result<Committed<Outcome>, ProposeError>;
+type ProposalResult = Result<CommittedProposal<Outcome>, ProposeError>;
 
 /// Proposals in flight, oldest first. All belong to one epoch.
 #[derive(Default)]
-struct UnderWay/*=>InFlightProposals*/(VecDeque<Proposal>);
+struct InFlightProposals(VecDeque<Proposal>);
 
 struct Proposal {
     round: Round,
-    outcome: MaybeDone<BoxFuture<'static, Proposed>>,
+    outcome: MaybeDone<BoxFuture<'static, ProposalResult>>,
 }
 
-impl UnderWay {
+impl InFlightProposals {
     fn epoch(&self) -> Option<Epoch> {
         self.0.front().map(|first| first.round.epoch)
     }
 
     /// Waits for the outcome of the oldest proposal. Returns `None` if none is in flight. Cancel-safe.
-    async fn next(&mut self) -> Option<(Round, Proposed)> {
+    async fn next(&mut self) -> Option<(Round, ProposalResult)> {
         // Proposals enter the log in the order in which they are polled. So poll all of them in order, and outside
         // tokio's cooperative budget, which could defer one.
         let next = poll_fn(|cx| {
@@ -297,7 +298,7 @@ struct Round {
     /// The registry state from which the settings were taken.
     registry: Arc<registry::State>,
     /// The per-topic counters for its events.
-    topics: Topics,
+    topics: TopicCounterCache,
 }
 
 impl Round {
@@ -306,7 +307,7 @@ impl Round {
     }
 
     /// Responds to each work item with the proposal's outcome.
-    fn answer(self, replica: &ShardReplica, view: &ClusterView, proposed: Proposed) {
+    fn answer(self, replica: &ShardReplica, view: &ClusterView, proposed: ProposalResult) {
         let error = match proposed {
             // A receipt must list the nodes that have the entry. Without them, the outcome is reported as unknown.
             Ok(committed) if !committed.fsynced.is_empty() => return self.committed(replica, view, committed),
@@ -318,15 +319,15 @@ impl Round {
             }
         };
         for work in self.works {
-            work.refuse(&error);
+            work.reject(&error);
         }
     }
 
-    fn committed(self, replica: &ShardReplica, view: &ClusterView, committed: Committed<Outcome>) {
+    fn committed(self, replica: &ShardReplica, view: &ClusterView, committed: CommittedProposal<Outcome>) {
         let Some(outcome) = committed.applied else {
             // The entry is stored, but it arrived in a snapshot, so its offsets are not known here.
             let error = rejections::outcome_unknown("the entry was applied as part of a snapshot");
-            return self.works.into_iter().for_each(|work| work.refuse(&error));
+            return self.works.into_iter().for_each(|work| work.reject(&error));
         };
         let witnesses = Witnesses::new(view, &committed.fsynced);
         let mut appends = outcome.appends.into_iter();
@@ -352,14 +353,14 @@ impl Round {
                 }
                 Work::Ack(ack) => {
                     metrics.acks.inc();
-                    ack.answer(acks.next().expect("an outcome for each ack").map_err(refused));
+                    ack.answer(acks.next().expect("an outcome for each ack").map_err(to_error));
                 }
                 Work::Outbox(outbox) => outbox.answer(Ok(())),
                 Work::Timed(timed) => timed.answer(Ok(())),
                 Work::Trim(trim) => trim.answer(Ok(())),
                 Work::Restore(restore) => {
                     let result = restores.next().expect("an outcome for each restore");
-                    restore.answer(result.map(|restored| restored.progress).map_err(refused));
+                    restore.answer(result.map(|restored| restored.progress).map_err(to_error));
                 }
                 Work::KafkaGroups(write) => {
                     let results = kafka_groups.by_ref().take(write.commands.len()).collect();
@@ -406,7 +407,7 @@ fn receipt(result: AppendResult, mut skipped: Option<Box<Skipped>>, witnesses: &
             skipped = Some(all);
             (partition, Default::default(), 0, epoch, false, None)
         }
-        AppendResult::Refused(refusal) => return Err(refused(refusal)),
+        AppendResult::Refused(refusal) => return Err(to_error(refusal)),
     };
     let receipt = Receipt {
         partition: partition.index,
@@ -428,22 +429,22 @@ fn explained(rejection: Error, failure: Option<Error>) -> Error {
     failure.filter(|_| rejection.code() == ErrorCode::NotReady).unwrap_or(rejection)
 }
 
-fn refused/*=>to_error*/(refusal: Refusal) -> Error {
+fn to_error(refusal: Refusal) -> Error {
     match refusal.limit {
         Some((limit, max)) => errors::over(refusal.code, limit, max, refusal.message),
         None => errors::error(refusal.code, refusal.message),
     }
 }
 
-fn refuse/*=>reject_queued*/(replica: &ShardReplica, hint: Option<NodeId>) {
+fn reject_queued(replica: &ShardReplica, hint: Option<NodeId>) {
     let error = rejections::elsewhere(hint);
     for work in replica.queue.take_all() {
-        work.refuse(&error);
+        work.reject(&error);
     }
 }
 
 impl Work {
-    pub(super) fn refuse/*=>reject*/(self, error: &Error) {
+    pub(super) fn reject(self, error: &Error) {
         match self {
             Work::Append(append) => append.answer(|| Err(error.clone())),
             Work::Ack(ack) => ack.answer(Err(error.clone())),
@@ -474,7 +475,7 @@ impl OutboxProgress {
     }
 }
 
-impl Timed {
+impl TimerWork {
     fn add_to(&self, entry: &mut ShardEntry) {
         let all = entry.timed.get_or_insert_default();
         let more = self.commands.clone();

@@ -23,21 +23,21 @@ use super::conditions::QueuedCondition;
 const ACK_BYTES: usize = 256;
 
 /// The byte limit for queued work across all shards of the node. Shards that exceed it wait in FIFO order.
-pub(super) struct NodeRoom/*=>QueueBudget*/ {
+pub(super) struct QueueBudget {
     bytes_max: usize,
-    state: Mutex<NodeState>,
+    state: Mutex<BudgetState>,
 }
 
-struct NodeState/*=>BudgetState*/ {
+struct BudgetState {
     free: usize,
-    line/*=>blocked*/: VecDeque<Weak<Queue>>,
+    blocked: VecDeque<Weak<Queue>>,
 }
 
 /// A reservation of bytes in both the node's and the shard's limit, released on drop.
 pub(super) struct Permit {
     // Weak, because the queue owns the work that holds its permits.
     queue: Weak<Queue>,
-    node: Arc<NodeRoom>,
+    node: Arc<QueueBudget>,
     bytes: usize,
 }
 
@@ -46,7 +46,7 @@ pub(super) enum Work {
     Append(Append),
     Ack(Ack),
     Outbox(OutboxProgress),
-    Timed(Timed),
+    Timed(TimerWork),
     Trim(Trim),
     Restore(Restore),
     KafkaGroups(KafkaGroupWrite),
@@ -94,7 +94,7 @@ pub(super) struct OutboxProgress {
 }
 
 /// Due events, schedule ticks and ticket cancellations.
-pub(super) struct Timed/*=>TimerWork*/ {
+pub(super) struct TimerWork {
     pub(super) commands: TimedCommands,
     /// Receives the result once the commands are committed. Their effects must be read from the shard's state.
     pub(super) reply: oneshot::Sender<Result<(), Error>>,
@@ -162,7 +162,7 @@ impl Work {
     }
 }
 
-impl Timed {
+impl TimerWork {
     fn packed_bytes(&self) -> usize {
         let fires = self.commands.fires.iter().map(|fire| fire.packed.len());
         fires.chain(self.commands.ticks.iter().map(|tick| tick.packed.len())).sum()
@@ -174,20 +174,20 @@ pub(super) struct Queue {
     bytes_max: usize,
     state: Mutex<State>,
     notify: Notify,
-    node: Arc<NodeRoom>,
+    node: Arc<QueueBudget>,
 }
 
 struct State {
     free: usize,
     /// Work that has a permit and can be proposed.
-    waiting/*=>ready*/: VecDeque<Work>,
+    ready: VecDeque<Work>,
     /// Work that waits for capacity. It follows all `ready` work.
-    line/*=>blocked*/: VecDeque<InLine>,
+    blocked: VecDeque<BlockedWork>,
     /// The last ticket given to blocked work.
     tickets: u64,
 }
 
-struct InLine/*=>BlockedWork*/ {
+struct BlockedWork {
     ticket: u64,
     work: Work,
     admitted: oneshot::Sender<()>,
@@ -200,68 +200,68 @@ pub(super) struct QueueSlot {
     admitted: oneshot::Receiver<()>,
 }
 
-impl NodeRoom {
-    pub(super) fn new(bytes_max: usize) -> Arc<NodeRoom> {
-        let state = Mutex::new(NodeState { free: bytes_max, line: VecDeque::new() });
-        Arc::new(NodeRoom { bytes_max, state })
+impl QueueBudget {
+    pub(super) fn new(bytes_max: usize) -> Arc<QueueBudget> {
+        let state = Mutex::new(BudgetState { free: bytes_max, blocked: VecDeque::new() });
+        Arc::new(QueueBudget { bytes_max, state })
     }
 
     /// The number of reserved bytes.
-    pub(super) fn taken/*=>used*/(&self) -> usize {
+    pub(super) fn used(&self) -> usize {
         self.bytes_max - self.lock().free
     }
 
     /// Reserves `bytes` for `queue` if they are free and no other shard has waited longer. Otherwise adds the queue to
     /// the wait list.
-    fn take/*=>try_reserve*/(&self, bytes: usize, queue: &Arc<Queue>) -> bool {
+    fn try_reserve(&self, bytes: usize, queue: &Arc<Queue>) -> bool {
         let mut state = self.lock();
-        let position = state.line.iter().position(|other| other.as_ptr() == Arc::as_ptr(queue));
-        let next = position.map_or(state.line.is_empty(), |position| position == 0);
+        let position = state.blocked.iter().position(|other| other.as_ptr() == Arc::as_ptr(queue));
+        let next = position.map_or(state.blocked.is_empty(), |position| position == 0);
         if next && state.free >= bytes {
             state.free -= bytes;
             // The shard's next reservation queues behind the other waiting shards.
             if position.is_some() {
-                state.line.pop_front();
+                state.blocked.pop_front();
             }
             return true;
         }
         if position.is_none() {
-            state.line.push_back(Arc::downgrade(queue));
+            state.blocked.push_back(Arc::downgrade(queue));
         }
         false
     }
 
     fn leave(&self, queue: &Queue) {
-        self.lock().line.retain(|other| !std::ptr::eq(other.as_ptr(), queue));
+        self.lock().blocked.retain(|other| !std::ptr::eq(other.as_ptr(), queue));
     }
 
     /// Offers the free bytes to the waiting shards, in order.
-    fn serve/*=>admit_waiting*/(&self) {
+    fn admit_waiting(&self) {
         loop {
             let first = {
                 let mut state = self.lock();
-                while state.line.front().is_some_and(|queue| queue.strong_count() == 0) {
-                    state.line.pop_front();
+                while state.blocked.front().is_some_and(|queue| queue.strong_count() == 0) {
+                    state.blocked.pop_front();
                 }
-                state.line.front().and_then(Weak::upgrade)
+                state.blocked.front().and_then(Weak::upgrade)
             };
             let Some(first) = first else { return };
             // If the first shard admits nothing and keeps waiting, the shards behind it must wait too.
             let stays = |queue: &Weak<Queue>| queue.as_ptr() == Arc::as_ptr(&first);
-            if !first.admit() && self.lock().line.front().is_some_and(stays) {
+            if !first.admit() && self.lock().blocked.front().is_some_and(stays) {
                 return;
             }
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, NodeState> {
+    fn lock(&self) -> MutexGuard<'_, BudgetState> {
         self.state.lock()
     }
 }
 
 impl Queue {
-    pub(super) fn new(node: Arc<NodeRoom>, bytes_max: usize) -> Arc<Self> {
-        let state = State { free: bytes_max, waiting: VecDeque::new(), line: VecDeque::new(), tickets: 0 };
+    pub(super) fn new(node: Arc<QueueBudget>, bytes_max: usize) -> Arc<Self> {
+        let state = State { free: bytes_max, ready: VecDeque::new(), blocked: VecDeque::new(), tickets: 0 };
         Arc::new(Queue { bytes_max, state: Mutex::new(state), notify: Notify::new(), node })
     }
 
@@ -269,11 +269,11 @@ impl Queue {
     pub(super) fn enter(self: &Arc<Self>, mut work: Work) -> Option<QueueSlot> {
         assert!(work.permit().is_none(), "new work must not have a permit");
         let mut state = self.lock();
-        if state.line.is_empty()
-            && let Some(permit) = self.room(&mut state, work.bytes())
+        if state.blocked.is_empty()
+            && let Some(permit) = self.try_reserve(&mut state, work.bytes())
         {
             *work.permit() = Some(permit);
-            state.waiting.push_back(work);
+            state.ready.push_back(work);
             drop(state);
             self.notify.notify_one();
             return None;
@@ -281,8 +281,8 @@ impl Queue {
         let (admitted, on_admitted) = oneshot::channel();
         state.tickets += 1;
         let ticket = state.tickets;
-        assert!(state.line.back().is_none_or(|last| last.ticket < ticket), "blocked work must be in ticket order");
-        state.line.push_back(InLine { ticket, work, admitted });
+        assert!(state.blocked.back().is_none_or(|last| last.ticket < ticket), "blocked work must be in ticket order");
+        state.blocked.push_back(BlockedWork { ticket, work, admitted });
         drop(state);
         self.admit();
         let mut slot = QueueSlot { queue: self.clone(), ticket, admitted: on_admitted };
@@ -298,16 +298,16 @@ impl Queue {
         let mut moved = false;
         {
             let mut state = self.lock();
-            while let Some(bytes) = state.line.front().map(|first| first.work.bytes()) {
-                let Some(permit) = self.room(&mut state, bytes) else { break };
-                let mut first = state.line.pop_front().expect("the front exists");
+            while let Some(bytes) = state.blocked.front().map(|first| first.work.bytes()) {
+                let Some(permit) = self.try_reserve(&mut state, bytes) else { break };
+                let mut first = state.blocked.pop_front().expect("the front exists");
                 *first.work.permit() = Some(permit);
-                state.waiting.push_back(first.work);
+                state.ready.push_back(first.work);
                 // The slot may have been dropped.
                 let _ = first.admitted.send(());
                 moved = true;
             }
-            if state.line.is_empty() {
+            if state.blocked.is_empty() {
                 self.node.leave(self);
             }
         }
@@ -319,13 +319,13 @@ impl Queue {
 
     /// Reserves capacity for the next work item. If only the node's limit is exhausted, the shard joins the node's wait
     /// list.
-    fn room/*=>try_reserve*/(self: &Arc<Self>, state: &mut State, bytes: usize) -> Option<Permit> {
+    fn try_reserve(self: &Arc<Self>, state: &mut State, bytes: usize) -> Option<Permit> {
         if state.free < bytes {
             // Do not block other shards while this shard's own limit is exhausted.
             self.node.leave(self);
             return None;
         }
-        self.node.take(bytes, self).then(|| {
+        self.node.try_reserve(bytes, self).then(|| {
             state.free -= bytes;
             Permit { queue: Arc::downgrade(self), node: self.node.clone(), bytes }
         })
@@ -340,13 +340,13 @@ impl Queue {
     pub(super) fn take(&self, bytes_max: usize) -> Vec<Work> {
         let mut state = self.lock();
         let mut bytes = 0;
-        let fits = state.waiting.iter().take_while(|work| {
+        let fits = state.ready.iter().take_while(|work| {
             let first = bytes == 0;
             bytes += work.bytes();
             first || bytes <= bytes_max
         });
         let count = fits.count();
-        let mut works: Vec<Work> = state.waiting.drain(..count).collect();
+        let mut works: Vec<Work> = state.ready.drain(..count).collect();
         assert!(works.iter_mut().all(|work| work.permit().is_some()), "proposed work must have a permit");
         works
     }
@@ -354,7 +354,7 @@ impl Queue {
     /// Returns taken work to the front of the queue, in its order.
     pub(super) fn put_back(&self, works: Vec<Work>) {
         let mut state = self.lock();
-        works.into_iter().rev().for_each(|work| state.waiting.push_front(work));
+        works.into_iter().rev().for_each(|work| state.ready.push_front(work));
         drop(state);
         self.notify.notify_one();
     }
@@ -362,14 +362,14 @@ impl Queue {
     /// Removes all work, admitted or not.
     pub(super) fn take_all(&self) -> Vec<Work> {
         let mut state = self.lock();
-        let mut works: Vec<Work> = state.waiting.drain(..).collect();
-        works.extend(state.line.drain(..).map(|first| first.work));
+        let mut works: Vec<Work> = state.ready.drain(..).collect();
+        works.extend(state.blocked.drain(..).map(|first| first.work));
         self.node.leave(self);
         works
     }
 
     /// Waits until work has been admitted or put back since the last call returned.
-    pub(super) async fn rung/*=>notified*/(&self) {
+    pub(super) async fn notified(&self) {
         self.notify.notified().await;
     }
 
@@ -384,21 +384,21 @@ impl Drop for Permit {
             let mut node = self.node.lock();
             node.free += self.bytes;
             assert!(node.free <= self.node.bytes_max, "the node's budget was released twice");
-            !node.line.is_empty()
+            !node.blocked.is_empty()
         };
         if let Some(queue) = self.queue.upgrade() {
             let work_waits = {
                 let mut state = queue.lock();
                 state.free += self.bytes;
                 assert!(state.free <= queue.bytes_max, "the shard's budget was released twice");
-                !state.line.is_empty()
+                !state.blocked.is_empty()
             };
             if work_waits {
                 queue.admit();
             }
         }
         if shards_wait {
-            self.node.serve();
+            self.node.admit_waiting();
         }
     }
 }
@@ -411,18 +411,18 @@ impl QueueSlot {
     }
 
     /// Removes the work from the queue. Returns false if it was already admitted or removed.
-    pub(super) fn give_up/*=>cancel*/(&self) -> bool {
+    pub(super) fn cancel(&self) -> bool {
         let left = {
             let mut state = self.queue.lock();
-            let at = state.line.iter().position(|other| other.ticket == self.ticket);
-            at.and_then(|at| state.line.remove(at))
+            let at = state.blocked.iter().position(|other| other.ticket == self.ticket);
+            at.and_then(|at| state.blocked.remove(at))
         };
         let was_there = left.is_some();
         drop(left);
         if was_there {
             // The work behind it may be small enough to fit.
             self.queue.admit();
-            self.queue.node.serve();
+            self.queue.node.admit_waiting();
         }
         was_there
     }
@@ -430,7 +430,7 @@ impl QueueSlot {
 
 impl Drop for QueueSlot {
     fn drop(&mut self) {
-        self.give_up();
+        self.cancel();
     }
 }
 
@@ -463,25 +463,25 @@ mod tests {
 
     #[test]
     fn takes_work_up_to_limit_and_releases_capacity_on_drop() {
-        let node = NodeRoom::new(100);
+        let node = QueueBudget::new(100);
         let queue = Queue::new(node.clone(), 60);
         for _ in 0..3 {
             assert!(queue.enter(append(20)).is_none(), "the capacity is 60");
         }
         assert!(queue.enter(append(20)).is_some(), "blocked, then cancelled on drop");
         assert!(queue.is_full(20));
-        assert_eq!(node.taken(), 60, "cancelled work reserves nothing");
+        assert_eq!(node.used(), 60, "cancelled work reserves nothing");
         let first = queue.take(45);
         assert_eq!(first.len(), 2);
         drop(first);
         assert_eq!(queue.take(1).len(), 1, "at least one");
         assert_eq!(queue.take(1).len(), 0);
-        assert_eq!(node.taken(), 0);
+        assert_eq!(node.used(), 0);
     }
 
     #[tokio::test]
     async fn later_work_never_overtakes_blocked_work() {
-        let queue = Queue::new(NodeRoom::new(100), 60);
+        let queue = Queue::new(QueueBudget::new(100), 60);
         assert!(queue.enter(append(50)).is_none());
         let mut second = queue.enter(append(30)).expect("no capacity");
         let third = queue.enter(append(5)).expect("no overtaking");
@@ -490,12 +490,12 @@ mod tests {
         assert!(queue.enter(append(7)).is_none());
         assert_eq!(sizes(&queue.take(usize::MAX)), [30, 5, 7]);
         second.admitted().await;
-        assert!(!second.give_up() && !third.give_up(), "both were admitted");
+        assert!(!second.cancel() && !third.cancel(), "both were admitted");
     }
 
     #[test]
     fn shards_share_node_budget_in_order_without_starving_large_work() {
-        let node = NodeRoom::new(100);
+        let node = QueueBudget::new(100);
         let one = Queue::new(node.clone(), 100);
         let two = Queue::new(node.clone(), 100);
         assert!(one.enter(append(90)).is_none());
@@ -503,13 +503,13 @@ mod tests {
         let behind = one.enter(append(5)).expect("the other shard came first");
         drop(one.take(usize::MAX));
         assert_eq!((sizes(&two.take(usize::MAX)), sizes(&one.take(usize::MAX))), (vec![50], vec![5]));
-        assert!(!large.give_up() && !behind.give_up());
-        assert_eq!(node.taken(), 0);
+        assert!(!large.cancel() && !behind.cancel());
+        assert_eq!(node.used(), 0);
     }
 
     #[test]
     fn cancelled_work_unblocks_later_work() {
-        let node = NodeRoom::new(100);
+        let node = QueueBudget::new(100);
         let one = Queue::new(node.clone(), 60);
         let two = Queue::new(node.clone(), 60);
         assert!(one.enter(append(60)).is_none());
@@ -518,10 +518,10 @@ mod tests {
         let other = two.enter(append(20)).expect("behind the large one");
         drop(large);
         assert_eq!(sizes(&two.take(usize::MAX)), [20]);
-        assert!(!other.give_up());
+        assert!(!other.cancel());
         drop(one.take(usize::MAX));
         assert_eq!(sizes(&one.take(usize::MAX)), [10]);
         drop(small);
-        assert_eq!(node.taken(), 0);
+        assert_eq!(node.used(), 0);
     }
 }

@@ -20,7 +20,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub(super) struct ReadPoints {
     /// The number of requests so far. Each request takes the next number.
-    asked/*=>requests*/: AtomicU64,
+    requests: AtomicU64,
     /// Locked by the request that runs a round.
     last: Mutex<Round>,
 }
@@ -51,12 +51,12 @@ impl ShardReplica {
 
     async fn read_point(&self) -> bool {
         let Some(group) = self.group() else { return false };
-        let me = self.read_points.asked.fetch_add(1, Ordering::AcqRel) + 1;
+        let me = self.read_points.requests.fetch_add(1, Ordering::AcqRel) + 1;
         let mut last = self.read_points.last.lock().await;
         if last.covers >= me {
             return last.confirmed;
         }
-        let covers = self.read_points.asked.load(Ordering::Acquire);
+        let covers = self.read_points.requests.load(Ordering::Acquire);
         assert!(covers >= me, "a round must cover all earlier requests");
         assert!(covers > last.covers, "a round covers more than the one before");
         let confirmed = group.read_index().await.is_ok();

@@ -18,7 +18,7 @@ use weft_proto::internal::v1::HandledTold;
 use weft_raft::{Leadership, RaftReplica};
 use weft_storage::Segments;
 
-use super::Shared;
+use super::ShardContext;
 use super::dispatch::Dispatchers;
 use super::feed::Observers;
 use super::kafka_groups::CoordinatorSlot;
@@ -47,7 +47,7 @@ pub(super) struct Tail {
 /// One shard's replica on this node.
 pub(super) struct ShardReplica {
     pub(super) shard: ShardId,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<ShardContext>,
     pub(super) segments: Segments,
     pub(super) queue: Arc<Queue>,
     pub(super) dispatchers: Dispatchers,
@@ -61,23 +61,23 @@ pub(super) struct ShardReplica {
     /// Signals that groups may have finished events that publishers are waiting for.
     pub(super) settled: watch::Sender<()>,
     /// Outcomes that were reported to publishers. The next proposal deletes them from the state.
-    pub(super) told/*=>reported_outcomes*/: Mutex<Vec<HandledTold>>,
+    pub(super) reported_outcomes: Mutex<Vec<HandledTold>>,
     /// Cancelled when the replica leaves this node.
     pub(super) gone: CancellationToken,
     state: Mutex<ReplicaState>,
     tails: Mutex<BTreeMap<PartitionId, Arc<Tail>>>,
     /// The last epoch in which this node was the acting leader, and when that began.
-    acts_since/*=>acting_since*/: Mutex<Option<(Epoch, Instant)>>,
+    acting_since: Mutex<Option<(Epoch, Instant)>>,
     group: OnceLock<(RaftReplica, watch::Receiver<Leadership>)>,
     /// Holds the position of a checkpoint that became durable before the Raft group started.
     checkpointed: Mutex<Option<LogPosition>>,
 }
 
 impl ShardReplica {
-    pub(super) fn new(shard: ShardId, shared: Arc<Shared>, segments: Segments, state: ReplicaState) -> Self {
+    pub(super) fn new(shard: ShardId, shared: Arc<ShardContext>, segments: Segments, state: ReplicaState) -> Self {
         let replica = ShardReplica {
             shard,
-            queue: Queue::new(shared.room.clone(), shared.shard_queue_bytes()),
+            queue: Queue::new(shared.queue_budget.clone(), shared.shard_queue_bytes()),
             shared,
             segments,
             dispatchers: Dispatchers::default(),
@@ -87,11 +87,11 @@ impl ShardReplica {
             groups_changed: watch::Sender::new(()),
             timers: watch::Sender::new(()),
             settled: watch::Sender::new(()),
-            told: Mutex::default(),
+            reported_outcomes: Mutex::default(),
             gone: CancellationToken::new(),
             state: Mutex::new(state),
             tails: Mutex::default(),
-            acts_since: Mutex::default(),
+            acting_since: Mutex::default(),
             group: OnceLock::new(),
             checkpointed: Mutex::default(),
         };
@@ -142,8 +142,8 @@ impl ShardReplica {
     }
 
     /// Records that this node is the acting leader in `epoch`.
-    pub(super) fn acts/*=>record_acting*/(&self, epoch: Epoch) {
-        let mut since = self.acts_since.lock();
+    pub(super) fn record_acting(&self, epoch: Epoch) {
+        let mut since = self.acting_since.lock();
         if since.is_none_or(|(known, _)| known != epoch) {
             *since = Some((epoch, Instant::now()));
         }
@@ -151,7 +151,7 @@ impl ShardReplica {
 
     /// Milliseconds since this node became the acting leader in its latest epoch.
     pub(super) fn acting_ms(&self) -> u64 {
-        let since = self.acts_since.lock().map(|(_, since)| since);
+        let since = self.acting_since.lock().map(|(_, since)| since);
         since.map_or(0, |since| u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 
@@ -276,7 +276,7 @@ impl ShardReplica {
         let Some((first, end)) = gap else { return Ok(()) };
         // Check the state after the read, because more events may have been deleted during it.
         let state = self.state();
-        let is_whole = state.shard.partition(partition).is_some_and(|partition| partition.whole_from().0 < end);
+        let is_whole = state.shard.partition(partition).is_some_and(|partition| partition.contiguous_from().0 < end);
         if !is_whole || state.installing {
             return Ok(());
         }

@@ -35,7 +35,7 @@ pub(super) async fn run(replica: Arc<ShardReplica>) {
             continue;
         }
         kafka_groups::resume(&replica);
-        let trims = look(&replica, &mut ages).await;
+        let trims = due_trims(&replica, &mut ages).await;
         if !trims.is_empty()
             && let Err(error) = commit(&replica, trims).await
         {
@@ -45,10 +45,10 @@ pub(super) async fn run(replica: Arc<ShardReplica>) {
 }
 
 /// Returns the partitions whose start offset or compaction target can advance.
-async fn look/*=>due_trims*/(replica: &Arc<ShardReplica>, ages: &mut Ages) -> Vec<TrimPartition> {
+async fn due_trims(replica: &Arc<ShardReplica>, ages: &mut Ages) -> Vec<TrimPartition> {
     let (limited, log_time) = {
         let state = replica.state();
-        let limited = state.shard.limited().map(|(id, partition)| (id, *partition.retention()));
+        let limited = state.shard.partitions_with_retention().map(|(id, partition)| (id, *partition.retention()));
         (limited.collect::<Vec<_>>(), state.shard.log_time())
     };
     if limited.is_empty() {
@@ -58,15 +58,15 @@ async fn look/*=>due_trims*/(replica: &Arc<ShardReplica>, ages: &mut Ages) -> Ve
     let mut trims = Vec::new();
     let mut known = Ages::new();
     for (id, retention) in limited {
-        let mut segments = replica.segments.held(id);
-        if let Err(error) = date(replica, id, &retention, now, &mut segments, (&*ages, &mut known)).await {
+        let mut segments = replica.segments.list(id);
+        if let Err(error) = fill_in_ages(replica, id, &retention, now, &mut segments, (&*ages, &mut known)).await {
             // If the segment is corrupt, the replica is fenced and rebuilt from another one.
             tracing::warn!(partition = %id, %error, "cannot read event timestamps; retention skips this partition");
             continue;
         }
         let compacted = replica.state().shard.partition(id).map(|partition| partition.compaction().below);
         let below = compaction::due(&retention, now, compacted.unwrap_or_default(), &segments).unwrap_or_default();
-        let Some(held) = replica.state().shard.held(id, segments) else { continue };
+        let Some(held) = replica.state().shard.retention_input(id, segments) else { continue };
         let start = retention::start(&retention, now, &held);
         if start > held.start || below > Offset(0) {
             trims.push(TrimPartition {
@@ -82,7 +82,7 @@ async fn look/*=>due_trims*/(replica: &Arc<ShardReplica>, ages: &mut Ages) -> Ve
 }
 
 /// Fills in the segments' ages, from the oldest up to the first that is too young to delete or compact.
-async fn date/*=>fill_in_ages*/(
+async fn fill_in_ages(
     replica: &Arc<ShardReplica>,
     id: PartitionId,
     retention: &Retention,
@@ -104,7 +104,7 @@ async fn date/*=>fill_in_ages*/(
         };
         known.insert((id, segment.end), newest);
         segment.newest = Some(newest);
-        if !retention::is_old(retention, now, newest) && !compaction::may_take(retention, now, newest) {
+        if !retention::is_old(retention, now, newest) && !compaction::may_compact(retention, now, newest) {
             return Ok(());
         }
     }

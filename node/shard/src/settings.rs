@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use weft_cluster_base::ids::{GroupId, PartitionId, ScheduleId, ShardId, TopicId};
 use weft_cluster_events::shard::{Partition, State};
-use weft_cluster_registry::registry::{self, place_of};
+use weft_cluster_registry::registry::{self, schedule_partition};
 use weft_proto::internal::v1::{
     DropGroup, DropTopic, GroupRecord, PutGroup, PutPartition, PutSchedule, ShardEntry, TopicRecord,
 };
@@ -85,7 +85,7 @@ fn add_topic(entry: &mut ShardEntry, registry: &registry::State, shard: ShardId,
         }
     }
     for schedule in registry.schedules_of(id) {
-        let target = place_of(schedule, record);
+        let target = schedule_partition(schedule, record);
         if ours.contains(&target) && !state.schedules().knows(ScheduleId(schedule.id)) {
             let put = PutSchedule { schedule: schedule.id, topic, partition: target.index };
             entry.timed.get_or_insert_default().put_schedules.push(put);

@@ -72,7 +72,7 @@ impl StallTracker {
                 let peers = recipients(&view.borrow());
                 let notice = Request::Stalls(StallNotice { problems: problems.clone() });
                 // A lost notice is repeated, or the previous one expires.
-                let sent = peers.into_iter().map(|peer| links.ask(peer, notice.clone(), ANNOUNCE_INTERVAL));
+                let sent = peers.into_iter().map(|peer| links.control_request(peer, notice.clone(), ANNOUNCE_INTERVAL));
                 futures::future::join_all(sent).await;
             }
             was_stalled = !problems.is_empty();

@@ -6,7 +6,7 @@ use weft_cluster_events::shard::State;
 
 /// One gauge for each limit. Cheap to clone.
 #[derive(Clone, Default)]
-pub(super) struct Gauges/*=>StateGauges*/ {
+pub(super) struct StateGauges {
     delayed: Gauge,
     awaited: Gauge,
     ids: Gauge,
@@ -15,7 +15,7 @@ pub(super) struct Gauges/*=>StateGauges*/ {
     pub(super) stalls: Gauge,
 }
 
-impl Gauges {
+impl StateGauges {
     pub(super) fn register(&self, registry: &mut Registry) {
         let mut gauge = |name: &str, help: &str, gauge: &Gauge| registry.register(name, help, gauge.clone());
         gauge("weft_shard_delayed_events", "Number of delayed events that are not yet due", &self.delayed);
@@ -43,18 +43,18 @@ impl Gauges {
 }
 
 /// One shard's contribution to the gauges while this node leads it. Dropping it subtracts the contribution.
-pub(super) struct Held/*=>ShardGaugeShare*/ {
-    gauges: Gauges,
+pub(super) struct ShardGaugeShare {
+    gauges: StateGauges,
     counts: [i64; 4],
 }
 
-impl Held {
-    pub(super) fn new(gauges: Gauges) -> Held {
-        Held { gauges, counts: [0; 4] }
+impl ShardGaugeShare {
+    pub(super) fn new(gauges: StateGauges) -> ShardGaugeShare {
+        ShardGaugeShare { gauges, counts: [0; 4] }
     }
 
     /// Updates the contribution from the shard's state.
-    pub(super) fn look/*=>update*/(&mut self, shard: &State) {
+    pub(super) fn update(&mut self, shard: &State) {
         let counts =
             [shard.delayed().len(), shard.awaited().count(), shard.known_ids(), shard.outbox().records().len()];
         self.set(counts.map(|count| i64::try_from(count).unwrap_or(i64::MAX)));
@@ -73,7 +73,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for ShardGaugeShare {
     fn drop(&mut self) {
         self.clear();
     }

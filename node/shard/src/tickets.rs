@@ -4,7 +4,7 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_events::rejections;
-use weft_cluster_events::shard::{Ended, Ticket};
+use weft_cluster_events::shard::{Ticket, TicketEnd};
 use weft_proto::internal::v1::{AskTicket, TimedCommands};
 use weft_proto::v1::{self, Error, ErrorCode, TicketState};
 
@@ -29,19 +29,20 @@ impl ShardManager {
         };
         let found = lookup()?;
         if !request.cancel || matches!(found, Ticket::Ended(_)) {
-            return Ok(told(found));
+            return Ok(ticket_to_proto(found));
         }
         tracing::info!(%caller, partition = %id, ticket = request.ticket, "cancelling a delayed event");
-        timer::commit(&replica, TimedCommands { cancel_tickets: vec![request.ticket], ..TimedCommands::default() }).await?;
-        lookup().map(told)
+        timer::commit(&replica, TimedCommands { cancel_tickets: vec![request.ticket], ..TimedCommands::default() })
+            .await?;
+        lookup().map(ticket_to_proto)
     }
 }
 
-fn told/*=>ticket_to_proto*/(ticket: Ticket) -> v1::Ticket {
+fn ticket_to_proto(ticket: Ticket) -> v1::Ticket {
     let (state, deliver_at_ms, offset) = match ticket {
         Ticket::Waiting(due) => (TicketState::Waiting, due.0, None),
-        Ticket::Ended(Ended::Delivered(offset)) => (TicketState::Delivered, 0, Some(offset.0)),
-        Ticket::Ended(Ended::Cancelled) => (TicketState::Cancelled, 0, None),
+        Ticket::Ended(TicketEnd::Delivered(offset)) => (TicketState::Delivered, 0, Some(offset.0)),
+        Ticket::Ended(TicketEnd::Cancelled) => (TicketState::Cancelled, 0, None),
     };
     v1::Ticket { state: state.into(), deliver_at_ms, offset }
 }

@@ -51,7 +51,7 @@ impl Default for GroupLabels {
 
 /// A group's backlog and flow on the partitions that this node leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Waiting/*=>GroupBacklog*/ {
+pub(super) struct GroupBacklog {
     /// The number of unprocessed events.
     pub(super) lag: u64,
     /// The number of unprocessed events that are with consumers.
@@ -66,9 +66,9 @@ pub(super) struct Waiting/*=>GroupBacklog*/ {
     pub(super) predicted_seconds: f64,
 }
 
-impl Waiting {
+impl GroupBacklog {
     /// Merges in the values of another partition or group.
-    pub(super) fn add(&mut self, other: Waiting) {
+    pub(super) fn add(&mut self, other: GroupBacklog) {
         self.lag += other.lag;
         self.in_flight += other.in_flight;
         self.oldest_seconds = self.oldest_seconds.max(other.oldest_seconds);
@@ -78,13 +78,13 @@ impl Waiting {
     }
 
     /// Returns a backlog with flow measurements and no events.
-    pub(super) fn of_flow(flow: &GroupFlow) -> Waiting {
+    pub(super) fn of_flow(flow: &GroupFlow) -> GroupBacklog {
         let unsteady = if flow.utilisation >= 1.0 { f64::INFINITY } else { 0.0 };
-        Waiting {
+        GroupBacklog {
             utilisation: flow.utilisation,
             response_seconds: flow.response_ms / 1e3,
             predicted_seconds: flow.predicted.map_or(unsteady, |predicted| predicted.response_ms / 1e3),
-            ..Waiting::default()
+            ..GroupBacklog::default()
         }
     }
 }
@@ -97,7 +97,7 @@ pub(crate) struct TopicMetrics {
     events: Family<TopicLabels, Counter>,
     bytes: Family<TopicLabels, Counter>,
     parked: Family<GroupLabels, Counter>,
-    waiting: Arc<Mutex<BTreeMap<GroupLabels, Waiting>>>,
+    waiting: Arc<Mutex<BTreeMap<GroupLabels, GroupBacklog>>>,
 }
 
 impl TopicMetrics {
@@ -114,15 +114,18 @@ impl TopicMetrics {
     }
 
     /// The counters of a topic.
-    fn topic(&self, registry: &State, id: TopicId) -> Stored {
+    fn topic(&self, registry: &State, id: TopicId) -> TopicCounters {
         let labels = registry.topic_by_id(id).map(|topic| {
             let namespace = topic.namespace.clone();
             let topic = topic.name.clone();
-            self.topics.place(TopicLabels { namespace, topic })
+            self.topics.admit(TopicLabels { namespace, topic })
         });
         // A deleted topic is counted as `other`, so that it does not use a label set.
         let labels = labels.unwrap_or_default();
-        Stored { events: self.events.get_or_create_owned(&labels), bytes: self.bytes.get_or_create_owned(&labels) }
+        TopicCounters {
+            events: self.events.get_or_create_owned(&labels),
+            bytes: self.bytes.get_or_create_owned(&labels),
+        }
     }
 
     /// The labels of a group.
@@ -132,7 +135,7 @@ impl TopicMetrics {
             let namespace = topic.namespace.clone();
             let topic = topic.name.clone();
             let group = group.name.clone();
-            self.groups.place(GroupLabels { namespace, topic, group })
+            self.groups.admit(GroupLabels { namespace, topic, group })
         });
         labels.unwrap_or_default()
     }
@@ -143,7 +146,7 @@ impl TopicMetrics {
     }
 
     /// Replaces the backlogs of all groups, and removes the series of deleted topics and groups.
-    pub(super) fn look/*=>update*/(&self, registry: &State, groups: BTreeMap<(TopicId, GroupId), Waiting>) {
+    pub(super) fn update(&self, registry: &State, groups: BTreeMap<(TopicId, GroupId), GroupBacklog>) {
         for gone in self.topics.sweep(|labels| registry.topic(&labels.namespace, &labels.topic).is_some()) {
             self.events.remove(&gone);
             self.bytes.remove(&gone);
@@ -155,7 +158,7 @@ impl TopicMetrics {
         for gone in self.groups.sweep(is_there) {
             self.parked.remove(&gone);
         }
-        let mut waiting = BTreeMap::<GroupLabels, Waiting>::new();
+        let mut waiting = BTreeMap::<GroupLabels, GroupBacklog>::new();
         for ((topic, group), more) in groups {
             waiting.entry(self.group(registry, topic, group)).or_default().add(more);
         }
@@ -170,8 +173,8 @@ impl TopicMetrics {
             "Number of events dead-lettered, by consumer group",
             self.parked.clone(),
         );
-        let topics = self.topics.left_out();
-        let groups = self.groups.left_out();
+        let topics = self.topics.overflow_gauge();
+        let groups = self.groups.overflow_gauge();
         registry.register(
             "weft_shard_topics_left_out",
             "Number of topics labelled `other` because of telemetry.label_sets_max",
@@ -198,7 +201,7 @@ impl Collector for TopicMetrics {
         if waiting.is_empty() {
             return Ok(());
         }
-        let mut gauge = |name: &str, help: &str, value: fn(&Waiting) -> f64| -> fmt::Result {
+        let mut gauge = |name: &str, help: &str, value: fn(&GroupBacklog) -> f64| -> fmt::Result {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             for (labels, of_group) in &waiting {
                 ConstGauge::new(value(of_group)).encode(family.encode_family(labels)?)?;
@@ -232,18 +235,18 @@ impl Collector for TopicMetrics {
 
 /// The counters of one topic.
 #[derive(Clone)]
-struct Stored/*=>TopicCounters*/ {
+struct TopicCounters {
     events: Counter,
     bytes: Counter,
 }
 
 /// The counters of the topics that a shard's owner appends to. Cheap to clone.
 #[derive(Clone, Default)]
-pub(super) struct Topics/*=>TopicCounterCache*/(Arc<BTreeMap<TopicId, Stored>>);
+pub(super) struct TopicCounterCache(Arc<BTreeMap<TopicId, TopicCounters>>);
 
-impl Topics {
+impl TopicCounterCache {
     /// Caches a topic's counters, unless they are already cached.
-    pub(super) fn meet/*=>register*/(&mut self, id: TopicId, metrics: &TopicMetrics, registry: &State) {
+    pub(super) fn register(&mut self, id: TopicId, metrics: &TopicMetrics, registry: &State) {
         if !self.0.contains_key(&id) {
             Arc::make_mut(&mut self.0).insert(id, metrics.topic(registry, id));
         }
@@ -279,7 +282,7 @@ mod tests {
                 response_us,
                 ..Default::default()
             };
-            let waiting = Waiting::of_flow(&flow::report("", &[vec![counts]], 0, 1, 0));
+            let waiting = GroupBacklog::of_flow(&flow::report("", &[vec![counts]], 0, 1, 0));
             let named = TopicMetrics::new(1);
             let mut registry = Registry::default();
             let mut page = String::new();

@@ -3,7 +3,7 @@
 mod config;
 mod pages;
 mod ready;
-mod secure/*=>tls*/;
+mod tls;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -28,7 +28,7 @@ use weft_replicas::ReplicaManager;
 use weft_telemetry::{MetricsRegistry, ProcessMetrics};
 
 pub(crate) use config::AdminConfig;
-use secure::Secure;
+use tls::AdminTls;
 
 /// The replicas that run on this node.
 pub(crate) trait LocalReplicas: Send + Sync + 'static {
@@ -36,7 +36,7 @@ pub(crate) trait LocalReplicas: Send + Sync + 'static {
     fn leader(&self, shard: ShardId) -> Leader;
 
     /// Returns the reason, if one is known, why this node cannot open new links or may be in the wrong cluster.
-    fn cut_off/*=>isolation_reason*/(&self) -> Option<String>;
+    fn isolation_reason(&self) -> Option<String>;
 
     /// Returns the nodes that this node has had no link with for a while, each with the reason.
     fn missing_links(&self) -> Vec<(NodeId, String)>;
@@ -47,8 +47,8 @@ impl LocalReplicas for ReplicaManager {
         self.leader_of(shard)
     }
 
-    fn cut_off(&self) -> Option<String> {
-        self.certificate_expired().or_else(|| self.displaced())
+    fn isolation_reason(&self) -> Option<String> {
+        self.certificate_expired().or_else(|| self.isolation_reason())
     }
 
     fn missing_links(&self) -> Vec<(NodeId, String)> {
@@ -67,11 +67,11 @@ pub(crate) struct AdminListener {
     replicas: Arc<dyn LocalReplicas>,
     draining: CancellationToken,
     /// Cancelled once the registry has the token from `access.admin_token_file`.
-    admin_told/*=>admin_token_registered*/: Option<CancellationToken>,
+    admin_token_registered: Option<CancellationToken>,
     console: Option<Console>,
     config: AdminConfig,
     accept_metrics: AcceptMetrics,
-    secure: Secure,
+    secure: AdminTls,
 }
 
 impl AdminListener {
@@ -89,7 +89,7 @@ impl AdminListener {
     ) -> AdminListener {
         let process = ProcessMetrics::default();
         let accept_metrics = AcceptMetrics::default();
-        let secure = Secure::default();
+        let secure = AdminTls::default();
         let cluster = weft_telemetry::ClusterMetrics::default();
         metrics.register(|registry| {
             process.register(registry);
@@ -106,7 +106,7 @@ impl AdminListener {
             view,
             replicas,
             draining,
-            admin_told: admin_token_registered,
+            admin_token_registered,
             console,
             config,
             accept_metrics,
@@ -117,7 +117,7 @@ impl AdminListener {
     /// Makes `/readyz` fail until `admin_token_registered` is cancelled, so that a client that waits for readiness can
     /// use the admin token immediately.
     pub(crate) fn ready_after(self, admin_token_registered: Option<CancellationToken>) -> AdminListener {
-        AdminListener { admin_told: admin_token_registered, ..self }
+        AdminListener { admin_token_registered, ..self }
     }
 
     /// Spawns the accept loop, which runs until `stop` is cancelled. Each connection gets its own task.
@@ -128,12 +128,12 @@ impl AdminListener {
         let admin = self.clone();
         let serving = acceptor.serve(tasks.clone(), "admin connection", move |connection, permit, stop| {
             let admin = admin.clone();
-            async move { admin.converse(connection, &permit, stop).await }
+            async move { admin.serve_connection(connection, &permit, stop).await }
         });
         tasks.spawn("admin accept", serving);
     }
 
-    async fn converse/*=>serve_connection*/(self, connection: Connection, permit: &ConnectionPermit, stop: CancellationToken) {
+    async fn serve_connection(self, connection: Connection, permit: &ConnectionPermit, stop: CancellationToken) {
         let remote = connection.remote;
         let config = self.config.clone();
         let opened = tokio::select! {
@@ -146,7 +146,7 @@ impl AdminListener {
             Some(Err(error)) => {
                 return tracing::debug!(%remote, %error, "an admin connection failed during its handshake");
             }
-            None => return self.secure.late(),
+            None => return self.secure.count_handshake_timeout(),
         };
         let headers_bytes_max = usize::try_from(config.headers_bytes_max.as_u64()).unwrap_or(usize::MAX);
         // Cancelled when the connection starts to close. Live console pages would otherwise keep it open indefinitely.
@@ -155,7 +155,7 @@ impl AdminListener {
         let service = service_fn(move |request| {
             let admin = self.clone();
             let closing = request_closing.clone();
-            async move { Ok::<_, Infallible>(admin.answer(request, (remote, is_encrypted), closing).await) }
+            async move { Ok::<_, Infallible>(admin.respond(request, (remote, is_encrypted), closing).await) }
         });
         let serving = http1::Builder::new()
             .timer(TokioTimer::new())
@@ -181,17 +181,17 @@ impl AdminListener {
         }
     }
 
-    async fn answer/*=>respond*/(
+    async fn respond(
         &self,
         request: Request<Incoming>,
         (remote, is_encrypted): (SocketAddr, bool),
         closing: CancellationToken,
     ) -> Response<Body> {
-        if !is_encrypted && let Some(refusal) = self.secure.refusal(&request) {
+        if !is_encrypted && let Some(refusal) = self.secure.reject_plaintext(&request) {
             return refusal.map(BodyExt::boxed_unsync);
         }
         match &self.console {
-            Some(console) if Console::is_for(request.uri().path()) => console.answer(request, remote, closing).await,
+            Some(console) if Console::is_for(request.uri().path()) => console.respond(request, remote, closing).await,
             _ => self.page(&request).await.map(BodyExt::boxed_unsync),
         }
     }
@@ -208,7 +208,7 @@ impl AdminListener {
                 self.metrics.sample().await;
                 let view = self.view.borrow().clone();
                 let leader_of = |shard| self.replicas.leader(shard);
-                self.cluster.look(&operate::summary(&view, &self.replicas.missing_links(), &leader_of));
+                self.cluster.update(&operate::summary(&view, &self.replicas.missing_links(), &leader_of));
                 page(StatusCode::OK, weft_telemetry::CONTENT_TYPE, self.metrics.encode())
             }
             "/debug/view" => {
@@ -226,7 +226,7 @@ impl AdminListener {
             false => ready::check(&view, &*self.replicas),
         };
         match ready {
-            Ok(_) if self.admin_told.as_ref().is_some_and(|registered| !registered.is_cancelled()) => {
+            Ok(_) if self.admin_token_registered.as_ref().is_some_and(|registered| !registered.is_cancelled()) => {
                 text(StatusCode::SERVICE_UNAVAILABLE, "the registry does not have access.admin_token_file yet\n")
             }
             Ok(links) => text(StatusCode::OK, format!("ready\n{links}")),

@@ -17,7 +17,7 @@ use super::LocalReplicas;
 /// Returns a one-line reason why the node is not ready.
 pub(super) fn check(view: &ClusterView, replicas: &dyn LocalReplicas) -> Result<String, String> {
     // Checked first, because it is the root cause of the failures below, at the latest after the next lost link.
-    if let Some(reason) = replicas.cut_off() {
+    if let Some(reason) = replicas.isolation_reason() {
         return Err(reason);
     }
     if view.registry.cluster_id() == 0 {
@@ -33,7 +33,7 @@ pub(super) fn check(view: &ClusterView, replicas: &dyn LocalReplicas) -> Result<
     if view.registry.shards().count() < view.registry.shards_total() as usize {
         return Err("the shards are not placed yet".into());
     }
-    for row in view.registry.shards().filter(|row| is_here(view, row)) {
+    for row in view.registry.shards().filter(|row| is_local_voter(view, row)) {
         let shard = ShardId(row.shard);
         match replicas.leader(shard) {
             Leader::Known(_) => {}
@@ -49,7 +49,7 @@ pub(super) fn check(view: &ClusterView, replicas: &dyn LocalReplicas) -> Result<
 fn links(view: &ClusterView, replicas: &dyn LocalReplicas) -> Result<String, String> {
     // Edge nodes do not count: links with them are opened on demand, and many of them would mask lost links with the
     // other nodes.
-    let counts = |node: NodeId| node != view.me && view.present(node) && !view.registry.is_apart(node);
+    let counts = |node: NodeId| node != view.me && view.present(node) && !view.registry.is_outside_gossip(node);
     let others = view.members.keys().filter(|node| counts(**node)).count();
     let missing = replicas.missing_links().into_iter().filter(|(node, _)| counts(*node));
     let missing: Vec<String> = missing.map(|(node, why)| format!("{}: {why}", view.name_of(node))).collect();
@@ -63,7 +63,7 @@ fn links(view: &ClusterView, replicas: &dyn LocalReplicas) -> Result<String, Str
 
 /// Whether this node is a voter of the shard and remains one. A replica that is still catching up to become a voter
 /// does not affect readiness.
-fn is_here/*=>is_local_voter*/(view: &ClusterView, row: &ShardRecord) -> bool {
+fn is_local_voter(view: &ClusterView, row: &ShardRecord) -> bool {
     let stays = row.target.is_empty() || row.target.iter().any(|replica| replica.node == view.me.0);
     stays && row.replicas.iter().any(|replica| replica.node == view.me.0)
 }

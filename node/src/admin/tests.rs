@@ -14,20 +14,20 @@ use weft_cluster_registry::view::{Member, MemberState};
 use weft_host::BoxFuture;
 use weft_host::testing::{MemoryDisk, TestHost};
 use weft_proto::internal::v1::{NodeRecord, RegistryState, ReplicaRecord, ShardRecord};
-use weft_tls::testing::Port;
+use weft_tls::testing::TestPort;
 use weft_tls::{HTTP1, ServerTls};
 
 use super::*;
 
 #[derive(Default)]
-struct Fake/*=>FakeReplicas*/ {
+struct FakeReplicas {
     /// The leader of each shard. A shard that is absent has no replica on this node.
     leaders: BTreeMap<u32, Option<NodeId>>,
     cut_off: Mutex<Option<String>>,
     missing: Mutex<Vec<(NodeId, String)>>,
 }
 
-impl LocalReplicas for Fake {
+impl LocalReplicas for FakeReplicas {
     fn leader(&self, shard: ShardId) -> Leader {
         match self.leaders.get(&shard.0) {
             None => Leader::NotHere,
@@ -36,7 +36,7 @@ impl LocalReplicas for Fake {
         }
     }
 
-    fn cut_off(&self) -> Option<String> {
+    fn isolation_reason(&self) -> Option<String> {
         self.cut_off.lock().clone()
     }
 
@@ -66,24 +66,24 @@ impl Listener for Streams {
 struct TestListener {
     connect: mpsc::Sender<DuplexStream>,
     view: watch::Sender<Arc<ClusterView>>,
-    replicas: Arc<Fake>,
+    replicas: Arc<FakeReplicas>,
     draining: CancellationToken,
     tasks: Tasks,
 }
 
 impl TestListener {
     fn open(state: RegistryState, leaders: &[(u32, Option<u64>)]) -> TestListener {
-        TestListener::behind(None, state, leaders)
+        TestListener::with_tls(None, state, leaders)
     }
 
-    fn behind/*=>with_tls*/(tls: Option<Arc<ServerTls>>, state: RegistryState, leaders: &[(u32, Option<u64>)]) -> TestListener {
+    fn with_tls(tls: Option<Arc<ServerTls>>, state: RegistryState, leaders: &[(u32, Option<u64>)]) -> TestListener {
         let host: Arc<dyn Host> = TestHost::new(MemoryDisk::default(), 1);
         let tasks = Tasks::new(host.clone());
         let (view, receiver) = watch::channel(Arc::new(view(state)));
         let leaders = leaders.iter().map(|(shard, leader)| (*shard, leader.map(NodeId))).collect();
         let draining = CancellationToken::new();
         let config = AdminConfig { headers_timeout: Duration::from_secs(1), ..Default::default() };
-        let replicas = Arc::new(Fake { leaders, ..Fake::default() });
+        let replicas = Arc::new(FakeReplicas { leaders, ..FakeReplicas::default() });
         let admin = AdminListener::new(
             host,
             MetricsRegistry::new("n1"),
@@ -93,7 +93,7 @@ impl TestListener {
             None,
             config,
         );
-        let admin = admin.behind(tls, Arc::default(), tasks.for_clients());
+        let admin = admin.with_tls(tls, Arc::default(), tasks.for_clients());
         let (connect, streams) = mpsc::channel(1);
         admin.serve(Box::new(Streams(streams)), &tasks, CancellationToken::new());
         TestListener { connect, view, replicas, draining, tasks }
@@ -149,7 +149,7 @@ fn view(state: RegistryState) -> ClusterView {
 }
 
 /// Two nodes and two shards; node 1 is in both.
-fn founded/*=>bootstrapped*/() -> RegistryState {
+fn bootstrapped() -> RegistryState {
     let node = |id, name: &str| NodeRecord { id, name: name.into(), registry_replica_id: id, ..Default::default() };
     let replica = |node| ReplicaRecord { replica_id: node, node };
     let shard = |shard| ShardRecord { shard, replicas: vec![replica(1), replica(2)], target: vec![], preferred: 2 };
@@ -165,7 +165,7 @@ fn founded/*=>bootstrapped*/() -> RegistryState {
 
 #[tokio::test]
 async fn pages_are_served() {
-    let listener = TestListener::open(founded(), &[(0, Some(2)), (1, Some(1))]);
+    let listener = TestListener::open(bootstrapped(), &[(0, Some(2)), (1, Some(1))]);
     assert_eq!(listener.get("/livez").await, (200, "ok\n".into()));
     assert_eq!(listener.get("/readyz").await, (200, "ready\n".into()));
     let (status, page) = listener.get("/metrics").await;
@@ -185,8 +185,8 @@ async fn pages_are_served() {
 
 #[tokio::test]
 async fn tls_port_serves_only_probes_in_plaintext() {
-    let port = Port::new(TestHost::new(MemoryDisk::default(), 2));
-    let listener = TestListener::behind(Some(port.tls(&[HTTP1])), founded(), &[(0, Some(2)), (1, Some(1))]);
+    let port = TestPort::new(TestHost::new(MemoryDisk::default(), 2));
+    let listener = TestListener::with_tls(Some(port.tls(&[HTTP1])), bootstrapped(), &[(0, Some(2)), (1, Some(1))]);
     assert_eq!(listener.get("/livez").await.0, 200);
     assert_eq!(listener.get("/readyz").await.0, 200);
     let (status, body) = listener.get("/metrics").await;
@@ -210,27 +210,27 @@ async fn readiness_reports_why_node_is_not_ready() {
         assert_eq!(reason.lines().count(), 1);
     };
     becomes(RegistryState::default(), 503, "registry is not known").await;
-    becomes(RegistryState { nodes: vec![], ..founded() }, 503, "not registered").await;
-    becomes(RegistryState { shards: vec![], ..founded() }, 503, "not placed").await;
-    becomes(founded(), 503, "shard 1 has no known leader").await;
-    let mut moving = founded();
+    becomes(RegistryState { nodes: vec![], ..bootstrapped() }, 503, "not registered").await;
+    becomes(RegistryState { shards: vec![], ..bootstrapped() }, 503, "not placed").await;
+    becomes(bootstrapped(), 503, "shard 1 has no known leader").await;
+    let mut moving = bootstrapped();
     moving.shards[1].target = vec![ReplicaRecord { replica_id: 2, node: 2 }];
     becomes(moving, 200, "ready").await;
-    let mut elsewhere = founded();
+    let mut elsewhere = bootstrapped();
     elsewhere.shards[1].replicas.remove(0);
     becomes(elsewhere, 200, "ready").await;
     listener.draining.cancel();
-    becomes(founded(), 503, "stopping").await;
+    becomes(bootstrapped(), 503, "stopping").await;
 
-    let listener = TestListener::open(founded(), &[(0, Some(2))]);
+    let listener = TestListener::open(bootstrapped(), &[(0, Some(2))]);
     assert!(listener.get("/readyz").await.1.contains("replica of shard 1 has not started"));
 }
 
 #[tokio::test]
 async fn readiness_reports_lost_links_with_reasons() {
-    let listener = TestListener::open(founded(), &[(0, Some(1)), (1, Some(1))]);
+    let listener = TestListener::open(bootstrapped(), &[(0, Some(1)), (1, Some(1))]);
     let lost = |node, why: &str| (NodeId(node), why.to_owned());
-    let mut of_three = view(founded());
+    let mut of_three = view(bootstrapped());
     let third = Member { id: NodeId(3), name: "n3".into(), ..of_three.members[&NodeId(2)].clone() };
     of_three.members.insert(NodeId(3), third);
     listener.view.send_replace(Arc::new(of_three.clone()));
@@ -241,7 +241,8 @@ async fn readiness_reports_lost_links_with_reasons() {
     assert_eq!(listener.get("/readyz").await, (503, all.into()));
     // Links with edge nodes do not compensate for the lost links.
     let edge = |id| NodeRecord { id, name: format!("n{id}"), edge: true, follows: 2, ..Default::default() };
-    let with_edges = RegistryState { nodes: [founded().nodes, (4..9).map(edge).collect()].concat(), ..founded() };
+    let with_edges =
+        RegistryState { nodes: [bootstrapped().nodes, (4..9).map(edge).collect()].concat(), ..bootstrapped() };
     of_three.registry = view(with_edges).registry;
     for id in 4..9 {
         of_three.members.insert(NodeId(id), Member { id: NodeId(id), ..of_three.members[&NodeId(2)].clone() });
@@ -264,7 +265,7 @@ async fn readiness_reports_lost_links_with_reasons() {
 
 #[tokio::test]
 async fn slow_and_hostile_clients_are_cut_off() {
-    let listener = TestListener::open(founded(), &[]);
+    let listener = TestListener::open(bootstrapped(), &[]);
     let mut silent = Vec::new();
     for _ in 0..AdminConfig::default().connections_max {
         let mut stream = listener.connect().await;

@@ -20,7 +20,7 @@ const SEEDS_MAX: usize = 256;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError {
     /// The file, variable or flag; empty if the error is not tied to one source.
-    pub place/*=>origin*/: String,
+    pub origin: String,
     /// The key, as `link.mtu`; empty if the file cannot be read at all.
     pub key: String,
     /// The problem and its remedy.
@@ -29,7 +29,7 @@ pub struct ConfigError {
 
 impl std::fmt::Display for ConfigError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        for part in [&self.place, &self.key].into_iter().filter(|part| !part.is_empty()) {
+        for part in [&self.origin, &self.key].into_iter().filter(|part| !part.is_empty()) {
             write!(f, "{part}: ")?;
         }
         f.write_str(&self.reason)
@@ -187,12 +187,12 @@ impl Config {
 }
 
 fn invalid<T>(key: &str, reason: impl Into<String>) -> Result<T, ConfigError> {
-    Err(ConfigError { place: String::new(), key: key.into(), reason: reason.into() })
+    Err(ConfigError { origin: String::new(), key: key.into(), reason: reason.into() })
 }
 
 /// Wraps the error of a section's own check, which starts with its key.
 fn section_error(reason: String) -> ConfigError {
-    ConfigError { place: String::new(), key: String::new(), reason }
+    ConfigError { origin: String::new(), key: String::new(), reason }
 }
 
 /// Two listeners collide if they have the same port, and the same IP address or a wildcard address.

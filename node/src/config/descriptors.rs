@@ -1,14 +1,14 @@
 //! Divides the process's file descriptors. The node's own needs come first, and clients get the rest.
 
 use super::{Config, ConfigError};
-use weft_listener::REFUSALS_MAX;
+use weft_listener::REJECTIONS_MAX;
 
 /// A node refuses to start with a lower open file limit.
 const LIMIT_MIN: u64 = 256;
 
 /// The number of file descriptors allotted to each use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shares/*=>DescriptorShares*/ {
+pub struct DescriptorShares {
     /// The total: `ulimit -n`.
     pub limit: u64,
     /// Client connections.
@@ -25,21 +25,21 @@ pub struct Shares/*=>DescriptorShares*/ {
     pub files: u32,
 }
 
-impl Shares {
+impl DescriptorShares {
     /// Divides `limit` descriptors. No share exceeds its configured maximum.
     ///
     /// # Errors
     /// Fails if there are too few to run a node.
-    pub fn of(config: &Config, limit: u64) -> Result<Shares, ConfigError> {
+    pub fn of(config: &Config, limit: u64) -> Result<DescriptorShares, ConfigError> {
         if limit < LIMIT_MIN {
             let reason = format!("the open file limit is {limit}, but must be at least {LIMIT_MIN}; raise `ulimit -n`");
-            return Err(ConfigError { place: String::new(), key: String::new(), reason });
+            return Err(ConfigError { origin: String::new(), key: String::new(), reason });
         }
         let at_most = |wanted: u32, part: u64| u32::try_from(part).map_or(wanted, |part| wanted.min(part));
         let reserved = at_most(config.node.descriptors_reserved, limit / 4);
         let files = at_most(config.storage.files_open_max, limit / 8);
         let admin = at_most(config.admin.connections_max, limit / 16);
-        let taken = u64::from(reserved) + u64::from(files) + u64::from(admin) + u64::from(REFUSALS_MAX);
+        let taken = u64::from(reserved) + u64::from(files) + u64::from(admin) + u64::from(REJECTIONS_MAX);
         let left = limit - taken;
         let calls = at_most(config.calls.connections_total_max, left / 4);
         let left = left - u64::from(calls);
@@ -51,11 +51,11 @@ impl Shares {
         let kafka = at_most(config.kafka.connections_max, per_port);
         let left = left - u64::from(thrift) * thrift_ports - u64::from(kafka) * kafka_ports;
         let api = at_most(config.api.connections_max, left);
-        Ok(Shares { limit, api, calls, thrift, kafka, admin, files })
+        Ok(DescriptorShares { limit, api, calls, thrift, kafka, admin, files })
     }
 
     /// Describes the client and instance limits that were reduced; `None` if none was.
-    pub fn cut/*=>describe_reductions*/(&self, config: &Config) -> Option<String> {
+    pub fn describe_reductions(&self, config: &Config) -> Option<String> {
         let limit = self.limit;
         let parts = [
             ("api.connections_max", config.api.connections_max, "client", self.api),
@@ -72,7 +72,7 @@ impl Shares {
     }
 
     /// Applies the shares to the connection and open-file limits in `config`.
-    pub fn bound/*=>apply_to*/(&self, config: &mut Config) {
+    pub fn apply_to(&self, config: &mut Config) {
         config.api.connections_max = self.api;
         config.calls.connections_total_max = self.calls;
         config.thrift.connections_max = self.thrift;
@@ -89,21 +89,21 @@ mod tests {
     #[test]
     fn a_high_limit_changes_nothing() {
         let mut config = Config::default();
-        let shares = Shares::of(&config, 1 << 20).expect("plenty");
+        let shares = DescriptorShares::of(&config, 1 << 20).expect("plenty");
         assert_eq!((shares.api, shares.calls, shares.admin, shares.files), (10_000, 4_096, 64, 256));
-        assert_eq!(shares.cut(&config), None);
-        shares.bound(&mut config);
+        assert_eq!(shares.describe_reductions(&config), None);
+        shares.apply_to(&mut config);
         assert_eq!(config.api.connections_max, 10_000);
     }
 
     #[test]
     fn low_limit_reduces_client_shares_first() {
         let mut config = Config::default();
-        let shares = Shares::of(&config, 1024).expect("enough");
+        let shares = DescriptorShares::of(&config, 1024).expect("enough");
         assert_eq!((shares.api, shares.calls, shares.admin, shares.files), (384, 128, 64, 128));
-        let cut = shares.cut(&config).expect("less than wanted");
+        let cut = shares.describe_reductions(&config).expect("less than wanted");
         assert!(cut.contains("only 384 client connections") && cut.contains("only 128 instance connections"), "{cut}");
-        shares.bound(&mut config);
+        shares.apply_to(&mut config);
         assert_eq!((config.api.connections_max, config.calls.connections_total_max), (384, 128));
         assert_eq!(config.storage.files_open_max, 128);
     }
@@ -113,7 +113,7 @@ mod tests {
         let mut config = Config::default();
         config.thrift.listen = "127.0.0.1:7402".into();
         config.kafka.listen = "127.0.0.1:9092".into();
-        Shares::of(&config, 1024).expect("enough").bound(&mut config);
+        DescriptorShares::of(&config, 1024).expect("enough").apply_to(&mut config);
         let limits = [config.api.connections_max, config.thrift.connections_max, config.kafka.connections_max];
         assert_eq!(limits, [192, 96, 96]);
     }
@@ -125,14 +125,14 @@ mod tests {
         config.storage.files_open_max = u32::MAX;
         config.admin.connections_max = u32::MAX;
         for limit in LIMIT_MIN..5_000 {
-            let shares = Shares::of(&config, limit).expect("enough");
-            let others = shares.api + shares.calls + shares.admin + shares.files + REFUSALS_MAX;
+            let shares = DescriptorShares::of(&config, limit).expect("enough");
+            let others = shares.api + shares.calls + shares.admin + shares.files + REJECTIONS_MAX;
             assert!(
                 shares.api > 0 && shares.calls > 0 && u64::from(others) <= limit - limit / 4,
                 "{limit}: {shares:?}"
             );
         }
-        let error = Shares::of(&config, 255).expect_err("too few");
+        let error = DescriptorShares::of(&config, 255).expect_err("too few");
         assert!(error.reason.contains("ulimit -n"), "{error}");
     }
 }

@@ -45,7 +45,7 @@ impl Layer {
                 let column = before.chars().rev().take_while(|letter| *letter != '\n').count() + 1;
                 let message = error.message().trim().replace('\n', " ");
                 let reason = format!("invalid TOML at line {line}, column {column}: {message}");
-                Err(ConfigError { place: name, key: String::new(), reason })
+                Err(ConfigError { origin: name, key: String::new(), reason })
             }
         }
     }
@@ -63,7 +63,7 @@ impl Layer {
             Some(key) => {
                 let correct = key.to_uppercase().replace('.', "__");
                 let reason = format!("write WEFT_{correct}, with two underscores after the section");
-                Err(ConfigError { place: variable.to_owned(), key, reason })
+                Err(ConfigError { origin: variable.to_owned(), key, reason })
             }
         }
     }
@@ -72,7 +72,11 @@ impl Layer {
     pub(super) fn from_setting(name: &str, key: &str, text: &str) -> Result<Layer, ConfigError> {
         let deprecated = DEPRECATED_KEYS.iter().find(|deprecated| deprecated.key == key);
         let Some(default) = check::default_of(deprecated.map_or(key, |deprecated| deprecated.successor)) else {
-            return Err(ConfigError { place: name.to_owned(), key: key.to_owned(), reason: suggest::unknown_key(key) });
+            return Err(ConfigError {
+                origin: name.to_owned(),
+                key: key.to_owned(),
+                reason: suggest::unknown_key(key),
+            });
         };
         // The value of a string key is taken literally, so a node can be named `7`.
         let value = if default.starts_with('"') { text.into() } else { value::parse(text) };

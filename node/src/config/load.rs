@@ -39,7 +39,7 @@ pub fn load(sources: &Sources) -> Result<Config, ConfigError> {
 ///
 /// # Errors
 /// Returns all errors, except errors that are caused by another one.
-pub fn load_or_faults/*=>load_collecting_errors*/(sources: &Sources) -> Result<Config, Vec<ConfigError>> {
+pub fn load_collecting_errors(sources: &Sources) -> Result<Config, Vec<ConfigError>> {
     let (mut layers, mut errors) = layers(sources);
     let mut reset_keys = BTreeSet::new();
     loop {
@@ -52,7 +52,7 @@ pub fn load_or_faults/*=>load_collecting_errors*/(sources: &Sources) -> Result<C
         // Resetting the key to its default uncovers the next error. An error that the reset causes is not reported.
         let key = subject(&error).to_owned();
         let mut is_reset = false;
-        for layer in layers.iter_mut().filter(|layer| error.place.is_empty() || error.place == layer.name) {
+        for layer in layers.iter_mut().filter(|layer| error.origin.is_empty() || error.origin == layer.name) {
             is_reset |= layer.remove(&key);
         }
         if !reset_keys.iter().any(|reset: &String| *reset == key || error.reason.contains(reset)) {
@@ -127,9 +127,9 @@ fn explain(DecodeError { key, problem }: DecodeError, layers: &[Layer]) -> Confi
             None => reason,
         },
     };
-    let mut error = ConfigError { place: String::new(), key, reason };
+    let mut error = ConfigError { origin: String::new(), key, reason };
     // Only a file can hold a quoted key with a dot or a space, which the lookup does not find.
     let source = layers.iter().rev().find(|layer| layer.contains(subject(&error))).or(layers.first());
-    error.place = source.map(|layer| layer.name.clone()).unwrap_or_default();
+    error.origin = source.map(|layer| layer.name.clone()).unwrap_or_default();
     error
 }

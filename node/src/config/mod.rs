@@ -18,14 +18,14 @@ mod value;
 use serde::{Deserialize, Serialize};
 
 pub use check::{ConfigError, default_of, keys};
-pub use descriptors::Shares;
+pub use descriptors::DescriptorShares;
 pub use kubernetes::KubernetesConfig;
 pub use layer::OTHER_VARIABLES;
-pub use load::{Sources, load, load_or_faults};
+pub use load::{Sources, load, load_collecting_errors};
 pub use sections::{NodeConfig, Role};
 pub use services::ServiceConfig;
 pub use suggest::nearest_key;
-pub(crate) use tls::PortsTls;
+pub(crate) use tls::ListenersTls;
 pub use weft_auth::AccessMode;
 pub use weft_telemetry::{LogConfig, LogFormat, TelemetryConfig};
 

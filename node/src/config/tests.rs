@@ -215,7 +215,7 @@ fn reports_all_errors_at_once() {
     );
     sources.variables = vec![("WEFT_LINK_MTU".into(), "1400".into())];
     sources.flags = vec![("--set".into(), "foo.bar".into(), "1".into()), ("--set".into(), "link".into(), "1".into())];
-    let errors = load_or_faults(&sources).expect_err("all wrong");
+    let errors = load_collecting_errors(&sources).expect_err("all wrong");
     let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
     for part in [
         "WEFT_LINK_MTU: link.mtu: write WEFT_LINK__MTU",
@@ -232,7 +232,7 @@ fn reports_all_errors_at_once() {
     }
     assert_eq!(errors.len(), 9, "{errors:#?}");
     assert!(refusal(&file("[api]\nmax_connections = 1")).contains("did you mean `api.connections_max`?"));
-    load_or_faults(&file("[node]\nname = \"a\"")).expect("nothing is wrong");
+    load_collecting_errors(&file("[node]\nname = \"a\"")).expect("nothing is wrong");
 }
 
 #[test]

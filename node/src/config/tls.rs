@@ -9,24 +9,24 @@ use weft_tls::{ClientCertificate, HTTP1, HTTP2, PkiError, ServerTls, ServerTlsCo
 use super::{AccessMode, Config};
 
 /// The TLS state of each listener. `None` means that the listener has no TLS.
-pub(crate) struct PortsTls/*=>ListenersTls*/ {
+pub(crate) struct ListenersTls {
     pub(crate) api: Option<Arc<ServerTls>>,
     pub(crate) admin: Option<Arc<ServerTls>>,
     pub(crate) thrift: Option<Arc<ServerTls>>,
     pub(crate) kafka: Option<Arc<ServerTls>>,
 }
 
-impl PortsTls {
+impl ListenersTls {
     /// Reads the certificates and keys of all listeners.
     ///
     /// # Errors
     /// Names the first file that cannot be used, and the reason.
-    pub(crate) fn open(host: &Arc<dyn Host>, config: &Config) -> Result<PortsTls, PkiError> {
-        Ok(PortsTls {
-            api: ServerTls::open_if_on(host.clone(), &config.api.tls, &[HTTP2, HTTP1])?,
-            admin: ServerTls::open_if_on(host.clone(), &config.admin.tls, &[HTTP1])?,
-            thrift: ServerTls::open_if_on(host.clone(), &config.thrift.tls, &[HTTP1])?,
-            kafka: ServerTls::open_if_on(host.clone(), &config.kafka.tls, &[])?,
+    pub(crate) fn open(host: &Arc<dyn Host>, config: &Config) -> Result<ListenersTls, PkiError> {
+        Ok(ListenersTls {
+            api: ServerTls::open_if_enabled(host.clone(), &config.api.tls, &[HTTP2, HTTP1])?,
+            admin: ServerTls::open_if_enabled(host.clone(), &config.admin.tls, &[HTTP1])?,
+            thrift: ServerTls::open_if_enabled(host.clone(), &config.thrift.tls, &[HTTP1])?,
+            kafka: ServerTls::open_if_enabled(host.clone(), &config.kafka.tls, &[])?,
         })
     }
 }
@@ -40,7 +40,7 @@ impl Config {
             ("thrift.tls", &self.thrift.tls),
             ("kafka.tls", &self.kafka.tls),
         ];
-        tables.into_iter().filter(|(_, files)| files.is_on())
+        tables.into_iter().filter(|(_, files)| files.is_enabled())
     }
 
     /// Returns the Thrift and Kafka ports, each with its key, its address, and the name and contents of its TLS table.
@@ -53,10 +53,10 @@ impl Config {
     }
 
     /// Returns the errors in the certificate files of the ports and of `[calls]`, and in the CA files of configured instances.
-    pub fn tls_faults/*=>tls_errors*/(&self, host: &dyn Host) -> Vec<String> {
+    pub fn tls_errors(&self, host: &dyn Host) -> Vec<String> {
         let disk = host.disk();
         let faults = |(table, files)| {
-            let faults = weft_tls::server_faults(&*disk, files);
+            let faults = weft_tls::server_file_errors(&*disk, files);
             faults.into_iter().map(move |fault| format!("{table}: {fault}"))
         };
         let services = self.services.iter().enumerate().filter(|(_, service)| !service.tls_ca.as_os_str().is_empty());
@@ -74,7 +74,7 @@ impl Config {
         let disk = host.disk();
         let now = host.wall();
         let is_expired = |files: &ServerTlsConfig| {
-            weft_tls::load_server(&*disk, files).is_ok_and(|loaded| loaded.certificate().until < now)
+            weft_tls::load_server(&*disk, files).is_ok_and(|loaded| loaded.certificate().expires_at < now)
         };
         let expired = self.tls_tables().filter(|(_, files)| is_expired(files));
         expired.map(|(table, files)| format!("{table}: certificate {} has expired", files.cert.display())).collect()
@@ -82,13 +82,13 @@ impl Config {
 
     /// Returns an error message for each client port that other machines can reach without TLS or access control. Returns none if
     /// `api.insecure` is set.
-    pub fn open_doors/*=>unprotected_port_errors*/(&self) -> Vec<String> {
+    pub fn unprotected_port_errors(&self) -> Vec<String> {
         let is_guarded = self.access.mode == AccessMode::Enforce;
         let ports =
             [("node.listen", self.node.listen, "api.tls", &self.api.tls)].into_iter().chain(self.optional_ports());
-        let open = ports.filter(|(_, address, _, tls)| !(address.ip().is_loopback() || tls.is_on() && is_guarded));
+        let open = ports.filter(|(_, address, _, tls)| !(address.ip().is_loopback() || tls.is_enabled() && is_guarded));
         let open = open.filter(|_| !self.api.insecure).map(|(key, address, table, tls)| {
-            let lacks = match (tls.is_on(), is_guarded) {
+            let lacks = match (tls.is_enabled(), is_guarded) {
                 (false, false) => format!("TLS ({table}) and access control (access.mode)"),
                 (false, true) => format!("TLS ({table})"),
                 _ => "access control (access.mode)".to_owned(),
@@ -102,12 +102,12 @@ impl Config {
     }
 
     /// Returns warnings for ports that other machines can reach without TLS.
-    pub fn bare_ports/*=>plaintext_port_warnings*/(&self) -> Vec<String> {
+    pub fn plaintext_port_warnings(&self) -> Vec<String> {
         let ports = [
             ("node.listen", self.node.listen, "api.tls", &self.api.tls),
             ("node.admin_listen", self.node.admin_listen, "admin.tls", &self.admin.tls),
         ];
-        let is_bare = |address: SocketAddr, tls: &ServerTlsConfig| !address.ip().is_loopback() && !tls.is_on();
+        let is_bare = |address: SocketAddr, tls: &ServerTlsConfig| !address.ip().is_loopback() && !tls.is_enabled();
         let bare = ports.into_iter().chain(self.optional_ports()).filter(|(_, address, _, tls)| is_bare(*address, tls));
         bare.map(|(key, address, table, _)| {
             format!(
@@ -131,35 +131,35 @@ mod tests {
     fn warns_about_reachable_ports_without_tls() {
         let mut config = Config::default();
         config.thrift.listen = "0.0.0.0:7402".into();
-        let named = config.bare_ports();
+        let named = config.plaintext_port_warnings();
         assert_eq!(named.len(), 2, "the admin port defaults to loopback: {named:?}");
         assert!(named[0].contains("node.listen") && named[0].contains("api.tls.cert"), "{named:?}");
         assert!(named[1].contains("thrift.tls.cert"), "{named:?}");
         config.api.tls.cert = "port.pem".into();
         config.thrift.listen = "127.0.0.1:7402".into();
-        assert_eq!(config.bare_ports(), Vec::<String>::new());
+        assert_eq!(config.plaintext_port_warnings(), Vec::<String>::new());
     }
 
     #[test]
     fn reachable_port_needs_tls_and_access_control_unless_insecure() {
         let mut config = Config::default();
         config.thrift.listen = "127.0.0.1:7402".into();
-        let errors = config.open_doors();
+        let errors = config.unprotected_port_errors();
         assert!(errors.len() == 1 && errors[0].starts_with("node.listen (0.0.0.0:7400)"), "{errors:?}");
         assert!(errors[0].contains("without TLS (api.tls) and access control"), "{errors:?}");
         config.api.tls.cert = "port.pem".into();
-        assert!(config.open_doors()[0].contains("without access control (access.mode):"));
+        assert!(config.unprotected_port_errors()[0].contains("without access control (access.mode):"));
         config.access.mode = AccessMode::Enforce;
-        assert_eq!(config.open_doors(), Vec::<String>::new());
+        assert_eq!(config.unprotected_port_errors(), Vec::<String>::new());
         config.thrift.listen = "0.0.0.0:7402".into();
-        assert!(config.open_doors()[0].contains("without TLS (thrift.tls):"));
+        assert!(config.unprotected_port_errors()[0].contains("without TLS (thrift.tls):"));
         config.api.insecure = true;
-        assert_eq!(config.open_doors(), Vec::<String>::new());
+        assert_eq!(config.unprotected_port_errors(), Vec::<String>::new());
         let local = Config {
             node: NodeConfig { listen: "[::1]:7400".parse().unwrap(), ..NodeConfig::default() },
             ..Config::default()
         };
-        assert_eq!(local.open_doors(), Vec::<String>::new());
+        assert_eq!(local.unprotected_port_errors(), Vec::<String>::new());
     }
 
     #[test]
@@ -168,14 +168,14 @@ mod tests {
         config.node.listen = "127.0.0.1:7400".parse().unwrap();
         config.kafka.listen = "0.0.0.0:9092".into();
         config.kafka.load_balancer_listen = "0.0.0.0:9094".into();
-        let errors = config.open_doors();
+        let errors = config.unprotected_port_errors();
         assert_eq!(errors.len(), 2, "{errors:?}");
         assert!(errors[0].starts_with("kafka.listen (0.0.0.0:9092)") && errors[0].contains("kafka.tls"), "{errors:?}");
         assert!(errors[1].starts_with("kafka.load_balancer_listen (0.0.0.0:9094)"), "{errors:?}");
 
         config.kafka.tls.cert = "port.pem".into();
         config.access.mode = AccessMode::Enforce;
-        assert_eq!(config.open_doors(), Vec::<String>::new());
+        assert_eq!(config.unprotected_port_errors(), Vec::<String>::new());
     }
 
     #[test]
@@ -193,7 +193,7 @@ mod tests {
             ServiceConfig::default(),
             ServiceConfig { tls: true, tls_ca: "nowhere/cart.pem".into(), ..ServiceConfig::default() },
         ];
-        let faults = config.tls_faults(&Production::new(Arc::new(OsDisk)));
+        let faults = config.tls_errors(&Production::new(Arc::new(OsDisk)));
         assert_eq!(faults.len(), 7, "{faults:?}");
         for part in [
             "api.tls: nowhere/api.pem",

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use weft_api::error;
-use weft_broker::sessions::polled::{ObservedEvent, PolledObserver, QualifiedName, SubscriptionOpener, event};
+use weft_broker::sessions::polled::{ObservedEvent, PolledObserver, QualifiedName, SubscriptionOpener, decode_event};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::registry::names::namespace_or_default;
-use weft_console::{Browse, BrowseStart, Stored};
+use weft_console::{BrowseRequest, BrowseStart, StoredEvent};
 use weft_formats::convert::{Accept, MessageDescriptor, convert};
 use weft_proto::v1::{Error, ErrorCode, Event, StartAt, SubscribeOpen};
 
@@ -29,9 +29,9 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) async fn browse(
     opener: SubscriptionOpener,
     caller: Caller,
-    browse: Browse<'_>,
-) -> Result<Vec<Stored>, Error> {
-    let Browse { namespace, topic, each, .. } = browse;
+    browse: BrowseRequest<'_>,
+) -> Result<Vec<StoredEvent>, Error> {
+    let BrowseRequest { namespace, topic, each, .. } = browse;
     let mut found = BTreeMap::new();
     let read = read(&opener, caller, open(browse), each, Instant::now() + TIMEOUT, &mut found).await;
     if found.is_empty() {
@@ -46,14 +46,19 @@ pub(super) fn no_response(timeout: Duration) -> Error {
 }
 
 /// Adds a JSON rendering to the events whose data is in a binary format.
-pub(super) fn with_json(opener: &SubscriptionOpener, namespace: &str, topic: &str, events: Vec<Stored>) -> Vec<Stored> {
+pub(super) fn with_json(
+    opener: &SubscriptionOpener,
+    namespace: &str,
+    topic: &str,
+    events: Vec<StoredEvent>,
+) -> Vec<StoredEvent> {
     let topic = QualifiedName { namespace: namespace_or_default(namespace).to_owned(), name: topic.to_owned() };
-    let schema = opener.sessions.described(&topic);
-    let readable = |stored: Stored| {
+    let schema = opener.sessions.schema_by_name(&topic);
+    let readable = |stored: StoredEvent| {
         let mut typed = stored.event.clone();
-        schema.iter().for_each(|schema| schema.name_content(&mut typed));
+        schema.iter().for_each(|schema| schema.fill_content_type(&mut typed));
         let json = as_json(&typed, schema.as_ref().and_then(|schema| schema.message()));
-        Stored { json, ..stored }
+        StoredEvent { json, ..stored }
     };
     events.into_iter().map(readable).collect()
 }
@@ -70,7 +75,7 @@ fn as_json(event: &Event, message: Option<&MessageDescriptor>) -> Option<Bytes> 
     (converted.content_type != event.datacontenttype).then_some(converted.data)
 }
 
-fn open(browse: Browse<'_>) -> SubscribeOpen {
+fn open(browse: BrowseRequest<'_>) -> SubscribeOpen {
     let open = SubscribeOpen {
         topic: browse.topic.to_owned(),
         namespace: browse.namespace.to_owned(),
@@ -94,14 +99,14 @@ async fn read(
     open: SubscribeOpen,
     each: usize,
     until: Instant,
-    found: &mut BTreeMap<(u32, u64), Stored>,
+    found: &mut BTreeMap<(u32, u64), StoredEvent>,
 ) -> Result<(), Error> {
     let opened = timeout_at(until, PolledObserver::open(opener, caller, open)).await;
     let mut observer = opened.map_err(|_| no_response(TIMEOUT))??;
     let mut missing: BTreeMap<u32, usize> = observer.offsets().keys().map(|partition| (*partition, each)).collect();
     let never = CancellationToken::new();
     let mut bytes = 0;
-    while bytes < READ_BYTES_MAX && missing.values().any(|missing| *missing > 0) && !observer.is_over() {
+    while bytes < READ_BYTES_MAX && missing.values().any(|missing| *missing > 0) && !observer.is_finished() {
         if Instant::now() >= until {
             return Err(no_response(TIMEOUT));
         }
@@ -111,8 +116,8 @@ async fn read(
             let missing = missing.entry(partition).or_default();
             if *missing > 0 {
                 *missing -= 1;
-                let event = event(record)?;
-                found.insert((partition, offset), Stored { partition, offset, stored_ms, event, json: None });
+                let event = decode_event(record)?;
+                found.insert((partition, offset), StoredEvent { partition, offset, stored_ms, event, json: None });
             }
         }
     }

@@ -5,7 +5,7 @@ use tonic::metadata::MetadataMap;
 use weft_api::error;
 use weft_api::reflection::{DescribeError, DescriptorCache, GrpcChannel};
 use weft_cluster_base::caller::Caller;
-use weft_console::Method;
+use weft_console::MethodInfo;
 use weft_proto::v1::{Error, ErrorCode};
 
 /// The gRPC metadata key that names the namespace of a call.
@@ -21,7 +21,7 @@ pub(super) async fn methods(
     grpc: GrpcChannel,
     namespace: &str,
     grpc_service: &str,
-) -> Result<Vec<Method>, Error> {
+) -> Result<Vec<MethodInfo>, Error> {
     let mut metadata = MetadataMap::new();
     if !namespace.is_empty() {
         let invalid = |_| error(ErrorCode::InvalidArgument, format!("the namespace {namespace:?} is not a valid name"));
@@ -29,16 +29,16 @@ pub(super) async fn methods(
     }
     let service = descriptors.service(caller, grpc, namespace, grpc_service, &metadata).await;
     let service = service.map_err(DescribeError::error)?;
-    Ok(service.methods().map(|method| shown(&method)).collect())
+    Ok(service.methods().map(|method| to_console_method(&method)).collect())
 }
 
-fn shown/*=>to_console_method*/(method: &MethodDescriptor) -> Method {
-    Method {
+fn to_console_method(method: &MethodDescriptor) -> MethodInfo {
+    MethodInfo {
         name: method.name().to_owned(),
         input: method.input().full_name().to_owned(),
         output: method.output().full_name().to_owned(),
-        takes_stream: method.is_client_streaming(),
-        answers_stream: method.is_server_streaming(),
+        is_client_streaming: method.is_client_streaming(),
+        is_server_streaming: method.is_server_streaming(),
         example: weft_transcode::example(&method.input()),
     }
 }

@@ -22,12 +22,13 @@ use weft_auth::Authenticator;
 use weft_broker::forward::Forwarder;
 use weft_broker::sessions::SessionManager;
 use weft_broker::sessions::polled::{QualifiedName, SubscriptionOpener};
-use weft_cluster_base::caller::{Caller, Proof};
+use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_registry::operate;
 use weft_cluster_registry::registry::names::{ALL_NAMESPACES, namespace_or_default};
 use weft_cluster_routing::ownership;
 use weft_console::{
-    Answer, Backend, Browse, Calls, Method, Reply, SAMPLE_INTERVAL, Sample, Scan, Scanned, Stored, Totals, Visitor,
+    Backend, BackendFuture, BrowseRequest, CallerCount, JsonBody, MethodInfo, SAMPLE_INTERVAL, Sample, ScanRequest,
+    ScanResult, StoredEvent, TopicTotals, Viewer,
 };
 use weft_control::metadata::cluster::ClusterAdmin;
 use weft_control::metadata::handlers::HandlerAdmin;
@@ -66,31 +67,31 @@ pub(crate) struct ConsoleBackend {
     pub(crate) kafka_groups: KafkaGroupAdmin,
     pub(crate) services: ServiceAdmin,
     pub(crate) schedules: ScheduleAdmin,
-    pub(crate) bindings/*=>handlers*/: HandlerAdmin,
+    pub(crate) handlers: HandlerAdmin,
     /// Counts calls by caller.
     pub(crate) calls: weft_mesh::CallProxy<Http2Pool>,
     /// Cached service descriptors, and the channel for reflection.
-    pub(crate) described/*=>descriptors*/: DescriptorCache,
+    pub(crate) descriptors: DescriptorCache,
     pub(crate) grpc: GrpcChannel,
     /// Calls services with JSON, as other clients do: `POST /v1/call/{service}/{method}`.
     pub(crate) json: Router,
 }
 
 impl Backend for ConsoleBackend {
-    fn visitor(&self) -> Visitor {
-        match (self.access.is_enforced(), &self.caller.proof) {
-            (false, _) => Visitor::Anybody,
-            (true, Proof::None) => Visitor::Unknown,
-            (true, _) => Visitor::Known(self.caller.principal.clone()),
+    fn viewer(&self) -> Viewer {
+        match (self.access.is_enforced(), &self.caller.credential) {
+            (false, _) => Viewer::Unrestricted,
+            (true, Credential::None) => Viewer::Anonymous,
+            (true, _) => Viewer::SignedIn(self.caller.principal.clone()),
         }
     }
 
-    fn enter(&self, token: &str, from: SocketAddr) -> Result<Arc<dyn Backend>, Error> {
+    fn authenticate(&self, token: &str, from: SocketAddr) -> Result<Arc<dyn Backend>, Error> {
         let caller = self.access.caller(Some(token), None, from)?;
         Ok(Arc::new(ConsoleBackend { caller, ..self.clone() }))
     }
 
-    fn admits(&self) -> Result<(), Error> {
+    fn authorize(&self) -> Result<(), Error> {
         self.access.check_known(&self.caller)
     }
 
@@ -107,7 +108,7 @@ impl Backend for ConsoleBackend {
     }
 
     fn members(&self) -> Vec<v1::Member> {
-        operate::members(&self.cluster.present())
+        operate::members(&self.cluster.current_view())
     }
 
     fn free_bytes(&self) -> BoxFuture<'_, BTreeMap<u64, u64>> {
@@ -116,7 +117,7 @@ impl Backend for ConsoleBackend {
         })
     }
 
-    fn decisions<'a>(&'a self, namespace: &'a str, about: &'a str) -> Answer<'a, v1::ListDecisionsResponse> {
+    fn decisions<'a>(&'a self, namespace: &'a str, about: &'a str) -> BackendFuture<'a, v1::ListDecisionsResponse> {
         let about = about.to_owned();
         let namespace = namespace.to_owned();
         let request = v1::ListDecisionsRequest { about, namespace, since_ms: 0 };
@@ -147,13 +148,13 @@ impl Backend for ConsoleBackend {
         })
     }
 
-    fn topics<'a>(&'a self, namespace: &'a str) -> Answer<'a, Vec<v1::Topic>> {
+    fn topics<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Topic>> {
         Box::pin(self.topics.list(namespace))
     }
 
-    fn totals<'a>(&'a self, topics: &'a [v1::Topic]) -> BoxFuture<'a, BTreeMap<u32, Totals>> {
+    fn totals<'a>(&'a self, topics: &'a [v1::Topic]) -> BoxFuture<'a, BTreeMap<u32, TopicTotals>> {
         Box::pin(async {
-            let mut totals = BTreeMap::<u32, Totals>::new();
+            let mut totals = BTreeMap::<u32, TopicTotals>::new();
             let mut responses = BTreeMap::<u32, u32>::new();
             for stat in self.topics.totals(&self.caller, topics).await {
                 let of_topic = totals.entry(stat.topic).or_default();
@@ -170,17 +171,17 @@ impl Backend for ConsoleBackend {
         })
     }
 
-    fn topic<'a>(&'a self, namespace: &'a str, topic: &'a str) -> Answer<'a, v1::TopicDescription> {
+    fn topic<'a>(&'a self, namespace: &'a str, topic: &'a str) -> BackendFuture<'a, v1::TopicDescription> {
         let request = v1::DescribeTopicRequest { name: topic.to_owned(), namespace: namespace.to_owned() };
         Box::pin(async { self.topics.describe(&self.caller, request).await })
     }
 
-    fn browse<'a>(&'a self, browse: Browse<'a>) -> Answer<'a, Vec<Stored>> {
+    fn browse<'a>(&'a self, browse: BrowseRequest<'a>) -> BackendFuture<'a, Vec<StoredEvent>> {
         let opener = SubscriptionOpener { sessions: self.sessions.clone(), tasks: self.tasks.clone() };
         Box::pin(browse::browse(opener, self.caller.clone(), browse))
     }
 
-    fn scan<'a>(&'a self, scan: Scan<'a>) -> Answer<'a, Scanned> {
+    fn scan<'a>(&'a self, scan: ScanRequest<'a>) -> BackendFuture<'a, ScanResult> {
         let opener = SubscriptionOpener { sessions: self.sessions.clone(), tasks: self.tasks.clone() };
         Box::pin(scan::scan(opener, self.caller.clone(), scan))
     }
@@ -190,7 +191,7 @@ impl Backend for ConsoleBackend {
         self.sessions.converted(&topic, event, Accept::parse(accept).ok().as_ref())
     }
 
-    fn publish<'a>(&'a self, namespace: &'a str, topic: &'a str, event: Event) -> Answer<'a, v1::Receipt> {
+    fn publish<'a>(&'a self, namespace: &'a str, topic: &'a str, event: Event) -> BackendFuture<'a, v1::Receipt> {
         let request = v1::PublishRequest {
             topic: topic.to_owned(),
             namespace: namespace.to_owned(),
@@ -207,13 +208,18 @@ impl Backend for ConsoleBackend {
         })
     }
 
-    fn groups<'a>(&'a self, namespace: &'a str) -> Answer<'a, Vec<v1::Group>> {
+    fn groups<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Group>> {
         let request =
             v1::ListGroupsRequest { namespace: namespace.to_owned(), topic: String::new(), ..Default::default() };
         Box::pin(self.topics.groups(request))
     }
 
-    fn group<'a>(&'a self, namespace: &'a str, topic: &'a str, group: &'a str) -> Answer<'a, v1::GroupDescription> {
+    fn group<'a>(
+        &'a self,
+        namespace: &'a str,
+        topic: &'a str,
+        group: &'a str,
+    ) -> BackendFuture<'a, v1::GroupDescription> {
         let topic = topic.to_owned();
         let namespace = namespace.to_owned();
         let group = group.to_owned();
@@ -221,93 +227,93 @@ impl Backend for ConsoleBackend {
         Box::pin(async { self.topics.describe_group(&self.caller, request).await })
     }
 
-    fn kafka_groups<'a>(&'a self, namespace: &'a str) -> Answer<'a, Vec<v1::KafkaGroupSummary>> {
+    fn kafka_groups<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::KafkaGroupSummary>> {
         Box::pin(async {
             let listed = tokio::time::timeout(KAFKA_GROUPS_TIMEOUT, self.kafka_groups.list(&self.caller, namespace));
             listed.await.map_err(|_| error(ErrorCode::NoOwner, "the leader of a shard is not responding"))?
         })
     }
 
-    fn kafka_group<'a>(&'a self, namespace: &'a str, group: &'a str) -> Answer<'a, v1::KafkaGroup> {
+    fn kafka_group<'a>(&'a self, namespace: &'a str, group: &'a str) -> BackendFuture<'a, v1::KafkaGroup> {
         Box::pin(async { self.kafka_groups.describe(&self.caller, KafkaGroupId::new(namespace, group)?).await })
     }
 
-    fn flow(&self, which: v1::DescribeFlowRequest) -> Answer<'_, Vec<v1::GroupFlow>> {
+    fn flow(&self, which: v1::DescribeFlowRequest) -> BackendFuture<'_, Vec<v1::GroupFlow>> {
         Box::pin(async { self.topics.flow(&self.caller, which).await })
     }
 
-    fn configure_group(&self, change: v1::ConfigureGroupRequest) -> Answer<'_, ()> {
+    fn configure_group(&self, change: v1::ConfigureGroupRequest) -> BackendFuture<'_, ()> {
         Box::pin(async { self.topics.configure_group(&self.caller, change).await.map(drop) })
     }
 
-    fn seek_group(&self, seek: v1::SeekGroupRequest) -> Answer<'_, Vec<v1::GroupPosition>> {
+    fn seek_group(&self, seek: v1::SeekGroupRequest) -> BackendFuture<'_, Vec<v1::GroupPosition>> {
         Box::pin(self.topics.seek_group(&self.caller, seek))
     }
 
-    fn settle(&self, settle: v1::SettleEventsRequest) -> Answer<'_, u64> {
+    fn settle(&self, settle: v1::SettleEventsRequest) -> BackendFuture<'_, u64> {
         Box::pin(async { self.topics.settle(&self.caller, settle).await })
     }
 
-    fn services<'a>(&'a self, namespace: &'a str) -> Answer<'a, Vec<v1::Service>> {
+    fn services<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Service>> {
         Box::pin(self.services.list(namespace))
     }
 
-    fn service<'a>(&'a self, namespace: &'a str, service: &'a str) -> Answer<'a, v1::ServiceDescription> {
+    fn service<'a>(&'a self, namespace: &'a str, service: &'a str) -> BackendFuture<'a, v1::ServiceDescription> {
         Box::pin(self.services.describe(namespace, service))
     }
 
-    fn traffic(&self, request: v1::GetTrafficRequest) -> Answer<'_, v1::TrafficReport> {
+    fn traffic(&self, request: v1::GetTrafficRequest) -> BackendFuture<'_, v1::TrafficReport> {
         Box::pin(async move { self.traffic.report(&request).await })
     }
 
     fn slots(&self, namespace: &str, service: &str) -> Option<v1::DescribeSlotsResponse> {
-        let view = self.cluster.present();
+        let view = self.cluster.current_view();
         ownership::describe(&view.registry, view.registry.service(namespace, service)?)
     }
 
-    fn methods<'a>(&'a self, namespace: &'a str, grpc_service: &'a str) -> Answer<'a, Vec<Method>> {
+    fn methods<'a>(&'a self, namespace: &'a str, grpc_service: &'a str) -> BackendFuture<'a, Vec<MethodInfo>> {
         // Reflection runs with the viewer's permissions.
         let caller = self.caller.clone();
         let grpc = GrpcChannel::new(self.grpc.clone().map_request(move |mut request: Request<tonic::body::Body>| {
             request.extensions_mut().insert(caller.clone());
             request
         }));
-        Box::pin(methods::methods(self.described.clone(), &self.caller, grpc, namespace, grpc_service))
+        Box::pin(methods::methods(self.descriptors.clone(), &self.caller, grpc, namespace, grpc_service))
     }
 
-    fn call(&self, mut request: Request<Full<Bytes>>) -> BoxFuture<'_, Response<Reply>> {
+    fn call(&self, mut request: Request<Full<Bytes>>) -> BoxFuture<'_, Response<JsonBody>> {
         request.extensions_mut().insert(self.caller.clone());
         let responding = self.json.clone().oneshot(request.map(Body::new));
         Box::pin(async move {
             let Ok(response) = responding.await;
-            response.map(|body| -> Reply { body.map_err(Into::into).boxed_unsync() })
+            response.map(|body| -> JsonBody { body.map_err(Into::into).boxed_unsync() })
         })
     }
 
-    fn callers(&self, namespace: &str) -> Vec<Calls> {
-        let calls = |CallerStats { caller, service, made }| Calls { caller, service, made };
+    fn callers(&self, namespace: &str) -> Vec<CallerCount> {
+        let calls = |CallerStats { caller, service, made }| CallerCount { caller, service, made };
         self.calls.callers(namespace).into_iter().map(calls).collect()
     }
 
-    fn schedules<'a>(&'a self, namespace: &'a str) -> Answer<'a, Vec<v1::Schedule>> {
+    fn schedules<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Schedule>> {
         Box::pin(self.schedules.list(&self.caller, namespace))
     }
 
-    fn schedule(&self, which: v1::ScheduleRequest) -> Answer<'_, v1::ScheduleDescription> {
+    fn schedule(&self, which: v1::ScheduleRequest) -> BackendFuture<'_, v1::ScheduleDescription> {
         Box::pin(async { self.schedules.describe(&self.caller, which).await })
     }
 
-    fn pause_schedule(&self, pause: v1::PauseScheduleRequest) -> Answer<'_, ()> {
+    fn pause_schedule(&self, pause: v1::PauseScheduleRequest) -> BackendFuture<'_, ()> {
         Box::pin(async { self.schedules.pause(&self.caller, pause).await.map(drop) })
     }
 
-    fn fire_schedule(&self, which: v1::ScheduleRequest) -> Answer<'_, v1::Receipt> {
+    fn fire_schedule(&self, which: v1::ScheduleRequest) -> BackendFuture<'_, v1::Receipt> {
         Box::pin(self.schedules.fire(self.caller.clone(), which))
     }
 
-    fn handlers<'a>(&'a self, namespace: &'a str) -> Answer<'a, Vec<v1::Handler>> {
+    fn handlers<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Handler>> {
         let request =
             v1::ListHandlersRequest { namespace: namespace.to_owned(), topic: String::new(), ..Default::default() };
-        Box::pin(self.bindings.list(&self.caller, request))
+        Box::pin(self.handlers.list(&self.caller, request))
     }
 }

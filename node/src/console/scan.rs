@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
-use weft_broker::sessions::polled::{ObservedEvent, PolledObserver, SubscriptionOpener, event};
+use weft_broker::sessions::polled::{ObservedEvent, PolledObserver, SubscriptionOpener, decode_event};
 use weft_cluster_base::caller::Caller;
-use weft_console::{Scan, Scanned, Stored};
+use weft_console::{ScanRequest, ScanResult, StoredEvent};
 use weft_proto::v1::{Error, StartAt, SubscribeOpen};
 
 use super::browse::{EVENTS_MAX, READ_BYTES_MAX, no_response, with_json};
@@ -18,12 +18,16 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// Returns the observer's error, or `NO_OWNER` if the shard leader does not respond.
-pub(super) async fn scan(opener: SubscriptionOpener, caller: Caller, scan: Scan<'_>) -> Result<Scanned, Error> {
+pub(super) async fn scan(
+    opener: SubscriptionOpener,
+    caller: Caller,
+    scan: ScanRequest<'_>,
+) -> Result<ScanResult, Error> {
     let scanned = timeout(TIMEOUT, read(&opener, caller, &scan)).await.map_err(|_| no_response(TIMEOUT))??;
-    Ok(Scanned { matches: with_json(&opener, scan.namespace, scan.topic, scanned.matches), ..scanned })
+    Ok(ScanResult { matches: with_json(&opener, scan.namespace, scan.topic, scanned.matches), ..scanned })
 }
 
-async fn read(opener: &SubscriptionOpener, caller: Caller, scan: &Scan<'_>) -> Result<Scanned, Error> {
+async fn read(opener: &SubscriptionOpener, caller: Caller, scan: &ScanRequest<'_>) -> Result<ScanResult, Error> {
     let open = SubscribeOpen {
         topic: scan.topic.to_owned(),
         namespace: scan.namespace.to_owned(),
@@ -34,8 +38,8 @@ async fn read(opener: &SubscriptionOpener, caller: Caller, scan: &Scan<'_>) -> R
     };
     let mut observer = PolledObserver::open(opener, caller, open).await?;
     let never = CancellationToken::new();
-    let mut scanned = Scanned { is_complete: true, ..Scanned::default() };
-    while !observer.is_over() {
+    let mut scanned = ScanResult { is_complete: true, ..ScanResult::default() };
+    while !observer.is_finished() {
         for observed in observer.read(EVENTS_MAX, READ_BYTES_MAX, Instant::now() + TIMEOUT, &never).await? {
             let ObservedEvent { partition, offset, stored_ms, record, .. } = observed;
             // Compaction leaves gaps, so the last offset of the range may not exist.
@@ -43,13 +47,13 @@ async fn read(opener: &SubscriptionOpener, caller: Caller, scan: &Scan<'_>) -> R
                 return Ok(scanned);
             }
             if scanned.bytes >= READ_BYTES_MAX {
-                return Ok(Scanned { bytes: scanned.bytes, ..Scanned::default() });
+                return Ok(ScanResult { bytes: scanned.bytes, ..ScanResult::default() });
             }
             scanned.bytes += record.len();
             scanned.oldest_ms.get_or_insert(stored_ms);
-            let event = event(record)?;
+            let event = decode_event(record)?;
             if (scan.predicate)(&event) {
-                scanned.matches.push(Stored { partition, offset, stored_ms, event, json: None });
+                scanned.matches.push(StoredEvent { partition, offset, stored_ms, event, json: None });
             }
             if offset + 1 == scan.offsets.end {
                 return Ok(scanned);

@@ -10,7 +10,7 @@ mod services;
 mod set;
 
 #[cfg(feature = "kubernetes")]
-pub(crate) use {metrics::Metrics, services::follow};
+pub(crate) use {metrics::Metrics, services::run_discovery};
 
 // Also compiled with the tests, since a workspace build always has the feature.
 #[cfg(any(test, not(feature = "kubernetes")))]

@@ -6,7 +6,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use kube::Api;
 
 /// Time limit for one request to the Kubernetes API.
-const ANSWER_TIMEOUT/*=>REQUEST_TIMEOUT*/: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The HTTP status that the API returns to an unknown or deleted service account.
 const UNAUTHORIZED: u16 = 401;
@@ -37,8 +37,8 @@ impl StatefulSetPod {
     /// # Errors
     /// Fails if the Kubernetes API does not respond, or denies the request.
     pub async fn is_scaled_away(&self) -> Result<bool, String> {
-        let response = tokio::time::timeout(ANSWER_TIMEOUT, self.api.get_opt(&self.name)).await;
-        let found = response.map_err(|_| format!("the Kubernetes API did not respond within {ANSWER_TIMEOUT:?}"))?;
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, self.api.get_opt(&self.name)).await;
+        let found = response.map_err(|_| format!("the Kubernetes API did not respond within {REQUEST_TIMEOUT:?}"))?;
         // `helm uninstall` may delete the service account before the pods.
         if matches!(&found, Err(kube::Error::Api(status)) if status.code == UNAUTHORIZED) {
             return Ok(false);

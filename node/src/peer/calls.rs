@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 use weft_cluster_base::ids::NodeId;
 use weft_host::BoxFuture;
-use weft_link::{LinkStream, Parts};
+use weft_link::{FrameParts, LinkStream};
 use weft_mesh::{CallProxy, Http1Pool, Http2Pool, ThriftPool};
 use weft_proto::internal::v1::{CallHead, CallOpen, CallProtocol, call_open};
 
@@ -20,7 +20,7 @@ pub(crate) struct CallProxies {
 
 impl CallProxies {
     /// Serves a small call that arrives complete in one request on the call lane.
-    pub(super) fn request(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
+    pub(super) fn request(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<FrameParts, String>> {
         let head = CallHead::decode(body).map_err(|error| unreadable("call", &error));
         match head.and_then(|head| Ok((protocol(&head)?, head))) {
             Ok((CallProtocol::Unspecified, head)) => self.grpc.serve_whole(from, head),
@@ -42,7 +42,7 @@ impl CallProxies {
             Ok((CallProtocol::Thrift, Ok(head))) => self.thrift.serve_stream(head, stream).await,
             Ok((CallProtocol::Http, Ok(head))) => self.http.serve_stream(head, stream).await,
             // The proxies share one table of calls that await a continuation, so any of them can resume the call.
-            Ok((_, Err(id))) => self.grpc.go_on(from, id, stream),
+            Ok((_, Err(id))) => self.grpc.attach_response_stream(from, id, stream),
             Err(reason) => tracing::warn!(%from, reason, "a peer violated the call protocol"),
         }
     }

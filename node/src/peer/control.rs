@@ -5,7 +5,7 @@ use prost::Message;
 use weft_api::error;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{InstanceId, Millis, NodeId, PartitionId, RaftGroup, TopicId};
-use weft_link::Parts;
+use weft_link::FrameParts;
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;
 use weft_proto::internal::v1::{
@@ -20,17 +20,17 @@ use super::{PeerDispatcher, unreadable};
 ///
 /// # Errors
 /// Fails if the frame is not a `ControlRequest`.
-pub(super) async fn serve(dispatcher: PeerDispatcher, from: NodeId, body: Bytes) -> Result<Parts, String> {
+pub(super) async fn serve(dispatcher: PeerDispatcher, from: NodeId, body: Bytes) -> Result<FrameParts, String> {
     let request = ControlRequest::decode(body).map_err(|error| unreadable("control request", &error))?;
     let response = match request.request {
-        Some(request) => answer(&dispatcher, from, request).await.unwrap_or_else(Response::Error),
+        Some(request) => dispatch(&dispatcher, from, request).await.unwrap_or_else(Response::Error),
         // A newer node may send a kind of request that this version does not know.
         None => Response::Error(error(ErrorCode::InvalidArgument, "an empty or unknown control request")),
     };
     Ok(vec![ControlResponse { response: Some(response) }.encode_to_vec().into()])
 }
 
-async fn answer/*=>dispatch*/(dispatcher: &PeerDispatcher, from: NodeId, request: Request) -> Result<Response, v1::Error> {
+async fn dispatch(dispatcher: &PeerDispatcher, from: NodeId, request: Request) -> Result<Response, v1::Error> {
     let PeerDispatcher { replicas, shards, instances, links, handlers, forward, .. } = dispatcher;
     let done = Response::Done(Done {});
     Ok(match request {
@@ -79,7 +79,9 @@ async fn answer/*=>dispatch*/(dispatcher: &PeerDispatcher, from: NodeId, request
             let caller = Caller::from_wire(settle.caller.clone());
             Response::Settle(SettleAnswer { events: shards.settle(&caller, settle).await? })
         }
-        Request::Ticket(query) => Response::Ticket(shards.ticket(&Caller::from_wire(query.caller.clone()), query).await?),
+        Request::Ticket(query) => {
+            Response::Ticket(shards.ticket(&Caller::from_wire(query.caller.clone()), query).await?)
+        }
         Request::FinishEvent(finish) => {
             let request = finish.request.unwrap_or_default();
             handlers.finish_here(&Caller::from_wire(finish.caller), request).await.map(|()| done)?
@@ -96,7 +98,7 @@ async fn answer/*=>dispatch*/(dispatcher: &PeerDispatcher, from: NodeId, request
         }
         Request::Traffic(request) => Response::Traffic(dispatcher.calls.grpc.stats().serve(request).await?),
         Request::RateShares(report) => Response::RateShares(dispatcher.shares.allocate(from, &report)),
-        Request::HandlerStats(_) => Response::HandlerStats(HandlerStatsAnswer { stats: handlers.stats_here() }),
+        Request::HandlerStats(_) => Response::HandlerStats(HandlerStatsAnswer { stats: handlers.local_stats() }),
     })
 }
 

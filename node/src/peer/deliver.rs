@@ -6,7 +6,7 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use tokio::sync::mpsc;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::NodeId;
-use weft_link::{LinkStream, Parts};
+use weft_link::{FrameParts, LinkStream};
 use weft_proto::internal::v1::{DeliverRequest, DeliverResponse, deliver_request, deliver_response};
 use weft_shard::ShardManager;
 
@@ -47,14 +47,14 @@ pub(super) async fn serve(shards: ShardManager, from: NodeId, first: Bytes, stre
     tokio::select! {
         biased;
         _ = serve => {}
-        () = shards.lost(from) => {}
+        () = shards.wait_until_dead(from) => {}
         // If the peer closes the stream, the request channel closes, and `serve` then finishes on its own.
         () = async { read.await; std::future::pending().await } => {}
     }
 }
 
 /// Encodes a response as a frame. A packed batch becomes a separate part, so that it is not copied.
-fn parts(response: DeliverResponse) -> Parts {
+fn parts(response: DeliverResponse) -> FrameParts {
     match response.frame {
         Some(deliver_response::Frame::Packed(mut fields)) => {
             let packed = std::mem::take(&mut fields.packed);

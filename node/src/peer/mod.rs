@@ -16,7 +16,7 @@ use weft_cluster_base::ids::NodeId;
 use weft_control::handlers::HandlerDispatcher;
 use weft_control::instances::InstanceManager;
 use weft_host::BoxFuture;
-use weft_link::{Inbound, Lane, LinkStream, Links, Parts};
+use weft_link::{FrameParts, InboundHandler, Lane, LinkStream, Links};
 use weft_proto::internal::v1::{
     ControlResponse, DeliverReply, Done, ForwardAnswer, ForwardAppend, control_response, forward_answer,
 };
@@ -57,7 +57,7 @@ pub(crate) struct PeerDispatcher {
 impl PeerDispatcher {
     /// Appends forwarded batches. They enter their shard's queue before this function returns, which preserves the
     /// order of requests.
-    fn append(&self, body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
+    fn append(&self, body: Bytes) -> BoxFuture<'static, Result<FrameParts, String>> {
         let mut append = match ForwardAppend::decode(body) {
             Ok(append) => append,
             Err(error) => return Box::pin(std::future::ready(Err(unreadable("append", &error)))),
@@ -87,7 +87,7 @@ impl PeerDispatcher {
 impl PeerDispatcher {
     /// Serves a request on the deliver lane: a reply to a request-reply event published through this node, a
     /// publisher's query for the `HANDLED` result, a Kafka group request, a key lookup, or a backup request.
-    async fn reply(self, body: Bytes) -> Result<Parts, String> {
+    async fn reply(self, body: Bytes) -> Result<FrameParts, String> {
         let reply = DeliverReply::decode(body).map_err(|error| unreadable("reply", &error))?;
         if let Some(mut awaited) = reply.await_handled {
             let caller = Caller::from_wire(awaited.caller.take());
@@ -116,8 +116,8 @@ impl PeerDispatcher {
     }
 }
 
-impl Inbound for PeerDispatcher {
-    fn request(&self, from: NodeId, lane: Lane, body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
+impl InboundHandler for PeerDispatcher {
+    fn request(&self, from: NodeId, lane: Lane, body: Bytes) -> BoxFuture<'static, Result<FrameParts, String>> {
         match lane {
             Lane::Publish => self.append(body),
             Lane::Raft => {

@@ -19,7 +19,7 @@ pub(super) async fn serve(shards: ShardManager, from: NodeId, query: ReadQuery, 
         biased;
         () = respond => {}
         _ = receive.next() => {}
-        () = shards.lost(from) => {}
+        () = shards.wait_until_dead(from) => {}
     }
 }
 

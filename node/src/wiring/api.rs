@@ -23,50 +23,53 @@ use weft_control::metadata::{self, MetadataStore};
 use weft_proto::internal::v1::TokenRecord;
 
 use super::NodeContext;
-use super::auth::Callers;
+use super::auth::AuthComponents;
 use super::peers::Peers;
-use super::planes::Planes;
+use super::planes::DataPlanes;
 
 /// The admin API: everything that clients can request other than publishing, subscribing and calls.
-pub(super) struct Api/*=>AdminApi*/ {
+pub(super) struct AdminApi {
     /// Authenticates callers.
     pub(super) access: Authenticator,
     /// Manages roles and tokens.
-    pub(super) rights/*=>access_admin*/: metadata::access::AccessAdmin,
+    pub(super) access_admin: metadata::access::AccessAdmin,
     /// Set if `access.admin_token_file` is configured. Cancelled once the registry has the token.
-    pub(super) admin_told/*=>admin_token_registered*/: Option<CancellationToken>,
+    pub(super) admin_token_registered: Option<CancellationToken>,
     pub(super) topics: TopicAdmin,
     pub(super) kafka_groups: KafkaGroupAdmin,
     pub(super) backups: BackupAdmin,
     pub(super) schemas: SchemaAdmin,
     pub(super) schedules: ScheduleAdmin,
-    pub(super) bindings/*=>handlers*/: HandlerAdmin,
+    pub(super) handlers: HandlerAdmin,
     pub(super) services: ServiceAdmin,
     pub(super) ownership: OwnershipAdmin,
     pub(super) cluster: ClusterAdmin,
     pub(super) traffic: TrafficAdmin,
 }
 
-impl Api {
+impl AdminApi {
     /// All registry changes go through one metadata store, which records them in the audit log.
     pub(super) fn new(
         context: NodeContext<'_>,
         peers: &Peers,
-        planes: &Planes,
-        callers: Callers,
+        planes: &DataPlanes,
+        callers: AuthComponents,
         admin_token: Option<TokenRecord>,
-    ) -> Api {
+    ) -> AdminApi {
         let NodeContext { config, host, tasks, name, .. } = context;
-        let Planes { instances, handlers, forward, sessions, .. } = planes;
-        let Callers { access, audit, notes: audit_records } = callers;
+        let DataPlanes { instances, handlers, forward, sessions, .. } = planes;
+        let AuthComponents { access, audit, audit_records } = callers;
         let store = MetadataStore::new(Arc::new(peers.registry.clone()), peers.view.clone()).audited(audit.clone());
         if let Some(audit_records) = audit_records {
-            publish(context, audit_records, &audit, sessions.clone(), store.clone());
+            spawn_audit_publisher(context, audit_records, &audit, sessions.clone(), store.clone());
         }
         let access_admin = metadata::access::AccessAdmin::new(store.clone(), host.clone());
         let admin_token_registered = admin_token.map(|token| {
             let registered = CancellationToken::new();
-            tasks.spawn("administrator's token", access_admin.clone().keep_admin(Caller::node(name), token, registered.clone()));
+            tasks.spawn(
+                "administrator's token",
+                access_admin.clone().install_admin_token(Caller::node(name), token, registered.clone()),
+            );
             registered
         });
         let topics = TopicAdmin::new(store.clone(), Arc::new(forward.clone()));
@@ -78,15 +81,15 @@ impl Api {
             config.events.schedule_interval_min,
         );
         let traffic = TrafficAdmin::new(store.clone(), planes.calls.grpc.stats().clone());
-        Api {
+        AdminApi {
             access,
-            rights: access_admin,
-            admin_told: admin_token_registered,
+            access_admin,
+            admin_token_registered,
             kafka_groups: KafkaGroupAdmin::new(store.clone(), forward.clone()),
             backups: BackupAdmin::new(store.clone(), forward.clone(), host.clone()),
             schemas: SchemaAdmin::new(store.clone(), host.clone()),
             schedules,
-            bindings: HandlerAdmin::new(store.clone(), handlers.clone()),
+            handlers: HandlerAdmin::new(store.clone(), handlers.clone()),
             ownership: OwnershipAdmin::new(store.clone()),
             services: ServiceAdmin::new(store.clone(), Arc::new(instances.clone())),
             cluster: ClusterAdmin::new(store, Arc::new(peers.replicas.clone()), topics.clone())
@@ -98,7 +101,7 @@ impl Api {
 }
 
 /// Spawns the task that publishes audit records to the audit topic.
-fn publish/*=>spawn_audit_publisher*/(
+fn spawn_audit_publisher(
     context: NodeContext<'_>,
     records: Receiver<AuditRecord>,
     audit: &AuditLog,

@@ -10,30 +10,30 @@ use super::NodeContext;
 use super::peers::Peers;
 
 /// The components that authenticate callers and audit their actions.
-pub(super) struct Callers/*=>AuthComponents*/ {
+pub(super) struct AuthComponents {
     pub(super) access: Authenticator,
     pub(super) audit: AuditLog,
     /// The audit records to publish, if `access.audit_topic` is set.
-    pub(super) notes/*=>audit_records*/: Option<Receiver<AuditRecord>>,
+    pub(super) audit_records: Option<Receiver<AuditRecord>>,
 }
 
-impl Callers {
+impl AuthComponents {
     /// Creates the authenticator and the audit log, and starts refreshing the identity provider's keys if one is
     /// configured.
     ///
     /// # Errors
     /// Fails if the file with the provider's keys cannot be used.
-    pub(super) async fn know/*=>start*/(context: NodeContext<'_>, peers: &Peers) -> Result<Callers> {
+    pub(super) async fn start(context: NodeContext<'_>, peers: &Peers) -> Result<AuthComponents> {
         let NodeContext { config, host, tasks, reload, metrics, .. } = context;
         let audited = (!config.access.audit_topic.is_empty()).then(|| AuditLog::new(host.clone()));
         let (audit, audit_records) = audited.unzip();
         let audit = audit.unwrap_or_default();
         let registry = peers.registry.clone();
-        let on_expiry = Arc::new(move |end| registry.look_again_at(end));
+        let on_expiry = Arc::new(move |end| registry.recheck_access_at(end));
         let provider = IdentityProvider::start(host, &config.access, on_expiry, reload.clone(), tasks).await;
         let provider = provider.map_err(anyhow::Error::msg)?;
         metrics.register(|registry| provider.iter().for_each(|provider| provider.register(registry)));
         let access = Authenticator::new(peers.view.clone()).with(provider, audit.clone());
-        Ok(Callers { access, audit, notes: audit_records })
+        Ok(AuthComponents { access, audit, audit_records })
     }
 }

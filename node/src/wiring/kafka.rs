@@ -9,9 +9,9 @@ use weft_net::budget::MemoryBudget;
 use weft_tls::ServerTls;
 
 use super::NodeContext;
-use super::api::Api;
+use super::api::AdminApi;
 use super::peers::Peers;
-use super::planes::Planes;
+use super::planes::DataPlanes;
 
 /// Starts the frontend even without sockets, because a node whose Kafka listener was disabled must withdraw its
 /// advertised address.
@@ -21,8 +21,8 @@ pub(super) fn start(
     tls: Option<Arc<ServerTls>>,
     memory: MemoryBudget,
     peers: &Peers,
-    planes: &Planes,
-    api: &Api,
+    planes: &DataPlanes,
+    api: &AdminApi,
 ) -> KafkaListener {
     let NodeContext { config, host, tasks, reload, stopping, name, metrics } = context;
     let backends = KafkaBackends {

@@ -28,10 +28,10 @@ use weft_proto::v1::events_server::EventsServer;
 use weft_tls::ServerTls;
 
 use super::NodeContext;
-use super::api::Api;
+use super::api::AdminApi;
 use super::local::Ports;
 use super::peers::Peers;
-use super::planes::Planes;
+use super::planes::DataPlanes;
 use crate::admin::AdminListener;
 use crate::console::ConsoleBackend;
 
@@ -43,8 +43,8 @@ pub(super) fn open(
     context: NodeContext<'_>,
     ports: Ports,
     peers: &Peers,
-    planes: &Planes,
-    api: Api,
+    planes: &DataPlanes,
+    api: AdminApi,
 ) -> (weft_listener::ClientListener, weft_frontend_thrift::ThriftListener, KafkaListener) {
     let NodeContext { config, host, tasks, reload, stopping, metrics, .. } = context;
     let Ports { addresses, tls } = ports;
@@ -53,8 +53,8 @@ pub(super) fn open(
     let console = config.admin.console.then(|| open_console(context, peers, planes, &api, &state));
 
     let kafka = super::kafka::start(context, addresses.kafka, tls.kafka, state.memory.clone(), peers, planes, &api);
-    let json = weft_frontend_http::calling(state.clone());
-    let admin_token_registered = api.admin_told.clone();
+    let json = weft_frontend_http::call_router(state.clone());
+    let admin_token_registered = api.admin_token_registered.clone();
     let frontend = client_listener(context, planes, &api, routes, state, tls.api);
     frontend.serve(addresses.client, stopping.listeners.clone());
     let thrift = thrift_listener(context, planes, api, json, tls.thrift);
@@ -66,13 +66,13 @@ pub(super) fn open(
     let draining = stopping.draining.clone();
     let admin =
         AdminListener::new(host.clone(), metrics.clone(), view, replicas, draining, console, config.admin.clone());
-    let admin = admin.ready_after(admin_token_registered).behind(tls.admin, reload.clone(), tasks.for_clients());
+    let admin = admin.ready_after(admin_token_registered).with_tls(tls.admin, reload.clone(), tasks.for_clients());
     admin.serve(addresses.admin, tasks, stopping.listeners.clone());
     (frontend, thrift, kafka)
 }
 
 /// Weft's own gRPC services.
-fn own_services(context: NodeContext<'_>, peers: &Peers, planes: &Planes, api: &Api) -> Routes {
+fn own_services(context: NodeContext<'_>, peers: &Peers, planes: &DataPlanes, api: &AdminApi) -> Routes {
     let NodeContext { config, tasks, stopping, .. } = context;
     let message_bytes_max = usize::try_from(config.api.message_bytes_max.as_u64()).unwrap_or(usize::MAX);
     let events = EventsServer::new(EventsService::new(planes.sessions.clone(), tasks.for_clients()))
@@ -81,7 +81,7 @@ fn own_services(context: NodeContext<'_>, peers: &Peers, planes: &Planes, api: &
     let view = &peers.view;
     let stop = &stopping.listeners;
     let health = HealthService::new(view.clone(), stopping.draining.clone(), stop.clone());
-    let reflection = ReflectionService::new(view.clone(), asking(planes.calls.grpc.clone()), stop.clone());
+    let reflection = ReflectionService::new(view.clone(), reflection_resolver(planes.calls.grpc.clone()), stop.clone());
     let (reflection, reflection_alpha) = reflection.services();
     Routes::new(events)
         .add_service(TopicsService::new(api.topics.clone()).service())
@@ -89,11 +89,11 @@ fn own_services(context: NodeContext<'_>, peers: &Peers, planes: &Planes, api: &
         .add_service(BackupsService::new(api.backups.clone()).service(message_bytes_max))
         .add_service(SchedulesService::new(api.schedules.clone()).service())
         .add_service(SchemasService::new(api.schemas.clone()).service())
-        .add_service(weft_frontend_grpc::access::AccessService::new(api.rights.clone()).service())
+        .add_service(weft_frontend_grpc::access::AccessService::new(api.access_admin.clone()).service())
         .add_service(ClusterService::new(api.cluster.clone(), stop.clone()).service())
         .add_service(DiscoveryService::new(api.services.clone()).service())
         .add_service(OwnershipService::new(api.ownership.clone(), stop.clone()).service())
-        .add_service(HandlersService::new(api.bindings.clone()).service())
+        .add_service(HandlersService::new(api.handlers.clone()).service())
         .add_service(TrafficService::new(api.traffic.clone(), stop.clone()).service())
         .add_service(health.service())
         .add_service(reflection)
@@ -101,13 +101,12 @@ fn own_services(context: NodeContext<'_>, peers: &Peers, planes: &Planes, api: &
 }
 
 /// Returns the resolver that forwards reflection requests to instances of users' services.
-fn asking/*=>reflection_resolver*/(calls: CallProxy<Http2Pool>) -> weft_frontend_grpc::reflection::ReflectionResolver {
+fn reflection_resolver(calls: CallProxy<Http2Pool>) -> weft_frontend_grpc::reflection::ReflectionResolver {
     Arc::new(move |query| {
-        let weft_frontend_grpc::reflection::ReflectionQuery { caller, hops, namespace, grpc_service, request } =
-            query;
+        let weft_frontend_grpc::reflection::ReflectionQuery { caller, hops, namespace, grpc_service, request } = query;
         let query = proxy::InstanceQuery { caller, hops, namespace, grpc_service, request };
         let calls = calls.clone();
-        Box::pin(async move { proxy::ask(&calls, query, REFLECTION_TIMEOUT).await })
+        Box::pin(async move { proxy::query_instance(&calls, query, REFLECTION_TIMEOUT).await })
     })
 }
 
@@ -115,8 +114,8 @@ fn asking/*=>reflection_resolver*/(calls: CallProxy<Http2Pool>) -> weft_frontend
 fn http_state(
     context: NodeContext<'_>,
     peers: &Peers,
-    planes: &Planes,
-    api: &Api,
+    planes: &DataPlanes,
+    api: &AdminApi,
     routes: Routes,
 ) -> weft_frontend_http::HttpState {
     let NodeContext { config, tasks, stopping, metrics, .. } = context;
@@ -124,12 +123,12 @@ fn http_state(
     metrics.register(|registry| descriptors.register(registry));
     weft_frontend_http::HttpState {
         sessions: planes.sessions.clone(),
-        grpc: weft_frontend_grpc::in_process::answering(
+        grpc: weft_frontend_grpc::in_process::channel(
             routes,
             GrpcProxy::new(planes.calls.grpc.clone()),
             api.access.clone(),
         ),
-        described: descriptors,
+        descriptors,
         calls: planes.calls.http.clone(),
         tasks: tasks.for_clients(),
         memory: MemoryBudget::new(config.api.memory_max.as_u64(), Gauge::default()),
@@ -141,8 +140,8 @@ fn http_state(
 fn open_console(
     context: NodeContext<'_>,
     peers: &Peers,
-    planes: &Planes,
-    api: &Api,
+    planes: &DataPlanes,
+    api: &AdminApi,
     state: &weft_frontend_http::HttpState,
 ) -> Console {
     let NodeContext { config, host, tasks, metrics, .. } = context;
@@ -161,11 +160,11 @@ fn open_console(
         kafka_groups: api.kafka_groups.clone(),
         services: api.services.clone(),
         schedules: api.schedules.clone(),
-        bindings: api.bindings.clone(),
+        handlers: api.handlers.clone(),
         calls: planes.calls.grpc.clone(),
-        described: state.described.clone(),
+        descriptors: state.descriptors.clone(),
         grpc: state.grpc.clone(),
-        json: weft_frontend_http::calling(state.clone()),
+        json: weft_frontend_http::call_router(state.clone()),
     };
     let console = Console::new(Arc::new(backends), config.admin.console_hosts.clone());
     metrics.register(|registry| console.register(registry));
@@ -180,8 +179,8 @@ fn open_console(
 /// The listener for gRPC and HTTP.
 fn client_listener(
     context: NodeContext<'_>,
-    planes: &Planes,
-    api: &Api,
+    planes: &DataPlanes,
+    api: &AdminApi,
     routes: Routes,
     state: weft_frontend_http::HttpState,
     tls: Option<Arc<ServerTls>>,
@@ -190,13 +189,14 @@ fn client_listener(
     let proxy = GrpcProxy::new(planes.calls.grpc.clone());
     let memory = state.memory.clone();
     let calls: weft_listener::CallHandler = Arc::new(move |request, respond, caller| {
-        let serving = proxy.clone().serve(request, respond, caller);
+        let serving = proxy.clone().handle(request, respond, caller);
         Box::pin(serving)
     });
     let http_proxy = planes.calls.http.clone();
-    let takes: weft_listener::HttpRouteMatcher = Arc::new(move |uri, headers| http_proxy.find(uri, headers).is_some());
+    let http_matcher: weft_listener::HttpRouteMatcher =
+        Arc::new(move |uri, headers| http_proxy.find(uri, headers).is_some());
     let http = weft_frontend_http::router(state, &config.api.cors_origins);
-    let serves = weft_listener::ClientRoutes { routes, calls, http, takes, access: api.access.clone() };
+    let serves = weft_listener::ClientRoutes { routes, calls, http, http_matcher, access: api.access.clone() };
     let frontend = weft_listener::ClientListener::new(serves, memory, config.api.clone(), tls, tasks.for_clients());
     frontend.watch_certificate(reload.clone());
     metrics.register(|registry| frontend.register(registry));
@@ -205,8 +205,8 @@ fn client_listener(
 
 fn thrift_listener(
     context: NodeContext<'_>,
-    planes: &Planes,
-    api: Api,
+    planes: &DataPlanes,
+    api: AdminApi,
     json: axum::Router,
     tls: Option<Arc<ServerTls>>,
 ) -> weft_frontend_thrift::ThriftListener {
@@ -216,7 +216,7 @@ fn thrift_listener(
         topics: api.topics,
         services: api.services,
         schedules: api.schedules,
-        bindings: api.bindings,
+        bindings: api.handlers,
         cluster: api.cluster,
         json,
         tasks: tasks.for_clients(),

@@ -12,12 +12,12 @@ use weft_telemetry::VERSION;
 use weft_tls::Credentials;
 
 use crate::addresses::Addresses;
-use crate::config::{Config, PortsTls, Role};
+use crate::config::{Config, ListenersTls, Role};
 use crate::node_name;
 
 /// The resources that a node opens before it contacts any other node.
-pub(super) struct Local/*=>LocalResources*/ {
-    pub(super) me: Me,
+pub(super) struct LocalResources {
+    pub(super) me: NodeIdentity,
     pub(super) ports: Ports,
     /// The admin token, if `access.admin_token_file` is set.
     pub(super) admin_token: Option<TokenRecord>,
@@ -27,11 +27,11 @@ pub(super) struct Local/*=>LocalResources*/ {
 }
 
 /// This node's identity.
-pub(super) struct Me/*=>NodeIdentity*/ {
+pub(super) struct NodeIdentity {
     /// The record that the registry should hold for this node.
     pub(super) record: NodeRecord,
     /// The identity that this node presents in the link handshake.
-    pub(super) hello: weft_link::Me,
+    pub(super) hello: weft_link::LocalNode,
     /// The certificate and key that prove the identity.
     pub(super) credentials: Credentials,
 }
@@ -39,16 +39,16 @@ pub(super) struct Me/*=>NodeIdentity*/ {
 /// The bound sockets of all listeners, except that of links.
 pub(super) struct Ports {
     pub(super) addresses: Addresses,
-    pub(super) tls: PortsTls,
+    pub(super) tls: ListenersTls,
 }
 
-impl Local {
+impl LocalResources {
     /// Reads the files that the configuration names, binds the ports and opens the data directory.
     ///
     /// # Errors
     /// Names the file, port or directory that cannot be used, and the reason.
-    pub(super) async fn open(config: &Config, host: &Arc<dyn Host>, tasks: &Tasks) -> Result<Local> {
-        let open = config.open_doors();
+    pub(super) async fn open(config: &Config, host: &Arc<dyn Host>, tasks: &Tasks) -> Result<LocalResources> {
+        let open = config.unprotected_port_errors();
         ensure!(open.is_empty(), "{}", open.join("; "));
         let disk = host.disk();
         let files = config.tls.clone();
@@ -56,8 +56,8 @@ impl Local {
         let name = node_name(config, &credentials.name)?;
         let tls_config = config.clone();
         let blocking_host = host.clone();
-        let tls = host.run_blocking(move || PortsTls::open(&blocking_host, &tls_config)).await?;
-        for port in config.bare_ports() {
+        let tls = host.run_blocking(move || ListenersTls::open(&blocking_host, &tls_config)).await?;
+        for port in config.plaintext_port_warnings() {
             tracing::warn!("{port}");
         }
         let disk = host.disk();
@@ -79,9 +79,9 @@ impl Local {
         // restarts without replicas.
         let is_apart = record.edge && recovered.is_empty();
         let hello = hello(&record, &identity, addresses.peer_address, is_apart);
-        let me = Me { record, hello, credentials };
+        let me = NodeIdentity { record, hello, credentials };
         let ports = Ports { addresses, tls };
-        Ok(Local { me, ports, admin_token, storage, recovered })
+        Ok(LocalResources { me, ports, admin_token, storage, recovered })
     }
 }
 
@@ -102,8 +102,8 @@ fn record(config: &Config, name: &str, identity: &Identity, addresses: &Addresse
     }
 }
 
-fn hello(record: &NodeRecord, identity: &Identity, peer_address: SocketAddr, edge: bool) -> weft_link::Me {
-    weft_link::Me {
+fn hello(record: &NodeRecord, identity: &Identity, peer_address: SocketAddr, edge: bool) -> weft_link::LocalNode {
+    weft_link::LocalNode {
         id: identity.node,
         name: record.name.clone(),
         zone: record.zone.clone(),

@@ -16,12 +16,12 @@ use weft_host::{Host, Tasks};
 use weft_telemetry::MetricsRegistry;
 
 use crate::config::Config;
-use crate::{Node, Stopping};
-use api::Api;
-use auth::Callers;
-use local::Local;
+use crate::{Node, ShutdownSignals};
+use api::AdminApi;
+use auth::AuthComponents;
+use local::LocalResources;
 use peers::Peers;
-use planes::Planes;
+use planes::DataPlanes;
 
 /// The inputs that every startup step after the first receives.
 #[derive(Clone, Copy)]
@@ -31,7 +31,7 @@ struct NodeContext<'a> {
     tasks: &'a Tasks,
     /// Each notification triggers a check of the certificate files.
     reload: &'a Arc<Notify>,
-    stopping: &'a Stopping,
+    stopping: &'a ShutdownSignals,
     /// This node's name.
     name: &'a str,
     /// Where each step registers its components' metrics.
@@ -44,21 +44,33 @@ struct NodeContext<'a> {
 /// # Errors
 /// Fails if the data directory or a certificate cannot be used, or if an address is in use.
 pub(crate) async fn start(config: &Config, host: &Arc<dyn Host>, tasks: &Tasks, reload: &Arc<Notify>) -> Result<Node> {
-    let Local { me, ports, admin_token, storage, recovered } = Local::open(config, host, tasks).await?;
+    let LocalResources { me, ports, admin_token, storage, recovered } =
+        LocalResources::open(config, host, tasks).await?;
     let name = me.record.name.clone();
-    let stopping = Stopping::default();
+    let stopping = ShutdownSignals::default();
     let metrics = MetricsRegistry::new(&name);
     metrics.register(|registry| storage.metrics().register(registry));
     let context = NodeContext { config, host, tasks, reload, stopping: &stopping, name: &name, metrics: &metrics };
 
     let listening = ports.addresses.listening(config.node.peer_listen);
-    let peers = Peers::meet(context, me, &storage, recovered).await?;
-    let callers = Callers::know(context, &peers).await?;
-    let planes = Planes::start(context, &storage, &peers, &callers.audit, listening).await?;
-    let api = Api::new(context, &peers, &planes, callers, admin_token);
-    let (frontend, thrift, kafka) = listeners::open(context, ports, &peers, &planes, api);
+    let peers = Peers::start(context, me, &storage, recovered).await?;
+    let callers = AuthComponents::start(context, &peers).await?;
+    let planes = DataPlanes::start(context, &storage, &peers, &callers.audit, listening).await?;
+    let api = AdminApi::new(context, &peers, &planes, callers, admin_token);
+    let (client_listener, thrift, kafka) = listeners::open(context, ports, &peers, &planes, api);
 
     let Peers { links, gossip, replicas, .. } = peers;
-    let Planes { instances, .. } = planes;
-    Ok(Node { tasks: tasks.clone(), storage, links, gossip, replicas, instances, frontend, thrift, kafka, stopping })
+    let DataPlanes { instances, .. } = planes;
+    Ok(Node {
+        tasks: tasks.clone(),
+        storage,
+        links,
+        gossip,
+        replicas,
+        instances,
+        client_listener,
+        thrift,
+        kafka,
+        stopping,
+    })
 }

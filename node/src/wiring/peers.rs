@@ -15,7 +15,7 @@ use weft_storage::{RecoveredGroup, Storage};
 use weft_telemetry::decisions::DecisionLog;
 
 use super::NodeContext;
-use super::local::Me;
+use super::local::NodeIdentity;
 
 /// The components that connect this node to the rest of the cluster.
 pub(super) struct Peers {
@@ -34,14 +34,14 @@ impl Peers {
     ///
     /// # Errors
     /// Fails if the peer address cannot be bound, or if a link setting or the certificate is invalid.
-    pub(super) async fn meet/*=>start*/(
+    pub(super) async fn start(
         context: NodeContext<'_>,
-        me: Me,
+        me: NodeIdentity,
         storage: &Storage,
         recovered: Vec<RecoveredGroup>,
     ) -> Result<Peers> {
         let NodeContext { config, host, tasks, reload, metrics, .. } = context;
-        let Me { record, hello, credentials } = me;
+        let NodeIdentity { record, hello, credentials } = me;
         let bind = config.node.peer_listen;
         let history = StartHistory {
             lineage: storage.identity().lineage,
@@ -52,7 +52,7 @@ impl Peers {
             .await
             .with_context(|| format!("open links on {bind}"))?;
         let decisions = DecisionLog::new(host.clone(), &config.decisions);
-        links.tell_verdicts(decisions.on_verdict());
+        links.set_verdict_callback(decisions.on_verdict());
         tasks.spawn("certificate", links.clone().watch_certificate(config.tls.clone(), reload.clone()));
         let seeds = config.node.seeds.clone();
         // Edge nodes do not gossip. Each receives the membership from the core node that it follows.
@@ -77,7 +77,7 @@ impl Peers {
         .await;
         let view = registry.view();
         tasks.spawn("decisions", decisions.clone().follow(gossip.members(), view.clone()));
-        gossip.tell_fenced(replicas.fenced_count(), tasks);
+        gossip.gossip_fenced_count(replicas.fenced_count(), tasks);
         metrics.register(|registry| {
             links.register(registry);
             replicas.metrics().register(registry);
@@ -93,7 +93,7 @@ struct StoredStarts(Storage);
 
 impl StartStore for StoredStarts {
     fn save(&self, starts: Starts) -> BoxFuture<'_, ()> {
-        Box::pin(self.0.keep_starts(starts))
+        Box::pin(self.0.save_starts(starts))
     }
 
     fn announce(&self) -> BoxFuture<'_, ()> {

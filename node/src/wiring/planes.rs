@@ -28,7 +28,7 @@ use crate::peer::{CallProxies, PeerDispatcher};
 use crate::shared_limits::ShareExchange;
 
 /// The components of the two data planes: the broker for events, and the mesh for calls.
-pub(super) struct Planes/*=>DataPlanes*/ {
+pub(super) struct DataPlanes {
     pub(super) shards: ShardManager,
     pub(super) instances: InstanceManager,
     pub(super) calls: CallProxies,
@@ -37,7 +37,7 @@ pub(super) struct Planes/*=>DataPlanes*/ {
     pub(super) sessions: SessionManager,
 }
 
-impl Planes {
+impl DataPlanes {
     /// Starts the broker, the mesh and the shard replicas, and begins to serve peer requests. `listening` holds this
     /// node's own addresses, which no instance may register.
     ///
@@ -49,7 +49,7 @@ impl Planes {
         peers: &Peers,
         audit: &AuditLog,
         listening: Vec<SocketAddr>,
-    ) -> Result<Planes> {
+    ) -> Result<DataPlanes> {
         let NodeContext { config, host, tasks, name, .. } = context;
         let Peers { links, replicas, registry, view, .. } = peers;
         let tracer = start_tracer(&config.telemetry, name, host, tasks);
@@ -69,8 +69,14 @@ impl Planes {
         let handlers = HandlerDispatcher::new(links.clone(), view.clone());
         let forward_config = config.forward.clone();
         let for_clients = tasks.for_clients();
-        let forward =
-            Forwarder::new(shards.clone(), links.clone(), view.clone(), forward_config, host.clone(), for_clients.clone());
+        let forward = Forwarder::new(
+            shards.clone(),
+            links.clone(),
+            view.clone(),
+            forward_config,
+            host.clone(),
+            for_clients.clone(),
+        );
         let inboxes = ReplyInboxes::default();
         let events_config = config.events.clone();
         let stop = context.stopping.listeners.clone();
@@ -91,7 +97,7 @@ impl Planes {
         let slots = calls.grpc.held_slots().clone();
         let stalls = shards.stalls().clone();
         weft_control::ownership::start(registry.clone(), slots, peers.decisions.clone(), stalls, &tasks.for_clients());
-        links.serve(Arc::new(PeerDispatcher {
+        links.set_handler(Arc::new(PeerDispatcher {
             replicas: replicas.clone(),
             shards: shards.clone(),
             gossip: peers.gossip.clone(),
@@ -103,19 +109,19 @@ impl Planes {
             forward: forward.clone(),
             handlers: handlers.clone(),
         }));
-        for_clients.spawn("named observers", sessions.clone().keep_names());
-        for_clients.spawn("stored bytes", sessions.clone().keep_stored());
-        let planes = Planes { shards, instances, calls, handlers, forward, sessions };
-        planes.push(context, registry);
+        for_clients.spawn("named observers", sessions.clone().report_observers());
+        for_clients.spawn("stored bytes", sessions.clone().run_storage_reports());
+        let planes = DataPlanes { shards, instances, calls, handlers, forward, sessions };
+        planes.start_push_delivery(context, registry);
         planes.register(context);
         Ok(planes)
     }
 
     /// Starts the tasks that push events out of the shards: outbox records to their topics, and the events of groups to
     /// their handlers.
-    fn push/*=>start_push_delivery*/(&self, context: NodeContext<'_>, registry: &RegistryHandle) {
+    fn start_push_delivery(&self, context: NodeContext<'_>, registry: &RegistryHandle) {
         let NodeContext { config, host, tasks, name, metrics, .. } = context;
-        let Planes { shards, calls, handlers, forward, sessions, .. } = self;
+        let DataPlanes { shards, calls, handlers, forward, sessions, .. } = self;
         let outbox = outbox::start(shards.clone(), forward.clone(), registry.clone(), name, tasks);
         let for_clients = tasks.for_clients();
         let caller = Caller::node(name);
@@ -125,13 +131,13 @@ impl Planes {
         let grpc = calls.grpc.clone();
         let thrift = calls.thrift.clone();
         let tracer = shards.tracer().clone();
-        let ask = webhooks.asking();
+        let validator = webhooks.validator();
         let formats = sessions.clone();
-        let invoke = handlers::through(grpc, thrift, webhooks, caller, tracer);
+        let invoke = handlers::mesh_invoker(grpc, thrift, webhooks, caller, tracer);
         let parts = handlers::HandlerParts {
             host: host.clone(),
             shards: shards.clone(),
-            ask,
+            validator,
             invoke: Arc::new(move |mut invocation| {
                 formats.convert_pushed(&mut invocation.request);
                 invoke(invocation)
@@ -169,7 +175,7 @@ impl Planes {
         let sampled_shards = self.shards.clone();
         context.metrics.sample_with(Arc::new(move || {
             let shards = sampled_shards.clone();
-            Box::pin(async move { shards.look_at_groups().await })
+            Box::pin(async move { shards.refresh_group_backlogs().await })
         }));
     }
 }
@@ -217,7 +223,8 @@ fn start_instances(
         if config.kubernetes.services {
             let instances = instances.clone();
             let registry = peers.registry.clone();
-            let discovery = crate::kubernetes::follow(instances, registry, config.kubernetes.clone(), kubernetes_metrics);
+            let discovery =
+                crate::kubernetes::run_discovery(instances, registry, config.kubernetes.clone(), kubernetes_metrics);
             tasks.spawn("services of Kubernetes", discovery);
         }
     }
@@ -242,7 +249,7 @@ fn start_calls(
         links: peers.links.clone(),
         dialer,
         view: peers.view.clone(),
-        newest: newest(peers.registry.clone(), config.calls.instance_wait),
+        newest: commit_index_source(peers.registry.clone(), config.calls.instance_wait),
         config: config.calls.clone(),
         thrift_bytes_max: config.thrift.message_bytes_max.as_u64(),
         telemetry,
@@ -259,7 +266,7 @@ fn start_calls(
 }
 
 /// Returns the callback with which the mesh reads the registry's latest committed index.
-fn newest/*=>commit_index_source*/(registry: RegistryHandle, timeout: Duration) -> weft_mesh::CommitIndexSource {
+fn commit_index_source(registry: RegistryHandle, timeout: Duration) -> weft_mesh::CommitIndexSource {
     Arc::new(move || {
         let registry = registry.clone();
         Box::pin(async move { Ok(registry.read(timeout).await?.applied().map_or(0, |at| at.index)) })

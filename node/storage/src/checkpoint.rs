@@ -14,7 +14,7 @@ use weft_cluster_base::ids::LogPosition;
 use super::group::StoredReplica;
 use super::meta::{self, GroupRecord, Manifest, Meta, MetaRef};
 use super::segment::Segment;
-use super::{Checkpointed, Frozen, Inner, space};
+use super::{Checkpointed, FrozenReplica, Inner, space};
 
 /// The maximum number of concurrent segment syncs. Each is one blocking job.
 const SYNCS_MAX: usize = 8;
@@ -33,7 +33,7 @@ pub(super) struct Checkpoints {
     pub(super) catch_up_bytes: u64,
     /// Obsolete state files and directories, each with the number of the last manifest that may refer to it.
     pub(super) meta_garbage: Vec<(PathBuf, u64)>,
-    pub(super) folder_garbage/*=>dir_garbage*/: Vec<(PathBuf, u64)>,
+    pub(super) dir_garbage: Vec<(PathBuf, u64)>,
 }
 
 /// A group's state at the start of a checkpoint.
@@ -42,7 +42,7 @@ struct Capture {
     /// The log's metadata at the capture. It is durable after the next journal barrier.
     record: GroupRecord,
     /// The replica's new state, if any, and the replica to notify once that state is durable.
-    frozen: Option<(Frozen, Arc<dyn Checkpointed>)>,
+    frozen: Option<(FrozenReplica, Arc<dyn Checkpointed>)>,
 }
 
 /// The checkpoint task. Takes a checkpoint periodically, when the journal has grown enough, or on request.
@@ -80,7 +80,7 @@ pub(super) async fn run(inner: Arc<Inner>, mut requests: tokio::sync::mpsc::Rece
 
 /// Aborts the process after a failed write or sync, because the contents of the disk are then unknown. A full disk or a
 /// lack of file descriptors is returned instead: it leaves the previous checkpoint intact.
-fn survive/*=>abort_unless_retryable*/<T>(inner: &Inner, result: io::Result<T>) -> io::Result<T> {
+fn abort_unless_retryable<T>(inner: &Inner, result: io::Result<T>) -> io::Result<T> {
     match result {
         Err(error) if !space::is_full(&error) => inner.host.abort(&format!("a checkpoint cannot be written: {error}")),
         result => result,
@@ -88,7 +88,7 @@ fn survive/*=>abort_unless_retryable*/<T>(inner: &Inner, result: io::Result<T>) 
 }
 
 async fn take(inner: &Arc<Inner>) -> io::Result<()> {
-    let _exclusive = inner.changes.lock().await;
+    let _exclusive = inner.checkpoint_lock.lock().await;
     let started = Instant::now();
     let covered = std::mem::take(&mut inner.checkpoints.lock().journal_bytes);
     // Recovery replays everything queued after this point on top of the manifest.
@@ -106,7 +106,7 @@ async fn take(inner: &Arc<Inner>) -> io::Result<()> {
         inner.checkpoints.lock().journal_bytes += covered;
     }
     inner.metrics.checkpoint_seconds.observe(started.elapsed().as_secs_f64());
-    survive(inner, result)
+    abort_unless_retryable(inner, result)
 }
 
 fn capture(inner: &Inner) -> Vec<Capture> {
@@ -234,17 +234,17 @@ fn write(
     let mut records = Vec::new();
     for Capture { group, record, frozen } in captures {
         records.push(record);
-        let Some((Frozen { at, state, extents }, replica)) = frozen else { continue };
+        let Some((FrozenReplica { at, state, extents }, replica)) = frozen else { continue };
         if group.log.lock().deleted {
             continue;
         }
-        group.files.sync_folders()?;
+        group.files.sync_dirs()?;
         let number = inner.meta_number();
         let new = !disk.exists(&group.files.dir);
         disk.create_dir_all(&group.files.dir)?;
         // These syncs must succeed in this attempt: a retry would see an existing directory and skip them.
         for dir in group.files.dir.ancestors().skip(1).take(if new { 2 } else { 0 }) {
-            space::with_descriptor(|| disk.sync_dir(dir)).map_err(space::unsynced(dir))?;
+            space::with_descriptor(|| disk.sync_dir(dir)).map_err(space::sync_error(dir))?;
         }
         let meta = Meta {
             group: group.id.0,
@@ -273,7 +273,7 @@ fn write(
     let manifest = Manifest { number, floor_lsn, floor_prev_crc, durable_lsn, meta_next, groups: records };
     meta::write_manifest(disk, &inner.dir, &manifest)?;
     // This drops the extents before `collect` runs, because a segment that is still referenced is not deleted.
-    referenced.into_iter().for_each(|(group, extents)| group.files.named(&extents));
+    referenced.into_iter().for_each(|(group, extents)| group.files.mark_referenced(&extents));
     {
         let mut counts = inner.checkpoints.lock();
         assert_eq!(counts.number + 1, number, "one checkpoint is taken at a time");
@@ -291,7 +291,7 @@ fn write(
     inner.metrics.slots_recycled.inc_by(recycled as u64);
     inner.journal.slots.shrink(inner.config.journal_slots as usize)?;
     inner.spare_due.notify_one();
-    collect(inner, number, &groups);
+    collect_garbage(inner, number, &groups);
     Ok(to_notify)
 }
 
@@ -309,14 +309,14 @@ fn record(group: &StoredReplica) -> GroupRecord {
 }
 
 /// Deletes files that neither of the last two manifests refers to.
-fn collect/*=>collect_garbage*/(inner: &Inner, number: u64, groups: &[Arc<StoredReplica>]) {
+fn collect_garbage(inner: &Inner, number: u64, groups: &[Arc<StoredReplica>]) {
     let (files, dirs) = {
         let mut counts = inner.checkpoints.lock();
         let is_old = |(_, last): &(PathBuf, u64)| last + 1 < number;
         let (files, kept) = std::mem::take(&mut counts.meta_garbage).into_iter().partition::<Vec<_>, _>(is_old);
         counts.meta_garbage = kept;
-        let (dirs, kept) = std::mem::take(&mut counts.folder_garbage).into_iter().partition::<Vec<_>, _>(is_old);
-        counts.folder_garbage = kept;
+        let (dirs, kept) = std::mem::take(&mut counts.dir_garbage).into_iter().partition::<Vec<_>, _>(is_old);
+        counts.dir_garbage = kept;
         (files, dirs)
     };
     files.iter().for_each(|(path, _)| drop(inner.disk.remove(path)));

@@ -10,8 +10,8 @@ use weft_cluster_base::ids::{LogPosition, Offset, RaftGroup};
 use super::meta::group_dir;
 use super::recovery::{self, LoadedGroup};
 use super::segment::{scan, segment_path};
-use super::{identity, recovery::Loaded};
-use weft_host::{Disk, Open};
+use super::{identity, recovery::LoadedDirectory};
+use weft_host::{Disk, OpenMode};
 
 /// The contents of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -101,7 +101,7 @@ pub fn dump(disk: &dyn Disk, dir: &Path) -> io::Result<DumpReport> {
     })?;
     let loaded = recovery::load(disk, dir)?;
     let groups: Vec<_> = loaded.groups.iter().map(|(id, group)| dump_group(disk, dir, *id, group)).collect();
-    let Loaded { scan, manifest, mut problems, last, .. } = loaded;
+    let LoadedDirectory { scan, manifest, mut problems, last, .. } = loaded;
     problems.extend(groups.iter().flat_map(|group| &group.partitions).flat_map(|part| part.damage.clone()));
     Ok(DumpReport {
         node: identity.node.to_string(),
@@ -155,7 +155,7 @@ fn dump_partitions(disk: &dyn Disk, dir: &Path, id: u64, group: &LoadedGroup) ->
         part.end = part.end.max(file.end);
         part.segments += 1;
         part.bytes += file.bytes;
-        let checked = disk.open(&path, Open::Read).and_then(|open| {
+        let checked = disk.open(&path, OpenMode::Read).and_then(|open| {
             let mut batches = Vec::new();
             scan(&*open, &path, 0..file.bytes, |header, at| batches.push((*header, at)))?;
             for (header, at) in batches {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use weft_host::{Disk, Open};
+use weft_host::{Disk, OpenMode};
 
 /// The first 8 bytes of a file, which identify its type.
 pub(super) type Magic = [u8; 8];
@@ -53,7 +53,7 @@ pub(super) fn unseal<T: DeserializeOwned>(path: &Path, magic: &Magic, version: u
 
 /// Reads a whole small file.
 pub(super) fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Bytes> {
-    let file = disk.open(path, Open::Read)?;
+    let file = disk.open(path, OpenMode::Read)?;
     let bytes = file.len()?;
     if bytes > FILE_BYTES_MAX {
         return Err(invalid(format!("{} is corrupt: {bytes} bytes", path.display())));
@@ -65,7 +65,7 @@ pub(super) fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Bytes> {
 pub(super) fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let dir = path.parent().ok_or_else(|| io::Error::other("the path has no parent directory"))?;
     let draft = path.with_extension("tmp");
-    let file = disk.open(&draft, Open::Replace)?;
+    let file = disk.open(&draft, OpenMode::Replace)?;
     file.write_at(bytes, 0)?;
     file.sync_data()?;
     disk.rename(&draft, path)?;

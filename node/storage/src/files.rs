@@ -11,7 +11,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use super::StorageConfig;
 use super::space::Space;
 use weft_host::descriptors::is_out_of_descriptors;
-use weft_host::{Disk, DiskFile, Open};
+use weft_host::{Disk, DiskFile, OpenMode};
 
 /// The segment files of all replicas.
 pub(super) struct Files {
@@ -47,7 +47,7 @@ impl Files {
         if let Some(file) = self.cache.lock().get(path) {
             return Ok(file);
         }
-        self.opened(path, Open::Write)
+        self.open_and_cache(path, OpenMode::Write)
     }
 
     /// Creates an empty file, and its directory if necessary.
@@ -55,13 +55,13 @@ impl Files {
         if let Some(dir) = path.parent() {
             self.disk.create_dir_all(dir)?;
         }
-        self.opened(path, Open::Replace)
+        self.open_and_cache(path, OpenMode::Replace)
     }
 
     /// Opens a file and caches it. If no file descriptor is left, closes the idle cached files and retries once.
-    fn opened/*=>open_and_cache*/(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
+    fn open_and_cache(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let file = match self.disk.open(path, how) {
-            Err(error) if is_out_of_descriptors(&error) && self.give_up() => self.disk.open(path, how)?,
+            Err(error) if is_out_of_descriptors(&error) && self.close_idle() => self.disk.open(path, how)?,
             opened => opened?,
         };
         let mut cache = self.cache.lock();
@@ -71,7 +71,7 @@ impl Files {
     }
 
     /// Closes all cached files that are not in use. Returns whether there were any.
-    fn give_up/*=>close_idle*/(&self) -> bool {
+    fn close_idle(&self) -> bool {
         let mut cache = self.cache.lock();
         let before = cache.open.len();
         cache.open.retain(|_, (file, _)| Arc::strong_count(file) > 1);

@@ -216,16 +216,16 @@ pub(super) struct Frame {
 }
 
 /// The result of decoding a frame at one position of a journal file.
-pub(super) enum Found/*=>DecodeOutcome*/ {
+pub(super) enum DecodeOutcome {
     /// A complete, verified frame.
-    Whole/*=>Complete*/(Frame),
+    Complete(Frame),
     /// A frame whose write did not finish: the header is valid, but later sectors are missing.
     Torn {
         /// LSN of the first sector.
         lsn: u64,
     },
     /// A frame that fails verification for a reason other than missing sectors.
-    Rotten/*=>Corrupt*/ {
+    Corrupt {
         /// The frame's LSN.
         lsn: u64,
         /// The groups that have records in the frame, if its directory is intact.
@@ -238,19 +238,19 @@ pub(super) enum Found/*=>DecodeOutcome*/ {
 }
 
 /// Reads the frame at `start` of a journal file's bytes.
-pub(super) fn decode(file: &[u8], start: u64) -> Found {
+pub(super) fn decode(file: &[u8], start: u64) -> DecodeOutcome {
     let Some(rest) = file.get(start as usize..).filter(|rest| rest.len() >= SECTOR_BYTES) else {
-        return Found::Nothing;
+        return DecodeOutcome::Nothing;
     };
     let stamp = u64_at(rest, 0);
     let lsn = stamp & !FIRST;
     if stamp & FIRST == 0 || lsn == 0 {
-        return Found::Nothing;
+        return DecodeOutcome::Nothing;
     }
     let header = &rest[STAMP_BYTES..STAMP_BYTES + HEADER_BYTES];
     let crc = crc32c::crc32c(&header[..44]);
     if u32_at(header, 44) != crc || u32_at(header, 0) != MAGIC || u64_at(header, 24) != lsn {
-        return Found::Rotten { lsn, groups: None, bytes: None };
+        return DecodeOutcome::Corrupt { lsn, groups: None, bytes: None };
     }
     let count = u32_at(header, 8) as usize;
     let body_bytes = u64_at(header, 16);
@@ -259,14 +259,14 @@ pub(super) fn decode(file: &[u8], start: u64) -> Found {
         false => u64::MAX,
     };
     if header[4] != VERSION || bytes > rest.len() as u64 {
-        return Found::Rotten { lsn, groups: None, bytes: None };
+        return DecodeOutcome::Corrupt { lsn, groups: None, bytes: None };
     }
     let total = HEADER_BYTES + count * RECORD_BYTES + body_bytes as usize;
     let sectors = &rest[..total.div_ceil(STRIPE_BYTES) * SECTOR_BYTES];
-    let Some(whole) = unstripe(sectors, lsn, 0, total as u32) else { return Found::Torn { lsn } };
+    let Some(whole) = unstripe(sectors, lsn, 0, total as u32) else { return DecodeOutcome::Torn { lsn } };
     let directory = &whole[HEADER_BYTES..HEADER_BYTES + count * RECORD_BYTES];
     if crc32c::crc32c(directory) != u32_at(header, 36) {
-        return Found::Rotten { lsn, groups: None, bytes: Some(bytes) };
+        return DecodeOutcome::Corrupt { lsn, groups: None, bytes: Some(bytes) };
     }
     let mut frame = Frame {
         lsn,
@@ -284,7 +284,7 @@ pub(super) fn decode(file: &[u8], start: u64) -> Found {
         let crc = u32_at(entry, 4);
         let end = at + length as usize;
         let (Some(kind), true) = (Kind::of(entry[8]), end <= whole.len()) else {
-            return Found::Rotten { lsn, groups: None, bytes: Some(bytes) };
+            return DecodeOutcome::Corrupt { lsn, groups: None, bytes: Some(bytes) };
         };
         let record = Record {
             kind,
@@ -304,9 +304,9 @@ pub(super) fn decode(file: &[u8], start: u64) -> Found {
     }
     if !intact {
         let groups = frame.records.iter().map(|(record, _)| record.group).collect();
-        return Found::Rotten { lsn, groups: Some(groups), bytes: Some(bytes) };
+        return DecodeOutcome::Corrupt { lsn, groups: Some(groups), bytes: Some(bytes) };
     }
-    Found::Whole(frame)
+    DecodeOutcome::Complete(frame)
 }
 
 impl Record {

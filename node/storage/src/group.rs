@@ -14,7 +14,7 @@ use super::frame::{JournalPosition, Kind, Record, SOME, VOTE_COMMITTED, VOTED_FO
 use super::journal::Item;
 use super::meta::MetaRef;
 use super::segments::ShardFiles;
-use super::{Done, Inner, LogEntry, LogState, StoredVote};
+use super::{Inner, LogEntry, LogState, StoredVote, WriteCallback};
 
 /// The memory overhead of a cached entry, in addition to its payload.
 const ENTRY_BYTES: usize = 96;
@@ -57,7 +57,7 @@ pub(super) struct Entry {
     pub(super) bytes: u32,
     pub(super) crc: u32,
     /// The entry's position in the journal, or `None` until it is durable.
-    pub(super) place/*=>position*/: Option<JournalPosition>,
+    pub(super) position: Option<JournalPosition>,
     /// `None` if the payload is only on disk.
     pub(super) payload: Option<Bytes>,
 }
@@ -101,8 +101,9 @@ impl Log {
     /// Counts entries backwards from index `last`, inclusive, while their payloads total at most `bytes_max`.
     pub(super) fn count_within(&self, last: u64, bytes_max: u64) -> u64 {
         let entries = (0..=last).rev().map_while(|index| self.get(index));
-        entries.scan(bytes_max, |budget, entry| budget.checked_sub(entry.bytes.into()).map(|left| *budget = left)).count()
-            as u64
+        entries
+            .scan(bytes_max, |budget, entry| budget.checked_sub(entry.bytes.into()).map(|left| *budget = left))
+            .count() as u64
     }
 
     fn get_mut(&mut self, index: u64) -> Option<&mut Entry> {
@@ -121,14 +122,14 @@ impl Log {
     ) -> u64 {
         let serial = self.serial_next;
         self.serial_next += 1;
-        let entry = Entry { term, serial, bytes, crc, place: position, payload };
+        let entry = Entry { term, serial, bytes, crc, position, payload };
         self.cached += entry.cached();
         self.cached_from = self.cached_from.min(self.end());
         self.entries.push_back(entry);
         serial
     }
 
-    fn cut/*=>truncate*/(&mut self, end: u64) {
+    fn truncate(&mut self, end: u64) {
         while self.end() > end {
             let Some(entry) = self.entries.pop_back() else { return };
             self.cached -= entry.cached();
@@ -141,7 +142,7 @@ impl Log {
     }
 
     /// Removes entries up to and including `at`.
-    fn forget/*=>purge*/(&mut self, at: LogPosition) {
+    fn purge(&mut self, at: LogPosition) {
         let mut count = (at.index + 1).saturating_sub(self.first());
         while count > 0 {
             let Some(entry) = self.entries.pop_front() else { break };
@@ -156,9 +157,9 @@ impl Log {
     pub(super) fn install(&mut self, at: LogPosition) {
         let end = self.end();
         if self.get(at.index).is_none_or(|entry| entry.term != at.term) && self.purged != Some(at) {
-            self.cut(self.first());
+            self.truncate(self.first());
         }
-        self.forget(at);
+        self.purge(at);
         // `purge` only moves `purged` forward, but the snapshot's position may compare lower than the previous value.
         self.purged = Some(at);
         assert!(self.entries.is_empty() || self.end() == end, "retained entries must keep their indexes");
@@ -166,9 +167,9 @@ impl Log {
     }
 
     /// Records the journal position of an entry that has become durable, unless it was replaced meanwhile.
-    pub(super) fn placed/*=>set_position*/(&mut self, index: u64, serial: u64, position: JournalPosition) {
+    pub(super) fn set_position(&mut self, index: u64, serial: u64, position: JournalPosition) {
         if let Some(entry) = self.get_mut(index).filter(|entry| entry.serial == serial) {
-            entry.place = Some(position);
+            entry.position = Some(position);
         }
     }
 
@@ -191,7 +192,7 @@ impl Log {
     /// later payload can be dropped either.
     fn drop_oldest(&mut self, last: u64) -> bool {
         let index = self.cached_from.max(self.first());
-        let Some(entry) = self.get_mut(index).filter(|entry| index <= last && entry.place.is_some()) else {
+        let Some(entry) = self.get_mut(index).filter(|entry| index <= last && entry.position.is_some()) else {
             return false;
         };
         let bytes = entry.cached();
@@ -202,7 +203,7 @@ impl Log {
 
     /// The LSN of the oldest frame that holds an entry of this log.
     pub(super) fn lsn_min(&self) -> Option<u64> {
-        self.entries.iter().filter_map(|entry| entry.place.as_ref()).map(|place| place.lsn).min()
+        self.entries.iter().filter_map(|entry| entry.position.as_ref()).map(|place| place.lsn).min()
     }
 }
 
@@ -224,7 +225,7 @@ impl StoredReplica {
     fn change(
         self: &Arc<Self>,
         inner: &Inner,
-        done: Done,
+        done: WriteCallback,
         change: impl FnOnce(&mut Log) -> io::Result<(Vec<(Record, Bytes)>, u64)>,
     ) {
         let mut log = self.log.lock();
@@ -242,7 +243,7 @@ impl StoredReplica {
         }
     }
 
-    pub(super) fn append(self: &Arc<Self>, inner: &Inner, entries: Vec<LogEntry>, done: Done) {
+    pub(super) fn append(self: &Arc<Self>, inner: &Inner, entries: Vec<LogEntry>, done: WriteCallback) {
         // Compute the CRCs before taking the lock.
         let records: Vec<_> = entries
             .into_iter()
@@ -267,7 +268,7 @@ impl StoredReplica {
         });
     }
 
-    pub(super) fn save_vote(self: &Arc<Self>, inner: &Inner, vote: StoredVote, done: Done) {
+    pub(super) fn save_vote(self: &Arc<Self>, inner: &Inner, vote: StoredVote, done: WriteCallback) {
         self.change(inner, done, |log| {
             log.vote = Some(vote);
             let flags = if vote.voted_for.is_some() { VOTED_FOR } else { 0 };
@@ -285,20 +286,20 @@ impl StoredReplica {
         }
     }
 
-    pub(super) fn truncate_after(self: &Arc<Self>, inner: &Inner, last: Option<LogPosition>, done: Done) {
+    pub(super) fn truncate_after(self: &Arc<Self>, inner: &Inner, last: Option<LogPosition>, done: WriteCallback) {
         self.change(inner, done, |log| {
             let end = last.map_or(0, |last| last.index + 1);
             if end < log.first() {
                 let message = format!("group {}: entries before {} are purged", self.id, log.first());
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
             }
-            log.cut(end);
+            log.truncate(end);
             let (flags, at) = last.map_or((0, LogPosition::default()), |last| (SOME, last));
             Ok((vec![Record::bare(Kind::Truncate, flags, self.id.0, at.index, at.term)], 0))
         });
     }
 
-    pub(super) fn purge(self: &Arc<Self>, inner: &Inner, at: LogPosition, done: Done) {
+    pub(super) fn purge(self: &Arc<Self>, inner: &Inner, at: LogPosition, done: WriteCallback) {
         self.change(inner, done, |log| {
             // Entries after the last checkpoint are needed to rebuild the state.
             let covered = log.checkpoint.as_ref().map(MetaRef::at);
@@ -309,14 +310,18 @@ impl StoredReplica {
                 return Ok((Vec::new(), 0));
             }
             let end = log.end();
-            log.forget(at);
-            assert_eq!(log.end(), end.max(at.index + 1), "a purge must not move the log's end, except to the purge point");
+            log.purge(at);
+            assert_eq!(
+                log.end(),
+                end.max(at.index + 1),
+                "a purge must not move the log's end, except to the purge point"
+            );
             Ok((vec![Record::bare(Kind::Purge, 0, self.id.0, at.index, at.term)], 0))
         });
     }
 
     /// Switches the log to a received snapshot. `payload` identifies the snapshot's state file.
-    pub(super) fn install(self: &Arc<Self>, inner: &Inner, at: LogPosition, payload: Bytes, done: Done) {
+    pub(super) fn install(self: &Arc<Self>, inner: &Inner, at: LogPosition, payload: Bytes, done: WriteCallback) {
         self.change(inner, done, |log| {
             log.install(at);
             Ok((vec![Record::with(Kind::Install, self.id.0, at.index, at.term, payload)], 0))
@@ -363,12 +368,13 @@ impl StoredReplica {
             let (term, serial, bytes, crc, position) = {
                 let log = self.log.lock();
                 Self::usable(&log)?;
-                let Some(entry) = log.get(index).filter(|entry| budget.is_none_or(|budget| entry.bytes as usize <= budget))
+                let Some(entry) =
+                    log.get(index).filter(|entry| budget.is_none_or(|budget| entry.bytes as usize <= budget))
                 else {
                     return Ok(None);
                 };
                 let at = LogPosition { term: entry.term, index };
-                match (&entry.payload, &entry.place) {
+                match (&entry.payload, &entry.position) {
                     (Some(payload), _) => {
                         return Ok(Some((LogEntry { at, payload: payload.clone() }, payload.len())));
                     }
@@ -385,7 +391,8 @@ impl StoredReplica {
                 Err(error) => {
                     let mut log = self.log.lock();
                     // During the read, the entry may have been moved, or removed and its journal file reused.
-                    let same = log.get(index).filter(|entry| entry.serial == serial).and_then(|now| now.place.as_ref());
+                    let same =
+                        log.get(index).filter(|entry| entry.serial == serial).and_then(|now| now.position.as_ref());
                     if same.is_none_or(|now| now.lsn != position.lsn) {
                         continue;
                     }
@@ -400,7 +407,7 @@ impl StoredReplica {
 
     /// Records that a segment failed verification. Corrupt batches are never served, but the others are until the group
     /// is fenced.
-    pub(super) fn note_damage/*=>record_damage*/(&self, inner: &Inner, error: &io::Error) {
+    pub(super) fn record_damage(&self, inner: &Inner, error: &io::Error) {
         let mut damage = self.damage.lock();
         if damage.is_none() {
             inner.metrics.segments_damaged.inc();
@@ -428,7 +435,7 @@ impl StoredReplica {
     pub(super) fn move_entries(self: &Arc<Self>, inner: &Inner, cutoff: u64) -> io::Result<()> {
         let old: Vec<(u64, u64)> = {
             let log = self.log.lock();
-            let is_old = |entry: &Entry| entry.place.as_ref().is_some_and(|place| place.lsn < cutoff);
+            let is_old = |entry: &Entry| entry.position.as_ref().is_some_and(|place| place.lsn < cutoff);
             let entries = (log.first()..).zip(&log.entries);
             entries.filter(|(_, entry)| is_old(entry)).map(|(index, entry)| (index, entry.serial)).collect()
         };
@@ -448,7 +455,8 @@ impl StoredReplica {
     /// Bytes of entries in frames before `cutoff`.
     pub(super) fn old_bytes(&self, cutoff: u64) -> u64 {
         let log = self.log.lock();
-        let places = log.entries.iter().filter_map(|entry| entry.place.as_ref().map(|place| (place.lsn, entry.bytes)));
+        let places =
+            log.entries.iter().filter_map(|entry| entry.position.as_ref().map(|place| (place.lsn, entry.bytes)));
         places.filter(|(lsn, _)| *lsn < cutoff).map(|(_, bytes)| u64::from(bytes) + ENTRY_BYTES as u64).sum()
     }
 }

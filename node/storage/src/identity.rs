@@ -20,7 +20,7 @@ const FILE: &str = "FORMAT";
 /// The subdirectory in which `weft recover` builds the replacement data. While it exists, the recovery is unfinished.
 pub const RECOVERING: &str = "recovering";
 /// Entries that are not node state: the lock file, and a directory that some file systems create at their root.
-const NOT_OURS/*=>NON_STATE_FILES*/: [&str; 2] = ["LOCK", "lost+found"];
+const NON_STATE_FILES: [&str; 2] = ["LOCK", "lost+found"];
 /// A second copy of FORMAT, so that a node keeps its identity if one file is corrupt.
 const COPY: &str = "FORMAT.copy";
 
@@ -142,7 +142,7 @@ pub(super) fn open(host: &dyn Host, disk: &dyn Disk, dir: &Path) -> io::Result<I
 pub(super) fn erase(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let (identity_files, rest): (Vec<_>, Vec<_>) =
         disk.list(dir)?.into_iter().partition(|name| [FILE, COPY].iter().any(|it| name == Path::new(it)));
-    let foreign = |name: &PathBuf| NOT_OURS.iter().any(|other| name == Path::new(other));
+    let foreign = |name: &PathBuf| NON_STATE_FILES.iter().any(|other| name == Path::new(other));
     for name in rest.into_iter().filter(|name| !foreign(name)).chain(identity_files) {
         let path = dir.join(name);
         disk.remove(&path).or_else(|_| disk.remove_dir_all(&path))?;

@@ -19,7 +19,7 @@ use super::group::{Log, StoredReplica};
 use super::identity::{self, Identity};
 use super::journal::{self, Item, Journal};
 use super::meta::group_dir;
-use super::open::{self, Opened};
+use super::open::{self, OpenedDirectory};
 use super::segments::ShardFiles;
 use super::space::{self, Space};
 use super::{Checkpointed, Metrics, RecoveredGroup, StorageConfig, scrub, starts};
@@ -45,17 +45,17 @@ pub(super) struct Inner {
     pub(super) registered: Mutex<BTreeMap<u64, Arc<dyn Checkpointed>>>,
     pub(super) checkpoints: Mutex<Checkpoints>,
     /// Serializes checkpoints and snapshot installations.
-    pub(super) changes/*=>checkpoint_lock*/: tokio::sync::Mutex<()>,
+    pub(super) checkpoint_lock: tokio::sync::Mutex<()>,
     /// Serializes writes of FORMAT and STARTS. Separate from `checkpoint_lock`, because link handshakes wait for these
     /// writes and must not wait for a checkpoint.
-    small/*=>identity_lock*/: tokio::sync::Mutex<()>,
+    identity_lock: tokio::sync::Mutex<()>,
     pub(super) checkpoint_due: Notify,
     pub(super) spare_due: Notify,
     pub(super) closed: Notify,
     pub(super) space: Arc<Space>,
-    pub(super) lost/*=>has_lost_frames*/: bool,
+    pub(super) has_lost_frames: bool,
     evict_bytes: Mutex<u64>,
-    asked/*=>checkpoint_requests*/: mpsc::Sender<oneshot::Sender<io::Result<()>>>,
+    checkpoint_requests: mpsc::Sender<oneshot::Sender<io::Result<()>>>,
     stopping: CancellationToken,
 }
 
@@ -81,7 +81,7 @@ impl Inner {
             }
         };
         let (lock, opened) = host.run_blocking(work).await?;
-        let Opened { identity, slots, groups, recovered, files, .. } = opened;
+        let OpenedDirectory { identity, slots, groups, recovered, files, .. } = opened;
         opened.problems.iter().for_each(|problem| tracing::error!(problem, "the data directory is corrupt"));
         let journal = Journal::new(slots, config.journal_slot_bytes.0, opened.lsn_next, opened.durable_lsn);
         let metrics = Metrics { files_open: files.open_count.clone(), ..Metrics::default() };
@@ -107,18 +107,18 @@ impl Inner {
             groups: Mutex::new(groups),
             registered: Mutex::default(),
             checkpoints: Mutex::new(checkpoints),
-            changes: tokio::sync::Mutex::default(),
-            small: tokio::sync::Mutex::default(),
+            checkpoint_lock: tokio::sync::Mutex::default(),
+            identity_lock: tokio::sync::Mutex::default(),
             checkpoint_due: Notify::new(),
             spare_due: Notify::new(),
             closed: Notify::new(),
             space,
-            lost: opened.lost,
+            has_lost_frames: opened.lost,
             evict_bytes: Mutex::default(),
-            asked: checkpoint_requests,
+            checkpoint_requests,
             stopping: tasks.stopping().clone(),
         });
-        space::look(&inner).await;
+        space::check(&inner).await;
         tasks.spawn_vital(
             "storage journal",
             weft_host::Stage::Journal.of(journal::run(Arc::clone(&inner), inner.prev_crc, lock)),
@@ -165,7 +165,7 @@ impl Inner {
 
     /// Changes the identity. The change is durable on return.
     pub(super) async fn change_identity(self: &Arc<Self>, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
-        let _exclusive = self.small.lock().await;
+        let _exclusive = self.identity_lock.lock().await;
         let mut identity = self.identity.lock().clone();
         change(&mut identity);
         let inner = Arc::clone(self);
@@ -180,8 +180,8 @@ impl Inner {
         self.host.run_blocking(move || starts::read(&*inner.disk, &inner.dir)).await
     }
 
-    pub(super) async fn keep_starts/*=>save_starts*/(self: &Arc<Self>, newer: BTreeMap<NodeId, Start>) {
-        let _exclusive = self.small.lock().await;
+    pub(super) async fn save_starts(self: &Arc<Self>, newer: BTreeMap<NodeId, Start>) {
+        let _exclusive = self.identity_lock.lock().await;
         let inner = Arc::clone(self);
         let saved = self.host.run_blocking(move || {
             let mut all = starts::read(&*inner.disk, &inner.dir);
@@ -235,14 +235,14 @@ impl Inner {
         written.await.unwrap_or_else(|_| Err(io::ErrorKind::BrokenPipe.into()))?;
         let mut counts = self.checkpoints.lock();
         let last = counts.number + 1;
-        counts.folder_garbage.push((group.files.dir.clone(), last));
+        counts.dir_garbage.push((group.files.dir.clone(), last));
         Ok(())
     }
 
     pub(super) async fn checkpoint(&self) -> io::Result<()> {
         let closed = || io::Error::new(io::ErrorKind::BrokenPipe, "the storage is closed");
         let (reply, taken) = oneshot::channel();
-        self.asked.send(reply).await.map_err(|_| closed())?;
+        self.checkpoint_requests.send(reply).await.map_err(|_| closed())?;
         taken.await.unwrap_or_else(|_| Err(closed()))
     }
 
@@ -285,7 +285,7 @@ impl Inner {
     ///
     /// # Errors
     /// `BrokenPipe` if the storage is stopping.
-    pub(super) async fn wait_for_room/*=>wait_for_space*/(&self) -> io::Result<()> {
+    pub(super) async fn wait_for_space(&self) -> io::Result<()> {
         self.space.due.notify_one();
         tokio::select! {
             biased;
@@ -309,7 +309,7 @@ impl Inner {
     /// True if a checkpoint would change anything.
     pub(super) fn is_dirty(&self) -> bool {
         let counts = self.checkpoints.lock();
-        if counts.journal_bytes > 0 || counts.catch_up_bytes > 0 || !counts.folder_garbage.is_empty() {
+        if counts.journal_bytes > 0 || counts.catch_up_bytes > 0 || !counts.dir_garbage.is_empty() {
             return true;
         }
         drop(counts);

@@ -15,12 +15,12 @@ use weft_host::Stage;
 use super::frame::{Encoder, JournalPosition, Kind, Record, frame_bytes, payload_start};
 use super::group::StoredReplica;
 use super::slots::{Slots, Target};
-use super::{Done, Inner, space};
+use super::{Inner, WriteCallback, space};
 
 /// The size up to which items are added to a frame, further limited to half a journal file. One item may exceed it.
 const FRAME_BYTES_TARGET: usize = 4 << 20;
 /// The number of intervals into which `hang_after` is divided. See `abort_if_hung`.
-const HANG_LOOKS/*=>HANG_CHECKS*/: u32 = 8;
+const HANG_CHECKS: u32 = 8;
 /// After this idle time a seal frame is written, so that corruption of the last frame is not mistaken for a torn tail.
 const SEAL_AFTER: Duration = Duration::from_secs(1);
 
@@ -31,7 +31,7 @@ pub(super) struct Item {
     pub(super) records: Vec<(Record, Bytes)>,
     /// The serial of the first `Entry` record. The others have consecutive serials.
     pub(super) serial: u64,
-    pub(super) done: Option<Done>,
+    pub(super) done: Option<WriteCallback>,
 }
 
 /// The queue in front of the journal's files.
@@ -83,7 +83,7 @@ impl Journal {
     /// Queues an item, whose callback runs once it is durable. If the journal is closed, returns the callback, which
     /// the caller must call without holding a lock.
     #[must_use]
-    pub(super) fn push(&self, item: Item) -> Option<Done> {
+    pub(super) fn push(&self, item: Item) -> Option<WriteCallback> {
         let mut queue = self.queue.lock();
         if queue.closed {
             return item.done;
@@ -112,7 +112,7 @@ impl Journal {
         records: Vec<(Record, Bytes)>,
     ) -> io::Result<()> {
         let (done, written) = tokio::sync::oneshot::channel();
-        let done: Done = Box::new(move |result| drop(done.send(result)));
+        let done: WriteCallback = Box::new(move |result| drop(done.send(result)));
         drop(self.push(Item { group, records, serial: 0, done: Some(done) }));
         written.await.unwrap_or_else(|_| Err(io::ErrorKind::BrokenPipe.into()))
     }
@@ -184,7 +184,7 @@ impl Writer {
     /// fatal.
     fn write(&mut self, slots: &Slots, batch: &Batch) -> io::Result<(Target, u64)> {
         let bytes = frame_bytes(batch.records, batch.payload_bytes);
-        let target = slots.place(bytes, batch.lsn, self.prev_crc)?;
+        let target = slots.allocate(bytes, batch.lsn, self.prev_crc)?;
         let records = || batch.items.iter().flat_map(|item| &item.records);
         let (frame, crc) = self.encoder.encode(batch.lsn, self.prev_crc, batch.records, records);
         assert_eq!(frame.len() as u64, bytes, "the encoded frame must have its computed size");
@@ -227,7 +227,7 @@ pub(super) async fn run(inner: Arc<Inner>, prev_crc: u32, lock: Arc<dyn Send + S
         inner.metrics.frames.inc();
         inner.metrics.frame_bytes.inc_by(bytes);
         inner.metrics.frame_seconds.observe(started.elapsed().as_secs_f64());
-        place(&batch, &target);
+        record_positions(&batch, &target);
         {
             let mut queue = inner.journal.queue.lock();
             assert!(batch.lsn > queue.durable_lsn, "frames become durable in their order");
@@ -256,7 +256,7 @@ async fn write(inner: &Arc<Inner>, mut writer: Writer, mut batch: Batch) -> (Wri
                 (writer, batch, result)
             }
         };
-        let (back, same, result) = unless_it_hangs(inner, inner.host.run_blocking(work)).await;
+        let (back, same, result) = abort_if_hung(inner, inner.host.run_blocking(work)).await;
         match result {
             Ok(written) => {
                 if blocked {
@@ -266,11 +266,11 @@ async fn write(inner: &Arc<Inner>, mut writer: Writer, mut batch: Batch) -> (Wri
             }
             Err(error) if space::is_full(&error) => {
                 if !blocked {
-                    let lack = space::lack(&error);
+                    let lack = space::describe_shortage(&error);
                     tracing::error!(%error, lack, "journal writes are blocked, which stalls this node");
                 }
                 blocked = true;
-                if inner.wait_for_room().await.is_err() {
+                if inner.wait_for_space().await.is_err() {
                     // The node is stopping. The frame was never reported as durable, so it can be dropped.
                     std::future::pending::<()>().await;
                 }
@@ -283,11 +283,11 @@ async fn write(inner: &Arc<Inner>, mut writer: Writer, mut batch: Batch) -> (Wri
 
 /// Waits for disk work, and aborts the process if it takes longer than `storage.hang_after`. The wait is divided into
 /// [`HANG_CHECKS`] intervals, so a pause of the whole process (SIGSTOP, a suspended host) uses up at most one.
-async fn unless_it_hangs/*=>abort_if_hung*/<T>(inner: &Inner, work: impl Future<Output = T>) -> T {
+async fn abort_if_hung<T>(inner: &Inner, work: impl Future<Output = T>) -> T {
     let hang_after = inner.config.hang_after;
     let mut work = std::pin::pin!(work);
-    for _ in 0..HANG_LOOKS {
-        if let Ok(done) = tokio::time::timeout(hang_after / HANG_LOOKS, &mut work).await {
+    for _ in 0..HANG_CHECKS {
+        if let Ok(done) = tokio::time::timeout(hang_after / HANG_CHECKS, &mut work).await {
             return done;
         }
     }
@@ -295,7 +295,7 @@ async fn unless_it_hangs/*=>abort_if_hung*/<T>(inner: &Inner, work: impl Future<
 }
 
 /// Records the journal position of each written entry in its log.
-fn place/*=>record_positions*/(batch: &Batch, target: &Target) {
+fn record_positions(batch: &Batch, target: &Target) {
     let mut at = payload_start(batch.records);
     for item in &batch.items {
         let Some(group) = item.group.as_ref() else { continue };
@@ -304,7 +304,7 @@ fn place/*=>record_positions*/(batch: &Batch, target: &Target) {
         for (record, _) in &item.records {
             if record.kind == Kind::Entry {
                 let log = log.get_or_insert_with(|| group.log.lock());
-                log.placed(
+                log.set_position(
                     record.index,
                     serial,
                     JournalPosition { slot: target.slot, frame: target.at, at, lsn: batch.lsn },

@@ -74,8 +74,8 @@ pub use config::StorageConfig;
 pub use dump::{DumpReport, dump};
 pub use identity::{Identity, RECOVERING};
 pub use metrics::Metrics;
-pub use rewrite::{Rewrite, Stays};
-pub use space::{FULL_PAUSE, is_full, lack};
+pub use rewrite::{RetainFilter, Rewrite};
+pub use space::{FULL_PAUSE, describe_shortage, is_full};
 pub use staging::Staging;
 
 use group::StoredReplica;
@@ -86,7 +86,7 @@ use weft_host::{Host, Tasks};
 
 /// Reports that a write is durable, or that it never will be. Called at most once: by the journal task, or on the
 /// caller's thread if the write is rejected.
-pub type Done/*=>WriteCallback*/ = Box<dyn FnOnce(io::Result<()>) + Send>;
+pub type WriteCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// A log entry: `payload` is opaque here (an encoded `internal.v1.EntryPayload`).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,7 +135,7 @@ pub struct RecoveredGroup {
 }
 
 /// A replica's state at one log position, captured for a checkpoint.
-pub struct Frozen/*=>FrozenReplica*/ {
+pub struct FrozenReplica {
     /// The last applied position.
     pub at: LogPosition,
     /// The encoded state at that position.
@@ -148,7 +148,7 @@ pub struct Frozen/*=>FrozenReplica*/ {
 pub trait Checkpointed: Send + Sync + 'static {
     /// Captures the replica's current state. Returns `None` if nothing was applied since the last checkpoint, unless
     /// `force` is set, which means that compaction has replaced segment files.
-    fn freeze(&self, force: bool) -> Option<Frozen>;
+    fn freeze(&self, force: bool) -> Option<FrozenReplica>;
     /// Reports that a checkpoint covering `at` is durable, so the log may be purged up to `at`.
     fn checkpointed(&self, at: LogPosition);
     /// Whether this node serves reads of the replica's events. If not, the checkpoint that syncs the events evicts them
@@ -192,8 +192,8 @@ impl Storage {
     }
 
     /// Records the starts of peers. A write failure is only logged, because the caller still has them in memory.
-    pub async fn keep_starts/*=>save_starts*/(&self, starts: BTreeMap<NodeId, Start>) {
-        self.inner.keep_starts(starts).await;
+    pub async fn save_starts(&self, starts: BTreeMap<NodeId, Start>) {
+        self.inner.save_starts(starts).await;
     }
 
     /// Records that other nodes can learn of this start. A failure is logged, because a node with a full disk must still connect.
@@ -265,8 +265,8 @@ impl Storage {
     /// Whether this directory has ever lost journal frames whose contents are unknown. A group that is absent may have
     /// been created, and may have voted, in such a frame, so it must not be recreated with a replica ID that it may
     /// have had.
-    pub fn lost/*=>has_lost_frames*/(&self) -> bool {
-        self.inner.lost
+    pub fn has_lost_frames(&self) -> bool {
+        self.inner.has_lost_frames
     }
 
     /// Marks a group as corrupt. All further reads and writes of its log fail.
@@ -292,8 +292,8 @@ impl Storage {
     }
 
     /// Whether free space is below the reserve and no journal file is free. Callers should then skip optional writes.
-    pub fn cramped/*=>is_critically_full*/(&self) -> bool {
-        self.inner.space.scarce() && self.inner.journal.slots.count().1 == 0
+    pub fn is_critically_full(&self) -> bool {
+        self.inner.space.is_below_reserve() && self.inner.journal.slots.count().1 == 0
     }
 
     /// Returns whether a lagging replica may append `bytes` now. If not, a checkpoint starts, after which it can retry.
@@ -354,12 +354,12 @@ impl GroupLog {
 
     /// Appends entries, which are readable on return and durable when `done` is called. If their indexes do not follow
     /// the last entry without a gap, all are rejected through `done`. A payload must not exceed 1 GiB.
-    pub fn append(&self, entries: Vec<LogEntry>, done: Done) {
+    pub fn append(&self, entries: Vec<LogEntry>, done: WriteCallback) {
         self.group.append(&self.inner, entries, done);
     }
 
     /// Saves a vote; binding once `done` is called.
-    pub fn save_vote(&self, vote: StoredVote, done: Done) {
+    pub fn save_vote(&self, vote: StoredVote, done: WriteCallback) {
         self.group.save_vote(&self.inner, vote, done);
     }
 
@@ -375,12 +375,12 @@ impl GroupLog {
     }
 
     /// Removes all entries after `last` (all, if `None`).
-    pub fn truncate_after(&self, last: Option<LogPosition>, done: Done) {
+    pub fn truncate_after(&self, last: Option<LogPosition>, done: WriteCallback) {
         self.group.truncate_after(&self.inner, last, done);
     }
 
     /// Purges entries up to and including `at`, but never past the last checkpoint.
-    pub fn purge(&self, at: LogPosition, done: Done) {
+    pub fn purge(&self, at: LogPosition, done: WriteCallback) {
         self.group.purge(&self.inner, at, done);
     }
 
@@ -446,13 +446,19 @@ impl Segments {
     ///
     /// # Errors
     /// See `append`.
-    pub fn begin/*=>append_to_new_segment*/(&self, partition: PartitionId, base: Offset, header: Bytes, body: Bytes) -> io::Result<()> {
+    pub fn append_to_new_segment(
+        &self,
+        partition: PartitionId,
+        base: Offset,
+        header: Bytes,
+        body: Bytes,
+    ) -> io::Result<()> {
         self.files()?.append(partition, base, (header, body), true)
     }
 
     /// Whether at least 128 KiB are buffered. Smaller amounts are written by the next checkpoint at the latest.
-    pub fn is_due/*=>needs_flush*/(&self) -> bool {
-        self.files().is_ok_and(|files| files.is_due())
+    pub fn needs_flush(&self) -> bool {
+        self.files().is_ok_and(|files| files.needs_flush())
     }
 
     /// Writes the buffered batches, with one write per file.
@@ -469,7 +475,7 @@ impl Segments {
     /// A batch whose CRC does not match is never returned: the read fails with `InvalidData` and the corruption is
     /// recorded for the group.
     pub async fn read(&self, partition: PartitionId, from: Offset, bytes_max: usize) -> io::Result<Vec<Bytes>> {
-        let waiting = self.files()?.read_waiting(partition, from, bytes_max)?;
+        let waiting = self.files()?.read_pending(partition, from, bytes_max)?;
         if !waiting.is_empty() {
             return Ok(waiting);
         }
@@ -477,7 +483,7 @@ impl Segments {
         if let (Err(error), Some(group)) = (&read, &self.group)
             && error.kind() == io::ErrorKind::InvalidData
         {
-            group.note_damage(&self.inner, error);
+            group.record_damage(&self.inner, error);
         }
         read
     }
@@ -488,8 +494,8 @@ impl Segments {
     }
 
     /// Lists a partition's segments in order, for retention. `newest` is not filled in.
-    pub fn held/*=>list*/(&self, partition: PartitionId) -> Vec<retention::Segment> {
-        self.files().map(|files| files.held(partition)).unwrap_or_default()
+    pub fn list(&self, partition: PartitionId) -> Vec<retention::Segment> {
+        self.files().map(|files| files.list(partition)).unwrap_or_default()
     }
 
     /// Drops a partition's segments that end at or before `start`. Their files are deleted once no checkpoint, snapshot
@@ -540,7 +546,7 @@ impl Segments {
         let group = self.group.as_ref().ok_or_else(missing)?;
         let staging = Staging::start(&self.inner, group, &wanted);
         let bytes = staging.missing.iter().map(|file| file.bytes).sum();
-        if bytes > 0 && !self.inner.space.has_room_for(bytes) {
+        if bytes > 0 && !self.inner.space.has_space_for(bytes) {
             let message = format!("the disk has no space for a snapshot of {bytes} bytes");
             return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }

@@ -12,19 +12,19 @@ use super::files::Files;
 use super::group::{Log, StoredReplica};
 use super::identity::{self, Identity};
 use super::meta::{group_dir, meta_number};
-use super::recovery::{self, GENERATION_SHIFT, Loaded, LoadedGroup};
+use super::recovery::{self, GENERATION_SHIFT, LoadedDirectory, LoadedGroup};
 use super::segment::{Extent, Segment};
 use super::segments::ShardFiles;
 use super::slots::{Slot, Slots, file_name};
 use super::space::{self, Space};
 use super::{RecoveredGroup, StorageConfig};
-use weft_host::{Disk, Host, Open};
+use weft_host::{Disk, Host, OpenMode};
 
 /// A marker file, created when journal frames with unknown contents are lost. It describes the problem for operators.
 const DAMAGED: &str = "DAMAGED";
 
 /// The state recovered from a data directory.
-pub(super) struct Opened/*=>OpenedDirectory*/ {
+pub(super) struct OpenedDirectory {
     pub(super) identity: Identity,
     pub(super) slots: Slots,
     pub(super) groups: BTreeMap<u64, Arc<StoredReplica>>,
@@ -49,7 +49,7 @@ pub(super) fn open(
     dir: &Path,
     config: &StorageConfig,
     space: &Arc<Space>,
-) -> io::Result<Opened> {
+) -> io::Result<OpenedDirectory> {
     // Sync the parent, so that the directory itself survives a crash.
     for above in dir.ancestors().skip(1).take(1).filter(|above| !above.as_os_str().is_empty()) {
         disk.sync_dir(above)?;
@@ -88,11 +88,11 @@ pub(super) fn open(
         let replica = found.replica;
         groups.insert(id, StoredReplica::new(group, replica, shard, log_of(found)));
     }
-    let lost = note_loss(&**disk, dir, &loaded)?;
+    let lost = record_frame_loss(&**disk, dir, &loaded)?;
     if loaded.problems.is_empty() {
-        remove_strangers(&**disk, dir, &replica_dirs);
+        remove_orphaned_dirs(&**disk, dir, &replica_dirs);
     }
-    Ok(Opened {
+    Ok(OpenedDirectory {
         lsn_next: (identity.generation.0 << GENERATION_SHIFT).max(loaded.scan.lsn_max + 1),
         identity,
         slots: Slots::new(Arc::clone(disk), journal, config.journal_slot_bytes.0, slots),
@@ -118,7 +118,7 @@ pub(super) fn open(
 
 /// Returns whether this directory has ever lost journal frames with unknown contents. The fact is stored in a marker
 /// file, because the evidence disappears when the journal file is reused.
-fn note_loss/*=>record_frame_loss*/(disk: &dyn Disk, dir: &Path, loaded: &Loaded) -> io::Result<bool> {
+fn record_frame_loss(disk: &dyn Disk, dir: &Path, loaded: &LoadedDirectory) -> io::Result<bool> {
     let path = dir.join(DAMAGED);
     if disk.exists(&path) {
         return Ok(true);
@@ -129,9 +129,9 @@ fn note_loss/*=>record_frame_loss*/(disk: &dyn Disk, dir: &Path, loaded: &Loaded
     Ok(loaded.lost)
 }
 
-fn open_slots(disk: &Arc<dyn Disk>, journal: &Path, loaded: &Loaded) -> io::Result<BTreeMap<u32, Slot>> {
+fn open_slots(disk: &Arc<dyn Disk>, journal: &Path, loaded: &LoadedDirectory) -> io::Result<BTreeMap<u32, Slot>> {
     let open = |(id, scan): (&u32, &super::scan::SlotScan)| {
-        let file = disk.open_direct(&journal.join(file_name(*id)), Open::Write)?;
+        let file = disk.open_direct(&journal.join(file_name(*id)), OpenMode::Write)?;
         Ok((*id, Slot { file, bytes: scan.bytes, is_blank: false, used: scan.used }))
     };
     loaded.scan.slots.iter().map(open).collect()
@@ -144,7 +144,7 @@ fn log_of(found: LoadedGroup) -> Log {
     // The log of a fenced group may have gaps and must not be used.
     if found.fenced.is_none() {
         for (_, entry) in found.entries {
-            log.push(entry.term, entry.bytes, entry.crc, Some(entry.place), None);
+            log.push(entry.term, entry.bytes, entry.crc, Some(entry.position), None);
         }
     }
     log.fenced = found.fenced;
@@ -158,7 +158,7 @@ fn repair(disk: &dyn Disk, shard: &Arc<ShardFiles>, found: &LoadedGroup, metas: 
     for file in found.meta.iter().flat_map(|meta| &meta.files) {
         let extent = Extent { bytes: file.bytes, crc: file.crc, end: Offset(file.end) };
         let segment = Segment::new(&shard.dir, file.partition(), Offset(file.base), file.version, extent);
-        let open = disk.open(&segment.path, Open::Write)?;
+        let open = disk.open(&segment.path, OpenMode::Write)?;
         if open.len()? > file.bytes {
             open.set_len(file.bytes)?;
             open.sync_data()?;
@@ -192,7 +192,7 @@ fn repair(disk: &dyn Disk, shard: &Arc<ShardFiles>, found: &LoadedGroup, metas: 
 }
 
 /// Deletes the directories of replicas that do not exist. A failure only costs space.
-fn remove_strangers/*=>remove_orphaned_dirs*/(disk: &dyn Disk, dir: &Path, replica_dirs: &BTreeSet<PathBuf>) {
+fn remove_orphaned_dirs(disk: &dyn Disk, dir: &Path, replica_dirs: &BTreeSet<PathBuf>) {
     for name in disk.list(dir).unwrap_or_default() {
         let is_ours = name.to_str().is_some_and(|name| name.starts_with("shard-") || name == "registry");
         if !is_ours {

@@ -10,8 +10,8 @@ use weft_cluster_base::ids::{LogPosition, Offset, RaftGroup};
 use super::StoredVote;
 use super::frame::{Frame, JournalPosition, Kind, Record, SOME, VOTE_COMMITTED, VOTED_FOR};
 use super::meta::{self, GroupRecord, Manifest, Meta, MetaRef, Switch};
-use super::scan::{self, Event, Scan};
-use weft_host::{Disk, Open};
+use super::scan::{self, Scan, ScannedFrame};
+use weft_host::{Disk, OpenMode};
 
 /// A generation's LSNs start at `generation << GENERATION_SHIFT`, so the LSN of a torn frame is never reused.
 pub(super) const GENERATION_SHIFT: u32 = 40;
@@ -20,7 +20,7 @@ pub(super) const GENERATION_SHIFT: u32 = 40;
 #[derive(Clone, Debug)]
 pub(super) struct LoadedEntry {
     pub(super) term: u64,
-    pub(super) place/*=>position*/: JournalPosition,
+    pub(super) position: JournalPosition,
     pub(super) bytes: u32,
     pub(super) crc: u32,
 }
@@ -40,7 +40,7 @@ pub(super) struct LoadedGroup {
 }
 
 /// A data directory's recovered state.
-pub(super) struct Loaded/*=>LoadedDirectory*/ {
+pub(super) struct LoadedDirectory {
     pub(super) manifest: Manifest,
     /// The numbers of the state files that any readable manifest refers to.
     pub(super) metas: Vec<u64>,
@@ -55,7 +55,7 @@ pub(super) struct Loaded/*=>LoadedDirectory*/ {
 }
 
 /// Reads the manifest, the journal and the state files, and checks that the segments exist and are long enough.
-pub(super) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<Loaded> {
+pub(super) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<LoadedDirectory> {
     let (manifests, problems) = meta::read_manifests(disk, dir)?;
     let metas = manifests.iter().flat_map(|manifest| &manifest.groups);
     let metas = metas.filter_map(|group| group.checkpoint.as_ref().map(|meta| meta.number)).collect();
@@ -63,10 +63,10 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<Loaded> {
     let scan = scan::scan(disk, &dir.join("journal"), manifest.floor_lsn)?;
     let groups = manifest.groups.iter().map(|record| (record.group, LoadedGroup::of(record))).collect();
     let last = (manifest.floor_lsn.saturating_sub(1), manifest.floor_prev_crc);
-    let mut loaded = Loaded { manifest, metas, groups, scan, last, lost: false, problems };
+    let mut loaded = LoadedDirectory { manifest, metas, groups, scan, last, lost: false, problems };
     loaded.replay();
     for (id, group) in &mut loaded.groups {
-        group.settle(disk, dir, *id);
+        group.validate(disk, dir, *id);
         if let Some(reason) = &group.fenced {
             loaded.problems.push(format!("group {}: {reason}", RaftGroup(*id)));
         }
@@ -74,7 +74,7 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<Loaded> {
     Ok(loaded)
 }
 
-impl Loaded {
+impl LoadedDirectory {
     /// Applies the journal's frames in order. Corruption fences the affected groups.
     fn replay(&mut self) {
         let events = std::mem::take(&mut self.scan.events);
@@ -83,12 +83,12 @@ impl Loaded {
         let mut last_corrupt = 0;
         for (lsn, event) in events {
             match event {
-                Event::Rotten(groups) => {
+                ScannedFrame::Corrupt(groups) => {
                     (corrupt, last_corrupt) = (corrupt + 1, lsn);
                     corrupt_groups_known &= groups.is_some();
                     self.damage(&format!("journal frame {lsn} does not match its CRC"), groups.as_deref());
                 }
-                Event::Frame(slot, frame) => {
+                ScannedFrame::Frame(slot, frame) => {
                     let (last_lsn, last_crc) = self.last;
                     let chained = frame.prev_crc == last_crc;
                     let explained = corrupt > 0 && corrupt_groups_known && frame.lsn - last_lsn == corrupt + 1;
@@ -163,7 +163,7 @@ impl Loaded {
         let Some(group) = self.groups.get_mut(&record.group) else { return };
         match record.kind {
             Kind::Entry => {
-                let entry = LoadedEntry { term: record.term, place: position, bytes: record.bytes, crc: record.crc };
+                let entry = LoadedEntry { term: record.term, position, bytes: record.bytes, crc: record.crc };
                 group.entries.insert(record.index, entry);
             }
             Kind::Vote => {
@@ -227,7 +227,7 @@ impl LoadedGroup {
 
     /// After the replay, checks that the log, the state file and the segments are consistent, and fences the group if
     /// not.
-    fn settle/*=>validate*/(&mut self, disk: &dyn Disk, dir: &Path, id: u64) {
+    fn validate(&mut self, disk: &dyn Disk, dir: &Path, id: u64) {
         if let Some(purged) = self.purged {
             self.entries = self.entries.split_off(&(purged.index + 1));
         }
@@ -248,7 +248,7 @@ impl LoadedGroup {
         let files = self.meta.as_ref().map(|meta| meta.files.clone()).unwrap_or_default();
         for file in files {
             let path = super::segment::segment_path(&replica_dir, file.partition(), Offset(file.base), file.version);
-            match disk.open(&path, Open::Read).and_then(|open| open.len()) {
+            match disk.open(&path, OpenMode::Read).and_then(|open| open.len()) {
                 Ok(bytes) if bytes >= file.bytes => {}
                 Ok(bytes) => self.fence(&format!(
                     "{} has {bytes} bytes, but its checkpoint specifies {}",

@@ -23,7 +23,7 @@ use super::{Inner, Segments};
 const PIECE_BYTES: usize = 1 << 20;
 
 /// Returns the events of a batch to keep, as ranges of indexes within the batch.
-pub type Stays/*=>RetainFilter*/ = Arc<dyn Fn(&Batch) -> Result<Vec<Range<u32>>, BatchError> + Send + Sync>;
+pub type RetainFilter = Arc<dyn Fn(&Batch) -> Result<Vec<Range<u32>>, BatchError> + Send + Sync>;
 
 /// The parameters of a rewrite.
 #[derive(Clone)]
@@ -33,7 +33,7 @@ pub struct Rewrite {
     /// still grows.
     pub below: Offset,
     /// Called for each batch, and a second time for some batches of a segment that loses events.
-    pub stays/*=>retain*/: Stays,
+    pub retain: RetainFilter,
     /// Adjacent segments are merged if their total size exceeds neither this nor `segment_bytes`.
     pub join_bytes: u64,
     /// The read rate limit, which leaves disk bandwidth for other work.
@@ -67,7 +67,7 @@ impl Segments {
             let draft = Draft::new(&self.inner, &files, old, rewrite);
             let draft = self.write(draft, rewrite.bytes_per_second).await.inspect_err(|error| {
                 if let (io::ErrorKind::InvalidData, Some(group)) = (error.kind(), &self.group) {
-                    group.note_damage(&self.inner, error);
+                    group.record_damage(&self.inner, error);
                 }
             })?;
             if draft.writes && !draft.finish(rewrite.snapshots) {
@@ -98,11 +98,11 @@ impl Segments {
 /// A segment that is being written. If it is dropped before `finish` succeeds, its file is scheduled for deletion.
 struct Draft {
     files: Arc<ShardFiles>,
-    stays/*=>retain*/: Stays,
+    retain: RetainFilter,
     old: Vec<Arc<Segment>>,
     new: Arc<Segment>,
     /// The index in `old` of the segment being read. `next` is the next offset to read.
-    place/*=>old_index*/: usize,
+    old_index: usize,
     next: Offset,
     /// Whether a new file is being written. A single segment is only read until an event to remove is found.
     writes: bool,
@@ -117,9 +117,9 @@ impl Draft {
         let empty = Extent { end: base, ..Extent::default() };
         Draft {
             files: Arc::clone(files),
-            stays: Arc::clone(&rewrite.stays),
+            retain: Arc::clone(&rewrite.retain),
             new: Segment::new(&files.dir, rewrite.partition, base, inner.meta_number(), empty),
-            place: 0,
+            old_index: 0,
             next: base,
             writes: old.len() > 1,
             old,
@@ -130,12 +130,12 @@ impl Draft {
 
     /// Reads one piece and writes its retained events. Returns the number of bytes read, or `None` at the end.
     fn step(&mut self) -> io::Result<Option<u64>> {
-        let Some(segment) = self.old.get(self.place) else { return Ok(None) };
+        let Some(segment) = self.old.get(self.old_index) else { return Ok(None) };
         let mut budget = PIECE_BYTES;
         let mut batches = Vec::new();
         segment.read(&self.files, self.next, &mut budget, &mut batches)?;
         if batches.is_empty() {
-            self.place += 1;
+            self.old_index += 1;
         }
         let bytes: u64 = batches.iter().map(|batch| batch.len() as u64).sum();
         for batch in batches {
@@ -144,7 +144,7 @@ impl Draft {
             let runs = (self.stays)(&batch).map_err(damaged)?;
             if !self.writes && runs.first() != Some(&(0..batch.count())) {
                 // This is the first event to remove. Restart from the beginning, this time writing.
-                (self.writes, self.place, self.next) = (true, 0, self.old[0].base);
+                (self.writes, self.old_index, self.next) = (true, 0, self.old[0].base);
                 return Ok(Some(bytes));
             }
             self.next = Offset(batch.header().end_offset());
@@ -152,9 +152,9 @@ impl Draft {
                 self.keep(&batch, &runs)?;
             }
         }
-        if self.new.waits() {
-            if self.files.files.space.scarce() {
-                return Err(self.files.files.space.refusal());
+        if self.new.has_pending() {
+            if self.files.files.space.is_below_reserve() {
+                return Err(self.files.files.space.reserve_error());
             }
             self.new.flush(&self.files)?;
             self.new.sync(&self.files.files)?;

@@ -4,22 +4,22 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use super::frame::{self, ALIGN_BYTES, Found, Frame};
-use super::slots::{Used, slot_of};
-use weft_host::{Disk, Open};
+use super::frame::{self, ALIGN_BYTES, DecodeOutcome, Frame};
+use super::slots::{SlotUsage, slot_of};
+use weft_host::{Disk, OpenMode};
 
 /// A complete or corrupt frame found by the scan.
-pub(super) enum Event/*=>ScannedFrame*/ {
+pub(super) enum ScannedFrame {
     /// A complete frame, with the ID of its journal file.
     Frame(u32, Frame),
     /// A corrupt frame, with the groups in it if they are known.
-    Rotten/*=>Corrupt*/(Option<Vec<u64>>),
+    Corrupt(Option<Vec<u64>>),
 }
 
 /// A journal file.
 pub(super) struct SlotScan {
     pub(super) bytes: u64,
-    pub(super) used: Option<Used>,
+    pub(super) used: Option<SlotUsage>,
 }
 
 /// All journal files.
@@ -27,7 +27,7 @@ pub(super) struct SlotScan {
 pub(super) struct Scan {
     pub(super) slots: BTreeMap<u32, SlotScan>,
     /// The frames at or after the floor, by LSN.
-    pub(super) events: BTreeMap<u64, Event>,
+    pub(super) events: BTreeMap<u64, ScannedFrame>,
     /// The highest LSN of any complete or torn frame.
     pub(super) lsn_max: u64,
     /// The number of torn frames after the last complete one.
@@ -43,12 +43,12 @@ pub(super) fn scan(disk: &dyn Disk, dir: &Path, floor: u64) -> io::Result<Scan> 
     let mut torn = Vec::new();
     for name in disk.list(dir)? {
         let Some(slot) = slot_of(&name) else { continue };
-        let file = disk.open(&dir.join(&name), Open::Read)?;
+        let file = disk.open(&dir.join(&name), OpenMode::Read)?;
         let bytes = file.len()?;
         let content = file.read_exact_at(bytes as usize, 0)?;
-        let mut used: Option<Used> = None;
+        let mut used: Option<SlotUsage> = None;
         let mut note = |lsn: u64, prev_crc: u32| {
-            let used = used.get_or_insert(Used { first_lsn: lsn, first_prev_crc: prev_crc, last_lsn: lsn });
+            let used = used.get_or_insert(SlotUsage { first_lsn: lsn, first_prev_crc: prev_crc, last_lsn: lsn });
             used.last_lsn = used.last_lsn.max(lsn);
         };
         let mut at = 0;
@@ -57,22 +57,22 @@ pub(super) fn scan(disk: &dyn Disk, dir: &Path, floor: u64) -> io::Result<Scan> 
         while at < bytes {
             let mut next = at + ALIGN_BYTES as u64;
             match frame::decode(&content, at) {
-                Found::Whole(frame) if frame.lsn > last => {
+                DecodeOutcome::Complete(frame) if frame.lsn > last => {
                     (last, next) = (frame.lsn, at + frame.bytes);
                     scan.lsn_max = scan.lsn_max.max(frame.lsn);
                     note(frame.lsn, frame.prev_crc);
-                    scan.events.insert(frame.lsn, Event::Frame(slot, frame));
+                    scan.events.insert(frame.lsn, ScannedFrame::Frame(slot, frame));
                 }
-                Found::Rotten { lsn, groups, bytes } if lsn > last => {
+                DecodeOutcome::Corrupt { lsn, groups, bytes } if lsn > last => {
                     // With a corrupt header the LSN comes from the stamp, which may be corrupt too, so it must not
                     // advance `last`.
                     if let Some(bytes) = bytes {
                         (last, next) = (lsn, at + bytes);
                     }
                     note(lsn, 0);
-                    scan.events.insert(lsn, Event::Rotten(groups));
+                    scan.events.insert(lsn, ScannedFrame::Corrupt(groups));
                 }
-                Found::Torn { lsn } if lsn > last => {
+                DecodeOutcome::Torn { lsn } if lsn > last => {
                     note(lsn, 0);
                     torn.push(lsn);
                 }
@@ -83,7 +83,7 @@ pub(super) fn scan(disk: &dyn Disk, dir: &Path, floor: u64) -> io::Result<Scan> 
         scan.slots.insert(slot, SlotScan { bytes, used });
     }
     let whole =
-        scan.events.iter().rev().find(|(_, event)| matches!(event, Event::Frame(..))).map_or(0, |(lsn, _)| *lsn);
+        scan.events.iter().rev().find(|(_, event)| matches!(event, ScannedFrame::Frame(..))).map_or(0, |(lsn, _)| *lsn);
     scan.torn = torn.iter().filter(|lsn| **lsn > whole).count();
     scan.lsn_max = torn.into_iter().fold(scan.lsn_max, u64::max);
     Ok(scan)

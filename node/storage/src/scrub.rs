@@ -35,12 +35,12 @@ async fn pass(inner: &Arc<Inner>, per_second: u64) {
         let segments: Vec<_> = group.files.live().iter().map(Arc::downgrade).collect();
         for segment in segments {
             let Some(segment) = segment.upgrade() else { continue };
-            if !sound(&group) {
+            if !is_intact(&group) {
                 break;
             }
             if let Err(error) = scrub(inner, &group, &segment, per_second).await {
                 match error.kind() {
-                    io::ErrorKind::InvalidData => group.note_damage(inner, &error),
+                    io::ErrorKind::InvalidData => group.record_damage(inner, &error),
                     // The replica may have been deleted together with its directory.
                     io::ErrorKind::NotFound => {}
                     _ => tracing::warn!(group = %group.id, %error, "cannot verify a segment"),
@@ -51,7 +51,7 @@ async fn pass(inner: &Arc<Inner>, per_second: u64) {
 }
 
 /// Whether the group is worth scrubbing. A corrupt replica is replaced entirely, so one finding is enough.
-fn sound/*=>is_intact*/(group: &StoredReplica) -> bool {
+fn is_intact(group: &StoredReplica) -> bool {
     let log = group.log.lock();
     !log.deleted && log.fenced.is_none() && group.damage().is_none()
 }

@@ -16,7 +16,7 @@ use super::files::Files;
 use super::meta::FileRecord;
 use super::segment_index::{INDEX_EVERY_BYTES, SegmentIndex};
 use super::segments::ShardFiles;
-use super::space::unsynced;
+use super::space::sync_error;
 use weft_host::DiskFile;
 
 /// For smaller bodies the CRC is recomputed rather than combined: combining takes 8 us, recomputing 5 us per 128 KiB.
@@ -104,7 +104,7 @@ impl Segment {
 
     /// Syncs the written part.
     pub(super) fn sync(&self, files: &Files) -> io::Result<()> {
-        files.open(&self.path)?.sync_data().map_err(unsynced(&self.path))
+        files.open(&self.path)?.sync_data().map_err(sync_error(&self.path))
     }
 
     /// Syncs the written part and evicts it from the page cache.
@@ -129,7 +129,7 @@ impl Segment {
     }
 
     /// Whether the segment has buffered batches.
-    pub(super) fn waits/*=>has_pending*/(&self) -> bool {
+    pub(super) fn has_pending(&self) -> bool {
         let state = self.state.lock();
         state.written.bytes < state.all.bytes
     }
@@ -264,11 +264,11 @@ impl Segment {
         if written.has(from) && !self.read_file(shard, written.bytes, from, budget, out)? {
             return Ok(false);
         }
-        take_waiting(&pending, from, budget, out)
+        take_pending(&pending, from, budget, out)
     }
 
     /// Like `read`, but only from the write buffer. Returns `None` if the read must start in the file.
-    pub(super) fn read_waiting/*=>read_pending*/(
+    pub(super) fn read_pending(
         &self,
         from: Offset,
         budget: &mut usize,
@@ -278,7 +278,7 @@ impl Segment {
         if written.has(from) {
             return Ok(None);
         }
-        take_waiting(&pending, from, budget, out).map(Some)
+        take_pending(&pending, from, budget, out).map(Some)
     }
 
     /// Like `read`, but only from the first `end` bytes of the file.
@@ -388,7 +388,12 @@ impl Segment {
 }
 
 /// Adds the buffered batches from offset `from` to `out`. Returns false once the budget is exhausted.
-fn take_waiting/*=>take_pending*/(pending: &[(Bytes, Bytes)], from: Offset, budget: &mut usize, out: &mut Vec<Bytes>) -> io::Result<bool> {
+fn take_pending(
+    pending: &[(Bytes, Bytes)],
+    from: Offset,
+    budget: &mut usize,
+    out: &mut Vec<Bytes>,
+) -> io::Result<bool> {
     for (header, body) in pending {
         let stamped = Header::read(header).map_err(|error| invalid(format!("a buffered batch: {error}")))?;
         if stamped.end_offset() <= from.0 {

@@ -15,7 +15,7 @@ use super::envelope::invalid;
 use super::files::Files;
 use super::meta::FileRecord;
 use super::segment::{Extent, Segment};
-use super::space::unsynced;
+use super::space::sync_error;
 use super::{SegmentInfo, Segments};
 use weft_host::DiskFile;
 
@@ -56,7 +56,7 @@ struct State {
     /// Dropped segments, each with the number of the first checkpoint that does not refer to it, once that is known.
     garbage: Vec<(Arc<Segment>, Option<u64>)>,
     /// Directories with new files, which the next checkpoint must sync.
-    folders/*=>unsynced_dirs*/: BTreeSet<PathBuf>,
+    unsynced_dirs: BTreeSet<PathBuf>,
     checkpoints: u64,
     /// The number of calls of `switch`.
     snapshots: u64,
@@ -108,15 +108,15 @@ impl ShardFiles {
             return self.files.open(&segment.path);
         }
         let file = self.files.create(&segment.path)?;
-        self.note_folder(&segment.path);
+        self.mark_dirs_unsynced(&segment.path);
         Ok(file)
     }
 
     /// Records the ancestor directories of a new file, for the next checkpoint to sync.
-    fn note_folder/*=>mark_dirs_unsynced*/(&self, path: &Path) {
+    fn mark_dirs_unsynced(&self, path: &Path) {
         let mut state = self.state.lock();
         let above = path.ancestors().skip(1).take(4).map(Path::to_owned);
-        state.folders.extend(above);
+        state.unsynced_dirs.extend(above);
     }
 
     /// Appends a batch. If `begins` is set, it starts a new segment even if the last one is not full.
@@ -169,7 +169,7 @@ impl ShardFiles {
     }
 
     /// Whether the buffered bytes have reached `PENDING_BYTES_MAX`.
-    pub(super) fn is_due/*=>needs_flush*/(&self) -> bool {
+    pub(super) fn needs_flush(&self) -> bool {
         self.state.lock().pending_bytes >= PENDING_BYTES_MAX
     }
 
@@ -194,11 +194,11 @@ impl ShardFiles {
             let state = self.state.lock();
             let segments = state.partitions.get(&partition).map(Vec::as_slice).unwrap_or_default();
             // The last segment, and any before it that filled up since the last flush.
-            let first = segments.iter().rposition(|segment| !segment.waits()).map_or(0, |written| written + 1);
+            let first = segments.iter().rposition(|segment| !segment.has_pending()).map_or(0, |written| written + 1);
             segments[first..].to_vec()
         };
-        if !waiting.is_empty() && self.files.space.scarce() {
-            return Err(self.files.space.refusal());
+        if !waiting.is_empty() && self.files.space.is_below_reserve() {
+            return Err(self.files.space.reserve_error());
         }
         waiting.iter().try_for_each(|segment| segment.flush(self))
     }
@@ -212,7 +212,7 @@ impl ShardFiles {
     }
 
     /// Returns the segments for a read from offset `from`, at most four. The reader calls again for more.
-    fn reading/*=>segments_to_read*/(&self, partition: PartitionId, from: Offset) -> Vec<Arc<Segment>> {
+    fn segments_to_read(&self, partition: PartitionId, from: Offset) -> Vec<Arc<Segment>> {
         let state = self.state.lock();
         let segments = state.partitions.get(&partition).map(Vec::as_slice).unwrap_or_default();
         if segments.first().is_none_or(|first| from < first.base) {
@@ -234,7 +234,7 @@ impl ShardFiles {
     pub(super) fn read(&self, partition: PartitionId, from: Offset, bytes_max: usize) -> io::Result<Vec<Bytes>> {
         let mut out = Vec::new();
         let mut budget = bytes_max;
-        for segment in self.reading(partition, from) {
+        for segment in self.segments_to_read(partition, from) {
             if !segment.read(self, from, &mut budget, &mut out)? {
                 break;
             }
@@ -243,7 +243,7 @@ impl ShardFiles {
     }
 
     /// Reads only from the write buffers. Returns nothing if the read must start in a file.
-    pub(super) fn read_waiting/*=>read_pending*/(
+    pub(super) fn read_pending(
         &self,
         partition: PartitionId,
         from: Offset,
@@ -251,8 +251,8 @@ impl ShardFiles {
     ) -> io::Result<Vec<Bytes>> {
         let mut out = Vec::new();
         let mut budget = bytes_max;
-        for segment in self.reading(partition, from) {
-            if segment.read_waiting(from, &mut budget, &mut out)? != Some(true) {
+        for segment in self.segments_to_read(partition, from) {
+            if segment.read_pending(from, &mut budget, &mut out)? != Some(true) {
                 break;
             }
         }
@@ -281,7 +281,7 @@ impl ShardFiles {
     }
 
     /// Lists a partition's segments in order. Their age is not known at this level.
-    pub(super) fn held/*=>list*/(&self, partition: PartitionId) -> Vec<retention::Segment> {
+    pub(super) fn list(&self, partition: PartitionId) -> Vec<retention::Segment> {
         let state = self.state.lock();
         let all = state.partitions.get(&partition).into_iter().flatten().map(|segment| segment.all());
         all.map(|all| retention::Segment { end: all.end, bytes: all.bytes, newest: None }).collect()
@@ -395,26 +395,26 @@ impl ShardFiles {
             dirty.iter().for_each(|segment| segment.set_dirty());
             return synced;
         }
-        self.sync_folders()
+        self.sync_dirs()
     }
 
     /// Syncs the directories of new files.
-    pub(super) fn sync_folders/*=>sync_dirs*/(&self) -> io::Result<()> {
-        let dirs = std::mem::take(&mut self.state.lock().folders);
+    pub(super) fn sync_dirs(&self) -> io::Result<()> {
+        let dirs = std::mem::take(&mut self.state.lock().unsynced_dirs);
         let synced = dirs
             .iter()
             .rev()
             .filter(|dir| self.files.disk.exists(dir))
-            .try_for_each(|dir| self.files.disk.sync_dir(dir).map_err(unsynced(dir)));
+            .try_for_each(|dir| self.files.disk.sync_dir(dir).map_err(sync_error(dir)));
         if synced.is_err() {
-            self.state.lock().folders.extend(dirs);
+            self.state.lock().unsynced_dirs.extend(dirs);
         }
         synced
     }
 
     /// Records that the checkpoint in progress refers only to `extents`, which starts the countdown for deleting other
     /// dropped segments.
-    pub(super) fn named/*=>mark_referenced*/(&self, extents: &Extents) {
+    pub(super) fn mark_referenced(&self, extents: &Extents) {
         let referenced: BTreeSet<*const Segment> = extents.0.iter().map(|(segment, _)| Arc::as_ptr(segment)).collect();
         let mut state = self.state.lock();
         let next = state.checkpoints + 1;

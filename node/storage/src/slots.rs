@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::envelope::invalid;
 use super::frame::{self, ALIGN_BYTES, JournalPosition};
-use weft_host::{BLOCK_BYTES, Disk, DiskFile, Open};
+use weft_host::{BLOCK_BYTES, Disk, DiskFile, OpenMode};
 
 /// Zeros are written in pieces of this size.
 const ZEROS_BYTES: usize = 1 << 20;
@@ -22,7 +22,7 @@ const FRAMES_IN_MEAN: u64 = 16;
 
 /// The frames that a slot holds.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Used/*=>SlotUsage*/ {
+pub(super) struct SlotUsage {
     pub(super) first_lsn: u64,
     pub(super) first_prev_crc: u32,
     pub(super) last_lsn: u64,
@@ -35,7 +35,7 @@ pub(super) struct Slot {
     /// Whether the file was only allocated: it was not zero-filled and has not yet been written to its end.
     pub(super) is_blank: bool,
     /// `None` if the slot is free.
-    pub(super) used: Option<Used>,
+    pub(super) used: Option<SlotUsage>,
 }
 
 /// All journal files of a node.
@@ -84,14 +84,14 @@ impl Slots {
     /// Finds space for a frame of `bytes` bytes: in the active slot, in a free slot that is large enough, or in a new
     /// slot at least as large as the frame. While frames are small, a blank slot is abandoned as soon as a zero-filled
     /// one is free.
-    pub(super) fn place/*=>allocate*/(&self, bytes: u64, lsn: u64, prev_crc: u32) -> io::Result<Target> {
-        if let Some(target) = self.ring.lock().place(bytes, lsn, prev_crc) {
+    pub(super) fn allocate(&self, bytes: u64, lsn: u64, prev_crc: u32) -> io::Result<Target> {
+        if let Some(target) = self.ring.lock().allocate(bytes, lsn, prev_crc) {
             return Ok(target);
         }
         self.add(bytes, false)?;
         self.ring
             .lock()
-            .place(bytes, lsn, prev_crc)
+            .allocate(bytes, lsn, prev_crc)
             .ok_or_else(|| io::Error::other("a journal file just made is not free"))
     }
 
@@ -108,7 +108,7 @@ impl Slots {
         };
         let bytes = bytes.max(self.slot_bytes);
         let path = self.dir.join(file_name(id));
-        let file = self.disk.open_direct(&path, Open::Replace)?;
+        let file = self.disk.open_direct(&path, OpenMode::Replace)?;
         if let Err(error) = fill(&*file, bytes, zeros).and_then(|()| self.disk.sync_dir(&self.dir)) {
             // Release the space of the incomplete file.
             drop(self.disk.remove(&path));
@@ -248,7 +248,7 @@ impl Ring {
         self.mean_bytes <= SMALL_FRAME_BYTES
     }
 
-    fn place/*=>allocate*/(&mut self, bytes: u64, lsn: u64, first_prev_crc: u32) -> Option<Target> {
+    fn allocate(&mut self, bytes: u64, lsn: u64, first_prev_crc: u32) -> Option<Target> {
         self.mean_bytes = (self.mean_bytes * (FRAMES_IN_MEAN - 1) + bytes) / FRAMES_IN_MEAN;
         let active = self.active.and_then(|id| self.slots.get(&id));
         let is_full = active.is_none_or(|slot| self.at + bytes > slot.bytes);
@@ -262,7 +262,7 @@ impl Ring {
                 left.is_blank &= !is_full;
             }
             let slot = self.slots.get_mut(&id).expect("just found");
-            slot.used = Some(Used { first_lsn: lsn, first_prev_crc, last_lsn: lsn });
+            slot.used = Some(SlotUsage { first_lsn: lsn, first_prev_crc, last_lsn: lsn });
             (self.active, self.at) = (Some(id), 0);
         }
         let id = self.active?;
@@ -310,7 +310,7 @@ mod tests {
         let slot = |is_blank| Slot { file: Arc::new(Dirty::default()), bytes: 8 << 20, is_blank, used: None };
         let mut ring = Ring { slots: [(0, slot(true)), (1, slot(true))].into(), ..Ring::default() };
         let place = |ring: &mut Ring, bytes| {
-            let target = ring.place(bytes, 1, 0).expect("a slot is free");
+            let target = ring.allocate(bytes, 1, 0).expect("a slot is free");
             ring.at += bytes;
             target.slot
         };

@@ -16,19 +16,19 @@ use tokio::sync::{Notify, watch};
 use super::{Inner, Metrics, StorageConfig};
 use weft_host::descriptors::is_out_of_descriptors;
 use weft_host::instants::interval;
-use weft_host::{Disk, Open};
+use weft_host::{Disk, OpenMode};
 
 /// The interval between free space checks. A write that hits a full disk triggers one immediately.
-const LOOK_EVERY/*=>CHECK_INTERVAL*/: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before retrying a write that hit a full disk.
 pub const FULL_PAUSE: Duration = Duration::from_millis(250);
 /// The delay before blocking work retries opening a file after running out of descriptors.
 const DESCRIPTOR_PAUSE: Duration = Duration::from_millis(20);
 /// The delay before retrying to create a spare journal file.
-const SPARE_AGAIN_AFTER/*=>SPARE_RETRY_DELAY*/: Duration = Duration::from_secs(3);
+const SPARE_RETRY_DELAY: Duration = Duration::from_secs(3);
 /// The disk stops being full only when free space exceeds the watermark by the watermark divided by this, so that the
 /// temporary files of checkpoints do not toggle the state.
-const LEAVE_PART/*=>HYSTERESIS_DIVISOR*/: u64 = 16;
+const HYSTERESIS_DIVISOR: u64 = 16;
 /// Lagging replicas may append the free space divided by this per checkpoint. Their entries are also written to segments, and stay
 /// in the journal for up to three checkpoints.
 const CATCH_UP_DIVISOR: u64 = 8;
@@ -40,13 +40,13 @@ pub fn is_full(error: &io::Error) -> bool {
 }
 
 /// Describes, for operators, the resource that has run out. [`is_full`] must be true for `error`.
-pub fn lack/*=>describe_shortage*/(error: &io::Error) -> &'static str {
+pub fn describe_shortage(error: &io::Error) -> &'static str {
     if is_out_of_descriptors(error) { "no file descriptors are left (ulimit -n)" } else { "the disk is full" }
 }
 
 /// Maps a sync error to one that is not retryable, even on a full disk, because the state of the file or directory is
 /// then unknown. A lack of file descriptors stays retryable, because the sync never started.
-pub(super) fn unsynced/*=>sync_error*/(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
+pub(super) fn sync_error(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
     move |error| match is_out_of_descriptors(&error) {
         true => error,
         false => io::Error::other(format!("sync {}: {error}", path.display())),
@@ -108,19 +108,19 @@ impl Space {
     }
 
     /// Whether free space is below the reserve, which only the journal and checkpoints may use.
-    pub(super) fn scarce/*=>is_below_reserve*/(&self) -> bool {
+    pub(super) fn is_below_reserve(&self) -> bool {
         self.left() < self.reserve
     }
 
     /// The error for a segment write that would use the reserve.
-    pub(super) fn refusal/*=>reserve_error*/(&self) -> io::Error {
+    pub(super) fn reserve_error(&self) -> io::Error {
         let message =
             format!("{} bytes are free, and the last {} are reserved for the journal", self.left(), self.reserve);
         io::Error::new(io::ErrorKind::StorageFull, message)
     }
 
     /// Whether free space stays at or above the watermark after writing `bytes`.
-    pub(super) fn has_room_for/*=>has_space_for*/(&self, bytes: u64) -> bool {
+    pub(super) fn has_space_for(&self, bytes: u64) -> bool {
         self.left() >= self.min.saturating_add(bytes)
     }
 
@@ -129,12 +129,12 @@ impl Space {
         self.left() / CATCH_UP_DIVISOR
     }
 
-    fn looked/*=>update*/(&self, free: u64, taken_before: u64, metrics: &Metrics) {
+    fn update(&self, free: u64, taken_before: u64, metrics: &Metrics) {
         self.free.store(free, Ordering::Relaxed);
         self.taken.fetch_sub(taken_before, Ordering::Relaxed);
         metrics.free_bytes.set(free.min(i64::MAX as u64) as i64);
         let was = *self.full.borrow();
-        let full = if was { free < self.min.saturating_add(self.min / LEAVE_PART) } else { free < self.min };
+        let full = if was { free < self.min.saturating_add(self.min / HYSTERESIS_DIVISOR) } else { free < self.min };
         if full == was {
             return;
         }
@@ -151,25 +151,25 @@ impl Space {
 
 /// Checks free space and maintains the ballast, every second and on demand.
 pub(super) async fn watch(inner: Arc<Inner>) {
-    let mut checks = interval(LOOK_EVERY);
+    let mut checks = interval(CHECK_INTERVAL);
     loop {
         tokio::select! {
             biased;
             _ = checks.tick() => {}
             () = inner.space.due.notified() => {}
         }
-        look(&inner).await;
+        check(&inner).await;
         ballast(&inner).await;
     }
 }
 
 /// Measures free space and updates the full state.
-pub(super) async fn look/*=>check*/(inner: &Arc<Inner>) {
+pub(super) async fn check(inner: &Arc<Inner>) {
     let disk = Arc::clone(&inner.disk);
     let dir = inner.dir.clone();
     let taken = inner.space.taken.load(Ordering::Relaxed);
     match inner.host.run_blocking(move || disk.free_bytes(&dir)).await {
-        Ok(free) => inner.space.looked(free, taken, &inner.metrics),
+        Ok(free) => inner.space.update(free, taken, &inner.metrics),
         Err(error) => tracing::warn!(%error, "cannot determine the free disk space"),
     }
 }
@@ -192,7 +192,7 @@ async fn ballast(inner: &Arc<Inner>) {
         }
     };
     match inner.host.run_blocking(work).await {
-        Ok(true) => look(inner).await,
+        Ok(true) => check(inner).await,
         Ok(false) => {}
         Err(error) => tracing::warn!(%error, "the ballast file cannot be changed"),
     }
@@ -220,7 +220,7 @@ fn make_ballast(disk: &dyn Disk, dir: &Path, config: &StorageConfig) -> io::Resu
     if bytes == 0 || disk.exists(&path) || disk.free_bytes(dir)? < enough {
         return Ok(());
     }
-    let made = disk.open(&path, Open::Replace)?.allocate(bytes);
+    let made = disk.open(&path, OpenMode::Replace)?.allocate(bytes);
     if made.is_err() {
         // A partial file would be mistaken for a complete ballast.
         drop(disk.remove(&path));
@@ -240,7 +240,7 @@ pub(super) async fn spares(inner: Arc<Inner>) {
             let due = inner.spare_due.notified();
             match free {
                 // Poll, because there is no notification when space becomes free.
-                0 => drop(tokio::time::timeout(SPARE_AGAIN_AFTER, due).await),
+                0 => drop(tokio::time::timeout(SPARE_RETRY_DELAY, due).await),
                 _ => due.await,
             }
             continue;
@@ -251,7 +251,7 @@ pub(super) async fn spares(inner: Arc<Inner>) {
         };
         if let Err(error) = inner.host.run_blocking(work).await {
             tracing::warn!(%error, "cannot preallocate a journal file");
-            tokio::time::sleep(SPARE_AGAIN_AFTER).await;
+            tokio::time::sleep(SPARE_RETRY_DELAY).await;
         }
     }
 }

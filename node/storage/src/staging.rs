@@ -12,13 +12,13 @@ use super::envelope::invalid;
 use super::group::StoredReplica;
 use super::meta::{self, Meta, MetaRef, Switch};
 use super::segment::{Extent, Segment, scan, segment_path};
-use super::space::unsynced;
+use super::space::sync_error;
 use super::{Inner, SegmentInfo, is_full};
 use weft_host::DiskFile;
 
 /// A snapshot that is ready to install: its segments, the Install record's payload, and the guard that blocks
 /// checkpoints.
-type Prepared/*=>PreparedSnapshot*/<'a> = (Staging, (Vec<Arc<Segment>>, Switch), tokio::sync::MutexGuard<'a, ()>);
+type PreparedSnapshot<'a> = (Staging, (Vec<Arc<Segment>>, Switch), tokio::sync::MutexGuard<'a, ()>);
 
 /// Received files are read back in pieces of this size.
 const CHECK_BYTES: usize = 1 << 20;
@@ -116,7 +116,7 @@ impl Staging {
     /// `InvalidData` if a file is incomplete or does not match its CRC. The replica is then unchanged.
     pub async fn commit(self, at: LogPosition, state: Bytes) -> io::Result<()> {
         let inner = Arc::clone(&self.inner);
-        let (mut this, (segments, switch), _exclusive) = self.prepared(&inner, at, state).await?;
+        let (mut this, (segments, switch), _exclusive) = self.prepare_with_retries(&inner, at, state).await?;
         let payload = postcard::to_allocvec(&switch).map_err(io::Error::other)?;
         let (done, durable) = tokio::sync::oneshot::channel();
         // From here on the files stay, and the switch happens even if this future is dropped.
@@ -136,9 +136,14 @@ impl Staging {
     }
 
     /// Runs `prepare`, retrying for as long as the disk is full. The returned guard blocks checkpoints.
-    async fn prepared/*=>prepare_with_retries*/(mut self, inner: &Inner, at: LogPosition, state: Bytes) -> io::Result<Prepared<'_>> {
+    async fn prepare_with_retries(
+        mut self,
+        inner: &Inner,
+        at: LogPosition,
+        state: Bytes,
+    ) -> io::Result<PreparedSnapshot<'_>> {
         loop {
-            let exclusive = inner.changes.lock().await;
+            let exclusive = inner.checkpoint_lock.lock().await;
             let state = state.clone();
             let (this, prepared) = inner
                 .host
@@ -151,7 +156,7 @@ impl Staging {
                 Err(error) if is_full(&error) => drop(exclusive),
                 prepared => return Ok((this, prepared?, exclusive)),
             }
-            inner.wait_for_room().await?;
+            inner.wait_for_space().await?;
             self = this;
         }
     }
@@ -166,7 +171,7 @@ impl Staging {
             let (path, file) = self.received(info)?;
             let mut end = info.base;
             scan(&*file, path, 0..info.bytes, |header, _| end = Offset(header.base_offset + u64::from(header.count)))?;
-            file.sync_data().map_err(unsynced(path))?;
+            file.sync_data().map_err(sync_error(path))?;
             for dir in path.ancestors().skip(1).take(4) {
                 files.files.disk.sync_dir(dir)?;
             }

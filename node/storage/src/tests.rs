@@ -48,7 +48,7 @@ fn small() -> StorageConfig {
 }
 
 /// Simulates one process: opens the directory, runs `life`, then drops all tasks without closing the storage.
-fn live/*=>run_process*/<T>(
+fn run_process<T>(
     disk: &MemoryDisk,
     config: &StorageConfig,
     life: impl AsyncFnOnce(Storage, Vec<RecoveredGroup>, Arc<TestHost>) -> T,
@@ -66,7 +66,7 @@ fn live/*=>run_process*/<T>(
 #[test]
 fn erased_directory_starts_as_new_node() {
     let disk = MemoryDisk::default();
-    live(&disk, &small(), async |storage, _, _| {
+    run_process(&disk, &small(), async |storage, _, _| {
         let log = storage.create_group(GROUP, 1).await.unwrap();
         append(&log, vec![entry(1, 0, b"a")]).await.unwrap();
         assert!(storage.erase().await.is_err(), "it is in use");
@@ -74,7 +74,7 @@ fn erased_directory_starts_as_new_node() {
         storage.erase().await.unwrap();
     });
     let (generation, recovered) =
-        live(&disk, &small(), async |storage, recovered, _| (storage.identity().generation, recovered.len()));
+        run_process(&disk, &small(), async |storage, recovered, _| (storage.identity().generation, recovered.len()));
     assert_eq!((generation, recovered), (Generation(1), 0));
 }
 
@@ -97,7 +97,7 @@ fn entry(term: u64, index: u64, payload: &[u8]) -> LogEntry {
 }
 
 /// Returns a callback and a future that resolves to the callback's result.
-fn done() -> (Done, impl Future<Output = io::Result<()>>) {
+fn done() -> (WriteCallback, impl Future<Output = io::Result<()>>) {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     (Box::new(move |result| drop(sender.send(result))), async move { receiver.await.unwrap() })
 }
@@ -108,7 +108,7 @@ async fn append(log: &GroupLog, entries: Vec<LogEntry>) -> io::Result<()> {
     written.await
 }
 
-async fn wait(call: impl FnOnce(Done)) {
+async fn wait(call: impl FnOnce(WriteCallback)) {
     let (done, written) = done();
     call(done);
     written.await.unwrap();
@@ -144,17 +144,17 @@ fn joined((header, body): (Bytes, Bytes)) -> Bytes {
 /// A stub replica whose state is set by the test.
 #[derive(Default)]
 struct Replica {
-    now: Mutex<Option<Frozen>>,
-    told/*=>checkpointed_at*/: Mutex<Option<LogPosition>>,
+    now: Mutex<Option<FrozenReplica>>,
+    checkpointed_at: Mutex<Option<LogPosition>>,
     follows: Mutex<bool>,
 }
 
 impl Checkpointed for Replica {
-    fn freeze(&self, _force: bool) -> Option<Frozen> {
+    fn freeze(&self, _force: bool) -> Option<FrozenReplica> {
         self.now.lock().take()
     }
     fn checkpointed(&self, at: LogPosition) {
-        *self.told.lock() = Some(at);
+        *self.checkpointed_at.lock() = Some(at);
     }
     fn is_read(&self) -> bool {
         !*self.follows.lock()
@@ -165,17 +165,17 @@ impl Replica {
     fn set(&self, at: LogPosition, state: &[u8], segments: &Segments) {
         let state = Bytes::copy_from_slice(state);
         let extents = segments.extents();
-        *self.now.lock() = Some(Frozen { at, state, extents });
+        *self.now.lock() = Some(FrozenReplica { at, state, extents });
     }
 }
 
 #[test]
 fn keeps_identity_and_increments_generation() {
     let disk = MemoryDisk::default();
-    let first = live(&disk, &small(), async |storage, _, _| storage.identity());
+    let first = run_process(&disk, &small(), async |storage, _, _| storage.identity());
     assert_eq!((first.cluster, first.generation.0), (None, 1));
     disk.crash(Crash::LoseAll);
-    let second = live(&disk, &small(), async |storage, _, _| {
+    let second = run_process(&disk, &small(), async |storage, _, _| {
         storage.join_cluster(9).await.unwrap();
         storage.join_cluster(9).await.unwrap();
         assert_eq!(storage.join_cluster(8).await.unwrap_err().kind(), io::ErrorKind::AlreadyExists);
@@ -183,14 +183,14 @@ fn keeps_identity_and_increments_generation() {
     });
     assert_eq!((second.node, second.secret, second.cluster), (first.node, first.secret, Some(9)));
     disk.crash(Crash::LoseAll);
-    let third = live(&disk, &small(), async |storage, _, _| storage.identity());
+    let third = run_process(&disk, &small(), async |storage, _, _| storage.identity());
     assert_eq!((third.cluster, third.generation.0), (Some(9), 3));
 }
 
 #[test]
 fn unknown_versions_damage_and_a_second_process_are_refused() {
     let disk = MemoryDisk::default();
-    live(&disk, &small(), async |_, _, _| {
+    run_process(&disk, &small(), async |_, _, _| {
         let error = open_error_in(&disk).await;
         assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
         assert!(error.to_string().contains("LOCK"), "{error}");
@@ -210,19 +210,19 @@ fn unknown_versions_damage_and_a_second_process_are_refused() {
 #[test]
 fn a_damaged_identity_is_read_from_its_copy() {
     let disk = MemoryDisk::default();
-    let first = live(&disk, &small(), async |storage, _, _| storage.identity());
+    let first = run_process(&disk, &small(), async |storage, _, _| storage.identity());
     let [format, copy] = ["FORMAT", "FORMAT.copy"].map(|name| Path::new(DIR).join(name));
     for (number, damaged) in [&format, &copy].into_iter().cycle().take(4).enumerate() {
         match number < 2 {
-            true => disk.flip(damaged, 30, 2),
+            true => disk.flip_bit(damaged, 30, 2),
             false => may_block(|| disk.remove(damaged)).unwrap(),
         }
-        let identity = live(&disk, &small(), async |storage, _, _| storage.identity());
+        let identity = run_process(&disk, &small(), async |storage, _, _| storage.identity());
         assert_eq!((identity.node, identity.secret), (first.node, first.secret));
         assert_eq!(identity.generation.0, number as u64 + 2, "both files are rewritten");
     }
     let stranger = MemoryDisk::default();
-    live(&stranger, &small(), async |_, _, _| {});
+    run_process(&stranger, &small(), async |_, _, _| {});
     let other = may_block(|| identity::read(&stranger, Path::new(DIR))).unwrap().expect("made");
     let other = Identity { node: NodeId(7), ..other };
     may_block(|| identity::write(&stranger, Path::new(DIR), &other)).unwrap();
@@ -240,7 +240,7 @@ async fn open_error_in(disk: &MemoryDisk) -> io::Error {
 #[test]
 fn acknowledged_writes_survive_power_loss() {
     let disk = MemoryDisk::default();
-    live(&disk, &small(), async |storage, recovered, _| {
+    run_process(&disk, &small(), async |storage, recovered, _| {
         assert!(recovered.is_empty());
         let log = storage.create_group(GROUP, 11).await.unwrap();
         append(&log, (0..5).map(|index| entry(1, index, &[index as u8; 100])).collect()).await.unwrap();
@@ -254,7 +254,7 @@ fn acknowledged_writes_survive_power_loss() {
         assert_eq!(refused.kind(), io::ErrorKind::InvalidInput);
     });
     disk.crash(Crash::LoseAll);
-    live(&disk, &small(), async |storage, recovered, _| {
+    run_process(&disk, &small(), async |storage, recovered, _| {
         assert_eq!(recovered.len(), 1);
         assert_eq!((recovered[0].group, recovered[0].replica), (GROUP, 11));
         assert_eq!((recovered[0].fenced.as_deref(), recovered[0].checkpoint.is_none()), (None, true));
@@ -275,7 +275,7 @@ fn acknowledged_writes_survive_power_loss() {
 #[test]
 fn frames_are_shared_and_callbacks_come_in_order() {
     let disk = MemoryDisk::default();
-    live(&disk, &small(), async |storage, _, _| {
+    run_process(&disk, &small(), async |storage, _, _| {
         let mut logs = Vec::new();
         for group in 1..=8 {
             logs.push(storage.create_group(RaftGroup(group), group).await.unwrap());
@@ -304,7 +304,7 @@ fn frames_are_shared_and_callbacks_come_in_order() {
 #[test]
 fn an_entry_larger_than_a_journal_file_gets_a_larger_file() {
     let disk = MemoryDisk::default();
-    live(&disk, &small(), async |storage, _, _| {
+    run_process(&disk, &small(), async |storage, _, _| {
         let log = storage.create_group(GROUP, 1).await.unwrap();
         for index in 0..20u64 {
             append(&log, vec![entry(1, index, &vec![index as u8; index as usize * 12_345])]).await.unwrap();
@@ -312,7 +312,7 @@ fn an_entry_larger_than_a_journal_file_gets_a_larger_file() {
         assert!(storage.metrics().entries_read.get() == 0);
     });
     disk.crash(Crash::LoseAll);
-    live(&disk, &small(), async |storage, _, _| {
+    run_process(&disk, &small(), async |storage, _, _| {
         let read = storage.log(GROUP).unwrap().read(0..99, usize::MAX).await.unwrap();
         assert_eq!(read.len(), 20);
         for (index, entry) in read.iter().enumerate() {
@@ -326,7 +326,7 @@ fn an_entry_larger_than_a_journal_file_gets_a_larger_file() {
 fn a_blank_entry_at_the_end_of_a_frame_is_read_back_wherever_the_frame_ends() {
     let disk = MemoryDisk::default();
     // Every length of a frame modulo its sectors.
-    live(&disk, &small(), async |storage, _, _| {
+    run_process(&disk, &small(), async |storage, _, _| {
         let log = storage.create_group(GROUP, 1).await.unwrap();
         for bytes in 0..520u64 {
             let before = entry(1, bytes * 2, &vec![7; bytes as usize]);
@@ -334,7 +334,7 @@ fn a_blank_entry_at_the_end_of_a_frame_is_read_back_wherever_the_frame_ends() {
         }
     });
     disk.crash(Crash::LoseAll);
-    live(&disk, &small(), async |storage, _, _| {
+    run_process(&disk, &small(), async |storage, _, _| {
         let read = storage.log(GROUP).unwrap().read(0..9_999, usize::MAX).await.unwrap();
         assert_eq!(read.len(), 1040);
         assert!(read.iter().skip(1).step_by(2).all(|blank| blank.payload.is_empty()));
@@ -345,7 +345,7 @@ fn a_blank_entry_at_the_end_of_a_frame_is_read_back_wherever_the_frame_ends() {
 fn a_checkpoint_frees_the_journal_and_a_stalled_group_does_not_pin_it() {
     let disk = MemoryDisk::default();
     let config = StorageConfig { checkpoint_bytes: ByteSize::kib(128), ..small() };
-    live(&disk, &config, async |storage, _, _| {
+    run_process(&disk, &config, async |storage, _, _| {
         let stalled = storage.create_group(RaftGroup(1), 1).await.unwrap();
         append(&stalled, vec![entry(1, 0, b"old"), entry(1, 1, b"older")]).await.unwrap();
         let log = storage.create_group(GROUP, 2).await.unwrap();
@@ -360,7 +360,7 @@ fn a_checkpoint_frees_the_journal_and_a_stalled_group_does_not_pin_it() {
             assert!(log.state().purged < Some(last), "no checkpoint covers it yet");
             replica.set(last, &round.to_le_bytes(), &storage.segments(GROUP));
             storage.checkpoint().await.unwrap();
-            assert_eq!(*replica.told.lock(), Some(last));
+            assert_eq!(*replica.checkpointed_at.lock(), Some(last));
             wait(|done| log.purge(last, done)).await;
             assert_eq!(log.state().purged, Some(last));
         }
@@ -370,7 +370,7 @@ fn a_checkpoint_frees_the_journal_and_a_stalled_group_does_not_pin_it() {
     let files = disk.files().iter().filter(|path| path.to_string_lossy().ends_with(".wal")).count();
     assert!(files <= 8, "{files} journal files");
     disk.crash(Crash::LoseAll);
-    live(&disk, &config, async |storage, recovered, _| {
+    run_process(&disk, &config, async |storage, recovered, _| {
         assert!(recovered.iter().all(|group| group.fenced.is_none()), "{recovered:?}");
         let (position, state) = recovered[1].checkpoint.clone().unwrap();
         assert_eq!((position, &state[..]), (at(1, 159), &39u64.to_le_bytes()[..]));
@@ -386,7 +386,7 @@ fn recovered_commit_position_never_exceeds_log() {
     let mut cut = 0;
     for yields in 0..60 {
         let disk = MemoryDisk::default();
-        live(&disk, &small(), async |storage, _, _| {
+        run_process(&disk, &small(), async |storage, _, _| {
             let log = storage.create_group(GROUP, 1).await.unwrap();
             for index in 0..8 {
                 log.append(vec![entry(1, index, &[7; 20_000])], Box::new(|_| ()));
@@ -397,7 +397,7 @@ fn recovered_commit_position_never_exceeds_log() {
             }
         });
         disk.crash(Crash::LoseAll);
-        live(&disk, &small(), async |storage, _, _| {
+        run_process(&disk, &small(), async |storage, _, _| {
             let state = storage.log(GROUP).unwrap().state();
             assert!(state.committed.is_none() || state.committed <= state.last, "{yields} yields: {state:?}");
             cut += usize::from(state.last.is_some_and(|last| last < at(1, 7)));
@@ -411,7 +411,7 @@ fn journal_shrinks_after_burst() {
     let disk = MemoryDisk::default();
     let files = || disk.files().iter().filter(|path| path.to_string_lossy().ends_with(".wal")).count();
     let config = StorageConfig { checkpoint_bytes: ByteSize::mib(64), ..small() };
-    live(&disk, &config, async |storage, _, _| {
+    run_process(&disk, &config, async |storage, _, _| {
         let log = storage.create_group(GROUP, 2).await.unwrap();
         let replica = Arc::new(Replica::default());
         storage.register(GROUP, replica.clone());
@@ -429,7 +429,7 @@ fn journal_shrinks_after_burst() {
         assert!(files() <= config.journal_slots as usize + 1, "{} of {most} are left", files());
     });
     disk.crash(Crash::LoseAll);
-    live(&disk, &config, async |storage, recovered, _| {
+    run_process(&disk, &config, async |storage, recovered, _| {
         assert!(recovered.iter().all(|group| group.fenced.is_none()), "{recovered:?}");
         assert_eq!(storage.log(GROUP).unwrap().state().last, Some(at(1, 439)));
     });
@@ -438,7 +438,7 @@ fn journal_shrinks_after_burst() {
 #[test]
 fn group_creation_and_deletion_survive_crashes() {
     let disk = MemoryDisk::default();
-    live(&disk, &small(), async |storage, _, _| {
+    run_process(&disk, &small(), async |storage, _, _| {
         let log = storage.create_group(GROUP, 1).await.unwrap();
         append(&log, vec![entry(1, 0, b"first")]).await.unwrap();
         storage.create_group(GROUP, 1).await.unwrap();
@@ -455,7 +455,7 @@ fn group_creation_and_deletion_survive_crashes() {
     });
     for _ in 0..3 {
         disk.crash(Crash::LoseAll);
-        live(&disk, &small(), async |storage, recovered, _| {
+        run_process(&disk, &small(), async |storage, recovered, _| {
             assert_eq!(recovered.iter().map(|group| (group.group, group.replica)).collect::<Vec<_>>(), [(GROUP, 2)]);
             assert_eq!(storage.log(GROUP).unwrap().read(0..9, 99).await.unwrap(), vec![entry(5, 0, b"second")]);
             storage.checkpoint().await.unwrap();
@@ -466,7 +466,7 @@ fn group_creation_and_deletion_survive_crashes() {
 #[test]
 fn checkpoint_evicts_unread_segments_from_page_cache() {
     let disk = MemoryDisk::default();
-    live(&disk, &StorageConfig { segment_bytes: ByteSize::mib(8), ..small() }, async |storage, _, _| {
+    run_process(&disk, &StorageConfig { segment_bytes: ByteSize::mib(8), ..small() }, async |storage, _, _| {
         storage.create_group(GROUP, 1).await.unwrap();
         let replica = Arc::new(Replica::default());
         let segments = storage.segments(GROUP);
@@ -490,7 +490,7 @@ fn segments_roll_are_read_and_survive() {
     let disk = MemoryDisk::default();
     let part = partition(0);
     let expected: Vec<_> = (0..40).map(|base| joined(batch(part, base, 400))).collect();
-    live(&disk, &small(), async |storage, _, _| {
+    run_process(&disk, &small(), async |storage, _, _| {
         storage.create_group(GROUP, 1).await.unwrap();
         let replica = Arc::new(Replica::default());
         storage.register(GROUP, replica.clone());
@@ -520,7 +520,7 @@ fn segments_roll_are_read_and_survive() {
         assert_eq!(segments.append(part, Offset(42), header, body).unwrap_err().kind(), io::ErrorKind::InvalidData);
     });
     disk.crash(Crash::Some(3));
-    live(&disk, &small(), async |storage, recovered, _| {
+    run_process(&disk, &small(), async |storage, recovered, _| {
         assert_eq!(recovered[0].fenced, None);
         assert_eq!(recovered[0].checkpoint.as_ref().unwrap().0, at(1, 20));
         let segments = storage.segments(GROUP);
@@ -545,7 +545,7 @@ fn segments_roll_are_read_and_survive() {
 fn write_buffer_is_bounded_and_readable() {
     let disk = MemoryDisk::default();
     let config = StorageConfig { segment_bytes: ByteSize::mib(1), ..small() };
-    live(&disk, &config, async |storage, _, _| {
+    run_process(&disk, &config, async |storage, _, _| {
         storage.create_group(GROUP, 1).await.unwrap();
         let segments = storage.segments(GROUP);
         let parts = [partition(0), partition(1)];
@@ -559,7 +559,7 @@ fn write_buffer_is_bounded_and_readable() {
                 let (header, body) = batch(part, base, 1000);
                 appended += header.len() + body.len();
                 segments.append(part, Offset(base), header, body).unwrap();
-                if segments.is_due() {
+                if segments.needs_flush() {
                     segments.flush().await.unwrap();
                 }
                 let waits = appended - in_files();
@@ -594,7 +594,7 @@ async fn aborted(host: &TestHost) -> String {
 #[test]
 fn aborts_on_broken_or_hung_disk() {
     let disk = MemoryDisk::default();
-    live(&disk, &small(), async |storage, _, host| {
+    run_process(&disk, &small(), async |storage, _, host| {
         let log = storage.create_group(GROUP, 1).await.unwrap();
         disk.set_broken(Some("journal"));
         log.append(vec![entry(1, 0, b"x")], Box::new(|_| panic!("it must not be acked")));
@@ -602,7 +602,7 @@ fn aborts_on_broken_or_hung_disk() {
     });
     disk.set_broken(None);
     let config = StorageConfig { hang_after: Duration::from_millis(30), ..small() };
-    live(&disk, &config, async |storage, _, host| {
+    run_process(&disk, &config, async |storage, _, host| {
         let log = storage.log(GROUP).unwrap();
         disk.set_hang(true);
         log.append(vec![entry(1, log.state().last.map_or(0, |last| last.index + 1), b"x")], Box::new(|_| {}));
@@ -613,10 +613,10 @@ fn aborts_on_broken_or_hung_disk() {
 /// A peer's handshake is answered only after its start is on disk.
 #[test]
 fn saving_starts_does_not_wait_for_checkpoint() {
-    live(&MemoryDisk::default(), &small(), async |storage, _, _| {
-        let _checkpoint = storage.inner.changes.lock().await;
+    run_process(&MemoryDisk::default(), &small(), async |storage, _, _| {
+        let _checkpoint = storage.inner.checkpoint_lock.lock().await;
         let met = BTreeMap::from([(NodeId(7), Start { generation: Generation(3), id: 1 })]);
-        tokio::time::timeout(Duration::from_secs(20), storage.keep_starts(met.clone())).await.unwrap();
+        tokio::time::timeout(Duration::from_secs(20), storage.save_starts(met.clone())).await.unwrap();
         assert_eq!(storage.starts().await, met);
     });
 }
@@ -624,7 +624,7 @@ fn saving_starts_does_not_wait_for_checkpoint() {
 #[test]
 fn closed_storage_rejects_writes_and_releases_lock() {
     let disk = MemoryDisk::default();
-    live(&disk, &small(), async |storage, _, _| {
+    run_process(&disk, &small(), async |storage, _, _| {
         let log = storage.create_group(GROUP, 1).await.unwrap();
         append(&log, vec![entry(1, 0, b"x")]).await.unwrap();
         storage.close().await;

@@ -52,7 +52,7 @@ impl ClusterMetrics {
     }
 
     /// Updates the gauges from `status`.
-    pub fn look/*=>update*/(&self, status: &ClusterStatus) {
+    pub fn update(&self, status: &ClusterStatus) {
         self.healthy.set(status.healthy.into());
         self.nodes.set(status.members_total.into());
         self.nodes_alive.set(status.members_alive.into());

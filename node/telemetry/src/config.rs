@@ -3,7 +3,7 @@
 use http::Uri;
 use serde::{Deserialize, Serialize};
 use tonic::transport::Endpoint;
-use weft_common::address::shown_url;
+use weft_common::address::redact_url;
 
 /// The `[log]` section: logging to stderr.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,7 +107,7 @@ impl TelemetryConfig {
             format!(
                 "telemetry.otlp_endpoint: `{}` is not of the form http://host:port; to encrypt spans in transit, run a \
                  local collector that forwards them",
-                shown_url(&self.otlp_endpoint)
+                redact_url(&self.otlp_endpoint)
             )
         })
     }

@@ -7,7 +7,7 @@ use tracing_subscriber::{EnvFilter, Registry, reload};
 
 use super::config::{LogConfig, LogFormat};
 use super::log_escape::EscapedFields;
-use super::log_limit::Repeats;
+use super::log_limit::LogRateLimiter;
 use super::log_targets::with_current_targets;
 
 /// Installs the process-wide logger, and returns a handle for changing its levels.
@@ -21,14 +21,14 @@ pub fn start(config: &LogConfig) -> Result<LogLevels, String> {
     let (filter, levels) = reload::Layer::new(filter(&config.filter)?);
     let colours = std::io::stderr().is_terminal();
     let lines = tracing_subscriber::fmt::layer().with_ansi(colours).with_writer(std::io::stderr);
-    let repeats = Repeats::new(config.repeats_per_second);
+    let repeats = LogRateLimiter::new(config.repeats_per_second);
     let log = tracing_subscriber::registry().with(filter).with(repeats.clone());
     let started = match config.format {
         LogFormat::Text => log.with(lines.fmt_fields(EscapedFields)).try_init(),
         LogFormat::Json => log.with(lines.json().flatten_event(true).with_ansi(false)).try_init(),
     };
     started.map_err(|error| format!("cannot initialize logging: {error}"))?;
-    tokio::spawn(repeats.tell());
+    tokio::spawn(repeats.run());
     Ok(LogLevels(levels))
 }
 

@@ -10,9 +10,9 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use weft_host::{Disk, Host, Open};
+use weft_host::{Disk, Host, OpenMode};
 
-use super::log_limit::left_out;
+use super::log_limit::suppressed_lines;
 
 /// Clock ticks per second in /proc/self/stat: USER_HZ, 100 on every Linux that Weft runs on.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -54,7 +54,11 @@ impl ProcessMetrics {
             "Maximum number of open file descriptors (the soft limit)",
             self.open_files_max.clone(),
         );
-        registry.register("weft_log_left_out", "Number of log lines suppressed by log.repeats_per_second", left_out());
+        registry.register(
+            "weft_log_left_out",
+            "Number of log lines suppressed by log.repeats_per_second",
+            suppressed_lines(),
+        );
     }
 
     /// Updates the values from /proc.
@@ -86,7 +90,7 @@ impl ProcessMetrics {
 }
 
 fn text(disk: &Arc<dyn Disk>, path: &str) -> Option<String> {
-    let file = disk.open(Path::new(path), Open::Read).ok()?;
+    let file = disk.open(Path::new(path), OpenMode::Read).ok()?;
     let mut buffer = vec![0; FILE_BYTES_MAX];
     let bytes = file.read_at(&mut buffer, 0).ok()?;
     Some(String::from_utf8_lossy(&buffer[..bytes]).into_owned())

@@ -49,9 +49,9 @@ pub enum SpanKind {
 
 /// Records spans. The default tracer is disabled. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Tracer(Option<Arc<Inner>>);
+pub struct Tracer(Option<Arc<TracerState>>);
 
-struct Inner/*=>TracerState*/ {
+struct TracerState {
     host: Arc<dyn Host>,
     ended: Arc<SpanQueue>,
     /// The fraction of untraced requests that start a trace.
@@ -76,7 +76,7 @@ impl Tracer {
     pub(super) fn new(host: Arc<dyn Host>, sample: f64) -> (Tracer, Arc<SpanQueue>) {
         let ended = Arc::new(SpanQueue::default());
         let clock = Mutex::new((host.wall().0, Instant::now()));
-        let inner = Inner { host, ended: ended.clone(), sample, clock, metrics: TraceMetrics::default() };
+        let inner = TracerState { host, ended: ended.clone(), sample, clock, metrics: TraceMetrics::default() };
         (Tracer(Some(Arc::new(inner))), ended)
     }
 
@@ -126,7 +126,7 @@ impl Tracer {
     }
 }
 
-impl Inner {
+impl TracerState {
     fn span(
         self: &Arc<Self>,
         (trace, parent): (u128, u64),
@@ -153,7 +153,7 @@ impl Inner {
             start_time_unix_nano: self.now_ns(),
             ..Record::default()
         };
-        TraceSpan(Box::new(Open { inner: self.clone(), trace: context, record }))
+        TraceSpan(Box::new(OpenSpan { inner: self.clone(), trace: context, record }))
     }
 
     fn now_ns(&self) -> u64 {
@@ -170,10 +170,10 @@ impl Inner {
 }
 
 /// An open span, which ends when it is dropped.
-pub struct TraceSpan(Box<Open>);
+pub struct TraceSpan(Box<OpenSpan>);
 
-struct Open/*=>OpenSpan*/ {
-    inner: Arc<Inner>,
+struct OpenSpan {
+    inner: Arc<TracerState>,
     trace: Trace,
     record: Record,
 }
@@ -196,7 +196,7 @@ impl TraceSpan {
     }
 }
 
-impl Drop for Open {
+impl Drop for OpenSpan {
     fn drop(&mut self) {
         self.record.end_time_unix_nano = self.inner.now_ns();
         if !self.inner.ended.push(std::mem::take(&mut self.record)) {

@@ -12,10 +12,10 @@ use tokio::sync::Notify;
 use tokio_rustls::TlsAcceptor;
 use weft_host::{Disk, Host, Io, hang_up};
 
-use crate::credentials::{client_name, end_of};
-use crate::expiring::{Expiring, expired};
+use crate::credentials::{client_name, expiry_of};
+use crate::expiring::{ExpiringIo, expired};
 use crate::{
-    Ahead, Certificate, CertificateMetrics, Credentials, PkiError, ServerTlsConfig, load_server, server, watch,
+    Certificate, CertificateMetrics, Credentials, PkiError, PrefixedIo, ServerTlsConfig, load_server, server, watch,
 };
 
 /// Whether a connection's first byte starts a TLS handshake. No text protocol starts with it. Source: RFC 8446 §5.1.
@@ -29,7 +29,7 @@ pub struct ServerTls {
     files: ServerTlsConfig,
     alpn: &'static [&'static [u8]],
     config: RwLock<Arc<ServerConfig>>,
-    first/*=>initial*/: Certificate,
+    initial: Certificate,
 }
 
 impl ServerTls {
@@ -37,13 +37,13 @@ impl ServerTls {
     ///
     /// # Errors
     /// As for [`ServerTls::open`].
-    pub fn open_if_on/*=>open_if_enabled*/(
+    pub fn open_if_enabled(
         host: Arc<dyn Host>,
         files: &ServerTlsConfig,
         alpn: &'static [&'static [u8]],
     ) -> Result<Option<Arc<ServerTls>>, PkiError> {
         let open = || ServerTls::open(host, files.clone(), alpn).map(Arc::new);
-        files.is_on().then(open).transpose()
+        files.is_enabled().then(open).transpose()
     }
 
     /// Loads the files of a port that supports the protocols in `alpn`. Clients that do not use ALPN are accepted too.
@@ -56,13 +56,13 @@ impl ServerTls {
         alpn: &'static [&'static [u8]],
     ) -> Result<ServerTls, PkiError> {
         let credentials = load_server(&*host.disk(), &files)?;
-        let config = server(&host, &credentials, files.clients(), alpn).map_err(PkiError::Invalid)?;
-        let first = credentials.certificate();
-        Ok(ServerTls { host, files, alpn, config: RwLock::new(Arc::new(config)), first })
+        let config = server(&host, &credentials, files.client_auth(), alpn).map_err(PkiError::Invalid)?;
+        let initial = credentials.certificate();
+        Ok(ServerTls { host, files, alpn, config: RwLock::new(Arc::new(config)), initial })
     }
 
     /// Whether the port also serves clients without TLS.
-    pub fn takes_plain/*=>allows_plaintext*/(&self) -> bool {
+    pub fn allows_plaintext(&self) -> bool {
         self.files.plain
     }
 
@@ -75,18 +75,18 @@ impl ServerTls {
     /// Fails if the connection or the handshake fails, or if the client's certificate has expired.
     pub async fn accept(&self, read: Bytes, io: Box<dyn Io>) -> io::Result<(Box<dyn Io>, Option<Arc<str>>)> {
         let config = self.config.read().clone();
-        match TlsAcceptor::from(config).accept(Ahead::new(read, io)).into_fallible().await {
+        match TlsAcceptor::from(config).accept(PrefixedIo::new(read, io)).into_fallible().await {
             Ok(mut io) => {
                 let presented = io.get_ref().1.peer_certificates().and_then(<[_]>::first);
                 let Some(presented) = presented else { return Ok((Box::new(io), None)) };
                 let name = client_name(presented);
-                let left_ms = end_of(presented).0.saturating_sub(self.host.wall().0);
+                let left_ms = expiry_of(presented).0.saturating_sub(self.host.wall().0);
                 // A resumed session reuses its original certificate, which rustls does not verify again.
                 let Ok(left_ms @ 1..) = u64::try_from(left_ms) else {
                     hang_up(&mut io).await;
                     return Err(expired());
                 };
-                Ok((Box::new(Expiring::new(io, Duration::from_millis(left_ms))), name.map(Arc::from)))
+                Ok((Box::new(ExpiringIo::new(io, Duration::from_millis(left_ms))), name.map(Arc::from)))
             }
             Err((error, mut io)) => {
                 // Close gracefully, so that the client receives the TLS alert.
@@ -101,14 +101,14 @@ impl ServerTls {
     pub async fn watch(self: Arc<Self>, reload: Arc<Notify>, metrics: CertificateMetrics) {
         let host = self.host.clone();
         let files = self.files.clone();
-        let used = self.first.clone();
+        let used = self.initial.clone();
         let load = move |disk: &dyn Disk| load_server(disk, &files);
         let cert: &Path = &self.files.cert;
         watch(host, cert, load, reload, used, metrics, |new| self.renew(&new)).await;
     }
 
     fn renew(&self, credentials: &Credentials) -> Result<(), String> {
-        *self.config.write() = Arc::new(server(&self.host, credentials, self.files.clients(), self.alpn)?);
+        *self.config.write() = Arc::new(server(&self.host, credentials, self.files.client_auth(), self.alpn)?);
         Ok(())
     }
 }

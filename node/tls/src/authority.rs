@@ -10,9 +10,9 @@ use rcgen::{
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use weft_host::{Disk, Host, Open};
+use weft_host::{Disk, Host, OpenMode};
 
-use crate::credentials::{HINT, is_authority, name_of, read_pem, wrong};
+use crate::credentials::{HINT, file_error, is_authority, name_of, read_pem};
 use crate::{NAME_BYTES_MAX, PkiError};
 
 /// How long a CA's certificate is valid.
@@ -27,7 +27,7 @@ const ED25519_PKCS8_PREFIX: [u8; 16] =
 
 /// The key algorithm of a CA and of the certificates that it issues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keys/*=>KeyAlgorithm*/ {
+pub enum KeyAlgorithm {
     /// Ed25519, for nodes. The key is generated from the host's entropy.
     Ed25519,
     /// ECDSA on P-256, for client ports. Browsers and gRPC's C core (Python, Ruby) do not support Ed25519.
@@ -41,7 +41,7 @@ pub struct Authority {
 }
 
 /// A certificate and its key as PEM.
-pub struct Issued/*=>IssuedCertificate*/ {
+pub struct IssuedCertificate {
     /// The certificate.
     pub cert_pem: String,
     /// The private key (PKCS#8). Keep it secret.
@@ -54,26 +54,26 @@ impl Authority {
     /// # Errors
     /// Fails if the cluster name is invalid.
     pub fn create(host: &dyn Host, cluster_name: &str) -> Result<Authority, PkiError> {
-        Authority::create_with(host, cluster_name, Keys::Ed25519)
+        Authority::create_with(host, cluster_name, KeyAlgorithm::Ed25519)
     }
 
     /// Like [`Authority::create`], with the algorithm `keys`.
     ///
     /// # Errors
     /// Fails if the name is invalid.
-    pub fn create_with(host: &dyn Host, name: &str, keys: Keys) -> Result<Authority, PkiError> {
+    pub fn create_with(host: &dyn Host, name: &str, keys: KeyAlgorithm) -> Result<Authority, PkiError> {
         check_name(name)?;
         let key = new_key(host, keys)?;
         let mut params = params(host, &format!("{CA_NAME}{name}"), CA_VALID);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let cert = params.self_signed(&key).map_err(refused)?;
+        let cert = params.self_signed(&key).map_err(generation_error)?;
         Ok(Authority { cert_pem: cert.pem(), issuer: Issuer::new(params, key) })
     }
 
     /// The CA's own certificate and key.
-    pub fn issued(&self) -> Issued {
-        Issued { cert_pem: self.cert_pem.clone(), key_pem: self.issuer.key().serialize_pem() }
+    pub fn issued(&self) -> IssuedCertificate {
+        IssuedCertificate { cert_pem: self.cert_pem.clone(), key_pem: self.issuer.key().serialize_pem() }
     }
 
     /// Loads a CA's certificate and key.
@@ -83,17 +83,17 @@ impl Authority {
     pub fn load(disk: &dyn Disk, cert: &Path, key: &Path) -> Result<Authority, PkiError> {
         let cert_pem = read_pem(disk, cert, HINT)?;
         let key_pair = KeyPair::from_pem(&read_pem(disk, key, HINT)?)
-            .map_err(|error| wrong(key, format!("contains no usable PEM private key: {error}")))?;
+            .map_err(|error| file_error(key, format!("contains no usable PEM private key: {error}")))?;
         let parsed = CertificateDer::from_pem_slice(cert_pem.as_bytes())
-            .map_err(|error| wrong(cert, format!("contains no PEM certificate: {error}")))?;
+            .map_err(|error| file_error(cert, format!("contains no PEM certificate: {error}")))?;
         if !is_authority(&parsed) {
-            return Err(wrong(cert, "is not a CA certificate; create one with `weft ca init`".into()));
+            return Err(file_error(cert, "is not a CA certificate; create one with `weft ca init`".into()));
         }
         if !same_key(&parsed, &key_pair) {
-            return Err(wrong(key, format!("is not the key of {}", cert.display())));
+            return Err(file_error(key, format!("is not the key of {}", cert.display())));
         }
         let issuer = Issuer::from_ca_cert_der(&parsed, key_pair)
-            .map_err(|error| wrong(cert, format!("is not usable as a CA: {error}")))?;
+            .map_err(|error| file_error(cert, format!("is not usable as a CA: {error}")))?;
         Ok(Authority { cert_pem, issuer })
     }
 
@@ -109,15 +109,21 @@ impl Authority {
     }
 
     /// Returns the key algorithm for issued certificates: Ed25519 if the CA uses it, and P-256 otherwise.
-    fn keys(&self) -> Keys {
-        if self.issuer.key().is_compatible(&PKCS_ED25519) { Keys::Ed25519 } else { Keys::P256 }
+    fn keys(&self) -> KeyAlgorithm {
+        if self.issuer.key().is_compatible(&PKCS_ED25519) { KeyAlgorithm::Ed25519 } else { KeyAlgorithm::P256 }
     }
 
     /// Issues a certificate as [`Authority::issue_for`] does, valid for 10 years.
     ///
     /// # Errors
     /// As for [`Authority::issue_for`].
-    pub fn issue(&self, host: &dyn Host, name: &str, dns: &[String], ips: &[IpAddr]) -> Result<Issued, PkiError> {
+    pub fn issue(
+        &self,
+        host: &dyn Host,
+        name: &str,
+        dns: &[String],
+        ips: &[IpAddr],
+    ) -> Result<IssuedCertificate, PkiError> {
         self.issue_for(host, name, dns, ips, NODE_VALID)
     }
 
@@ -135,7 +141,7 @@ impl Authority {
         dns: &[String],
         ips: &[IpAddr],
         valid: Duration,
-    ) -> Result<Issued, PkiError> {
+    ) -> Result<IssuedCertificate, PkiError> {
         check_name(name)?;
         let key = new_key(host, self.keys())?;
         let mut params = params(host, name, valid);
@@ -149,12 +155,12 @@ impl Authority {
         }
         params.subject_alt_names.extend(ips.iter().copied().map(SanType::IpAddress));
         params.use_authority_key_identifier_extension = true;
-        let cert = params.signed_by(&key, &self.issuer).map_err(refused)?;
-        Ok(Issued { cert_pem: cert.pem(), key_pem: key.serialize_pem() })
+        let cert = params.signed_by(&key, &self.issuer).map_err(generation_error)?;
+        Ok(IssuedCertificate { cert_pem: cert.pem(), key_pem: key.serialize_pem() })
     }
 }
 
-impl Issued {
+impl IssuedCertificate {
     /// Writes both files, the key first. `disk` determines their permissions.
     ///
     /// # Errors
@@ -162,7 +168,10 @@ impl Issued {
     pub fn store(&self, disk: &dyn Disk, cert: &Path, key: &Path) -> Result<(), PkiError> {
         for file in [key, cert] {
             if disk.exists(file) {
-                return Err(wrong(file, "already exists and will not be overwritten: choose another directory".into()));
+                return Err(file_error(
+                    file,
+                    "already exists and will not be overwritten: choose another directory".into(),
+                ));
             }
         }
         write_new(disk, key, &self.key_pem)?;
@@ -176,7 +185,7 @@ impl Issued {
     pub fn replace(&self, disk: &dyn Disk, cert: &Path, key: &Path) -> Result<(), PkiError> {
         for file in [key, cert] {
             if disk.exists(file) {
-                disk.remove(file).map_err(|error| wrong(file, format!("cannot be replaced: {error}")))?;
+                disk.remove(file).map_err(|error| file_error(file, format!("cannot be replaced: {error}")))?;
             }
         }
         self.store(disk, cert, key)
@@ -197,14 +206,14 @@ fn params(host: &dyn Host, common_name: &str, valid: Duration) -> CertificatePar
     params
 }
 
-fn new_key(host: &dyn Host, keys: Keys) -> Result<KeyPair, PkiError> {
-    if keys == Keys::P256 {
-        return KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(refused);
+fn new_key(host: &dyn Host, keys: KeyAlgorithm) -> Result<KeyPair, PkiError> {
+    if keys == KeyAlgorithm::P256 {
+        return KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(generation_error);
     }
     let mut pkcs8 = [0; 48];
     pkcs8[..16].copy_from_slice(&ED25519_PKCS8_PREFIX);
     host.entropy(&mut pkcs8[16..]);
-    KeyPair::try_from(&pkcs8[..]).map_err(refused)
+    KeyPair::try_from(&pkcs8[..]).map_err(generation_error)
 }
 
 fn check_name(name: &str) -> Result<(), PkiError> {
@@ -226,14 +235,14 @@ fn same_key(cert: &CertificateDer<'_>, key: &KeyPair) -> bool {
 
 fn write_new(disk: &dyn Disk, path: &Path, text: &str) -> Result<(), PkiError> {
     let write = || {
-        let file = disk.open(path, Open::Create)?;
+        let file = disk.open(path, OpenMode::Create)?;
         file.write_at(text.as_bytes(), 0)?;
         file.sync_data()
     };
-    write().map_err(|error| wrong(path, format!("cannot be written: {error}")))
+    write().map_err(|error| file_error(path, format!("cannot be written: {error}")))
 }
 
-fn refused/*=>generation_error*/(error: rcgen::Error) -> PkiError {
+fn generation_error(error: rcgen::Error) -> PkiError {
     PkiError::Invalid(format!("cannot create the certificate: {error}"))
 }
 

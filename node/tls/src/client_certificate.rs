@@ -17,7 +17,7 @@ use crate::{Certificate, CertificateMetrics, Credentials, PkiError, ServerTlsCon
 /// A certificate and its key, reloaded from their files while the node runs.
 pub struct ClientCertificate {
     files: ServerTlsConfig,
-    first/*=>initial*/: Certificate,
+    initial: Certificate,
     current: RwLock<Arc<CertifiedKey>>,
     metrics: CertificateMetrics,
 }
@@ -33,9 +33,9 @@ impl ClientCertificate {
         }
         let files = ServerTlsConfig { cert: cert.into(), key: key.into(), ..ServerTlsConfig::default() };
         let credentials = load_server(disk, &files)?;
-        let first = credentials.certificate();
+        let initial = credentials.certificate();
         let current = RwLock::new(certified_key(credentials).map_err(PkiError::Invalid)?);
-        Ok(Some(Arc::new(ClientCertificate { files, first, current, metrics: CertificateMetrics::default() })))
+        Ok(Some(Arc::new(ClientCertificate { files, initial, current, metrics: CertificateMetrics::default() })))
     }
 
     /// Registers the certificate's metrics.
@@ -61,7 +61,7 @@ impl ClientCertificate {
             *self.current.write() = certified_key(credentials)?;
             Ok(())
         };
-        watch(host, &self.files.cert, load, reload, self.first.clone(), self.metrics.clone(), renew).await;
+        watch(host, &self.files.cert, load, reload, self.initial.clone(), self.metrics.clone(), renew).await;
     }
 }
 
@@ -98,13 +98,13 @@ mod tests {
     use weft_host::testing::{MemoryDisk, TestHost};
 
     use super::*;
-    use crate::{Authority, Keys, ServerTls, client, roots_in};
+    use crate::{Authority, KeyAlgorithm, ServerTls, client, roots_in};
 
     #[tokio::test]
     async fn new_connections_present_the_last_usable_certificate() {
         let host: Arc<dyn Host> = TestHost::new(MemoryDisk::default(), 1);
         let disk = host.disk();
-        let authority = Authority::create_with(&*host, "mesh", Keys::P256).expect("a valid name");
+        let authority = Authority::create_with(&*host, "mesh", KeyAlgorithm::P256).expect("a valid name");
         let issue = |name: &str, cert: &Path, key: &Path| {
             let issued = authority.issue(&*host, name, &[], &[]).expect("a valid name");
             may_block(|| issued.replace(&*disk, cert, key)).expect("the files are written");

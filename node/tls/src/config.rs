@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Clients;
+use crate::ClientAuth;
 
 /// The `[tls]` section: the node's PEM files, as created by `weft ca`. They are reloaded while the node runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ pub struct ServerTlsConfig {
 
 impl ServerTlsConfig {
     /// Whether TLS is enabled.
-    pub fn is_on/*=>is_enabled*/(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         !self.cert.as_os_str().is_empty()
     }
 
@@ -52,13 +52,13 @@ impl ServerTlsConfig {
     /// Returns a message that names the key and the remedy.
     pub fn check(&self, table: &str) -> Result<(), String> {
         let is_set = |file: &PathBuf| !file.as_os_str().is_empty();
-        match (self.is_on(), is_set(&self.key)) {
+        match (self.is_enabled(), is_set(&self.key)) {
             (true, false) => return Err(format!("{table}.cert is set, but {table}.key is not: set both")),
             (false, true) => return Err(format!("{table}.key is set, but {table}.cert is not: set both")),
             _ => {}
         }
         for (key, given) in [("plain", self.plain), ("client_ca", is_set(&self.client_ca))] {
-            if given && !self.is_on() {
+            if given && !self.is_enabled() {
                 return Err(format!(
                     "{table}.{key} is set, but the port has no TLS: set {table}.cert and {table}.key, or remove it"
                 ));
@@ -73,10 +73,10 @@ impl ServerTlsConfig {
     }
 
     /// Returns the client authentication mode that these settings select.
-    pub(crate) fn clients/*=>client_auth*/(&self) -> Clients {
+    pub(crate) fn client_auth(&self) -> ClientAuth {
         match (self.client_ca.as_os_str().is_empty(), self.client_optional) {
-            (true, _) => Clients::All,
-            (false, optional) => Clients::Asked { optional },
+            (true, _) => ClientAuth::Disabled,
+            (false, optional) => ClientAuth::Requested { optional },
         }
     }
 }

@@ -12,10 +12,10 @@ use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, RootCertStore};
 use weft_cluster_base::ids::Millis;
-use weft_host::{Disk, Open};
+use weft_host::{Disk, OpenMode};
 
-use crate::speak::provider;
-use crate::{Issued, PkiError, ServerTlsConfig, TlsConfig};
+use crate::rustls_config::provider;
+use crate::{IssuedCertificate, PkiError, ServerTlsConfig, TlsConfig};
 
 /// The largest PEM file read.
 const PEM_BYTES_MAX: u64 = 1 << 20;
@@ -43,19 +43,19 @@ pub struct Certificate {
     chain: Vec<CertificateDer<'static>>,
     roots: Arc<RootCertStore>,
     /// The expiry time.
-    pub until/*=>expires_at*/: Millis,
+    pub expires_at: Millis,
 }
 
 impl Credentials {
     /// Returns the public part, without the key.
     pub fn certificate(&self) -> Certificate {
-        let until = self.chain.first().map_or(Millis(0), end_of);
-        Certificate { chain: self.chain.clone(), roots: self.roots.clone(), until }
+        let expires_at = self.chain.first().map_or(Millis(0), expiry_of);
+        Certificate { chain: self.chain.clone(), roots: self.roots.clone(), expires_at }
     }
 }
 
 /// Returns a certificate's expiry time, or the Unix epoch if it cannot be parsed.
-pub(crate) fn end_of/*=>expiry_of*/(cert: &CertificateDer<'_>) -> Millis {
+pub(crate) fn expiry_of(cert: &CertificateDer<'_>) -> Millis {
     let parsed = x509_parser::parse_x509_certificate(cert);
     Millis(parsed.map_or(0, |(_, cert)| cert.validity().not_after.timestamp().saturating_mul(1_000)))
 }
@@ -87,9 +87,9 @@ pub fn load(disk: &dyn Disk, files: &TlsConfig) -> Result<Credentials, PkiError>
     let cert_pem = read_pem(disk, cert, HINT)?;
     let key_pem = read_pem(disk, key, HINT)?;
     build(&ca_pem, &cert_pem, &key_pem).map_err(|(part, reason)| match part {
-        Part::Ca => wrong(ca, reason),
-        Part::Cert => wrong(cert, reason),
-        Part::Key => wrong(key, reason),
+        Part::Ca => file_error(ca, reason),
+        Part::Cert => file_error(cert, reason),
+        Part::Key => file_error(key, reason),
     })
 }
 
@@ -102,22 +102,22 @@ pub fn load_server(disk: &dyn Disk, files: &ServerTlsConfig) -> Result<Credentia
     let ServerTlsConfig { cert, key, client_ca, .. } = files;
     let cert_pem = read_pem(disk, cert, "")?;
     let key_pem = read_pem(disk, key, "")?;
-    let chain = certificates(&cert_pem).map_err(|reason| wrong(cert, reason))?;
+    let chain = certificates(&cert_pem).map_err(|reason| file_error(cert, reason))?;
     let name = name_of(&chain[0]).unwrap_or_default();
-    let key = key_of(&chain, &name, &key_pem).map_err(|reason| wrong(key, reason))?;
+    let key = key_of(&chain, &name, &key_pem).map_err(|reason| file_error(key, reason))?;
     let trusted = if client_ca.as_os_str().is_empty() { RootCertStore::empty() } else { roots(disk, client_ca)? };
     Ok(Credentials { name, chain, key, roots: Arc::new(trusted) })
 }
 
 /// Returns the errors in a port's files: one for each unreadable file, or else the first invalid content.
-pub fn server_faults/*=>server_file_errors*/(disk: &dyn Disk, files: &ServerTlsConfig) -> Vec<PkiError> {
+pub fn server_file_errors(disk: &dyn Disk, files: &ServerTlsConfig) -> Vec<PkiError> {
     let named = [&files.cert, &files.key, &files.client_ca].into_iter().filter(|file| !file.as_os_str().is_empty());
     let errors: Vec<PkiError> = named.filter_map(|file| read_pem(disk, file, "").err()).collect();
     if errors.is_empty() { load_server(disk, files).err().into_iter().collect() } else { errors }
 }
 
 /// Returns an error for each of a node's files that cannot be read.
-pub fn unreadable/*=>unreadable_files*/(disk: &dyn Disk, files: &TlsConfig) -> Vec<PkiError> {
+pub fn unreadable_files(disk: &dyn Disk, files: &TlsConfig) -> Vec<PkiError> {
     [&files.ca, &files.cert, &files.key].into_iter().filter_map(|file| read_pem(disk, file, HINT).err()).collect()
 }
 
@@ -125,7 +125,7 @@ pub fn unreadable/*=>unreadable_files*/(disk: &dyn Disk, files: &TlsConfig) -> V
 ///
 /// # Errors
 /// Fails if the CA, the certificate or the key is invalid, or if the key does not match the certificate.
-pub fn credentials(ca_pem: &str, issued: &Issued) -> Result<Credentials, PkiError> {
+pub fn credentials(ca_pem: &str, issued: &IssuedCertificate) -> Result<Credentials, PkiError> {
     build(ca_pem, &issued.cert_pem, &issued.key_pem).map_err(|(_, reason)| PkiError::Invalid(reason))
 }
 
@@ -134,7 +134,7 @@ pub fn credentials(ca_pem: &str, issued: &Issued) -> Result<Credentials, PkiErro
 /// # Errors
 /// Fails if the file is missing or invalid.
 pub fn roots(disk: &dyn Disk, file: &Path) -> Result<RootCertStore, PkiError> {
-    roots_in(&read_pem(disk, file, "")?).map_err(|reason| wrong(file, reason))
+    roots_in(&read_pem(disk, file, "")?).map_err(|reason| file_error(file, reason))
 }
 
 /// Like [`roots`], from PEM text.
@@ -142,7 +142,7 @@ pub fn roots(disk: &dyn Disk, file: &Path) -> Result<RootCertStore, PkiError> {
 /// # Errors
 /// Fails if the text has no certificate, or an invalid one.
 pub fn roots_in(pem: &str) -> Result<RootCertStore, String> {
-    believed(certificates(pem)?)
+    trust_store(certificates(pem)?)
 }
 
 /// Loads the system's trust store. This reads files, so it must not run on an async worker.
@@ -167,7 +167,7 @@ pub fn system_roots() -> Result<RootCertStore, String> {
 /// Fails if the certificate has expired, is not valid yet, or is from another CA. The error names the file `cert`.
 pub fn check(credentials: &Credentials, cert: &Path, now: Millis) -> Result<Millis, PkiError> {
     let (_, parsed) = x509_parser::parse_x509_certificate(&credentials.chain[0])
-        .map_err(|error| wrong(cert, format!("cannot be parsed: {error}")))?;
+        .map_err(|error| file_error(cert, format!("cannot be parsed: {error}")))?;
     let validity = parsed.validity();
     let provider = provider();
     verify(&credentials.chain, &credentials.roots, &provider, Some(unix_time(now))).map_err(|error| {
@@ -183,7 +183,7 @@ pub fn check(credentials: &Credentials, cert: &Path, now: Millis) -> Result<Mill
             }
             error => format!("cannot be verified with the CA in tls.ca: {error}"),
         };
-        wrong(cert, reason)
+        file_error(cert, reason)
     })?;
     Ok(Millis(validity.not_after.timestamp().saturating_mul(1_000)))
 }
@@ -198,7 +198,13 @@ pub fn verify(
     let (leaf, intermediates) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
     let now = now.ok_or(rustls::Error::FailedToGetCurrentTime)?;
     let algorithms = provider.signature_verification_algorithms.all;
-    verify_server_cert_signed_by_trust_anchor(&ParsedCertificate::try_from(leaf)?, roots, intermediates, now, algorithms)
+    verify_server_cert_signed_by_trust_anchor(
+        &ParsedCertificate::try_from(leaf)?,
+        roots,
+        intermediates,
+        now,
+        algorithms,
+    )
 }
 
 /// The node name in a certificate: its common name, or its first DNS name.
@@ -243,7 +249,7 @@ fn build(ca_pem: &str, cert_pem: &str, key_pem: &str) -> Result<Credentials, (Pa
     if !authorities.iter().all(is_authority) {
         return Err((Part::Ca, "is not a CA certificate; use the one created by `weft ca init`".into()));
     }
-    let roots = believed(authorities).map_err(of(|| Part::Ca))?;
+    let roots = trust_store(authorities).map_err(of(|| Part::Ca))?;
     let chain = certificates(cert_pem).map_err(of(|| Part::Cert))?;
     let name = name_of(&chain[0])
         .ok_or((Part::Cert, "has no node name: it needs a common name or a DNS name (`weft ca issue NAME`)".into()))?;
@@ -267,7 +273,7 @@ pub(crate) fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, St
     if found.is_empty() { Err("contains no PEM certificate".into()) } else { Ok(found) }
 }
 
-fn believed/*=>trust_store*/(certificates: Vec<CertificateDer<'static>>) -> Result<RootCertStore, String> {
+fn trust_store(certificates: Vec<CertificateDer<'static>>) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates {
         roots.add(certificate).map_err(|error| format!("contains an unusable certificate: {error}"))?;
@@ -291,17 +297,19 @@ pub(crate) fn is_authority(cert: &CertificateDer<'_>) -> bool {
 
 /// Reads a PEM file. `hint` is appended to the error if it cannot be opened.
 pub(crate) fn read_pem(disk: &dyn Disk, path: &Path, hint: &str) -> Result<String, PkiError> {
-    let file = disk.open(path, Open::Read).map_err(|error| wrong(path, format!("cannot be opened: {error}{hint}")))?;
-    let read_error = |error| wrong(path, format!("cannot be read: {error}"));
+    let file = disk
+        .open(path, OpenMode::Read)
+        .map_err(|error| file_error(path, format!("cannot be opened: {error}{hint}")))?;
+    let read_error = |error| file_error(path, format!("cannot be read: {error}"));
     let bytes = file.len().map_err(read_error)?;
     if bytes > PEM_BYTES_MAX {
-        return Err(wrong(path, format!("has {bytes} bytes; the limit for a PEM file is {PEM_BYTES_MAX}")));
+        return Err(file_error(path, format!("has {bytes} bytes; the limit for a PEM file is {PEM_BYTES_MAX}")));
     }
     let bytes = file.read_exact_at(bytes as usize, 0).map_err(read_error)?;
-    weft_common::text::decode(&bytes).map_err(|_| wrong(path, "is not text; PEM is expected".into()))
+    weft_common::text::decode(&bytes).map_err(|_| file_error(path, "is not text; PEM is expected".into()))
 }
 
-pub(crate) fn wrong/*=>file_error*/(file: &Path, reason: String) -> PkiError {
+pub(crate) fn file_error(file: &Path, reason: String) -> PkiError {
     PkiError::File { file: file.into(), reason }
 }
 

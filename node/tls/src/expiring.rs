@@ -11,15 +11,15 @@ use weft_host::Io;
 
 /// Fails all reads and writes after the expiry. Certificates cannot be revoked, so expiry is the only limit on a stolen
 /// one.
-pub(crate) struct Expiring/*=>ExpiringIo*/<T> {
+pub(crate) struct ExpiringIo<T> {
     io: T,
     end: Pin<Box<Sleep>>,
 }
 
-impl<T: Io> Expiring<T> {
+impl<T: Io> ExpiringIo<T> {
     /// Wraps `io` for a certificate that expires after `left`.
-    pub(crate) fn new(io: T, left: Duration) -> Expiring<T> {
-        Expiring { io, end: Box::pin(sleep(left)) }
+    pub(crate) fn new(io: T, left: Duration) -> ExpiringIo<T> {
+        ExpiringIo { io, end: Box::pin(sleep(left)) }
     }
 
     /// Returns the inner stream, or an error after the expiry. Registers the task to be woken at the expiry.
@@ -36,13 +36,13 @@ pub(crate) fn expired() -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionAborted, "the client's certificate has expired")
 }
 
-impl<T: Io> AsyncRead for Expiring<T> {
+impl<T: Io> AsyncRead for ExpiringIo<T> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.open(cx)?.poll_read(cx, buffer)
     }
 }
 
-impl<T: Io> AsyncWrite for Expiring<T> {
+impl<T: Io> AsyncWrite for ExpiringIo<T> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         self.open(cx)?.poll_write(cx, data)
     }

@@ -14,32 +14,32 @@
 //! `Host::run_blocking`. Validity is checked against the `Host`'s clock, which simulations control.
 
 mod accept;
-mod ahead/*=>prefixed_io*/;
 mod authority;
 mod client_certificate;
 mod config;
 mod credentials;
 mod expiring;
 mod metrics;
+mod prefixed_io;
 mod rollover;
-mod speak/*=>rustls_config*/;
+mod rustls_config;
 pub mod testing;
 mod watch;
 
 use std::path::PathBuf;
 
 pub use accept::{ServerTls, begins_tls};
-pub use ahead::Ahead;
-pub use authority::{Authority, Issued, Keys};
+pub use authority::{Authority, IssuedCertificate, KeyAlgorithm};
 pub use client_certificate::ClientCertificate;
 pub use config::{ServerTlsConfig, TlsConfig};
 pub use credentials::{
-    Certificate, Credentials, check, credentials, load, load_server, name_of, roots, roots_in, server_faults,
-    system_roots, unreadable, verify,
+    Certificate, Credentials, check, credentials, load, load_server, name_of, roots, roots_in, server_file_errors,
+    system_roots, unreadable_files, verify,
 };
 pub use metrics::CertificateMetrics;
+pub use prefixed_io::PrefixedIo;
 pub use rollover::Rollover;
-pub use speak::{Clients, Clock, HTTP1, HTTP2, client, provider, server};
+pub use rustls_config::{ClientAuth, HTTP1, HTTP2, HostClock, client, provider, server};
 pub use watch::watch;
 
 /// The longest node name, as in DNS.

@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
-use weft_host::{Disk, Host, Open};
+use weft_host::{Disk, Host, OpenMode};
 use x509_parser::extensions::GeneralName;
 
-use crate::credentials::{HINT, authority_id, certificates, read_pem, unix_time, wrong};
-use crate::speak::provider;
+use crate::credentials::{HINT, authority_id, certificates, file_error, read_pem, unix_time};
+use crate::rustls_config::provider;
 use crate::{Authority, PkiError, roots_in, verify};
 
 /// The end marker of a PEM certificate.
@@ -37,20 +37,20 @@ impl<'a> Rollover<'a> {
     /// Fails if the new CA is already signing, or if a file cannot be read or written.
     pub fn begin(&self) -> Result<String, PkiError> {
         let disk = self.host.disk();
-        let trusted = self.believed()?;
+        let trusted = self.trusted_cas()?;
         let cert = self.at("next.pem");
         let key = self.at("next.key");
         if !disk.exists(&cert) {
             if trusted.len() > 1 {
                 let why = "contains two CAs, and the new one is already signing: continue with `weft ca rotate renew`";
-                return Err(wrong(&self.at("ca.pem"), why.into()));
+                return Err(file_error(&self.at("ca.pem"), why.into()));
             }
             let old = Authority::load(&*disk, &self.at("ca.pem"), &self.at("ca.key"))?;
             old.successor(self.host)?.issued().replace(&*disk, &cert, &key)?;
         }
         let next = blocks(&read_pem(&*disk, &cert, HINT)?).concat();
         if !trusted.contains(&next) {
-            self.believe(&[trusted, vec![next.clone()]].concat())?;
+            self.write_trusted_cas(&[trusted, vec![next.clone()]].concat())?;
         }
         id_of(&next)
     }
@@ -68,24 +68,24 @@ impl<'a> Rollover<'a> {
         self.switch()?;
         let disk = self.host.disk();
         let authority = Authority::load(&*disk, &self.at("ca.pem"), &self.at("ca.key"))?;
-        disk.create_dir_all(out).map_err(|error| wrong(out, format!("cannot be created: {error}")))?;
+        disk.create_dir_all(out).map_err(|error| file_error(out, format!("cannot be created: {error}")))?;
         let mut names = names.to_vec();
         if names.is_empty() {
-            names = [self.certified(out)?, self.certified(self.dir)?].concat();
+            names = [self.issued_names(out)?, self.issued_names(self.dir)?].concat();
             names.sort();
             names.dedup();
         }
-        let signer = self.signs()?;
+        let signer = self.signing_ca()?;
         let mut issued = Vec::new();
         for name in names {
             let cert = out.join(format!("{name}.pem"));
             let key = out.join(format!("{name}.key"));
             let old = if disk.exists(&cert) { Some(chain(&*disk, &cert)?) } else { None };
-            if old.as_ref().is_some_and(|old| self.is_of(&signer, old)) && disk.exists(&key) {
+            if old.as_ref().is_some_and(|old| self.is_issued_by(&signer, old)) && disk.exists(&key) {
                 continue;
             }
             let old = old.or_else(|| chain(&*disk, &self.at(&format!("{name}.pem"))).ok());
-            let (dns, ips) = old.map_or_else(Default::default, |old| reached_by(&old[0], &name));
+            let (dns, ips) = old.map_or_else(Default::default, |old| alternative_names(&old[0], &name));
             authority.issue_for(self.host, &name, &dns, &ips, valid)?.replace(&*disk, &cert, &key)?;
             issued.push(name);
         }
@@ -104,10 +104,10 @@ impl<'a> Rollover<'a> {
             let message = "the nodes have no certificates from the new CA yet: issue them with `weft ca rotate renew`";
             return Err(PkiError::Invalid(message.into()));
         }
-        let signer = self.signs()?;
+        let signer = self.signing_ca()?;
         let mut old = Vec::new();
-        for name in self.certified(out)? {
-            if !self.is_of(&signer, &chain(&*disk, &out.join(format!("{name}.pem")))?) {
+        for name in self.issued_names(out)? {
+            if !self.is_issued_by(&signer, &chain(&*disk, &out.join(format!("{name}.pem")))?) {
                 old.push(name);
             }
         }
@@ -117,8 +117,8 @@ impl<'a> Rollover<'a> {
                 format!("certificates still signed by the old CA: {old}; reissue them with `weft ca rotate renew`");
             return Err(PkiError::Invalid(why));
         }
-        if self.believed()?.len() > 1 {
-            self.believe(std::slice::from_ref(&signer))?;
+        if self.trusted_cas()?.len() > 1 {
+            self.write_trusted_cas(std::slice::from_ref(&signer))?;
         }
         id_of(&signer)
     }
@@ -127,7 +127,7 @@ impl<'a> Rollover<'a> {
     /// start.
     fn switch(&self) -> Result<(), PkiError> {
         let disk = self.host.disk();
-        let trusted = self.believed()?;
+        let trusted = self.trusted_cas()?;
         let cert = self.at("next.pem");
         let key = self.at("next.key");
         if !disk.exists(&cert) {
@@ -137,46 +137,47 @@ impl<'a> Rollover<'a> {
         }
         let next = blocks(&read_pem(&*disk, &cert, HINT)?).concat();
         if !trusted.contains(&next) {
-            return Err(wrong(
+            return Err(file_error(
                 &self.at("ca.pem"),
                 "does not contain the new CA: run `weft ca rotate begin` again".into(),
             ));
         }
         replace(&*disk, &self.at("ca.key"), &read_pem(&*disk, &key, HINT)?)?;
         let others = trusted.into_iter().filter(|one| *one != next);
-        self.believe(&std::iter::once(next.clone()).chain(others).collect::<Vec<_>>())?;
+        self.write_trusted_cas(&std::iter::once(next.clone()).chain(others).collect::<Vec<_>>())?;
         for file in [&cert, &key] {
-            disk.remove(file).map_err(|error| wrong(file, format!("cannot be removed: {error}")))?;
+            disk.remove(file).map_err(|error| file_error(file, format!("cannot be removed: {error}")))?;
         }
         Ok(())
     }
 
     /// Returns the certificates in `ca.pem`, each as PEM.
-    fn believed/*=>trusted_cas*/(&self) -> Result<Vec<String>, PkiError> {
+    fn trusted_cas(&self) -> Result<Vec<String>, PkiError> {
         let file = self.at("ca.pem");
         let text = read_pem(&*self.host.disk(), &file, HINT)?;
-        roots_in(&text).map_err(|reason| wrong(&file, reason))?;
+        roots_in(&text).map_err(|reason| file_error(&file, reason))?;
         Ok(blocks(&text))
     }
 
-    fn believe/*=>write_trusted_cas*/(&self, authorities: &[String]) -> Result<(), PkiError> {
+    fn write_trusted_cas(&self, authorities: &[String]) -> Result<(), PkiError> {
         replace(&*self.host.disk(), &self.at("ca.pem"), &authorities.concat())
     }
 
     /// Returns the signing CA's certificate, as PEM.
-    fn signs/*=>signing_ca*/(&self) -> Result<String, PkiError> {
-        Ok(self.believed()?.swap_remove(0))
+    fn signing_ca(&self) -> Result<String, PkiError> {
+        Ok(self.trusted_cas()?.swap_remove(0))
     }
 
     /// Returns the names of the currently valid certificates in `directory` that a trusted CA has signed. Others are
     /// ignored.
-    fn certified/*=>issued_names*/(&self, directory: &Path) -> Result<Vec<String>, PkiError> {
+    fn issued_names(&self, directory: &Path) -> Result<Vec<String>, PkiError> {
         let disk = self.host.disk();
-        let trusted = self.believed()?.concat();
-        let files = disk.list(directory).map_err(|error| wrong(directory, format!("cannot be listed: {error}")))?;
+        let trusted = self.trusted_cas()?.concat();
+        let files =
+            disk.list(directory).map_err(|error| file_error(directory, format!("cannot be listed: {error}")))?;
         let mut names = Vec::new();
         for file in files.iter().filter(|file| file.extension().is_some_and(|it| it == "pem")) {
-            if chain(&*disk, &directory.join(file)).is_ok_and(|chain| self.is_of(&trusted, &chain)) {
+            if chain(&*disk, &directory.join(file)).is_ok_and(|chain| self.is_issued_by(&trusted, &chain)) {
                 names.extend(file.file_stem().and_then(|name| name.to_str()).map(str::to_owned));
             }
         }
@@ -184,7 +185,7 @@ impl<'a> Rollover<'a> {
     }
 
     /// Whether `chain` is a currently valid end-entity certificate that one of `authorities` has signed.
-    fn is_of/*=>is_issued_by*/(&self, authorities: &str, chain: &[CertificateDer<'_>]) -> bool {
+    fn is_issued_by(&self, authorities: &str, chain: &[CertificateDer<'_>]) -> bool {
         let now = unix_time(self.host.wall());
         roots_in(authorities).is_ok_and(|roots| verify(chain, &roots, &provider(), Some(now)).is_ok())
     }
@@ -202,11 +203,11 @@ fn blocks(text: &str) -> Vec<String> {
 
 /// Loads the certificates in a file. Fails if there are none.
 fn chain(disk: &dyn Disk, file: &Path) -> Result<Vec<CertificateDer<'static>>, PkiError> {
-    certificates(&read_pem(disk, file, HINT)?).map_err(|reason| wrong(file, reason))
+    certificates(&read_pem(disk, file, HINT)?).map_err(|reason| file_error(file, reason))
 }
 
 /// Returns a certificate's DNS names and IP addresses, except `name`, which every new certificate includes anyway.
-fn reached_by/*=>alternative_names*/(cert: &CertificateDer<'_>, name: &str) -> (Vec<String>, Vec<IpAddr>) {
+fn alternative_names(cert: &CertificateDer<'_>, name: &str) -> (Vec<String>, Vec<IpAddr>) {
     let mut dns = Vec::new();
     let mut ips = Vec::new();
     let Ok((_, parsed)) = x509_parser::parse_x509_certificate(cert) else { return (dns, ips) };
@@ -233,12 +234,12 @@ fn id_of(pem: &str) -> Result<String, PkiError> {
 fn replace(disk: &dyn Disk, file: &Path, text: &str) -> Result<(), PkiError> {
     let new = file.with_extension("new");
     let write = || {
-        let written = disk.open(&new, Open::Replace)?;
+        let written = disk.open(&new, OpenMode::Replace)?;
         written.write_at(text.as_bytes(), 0)?;
         written.sync_data()?;
         disk.rename(&new, file)
     };
-    write().map_err(|error| wrong(file, format!("cannot be written: {error}")))
+    write().map_err(|error| file_error(file, format!("cannot be written: {error}")))
 }
 
 #[cfg(test)]

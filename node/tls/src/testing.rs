@@ -11,27 +11,27 @@ use tokio_rustls::client::TlsStream;
 use weft_host::blocking::may_block;
 use weft_host::{Host, Io};
 
-use crate::{Authority, Clock, Keys, ServerTls, ServerTlsConfig, client, credentials, provider, roots_in};
+use crate::{Authority, HostClock, KeyAlgorithm, ServerTls, ServerTlsConfig, client, credentials, provider, roots_in};
 
 /// The name in the port's certificate.
 const NAME: &str = "port.example";
 
 /// A CA and a server certificate, with files on the host's disk.
-pub struct Port/*=>TestPort*/ {
+pub struct TestPort {
     host: Arc<dyn Host>,
     authority: Authority,
     /// The port's TLS settings.
     pub files: ServerTlsConfig,
 }
 
-impl Port {
+impl TestPort {
     /// Creates a CA and issues the port's certificate.
-    pub fn new(host: Arc<dyn Host>) -> Port {
-        let authority = Authority::create_with(&*host, "clients", Keys::P256).expect("a good name");
+    pub fn new(host: Arc<dyn Host>) -> TestPort {
+        let authority = Authority::create_with(&*host, "clients", KeyAlgorithm::P256).expect("a good name");
         let files =
             ServerTlsConfig { cert: "/tls/port.pem".into(), key: "/tls/port.key".into(), ..ServerTlsConfig::default() };
         may_block(|| host.disk().create_dir_all(Path::new("/tls"))).expect("a directory");
-        let port = Port { host, authority, files };
+        let port = TestPort { host, authority, files };
         port.renew();
         port
     }
@@ -63,7 +63,7 @@ impl Port {
     pub fn client(&self, name: &str, valid: Duration) -> TlsConnector {
         let issued = self.authority.issue_for(&*self.host, name, &[], &[], valid).expect("a good name");
         let presented = credentials(&self.authority.issued().cert_pem, &issued).expect("valid credentials");
-        let builder = ClientConfig::builder_with_details(provider(), Arc::new(Clock(self.host.clone())));
+        let builder = ClientConfig::builder_with_details(provider(), Arc::new(HostClock(self.host.clone())));
         let builder = builder.with_safe_default_protocol_versions().expect("the provider has them");
         let builder = builder.with_root_certificates(presented.roots.clone());
         let config = builder.with_client_auth_cert(presented.chain.clone(), presented.key.clone_key());
@@ -77,6 +77,6 @@ impl Port {
     pub async fn connect(&self, io: impl Io, alpn: &[&[u8]]) -> std::io::Result<TlsStream<impl Io>> {
         let roots = Arc::new(roots_in(&self.authority.issued().cert_pem).expect("a CA"));
         let config: ClientConfig = client(&self.host, roots, alpn).expect("a client");
-        TlsConnector::from(Arc::new(config)).connect(Port::name(), io).await
+        TlsConnector::from(Arc::new(config)).connect(TestPort::name(), io).await
     }
 }

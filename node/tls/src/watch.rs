@@ -11,7 +11,7 @@ use weft_host::{Disk, Host};
 use crate::{Certificate, CertificateMetrics, Credentials, PkiError};
 
 /// The interval at which the files are reloaded.
-const LOOK_EVERY/*=>RELOAD_INTERVAL*/: Duration = Duration::from_secs(60);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 const DAY_MS: i64 = 86_400_000;
 /// From this long before the expiry, a warning is logged once a day.
 const WARN_BEFORE_MS: i64 = 30 * DAY_MS;
@@ -30,24 +30,24 @@ pub async fn watch(
     metrics: CertificateMetrics,
     renew: impl Fn(Credentials) -> Result<(), String>,
 ) {
-    let mut watch = Watch { cert: cert.into(), used, warned: None, failed: String::new() };
+    let mut watch = WatchState { cert: cert.into(), used, warned: None, failed: String::new() };
     let mut notified = reload.notified();
     loop {
         let now = host.wall();
         metrics.days_left.set(watch.left_ms(now) as f64 / DAY_MS as f64);
         watch.warn(now);
-        let _ = tokio::time::timeout(LOOK_EVERY, notified).await;
+        let _ = tokio::time::timeout(RELOAD_INTERVAL, notified).await;
         // Subscribe before reading the files, so that a notification during the read is not lost.
         notified = reload.notified();
         let disk = host.disk();
         let load = load.clone();
         let loaded = host.run_blocking(move || load(&*disk)).await;
-        watch.take(loaded, &renew);
+        watch.apply(loaded, &renew);
         metrics.refused.set(i64::from(!watch.failed.is_empty()));
     }
 }
 
-struct Watch/*=>WatchState*/ {
+struct WatchState {
     cert: PathBuf,
     used: Certificate,
     /// When the expiry was last logged.
@@ -56,9 +56,9 @@ struct Watch/*=>WatchState*/ {
     failed: String,
 }
 
-impl Watch {
+impl WatchState {
     fn left_ms(&self, now: Millis) -> i64 {
-        self.used.until.0.saturating_sub(now.0)
+        self.used.expires_at.0.saturating_sub(now.0)
     }
 
     fn warn(&mut self, now: Millis) {
@@ -79,7 +79,7 @@ impl Watch {
         }
     }
 
-    fn take/*=>apply*/(&mut self, loaded: Result<Credentials, PkiError>, renew: impl Fn(Credentials) -> Result<(), String>) {
+    fn apply(&mut self, loaded: Result<Credentials, PkiError>, renew: impl Fn(Credentials) -> Result<(), String>) {
         let renewed = loaded.map_err(|error| error.to_string()).and_then(|new| {
             let certificate = new.certificate();
             if certificate == self.used { Ok(None) } else { renew(new).map(|()| Some(certificate)) }
@@ -119,20 +119,20 @@ mod tests {
         let old = ca.issue(&host, "n1", &[], &[]).unwrap();
         let new = ca.issue(&host, "n1", &[], &[]).unwrap();
         let used = of(&old).certificate();
-        let mut watch = Watch { cert: "n1.pem".into(), used, warned: None, failed: String::new() };
+        let mut watch = WatchState { cert: "n1.pem".into(), used, warned: None, failed: String::new() };
         let taken = RefCell::new(0);
         let renew = |_: Credentials| {
             *taken.borrow_mut() += 1;
             Ok(())
         };
-        watch.take(Ok(of(&old)), renew);
-        watch.take(Err(PkiError::Invalid("half written".into())), renew);
+        watch.apply(Ok(of(&old)), renew);
+        watch.apply(Err(PkiError::Invalid("half written".into())), renew);
         assert_eq!((*taken.borrow(), watch.failed.as_str()), (0, "half written"));
-        watch.take(Ok(of(&new)), |_| Err("of another node".into()));
+        watch.apply(Ok(of(&new)), |_| Err("of another node".into()));
         assert_eq!(watch.failed, "of another node");
         // A rejected certificate is retried at the next reload.
-        watch.take(Ok(of(&new)), renew);
-        watch.take(Ok(of(&new)), renew);
+        watch.apply(Ok(of(&new)), renew);
+        watch.apply(Ok(of(&new)), renew);
         assert_eq!((*taken.borrow(), watch.failed.as_str()), (1, ""));
         assert!(watch.used == of(&new).certificate());
     }
@@ -143,8 +143,8 @@ mod tests {
         let ca = Authority::create(&host, "c1").unwrap();
         let issued = ca.issue(&host, "n1", &[], &[]).unwrap();
         let used = credentials(&ca.issued().cert_pem, &issued).unwrap().certificate();
-        let end = used.until.0;
-        let mut watch = Watch { cert: "n1.pem".into(), used, warned: None, failed: String::new() };
+        let end = used.expires_at.0;
+        let mut watch = WatchState { cert: "n1.pem".into(), used, warned: None, failed: String::new() };
         let mut last_warning = |before_end_ms: i64| {
             watch.warn(Millis(end - before_end_ms));
             watch.warned.map(|at| end - at.0)

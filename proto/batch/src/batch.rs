@@ -164,7 +164,10 @@ impl Batch {
 
     /// Builds a batch of the events at `indexes` from their uncompressed `records`.
     fn part(&self, indexes: &Range<u32>, records: &[u8]) -> Bytes {
-        assert!(indexes.start < indexes.end && indexes.end <= self.count(), "the range is non-empty and within the batch");
+        assert!(
+            indexes.start < indexes.end && indexes.end <= self.count(),
+            "the range is non-empty and within the batch"
+        );
         let first = indexes.start as usize;
         let end = indexes.end as usize;
         let block = compress(self.header.compression, records);

@@ -7,7 +7,7 @@ use weft_proto::v1::{ErrorCode, Retry, error_meaning};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 #[repr(i32)]
-pub enum Grpc/*=>GrpcCode*/ {
+pub enum GrpcCode {
     Unknown = 2,
     InvalidArgument = 3,
     DeadlineExceeded = 4,
@@ -27,32 +27,32 @@ pub enum Grpc/*=>GrpcCode*/ {
 
 /// The statuses and the retry rule of one error code.
 #[derive(Clone, Copy, Debug)]
-pub struct Row/*=>ErrorMapping*/ {
+pub struct ErrorMapping {
     /// The code.
     pub code: ErrorCode,
     /// The gRPC status.
-    pub grpc: Grpc,
+    pub grpc: GrpcCode,
     /// The HTTP status. 503 and 429 mean that the request had no effect and can be retried.
     pub http: u16,
     /// Whether a client may retry.
     pub retry: Retry,
 }
 
-impl Row {
+impl ErrorMapping {
     /// Returns the code's one-sentence description from `errors.proto`.
     pub fn meaning(&self) -> &'static str {
         error_meaning(self.code)
     }
 }
 
-const fn row(code: ErrorCode, grpc: Grpc, http: u16, retry: Retry) -> Row {
-    Row { code, grpc, http, retry }
+const fn row(code: ErrorCode, grpc: GrpcCode, http: u16, retry: Retry) -> ErrorMapping {
+    ErrorMapping { code, grpc, http, retry }
 }
 
 /// Every code but UNSPECIFIED, in the order of their numbers.
-pub const TABLE: &[Row] = {
+pub const TABLE: &[ErrorMapping] = {
     use ErrorCode as C;
-    use Grpc as G;
+    use GrpcCode as G;
     use Retry as R;
     &[
         row(C::InvalidArgument, G::InvalidArgument, 400, R::Never),
@@ -91,7 +91,7 @@ pub const TABLE: &[Row] = {
 };
 
 /// Looks up a code. `UNSPECIFIED`, which is also how an unknown code from a newer node decodes, maps to `INTERNAL`.
-pub fn row_of(code: ErrorCode) -> &'static Row {
+pub fn row_of(code: ErrorCode) -> &'static ErrorMapping {
     let code = if code == ErrorCode::Unspecified { ErrorCode::Internal } else { code };
     TABLE.iter().find(|row| row.code == code).expect("each code has a row")
 }

@@ -54,7 +54,8 @@ fn the_stamped_header_does_not_change() {
 
 #[test]
 fn keys_stay_in_their_partitions() {
-    let partitions_for = |key: &str| [1, 2, 8, 64, 1024].map(|partitions| hashing::partition_of(key.as_bytes(), partitions));
+    let partitions_for =
+        |key: &str| [1, 2, 8, 64, 1024].map(|partitions| hashing::partition_of(key.as_bytes(), partitions));
     assert_eq!(partitions_for(""), [0, 0, 0, 52, 241]);
     assert_eq!(partitions_for("N14228"), [0, 1, 1, 1, 397]);
     assert_eq!(partitions_for("NA"), [0, 1, 6, 29, 727]);

@@ -38,12 +38,12 @@ pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
 /// This guards against DNS rebinding: the owner of `evil.example` can resolve it to 127.0.0.1, and a browser then
 /// treats the local server as part of that site.
 pub fn is_local(host: &str) -> bool {
-    let name = name_of(host);
+    let name = host_without_port(host);
     !name.contains('.') || name.ends_with(".localhost") || name.parse::<std::net::IpAddr>().is_ok()
 }
 
 /// The name or address of a `Host` header, without its port and without brackets.
-pub fn name_of/*=>host_without_port*/(host: &str) -> &str {
+pub fn host_without_port(host: &str) -> &str {
     match host.strip_prefix('[') {
         Some(address) => address.split(']').next().unwrap_or_default(),
         None => host.split(':').next().unwrap_or_default(),
@@ -52,7 +52,7 @@ pub fn name_of/*=>host_without_port*/(host: &str) -> &str {
 
 /// Redacts a URL for logs and messages: hides the credentials, and the query and fragment, which may hold a key. Text
 /// without `://` is returned unchanged.
-pub fn shown_url/*=>redact_url*/(url: &str) -> String {
+pub fn redact_url(url: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
     let (base, suffix) = rest.split_at(rest.find(['?', '#']).unwrap_or(rest.len()));
     let (authority, path) = base.split_at(base.find('/').unwrap_or(base.len()));
@@ -90,7 +90,8 @@ where
     loop {
         if let Some(at) = rest.next() {
             let attempt = connect(at);
-            let with_address = move |error: io::Error| io::Error::new(error.kind(), format!("connect to {at}: {error}"));
+            let with_address =
+                move |error: io::Error| io::Error::new(error.kind(), format!("connect to {at}: {error}"));
             attempts.push(async move { attempt.await.map_err(with_address) });
         }
         let ended = match rest.len() {
@@ -168,7 +169,7 @@ mod tests {
             ("/etc/weft/keys?.json", "/etc/weft/keys?.json"),
             ("", ""),
         ] {
-            assert_eq!(shown_url(url), shown);
+            assert_eq!(redact_url(url), shown);
         }
     }
 

@@ -12,7 +12,7 @@ pub(crate) fn strip_bom(text: &[u8]) -> &[u8] {
 }
 
 /// Truncates and escapes client-supplied text for use in a one-line error message.
-pub(crate) fn shown/*=>excerpt*/(text: &str) -> String {
+pub(crate) fn excerpt(text: &str) -> String {
     const CHARACTERS_MAX: usize = 64;
     let mut shown: String = text.chars().take(CHARACTERS_MAX).flat_map(char::escape_debug).collect();
     if text.chars().nth(CHARACTERS_MAX).is_some() {

@@ -17,7 +17,7 @@ use shape::{SchemaGraph, Shape};
 use steps::{Counted, Node, Steps};
 pub use warnings::json_schema_warnings;
 
-use crate::{Compatibility, Fault, Origin, at, essence, fault, is_json, shown};
+use crate::{Compatibility, FieldError, Origin, at, essence, excerpt, fault, is_json};
 
 /// The base step budget for validating one event. A step is one access to one value.
 pub const STEPS_MIN: u64 = 100_000;
@@ -45,7 +45,7 @@ pub(crate) struct Json {
 }
 
 impl Json {
-    pub(crate) fn new(text: &[u8], origin: Origin) -> Result<Json, Fault> {
+    pub(crate) fn new(text: &[u8], origin: Origin) -> Result<Json, FieldError> {
         let mut source: Value =
             serde_json::from_slice(text).map_err(|error| fault(format!("the schema is not valid JSON: {error}")))?;
         let mut compiler = PatternCompiler::new(origin);
@@ -70,13 +70,13 @@ impl Json {
         });
         let validator = options.build(&source).map_err(|error| {
             let path = error.instance_path().as_str().to_owned();
-            at(path, format!("invalid JSON Schema: {}", shown(&error.to_string())))
+            at(path, format!("invalid JSON Schema: {}", excerpt(&error.to_string())))
         })?;
         Ok(Json { source, bytes: text.len(), shape, name_patterns, has_regex_format, validator })
     }
 
     /// Validates data and deducts the steps from `allowance`. Returns `None` if that is not enough.
-    pub(crate) fn check(&self, content_type: &str, data: &[u8], allowance: &mut u64) -> Option<Result<(), Fault>> {
+    pub(crate) fn check(&self, content_type: &str, data: &[u8], allowance: &mut u64) -> Option<Result<(), FieldError>> {
         let (value, extent) = match self.parse(content_type, data) {
             Ok(parsed) => parsed,
             Err(fault) => return Some(Err(fault)),
@@ -103,16 +103,16 @@ impl Json {
         Some(Err(match explained {
             // The data itself stays out of messages and logs.
             Err(error) if !steps.are_used_up() => {
-                at(error.instance_path().as_str(), shown(&error.masked().to_string()))
+                at(error.instance_path().as_str(), excerpt(&error.masked().to_string()))
             }
             _ => fault("it violates the schema in too many places to list"),
         }))
     }
 
-    fn parse(&self, content_type: &str, data: &[u8]) -> Result<(Value, Extent), Fault> {
+    fn parse(&self, content_type: &str, data: &[u8]) -> Result<(Value, Extent), FieldError> {
         let essence = essence(content_type);
         if !essence.is_empty() && !is_json(&essence) {
-            let reason = format!("its datacontenttype is {}: use application/json, or none", shown(&essence));
+            let reason = format!("its datacontenttype is {}: use application/json, or none", excerpt(&essence));
             return Err(fault(reason));
         }
         let value: Value =
@@ -132,7 +132,7 @@ impl Json {
             .parsing_regexes(self.has_regex_format)
     }
 
-    pub(crate) fn may_follow(&self, old: &Json, rule: Compatibility) -> Result<(), Fault> {
+    pub(crate) fn may_follow(&self, old: &Json, rule: Compatibility) -> Result<(), FieldError> {
         changes::check(self, old, rule)
     }
 }

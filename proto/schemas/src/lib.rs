@@ -19,14 +19,14 @@ pub use json::{ALTERNATIVES_MAX, PATTERNS_BYTES_MAX, STEPS_MIN, STEPS_PER_BYTE, 
 pub use prost_reflect::MessageDescriptor;
 pub use protobuf::NAME_BYTES_MAX;
 use serde::de::IgnoredAny;
-pub use weft_transcode::Fault;
+pub use weft_transcode::FieldError;
 
 /// Maximum size of the data to validate. Validation needs many times that much memory.
 pub const DATA_BYTES_MAX: usize = 1 << 20;
 /// Messages and fields that one comparison of protobuf or Thrift versions may visit (`schema_comparison_steps_max`).
 pub const COMPARISON_STEPS_MAX: usize = 100_000;
 /// Maximum number of characters that an error message quotes from a schema or from data.
-const SHOWN_CHARS_MAX/*=>EXCERPT_CHARS_MAX*/: usize = 300;
+const EXCERPT_CHARS_MAX: usize = 300;
 
 /// A compiled schema. Compilation can take a few milliseconds.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ impl Schema {
     /// # Errors
     /// The text is not a valid schema, refers to another document, or has patterns or references that are too
     /// expensive.
-    pub fn json(text: &[u8], origin: Origin) -> Result<Schema, Fault> {
+    pub fn json(text: &[u8], origin: Origin) -> Result<Schema, FieldError> {
         json::Json::new(strip_bom(text), origin).map(|schema| Schema(Kind::Json(schema)))
     }
 
@@ -63,7 +63,7 @@ impl Schema {
     ///
     /// # Errors
     /// The descriptors are invalid, or an import or the message is missing.
-    pub fn protobuf(descriptors: &[u8], message: &str, origin: Origin) -> Result<Schema, Fault> {
+    pub fn protobuf(descriptors: &[u8], message: &str, origin: Origin) -> Result<Schema, FieldError> {
         protobuf::Protobuf::new(descriptors, message, origin).map(|schema| Schema(Kind::Protobuf(schema)))
     }
 
@@ -72,7 +72,7 @@ impl Schema {
     ///
     /// # Errors
     /// The description is invalid, or the struct or a referenced type is missing.
-    pub fn thrift(description: &[u8], name: &str) -> Result<Schema, Fault> {
+    pub fn thrift(description: &[u8], name: &str) -> Result<Schema, FieldError> {
         thrift::Thrift::new(description, name).map(|schema| Schema(Kind::Thrift(schema)))
     }
 
@@ -103,14 +103,14 @@ impl Schema {
     /// Returns the first violation with its path: a JSON pointer (`/items/0/price`) or a field path (`items[0].price`).
     /// JSON Schema validation also fails if it needs more than [`STEPS_MIN`] steps plus [`STEPS_PER_BYTE`] per byte of
     /// data.
-    pub fn check(&self, content_type: &str, data: &[u8]) -> Result<(), Fault> {
+    pub fn check(&self, content_type: &str, data: &[u8]) -> Result<(), FieldError> {
         let mut unlimited = u64::MAX;
         self.check_within(content_type, data, &mut unlimited).expect("validation has its own, lower limit")
     }
 
     /// Like [`Schema::check`], but deducts its work from `allowance` and returns `None` if that is not enough. A step takes
     /// roughly ten nanoseconds.
-    pub fn check_within(&self, content_type: &str, data: &[u8], allowance: &mut u64) -> Option<Result<(), Fault>> {
+    pub fn check_within(&self, content_type: &str, data: &[u8], allowance: &mut u64) -> Option<Result<(), FieldError>> {
         if data.len() > DATA_BYTES_MAX {
             let reason = format!("validation is limited to {DATA_BYTES_MAX} bytes, and the data has {}", data.len());
             return Some(Err(fault(reason)));
@@ -132,7 +132,7 @@ impl Schema {
     ///
     /// # Errors
     /// Returns the incompatible change and its path in the schema. It also fails if compatibility cannot be determined.
-    pub fn may_follow(&self, old: &Schema, rule: Compatibility) -> Result<(), Fault> {
+    pub fn may_follow(&self, old: &Schema, rule: Compatibility) -> Result<(), FieldError> {
         match (&self.0, &old.0) {
             (Kind::Json(new), Kind::Json(old)) => new.may_follow(old, rule),
             (Kind::Protobuf(new), Kind::Protobuf(old)) => new.may_follow(old, rule),
@@ -148,7 +148,7 @@ impl Schema {
     ///
     /// # Errors
     /// As for [`Schema::may_follow`].
-    pub fn may_follow_older(&self, older: &Schema, latest: &Schema, rule: Compatibility) -> Result<(), Fault> {
+    pub fn may_follow_older(&self, older: &Schema, latest: &Schema, rule: Compatibility) -> Result<(), FieldError> {
         match (&self.0, &older.0, &latest.0) {
             (Kind::Protobuf(new), Kind::Protobuf(older), Kind::Protobuf(latest)) => {
                 new.may_follow_older(older, latest, rule)
@@ -176,7 +176,7 @@ impl ComparisonBudget {
         ComparisonBudget(COMPARISON_STEPS_MAX)
     }
 
-    fn take(&mut self, steps: usize) -> Result<(), Fault> {
+    fn take(&mut self, steps: usize) -> Result<(), FieldError> {
         self.0 = self.0.checked_sub(steps).ok_or_else(|| {
             fault(format!(
                 "comparing the versions takes more than {COMPARISON_STEPS_MAX} steps (schema_comparison_steps_max)"
@@ -208,12 +208,12 @@ impl Compatibility {
 }
 
 /// Creates an error without a path.
-fn fault(reason: impl Into<String>) -> Fault {
+fn fault(reason: impl Into<String>) -> FieldError {
     at("", reason)
 }
 
-fn at(path: impl Into<String>, reason: impl Into<String>) -> Fault {
-    Fault { path: path.into(), reason: reason.into() }
+fn at(path: impl Into<String>, reason: impl Into<String>) -> FieldError {
+    FieldError { path: path.into(), reason: reason.into() }
 }
 
 /// Appends a field name to a dotted path.
@@ -222,9 +222,10 @@ fn joined(path: &str, name: &str) -> String {
 }
 
 /// Truncates text and puts it on one line, for an error message.
-fn shown/*=>excerpt*/(text: &str) -> String {
-    let mut shown: String = text.chars().take(SHOWN_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect();
-    if text.chars().nth(SHOWN_CHARS_MAX).is_some() {
+fn excerpt(text: &str) -> String {
+    let mut shown: String =
+        text.chars().take(EXCERPT_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect();
+    if text.chars().nth(EXCERPT_CHARS_MAX).is_some() {
         shown.push('…');
     }
     shown

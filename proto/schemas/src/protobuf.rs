@@ -13,7 +13,7 @@ use prost_reflect::{DynamicMessage, MessageDescriptor};
 
 use self::fields::{FieldRules, Required};
 pub use self::names::NAME_BYTES_MAX;
-use crate::{Compatibility, Fault, Origin, at, essence, fault, is_json, pool, shown, strip_bom};
+use crate::{Compatibility, FieldError, Origin, at, essence, excerpt, fault, is_json, pool, strip_bom};
 
 /// A hint for invalid data without a content type, which is most often JSON.
 const UNTYPED: &str = "it has no datacontenttype, so it was read as a protobuf message; for JSON, set application/json, as with \
@@ -28,9 +28,9 @@ pub(crate) struct Protobuf {
 }
 
 impl Protobuf {
-    pub(crate) fn new(descriptors: &[u8], message: &str, origin: Origin) -> Result<Protobuf, Fault> {
+    pub(crate) fn new(descriptors: &[u8], message: &str, origin: Origin) -> Result<Protobuf, FieldError> {
         let unusable = |reason: String| {
-            let reason = shown(&reason);
+            let reason = excerpt(&reason);
             fault(format!(
                 "not a descriptor set with all imports (protoc --descriptor_set_out --include_imports): {reason}"
             ))
@@ -45,9 +45,9 @@ impl Protobuf {
             let name = if message.is_empty() {
                 "no message is named".to_owned()
             } else {
-                format!("there is no message {}", shown(message))
+                format!("there is no message {}", excerpt(message))
             };
-            fault(format!("{name}: the descriptors have {}", shown(&names.join(", "))))
+            fault(format!("{name}: the descriptors have {}", excerpt(&names.join(", "))))
         })?;
         // Decoding one field of a oneof clears each of the others.
         let oneofs = pool.all_messages().filter_map(|message| message.oneofs().map(|it| it.fields().len()).max());
@@ -68,7 +68,7 @@ impl Protobuf {
         self.check_binary(data, Required::Ignore).is_ok()
     }
 
-    pub(crate) fn check(&self, content_type: &str, data: &[u8]) -> Result<(), Fault> {
+    pub(crate) fn check(&self, content_type: &str, data: &[u8]) -> Result<(), FieldError> {
         match essence(content_type).as_str() {
             json if is_json(json) => {
                 self.rules.check(&weft_transcode::read(&self.message, strip_bom(data))?, Required::Enforce)
@@ -81,19 +81,19 @@ impl Protobuf {
             }
             other => {
                 let reason = "use application/protobuf, application/json, or none for protobuf's binary form";
-                Err(fault(format!("its datacontenttype is {}: {reason}", shown(other))))
+                Err(fault(format!("its datacontenttype is {}: {reason}", excerpt(other))))
             }
         }
     }
 
-    fn check_binary(&self, data: &[u8], required: Required) -> Result<(), Fault> {
+    fn check_binary(&self, data: &[u8], required: Required) -> Result<(), FieldError> {
         let name = self.message.full_name();
         let message = DynamicMessage::decode(self.message.clone(), data)
-            .map_err(|error| fault(format!("it is not a valid {name}: {}", shown(&error.to_string()))))?;
+            .map_err(|error| fault(format!("it is not a valid {name}: {}", excerpt(&error.to_string()))))?;
         self.rules.check(&message, required)
     }
 
-    pub(crate) fn may_follow(&self, old: &Protobuf, rule: Compatibility) -> Result<(), Fault> {
+    pub(crate) fn may_follow(&self, old: &Protobuf, rule: Compatibility) -> Result<(), FieldError> {
         changes::violations(&self.message, &old.message, rule)?.into_iter().next().map_or(Ok(()), Err)
     }
 
@@ -102,7 +102,7 @@ impl Protobuf {
         older: &Protobuf,
         latest: &Protobuf,
         rule: Compatibility,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), FieldError> {
         let violations = changes::violations(&self.message, &older.message, rule)?;
         if violations.is_empty() {
             return Ok(());

@@ -50,7 +50,7 @@ fn message(schema: &Schema) -> MessageDescriptor {
     schema.message().clone()
 }
 
-fn told/*=>error_text*/(result: Result<(), Fault>) -> String {
+fn error_text(result: Result<(), FieldError>) -> String {
     result.expect_err("it is refused").to_string()
 }
 
@@ -63,9 +63,9 @@ fn json_must_be_valid() {
     let wrong = schema.check("", br#"{"a/b": [1, "secret"]}"#).expect_err("that is no integer");
     assert_eq!(wrong.path, "/a~1b/1");
     assert!(!wrong.reason.contains("secret"), "data stays out of logs: {}", wrong.reason);
-    assert!(told(schema.check("", b"{")).contains("not valid JSON"));
-    assert!(told(schema.check("application/protobuf", b"{}")).contains("use application/json"));
-    assert!(told(schema.check("", &vec![b' '; DATA_BYTES_MAX + 1])).contains("limited to 1048576 bytes"));
+    assert!(error_text(schema.check("", b"{")).contains("not valid JSON"));
+    assert!(error_text(schema.check("application/protobuf", b"{}")).contains("use application/json"));
+    assert!(error_text(schema.check("", &vec![b' '; DATA_BYTES_MAX + 1])).contains("limited to 1048576 bytes"));
 }
 
 #[test]
@@ -96,12 +96,12 @@ fn protobuf_is_read_in_both_forms_and_has_no_unknown_fields() {
     assert_eq!(schema.check("application/json", br#"{"total": "5", "items": [{"name": "x"}]}"#), Ok(()));
     assert_eq!(schema.check("application/protobuf", &[18, 2, 16, 1]), Ok(()), "2 is reserved in Item");
     assert!(
-        told(schema.check("", &[8, 5, 18, 0, 18, 2, 24, 1]))
+        error_text(schema.check("", &[8, 5, 18, 0, 18, 2, 24, 1]))
             .starts_with("items[1]: shop.Item has no field of number 3")
     );
-    assert!(told(schema.check("", b"{}")).contains("shop.Order"));
-    assert!(told(schema.check("application/json", br#"{"items": [{"name": 5}]}"#)).starts_with("items[0].name"));
-    assert!(told(schema.check("text/plain", b"")).contains("use application/protobuf"));
+    assert!(error_text(schema.check("", b"{}")).contains("shop.Order"));
+    assert!(error_text(schema.check("application/json", br#"{"items": [{"name": 5}]}"#)).starts_with("items[0].name"));
+    assert!(error_text(schema.check("text/plain", b"")).contains("use application/protobuf"));
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn json_schemas_are_compared_as_sets_of_values() {
             assert!(fault.path == path || is_unjudged, "{old} -> {new}: {fault}");
         }
     }
-    assert!(told(of_json(&json!({})).may_follow(&order(""), Compatibility::Full)).contains("protobuf"));
+    assert!(error_text(of_json(&json!({})).may_follow(&order(""), Compatibility::Full)).contains("protobuf"));
 }
 
 #[test]

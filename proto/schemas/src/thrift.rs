@@ -9,7 +9,7 @@ use serde_json::Value;
 use weft_thrift_wire::{Limits, Protocol, Tree};
 
 use self::description::{Description, Struct, Type};
-use crate::{Compatibility, Fault, at, essence, fault, is_json, shown, strip_bom};
+use crate::{Compatibility, FieldError, at, essence, excerpt, fault, is_json, strip_bom};
 
 /// The protocols that data may be in, each with its media type.
 const FORMS: [(Protocol, &str); 2] = [
@@ -25,11 +25,15 @@ pub(crate) struct Thrift {
 }
 
 impl Thrift {
-    pub(crate) fn new(description: &[u8], name: &str) -> Result<Thrift, Fault> {
+    pub(crate) fn new(description: &[u8], name: &str) -> Result<Thrift, FieldError> {
         let description = Description::read(strip_bom(description))?;
         if description.find(name).is_none() {
             let names: Vec<&str> = description.names().collect();
-            return Err(fault(format!("there is no struct {}: there are {}", shown(name), shown(&names.join(", ")))));
+            return Err(fault(format!(
+                "there is no struct {}: there are {}",
+                excerpt(name),
+                excerpt(&names.join(", "))
+            )));
         }
         Ok(Thrift { description, name: name.to_owned() })
     }
@@ -39,7 +43,7 @@ impl Thrift {
         FORMS.into_iter().find(fits).map(|(_, media_type)| media_type)
     }
 
-    pub(crate) fn check(&self, content_type: &str, data: &[u8]) -> Result<(), Fault> {
+    pub(crate) fn check(&self, content_type: &str, data: &[u8]) -> Result<(), FieldError> {
         let essence = essence(content_type);
         if let Some((protocol, _)) = FORMS.into_iter().find(|(_, media_type)| *media_type == essence) {
             return self.check_in(protocol, data);
@@ -61,22 +65,22 @@ impl Thrift {
             }
             other => {
                 let [(_, binary), (_, compact)] = FORMS;
-                let other = shown(other);
+                let other = excerpt(other);
                 Err(fault(format!("its datacontenttype is {other}: use {binary}, {compact} or application/json")))
             }
         }
     }
 
-    pub(crate) fn may_follow(&self, old: &Thrift, rule: Compatibility) -> Result<(), Fault> {
+    pub(crate) fn may_follow(&self, old: &Thrift, rule: Compatibility) -> Result<(), FieldError> {
         changes::check((&self.description, &self.name), (&old.description, &old.name), rule)
     }
 
-    fn check_in(&self, protocol: Protocol, data: &[u8]) -> Result<(), Fault> {
+    fn check_in(&self, protocol: Protocol, data: &[u8]) -> Result<(), FieldError> {
         let tree = Tree::read_all(protocol, data, Limits::default()).map_err(|wrong| fault(wrong.to_string()))?;
         self.check_value(&Type::Struct(self.name.clone()), &tree).map_err(whole)
     }
 
-    fn check_value(&self, of: &Type, value: &Tree) -> Result<(), Fault> {
+    fn check_value(&self, of: &Type, value: &Tree) -> Result<(), FieldError> {
         match (of, value) {
             (Type::Bool, Tree::Bool(_))
             | (Type::I8, Tree::I8(_))
@@ -112,7 +116,7 @@ impl Thrift {
         }
     }
 
-    fn check_json(&self, of: &Type, json: &Value) -> Result<(), Fault> {
+    fn check_json(&self, of: &Type, json: &Value) -> Result<(), FieldError> {
         let number = json.as_i64();
         let fits = match (of, json) {
             (Type::Struct(name), Value::Object(members)) => {
@@ -120,7 +124,7 @@ impl Thrift {
                 let mut seen = BTreeSet::new();
                 for (member, value) in members.iter().filter(|(_, value)| !value.is_null()) {
                     let Some((id, field)) = of.named(member) else {
-                        return Err(fault(format!("{name} has no field {}", shown(member))));
+                        return Err(fault(format!("{name} has no field {}", excerpt(member))));
                     };
                     self.check_json(&field.of, value).map_err(|wrong| inside(member, wrong))?;
                     seen.insert(id);
@@ -153,13 +157,13 @@ impl Thrift {
         if fits { Ok(()) } else { Err(fault(format!("it is not a valid {of}"))) }
     }
 
-    fn of(&self, name: &str) -> Result<&Struct, Fault> {
+    fn of(&self, name: &str) -> Result<&Struct, FieldError> {
         self.description.find(name).ok_or_else(|| fault(format!("{name} is not described")))
     }
 }
 
 /// Checks that all required fields are present, and that a union has exactly one.
-fn complete(name: &str, of: &Struct, seen: &BTreeSet<i16>) -> Result<(), Fault> {
+fn complete(name: &str, of: &Struct, seen: &BTreeSet<i16>) -> Result<(), FieldError> {
     if let Some(missing) = of.required.iter().find(|id| !seen.contains(*id)) {
         return Err(fault(format!("it lacks {}, which {name} requires", of.fields[missing].name)));
     }
@@ -169,7 +173,10 @@ fn complete(name: &str, of: &Struct, seen: &BTreeSet<i16>) -> Result<(), Fault> 
     Ok(())
 }
 
-fn each<T>(elements: impl IntoIterator<Item = T>, check: impl Fn(T) -> Result<(), Fault>) -> Result<(), Fault> {
+fn each<T>(
+    elements: impl IntoIterator<Item = T>,
+    check: impl Fn(T) -> Result<(), FieldError>,
+) -> Result<(), FieldError> {
     for (index, element) in elements.into_iter().enumerate() {
         check(element).map_err(|error| at(format!("[{index}]{}", error.path), error.reason))?;
     }
@@ -177,11 +184,11 @@ fn each<T>(elements: impl IntoIterator<Item = T>, check: impl Fn(T) -> Result<()
 }
 
 /// Prepends a field name to an error's path. Paths are built only on failure.
-fn inside(field: &str, error: Fault) -> Fault {
-    at(format!(".{}{}", shown(field), error.path), error.reason)
+fn inside(field: &str, error: FieldError) -> FieldError {
+    at(format!(".{}{}", excerpt(field), error.path), error.reason)
 }
 
 /// Removes the leading dot from a finished path.
-fn whole(error: Fault) -> Fault {
+fn whole(error: FieldError) -> FieldError {
     at(error.path.trim_start_matches('.'), error.reason)
 }

@@ -76,7 +76,7 @@ impl MessageType {
 
 /// A message header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head/*=>MessageHeader*/<'a> {
+pub struct MessageHeader<'a> {
     /// The protocol of the whole message.
     pub protocol: Protocol,
     /// The message type.
@@ -87,12 +87,12 @@ pub struct Head/*=>MessageHeader*/<'a> {
     pub seqid: i32,
 }
 
-impl<'a> Head<'a> {
+impl<'a> MessageHeader<'a> {
     /// Parses the header at the start of `bytes`, detecting its protocol. Also returns the offset of the struct.
     ///
     /// # Errors
     /// `Incomplete` if more bytes are needed. Any other error means that the header is malformed.
-    pub fn read(bytes: &'a [u8]) -> Result<(Head<'a>, usize), Error> {
+    pub fn read(bytes: &'a [u8]) -> Result<(MessageHeader<'a>, usize), Error> {
         match bytes {
             [] | [0x80 | 0] => Err(Error::Incomplete),
             [0x80, 0x01, ..] => binary(bytes),
@@ -107,8 +107,8 @@ impl<'a> Head<'a> {
     ///
     /// # Errors
     /// As for `read`.
-    pub fn split(message: &'a Bytes) -> Result<(Head<'a>, Bytes), Error> {
-        let (head, at) = Head::read(message)?;
+    pub fn split(message: &'a Bytes) -> Result<(MessageHeader<'a>, Bytes), Error> {
+        let (head, at) = MessageHeader::read(message)?;
         let end = match (head.protocol, message.last()) {
             (Protocol::Json, Some(b']')) => message.len() - 1,
             (Protocol::Json, _) => return Err(Error::Json("it does not end with ]")),
@@ -128,7 +128,7 @@ impl<'a> Head<'a> {
             return None;
         }
         let name = head.name.rsplit(':').next().unwrap_or_default();
-        let head = Head { kind: MessageType::Exception, name, ..head };
+        let head = MessageHeader { kind: MessageType::Exception, name, ..head };
         let mut answer = head.join(&exception.write(Protocol::Compact));
         answer[1] = (MessageType::Exception as u8) << 5 | FBTHRIFT_VERSION;
         Some(answer)
@@ -175,25 +175,25 @@ const COMPACT_VERSION: u8 = 1;
 /// The version that fbthrift uses. Headers, strings and integers are compatible, but doubles and type codes are not.
 const FBTHRIFT_VERSION: u8 = 2;
 
-fn binary(bytes: &[u8]) -> Result<(Head<'_>, usize), Error> {
+fn binary(bytes: &[u8]) -> Result<(MessageHeader<'_>, usize), Error> {
     let mut cursor = Cursor::new(bytes, 3, usize::MAX);
     let kind = MessageType::of(cursor.u8()?)?;
     let length = i32::from_be_bytes(cursor.array()?);
     let name = take_name(&mut cursor, length.into())?;
     let seqid = i32::from_be_bytes(cursor.array()?);
-    Ok((Head { protocol: Protocol::Binary, kind, name, seqid }, cursor.at))
+    Ok((MessageHeader { protocol: Protocol::Binary, kind, name, seqid }, cursor.at))
 }
 
-fn old_binary(bytes: &[u8]) -> Result<(Head<'_>, usize), Error> {
+fn old_binary(bytes: &[u8]) -> Result<(MessageHeader<'_>, usize), Error> {
     let mut cursor = Cursor::new(bytes, 0, usize::MAX);
     let length = i32::from_be_bytes(cursor.array()?);
     let name = take_name(&mut cursor, length.into())?;
     let kind = MessageType::of(cursor.u8()?)?;
     let seqid = i32::from_be_bytes(cursor.array()?);
-    Ok((Head { protocol: Protocol::OldBinary, kind, name, seqid }, cursor.at))
+    Ok((MessageHeader { protocol: Protocol::OldBinary, kind, name, seqid }, cursor.at))
 }
 
-fn compact(bytes: &[u8]) -> Result<(Head<'_>, usize), Error> {
+fn compact(bytes: &[u8]) -> Result<(MessageHeader<'_>, usize), Error> {
     match compact_of_any(bytes)? {
         (FBTHRIFT_VERSION, ..) => Err(Error::Fbthrift),
         (_, head, at) => Ok((head, at)),
@@ -201,7 +201,7 @@ fn compact(bytes: &[u8]) -> Result<(Head<'_>, usize), Error> {
 }
 
 /// Parses a compact header of either Apache Thrift or fbthrift, and also returns its version.
-fn compact_of_any(bytes: &[u8]) -> Result<(u8, Head<'_>, usize), Error> {
+fn compact_of_any(bytes: &[u8]) -> Result<(u8, MessageHeader<'_>, usize), Error> {
     let mut cursor = Cursor::new(bytes, 1, usize::MAX);
     let byte = cursor.u8()?;
     let version = byte & 0x1f;
@@ -212,7 +212,7 @@ fn compact_of_any(bytes: &[u8]) -> Result<(u8, Head<'_>, usize), Error> {
     let seqid = cursor.varint(32)? as i32;
     let length = cursor.varint(32)?;
     let name = take_name(&mut cursor, length as i64)?;
-    Ok((version, Head { protocol: Protocol::Compact, kind, name, seqid }, cursor.at))
+    Ok((version, MessageHeader { protocol: Protocol::Compact, kind, name, seqid }, cursor.at))
 }
 
 fn take_name<'a>(cursor: &mut Cursor<'a>, length: i64) -> Result<&'a str, Error> {

@@ -40,14 +40,14 @@ impl Http {
     /// Consumes the HTTP headers, without a limit on the body size, and returns them with the body's length. Returns
     /// `None` unless the buffer starts with complete headers that specify a length.
     pub fn begin(buffer: &mut BytesMut) -> Option<(Http, usize)> {
-        match Coming::begin(buffer, Limits { message_bytes_max: usize::MAX, ..Limits::default() }) {
-            Ok(Coming { http, body: Body::Length(length), .. }) => Some((http, length)),
+        match PartialHttpMessage::begin(buffer, Limits { message_bytes_max: usize::MAX, ..Limits::default() }) {
+            Ok(PartialHttpMessage { http, body: Body::Length(length), .. }) => Some((http, length)),
             _ => None,
         }
     }
 
     /// Encodes a response. `message` is empty for a oneway call.
-    pub(crate) fn answer/*=>response*/(&self, message: Vec<u8>) -> Vec<u8> {
+    pub(crate) fn response(&self, message: Vec<u8>) -> Vec<u8> {
         let body = match &self.inner {
             Some(inner) if !message.is_empty() => inner.wrap(message),
             _ => message,
@@ -68,7 +68,7 @@ fn encode(first_lines: String, headers: &[(Bytes, Bytes)], body: &[u8]) -> Vec<u
 
 /// An HTTP request or response whose headers are parsed and whose body is still arriving.
 #[derive(Debug)]
-pub(crate) struct Coming/*=>PartialHttpMessage*/ {
+pub(crate) struct PartialHttpMessage {
     http: Http,
     body: Body,
     /// The client waits for `100 Continue` before it sends the body.
@@ -85,9 +85,9 @@ enum Body {
     UntilClosed,
 }
 
-impl Coming {
+impl PartialHttpMessage {
     /// Consumes the headers from the buffer.
-    pub(crate) fn begin(buffer: &mut BytesMut, limits: Limits) -> Result<Coming, Error> {
+    pub(crate) fn begin(buffer: &mut BytesMut, limits: Limits) -> Result<PartialHttpMessage, Error> {
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
         let is_response = buffer.starts_with(b"HTTP/");
         let (parsed, path, status, version) = if is_response {
@@ -121,7 +121,7 @@ impl Coming {
         let headers = http_headers::read(&headers);
         buffer.advance(bytes);
         let keep_alive = keep_alive && !matches!(body, Body::UntilClosed);
-        Ok(Coming { http: Http { path, status, keep_alive, headers, inner: None }, body, expects_continue })
+        Ok(PartialHttpMessage { http: Http { path, status, keep_alive, headers, inner: None }, body, expects_continue })
     }
 
     /// Consumes the body from the buffer. Returns `Incomplete` until all of it has arrived.

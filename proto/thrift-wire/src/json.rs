@@ -1,13 +1,13 @@
 //! Framing of Thrift's JSON protocol: `[1,"method",type,seqid,{...}]`. The struct is forwarded unchanged, because
 //! binary fields (base64) cannot be distinguished from strings without the IDL.
 
-use crate::{Error, Head, Limits, MessageType, Protocol};
+use crate::{Error, Limits, MessageHeader, MessageType, Protocol};
 
 /// Maximum length of a number in the message header.
 const NUMBER_BYTES_MAX: usize = 11;
 
 /// Reads `[1,"method",type,seqid,`.
-pub(crate) fn head(bytes: &[u8]) -> Result<(Head<'_>, usize), Error> {
+pub(crate) fn head(bytes: &[u8]) -> Result<(MessageHeader<'_>, usize), Error> {
     let mut text = Text { bytes, at: 0 };
     text.expect(b'[')?;
     match text.number()? {
@@ -23,7 +23,7 @@ pub(crate) fn head(bytes: &[u8]) -> Result<(Head<'_>, usize), Error> {
     text.expect(b',')?;
     let seqid = i32::try_from(text.number()?).map_err(|_| Error::Json("a seqid is an i32"))?;
     text.expect(b',')?;
-    Ok((Head { protocol: Protocol::Json, kind, name, seqid }, text.at))
+    Ok((MessageHeader { protocol: Protocol::Json, kind, name, seqid }, text.at))
 }
 
 struct Text<'a> {

@@ -2,10 +2,10 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use crate::http::Coming;
+use crate::http::PartialHttpMessage;
 use crate::json::Brackets;
 use crate::walk::Walk;
-use crate::{Error, Head, Header, Headers, Http, Limits, Opening, Transport, detect};
+use crate::{Error, Header, Headers, Http, Limits, MessageHeader, Opening, Transport, detect};
 
 /// A message with its transport metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ impl Envelope {
             Envelope::Unframed => payload,
             Envelope::Framed => [&(payload.len() as u32).to_be_bytes(), payload.as_slice()].concat(),
             Envelope::Header(header) => header.write(&payload),
-            Envelope::Http(http) => http.answer(payload),
+            Envelope::Http(http) => http.response(payload),
         }
     }
 
@@ -74,7 +74,7 @@ impl Envelope {
 
 /// Decodes the messages of one direction of a connection.
 #[derive(Debug)]
-pub struct Messages/*=>MessageDecoder*/ {
+pub struct MessageDecoder {
     transport: Transport,
     limits: Limits,
     progress: Progress,
@@ -86,13 +86,13 @@ enum Progress {
     Nothing,
     Struct(Walk),
     Json(Brackets),
-    Http(Coming),
+    Http(PartialHttpMessage),
 }
 
-impl Messages {
+impl MessageDecoder {
     /// Creates a decoder for a detected or configured transport.
     pub fn new(transport: Transport, limits: Limits) -> Self {
-        Messages { transport, limits, progress: Progress::Nothing }
+        MessageDecoder { transport, limits, progress: Progress::Nothing }
     }
 
     /// Consumes the next complete message from `buffer`.
@@ -110,7 +110,7 @@ impl Messages {
             }
             Transport::Http => loop {
                 if let Progress::Nothing = self.progress {
-                    self.progress = Progress::Http(Coming::begin(buffer, self.limits)?);
+                    self.progress = Progress::Http(PartialHttpMessage::begin(buffer, self.limits)?);
                 }
                 let Progress::Http(partial) = &mut self.progress else { unreachable!("HTTP has begun") };
                 let (http, payload) = partial.next(buffer, self.limits)?;
@@ -186,7 +186,7 @@ impl Messages {
     /// Consumes an unframed message, whose end is found by walking its struct.
     fn unframed(&mut self, buffer: &mut BytesMut) -> Result<Bytes, Error> {
         if let Progress::Nothing = self.progress {
-            let (head, at) = Head::read(buffer)?;
+            let (head, at) = MessageHeader::read(buffer)?;
             self.progress = match head.protocol.encoding() {
                 Some(encoding) => Progress::Struct(Walk::new(encoding, at, self.limits)),
                 None => Progress::Json(Brackets::new(self.limits)),

@@ -19,16 +19,16 @@ pub fn is_single_struct(protocol: Protocol, body: &[u8], limits: Limits) -> bool
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Exception, Head, MessageType};
+    use crate::{Exception, MessageHeader, MessageType};
 
     #[test]
     fn rejects_a_second_message_in_the_frame() {
         for protocol in [Protocol::Binary, Protocol::Compact, Protocol::Json] {
             let arguments = Exception { kind: 1, message: "any struct".into() }.write(protocol);
-            let call = |name| Head { protocol, kind: MessageType::Call, name, seqid: 1 }.join(&arguments);
+            let call = |name| MessageHeader { protocol, kind: MessageType::Call, name, seqid: 1 }.join(&arguments);
             let is_single = |frame: Vec<u8>| {
                 let frame = frame.into();
-                let (_, body) = Head::split(&frame).expect("a message header");
+                let (_, body) = MessageHeader::split(&frame).expect("a message header");
                 is_single_struct(protocol, &body, Limits::default())
             };
             assert!(is_single(call("get")), "{protocol:?}");

@@ -44,9 +44,9 @@ fn captured() -> Vec<Captured> {
 fn read(bytes: &[u8]) -> Result<(Message, BytesMut), Error> {
     let Opening::Thrift(transport) = detect(bytes)? else { return Err(Error::Unknown("TLS".into())) };
     let mut buffer = BytesMut::from(bytes);
-    let message = Messages::new(transport, Limits::default()).next(&mut buffer)?;
+    let message = MessageDecoder::new(transport, Limits::default()).next(&mut buffer)?;
     if !message.payload.is_empty() {
-        Head::split(&message.payload)?;
+        MessageHeader::split(&message.payload)?;
     }
     Ok((message, buffer))
 }
@@ -70,7 +70,7 @@ fn decodes_every_captured_message() {
         };
         let (message, rest) = read(&seen.bytes).unwrap_or_else(|error| panic!("{what}: {error}"));
         assert!(rest.is_empty(), "{what}: {} bytes are left", rest.len());
-        let (head, body) = Head::split(&message.payload).expect("a head");
+        let (head, body) = MessageHeader::split(&message.payload).expect("a head");
         let protocol = match seen.protocol.as_str() {
             "binary" | "header-binary" | "header" => Protocol::Binary,
             "binary-nonstrict" => Protocol::OldBinary,
@@ -105,7 +105,7 @@ fn every_prefix_of_a_message_is_incomplete() {
 fn decodes_consecutive_messages_byte_by_byte() {
     for seen in captured().iter().filter(|seen| seen.transport != "zlib" && seen.kind.is_some()) {
         let Ok(Opening::Thrift(transport)) = detect(&seen.bytes) else { panic!("{} is known", seen.transport) };
-        let mut messages = Messages::new(transport, Limits::default());
+        let mut messages = MessageDecoder::new(transport, Limits::default());
         let mut buffer = BytesMut::new();
         let mut count = 0;
         for byte in seen.bytes.iter().chain(&seen.bytes) {
@@ -133,21 +133,21 @@ fn rejects_malformed_messages() {
 #[test]
 fn rejects_fbthrift_compact_calls_in_their_own_protocol() {
     let call = |version: u8| [&[0x82, 1 << 5 | version, 7, 4][..], b"echo", &[0]].concat();
-    assert_eq!(Head::read(&call(2)), Err(Error::Fbthrift));
-    assert_eq!(Head::read(&call(2)[..5]), Err(Error::Incomplete));
+    assert_eq!(MessageHeader::read(&call(2)), Err(Error::Fbthrift));
+    assert_eq!(MessageHeader::read(&call(2)[..5]), Err(Error::Incomplete));
     let exception = Exception { kind: ExceptionType::ProtocolError as i32, message: "no".into() };
-    let mut answer = Head::refuse_fbthrift(&call(2), &exception).expect("an answer");
+    let mut answer = MessageHeader::refuse_fbthrift(&call(2), &exception).expect("an answer");
     assert_eq!(answer[1], 3 << 5 | 2);
     // Apart from the version, the reply is in the standard compact protocol.
     answer[1] -= 1;
-    let (head, at) = Head::read(&answer).expect("a head");
+    let (head, at) = MessageHeader::read(&answer).expect("a head");
     assert_eq!((head.kind, head.name, head.seqid), (MessageType::Exception, "echo", 7));
     assert_eq!(Exception::read(Protocol::Compact, &answer[at..]), Ok(exception.clone()));
-    assert_eq!(Head::refuse_fbthrift(&call(1), &exception), None);
+    assert_eq!(MessageHeader::refuse_fbthrift(&call(1), &exception), None);
 }
 
 fn message(body: &[u8]) -> Vec<u8> {
-    Head { protocol: Protocol::Binary, kind: MessageType::Call, name: "m", seqid: 1 }.join(body)
+    MessageHeader { protocol: Protocol::Binary, kind: MessageType::Call, name: "m", seqid: 1 }.join(body)
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn rejects_malformed_http() {
 
 #[test]
 fn response_without_a_length_ends_with_its_connection() {
-    let mut messages = Messages::new(Transport::Http, Limits::default());
+    let mut messages = MessageDecoder::new(Transport::Http, Limits::default());
     let mut buffer = BytesMut::new();
     buffer.extend_from_slice(b"HTTP/1.0 200 OK\r\nServer: x\r\n\r\nabc");
     assert_eq!(messages.next(&mut buffer), Err(Error::Incomplete));
@@ -228,7 +228,7 @@ fn theader_inside_http_keeps_binary_values_and_cannot_inject_http_headers() {
 fn interim_responses_and_hop_by_hop_headers_are_skipped() {
     let response = "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nConnection: X-Hop\r\nX-Hop: 1\r\nX-End: 2\r\n\
                     Content-Length: 3\r\n\r\nabc";
-    let mut messages = Messages::new(Transport::Http, Limits::default());
+    let mut messages = MessageDecoder::new(Transport::Http, Limits::default());
     let response = messages.next(&mut BytesMut::from(response)).expect("a response");
     assert_eq!(response.payload, "abc");
     assert_eq!(response.envelope.headers(), [(Bytes::from("x-end"), Bytes::from("2"))]);
@@ -245,7 +245,7 @@ fn the_same_struct_is_the_same_in_both_protocols() {
         payloads
             .iter()
             .filter(|(method, _)| method == "m")
-            .map(|(_, payload)| Head::split(payload).expect("a head").1)
+            .map(|(_, payload)| MessageHeader::split(payload).expect("a head").1)
             .collect()
     };
     let binary = written("binary");
@@ -279,7 +279,7 @@ fn fuzz_thrift_messages() {
     let seeds: Vec<Vec<u8>> = captured().into_iter().map(|seen| seen.bytes).collect();
     weft_fuzz::run(&seeds, |input| {
         let Ok((message, _)) = read(input) else { return };
-        let Ok((head, body)) = Head::split(&message.payload) else { return };
+        let Ok((head, body)) = MessageHeader::split(&message.payload) else { return };
         let _ = Exception::read(head.protocol, &body);
         for to in [Protocol::Binary, Protocol::Compact] {
             let Ok(there) = translate(head.protocol, to, &body, Limits::default()) else { continue };

@@ -5,7 +5,7 @@ use weft_thrift_wire::{Limits, Protocol, Tree};
 
 use crate::records::{EventContext, TryAgain};
 use crate::service::{RETURNED, THROWN};
-use crate::value::{Fields, Form, Misfit, Value};
+use crate::value::{Fields, Form, IdlMismatch, Value};
 
 /// The method of `EventHandler`.
 pub const HANDLE: &str = "handle";
@@ -31,6 +31,6 @@ pub fn handle_result(body: &[u8], limits: Limits) -> Result<HandleResponse, Stri
         }
         fields.take::<Option<HandleResponse>>(RETURNED, "the result")
     };
-    let result = read().map_err(|mismatch: Misfit| mismatch.to_string())?;
+    let result = read().map_err(|mismatch: IdlMismatch| mismatch.to_string())?;
     result.ok_or_else(|| "neither a result nor an exception of weft.thrift".to_owned())
 }

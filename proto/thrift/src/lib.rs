@@ -19,7 +19,7 @@ pub use records::{
     Schedule, ScheduleDescription, TopicDescription, TryAgain,
 };
 pub use service::{Failure, Weft, serve, thrown};
-pub use value::{Form, Misfit, Value};
+pub use value::{Form, IdlMismatch, Value};
 
 /// The text of `weft.thrift`.
 pub const IDL: &str = include_str!("../weft.thrift");

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use weft_proto::v1;
 use weft_thrift_wire::{Kind, Tree};
 
-use crate::value::{Fields, Form, Misfit, Value};
+use crate::value::{Fields, Form, IdlMismatch, Value};
 
 /// Implements `Value` from a mapping of Thrift fields to Rust fields: `ID FIELD`, or `ID FIELD as "NAME"` if the IDL's
 /// name differs.
@@ -24,7 +24,7 @@ macro_rules! records {
                 None
             }
 
-            fn read(tree: Tree, form: Form) -> Result<Self, Misfit> {
+            fn read(tree: Tree, form: Form) -> Result<Self, IdlMismatch> {
                 let mut fields = Fields::of(tree, form)?;
                 let mut record = Self::default();
                 $(record.$field = fields.take($id, records!(@name $field $($name)?))?;)*

@@ -8,7 +8,7 @@ use crate::records::{
     CallResult, Delivery, Handler, Instance, ObserveRequest, Observed, PollRequest, PublishResult, Schedule,
     ScheduleDescription, TopicDescription,
 };
-use crate::value::{Fields, Form, Misfit, Value};
+use crate::value::{Fields, Form, IdlMismatch, Value};
 
 /// The field IDs of the return value and of the exception in a result struct.
 pub(crate) const RETURNED: i16 = 0;
@@ -18,7 +18,7 @@ pub(crate) const THROWN: i16 = 1;
 #[derive(Clone, Debug, PartialEq)]
 pub enum Failure {
     /// The arguments do not match the IDL.
-    Arguments(Misfit),
+    Arguments(IdlMismatch),
     /// The service returned an error.
     Thrown(v1::Error),
 }
@@ -55,7 +55,7 @@ macro_rules! service {
                     let read = || {
                         #[allow(unused_mut, reason = "some methods have no arguments")]
                         let mut _fields = Fields::of(arguments, form)?;
-                        Ok::<_, Misfit>(($(_fields.take::<$type>($id, stringify!($argument))?,)*))
+                        Ok::<_, IdlMismatch>(($(_fields.take::<$type>($id, stringify!($argument))?,)*))
                     };
                     match read() {
                         Ok(($($argument,)*)) => match server.$method($($argument),*).await {

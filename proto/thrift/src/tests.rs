@@ -16,7 +16,7 @@ fn idl() -> Document {
 }
 
 /// Formats a type as `Value::idl` does.
-fn shown/*=>type_name*/(file: &Document, ty: &Type) -> String {
+fn type_name(file: &Document, ty: &Type) -> String {
     let text = match ty {
         Type::Void => "void",
         Type::Bool => "bool",
@@ -35,7 +35,7 @@ fn shown/*=>type_name*/(file: &Document, ty: &Type) -> String {
 }
 
 fn fields<'a>(file: &Document, fields: &'a [Field]) -> Vec<(i16, &'a str, String)> {
-    let one = |field: &'a Field| (field.id, field.name.as_str(), shown(file, &field.ty));
+    let one = |field: &'a Field| (field.id, field.name.as_str(), type_name(file, &field.ty));
     fields.iter().map(one).collect()
 }
 
@@ -61,7 +61,7 @@ fn the_service_has_the_methods_of_the_file() {
     let ours = methods();
     let services: BTreeMap<&str, _> = file.services.iter().map(|service| (service.name.as_str(), service)).collect();
     let handle = &services["EventHandler"].functions[0];
-    assert_eq!((handle.name.as_str(), shown(&file, &handle.result).as_str()), (HANDLE, "HandleResult"));
+    assert_eq!((handle.name.as_str(), type_name(&file, &handle.result).as_str()), (HANDLE, "HandleResult"));
     let event = (1, "event", "Event".to_owned());
     let context = (2, "context", "EventContext".to_owned());
     assert_eq!(fields(&file, &handle.arguments), [event, context]);
@@ -71,7 +71,7 @@ fn the_service_has_the_methods_of_the_file() {
     for (function, (name, arguments, result)) in weft.functions.iter().zip(ours) {
         assert_eq!(function.name.as_str(), name);
         assert_eq!(fields(&file, &function.arguments), arguments, "{name}");
-        assert_eq!(shown(&file, &function.result), result, "{name}");
+        assert_eq!(type_name(&file, &function.result), result, "{name}");
         let throws: Vec<_> = fields(&file, &function.throws);
         let declared = vec![(1, "error", "WeftError".to_owned())];
         assert_eq!(throws, if name == "ping" { Vec::new() } else { declared }, "{name}");

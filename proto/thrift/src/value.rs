@@ -44,31 +44,31 @@ impl Form {
 
 /// A value that does not match the IDL.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Misfit/*=>IdlMismatch*/ {
+pub struct IdlMismatch {
     /// The names of the enclosing fields, outermost first.
-    place/*=>path*/: Vec<&'static str>,
-    what/*=>problem*/: String,
+    path: Vec<&'static str>,
+    problem: String,
 }
 
-impl Misfit {
-    pub(crate) fn new(problem: impl Into<String>) -> Misfit {
-        Misfit { place: Vec::new(), what: problem.into() }
+impl IdlMismatch {
+    pub(crate) fn new(problem: impl Into<String>) -> IdlMismatch {
+        IdlMismatch { path: Vec::new(), problem: problem.into() }
     }
 
-    fn not(tree: &Tree, wanted: impl fmt::Display) -> Misfit {
-        Misfit::new(format!("is a value of the type {:?}; weft.thrift has {wanted}", tree.kind()))
+    fn not(tree: &Tree, wanted: impl fmt::Display) -> IdlMismatch {
+        IdlMismatch::new(format!("is a value of the type {:?}; weft.thrift has {wanted}", tree.kind()))
     }
 
     /// Prepends an enclosing field to the path.
-    pub(crate) fn within(mut self, field: &'static str) -> Misfit {
-        self.place.insert(0, field);
+    pub(crate) fn within(mut self, field: &'static str) -> IdlMismatch {
+        self.path.insert(0, field);
         self
     }
 }
 
-impl fmt::Display for Misfit {
+impl fmt::Display for IdlMismatch {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(to, "{} {}", self.place.join("."), self.what)
+        write!(to, "{} {}", self.path.join("."), self.problem)
     }
 }
 
@@ -87,7 +87,7 @@ pub trait Value: Sized {
     ///
     /// # Errors
     /// The value has the wrong type or is out of range.
-    fn read(tree: Tree, form: Form) -> Result<Self, Misfit>;
+    fn read(tree: Tree, form: Form) -> Result<Self, IdlMismatch>;
 
     /// Converts to a Thrift value. `None` omits the field.
     fn write(self, form: Form) -> Option<Tree>;
@@ -107,8 +107,8 @@ macro_rules! plain {
                 Some(Self::default())
             }
 
-            fn read(tree: Tree, _: Form) -> Result<Self, Misfit> {
-                if let Tree::$kind(value) = tree { Ok(value) } else { Err(Misfit::not(&tree, $idl)) }
+            fn read(tree: Tree, _: Form) -> Result<Self, IdlMismatch> {
+                if let Tree::$kind(value) = tree { Ok(value) } else { Err(IdlMismatch::not(&tree, $idl)) }
             }
 
             fn write(self, _: Form) -> Option<Tree> {
@@ -136,9 +136,9 @@ macro_rules! unsigned {
                 Some(0)
             }
 
-            fn read(tree: Tree, _: Form) -> Result<Self, Misfit> {
-                let Tree::$kind(value) = tree else { return Err(Misfit::not(&tree, $idl)) };
-                value.try_into().map_err(|_| Misfit::new(format!("is {value}; it cannot be below 0")))
+            fn read(tree: Tree, _: Form) -> Result<Self, IdlMismatch> {
+                let Tree::$kind(value) = tree else { return Err(IdlMismatch::not(&tree, $idl)) };
+                value.try_into().map_err(|_| IdlMismatch::new(format!("is {value}; it cannot be below 0")))
             }
 
             fn write(self, _: Form) -> Option<Tree> {
@@ -163,8 +163,8 @@ impl Value for i32 {
         Some(0)
     }
 
-    fn read(tree: Tree, _: Form) -> Result<i32, Misfit> {
-        if let Tree::I32(value) = tree { Ok(value) } else { Err(Misfit::not(&tree, "an enum")) }
+    fn read(tree: Tree, _: Form) -> Result<i32, IdlMismatch> {
+        if let Tree::I32(value) = tree { Ok(value) } else { Err(IdlMismatch::not(&tree, "an enum")) }
     }
 
     fn write(self, _: Form) -> Option<Tree> {
@@ -183,9 +183,9 @@ impl Value for String {
         Some(String::new())
     }
 
-    fn read(tree: Tree, _: Form) -> Result<String, Misfit> {
-        let Tree::Bytes(bytes) = tree else { return Err(Misfit::not(&tree, "a string")) };
-        String::from_utf8(bytes.into()).map_err(|_| Misfit::new("is not UTF-8 text"))
+    fn read(tree: Tree, _: Form) -> Result<String, IdlMismatch> {
+        let Tree::Bytes(bytes) = tree else { return Err(IdlMismatch::not(&tree, "a string")) };
+        String::from_utf8(bytes.into()).map_err(|_| IdlMismatch::new("is not UTF-8 text"))
     }
 
     fn write(self, _: Form) -> Option<Tree> {
@@ -204,13 +204,14 @@ impl Value for Bytes {
         Some(Bytes::new())
     }
 
-    fn read(tree: Tree, form: Form) -> Result<Bytes, Misfit> {
+    fn read(tree: Tree, form: Form) -> Result<Bytes, IdlMismatch> {
         match (tree, form) {
             (Tree::Bytes(bytes), Form::Plain) => Ok(bytes),
-            (Tree::Bytes(text), Form::Base64) => {
-                BASE64.decode(&text).map(Bytes::from).map_err(|_| Misfit::new("is not base64, as binary is in JSON"))
-            }
-            (tree, _) => Err(Misfit::not(&tree, "binary")),
+            (Tree::Bytes(text), Form::Base64) => BASE64
+                .decode(&text)
+                .map(Bytes::from)
+                .map_err(|_| IdlMismatch::new("is not base64, as binary is in JSON")),
+            (tree, _) => Err(IdlMismatch::not(&tree, "binary")),
         }
     }
 
@@ -233,7 +234,7 @@ impl<T: Value> Value for Option<T> {
         Some(None)
     }
 
-    fn read(tree: Tree, form: Form) -> Result<Option<T>, Misfit> {
+    fn read(tree: Tree, form: Form) -> Result<Option<T>, IdlMismatch> {
         T::read(tree, form).map(Some)
     }
 
@@ -253,8 +254,8 @@ impl<T: Value> Value for Vec<T> {
         Some(Vec::new())
     }
 
-    fn read(tree: Tree, form: Form) -> Result<Vec<T>, Misfit> {
-        let Tree::List(_, elements) = tree else { return Err(Misfit::not(&tree, "a list")) };
+    fn read(tree: Tree, form: Form) -> Result<Vec<T>, IdlMismatch> {
+        let Tree::List(_, elements) = tree else { return Err(IdlMismatch::not(&tree, "a list")) };
         elements.into_iter().map(|element| T::read(element, form)).collect()
     }
 
@@ -274,8 +275,8 @@ impl<K: Value + Ord, V: Value> Value for BTreeMap<K, V> {
         Some(BTreeMap::new())
     }
 
-    fn read(tree: Tree, form: Form) -> Result<BTreeMap<K, V>, Misfit> {
-        let Tree::Map(_, _, entries) = tree else { return Err(Misfit::not(&tree, "a map")) };
+    fn read(tree: Tree, form: Form) -> Result<BTreeMap<K, V>, IdlMismatch> {
+        let Tree::Map(_, _, entries) = tree else { return Err(IdlMismatch::not(&tree, "a map")) };
         entries.into_iter().map(|(key, value)| Ok((K::read(key, form)?, V::read(value, form)?))).collect()
     }
 
@@ -297,7 +298,7 @@ impl Value for () {
         Some(())
     }
 
-    fn read(_: Tree, _: Form) -> Result<(), Misfit> {
+    fn read(_: Tree, _: Form) -> Result<(), IdlMismatch> {
         Ok(())
     }
 
@@ -313,15 +314,19 @@ pub(crate) struct Fields {
 }
 
 impl Fields {
-    pub(crate) fn of(tree: Tree, form: Form) -> Result<Fields, Misfit> {
-        if let Tree::Struct(fields) = tree { Ok(Fields { fields, form }) } else { Err(Misfit::not(&tree, "a struct")) }
+    pub(crate) fn of(tree: Tree, form: Form) -> Result<Fields, IdlMismatch> {
+        if let Tree::Struct(fields) = tree {
+            Ok(Fields { fields, form })
+        } else {
+            Err(IdlMismatch::not(&tree, "a struct"))
+        }
     }
 
     /// Removes and converts the field `id`. Fields that are never taken are ignored, so clients can use a newer IDL.
-    pub(crate) fn take<T: Value>(&mut self, id: i16, name: &'static str) -> Result<T, Misfit> {
+    pub(crate) fn take<T: Value>(&mut self, id: i16, name: &'static str) -> Result<T, IdlMismatch> {
         let read = match self.fields.iter().position(|(known, _)| *known == id) {
             Some(index) => T::read(self.fields.swap_remove(index).1, self.form),
-            None => T::absent().ok_or_else(|| Misfit::new(format!("is missing: it is the field {id}"))),
+            None => T::absent().ok_or_else(|| IdlMismatch::new(format!("is missing: it is the field {id}"))),
         };
         read.map_err(|mismatch| mismatch.within(name))
     }

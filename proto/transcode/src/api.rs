@@ -19,7 +19,7 @@ pub struct Route {
     /// A field that the route sets to a constant, and its value.
     pub fixed: Option<(&'static str, &'static str)>,
     /// The OpenAPI operation name and description, for a method that has several routes.
-    pub own/*=>name_override*/: Option<(&'static str, &'static str)>,
+    pub name_override: Option<(&'static str, &'static str)>,
 }
 
 /// The part of a request message that the HTTP body holds. Fields that are in neither the body nor the path may be
@@ -36,7 +36,7 @@ pub enum Body {
 
 impl Route {
     const fn new(method: &'static str, path: &'static str, rpc: &'static str, body: Body) -> Route {
-        Route { method, path, rpc, body, fixed: None, own: None }
+        Route { method, path, rpc, body, fixed: None, name_override: None }
     }
 
     /// A GET route, without a body.
@@ -78,7 +78,7 @@ impl Route {
 
     /// Overrides the operation's name and description, for a method that has several routes.
     pub const fn named(mut self, name: &'static str, text: &'static str) -> Route {
-        self.own = Some((name, text));
+        self.name_override = Some((name, text));
         self
     }
 }
@@ -96,12 +96,12 @@ pub struct Operation {
 impl Operation {
     /// Returns the operation's name in the OpenAPI document.
     pub fn name(&self) -> &str {
-        self.route.own.map_or_else(|| self.rpc.name(), |(name, _)| name)
+        self.route.name_override.map_or_else(|| self.rpc.name(), |(name, _)| name)
     }
 
     /// Returns the route's own description, or else the method's comment.
     pub fn description(&self) -> String {
-        if let Some((_, text)) = self.route.own {
+        if let Some((_, text)) = self.route.name_override {
             return text.to_owned();
         }
         comment(&self.rpc.parent_service().parent_file(), self.rpc.path())
@@ -123,7 +123,7 @@ pub struct Api {
 
 /// The operation that matches a request.
 #[derive(Debug)]
-pub struct Found/*=>RouteMatch*/<'a> {
+pub struct RouteMatch<'a> {
     /// The matched operation.
     pub operation: &'a Operation,
     /// The field values captured from the path.
@@ -132,7 +132,7 @@ pub struct Found/*=>RouteMatch*/<'a> {
 
 /// No route matches a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Missing/*=>RouteError*/ {
+pub enum RouteError {
     /// No route has this path.
     Path,
     /// The path exists, but only with these HTTP methods.
@@ -175,15 +175,15 @@ impl Api {
     ///
     /// # Errors
     /// No route has the path, or none of those has the HTTP method.
-    pub fn find(&self, method: &str, path: &str) -> Result<Found<'_>, Missing> {
+    pub fn find(&self, method: &str, path: &str) -> Result<RouteMatch<'_>, RouteError> {
         let mut allowed = Vec::new();
         for operation in &self.operations {
-            let Some(values) = operation.template.fit(path) else { continue };
+            let Some(values) = operation.template.captures(path) else { continue };
             if operation.route.method == method {
-                return Ok(Found { operation, values });
+                return Ok(RouteMatch { operation, values });
             }
             allowed.push(operation.route.method);
         }
-        Err(if allowed.is_empty() { Missing::Path } else { Missing::Method(allowed) })
+        Err(if allowed.is_empty() { RouteError::Path } else { RouteError::Method(allowed) })
     }
 }

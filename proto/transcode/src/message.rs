@@ -10,7 +10,7 @@ use serde_json::error::Category;
 
 /// An error in a request or other document, with its location.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault/*=>FieldError*/ {
+pub struct FieldError {
     /// The field's JSON path, such as `events[2].timeMs`. For an unknown field it is the parent's path. Empty for the
     /// whole document.
     pub path: String,
@@ -18,13 +18,13 @@ pub struct Fault/*=>FieldError*/ {
     pub reason: String,
 }
 
-impl Fault {
-    pub(crate) fn new(path: impl Into<String>, reason: impl Into<String>) -> Fault {
-        Fault { path: path.into(), reason: reason.into() }
+impl FieldError {
+    pub(crate) fn new(path: impl Into<String>, reason: impl Into<String>) -> FieldError {
+        FieldError { path: path.into(), reason: reason.into() }
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for FieldError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.path.as_str() {
             "" => out.write_str(&self.reason),
@@ -33,7 +33,7 @@ impl fmt::Display for Fault {
     }
 }
 
-impl std::error::Error for Fault {}
+impl std::error::Error for FieldError {}
 
 /// Parses a message from JSON. Blank input is an empty message.
 ///
@@ -42,7 +42,7 @@ impl std::error::Error for Fault {}
 ///
 /// # Errors
 /// Returns the first unknown or invalid field.
-pub fn read(of: &MessageDescriptor, json: &[u8]) -> Result<DynamicMessage, Fault> {
+pub fn read(of: &MessageDescriptor, json: &[u8]) -> Result<DynamicMessage, FieldError> {
     if json.iter().all(u8::is_ascii_whitespace) {
         return Ok(DynamicMessage::new(of.clone()));
     }
@@ -52,7 +52,7 @@ pub fn read(of: &MessageDescriptor, json: &[u8]) -> Result<DynamicMessage, Fault
     let tracked = serde_path_to_error::Deserializer::new(&mut input, &mut track);
     let message = DynamicMessage::deserialize_with_options(of.clone(), tracked, &options);
     let message = message.map_err(|error| fault(&error, &track.path()))?;
-    input.end().map_err(|error| Fault::new("", format!("trailing data after the message: {error}")))?;
+    input.end().map_err(|error| FieldError::new("", format!("trailing data after the message: {error}")))?;
     Ok(message)
 }
 
@@ -60,27 +60,27 @@ pub fn read(of: &MessageDescriptor, json: &[u8]) -> Result<DynamicMessage, Fault
 ///
 /// # Errors
 /// As for `read`, with the message's 0-based index at the start of the path.
-pub fn read_all(of: &MessageDescriptor, json: &[u8]) -> Result<Vec<DynamicMessage>, Fault> {
+pub fn read_all(of: &MessageDescriptor, json: &[u8]) -> Result<Vec<DynamicMessage>, FieldError> {
     let mut values = serde_json::Deserializer::from_slice(json).into_iter::<IgnoredAny>();
     let mut messages = Vec::new();
     let mut start = 0;
     while let Some(value) = values.next() {
-        value.map_err(|error| Fault::new("", format!("invalid JSON: {error}")))?;
+        value.map_err(|error| FieldError::new("", format!("invalid JSON: {error}")))?;
         let message = read(of, &json[start..values.byte_offset()]);
         let index = messages.len();
-        messages.push(message.map_err(|fault| Fault { path: format!("[{index}].{}", fault.path), ..fault })?);
+        messages.push(message.map_err(|fault| FieldError { path: format!("[{index}].{}", fault.path), ..fault })?);
         start = values.byte_offset();
     }
     Ok(messages)
 }
 
-fn fault(error: &serde_json::Error, path: &serde_path_to_error::Path) -> Fault {
+fn fault(error: &serde_json::Error, path: &serde_path_to_error::Path) -> FieldError {
     match error.classify() {
         // A syntax error has a position in the text, but no field path.
-        Category::Syntax | Category::Eof | Category::Io => Fault::new("", format!("invalid JSON: {error}")),
+        Category::Syntax | Category::Eof | Category::Io => FieldError::new("", format!("invalid JSON: {error}")),
         Category::Data => {
             let path = path.to_string();
-            Fault::new(if path == "." { String::new() } else { path }, error.to_string())
+            FieldError::new(if path == "." { String::new() } else { path }, error.to_string())
         }
     }
 }
@@ -92,12 +92,12 @@ fn fault(error: &serde_json::Error, path: &serde_path_to_error::Path) -> Fault {
 ///
 /// # Errors
 /// The message has no JSON form, for example an `Any` of an unknown type or a `Timestamp` after the year 9999.
-pub fn write(message: &DynamicMessage) -> Result<Vec<u8>, Fault> {
+pub fn write(message: &DynamicMessage) -> Result<Vec<u8>, FieldError> {
     let options = SerializeOptions::new().skip_default_fields(false);
     let mut json = Vec::new();
     let written = message.serialize_with_options(&mut serde_json::Serializer::new(&mut json), &options);
     let name = message.descriptor();
-    written.map_err(|error| Fault::new("", format!("{} cannot be written as JSON: {error}", name.full_name())))?;
+    written.map_err(|error| FieldError::new("", format!("{} cannot be written as JSON: {error}", name.full_name())))?;
     Ok(json)
 }
 

@@ -2,15 +2,15 @@
 
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, ReflectMessage, Value};
 
-use crate::api::{Body, Found};
-use crate::{Fault, message, text};
+use crate::api::{Body, RouteMatch};
+use crate::{FieldError, message, text};
 
-impl Found<'_> {
+impl RouteMatch<'_> {
     /// Builds the gRPC request message. `query` excludes the question mark.
     ///
     /// # Errors
     /// A parameter or field is invalid, or two parts of the request give it different values.
-    pub fn message(&self, query: &str, body: &[u8]) -> Result<DynamicMessage, Fault> {
+    pub fn message(&self, query: &str, body: &[u8]) -> Result<DynamicMessage, FieldError> {
         let of = self.operation.rpc.input();
         let mut message = match self.operation.route.body {
             Body::Message => message::read(&of, body)?,
@@ -18,7 +18,7 @@ impl Found<'_> {
             Body::None if body.iter().all(u8::is_ascii_whitespace) => DynamicMessage::new(of.clone()),
             Body::None => {
                 let method = self.operation.route.method;
-                return Err(Fault::new("", format!("{method} takes no body on this route: use query parameters")));
+                return Err(FieldError::new("", format!("{method} takes no body on this route: use query parameters")));
             }
         };
         let fixed = self.operation.route.fixed.map(|(name, value)| (name, value.to_owned()));
@@ -48,7 +48,7 @@ fn replace(message: &mut DynamicMessage) {
 }
 
 /// Builds a message whose field `name` is parsed from the body.
-fn wrapped(of: &MessageDescriptor, name: &str, body: &[u8]) -> Result<DynamicMessage, Fault> {
+fn wrapped(of: &MessageDescriptor, name: &str, body: &[u8]) -> Result<DynamicMessage, FieldError> {
     let field = of.get_field_by_name(name).expect("the API was made with its fields");
     let kind = field.kind();
     let inner = message::read(kind.as_message().expect("such a body is a message"), body)?;
@@ -67,25 +67,25 @@ pub(crate) fn is_parameter(field: &FieldDescriptor) -> bool {
     !field.is_map() && field.kind().as_message().is_none()
 }
 
-fn unknown(of: &MessageDescriptor, name: &str) -> Fault {
+fn unknown(of: &MessageDescriptor, name: &str) -> FieldError {
     let known: Vec<String> = of.fields().filter(is_parameter).map(|field| field.json_name().to_owned()).collect();
     let reason = match known.is_empty() {
         true => "there is no such parameter; this route has none".to_owned(),
         false => format!("there is no such parameter; there are {}", known.join(", ")),
     };
-    Fault::new(name, reason)
+    FieldError::new(name, reason)
 }
 
 /// Sets a field, or appends to a list. Setting a field again to the same value is allowed.
-fn put(message: &mut DynamicMessage, field: &FieldDescriptor, value: &str, source: &str) -> Result<(), Fault> {
-    let parsed = text::value(field, value).map_err(|reason| Fault::new(field.json_name(), reason))?;
+fn put(message: &mut DynamicMessage, field: &FieldDescriptor, value: &str, source: &str) -> Result<(), FieldError> {
+    let parsed = text::value(field, value).map_err(|reason| FieldError::new(field.json_name(), reason))?;
     if field.is_list() {
         message.get_field_mut(field).as_list_mut().expect("a list").push(parsed);
         return Ok(());
     }
     if message.has_field(field) && *message.get_field(field) != parsed {
         let reason = format!("{source} is {value:?}, which conflicts with another part of the request");
-        return Err(Fault::new(field.json_name(), reason));
+        return Err(FieldError::new(field.json_name(), reason));
     }
     message.set_field(field, parsed);
     Ok(())

@@ -43,7 +43,7 @@ impl Template {
     }
 
     /// Matches a path and returns the percent-decoded field values. A value that is not UTF-8 does not match.
-    pub(crate) fn fit/*=>captures*/(&self, path: &str) -> Option<Vec<(&'static str, String)>> {
+    pub(crate) fn captures(&self, path: &str) -> Option<Vec<(&'static str, String)>> {
         let path = match self.verb {
             Some(verb) => path.strip_suffix(verb)?.strip_suffix(':')?,
             None => path,
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn a_path_fits_segment_by_segment() {
-        let fit = |template, path| Template::new(template).fit(path);
+        let fit = |template, path| Template::new(template).captures(path);
         let settle = "/v1/topics/{topic}/groups/{group}:settle";
         let found = fit(settle, "/v1/topics/a%2Fb/groups/g:x:settle").expect("fits");
         assert_eq!(found, [("topic", "a/b".to_owned()), ("group", "g:x".to_owned())]);

@@ -98,7 +98,7 @@ pub const ROUTES: &[Route] = &[
 ];
 
 /// Methods without a route, each with the reason.
-pub const ELSEWHERE/*=>UNROUTED_METHODS*/: &[(&str, &str)] = &[
+pub const UNROUTED_METHODS: &[(&str, &str)] = &[
     ("Events/PublishStream", "a stream of requests: /v1/topics/{topic}/events takes batches"),
     ("Events/Subscribe", "a stream of requests: /v1/topics/{topic}/events and a group's own paths serve subscribers"),
     ("Backups/ExportPartition", "it returns packed batches: use `weft backup`"),
@@ -115,14 +115,14 @@ mod tests {
     use prost_reflect::DescriptorPool;
 
     use super::*;
-    use crate::{Api, Missing, Operation};
+    use crate::{Api, Operation, RouteError};
 
     #[test]
     fn every_method_of_the_api_has_a_route_or_a_reason() {
         let pool = DescriptorPool::decode(weft_proto::v1::DESCRIPTORS).expect("good descriptors");
         let api = Api::new(&pool, PACKAGE, ROUTES).expect("all methods and fields are there");
         let served: BTreeSet<String> = api.operations().map(|operation| operation.route.rpc.to_owned()).collect();
-        let elsewhere: BTreeSet<String> = ELSEWHERE.iter().map(|(rpc, _)| (*rpc).to_owned()).collect();
+        let elsewhere: BTreeSet<String> = UNROUTED_METHODS.iter().map(|(rpc, _)| (*rpc).to_owned()).collect();
         let methods = pool.services().flat_map(|service| {
             let rpcs: Vec<_> = service.methods().map(|rpc| format!("{}/{}", service.name(), rpc.name())).collect();
             rpcs
@@ -166,7 +166,7 @@ mod tests {
         assert_eq!(name("GET", "/v1/services/thrift:Cart").as_deref(), Ok("DescribeService"));
         assert_eq!(name("POST", "/v1/schedules/nightly:fire").as_deref(), Ok("FireSchedule"));
         assert_eq!(name("GET", "/v1/cluster/members:watch").as_deref(), Ok("WatchMembers"));
-        assert_eq!(name("GET", "/v1/topic"), Err(Missing::Path));
-        assert_eq!(name("PUT", "/v1/topics"), Err(Missing::Method(vec!["GET", "POST"])));
+        assert_eq!(name("GET", "/v1/topic"), Err(RouteError::Path));
+        assert_eq!(name("PUT", "/v1/topics"), Err(RouteError::Method(vec!["GET", "POST"])));
     }
 }

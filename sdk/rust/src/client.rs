@@ -16,11 +16,11 @@ use weft_proto::v1::{Ack, ErrorCode, Event, PublishRequest, Receipt};
 
 use crate::access::Access;
 use crate::cluster::Cluster;
-use crate::connect::{Connector, Timing, way};
+use crate::connect::{Connector, Timing, resolve_transport};
 use crate::error::{Error, Retry};
 use crate::groups::Groups;
 use crate::handlers::Handlers;
-use crate::manager::{self, Connection, Link};
+use crate::manager::{self, Connection, ConnectionState};
 use crate::producer::{ProducerBuilder, ProducerPool};
 use crate::schedules::Schedules;
 use crate::schemas::Schemas;
@@ -173,7 +173,7 @@ impl Builder {
         if self.servers.is_empty() {
             return Err(Error::invalid("no server given: name at least one node as host:port"));
         }
-        let (servers, connector) = way(&self.servers, self.connector, &self.tls)?;
+        let (servers, connector) = resolve_transport(&self.servers, self.connector, &self.tls)?;
         let seed = self.seed.unwrap_or_else(|| RandomState::new().hash_one(()));
         let timeout = Timing { connect: self.connect_timeout, keep_alive: self.keep_alive };
         let (link, failed) = manager::spawn(
@@ -189,7 +189,7 @@ impl Builder {
             link,
             failed,
             rng: Mutex::new(SeededRng::new(seed)),
-            waits: Mutex::default(),
+            pending: Mutex::default(),
             refused_at_once: self.refused_at_once,
             producers: ProducerPool::default(),
         };
@@ -209,49 +209,49 @@ struct Inner {
     namespace: String,
     timeout: Duration,
     clock: Clock,
-    link: watch::Receiver<Link>,
+    link: watch::Receiver<ConnectionState>,
     failed: mpsc::Sender<u64>,
     rng: Mutex<SeededRng>,
-    waits/*=>pending*/: Mutex<Waits>,
+    pending: Mutex<PendingRequests>,
     refused_at_once: bool,
     producers: ProducerPool,
 }
 
 /// The requests in flight, for [`Client::waits_for`].
 #[derive(Default)]
-struct Waits/*=>PendingRequests*/ {
+struct PendingRequests {
     requests: usize,
     /// The most recent error that caused a retry.
-    why/*=>last_error*/: Option<Error>,
+    last_error: Option<Error>,
 }
 
 /// Counts one request as pending until it is dropped.
-struct Waiting/*=>PendingGuard*/<'a>(&'a Inner);
+struct PendingGuard<'a>(&'a Inner);
 
-impl<'a> Waiting<'a> {
-    fn new(inner: &'a Inner) -> Waiting<'a> {
-        inner.waits().requests += 1;
-        Waiting(inner)
+impl<'a> PendingGuard<'a> {
+    fn new(inner: &'a Inner) -> PendingGuard<'a> {
+        inner.pending().requests += 1;
+        PendingGuard(inner)
     }
 
-    fn again/*=>record_retry*/(&self, why: &Error) {
-        self.0.waits().why = Some(why.clone());
+    fn record_retry(&self, why: &Error) {
+        self.0.pending().last_error = Some(why.clone());
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for PendingGuard<'_> {
     fn drop(&mut self) {
-        let mut waits = self.0.waits();
+        let mut waits = self.0.pending();
         waits.requests -= 1;
         if waits.requests == 0 {
-            waits.why = None;
+            waits.last_error = None;
         }
     }
 }
 
 impl Inner {
-    fn waits/*=>pending*/(&self) -> MutexGuard<'_, Waits> {
-        self.waits.lock()
+    fn pending(&self) -> MutexGuard<'_, PendingRequests> {
+        self.pending.lock()
     }
 }
 
@@ -323,7 +323,7 @@ impl Client {
             link: link.clone(),
             failed: failed.clone(),
             rng: Mutex::new(SeededRng::new(self.roll())),
-            waits: Mutex::default(),
+            pending: Mutex::default(),
             refused_at_once: *refused_at_once,
             producers: ProducerPool::default(),
         };
@@ -429,8 +429,8 @@ impl Client {
     /// Returns the address of the connected node, or `None` while the client is connecting.
     pub fn connected_to(&self) -> Option<String> {
         match &*self.inner.link.borrow() {
-            Link::Up(connection) => Some(connection.address.to_string()),
-            Link::Down(_) | Link::Refused(_) | Link::Revoked(_) => None,
+            ConnectionState::Up(connection) => Some(connection.address.to_string()),
+            ConnectionState::Down(_) | ConnectionState::Refused(_) | ConnectionState::Revoked(_) => None,
         }
     }
 
@@ -440,12 +440,12 @@ impl Client {
     ///
     /// `Unreachable` if no node responds within [`Builder::timeout`].
     pub async fn connected(&self) -> Result<(), Error> {
-        let waiting = Waiting::new(&self.inner);
+        let waiting = PendingGuard::new(&self.inner);
         let mut link = self.inner.link.clone();
         let refused = async {
             // Clone the error, so that the watch's lock is not held across an await.
-            let refusal = |link: &Link| match link {
-                Link::Refused(error) if self.inner.refused_at_once => Some(error.clone()),
+            let refusal = |link: &ConnectionState| match link {
+                ConnectionState::Refused(error) if self.inner.refused_at_once => Some(error.clone()),
                 _ => None,
             };
             let refused = link.wait_for(|link| refusal(link).is_some()).await.ok().and_then(|link| refusal(&link));
@@ -468,17 +468,20 @@ impl Client {
     /// Streams are not covered.
     pub fn waits_for(&self) -> Option<String> {
         let (requests, why) = {
-            let waits = self.inner.waits();
-            (waits.requests, waits.why.clone())
+            let waits = self.inner.pending();
+            (waits.requests, waits.last_error.clone())
         };
         if requests == 0 {
             return None;
         }
         let text = match (&*self.inner.link.borrow(), why) {
             (_, Some(why)) => why.to_string(),
-            (Link::Down(Some(why)) | Link::Refused(why) | Link::Revoked(why), None) => why.to_string(),
-            (Link::Down(None), None) => "no connection yet".to_owned(),
-            (Link::Up(connection), None) => format!("{} has not responded yet", connection.address),
+            (
+                ConnectionState::Down(Some(why)) | ConnectionState::Refused(why) | ConnectionState::Revoked(why),
+                None,
+            ) => why.to_string(),
+            (ConnectionState::Down(None), None) => "no connection yet".to_owned(),
+            (ConnectionState::Up(connection), None) => format!("{} has not responded yet", connection.address),
         };
         Some(text)
     }
@@ -525,7 +528,7 @@ impl Client {
         let mut last: Option<Error> = None;
         // The first attempt with an unknown outcome. A later rejection does not prove that this one had no effect.
         let mut unsure: Option<Error> = None;
-        let waiting = Waiting::new(&self.inner);
+        let waiting = PendingGuard::new(&self.inner);
         loop {
             // An earlier error from a node is more informative than the failure to connect.
             let connection = match self.connection(deadline).await {
@@ -542,7 +545,7 @@ impl Client {
                     return Err(Error::Deadline(format!("{operation} at {}{before}", connection.address).into()));
                 }
             };
-            self.give_up(&connection, &error);
+            self.fail_over_on(&connection, &error);
             let again = match error.retry() {
                 Retry::Same => true,
                 Retry::IfIdempotent => idempotent,
@@ -552,7 +555,7 @@ impl Client {
             if !again || Instant::now() + pause >= deadline {
                 return Err(error.after(unsure));
             }
-            waiting.again(&error);
+            waiting.record_retry(&error);
             if error.retry() == Retry::IfIdempotent {
                 unsure.get_or_insert_with(|| error.clone());
             }
@@ -565,23 +568,25 @@ impl Client {
     /// Returns the current connection, or waits for the next one until `deadline`.
     pub(crate) async fn connection(&self, deadline: Instant) -> Result<Connection, Error> {
         let mut link = self.inner.link.clone();
-        let up = link.wait_for(|link| matches!(link, Link::Up(_) | Link::Revoked(_)));
+        let up = link.wait_for(|link| matches!(link, ConnectionState::Up(_) | ConnectionState::Revoked(_)));
         if let Ok(up) = tokio::time::timeout_at(deadline, up).await {
             return match &*up.map_err(|_| Error::Closed)? {
-                Link::Up(connection) => Ok(connection.for_call()),
-                Link::Revoked(error) => Err(error.clone()),
-                Link::Down(_) | Link::Refused(_) => Err(Error::Closed),
+                ConnectionState::Up(connection) => Ok(connection.for_call()),
+                ConnectionState::Revoked(error) => Err(error.clone()),
+                ConnectionState::Down(_) | ConnectionState::Refused(_) => Err(Error::Closed),
             };
         }
         match &*self.inner.link.borrow() {
-            Link::Up(connection) => Ok(connection.for_call()),
-            Link::Down(Some(error)) | Link::Refused(error) | Link::Revoked(error) => Err(error.clone()),
-            Link::Down(None) => Err(Error::Unreachable("timed out".into())),
+            ConnectionState::Up(connection) => Ok(connection.for_call()),
+            ConnectionState::Down(Some(error)) | ConnectionState::Refused(error) | ConnectionState::Revoked(error) => {
+                Err(error.clone())
+            }
+            ConnectionState::Down(None) => Err(Error::Unreachable("timed out".into())),
         }
     }
 
     /// Makes the connection manager switch nodes if `error` shows that the connection or its node is unusable.
-    pub(crate) fn give_up/*=>fail_over_on*/(&self, connection: &Connection, error: &Error) {
+    pub(crate) fn fail_over_on(&self, connection: &Connection, error: &Error) {
         let lost = matches!(error, Error::Lost(_) | Error::Unreachable(_));
         if lost || matches!(error.code(), ErrorCode::NotReady | ErrorCode::NoOwner) {
             // If the channel is full, the manager already has failures to process.

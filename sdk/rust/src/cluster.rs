@@ -122,7 +122,7 @@ impl Cluster {
     /// - `FailedPrecondition` if no other node can take over.
     /// - `FeatureLevel` if a cluster upgrade has not been finalized.
     pub async fn drain(&self, node: &str) -> Result<Vec<String>, Error> {
-        self.ask_drain(DrainNodeRequest { node: node.to_owned(), ..Default::default() }).await
+        self.send_drain(DrainNodeRequest { node: node.to_owned(), ..Default::default() }).await
     }
 
     /// Cancels a drain, so that the node takes its share of the load again.
@@ -131,7 +131,7 @@ impl Cluster {
     ///
     /// See [`Cluster::drain`].
     pub async fn undrain(&self, node: &str) -> Result<(), Error> {
-        self.ask_drain(DrainNodeRequest { node: node.to_owned(), undo: true, ..Default::default() }).await.map(drop)
+        self.send_drain(DrainNodeRequest { node: node.to_owned(), undo: true, ..Default::default() }).await.map(drop)
     }
 
     /// Drains `node` as soon as its replacement, `successor`, has joined the cluster.
@@ -142,10 +142,10 @@ impl Cluster {
     pub async fn replace(&self, node: &str, successor: &str) -> Result<(), Error> {
         let node = node.to_owned();
         let successor = successor.to_owned();
-        self.ask_drain(DrainNodeRequest { node, successor, undo: false }).await.map(drop)
+        self.send_drain(DrainNodeRequest { node, successor, undo: false }).await.map(drop)
     }
 
-    async fn ask_drain/*=>send_drain*/(&self, request: DrainNodeRequest) -> Result<Vec<String>, Error> {
+    async fn send_drain(&self, request: DrainNodeRequest) -> Result<Vec<String>, Error> {
         let response = self.client.rpc("drain a node", request, |channel, request| async move {
             ClusterClient::new(channel).drain_node(request).await
         });

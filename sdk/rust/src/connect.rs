@@ -13,10 +13,10 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tonic::transport::{Endpoint, Uri};
 
-use crate::error::{Error, ErrorCode, chain, inmost};
+use crate::error::{Error, ErrorCode, chain, root_cause};
 use crate::greeting::{Greeting, GreetingReader};
 use crate::liveness::{Liveness, WatchedIo};
-use crate::tls::{self, Secure, Tls};
+use crate::tls::{self, Tls, TlsDialer};
 use crate::token::{Channel, Token};
 
 /// The flow-control window of one gRPC stream. With tonic's default, bulk transfers use twice the CPU.
@@ -67,7 +67,7 @@ impl Connector {
     }
 
     /// Wraps this connector's streams in TLS.
-    pub(crate) fn within/*=>with_tls*/(self, tls: Secure) -> Connector {
+    pub(crate) fn with_tls(self, tls: TlsDialer) -> Connector {
         let connect = move |address: String| -> Connecting {
             let connecting = (self.connect)(address.clone());
             let tls = tls.clone();
@@ -136,14 +136,18 @@ fn split_scheme(server: &str) -> (Option<bool>, &str) {
 ///
 /// # Errors
 /// `Invalid` if an address is malformed, the schemes conflict, or a TLS file is unusable.
-pub(crate) fn way/*=>resolve_transport*/(servers: &[String], connector: Connector, tls: &Tls) -> Result<(Vec<String>, Connector), Error> {
+pub(crate) fn resolve_transport(
+    servers: &[String],
+    connector: Connector,
+    tls: &Tls,
+) -> Result<(Vec<String>, Connector), Error> {
     let servers = servers.iter().map(|server| server_address(server)).collect::<Result<Vec<_>, _>>()?;
     let wants = |wanted: bool| servers.iter().any(|server| split_scheme(server).0 == Some(wanted));
     if wants(true) && wants(false) {
         return Err(Error::invalid("some servers use https:// and others http://: use TLS for all or for none"));
     }
     let is_encrypted = wants(true) || tls.is_set() && !wants(false);
-    let connector = if is_encrypted { connector.within(Secure::new(tls.clone())?) } else { connector };
+    let connector = if is_encrypted { connector.with_tls(TlsDialer::new(tls.clone())?) } else { connector };
     Ok((servers.iter().map(|server| split_scheme(server).1.to_owned()).collect(), connector))
 }
 
@@ -175,7 +179,7 @@ pub(crate) fn way/*=>resolve_transport*/(servers: &[String], connector: Connecto
 /// # }
 /// ```
 pub async fn channel(server: &str, tls: &Tls, token: Option<Token>, timeout: Duration) -> Result<Channel, Error> {
-    let (servers, connector) = way(&[server.to_owned()], Connector::tcp(), tls)?;
+    let (servers, connector) = resolve_transport(&[server.to_owned()], Connector::tcp(), tls)?;
     let timing = Timing { connect: timeout, keep_alive: CHANNEL_KEEP_ALIVE };
     open(&connector, &servers[0], token, timing).await
 }
@@ -183,7 +187,8 @@ pub async fn channel(server: &str, tls: &Tls, token: Option<Token>, timeout: Dur
 /// Returns whether waiting is unlikely to fix a connection error: the port is closed, TLS failed, or the credentials
 /// were rejected.
 pub(crate) fn is_refusal(error: &Error) -> bool {
-    is_forbidden(error) || matches!(error, Error::Unreachable(why) if why.starts_with(REFUSED) || tls::is_told(why))
+    is_forbidden(error)
+        || matches!(error, Error::Unreachable(why) if why.starts_with(REFUSED) || tls::is_tls_failure(why))
 }
 
 /// Returns whether a node rejected the client's credentials or permissions.
@@ -219,7 +224,7 @@ pub fn explain(address: &str, error: &(dyn std::error::Error + 'static)) -> Stri
         }
     }
     let text = chain(error);
-    let inmost = inmost(error);
+    let inmost = root_cause(error);
     if text.contains("lookup") || text.contains("resolve") {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         return format!("the name {host} does not resolve");
@@ -314,7 +319,8 @@ mod tests {
     fn scheme_and_settings_select_tls() {
         let scheme = |servers: &[&str], tls: &Tls| {
             let servers: Vec<String> = servers.iter().map(|server| (*server).to_owned()).collect();
-            way(&servers, Connector::tcp(), tls).map(|(servers, connector)| (servers.join(","), connector.scheme))
+            resolve_transport(&servers, Connector::tcp(), tls)
+                .map(|(servers, connector)| (servers.join(","), connector.scheme))
         };
         let none = Tls::default();
         let named = Tls::default().ca_file("nowhere.pem");

@@ -140,8 +140,8 @@ impl From<tonic::Status> for Error {
             let retry = stated.unwrap_or(row_of(code).retry);
             return Error::Refused { code, message: status.message().into(), retry, owner };
         }
-        if never_taken(&status) {
-            return Error::Unreachable(told(&status).into());
+        if was_not_processed(&status) {
+            return Error::Unreachable(transport_message(&status).into());
         }
         let refused = |code| Error::refused(code, status.message());
         match status.code() {
@@ -151,14 +151,14 @@ impl From<tonic::Status> for Error {
             tonic::Code::FailedPrecondition => refused(ErrorCode::FailedPrecondition),
             tonic::Code::Unimplemented => refused(ErrorCode::FeatureLevel),
             tonic::Code::OutOfRange | tonic::Code::ResourceExhausted => refused(ErrorCode::TooLarge),
-            _ => Error::Lost(told(&status).into()),
+            _ => Error::Lost(transport_message(&status).into()),
         }
     }
 }
 
 /// Returns whether the request was certainly not processed: it was never sent, or the node refused the stream, as it
 /// does when shutting down (RFC 9113, 6.8 and 8.7).
-fn never_taken/*=>was_not_processed*/(status: &tonic::Status) -> bool {
+fn was_not_processed(status: &tonic::Status) -> bool {
     let mut cause = std::error::Error::source(status);
     while let Some(error) = cause {
         if let Some(error) = error.downcast_ref::<h2::Error>() {
@@ -173,8 +173,8 @@ fn never_taken/*=>was_not_processed*/(status: &tonic::Status) -> bool {
 }
 
 /// Describes a transport error, without the type names that libraries add.
-fn told/*=>transport_message*/(status: &tonic::Status) -> String {
-    let cause = std::error::Error::source(status).map(inmost);
+fn transport_message(status: &tonic::Status) -> String {
+    let cause = std::error::Error::source(status).map(root_cause);
     match cause {
         Some(cause) if status.message().is_empty() || cause.contains(status.message()) => cause,
         Some(cause) if !status.message().contains(&cause) => format!("{}: {cause}", status.message()),
@@ -184,7 +184,7 @@ fn told/*=>transport_message*/(status: &tonic::Status) -> String {
 }
 
 /// Returns the message of an error's root cause.
-pub(crate) fn inmost/*=>root_cause*/(error: &(dyn std::error::Error + 'static)) -> String {
+pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut last = error;
     while let Some(cause) = last.source() {
         last = cause;

@@ -46,7 +46,7 @@ impl Connection {
 
 /// The connection state that the manager publishes.
 #[derive(Clone)]
-pub(crate) enum Link/*=>ConnectionState*/ {
+pub(crate) enum ConnectionState {
     /// The manager is looking for a node. Holds the last failure.
     Down(Option<Error>),
     /// Like `Down`, but every known address refused the connection, failed TLS or rejected the credentials.
@@ -63,8 +63,8 @@ pub(crate) fn spawn(
     (connector, token): (Connector, Option<Token>),
     timeout: Timing,
     rng: SeededRng,
-) -> (watch::Receiver<Link>, mpsc::Sender<u64>) {
-    let (publish, link) = watch::channel(Link::Down(None));
+) -> (watch::Receiver<ConnectionState>, mpsc::Sender<u64>) {
+    let (publish, link) = watch::channel(ConnectionState::Down(None));
     let (failed_send, failed) = mpsc::channel(4);
     let nodes = Nodes { seeds_only, ..Nodes::new(servers) };
     let connections = 0;
@@ -82,7 +82,7 @@ struct ConnectionManager {
     token: Option<Token>,
     timeout: Timing,
     rng: SeededRng,
-    publish: watch::Sender<Link>,
+    publish: watch::Sender<ConnectionState>,
     failed: mpsc::Receiver<u64>,
     connections: u64,
     tries: u32,
@@ -104,10 +104,14 @@ impl ConnectionManager {
             let refusal = connect::is_refusal(&error).then(|| error.clone());
             self.refused = refusal.is_some() && self.refused;
             let is_revoked = self.connections > 0 && error.code() == ErrorCode::Unauthenticated;
-            self.publish.send_replace(if is_revoked { Link::Revoked(error) } else { Link::Down(Some(error)) });
+            self.publish.send_replace(if is_revoked {
+                ConnectionState::Revoked(error)
+            } else {
+                ConnectionState::Down(Some(error))
+            });
             if self.nodes.round_over() {
                 if let Some(error) = refusal.filter(|_| self.refused && !is_revoked) {
-                    self.publish.send_replace(Link::Refused(error));
+                    self.publish.send_replace(ConnectionState::Refused(error));
                 }
                 self.refused = true;
                 let pause = ROUND_BACKOFF.pause(self.tries, self.rng.roll());
@@ -153,7 +157,7 @@ impl ConnectionManager {
         let id = self.connections;
         tracing::debug!(address, id, "connected");
         let liveness = channel.liveness.clone();
-        self.publish.send_replace(Link::Up(Connection { id, address: address.as_str().into(), channel }));
+        self.publish.send_replace(ConnectionState::Up(Connection { id, address: address.as_str().into(), channel }));
 
         let mut ticks =
             tokio::time::interval(Duration::from_millis((self.heartbeat_ms() / TICKS_PER_HEARTBEAT).into()));
@@ -200,7 +204,7 @@ async fn next(watch: &mut Watch) -> Result<Option<WatchMembersResponse>, tonic::
 
 /// The addresses to try in rotation: the configured ones, then the discovered ones.
 struct Nodes {
-    given/*=>seeds*/: Vec<String>,
+    seeds: Vec<String>,
     learned: Vec<String>,
     seeds_only: bool,
     /// The index of the next address.
@@ -210,22 +214,22 @@ struct Nodes {
 }
 
 impl Nodes {
-    fn new(given: Vec<String>) -> Nodes {
-        Nodes { given, learned: Vec::new(), seeds_only: false, next: 0, tried: 0 }
+    fn new(seeds: Vec<String>) -> Nodes {
+        Nodes { seeds, learned: Vec::new(), seeds_only: false, next: 0, tried: 0 }
     }
 
     fn next(&mut self) -> String {
-        let count = self.given.len() + self.learned.len();
+        let count = self.seeds.len() + self.learned.len();
         let index = self.next % count;
         self.next = index + 1;
         self.tried += 1;
-        let learned = index.checked_sub(self.given.len());
-        learned.map_or_else(|| self.given[index].clone(), |index| self.learned[index].clone())
+        let learned = index.checked_sub(self.seeds.len());
+        learned.map_or_else(|| self.seeds[index].clone(), |index| self.learned[index].clone())
     }
 
     /// True when every address was tried since the last success or round.
     fn round_over(&mut self) -> bool {
-        let over = self.tried >= self.given.len() + self.learned.len();
+        let over = self.tried >= self.seeds.len() + self.learned.len();
         if over {
             self.tried = 0;
         }
@@ -241,7 +245,7 @@ impl Nodes {
         if self.seeds_only {
             return;
         }
-        let given: BTreeSet<&String> = self.given.iter().collect();
+        let given: BTreeSet<&String> = self.seeds.iter().collect();
         let is_candidate = |member: &&Member| member.state() != MemberState::Left && !member.client_address.is_empty();
         let learned = members.iter().filter(is_candidate).map(|member| &member.client_address);
         let learned = learned.filter(|address| !given.contains(address)).take(LEARNED_MAX).cloned().collect();

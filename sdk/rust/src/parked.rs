@@ -63,7 +63,7 @@ pub struct ParkedEvent {
     /// The copy in the dead-letter topic. Its headers repeat the fields above.
     pub event: Event,
     /// Partition and offset of the copy.
-    place/*=>copy_position*/: (u32, u64),
+    copy_position: (u32, u64),
 }
 
 impl Parked {
@@ -88,7 +88,7 @@ impl Parked {
                 None => false,
             };
             if !is_done {
-                let event = list.own(observed.event()?, (observed.partition, observed.offset));
+                let event = list.parse_own(observed.event()?, (observed.partition, observed.offset));
                 list.events.extend(event);
             }
         }
@@ -110,7 +110,10 @@ impl Parked {
         let largest = self.events.iter().map(|parked| parked.event.data.len()).max().unwrap_or(0);
         let mut retried = 0;
         for events in self.events.chunks((RETRY_BYTES_MAX / largest.max(1)).clamp(1, RETRIES_MAX)) {
-            let ranges: Vec<_> = events.iter().map(|event| (event.place.0, event.place.1, event.place.1)).collect();
+            let ranges: Vec<_> = events
+                .iter()
+                .map(|event| (event.copy_position.0, event.copy_position.1, event.copy_position.1))
+                .collect();
             retried += self.client.groups().settle(&self.topic, &self.group, &ranges, Settlement::RetryParked).await?;
         }
         if retried >= self.events.len() as u64 {
@@ -120,7 +123,7 @@ impl Parked {
         let mut cursors = self.cursors().await?;
         let mut left = Vec::new();
         for event in std::mem::take(&mut self.events) {
-            if !is_acked(self.cursor(&mut cursors, event.place.0).await?, event.place.1) {
+            if !is_acked(self.cursor(&mut cursors, event.copy_position.0).await?, event.copy_position.1) {
                 left.push(event);
             }
         }
@@ -134,7 +137,10 @@ impl Parked {
     /// See [`Groups::skip`](crate::Groups::skip).
     pub async fn discard(self) -> Result<(), Error> {
         for events in self.events.chunks(RANGES_MAX) {
-            let ranges: Vec<_> = events.iter().map(|event| (event.place.0, event.place.1, event.place.1)).collect();
+            let ranges: Vec<_> = events
+                .iter()
+                .map(|event| (event.copy_position.0, event.copy_position.1, event.copy_position.1))
+                .collect();
             self.client.groups().skip(&self.dead_letter_topic, &self.group, &ranges).await?;
         }
         Ok(())
@@ -168,7 +174,7 @@ impl Parked {
     }
 
     /// Parses a dead letter. Returns `None` for events of other groups or producers that share the dead-letter topic.
-    fn own/*=>parse_own*/(&self, event: Event, position: (u32, u64)) -> Option<ParkedEvent> {
+    fn parse_own(&self, event: Event, position: (u32, u64)) -> Option<ParkedEvent> {
         let header = |name: &str| event.headers.get(name).map_or("", String::as_str);
         if header(parked::TOPIC) != self.topic || header(parked::GROUP) != self.group {
             return None;
@@ -180,7 +186,7 @@ impl Parked {
             reason: header(parked::REASON).to_owned(),
             parked_ms: header(parked::PARKED_MS).parse().unwrap_or(0),
             event,
-            place: position,
+            copy_position: position,
         })
     }
 }

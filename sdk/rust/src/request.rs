@@ -12,7 +12,7 @@ use crate::error::Error;
 /// The maximum reply timeout.
 const REPLY_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// Extra time beyond the reply timeout for the node's own response to arrive.
-const ANSWER_MAX/*=>RESPONSE_GRACE*/: Duration = Duration::from_secs(2);
+const RESPONSE_GRACE: Duration = Duration::from_secs(2);
 
 impl Client {
     /// Publishes a request event and waits for the first reply.
@@ -87,7 +87,7 @@ impl Client {
             ack: ack.into(),
         };
         // The node enforces the timeout. The local deadline only covers a node that does not respond.
-        let deadline = Instant::now() + timeout + ANSWER_MAX;
+        let deadline = Instant::now() + timeout + RESPONSE_GRACE;
         let call = |channel, request| async move { EventsClient::new(channel).request(request).await };
         let answer = self.run("request", request, call, false, deadline).await?;
         Ok(answer.replies)

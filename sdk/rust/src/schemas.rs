@@ -135,7 +135,7 @@ impl Schemas {
     ///
     /// `SchemaMismatch` if the event violates the schema. The message gives the location.
     pub async fn check(&self, topic: &str, event: Event) -> Result<u32, Error> {
-        self.ask(topic, What::Event(event), Compatibility::Unspecified).await
+        self.send_check(topic, What::Event(event), Compatibility::Unspecified).await
     }
 
     /// Checks whether [`Schemas::set`] would accept a schema. Returns the current version, or 0 if there is none.
@@ -149,10 +149,10 @@ impl Schemas {
         definition: SchemaDefinition,
         compatibility: Compatibility,
     ) -> Result<u32, Error> {
-        self.ask(topic, What::Definition(definition), compatibility).await
+        self.send_check(topic, What::Definition(definition), compatibility).await
     }
 
-    async fn ask/*=>send_check*/(&self, topic: &str, what: What, compatibility: Compatibility) -> Result<u32, Error> {
+    async fn send_check(&self, topic: &str, what: What, compatibility: Compatibility) -> Result<u32, Error> {
         let (topic, namespace) = self.named(topic);
         let request = CheckSchemaRequest { topic, namespace, what: Some(what), compatibility: compatibility.into() };
         let response = self

@@ -351,7 +351,7 @@ impl InstanceBuilder {
         let first = self.register_once().await?;
         let (id, instance) = watch::channel(first.instance);
         let (stop, stopped) = oneshot::channel();
-        let task = tokio::spawn(keep(self, first, id, stopped));
+        let task = tokio::spawn(maintain_lease(self, first, id, stopped));
         Ok(Registration { instance, stop: Some(stop), task: Some(task) })
     }
 }
@@ -386,7 +386,7 @@ impl Registration {
 }
 
 /// Renews the lease until `stopped`, then deregisters.
-async fn keep/*=>maintain_lease*/(
+async fn maintain_lease(
     instance: InstanceBuilder,
     first: RegisterInstanceResponse,
     id: watch::Sender<u64>,

@@ -24,7 +24,7 @@ const HTTP2: &[u8] = b"h2";
 #[derive(Clone, Debug, Default)]
 pub struct Tls {
     ca: Option<PathBuf>,
-    shown/*=>client_certificate*/: Option<(PathBuf, PathBuf)>,
+    client_certificate: Option<(PathBuf, PathBuf)>,
 }
 
 impl Tls {
@@ -36,13 +36,13 @@ impl Tls {
 
     /// Sets the client certificate and its private key, for mutual TLS.
     pub fn certificate_files(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Tls {
-        self.shown = Some((certificate.into(), key.into()));
+        self.client_certificate = Some((certificate.into(), key.into()));
         self
     }
 
     /// Returns whether a CA file or a client certificate is set.
     pub fn is_set(&self) -> bool {
-        self.ca.is_some() || self.shown.is_some()
+        self.ca.is_some() || self.client_certificate.is_some()
     }
 
     /// Reads the files and builds a rustls configuration that offers the `alpn` protocols.
@@ -52,11 +52,11 @@ impl Tls {
     /// `Invalid` if a file cannot be read or parsed, or if there is no trusted CA.
     pub fn config(&self, alpn: &[&[u8]]) -> Result<Arc<ClientConfig>, Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(self.believed()?), provider.clone());
+        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(self.trusted_roots()?), provider.clone());
         let verifier = verifier.build().map_err(|error| Error::invalid(format!("no CA is trusted: {error}")))?;
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.map_err(|error| Error::invalid(error.to_string()))?.with_webpki_verifier(verifier);
-        let mut config = match &self.shown {
+        let mut config = match &self.client_certificate {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
                 let found = PrivateKeyDer::from_pem_slice(read_pem(key)?.as_bytes());
@@ -71,7 +71,7 @@ impl Tls {
         Ok(Arc::new(config))
     }
 
-    fn believed/*=>trusted_roots*/(&self) -> Result<RootCertStore, Error> {
+    fn trusted_roots(&self) -> Result<RootCertStore, Error> {
         let mut roots = RootCertStore::empty();
         let Some(file) = &self.ca else {
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -104,18 +104,18 @@ fn unusable(file: &Path, why: impl std::fmt::Display) -> Error {
 
 /// Wraps connections in TLS. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Secure/*=>TlsDialer*/ {
+pub(crate) struct TlsDialer {
     tls: Tls,
     /// The configuration from the last successful read of the files.
     config: Arc<Mutex<Arc<ClientConfig>>>,
 }
 
-impl Secure {
+impl TlsDialer {
     /// # Errors
     /// See [`Tls::config`].
-    pub(crate) fn new(tls: Tls) -> Result<Secure, Error> {
+    pub(crate) fn new(tls: Tls) -> Result<TlsDialer, Error> {
         let config = Arc::new(Mutex::new(tls.config(&[HTTP2])?));
-        Ok(Secure { tls, config })
+        Ok(TlsDialer { tls, config })
     }
 
     /// Performs the handshake with the node at `address`, whose certificate must match that host.
@@ -140,25 +140,25 @@ impl Secure {
 }
 
 /// The prefix of the messages for TLS failures that a retry cannot fix.
-const TOLD/*=>TLS_FAILURE_PREFIX*/: &str = "TLS with ";
+const TLS_FAILURE_PREFIX: &str = "TLS with ";
 
 /// Returns whether a message describes such a permanent TLS failure.
-pub(crate) fn is_told/*=>is_tls_failure*/(why: &str) -> bool {
-    why.starts_with(TOLD)
+pub(crate) fn is_tls_failure(why: &str) -> bool {
+    why.starts_with(TLS_FAILURE_PREFIX)
 }
 
 /// Explains a failed handshake. Returns `None` if rustls's own message is sufficient.
 pub(crate) fn explain(address: &str, error: &rustls::Error) -> Option<String> {
     let why = match error {
-        rustls::Error::InvalidCertificate(error) => format!("its certificate {}", fault(error)),
+        rustls::Error::InvalidCertificate(error) => format!("its certificate {}", certificate_problem(error)),
         rustls::Error::InvalidMessage(_) => "the server does not use TLS: put http:// before its address".to_owned(),
         rustls::Error::AlertReceived(AlertDescription::CertificateRequired) => return Some(wants_certificate(address)),
         _ => return None,
     };
-    Some(format!("{TOLD}{address}: {why}"))
+    Some(format!("{TLS_FAILURE_PREFIX}{address}: {why}"))
 }
 
-fn fault/*=>certificate_problem*/(error: &CertificateError) -> String {
+fn certificate_problem(error: &CertificateError) -> String {
     match error {
         CertificateError::UnknownIssuer => {
             "is signed by an untrusted CA; pass the CA certificate with --tls-ca FILE or WEFT_TLS_CA".to_owned()
@@ -176,13 +176,15 @@ fn fault/*=>certificate_problem*/(error: &CertificateError) -> String {
 
 /// The message for a node that requires a client certificate.
 pub(crate) fn wants_certificate(address: &str) -> String {
-    format!("{TOLD}{address}: the server requires a client certificate; pass one with --tls-cert FILE --tls-key FILE")
+    format!(
+        "{TLS_FAILURE_PREFIX}{address}: the server requires a client certificate; pass one with --tls-cert FILE --tls-key FILE"
+    )
 }
 
 /// The message for a node that requires TLS.
 pub(crate) fn wants_tls(address: &str) -> String {
     format!(
-        "{TOLD}{address}: the server requires TLS; put https:// before its address, or pass its CA certificate \
+        "{TLS_FAILURE_PREFIX}{address}: the server requires TLS; put https:// before its address, or pass its CA certificate \
              with --tls-ca FILE"
     )
 }
@@ -210,7 +212,11 @@ mod tests {
         assert!(explained(CertificateError::Expired.into()).contains("has expired"));
         assert!(explained(rustls::InvalidMessage::InvalidContentType.into()).contains("does not use TLS"));
         assert!(explained(rustls::Error::AlertReceived(AlertDescription::CertificateRequired)).contains("--tls-cert"));
-        assert!([explained(CertificateError::Expired.into()), wants_tls("n1:7400")].iter().all(|message| is_told(message)));
+        assert!(
+            [explained(CertificateError::Expired.into()), wants_tls("n1:7400")]
+                .iter()
+                .all(|message| is_tls_failure(message))
+        );
         assert_eq!(explain("n1:7400", &rustls::Error::General("odd".into())), None);
     }
 }

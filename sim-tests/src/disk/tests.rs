@@ -28,7 +28,7 @@ fn synced_bytes_survive_power_loss_and_unsynced_blocks_may_not() {
         let mut outcomes = BTreeSet::new();
         for seed in 0..32 {
             let (disk, mount) = fresh();
-            let file = mount.open(&path("/data/wal"), Open::Create).unwrap();
+            let file = mount.open(&path("/data/wal"), OpenMode::Create).unwrap();
             mount.sync_dir(&path("/data")).unwrap();
             file.write_at(&[1; 1000], 0).unwrap();
             file.sync_data().unwrap();
@@ -52,7 +52,7 @@ fn names_survive_power_loss_only_after_sync_dir() {
         let mut kept = 0;
         for seed in 0..16 {
             let (disk, mount) = fresh();
-            let file = mount.open(&path("/data/a.tmp"), Open::Create).unwrap();
+            let file = mount.open(&path("/data/a.tmp"), OpenMode::Create).unwrap();
             file.write_at(b"new", 0).unwrap();
             file.sync_data().unwrap();
             mount.sync_dir(&path("/data")).unwrap();
@@ -76,7 +76,7 @@ fn a_kill_keeps_everything_and_frees_the_lock() {
         let lock = mount.lock(&path("/data/LOCK")).unwrap();
         let held = mount.lock(&path("/data/LOCK")).err().map(|error| error.kind());
         assert_eq!(held, Some(io::ErrorKind::WouldBlock));
-        mount.open(&path("/data/x"), Open::Create).unwrap().write_at(b"abc", 0).unwrap();
+        mount.open(&path("/data/x"), OpenMode::Create).unwrap().write_at(b"abc", 0).unwrap();
         disk.process_gone();
         let mount = disk.mount();
         let again = mount.lock(&path("/data/LOCK")).unwrap();
@@ -92,8 +92,8 @@ fn a_kill_keeps_everything_and_frees_the_lock() {
 fn removing_a_file_frees_its_space() {
     may_block(|| {
         let (disk, mount) = fresh();
-        disk.leave_room(4096);
-        mount.open(&path("/data/x"), Open::Create).unwrap().write_at(&[7; 4096], 0).unwrap();
+        disk.set_free_bytes(4096);
+        mount.open(&path("/data/x"), OpenMode::Create).unwrap().write_at(&[7; 4096], 0).unwrap();
         assert_eq!(mount.free_bytes(&path("/data")).unwrap(), 0);
         mount.remove(&path("/data/x")).unwrap();
         assert_eq!(mount.free_bytes(&path("/data")).unwrap(), 4096);
@@ -104,7 +104,7 @@ fn removing_a_file_frees_its_space() {
 fn injects_full_failing_corrupt_and_lying_disk_faults() {
     may_block(|| {
         let (disk, mount) = fresh();
-        let file = mount.open(&path("/data/x"), Open::Create).unwrap();
+        let file = mount.open(&path("/data/x"), OpenMode::Create).unwrap();
         mount.sync_dir(&path("/data")).unwrap();
         disk.set_faults(|faults| faults.capacity = 4096);
         assert_eq!(file.write_at(&[0; 5000], 0).unwrap_err().kind(), io::ErrorKind::StorageFull);
@@ -120,7 +120,7 @@ fn injects_full_failing_corrupt_and_lying_disk_faults() {
         let lost = (0..20).any(|seed| {
             let (disk, mount) = fresh();
             disk.set_faults(|faults| faults.lies = true);
-            let file = mount.open(&path("/data/x"), Open::Create).unwrap();
+            let file = mount.open(&path("/data/x"), OpenMode::Create).unwrap();
             file.write_at(&[7; 4096], 0).unwrap();
             file.sync_data().unwrap();
             disk.lose_power(&mut rng(seed));

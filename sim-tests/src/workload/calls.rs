@@ -15,8 +15,8 @@ use tonic::Status;
 use weft_api::from_status;
 use weft_proto::v1::{ErrorCode, Retry};
 
-use super::{AGAIN, Phase, Shared};
-use crate::history::{History, What};
+use super::{Phase, RETRY_DELAY, WorkloadContext};
+use crate::history::{History, HistoryEvent};
 
 /// The service, by its gRPC name.
 pub const SERVICE: &str = "sim.Echo";
@@ -58,7 +58,7 @@ pub struct Call {
     /// Its deadline.
     pub timeout: Option<Duration>,
     /// The client resets the stream after this time.
-    pub give_up/*=>cancel_after*/: Option<Duration>,
+    pub cancel_after: Option<Duration>,
 }
 
 /// Runs an instance on the current simulated host. `name` identifies it in the history.
@@ -88,11 +88,11 @@ async fn serve(
     let call = number(CALL_ID)?;
     let work_ms = number(WORK_MS).unwrap_or(0);
     let body = read(request.into_body()).await.ok()?.0;
-    history.add(&name, What::CallRan { call, instance: name.clone() });
+    history.add(&name, HistoryEvent::CallRan { call, instance: name.clone() });
     tokio::select! {
         () = tokio::time::sleep(Duration::from_millis(work_ms)) => {}
         _ = poll_fn(|context| respond.poll_reset(context)) => {
-            history.add(&name, What::CallCancelled { call });
+            history.add(&name, HistoryEvent::CallCancelled { call });
             return None;
         }
     }
@@ -152,8 +152,8 @@ impl Caller {
         if let Some(timeout) = call.timeout {
             request = request.header("grpc-timeout", format!("{}m", timeout.as_millis()));
         }
-        let mut sender = self.0.clone().ready().await.context(NOT_TAKEN)?;
-        let (answer, mut stream) = sender.send_request(request.body(())?, false).context(NOT_TAKEN)?;
+        let mut sender = self.0.clone().ready().await.context(NOT_SENT)?;
+        let (answer, mut stream) = sender.send_request(request.body(())?, false).context(NOT_SENT)?;
         let message = call.id.to_be_bytes();
         let mut framed = vec![0, 0, 0, 0, message.len() as u8];
         framed.extend_from_slice(&message);
@@ -163,7 +163,7 @@ impl Caller {
 
     async fn exchange(&self, call: Call) -> Result<Outcome> {
         let (answer, mut stream) = self.send(call).await?;
-        let answer = match call.give_up {
+        let answer = match call.cancel_after {
             None => answer.await,
             Some(after) => match tokio::time::timeout(after, answer).await {
                 Ok(answer) => answer,
@@ -183,14 +183,14 @@ impl Caller {
 }
 
 /// The error context for a failure before any byte of the call was sent.
-pub const NOT_TAKEN/*=>NOT_SENT*/: &str = "the connection accepts no more calls";
+pub const NOT_SENT: &str = "the connection accepts no more calls";
 
 /// Returns whether no node processed the call: it was not sent, its stream was refused, or a GOAWAY excluded it.
 fn is_untouched(error: &anyhow::Error) -> bool {
     let by_node = |error: &h2::Error| {
         error.reason() == Some(h2::Reason::REFUSED_STREAM) || (error.is_go_away() && error.is_remote())
     };
-    error.to_string() == NOT_TAKEN || error.downcast_ref::<h2::Error>().is_some_and(by_node)
+    error.to_string() == NOT_SENT || error.downcast_ref::<h2::Error>().is_some_and(by_node)
 }
 
 fn outcome(trailers: &HeaderMap, body: Bytes) -> Result<Outcome> {
@@ -208,7 +208,7 @@ fn outcome(trailers: &HeaderMap, body: Bytes) -> Result<Outcome> {
 }
 
 /// Makes calls through each node in turn until the storm ends.
-pub(super) async fn caller(shared: Shared, number: usize) {
+pub(super) async fn caller(shared: WorkloadContext, number: usize) {
     let who = format!("caller-{number}");
     let mut rng = shared.rng(40 + number as u64);
     let mut turn = number;
@@ -217,7 +217,7 @@ pub(super) async fn caller(shared: Shared, number: usize) {
         let server = &shared.servers[turn % shared.servers.len()];
         let connected = tokio::time::timeout(Duration::from_secs(1), Caller::connect(server)).await;
         let Ok(Ok(caller)) = connected else {
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             continue;
         };
         for _ in 0..rng.random_range(5..40) {
@@ -232,11 +232,11 @@ pub(super) async fn caller(shared: Shared, number: usize) {
                 idempotent: rng.random_bool(0.3),
                 work_ms: rng.random_range(0..WORK_MS_MAX),
                 timeout: rng.random_bool(0.5).then(|| Duration::from_millis(rng.random_range(500..3_000))),
-                give_up: None,
+                cancel_after: None,
             };
             match rng.random_range(0..20) {
                 0 => (call.work_ms, call.timeout) = (LONG_WORK_MS, Some(Duration::from_millis(200))),
-                1 => (call.work_ms, call.give_up) = (LONG_WORK_MS, Some(Duration::from_millis(200))),
+                1 => (call.work_ms, call.cancel_after) = (LONG_WORK_MS, Some(Duration::from_millis(200))),
                 _ => {}
             }
             shared.open.fetch_add(1, Ordering::Relaxed);
@@ -261,7 +261,7 @@ pub(super) async fn record(history: &History, who: &str, caller: &Caller, call: 
     let idempotent = call.idempotent;
     let work_ms = call.work_ms;
     let timeout_ms = call.timeout.map_or(0, |timeout| timeout.as_millis() as u64);
-    history.add(who, What::CallInvoke { call: call.id, idempotent, work_ms, timeout_ms });
+    history.add(who, HistoryEvent::CallInvoke { call: call.id, idempotent, work_ms, timeout_ms });
     let outcome = match caller.call(call).await {
         Outcome::Answered(body) if !body.ends_with(&call.id.to_be_bytes()) => {
             Outcome::Unknown("the response of another call".into())
@@ -269,9 +269,9 @@ pub(super) async fn record(history: &History, who: &str, caller: &Caller, call: 
         outcome => outcome,
     };
     let what = match &outcome {
-        Outcome::Answered(_) => What::CallOk { call: call.id },
-        Outcome::NotRun(error) => What::CallFail { call: call.id, error: error.clone() },
-        Outcome::Unknown(error) => What::CallUnknown { call: call.id, error: error.clone() },
+        Outcome::Answered(_) => HistoryEvent::CallOk { call: call.id },
+        Outcome::NotRun(error) => HistoryEvent::CallFail { call: call.id, error: error.clone() },
+        Outcome::Unknown(error) => HistoryEvent::CallUnknown { call: call.id, error: error.clone() },
     };
     history.add(who, what);
     outcome
@@ -279,14 +279,14 @@ pub(super) async fn record(history: &History, who: &str, caller: &Caller, call: 
 
 /// Registers each instance through a different node, so that they have different home nodes, unless the plan sets
 /// `one_home`.
-pub(super) async fn register(shared: Shared, instances: Vec<IpAddr>) {
+pub(super) async fn register(shared: WorkloadContext, instances: Vec<IpAddr>) {
     for (number, instance) in instances.into_iter().enumerate() {
-        let client = shared.connect_surely(if shared.one_home { 0 } else { number }).await;
+        let client = shared.connect_with_retry(if shared.one_home { 0 } else { number }).await;
         let address = format!("{instance}:{PORT}");
         let builder = client.services().instance(SERVICE, &address).ttl(Duration::ZERO);
         while let Err(error) = builder.register_once().await {
             tracing::warn!(%error, "register an instance again");
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }

@@ -5,28 +5,28 @@ use std::time::Duration;
 use rand::RngExt as _;
 use weft_sdk::{Client, Delivery, ErrorCode, StartAt};
 
-use super::picky::{self, Kind};
-use super::{AGAIN, Phase, Shared, TOPIC, identify};
-use crate::history::{Place, What};
+use super::selective::{self, Kind};
+use super::{Phase, RETRY_DELAY, TOPIC, WorkloadContext, identify};
+use crate::history::{HistoryEvent, LogPosition};
 
 /// The group's name.
 pub(super) const GROUP: &str = "workers";
 
 /// Runs a member of the group. It works briefly on each event. During the storm it sometimes ignores, nacks or
 /// dead-letters one, or leaves and rejoins.
-pub(super) async fn consumer(shared: Shared, number: usize) {
+pub(super) async fn consumer(shared: WorkloadContext, number: usize) {
     let who = format!("consumer-{number}");
     let mut rng = shared.rng(20 + number as u64);
-    let habits = shared.habits;
+    let habits = shared.consumer_behaviour;
     let forgets = habits.forgets_per_mille;
     let nacks = forgets + habits.nacks_per_mille;
     let leaves = nacks + habits.leaves_per_mille;
     let parks = leaves + habits.parks_per_mille;
     loop {
-        let client = shared.connect_surely(number).await;
+        let client = shared.connect_with_retry(number).await;
         let subscriber = client.subscriber(TOPIC).start(StartAt::Earliest).ack_deadline(habits.ack_deadline).credit(64);
         let Ok(mut consumer) = subscriber.group(GROUP).await else {
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             continue;
         };
         if number < habits.slow {
@@ -39,8 +39,8 @@ pub(super) async fn consumer(shared: Shared, number: usize) {
                 continue;
             }
             note(&shared, &who, &delivery);
-            if shared.picky && Kind::of(identify(&delivery.event).0) == Kind::Failing {
-                picky::refuse(&shared, &who, &delivery);
+            if shared.selective && Kind::of(identify(&delivery.event).0) == Kind::Failing {
+                selective::refuse(&shared, &who, &delivery);
                 continue;
             }
             let work = Duration::from_millis(rng.random_range(0..15));
@@ -48,41 +48,43 @@ pub(super) async fn consumer(shared: Shared, number: usize) {
                 rng if clumsy && rng < forgets => continue,
                 rng if clumsy && rng < nacks => delivery.handle.nack(work),
                 rng if clumsy && rng < leaves => {
-                    shared.history.add(&who, What::Left);
+                    shared.history.add(&who, HistoryEvent::Left);
                     drop(consumer);
                     break;
                 }
                 rng if clumsy && rng < parks => {
                     let Delivery { partition, offset, epoch, .. } = delivery;
-                    shared.history.add(&who, What::GivenUp { partition, offset, epoch });
+                    shared.history.add(&who, HistoryEvent::GivenUp { partition, offset, epoch });
                     delivery.handle.park("no use");
                 }
                 _ => drop(tokio::spawn(handle(shared.clone(), who.clone(), delivery, work))),
             }
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-fn note(shared: &Shared, who: &str, delivery: &Delivery) {
+fn note(shared: &WorkloadContext, who: &str, delivery: &Delivery) {
     let Delivery { partition, offset, epoch, dispatch, attempt, .. } = *delivery;
     let (id, key, intact) = identify(&delivery.event);
-    shared.history.add(who, What::Delivered { partition, offset, epoch, given: (dispatch, attempt), id, key, intact });
+    shared
+        .history
+        .add(who, HistoryEvent::Delivered { partition, offset, epoch, given: (dispatch, attempt), id, key, intact });
 }
 
-async fn handle(shared: Shared, who: String, delivery: Delivery, work: Duration) {
+async fn handle(shared: WorkloadContext, who: String, delivery: Delivery, work: Duration) {
     tokio::time::sleep(work).await;
     let Delivery { partition, offset, epoch, .. } = delivery;
-    shared.history.add(&who, What::AckInvoke { partition, offset, epoch });
+    shared.history.add(&who, HistoryEvent::AckInvoke { partition, offset, epoch });
     let what = match delivery.handle.ack_confirmed().await {
-        Ok(()) => What::AckOk { partition, offset, epoch },
-        Err(error) => What::AckFail { partition, offset, epoch, error: error.to_string() },
+        Ok(()) => HistoryEvent::AckOk { partition, offset, epoch },
+        Err(error) => HistoryEvent::AckFail { partition, offset, epoch, error: error.to_string() },
     };
     shared.history.add(&who, what);
 }
 
 /// Reads the group's dead-letter topic. Returns each event's original position, its number, and whether it is intact.
-pub(super) async fn parked(client: &Client) -> Result<Vec<(Place, u64, bool)>, weft_sdk::Error> {
+pub(super) async fn parked(client: &Client) -> Result<Vec<(LogPosition, u64, bool)>, weft_sdk::Error> {
     let topic = format!("{TOPIC}.{GROUP}.parked");
     let mut observer = match client.subscriber(&topic).start(StartAt::Earliest).until_end().observe().await {
         Ok(observer) => observer,
@@ -102,10 +104,10 @@ pub(super) async fn parked(client: &Client) -> Result<Vec<(Place, u64, bool)>, w
 }
 
 /// Observes every event from the start of the topic.
-pub(super) async fn observer(shared: Shared, number: usize) {
+pub(super) async fn observer(shared: WorkloadContext, number: usize) {
     let who = format!("observer-{number}");
     loop {
-        let client = shared.connect_surely(number + 1).await;
+        let client = shared.connect_with_retry(number + 1).await;
         if let Ok(mut observer) = client.subscriber(TOPIC).start(StartAt::Earliest).observe().await {
             while let Ok(Some(observed)) = observer.next().await {
                 let Ok(event) = observed.event() else { continue };
@@ -113,9 +115,9 @@ pub(super) async fn observer(shared: Shared, number: usize) {
                 let partition = observed.partition;
                 let offset = observed.offset;
                 let epoch = observed.epoch;
-                shared.history.add(&who, What::Observed { partition, offset, epoch, id, intact });
+                shared.history.add(&who, HistoryEvent::Observed { partition, offset, epoch, id, intact });
             }
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }

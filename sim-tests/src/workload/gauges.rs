@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyhow::Result;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::Shared;
-use crate::history::What;
+use super::WorkloadContext;
+use crate::history::HistoryEvent;
 use crate::node::ADMIN;
 
 /// The sampling interval.
@@ -23,21 +23,23 @@ const NAMES: [&str; 6] = [
 ];
 
 /// Samples one node's metrics until the task is cancelled.
-pub(super) async fn watcher(shared: Shared, node: usize) {
+pub(super) async fn watcher(shared: WorkloadContext, node: usize) {
     let name = format!("n{}", node + 1);
     loop {
         // The node may be down.
         if let Ok(page) = page(&shared, node).await {
             for gauge in NAMES {
                 let value = sum(&page, gauge);
-                shared.history.add("watcher", What::Gauge { node: name.clone(), name: gauge.to_owned(), value });
+                shared
+                    .history
+                    .add("watcher", HistoryEvent::Gauge { node: name.clone(), name: gauge.to_owned(), value });
             }
         }
         tokio::time::sleep(PERIOD).await;
     }
 }
 
-impl Shared {
+impl WorkloadContext {
     /// Returns a node's gauge or counter, summed over its labels. The plan must set `gauges`.
     ///
     /// # Errors
@@ -59,7 +61,7 @@ impl Shared {
     }
 }
 
-async fn page(shared: &Shared, node: usize) -> Result<String> {
+async fn page(shared: &WorkloadContext, node: usize) -> Result<String> {
     let server = crate::host::resolve(&shared.servers[node])?;
     let mut stream = crate::net::connect(None, (server.ip(), server.port() + ADMIN).into()).await?;
     stream.write_all(b"GET /metrics HTTP/1.0\r\nhost: node\r\n\r\n").await?;

@@ -6,9 +6,9 @@ pub mod calls;
 mod consume;
 pub mod counter;
 mod gauges;
-pub mod picky/*=>selective*/;
 mod publish;
 mod registry;
+pub mod selective;
 pub mod thrift;
 mod work;
 
@@ -24,17 +24,17 @@ use rand::{RngExt as _, SeedableRng};
 use tokio::sync::watch;
 use weft_sdk::{Builder, Client, Connector, Event, StartAt, Token};
 
-use crate::history::{History, Place, What};
+use crate::guarantees;
+use crate::history::{History, HistoryEvent, LogPosition};
 use crate::node::ADMIN_TOKEN;
-use crate::plan::{Habits, Plan};
-use crate::promises;
+use crate::plan::{ConsumerBehaviour, Plan};
 
 /// The topic of the events.
 pub const TOPIC: &str = "events";
 /// The number of distinct keys. It is small, so that events often share a key.
 const KEYS: u64 = 12;
 /// The delay between retries of an operation that must eventually succeed.
-const AGAIN/*=>RETRY_DELAY*/: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Longer than any run.
 const DEDUP_WINDOW: Duration = Duration::from_secs(3_600);
@@ -46,7 +46,7 @@ const PARKED_MAX: Duration = Duration::from_secs(40);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
     /// The cluster is bootstrapping.
-    Found/*=>Bootstrap*/,
+    Bootstrap,
     /// Clients run while faults are injected.
     Storm,
     /// No more faults or new events. Every stored event must reach the group.
@@ -59,7 +59,7 @@ pub enum Phase {
 
 /// The state that all clients share.
 #[derive(Clone)]
-pub struct Shared/*=>WorkloadContext*/ {
+pub struct WorkloadContext {
     /// The run's history.
     pub history: History,
     /// The current phase, which both the harness and the clients advance.
@@ -71,27 +71,38 @@ pub struct Shared/*=>WorkloadContext*/ {
     producers: u64,
     gauges: bool,
     work: bool,
-    picky/*=>selective*/: bool,
+    selective: bool,
     thrift: bool,
     counter_callers: usize,
     seed: u64,
     /// Set if the nodes enforce access control.
     token: Option<Token>,
-    habits/*=>consumer_behaviour*/: Habits,
+    consumer_behaviour: ConsumerBehaviour,
     next_id: Arc<AtomicU64>,
     /// The number of publishes and calls that have no outcome yet.
     open: Arc<AtomicU64>,
 }
 
-impl Shared {
+impl WorkloadContext {
     /// Creates the context for a run of `plan`, with nodes at `servers` and service instances at `instances`.
-    pub fn new(plan: &Plan, servers: Vec<String>, instances: Vec<IpAddr>, history: History) -> Shared {
-        let phase = watch::Sender::new(Phase::Found);
-        let Plan { seed, group: habits, one_home, producers, gauges, work, picky, thrift, guarded, .. } = *plan;
-        let token = guarded.then(|| Token::new(ADMIN_TOKEN).expect("the admin token is well formed"));
+    pub fn new(plan: &Plan, servers: Vec<String>, instances: Vec<IpAddr>, history: History) -> WorkloadContext {
+        let phase = watch::Sender::new(Phase::Bootstrap);
+        let Plan {
+            seed,
+            group: consumer_behaviour,
+            one_home,
+            producers,
+            gauges,
+            work,
+            selective,
+            thrift,
+            enforces_access,
+            ..
+        } = *plan;
+        let token = enforces_access.then(|| Token::new(ADMIN_TOKEN).expect("the admin token is well formed"));
         let next_id = Arc::default();
         let open = Arc::default();
-        Shared {
+        WorkloadContext {
             history,
             phase,
             servers,
@@ -100,12 +111,12 @@ impl Shared {
             producers,
             gauges,
             work,
-            picky,
+            selective,
             thrift,
             counter_callers: plan.counter_callers,
             seed,
             token,
-            habits,
+            consumer_behaviour,
             next_id,
             open,
         }
@@ -152,17 +163,17 @@ impl Shared {
     /// # Errors
     /// The node does not respond within 2 s, or rejects the token.
     pub async fn connect_as(&self, node: usize, token: &Token) -> Result<Client, weft_sdk::Error> {
-        let other = Shared { token: Some(token.clone()), ..self.clone() };
+        let other = WorkloadContext { token: Some(token.clone()), ..self.clone() };
         other.connect(node, true, Duration::from_secs(2)).await
     }
 
     /// Connects to any node, starting with `first`, and retries until that succeeds.
-    pub async fn connect_surely/*=>connect_with_retry*/(&self, first: usize) -> Client {
+    pub async fn connect_with_retry(&self, first: usize) -> Client {
         for turn in 0.. {
             if let Ok(client) = self.connect(first + turn, false, Duration::from_secs(2)).await {
                 return client;
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         unreachable!("the loop has no end")
     }
@@ -198,25 +209,25 @@ fn identify(event: &Event) -> (u64, String, bool) {
 }
 
 /// Runs all clients through all phases. The harness advances the phase from `Storm` to `Drain`.
-pub async fn conduct/*=>run_clients*/(shared: Shared, partitions: u32) -> Result<()> {
-    let client = shared.connect_surely(0).await;
+pub async fn run_clients(shared: WorkloadContext, partitions: u32) -> Result<()> {
+    let client = shared.connect_with_retry(0).await;
     let window = if shared.work { DEDUP_WINDOW } else { Duration::ZERO };
     while let Err(error) = client.topics().create_with(TOPIC, partitions, 0, window).await {
         if error.code() == weft_sdk::ErrorCode::TopicExists {
             break;
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
-    if shared.picky {
-        picky::create_group(&shared, &client).await;
+    if shared.selective {
+        selective::create_group(&shared, &client).await;
     }
     shared.phase.send_replace(Phase::Storm);
     let mut tasks = tokio::task::JoinSet::new();
     for number in 0..shared.producers {
         tasks.spawn(publish::idempotent(shared.clone(), number as usize));
     }
-    match shared.picky {
-        true => tasks.spawn(picky::publisher(shared.clone())),
+    match shared.selective {
+        true => tasks.spawn(selective::publisher(shared.clone())),
         false => tasks.spawn(publish::plain(shared.clone(), 2)),
     };
     if shared.work {
@@ -258,14 +269,14 @@ pub async fn conduct/*=>run_clients*/(shared: Shared, partitions: u32) -> Result
 
 /// Waits until every publish has an outcome and the group has acked every stored event, then advances to `Read`. It
 /// uses the leaders' cursors, because an ack may be committed even if its consumer got an error.
-pub async fn drained(shared: Shared) {
+pub async fn drained(shared: WorkloadContext) {
     while shared.open.load(Ordering::Relaxed) > 0 || !matches!(group_is_done(&shared).await, Ok(true)) {
-        tokio::time::sleep(AGAIN * 5).await;
+        tokio::time::sleep(RETRY_DELAY * 5).await;
     }
     shared.phase.send_replace(Phase::Read);
 }
 
-async fn group_is_done(shared: &Shared) -> Result<bool, weft_sdk::Error> {
+async fn group_is_done(shared: &WorkloadContext) -> Result<bool, weft_sdk::Error> {
     let client = shared.connect(1, false, Duration::from_secs(5)).await?;
     let topic = client.topics().describe(TOPIC).await?;
     let cursors = topic.groups.iter().find(|group| group.name == consume::GROUP).map(|group| &group.cursors);
@@ -273,10 +284,10 @@ async fn group_is_done(shared: &Shared) -> Result<bool, weft_sdk::Error> {
         .is_some_and(|cursors| cursors.len() == topic.partitions.len() && cursors.iter().all(|cursor| cursor.lag == 0)))
 }
 
-type Stored = Vec<(Place, (u64, Event))>;
+type Stored = Vec<(LogPosition, (u64, Event))>;
 
 /// Reads the whole log from the shard leaders.
-async fn stored(shared: &Shared) -> Result<Stored, weft_sdk::Error> {
+async fn stored(shared: &WorkloadContext) -> Result<Stored, weft_sdk::Error> {
     let client = shared.connect(1, false, Duration::from_secs(5)).await?;
     let mut observer = client.subscriber(TOPIC).start(StartAt::Earliest).until_end().observe().await?;
     let mut stored = Stored::new();
@@ -287,44 +298,44 @@ async fn stored(shared: &Shared) -> Result<Stored, weft_sdk::Error> {
     Ok(stored)
 }
 
-async fn read_final(shared: &Shared) -> Result<()> {
+async fn read_final(shared: &WorkloadContext) -> Result<()> {
     let stored = loop {
         match stored(shared).await {
             Ok(stored) => break stored,
             Err(error) => tracing::warn!(%error, "read the final log again"),
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     };
     for ((partition, offset), (epoch, event)) in stored {
         let (id, key, intact) = identify(&event);
-        shared.history.add("reader", What::Final { partition, offset, epoch, id, key, intact });
+        shared.history.add("reader", HistoryEvent::Final { partition, offset, epoch, id, key, intact });
     }
     read_parked(shared).await;
-    if shared.picky {
-        picky::read_spared(shared).await;
+    if shared.selective {
+        selective::read_spared(shared).await;
     }
     Ok(())
 }
 
 /// Records the dead-letter topic. Waits until it has every event that was never acked, then reads once more to catch
 /// duplicates. An event that is still missing after `PARKED_MAX` is a violation.
-async fn read_parked(shared: &Shared) {
+async fn read_parked(shared: &WorkloadContext) {
     let mut settled = false;
     let began = tokio::time::Instant::now();
     let parked = loop {
-        let client = shared.connect_surely(1).await;
+        let client = shared.connect_with_retry(1).await;
         match consume::parked(&client).await {
             Ok(parked) if settled => break parked,
             Ok(parked) => {
-                let there: BTreeSet<Place> = parked.iter().map(|(place, ..)| *place).collect();
-                let never_acked = promises::p4_at_least_once_out::never_acked(&shared.history.entries());
+                let there: BTreeSet<LogPosition> = parked.iter().map(|(place, ..)| *place).collect();
+                let never_acked = guarantees::p4_at_least_once_out::never_acked(&shared.history.entries());
                 settled = never_acked.is_subset(&there) || began.elapsed() > PARKED_MAX;
             }
             Err(error) => tracing::warn!(%error, "read the dead-letter topic again"),
         }
-        tokio::time::sleep(AGAIN * 5).await;
+        tokio::time::sleep(RETRY_DELAY * 5).await;
     };
     for ((partition, offset), id, intact) in parked {
-        shared.history.add("reader", What::Parked { partition, offset, id, intact });
+        shared.history.add("reader", HistoryEvent::Parked { partition, offset, id, intact });
     }
 }

@@ -7,24 +7,24 @@ use rand::RngExt as _;
 use weft_sdk::producer::EventReceipt;
 use weft_sdk::{Ack, Compression, Error, Receipt, Retry};
 
-use super::{AGAIN, Phase, Shared, TOPIC, event};
-use crate::history::What;
+use super::{Phase, RETRY_DELAY, TOPIC, WorkloadContext, event};
+use crate::history::HistoryEvent;
 
 /// How long a producer tries; longer than any fault lasts.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs an idempotent producer, whose events must be stored once and in order across failovers.
-pub(super) async fn idempotent(shared: Shared, number: usize) {
+pub(super) async fn idempotent(shared: WorkloadContext, number: usize) {
     let who = format!("producer-{number}");
     let mut rng = shared.rng(number as u64);
-    let client = shared.connect_surely(number).await;
+    let client = shared.connect_with_retry(number).await;
     // Producers use different codecs, and every reader must decode all of them.
     let compression = [Compression::None, Compression::Lz4, Compression::Zstd][number % 3];
     let producer = loop {
         let producer = client.producer(TOPIC).timeout(TIMEOUT).linger(Duration::from_millis(5));
         match producer.compression(compression).open().await {
             Ok(producer) => break producer,
-            Err(_) => tokio::time::sleep(AGAIN).await,
+            Err(_) => tokio::time::sleep(RETRY_DELAY).await,
         }
     };
     while shared.phase() == Phase::Storm {
@@ -37,11 +37,11 @@ pub(super) async fn idempotent(shared: Shared, number: usize) {
                 Ok(pending) => {
                     let shared = shared.clone();
                     let who = who.clone();
-                    tokio::spawn(
-                        async move { answer(&shared, &who, id, pending.await.map(|receipt| of_event(&receipt))) },
-                    );
+                    tokio::spawn(async move {
+                        record_result(&shared, &who, id, pending.await.map(|receipt| of_event(&receipt)))
+                    });
                 }
-                Err(error) => answer(&shared, &who, id, Err(error)),
+                Err(error) => record_result(&shared, &who, id, Err(error)),
             }
         }
         tokio::time::sleep(Duration::from_millis(rng.random_range(5..80))).await;
@@ -51,13 +51,13 @@ pub(super) async fn idempotent(shared: Shared, number: usize) {
 }
 
 /// Sends unary publishes through any node, without retries.
-pub(super) async fn plain(shared: Shared, number: usize) {
+pub(super) async fn plain(shared: WorkloadContext, number: usize) {
     let who = format!("plain-{number}");
     let mut rng = shared.rng(10 + number as u64);
-    let mut client = shared.connect_surely(number).await;
+    let mut client = shared.connect_with_retry(number).await;
     while shared.phase() == Phase::Storm {
         if rng.random_bool(0.05) {
-            client = shared.connect_surely(rng.random_range(0..7)).await;
+            client = shared.connect_with_retry(rng.random_range(0..7)).await;
         }
         let ids: Vec<u64> = (0..rng.random_range(1..4)).map(|_| shared.next_id()).collect();
         let events: Vec<_> = ids.iter().map(|id| event(*id, &mut rng)).collect();
@@ -66,8 +66,8 @@ pub(super) async fn plain(shared: Shared, number: usize) {
             invoke(&shared, &who, *id, key, false);
         }
         match client.publish(TOPIC, events, Ack::Committed).await {
-            Ok(results) => ids.iter().zip(results).for_each(|(id, result)| answer(&shared, &who, *id, result)),
-            Err(error) => ids.iter().for_each(|id| answer(&shared, &who, *id, Err(error.clone()))),
+            Ok(results) => ids.iter().zip(results).for_each(|(id, result)| record_result(&shared, &who, *id, result)),
+            Err(error) => ids.iter().for_each(|id| record_result(&shared, &who, *id, Err(error.clone()))),
         }
         tokio::time::sleep(Duration::from_millis(rng.random_range(10..120))).await;
     }
@@ -79,26 +79,26 @@ pub(super) fn of_event(receipt: &EventReceipt) -> Receipt {
     Receipt { offset: receipt.offset, count: 1, ..Receipt::clone(&receipt.batch) }
 }
 
-pub(super) fn invoke(shared: &Shared, who: &str, id: u64, key: String, idempotent: bool) {
+pub(super) fn invoke(shared: &WorkloadContext, who: &str, id: u64, key: String, idempotent: bool) {
     shared.open.fetch_add(1, Ordering::Relaxed);
-    shared.history.add(who, What::PublishInvoke { id, key, idempotent });
+    shared.history.add(who, HistoryEvent::PublishInvoke { id, key, idempotent });
 }
 
-pub(super) fn answer/*=>record_result*/(shared: &Shared, who: &str, id: u64, result: Result<Receipt, Error>) {
-    shared.history.add(who, noted(who, id, result));
+pub(super) fn record_result(shared: &WorkloadContext, who: &str, id: u64, result: Result<Receipt, Error>) {
+    shared.history.add(who, result_entry(who, id, result));
     shared.open.fetch_sub(1, Ordering::Relaxed);
 }
 
 /// Converts a publish's result to a history entry.
-pub(super) fn noted/*=>result_entry*/(who: &str, id: u64, result: Result<Receipt, Error>) -> What {
+pub(super) fn result_entry(who: &str, id: u64, result: Result<Receipt, Error>) -> HistoryEvent {
     match result {
         Ok(Receipt { partition, offset: Some(offset), epoch, fsynced_nodes: fsynced, duplicate, .. }) => {
-            What::PublishOk { id, partition, offset, epoch, fsynced, duplicate }
+            HistoryEvent::PublishOk { id, partition, offset, epoch, fsynced, duplicate }
         }
-        Ok(receipt) => What::PublishUnknown { id, error: format!("a receipt without an offset: {receipt:?}") },
+        Ok(receipt) => HistoryEvent::PublishUnknown { id, error: format!("a receipt without an offset: {receipt:?}") },
         Err(error) if matches!(error.retry(), Retry::Never | Retry::Same) && who.starts_with("plain") => {
-            What::PublishFail { id, error: error.to_string() }
+            HistoryEvent::PublishFail { id, error: error.to_string() }
         }
-        Err(error) => What::PublishUnknown { id, error: error.to_string() },
+        Err(error) => HistoryEvent::PublishUnknown { id, error: error.to_string() },
     }
 }

@@ -5,14 +5,14 @@ use std::time::Duration;
 use rand::RngExt as _;
 use weft_sdk::{Error, ErrorCode, Retry};
 
-use super::{Phase, Shared};
-use crate::history::What;
+use super::{Phase, WorkloadContext};
+use crate::history::HistoryEvent;
 
 /// The topics that are created and deleted. There are few, so that calls conflict.
 const NAMES: [&str; 3] = ["reg-a", "reg-b", "reg-c"];
 
 /// Creates and deletes topics until the storm ends.
-pub(super) async fn writer(shared: Shared, number: usize) {
+pub(super) async fn writer(shared: WorkloadContext, number: usize) {
     let who = format!("registrar-{number}");
     let mut rng = shared.rng(30 + number as u64);
     while shared.phase() == Phase::Storm {
@@ -22,25 +22,25 @@ pub(super) async fn writer(shared: Shared, number: usize) {
         let create = rng.random_bool(0.5);
         if let Ok(client) = shared.connect(node, true, Duration::from_secs(3)).await {
             let call = shared.next_id();
-            shared.history.add(&who, What::RegistryInvoke { call, name: name.to_owned(), create });
+            shared.history.add(&who, HistoryEvent::RegistryInvoke { call, name: name.to_owned(), create });
             let outcome = match create {
                 true => client.topics().create(name, 1).await.map(|topic| topic.id),
                 false => client.topics().delete(name).await.map(|()| 0),
             };
-            shared.history.add(&who, answer(call, outcome));
+            shared.history.add(&who, result_entry(call, outcome));
         }
         tokio::time::sleep(Duration::from_millis(rng.random_range(50..600))).await;
     }
     std::future::pending().await
 }
 
-fn answer/*=>result_entry*/(call: u64, outcome: Result<u32, Error>) -> What {
+fn result_entry(call: u64, outcome: Result<u32, Error>) -> HistoryEvent {
     match outcome {
-        Ok(topic) => What::RegistryOk { call, topic },
+        Ok(topic) => HistoryEvent::RegistryOk { call, topic },
         Err(error) => match (error.code(), error.retry()) {
-            (ErrorCode::TopicExists | ErrorCode::UnknownTopic, _) => What::RegistryRefused { call },
+            (ErrorCode::TopicExists | ErrorCode::UnknownTopic, _) => HistoryEvent::RegistryRefused { call },
             (_, Retry::Never | Retry::Same | Retry::IfIdempotent | Retry::Unspecified) => {
-                What::RegistryUnknown { call, error: error.to_string() }
+                HistoryEvent::RegistryUnknown { call, error: error.to_string() }
             }
         },
     }

@@ -11,16 +11,18 @@ use rand::RngExt as _;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use weft_batch::codes::{code_of, row_of};
 use weft_proto::v1::{ErrorCode, Retry, ThriftInstance, ThriftProtocol, ThriftTransport};
-use weft_thrift_wire::{Envelope, Error, Exception, Head, Limits, MessageType, Messages, Protocol, Transport};
+use weft_thrift_wire::{
+    Envelope, Error, Exception, Limits, MessageDecoder, MessageHeader, MessageType, Protocol, Transport,
+};
 
-use super::{AGAIN, Phase, Shared};
-use crate::history::{History, What};
+use super::{Phase, RETRY_DELAY, WorkloadContext};
+use crate::history::{History, HistoryEvent};
 use crate::net::SimTcp;
 
 /// Where an instance listens.
 pub const PORT: u16 = 9_090;
 /// The port of each node's Thrift listener.
-pub const DOOR/*=>LISTENER_PORT*/: u16 = 7_402;
+pub const LISTENER_PORT: u16 = 7_402;
 const SERVICE: &str = "Echo";
 /// After this time without a response, a client closes its connection.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -31,7 +33,7 @@ pub const LONG_WORK_MS: u64 = 5_000;
 /// The error text in the history for a oneway call, which has no response.
 pub const ONEWAY: &str = "oneway";
 /// The error text for a call whose client disconnected.
-pub const GIVEN_UP/*=>ABANDONED*/: &str = "abandoned";
+pub const ABANDONED: &str = "abandoned";
 
 /// One call: `echo(1: i64 id, 2: i64 work_ms)`, which returns the id.
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +42,7 @@ struct Call {
     work_ms: u64,
     is_oneway: bool,
     /// The client disconnects after this time.
-    give_up/*=>cancel_after*/: Duration,
+    cancel_after: Duration,
 }
 
 /// Encodes a struct of `i64` fields, given as (field ID, value).
@@ -61,14 +63,14 @@ fn number(body: &[u8], index: usize) -> Option<u64> {
 }
 
 /// Decodes the messages of one direction of a connection.
-struct Reading/*=>MessageReader*/ {
-    messages: Messages,
+struct MessageReader {
+    messages: MessageDecoder,
     buffer: BytesMut,
 }
 
-impl Reading {
-    fn new() -> Reading {
-        Reading { messages: Messages::new(Transport::Framed, Limits::default()), buffer: BytesMut::new() }
+impl MessageReader {
+    fn new() -> MessageReader {
+        MessageReader { messages: MessageDecoder::new(Transport::Framed, Limits::default()), buffer: BytesMut::new() }
     }
 
     /// Returns the next message, or `None` if the peer has closed the connection.
@@ -95,21 +97,21 @@ pub async fn instance(history: History, name: String) -> Result<()> {
 
 /// Records each call as run, waits for its work time, and returns its ID.
 async fn serve(history: History, name: String, mut stream: turmoil::net::TcpStream) -> Result<()> {
-    let mut reading = Reading::new();
+    let mut reading = MessageReader::new();
     while let Some(message) = reading.next(&mut stream).await? {
-        let (head, body) = Head::split(&message)?;
+        let (head, body) = MessageHeader::split(&message)?;
         let call = number(&body, 0).context("an id")?;
         let work_ms = number(&body, 1).context("a time")?;
-        history.add(&name, What::CallRan { call, instance: name.clone() });
+        history.add(&name, HistoryEvent::CallRan { call, instance: name.clone() });
         tokio::select! {
             () = tokio::time::sleep(Duration::from_millis(work_ms)) => {}
             _ = reading.next(&mut stream), if head.kind == MessageType::Call => {
-                history.add(&name, What::CallCancelled { call });
+                history.add(&name, HistoryEvent::CallCancelled { call });
                 return Ok(());
             }
         }
         if head.kind == MessageType::Call {
-            let answer = Head { kind: MessageType::Reply, ..head }.join(&numbers(&[(0, call)]));
+            let answer = MessageHeader { kind: MessageType::Reply, ..head }.join(&numbers(&[(0, call)]));
             stream.write_all(&Envelope::Framed.wrap(answer)).await?;
         }
     }
@@ -117,39 +119,43 @@ async fn serve(history: History, name: String, mut stream: turmoil::net::TcpStre
 }
 
 /// Makes a call. Returns its history entry, and whether the connection is still usable.
-async fn call(io: &mut SimTcp, reading: &mut Reading, call: Call) -> (What, bool) {
+async fn call(io: &mut SimTcp, reading: &mut MessageReader, call: Call) -> (HistoryEvent, bool) {
     let Call { id, .. } = call;
-    let unknown = |error: String| (What::CallUnknown { call: id, error }, false);
-    match tokio::time::timeout(call.give_up, exchange(io, reading, call)).await {
+    let unknown = |error: String| (HistoryEvent::CallUnknown { call: id, error }, false);
+    match tokio::time::timeout(call.cancel_after, exchange(io, reading, call)).await {
         Ok(Ok(what)) => (what, true),
         Ok(Err(error)) => unknown(format!("{error:#}")),
-        Err(_) => unknown(GIVEN_UP.into()),
+        Err(_) => unknown(ABANDONED.into()),
     }
 }
 
-async fn exchange(io: &mut SimTcp, reading: &mut Reading, call: Call) -> Result<What> {
+async fn exchange(io: &mut SimTcp, reading: &mut MessageReader, call: Call) -> Result<HistoryEvent> {
     let Call { id, work_ms, is_oneway, .. } = call;
     let kind = if is_oneway { MessageType::Oneway } else { MessageType::Call };
     let name = format!("{SERVICE}:echo");
-    let head = Head { protocol: Protocol::Binary, kind, name: &name, seqid: 1 };
+    let head = MessageHeader { protocol: Protocol::Binary, kind, name: &name, seqid: 1 };
     io.write_all(&Envelope::Framed.wrap(head.join(&numbers(&[(1, id), (2, work_ms)])))).await?;
     if is_oneway {
-        return Ok(What::CallUnknown { call: id, error: ONEWAY.into() });
+        return Ok(HistoryEvent::CallUnknown { call: id, error: ONEWAY.into() });
     }
     let answer = reading.next(io).await?.context("the node closed the connection")?;
-    let (head, body) = Head::split(&answer)?;
+    let (head, body) = MessageHeader::split(&answer)?;
     if head.kind == MessageType::Reply {
         anyhow::ensure!(number(&body, 0) == Some(id), "the response of another call");
-        return Ok(What::CallOk { call: id });
+        return Ok(HistoryEvent::CallOk { call: id });
     }
     let error = Exception::read(head.protocol, &body)?.message;
     let code = error.split(':').next().and_then(code_of).with_context(|| format!("{error:?} has a code"))?;
     let has_not_run = code != ErrorCode::Deadline && matches!(row_of(code).retry, Retry::Same | Retry::Never);
-    Ok(if has_not_run { What::CallFail { call: id, error } } else { What::CallUnknown { call: id, error } })
+    Ok(if has_not_run {
+        HistoryEvent::CallFail { call: id, error }
+    } else {
+        HistoryEvent::CallUnknown { call: id, error }
+    })
 }
 
 /// Makes calls through each node in turn until the storm ends.
-pub(super) async fn caller(shared: Shared) {
+pub(super) async fn caller(shared: WorkloadContext) {
     let who = "thrift-caller";
     let mut rng = shared.rng(45);
     for turn in 0.. {
@@ -157,12 +163,12 @@ pub(super) async fn caller(shared: Shared) {
             break;
         }
         let node: SocketAddr = shared.servers[turn % shared.servers.len()].parse().expect("servers are IP addresses");
-        let connected = crate::net::connect(None, (node.ip(), DOOR).into());
+        let connected = crate::net::connect(None, (node.ip(), LISTENER_PORT).into());
         let Ok(Ok(mut io)) = tokio::time::timeout(Duration::from_secs(1), connected).await else {
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             continue;
         };
-        let mut reading = Reading::new();
+        let mut reading = MessageReader::new();
         for _ in 0..rng.random_range(5..40) {
             // The drain phase would not wait for a call that begins after the storm.
             if shared.phase() != Phase::Storm {
@@ -171,14 +177,15 @@ pub(super) async fn caller(shared: Shared) {
             let id = shared.next_id();
             let is_oneway = rng.random_bool(0.1);
             let work_ms = rng.random_range(0..WORK_MS_MAX);
-            let mut next = Call { id, work_ms, is_oneway, give_up: TIMEOUT };
+            let mut next = Call { id, work_ms, is_oneway, cancel_after: TIMEOUT };
             if !is_oneway && rng.random_bool(0.05) {
-                (next.work_ms, next.give_up) = (LONG_WORK_MS, Duration::from_millis(200));
+                (next.work_ms, next.cancel_after) = (LONG_WORK_MS, Duration::from_millis(200));
             }
             shared.open.fetch_add(1, Ordering::Relaxed);
-            shared
-                .history
-                .add(who, What::CallInvoke { call: id, idempotent: false, work_ms: next.work_ms, timeout_ms: 0 });
+            shared.history.add(
+                who,
+                HistoryEvent::CallInvoke { call: id, idempotent: false, work_ms: next.work_ms, timeout_ms: 0 },
+            );
             let (what, is_usable) = call(&mut io, &mut reading, next).await;
             shared.history.add(who, what);
             shared.open.fetch_sub(1, Ordering::Relaxed);
@@ -192,20 +199,20 @@ pub(super) async fn caller(shared: Shared) {
 }
 
 /// Registers the instances, each through another node, so that they have different homes.
-pub(super) async fn register(shared: Shared, instances: Vec<IpAddr>) {
+pub(super) async fn register(shared: WorkloadContext, instances: Vec<IpAddr>) {
     let wire_format = ThriftInstance {
         protocol: ThriftProtocol::Binary.into(),
         transport: ThriftTransport::Framed.into(),
         ..ThriftInstance::default()
     };
     for (number, instance) in instances.into_iter().enumerate() {
-        let client = shared.connect_surely(if shared.one_home { 0 } else { number }).await;
+        let client = shared.connect_with_retry(if shared.one_home { 0 } else { number }).await;
         let service = format!("thrift:{SERVICE}");
         let address = format!("{instance}:{PORT}");
         let builder = client.services().instance(&service, &address).thrift(wire_format.clone()).ttl(Duration::ZERO);
         while let Err(error) = builder.register_once().await {
             tracing::warn!(%error, "register a Thrift instance again");
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }

@@ -8,9 +8,9 @@ use weft_sdk::producer::EventReceipt;
 use weft_sdk::{Ack, Event, HandledAs};
 
 use super::consume::GROUP;
-use super::publish::{answer, invoke, noted, of_event};
-use super::{AGAIN, Phase, Shared, TOPIC, event};
-use crate::history::What;
+use super::publish::{invoke, of_event, record_result, result_entry};
+use super::{Phase, RETRY_DELAY, TOPIC, WorkloadContext, event};
+use crate::history::HistoryEvent;
 
 /// How long a batch is retried; longer than any fault lasts.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -18,17 +18,17 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const HANDLED_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A producer whose receipts come when the group has handled its events.
-pub(super) async fn waiting(shared: Shared, number: usize) {
+pub(super) async fn waiting(shared: WorkloadContext, number: usize) {
     let who = format!("waiting-{number}");
     let mut rng = shared.rng(40 + number as u64);
-    let client = shared.connect_surely(number).await;
+    let client = shared.connect_with_retry(number).await;
     while client.groups().describe(TOPIC, GROUP).await.is_err() {
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
     let producer = loop {
         match client.producer(TOPIC).timeout(TIMEOUT).handled(&[GROUP], HANDLED_TIMEOUT).open().await {
             Ok(producer) => break producer,
-            Err(_) => tokio::time::sleep(AGAIN).await,
+            Err(_) => tokio::time::sleep(RETRY_DELAY).await,
         }
     };
     while shared.phase() == Phase::Storm {
@@ -42,12 +42,12 @@ pub(super) async fn waiting(shared: Shared, number: usize) {
                 tokio::spawn(async move {
                     let outcome = pending.await;
                     if let Ok(receipt) = &outcome {
-                        told(&shared, &who, id, receipt);
+                        record_handled(&shared, &who, id, receipt);
                     }
-                    answer(&shared, &who, id, outcome.map(|receipt| of_event(&receipt)));
+                    record_result(&shared, &who, id, outcome.map(|receipt| of_event(&receipt)));
                 });
             }
-            Err(error) => answer(&shared, &who, id, Err(error)),
+            Err(error) => record_result(&shared, &who, id, Err(error)),
         }
         tokio::time::sleep(Duration::from_millis(rng.random_range(20..150))).await;
     }
@@ -55,38 +55,38 @@ pub(super) async fn waiting(shared: Shared, number: usize) {
     std::future::pending().await
 }
 
-fn told/*=>record_handled*/(shared: &Shared, who: &str, id: u64, receipt: &EventReceipt) {
+fn record_handled(shared: &WorkloadContext, who: &str, id: u64, receipt: &EventReceipt) {
     let partition = receipt.partition;
     let offset = receipt.offset.unwrap_or(u64::MAX);
     if receipt.batch.ack() == Ack::Handled {
         let parked = receipt.handled.iter().any(|handled| handled.outcome() == HandledAs::Parked);
-        shared.history.add(who, What::Handled { id, partition, offset, parked });
+        shared.history.add(who, HistoryEvent::Handled { id, partition, offset, parked });
     }
 }
 
 /// Resends each event through any node until it has a receipt, and sometimes once more. The topic deduplicates by event
 /// ID.
-pub(super) async fn repeating(shared: Shared) {
+pub(super) async fn repeating(shared: WorkloadContext) {
     const WHO: &str = "repeating";
     let mut rng = shared.rng(50);
     while shared.phase() == Phase::Storm {
         let id = shared.next_id();
         let event = event(id, &mut rng);
         invoke(&shared, WHO, id, String::from_utf8_lossy(&event.key).into_owned(), false);
-        let receipt = surely(&shared, &event, rng.random_range(0..7)).await;
-        answer(&shared, WHO, id, Ok(receipt));
+        let receipt = publish_with_retry(&shared, &event, rng.random_range(0..7)).await;
+        record_result(&shared, WHO, id, Ok(receipt));
         if rng.random_bool(0.3) {
-            let again = surely(&shared, &event, rng.random_range(0..7)).await;
-            shared.history.add(WHO, noted(WHO, id, Ok(again)));
+            let again = publish_with_retry(&shared, &event, rng.random_range(0..7)).await;
+            shared.history.add(WHO, result_entry(WHO, id, Ok(again)));
         }
         tokio::time::sleep(Duration::from_millis(rng.random_range(10..100))).await;
     }
     std::future::pending().await
 }
 
-async fn surely/*=>publish_with_retry*/(shared: &Shared, event: &Event, mut node: usize) -> weft_sdk::Receipt {
+async fn publish_with_retry(shared: &WorkloadContext, event: &Event, mut node: usize) -> weft_sdk::Receipt {
     loop {
-        let client = shared.connect_surely(node).await;
+        let client = shared.connect_with_retry(node).await;
         if let Ok(mut results) = client.publish(TOPIC, vec![event.clone()], Ack::Committed).await
             && let Some(Ok(receipt)) = results.pop()
         {

@@ -5,9 +5,9 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use weft_sdk::{Client, Error, ErrorCode, Permission, Role, StartAt, Token};
 use weft_sim::plan::{Fault, Plan};
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::workload::{Phase, WorkloadContext};
 
-use super::scenarios::{conduct, ms, plan, seeds};
+use super::scenarios::{ms, plan, run_scenario, seeds};
 
 const TOPIC: &str = "orders";
 /// A node's downtime, and the latest time by which it has rejoined, in milliseconds.
@@ -18,8 +18,8 @@ const REVOKED_MS: u64 = 1_000;
 
 /// The node that does not learn of the revocation immediately.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Away/*=>UnreachableNode*/ {
-    Nobody/*=>None*/,
+enum UnreachableNode {
+    None,
     CutOff(usize),
     Dead(usize),
 }
@@ -31,7 +31,7 @@ struct Ended {
 }
 
 /// Observes through one node until the token is rejected. Signals `began` for each event.
-async fn observe(shared: Shared, node: usize, token: Token, began: mpsc::Sender<()>) -> Ended {
+async fn observe(shared: WorkloadContext, node: usize, token: Token, began: mpsc::Sender<()>) -> Ended {
     let mut seen = Vec::new();
     loop {
         let watching = async {
@@ -75,8 +75,8 @@ async fn revoke(client: &Client, id: &str) {
     }
 }
 
-async fn client(shared: Shared, away: Away) -> turmoil::Result {
-    let admin = shared.connect_surely(0).await;
+async fn client(shared: WorkloadContext, away: UnreachableNode) -> turmoil::Result {
+    let admin = shared.connect_with_retry(0).await;
     while admin.topics().create(TOPIC, 1).await.is_err() && admin.topics().describe(TOPIC).await.is_err() {
         sleep(ms(100)).await;
     }
@@ -101,8 +101,8 @@ async fn client(shared: Shared, away: Away) -> turmoil::Result {
     for (node, observer) in observers.into_iter().enumerate() {
         let Ended { at, seen } = timeout(ms(60_000), observer).await??;
         let took = at.saturating_duration_since(revoked);
-        let is_cut_off = away == Away::CutOff(node);
-        let max = ms(if is_cut_off || away == Away::Dead(node) { BACK_MS } else { REVOKED_MS });
+        let is_cut_off = away == UnreachableNode::CutOff(node);
+        let max = ms(if is_cut_off || away == UnreachableNode::Dead(node) { BACK_MS } else { REVOKED_MS });
         if took > max {
             return Err(format!("node {node}: a revoked token stayed valid for {took:?} more").into());
         }
@@ -114,7 +114,9 @@ async fn client(shared: Shared, away: Away) -> turmoil::Result {
 #[test]
 fn revocation_ends_open_streams_on_every_node() {
     for seed in seeds([161, 162]) {
-        conduct(Plan { guarded: true, ..plan(seed, ms(10_000), Vec::new()) }, |shared| client(shared, Away::Nobody));
+        run_scenario(Plan { enforces_access: true, ..plan(seed, ms(10_000), Vec::new()) }, |shared| {
+            client(shared, UnreachableNode::None)
+        });
     }
 }
 
@@ -123,19 +125,19 @@ fn revocation_ends_open_streams_on_every_node() {
 fn revocation_ends_open_streams_after_failover() {
     let without = |seed, node| {
         let faults = vec![(ms(500), Fault::Kill { node, away: ms(AWAY_MS) })];
-        Plan { guarded: true, ..plan(seed, ms(10_000), faults) }
+        Plan { enforces_access: true, ..plan(seed, ms(10_000), faults) }
     };
-    conduct(without(165, 0), |shared| client(shared, Away::Dead(0)));
-    conduct(without(166, 1), |shared| client(shared, Away::Dead(1)));
-    conduct(without(167, 2), |shared| client(shared, Away::Dead(2)));
+    run_scenario(without(165, 0), |shared| client(shared, UnreachableNode::Dead(0)));
+    run_scenario(without(166, 1), |shared| client(shared, UnreachableNode::Dead(1)));
+    run_scenario(without(167, 2), |shared| client(shared, UnreachableNode::Dead(2)));
 }
 
 #[test]
 fn partitioned_node_delivers_no_new_events_to_revoked_token() {
     for seed in seeds([163, 164]) {
         let fault = Fault::Partition { side: vec![2], clients: false, lasts: ms(AWAY_MS) };
-        let parted = Plan { guarded: true, ..plan(seed, ms(10_000), vec![(ms(500), fault)]) };
-        conduct(parted, |shared| client(shared, Away::CutOff(2)));
+        let parted = Plan { enforces_access: true, ..plan(seed, ms(10_000), vec![(ms(500), fault)]) };
+        run_scenario(parted, |shared| client(shared, UnreachableNode::CutOff(2)));
     }
 }
 
@@ -145,6 +147,6 @@ fn partitioned_node_delivers_no_new_events_to_revoked_token() {
 #[should_panic(expected = "a revoked token stayed valid for")]
 fn check_fails_if_a_node_misses_the_revocation() {
     let fault = Fault::Partition { side: vec![2], clients: false, lasts: ms(3 * AWAY_MS) };
-    let parted = Plan { guarded: true, ..plan(163, ms(10_000), vec![(ms(500), fault)]) };
-    conduct(parted, |shared| client(shared, Away::Nobody));
+    let parted = Plan { enforces_access: true, ..plan(163, ms(10_000), vec![(ms(500), fault)]) };
+    run_scenario(parted, |shared| client(shared, UnreachableNode::None));
 }

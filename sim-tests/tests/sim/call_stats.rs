@@ -11,10 +11,10 @@ use weft_sdk::{Client, ErrorCode, Permission, Role, Token};
 use weft_sim::cluster::INSTANCES;
 use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::calls::{Call, Caller, Outcome, PORT, SERVICE};
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::workload::{Phase, WorkloadContext};
 
 use super::instances::{channel, connect};
-use super::scenarios::{conduct, ms, plan, seeds};
+use super::scenarios::{ms, plan, run_scenario, seeds};
 
 const EDGE: usize = 3;
 /// The successful calls through each node. Only those through the edge node are slow.
@@ -40,7 +40,7 @@ async fn report(client: &Client) -> anyhow::Result<TrafficReport> {
 }
 
 /// Connects to one node, and waits until its reports cover all nodes.
-async fn connect_to(shared: &Shared, node: usize, token: &Token) -> Client {
+async fn connect_to(shared: &WorkloadContext, node: usize, token: &Token) -> Client {
     loop {
         if let Ok(client) = shared.connect_as(node, token).await
             && report(&client).await.is_ok_and(|report| report.nodes as usize == CALLS.len())
@@ -51,7 +51,7 @@ async fn connect_to(shared: &Shared, node: usize, token: &Token) -> Client {
     }
 }
 
-async fn make_calls(shared: &Shared) -> anyhow::Result<()> {
+async fn make_calls(shared: &WorkloadContext) -> anyhow::Result<()> {
     for (node, count) in CALLS.into_iter().enumerate() {
         let caller = Caller::connect(&shared.servers[node]).await?;
         let call = Call { work_ms: if node == EDGE { SLOW_MS } else { 0 }, ..Call::default() };
@@ -96,8 +96,8 @@ fn assert_sums(report: &TrafficReport, total: u64) {
     assert_eq!(by_subset, by_instance, "each subset has one instance");
 }
 
-async fn operator(shared: Shared) -> turmoil::Result {
-    let admin = shared.connect_surely(0).await;
+async fn operator(shared: WorkloadContext) -> turmoil::Result {
+    let admin = shared.connect_with_retry(0).await;
     while grant(&admin, "client", &[Permission::Call, Permission::Register], "anonymous").await.is_err() {
         sleep(ms(100)).await;
     }
@@ -161,8 +161,8 @@ fn statistics_and_taps_add_up_the_calls_of_all_nodes() {
     for seed in seeds([331, 332, 333]) {
         let faults =
             vec![(ms(100), Fault::Join { node: EDGE }), (ms(PAUSE_AT_MS), Fault::Pause { node: 2, lasts: ms(4_000) })];
-        conduct(
-            Plan { nodes: 4, late: 1, edges: 1, guarded: true, gauges: true, ..plan(seed, ms(30_000), faults) },
+        run_scenario(
+            Plan { nodes: 4, late: 1, edges: 1, enforces_access: true, gauges: true, ..plan(seed, ms(30_000), faults) },
             operator,
         );
     }

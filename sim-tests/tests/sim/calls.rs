@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weft_sim::history::What;
+use weft_sim::history::HistoryEvent;
 use weft_sim::plan::{Fault, Plan};
-use weft_sim::run::Verdict;
-use weft_sim::workload::calls::{LONG_WORK_MS, NOT_TAKEN};
+use weft_sim::run::RunReport;
+use weft_sim::workload::calls::{LONG_WORK_MS, NOT_SENT};
 
-use super::scenarios::{ms, noted, plan, seeds, sound};
+use super::scenarios::{fault_time, ms, plan, run_checked, seeds};
 
 /// One call, reconstructed from the history. Times are simulated.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -30,7 +30,7 @@ impl Call {
     }
 }
 
-pub(crate) fn calls(verdict: &Verdict) -> Vec<Call> {
+pub(crate) fn calls(verdict: &RunReport) -> Vec<Call> {
     let mut calls: BTreeMap<u64, Call> = BTreeMap::new();
     for entry in &verdict.history {
         let at = Duration::from_micros(entry.at_us);
@@ -39,15 +39,19 @@ pub(crate) fn calls(verdict: &Verdict) -> Vec<Call> {
             (call.ended, call.answered, call.error) = (Some(at), answered, error.to_owned());
         };
         match &entry.what {
-            What::CallOk { call } => end(call, true, ""),
-            What::CallFail { call, error } | What::CallUnknown { call, error } => end(call, false, error),
-            What::CallInvoke { call, work_ms, timeout_ms, .. } => {
+            HistoryEvent::CallOk { call } => end(call, true, ""),
+            HistoryEvent::CallFail { call, error } | HistoryEvent::CallUnknown { call, error } => {
+                end(call, false, error)
+            }
+            HistoryEvent::CallInvoke { call, work_ms, timeout_ms, .. } => {
                 let call = calls.entry(*call).or_default();
                 call.who.clone_from(&entry.who);
                 (call.invoked, call.work_ms, call.timeout_ms) = (at, *work_ms, *timeout_ms);
             }
-            What::CallRan { call, instance } => calls.entry(*call).or_default().ran.push((at, instance.clone())),
-            What::CallCancelled { call } => calls.entry(*call).or_default().cancelled = Some(at),
+            HistoryEvent::CallRan { call, instance } => {
+                calls.entry(*call).or_default().ran.push((at, instance.clone()))
+            }
+            HistoryEvent::CallCancelled { call } => calls.entry(*call).or_default().cancelled = Some(at),
             _ => {}
         }
     }
@@ -61,8 +65,8 @@ pub(crate) fn answered_by(calls: &[Call], instance: &str, from: Duration, to: Du
 }
 
 /// Runs a plan without idempotent producers, so that calls are the main load.
-fn run(plan: Plan) -> Verdict {
-    sound(Plan { producers: 0, ..plan })
+fn run(plan: Plan) -> RunReport {
+    run_checked(Plan { producers: 0, ..plan })
 }
 
 #[test]
@@ -90,7 +94,7 @@ fn instances_are_called_again_while_their_home_node_is_down() {
     // The first instance is registered through the first node.
     let faults = vec![(ms(3_000), Fault::Kill { node: 0, away: ms(9_000) })];
     let verdict = run(plan(12, ms(13_000), faults));
-    let killed = noted(&verdict, "Kill").expect("the kill was recorded");
+    let killed = fault_time(&verdict, "Kill").expect("the kill was recorded");
     let calls = calls(&verdict);
     assert!(answered_by(&calls, "i1", killed - ms(2_000), killed) > 5);
     assert!(answered_by(&calls, "i2", killed + ms(300), killed + ms(4_000)) > 5, "the other instance keeps serving");
@@ -102,7 +106,7 @@ fn flapping_instance_is_avoided_until_it_recovers() {
     let away = ms(2_000);
     let flap = |at| (ms(at), Fault::Instance { instance: 0, away });
     let verdict = run(plan(13, ms(13_000), vec![flap(2_000), flap(6_000)]));
-    let killed = noted(&verdict, "Instance").expect("the fault was recorded");
+    let killed = fault_time(&verdict, "Instance").expect("the fault was recorded");
     let calls = calls(&verdict);
     let after = killed + ms(200);
     let back = killed + away;
@@ -121,7 +125,7 @@ fn calls_over_a_cut_link_meet_their_deadline_and_others_succeed() {
         let faults = vec![(ms(3_000), Fault::Partition { side: vec![0], clients: false, lasts: ms(4_000) })];
         let verdict = run(plan(seed, ms(8_000), faults));
         let calls = calls(&verdict);
-        let cut = noted(&verdict, "Partition").expect("the fault was recorded");
+        let cut = fault_time(&verdict, "Partition").expect("the fault was recorded");
         let during = |call: &&Call| call.invoked > cut && call.invoked < cut + ms(4_000) && call.timeout_ms > 0;
         for call in calls.iter().filter(during) {
             assert!(call.took() < ms(call.timeout_ms + 200), "the client's node keeps the deadline: {call:?}");
@@ -139,7 +143,7 @@ fn calls_wait_for_instances_to_get_a_new_home_node() {
     for seed in seeds([15, 16, 18]) {
         let faults = vec![(ms(3_000), Fault::Kill { node: 0, away: ms(2_000) })];
         let verdict = run(Plan { one_home: true, ..plan(seed, ms(8_000), faults) });
-        let killed = noted(&verdict, "Kill").expect("the fault was recorded");
+        let killed = fault_time(&verdict, "Kill").expect("the fault was recorded");
         let calls = calls(&verdict);
         let after: Vec<&Call> = calls.iter().filter(|call| call.invoked > killed).collect();
         let waited = |call: &Call| call.timeout_ms > 0 && call.took() >= ms(call.timeout_ms);
@@ -161,14 +165,14 @@ fn calls_wait_for_instances_to_get_a_new_home_node() {
 fn rolling_restart_fails_no_call() {
     let stop = |node| (ms(3_000 + 5_000 * node as u64), Fault::Stop { node });
     let verdict = run(plan(17, ms(18_000), vec![stop(0), stop(1), stop(2)]));
-    let first = noted(&verdict, "Stop").expect("it was noted");
+    let first = fault_time(&verdict, "Stop").expect("it was noted");
     for node in ["n1 ended: stopped", "n2 ended: stopped", "n3 ended: stopped"] {
-        assert!(noted(&verdict, node).is_some(), "{node}");
+        assert!(fault_time(&verdict, node).is_some(), "{node}");
     }
     let calls = calls(&verdict);
     let short = |call: &&Call| call.invoked > first && call.work_ms != LONG_WORK_MS;
     // A GOAWAY appears with one of these error texts.
-    let not_taken = [NOT_TAKEN, "NO_ERROR", "not a result of an error"];
+    let not_taken = [NOT_SENT, "NO_ERROR", "not a result of an error"];
     let failed = |call: &&Call| !call.answered && !not_taken.iter().any(|text| call.error.contains(text));
     assert_eq!(calls.iter().filter(short).find(failed), None, "calls in flight and calls to other nodes succeed");
     for instance in ["i1", "i2"] {

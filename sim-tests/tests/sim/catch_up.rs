@@ -3,9 +3,9 @@
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use weft_sdk::Ack;
 use weft_sim::plan::Fault;
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::workload::{Phase, WorkloadContext};
 
-use super::scenarios::{conduct, hand_over, ms, plan, seeds};
+use super::scenarios::{ms, plan, run_scenario, seeds, transfer_leadership};
 
 const TOPIC: &str = "backlog";
 /// The leader keeps this many entries for a lagging follower, so it sends no snapshot.
@@ -13,10 +13,10 @@ const EVENTS: usize = 600;
 const EVENT_BYTES: usize = 64 << 10;
 const OFFLINE_MS: u64 = 20_000;
 
-async fn client(shared: Shared) -> turmoil::Result {
-    let client = shared.connect_surely(1).await;
+async fn client(shared: WorkloadContext) -> turmoil::Result {
+    let client = shared.connect_with_retry(1).await;
     client.topics().create(TOPIC, 1).await?;
-    hand_over(&client, TOPIC, "n2").await;
+    transfer_leadership(&client, TOPIC, "n2").await;
     shared.phase.send_replace(Phase::Storm);
     let online_at = Instant::now() + ms(OFFLINE_MS);
     // The client may be connected to n1, and a publish in flight would fail.
@@ -26,7 +26,7 @@ async fn client(shared: Shared) -> turmoil::Result {
     }
     assert!(Instant::now() < online_at, "the whole backlog is published while n1 is offline");
     sleep_until(online_at).await;
-    timeout(ms(60_000), hand_over(&client, TOPIC, "n1")).await.expect("n1 catches up and can lead");
+    timeout(ms(60_000), transfer_leadership(&client, TOPIC, "n1")).await.expect("n1 catches up and can lead");
     Ok(())
 }
 
@@ -40,6 +40,6 @@ fn catching_up_does_not_fill_the_disk_with_journal_files() {
             // A checkpoint syncs many files, and a journal write only one.
             (ms(0), Fault::SlowSyncs { node: 0, by: ms(50), lasts }),
         ];
-        conduct(plan(seed, lasts, faults), client);
+        run_scenario(plan(seed, lasts, faults), client);
     }
 }

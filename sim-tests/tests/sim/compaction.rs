@@ -12,19 +12,19 @@ use tokio::time::sleep;
 use weft_batch::{Batch, Header};
 use weft_sdk::{Client, Event, Retention, StartAt};
 use weft_sim::cluster::Cluster;
-use weft_sim::host::Control;
+use weft_sim::host::NodeControl;
 use weft_sim::plan::{Fault, Plan};
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::workload::{Phase, WorkloadContext};
 
-use super::scenarios::{conduct_then, ms, plan, seeds};
+use super::scenarios::{ms, plan, run_scenario_then, seeds};
 
 const TOPIC: &str = "prices";
 const GROUP: &str = "late";
 const PARTITIONS: u32 = 2;
 /// The number of keys that are overwritten repeatedly, and of keys that are deleted after `DELETE_AFTER` events.
 const KEYS: u64 = 20;
-const GONE/*=>DELETED_KEYS*/: u64 = 5;
-const GONE_AFTER/*=>DELETE_AFTER*/: u64 = 100;
+const DELETED_KEYS: u64 = 5;
+const DELETE_AFTER: u64 = 100;
 const EVENTS: u64 = 1_200;
 const EVENT_BYTES: usize = 1 << 10;
 const PAUSE: Duration = ms(5);
@@ -35,7 +35,7 @@ const LEFT_BYTES: u64 = 160 << 10;
 const REST: Duration = ms(25_000);
 
 /// A reader's view: the last value of each key, or `None` if the key is deleted.
-type Known/*=>LatestValues*/ = BTreeMap<Bytes, Option<u64>>;
+type LatestValues = BTreeMap<Bytes, Option<u64>>;
 
 fn event(key: String, number: u64) -> Event {
     let mut data = vec![0; EVENT_BYTES];
@@ -43,22 +43,22 @@ fn event(key: String, number: u64) -> Event {
     weft_sdk::event(key, data)
 }
 
-fn learn(known: &mut Known, event: &Event) {
+fn learn(known: &mut LatestValues, event: &Event) {
     let value = event.data.first_chunk().map(|number| u64::from_le_bytes(*number));
     known.insert(event.key.clone(), value);
 }
 
 /// Returns only the keys that are never deleted. Tombstones expire so quickly that a reader may miss them.
-fn values(known: &Known) -> BTreeMap<Bytes, u64> {
+fn values(known: &LatestValues) -> BTreeMap<Bytes, u64> {
     let stays = known.iter().filter(|(key, _)| key.starts_with(b"k"));
     stays.filter_map(|(key, value)| Some((key.clone(), (*value)?))).collect()
 }
 
 /// Reads the whole topic with an observer, through `node` if it is up.
-async fn read(shared: &Shared, node: usize) -> Known {
+async fn read(shared: &WorkloadContext, node: usize) -> LatestValues {
     'again: loop {
-        let client = shared.connect_surely(node).await;
-        let mut known = Known::new();
+        let client = shared.connect_with_retry(node).await;
+        let mut known = LatestValues::new();
         let mut next = BTreeMap::new();
         let Ok(mut observer) = client.subscriber(TOPIC).start(StartAt::Earliest).until_end().observe().await else {
             sleep(ms(100)).await;
@@ -79,8 +79,8 @@ async fn read(shared: &Shared, node: usize) -> Known {
 }
 
 /// Reads the whole topic with a new consumer group.
-async fn consume(client: &Client) -> Known {
-    let known = Arc::new(Mutex::new(Known::new()));
+async fn consume(client: &Client) -> LatestValues {
+    let known = Arc::new(Mutex::new(LatestValues::new()));
     let consumer = client.subscriber(TOPIC).start(StartAt::Earliest).group(GROUP).await;
     let mut consumer = consumer.expect("the cluster is healthy");
     let learning = known.clone();
@@ -105,8 +105,8 @@ async fn consume(client: &Client) -> Known {
 }
 
 /// `tombstones` is the number of deleted keys whose tombstone is actually published.
-async fn client(shared: Shared, tombstones: u64) -> turmoil::Result {
-    let client = shared.connect_surely(0).await;
+async fn client(shared: WorkloadContext, tombstones: u64) -> turmoil::Result {
+    let client = shared.connect_with_retry(0).await;
     let retention = Retention { compacted: Some(true), tombstones_ms: Some(1_000), ..Retention::default() };
     while client.topics().create_kept(TOPIC, PARTITIONS, 0, Duration::ZERO, retention).await.is_err()
         && client.topics().describe(TOPIC).await.is_err()
@@ -121,10 +121,10 @@ async fn client(shared: Shared, tombstones: u64) -> turmoil::Result {
         let key = format!("k{}", number % KEYS);
         expected.insert(Bytes::from(key.clone()), number);
         producer.push(event(key, number)).await?;
-        if number < GONE_AFTER {
-            producer.push(event(format!("gone{}", number % GONE), number)).await?;
-        } else if number < GONE_AFTER + tombstones {
-            producer.push(weft_sdk::tombstone(format!("gone{}", number % GONE))).await?;
+        if number < DELETE_AFTER {
+            producer.push(event(format!("gone{}", number % DELETED_KEYS), number)).await?;
+        } else if number < DELETE_AFTER + tombstones {
+            producer.push(weft_sdk::tombstone(format!("gone{}", number % DELETED_KEYS))).await?;
         }
         sleep(PAUSE).await;
     }
@@ -148,7 +148,7 @@ async fn client(shared: Shared, tombstones: u64) -> turmoil::Result {
 }
 
 /// The events in a node's segment files, by partition and offset.
-fn stored(node: &Control) -> BTreeMap<(String, u64), Event> {
+fn stored(node: &NodeControl) -> BTreeMap<(String, u64), Event> {
     let mut found = BTreeMap::new();
     for (path, _) in node.disk.files() {
         if path.extension().is_none_or(|end| end != "seg") {
@@ -186,7 +186,7 @@ fn compare(cluster: &mut Cluster<'_>) {
 }
 
 /// The nodes are killed in turn.
-fn dying/*=>rolling_kills*/(seed: u64) -> Plan {
+fn rolling_kills(seed: u64) -> Plan {
     let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
     plan(seed, ms(9_000), vec![kill(1_000, 0), kill(2_500, 1), kill(4_000, 2), kill(5_500, 0), kill(7_000, 1)])
 }
@@ -194,7 +194,7 @@ fn dying/*=>rolling_kills*/(seed: u64) -> Plan {
 #[test]
 fn keeps_newest_value_per_key_through_failovers() {
     for seed in seeds([183, 184]) {
-        conduct_then(dying(seed), |shared| client(shared, GONE), compare);
+        run_scenario_then(rolling_kills(seed), |shared| client(shared, DELETED_KEYS), compare);
     }
 }
 
@@ -203,5 +203,5 @@ fn keeps_newest_value_per_key_through_failovers() {
 #[ignore = "for `cargo xtask proof`"]
 #[should_panic(expected = "deleted keys are removed")]
 fn check_fails_if_a_tombstone_is_lost() {
-    conduct_then(dying(183), |shared| client(shared, GONE - 1), compare);
+    run_scenario_then(rolling_kills(183), |shared| client(shared, DELETED_KEYS - 1), compare);
 }

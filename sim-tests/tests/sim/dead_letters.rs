@@ -8,9 +8,9 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use weft_sdk::{Client, Connector, Consumer, Event, GroupSettings, ParkedEvent, Retention, StartAt};
 use weft_sim::plan::{Fault, Plan};
-use weft_sim::workload::{Phase, Shared, dial};
+use weft_sim::workload::{Phase, WorkloadContext, dial};
 
-use super::scenarios::{conduct, ms, plan};
+use super::scenarios::{ms, plan, run_scenario};
 
 const TOPIC: &str = "orders";
 const GROUP: &str = "billing";
@@ -29,8 +29,8 @@ pub(crate) async fn eventually<T>(what: &str, mut probe: impl AsyncFnMut() -> Op
 }
 
 /// Connects to a cluster once it is healthy.
-pub(crate) async fn connect(shared: &Shared) -> Client {
-    let client = shared.connect_surely(0).await;
+pub(crate) async fn connect(shared: &WorkloadContext) -> Client {
+    let client = shared.connect_with_retry(0).await;
     let is_healthy = async || client.cluster().status().await.ok().filter(|status| status.healthy);
     eventually("the cluster is healthy", is_healthy).await;
     client
@@ -71,7 +71,7 @@ fn timed(key: &str, data: &str) -> Event {
 /// The group that tracks the list of `stuck` cannot be created while the dead-letter topic has its maximum number of groups.
 #[test]
 fn a_blocked_destination_is_reported_and_blocks_no_other() {
-    conduct(Plan { shards: 1, ..plan(302, TIMEOUT, Vec::new()) }, |shared| async move {
+    run_scenario(Plan { shards: 1, ..plan(302, TIMEOUT, Vec::new()) }, |shared| async move {
         let client = connect(&shared).await;
         for topic in ["stuck", TOPIC, "failed"] {
             client.topics().create(topic, 1).await?;
@@ -93,7 +93,7 @@ fn a_blocked_destination_is_reported_and_blocks_no_other() {
         }
         listed(&client, TOPIC, 1).await;
         for node in 0..shared.servers.len() {
-            let client = shared.connect_surely(node).await;
+            let client = shared.connect_with_retry(node).await;
             let is_reported = async || {
                 let status = client.cluster().status().await.ok()?;
                 let names_it = status.problems.iter().any(|problem| problem.contains("topic default/stuck"));
@@ -122,7 +122,7 @@ async fn retry(client: &Client) -> Result<(Consumer, weft_sdk::Delivery), Box<dy
 
 #[test]
 fn a_retry_delivers_the_copy_if_another_event_has_its_offset() {
-    conduct(plan(303, TIMEOUT, Vec::new()), |shared| async move {
+    run_scenario(plan(303, TIMEOUT, Vec::new()), |shared| async move {
         let client = connect(&shared).await;
         client.topics().create(TOPIC, 1).await?;
         shared.phase.send_replace(Phase::Storm);
@@ -148,7 +148,7 @@ fn a_retry_delivers_the_copy_if_another_event_has_its_offset() {
 #[test]
 fn a_retried_copy_survives_a_failover_and_can_be_parked_again() {
     let restart = Fault::PowerLoss { nodes: vec![0, 1, 2], away: ms(300) };
-    conduct(plan(304, TIMEOUT, vec![(ms(0), restart)]), |shared| async move {
+    run_scenario(plan(304, TIMEOUT, vec![(ms(0), restart)]), |shared| async move {
         let client = connect(&shared).await;
         let retention = Retention { acked: Some(true), ..Retention::default() };
         client.topics().create_kept(TOPIC, 1, 0, Duration::ZERO, retention).await?;
@@ -181,7 +181,7 @@ fn a_retried_copy_survives_a_failover_and_can_be_parked_again() {
 }
 
 /// Returns a client whose connections break abruptly when `crash` is cancelled.
-async fn mortal_client(shared: &Shared, crash: &CancellationToken) -> Result<Client, weft_sdk::Error> {
+async fn mortal_client(shared: &WorkloadContext, crash: &CancellationToken) -> Result<Client, weft_sdk::Error> {
     let crash = crash.clone();
     let connector = Connector::new(move |address: String| {
         let crash = crash.clone();
@@ -198,7 +198,7 @@ async fn mortal_client(shared: &Shared, crash: &CancellationToken) -> Result<Cli
 }
 
 /// Consumes events of several shards in order, and crashes at the poison event. Returns how often it crashed.
-async fn crash_at_poison(shared: &Shared, max_deliveries: u32) -> Result<u32, Box<dyn std::error::Error>> {
+async fn crash_at_poison(shared: &WorkloadContext, max_deliveries: u32) -> Result<u32, Box<dyn std::error::Error>> {
     const GOOD: usize = 20;
     let client = connect(shared).await;
     client.topics().create(TOPIC, 6).await?;
@@ -243,7 +243,7 @@ async fn crash_at_poison(shared: &Shared, max_deliveries: u32) -> Result<u32, Bo
 
 #[test]
 fn only_the_event_that_crashes_its_consumer_is_parked() {
-    conduct(plan(305, TIMEOUT, Vec::new()), |shared| async move {
+    run_scenario(plan(305, TIMEOUT, Vec::new()), |shared| async move {
         assert_eq!(crash_at_poison(&shared, 2).await?, 2);
         Ok(())
     });
@@ -251,7 +251,7 @@ fn only_the_event_that_crashes_its_consumer_is_parked() {
 
 #[test]
 fn the_first_crash_parks_nothing_even_if_one_delivery_is_allowed() {
-    conduct(plan(306, TIMEOUT, Vec::new()), |shared| async move {
+    run_scenario(plan(306, TIMEOUT, Vec::new()), |shared| async move {
         assert_eq!(crash_at_poison(&shared, 1).await?, 2);
         Ok(())
     });
@@ -260,7 +260,7 @@ fn the_first_crash_parks_nothing_even_if_one_delivery_is_allowed() {
 #[test]
 fn suspects_stay_isolated_after_a_failover() {
     let restart = Fault::PowerLoss { nodes: vec![0, 1, 2], away: ms(300) };
-    conduct(plan(307, TIMEOUT, vec![(ms(300), restart)]), |shared| async move {
+    run_scenario(plan(307, TIMEOUT, vec![(ms(300), restart)]), |shared| async move {
         crash_at_poison(&shared, 2).await?;
         Ok(())
     });
@@ -269,7 +269,7 @@ fn suspects_stay_isolated_after_a_failover() {
 /// Like a client that polls pages, and dies at each page with the poison event.
 #[test]
 fn a_missed_deadline_parks_only_the_poison_event() {
-    conduct(plan(308, TIMEOUT, Vec::new()), |shared| async move {
+    run_scenario(plan(308, TIMEOUT, Vec::new()), |shared| async move {
         let client = connect(&shared).await;
         client.topics().create(TOPIC, 6).await?;
         let settings =
@@ -300,7 +300,7 @@ fn a_missed_deadline_parks_only_the_poison_event() {
 
 #[test]
 fn a_panic_in_a_rust_consumer_counts_as_a_failure() {
-    conduct(plan(309, TIMEOUT, Vec::new()), |shared| async move {
+    run_scenario(plan(309, TIMEOUT, Vec::new()), |shared| async move {
         let client = connect(&shared).await;
         client.topics().create(TOPIC, 1).await?;
         let settings = GroupSettings { max_deliveries: Some(1), ..GroupSettings::default() };

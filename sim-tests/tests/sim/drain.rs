@@ -3,22 +3,22 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weft_sim::history::What;
+use weft_sim::history::HistoryEvent;
 use weft_sim::plan::{Fault, Plan};
-use weft_sim::run::Verdict;
+use weft_sim::run::RunReport;
 
-use crate::scenarios::{longest_gap, ms, noted, plan, seeds, sound};
+use crate::scenarios::{fault_time, longest_gap, ms, plan, run_checked, seeds};
 
 /// Runs four nodes under load, and after 2 s drains n1, a bootstrap node that is the home of the instances.
-fn drained(load: Plan) -> Verdict {
+fn drained(load: Plan) -> RunReport {
     let seed = load.seed;
     let mut faults = vec![(ms(2_000), Fault::Drain { node: 0 })];
     faults.extend(load.faults);
-    let verdict = sound(Plan { nodes: 4, shards: 8, partitions: 6, one_home: true, faults, ..load });
-    assert!(noted(&verdict, "n1 is drained").is_some(), "seed {seed}: the drain ends");
+    let verdict = run_checked(Plan { nodes: 4, shards: 8, partitions: 6, one_home: true, faults, ..load });
+    assert!(fault_time(&verdict, "n1 is drained").is_some(), "seed {seed}: the drain ends");
     let mut owners: BTreeMap<u32, (u64, &str)> = BTreeMap::new();
     for entry in &verdict.history {
-        if let What::Owner { shard, owner, epoch, .. } = &entry.what {
+        if let HistoryEvent::Owner { shard, owner, epoch, .. } = &entry.what {
             let newest = owners.entry(*shard).or_default();
             *newest = (*newest).max((*epoch, owner));
         }
@@ -32,12 +32,15 @@ fn drained(load: Plan) -> Verdict {
 fn drain_fails_no_publish_or_call() {
     for seed in seeds([111, 112]) {
         let verdict = drained(plan(seed, ms(12_000), Vec::new()));
-        let began = noted(&verdict, "Drain").expect("it begins");
+        let began = fault_time(&verdict, "Drain").expect("it begins");
         let gap = longest_gap(&verdict, began);
         assert!(gap < ms(1_000), "seed {seed}: a leadership transfer must be faster than a failover: {gap:?}");
         let mut since = verdict.history.iter().filter(|entry| Duration::from_micros(entry.at_us) >= began);
         let failed = since.find(|entry| {
-            matches!(entry.what, What::PublishFail { .. } | What::PublishUnknown { .. } | What::CallFail { .. })
+            matches!(
+                entry.what,
+                HistoryEvent::PublishFail { .. } | HistoryEvent::PublishUnknown { .. } | HistoryEvent::CallFail { .. }
+            )
         });
         assert!(failed.is_none(), "seed {seed}: {failed:?}");
     }

@@ -10,13 +10,13 @@ use weft_proto::v1::publish_result::Result as Published;
 use weft_proto::v1::{PublishRequest, RegisterInstanceRequest};
 use weft_sdk::StartAt;
 use weft_sim::cluster::INSTANCES;
-use weft_sim::history::What;
+use weft_sim::history::HistoryEvent;
 use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::calls::{Call, Caller, Outcome, PORT, SERVICE};
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::workload::{Phase, WorkloadContext};
 
-use crate::instances::{Answer, channel, connect};
-use crate::scenarios::{conduct, ms, noted, plan, seeds, sound};
+use crate::instances::{TestResult, channel, connect};
+use crate::scenarios::{fault_time, ms, plan, run_checked, run_scenario, seeds};
 
 /// An edge node joins. Then a core node is down for long enough to be replaced, and the edge node crashes too.
 #[test]
@@ -28,10 +28,10 @@ fn an_edge_node_serves_clients_and_owns_nothing() {
             (ms(10_000), Fault::Kill { node: 3, away: ms(1_000) }),
         ];
         let usual = plan(seed, ms(14_000), faults);
-        let verdict = sound(Plan { nodes: 4, late: 1, edges: 1, forget_after: ms(2_000), producers: 0, ..usual });
-        assert!(noted(&verdict, "n4 starts").is_some(), "seed {seed}: it joins");
+        let verdict = run_checked(Plan { nodes: 4, late: 1, edges: 1, forget_after: ms(2_000), producers: 0, ..usual });
+        assert!(fault_time(&verdict, "n4 starts").is_some(), "seed {seed}: it joins");
         let owners = verdict.history.iter().filter_map(|entry| match &entry.what {
-            What::Owner { owner, .. } => Some(owner.as_str()),
+            HistoryEvent::Owner { owner, .. } => Some(owner.as_str()),
             _ => None,
         });
         let owners: Vec<&str> = owners.collect();
@@ -69,7 +69,7 @@ async fn publish(when: &str, server: &str) -> Duration {
     began.elapsed()
 }
 
-async fn stored(server: &str, request: &PublishRequest) -> Answer<bool> {
+async fn stored(server: &str, request: &PublishRequest) -> TestResult<bool> {
     let mut events = EventsClient::new(channel(server).await?);
     let response = timeout(ms(5_000), events.publish(request.clone())).await??.into_inner();
     Ok(response.results.iter().all(|result| matches!(result.result, Some(Published::Receipt(_)))))
@@ -92,7 +92,7 @@ async fn call(server: &str) -> Duration {
 
 /// Waits until each edge node has one link, and core nodes link only to each other and to the edge nodes that follow
 /// them.
-async fn at_rest(shared: &Shared) -> anyhow::Result<()> {
+async fn at_rest(shared: &WorkloadContext) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
         // A node may be down.
@@ -112,7 +112,7 @@ async fn at_rest(shared: &Shared) -> anyhow::Result<()> {
 /// Measures the idle core nodes together: link bytes per second, and total proposals. Returns the median of five
 /// periods, because the nodes do occasional background work, and a link's counters are removed when its peer is
 /// forgotten.
-async fn paid/*=>idle_cost*/(shared: &Shared) -> anyhow::Result<(i64, i64)> {
+async fn idle_cost(shared: &WorkloadContext) -> anyhow::Result<(i64, i64)> {
     let counted = async || {
         let mut bytes = 0;
         let mut proposals = 0;
@@ -137,8 +137,8 @@ async fn paid/*=>idle_cost*/(shared: &Shared) -> anyhow::Result<(i64, i64)> {
 }
 
 /// Observes through an edge node until events with all these keys have arrived.
-async fn observe(shared: Shared, mut keys: BTreeSet<String>) -> anyhow::Result<()> {
-    let client = shared.connect_surely(STAYS).await;
+async fn observe(shared: WorkloadContext, mut keys: BTreeSet<String>) -> anyhow::Result<()> {
+    let client = shared.connect_with_retry(STAYS).await;
     let mut observer = client.subscriber(TOPIC).start(StartAt::Earliest).observe().await?;
     while !keys.is_empty() {
         let next = timeout(ms(60_000), observer.next()).await?;
@@ -148,13 +148,13 @@ async fn observe(shared: Shared, mut keys: BTreeSet<String>) -> anyhow::Result<(
     Ok(())
 }
 
-async fn many/*=>exercise_edge_nodes*/(shared: Shared) -> turmoil::Result {
-    let client = shared.connect_surely(0).await;
+async fn exercise_edge_nodes(shared: WorkloadContext) -> turmoil::Result {
+    let client = shared.connect_with_retry(0).await;
     while client.topics().create(TOPIC, 4).await.is_err() && client.topics().describe(TOPIC).await.is_err() {
         sleep(ms(100)).await;
     }
     drop(client);
-    let alone = paid(&shared).await?;
+    let alone = idle_cost(&shared).await?;
     shared.phase.send_replace(Phase::Storm);
     let storm = Instant::now();
     let edges = &shared.servers[CORES..];
@@ -186,7 +186,7 @@ async fn many/*=>exercise_edge_nodes*/(shared: Shared) -> turmoil::Result {
     observing.await??;
     at_rest(&shared).await?;
 
-    let (bytes, proposals) = paid(&shared).await?;
+    let (bytes, proposals) = idle_cost(&shared).await?;
     let each = (bytes - alone.0) / edges.len() as i64;
     println!("core nodes alone: {} B/s; with {} edge nodes: {bytes} B/s, {each} for each", alone.0, edges.len());
     assert!((1..=EDGE_BYTES_MAX).contains(&each), "an edge node at rest costs {each} bytes per second");
@@ -211,13 +211,13 @@ fn with_edges(edges: usize) -> Plan {
 #[test]
 #[ignore = "for `cargo xtask proof`"]
 fn edge_nodes_use_one_link_each_and_survive_node_failures() {
-    conduct(with_edges(16), many);
+    run_scenario(with_edges(16), exercise_edge_nodes);
 }
 
 #[test]
 #[ignore = "for `cargo xtask proof`"]
 fn three_hundred_edge_nodes_use_one_link_each() {
-    conduct(with_edges(300), many);
+    run_scenario(with_edges(300), exercise_edge_nodes);
 }
 
 /// Negative test: the first edge node is started as a core node.
@@ -225,5 +225,5 @@ fn three_hundred_edge_nodes_use_one_link_each() {
 #[ignore = "for `cargo xtask proof`"]
 #[should_panic(expected = "open links")]
 fn check_fails_if_an_edge_node_is_a_core_node() {
-    conduct(Plan { edges: 15, ..with_edges(16) }, many);
+    run_scenario(Plan { edges: 15, ..with_edges(16) }, exercise_edge_nodes);
 }

@@ -15,7 +15,7 @@ use weft_sim::workload::Phase;
 
 use super::dead_letters::{connect, eventually};
 use super::instances::channel;
-use super::scenarios::{conduct, hand_over, ms, plan};
+use super::scenarios::{ms, plan, run_scenario, transfer_leadership};
 
 const TOPIC: &str = "orders";
 const EVENT_BYTES_MAX: usize = 1_024;
@@ -63,12 +63,12 @@ async fn send(
 #[test]
 fn a_resend_after_a_failover_gets_the_original_rejections() {
     let faults = vec![(ms(100), Fault::Kill { node: 0, away: ms(30_000) })];
-    conduct(plan(341, ms(60_000), faults), |shared| async move {
+    run_scenario(plan(341, ms(60_000), faults), |shared| async move {
         let client = connect(&shared).await;
         client.topics().create_sized(TOPIC, 1, EVENT_BYTES_MAX as u32).await?;
         let members = client.cluster().members().await?;
         let leader = members.into_iter().map(|member| member.name).min().expect("the cluster has members");
-        hand_over(&client, TOPIC, &leader).await;
+        transfer_leadership(&client, TOPIC, &leader).await;
         let node = channel(&shared.servers[1]).await?;
         let producer =
             EventsClient::new(node.clone()).open_producer(OpenProducerRequest::default()).await?.into_inner();
@@ -87,7 +87,7 @@ fn a_resend_after_a_failover_gets_the_original_rejections() {
         client.topics().event_bytes_max(TOPIC, 2 * EVENT_BYTES_MAX as u32).await?;
         shared.phase.send_replace(Phase::Storm);
         sleep(ms(200)).await;
-        let client = shared.connect_surely(1).await;
+        let client = shared.connect_with_retry(1).await;
         let has_failed_over = async || {
             let owner = client.topics().describe(TOPIC).await.ok()?.partitions.remove(0).owner;
             (!owner.is_empty() && owner != leader).then_some(())

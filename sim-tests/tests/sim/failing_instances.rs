@@ -8,12 +8,12 @@ use tokio::time::{Instant, sleep};
 use weft_proto::v1::{Balance, OutlierDetection, Policy, RetryPolicy};
 use weft_sim::workload::calls::Call;
 
-use super::instances::Answer;
+use super::instances::TestResult;
 use super::scenarios::{ms, seeds};
 use service::{Behaviour, FAILURE_MESSAGE, TestService, simulate};
 
 const PLAIN: Call =
-    Call { id: 0, service: None, key: None, idempotent: false, work_ms: 0, timeout: None, give_up: None };
+    Call { id: 0, service: None, key: None, idempotent: false, work_ms: 0, timeout: None, cancel_after: None };
 const IDEMPOTENT: Call = Call { idempotent: true, ..PLAIN };
 
 /// Makes calls for `duration`, about 30 per second, and returns the failures.
@@ -27,7 +27,7 @@ async fn trickle(service: &TestService, call: Call, duration: Duration) -> Vec<S
     failures
 }
 
-async fn ejects_and_readmits(nodes: Vec<String>) -> Answer<()> {
+async fn ejects_and_readmits(nodes: Vec<String>) -> TestResult<()> {
     let service = TestService::start(&nodes).await?;
     service.set(0, Behaviour::FailInHeaders);
     let failures = service.calls(PLAIN, 1_500, 16).await;
@@ -64,7 +64,7 @@ fn an_instance_that_fails_fast_is_ejected_probed_and_readmitted() {
     }
 }
 
-async fn ejects_by_rate(nodes: Vec<String>) -> Answer<()> {
+async fn ejects_by_rate(nodes: Vec<String>) -> TestResult<()> {
     let service = TestService::start(&nodes).await?;
     // The failures never come in a row, and a long ejection shows as an instance without calls.
     let detection = OutlierDetection { ejection_ms: 60_000, ..OutlierDetection::default() };
@@ -74,7 +74,7 @@ async fn ejects_by_rate(nodes: Vec<String>) -> Answer<()> {
     // Deadlines that no instance can meet, and cancellations, are the client's own.
     service.calls(PLAIN, 60, 6).await;
     let slow = Call { work_ms: 5_000, ..PLAIN };
-    for call in [Call { timeout: Some(ms(300)), ..slow }, Call { give_up: Some(ms(1_200)), ..slow }] {
+    for call in [Call { timeout: Some(ms(300)), ..slow }, Call { cancel_after: Some(ms(1_200)), ..slow }] {
         assert_eq!(service.calls(call, 60, 20).await.len(), 60);
     }
     service.configure(Balance::RoundRobin, policies.clone()).await?;
@@ -98,7 +98,7 @@ fn an_instance_that_fails_half_its_calls_is_ejected_but_impatient_clients_eject_
     }
 }
 
-async fn retries(nodes: Vec<String>) -> Answer<()> {
+async fn retries(nodes: Vec<String>) -> TestResult<()> {
     let service = TestService::start(&nodes).await?;
     let configure = async |retry: Option<RetryPolicy>| {
         let outlier_detection = Some(OutlierDetection { disabled: true, ..OutlierDetection::default() });

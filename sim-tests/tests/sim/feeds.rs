@@ -6,9 +6,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use weft_sdk::StartAt;
 use weft_sim::plan::{Fault, Plan};
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::workload::{Phase, WorkloadContext};
 
-use super::scenarios::{conduct, hand_over, ms, plan, seeds};
+use super::scenarios::{ms, plan, run_scenario, seeds, transfer_leadership};
 
 const TOPIC: &str = "board";
 const EVENTS: u64 = 360;
@@ -19,9 +19,13 @@ const HALF: u64 = EVENTS / 2;
 
 /// Reads the first `count` events through node 0 and checks their offsets. With `waits`, it stalls early on until that
 /// is set. Returns the number of epochs in which the events were stored.
-async fn observe(shared: Shared, count: u64, mut waits: Option<watch::Receiver<bool>>) -> anyhow::Result<usize> {
+async fn observe(
+    shared: WorkloadContext,
+    count: u64,
+    mut waits: Option<watch::Receiver<bool>>,
+) -> anyhow::Result<usize> {
     // Use a separate connection, so that no observer is blocked by another's flow control.
-    let client = shared.connect_surely(0).await;
+    let client = shared.connect_with_retry(0).await;
     let mut observer = client.subscriber(TOPIC).start(StartAt::Earliest).credit(256 << 10).observe().await?;
     let mut epochs = Vec::new();
     for number in 0..count {
@@ -42,12 +46,12 @@ async fn observe(shared: Shared, count: u64, mut waits: Option<watch::Receiver<b
     Ok(epochs.len())
 }
 
-async fn client(shared: Shared) -> turmoil::Result {
-    let client = shared.connect_surely(0).await;
+async fn client(shared: WorkloadContext) -> turmoil::Result {
+    let client = shared.connect_with_retry(0).await;
     while client.topics().create(TOPIC, 1).await.is_err() && client.topics().describe(TOPIC).await.is_err() {
         sleep(ms(100)).await;
     }
-    hand_over(&client, TOPIC, "n2").await;
+    transfer_leadership(&client, TOPIC, "n2").await;
     let (stored, all_stored) = watch::channel(false);
     let mut observers: Vec<JoinHandle<anyhow::Result<usize>>> = Vec::new();
     for _ in 0..3 {
@@ -80,7 +84,7 @@ async fn client(shared: Shared) -> turmoil::Result {
 }
 
 /// Waits until the observers that keep up share one feed.
-async fn one_feed(shared: &Shared) -> anyhow::Result<()> {
+async fn one_feed(shared: &WorkloadContext) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
         let feeds = shared.gauge(0, "weft_forward_shared_feeds").await?;
@@ -97,6 +101,6 @@ fn observers_share_one_feed_through_failovers() {
     for seed in seeds([151, 152]) {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
         let faults = vec![kill(4_000, 1), kill(6_500, 2)];
-        conduct(Plan { gauges: true, ..plan(seed, ms(12_000), faults) }, client);
+        run_scenario(Plan { gauges: true, ..plan(seed, ms(12_000), faults) }, client);
     }
 }

@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex};
 use tokio::time::{Instant, sleep};
 use weft_sdk::{Client, Event, StartAt};
 use weft_sim::plan::Fault;
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::workload::{Phase, WorkloadContext};
 
-use super::scenarios::{conduct, ms, plan, random, seeds};
+use super::scenarios::{ms, plan, random, run_scenario, seeds};
 
 const TOPIC: &str = "readings";
 const GROUP: &str = "alarms";
@@ -20,9 +20,9 @@ const EVENTS: u64 = 1_200;
 const WANTED_EVERY: u64 = 12;
 
 /// How often each event was delivered to the group, by number.
-type Given/*=>DeliveryCounts*/ = Arc<Mutex<BTreeMap<u64, u32>>>;
+type DeliveryCounts = Arc<Mutex<BTreeMap<u64, u32>>>;
 /// The events that an observer received, as (partition, offset, number).
-type Seen/*=>ObservedEvents*/ = Arc<Mutex<Vec<(u32, u64, u64)>>>;
+type ObservedEvents = Arc<Mutex<Vec<(u32, u64, u64)>>>;
 
 fn is_wanted(number: u64) -> bool {
     number.is_multiple_of(WANTED_EVERY)
@@ -44,9 +44,9 @@ fn reading(number: u64) -> Event {
 }
 
 /// Consumes for the group. Redeliveries after a failover are counted too.
-async fn consume(shared: Shared, node: usize, given: Given) {
+async fn consume(shared: WorkloadContext, node: usize, given: DeliveryCounts) {
     loop {
-        let client = shared.connect_surely(node).await;
+        let client = shared.connect_with_retry(node).await;
         let subscriber = client.subscriber(TOPIC).filter(FILTER).ack_deadline(ms(3_000)).credit(16);
         let Ok(mut consumer) = subscriber.group(GROUP).await else {
             sleep(ms(100)).await;
@@ -61,8 +61,8 @@ async fn consume(shared: Shared, node: usize, given: Given) {
     }
 }
 
-async fn observe(shared: Shared, node: usize, seen: Seen) {
-    let client = shared.connect_surely(node).await;
+async fn observe(shared: WorkloadContext, node: usize, seen: ObservedEvents) {
+    let client = shared.connect_with_retry(node).await;
     loop {
         seen.lock().expect("no holder panics").clear();
         let Ok(mut observer) = client.subscriber(TOPIC).filter(FILTER).start(StartAt::Earliest).observe().await else {
@@ -83,13 +83,13 @@ async fn group_is_done(client: &Client) -> bool {
     })
 }
 
-async fn client(shared: Shared) -> turmoil::Result {
-    let client = shared.connect_surely(0).await;
+async fn client(shared: WorkloadContext) -> turmoil::Result {
+    let client = shared.connect_with_retry(0).await;
     while client.topics().create(TOPIC, PARTITIONS).await.is_err() && client.topics().describe(TOPIC).await.is_err() {
         sleep(ms(100)).await;
     }
-    let given = Given::default();
-    let seen: Vec<Seen> = (0..3).map(|_| Seen::default()).collect();
+    let given = DeliveryCounts::default();
+    let seen: Vec<ObservedEvents> = (0..3).map(|_| ObservedEvents::default()).collect();
     for (node, seen) in seen.iter().enumerate() {
         tokio::spawn(consume(shared.clone(), node, given.clone()));
         tokio::spawn(observe(shared.clone(), node, seen.clone()));
@@ -119,7 +119,11 @@ async fn client(shared: Shared) -> turmoil::Result {
             assert!(offsets.is_sorted_by(|one, next| one < next), "partition {partition} in order, each event once");
         }
         seen.sort_by_key(|(.., number)| *number);
-        assert_eq!(seen.iter().map(|(.., number)| *number).collect::<Vec<_>>(), wanted, "the observer received exactly the matching events");
+        assert_eq!(
+            seen.iter().map(|(.., number)| *number).collect::<Vec<_>>(),
+            wanted,
+            "the observer received exactly the matching events"
+        );
     }
     Ok(())
 }
@@ -130,13 +134,13 @@ fn filters_deliver_all_matches_through_crashes_and_partitions() {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
         let cut = |at, node| (ms(at), Fault::Partition { side: vec![node], clients: true, lasts: ms(2_000) });
         let faults = vec![kill(1_500, 1), cut(3_500, 2), kill(7_500, 0), cut(9_500, 1)];
-        conduct(plan(seed, ms(12_000), faults), client);
+        run_scenario(plan(seed, ms(12_000), faults), client);
     }
 }
 
 #[test]
 fn filters_deliver_all_matches_under_random_faults() {
     for seed in seeds([1310, 1311, 1312, 1313, 1314, 1315]) {
-        conduct(random(seed), client);
+        run_scenario(random(seed), client);
     }
 }

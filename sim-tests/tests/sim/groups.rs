@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use weft_sdk::{GroupSettings, StartAt};
-use weft_sim::history::{Entry, Place, What};
-use weft_sim::plan::{Fault, Habits, Plan};
-use weft_sim::run::Verdict;
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::history::{Entry, HistoryEvent, LogPosition};
+use weft_sim::plan::{ConsumerBehaviour, Fault, Plan};
+use weft_sim::run::RunReport;
+use weft_sim::workload::{Phase, WorkloadContext};
 
-use super::scenarios::{conduct, ms, noted, plan, seeds, sound};
+use super::scenarios::{fault_time, ms, plan, run_checked, run_scenario, seeds};
 
 /// Much longer than the expected waits, so that a missed deadline cannot explain a redelivery.
 const ACK_DEADLINE: Duration = ms(10_000);
@@ -22,12 +22,12 @@ fn at(entry: &Entry) -> Duration {
 }
 
 /// The events that a consumer holds at time `by`: it received them last, and has neither acked nor dead-lettered them.
-fn held(verdict: &Verdict, who: &str, by: Duration) -> Vec<Place> {
-    let mut holders: BTreeMap<Place, &str> = BTreeMap::new();
+fn held(verdict: &RunReport, who: &str, by: Duration) -> Vec<LogPosition> {
+    let mut holders: BTreeMap<LogPosition, &str> = BTreeMap::new();
     for entry in verdict.history.iter().take_while(|entry| at(entry) <= by) {
         match entry.what {
-            What::Delivered { partition, offset, .. } => drop(holders.insert((partition, offset), &entry.who)),
-            What::AckInvoke { partition, offset, .. } | What::GivenUp { partition, offset, .. } => {
+            HistoryEvent::Delivered { partition, offset, .. } => drop(holders.insert((partition, offset), &entry.who)),
+            HistoryEvent::AckInvoke { partition, offset, .. } | HistoryEvent::GivenUp { partition, offset, .. } => {
                 holders.remove(&(partition, offset));
             }
             _ => {}
@@ -37,10 +37,10 @@ fn held(verdict: &Verdict, who: &str, by: Duration) -> Vec<Place> {
 }
 
 /// Returns the longest time after `from` until one of these events was redelivered or had a late ack confirmed.
-fn until_again/*=>redelivery_time*/(verdict: &Verdict, positions: &[Place], from: Duration) -> Duration {
-    let again = |position: &Place| {
+fn redelivery_time(verdict: &RunReport, positions: &[LogPosition], from: Duration) -> Duration {
+    let again = |position: &LogPosition| {
         let given = |entry: &&Entry| match entry.what {
-            What::Delivered { partition, offset, .. } | What::AckOk { partition, offset, .. } => {
+            HistoryEvent::Delivered { partition, offset, .. } | HistoryEvent::AckOk { partition, offset, .. } => {
                 at(entry) > from && (partition, offset) == *position
             }
             _ => false,
@@ -52,13 +52,18 @@ fn until_again/*=>redelivery_time*/(verdict: &Verdict, positions: &[Place], from
 
 #[test]
 fn redelivers_unacked_events_promptly_when_consumer_leaves() {
-    let group = Habits { ack_deadline: ACK_DEADLINE, leaves_per_mille: 30, forgets_per_mille: 60, ..Habits::default() };
-    let verdict = sound(Plan { group, ..plan(31, ms(6_000), Vec::new()) });
+    let group = ConsumerBehaviour {
+        ack_deadline: ACK_DEADLINE,
+        leaves_per_mille: 30,
+        forgets_per_mille: 60,
+        ..ConsumerBehaviour::default()
+    };
+    let verdict = run_checked(Plan { group, ..plan(31, ms(6_000), Vec::new()) });
     let mut left = 0;
     let mut given_back = 0;
-    for entry in verdict.history.iter().filter(|entry| matches!(entry.what, What::Left)) {
+    for entry in verdict.history.iter().filter(|entry| matches!(entry.what, HistoryEvent::Left)) {
         let held = held(&verdict, &entry.who, at(entry));
-        let waited = until_again(&verdict, &held, at(entry));
+        let waited = redelivery_time(&verdict, &held, at(entry));
         // All other consumers may be rejoining at that moment.
         assert!(waited < ms(1_000), "{}: {waited:?} after it left at {:?}: {held:?}", entry.who, at(entry));
         left += 1;
@@ -68,10 +73,10 @@ fn redelivers_unacked_events_promptly_when_consumer_leaves() {
 }
 
 /// Returns the partitions that accepted an event soon after `from`, so their leader survived or was already replaced.
-fn served_after(verdict: &Verdict, from: Duration) -> BTreeSet<u32> {
+fn served_after(verdict: &RunReport, from: Duration) -> BTreeSet<u32> {
     let soon = verdict.history.iter().filter(|entry| at(entry) > from + ms(200) && at(entry) < from + ms(2_000));
     let partition = |entry: &Entry| match entry.what {
-        What::PublishOk { partition, .. } => Some(partition),
+        HistoryEvent::PublishOk { partition, .. } => Some(partition),
         _ => None,
     };
     soon.filter_map(partition).collect()
@@ -83,17 +88,21 @@ fn redelivers_promptly_when_consumers_node_fails() {
     for fault in
         [Fault::Kill { node: 0, away: ms(8_000) }, Fault::Partition { side: vec![0], clients: true, lasts: ms(8_000) }]
     {
-        let group =
-            Habits { ack_deadline: ACK_DEADLINE, leaves_per_mille: 0, forgets_per_mille: 300, ..Habits::default() };
-        let verdict = sound(Plan { group, ..plan(32, ms(9_000), vec![(ms(4_000), fault.clone())]) });
+        let group = ConsumerBehaviour {
+            ack_deadline: ACK_DEADLINE,
+            leaves_per_mille: 0,
+            forgets_per_mille: 300,
+            ..ConsumerBehaviour::default()
+        };
+        let verdict = run_checked(Plan { group, ..plan(32, ms(9_000), vec![(ms(4_000), fault.clone())]) });
         let name = if matches!(fault, Fault::Kill { .. }) { "Kill" } else { "Partition" };
-        let gone = noted(&verdict, name).expect("the fault begins");
+        let gone = fault_time(&verdict, name).expect("the fault begins");
         // Partitions that the failed node led must first elect a leader, so exclude those.
         let served = served_after(&verdict, gone);
         let mut held = held(&verdict, "consumer-0", gone);
         held.retain(|(partition, _)| served.contains(partition));
         assert!(!held.is_empty(), "{name}: the consumer holds unacked events");
-        let waited = until_again(&verdict, &held, gone);
+        let waited = redelivery_time(&verdict, &held, gone);
         // A partitioned node counts as dead only once gossip confirms it. A killed process is detected immediately.
         assert!(waited < if name == "Kill" { ms(2_000) } else { ms(5_000) }, "{name}: {waited:?}: {held:?}");
     }
@@ -102,29 +111,34 @@ fn redelivers_promptly_when_consumers_node_fails() {
 /// A stopping node releases its consumers' deliveries before it drains anything else.
 #[test]
 fn redelivers_promptly_when_consumers_node_shuts_down() {
-    let group = Habits { ack_deadline: ACK_DEADLINE, leaves_per_mille: 0, forgets_per_mille: 300, ..Habits::default() };
-    let verdict = sound(Plan { group, ..plan(34, ms(6_000), vec![(ms(4_000), Fault::Stop { node: 0 })]) });
-    let stopped = noted(&verdict, "Stop").expect("the node is stopped");
+    let group = ConsumerBehaviour {
+        ack_deadline: ACK_DEADLINE,
+        leaves_per_mille: 0,
+        forgets_per_mille: 300,
+        ..ConsumerBehaviour::default()
+    };
+    let verdict = run_checked(Plan { group, ..plan(34, ms(6_000), vec![(ms(4_000), Fault::Stop { node: 0 })]) });
+    let stopped = fault_time(&verdict, "Stop").expect("the node is stopped");
     let held = held(&verdict, "consumer-0", stopped);
     assert!(!held.is_empty(), "the consumer holds unacked events");
-    let waited = until_again(&verdict, &held, stopped);
+    let waited = redelivery_time(&verdict, &held, stopped);
     assert!(waited < ms(1_000), "{waited:?}: {held:?}");
 }
 
 /// The members are connected to different nodes, and each shard assigns its deliveries independently.
 #[test]
 fn members_get_the_same_share() {
-    let group = Habits {
+    let group = ConsumerBehaviour {
         leaves_per_mille: 0,
         forgets_per_mille: 0,
         nacks_per_mille: 0,
         parks_per_mille: 0,
-        ..Habits::default()
+        ..ConsumerBehaviour::default()
     };
     for seed in seeds([35, 36, 37]) {
-        let verdict = sound(Plan { group, partitions: 6, ..plan(seed, ms(5_000), Vec::new()) });
+        let verdict = run_checked(Plan { group, partitions: 6, ..plan(seed, ms(5_000), Vec::new()) });
         let mut given: BTreeMap<&str, usize> = BTreeMap::new();
-        let deliveries = verdict.history.iter().filter(|entry| matches!(entry.what, What::Delivered { .. }));
+        let deliveries = verdict.history.iter().filter(|entry| matches!(entry.what, HistoryEvent::Delivered { .. }));
         deliveries.for_each(|entry| *given.entry(&entry.who).or_default() += 1);
         let all: usize = given.values().sum();
         assert!(given.len() == 3 && given.values().all(|count| *count > all / 4), "{seed}: {given:?}");
@@ -134,14 +148,17 @@ fn members_get_the_same_share() {
 /// A stalled consumer holds at most its credit of events, and only until the ack deadline.
 #[test]
 fn stalled_consumer_delays_only_its_own_events() {
-    let group = Habits { slow: 1, leaves_per_mille: 0, forgets_per_mille: 0, ..Habits::default() };
-    let verdict = sound(Plan { group, ..plan(33, ms(9_000), Vec::new()) });
-    let mut stored: BTreeMap<Place, Duration> = BTreeMap::new();
+    let group =
+        ConsumerBehaviour { slow: 1, leaves_per_mille: 0, forgets_per_mille: 0, ..ConsumerBehaviour::default() };
+    let verdict = run_checked(Plan { group, ..plan(33, ms(9_000), Vec::new()) });
+    let mut stored: BTreeMap<LogPosition, Duration> = BTreeMap::new();
     let mut waits: Vec<Duration> = Vec::new();
     for entry in &verdict.history {
         match entry.what {
-            What::PublishOk { partition, offset, .. } => drop(stored.entry((partition, offset)).or_insert(at(entry))),
-            What::Delivered { partition, offset, .. } => {
+            HistoryEvent::PublishOk { partition, offset, .. } => {
+                drop(stored.entry((partition, offset)).or_insert(at(entry)))
+            }
+            HistoryEvent::Delivered { partition, offset, .. } => {
                 waits.extend(stored.get(&(partition, offset)).map(|stored| at(entry).saturating_sub(*stored)));
             }
             _ => {}
@@ -158,12 +175,12 @@ fn stalled_consumer_delays_only_its_own_events() {
 /// leaders.
 #[test]
 fn dead_letters_are_stored_once_through_failovers() {
-    let group = Habits { parks_per_mille: 200, ..Habits::default() };
+    let group = ConsumerBehaviour { parks_per_mille: 200, ..ConsumerBehaviour::default() };
     let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
     for seed in seeds([38, 39]) {
         let faults = vec![kill(1_000, 0), kill(2_500, 1), kill(4_000, 2), kill(5_500, 0), kill(7_000, 1)];
-        let verdict = sound(Plan { group, producers: 1, ..plan(seed, ms(9_000), faults) });
-        let parked = verdict.history.iter().filter(|entry| matches!(entry.what, What::Parked { .. })).count();
+        let verdict = run_checked(Plan { group, producers: 1, ..plan(seed, ms(9_000), faults) });
+        let parked = verdict.history.iter().filter(|entry| matches!(entry.what, HistoryEvent::Parked { .. })).count();
         assert!(parked > 50, "{parked} events were dead-lettered");
     }
 }
@@ -173,11 +190,11 @@ const GROUP: &str = "workers";
 const EVENTS: usize = 300;
 
 /// The data of the events that the group received.
-type Given/*=>ReceivedData*/ = Arc<Mutex<BTreeSet<String>>>;
+type ReceivedData = Arc<Mutex<BTreeSet<String>>>;
 
-async fn consume(shared: Shared, given: Given) {
+async fn consume(shared: WorkloadContext, given: ReceivedData) {
     loop {
-        let client = shared.connect_surely(1).await;
+        let client = shared.connect_with_retry(1).await;
         let Ok(mut consumer) = client.subscriber(PAUSED).group(GROUP).await else {
             sleep(ms(100)).await;
             continue;
@@ -190,8 +207,8 @@ async fn consume(shared: Shared, given: Given) {
     }
 }
 
-async fn pause_and_resume(shared: Shared) -> turmoil::Result {
-    let client = shared.connect_surely(0).await;
+async fn pause_and_resume(shared: WorkloadContext) -> turmoil::Result {
+    let client = shared.connect_with_retry(0).await;
     while client.topics().create(PAUSED, 3).await.is_err() && client.topics().describe(PAUSED).await.is_err() {
         sleep(ms(100)).await;
     }
@@ -201,7 +218,7 @@ async fn pause_and_resume(shared: Shared) -> turmoil::Result {
     {
         sleep(ms(100)).await;
     }
-    let given = Given::default();
+    let given = ReceivedData::default();
     tokio::spawn(consume(shared.clone(), given.clone()));
     let count = || given.lock().expect("no holder panics").len();
     let producer = client.producer(PAUSED).linger(ms(1)).timeout(ms(60_000)).open().await?;
@@ -228,6 +245,6 @@ fn group_stays_paused_through_failovers_until_resumed() {
     for seed in seeds([141, 142]) {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
         let faults = vec![kill(1_000, 0), kill(2_500, 1), kill(4_000, 2), kill(6_500, 0)];
-        conduct(plan(seed, ms(10_000), faults), pause_and_resume);
+        run_scenario(plan(seed, ms(10_000), faults), pause_and_resume);
     }
 }

@@ -19,7 +19,7 @@ use weft_sdk::{Client, Event, GroupDescription, GroupSettings};
 use weft_sim::cluster::{CLIENTS, Cluster};
 use weft_sim::history::History;
 use weft_sim::plan::{Fault, Plan};
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::workload::{Phase, WorkloadContext};
 
 use super::host::seeded;
 use super::scenarios::{ms, random, seeds};
@@ -34,10 +34,10 @@ const EVENTS: u64 = 1_500;
 const KEYS: u64 = 40;
 
 /// The numbers of the handled events per key, deduplicated, in order of first arrival.
-type Seen/*=>HandledEvents*/ = Arc<Mutex<BTreeMap<Bytes, Vec<u64>>>>;
+type HandledEvents = Arc<Mutex<BTreeMap<Bytes, Vec<u64>>>>;
 
 /// Serves `weft.v1.EventHandler/HandleBatch`, and nothing else.
-async fn serve(seen: Seen) -> turmoil::Result {
+async fn serve(seen: HandledEvents) -> turmoil::Result {
     let listener = turmoil::net::TcpListener::bind(("0.0.0.0", PORT)).await?;
     loop {
         let (stream, _) = listener.accept().await?;
@@ -45,13 +45,17 @@ async fn serve(seen: Seen) -> turmoil::Result {
         tokio::spawn(async move {
             let Ok(mut connection) = h2::server::handshake(stream).await else { return };
             while let Some(Ok((request, respond))) = connection.accept().await {
-                tokio::spawn(answer(seen.clone(), request.into_body(), respond));
+                tokio::spawn(handle_batch(seen.clone(), request.into_body(), respond));
             }
         });
     }
 }
 
-async fn answer/*=>handle_batch*/(seen: Seen, mut body: h2::RecvStream, mut respond: h2::server::SendResponse<Bytes>) -> Option<()> {
+async fn handle_batch(
+    seen: HandledEvents,
+    mut body: h2::RecvStream,
+    mut respond: h2::server::SendResponse<Bytes>,
+) -> Option<()> {
     let mut whole = Vec::new();
     while let Some(data) = body.data().await {
         let data = data.ok()?;
@@ -74,7 +78,7 @@ async fn answer/*=>handle_batch*/(seen: Seen, mut body: h2::RecvStream, mut resp
     stream.send_trailers(HeaderMap::from_iter([("grpc-status".parse().ok()?, HeaderValue::from_static("0"))])).ok()
 }
 
-fn note(seen: &Seen, key: Bytes, number: u64) {
+fn note(seen: &HandledEvents, key: Bytes, number: u64) {
     let mut seen = seen.lock().expect("no holder panics");
     let of_key = seen.entry(key).or_default();
     if !of_key.contains(&number) {
@@ -83,13 +87,13 @@ fn note(seen: &Seen, key: Bytes, number: u64) {
 }
 
 /// Serves a webhook.
-async fn serve_webhook(seen: Seen) -> turmoil::Result {
+async fn serve_webhook(seen: HandledEvents) -> turmoil::Result {
     let listener = turmoil::net::TcpListener::bind(("0.0.0.0", PORT)).await?;
     loop {
         let (stream, _) = listener.accept().await?;
         let seen = seen.clone();
         let service = tower::service_fn(move |request: Request<Incoming>| {
-            ready(Ok::<_, Infallible>(take(&seen, request.headers()).expect("a response")))
+            ready(Ok::<_, Infallible>(webhook_response(&seen, request.headers()).expect("a response")))
         });
         tokio::spawn(async move {
             let server = auto::Builder::new(TokioExecutor::new());
@@ -100,7 +104,7 @@ async fn serve_webhook(seen: Seen) -> turmoil::Result {
 }
 
 /// Returns the webhook's response. One event in five fails on its first attempt.
-fn take/*=>webhook_response*/(seen: &Seen, headers: &HeaderMap) -> http::Result<Response<String>> {
+fn webhook_response(seen: &HandledEvents, headers: &HeaderMap) -> http::Result<Response<String>> {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let Ok(number) = text("ce-id").parse::<u64>() else {
         return Response::builder().header("webhook-allowed-origin", "*").body(String::new());
@@ -127,8 +131,8 @@ fn is_done(group: &GroupDescription) -> bool {
     group.cursors.len() == PARTITIONS as usize && group.cursors.iter().all(|cursor| cursor.lag == 0)
 }
 
-async fn client(shared: Shared, seen: Seen, target: Target) -> turmoil::Result {
-    let client: Client = shared.connect_surely(0).await;
+async fn client(shared: WorkloadContext, seen: HandledEvents, target: Target) -> turmoil::Result {
+    let client: Client = shared.connect_with_retry(0).await;
     while client.topics().create(TOPIC, PARTITIONS).await.is_err() {
         sleep(ms(100)).await;
     }
@@ -178,13 +182,13 @@ fn failovers(seed: u64) -> Plan {
 fn pushed_through(plan: Plan, target: Target) {
     let history = History::default();
     let mut cluster = Cluster::new(&plan, history.clone()).expect("a cluster");
-    let seen = Seen::default();
+    let seen = HandledEvents::default();
     let noted = seen.clone();
     match target {
         Target::Service => cluster.sim.host(BILLING, move || serve(noted.clone())),
         Target::Webhook => cluster.sim.host(BILLING, move || serve_webhook(noted.clone())),
     }
-    let shared = Shared::new(&plan, cluster.client_addresses(), Vec::new(), history);
+    let shared = WorkloadContext::new(&plan, cluster.client_addresses(), Vec::new(), history);
     cluster.sim.client(CLIENTS, client(shared.clone(), seen, target));
     while *shared.phase.borrow() < Phase::Storm {
         cluster.tick(false).expect("the client keeps running");

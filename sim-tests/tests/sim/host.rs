@@ -9,8 +9,8 @@ use std::time::Duration;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use weft_host::blocking::may_block;
-use weft_host::{Host, Open, SocketBuffers};
-use weft_sim::host::{Control, SimHost};
+use weft_host::{Host, OpenMode, SocketBuffers};
+use weft_sim::host::{NodeControl, SimHost};
 use weft_sim::{entropy, trace};
 
 const BUFFERS: SocketBuffers = SocketBuffers { receive_bytes: 1 << 20, send_bytes: 1 << 20 };
@@ -60,7 +60,7 @@ fn echo(seed: u64) -> trace::Traffic {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut sim = sim(seed);
         let (server, cert) = server_config();
-        let controls = [Control::new("a", seed), Control::new("b", seed + 1)];
+        let controls = [NodeControl::new("a", seed), NodeControl::new("b", seed + 1)];
         controls.iter().for_each(|control| control.loss_per_mille.store(100, Ordering::Relaxed));
         let a = controls[0].clone();
         let b = controls[1].clone();
@@ -123,7 +123,7 @@ fn quic_and_tcp_echoes_are_deterministic() {
 fn an_abort_ends_one_node_only() {
     seeded(1, || {
         let mut sim = sim(1);
-        let control = Control::new("n", 1);
+        let control = NodeControl::new("n", 1);
         let lives = Arc::new(AtomicU32::new(0));
         let in_host = control.clone();
         let count = lives.clone();
@@ -132,7 +132,7 @@ fn an_abort_ends_one_node_only() {
             let count = count.clone();
             async move {
                 let life = count.fetch_add(1, Ordering::Relaxed);
-                may_block(|| host.disk().open(Path::new("/x"), Open::Replace)?.write_at(&[1], 0))?;
+                may_block(|| host.disk().open(Path::new("/x"), OpenMode::Replace)?.write_at(&[1], 0))?;
                 if life == 0 {
                     tokio::spawn(async move { host.abort("the disk failed") });
                 }
@@ -157,7 +157,7 @@ fn an_abort_ends_one_node_only() {
 fn work_on_a_hung_disk_does_not_return() {
     seeded(1, || {
         let mut sim = sim(1);
-        let control = Control::new("n", 1);
+        let control = NodeControl::new("n", 1);
         sim.client("n", async move {
             let host: Arc<dyn Host> = SimHost::new(control.clone());
             assert_eq!(host.run_blocking(|| 7).await, 7);

@@ -10,9 +10,9 @@ use http::{Method, Request, Response};
 use tokio::time::{sleep, timeout};
 use turmoil::net::TcpStream;
 use weft_sim::plan::Fault;
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::workload::{Phase, WorkloadContext};
 
-use super::scenarios::{conduct, ms, plan, seeds};
+use super::scenarios::{ms, plan, run_scenario, seeds};
 
 const TOPIC: &str = "web";
 const EVENTS: u64 = 200;
@@ -20,7 +20,7 @@ const EVENTS: u64 = 200;
 const SILENCE_MS: u64 = 16_000;
 
 /// Sends a request for a topic's events to one node, on a new connection.
-pub(crate) async fn ask/*=>request_events*/(
+pub(crate) async fn request_events(
     server: &str,
     topic: &str,
     request: http::request::Builder,
@@ -48,7 +48,7 @@ async fn publish(servers: &[String], number: u64) {
         let request = Request::builder().method(Method::POST).header("content-type", "text/plain");
         let request = request.header("ce-specversion", "1.0").header("ce-id", number.to_string());
         let request = request.header("ce-source", "/sim").header("ce-type", "count").header("ce-partitionkey", "k");
-        if ask(server, TOPIC, request, "data".into()).await.is_ok_and(|answer| answer.status() == 200) {
+        if request_events(server, TOPIC, request, "data".into()).await.is_ok_and(|answer| answer.status() == 200) {
             return;
         }
         sleep(ms(50)).await;
@@ -58,7 +58,7 @@ async fn publish(servers: &[String], number: u64) {
 /// Reads from event ID `last` until the connection ends or all events have arrived.
 async fn read(server: &str, last: &mut String, seen: &mut Vec<u64>) -> anyhow::Result<()> {
     let request = Request::builder().header("accept", "text/event-stream").header("last-event-id", last.as_str());
-    let mut body = ask(server, TOPIC, request, Bytes::new()).await?.into_body();
+    let mut body = request_events(server, TOPIC, request, Bytes::new()).await?.into_body();
     let mut text = Vec::new();
     while seen.len() < EVENTS as usize {
         let data = timeout(ms(SILENCE_MS), body.data()).await?.context("the stream has ended")??;
@@ -95,8 +95,8 @@ async fn observe(servers: Vec<String>) -> anyhow::Result<usize> {
     Ok(connections)
 }
 
-async fn client(shared: Shared) -> turmoil::Result {
-    let client = shared.connect_surely(0).await;
+async fn client(shared: WorkloadContext) -> turmoil::Result {
+    let client = shared.connect_with_retry(0).await;
     while client.topics().create_with(TOPIC, 1, 0, ms(60_000)).await.is_err()
         && client.topics().describe(TOPIC).await.is_err()
     {
@@ -120,6 +120,6 @@ fn http_events_are_stored_and_seen_once_while_nodes_crash() {
     for seed in seeds([161, 162]) {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
         let faults = vec![kill(3_000, 1), kill(6_000, 2)];
-        conduct(plan(seed, ms(12_000), faults), client);
+        run_scenario(plan(seed, ms(12_000), faults), client);
     }
 }

@@ -18,7 +18,7 @@ use weft_sim::workload::calls::{Call, Caller};
 
 use super::host::seeded;
 
-pub(crate) type Answer/*=>TestResult*/<T> = Result<T, Box<dyn std::error::Error>>;
+pub(crate) type TestResult<T> = Result<T, Box<dyn std::error::Error>>;
 
 /// The host of the instance, and its port.
 const CART: &str = "cart";
@@ -32,11 +32,11 @@ const KILL_HOME: u32 = 1;
 const CRASH_CART: u32 = 2;
 const START_CART: u32 = 3;
 
-pub(crate) async fn connect(node: &str) -> Answer<ServicesClient<Channel>> {
+pub(crate) async fn connect(node: &str) -> TestResult<ServicesClient<Channel>> {
     Ok(ServicesClient::new(channel(node).await?))
 }
 
-pub(crate) async fn channel(node: &str) -> Answer<Channel> {
+pub(crate) async fn channel(node: &str) -> TestResult<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{node}"))?;
     let at: std::net::SocketAddr = node.parse()?;
     let connector =
@@ -44,7 +44,7 @@ pub(crate) async fn channel(node: &str) -> Answer<Channel> {
     Ok(tokio::time::timeout(TIMEOUT, endpoint.connect_with_connector(connector)).await??)
 }
 
-async fn register(node: &str, ttl_ms: u32) -> Answer<RegisterInstanceResponse> {
+async fn register(node: &str, ttl_ms: u32) -> TestResult<RegisterInstanceResponse> {
     let check = HealthCheck { interval_ms: 500, timeout_ms: 300, ..Default::default() };
     let request = RegisterInstanceRequest {
         service: SERVICE.into(),
@@ -57,7 +57,7 @@ async fn register(node: &str, ttl_ms: u32) -> Answer<RegisterInstanceResponse> {
 }
 
 /// Returns the instance as a node sees it, or `None` if there is none.
-async fn look/*=>describe_instance*/(node: &str) -> Answer<Option<Instance>> {
+async fn describe_instance(node: &str) -> TestResult<Option<Instance>> {
     let request = DescribeServiceRequest { service: SERVICE.into(), ..Default::default() };
     let mut services = connect(node).await?;
     match tokio::time::timeout(TIMEOUT, services.describe_service(request)).await? {
@@ -68,11 +68,11 @@ async fn look/*=>describe_instance*/(node: &str) -> Answer<Option<Instance>> {
 }
 
 /// Polls until the instance satisfies `wanted`. Returns the simulated time taken.
-async fn until(node: &str, what: &str, wanted: impl Fn(&Option<Instance>) -> bool) -> Answer<Duration> {
+async fn until(node: &str, what: &str, wanted: impl Fn(&Option<Instance>) -> bool) -> TestResult<Duration> {
     let start = tokio::time::Instant::now();
     let mut last = None;
     while start.elapsed() < Duration::from_secs(30) {
-        if let Ok(seen) = look(node).await {
+        if let Ok(seen) = describe_instance(node).await {
             if wanted(&seen) {
                 return Ok(start.elapsed());
             }
@@ -88,7 +88,7 @@ fn healthy(seen: &Option<Instance>) -> bool {
 }
 
 /// Watches the instance through node 2, while its home, node 1, is killed.
-async fn client(nodes: Vec<String>, step: Arc<AtomicU32>) -> Answer<()> {
+async fn client(nodes: Vec<String>, step: Arc<AtomicU32>) -> TestResult<()> {
     let registered = loop {
         // Retry while the cluster is bootstrapping.
         match register(&nodes[0], 0).await {
@@ -107,7 +107,7 @@ async fn client(nodes: Vec<String>, step: Arc<AtomicU32>) -> Answer<()> {
     step.store(CRASH_CART, Ordering::SeqCst);
     let took = until(&nodes[1], "it is out of the pool", |seen| !healthy(seen)).await?;
     assert!(took < Duration::from_secs(3), "out of the pool after {took:?}");
-    assert!(look(&nodes[1]).await?.is_some_and(|it| !it.reason.is_empty()), "the instance has a reason");
+    assert!(describe_instance(&nodes[1]).await?.is_some_and(|it| !it.reason.is_empty()), "the instance has a reason");
     step.store(START_CART, Ordering::SeqCst);
     let took = until(&nodes[1], "it is back", healthy).await?;
     assert!(took < Duration::from_secs(3), "back after {took:?}");
@@ -120,7 +120,7 @@ async fn client(nodes: Vec<String>, step: Arc<AtomicU32>) -> Answer<()> {
         let renew = RenewInstanceRequest { instance: leased.instance };
         connect(&nodes[2]).await?.renew_instance(renew).await?;
     }
-    assert!(look(&nodes[1]).await?.is_some(), "its lease was kept");
+    assert!(describe_instance(&nodes[1]).await?.is_some(), "its lease was kept");
     let took = until(&nodes[2], "its lease runs out", Option::is_none).await?;
     assert!(took > Duration::from_millis(800) && took < Duration::from_secs(3), "it ran out after {took:?}");
     let renew = RenewInstanceRequest { instance: leased.instance };
@@ -172,7 +172,7 @@ fn instance_survives_home_failure_and_flapping_until_lease_expires() {
 const NEW: [&str; 12] =
     ["new.A", "new.B", "new.C", "new.D", "new.E", "new.F", "new.G", "new.H", "new.I", "new.J", "new.K", "new.L"];
 
-async fn register_and_call(nodes: Vec<String>) -> Answer<()> {
+async fn register_and_call(nodes: Vec<String>) -> TestResult<()> {
     let address = format!("{}:{PORT}", turmoil::lookup(CART));
     for (number, service) in NEW.into_iter().enumerate() {
         let request =

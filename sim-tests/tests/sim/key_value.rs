@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::time::sleep;
 use weft_sdk::{Client, ErrorCode, KeyValue, Retention, Retry, StartAt};
 use weft_sim::plan::Fault;
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::workload::{Phase, WorkloadContext};
 
-use super::scenarios::{conduct_then, ms, plan, seeds};
+use super::scenarios::{ms, plan, run_scenario_then, seeds};
 
 const TOPIC: &str = "state";
 const COUNTER: &str = "counter";
@@ -99,8 +99,8 @@ async fn check_missed_tombstones(client: &Client, store: &KeyValue) -> turmoil::
     Ok(())
 }
 
-async fn client(shared: Shared) -> turmoil::Result {
-    let client = shared.connect_surely(0).await;
+async fn client(shared: WorkloadContext) -> turmoil::Result {
+    let client = shared.connect_with_retry(0).await;
     let retention = Retention { compacted: Some(true), tombstones_ms: Some(1_000), ..Retention::default() };
     while client.topics().create_kept(TOPIC, 1, 0, Duration::ZERO, retention).await.is_err()
         && client.topics().describe(TOPIC).await.is_err()
@@ -109,7 +109,7 @@ async fn client(shared: Shared) -> turmoil::Result {
     }
     let mut stores = Vec::new();
     for node in 0..WORKERS {
-        stores.push(shared.connect_surely(node).await.key_value(TOPIC));
+        stores.push(shared.connect_with_retry(node).await.key_value(TOPIC));
     }
     shared.phase.send_replace(Phase::Storm);
 
@@ -133,6 +133,6 @@ async fn client(shared: Shared) -> turmoil::Result {
 fn compare_and_set_loses_no_increment_while_leaders_crash() {
     for seed in seeds([341]) {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(500) });
-        conduct_then(plan(seed, ms(3_400), vec![kill(400, 0), kill(1_500, 1), kill(2_600, 2)]), client, |_| {});
+        run_scenario_then(plan(seed, ms(3_400), vec![kill(400, 0), kill(1_500, 1), kill(2_600, 2)]), client, |_| {});
     }
 }

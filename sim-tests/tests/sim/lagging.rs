@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weft_sim::history::What;
+use weft_sim::history::HistoryEvent;
 use weft_sim::plan::{Fault, Plan};
-use weft_sim::run::Verdict;
+use weft_sim::run::RunReport;
 
-use super::scenarios::{longest_gap, ms, noted, plan, seeds, sound};
+use super::scenarios::{fault_time, longest_gap, ms, plan, run_checked, seeds};
 
 const LASTS: Duration = ms(8_000);
 /// Far below `link.queue_bytes_max` and `shards.queue_bytes_max`, and below the volume published during the fault.
@@ -17,19 +17,19 @@ const QUEUED_BYTES_MAX: i64 = 512 << 10;
 const PINGS_US_MAX: i64 = 30_000;
 
 /// Runs ten seconds of load, with the fault active for eight. P2 checks that the slow node catches up in the end.
-fn slowly/*=>run_with_slow_node*/(seed: u64, fault: Fault) -> Verdict {
+fn run_with_slow_node(seed: u64, fault: Fault) -> RunReport {
     let load = Plan { producers: 6, partitions: 12, gauges: true, ..plan(seed, ms(10_000), vec![(ms(1_000), fault)]) };
-    let verdict = sound(load);
-    assert!(noted(&verdict, "ended").is_none(), "a slow node must not exit");
+    let verdict = run_checked(load);
+    assert!(fault_time(&verdict, "ended").is_none(), "a slow node must not exit");
     verdict
 }
 
 /// Returns a gauge's maximum on any node since `from`, and each node's final value.
-fn queued(verdict: &Verdict, gauge: &str, from: Duration) -> (i64, BTreeMap<String, i64>) {
+fn queued(verdict: &RunReport, gauge: &str, from: Duration) -> (i64, BTreeMap<String, i64>) {
     let mut most = 0;
     let mut last = BTreeMap::new();
     for entry in verdict.history.iter().filter(|entry| Duration::from_micros(entry.at_us) >= from) {
-        if let What::Gauge { node, name, value } = &entry.what
+        if let HistoryEvent::Gauge { node, name, value } = &entry.what
             && name == gauge
         {
             most = most.max(*value);
@@ -41,7 +41,7 @@ fn queued(verdict: &Verdict, gauge: &str, from: Duration) -> (i64, BTreeMap<Stri
 
 /// Checks that queues stay far below the published volume. A lagging replica's backlog stays in the log, and is read
 /// from there when the replica can accept more.
-fn check_queues(verdict: &Verdict, from: Duration) {
+fn check_queues(verdict: &RunReport, from: Duration) {
     for gauge in ["weft_link_queue_bytes", "weft_storage_queue_bytes", "weft_shard_queued_bytes"] {
         let (most, last) = queued(verdict, gauge, from);
         assert!(last.len() == 3 && most < QUEUED_BYTES_MAX, "{gauge}: {most} bytes");
@@ -51,12 +51,12 @@ fn check_queues(verdict: &Verdict, from: Duration) {
 }
 
 /// Checks that no peer was suspected or declared dead, and that pings took only the network latency.
-fn check_verdicts(verdict: &Verdict, from: Duration) {
+fn check_verdicts(verdict: &RunReport, from: Duration) {
     let (latest, _) = queued(verdict, "weft_link_rtt_seconds", from);
     assert!((1..PINGS_US_MAX).contains(&latest), "both peers' pings take {latest} us");
     for counter in ["weft_link_suspicions_total", "weft_link_deaths_total"] {
         let counts = verdict.history.iter().filter_map(|entry| match &entry.what {
-            What::Gauge { node, name, value } if name == counter => Some((node.as_str(), *value)),
+            HistoryEvent::Gauge { node, name, value } if name == counter => Some((node.as_str(), *value)),
             _ => None,
         });
         // Bootstrapping may have counted some, so compare with the first sample.
@@ -74,8 +74,8 @@ const SLOW_DISK_GAP_MAX: Duration = ms(4_000);
 #[test]
 fn slow_disk_blocks_no_commit_or_ping_and_fills_no_queue() {
     for seed in seeds([41, 42]) {
-        let verdict = slowly(seed, Fault::SlowDisk { node: 0, by: ms(200), lasts: LASTS });
-        let slow = noted(&verdict, "SlowDisk").expect("the fault begins");
+        let verdict = run_with_slow_node(seed, Fault::SlowDisk { node: 0, by: ms(200), lasts: LASTS });
+        let slow = fault_time(&verdict, "SlowDisk").expect("the fault begins");
         let gap = longest_gap(&verdict, slow);
         assert!(gap < SLOW_DISK_GAP_MAX, "{seed}: {gap:?}");
         check_queues(&verdict, slow);
@@ -87,8 +87,8 @@ fn slow_disk_blocks_no_commit_or_ping_and_fills_no_queue() {
 #[ignore = "for `cargo xtask proof`"]
 fn slow_links_block_no_commit_and_fill_no_queue() {
     for seed in seeds([43, 44]) {
-        let verdict = slowly(seed, Fault::SlowLinks { node: 0, up_to: ms(100), lasts: LASTS });
-        let slow = noted(&verdict, "SlowLinks").expect("the fault begins");
+        let verdict = run_with_slow_node(seed, Fault::SlowLinks { node: 0, up_to: ms(100), lasts: LASTS });
+        let slow = fault_time(&verdict, "SlowLinks").expect("the fault begins");
         let gap = longest_gap(&verdict, slow);
         assert!(gap < ms(2_000), "{seed}: {gap:?}");
         check_queues(&verdict, slow);

@@ -11,7 +11,7 @@ use weft_sim::plan::Plan;
 use weft_sim::workload::calls::{Call, Caller, Outcome, SERVICE};
 
 use super::host::seeded;
-use super::instances::{Answer, connect};
+use super::instances::{TestResult, connect};
 
 /// The host and port of a load balancer in front of a node.
 const BALANCER: &str = "balancer";
@@ -31,7 +31,7 @@ async fn balance(node: String) -> turmoil::Result {
 }
 
 /// Registers an instance. The inner error is the message of a permanent rejection.
-async fn register(node: &str, address: &str) -> Answer<Result<(), String>> {
+async fn register(node: &str, address: &str) -> TestResult<Result<(), String>> {
     let request =
         RegisterInstanceRequest { service: SERVICE.into(), address: address.to_owned(), ..Default::default() };
     match connect(node).await?.register_instance(request).await {
@@ -41,7 +41,7 @@ async fn register(node: &str, address: &str) -> Answer<Result<(), String>> {
     }
 }
 
-async fn client(nodes: Vec<String>) -> Answer<()> {
+async fn client(nodes: Vec<String>) -> TestResult<()> {
     // Retry while the cluster is bootstrapping.
     let balancer = format!("{}:{PORT}", turmoil::lookup(BALANCER));
     while register(&nodes[0], &balancer).await.is_err() {

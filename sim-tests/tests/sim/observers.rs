@@ -7,7 +7,7 @@ use weft_sdk::{Client, Event, StartAt};
 use weft_sim::cluster::{CLIENTS, Cluster};
 use weft_sim::history::History;
 use weft_sim::plan::Plan;
-use weft_sim::workload::Shared;
+use weft_sim::workload::WorkloadContext;
 
 use super::host::seeded;
 use super::scenarios::{ms, seeds};
@@ -42,8 +42,8 @@ async fn keys(client: &Client) -> anyhow::Result<[String; 2]> {
     anyhow::bail!("64 keys are of one partition")
 }
 
-async fn client(shared: Shared) -> turmoil::Result {
-    let client = shared.connect_surely(0).await;
+async fn client(shared: WorkloadContext) -> turmoil::Result {
+    let client = shared.connect_with_retry(0).await;
     while client.topics().create(TOPIC, 2).await.is_err() {
         sleep(ms(100)).await;
     }
@@ -61,7 +61,7 @@ async fn client(shared: Shared) -> turmoil::Result {
         }
     });
     for node in 0..3 {
-        let client = shared.connect_surely(node).await;
+        let client = shared.connect_with_retry(node).await;
         let observer = client.subscriber(TOPIC).start(StartAt::Earliest).until_end().credit(CREDIT);
         let mut observer = observer.observe().await?;
         let mut seen = 0;
@@ -83,7 +83,7 @@ fn until_end_observer_finishes_while_a_partition_grows() {
             let plan = Plan::calm(seed);
             let history = History::default();
             let mut cluster = Cluster::new(&plan, history.clone()).expect("a cluster");
-            let shared = Shared::new(&plan, cluster.client_addresses(), Vec::new(), history);
+            let shared = WorkloadContext::new(&plan, cluster.client_addresses(), Vec::new(), history);
             cluster.sim.client(CLIENTS, client(shared));
             while !cluster.tick(false).expect("the client passes") {}
         });

@@ -2,7 +2,7 @@
 
 use weft_sim::plan::{Fault, Plan};
 
-use crate::scenarios::{ms, noted, plan, play, seeds, sound};
+use crate::scenarios::{fault_time, ms, plan, run_checked, run_unchecked, seeds};
 
 /// n3's disk is copied. n3 restarts and replicates while n1 is partitioned. Then n2 is killed, and n3 is restored from
 /// the copy. n1 alone must detect the old copy, and wait for n2.
@@ -27,8 +27,8 @@ fn alone_with_an_old_copy(seed: u64, forged: bool) -> Plan {
 #[ignore = "for `cargo xtask proof`"]
 fn old_copy_is_rejected_by_its_only_live_peer() {
     for seed in seeds([71, 72]) {
-        let verdict = sound(alone_with_an_old_copy(seed, false));
-        assert!(noted(&verdict, "n3 gets an empty data directory").is_some(), "n3 reports that it is an old copy");
+        let verdict = run_checked(alone_with_an_old_copy(seed, false));
+        assert!(fault_time(&verdict, "n3 gets an empty data directory").is_some(), "n3 reports that it is an old copy");
     }
 }
 
@@ -43,8 +43,8 @@ fn an_old_copy_is_rejected_after_starts_without_a_peer() {
             (ms(6_000), Fault::Kill { node: 2, away: ms(300) }),
             (ms(7_000), Fault::Kill { node: 2, away: ms(300) }),
         ];
-        let verdict = sound(plan(seed, ms(13_000), faults));
-        assert!(noted(&verdict, "n3 gets an empty data directory").is_some(), "n3 reports that it is an old copy");
+        let verdict = run_checked(plan(seed, ms(13_000), faults));
+        assert!(fault_time(&verdict, "n3 gets an empty data directory").is_some(), "n3 reports that it is an old copy");
     }
 }
 
@@ -52,14 +52,14 @@ fn an_old_copy_is_rejected_after_starts_without_a_peer() {
 #[test]
 #[ignore = "for `cargo xtask proof`"]
 fn p1_breaks_if_an_old_copy_is_undetectable() {
-    let verdict = play(alone_with_an_old_copy(71, true));
+    let verdict = run_unchecked(alone_with_an_old_copy(71, true));
     let confirmed = |line: &String| line.starts_with("P1: ") && line.contains("has a receipt for");
     assert!(verdict.broken.iter().any(confirmed), "{:#?}", verdict.broken);
 }
 
 /// n2 is partitioned while n3 restarts and replicates. Then n3 is restored and connects to n2, which cannot detect the
 /// old copy. n1 can, but reaches n3 only after `late` milliseconds.
-fn an_old_copy_meets_one_that_was_away/*=>old_copy_meets_uninformed_peer*/(seed: u64, late: u64) -> Plan {
+fn old_copy_meets_uninformed_peer(seed: u64, late: u64) -> Plan {
     let faults = vec![
         (ms(1_000), Fault::OldDisk { node: 2, later: ms(7_000), away: ms(500), forged: false }),
         (ms(2_000), Fault::Cut { nodes: [0, 1], lasts: ms(12_000) }),
@@ -74,8 +74,8 @@ fn an_old_copy_meets_one_that_was_away/*=>old_copy_meets_uninformed_peer*/(seed:
 #[ignore = "for `cargo xtask proof`"]
 fn old_copy_waits_while_a_peer_may_still_reject_it() {
     for seed in seeds([75, 76, 77]) {
-        let verdict = sound(an_old_copy_meets_one_that_was_away(seed, 400));
-        assert!(noted(&verdict, "n3 gets an empty data directory").is_some(), "n3 reports that it is an old copy");
+        let verdict = run_checked(old_copy_meets_uninformed_peer(seed, 400));
+        assert!(fault_time(&verdict, "n3 gets an empty data directory").is_some(), "n3 reports that it is an old copy");
     }
 }
 
@@ -84,9 +84,9 @@ fn old_copy_waits_while_a_peer_may_still_reject_it() {
 #[test]
 #[ignore = "for `cargo xtask proof`"]
 fn guarantees_break_if_no_peer_that_saw_the_later_start_is_reachable() {
-    let verdict = play(an_old_copy_meets_one_that_was_away(75, 4_000));
+    let verdict = run_unchecked(old_copy_meets_uninformed_peer(75, 4_000));
     assert!(!verdict.broken.is_empty());
-    assert_eq!(noted(&verdict, "n1 ended"), None);
+    assert_eq!(fault_time(&verdict, "n1 ended"), None);
 }
 
 /// The node has not restarted since the copy, so its start count is current. The leaders detect that it lacks entries
@@ -94,7 +94,7 @@ fn guarantees_break_if_no_peer_that_saw_the_later_start_is_reachable() {
 #[test]
 fn replica_missing_acknowledged_entries_is_rebuilt() {
     for seed in seeds([73, 74]) {
-        sound(plan(
+        run_checked(plan(
             seed,
             ms(11_000),
             vec![(ms(1_000), Fault::OldDisk { node: 2, later: ms(4_000), away: ms(500), forged: false })],

@@ -20,9 +20,9 @@ use turmoil::net::{TcpListener, TcpStream};
 use weft_proto::v1::{CircuitBreaker, ConcurrencyLimit, Policy, RateLimit};
 use weft_sim::cluster::CLIENTS;
 use weft_sim::plan::{Fault, Plan};
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::workload::{Phase, WorkloadContext};
 
-use super::scenarios::{conduct, ms, plan, seeds};
+use super::scenarios::{ms, plan, run_scenario, seeds};
 
 const SERVICE: &str = "http:shop";
 const CORE_NODES: usize = 3;
@@ -50,16 +50,16 @@ async fn serve(listener: TcpListener) {
 }
 
 /// Registers one instance at each core node, and sets the sections of a policy.
-async fn start_service(shared: &Shared, policy: Policy, sections: &[&str]) -> Result<()> {
+async fn start_service(shared: &WorkloadContext, policy: Policy, sections: &[&str]) -> Result<()> {
     for (node, port) in (0..CORE_NODES).zip(8080_u16..) {
         spawn_local(serve(TcpListener::bind(("0.0.0.0", port)).await?));
-        let client = shared.connect_surely(node).await;
+        let client = shared.connect_with_retry(node).await;
         let instance = client.services().instance(SERVICE, &format!("{}:{port}", turmoil::lookup(CLIENTS))).ttl(ms(0));
         while instance.register_once().await.is_err() {
             sleep(ms(100)).await;
         }
     }
-    shared.connect_surely(0).await.services().set_policy(SERVICE, policy, sections).await?;
+    shared.connect_with_retry(0).await.services().set_policy(SERVICE, policy, sections).await?;
     // Until the instances are healthy and all nodes have the policy.
     sleep(ms(1_500)).await;
     Ok(())
@@ -122,7 +122,7 @@ impl Load {
     }
 }
 
-async fn reports(shared: &Shared, nodes: &[usize]) -> Result<i64> {
+async fn reports(shared: &WorkloadContext, nodes: &[usize]) -> Result<i64> {
     let mut reports = 0;
     for node in nodes {
         reports += shared.gauge(*node, "weft_limits_reports_total").await?;
@@ -130,7 +130,7 @@ async fn reports(shared: &Shared, nodes: &[usize]) -> Result<i64> {
     Ok(reports)
 }
 
-async fn share_a_rate_limit(shared: Shared) -> turmoil::Result {
+async fn share_a_rate_limit(shared: WorkloadContext) -> turmoil::Result {
     let rate_limits = vec![RateLimit { calls_per_second: LIMIT, caller: String::new() }];
     start_service(&shared, Policy { rate_limits, ..Policy::default() }, &["rate_limits"]).await?;
     assert_eq!(reports(&shared, &[0, 1, 2]).await?, 0, "the limit is not in use yet");
@@ -171,7 +171,7 @@ fn a_rate_limit_holds_wherever_calls_enter_and_while_nodes_fail() {
             (ms(26_000), Fault::Kill { node: 2, away: ms(10_000) }),
         ];
         let plan = Plan { nodes: 4, late: 1, edges: 1, gauges: true, ..plan(seed, ms(40_000), faults) };
-        conduct(plan, share_a_rate_limit);
+        run_scenario(plan, share_a_rate_limit);
     }
 }
 
@@ -182,7 +182,7 @@ async fn outcome(server: &str, path: &str) -> (StatusCode, Option<u64>) {
     (response.status(), retry_after)
 }
 
-async fn reject_and_recover(shared: Shared) -> turmoil::Result {
+async fn reject_and_recover(shared: WorkloadContext) -> turmoil::Result {
     let policy = Policy {
         concurrency: Some(ConcurrencyLimit { concurrent_max: 2, pending_max: 1 }),
         circuit_breaker: Some(CircuitBreaker { failure_percent: 50, calls_min: 10, open_ms: 2_000 }),
@@ -217,6 +217,6 @@ async fn reject_and_recover(shared: Shared) -> turmoil::Result {
 #[test]
 fn concurrency_limits_and_an_open_circuit_reject_calls_until_the_service_recovers() {
     for seed in seeds([414, 415]) {
-        conduct(plan(seed, ms(10_000), Vec::new()), reject_and_recover);
+        run_scenario(plan(seed, ms(10_000), Vec::new()), reject_and_recover);
     }
 }

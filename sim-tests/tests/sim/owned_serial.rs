@@ -3,24 +3,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use weft_sim::history::What;
+use weft_sim::guarantees::p11_owned_keys::{overlaps, runs};
+use weft_sim::history::HistoryEvent;
 use weft_sim::plan::{Fault, Plan, YEAR_MS};
-use weft_sim::promises::p11_owned_keys::{overlaps, runs};
-use weft_sim::run::Verdict;
+use weft_sim::run::RunReport;
 use weft_sim::workload::counter::ABANDONED_WORK_MS;
 
 use super::calls::calls;
-use super::scenarios::{ms, plan, seeds, sound};
+use super::scenarios::{ms, plan, run_checked, seeds};
 
-fn run(seed: u64, storm: Duration, faults: Vec<(Duration, Fault)>) -> Verdict {
-    sound(Plan { producers: 0, counter_callers: 6, ..plan(seed, storm, faults) })
+fn run(seed: u64, storm: Duration, faults: Vec<(Duration, Fault)>) -> RunReport {
+    run_checked(Plan { producers: 0, counter_callers: 6, ..plan(seed, storm, faults) })
 }
 
 /// Asserts that calls and deliveries ran, and that every slot in use had at least `epochs_min` epochs and both owners.
-fn assert_slots_moved(verdict: &Verdict, epochs_min: usize) {
+fn assert_slots_moved(verdict: &RunReport, epochs_min: usize) {
     let runs = runs(&verdict.history);
     let invoked = verdict.history.iter().filter_map(|entry| match entry.what {
-        What::CallInvoke { call, .. } => Some(call),
+        HistoryEvent::CallInvoke { call, .. } => Some(call),
         _ => None,
     });
     let invoked: BTreeSet<u64> = invoked.collect();

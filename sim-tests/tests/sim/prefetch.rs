@@ -16,11 +16,11 @@ use weft_proto::v1::{
     SubscribeOpen, SubscribeRequest, SubscribeResponse,
 };
 use weft_sim::plan::Fault;
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::workload::{Phase, WorkloadContext};
 
 use super::dead_letters::connect;
-use super::instances::{Answer, channel};
-use super::scenarios::{conduct, hand_over, ms, plan};
+use super::instances::{TestResult, channel};
+use super::scenarios::{ms, plan, run_scenario, transfer_leadership};
 
 const TOPIC: &str = "orders";
 const GROUP: &str = "billing";
@@ -36,7 +36,7 @@ struct RawSubscription {
 }
 
 impl RawSubscription {
-    async fn open(node: &Channel, open: SubscribeOpen) -> Answer<RawSubscription> {
+    async fn open(node: &Channel, open: SubscribeOpen) -> TestResult<RawSubscription> {
         let (requests, stream) = unbounded();
         let open = SubscribeOpen { topic: TOPIC.into(), start: StartAt::Earliest.into(), ..open };
         requests.unbounded_send(SubscribeRequest { frame: Some(Request::Open(open)) })?;
@@ -44,12 +44,12 @@ impl RawSubscription {
         Ok(RawSubscription { requests, responses })
     }
 
-    fn send(&self, frame: Request) -> Answer<()> {
+    fn send(&self, frame: Request) -> TestResult<()> {
         Ok(self.requests.unbounded_send(SubscribeRequest { frame: Some(frame) })?)
     }
 
     /// Returns the next frame other than `epoch`, and the number of heartbeats before it.
-    async fn next(&mut self) -> Answer<(Response, usize)> {
+    async fn next(&mut self) -> TestResult<(Response, usize)> {
         let deadline = Instant::now() + TIMEOUT;
         let mut heartbeats = 0;
         loop {
@@ -63,7 +63,7 @@ impl RawSubscription {
     }
 
     /// Returns a full window of deliveries, and the number of heartbeats before them.
-    async fn window(&mut self) -> Answer<(Vec<Delivery>, usize)> {
+    async fn window(&mut self) -> TestResult<(Vec<Delivery>, usize)> {
         let mut deliveries = Vec::new();
         let mut heartbeats = 0;
         while deliveries.len() < PREFETCH {
@@ -88,7 +88,7 @@ fn ranges(deliveries: &[Delivery]) -> Vec<OffsetRange> {
     deliveries.iter().map(range).collect()
 }
 
-async fn consume(shared: &Shared, node: &Channel) -> turmoil::Result {
+async fn consume(shared: &WorkloadContext, node: &Channel) -> turmoil::Result {
     let open = SubscribeOpen {
         group: GROUP.into(),
         prefetch: PREFETCH as u32,
@@ -158,10 +158,10 @@ async fn observe(node: &Channel, topic_id: u32) -> turmoil::Result {
 #[test]
 fn the_window_refills_after_a_missed_deadline_and_a_failover() {
     let faults = vec![(ms(100), Fault::Kill { node: 0, away: ms(30_000) })];
-    conduct(plan(342, ms(60_000), faults), |shared| async move {
+    run_scenario(plan(342, ms(60_000), faults), |shared| async move {
         let client = connect(&shared).await;
         let topic = client.topics().create(TOPIC, 1).await?;
-        hand_over(&client, TOPIC, "n1").await;
+        transfer_leadership(&client, TOPIC, "n1").await;
         let producer = client.producer(TOPIC).open().await?;
         for key in 0..EVENTS {
             producer.send(weft_sdk::event(key.to_string(), "x")).await?.await?;

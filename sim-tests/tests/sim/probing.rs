@@ -5,9 +5,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 use weft_sdk::{Client, StartAt};
 use weft_sim::plan::{Fault, Plan};
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::workload::{Phase, WorkloadContext};
 
-use crate::scenarios::{conduct, hand_over, ms, plan, seeds};
+use crate::scenarios::{ms, plan, run_scenario, seeds, transfer_leadership};
 
 const TOPIC: &str = "large";
 const EVENTS: u8 = 60;
@@ -23,10 +23,10 @@ async fn create_topic(client: &Client) {
 }
 
 /// Publishes without waiting for receipts, and then reads all events from each replica in turn.
-async fn publish_and_verify(shared: Shared) -> turmoil::Result {
-    let client = shared.connect_surely(0).await;
+async fn publish_and_verify(shared: WorkloadContext) -> turmoil::Result {
+    let client = shared.connect_with_retry(0).await;
     create_topic(&client).await;
-    hand_over(&client, TOPIC, "n1").await;
+    transfer_leadership(&client, TOPIC, "n1").await;
     let producer = client.producer(TOPIC).open().await?;
     shared.phase.send_replace(Phase::Storm);
     let began = Instant::now();
@@ -41,7 +41,7 @@ async fn publish_and_verify(shared: Shared) -> turmoil::Result {
 
     sleep_until(began + STORM).await;
     for node in ["n1", "n2", "n3"] {
-        hand_over(&client, TOPIC, node).await;
+        transfer_leadership(&client, TOPIC, node).await;
         let mut observer = client.subscriber(TOPIC).start(StartAt::Earliest).observe().await?;
         for number in 0..EVENTS {
             let event = observer.next().await?.ok_or("the observer has ended")?.event()?;
@@ -60,6 +60,6 @@ fn replicas_agree_after_failovers_with_large_entries_and_a_lagging_follower() {
             (ms(1_210), Fault::Kill { node: 0, away: ms(700) }),
             (ms(2_530), Fault::PowerLoss { nodes: vec![1], away: ms(700) }),
         ];
-        conduct(Plan { in_flight_max, ..plan(seed, STORM, faults) }, publish_and_verify);
+        run_scenario(Plan { in_flight_max, ..plan(seed, STORM, faults) }, publish_and_verify);
     }
 }

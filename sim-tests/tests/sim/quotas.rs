@@ -4,9 +4,9 @@
 use tokio::time::{Instant, sleep, timeout_at};
 use weft_sdk::{Ack, Client, Quota};
 use weft_sim::plan::Fault;
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::workload::{Phase, WorkloadContext};
 
-use super::scenarios::{conduct, ms, plan, seeds};
+use super::scenarios::{ms, plan, run_scenario, seeds};
 
 const TOPIC: &str = "orders";
 /// The quota in bytes per second, and the minimum size of an event.
@@ -19,8 +19,8 @@ const LASTS_S: u64 = 12;
 const MORE_S: u64 = 7;
 
 /// Publishes as fast as the quota allows, through `node` while it is up. Returns the number of stored events.
-async fn publish(shared: Shared, node: usize) -> anyhow::Result<u64> {
-    let client = shared.connect_surely(node).await;
+async fn publish(shared: WorkloadContext, node: usize) -> anyhow::Result<u64> {
+    let client = shared.connect_with_retry(node).await;
     let bytes = EVENT_BYTES as usize;
     let producer = client.producer(TOPIC).batch_bytes(2 * bytes).in_flight_bytes_max(4 * bytes).open().await?;
     let until = Instant::now() + ms(LASTS_S * 1_000);
@@ -37,8 +37,8 @@ async fn create(admin: &Client) {
     }
 }
 
-async fn client(shared: Shared) -> turmoil::Result {
-    let admin = shared.connect_surely(0).await;
+async fn client(shared: WorkloadContext) -> turmoil::Result {
+    let admin = shared.connect_with_retry(0).await;
     create(&admin).await;
     admin.access().set_quota(Quota { publish_bytes_per_second: RATE, ..Quota::default() }).await?;
     shared.phase.send_replace(Phase::Storm);
@@ -56,7 +56,7 @@ async fn client(shared: Shared) -> turmoil::Result {
 fn a_quota_holds_while_nodes_die() {
     for seed in seeds([171, 172]) {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(2_000) });
-        conduct(plan(seed, ms(12_000), vec![kill(2_000, 0), kill(7_000, 1)]), client);
+        run_scenario(plan(seed, ms(12_000), vec![kill(2_000, 0), kill(7_000, 1)]), client);
     }
 }
 
@@ -79,8 +79,8 @@ async fn is_stored(client: &Client) -> bool {
     }
 }
 
-async fn fill(shared: Shared) -> turmoil::Result {
-    let admin = shared.connect_surely(0).await;
+async fn fill(shared: WorkloadContext) -> turmoil::Result {
+    let admin = shared.connect_with_retry(0).await;
     create(&admin).await;
     admin.access().set_quota(Quota { stored_bytes_max: STORED_BYTES_MAX, ..Quota::default() }).await?;
     shared.phase.send_replace(Phase::Storm);
@@ -107,6 +107,6 @@ async fn fill(shared: Shared) -> turmoil::Result {
 fn full_namespace_accepts_events_after_space_is_freed_while_nodes_crash() {
     for seed in seeds([173, 174]) {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(3_000) });
-        conduct(plan(seed, ms(60_000), vec![kill(1_000, 0), kill(6_000, 1), kill(12_000, 2)]), fill);
+        run_scenario(plan(seed, ms(60_000), vec![kill(1_000, 0), kill(6_000, 1), kill(12_000, 2)]), fill);
     }
 }

@@ -7,16 +7,16 @@ use weft_sdk::{Ack, Client, ErrorCode, StartAt, event};
 use weft_sim::cluster::{CLIENTS, Cluster};
 use weft_sim::history::History;
 use weft_sim::plan::{Fault, Plan};
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::workload::{Phase, WorkloadContext};
 
 use super::host::seeded;
-use super::scenarios::{conduct, ms, random, seeds};
+use super::scenarios::{ms, random, run_scenario, seeds};
 
 const TOPIC: &str = "prices";
 /// The number of observers that reply to every request.
 const RESPONDERS: usize = 3;
 
-async fn answer/*=>reply_to_all*/(client: Client) -> Result<(), weft_sdk::Error> {
+async fn reply_to_all(client: Client) -> Result<(), weft_sdk::Error> {
     let mut observer = client.subscriber(TOPIC).start(StartAt::Now).observe().await?;
     while let Some(observed) = observer.next().await? {
         let request = observed.event()?;
@@ -26,8 +26,8 @@ async fn answer/*=>reply_to_all*/(client: Client) -> Result<(), weft_sdk::Error>
     Ok(())
 }
 
-async fn client(shared: Shared) -> turmoil::Result {
-    let client = shared.connect_surely(0).await;
+async fn client(shared: WorkloadContext) -> turmoil::Result {
+    let client = shared.connect_with_retry(0).await;
     while client.topics().create(TOPIC, 2).await.is_err() {
         sleep(ms(100)).await;
     }
@@ -40,7 +40,7 @@ async fn client(shared: Shared) -> turmoil::Result {
 
     let mut responders = Vec::new();
     for number in 0..RESPONDERS {
-        responders.push(tokio::spawn(answer(shared.connect_surely(number).await)));
+        responders.push(tokio::spawn(reply_to_all(shared.connect_with_retry(number).await)));
     }
     while client.topics().describe(TOPIC).await?.observers.len() < RESPONDERS {
         sleep(ms(50)).await;
@@ -76,7 +76,8 @@ async fn client(shared: Shared) -> turmoil::Result {
     loop {
         let delivery = consumer.next().await?;
         if delivery.event.data == "late" {
-            let gone = client.reply(&delivery.event, event("", "too late")).await.expect_err("the request has timed out");
+            let gone =
+                client.reply(&delivery.event, event("", "too late")).await.expect_err("the request has timed out");
             assert_eq!(gone.code(), ErrorCode::NotFound);
             return Ok(());
         }
@@ -93,7 +94,7 @@ fn requests_reach_all_responders_through_failovers() {
             let plan = Plan { faults, ..Plan::calm(seed) };
             let history = History::default();
             let mut cluster = Cluster::new(&plan, history.clone()).expect("a cluster");
-            let shared = Shared::new(&plan, cluster.client_addresses(), Vec::new(), history);
+            let shared = WorkloadContext::new(&plan, cluster.client_addresses(), Vec::new(), history);
             cluster.sim.client(CLIENTS, client(shared));
             cluster.begin();
             while !cluster.tick(true).expect("the client passes") {}
@@ -103,12 +104,12 @@ fn requests_reach_all_responders_through_failovers() {
 
 /// Sends durable and non-durable requests to a group until after the faults have ended. A request may fail, but it is
 /// never stored twice (P3), it is stored if it got a reply (P1), and it never gets another request's reply.
-async fn persistent(shared: Shared) -> turmoil::Result {
-    let client = shared.connect_surely(0).await;
+async fn persistent(shared: WorkloadContext) -> turmoil::Result {
+    let client = shared.connect_with_retry(0).await;
     while client.topics().create(TOPIC, 2).await.is_err() && client.topics().describe(TOPIC).await.is_err() {
         sleep(ms(100)).await;
     }
-    let responder = shared.connect_surely(1).await;
+    let responder = shared.connect_with_retry(1).await;
     let mut consumer = responder.subscriber(TOPIC).group("pricing").await?;
     tokio::spawn(async move {
         loop {
@@ -153,6 +154,6 @@ async fn persistent(shared: Shared) -> turmoil::Result {
 #[test]
 fn requests_get_their_own_replies_under_random_faults() {
     for seed in seeds([1330, 1331, 1332, 1333, 1334, 1335]) {
-        conduct(random(seed), persistent);
+        run_scenario(random(seed), persistent);
     }
 }

@@ -9,7 +9,7 @@ use weft_sim::plan::Fault;
 use weft_sim::workload::Phase;
 
 use super::dead_letters::{connect, eventually};
-use super::scenarios::{conduct, hand_over, ms, plan};
+use super::scenarios::{ms, plan, run_scenario, transfer_leadership};
 
 const TOPIC: &str = "orders";
 const START_OFFSET: u64 = 100;
@@ -47,13 +47,13 @@ fn a_restore_survives_a_failover_and_a_power_loss_on_every_replica() {
         (ms(500), Fault::Kill { node: 0, away: ms(1_000) }),
         (ms(2_500), Fault::PowerLoss { nodes: vec![0, 1, 2], away: ms(300) }),
     ];
-    conduct(plan(311, ms(60_000), faults), |shared| async move {
+    run_scenario(plan(311, ms(60_000), faults), |shared| async move {
         let client = connect(&shared).await;
         client.topics().create(TOPIC, 1).await?;
         let members = client.cluster().members().await?;
         let mut nodes: Vec<String> = members.into_iter().map(|member| member.name).collect();
         nodes.sort();
-        hand_over(&client, TOPIC, &nodes[0]).await;
+        transfer_leadership(&client, TOPIC, &nodes[0]).await;
         shared.phase.send_replace(Phase::Storm);
 
         for offset in offsets() {
@@ -65,7 +65,7 @@ fn a_restore_survives_a_failover_and_a_power_loss_on_every_replica() {
         let client = connect(&shared).await;
         let expected: Vec<(u64, Bytes)> = offsets().map(|offset| (offset, offset.to_string().into())).collect();
         for node in &nodes {
-            hand_over(&client, TOPIC, node).await;
+            transfer_leadership(&client, TOPIC, node).await;
             let events = eventually("the topic is readable", async || read(&client).await.ok()).await;
             assert_eq!(events, expected, "from {node}");
         }

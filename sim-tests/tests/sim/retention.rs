@@ -9,12 +9,12 @@ use std::time::Duration;
 use tokio::time::sleep;
 use weft_sdk::{Client, GroupCursor, GroupSettings, Retention, StartAt, TopicDescription};
 use weft_sim::cluster::Cluster;
-use weft_sim::history::Place;
-use weft_sim::host::Control;
+use weft_sim::history::LogPosition;
+use weft_sim::host::NodeControl;
 use weft_sim::plan::{Fault, Plan};
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::workload::{Phase, WorkloadContext};
 
-use super::scenarios::{conduct_then, ms, plan, seeds};
+use super::scenarios::{ms, plan, run_scenario_then, seeds};
 
 const TOPIC: &str = "clicks";
 const GROUP: &str = "slow";
@@ -29,12 +29,12 @@ const WORK: Duration = ms(25);
 /// Long enough for several checkpoints, after which expired segments are deleted from the disks.
 const REST: Duration = ms(25_000);
 
-type Seen/*=>ConsumedPositions*/ = Arc<Mutex<BTreeSet<Place>>>;
+type ConsumedPositions = Arc<Mutex<BTreeSet<LogPosition>>>;
 
 /// Handles events one at a time, through any node that is up.
-async fn consume(shared: Shared, seen: Seen) {
+async fn consume(shared: WorkloadContext, seen: ConsumedPositions) {
     for turn in 0.. {
-        let client = shared.connect_surely(turn).await;
+        let client = shared.connect_with_retry(turn).await;
         if let Ok(mut consumer) = client.subscriber(TOPIC).credit(4).group(GROUP).await {
             while let Ok(delivery) = consumer.next().await {
                 seen.lock().expect("no holder panics").insert((delivery.partition, delivery.offset));
@@ -72,7 +72,7 @@ async fn trimmed(client: &Client, kept_bytes: u64) -> TopicDescription {
 }
 
 /// Returns the positions of all retained events, as an observer reads them.
-async fn held(client: &Client) -> BTreeSet<Place> {
+async fn held(client: &Client) -> BTreeSet<LogPosition> {
     'again: loop {
         let mut held = BTreeSet::new();
         let Ok(mut observer) = client.subscriber(TOPIC).start(StartAt::Earliest).until_end().observe().await else {
@@ -90,8 +90,8 @@ async fn held(client: &Client) -> BTreeSet<Place> {
 }
 
 /// `kept_bytes` is the configured retention limit per partition.
-async fn client(shared: Shared, kept_bytes: u64) -> turmoil::Result {
-    let client = shared.connect_surely(0).await;
+async fn client(shared: WorkloadContext, kept_bytes: u64) -> turmoil::Result {
+    let client = shared.connect_with_retry(0).await;
     let retention = Retention { partition_bytes: Some(kept_bytes), ..Retention::default() };
     while client.topics().create_kept(TOPIC, PARTITIONS, 0, Duration::ZERO, retention).await.is_err()
         && client.topics().describe(TOPIC).await.is_err()
@@ -103,7 +103,7 @@ async fn client(shared: Shared, kept_bytes: u64) -> turmoil::Result {
     {
         sleep(ms(100)).await;
     }
-    let seen = Seen::default();
+    let seen = ConsumedPositions::default();
     let consumer = tokio::spawn(consume(shared.clone(), seen.clone()));
     shared.phase.send_replace(Phase::Storm);
 
@@ -121,7 +121,7 @@ async fn client(shared: Shared, kept_bytes: u64) -> turmoil::Result {
         assert!(start > 0 && start < end, "partition {} is held from {start} to {end}", partition.partition);
         (start..end).map(|offset| (partition.partition, offset))
     });
-    let expected: BTreeSet<Place> = expected.collect();
+    let expected: BTreeSet<LogPosition> = expected.collect();
     assert_eq!(held(&client).await, expected, "the retained events have no gaps");
 
     let cursors = done(&client).await;
@@ -143,7 +143,7 @@ async fn client(shared: Shared, kept_bytes: u64) -> turmoil::Result {
 }
 
 /// A node's segment files, by partition and first offset.
-fn segments(node: &Control) -> BTreeMap<(String, String), Vec<u8>> {
+fn segments(node: &NodeControl) -> BTreeMap<(String, String), Vec<u8>> {
     let mut found = BTreeMap::new();
     let text = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
     for (path, _) in node.disk.files() {
@@ -181,7 +181,7 @@ fn compare_now(cluster: &Cluster<'_>) {
 }
 
 /// The nodes are killed in turn.
-fn dying/*=>rolling_kills*/(seed: u64) -> Plan {
+fn rolling_kills(seed: u64) -> Plan {
     let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
     plan(seed, ms(9_000), vec![kill(1_000, 0), kill(2_500, 1), kill(4_000, 2), kill(5_500, 0), kill(7_000, 1)])
 }
@@ -189,7 +189,7 @@ fn dying/*=>rolling_kills*/(seed: u64) -> Plan {
 #[test]
 fn retention_trims_all_replicas_equally_through_failovers() {
     for seed in seeds([181, 182]) {
-        conduct_then(dying(seed), |shared| client(shared, KEPT_BYTES), compare);
+        run_scenario_then(rolling_kills(seed), |shared| client(shared, KEPT_BYTES), compare);
     }
 }
 
@@ -198,7 +198,7 @@ fn retention_trims_all_replicas_equally_through_failovers() {
 #[ignore = "for `cargo xtask proof`"]
 #[should_panic(expected = "bytes are on the disk")]
 fn check_fails_if_too_much_is_retained() {
-    conduct_then(dying(181), |shared| client(shared, 2 * KEPT_BYTES), compare);
+    run_scenario_then(rolling_kills(181), |shared| client(shared, 2 * KEPT_BYTES), compare);
 }
 
 /// Negative test: one replica's events differ from the others'.
@@ -206,8 +206,8 @@ fn check_fails_if_too_much_is_retained() {
 #[ignore = "for `cargo xtask proof`"]
 #[should_panic(expected = "n3: other bytes")]
 fn check_fails_if_a_replica_differs() {
-    conduct_then(
-        dying(181),
+    run_scenario_then(
+        rolling_kills(181),
         |shared| client(shared, KEPT_BYTES),
         |cluster| {
             compare(cluster);

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use weft_sim::cluster::{CLIENTS, Cluster};
-use weft_sim::history::{History, Place, What};
-use weft_sim::plan::{Fault, Habits, Plan, YEAR_MS};
-use weft_sim::run::{Outputs, Verdict, run};
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::history::{History, HistoryEvent, LogPosition};
+use weft_sim::plan::{ConsumerBehaviour, Fault, Plan, YEAR_MS};
+use weft_sim::run::{Outputs, RunReport, run};
+use weft_sim::workload::{Phase, WorkloadContext};
 
 use super::host::seeded;
 
@@ -34,20 +34,20 @@ pub(crate) fn seeds<T, const N: usize>(all: [T; N]) -> impl Iterator<Item = T> {
 }
 
 /// Runs a plan with the standard workload. Uses a new thread, because the seed is thread-local.
-pub(crate) fn play/*=>run_unchecked*/(plan: Plan) -> Verdict {
+pub(crate) fn run_unchecked(plan: Plan) -> RunReport {
     let verdict = std::thread::spawn(move || run(&plan, &Outputs::default())).join().expect("the simulation ends");
     verdict.expect("no file is involved")
 }
 
 /// Runs a plan with the standard workload, and asserts that all guarantees hold.
-pub(crate) fn sound/*=>run_checked*/(plan: Plan) -> Verdict {
-    let verdict = play(plan);
+pub(crate) fn run_checked(plan: Plan) -> RunReport {
+    let verdict = run_unchecked(plan);
     assert!(verdict.broken.is_empty(), "{:#?}", verdict.broken);
     verdict
 }
 
 /// Makes `node` the leader of a topic's first partition.
-pub(crate) async fn hand_over/*=>transfer_leadership*/(client: &weft_sdk::Client, topic: &str, node: &str) {
+pub(crate) async fn transfer_leadership(client: &weft_sdk::Client, topic: &str, node: &str) {
     loop {
         if let Ok(topic) = client.topics().describe(topic).await {
             let partition = &topic.partitions[0];
@@ -60,22 +60,22 @@ pub(crate) async fn hand_over/*=>transfer_leadership*/(client: &weft_sdk::Client
 }
 
 /// Runs a client that makes its own assertions. The plan's faults begin once it sets the phase to `Storm`.
-pub(crate) fn conduct/*=>run_scenario*/<F>(plan: Plan, client: fn(Shared) -> F)
+pub(crate) fn run_scenario<F>(plan: Plan, client: fn(WorkloadContext) -> F)
 where
     F: Future<Output = turmoil::Result> + 'static,
 {
-    conduct_then(plan, client, |_| {});
+    run_scenario_then(plan, client, |_| {});
 }
 
 /// Like [`run_scenario`], and passes the cluster to `then` when the client has finished.
-pub(crate) fn conduct_then/*=>run_scenario_then*/<F>(plan: Plan, client: fn(Shared) -> F, then: fn(&mut Cluster<'_>))
+pub(crate) fn run_scenario_then<F>(plan: Plan, client: fn(WorkloadContext) -> F, then: fn(&mut Cluster<'_>))
 where
     F: Future<Output = turmoil::Result> + 'static,
 {
     seeded(plan.seed, move || {
         let history = History::default();
         let mut cluster = Cluster::new(&plan, history.clone()).expect("a cluster");
-        let shared = Shared::new(&plan, cluster.client_addresses(), Vec::new(), history);
+        let shared = WorkloadContext::new(&plan, cluster.client_addresses(), Vec::new(), history);
         cluster.sim.client(CLIENTS, client(shared.clone()));
         while *shared.phase.borrow() < Phase::Storm {
             cluster.tick(false).expect("the client keeps running");
@@ -87,26 +87,26 @@ where
 }
 
 /// Returns the time of the first fault entry that contains `text`.
-pub(crate) fn noted/*=>fault_time*/(verdict: &Verdict, text: &str) -> Option<Duration> {
+pub(crate) fn fault_time(verdict: &RunReport, text: &str) -> Option<Duration> {
     verdict.history.iter().find_map(|entry| match &entry.what {
-        What::Fault { text: note } if note.contains(text) => Some(Duration::from_micros(entry.at_us)),
+        HistoryEvent::Fault { text: note } if note.contains(text) => Some(Duration::from_micros(entry.at_us)),
         _ => None,
     })
 }
 
 /// The longest time that any partition went without a receipt, from `from` to the end of the storm.
-pub(crate) fn longest_gap(verdict: &Verdict, from: Duration) -> Duration {
+pub(crate) fn longest_gap(verdict: &RunReport, from: Duration) -> Duration {
     gaps(verdict, from).into_values().max().unwrap_or(Duration::MAX)
 }
 
 /// Returns the longest time without a receipt for each partition that has any receipts.
-pub(crate) fn gaps(verdict: &Verdict, from: Duration) -> BTreeMap<u32, Duration> {
-    let end = noted(verdict, "heal").expect("the storm ends");
+pub(crate) fn gaps(verdict: &RunReport, from: Duration) -> BTreeMap<u32, Duration> {
+    let end = fault_time(verdict, "heal").expect("the storm ends");
     let mut last: BTreeMap<u32, Duration> = BTreeMap::new();
     let mut longest: BTreeMap<u32, Duration> = BTreeMap::new();
     for entry in &verdict.history {
         let at = Duration::from_micros(entry.at_us);
-        let What::PublishOk { partition, .. } = entry.what else { continue };
+        let HistoryEvent::PublishOk { partition, .. } = entry.what else { continue };
         let longest = longest.entry(partition).or_default();
         if at >= from && at <= end {
             *longest = (*longest).max(at - *last.get(&partition).unwrap_or(&from));
@@ -124,7 +124,7 @@ pub(crate) fn gaps(verdict: &Verdict, from: Duration) -> BTreeMap<u32, Duration>
 #[ignore = "for `cargo xtask proof`"]
 fn p1_breaks_when_disks_lie_and_a_majority_loses_power() {
     let power = Fault::PowerLoss { nodes: vec![0, 1, 2], away: ms(300) };
-    let verdict = play(Plan { disks_lie: true, ..plan(1, ms(6_000), vec![(ms(3_000), power)]) });
+    let verdict = run_unchecked(Plan { disks_lie: true, ..plan(1, ms(6_000), vec![(ms(3_000), power)]) });
     let confirmed = |line: &String| line.starts_with("P1: ") && line.contains("has a receipt for");
     assert!(verdict.broken.iter().any(confirmed), "{:#?}", verdict.broken);
 }
@@ -133,8 +133,8 @@ fn p1_breaks_when_disks_lie_and_a_majority_loses_power() {
 #[test]
 fn groups_elect_promptly_after_power_loss_of_all_nodes() {
     let power = Fault::PowerLoss { nodes: vec![0, 1, 2], away: ms(300) };
-    let verdict = sound(plan(2, ms(8_000), vec![(ms(3_000), power)]));
-    let dark = noted(&verdict, "PowerLoss").expect("the power fails");
+    let verdict = run_checked(plan(2, ms(8_000), vec![(ms(3_000), power)]));
+    let dark = fault_time(&verdict, "PowerLoss").expect("the power fails");
     let gap = longest_gap(&verdict, dark);
     assert!(gap < ms(4_000), "{gap:?}; Raft's own election takes 6 s at least");
 }
@@ -148,8 +148,8 @@ fn survivor_without_a_known_leader_campaigns() {
             (ms(3_000), Fault::Kill { node: first, away: ms(300) }),
             (ms(3_350), Fault::Kill { node: second, away: ms(6_000) }),
         ];
-        let verdict = sound(plan(seed, ms(7_000), faults));
-        let killed = noted(&verdict, "Kill").expect("a node is killed");
+        let verdict = run_checked(plan(seed, ms(7_000), faults));
+        let killed = fault_time(&verdict, "Kill").expect("a node is killed");
         let gap = longest_gap(&verdict, killed);
         assert!(gap < ms(3_000), "{gap:?}; Raft's own election takes 6 s at least");
     }
@@ -164,8 +164,8 @@ fn a_late_append_from_a_dead_leader_does_not_delay_the_election() {
             (ms(2_200), Fault::Cut { nodes: [0, 2], lasts: ms(700) }),
             (ms(2_900), Fault::Kill { node: 1, away: ms(6_000) }),
         ];
-        let verdict = sound(Plan { partitions: 12, ..plan(seed, ms(7_000), faults) });
-        let gap = longest_gap(&verdict, noted(&verdict, "Kill").expect("a node is killed"));
+        let verdict = run_checked(Plan { partitions: 12, ..plan(seed, ms(7_000), faults) });
+        let gap = longest_gap(&verdict, fault_time(&verdict, "Kill").expect("a node is killed"));
         assert!(gap < ms(2_000), "seed {seed}: {gap:?}; Raft's own election takes 6 s at least");
     }
 }
@@ -176,8 +176,8 @@ fn a_late_append_from_a_dead_leader_does_not_delay_the_election() {
 fn shards_of_a_silent_host_elect_once_gossip_declares_it_down() {
     for (seed, node) in seeds([(6, 0), (7, 1)]) {
         let silent = Fault::Partition { side: vec![node], clients: true, lasts: ms(9_000) };
-        let verdict = sound(plan(seed, ms(9_000), vec![(ms(3_000), silent)]));
-        let gap = longest_gap(&verdict, noted(&verdict, "Partition").expect("the fault was recorded"));
+        let verdict = run_checked(plan(seed, ms(9_000), vec![(ms(3_000), silent)]));
+        let gap = longest_gap(&verdict, fault_time(&verdict, "Partition").expect("the fault was recorded"));
         assert!(gap < ms(5_000), "{gap:?}; Raft's own election takes 6 s at least");
     }
 }
@@ -190,10 +190,10 @@ fn restarted_node_never_reports_partial_membership() {
         (ms(2_000), Fault::Kill { node: 0, away: ms(1_000) }),
         (ms(5_000), Fault::PowerLoss { nodes: vec![0, 1, 2], away: ms(300) }),
     ];
-    let verdict = sound(Plan { producers: 0, ..plan(14, ms(8_000), faults) });
+    let verdict = run_checked(Plan { producers: 0, ..plan(14, ms(8_000), faults) });
     let mut reported: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
     for entry in &verdict.history {
-        if let What::Members { node, known } = &entry.what {
+        if let HistoryEvent::Members { node, known } = &entry.what {
             reported.entry(node).or_default().push(*known);
         }
     }
@@ -206,36 +206,37 @@ fn restarted_node_never_reports_partial_membership() {
 fn leader_transfers_leadership_before_its_replica_moves() {
     let nodes = Plan { nodes: 4, late: 1, shards: 8, partitions: 6, ..Plan::calm(0) };
     let verdict =
-        sound(Plan { seed: 6, storm: ms(10_000), faults: vec![(ms(2_000), Fault::Join { node: 3 })], ..nodes });
-    let joined = noted(&verdict, "n4 starts").expect("a node joins");
-    let moved = verdict.history.iter().any(|entry| matches!(&entry.what, What::Owner { owner, .. } if owner == "n4"));
+        run_checked(Plan { seed: 6, storm: ms(10_000), faults: vec![(ms(2_000), Fault::Join { node: 3 })], ..nodes });
+    let joined = fault_time(&verdict, "n4 starts").expect("a node joins");
+    let moved =
+        verdict.history.iter().any(|entry| matches!(&entry.what, HistoryEvent::Owner { owner, .. } if owner == "n4"));
     assert!(moved, "the new node leads something in the end");
     let gap = longest_gap(&verdict, joined);
     assert!(gap < ms(1_000), "a leadership transfer must be faster than a failover: {gap:?}");
-    let failed = verdict.history.iter().find(|entry| matches!(entry.what, What::PublishFail { .. }));
+    let failed = verdict.history.iter().find(|entry| matches!(entry.what, HistoryEvent::PublishFail { .. }));
     assert!(failed.is_none(), "{failed:?}");
 }
 
 #[test]
 fn failing_disk_aborts_its_node() {
     let fault = Fault::FailingDisk { node: 0, lasts: ms(2_000) };
-    let verdict = sound(plan(7, ms(6_000), vec![(ms(2_000), fault)]));
-    assert!(noted(&verdict, "n1 ended: aborted: ").is_some(), "a failed write is not retried");
+    let verdict = run_checked(plan(7, ms(6_000), vec![(ms(2_000), fault)]));
+    assert!(fault_time(&verdict, "n1 ended: aborted: ").is_some(), "a failed write is not retried");
 }
 
 #[test]
 #[ignore = "for `cargo xtask proof`"]
 fn full_disks_refuse_publishes_and_lose_nothing() {
     let full = |node| (ms(2_000), Fault::FullDisk { node, room: 768 << 10, lasts: ms(6_000) });
-    let verdict = sound(plan(8, ms(10_000), vec![full(0), full(1), full(2)]));
-    let when = |wanted: fn(&What) -> bool| {
+    let verdict = run_checked(plan(8, ms(10_000), vec![full(0), full(1), full(2)]));
+    let when = |wanted: fn(&HistoryEvent) -> bool| {
         verdict.history.iter().rev().find(|entry| wanted(&entry.what)).map(|entry| Duration::from_micros(entry.at_us))
     };
-    let refused = when(|what| matches!(what, What::PublishFail { error, .. } if error.contains("disk")));
+    let refused = when(|what| matches!(what, HistoryEvent::PublishFail { error, .. } if error.contains("disk")));
     let refused = refused.expect("publishes are refused at the watermark");
-    let taken = when(|what| matches!(what, What::PublishOk { .. })).expect("publishes are accepted");
+    let taken = when(|what| matches!(what, HistoryEvent::PublishOk { .. })).expect("publishes are accepted");
     assert!(refused < taken, "publishes are accepted again once space is free");
-    assert!(noted(&verdict, "ended").is_none(), "the watermark leaves space for writes in flight");
+    assert!(fault_time(&verdict, "ended").is_none(), "the watermark leaves space for writes in flight");
 }
 
 /// The disk fills while committed entries are still unwritten. Other nodes take over its shards, and it catches up
@@ -243,9 +244,9 @@ fn full_disks_refuse_publishes_and_lose_nothing() {
 #[test]
 fn suddenly_full_disk_does_not_stop_the_cluster() {
     let full = Fault::FullDisk { node: 0, room: 0, lasts: ms(5_000) };
-    let verdict = sound(plan(9, ms(9_000), vec![(ms(2_000), full)]));
-    assert!(noted(&verdict, "ended").is_none(), "no node exits");
-    let gap = longest_gap(&verdict, noted(&verdict, "FullDisk").expect("the disk fills"));
+    let verdict = run_checked(plan(9, ms(9_000), vec![(ms(2_000), full)]));
+    assert!(fault_time(&verdict, "ended").is_none(), "no node exits");
+    let gap = longest_gap(&verdict, fault_time(&verdict, "FullDisk").expect("the disk fills"));
     assert!(gap < ms(4_000), "{gap:?} without a receipt while two disks have space");
 }
 
@@ -253,13 +254,12 @@ fn suddenly_full_disk_does_not_stop_the_cluster() {
 #[test]
 fn suddenly_full_disks_on_all_nodes_stall_but_lose_nothing() {
     let full = |node| (ms(2_000), Fault::FullDisk { node, room: 0, lasts: ms(5_000) });
-    let verdict = sound(plan(12, ms(9_000), vec![full(0), full(1), full(2)]));
-    assert!(noted(&verdict, "ended").is_none(), "no node exits");
-    let until = noted(&verdict, "FullDisk").expect("the disks fill") + ms(5_000);
-    let later = verdict
-        .history
-        .iter()
-        .any(|entry| matches!(entry.what, What::PublishOk { .. }) && Duration::from_micros(entry.at_us) > until);
+    let verdict = run_checked(plan(12, ms(9_000), vec![full(0), full(1), full(2)]));
+    assert!(fault_time(&verdict, "ended").is_none(), "no node exits");
+    let until = fault_time(&verdict, "FullDisk").expect("the disks fill") + ms(5_000);
+    let later = verdict.history.iter().any(|entry| {
+        matches!(entry.what, HistoryEvent::PublishOk { .. }) && Duration::from_micros(entry.at_us) > until
+    });
     assert!(later, "publishes are accepted again");
 }
 
@@ -267,8 +267,8 @@ fn suddenly_full_disks_on_all_nodes_stall_but_lose_nothing() {
 #[test]
 #[ignore = "for `cargo xtask proof`"]
 fn corrupt_segments_are_served_by_another_replica() {
-    let verdict = sound(plan(10, ms(6_000), vec![(ms(3_000), Fault::RottenSegments { node: 0, seed: 1 })]));
-    assert!(noted(&verdict, "has flipped").is_some(), "the node had segments");
+    let verdict = run_checked(plan(10, ms(6_000), vec![(ms(3_000), Fault::CorruptSegments { node: 0, seed: 1 })]));
+    assert!(fault_time(&verdict, "has flipped").is_some(), "the node had segments");
 }
 
 /// The scrub finds the corruption if no read does. The replica is fenced and rebuilt from the others. P2 checks that
@@ -276,11 +276,15 @@ fn corrupt_segments_are_served_by_another_replica() {
 #[test]
 #[ignore = "for `cargo xtask proof`"]
 fn corrupt_segments_are_detected_and_repaired() {
-    let rot = |node, seed| (ms(3_000), Fault::RottenSegments { node, seed });
-    let verdict = sound(Plan { heals: true, ..plan(12, ms(6_000), vec![rot(0, 1)]) });
-    assert!(noted(&verdict, "has flipped").is_some(), "the node had segments");
+    let rot = |node, seed| (ms(3_000), Fault::CorruptSegments { node, seed });
+    let verdict = run_checked(Plan { heals: true, ..plan(12, ms(6_000), vec![rot(0, 1)]) });
+    assert!(fault_time(&verdict, "has flipped").is_some(), "the node had segments");
     let held = |name: &str| {
-        verdict.history.iter().filter(|entry| matches!(&entry.what, What::OnDisk { node, .. } if node == name)).count()
+        verdict
+            .history
+            .iter()
+            .filter(|entry| matches!(&entry.what, HistoryEvent::OnDisk { node, .. } if node == name))
+            .count()
     };
     assert!(held("n1") > 500 && held("n1") == held("n2"), "{} of {}", held("n1"), held("n2"));
 }
@@ -289,10 +293,10 @@ fn corrupt_segments_are_detected_and_repaired() {
 #[test]
 fn repairs_two_nodes_with_simultaneously_corrupt_segments() {
     for seed in seeds([14, 15, 16]) {
-        let rot = |node| (ms(3_000), Fault::RottenSegments { node, seed });
-        let verdict = sound(Plan { heals: true, producers: 1, ..plan(seed, ms(10_000), vec![rot(0), rot(1)]) });
+        let rot = |node| (ms(3_000), Fault::CorruptSegments { node, seed });
+        let verdict = run_checked(Plan { heals: true, producers: 1, ..plan(seed, ms(10_000), vec![rot(0), rot(1)]) });
         assert!(
-            ["n1: a bit of", "n2: a bit of"].iter().all(|flip| noted(&verdict, flip).is_some()),
+            ["n1: a bit of", "n2: a bit of"].iter().all(|flip| fault_time(&verdict, flip).is_some()),
             "both had segments"
         );
     }
@@ -310,14 +314,19 @@ fn wall_clocks_that_jump_by_a_year_delay_nothing() {
         jump(5_500, 0, -2 * YEAR_MS),
         jump(6_500, 2, -YEAR_MS),
     ];
-    let group = Habits { leaves_per_mille: 0, nacks_per_mille: 0, forgets_per_mille: 60, ..Habits::default() };
-    let verdict = sound(Plan { group, ..plan(13, ms(8_000), faults) });
-    let gap = longest_gap(&verdict, noted(&verdict, "Clock").expect("a clock jumps"));
+    let group = ConsumerBehaviour {
+        leaves_per_mille: 0,
+        nacks_per_mille: 0,
+        forgets_per_mille: 60,
+        ..ConsumerBehaviour::default()
+    };
+    let verdict = run_checked(Plan { group, ..plan(13, ms(8_000), faults) });
+    let gap = longest_gap(&verdict, fault_time(&verdict, "Clock").expect("a clock jumps"));
     assert!(gap < ms(1_000), "no failover: {gap:?}");
-    let mut given: BTreeMap<Place, Duration> = BTreeMap::new();
+    let mut given: BTreeMap<LogPosition, Duration> = BTreeMap::new();
     let mut again = Vec::new();
     for entry in &verdict.history {
-        if let What::Delivered { partition, offset, .. } = entry.what {
+        if let HistoryEvent::Delivered { partition, offset, .. } = entry.what {
             let at = Duration::from_micros(entry.at_us);
             again.extend(given.insert((partition, offset), at).map(|before| at - before));
         }
@@ -331,16 +340,16 @@ fn wall_clocks_that_jump_by_a_year_delay_nothing() {
 #[test]
 fn events_buffered_while_disconnected_are_stored_once_in_order() {
     let faults = vec![(ms(2_000), Fault::Partition { side: vec![0, 1, 2], clients: true, lasts: ms(4_000) })];
-    let verdict = sound(Plan { partitions: 6, producers: 1, ..plan(11, ms(8_000), faults) });
-    let cut = noted(&verdict, "Partition").expect("a cut");
-    let back = noted(&verdict, "network restored").expect("its end");
+    let verdict = run_checked(Plan { partitions: 6, producers: 1, ..plan(11, ms(8_000), faults) });
+    let cut = fault_time(&verdict, "Partition").expect("a cut");
+    let back = fault_time(&verdict, "network restored").expect("its end");
     let mut waited = std::collections::BTreeSet::new();
     let mut answered = 0;
     for entry in verdict.history.iter().filter(|entry| entry.who == "producer-0") {
         let at = Duration::from_micros(entry.at_us);
         match entry.what {
-            What::PublishInvoke { id, .. } if at > cut && at < back => drop(waited.insert(id)),
-            What::PublishOk { id, .. } if waited.contains(&id) => answered += 1,
+            HistoryEvent::PublishInvoke { id, .. } if at > cut && at < back => drop(waited.insert(id)),
+            HistoryEvent::PublishOk { id, .. } if waited.contains(&id) => answered += 1,
             _ => {}
         }
     }
@@ -351,20 +360,20 @@ fn events_buffered_while_disconnected_are_stored_once_in_order() {
 fn surviving_link_keeps_its_peer_alive() {
     // Regression: one of two links to a peer was declared dead during a one-way partition, and nothing was sent to that
     // peer again.
-    sound(Plan::of(22));
+    run_checked(Plan::of(22));
 }
 
 /// Returns the longest wait for a receipt among the producers' publishes that began before the fault ended.
-fn longest_wait(verdict: &Verdict, from: Duration, lasts: Duration) -> Duration {
+fn longest_wait(verdict: &RunReport, from: Duration, lasts: Duration) -> Duration {
     let mut sent_at: BTreeMap<u64, Duration> = BTreeMap::new();
     let mut longest = Duration::ZERO;
     for entry in &verdict.history {
         let at = Duration::from_micros(entry.at_us);
         match entry.what {
-            What::PublishInvoke { id, .. } if entry.who.starts_with("producer") && at < from + lasts => {
+            HistoryEvent::PublishInvoke { id, .. } if entry.who.starts_with("producer") && at < from + lasts => {
                 sent_at.insert(id, at);
             }
-            What::PublishOk { id, .. } => {
+            HistoryEvent::PublishOk { id, .. } => {
                 longest = longest.max(sent_at.remove(&id).map_or(Duration::ZERO, |sent_at| at - sent_at));
             }
             _ => {}
@@ -380,7 +389,7 @@ fn longest_wait(verdict: &Verdict, from: Duration, lasts: Duration) -> Duration 
 fn node_cut_off_from_a_leader_redirects_its_publishers() {
     const LASTS: Duration = ms(21_000);
     let cut = Fault::Cut { nodes: [0, 1], lasts: LASTS };
-    let verdict = sound(Plan { partitions: 6, producers: 1, ..plan(61, ms(24_000), vec![(ms(3_000), cut)]) });
-    let waited = longest_wait(&verdict, noted(&verdict, "Cut").expect("the fault begins"), LASTS);
+    let verdict = run_checked(Plan { partitions: 6, producers: 1, ..plan(61, ms(24_000), vec![(ms(3_000), cut)]) });
+    let waited = longest_wait(&verdict, fault_time(&verdict, "Cut").expect("the fault begins"), LASTS);
     assert!(waited > ms(1_000) && waited < ms(20_000), "{waited:?}");
 }

@@ -6,10 +6,10 @@ use weft_proto::v1::schema_definition::Kind;
 use weft_proto::v1::{Compatibility, SchemaDefinition};
 use weft_sdk::{Client, StartAt};
 use weft_sim::plan::Fault;
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::workload::{Phase, WorkloadContext};
 
-use super::http::ask;
-use super::scenarios::{conduct, ms, plan, seeds};
+use super::http::request_events;
+use super::scenarios::{ms, plan, run_scenario, seeds};
 
 const TOPIC: &str = "orders";
 const SCHEMA: &str = r#"{"type": "object", "required": ["total"], "properties": {"total": {"type": "integer"}}}"#;
@@ -17,9 +17,9 @@ const EVENTS: u64 = 120;
 
 /// Whether an event matches the topic's schema.
 #[derive(Clone, Copy, PartialEq)]
-enum Says/*=>Validity*/ {
-    Fits/*=>Valid*/,
-    DoesNot/*=>Invalid*/,
+enum Validity {
+    Valid,
+    Invalid,
 }
 
 /// Publishes through each node in turn until one gives a definite result. Returns true if the event is stored.
@@ -28,7 +28,7 @@ async fn publish(servers: &[String], id: String, data: String) -> bool {
         let request = Request::builder().method(Method::POST).header("content-type", "application/json");
         let request = request.header("ce-specversion", "1.0").header("ce-id", &id).header("ce-source", "/sim");
         let request = request.header("ce-type", "order").header("ce-partitionkey", "k");
-        match ask(server, TOPIC, request, data.clone().into()).await.map(|answer| answer.status().as_u16()) {
+        match request_events(server, TOPIC, request, data.clone().into()).await.map(|answer| answer.status().as_u16()) {
             Ok(200) => return true,
             Ok(422) => return false,
             _ => sleep(ms(50)).await,
@@ -46,8 +46,8 @@ async fn stored(client: &Client) -> anyhow::Result<Vec<String>> {
     Ok(ids)
 }
 
-async fn client(shared: Shared) -> turmoil::Result {
-    let client = shared.connect_surely(0).await;
+async fn client(shared: WorkloadContext) -> turmoil::Result {
+    let client = shared.connect_with_retry(0).await;
     while client.topics().create_with(TOPIC, 1, 0, ms(60_000)).await.is_err()
         && client.topics().describe(TOPIC).await.is_err()
     {
@@ -63,15 +63,15 @@ async fn client(shared: Shared) -> turmoil::Result {
     let mut servers = shared.servers.clone();
     for number in 0..EVENTS {
         servers.rotate_left(1);
-        for (validity, total) in [(Says::Fits, "7"), (Says::DoesNot, "\"much\"")] {
-            let id = format!("{number}-{}", if validity == Says::Fits { "good" } else { "bad" });
+        for (validity, total) in [(Validity::Valid, "7"), (Validity::Invalid, "\"much\"")] {
+            let id = format!("{number}-{}", if validity == Validity::Valid { "good" } else { "bad" });
             let taken = publish(&servers, id.clone(), format!(r#"{{"total": {total}}}"#)).await;
-            assert_eq!(taken, validity == Says::Fits, "{id}");
+            assert_eq!(taken, validity == Validity::Valid, "{id}");
         }
         sleep(ms(50)).await;
     }
     let ids = loop {
-        match stored(&shared.connect_surely(0).await).await {
+        match stored(&shared.connect_with_retry(0).await).await {
             Ok(ids) => break ids,
             Err(_) => sleep(ms(100)).await,
         }
@@ -85,6 +85,6 @@ fn stores_only_valid_events_while_nodes_crash() {
     for seed in seeds([181, 182]) {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
         let faults = vec![kill(1_500, 0), kill(4_000, 1), kill(6_500, 2)];
-        conduct(plan(seed, ms(12_000), faults), client);
+        run_scenario(plan(seed, ms(12_000), faults), client);
     }
 }

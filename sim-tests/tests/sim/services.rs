@@ -15,7 +15,7 @@ use turmoil::net::{TcpListener, TcpStream};
 use weft_sim::cluster::{CLIENTS, Cluster};
 use weft_sim::history::History;
 use weft_sim::plan::Plan;
-use weft_sim::workload::Shared;
+use weft_sim::workload::WorkloadContext;
 
 use super::host::seeded;
 use super::scenarios::{ms, seeds};
@@ -31,9 +31,9 @@ const CLIENTS_MAX: u64 = 8;
 const REQUESTS: u64 = 80;
 
 /// How often each request has reached an instance, by path.
-type Ran/*=>RunCounts*/ = Arc<Mutex<BTreeMap<String, u32>>>;
+type RunCounts = Arc<Mutex<BTreeMap<String, u32>>>;
 
-async fn serve(ran: Ran) -> turmoil::Result {
+async fn serve(ran: RunCounts) -> turmoil::Result {
     let listener = TcpListener::bind(("0.0.0.0", PORT)).await?;
     loop {
         let (stream, _) = listener.accept().await?;
@@ -54,7 +54,7 @@ async fn serve(ran: Ran) -> turmoil::Result {
 }
 
 /// Sends a request to a node on a new connection, and returns the status.
-async fn ask/*=>request_status*/(server: &str, method: Method, path: &str) -> anyhow::Result<u16> {
+async fn request_status(server: &str, method: Method, path: &str) -> anyhow::Result<u16> {
     let address: SocketAddr = server.parse()?;
     let stream = TcpStream::connect(address).await?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
@@ -68,13 +68,13 @@ async fn ask/*=>request_status*/(server: &str, method: Method, path: &str) -> an
 }
 
 /// Alternates POST and GET requests and checks each response. Returns the number of POSTs with an unknown outcome.
-async fn shop(servers: Vec<String>, number: u64, ran: Ran) -> anyhow::Result<u32> {
+async fn shop(servers: Vec<String>, number: u64, ran: RunCounts) -> anyhow::Result<u32> {
     let mut unknown = 0;
     for turn in 0..REQUESTS {
         let server = &servers[(number + turn) as usize % servers.len()];
         let path = format!("/{number}/{turn}");
         let method = if turn % 2 == 0 { Method::POST } else { Method::GET };
-        let status = ask(server, method.clone(), &path).await?;
+        let status = request_status(server, method.clone(), &path).await?;
         let times = ran.lock().expect("no holder panics").get(&path).copied().unwrap_or(0);
         match (method, status) {
             (Method::GET, 200) => assert!(times > 0, "{path} succeeded without reaching an instance"),
@@ -90,8 +90,8 @@ async fn shop(servers: Vec<String>, number: u64, ran: Ran) -> anyhow::Result<u32
     Ok(unknown)
 }
 
-async fn client(shared: Shared, ran: Ran) -> turmoil::Result {
-    let client = shared.connect_surely(0).await;
+async fn client(shared: WorkloadContext, ran: RunCounts) -> turmoil::Result {
+    let client = shared.connect_with_retry(0).await;
     for shop in SHOPS {
         let address = format!("{}:{PORT}", turmoil::lookup(shop));
         let instance = client.services().instance(SERVICE, &address).grpc_services([format!("http://{HOST}")]);
@@ -119,13 +119,13 @@ fn posts_run_at_most_once_and_gets_succeed_while_instances_crash() {
         seeded(seed, move || {
             let plan = Plan::calm(seed);
             let history = History::default();
-            let ran = Ran::default();
+            let ran = RunCounts::default();
             let mut cluster = Cluster::new(&plan, history.clone()).expect("a cluster");
             for shop in SHOPS {
                 let ran = ran.clone();
                 cluster.sim.host(shop, move || serve(ran.clone()));
             }
-            let shared = Shared::new(&plan, cluster.client_addresses(), Vec::new(), history);
+            let shared = WorkloadContext::new(&plan, cluster.client_addresses(), Vec::new(), history);
             cluster.sim.client(CLIENTS, client(shared, ran));
             let mut deaths = (0..).map(|number| (ms(7_000 + 1_500 * number), SHOPS[number as usize % 2]));
             let mut next = deaths.next();

@@ -9,18 +9,18 @@ use weft_proto::v1::{Balance, ConfigureServiceRequest};
 use weft_sdk::ownership::{SlotChange, SlotWatch};
 use weft_sim::cluster::CLIENTS;
 use weft_sim::plan::Fault;
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::workload::{Phase, WorkloadContext};
 
-use super::scenarios::{conduct, ms, plan, seeds};
+use super::scenarios::{ms, plan, run_scenario, seeds};
 
 const SERVICE: &str = "sim.Watched";
 
 /// Starts an instance that only passes health checks, registers it at `node`, and returns its address.
-async fn start_instance(shared: &Shared, node: usize, port: u16) -> anyhow::Result<String> {
+async fn start_instance(shared: &WorkloadContext, node: usize, port: u16) -> anyhow::Result<String> {
     let listener = TcpListener::bind((IpAddr::from([0, 0, 0, 0]), port)).await?;
     tokio::spawn(async move { while listener.accept().await.is_ok() {} });
     let address = format!("{}:{port}", turmoil::lookup(CLIENTS));
-    let client = shared.connect_surely(node).await;
+    let client = shared.connect_with_retry(node).await;
     let registration = client.services().instance(SERVICE, &address).ttl(Duration::ZERO);
     while registration.register_once().await.is_err() {
         sleep(ms(100)).await;
@@ -32,9 +32,9 @@ async fn next_change(watch: &mut SlotWatch) -> anyhow::Result<SlotChange> {
     Ok(timeout(ms(30_000), watch.next()).await??)
 }
 
-async fn watch_slots(shared: Shared) -> turmoil::Result {
+async fn watch_slots(shared: WorkloadContext) -> turmoil::Result {
     let address = start_instance(&shared, 0, 50_061).await?;
-    let client = shared.connect_surely(0).await;
+    let client = shared.connect_with_retry(0).await;
     let mut watch = client.services().watch_slots(SERVICE, &address);
     let balance = Balance::Owned.into();
     client
@@ -64,6 +64,6 @@ async fn watch_slots(shared: Shared) -> turmoil::Result {
 #[test]
 fn instance_keeps_its_slots_under_new_epochs_when_its_home_node_dies() {
     for seed in seeds([351]) {
-        conduct(plan(seed, ms(1_000), vec![(ms(500), Fault::Kill { node: 0, away: ms(20_000) })]), watch_slots);
+        run_scenario(plan(seed, ms(1_000), vec![(ms(500), Fault::Kill { node: 0, away: ms(20_000) })]), watch_slots);
     }
 }

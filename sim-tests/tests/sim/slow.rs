@@ -15,7 +15,7 @@ use weft_sim::plan::Plan;
 use weft_sim::workload::calls::{self, Call, Caller, Outcome, SERVICE};
 
 use super::host::seeded;
-use super::instances::{Answer, connect};
+use super::instances::{TestResult, connect};
 use super::scenarios::{ms, seeds};
 
 /// The host and port of an instance that accepts calls but never responds.
@@ -38,12 +38,12 @@ const SLOW: Duration = ms(300);
 
 /// The current and peak number of calls at the mute instance.
 #[derive(Default)]
-struct Held/*=>ConcurrentCalls*/ {
+struct ConcurrentCalls {
     now: AtomicUsize,
     most: AtomicUsize,
 }
 
-async fn mute(held: Arc<Held>) -> turmoil::Result {
+async fn mute(held: Arc<ConcurrentCalls>) -> turmoil::Result {
     let listener = turmoil::net::TcpListener::bind(("0.0.0.0", PORT)).await?;
     loop {
         let (stream, _) = listener.accept().await?;
@@ -68,7 +68,7 @@ async fn mute(held: Arc<Held>) -> turmoil::Result {
 /// Registers an instance at the node that becomes its home. Retries while the cluster is bootstrapping.
 async fn register(node: &str, service: &str, address: String) {
     let request = RegisterInstanceRequest { service: service.into(), address, ..Default::default() };
-    let register = async || -> Answer<()> {
+    let register = async || -> TestResult<()> {
         connect(node).await?.register_instance(request.clone()).await?;
         Ok(())
     };
@@ -96,7 +96,7 @@ fn load(caller: &Arc<Caller>, service: Option<&'static str>) -> JoinSet<()> {
 }
 
 /// Calls a healthy service sequentially for two seconds. The load must not delay any of these calls.
-async fn goes_on/*=>assert_unaffected*/(node: &str, service: Option<&'static str>) -> Answer<()> {
+async fn assert_unaffected(node: &str, service: Option<&'static str>) -> TestResult<()> {
     let caller = Caller::connect(node).await?;
     let start = Instant::now();
     while start.elapsed() < ms(2_000) {
@@ -110,7 +110,7 @@ async fn goes_on/*=>assert_unaffected*/(node: &str, service: Option<&'static str
 }
 
 /// Waits until a call to the service succeeds.
-async fn is_there/*=>wait_until_available*/(node: &str, service: Option<&'static str>) -> Answer<()> {
+async fn wait_until_available(node: &str, service: Option<&'static str>) -> TestResult<()> {
     let caller = Caller::connect(node).await?;
     while !matches!(caller.call(Call { service, ..Call::default() }).await, Outcome::Answered(_)) {
         sleep(ms(20)).await;
@@ -118,20 +118,20 @@ async fn is_there/*=>wait_until_available*/(node: &str, service: Option<&'static
     Ok(())
 }
 
-async fn client(nodes: Vec<String>, held: Arc<Held>, slow: Arc<AtomicBool>) -> Answer<()> {
+async fn client(nodes: Vec<String>, held: Arc<ConcurrentCalls>, slow: Arc<AtomicBool>) -> TestResult<()> {
     let at = |host: &str, port: u16| format!("{}:{port}", turmoil::lookup(host));
     register(&nodes[0], MUTE_SERVICE, at(MUTE, PORT)).await;
     register(&nodes[0], SERVICE, at(INSTANCES[0], calls::PORT)).await;
     register(&nodes[2], OTHER_SERVICE, at(INSTANCES[1], calls::PORT)).await;
     for service in [None, Some(OTHER_SERVICE)] {
-        is_there(&nodes[1], service).await?;
+        wait_until_available(&nodes[1], service).await?;
     }
 
     // Apply the load at the home node, then over its link. Another instance with the same home must keep serving.
     for node in &nodes[..2] {
         let loaders = load(&Arc::new(Caller::connect(node).await?), Some(MUTE_SERVICE));
-        goes_on(node, None).await?;
-        ended(loaders).await;
+        assert_unaffected(node, None).await?;
+        stop_load(loaders).await;
         let most = held.most.swap(0, Ordering::SeqCst);
         assert!(most >= STREAMS_MAX as usize && most <= CONNECTIONS_MAX * STREAMS_MAX as usize, "{most} at one time");
         sleep(TIMEOUT).await;
@@ -142,14 +142,14 @@ async fn client(nodes: Vec<String>, held: Arc<Held>, slow: Arc<AtomicBool>) -> A
     slow.store(true, Ordering::SeqCst);
     sleep(ms(10)).await;
     let loaders = load(&Arc::new(Caller::connect(&nodes[1]).await?), None);
-    goes_on(&nodes[1], Some(OTHER_SERVICE)).await?;
-    ended(loaders).await;
+    assert_unaffected(&nodes[1], Some(OTHER_SERVICE)).await?;
+    stop_load(loaders).await;
     slow.store(false, Ordering::SeqCst);
-    is_there(&nodes[1], None).await
+    wait_until_available(&nodes[1], None).await
 }
 
 /// Stops the load, and fails the test if any of its tasks panicked.
-async fn ended/*=>stop_load*/(mut loaders: JoinSet<()>) {
+async fn stop_load(mut loaders: JoinSet<()>) {
     loaders.abort_all();
     while let Some(ended) = loaders.join_next().await {
         assert!(ended.is_ok() || ended.as_ref().is_err_and(|error| error.is_cancelled()), "{ended:?}");
@@ -161,7 +161,7 @@ fn slow_or_mute_peers_do_not_delay_other_calls() {
     for seed in seeds([31, 32]) {
         seeded(seed, move || {
             let mut cluster = Cluster::new(&Plan::calm(seed), History::default()).expect("a cluster");
-            let held = Arc::new(Held::default());
+            let held = Arc::new(ConcurrentCalls::default());
             let slow = Arc::new(AtomicBool::new(false));
             let at_mute = held.clone();
             cluster.sim.host(MUTE, move || mute(at_mute.clone()));

@@ -11,9 +11,9 @@ use tokio_tungstenite::{WebSocketStream, client_async};
 use turmoil::net::TcpStream;
 use weft_sdk::{Client, GroupSettings, StartAt};
 use weft_sim::plan::Fault;
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::workload::{Phase, WorkloadContext};
 
-use super::scenarios::{conduct, ms, plan, seeds};
+use super::scenarios::{ms, plan, run_scenario, seeds};
 
 const TOPIC: &str = "live";
 const EVENTS: u64 = 300;
@@ -75,8 +75,8 @@ async fn publish(client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn client(shared: Shared) -> turmoil::Result {
-    let client = shared.connect_surely(1).await;
+async fn client(shared: WorkloadContext) -> turmoil::Result {
+    let client = shared.connect_with_retry(1).await;
     while client.topics().create(TOPIC, 1).await.is_err() && client.topics().describe(TOPIC).await.is_err() {
         sleep(ms(100)).await;
     }
@@ -93,7 +93,7 @@ fn socket_closes_only_if_its_own_node_fails() {
     for seed in seeds([191, 192]) {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
         let faults = vec![kill(1_500, 1), kill(4_500, 2), kill(8_000, 0)];
-        conduct(plan(seed, ms(12_000), faults), client);
+        run_scenario(plan(seed, ms(12_000), faults), client);
     }
 }
 
@@ -104,8 +104,8 @@ async fn crash_on_event(server: &str) -> anyhow::Result<bool> {
     Ok(matches!(timeout(ms(2_000), socket.next()).await, Ok(Some(Ok(Message::Text(_))))))
 }
 
-async fn crashing_consumers(shared: Shared) -> turmoil::Result {
-    let client = shared.connect_surely(1).await;
+async fn crashing_consumers(shared: WorkloadContext) -> turmoil::Result {
+    let client = shared.connect_with_retry(1).await;
     while client.topics().create(TOPIC, 1).await.is_err() && client.topics().describe(TOPIC).await.is_err() {
         sleep(ms(100)).await;
     }
@@ -127,6 +127,6 @@ async fn crashing_consumers(shared: Shared) -> turmoil::Result {
 #[test]
 fn crashes_of_consumers_count_at_every_node() {
     for seed in seeds([193, 194]) {
-        conduct(plan(seed, ms(1_000), Vec::new()), crashing_consumers);
+        run_scenario(plan(seed, ms(1_000), Vec::new()), crashing_consumers);
     }
 }

@@ -19,7 +19,7 @@ use weft_sdk::{Client, HeaderRoute, Mirror, Policy, Subset};
 use weft_sim::cluster::{CLIENTS, Cluster};
 use weft_sim::history::History;
 use weft_sim::plan::Plan;
-use weft_sim::workload::Shared;
+use weft_sim::workload::WorkloadContext;
 
 use super::host::seeded;
 use super::scenarios::{ms, seeds};
@@ -135,8 +135,8 @@ async fn check_routes_and_keys(servers: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn scenario(shared: Shared, world: SharedWorld) -> anyhow::Result<()> {
-    let client = shared.connect_surely(0).await;
+async fn scenario(shared: WorkloadContext, world: SharedWorld) -> anyhow::Result<()> {
+    let client = shared.connect_with_retry(0).await;
     let services = client.services();
     let servers = &shared.servers;
     register(&client, &["v1-a", "v2-a", "v3-a"]).await;
@@ -180,7 +180,7 @@ fn a_canary_keeps_its_share_while_instances_come_and_go() {
                 let world = world.clone();
                 cluster.sim.host(host, move || serve(host, world.clone()));
             }
-            let shared = Shared::new(&plan, cluster.client_addresses(), Vec::new(), history);
+            let shared = WorkloadContext::new(&plan, cluster.client_addresses(), Vec::new(), history);
             let scenario = scenario(shared, world.clone());
             cluster.sim.client(CLIENTS, async move { Ok(scenario.await?) });
             while !cluster.tick(false).expect("the client passes") {

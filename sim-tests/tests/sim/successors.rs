@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use weft_cluster_base::hashing;
 use weft_cluster_base::ids::{PartitionId, TopicId};
-use weft_sim::history::What;
+use weft_sim::history::HistoryEvent;
 use weft_sim::plan::{Fault, Plan};
-use weft_sim::run::Verdict;
+use weft_sim::run::RunReport;
 
-use crate::scenarios::{gaps, ms, noted, plan, seeds, sound};
+use crate::scenarios::{fault_time, gaps, ms, plan, run_checked, seeds};
 
 /// The workload's topic is the first to be created.
 const TOPIC: TopicId = TopicId(1);
@@ -19,7 +19,7 @@ const GAP_MAX: Duration = ms(2_000);
 const AUDITED: Duration = ms(600);
 
 /// Returns a plan that transfers all shards to one node, and kills or pauses it `after_ms` into the transfer.
-fn struck/*=>failing_successor*/(seed: u64, after_ms: u64, paused: bool) -> Plan {
+fn failing_successor(seed: u64, after_ms: u64, paused: bool) -> Plan {
     let fault = Fault::DeadSuccessor { node: seed as usize % 3, after: ms(after_ms), paused, away: ms(9_000) };
     plan(seed, ms(8_000), vec![(ms(3_000), fault)])
 }
@@ -27,13 +27,13 @@ fn struck/*=>failing_successor*/(seed: u64, after_ms: u64, paused: bool) -> Plan
 /// Returns the longest time without a receipt after `fault`, for partitions that were being transferred to the
 /// successor and for those that it already led. It may have taken over moments before the fault. The next audit shows
 /// that, or, if no node had learned of it, a skipped epoch before the next leader's.
-fn moved_and_own(verdict: &Verdict, seed: u64, fault: &str) -> (Duration, Duration) {
+fn moved_and_own(verdict: &RunReport, seed: u64, fault: &str) -> (Duration, Duration) {
     let successor = format!("n{}", seed % 3 + 1);
-    let began = noted(verdict, fault).expect("the successor fails");
+    let began = fault_time(verdict, fault).expect("the successor fails");
     let mut owners: BTreeMap<u32, (u64, &str)> = BTreeMap::new();
     let mut unobserved = BTreeSet::new();
     for entry in &verdict.history {
-        if let What::Owner { shard, owner, epoch, .. } = &entry.what {
+        if let HistoryEvent::Owner { shard, owner, epoch, .. } = &entry.what {
             let newest = owners.entry(*shard).or_default();
             if Duration::from_micros(entry.at_us) < began + AUDITED {
                 *newest = (*newest).max((*epoch, owner));
@@ -68,7 +68,9 @@ fn killed_successor_delays_writes_only_until_its_death_is_detected() {
     let late = seeds([(93, 50), (97, 35), (98, 80)]);
     let all: Vec<_> = early
         .chain(late)
-        .map(|(seed, after_ms)| (seed, moved_and_own(&sound(struck(seed, after_ms, false)), seed, "Kill")))
+        .map(|(seed, after_ms)| {
+            (seed, moved_and_own(&run_checked(failing_successor(seed, after_ms, false)), seed, "Kill"))
+        })
         .collect();
     // Its death is known within 0.2 s.
     assert!(all.iter().all(|(_, (moved, own))| *moved < ms(1_200) && *own < GAP_MAX), "{all:?}");
@@ -77,7 +79,9 @@ fn killed_successor_delays_writes_only_until_its_death_is_detected() {
 #[test]
 fn paused_successor_delays_writes_only_until_it_is_declared_dead() {
     let all: Vec<_> = seeds([(95, 40), (94, 15), (99, 5), (100, 80)])
-        .map(|(seed, after_ms)| (seed, moved_and_own(&sound(struck(seed, after_ms, true)), seed, "Pause")))
+        .map(|(seed, after_ms)| {
+            (seed, moved_and_own(&run_checked(failing_successor(seed, after_ms, true)), seed, "Pause"))
+        })
         .collect();
     // Shards that the successor already led wait until it is declared dead, as they would without a transfer.
     assert!(all.iter().all(|(_, (moved, own))| *moved < GAP_MAX && *own < ms(4_000)), "{all:?}");
@@ -88,14 +92,14 @@ fn paused_successor_delays_writes_only_until_it_is_declared_dead() {
 fn rolling_restart_fails_no_publish() {
     for seed in seeds([101, 102]) {
         let stop = |node| (ms(3_000 + 5_000 * node as u64), Fault::Stop { node });
-        let verdict = sound(plan(seed, ms(16_000), vec![stop(0), stop(1), stop(2)]));
+        let verdict = run_checked(plan(seed, ms(16_000), vec![stop(0), stop(1), stop(2)]));
         for node in ["n1 ended: stopped", "n2 ended: stopped", "n3 ended: stopped"] {
-            assert!(noted(&verdict, node).is_some(), "{node}");
+            assert!(fault_time(&verdict, node).is_some(), "{node}");
         }
         let failed = verdict
             .history
             .iter()
-            .find(|entry| matches!(entry.what, What::PublishFail { .. } | What::PublishUnknown { .. }));
+            .find(|entry| matches!(entry.what, HistoryEvent::PublishFail { .. } | HistoryEvent::PublishUnknown { .. }));
         assert!(failed.is_none(), "seed {seed}: {failed:?}");
     }
 }

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use weft_sim::plan::{Fault, Plan};
-use weft_sim::run::Verdict;
-use weft_sim::workload::thrift::{GIVEN_UP, LONG_WORK_MS, ONEWAY};
+use weft_sim::run::RunReport;
+use weft_sim::workload::thrift::{ABANDONED, LONG_WORK_MS, ONEWAY};
 
 use super::calls::{Call, answered_by, calls};
-use super::scenarios::{ms, noted, plan, sound};
+use super::scenarios::{fault_time, ms, plan, run_checked};
 
 /// Runs a plan with Thrift clients and no idempotent producers. Returns the report and the Thrift calls.
-fn run(plan: Plan) -> (Verdict, Vec<Call>) {
-    let verdict = sound(Plan { thrift: true, producers: 0, ..plan });
+fn run(plan: Plan) -> (RunReport, Vec<Call>) {
+    let verdict = run_checked(Plan { thrift: true, producers: 0, ..plan });
     let calls = calls(&verdict).into_iter().filter(|call| call.who == "thrift-caller").collect();
     (verdict, calls)
 }
@@ -29,7 +29,7 @@ fn healthy_cluster_serves_thrift_calls_and_propagates_cancellation() {
         match call.error.as_str() {
             "" => answered += 1,
             ONEWAY => oneway += 1,
-            GIVEN_UP => {
+            ABANDONED => {
                 let cancelled = call.cancelled.expect("the instance sees the cancellation");
                 assert!(cancelled < call.ended.expect("an outcome") + ms(300), "{call:?}");
                 abandoned += 1;
@@ -46,7 +46,7 @@ fn healthy_cluster_serves_thrift_calls_and_propagates_cancellation() {
 fn thrift_calls_continue_after_a_home_node_crash() {
     let faults = vec![(ms(3_000), Fault::Kill { node: 0, away: ms(9_000) })];
     let (verdict, calls) = run(plan(72, ms(13_000), faults));
-    let killed = noted(&verdict, "Kill").expect("the kill was recorded");
+    let killed = fault_time(&verdict, "Kill").expect("the kill was recorded");
     assert!(answered_by(&calls, "i1", Duration::ZERO, killed) > 5);
     assert!(answered_by(&calls, "i2", killed + ms(300), killed + ms(4_000)) > 5, "the other instance keeps serving");
     assert!(answered_by(&calls, "i1", killed + ms(5_000), killed + ms(9_000)) > 5, "it has found another home");
@@ -58,7 +58,7 @@ fn flapping_thrift_instance_is_avoided_until_it_recovers() {
     let away = ms(4_000);
     let flap = |at| (ms(at), Fault::Instance { instance: 0, away });
     let (verdict, calls) = run(plan(73, ms(27_000), vec![flap(3_000), flap(9_000)]));
-    let killed = noted(&verdict, "Instance").expect("the fault was recorded");
+    let killed = fault_time(&verdict, "Instance").expect("the fault was recorded");
     let after = killed + ms(2_000);
     let back = killed + away;
     let during: Vec<&Call> = calls.iter().filter(|call| call.invoked > after && call.invoked < back).collect();

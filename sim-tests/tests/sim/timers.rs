@@ -7,9 +7,9 @@ use tokio::time::sleep;
 use weft_proto::v1::{CatchUp, schedule};
 use weft_sdk::{Client, Event, Schedule, StartAt, TicketState};
 use weft_sim::plan::Fault;
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::workload::{Phase, WorkloadContext};
 
-use super::scenarios::{conduct, ms, plan, random, seeds};
+use super::scenarios::{ms, plan, random, run_scenario, seeds};
 
 const DELAYED: &str = "delayed";
 const TICKS: &str = "ticks";
@@ -26,8 +26,8 @@ async fn stored(client: &Client, topic: &str) -> anyhow::Result<Vec<Event>> {
     Ok(events)
 }
 
-async fn client(shared: Shared) -> turmoil::Result {
-    let client = shared.connect_surely(0).await;
+async fn client(shared: WorkloadContext) -> turmoil::Result {
+    let client = shared.connect_with_retry(0).await;
     for topic in [DELAYED, TICKS] {
         while client.topics().create(topic, 4).await.is_err() && client.topics().describe(topic).await.is_err() {
             sleep(ms(100)).await;
@@ -100,13 +100,13 @@ fn ticks_and_tickets_fire_once_through_failovers() {
     for seed in seeds([61, 62, 63]) {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
         let faults = vec![kill(3_000, 0), kill(5_000, 1), kill(7_000, 2), kill(9_000, 0), kill(20_000, 1)];
-        conduct(plan(seed, ms(60_000), faults), client);
+        run_scenario(plan(seed, ms(60_000), faults), client);
     }
 }
 
 #[test]
 fn ticks_and_tickets_fire_once_under_random_faults() {
     for seed in seeds([1300, 1301, 1302, 1303, 1304, 1305]) {
-        conduct(random(seed), client);
+        run_scenario(random(seed), client);
     }
 }

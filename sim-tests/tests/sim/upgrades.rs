@@ -2,7 +2,7 @@
 
 use weft_sim::plan::{Fault, Plan};
 
-use crate::scenarios::{ms, noted, plan, sound};
+use crate::scenarios::{fault_time, ms, plan, run_checked};
 
 /// A rolling upgrade of three nodes. The cluster stays at the lower feature level until all are upgraded and an
 /// operator finalizes. After that the older version cannot start, and the newer one finds its data intact.
@@ -19,10 +19,10 @@ fn finalizing_requires_all_nodes_upgraded_and_is_irreversible() {
         version(15_000, 0, 1),
         version(17_000, 0, 2),
     ];
-    let verdict = sound(Plan { feature_level: 1, producers: 1, ..plan(121, ms(20_000), faults) });
-    let when = |text: &str| noted(&verdict, text).unwrap_or_else(|| panic!("never recorded: {text}"));
+    let verdict = run_checked(Plan { feature_level: 1, producers: 1, ..plan(121, ms(20_000), faults) });
+    let when = |text: &str| fault_time(&verdict, text).unwrap_or_else(|| panic!("never recorded: {text}"));
     let early = when("not finalized: ");
-    assert!(early > ms(8_000) && noted(&verdict, "runs version").is_some(), "the error names the older node");
+    assert!(early > ms(8_000) && fault_time(&verdict, "runs version").is_some(), "the error names the older node");
     let done = when("the cluster runs at feature level 2");
     assert!(done > early);
     // The drain needs the new level, so it is rejected before finalizing and completes afterwards.

@@ -10,9 +10,9 @@ use http::{HeaderMap, Method, Request};
 use tokio::time::{sleep, timeout};
 use turmoil::net::TcpStream;
 use weft_sim::plan::Fault;
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::workload::{Phase, WorkloadContext};
 
-use super::scenarios::{conduct, ms, plan, seeds};
+use super::scenarios::{ms, plan, run_scenario, seeds};
 
 const TOPIC: &str = "files";
 const FILE_BYTES: usize = 6_000_000;
@@ -21,7 +21,7 @@ const PIECE_BYTES: usize = 2_000_000;
 const PART_BYTES: usize = 100_000;
 
 /// Sends a request to one node on a new connection. The body is sent slowly, so that crashes interrupt it.
-async fn ask/*=>send_slowly*/(server: &str, request: Builder, path: &str, body: &[u8]) -> anyhow::Result<(Parts, Vec<u8>)> {
+async fn send_slowly(server: &str, request: Builder, path: &str, body: &[u8]) -> anyhow::Result<(Parts, Vec<u8>)> {
     let address: SocketAddr = server.parse()?;
     let stream = timeout(ms(1_000), TcpStream::connect(address)).await??;
     let (sender, connection) = h2::client::handshake(stream).await?;
@@ -51,23 +51,23 @@ fn text(headers: &HeaderMap, name: &str) -> anyhow::Result<String> {
 }
 
 /// Sends the next piece from the offset that the node reports. Returns true if the upload was already complete.
-async fn go_on/*=>resume_upload*/(server: &str, upload: &str, file: &[u8]) -> anyhow::Result<bool> {
-    let (head, _) = ask(server, Request::builder().method(Method::HEAD), upload, &[]).await?;
+async fn resume_upload(server: &str, upload: &str, file: &[u8]) -> anyhow::Result<bool> {
+    let (head, _) = send_slowly(server, Request::builder().method(Method::HEAD), upload, &[]).await?;
     let offset: usize = text(&head.headers, "upload-offset")?.parse()?;
     if text(&head.headers, "upload-complete")? == "?1" {
         return Ok(true);
     }
     let piece = &file[offset..file.len().min(offset + PIECE_BYTES)];
     let request = Request::builder().method(Method::PATCH).header("upload-offset", offset);
-    let (head, _) = ask(server, request, upload, piece).await?;
+    let (head, _) = send_slowly(server, request, upload, piece).await?;
     anyhow::ensure!(head.status.is_success(), "{}", head.status);
     Ok(false)
 }
 
 /// Creates an upload at the node that is killed first. Returns the file, the servers starting with that node, and the
 /// upload's path.
-async fn begin(shared: &Shared) -> anyhow::Result<(Vec<u8>, Vec<String>, String)> {
-    let client = shared.connect_surely(0).await;
+async fn begin(shared: &WorkloadContext) -> anyhow::Result<(Vec<u8>, Vec<String>, String)> {
+    let client = shared.connect_with_retry(0).await;
     while client.topics().create_with(TOPIC, 1, 0, ms(60_000)).await.is_err()
         && client.topics().describe(TOPIC).await.is_err()
     {
@@ -78,16 +78,16 @@ async fn begin(shared: &Shared) -> anyhow::Result<(Vec<u8>, Vec<String>, String)
     let mut servers = shared.servers.clone();
     servers.rotate_left(1);
     let begin = Request::builder().method(Method::POST).header("upload-length", FILE_BYTES);
-    let (head, _) = ask(&servers[0], begin, &format!("/v1/topics/{TOPIC}/files"), &[]).await?;
+    let (head, _) = send_slowly(&servers[0], begin, &format!("/v1/topics/{TOPIC}/files"), &[]).await?;
     Ok((file, servers, text(&head.headers, "location")?))
 }
 
-async fn client(shared: Shared) -> turmoil::Result {
+async fn client(shared: WorkloadContext) -> turmoil::Result {
     let (file, mut servers, upload) = begin(&shared).await?;
     shared.phase.send_replace(Phase::Storm);
     let mut failures = 0;
     loop {
-        match go_on(&servers[0], &upload, &file).await {
+        match resume_upload(&servers[0], &upload, &file).await {
             Ok(true) => break,
             Ok(false) => {}
             Err(_) => {
@@ -98,15 +98,15 @@ async fn client(shared: Shared) -> turmoil::Result {
         }
     }
     assert!(failures > 0, "a crash interrupted the upload");
-    comes_back(&servers, &upload, &file).await;
+    assert_downloads(&servers, &upload, &file).await;
     Ok(())
 }
 
 /// Downloads the file from any node that serves it, and compares it.
-async fn comes_back/*=>assert_downloads*/(servers: &[String], upload: &str, file: &[u8]) {
+async fn assert_downloads(servers: &[String], upload: &str, file: &[u8]) {
     let path = upload.replace("uploads", "files");
     for server in servers.iter().cycle() {
-        if let Ok((head, read)) = ask(server, Request::builder(), &path, &[]).await
+        if let Ok((head, read)) = send_slowly(server, Request::builder(), &path, &[]).await
             && head.status == 200
         {
             assert!(read == file, "the {} downloaded bytes differ from the upload", read.len());
@@ -120,7 +120,7 @@ async fn comes_back/*=>assert_downloads*/(servers: &[String], upload: &str, file
 /// piece.
 async fn finish(mut servers: Vec<String>, upload: String, file: Vec<u8>) {
     loop {
-        match go_on(&servers[0], &upload, &file).await {
+        match resume_upload(&servers[0], &upload, &file).await {
             Ok(true) => return,
             Ok(false) => {}
             Err(_) => {
@@ -131,7 +131,7 @@ async fn finish(mut servers: Vec<String>, upload: String, file: Vec<u8>) {
     }
 }
 
-async fn two_clients(shared: Shared) -> turmoil::Result {
+async fn two_clients(shared: WorkloadContext) -> turmoil::Result {
     let (file, mut servers, upload) = begin(&shared).await?;
     shared.phase.send_replace(Phase::Storm);
     let first = tokio::spawn(finish(servers.clone(), upload.clone(), file.clone()));
@@ -140,20 +140,20 @@ async fn two_clients(shared: Shared) -> turmoil::Result {
         // Interrupt a piece of the first client, through another node.
         sleep(ms(1_500)).await;
         servers.rotate_left(1);
-        taken_over += u32::from(go_on(&servers[0], &upload, &file).await.is_ok() && !first.is_finished());
+        taken_over += u32::from(resume_upload(&servers[0], &upload, &file).await.is_ok() && !first.is_finished());
     }
     assert!(taken_over > 0, "the second client has sent none of it");
     first.await?;
-    comes_back(&servers, &upload, &file).await;
+    assert_downloads(&servers, &upload, &file).await;
     Ok(())
 }
 
 /// Uploads the file while n3 is down, and downloads it once n3 is needed for a majority.
-async fn needs_the_one_that_was_away/*=>download_with_lagging_replica*/(shared: Shared) -> turmoil::Result {
+async fn download_with_lagging_replica(shared: WorkloadContext) -> turmoil::Result {
     let (file, servers, upload) = begin(&shared).await?;
     shared.phase.send_replace(Phase::Storm);
     tokio::join!(finish(servers.clone(), upload.clone(), file.clone()), sleep(ms(17_000)));
-    Ok(timeout(ms(40_000), comes_back(&servers, &upload, &file)).await?)
+    Ok(timeout(ms(40_000), assert_downloads(&servers, &upload, &file)).await?)
 }
 
 /// On these links an append of several megabytes takes longer than the heartbeat timeout. If that caused a resend, each
@@ -165,7 +165,7 @@ fn a_replica_catches_up_over_a_link_on_which_an_append_takes_seconds() {
             (ms(100), Fault::Kill { node: 2, away: ms(14_000) }),
             (ms(16_000), Fault::Kill { node: 0, away: ms(60_000) }),
         ];
-        conduct(plan(seed, ms(60_000), faults), needs_the_one_that_was_away);
+        run_scenario(plan(seed, ms(60_000), faults), download_with_lagging_replica);
     }
 }
 
@@ -174,7 +174,7 @@ fn upload_resumes_after_each_node_crashes() {
     for seed in seeds([172, 171]) {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
         let faults = vec![kill(1_000, 1), kill(4_000, 2), kill(7_000, 0)];
-        conduct(plan(seed, ms(12_000), faults), client);
+        run_scenario(plan(seed, ms(12_000), faults), client);
     }
 }
 
@@ -184,6 +184,6 @@ fn an_upload_is_taken_over_by_another_client_while_nodes_die() {
     for seed in seeds([173, 174]) {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
         let faults = vec![kill(2_500, 1), kill(6_500, 0)];
-        conduct(plan(seed, ms(12_000), faults), two_clients);
+        run_scenario(plan(seed, ms(12_000), faults), two_clients);
     }
 }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use weft_sim::history::What;
+use weft_sim::history::HistoryEvent;
 use weft_sim::plan::{Fault, Plan};
 
-use crate::scenarios::{longest_gap, ms, noted, plan, seeds, sound};
+use crate::scenarios::{fault_time, longest_gap, ms, plan, run_checked, seeds};
 
 /// Three nodes grow to five. Then two of the original nodes are down for a while, and later the third is killed.
 #[test]
@@ -18,7 +18,7 @@ fn grown_cluster_survives_loss_of_two_bootstrap_nodes() {
             (ms(14_100), Fault::Kill { node: 1, away: ms(6_000) }),
             (ms(24_000), Fault::Kill { node: 2, away: ms(1_000) }),
         ];
-        sound(Plan { nodes: 5, late: 2, producers: 1, ..plan(seed, ms(27_000), faults) });
+        run_checked(Plan { nodes: 5, late: 2, producers: 1, ..plan(seed, ms(27_000), faults) });
     }
 }
 
@@ -31,7 +31,7 @@ fn near_simultaneous_joins_keep_every_shards_majority() {
             let node = 5 - late + number as usize;
             (ms(1_000 + number * apart), Fault::Join { node })
         });
-        sound(Plan { nodes: 5, late, ..plan(seed, ms(10_000), joins.collect()) });
+        run_checked(Plan { nodes: 5, late, ..plan(seed, ms(10_000), joins.collect()) });
     }
 }
 
@@ -45,13 +45,13 @@ fn voter_that_is_down_for_too_long_is_replaced() {
             (ms(15_000), Fault::Kill { node: 1, away: ms(20_000) }),
         ];
         let forgets = Plan { nodes: 4, forget_after: ms(3_000), producers: 0, ..plan(seed, ms(36_000), faults) };
-        let verdict = sound(forgets);
-        let second = noted(&verdict, "Kill { node: 1").expect("the second dies");
-        let back = noted(&verdict, "n2 starts").expect("it comes back");
+        let verdict = run_checked(forgets);
+        let second = fault_time(&verdict, "Kill { node: 1").expect("the second dies");
+        let back = fault_time(&verdict, "n2 starts").expect("it comes back");
         // A rejection also requires a committed command.
         let decided = verdict.history.iter().filter(|entry| {
             let at = Duration::from_micros(entry.at_us);
-            let answered = matches!(entry.what, What::RegistryOk { .. } | What::RegistryRefused { .. });
+            let answered = matches!(entry.what, HistoryEvent::RegistryOk { .. } | HistoryEvent::RegistryRefused { .. });
             answered && at > second + ms(3_000) && at < back
         });
         assert!(decided.count() > 3, "seed {seed}: the registry commits while two of its first three voters are down");
@@ -70,8 +70,12 @@ fn a_leader_that_alone_knows_of_new_voters_is_elected_again() {
             (ms(cut), Fault::Partition { side: vec![leader], clients: true, lasts: ms(600) }),
             (ms(cut + 500), Fault::PowerLoss { nodes: vec![0, 1, 2], away: ms(300) }),
         ];
-        let verdict = sound(Plan { producers: 1, ..plan(seed, ms(cut + 6_000), faults) });
-        let gap = longest_gap(&verdict, noted(&verdict, "PowerLoss").expect("all lose power"));
-        assert!(gap < ms(4_000), "n{} cut off at {cut} ms: the election must not wait for Raft's own timeout: {gap:?}", leader + 1);
+        let verdict = run_checked(Plan { producers: 1, ..plan(seed, ms(cut + 6_000), faults) });
+        let gap = longest_gap(&verdict, fault_time(&verdict, "PowerLoss").expect("all lose power"));
+        assert!(
+            gap < ms(4_000),
+            "n{} cut off at {cut} ms: the election must not wait for Raft's own timeout: {gap:?}",
+            leader + 1
+        );
     }
 }

@@ -37,22 +37,17 @@ const LOW_LEVEL: &[(&str, &[&str])] = &[
     ("node/tls", &[BASE, COMMON, "weft-host"]),
     ("node/link", &[BASE, MEMBERSHIP, COMMON, "weft-host", "weft-proto", "weft-tls"]),
     ("node/raft", &[BASE, MEMBERSHIP, "weft-host", "weft-link", "weft-proto", "weft-storage"]),
-    ("node/console", &["weft-batch", BASE, "weft-cluster-control", "weft-cluster-events", REGISTRY, ROUTING, COMMON, "weft-proto"]),
+    (
+        "node/console",
+        &["weft-batch", BASE, "weft-cluster-control", "weft-cluster-events", REGISTRY, ROUTING, COMMON, "weft-proto"],
+    ),
     ("sdk/rust", &["weft-batch", COMMON, "weft-proto"]),
     ("backup", &["weft-batch", COMMON, "weft-proto", "weft-sdk"]),
 ];
 
 /// The crates that every other node crate may depend on, besides those in `proto/` and `cluster/`.
-const FOUNDATION: &[&str] = &[
-    "node/host",
-    "node/link",
-    "node/raft",
-    "node/storage",
-    "node/tls",
-    "node/api",
-    "node/net",
-    "node/telemetry",
-];
+const FOUNDATION: &[&str] =
+    &["node/host", "node/link", "node/raft", "node/storage", "node/tls", "node/api", "node/net", "node/telemetry"];
 
 /// What a frontend may depend on. This applies to every crate in `node/frontends/`, so frontends cannot depend on each other.
 const BELOW_FRONTENDS: &[&str] = &["weft-auth", "weft-broker", "weft-control", "weft-listener", "weft-mesh"];
@@ -92,8 +87,11 @@ fn allowed_dependencies(directory: &str, crates: &[String]) -> Option<Vec<String
         _ if directory.starts_with("node/") => find(NODE_LAYERS).unwrap_or_default(),
         _ => return None,
     };
-    let foundation = crates.iter().filter(|it| ["proto", "cluster"].iter().any(|top| it.starts_with(top)) || FOUNDATION.contains(&it.as_str()));
-    let foundation = foundation.map(|it| format!("weft-{}", it.trim_start_matches("proto/").trim_start_matches("node/").replace('/', "-")));
+    let foundation = crates
+        .iter()
+        .filter(|it| ["proto", "cluster"].iter().any(|top| it.starts_with(top)) || FOUNDATION.contains(&it.as_str()));
+    let foundation = foundation
+        .map(|it| format!("weft-{}", it.trim_start_matches("proto/").trim_start_matches("node/").replace('/', "-")));
     Some(foundation.chain(owned(layers)).collect())
 }
 

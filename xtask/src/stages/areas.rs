@@ -47,14 +47,14 @@ pub(super) const AREAS: &[Area] = &[
     // Replication and storage.
     Area {
         paths: &["node/storage"],
-        scenarios: "catch_up compaction old_disks retention rounds scenarios",
+        scenarios: "catch_up compaction old_disks retention proposals scenarios",
         seeds: true,
         checks: &["faults --only damaged-folder --only old-folder --only foreign-folder", "full", "retention", FLIGHTS],
         ..NONE
     },
     Area {
         paths: &["node/raft", "node/replicas", "cluster/membership", "cluster/control"],
-        scenarios: "catch_up commands drain edges lagging old_disks probing rounds scenarios successors upgrades voters",
+        scenarios: "catch_up commands drain edges lagging old_disks probing proposals scenarios successors upgrades voters",
         seeds: true,
         checks: &[FAULTS, "drain", "grow", FLIGHTS],
         ..NONE
@@ -77,7 +77,7 @@ pub(super) const AREAS: &[Area] = &[
     Area {
         paths: &["node/shard", "cluster/events"],
         scenarios: "combinations compaction dead_letters event_batches feeds filters groups kafka key_value observers prefetch \
-                    restores retention rounds timers work",
+                    restores retention proposals timers work",
         seeds: true,
         checks: &["behaviour", "work", "retention", FLIGHTS],
         ..NONE
@@ -100,7 +100,12 @@ pub(super) const AREAS: &[Area] = &[
     },
     Area { paths: &["node/mesh/src/http1"], scenarios: "services", checks: &["web"], ..NONE },
     Area { paths: &["node/mesh/src/http2"], scenarios: "calls services slow", checks: &["grpc", "web"], ..NONE },
-    Area { paths: &["node/net", "node/listener"], scenarios: "calls slow sockets", checks: &["grpc", "web", OVERLOAD], ..NONE },
+    Area {
+        paths: &["node/net", "node/listener"],
+        scenarios: "calls slow sockets",
+        checks: &["grpc", "web", OVERLOAD],
+        ..NONE
+    },
     // Frontends.
     Area { paths: &["node/frontends/grpc"], scenarios: "calls", checks: &["grpc", "json", "behaviour"], ..NONE },
     Area {
@@ -116,7 +121,13 @@ pub(super) const AREAS: &[Area] = &[
         ..NONE
     },
     Area {
-        paths: &["node/frontends/thrift", "node/mesh/src/thrift", "proto/thrift", "proto/thrift-idl", "proto/thrift-wire"],
+        paths: &[
+            "node/frontends/thrift",
+            "node/mesh/src/thrift",
+            "proto/thrift",
+            "proto/thrift-idl",
+            "proto/thrift-wire",
+        ],
         scenarios: "thrift",
         checks: &["thrift", "behaviour --only thrift/"],
         ..NONE
@@ -133,7 +144,13 @@ pub(super) const AREAS: &[Area] = &[
     Area { paths: &["node/telemetry"], checks: &["observe", "faults --only why"], ..NONE },
     Area { paths: &["node/console"], checks: &["console"], ..NONE },
     Area { paths: &["node/src/kubernetes"], checks: &[KUBERNETES], ..NONE },
-    Area { paths: &["node"], scenarios: "drain edges", seeds: true, checks: &["command-line", "drain", "observe"], ..NONE },
+    Area {
+        paths: &["node"],
+        scenarios: "drain edges",
+        seeds: true,
+        checks: &["command-line", "drain", "observe"],
+        ..NONE
+    },
     // Code that everything uses.
     Area { paths: &["cluster/base", "proto", "proto/common", "stand-ins"], ..SAMPLE },
     // Clients.

@@ -103,7 +103,9 @@ impl Scope {
 
     /// If `path` is in the module of a scenario or an end-to-end check, selects that one and returns true.
     fn add_test_module(&mut self, path: &str) -> Result<bool> {
-        let module_in = |directory| Some(Path::new(path).strip_prefix(directory).ok()?.iter().next()?.to_str()?.trim_end_matches(".rs"));
+        let module_in = |directory| {
+            Some(Path::new(path).strip_prefix(directory).ok()?.iter().next()?.to_str()?.trim_end_matches(".rs"))
+        };
         if let Some(module) = module_in(scenarios::DIRECTORY)
             && scenarios::modules()?.contains(module)
         {
@@ -115,7 +117,8 @@ impl Scope {
             return Ok(true);
         }
         let module = module_in("e2e/src");
-        let checks: Vec<_> = CHECKS.iter().filter(|check| Some(check.module) == module).map(|check| check.args).collect();
+        let checks: Vec<_> =
+            CHECKS.iter().filter(|check| Some(check.module) == module).map(|check| check.args).collect();
         self.add_checks(checks.iter().copied());
         Ok(!checks.is_empty())
     }

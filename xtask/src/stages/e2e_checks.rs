@@ -47,7 +47,8 @@ const WRONG_ROW_COUNT: &str = "the log holds ";
 
 /// The checks that need only the dev build. Long ones come first, so that short ones fill the gaps at the end.
 pub(super) const CHECKS: [Check; 27] = [
-    Check::new("stories",
+    Check::new(
+        "stories",
         Light,
         &[
             ("hello", "hello: a guarantee does not hold"),
@@ -60,10 +61,13 @@ pub(super) const CHECKS: [Check; 27] = [
             ("ticker", "ticker: a guarantee does not hold"),
             ("capacity", "capacity: a guarantee does not hold"),
         ],
-    ).reading(&["examples"]),
+    )
+    .in_module("examples")
+    .reading(&["examples"]),
     Check::new("command-line", Light, &[]).in_module("command_line").reading(&["docs", "deploy"]),
     Check::new("faults --group concurrent", Heavy, &[]).in_module("faults"),
-    Check::new("work",
+    Check::new(
+        "work",
         Heavy,
         &[
             ("handle", "all bad events are in the dead-letter topic"),
@@ -80,16 +84,18 @@ pub(super) const CHECKS: [Check; 27] = [
             ("compress", "on the disks"),
         ],
     ),
-    Check::new("mesh",
-            Heavy,
-            &[
-                ("ejection", "of the calls failed with a broken instance"),
-                ("split", "the canary got "),
-                ("limit", "the rate limit does not hold"),
-                ("hedge", "waited for the slow instance"),
-            ],
-        ),
-    Check::new("kafka",
+    Check::new(
+        "mesh",
+        Heavy,
+        &[
+            ("ejection", "of the calls failed with a broken instance"),
+            ("split", "the canary got "),
+            ("limit", "the rate limit does not hold"),
+            ("hedge", "waited for the slow instance"),
+        ],
+    ),
+    Check::new(
+        "kafka",
         Heavy,
         &[
             ("commit", "did not receive exactly the records"),
@@ -104,7 +110,8 @@ pub(super) const CHECKS: [Check; 27] = [
     Check::new("observe", Light, &[("silent", "there is no span")]).reading(&["deploy"]),
     Check::new("full", Light, &[("stay", "no disk is full")]),
     Check::new("tls", Light, &[("authority", "CERTIFICATE_VERIFY_FAILED")]),
-    Check::new("http",
+    Check::new(
+        "http",
         Light,
         &[
             ("data", "case JavaScript's SDK publishes"),
@@ -114,7 +121,8 @@ pub(super) const CHECKS: [Check; 27] = [
     ),
     Check::new("behaviour", Light, &[("id", "receipt of a retry"), ("crash", "still redelivered")]),
     Check::new("chart", Light, &[]).in_module("kubernetes").reading(&["deploy", "docs/deploy/kubernetes.md"]),
-    Check::new("console",
+    Check::new(
+        "console",
         Heavy,
         &[
             ("live", "case an event is published and seen"),
@@ -124,7 +132,8 @@ pub(super) const CHECKS: [Check; 27] = [
     ),
     Check::new("grow", Heavy, &[("abrupt", CALLS_FAILED)]),
     Check::new("drain", Heavy, &[("abrupt", CALLS_FAILED)]),
-    Check::new("thrift",
+    Check::new(
+        "thrift",
         Heavy,
         &[
             ("twice", RAN_TWICE),
@@ -135,10 +144,12 @@ pub(super) const CHECKS: [Check; 27] = [
             ("api", "case api consumes"),
         ],
     ),
-    Check::new("flights",
-            Heavy,
-            &[("drop", WRONG_ROW_COUNT), ("swap", "of the same key"), ("duplicate", WRONG_ROW_COUNT)],
-        ).reading(&["examples/flights"]),
+    Check::new(
+        "flights",
+        Heavy,
+        &[("drop", WRONG_ROW_COUNT), ("swap", "of the same key"), ("duplicate", WRONG_ROW_COUNT)],
+    )
+    .reading(&["examples/flights"]),
     Check::new("backup", Heavy, &[("flip", "weft backup verify")]),
     Check::new("backup-round-trip", Heavy, &[("retention", "settings: was ")]).in_module("backup"),
     Check::new("backup-s3", Light, &[]).in_module("backup"),
@@ -146,10 +157,12 @@ pub(super) const CHECKS: [Check; 27] = [
     Check::new("grpc", Heavy, &[("twice", RAN_TWICE), ("metadata", "case metadata"), ("data", "case unary")]),
     Check::new("web", Heavy, &[("twice", RAN_TWICE), ("data", "case carries_bodies")]),
     Check::new("json", Light, &[("data", "case unary_call")]),
-    Check::new("sdk",
+    Check::new(
+        "sdk",
         Exclusive,
         &[("resequence", "duplicate"), ("no-watchdog", "python, pause: "), ("no-extend", "was not extended")],
-    ).reading(&["sdk"]),
+    )
+    .reading(&["sdk"]),
     Check::new("faults --group exclusive", Exclusive, &[]).in_module("faults"),
 ];
 

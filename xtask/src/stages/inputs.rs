@@ -53,7 +53,8 @@ impl TreeSnapshot {
         }
         let uncommitted = super::changed::paths_since("HEAD")?.into_iter().collect();
 
-        let affects_result = |name: &str| ["WEFT_", "CARGO_PROFILE_", "RUSTFLAGS"].iter().any(|it| name.starts_with(it));
+        let affects_result =
+            |name: &str| ["WEFT_", "CARGO_PROFILE_", "RUSTFLAGS"].iter().any(|it| name.starts_with(it));
         let variables: BTreeMap<_, _> =
             std::env::vars_os().filter(|(name, _)| affects_result(&name.to_string_lossy())).collect();
         let environment = format!("{}{variables:?}", output("rustc", &["--version"])?);

@@ -106,7 +106,9 @@ fn unit_tests(packages: &[&Package]) -> Vec<Stage> {
     for package in packages {
         // The simulator's integration tests are the scenarios.
         let step = if package.name == scenarios::PACKAGE { "unit-tests" } else { "tests" };
-        stages.push(xtask(&format!("unit {}", package.name), Heavy, &["step", step, &package.directory]).needs(BUILD_TESTS));
+        stages.push(
+            xtask(&format!("unit {}", package.name), Heavy, &["step", step, &package.directory]).needs(BUILD_TESTS),
+        );
     }
     let documented: Vec<&str> = packages.iter().filter(|it| it.has_doc_tests).map(|it| it.name.as_str()).collect();
     if !documented.is_empty() {
@@ -143,7 +145,9 @@ pub(super) fn tools<'a>(checks: impl IntoIterator<Item = &'a str>) -> Stage {
 
 pub(super) fn seeds(first: u64, count: u64) -> [Stage; 2] {
     let simulator = |name, args: &[&str]| {
-        Stage::new(name, Background, dev_binary("weft-sim"), args).needs(BUILD_BINARIES).timeout_minutes(BACKGROUND_MINUTES)
+        Stage::new(name, Background, dev_binary("weft-sim"), args)
+            .needs(BUILD_BINARIES)
+            .timeout_minutes(BACKGROUND_MINUTES)
     };
     [
         simulator("sim seeds", &["run", "--seeds", &format!("{first}..{}", first.saturating_add(count))]),

@@ -20,7 +20,7 @@ pub(super) async fn run(command: Command, client: &Client, output: &mut Output) 
         Command::Seek(seek) => seek::run(&seek, client, output).await,
         Command::Delete { group } => {
             client.kafka_groups().delete(&group).await?;
-            output.say(&json!({"deleted": group}), format_args!("deleted Kafka group {group}"))
+            output.print_result(&json!({"deleted": group}), format_args!("deleted Kafka group {group}"))
         }
     }
 }

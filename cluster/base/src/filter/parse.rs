@@ -24,12 +24,12 @@ impl Filter {
         let mut reader = Reader { text, at: 0 };
         if text.len() > FILTER_BYTES_MAX {
             reader.at = text.floor_char_boundary(FILTER_BYTES_MAX);
-            return Err(reader.wrong(format!("it exceeds the limit of {FILTER_BYTES_MAX} bytes")));
+            return Err(reader.error(format!("it exceeds the limit of {FILTER_BYTES_MAX} bytes")));
         }
         let mut conditions = Vec::new();
         loop {
             if conditions.len() == FILTER_CONDITIONS_MAX {
-                return Err(reader.wrong(format!("it has more than {FILTER_CONDITIONS_MAX} conditions")));
+                return Err(reader.error(format!("it has more than {FILTER_CONDITIONS_MAX} conditions")));
             }
             conditions.push(reader.condition()?);
             reader.skip_space();
@@ -39,7 +39,7 @@ impl Filter {
             let before = reader.at;
             if reader.word(char::is_whitespace) != "and" {
                 reader.at = before;
-                return Err(reader.wrong("join conditions with `and`, and quote values that contain spaces"));
+                return Err(reader.error("join conditions with `and`, and quote values that contain spaces"));
             }
         }
     }
@@ -65,7 +65,7 @@ impl<'a> Reader<'a> {
         &self.text[self.at..]
     }
 
-    fn wrong/*=>error*/(&self, message: impl Into<String>) -> FilterError {
+    fn error(&self, message: impl Into<String>) -> FilterError {
         FilterError { at: self.text[..self.at].chars().count() + 1, message: message.into() }
     }
 
@@ -99,11 +99,11 @@ impl<'a> Reader<'a> {
                 self.at = began;
                 let found =
                     if name.is_empty() { "a condition is missing".into() } else { format!("{name:?} is unknown") };
-                return Err(self.wrong(format!("{found}: use {ATTRIBUTES}")));
+                return Err(self.error(format!("{found}: use {ATTRIBUTES}")));
             }
         };
         if !self.equals() {
-            return Err(self.wrong(format!("`= VALUE` is missing after {name}")));
+            return Err(self.error(format!("`= VALUE` is missing after {name}")));
         }
         self.value().map(make)
     }
@@ -125,7 +125,7 @@ impl<'a> Reader<'a> {
     fn text(&mut self, expected: &str, ends: impl Fn(char) -> bool) -> Result<String, FilterError> {
         if !self.rest().starts_with('"') {
             let word = self.word(ends);
-            let missing = || self.wrong(format!("{expected} is missing; write an empty one as \"\""));
+            let missing = || self.error(format!("{expected} is missing; write an empty one as \"\""));
             return if word.is_empty() { Err(missing()) } else { Ok(word.to_owned()) };
         }
         let mut text = String::new();
@@ -143,6 +143,6 @@ impl<'a> Reader<'a> {
                 }
             }
         }
-        Err(self.wrong("the quote is not closed"))
+        Err(self.error("the quote is not closed"))
     }
 }

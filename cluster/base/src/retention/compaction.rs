@@ -51,12 +51,12 @@ pub fn join_bytes(retention: &Retention) -> u64 {
 }
 
 /// Whether an event that was stored at `stored` is old enough to be compacted.
-pub fn may_take/*=>may_compact*/(retention: &Retention, now: Millis, stored: Millis) -> bool {
+pub fn may_compact(retention: &Retention, now: Millis, stored: Millis) -> bool {
     retention.compacted() && is_older(retention.compact_after_ms(), now, stored)
 }
 
 /// Whether tombstones may be deleted at log time `now`, if the events that they supersede were deleted at `since`.
-pub fn tombstones_may_go/*=>tombstones_expired*/(retention: &Retention, now: Millis, since: Millis) -> bool {
+pub fn tombstones_expired(retention: &Retention, now: Millis, since: Millis) -> bool {
     let stay = Some(retention.tombstones_ms()).filter(|ms| *ms > 0).unwrap_or(TOMBSTONES_MS_DEFAULT);
     is_older(stay, now, since)
 }
@@ -66,7 +66,7 @@ pub fn tombstones_may_go/*=>tombstones_expired*/(retention: &Retention, now: Mil
 pub fn due(retention: &Retention, now: Millis, compacted: Offset, segments: &[Segment]) -> Option<Offset> {
     let (_, closed) = segments.split_last()?;
     let (done, rest) = closed.split_at(closed.partition_point(|segment| segment.end <= compacted));
-    let may_go = |segment: &&Segment| segment.newest.is_some_and(|newest| may_take(retention, now, newest));
+    let may_go = |segment: &&Segment| segment.newest.is_some_and(|newest| may_compact(retention, now, newest));
     let new: Vec<&Segment> = rest.iter().take_while(may_go).collect();
     let first = new.first()?;
     let last = new.last()?;
@@ -106,24 +106,24 @@ impl Keyed {
 /// The newest offset of each key in a range of a partition. It determines which events below the end of that range are
 /// kept.
 #[derive(Clone, Debug)]
-pub struct Newest/*=>NewestOffsets*/ {
+pub struct NewestOffsets {
     /// Keyed by the key's hash, so that memory use does not depend on key length.
     offsets: BTreeMap<u128, u64>,
     end: Offset,
     tombstones_below: Offset,
 }
 
-impl Newest {
+impl NewestOffsets {
     /// Creates an empty range. Tombstones below `tombstones_below` are deleted.
-    pub fn new(tombstones_below: Offset) -> Newest {
-        Newest { offsets: BTreeMap::new(), end: Offset(0), tombstones_below }
+    pub fn new(tombstones_below: Offset) -> NewestOffsets {
+        NewestOffsets { offsets: BTreeMap::new(), end: Offset(0), tombstones_below }
     }
 
     /// Adds the range's next batch. Returns false once the key limit is reached and the range must end.
     ///
     /// # Errors
     /// Its records cannot be decompressed.
-    pub fn note/*=>add*/(&mut self, batch: &Batch) -> Result<bool, BatchError> {
+    pub fn add(&mut self, batch: &Batch) -> Result<bool, BatchError> {
         for ((_, record), offset) in batch.records()?.zip(batch.header().base_offset..) {
             if let Some(event) = Keyed::read(record) {
                 self.offsets.insert(event.hash(), offset);
@@ -142,7 +142,7 @@ impl Newest {
     ///
     /// # Errors
     /// Its records cannot be decompressed.
-    pub fn stay/*=>retained*/(&self, batch: &Batch) -> Result<Vec<Range<u32>>, BatchError> {
+    pub fn retained(&self, batch: &Batch) -> Result<Vec<Range<u32>>, BatchError> {
         let mut runs: Vec<Range<u32>> = Vec::new();
         for ((index, record), offset) in batch.records()?.zip(batch.header().base_offset..) {
             if !self.stays(offset, record) {

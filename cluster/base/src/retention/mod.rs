@@ -35,7 +35,7 @@ pub struct Segment {
 
 /// A partition's segments, and the offsets that are still needed.
 #[derive(Clone, Debug, Default)]
-pub struct Held/*=>RetentionInput*/ {
+pub struct RetentionInput {
     /// The first offset.
     pub start: Offset,
     /// All segments, in order.
@@ -47,7 +47,7 @@ pub struct Held/*=>RetentionInput*/ {
 }
 
 /// Returns a partition's new start offset at log time `now`: the end of one of its segments, or its current start.
-pub fn start(retention: &Retention, now: Millis, held: &Held) -> Offset {
+pub fn start(retention: &Retention, now: Millis, held: &RetentionInput) -> Offset {
     let mut left: u64 = held.segments.iter().map(|segment| segment.bytes).sum();
     let mut start = held.start;
     for (index, segment) in held.segments.iter().enumerate() {
@@ -77,20 +77,20 @@ fn is_older(age_ms: u64, now: Millis, stored: Millis) -> bool {
 /// The fill level of a partition's last segment. It is replicated, so that segments end at the same offsets on all
 /// replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Filling/*=>SegmentFill*/ {
+pub struct SegmentFill {
     /// Log time of its first batch.
     pub since: Millis,
     /// Its size in bytes. With 0, the next batch starts a segment.
     pub bytes: u64,
 }
 
-impl Filling {
+impl SegmentFill {
     /// Adds a batch of `bytes`, and returns whether it must start a new segment. Storage also starts one at its own
     /// size limit.
     pub fn add(&mut self, retention: &Retention, now: Millis, bytes: u64) -> bool {
         let compacted = compaction::segment_ms(retention);
         if retention.age_ms() == 0 && retention.partition_bytes() == 0 && compacted.is_none() {
-            *self = Filling::default();
+            *self = SegmentFill::default();
             return false;
         }
         let part = |limit: u64| (limit > 0).then_some(limit / SEGMENTS_PER_LIMIT);
@@ -99,7 +99,7 @@ impl Filling {
             || part(retention.age_ms()).into_iter().chain(compacted).any(|part| age >= part)
             || part(retention.partition_bytes()).is_some_and(|part| self.bytes.saturating_add(bytes) > part);
         if is_full {
-            *self = Filling { since: now, bytes: 0 };
+            *self = SegmentFill { since: now, bytes: 0 };
         }
         self.bytes = self.bytes.saturating_add(bytes);
         is_full

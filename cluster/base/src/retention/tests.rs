@@ -19,22 +19,26 @@ fn by_acks() -> Retention {
 }
 
 /// Segments of 10 events and 100 bytes each, from offset 10 on, with the log times of their last events.
-fn held(newest: &[i64]) -> Held {
+fn held(newest: &[i64]) -> RetentionInput {
     let segment = |(place, newest): (u64, &i64)| Segment {
         end: Offset(20 + 10 * place),
         bytes: 100,
         newest: Some(Millis(*newest)),
     };
-    Held { start: Offset(10), segments: (0..).zip(newest).map(segment).collect(), ..Held::default() }
+    RetentionInput {
+        start: Offset(10),
+        segments: (0..).zip(newest).map(segment).collect(),
+        ..RetentionInput::default()
+    }
 }
 
 #[test]
 fn each_limit_deletes_the_expected_segments() {
     let three = held(&[1_000, 2_000, 3_000]);
-    let acked = |below: Option<u64>| Held { acked_below: below.map(Offset), ..three.clone() };
+    let acked = |below: Option<u64>| RetentionInput { acked_below: below.map(Offset), ..three.clone() };
     let unseen = {
         let segments = three.segments.iter().map(|segment| Segment { newest: None, ..*segment }).collect();
-        Held { segments, ..three.clone() }
+        RetentionInput { segments, ..three.clone() }
     };
     let both = Retention { age_ms: Some(5_000), ..by_acks() };
     let table = [
@@ -51,9 +55,15 @@ fn each_limit_deletes_the_expected_segments() {
         ("all is handled", by_acks(), 0, acked(Some(40)), 40),
         ("whichever is first: acks", both, 0, acked(Some(20)), 20),
         ("whichever is first: age", both, 7_000, acked(Some(20)), 30),
-        ("one is needed elsewhere", by_age(1), 9_000, Held { needed: Some(Offset(25)), ..three.clone() }, 20),
-        ("the needed event is in a later segment", by_size(1), 0, Held { needed: Some(Offset(30)), ..three.clone() }, 30),
-        ("nothing is held", by_age(1), 9_000, Held { start: Offset(7), ..Held::default() }, 7),
+        ("one is needed elsewhere", by_age(1), 9_000, RetentionInput { needed: Some(Offset(25)), ..three.clone() }, 20),
+        (
+            "the needed event is in a later segment",
+            by_size(1),
+            0,
+            RetentionInput { needed: Some(Offset(30)), ..three.clone() },
+            30,
+        ),
+        ("nothing is held", by_age(1), 9_000, RetentionInput { start: Offset(7), ..RetentionInput::default() }, 7),
     ];
     for (case, retention, now, held, expected) in table {
         assert_eq!(start(&retention, Millis(now), &held), Offset(expected), "{case}");
@@ -62,7 +72,7 @@ fn each_limit_deletes_the_expected_segments() {
 
 #[test]
 fn segments_end_at_an_eighth_of_each_limit() {
-    let mut filling = Filling::default();
+    let mut filling = SegmentFill::default();
     let mut add = |retention: &Retention, now, bytes| filling.add(retention, Millis(now), bytes);
     assert!(!add(&Retention::default(), 0, 1 << 40), "without a limit they end for their size alone");
     let size = by_size(800);
@@ -121,7 +131,7 @@ fn limits_have_limits() {
     assert!(compacted(0, 999).unwrap_err().contains("or 0 for a day"));
 }
 
-fn any_held() -> impl Strategy<Value = Held> {
+fn any_held() -> impl Strategy<Value = RetentionInput> {
     let segments = proptest::collection::vec((1..5u64, 1..200u64, 0..50i64, any::<bool>()), 0..8);
     let offset = || proptest::option::of((0..40u64).prop_map(Offset));
     (0..9u64, segments, offset(), offset()).prop_map(|(start, sizes, acked_below, needed)| {
@@ -131,7 +141,7 @@ fn any_held() -> impl Strategy<Value = Held> {
             (end, now) = (end + events, now + later);
             Segment { end: Offset(end), bytes, newest: bool::then_some(seen, Millis(now)) }
         };
-        Held { start: Offset(start), segments: sizes.into_iter().map(segment).collect(), acked_below, needed }
+        RetentionInput { start: Offset(start), segments: sizes.into_iter().map(segment).collect(), acked_below, needed }
     })
 }
 
@@ -169,7 +179,7 @@ proptest! {
         if let Some(first) = left.first() {
             prop_assert!(!lets(first, bytes(&left), left.len() == 1), "{:?} has to go", first);
         }
-        let again = Held { start: begins, segments: left, ..held };
+        let again = RetentionInput { start: begins, segments: left, ..held };
         prop_assert_eq!(start(&retention, Millis(now), &again), begins);
     }
 }

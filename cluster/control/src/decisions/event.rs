@@ -4,7 +4,7 @@ use weft_proto::v1::{GroupCursor, GroupDescription, TopicDescription};
 
 /// An event's address, such as `orders/3/17`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EventPlace/*=>EventAddress*/<'a> {
+pub struct EventAddress<'a> {
     /// Its topic.
     pub topic: &'a str,
     /// Its topic and partition, such as `orders/3`.
@@ -13,18 +13,18 @@ pub struct EventPlace/*=>EventAddress*/<'a> {
     offset: u64,
 }
 
-impl<'a> EventPlace<'a> {
+impl<'a> EventAddress<'a> {
     /// Parses `ListDecisionsRequest.about`. Returns `None` if it does not name an event.
-    pub fn read(about: &'a str) -> Option<EventPlace<'a>> {
+    pub fn read(about: &'a str) -> Option<EventAddress<'a>> {
         let address = about.strip_prefix("event:").unwrap_or(about);
         let (within, offset) = address.rsplit_once('/')?;
         let (topic, partition) = within.rsplit_once('/')?;
-        Some(EventPlace { topic, within, partition: partition.parse().ok()?, offset: offset.parse().ok()? })
+        Some(EventAddress { topic, within, partition: partition.parse().ok()?, offset: offset.parse().ok()? })
     }
 
     /// Returns one sentence on whether the event is stored, and one for each group. `topic` is the current description
     /// from its leaders.
-    pub fn now/*=>describe*/(&self, topic: &TopicDescription) -> Vec<String> {
+    pub fn describe(&self, topic: &TopicDescription) -> Vec<String> {
         let name = format!("{}/{}", self.within, self.offset);
         let offset = self.offset;
         let held = topic.partitions.iter().find(|partition| partition.partition == self.partition);
@@ -101,26 +101,26 @@ mod tests {
         }
     }
 
-    fn told/*=>describe*/(about: &str, groups: Vec<GroupDescription>) -> String {
-        EventPlace::read(about).expect("an event").now(&topic(groups)).join("; ")
+    fn describe(about: &str, groups: Vec<GroupDescription>) -> String {
+        EventAddress::read(about).expect("an event").describe(&topic(groups)).join("; ")
     }
 
     #[test]
     fn parses_event_addresses() {
-        let place = EventPlace { topic: "orders", within: "orders/3", partition: 3, offset: 17 };
-        assert_eq!(EventPlace::read("orders/3/17"), Some(place));
-        assert_eq!(EventPlace::read("event:orders/3/17"), Some(place));
+        let place = EventAddress { topic: "orders", within: "orders/3", partition: 3, offset: 17 };
+        assert_eq!(EventAddress::read("orders/3/17"), Some(place));
+        assert_eq!(EventAddress::read("event:orders/3/17"), Some(place));
         for other in ["orders/3", "3", "orders", "orders/x/17", "orders/3/x", "orders/3/", ""] {
-            assert_eq!(EventPlace::read(other), None, "{other}");
+            assert_eq!(EventAddress::read(other), None, "{other}");
         }
     }
 
     #[test]
     fn reports_whether_an_event_is_stored() {
-        assert_eq!(told("orders/3/17", Vec::new()), "orders/3/17 is stored");
-        assert_eq!(told("orders/3/100", Vec::new()), "there is no event orders/3/100 yet: the next offset is 100");
-        assert_eq!(told("orders/3/9", Vec::new()), "orders/3/9 was deleted: the first retained offset is 10");
-        assert!(told("orders/2/9", Vec::new()).contains("is not known"));
+        assert_eq!(describe("orders/3/17", Vec::new()), "orders/3/17 is stored");
+        assert_eq!(describe("orders/3/100", Vec::new()), "there is no event orders/3/100 yet: the next offset is 100");
+        assert_eq!(describe("orders/3/9", Vec::new()), "orders/3/9 was deleted: the first retained offset is 10");
+        assert!(describe("orders/2/9", Vec::new()).contains("is not known"));
     }
 
     #[test]
@@ -136,7 +136,7 @@ mod tests {
             ("orders/3/25", group(none(), "shop.Billing/Handle", 0), "earlier events are also unhandled (2)"),
             ("orders/3/20", group(none(), "", 1), "it is next in line, in flight, or waiting for redelivery"),
         ] {
-            let text = told(about, vec![group]);
+            let text = describe(about, vec![group]);
             assert!(text.contains("is stored; group billing ") && text.contains(wanted), "{about}: {text}");
         }
     }

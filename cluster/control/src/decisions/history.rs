@@ -16,13 +16,13 @@ const ANSWER_BYTES_MAX: usize = 256 << 10;
 /// A node's recent decisions.
 #[derive(Debug)]
 pub struct History {
-    of_calls: Kept,
-    of_services: Kept,
-    others: Kept,
+    of_calls: RecordBuffer,
+    of_services: RecordBuffer,
+    others: RecordBuffer,
 }
 
 #[derive(Debug)]
-struct Kept/*=>RecordBuffer*/ {
+struct RecordBuffer {
     records: VecDeque<DecisionRecord>,
     bytes: usize,
     bytes_max: usize,
@@ -32,12 +32,12 @@ impl History {
     /// Creates an empty history that keeps at most `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> History {
         let part = bytes_max / PARTS;
-        let kept = |bytes_max| Kept { records: VecDeque::new(), bytes: 0, bytes_max };
+        let kept = |bytes_max| RecordBuffer { records: VecDeque::new(), bytes: 0, bytes_max };
         History { of_calls: kept(part), of_services: kept(part), others: kept(bytes_max - 2 * part) }
     }
 
     /// Adds a record, and evicts the oldest of its kind if necessary.
-    pub fn note/*=>record*/(&mut self, now: Millis, record: DecisionRecord) {
+    pub fn record(&mut self, now: Millis, record: DecisionRecord) {
         let mut record = DecisionRecord { at_ms: now.0, ..record };
         record.text.truncate(record.text.floor_char_boundary(TEXT_BYTES_MAX));
         let kept = match (record.method.is_empty(), record.service.is_empty()) {

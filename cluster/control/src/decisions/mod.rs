@@ -3,17 +3,17 @@
 //! Each node keeps its recent decisions and observations in a size-limited [`History`]. The node that serves a
 //! [`DecisionQuery`] collects the matching records of all nodes, and merges them by time.
 
+mod changes;
 mod event;
 mod history;
 mod merge;
-mod question/*=>query*/;
-mod seen/*=>changes*/;
+mod query;
 
-pub use event::EventPlace;
+pub use changes::{of_members, of_view};
+pub use event::EventAddress;
 pub use history::History;
 pub use merge::{merged, subject};
-pub use question::Question;
-pub use seen::{of_members, of_view};
+pub use query::DecisionQuery;
 
 #[cfg(test)]
 mod tests;

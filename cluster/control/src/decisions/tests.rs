@@ -101,9 +101,9 @@ fn texts(records: &[DecisionRecord]) -> Vec<&str> {
 #[test]
 fn the_newest_stay_within_bytes_and_calls_push_out_nothing_else() {
     let mut history = History::new(16 << 10);
-    history.note(Millis(1), of_shard(1, "owns it"));
+    history.record(Millis(1), of_shard(1, "owns it"));
     for at in 2..10_000 {
-        history.note(Millis(at), of_call("t"));
+        history.record(Millis(at), of_call("t"));
         assert!(history.bytes() <= 16 << 10, "{} bytes", history.bytes());
     }
     let about = |request: AskDecisions| history.about(&request, ME);
@@ -112,7 +112,7 @@ fn the_newest_stay_within_bytes_and_calls_push_out_nothing_else() {
     let calls = about(AskDecisions { trace: "t".into(), ..Default::default() });
     assert!(calls.len() > 10 && calls.last().is_some_and(|last| last.at_ms == 9_999), "{}", calls.len());
     for at in 0..1_000 {
-        history.note(Millis(at), of_shard(0, &"é".repeat(10_000)));
+        history.record(Millis(at), of_shard(0, &"é".repeat(10_000)));
     }
     assert!(history.bytes() <= 16 << 10, "a long text is cut");
 }
@@ -120,12 +120,12 @@ fn the_newest_stay_within_bytes_and_calls_push_out_nothing_else() {
 #[test]
 fn ejections_outlast_failed_calls_and_evict_no_election() {
     let mut history = History::new(16 << 10);
-    history.note(Millis(1), of_shard(1, "owns it"));
+    history.record(Millis(1), of_shard(1, "owns it"));
     for at in 2..1_000 {
-        history.note(Millis(at), DecisionRecord { text: "ejects".into(), method: String::new(), ..of_call("") });
+        history.record(Millis(at), DecisionRecord { text: "ejects".into(), method: String::new(), ..of_call("") });
     }
     for at in 1_000..2_000 {
-        history.note(Millis(at), of_call("t"));
+        history.record(Millis(at), of_call("t"));
     }
     let kept = history.about(&AskDecisions { node: ME.0, ..Default::default() }, ME);
     assert_eq!(texts(&kept)[..2], ["owns it", "ejects"]);
@@ -144,7 +144,7 @@ fn a_query_returns_the_matching_records() {
         DecisionRecord { text: "call".into(), ..of_call("4bf9") },
     ];
     for (at, record) in records.into_iter().enumerate() {
-        history.note(Millis(at as i64), record);
+        history.record(Millis(at as i64), record);
     }
     let view = owned_by(ME, 7);
     for (about, since_ms, expected) in [
@@ -158,32 +158,36 @@ fn a_query_returns_the_matching_records() {
         ("shop.Cart", 0, &["health", "call"]),
         ("call:4bf9", 0, &["call"]),
     ] {
-        let question = Question::read(&view, "", about).expect(about);
-        assert_eq!(texts(&history.about(&question.ask(&view, since_ms), ME)), expected, "{about} since {since_ms}");
+        let question = DecisionQuery::read(&view, "", about).expect(about);
+        assert_eq!(
+            texts(&history.about(&question.to_request(&view, since_ms), ME)),
+            expected,
+            "{about} since {since_ms}"
+        );
     }
 }
 
 #[test]
 fn parses_query_subjects() {
     let view = owned_by(ME, 7);
-    let read = |about: &str| Question::read(&view, "", about);
-    let service = || Question::Service { namespace: "default".into(), name: "shop.Cart".into() };
+    let read = |about: &str| DecisionQuery::read(&view, "", about);
+    let service = || DecisionQuery::Service { namespace: "default".into(), name: "shop.Cart".into() };
     let trace = "4BF92f3577b34da6a3ce929d0e0e4736";
     for (about, expected) in [
-        ("1", Question::Shard(ShardId(1))),
-        ("shard:1", Question::Shard(ShardId(1))),
-        ("n3", Question::Node(NodeId(3))),
-        ("node:n3", Question::Node(NodeId(3))),
-        ("node:shop.Mail", Question::Node(NodeId(4))),
+        ("1", DecisionQuery::Shard(ShardId(1))),
+        ("shard:1", DecisionQuery::Shard(ShardId(1))),
+        ("n3", DecisionQuery::Node(NodeId(3))),
+        ("node:n3", DecisionQuery::Node(NodeId(3))),
+        ("node:shop.Mail", DecisionQuery::Node(NodeId(4))),
         ("shop.Cart", service()),
         ("service:shop.Cart", service()),
-        ("registry", Question::Registry),
-        (trace, Question::Call(trace.to_lowercase())),
+        ("registry", DecisionQuery::Registry),
+        (trace, DecisionQuery::Call(trace.to_lowercase())),
     ] {
         assert_eq!(read(about), Ok(expected), "{about}");
     }
     for about in ["orders/3", "partition:orders/3", "orders/3/17", "event:orders/3/17"] {
-        assert!(matches!(read(about), Ok(Question::Partition(name, _)) if name == "orders/3"), "{about}");
+        assert!(matches!(read(about), Ok(DecisionQuery::Partition(name, _)) if name == "orders/3"), "{about}");
     }
     for (about, code, why) in [
         ("2", ErrorCode::NotFound, "the cluster has 2"),
@@ -201,7 +205,7 @@ fn parses_query_subjects() {
 
 #[test]
 fn describes_the_current_state() {
-    let now = |view: &ClusterView, about| Question::read(view, "", about).expect(about).now(view).join("; ");
+    let now = |view: &ClusterView, about| DecisionQuery::read(view, "", about).expect(about).describe(view).join("; ");
     let ill = view(false, Owner { node: ME, epoch: Epoch(7) });
     let view = owned_by(ME, 7);
     assert_eq!(now(&view, "1"), "shard 1 is owned by n2 since epoch 7; its replicas are on n1 (down), n2, n3");
@@ -249,8 +253,10 @@ fn merging_orders_by_time_and_combines_shards() {
     ];
     let third = vec![at(9, of_node(1, "suspects n1")), at(11, of_shard(1, "stands for election"))];
     let decisions = merged(&view, vec![(ME, second), (NodeId(3), third)]);
-    let decisions: Vec<_> =
-        decisions.iter().map(|it| (it.at_ms, it.node.as_str(), it.text.as_str(), it.shards.as_slice(), it.epoch)).collect();
+    let decisions: Vec<_> = decisions
+        .iter()
+        .map(|it| (it.at_ms, it.node.as_str(), it.text.as_str(), it.shards.as_slice(), it.epoch))
+        .collect();
     assert_eq!(
         decisions,
         [

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use weft_cluster_base::testing::origin;
-use weft_cluster_membership::link::{Effect, Input, Liveness, Sight};
+use weft_cluster_membership::link::{Effect, Input, LinkSample, Liveness};
 use weft_proto::internal::v1::RegistryState;
 
 use super::*;
@@ -68,8 +68,8 @@ fn pings_in_a_minute() -> [u64; 2] {
         if now > start + ms(60_000) {
             return pings;
         }
-        let sight = Sight { datagrams, rtt: ms(1), retired: false, idle: false, calm: true };
-        ends[end].handle(now, Input::Look(sight), &mut effects);
+        let sight = LinkSample { datagrams, rtt: ms(1), retired: false, idle: false, calm: true };
+        ends[end].handle(now, Input::Check(sight), &mut effects);
         for effect in effects.drain(..) {
             assert_eq!(effect, Effect::Ping, "no peer is suspected");
             // The ping reaches the other end, and its acknowledgement reaches this one.
@@ -125,7 +125,7 @@ fn the_followed_node_or_the_leader_reports_a_lost_edge_node() {
     let all: BTreeSet<NodeId> = [NodeId(6)].into();
     let lost = |followed, nodes: Vec<u64>| vec![EdgesLost { followed, nodes }];
 
-    let mut missed = Missed::default();
+    let mut missed = MissingEdges::default();
     let seen = view(1, follows, &[]);
     assert_eq!(missed.gone(start, &seen, &all, true), []);
     assert_eq!(missed.gone(late, &seen, &all, true), []);
@@ -141,7 +141,7 @@ fn the_followed_node_or_the_leader_reports_a_lost_edge_node() {
     assert_eq!(missed.gone(late, &dead, &all, false), lost(1, vec![6]), "a dead node is reported immediately");
 
     // Node 2 has died. As far as the leader knows, so have its followers.
-    let mut missed = Missed::default();
+    let mut missed = MissingEdges::default();
     let seen = view(1, follows, &[2]);
     assert_eq!(missed.gone(start, &seen, &all, false), []);
     assert_eq!(missed.gone(late, &seen, &all, true), [], "the timeout starts with the leadership");
@@ -161,7 +161,7 @@ fn edge_nodes_receive_members_and_owners() {
     seen.registry_leader = Some(NodeId(2));
     assert_eq!(news(&seen).registry_leader, 2);
     seen.members.get_mut(&NodeId(5)).expect("it is a member").state = MemberState::Suspect;
-    let (members, owners) = told(news(&seen));
+    let (members, owners) = parse_news(news(&seen));
     assert_eq!(owners, [(ShardId(0), owner)]);
     let states: Vec<MemberState> = members.values().map(|member| member.state).collect();
     let alive = MemberState::Alive;
@@ -181,7 +181,7 @@ fn an_edge_node_that_holds_replicas_is_seen_by_gossip() {
     assert_eq!(states, [MemberState::Down, MemberState::Alive]);
     let view = ClusterView { members: all, registry: Arc::new(registry), ..ClusterView::empty(NodeId(1)) };
     assert_eq!(news(&view).nodes.iter().map(|node| node.id).collect::<Vec<_>>(), [6], "it may own shards");
-    let mut missed = Missed::default();
+    let mut missed = MissingEdges::default();
     let followers = [NodeId(7)].into();
     assert_eq!(missed.gone(origin(), &view, &followers, true), []);
     let lost = missed.gone(origin() + MISSED_MAX, &view, &followers, true);

@@ -16,7 +16,7 @@ pub struct Absences {
 
 impl Absences {
     /// Updates the set of registered nodes that are down. A suspect node counts as up, because it may only be slow.
-    pub fn look/*=>observe*/(&mut self, now: Instant, state: &State, view: &ClusterView) {
+    pub fn observe(&mut self, now: Instant, state: &State, view: &ClusterView) {
         let is_up = |id: NodeId| {
             let state = view.members.get(&id).map(|member| member.state);
             id == view.me || matches!(state, Some(MemberState::Alive | MemberState::Suspect))
@@ -26,7 +26,7 @@ impl Absences {
     }
 
     /// Whether a node is down.
-    pub fn is_away/*=>is_down*/(&self, node: NodeId) -> bool {
+    pub fn is_down(&self, node: NodeId) -> bool {
         self.since.contains_key(&node)
     }
 

@@ -5,7 +5,7 @@
 //! decides a node's next action.
 
 mod absence;
-mod founding/*=>bootstrap*/;
+mod bootstrap;
 mod planning;
 mod repair;
 mod succession;
@@ -17,17 +17,17 @@ use weft_cluster_registry::registry::State;
 use weft_proto::internal::v1::{ReplicaRecord, ShardRecord};
 
 pub use absence::Absences;
-pub use founding::Founding;
-pub use planning::{Seated, plan_seats, plan_shards};
-pub use repair::{Repair, Repairs, spares};
-pub use succession::{Successions, Voter, next_to_ask, successor};
+pub use bootstrap::GroupBootstrap;
+pub use planning::{RegistryMembership, plan_shards, plan_voters};
+pub use repair::{Repair, Repairs, has_quorum_without};
+pub use succession::{Successions, Voter, next_transfer_target, successor};
 
 /// Returns the replicas and nodes that a group should have: its target if a move is in progress, and otherwise its
 /// current replicas.
 pub fn wanted(state: &State, group: RaftGroup) -> Option<BTreeMap<u64, NodeId>> {
     let nodes_of = |replicas: &[ReplicaRecord]| replicas.iter().map(|it| (it.replica_id, NodeId(it.node))).collect();
     match group.shard() {
-        None => Some(state.registry_seats().map(|(node, replica)| (replica, node)).collect()),
+        None => Some(state.registry_members().map(|(node, replica)| (replica, node)).collect()),
         Some(shard) => {
             state.shard(shard).map(|row| nodes_of(if row.target.is_empty() { &row.replicas } else { &row.target }))
         }
@@ -41,7 +41,7 @@ pub fn replica_on(state: &State, group: RaftGroup, node: NodeId) -> Option<u64> 
         row.target.iter().chain(&row.replicas).find(|replica| replica.node == node.0).map(|replica| replica.replica_id)
     };
     match group.shard() {
-        None => state.registry_seats().find(|(seated, _)| *seated == node).map(|(_, replica)| replica),
+        None => state.registry_members().find(|(seated, _)| *seated == node).map(|(_, replica)| replica),
         Some(shard) => state.shard(shard).and_then(of),
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_cluster_base::ids::{NodeId, ShardId};
-use weft_cluster_registry::placement::{Candidate, Sitter, next_seats, plan};
+use weft_cluster_registry::placement::{Candidate, VoterCandidate, next_voters, plan};
 use weft_cluster_registry::registry::{State, holds_replicas};
 use weft_proto::internal::v1::{NodeRecord, PlanSeats, PlanShards, ShardRecord};
 
@@ -23,7 +23,7 @@ pub fn plan_shards(state: &State, absences: &Absences, gone: &BTreeSet<NodeId>) 
         .collect();
     // The first plan waits for all initial nodes, because every group needs a quorum from the start.
     let is_formed = state.shards().next().is_some();
-    if !is_formed && candidates.iter().any(|candidate| absences.is_away(candidate.id)) {
+    if !is_formed && candidates.iter().any(|candidate| absences.is_down(candidate.id)) {
         return None;
     }
     let mut shards = plan(state.shards(), &candidates, state.shards_total(), state.replication());
@@ -36,7 +36,7 @@ pub fn plan_shards(state: &State, absences: &Absences, gone: &BTreeSet<NodeId>) 
 
 /// The registry's Raft membership as its leader sees it, as replica IDs and their nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Seated/*=>RegistryMembership*/ {
+pub struct RegistryMembership {
     /// Voters and learners.
     pub replicas: BTreeMap<u64, NodeId>,
     pub voters: BTreeMap<u64, NodeId>,
@@ -44,14 +44,14 @@ pub struct Seated/*=>RegistryMembership*/ {
 
 /// Returns the next change of the registry's voters. Changes are made one at a time, each after the Raft group has
 /// completed the previous one. Returns `None` if none is due.
-pub fn plan_seats/*=>plan_voters*/(
+pub fn plan_voters(
     state: &State,
-    group: &Seated,
+    group: &RegistryMembership,
     absences: &Absences,
     gone: &BTreeSet<NodeId>,
     voters_max: usize,
 ) -> Option<PlanSeats> {
-    let assigned: BTreeMap<u64, NodeId> = state.registry_seats().map(|(node, replica)| (replica, node)).collect();
+    let assigned: BTreeMap<u64, NodeId> = state.registry_members().map(|(node, replica)| (replica, node)).collect();
     // A member that is lost before it becomes a voter would otherwise block all later changes.
     let is_made = assigned.iter().all(|(replica, node)| group.voters.get(replica) == Some(node) || gone.contains(node))
         && group.replicas.keys().all(|replica| assigned.contains_key(replica));
@@ -60,13 +60,13 @@ pub fn plan_seats/*=>plan_voters*/(
     }
     let candidate = |node: &NodeRecord| {
         let id = NodeId(node.id);
-        let seated = node.registry_replica_id != 0;
+        let is_member = node.registry_replica_id != 0;
         // A node that is down is never added, even if it may return.
-        let gone = if seated { gone.contains(&id) } else { absences.is_away(id) };
-        Sitter { id, zone: node.zone.clone(), seated, gone, draining: !holds_replicas(node) }
+        let gone = if is_member { gone.contains(&id) } else { absences.is_down(id) };
+        VoterCandidate { id, zone: node.zone.clone(), is_member, gone, draining: !holds_replicas(node) }
     };
-    let nodes: Vec<Sitter> = state.nodes().map(candidate).collect();
-    let next = next_seats(&nodes, voters_max)?;
+    let nodes: Vec<VoterCandidate> = state.nodes().map(candidate).collect();
+    let next = next_voters(&nodes, voters_max)?;
     let present = assigned.into_values().map(|node| node.0).collect();
     Some(PlanSeats { present, nodes: next.iter().map(|node| node.0).collect() })
 }

@@ -8,11 +8,11 @@ use weft_cluster_base::ids::{NodeId, RaftGroup};
 use weft_cluster_membership::quorum::{Members, is_quorum};
 
 /// The delay before a replacement is requested from the registry again.
-const AGAIN_AFTER/*=>RETRY_DELAY*/: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Whether a group can continue without its replica on `me` and rebuild it, because a quorum of its voters is usable
 /// elsewhere.
-pub fn spares/*=>has_quorum_without*/(me: NodeId, members: &Members, is_usable: impl Fn(NodeId) -> bool) -> bool {
+pub fn has_quorum_without(me: NodeId, members: &Members, is_usable: impl Fn(NodeId) -> bool) -> bool {
     is_quorum(&members.voters, |replica| {
         members.replicas.get(&replica).is_some_and(|node| *node != me && is_usable(*node))
     })
@@ -24,7 +24,7 @@ pub enum Repair {
     /// Nothing yet.
     Wait,
     /// Request a replacement for this replica from the registry.
-    Ask/*=>RequestReplacement*/(u64),
+    RequestReplacement(u64),
     /// The registry has assigned this replacement, so delete the old replica.
     Renew(u64),
 }
@@ -32,7 +32,7 @@ pub enum Repair {
 /// The failed replicas for which this process has requested a replacement, and when it may repeat the request.
 #[derive(Debug, Default)]
 pub struct Repairs {
-    asked/*=>requested*/: BTreeMap<RaftGroup, (u64, Instant)>,
+    requested: BTreeMap<RaftGroup, (u64, Instant)>,
 }
 
 impl Repairs {
@@ -40,7 +40,7 @@ impl Repairs {
     /// to the node. `had` is the failed one, if the journal still identifies it. `is_spared` is whether the group is
     /// known to have a quorum without it.
     pub fn next(&mut self, now: Instant, group: RaftGroup, given: u64, had: Option<u64>, is_spared: bool) -> Repair {
-        let requested = self.asked.get(&group).copied();
+        let requested = self.requested.get(&group).copied();
         // IDs are assigned in increasing order. An outdated registry may still name a replica that was already
         // replaced.
         match had.or(requested.map(|(replica, _)| replica)) {
@@ -51,12 +51,12 @@ impl Repairs {
         if !is_spared || requested.is_some_and(|(replica, again)| replica == given && again > now) {
             return Repair::Wait;
         }
-        self.asked.insert(group, (given, now + AGAIN_AFTER));
-        Repair::Ask(given)
+        self.requested.insert(group, (given, now + RETRY_DELAY));
+        Repair::RequestReplacement(given)
     }
 
     /// Records that the failed replica has been deleted.
     pub fn renewed(&mut self, group: RaftGroup) {
-        self.asked.remove(&group);
+        self.requested.remove(&group);
     }
 }

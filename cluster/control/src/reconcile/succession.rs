@@ -8,7 +8,7 @@ use weft_cluster_base::ids::{NodeId, RaftGroup};
 /// Maximum number of leadership transfers per node and round.
 const PER_ROUND: usize = 4;
 /// The minimum time between two transfer attempts for one group.
-const AGAIN_AFTER/*=>RETRY_DELAY*/: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// A voter of a group on another node, as the group's leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,11 @@ pub fn successor(preferred: Option<NodeId>, must_transfer: bool, others: &[Voter
 
 /// Returns the next transfer target for a node that is shutting down or a replica that is being removed. `attempts`
 /// counts the earlier attempts per node. The least tried node comes first, then a fit one, then the preferred one.
-pub fn next_to_ask/*=>next_transfer_target*/(preferred: Option<NodeId>, others: &[Voter], attempts: &BTreeMap<NodeId, u32>) -> Option<NodeId> {
+pub fn next_transfer_target(
+    preferred: Option<NodeId>,
+    others: &[Voter],
+    attempts: &BTreeMap<NodeId, u32>,
+) -> Option<NodeId> {
     let rank = |voter: &&Voter| {
         let times = attempts.get(&voter.node).copied().unwrap_or(0);
         (times, !voter.is_fit, Some(voter.node) != preferred, voter.node)
@@ -62,6 +66,6 @@ impl Successions {
     /// Records a transfer attempt.
     pub fn handed(&mut self, now: Instant, group: RaftGroup) {
         self.this_round += 1;
-        self.again.insert(group, now + AGAIN_AFTER);
+        self.again.insert(group, now + RETRY_DELAY);
     }
 }

@@ -74,7 +74,7 @@ fn view(state: &State, down: &[u64]) -> ClusterView {
 
 fn absences(state: &State, down: &[u64], since: Instant) -> Absences {
     let mut absences = Absences::default();
-    absences.look(since, state, &view(state, down));
+    absences.observe(since, state, &view(state, down));
     absences
 }
 
@@ -109,20 +109,20 @@ fn absence_counts_from_when_it_was_seen_and_ends_with_a_return() {
     let state = state(3, &[]);
     let start = origin();
     let mut absences = absences(&state, &[2, 3], start);
-    assert!(absences.is_away(NodeId(2)) && !absences.is_away(NodeId(1)));
+    assert!(absences.is_down(NodeId(2)) && !absences.is_down(NodeId(1)));
     assert!(absences.gone(start + 9 * SECOND, 10 * SECOND).is_empty());
-    absences.look(start + 9 * SECOND, &state, &view(&state, &[3]));
-    absences.look(start + 10 * SECOND, &state, &view(&state, &[2, 3]));
+    absences.observe(start + 9 * SECOND, &state, &view(&state, &[3]));
+    absences.observe(start + 10 * SECOND, &state, &view(&state, &[2, 3]));
     assert_eq!(absences.gone(start + 11 * SECOND, 10 * SECOND), [NodeId(3)].into(), "2 was back for a moment");
 }
 
 #[test]
 fn the_preferred_node_bootstraps_a_group_before_the_others() {
-    let mut bootstrap = Founding::default();
+    let mut bootstrap = GroupBootstrap::default();
     let start = origin();
     assert!(bootstrap.writes(start, SHARD, true) && !bootstrap.writes(start, SHARD, false));
     assert!(!bootstrap.writes(start + 4 * SECOND, SHARD, false) && bootstrap.writes(start + 5 * SECOND, SHARD, false));
-    bootstrap.founded(SHARD);
+    bootstrap.bootstrapped(SHARD);
     assert!(!bootstrap.writes(start + 6 * SECOND, SHARD, false), "another group under the same number");
 }
 
@@ -143,7 +143,11 @@ fn a_replica_is_taken_out_of_use_only_where_the_others_suffice() {
             voters: voters.iter().map(|set| set.iter().copied().collect()).collect(),
             replicas: voters.concat().into_iter().map(|replica| (replica, NodeId(replica))).collect(),
         };
-        assert_eq!(spares(NodeId(1), &members, |node| !down.contains(&node.0)), spared, "{voters:?} without {down:?}");
+        assert_eq!(
+            has_quorum_without(NodeId(1), &members, |node| !down.contains(&node.0)),
+            spared,
+            "{voters:?} without {down:?}"
+        );
     }
 }
 
@@ -153,23 +157,30 @@ fn a_failed_replica_is_replaced_once_others_lead_and_its_successor_is_known() {
     // (time, assigned replica, failed replica, whether the group has a quorum without it, expected step)
     let identified = [
         (0, 7, Some(7), false, Repair::Wait),
-        (0, 7, Some(7), true, Repair::Ask(7)),
+        (0, 7, Some(7), true, Repair::RequestReplacement(7)),
         (4, 7, Some(7), true, Repair::Wait),
-        (5, 7, Some(7), true, Repair::Ask(7)),
+        (5, 7, Some(7), true, Repair::RequestReplacement(7)),
         // An old copy of the registry.
         (6, 5, Some(7), true, Repair::Wait),
         (6, 9, Some(7), false, Repair::Renew(9)),
     ];
     // A corrupt journal does not identify the failed replica, so the earlier request does.
-    let unidentified =
-        [(0, 7, None, true, Repair::Ask(7)), (1, 7, None, true, Repair::Wait), (2, 9, None, true, Repair::Renew(9))];
+    let unidentified = [
+        (0, 7, None, true, Repair::RequestReplacement(7)),
+        (1, 7, None, true, Repair::Wait),
+        (2, 9, None, true, Repair::Renew(9)),
+    ];
     for steps in [&identified[..], &unidentified[..]] {
         let mut repairs = Repairs::default();
         for (at, given, had, is_led, repair) in steps {
             assert_eq!(repairs.next(start + *at * SECOND, SHARD, *given, *had, *is_led), *repair, "{at} s: {given}");
         }
         repairs.renewed(SHARD);
-        assert_eq!(repairs.next(start + 7 * SECOND, SHARD, 9, None, true), Repair::Ask(9), "the next one failed, too");
+        assert_eq!(
+            repairs.next(start + 7 * SECOND, SHARD, 9, None, true),
+            Repair::RequestReplacement(9),
+            "the next one failed, too"
+        );
     }
 }
 
@@ -193,13 +204,13 @@ fn successors_are_preferred_ready_and_fit() {
     let mut attempts = BTreeMap::new();
     let order: Vec<u64> = (0..5)
         .map(|_| {
-            let next = next_to_ask(Some(NodeId(4)), &others, &attempts).expect("some are ready");
+            let next = next_transfer_target(Some(NodeId(4)), &others, &attempts).expect("some are ready");
             *attempts.entry(next).or_default() += 1;
             next.0
         })
         .collect();
     assert_eq!(order, [4, 2, 3, 4, 2]);
-    assert_eq!(next_to_ask(None, &others[3..], &attempts), None);
+    assert_eq!(next_transfer_target(None, &others[3..], &attempts), None);
 }
 
 #[test]
@@ -251,8 +262,8 @@ fn an_edge_node_replaces_no_other_node() {
     let shards = plan_shards(&with_edge, &Absences::default(), &gone).map(|plan| plan.shards).unwrap_or_default();
     assert!(shards.iter().all(|shard| !shard.nodes.contains(&4)), "{shards:?}");
     let voters: BTreeMap<u64, NodeId> = (1..=3).map(|id| (id, NodeId(id))).collect();
-    let group = Seated { replicas: voters.clone(), voters };
-    let planned = plan_seats(&with_edge, &group, &Absences::default(), &gone, 5).map(|plan| plan.nodes);
+    let group = RegistryMembership { replicas: voters.clone(), voters };
+    let planned = plan_voters(&with_edge, &group, &Absences::default(), &gone, 5).map(|plan| plan.nodes);
     assert!(planned.is_none_or(|planned| !planned.contains(&4)));
 }
 
@@ -261,16 +272,16 @@ fn voters_change_one_at_a_time() {
     let start = origin();
     let five = state(5, &[]);
     let seated = |ids: &[u64]| -> BTreeMap<u64, NodeId> { ids.iter().map(|id| (*id, NodeId(*id))).collect() };
-    let group = Seated { replicas: seated(&[1, 2, 3]), voters: seated(&[1, 2, 3]) };
-    let plan = |group: &Seated, down: &[u64], gone: &[u64]| {
+    let group = RegistryMembership { replicas: seated(&[1, 2, 3]), voters: seated(&[1, 2, 3]) };
+    let plan = |group: &RegistryMembership, down: &[u64], gone: &[u64]| {
         let gone = gone.iter().copied().map(NodeId).collect();
-        plan_seats(&five, group, &absences(&five, down, start), &gone, 5).map(|plan| plan.nodes)
+        plan_voters(&five, group, &absences(&five, down, start), &gone, 5).map(|plan| plan.nodes)
     };
     assert_eq!(plan(&group, &[], &[]), Some(vec![1, 2, 3, 4]));
     assert_eq!(plan(&group, &[4], &[]), None, "with 4 down there are four nodes, and three voters are enough");
-    let filling = Seated { voters: seated(&[1, 2]), ..group.clone() };
+    let filling = RegistryMembership { voters: seated(&[1, 2]), ..group.clone() };
     assert_eq!(plan(&filling, &[], &[]), None, "3 does not vote yet");
     assert_eq!(plan(&filling, &[3], &[3]), Some(vec![1, 2, 4]), "3 never will");
-    let leaving = Seated { replicas: seated(&[1, 2, 3, 9]), ..group };
+    let leaving = RegistryMembership { replicas: seated(&[1, 2, 3, 9]), ..group };
     assert_eq!(plan(&leaving, &[], &[]), None, "9 is still a part of the group");
 }

@@ -15,7 +15,7 @@ pub(super) struct Consumers {
     all: BTreeMap<ConsumerId, Consumer>,
     /// The consumers with both event and byte credit, ordered by unsettled events and turn. The first gets the next
     /// event.
-    line/*=>eligible*/: BTreeSet<(u64, u64, ConsumerId)>,
+    eligible: BTreeSet<(u64, u64, ConsumerId)>,
     /// The total event credit of the eligible consumers.
     free: u64,
     /// The consumers with a non-empty outbox, in the order of their first delivery.
@@ -29,7 +29,7 @@ pub(super) struct Consumers {
 struct Consumer {
     credit: u64,
     /// Remaining credit in bytes. Negative if the last event overdrew it.
-    room/*=>byte_credit*/: i64,
+    byte_credit: i64,
     /// Deliveries that were neither acked nor nacked. Includes those that missed their deadline.
     unanswered: u64,
     /// Deliveries whose credit the consumer has not replenished.
@@ -47,7 +47,7 @@ impl Consumer {
 
     /// Returns the number of events that the consumer can be sent.
     fn free(&self) -> u64 {
-        if self.room > 0 { self.credit } else { 0 }
+        if self.byte_credit > 0 { self.credit } else { 0 }
     }
 }
 
@@ -59,20 +59,20 @@ impl Consumers {
     /// `seed` determines the order of new consumers.
     pub(super) fn new(seed: u64) -> Consumers {
         let all = BTreeMap::new();
-        let line = BTreeSet::new();
+        let eligible = BTreeSet::new();
         let due = Vec::new();
-        Consumers { all, line, free: 0, due, turn: FIRST_TURN, rng: SeededRng::new(seed) }
+        Consumers { all, eligible, free: 0, due, turn: FIRST_TURN, rng: SeededRng::new(seed) }
     }
 
     pub(super) fn add(&mut self, id: ConsumerId, credit: u64, byte_credit: i64) {
         let turn = self.rng.below(FIRST_TURN);
-        self.all.insert(id, Consumer { turn, room: byte_credit, ..Consumer::default() });
+        self.all.insert(id, Consumer { turn, byte_credit, ..Consumer::default() });
         self.grant(id, credit);
     }
 
     pub(super) fn remove(&mut self, id: ConsumerId) {
         if let Some(consumer) = self.all.remove(&id) {
-            self.line.remove(&(consumer.unsettled(), consumer.turn, id));
+            self.eligible.remove(&(consumer.unsettled(), consumer.turn, id));
             self.free -= consumer.free();
             self.due.retain(|due| *due != id);
         }
@@ -87,9 +87,9 @@ impl Consumers {
     }
 
     /// Adds byte credit. Ignores an unknown consumer.
-    pub(super) fn make_room/*=>grant_bytes*/(&mut self, id: ConsumerId, bytes: u64) {
+    pub(super) fn grant_bytes(&mut self, id: ConsumerId, bytes: u64) {
         let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
-        self.change(id, |consumer| consumer.room = consumer.room.saturating_add(bytes));
+        self.change(id, |consumer| consumer.byte_credit = consumer.byte_credit.saturating_add(bytes));
     }
 
     /// Records that a consumer has acked or nacked this many deliveries.
@@ -108,7 +108,7 @@ impl Consumers {
     /// Returns `preferred` if it is eligible and no eligible consumer has fewer unsettled events, and otherwise the
     /// first eligible one.
     pub(super) fn choose(&self, preferred: Option<ConsumerId>) -> Option<ConsumerId> {
-        let (fewest, _, next) = *self.line.first()?;
+        let (fewest, _, next) = *self.eligible.first()?;
         let ready = |id: &ConsumerId| {
             self.all.get(id).is_some_and(|consumer| consumer.free() > 0 && consumer.unsettled() <= fewest)
         };
@@ -116,7 +116,7 @@ impl Consumers {
     }
 
     /// Queues a delivery for the consumer that `choose` returned, and charges its credit.
-    pub(super) fn give/*=>assign*/(&mut self, id: ConsumerId, delivery: Delivery, bytes: u32) {
+    pub(super) fn assign(&mut self, id: ConsumerId, delivery: Delivery, bytes: u32) {
         self.turn += 1;
         let turn = self.turn;
         let mut first = false;
@@ -124,7 +124,7 @@ impl Consumers {
             first = consumer.outbox.is_empty();
             consumer.outbox.push(delivery);
             consumer.credit -= 1;
-            consumer.room = consumer.room.saturating_sub(i64::from(bytes));
+            consumer.byte_credit = consumer.byte_credit.saturating_sub(i64::from(bytes));
             consumer.unanswered += 1;
             consumer.uncredited += 1;
             consumer.turn = turn;
@@ -147,12 +147,12 @@ impl Consumers {
     /// Modifies a consumer, if it exists, and keeps `eligible` and `free` consistent.
     fn change(&mut self, id: ConsumerId, change: impl FnOnce(&mut Consumer)) {
         let Some(consumer) = self.all.get_mut(&id) else { return };
-        self.line.remove(&(consumer.unsettled(), consumer.turn, id));
+        self.eligible.remove(&(consumer.unsettled(), consumer.turn, id));
         self.free -= consumer.free();
         change(consumer);
         self.free += consumer.free();
         if consumer.free() > 0 {
-            self.line.insert((consumer.unsettled(), consumer.turn, id));
+            self.eligible.insert((consumer.unsettled(), consumer.turn, id));
         }
     }
 }

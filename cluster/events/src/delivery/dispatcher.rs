@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use weft_cluster_base::ids::Epoch;
 
 use super::consumers::Consumers;
-use super::ranges::{Answer, merged};
-use super::timers::{Place, Timers};
+use super::ranges::{AckResult, merged};
+use super::timers::{EventPosition, Timers};
 use super::window::{Phase, Window};
 use super::{
-    Config, ConsumerId, Delivery, Effect, Failures, Input, NACK_DELAY_MAX, OffsetRange, Outline, ProposedRange,
-    REDRIVE_OFFSETS_FROM, RefusedBecause, Verdict,
+    Config, ConsumerId, Delivery, Effect, EventSummary, Failures, Input, NACK_DELAY_MAX, OffsetRange, ProposedRange,
+    REDRIVE_OFFSETS_FROM, RefusalReason, Verdict,
 };
 
 /// Dispatch of one group on the partitions of one shard, for one epoch.
@@ -25,11 +25,11 @@ pub struct Dispatcher {
     isolating: BTreeSet<ConsumerId>,
     timers: Timers,
     /// Events to redeliver. They take priority over `ready`.
-    again/*=>redeliveries*/: VecDeque<Place>,
+    redeliveries: VecDeque<EventPosition>,
     /// Events to deliver, each with the consumer that had the previous event of its key.
-    ready: VecDeque<(Place, Option<ConsumerId>)>,
+    ready: VecDeque<(EventPosition, Option<ConsumerId>)>,
     /// Ready events of partitions that have reached `max_in_flight`.
-    held_back: BTreeMap<u32, VecDeque<(Place, Option<ConsumerId>)>>,
+    held_back: BTreeMap<u32, VecDeque<(EventPosition, Option<ConsumerId>)>>,
 }
 
 impl Dispatcher {
@@ -45,7 +45,7 @@ impl Dispatcher {
             consumers: Consumers::new(!seed),
             isolating: BTreeSet::new(),
             timers: Timers::new(seed),
-            again: VecDeque::new(),
+            redeliveries: VecDeque::new(),
             ready: VecDeque::new(),
             held_back: BTreeMap::new(),
         }
@@ -65,13 +65,13 @@ impl Dispatcher {
             Input::Redeliver { partition, offset, bytes, failures } => {
                 let window = self.windows.get_mut(&partition);
                 let phase = window.and_then(|window| window.redeliver(now, offset, bytes, failures, &self.config));
-                self.enter((partition, offset), phase);
+                self.queue_redelivery((partition, offset), phase);
             }
             Input::Trim { partition, start } => self.trim(partition, start),
             Input::Close { partition } => self.close(partition),
             Input::Missing { partition, offset } => self.missing((partition, offset), effects),
             Input::Events { partition, base, events } => self.events(now, partition, base, &events, effects),
-            Input::Join { consumer, credit, room: byte_credit } => {
+            Input::Join { consumer, credit, byte_credit } => {
                 self.leave(now, consumer, true, effects);
                 self.consumers.add(consumer, credit, byte_credit);
             }
@@ -83,9 +83,9 @@ impl Dispatcher {
             }
             Input::Leave { consumer, lost } => self.leave(now, consumer, lost, effects),
             Input::Credit { consumer, events } => self.consumers.grant(consumer, events),
-            Input::Room { consumer, bytes } => self.consumers.make_room(consumer, bytes),
+            Input::ByteCredit { consumer, bytes } => self.consumers.grant_bytes(consumer, bytes),
             Input::Ack { consumer, token, ranges } => {
-                let Answer { propose, refused } = self.ack(consumer, ranges);
+                let AckResult { propose, refused } = self.ack(consumer, ranges);
                 effects.push(Effect::Ack { token, propose, refused });
             }
             Input::Nack { consumer, ranges, verdict } => self.nack(now, consumer, ranges, &verdict, effects),
@@ -96,7 +96,7 @@ impl Dispatcher {
         self.expire(now, effects);
         self.dispatch(now, effects);
         self.consumers.flush(effects);
-        self.want(effects);
+        self.request_events(effects);
         let windows = &self.windows;
         let in_flight = self.in_flight();
         self.timers.sweep(in_flight, |at, place| deadline_of(windows, place) == Some(at));
@@ -118,7 +118,7 @@ impl Dispatcher {
     }
 
     /// Returns the number of events in the windows: in flight, waiting, or acked behind an unacked one.
-    pub fn looked_at/*=>tracked_events*/(&self) -> usize {
+    pub fn tracked_events(&self) -> usize {
         self.windows.values().map(Window::len).sum()
     }
 
@@ -160,16 +160,16 @@ impl Dispatcher {
         if self.windows.remove(&partition).is_some() {
             self.timers.forget(partition);
             self.held_back.remove(&partition);
-            self.again.retain(|place| place.0 != partition);
+            self.redeliveries.retain(|place| place.0 != partition);
             self.ready.retain(|(place, _)| place.0 != partition);
         }
     }
 
-    fn events(&mut self, now: Instant, partition: u32, base: u64, events: &[Outline], effects: &mut Vec<Effect>) {
+    fn events(&mut self, now: Instant, partition: u32, base: u64, events: &[EventSummary], effects: &mut Vec<Effect>) {
         let Some(window) = self.windows.get_mut(&partition) else { return };
         let ready = &mut self.ready;
         let timers = &mut self.timers;
-        let mut skipped = Answer::default();
+        let mut skipped = AckResult::default();
         let passed = window.extend(now, base, events, &self.config, |offset, phase| match phase {
             Phase::Acked => skipped.propose(partition, offset),
             Phase::Backoff(at) => timers.backoff(at, (partition, offset)),
@@ -180,12 +180,12 @@ impl Dispatcher {
         }
         if !passed.is_empty() {
             let propose = passed.into_iter().map(|(first, last)| ProposedRange { partition, first, last }).collect();
-            effects.push(Effect::Pass { propose });
+            effects.push(Effect::SkipDeleted { propose });
         }
     }
 
     /// Acks a deleted event that could not be sent, and refunds its consumer's credit.
-    fn missing(&mut self, place: Place, effects: &mut Vec<Effect>) {
+    fn missing(&mut self, place: EventPosition, effects: &mut Vec<Effect>) {
         let Some(Phase::InFlight(consumer, _)) = self.phase(place) else { return };
         let (partition, offset) = place;
         let window = self.windows.get_mut(&partition).expect("its phase was just read");
@@ -194,15 +194,15 @@ impl Dispatcher {
         self.ready.extend(next.map(|next| ((partition, next), Some(consumer))));
         self.consumers.answered(consumer, 1);
         self.consumers.grant(consumer, 1);
-        self.consumers.make_room(consumer, u64::from(bytes));
-        effects.push(Effect::Pass { propose: vec![ProposedRange { partition, first: offset, last: offset }] });
+        self.consumers.grant_bytes(consumer, u64::from(bytes));
+        effects.push(Effect::SkipDeleted { propose: vec![ProposedRange { partition, first: offset, last: offset }] });
     }
 
     /// Queues an acked event for redelivery, immediately or after its backoff.
-    fn enter/*=>queue_redelivery*/(&mut self, place: Place, phase: Option<Phase>) {
+    fn queue_redelivery(&mut self, place: EventPosition, phase: Option<Phase>) {
         match phase {
             Some(Phase::Backoff(at)) => self.timers.backoff(at, place),
-            Some(_) => self.again.push_back(place),
+            Some(_) => self.redeliveries.push_back(place),
             None => {}
         }
     }
@@ -224,7 +224,7 @@ impl Dispatcher {
     }
 
     /// A delivery ended with a crash or a missed deadline, which another event may have caused.
-    fn fail_unanswered(&mut self, now: Instant, place: Place, why: &str, effects: &mut Vec<Effect>) {
+    fn fail_unanswered(&mut self, now: Instant, place: EventPosition, why: &str, effects: &mut Vec<Effect>) {
         let (partition, offset) = place;
         let max_deliveries = self.config.max_deliveries;
         let window = self.window(partition);
@@ -246,14 +246,14 @@ impl Dispatcher {
     fn fail(
         &mut self,
         now: Instant,
-        place: Place,
+        place: EventPosition,
         wait: impl FnOnce(u32) -> Duration,
         why: &str,
         effects: &mut Vec<Effect>,
     ) {
         let (partition, offset) = place;
         let window = self.windows.get_mut(&partition).expect("it was just looked up there");
-        let count = window.failed(offset);
+        let count = window.count_failure(offset);
         if self.config.max_deliveries.is_some_and(|max| count >= max) {
             return self.park(place, why, effects);
         }
@@ -268,7 +268,7 @@ impl Dispatcher {
     }
 
     /// Parks an event, and releases the next event of its key.
-    fn park(&mut self, place: Place, why: &str, effects: &mut Vec<Effect>) {
+    fn park(&mut self, place: EventPosition, why: &str, effects: &mut Vec<Effect>) {
         let (partition, offset) = place;
         let window = self.windows.get_mut(&partition).expect("it was just looked up there");
         let failures = window.failures(offset);
@@ -277,13 +277,13 @@ impl Dispatcher {
         effects.push(Effect::Park { partition, offset, failures, reason: why.to_owned() });
     }
 
-    fn ack(&mut self, consumer: ConsumerId, ranges: Vec<OffsetRange>) -> Answer {
-        let mut result = Answer::default();
+    fn ack(&mut self, consumer: ConsumerId, ranges: Vec<OffsetRange>) -> AckResult {
+        let mut result = AckResult::default();
         let mut answered = 0;
-        let mut lookups_left = ACKED_AGAIN_MAX;
-        for range in self.joined(ranges) {
-            if !self.is_present(&range) {
-                self.ack_again(range, &mut lookups_left, &mut result);
+        let mut lookups_left = STALE_ACK_LOOKUPS_MAX;
+        for range in self.normalize(ranges) {
+            if !self.is_current(&range) {
+                self.ack_stale(range, &mut lookups_left, &mut result);
             } else if let Some(window) = self.windows.get_mut(&range.partition) {
                 let ready = &mut self.ready;
                 for offset in window.clip(range.first, range.last) {
@@ -306,7 +306,7 @@ impl Dispatcher {
                     result.refuse(OffsetRange { first: unknown, ..range }, NOT_IN_FLIGHT);
                 }
             } else {
-                result.refuse(range, RefusedBecause::UnknownPartition);
+                result.refuse(range, RefusalReason::UnknownPartition);
             }
         }
         self.consumers.answered(consumer, answered);
@@ -314,7 +314,7 @@ impl Dispatcher {
     }
 
     /// Sorts and merges ranges. Sets `dispatch` to 0 first, except in ranges of this epoch that predate a seek.
-    fn joined/*=>normalize*/(&self, mut ranges: Vec<OffsetRange>) -> Vec<OffsetRange> {
+    fn normalize(&self, mut ranges: Vec<OffsetRange>) -> Vec<OffsetRange> {
         for range in &mut ranges {
             let since = self.windows.get(&range.partition).map_or(0, Window::dispatch);
             if range.epoch != self.epoch || range.dispatch >= since {
@@ -325,7 +325,7 @@ impl Dispatcher {
     }
 
     /// Whether a normalized range was delivered in this epoch and after the latest seek.
-    fn is_present/*=>is_current*/(&self, range: &OffsetRange) -> bool {
+    fn is_current(&self, range: &OffsetRange) -> bool {
         (range.epoch, range.dispatch) == (self.epoch, 0)
     }
 
@@ -333,15 +333,15 @@ impl Dispatcher {
     /// succeeds for offsets whose ack is committed, and is rejected for the rest. Nothing is proposed.
     ///
     /// `lookups_left` limits the offsets that the whole ack may examine.
-    fn ack_again/*=>ack_stale*/(&self, range: OffsetRange, lookups_left: &mut u64, result: &mut Answer) {
+    fn ack_stale(&self, range: OffsetRange, lookups_left: &mut u64, result: &mut AckResult) {
         let Some(window) = self.windows.get(&range.partition) else {
-            return result.refuse(range, RefusedBecause::UnknownPartition);
+            return result.refuse(range, RefusalReason::UnknownPartition);
         };
-        let reason = if range.epoch == self.epoch { NOT_IN_FLIGHT } else { RefusedBecause::StaleEpoch };
+        let reason = if range.epoch == self.epoch { NOT_IN_FLIGHT } else { RefusalReason::StaleEpoch };
         for offset in window.set_aside(range.first, range.last).filter(|offset| !window.is_committed(*offset)) {
             result.refuse(OffsetRange { first: offset, last: offset, ..range }, reason);
         }
-        let first = range.first.max(window.unsure_from());
+        let first = range.first.max(window.committed_below());
         let looked_at = first.saturating_add(*lookups_left);
         for offset in (first..=range.last).take_while(|offset| *offset < looked_at) {
             *lookups_left -= 1;
@@ -370,7 +370,7 @@ impl Dispatcher {
         let roll = self.timers.roll();
         for place in held {
             match verdict {
-                Verdict::Again(delay, reason) => {
+                Verdict::Retry(delay, reason) => {
                     let wait = |failures: u32| match delay.is_zero() {
                         true => backoff.pause(failures.saturating_sub(1), roll),
                         false => (*delay).min(NACK_DELAY_MAX),
@@ -380,7 +380,7 @@ impl Dispatcher {
                     self.fail(now, place, wait, why, effects);
                 }
                 Verdict::Park(reason) => {
-                    self.windows.get_mut(&place.0).expect("`held` found it there").failed(place.1);
+                    self.windows.get_mut(&place.0).expect("`held` found it there").count_failure(place.1);
                     self.park(place, reason, effects);
                 }
                 Verdict::Release => {
@@ -401,9 +401,9 @@ impl Dispatcher {
     }
 
     /// Returns the events within `ranges` that are in flight for the consumer.
-    fn held(&self, consumer: ConsumerId, ranges: Vec<OffsetRange>) -> Vec<Place> {
+    fn held(&self, consumer: ConsumerId, ranges: Vec<OffsetRange>) -> Vec<EventPosition> {
         let mut held = Vec::new();
-        for range in self.joined(ranges).into_iter().filter(|range| self.is_present(range)) {
+        for range in self.normalize(ranges).into_iter().filter(|range| self.is_current(range)) {
             let Some(window) = self.windows.get(&range.partition) else { continue };
             let holds = |offset: &u64| matches!(window.phase(*offset), Some(Phase::InFlight(id, _)) if id == consumer);
             held.extend(window.clip(range.first, range.last).filter(holds).map(|offset| (range.partition, offset)));
@@ -421,7 +421,7 @@ impl Dispatcher {
                     self.ready.extend(next.map(|next| ((partition, next), None)));
                 }
             }
-            window.pass_over(*first, *last);
+            window.record_committed(*first, *last);
         }
         window.trim();
     }
@@ -439,25 +439,25 @@ impl Dispatcher {
         }
     }
 
-    fn return_ready(&mut self, place: Place) {
+    fn return_ready(&mut self, place: EventPosition) {
         self.windows.get_mut(&place.0).expect("its phase was just read").set(place.1, Phase::Ready);
-        self.again.push_back(place);
+        self.redeliveries.push_back(place);
     }
 
     fn dispatch(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         if self.config.paused {
             return;
         }
-        self.let_go();
+        self.release_held_back();
         let deadline = now + self.config.ack_deadline;
         while self.consumers.free() > 0 {
-            let again = self.again.pop_front().map(|place| (place, None));
+            let again = self.redeliveries.pop_front().map(|place| (place, None));
             let Some((place, preferred)) = again.or_else(|| self.ready.pop_front()) else { break };
             if self.phase(place) != Some(Phase::Ready) {
                 continue;
             }
             let window = self.windows.get_mut(&place.0).expect("its phase was just read");
-            if window.is_over(place.1, now) {
+            if window.is_expired(place.1, now) {
                 let next = window.finish(place.1, Phase::Acked);
                 self.ready.extend(next.map(|next| ((place.0, next), None)));
                 effects.push(Effect::Expire { partition: place.0, offset: place.1 });
@@ -471,12 +471,12 @@ impl Dispatcher {
             let (attempt, bytes) = window.deliver(place.1, consumer, deadline);
             window.blame(place.1).is_sole = !self.isolating.contains(&consumer);
             self.timers.deadline(deadline, place);
-            self.consumers.give(consumer, Delivery { partition: place.0, offset: place.1, attempt }, bytes);
+            self.consumers.assign(consumer, Delivery { partition: place.0, offset: place.1, attempt }, bytes);
         }
     }
 
     /// Moves held-back events to the front of `ready`, as far as `max_in_flight` allows.
-    fn let_go/*=>release_held_back*/(&mut self) {
+    fn release_held_back(&mut self) {
         let Dispatcher { held_back, windows, ready, config, .. } = self;
         held_back.retain(|partition, places| {
             let in_flight = windows.get(partition).map_or(0, Window::in_flight);
@@ -488,8 +488,8 @@ impl Dispatcher {
 
     /// Requests events only while consumers have spare credit, so that memory use follows the consumers and not the
     /// backlog. Waits until a quarter of the window is free, so that a batch is not read again for each event.
-    fn want/*=>request_events*/(&mut self, effects: &mut Vec<Effect>) {
-        let enough = (self.again.len() + self.ready.len()) as u64 >= self.consumers.free();
+    fn request_events(&mut self, effects: &mut Vec<Effect>) {
+        let enough = (self.redeliveries.len() + self.ready.len()) as u64 >= self.consumers.free();
         if enough || self.config.paused {
             return;
         }
@@ -498,8 +498,8 @@ impl Dispatcher {
             if window.wanted || self.held_back.contains_key(partition) {
                 continue;
             }
-            window.make_room(quarter, &self.config);
-            if window.room(&self.config) >= quarter {
+            window.set_aside_slow_events(quarter, &self.config);
+            if window.free_slots(&self.config) >= quarter {
                 window.wanted = true;
                 effects.push(Effect::WantMore { partition: *partition, from: window.next_offset() });
             }
@@ -510,16 +510,16 @@ impl Dispatcher {
         self.config.lookahead_events.div_ceil(4)
     }
 
-    fn phase(&self, place: Place) -> Option<Phase> {
+    fn phase(&self, place: EventPosition) -> Option<Phase> {
         self.windows.get(&place.0)?.phase(place.1)
     }
 }
 
 /// Maximum number of stale offsets that are examined for one ack. The rest are rejected.
-const ACKED_AGAIN_MAX/*=>STALE_ACK_LOOKUPS_MAX*/: u64 = super::LOOKAHEAD_EVENTS_MAX as u64;
-const NOT_IN_FLIGHT: RefusedBecause = RefusedBecause::NotInFlight;
+const STALE_ACK_LOOKUPS_MAX: u64 = super::LOOKAHEAD_EVENTS_MAX as u64;
+const NOT_IN_FLIGHT: RefusalReason = RefusalReason::NotInFlight;
 
-fn deadline_of(windows: &BTreeMap<u32, Window>, place: Place) -> Option<Instant> {
+fn deadline_of(windows: &BTreeMap<u32, Window>, place: EventPosition) -> Option<Instant> {
     match windows.get(&place.0)?.phase(place.1)? {
         Phase::InFlight(_, deadline) => Some(deadline),
         _ => None,

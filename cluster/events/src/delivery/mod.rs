@@ -139,22 +139,17 @@ pub enum Input {
         start: u64,
     },
     /// Stops serving a partition, and forgets its events in flight.
-    Close {
-        partition: u32,
-    },
+    Close { partition: u32 },
     /// An assigned event could not be sent because it has been deleted. It counts as acked, and the consumer's credit
     /// is refunded.
-    Missing {
-        partition: u32,
-        offset: u64,
-    },
+    Missing { partition: u32, offset: u64 },
     /// Committed events, in response to `WantMore`. Events before the requested offset are ignored. Events beyond the
     /// window are ignored and requested again later. The whole input is ignored if `base` is past the requested offset.
     Events {
         partition: u32,
         /// The offset of the first event, or the start of the gap before it.
         base: u64,
-        events: Vec<Outline>,
+        events: Vec<EventSummary>,
     },
     /// A consumer joins. If its ID is in use, the earlier stream is treated as lost.
     Join {
@@ -162,12 +157,10 @@ pub enum Input {
         /// Initial credit, in events.
         credit: u64,
         /// Initial credit, in bytes. The last event may overdraw it.
-        room/*=>byte_credit*/: i64,
+        byte_credit: i64,
     },
     /// A consumer that has just joined isolates suspects and reports `Sole`. For other consumers, every failure is attributed to its event.
-    Isolate {
-        consumer: ConsumerId,
-    },
+    Isolate { consumer: ConsumerId },
     /// An event in flight is, or no longer is, the only one that the consumer's client has.
     Sole {
         consumer: ConsumerId,
@@ -184,15 +177,9 @@ pub enum Input {
         lost: bool,
     },
     /// Grants a consumer credit for more events. Each delivery costs one, and acks do not restore it.
-    Credit {
-        consumer: ConsumerId,
-        events: u64,
-    },
+    Credit { consumer: ConsumerId, events: u64 },
     /// Grants a consumer credit for more bytes.
-    Room/*=>ByteCredit*/ {
-        consumer: ConsumerId,
-        bytes: u64,
-    },
+    ByteCredit { consumer: ConsumerId, bytes: u64 },
     /// A consumer acks events. Produces exactly one `Effect::Ack` with the same token.
     Ack {
         consumer: ConsumerId,
@@ -201,16 +188,9 @@ pub enum Input {
         ranges: Vec<OffsetRange>,
     },
     /// A consumer nacks events. Offsets that are not in flight for it are ignored.
-    Nack {
-        consumer: ConsumerId,
-        ranges: Vec<OffsetRange>,
-        verdict: Verdict,
-    },
+    Nack { consumer: ConsumerId, ranges: Vec<OffsetRange>, verdict: Verdict },
     /// Restarts the ack deadline of events that are in flight for the consumer.
-    Extend {
-        consumer: ConsumerId,
-        ranges: Vec<OffsetRange>,
-    },
+    Extend { consumer: ConsumerId, ranges: Vec<OffsetRange> },
     /// Acks of this group and epoch are committed.
     Committed {
         partition: u32,
@@ -223,9 +203,9 @@ pub enum Input {
 
 /// The properties of an event that dispatch needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Outline/*=>EventSummary*/ {
+pub struct EventSummary {
     /// The number of deleted offsets directly before this event.
-    pub gone/*=>gap_before*/: u64,
+    pub gap_before: u64,
     /// The key hash from the event's envelope, or 0 if it has no key.
     pub key_hash: u64,
     /// The byte credit that the event uses.
@@ -241,7 +221,7 @@ pub struct Outline/*=>EventSummary*/ {
 pub enum Verdict {
     /// Redeliver after the delay. A zero delay means the group's backoff, with the same jitter for all events of the
     /// nack. The string is a human-readable reason, and may be empty.
-    Again/*=>Retry*/(Duration, String),
+    Retry(Duration, String),
     /// Dead-letter the events, with a human-readable reason.
     Park(String),
     /// The consumer has not processed the events. They are available again immediately, and count as neither a failure
@@ -253,10 +233,7 @@ pub enum Verdict {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Read these events and send them to the consumer, in this order. If they cannot be sent, report `Input::Leave`.
-    Deliver {
-        consumer: ConsumerId,
-        deliveries: Vec<Delivery>,
-    },
+    Deliver { consumer: ConsumerId, deliveries: Vec<Delivery> },
     /// The response to `Input::Ack`. Propose `propose`, and once it is committed (immediately, if it is empty) respond
     /// to the consumer with `refused`.
     Ack {
@@ -273,16 +250,12 @@ pub enum Effect {
         propose: Vec<ProposedRange>,
     },
     /// Propose acks for offsets whose events have been deleted.
-    Pass/*=>SkipDeleted*/ {
+    SkipDeleted {
         /// Sorted and disjoint.
         propose: Vec<ProposedRange>,
     },
     /// Propose an event's failure count with the next acks, so that the next leader continues it.
-    Failed {
-        partition: u32,
-        offset: u64,
-        failures: Failures,
-    },
+    Failed { partition: u32, offset: u64, failures: Failures },
     /// Propose that an event is parked.
     Park {
         partition: u32,
@@ -293,10 +266,7 @@ pub enum Effect {
         reason: String,
     },
     /// Propose that an event is skipped because its time to live ended before it could be delivered.
-    Expire {
-        partition: u32,
-        offset: u64,
-    },
+    Expire { partition: u32, offset: u64 },
     /// Supply `Input::Events` from this offset, as soon as there are any. Emitted once, until events arrive.
     WantMore {
         partition: u32,
@@ -327,12 +297,12 @@ pub struct ProposedRange {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RefusedRange {
     pub range: OffsetRange,
-    pub reason: RefusedBecause,
+    pub reason: RefusalReason,
 }
 
 /// Why an ack is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RefusedBecause/*=>RefusalReason*/ {
+pub enum RefusalReason {
     /// The event was delivered in another epoch (STALE_EPOCH).
     StaleEpoch,
     /// The event is not in flight for this consumer: its deadline passed, a seek moved the group, or it was never
@@ -355,7 +325,8 @@ mod trimmed;
 
 /// Returns one-byte events with these key hashes.
 #[cfg(test)]
-fn outlines/*=>summaries*/(key_hashes: &[u64]) -> Vec<Outline> {
-    let outline = |key_hash: &u64| Outline { gone: 0, key_hash: *key_hash, bytes: 1, expires: None, skipped: false };
+fn summaries(key_hashes: &[u64]) -> Vec<EventSummary> {
+    let outline =
+        |key_hash: &u64| EventSummary { gap_before: 0, key_hash: *key_hash, bytes: 1, expires: None, skipped: false };
     key_hashes.iter().map(outline).collect()
 }

@@ -64,7 +64,7 @@ fn is_skipped(offset: u64) -> bool {
 
 /// Whether compaction has deleted an offset from a log of `events` events. It deletes single events and runs longer
 /// than the window, but never the last event.
-fn is_gone/*=>is_compacted*/(offset: u64, events: usize) -> bool {
+fn is_compacted(offset: u64, events: usize) -> bool {
     offset + 1 < events as u64 && (offset % 13 == 5 || (20..45).contains(&(offset % 60)))
 }
 
@@ -157,7 +157,7 @@ impl Model {
             self.expire();
         }
         self.dispatcher.handle(self.now, input, &mut effects);
-        self.answer(effects);
+        self.apply_effects(effects);
     }
 
     fn redeliver(&mut self, place: (u32, u64)) {
@@ -170,10 +170,12 @@ impl Model {
         self.in_flight.retain(|_, (_, _, deadline)| *deadline > now);
     }
 
-    fn answer/*=>apply_effects*/(&mut self, effects: Vec<Effect>) {
+    fn apply_effects(&mut self, effects: Vec<Effect>) {
         for effect in &effects {
             let propose = match effect {
-                Effect::Ack { propose, .. } | Effect::Skip { propose } | Effect::Pass { propose } => propose.clone(),
+                Effect::Ack { propose, .. } | Effect::Skip { propose } | Effect::SkipDeleted { propose } => {
+                    propose.clone()
+                }
                 Effect::Park { partition, offset, failures, reason } => {
                     let given_up = self.max_deliveries.is_some_and(|max| *failures >= max);
                     assert!(given_up || reason == "parked", "{partition}:{offset} has failed {failures} times only");
@@ -213,13 +215,13 @@ impl Model {
                 }
                 Effect::Ack { .. }
                 | Effect::Skip { .. }
-                | Effect::Pass { .. }
+                | Effect::SkipDeleted { .. }
                 | Effect::Park { .. }
                 | Effect::Expire { .. }
                 | Effect::Failed { .. } => {}
             }
         }
-        let looked_at = self.dispatcher.looked_at();
+        let looked_at = self.dispatcher.tracked_events();
         let again = self.logs.iter().map(Vec::len).sum::<usize>();
         assert!(looked_at <= self.lookahead * PARTITIONS as usize + again, "memory is bounded, {looked_at} events");
         assert_eq!(self.dispatcher.in_flight(), self.in_flight.len());
@@ -236,17 +238,17 @@ impl Model {
             // A batch usually starts before the requested offset.
             let base = from - from % 3;
             let expires = &self.expires[partition as usize];
-            let mut gone = 0;
+            let mut gap_before = 0;
             let there = (base..log.len() as u64).filter_map(|offset| {
                 // An event that awaits redelivery has not been deleted.
-                if is_gone(offset, log.len()) && !self.again.contains(&(partition, offset)) {
-                    gone += 1;
+                if is_compacted(offset, log.len()) && !self.again.contains(&(partition, offset)) {
+                    gap_before += 1;
                     return None;
                 }
                 let key_hash = log[offset as usize];
                 let expires = expires[offset as usize];
-                let gone = std::mem::take(&mut gone);
-                Some(Outline { gone, key_hash, bytes: 1, expires, skipped: is_skipped(offset) })
+                let gap_before = std::mem::take(&mut gap_before);
+                Some(EventSummary { gap_before, key_hash, bytes: 1, expires, skipped: is_skipped(offset) })
             });
             let events = there.take(9).collect();
             self.input(Input::Events { partition, base, events });
@@ -338,7 +340,7 @@ impl Model {
             Step::Nack(n, delay) => {
                 if let Some((place, consumer)) = self.nth(n) {
                     self.in_flight.remove(&place);
-                    let verdict = Verdict::Again(Duration::from_millis(delay), String::new());
+                    let verdict = Verdict::Retry(Duration::from_millis(delay), String::new());
                     let ranges = self.range(place, place.1);
                     self.input(Input::Nack { consumer, ranges, verdict });
                 }
@@ -428,7 +430,7 @@ impl Model {
         for _ in 0..10_000 {
             let done = |partition: usize| self.cursors[partition].acked_below() == self.logs[partition].len() as u64;
             if (0..PARTITIONS as usize).all(done) && self.again.is_empty() && self.proposed.is_empty() {
-                assert_eq!((self.dispatcher.in_flight(), self.dispatcher.looked_at()), (0, 0));
+                assert_eq!((self.dispatcher.in_flight(), self.dispatcher.tracked_events()), (0, 0));
                 return;
             }
             if self.in_flight.is_empty() {

@@ -1,6 +1,6 @@
 //! Offset ranges in acks and in their responses.
 
-use super::{OffsetRange, ProposedRange, RefusedBecause, RefusedRange};
+use super::{OffsetRange, ProposedRange, RefusalReason, RefusedRange};
 
 /// Sorts ranges and merges those that touch, so that no offset is examined twice, however a client writes its frame.
 /// Drops ranges that end before they begin.
@@ -27,12 +27,12 @@ pub(super) fn merged(mut ranges: Vec<OffsetRange>) -> Vec<OffsetRange> {
 
 /// The accepted and rejected offsets of one ack, merged into ranges.
 #[derive(Debug, Default)]
-pub(super) struct Answer/*=>AckResult*/ {
+pub(super) struct AckResult {
     pub(super) propose: Vec<ProposedRange>,
     pub(super) refused: Vec<RefusedRange>,
 }
 
-impl Answer {
+impl AckResult {
     pub(super) fn propose(&mut self, partition: u32, offset: u64) {
         match self.propose.last_mut() {
             Some(last) if last.partition == partition && last.last.checked_add(1) == Some(offset) => last.last = offset,
@@ -41,7 +41,7 @@ impl Answer {
     }
 
     /// `range` must come after all ranges that were rejected before.
-    pub(super) fn refuse(&mut self, range: OffsetRange, reason: RefusedBecause) {
+    pub(super) fn refuse(&mut self, range: OffsetRange, reason: RefusalReason) {
         match self.refused.last_mut() {
             Some(last)
                 if (last.range.partition, last.range.epoch, last.range.dispatch, last.reason)

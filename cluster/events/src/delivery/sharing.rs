@@ -62,7 +62,7 @@ impl Shard {
         let log = &mut self.logs[partition as usize];
         let base = log.len() as u64;
         log.extend(key_hashes);
-        self.input(Input::Events { partition, base, events: outlines(key_hashes) });
+        self.input(Input::Events { partition, base, events: summaries(key_hashes) });
     }
 
     /// A member acks its first `events` deliveries and then replenishes their credit, as the SDK does.

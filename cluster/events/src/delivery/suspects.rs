@@ -26,7 +26,7 @@ impl Group {
         let failed = [0, 1].map(|offset| (offset, Failures { count: failures, due: now })).into();
         group.input(Input::Open { partition: 0, dispatch: 0, cursor: Cursor::default(), failed });
         group.join();
-        group.input(Input::Events { partition: 0, base: 0, events: outlines(&[1, 2]) });
+        group.input(Input::Events { partition: 0, base: 0, events: summaries(&[1, 2]) });
         group
     }
 
@@ -102,7 +102,7 @@ fn a_new_epoch_suspects_the_events_on_their_last_attempt() {
 fn a_nack_clears_the_suspicion() {
     let mut group = Group::new(5, 0);
     group.crash();
-    let verdict = Verdict::Again(Duration::ZERO, String::new());
+    let verdict = Verdict::Retry(Duration::ZERO, String::new());
     group.input(Input::Nack { consumer: CONSUMER, ranges: vec![range(0)], verdict });
     assert_eq!(group.suspects(), [false, true]);
 }

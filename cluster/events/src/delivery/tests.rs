@@ -51,7 +51,7 @@ impl Bench {
     }
 
     fn events(&mut self, base: u64, key_hashes: &[u64]) -> Vec<Effect> {
-        self.input(Input::Events { partition: 0, base, events: outlines(key_hashes) })
+        self.input(Input::Events { partition: 0, base, events: summaries(key_hashes) })
     }
 
     fn ack(&mut self, consumer: ConsumerId, first: u64, last: u64) -> Vec<Effect> {
@@ -91,7 +91,7 @@ fn deliver(consumer: ConsumerId, deliveries: &[(u64, u32)]) -> Effect {
 
 fn acked(ranges: &[(u64, u64)], refused: &[(u64, u64)]) -> Effect {
     let propose = ranges.iter().map(|&(first, last)| ProposedRange { partition: 0, first, last }).collect();
-    let refuse = |&(first, last)| RefusedRange { range: range(first, last), reason: RefusedBecause::NotInFlight };
+    let refuse = |&(first, last)| RefusedRange { range: range(first, last), reason: RefusalReason::NotInFlight };
     Effect::Ack { token: 1, propose, refused: refused.iter().map(refuse).collect() }
 }
 
@@ -137,7 +137,7 @@ fn an_ack_from_an_earlier_epoch_succeeds_only_for_committed_offsets() {
     let before = OffsetRange { epoch: Epoch(2), ..range(1, 5) };
     let stale = |first, last| RefusedRange {
         range: OffsetRange { epoch: Epoch(2), ..range(first, last) },
-        reason: RefusedBecause::StaleEpoch,
+        reason: RefusalReason::StaleEpoch,
     };
     let effects = bench.input(Input::Ack { consumer: B, token: 1, ranges: vec![before] });
     assert_eq!(effects, [Effect::Ack { token: 1, propose: vec![], refused: vec![stale(3, 3), stale(5, 5)] }]);
@@ -155,7 +155,7 @@ fn settlements_from_before_a_seek_do_not_affect_later_deliveries() {
     assert_eq!(bench.events(0, &[5]), [deliver(A, &[(0, 1)]), want(1)], "the same consumer has it again");
     let of = |dispatch| OffsetRange { dispatch, ..range(0, 0) };
     let ack = |dispatch| Input::Ack { consumer: A, token: 1, ranges: vec![of(dispatch)] };
-    let refused = vec![RefusedRange { range: of(7), reason: RefusedBecause::NotInFlight }];
+    let refused = vec![RefusedRange { range: of(7), reason: RefusalReason::NotInFlight }];
     assert_eq!(bench.input(ack(7)), [Effect::Ack { token: 1, propose: vec![], refused }]);
     let verdict = Verdict::Park("no such order".into());
     assert_eq!(bench.input(Input::Nack { consumer: A, ranges: vec![of(7)], verdict }), []);
@@ -175,7 +175,7 @@ fn rejects_acks_of_events_not_in_flight() {
     assert_eq!(bench.ack(A, 4, 3), [acked(&[], &[])]);
     let stale = OffsetRange { epoch: Epoch(2), ..range(0, 0) };
     let elsewhere = OffsetRange { partition: 9, ..range(0, 0) };
-    let refused = [(stale, RefusedBecause::StaleEpoch), (elsewhere, RefusedBecause::UnknownPartition)];
+    let refused = [(stale, RefusalReason::StaleEpoch), (elsewhere, RefusalReason::UnknownPartition)];
     let refused = refused.map(|(range, reason)| RefusedRange { range, reason }).to_vec();
     let effects = bench.input(Input::Ack { consumer: A, token: 8, ranges: vec![elsewhere, stale] });
     assert_eq!(effects, [Effect::Ack { token: 8, propose: vec![], refused }]);
@@ -215,7 +215,7 @@ fn a_nack_waits_for_its_delay_and_blocks_its_key() {
         bench.input(Input::Nack {
             consumer: A,
             ranges: vec![range(0, 1)],
-            verdict: Verdict::Again(delay, String::new())
+            verdict: Verdict::Retry(delay, String::new())
         }),
         []
     );
@@ -242,7 +242,7 @@ fn backoff_doubles_with_jitter_up_to_its_limit() {
         bench.input(Input::Nack {
             consumer: A,
             ranges: vec![range(0, 0)],
-            verdict: Verdict::Again(Duration::ZERO, String::new()),
+            verdict: Verdict::Retry(Duration::ZERO, String::new()),
         });
         let at = bench.dispatcher.next_deadline().unwrap();
         let full = config.backoff.first.saturating_mul(2u32.saturating_pow(attempt - 1)).min(config.backoff.max);
@@ -253,7 +253,7 @@ fn backoff_doubles_with_jitter_up_to_its_limit() {
     bench.input(Input::Nack {
         consumer: A,
         ranges: vec![range(0, 0)],
-        verdict: Verdict::Again(forever, String::new()),
+        verdict: Verdict::Retry(forever, String::new()),
     });
     assert_eq!(bench.dispatcher.next_deadline(), Some(bench.now + NACK_DELAY_MAX));
 }
@@ -262,7 +262,7 @@ fn backoff_doubles_with_jitter_up_to_its_limit() {
 fn events_nacked_together_are_redelivered_together_in_order() {
     let (mut bench, effects) = Bench::with(&[5, 6, 7, 8, 9], 5, 0);
     assert_eq!(effects, [deliver(A, &[(0, 1), (1, 1), (2, 1), (3, 1), (4, 1)])]);
-    let verdict = Verdict::Again(Duration::ZERO, String::new());
+    let verdict = Verdict::Retry(Duration::ZERO, String::new());
     bench.input(Input::Nack { consumer: A, ranges: vec![range(0, 4)], verdict });
     bench.input(Input::Credit { consumer: A, events: 5 });
     let due = bench.dispatcher.next_deadline().expect("a backoff");
@@ -303,7 +303,7 @@ fn backoff_grows_with_failures_and_not_with_leaves() {
         bench.input(Input::Nack {
             consumer: A,
             ranges: vec![range(0, 0)],
-            verdict: Verdict::Again(Duration::ZERO, String::new()),
+            verdict: Verdict::Retry(Duration::ZERO, String::new()),
         });
         bench.dispatcher.next_deadline().expect("a backoff") - bench.now
     };
@@ -323,7 +323,7 @@ fn skips_events_acked_in_earlier_epochs() {
     assert_eq!(bench.events(10, &[1, 0, 1, 2, 1]), [deliver(A, &[(10, 1), (11, 1)]), want(15)]);
     assert_eq!(bench.ack(A, 10, 13), [acked(&[(10, 11)], &[]), deliver(A, &[(14, 1)])]);
     bench.commit(10, 11);
-    assert_eq!(bench.dispatcher.looked_at(), 1);
+    assert_eq!(bench.dispatcher.tracked_events(), 1);
 }
 
 #[test]
@@ -331,11 +331,11 @@ fn an_expired_event_is_skipped_and_releases_its_key() {
     let mut bench = Bench::new(Config::default(), Cursor::default());
     bench.input(Input::Join { consumer: A, credit: 1, room: i64::MAX });
     let over = Some(bench.now + Duration::from_secs(5));
-    let event = |expires| Outline { gone: 0, key_hash: 1, bytes: 1, expires, skipped: false };
+    let event = |expires| EventSummary { gap_before: 0, key_hash: 1, bytes: 1, expires, skipped: false };
     let events = vec![event(over), event(over), event(None)];
     assert_eq!(bench.input(Input::Events { partition: 0, base: 0, events }), [deliver(A, &[(0, 1)])]);
     assert_eq!(bench.wait(Duration::from_secs(6)), [], "an event in flight does not expire");
-    bench.input(nack(0, Verdict::Again(Duration::from_secs(1), String::new())));
+    bench.input(nack(0, Verdict::Retry(Duration::from_secs(1), String::new())));
     assert_eq!(bench.wait(Duration::from_secs(1)), [], "no consumer has credit");
     let expire = |offset| Effect::Expire { partition: 0, offset };
     let effects = bench.input(Input::Credit { consumer: A, events: 1 });
@@ -376,17 +376,17 @@ fn with_a_stuck_key(aside_events: usize) -> (usize, usize, usize) {
             | Effect::Park { .. }
             | Effect::Expire { .. }
             | Effect::Skip { .. }
-            | Effect::Pass { .. } => {}
+            | Effect::SkipDeleted { .. } => {}
         }
     }
-    (delivered, bench.dispatcher.looked_at(), bench.dispatcher.stalled())
+    (delivered, bench.dispatcher.tracked_events(), bench.dispatcher.stalled())
 }
 
 #[test]
 fn closed_partitions_are_forgotten() {
     let (mut bench, _) = Bench::with(&[5, 5, 6], 1, 0);
     bench.input(Input::Close { partition: 0 });
-    assert_eq!((bench.dispatcher.in_flight(), bench.dispatcher.looked_at()), (0, 0));
+    assert_eq!((bench.dispatcher.in_flight(), bench.dispatcher.tracked_events()), (0, 0));
     assert_eq!(bench.dispatcher.next_deadline(), None);
     assert_eq!(bench.events(0, &[1, 2, 3]), []);
     bench.input(Input::Credit { consumer: A, events: 1 });
@@ -412,14 +412,14 @@ fn timers_of_acked_events_take_no_memory() {
 fn a_consumer_without_byte_credit_gets_nothing() {
     let mut bench = Bench::new(Config::default(), Cursor::default());
     bench.input(Input::Join { consumer: A, credit: 9, room: 150 });
-    let events = vec![Outline { gone: 0, key_hash: 0, bytes: 100, expires: None, skipped: false }; 6];
+    let events = vec![EventSummary { gap_before: 0, key_hash: 0, bytes: 100, expires: None, skipped: false }; 6];
     // The last event may overdraw the byte credit. No more events are requested while no consumer could take them.
     assert_eq!(bench.input(Input::Events { partition: 0, base: 0, events }), [deliver(A, &[(0, 1), (1, 1)])]);
     assert_eq!(bench.ack(A, 0, 1), [acked(&[(0, 1)], &[])], "an ack grants no byte credit");
-    assert_eq!(bench.input(Input::Room { consumer: A, bytes: 50 }), []);
-    assert_eq!(bench.input(Input::Room { consumer: A, bytes: 1 }), [deliver(A, &[(2, 1)])]);
+    assert_eq!(bench.input(Input::ByteCredit { consumer: A, bytes: 50 }), []);
+    assert_eq!(bench.input(Input::ByteCredit { consumer: A, bytes: 1 }), [deliver(A, &[(2, 1)])]);
     assert_eq!(bench.input(Input::Join { consumer: B, credit: 1, room: 1 }), [deliver(B, &[(3, 1)])]);
-    let effects = bench.input(Input::Room { consumer: A, bytes: u64::MAX });
+    let effects = bench.input(Input::ByteCredit { consumer: A, bytes: u64::MAX });
     assert_eq!(effects, [deliver(A, &[(4, 1), (5, 1)]), want(6)]);
 }
 
@@ -446,7 +446,7 @@ fn max_deliveries_parks_an_event_and_releases_its_key() {
     assert_eq!(bench.events(0, &[5, 5]), [deliver(A, &[(0, 1)]), want(2)]);
     // A nack, a deadline and a lost consumer.
     let second = Duration::from_secs(1);
-    assert_eq!(bench.input(nack(0, Verdict::Again(second, String::new()))), []);
+    assert_eq!(bench.input(nack(0, Verdict::Retry(second, String::new()))), []);
     assert_eq!(bench.wait(second), [deliver(A, &[(0, 2)])]);
     assert_eq!(bench.wait(ACK_DEADLINE), [deliver(A, &[(0, 3)])]);
     assert_eq!(bench.failed, [(0, 1, second), (0, 2, Duration::ZERO)]);
@@ -456,7 +456,7 @@ fn max_deliveries_parks_an_event_and_releases_its_key() {
     assert_eq!(bench.commit(0, 0), []);
     assert_eq!(bench.input(nack(1, Verdict::Park("no such order".into()))), [parked(1, 1, "no such order")]);
     bench.commit(1, 1);
-    assert_eq!((bench.dispatcher.looked_at(), bench.dispatcher.in_flight()), (0, 0));
+    assert_eq!((bench.dispatcher.tracked_events(), bench.dispatcher.in_flight()), (0, 0));
 }
 
 #[test]
@@ -469,7 +469,7 @@ fn failure_counts_and_backoffs_survive_a_new_epoch() {
     bench.input(Input::Join { consumer: A, credit: 9, room: i64::MAX });
     assert_eq!(bench.events(0, &[5, 5, 6]), [deliver(A, &[(2, 1)]), want(3)]);
     assert_eq!(bench.wait(second), [deliver(A, &[(0, 3)])]);
-    let effects = bench.input(nack(0, Verdict::Again(Duration::ZERO, "out of stock".into())));
+    let effects = bench.input(nack(0, Verdict::Retry(Duration::ZERO, "out of stock".into())));
     assert_eq!(effects, [parked(0, 3, "out of stock"), deliver(A, &[(1, 1)])], "the last failure is the reason");
 }
 
@@ -490,7 +490,7 @@ fn an_acked_event_is_redelivered_outside_its_key_order() {
     assert_eq!(bench.ack(A, 0, 9), [acked(&[(1, 1), (4, 5)], &[(6, 9)])]);
     bench.commit(1, 1);
     bench.commit(4, 5);
-    assert_eq!((bench.dispatcher.looked_at(), bench.dispatcher.in_flight()), (0, 0));
+    assert_eq!((bench.dispatcher.tracked_events(), bench.dispatcher.in_flight()), (0, 0));
 }
 
 #[test]

@@ -6,16 +6,16 @@ use std::time::Instant;
 use weft_common::rng::SeededRng;
 
 /// An event: (partition, offset).
-pub(super) type Place/*=>EventPosition*/ = (u32, u64);
+pub(super) type EventPosition = (u32, u64);
 
 /// The times at which events are redelivered. An entry stays when its event changes phase, so callers must skip stale
 /// ones.
 #[derive(Debug)]
 pub(super) struct Timers {
     /// Ack deadlines, sorted. They are usually added in order, because all events have the same timeout.
-    deadlines: VecDeque<(Instant, Place)>,
+    deadlines: VecDeque<(Instant, EventPosition)>,
     /// Nacked events.
-    backoffs: BTreeSet<(Instant, Place)>,
+    backoffs: BTreeSet<(Instant, EventPosition)>,
     rng: SeededRng,
 }
 
@@ -27,7 +27,7 @@ impl Timers {
         Timers { deadlines: VecDeque::new(), backoffs: BTreeSet::new(), rng: SeededRng::new(seed) }
     }
 
-    pub(super) fn deadline(&mut self, at: Instant, place: Place) {
+    pub(super) fn deadline(&mut self, at: Instant, place: EventPosition) {
         match self.deadlines.back() {
             // The group's ack deadline was shortened.
             Some((last, _)) if *last > at => {
@@ -38,17 +38,17 @@ impl Timers {
         }
     }
 
-    pub(super) fn backoff(&mut self, at: Instant, place: Place) {
+    pub(super) fn backoff(&mut self, at: Instant, place: EventPosition) {
         self.backoffs.insert((at, place));
     }
 
     /// The next deadline that has passed.
-    pub(super) fn pop_deadline(&mut self, now: Instant) -> Option<(Instant, Place)> {
+    pub(super) fn pop_deadline(&mut self, now: Instant) -> Option<(Instant, EventPosition)> {
         self.deadlines.pop_front_if(|(at, _)| *at <= now)
     }
 
     /// Removes the next backoff that has elapsed.
-    pub(super) fn pop_backoff(&mut self, now: Instant) -> Option<(Instant, Place)> {
+    pub(super) fn pop_backoff(&mut self, now: Instant) -> Option<(Instant, EventPosition)> {
         if self.backoffs.first()?.0 > now {
             return None;
         }
@@ -58,7 +58,7 @@ impl Timers {
     /// Discards the deadlines of events that are not in flight. Those at the front are always discarded, to avoid
     /// needless wake-ups. The rest are discarded once they outnumber `in_flight` by more than `STALE_MAX`, to bound
     /// memory.
-    pub(super) fn sweep(&mut self, in_flight: usize, live: impl Fn(Instant, Place) -> bool) {
+    pub(super) fn sweep(&mut self, in_flight: usize, live: impl Fn(Instant, EventPosition) -> bool) {
         while self.deadlines.pop_front_if(|(at, place)| !live(*at, *place)).is_some() {}
         if self.deadlines.len() > 2 * in_flight + STALE_MAX {
             self.deadlines.retain(|(at, place)| live(*at, *place));

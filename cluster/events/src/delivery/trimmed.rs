@@ -50,7 +50,7 @@ impl Bench {
     }
 
     fn events(&mut self, base: u64, key_hashes: &[u64]) -> Vec<Effect> {
-        self.input(Input::Events { partition: 0, base, events: outlines(key_hashes) })
+        self.input(Input::Events { partition: 0, base, events: summaries(key_hashes) })
     }
 }
 
@@ -105,7 +105,7 @@ fn events_skipped_beyond_the_window_are_not_delivered() {
 fn a_skipped_set_aside_event_is_removed_with_its_predecessor() {
     let mut bench = Bench::aside();
     bench.trim(2);
-    assert_eq!((bench.0.looked_at(), bench.0.in_flight()), (1, 1));
+    assert_eq!((bench.0.tracked_events(), bench.0.in_flight()), (1, 1));
 
     let mut bench = Bench::aside();
     let ranges = vec![OffsetRange { partition: 0, epoch: EPOCH, dispatch: 0, first: 0, last: 1 }];
@@ -116,7 +116,7 @@ fn a_skipped_set_aside_event_is_removed_with_its_predecessor() {
 
 fn pass(ranges: &[(u64, u64)]) -> Effect {
     let range = |&(first, last): &(u64, u64)| ProposedRange { partition: 0, first, last };
-    Effect::Pass { propose: ranges.iter().map(range).collect() }
+    Effect::SkipDeleted { propose: ranges.iter().map(range).collect() }
 }
 
 #[test]
@@ -124,24 +124,24 @@ fn skips_gaps_of_any_length() {
     const MANY: u64 = 1 << 40;
     let mut bench = Bench::at(Cursor::default());
     bench.join(9);
-    let events = [MANY, 2].map(|gone| Outline { gone, ..outlines(&[0])[0] }).to_vec();
+    let events = [MANY, 2].map(|gap_before| EventSummary { gap_before, ..summaries(&[0])[0] }).to_vec();
     let effects = bench.input(Input::Events { partition: 0, base: 0, events });
     assert_eq!(effects[..2], [pass(&[(0, MANY - 1), (MANY + 1, MANY + 2)]), deliver(&[MANY, MANY + 3])]);
-    assert_eq!((bench.0.looked_at(), bench.0.in_flight()), (4, 2));
+    assert_eq!((bench.0.tracked_events(), bench.0.in_flight()), (4, 2));
     bench.skip(0, MANY + 3);
-    assert_eq!(bench.0.looked_at(), 0);
+    assert_eq!(bench.0.tracked_events(), 0);
 }
 
 #[test]
 fn a_stale_ack_of_a_deleted_event_succeeds_only_after_the_commit() {
     let mut bench = Bench::at(Cursor::default());
     bench.join(9);
-    let events = vec![Outline { gone: 5, ..outlines(&[0])[0] }];
+    let events = vec![EventSummary { gap_before: 5, ..summaries(&[0])[0] }];
     assert_eq!(bench.input(Input::Events { partition: 0, base: 0, events }).first(), Some(&pass(&[(0, 4)])));
     let range = OffsetRange { partition: 0, epoch: Epoch(2), dispatch: 0, first: 3, last: 3 };
     let ack = || Input::Ack { consumer: A, token: 1, ranges: vec![range] };
     // The next leader may still have the event, and would not know of the ack.
-    let refused = vec![RefusedRange { range, reason: RefusedBecause::StaleEpoch }];
+    let refused = vec![RefusedRange { range, reason: RefusalReason::StaleEpoch }];
     assert_eq!(bench.input(ack()), [Effect::Ack { token: 1, propose: Vec::new(), refused }]);
     bench.skip(0, 4);
     assert_eq!(bench.input(ack()), [Effect::Ack { token: 1, propose: Vec::new(), refused: Vec::new() }]);

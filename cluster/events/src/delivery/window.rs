@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
-use super::{Config, ConsumerId, Failures, Outline, REDELIVERED_MAX, REDRIVE_OFFSETS_FROM};
+use super::{Config, ConsumerId, EventSummary, Failures, REDELIVERED_MAX, REDRIVE_OFFSETS_FROM};
 use crate::shard::Cursor;
 
 /// The tracked events of one partition, starting at the first whose ack is not committed.
@@ -18,12 +18,12 @@ pub(super) struct Window {
     base: u64,
     /// Inclusive ranges of deleted offsets that were skipped while the window was empty, and whose acks are not yet
     /// committed.
-    passed/*=>pending_gaps*/: Vec<(u64, u64)>,
+    pending_gaps: Vec<(u64, u64)>,
     slots: VecDeque<Slot>,
     /// Unfinished events before `base`, and committed ones that still link a key's queue.
     aside: BTreeMap<u64, Slot>,
     /// The offset of the last event in each key's queue, by key hash. Never iterated.
-    lanes/*=>key_tails*/: BTreeMap<u64, u64>,
+    key_tails: BTreeMap<u64, u64>,
     /// The offsets that were acked before they entered the window: in earlier epochs, or by a commit in this one.
     acked_before: Cursor,
     /// Failures from earlier epochs, for events that have not yet entered the window.
@@ -106,7 +106,7 @@ impl Slot {
     };
 
     /// Whether the slot can be dropped.
-    fn is_over/*=>is_removable*/(&self) -> bool {
+    fn is_removable(&self) -> bool {
         self.phase == Phase::Committed && !self.behind
     }
 }
@@ -116,10 +116,10 @@ impl Window {
         Window {
             dispatch,
             base: cursor.acked_below(),
-            passed: Vec::new(),
+            pending_gaps: Vec::new(),
             slots: VecDeque::new(),
             aside: BTreeMap::new(),
-            lanes: BTreeMap::new(),
+            key_tails: BTreeMap::new(),
             acked_before: cursor,
             failed_before: failed,
             redelivered: BTreeMap::new(),
@@ -139,8 +139,8 @@ impl Window {
     }
 
     /// Returns the offset below which all acks are committed, except those of the events in `set_aside`.
-    pub(super) fn unsure_from/*=>committed_below*/(&self) -> u64 {
-        self.passed.first().map_or(self.base, |(first, _)| *first)
+    pub(super) fn committed_below(&self) -> u64 {
+        self.pending_gaps.first().map_or(self.base, |(first, _)| *first)
     }
 
     /// Returns the set-aside offsets within first..=last, in order.
@@ -153,13 +153,13 @@ impl Window {
     pub(super) fn is_committed(&self, offset: u64) -> bool {
         match self.phase(offset) {
             Some(phase) => phase == Phase::Committed,
-            None => self.acked_before.contains(offset) || (offset < self.base && !self.is_passed(offset)),
+            None => self.acked_before.contains(offset) || (offset < self.base && !self.is_in_pending_gap(offset)),
         }
     }
 
-    fn is_passed/*=>is_in_pending_gap*/(&self, offset: u64) -> bool {
-        let at = self.passed.partition_point(|(_, last)| *last < offset);
-        self.passed.get(at).is_some_and(|(first, _)| *first <= offset)
+    fn is_in_pending_gap(&self, offset: u64) -> bool {
+        let at = self.pending_gaps.partition_point(|(_, last)| *last < offset);
+        self.pending_gaps.get(at).is_some_and(|(first, _)| *first <= offset)
     }
 
     /// Returns the number of tracked events.
@@ -168,13 +168,13 @@ impl Window {
     }
 
     /// Returns the number of events that can still enter the window.
-    pub(super) fn room/*=>free_slots*/(&self, config: &Config) -> usize {
+    pub(super) fn free_slots(&self, config: &Config) -> usize {
         config.lookahead_events.saturating_sub(self.slots.len())
     }
 
     /// Whether fewer than `wanted` slots are free and no more events can be set aside.
     pub(super) fn is_stalled(&self, wanted: usize, config: &Config) -> bool {
-        self.aside.len() >= config.aside_events && self.room(config) < wanted
+        self.aside.len() >= config.aside_events && self.free_slots(config) < wanted
     }
 
     pub(super) fn in_flight(&self) -> usize {
@@ -216,8 +216,8 @@ impl Window {
 
     /// Records that the acks of first..=last are committed, so that offsets beyond the window are not delivered when
     /// they enter it.
-    pub(super) fn pass_over/*=>record_committed*/(&mut self, first: u64, last: u64) {
-        self.passed.retain(|passed| passed.0 < first || last < passed.1);
+    pub(super) fn record_committed(&mut self, first: u64, last: u64) {
+        self.pending_gaps.retain(|passed| passed.0 < first || last < passed.1);
         let first = first.max(self.next_offset());
         if first <= last && first < REDRIVE_OFFSETS_FROM {
             self.acked_before.ack(first, last);
@@ -232,23 +232,23 @@ impl Window {
         &mut self,
         now: Instant,
         base: u64,
-        events: &[Outline],
+        events: &[EventSummary],
         config: &Config,
         mut first: impl FnMut(u64, Phase),
     ) -> Vec<(u64, u64)> {
         let mut position = base;
         let mut passed = Vec::new();
-        for Outline { gone, key_hash, bytes, expires, skipped } in events.iter().copied() {
+        for EventSummary { gap_before, key_hash, bytes, expires, skipped } in events.iter().copied() {
             let before = position;
-            let offset = position + gone;
+            let offset = position + gap_before;
             position = offset + 1;
             if offset < self.next_offset() {
                 continue;
             }
             if before <= self.next_offset() {
-                passed.extend(self.go_past(offset, config));
+                passed.extend(self.skip_gap(offset, config));
             }
-            if self.next_offset() < offset || self.room(config) == 0 {
+            if self.next_offset() < offset || self.free_slots(config) == 0 {
                 break;
             }
             self.wanted = false;
@@ -258,7 +258,7 @@ impl Window {
             let entered = match skipped && !self.acked_before.contains(offset) {
                 // A filtered event joins no key's queue, so it blocks nothing.
                 true => Phase::Acked,
-                false => self.enter(offset, key_hash),
+                false => self.enqueue(offset, key_hash),
             };
             let phase = match (entered, failed) {
                 (Phase::Ready, Some(failed)) if failed.due > now => Phase::Backoff(failed.due),
@@ -278,15 +278,15 @@ impl Window {
 
     /// Skips deleted offsets up to `end`: all at once if the window is empty, and otherwise as many as there are free
     /// slots. Returns the inclusive range that was skipped.
-    fn go_past/*=>skip_gap*/(&mut self, end: u64, config: &Config) -> Option<(u64, u64)> {
+    fn skip_gap(&mut self, end: u64, config: &Config) -> Option<(u64, u64)> {
         let first = self.next_offset();
         if self.slots.is_empty() {
             if first < end {
-                self.passed.push((first, end - 1));
+                self.pending_gaps.push((first, end - 1));
             }
             self.base = end;
         } else {
-            let count = usize::try_from(end - first).unwrap_or(usize::MAX).min(self.room(config));
+            let count = usize::try_from(end - first).unwrap_or(usize::MAX).min(self.free_slots(config));
             self.slots.extend(std::iter::repeat_n(Slot::EMPTY, count));
         }
         let passed = (first < self.next_offset()).then(|| (first, self.next_offset() - 1));
@@ -318,16 +318,16 @@ impl Window {
         Some(phase)
     }
 
-    fn enter/*=>enqueue*/(&mut self, offset: u64, key_hash: u64) -> Phase {
+    fn enqueue(&mut self, offset: u64, key_hash: u64) -> Phase {
         if self.acked_before.contains(offset) {
             return Phase::Committed;
         }
         if key_hash == 0 {
             return Phase::Ready;
         }
-        match self.lanes.insert(key_hash, offset) {
+        match self.key_tails.insert(key_hash, offset) {
             Some(tail) => {
-                self.in_lane(tail).next = Some(offset);
+                self.queue_slot(tail).next = Some(offset);
                 Phase::Waiting
             }
             None => Phase::Ready,
@@ -371,14 +371,14 @@ impl Window {
     }
 
     /// Counts a failed delivery, and returns the event's total.
-    pub(super) fn failed/*=>count_failure*/(&mut self, offset: u64) -> u32 {
+    pub(super) fn count_failure(&mut self, offset: u64) -> u32 {
         let slot = self.slot(offset);
         slot.failures = slot.failures.saturating_add(1);
         slot.failures
     }
 
     /// Whether an event's time to live has ended. A redelivered acked event never expires.
-    pub(super) fn is_over/*=>is_expired*/(&mut self, offset: u64, now: Instant) -> bool {
+    pub(super) fn is_expired(&mut self, offset: u64, now: Instant) -> bool {
         self.slot(offset).expires.is_some_and(|expires| expires <= now)
     }
 
@@ -419,9 +419,9 @@ impl Window {
     }
 
     fn release(&mut self, offset: u64) -> Option<u64> {
-        let Slot { key_hash, mut next, .. } = *self.in_lane(offset);
+        let Slot { key_hash, mut next, .. } = *self.queue_slot(offset);
         while let Some(offset) = next {
-            let slot = self.in_lane(offset);
+            let slot = self.queue_slot(offset);
             slot.behind = false;
             if slot.phase == Phase::Waiting {
                 slot.phase = Phase::Ready;
@@ -430,28 +430,28 @@ impl Window {
             next = slot.next;
             self.forget_aside(offset);
         }
-        self.lanes.remove(&key_hash);
+        self.key_tails.remove(&key_hash);
         None
     }
 
     fn forget_aside(&mut self, offset: u64) {
-        if self.aside.get(&offset).is_some_and(Slot::is_over) {
+        if self.aside.get(&offset).is_some_and(Slot::is_removable) {
             self.aside.remove(&offset);
         }
     }
 
     /// Tries to free `wanted` slots by setting aside the slow events at the front.
-    pub(super) fn make_room/*=>set_aside_slow_events*/(&mut self, wanted: usize, config: &Config) {
+    pub(super) fn set_aside_slow_events(&mut self, wanted: usize, config: &Config) {
         // A committed event that waited behind another of its key may have become removable. If it were set aside, it
         // would never be removed.
         self.trim_slots();
         // An acked event is removed as soon as its ack is committed.
         let takes_long = |slot: &mut Slot| slot.phase != Phase::Acked;
-        while self.room(config) < wanted
+        while self.free_slots(config) < wanted
             && self.aside.len() < config.aside_events
             && let Some(slot) = self.slots.pop_front_if(takes_long)
         {
-            assert!(!slot.is_over(), "removable slots are never set aside");
+            assert!(!slot.is_removable(), "removable slots are never set aside");
             self.aside.insert(self.base, slot);
             self.base += 1;
             self.trim_slots();
@@ -466,7 +466,7 @@ impl Window {
     }
 
     fn trim_slots(&mut self) {
-        while self.slots.pop_front_if(|slot| slot.is_over()).is_some() {
+        while self.slots.pop_front_if(|slot| slot.is_removable()).is_some() {
             self.base += 1;
         }
     }
@@ -482,12 +482,12 @@ impl Window {
     fn slot(&mut self, offset: u64) -> &mut Slot {
         match self.redelivered.contains_key(&offset) {
             true => self.redelivered.get_mut(&offset).expect("it was just seen"),
-            false => self.in_lane(offset),
+            false => self.queue_slot(offset),
         }
     }
 
     /// Returns an event's slot in its key's queue, ignoring any slot in `redelivered`.
-    fn in_lane/*=>queue_slot*/(&mut self, offset: u64) -> &mut Slot {
+    fn queue_slot(&mut self, offset: u64) -> &mut Slot {
         if offset < self.base {
             return self.aside.get_mut(&offset).expect("unfinished and linking slots are kept");
         }

@@ -72,14 +72,14 @@ pub struct Timed {
 
 /// A timed event in flight.
 #[derive(Clone, Copy, Debug)]
-struct Out/*=>TimedDelivery*/ {
+struct TimedDelivery {
     stored: Instant,
     given: Instant,
 }
 
 #[derive(Debug, Default)]
 struct Partition {
-    out: BTreeMap<u64, Out>,
+    out: BTreeMap<u64, TimedDelivery>,
     /// Events with consumers, timed or not.
     in_flight: usize,
     /// The partition's end offset at the last observation.
@@ -123,7 +123,7 @@ impl Meter {
 
     /// Records a delivery, `since_stored` after the event was stored. For a first delivery, `transport` is the time
     /// from the event's own timestamp until it was stored.
-    pub fn given/*=>delivered*/(
+    pub fn delivered(
         &mut self,
         now: Instant,
         partition: u32,
@@ -137,7 +137,7 @@ impl Meter {
             return;
         }
         let stored = now.checked_sub(since_stored).unwrap_or(now);
-        partition.out.insert(offset, Out { stored, given: now });
+        partition.out.insert(offset, TimedDelivery { stored, given: now });
         if let Some(transport) = transport {
             counts.arrived += 1;
             counts.transport += transport;
@@ -159,7 +159,7 @@ impl Meter {
         let Some(given) = timed.iter().map(|(_, event)| event.given).min() else { return Vec::new() };
         let begun = free.map_or(given, |free| free.max(given));
         let work = now.saturating_duration_since(begun) / u32::try_from(events).unwrap_or(u32::MAX);
-        let time = |(partition, event): (u32, Out)| {
+        let time = |(partition, event): (u32, TimedDelivery)| {
             let response = now.saturating_duration_since(event.stored);
             let counts = self.count(now, partition);
             counts.timed += 1;
@@ -229,7 +229,7 @@ impl Meter {
 }
 
 /// Removes and returns the events within first..=last.
-fn take(out: &mut BTreeMap<u64, Out>, first: u64, last: u64) -> Vec<Out> {
+fn take(out: &mut BTreeMap<u64, TimedDelivery>, first: u64, last: u64) -> Vec<TimedDelivery> {
     let offsets: Vec<u64> = out.range(first..=last).map(|(offset, _)| *offset).collect();
     offsets.iter().filter_map(|offset| out.remove(offset)).collect()
 }

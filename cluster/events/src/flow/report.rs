@@ -5,7 +5,7 @@ use std::time::Duration;
 use weft_proto::internal::v1::FlowCounts;
 use weft_proto::v1::{EventsWay, FlowPrediction, GroupFlow};
 
-use super::{Counts, Journey, Queue};
+use super::{Counts, Lifecycle, Queue};
 
 /// The percentile of `consumers_needed` and `response_p99_ms`.
 const SHARE: f64 = 0.99;
@@ -41,7 +41,7 @@ pub fn report(group: &str, shards: &[Vec<FlowCounts>], lag: u64, consumers: u32,
         response_ms: mean_ms(counts.response),
         predicted: queue.as_ref().map(prediction),
         consumers_needed: needed.flatten(),
-        way: Journey::of(&counts).as_ref().and_then(way),
+        way: Lifecycle::of(&counts).as_ref().and_then(lifecycle_report),
     }
 }
 
@@ -89,8 +89,8 @@ fn prediction(queue: &Queue) -> FlowPrediction {
     }
 }
 
-fn way/*=>lifecycle_report*/(journey: &Journey) -> Option<EventsWay> {
-    let way = journey.way()?;
+fn lifecycle_report(journey: &Lifecycle) -> Option<EventsWay> {
+    let way = journey.outcome()?;
     Some(EventsWay {
         transport_ms: journey.transport_s * 1e3,
         consumed: way.consumed,

@@ -81,8 +81,8 @@ fn a_simulated_queue_matches_the_formulas() {
 #[test]
 fn the_lifecycle_outcome_follows_from_its_transitions() {
     // Half of the deliveries fail, a fifth of the failures are parked, and a tenth of the waits expire.
-    let journey = Journey { transport_s: 1.0, wait_s: 2.0, work_s: 3.0, expires: 0.1, returns: 0.4, parks: 0.1 };
-    let way = journey.way().expect("it has an end");
+    let journey = Lifecycle { transport_s: 1.0, wait_s: 2.0, work_s: 3.0, expires: 0.1, returns: 0.4, parks: 0.1 };
+    let way = journey.outcome().expect("it has an end");
     // Visits to `handled`: h = 0.9 (1 + 0.4 h).
     let handled = 0.9 / (1.0 - 0.36);
     let waits = 1.0 + 0.4 * handled;
@@ -90,7 +90,7 @@ fn the_lifecycle_outcome_follows_from_its_transitions() {
     let want = [0.5 * handled, 0.1 * handled, 0.1 * waits, handled, 1.0 + 2.0 * waits + 3.0 * handled];
     assert!(have.iter().zip(want).all(|(have, want)| near(*have, want, 1e-9)), "{have:?}, not {want:?}");
     assert!(near(way.consumed + way.parked + way.expired, 1.0, 1e-9));
-    assert_eq!(Journey { returns: 1.0, ..Journey::default() }.way(), None);
+    assert_eq!(Lifecycle { returns: 1.0, ..Lifecycle::default() }.outcome(), None);
 }
 
 fn acked(first: u64, last: u64) -> [ProposedRange; 1] {
@@ -107,7 +107,7 @@ fn work_time_excludes_queueing_at_the_consumer() {
     meter.seen(at(1), 0, 7, 0);
     meter.seen(at(10), 0, 10, 1);
     for offset in 0..3 {
-        meter.given(at(10), 0, offset, ms(5), Some(ms(2)));
+        meter.delivered(at(10), 0, offset, ms(5), Some(ms(2)));
     }
     meter.acked(at(20), consumer, &acked(0, 0));
     // Each took 10 ms of work, although both were delivered at 10 ms.
@@ -124,16 +124,16 @@ fn work_time_excludes_queueing_at_the_consumer() {
         ..Counts::default()
     };
     assert_eq!((counts, over, out), (expected, ms(50), 1));
-    let journey = Journey::of(&counts).expect("events were consumed");
+    let journey = Lifecycle::of(&counts).expect("events were consumed");
     assert!(near(journey.work_s, 0.01, 1e-9) && near(journey.transport_s, 0.002, 1e-9), "{journey:?}");
-    assert_eq!(Journey::of(&Counts::default()), None);
+    assert_eq!(Lifecycle::of(&Counts::default()), None);
 }
 
 #[test]
 fn old_periods_are_dropped() {
     let begin = origin();
     let mut meter = Meter::new(begin);
-    meter.given(begin, 3, 7, Duration::ZERO, None);
+    meter.delivered(begin, 3, 7, Duration::ZERO, None);
     meter.returned(begin, 3, 7);
     meter.expired(begin, 3);
     let after = |periods: u32| begin + PERIOD * periods;
@@ -150,7 +150,7 @@ fn of_many_events_some_are_timed() {
     let begin = origin();
     let mut meter = Meter::new(begin);
     for offset in 0..3_200 {
-        meter.given(begin, 0, offset, Duration::ZERO, Some(Duration::ZERO));
+        meter.delivered(begin, 0, offset, Duration::ZERO, Some(Duration::ZERO));
     }
     meter.acked(begin + Duration::from_secs(3), ConsumerId(1), &acked(0, 3_199));
     let (counts, ..) = meter.read(begin, 0);

@@ -85,7 +85,7 @@ pub enum Effect<T> {
         redirect: Option<Redirect>,
     },
     /// The final result of a batch. Each batch gets exactly one.
-    Answer/*=>Respond*/(T, Result<Receipt, Error>),
+    Respond(T, Result<Receipt, Error>),
 }
 
 /// A leader named by a rejection, which overrides the leader in the view.
@@ -93,7 +93,7 @@ pub enum Effect<T> {
 pub struct Redirect {
     /// The leader that the view showed for the latest send before the rejection. If the view shows another one, ignore
     /// the redirect.
-    pub believed/*=>view_owner*/: Option<Owner>,
+    pub view_owner: Option<Owner>,
     /// The leader that the rejection named.
     pub to: NodeId,
 }

@@ -26,7 +26,7 @@ enum Step {
     /// The n-th pending response arrives.
     Answer(usize),
     /// The n-th attempt times out. Its message may still arrive.
-    GiveUp/*=>TimeOut*/(usize),
+    TimeOut(usize),
     /// A link is lost, with all messages on it.
     Cut(u64),
     /// Another node owns the partition.
@@ -44,7 +44,7 @@ fn step() -> impl Strategy<Value = Step> {
         6 => (1..9usize).prop_map(Step::Publish),
         12 => node().prop_map(Step::Arrive),
         12 => (0..20usize).prop_map(Step::Answer),
-        1 => (0..20usize).prop_map(Step::GiveUp),
+        1 => (0..20usize).prop_map(Step::TimeOut),
         1 => node().prop_map(Step::Cut),
         1 => node().prop_map(Step::Elect),
         2 => any::<bool>().prop_map(Step::View),
@@ -85,7 +85,7 @@ struct World {
     owner: Owner,
     shown: Option<Owner>,
     overloaded: bool,
-    under_way/*=>in_transit*/: Vec<Message>,
+    in_transit: Vec<Message>,
     /// Attempts that the window waits for.
     awaited: BTreeMap<u64, usize>,
     answers: Vec<(u64, Result<Receipt, Error>)>,
@@ -103,7 +103,7 @@ impl World {
             owner: FIRST,
             shown: Some(FIRST),
             overloaded: false,
-            under_way: Vec::new(),
+            in_transit: Vec::new(),
             awaited: BTreeMap::new(),
             answers: Vec::new(),
         }
@@ -123,7 +123,7 @@ impl World {
                 let (attempt, outcome) = self.answers.remove(n % self.answers.len());
                 self.end(attempt, outcome);
             }
-            Step::GiveUp(n) => {
+            Step::TimeOut(n) => {
                 let unanswered = |attempt: &&u64| !self.answers.iter().any(|(answered, _)| answered == *attempt);
                 let waits: Vec<u64> = self.awaited.keys().filter(unanswered).copied().collect();
                 if !waits.is_empty() {
@@ -131,8 +131,8 @@ impl World {
                 }
             }
             Step::Cut(node) => {
-                let (lost, rest) = std::mem::take(&mut self.under_way).into_iter().partition(|it| it.to == node);
-                self.under_way = rest;
+                let (lost, rest) = std::mem::take(&mut self.in_transit).into_iter().partition(|it| it.to == node);
+                self.in_transit = rest;
                 let lost: Vec<Message> = lost;
                 lost.iter().for_each(|message| self.answer(message.attempt, Err(outcome_unknown("the link was lost"))));
             }
@@ -176,8 +176,8 @@ impl World {
     }
 
     fn arrive(&mut self, node: u64) {
-        let Some(oldest) = self.under_way.iter().position(|message| message.to == node) else { return };
-        let message = self.under_way.remove(oldest);
+        let Some(oldest) = self.in_transit.iter().position(|message| message.to == node) else { return };
+        let message = self.in_transit.remove(oldest);
         let outcome = self.store(message);
         self.answer(message.attempt, outcome);
     }
@@ -212,7 +212,7 @@ impl World {
         self.window.handle(self.now, input, &mut effects);
         effects.into_iter().for_each(|effect| match effect {
             Effect::Send { attempt, packed, redirect, .. } => self.send(attempt, &packed, redirect),
-            Effect::Answer(publish, outcome) => self.answered(publish, outcome),
+            Effect::Respond(publish, outcome) => self.answered(publish, outcome),
         });
         let open = self.publishes.iter().filter(|(.., fate)| *fate == Fate::Open).count();
         assert_eq!(self.window.len(), open, "the window holds exactly the batches without a result");
@@ -222,7 +222,7 @@ impl World {
         let publish = self.publishes.iter().position(|(bytes, ..)| bytes.as_ptr() == packed.as_ptr());
         let publish = publish.expect("it was published");
         let view_owner = self.shown;
-        let to = redirect.filter(|redirect| redirect.believed == view_owner).map(|redirect| redirect.to);
+        let to = redirect.filter(|redirect| redirect.view_owner == view_owner).map(|redirect| redirect.to);
         let to = to.or(view_owner.map(|owner| owner.node));
         self.window.sent(attempt, to, view_owner);
         let open = |earlier: &usize| self.publishes[*earlier].2 == Fate::Open;
@@ -232,7 +232,7 @@ impl World {
         assert_eq!(skipped, None, "{publish} is sent before one that goes before it");
         self.awaited.insert(attempt, publish);
         match to {
-            Some(to) => self.under_way.push(Message { attempt, publish, to: to.0 }),
+            Some(to) => self.in_transit.push(Message { attempt, publish, to: to.0 }),
             None => self.answer(attempt, Err(error(ErrorCode::NoOwner, "no known leader"))),
         }
     }
@@ -258,7 +258,7 @@ impl World {
         self.overloaded = false;
         for _ in 0..ROUNDS_MAX {
             self.step(Step::View(true));
-            while let Some(message) = self.under_way.first() {
+            while let Some(message) = self.in_transit.first() {
                 self.arrive(message.to);
             }
             while !self.answers.is_empty() {

@@ -57,7 +57,7 @@ impl Bench {
         let effects = self.input(Input::Tick);
         let attempt = |effect| match effect {
             Effect::Send { attempt, .. } => attempt,
-            Effect::Answer(tag, outcome) => panic!("{tag} is answered with {outcome:?}"),
+            Effect::Respond(tag, outcome) => panic!("{tag} is answered with {outcome:?}"),
         };
         let attempts: Vec<u64> = effects.into_iter().map(attempt).collect();
         attempts.iter().for_each(|attempt| self.window.sent(*attempt, Some(NodeId(node)), Some(owner(node))));
@@ -77,7 +77,7 @@ impl Bench {
 
 fn answers(effects: Vec<Effect<u32>>) -> Vec<(u32, Outcome)> {
     let answer = |effect| match effect {
-        Effect::Answer(tag, outcome) => (tag, outcome),
+        Effect::Respond(tag, outcome) => (tag, outcome),
         Effect::Send { attempt, .. } => panic!("attempt {attempt} is sent"),
     };
     effects.into_iter().map(answer).collect()
@@ -135,7 +135,7 @@ fn a_rejection_redirects_to_the_named_owner() {
     assert_eq!(bench.end(0, Err(not_owner(Some(NodeId(2)), "elsewhere"))), None);
     bench.now += MS(1_000);
     let effects = bench.input(Input::Tick);
-    let expected = Some(Redirect { believed: Some(owner(1)), to: NodeId(2) });
+    let expected = Some(Redirect { view_owner: Some(owner(1)), to: NodeId(2) });
     assert!(matches!(effects[..], [Effect::Send { redirect, .. }] if redirect == expected), "{effects:?}");
 }
 

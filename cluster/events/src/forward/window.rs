@@ -21,14 +21,14 @@ pub struct Window<T> {
     slots: VecDeque<Slot<T>>,
     next_number: u64,
     attempts: u64,
-    under_way/*=>in_flight*/: usize,
+    in_flight: usize,
     retry_at: Option<Instant>,
     /// The number of backoffs since a batch was last stored or the leader changed.
     pauses: u32,
     /// The leader that the latest rejection named.
     redirect: Option<Redirect>,
     /// The leader that the view showed at the latest send. `tried` is the node that the batch was sent to.
-    believed/*=>view_owner*/: Option<Owner>,
+    view_owner: Option<Owner>,
     tried: Option<NodeId>,
     /// Whether a batch has failed with an error that lets the client retry, and none has been stored since.
     broken: bool,
@@ -40,7 +40,7 @@ struct Slot<T> {
     /// The batch's position in the order of publishing.
     number: u64,
     /// The producer's sequence numbers. With them, the batch is stored at most once however often it is sent.
-    numbers/*=>sequences*/: Option<Numbers>,
+    sequences: Option<SequenceRange>,
     state: State,
     /// When it was sent for the first time.
     sent_at: Option<Instant>,
@@ -55,7 +55,7 @@ struct Slot<T> {
 
 /// A producer's session, a batch's first sequence number, and that of the next batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Numbers/*=>SequenceRange*/ {
+struct SequenceRange {
     session: (u64, u32),
     first: u64,
     next: u64,
@@ -68,7 +68,7 @@ enum State {
     Sent {
         attempt: u64,
         to: Option<NodeId>,
-        believed/*=>view_owner*/: Option<Owner>,
+        view_owner: Option<Owner>,
     },
 }
 
@@ -78,11 +78,11 @@ impl<T> Default for Window<T> {
             slots: VecDeque::new(),
             next_number: 0,
             attempts: 0,
-            under_way: 0,
+            in_flight: 0,
             retry_at: None,
             pauses: 0,
             redirect: None,
-            believed: None,
+            view_owner: None,
             tried: None,
             broken: false,
         }
@@ -94,7 +94,7 @@ impl<T> Window<T> {
     pub fn handle(&mut self, now: Instant, input: Input<T>, effects: &mut Vec<Effect<T>>) {
         match input {
             Input::Publish(batch) => self.publish(batch),
-            Input::View(owner) => self.moved(now, owner),
+            Input::View(owner) => self.owner_changed(now, owner),
             Input::Ended { attempt, outcome, roll } => self.ended(now, attempt, outcome, roll, effects),
             Input::Tick => {
                 self.expire(now, effects);
@@ -103,20 +103,20 @@ impl<T> Window<T> {
                 }
             }
         }
-        assert!(self.under_way <= self.slots.len(), "every attempt in flight has a slot");
+        assert!(self.in_flight <= self.slots.len(), "every attempt in flight has a slot");
     }
 
     /// Returns the time by which `Input::Tick` is needed.
     pub fn next_deadline(&self) -> Option<Instant> {
         let waiting = self.slots.iter().filter(|slot| slot.state == State::Waiting);
         let expiry = waiting.map(|slot| slot.batch.deadline).min();
-        let retry = self.retry_at.filter(|_| self.under_way == 0);
+        let retry = self.retry_at.filter(|_| self.in_flight == 0);
         retry.into_iter().chain(expiry).min()
     }
 
     /// Records the node that an attempt was sent to, if any, and the leader that the view showed.
     pub fn sent(&mut self, attempt: u64, node: Option<NodeId>, view_owner: Option<Owner>) {
-        (self.tried, self.believed) = (node, view_owner);
+        (self.tried, self.view_owner) = (node, view_owner);
         if let Some(slot) = self.slots.iter_mut().find(|slot| slot.is(attempt)) {
             slot.state = State::Sent { attempt, to: node, believed: view_owner };
         }
@@ -137,17 +137,17 @@ impl<T> Window<T> {
     }
 
     fn publish(&mut self, batch: Batch<T>) {
-        let numbers = batch.span.map(Numbers::spanning).or_else(|| Numbers::of(&batch.packed));
-        let last = self.slots.back().and_then(|slot| slot.numbers);
+        let sequences = batch.span.map(SequenceRange::spanning).or_else(|| SequenceRange::of(&batch.packed));
+        let last = self.slots.back().and_then(|slot| slot.sequences);
         self.slots.push_back(Slot {
-            numbers,
+            sequences,
             batch,
             number: self.next_number,
             state: State::Waiting,
             sent_at: None,
             maybe_stored: false,
             first: false,
-            orphaned: last.zip(numbers).is_some_and(|(last, it)| it.leaves_gap_after(last)),
+            orphaned: last.zip(sequences).is_some_and(|(last, it)| it.leaves_gap_after(last)),
             refused: None,
         });
         self.next_number += 1;
@@ -155,7 +155,7 @@ impl<T> Window<T> {
 
     /// The next batch that may be sent now.
     fn send(&mut self, now: Instant) -> Option<Effect<T>> {
-        if self.retry_at.is_some_and(|at| self.under_way > 0 || at > now) || self.under_way >= IN_FLIGHT_MAX {
+        if self.retry_at.is_some_and(|at| self.in_flight > 0 || at > now) || self.in_flight >= IN_FLIGHT_MAX {
             return None;
         }
         self.retry_at = None;
@@ -165,8 +165,8 @@ impl<T> Window<T> {
         }
         let attempt = self.attempts;
         self.attempts += 1;
-        self.under_way += 1;
-        assert!(self.under_way <= IN_FLIGHT_MAX, "an owner remembers no more of a producer's batches");
+        self.in_flight += 1;
+        assert!(self.in_flight <= IN_FLIGHT_MAX, "an owner remembers no more of a producer's batches");
         let slot = &mut self.slots[index];
         slot.state = State::Sent { attempt, to: None, believed: None };
         slot.first = index == 0;
@@ -185,12 +185,12 @@ impl<T> Window<T> {
         effects: &mut Vec<Effect<T>>,
     ) {
         let Some(index) = self.slots.iter().position(|slot| slot.is(attempt)) else { return };
-        assert!(self.under_way > 0, "a sent batch counts as in flight");
-        self.under_way -= 1;
+        assert!(self.in_flight > 0, "a sent batch counts as in flight");
+        self.in_flight -= 1;
         let error = match outcome {
             Ok(receipt) => {
                 (self.pauses, self.broken) = (0, false);
-                return effects.push(Effect::Answer(self.remove(index).batch.tag, Ok(receipt)));
+                return effects.push(Effect::Respond(self.remove(index).batch.tag, Ok(receipt)));
             }
             Err(error) => error,
         };
@@ -199,9 +199,9 @@ impl<T> Window<T> {
         slot.maybe_stored |= error.retry() == Retry::IfIdempotent;
         let cut_off = error.code() == ErrorCode::NotReady
             && slot.sent_at.is_some_and(|at| now.duration_since(at) >= CUT_OFF_TIMEOUT);
-        if slot.repeats(&error) && now < slot.batch.deadline && !cut_off {
-            let view_owner = self.believed;
-            self.redirect = (error.owner != 0).then_some(Redirect { believed: view_owner, to: NodeId(error.owner) });
+        if slot.should_retry(&error) && now < slot.batch.deadline && !cut_off {
+            let view_owner = self.view_owner;
+            self.redirect = (error.owner != 0).then_some(Redirect { view_owner, to: NodeId(error.owner) });
             slot.refused = Some(error);
             // Batches that fail together share one backoff.
             if self.retry_at.is_none() {
@@ -215,22 +215,22 @@ impl<T> Window<T> {
 
     /// If the leader has changed, abandons and retries the attempts that went to another node and have sequence
     /// numbers.
-    fn moved/*=>owner_changed*/(&mut self, now: Instant, owner: Owner) {
+    fn owner_changed(&mut self, now: Instant, owner: Owner) {
         // Views change for many reasons, and may still show a leader that has redirected the batches to another node.
         let is_news = |view_owner: Option<Owner>| view_owner != Some(owner);
         for slot in &mut self.slots {
-            if let State::Sent { to: Some(to), believed: view_owner, .. } = slot.state
+            if let State::Sent { to: Some(to), view_owner, .. } = slot.state
                 && is_news(view_owner)
                 && to != owner.node
-                && slot.numbers.is_some()
+                && slot.sequences.is_some()
             {
-                assert!(self.under_way > 0, "a sent batch counts as in flight");
+                assert!(self.in_flight > 0, "a sent batch counts as in flight");
                 (slot.state, slot.maybe_stored) = (State::Waiting, true);
-                self.under_way -= 1;
+                self.in_flight -= 1;
                 self.retry_at = Some(now);
             }
         }
-        if self.retry_at.is_some() && is_news(self.believed) && self.tried != Some(owner.node) {
+        if self.retry_at.is_some() && is_news(self.view_owner) && self.tried != Some(owner.node) {
             (self.retry_at, self.pauses) = (Some(now), 0);
         }
     }
@@ -259,14 +259,14 @@ impl<T> Window<T> {
             error.retry = Retry::Same.into();
         }
         self.broken |= error.retry() != Retry::Never;
-        effects.push(Effect::Answer(slot.batch.tag, Err(error)));
-        self.orphan(index, slot.numbers, effects);
+        effects.push(Effect::Respond(slot.batch.tag, Err(error)));
+        self.orphan(index, slot.sequences, effects);
     }
 
     /// Marks the successor of a failed batch, so that a gap error is not retried in vain. Its publisher must resend it,
     /// after the failed batch or under that batch's sequence numbers.
-    fn orphan(&mut self, index: usize, before: Option<Numbers>, effects: &mut Vec<Effect<T>>) {
-        let follows = |slot: &&mut Slot<T>| before.zip(slot.numbers).is_some_and(|(before, it)| it.follows(before));
+    fn orphan(&mut self, index: usize, before: Option<SequenceRange>, effects: &mut Vec<Effect<T>>) {
+        let follows = |slot: &&mut Slot<T>| before.zip(slot.sequences).is_some_and(|(before, it)| it.follows(before));
         let Some(slot) = self.slots.get_mut(index).filter(follows) else { return };
         slot.orphaned = true;
         let is_gap = |error: &mut Error| error.code() == ErrorCode::SequenceGap;
@@ -282,22 +282,22 @@ impl<T> Window<T> {
     }
 }
 
-impl Numbers {
-    fn of(packed: &[u8]) -> Option<Numbers> {
+impl SequenceRange {
+    fn of(packed: &[u8]) -> Option<SequenceRange> {
         let header = Header::read(packed).ok()?;
-        Some(Numbers::spanning((header.producer?, header.count)))
+        Some(SequenceRange::spanning((header.producer?, header.count)))
     }
 
-    fn spanning((Producer { id, epoch, first_sequence: first }, count): (Producer, u32)) -> Numbers {
-        Numbers { session: (id, epoch), first, next: first.saturating_add(count.into()) }
+    fn spanning((Producer { id, epoch, first_sequence: first }, count): (Producer, u32)) -> SequenceRange {
+        SequenceRange { session: (id, epoch), first, next: first.saturating_add(count.into()) }
     }
 
-    fn follows(self, before: Numbers) -> bool {
+    fn follows(self, before: SequenceRange) -> bool {
         self.session == before.session && self.first == before.next
     }
 
     /// Whether a batch between the two is missing.
-    fn leaves_gap_after(self, before: Numbers) -> bool {
+    fn leaves_gap_after(self, before: SequenceRange) -> bool {
         self.session == before.session && self.first > before.next
     }
 }
@@ -308,10 +308,10 @@ impl<T> Slot<T> {
     }
 
     /// Whether this batch is retried after `error`.
-    fn repeats/*=>should_retry*/(&self, error: &Error) -> bool {
+    fn should_retry(&self, error: &Error) -> bool {
         match error.code() {
             ErrorCode::NotOwner | ErrorCode::NoOwner | ErrorCode::NotReady => true,
-            ErrorCode::OutcomeUnknown | ErrorCode::Deadline => self.numbers.is_some(),
+            ErrorCode::OutcomeUnknown | ErrorCode::Deadline => self.sequences.is_some(),
             // An earlier batch is being retried, and will close the gap.
             ErrorCode::SequenceGap => !self.first && !self.orphaned,
             _ => false,

@@ -22,7 +22,7 @@ pub const CONDITION_FAILED_MESSAGE: &str =
 ///
 /// `FEATURE_LEVEL`, or `FAILED_PRECONDITION` if the topic is not compacted.
 pub fn check_keyed_topic(topic: &TopicRecord, registry: &registry::State) -> Result<(), Error> {
-    registry.knows(KEY_VALUE_LEVEL)?;
+    registry.require_level(KEY_VALUE_LEVEL)?;
     if topic.retention.is_some_and(|retention| retention.compacted()) {
         return Ok(());
     }

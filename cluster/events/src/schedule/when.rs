@@ -9,7 +9,7 @@ use weft_cluster_base::ids::Millis;
 use weft_proto::v1::schedule;
 
 /// The number of ticks that are sampled to find the shortest spacing.
-const TICKS_LOOKED_AT/*=>TICKS_SAMPLED*/: usize = 100;
+const TICKS_SAMPLED: usize = 100;
 /// No schedule reaches further ahead: 100 years, in milliseconds.
 const AHEAD_MS_MAX: i64 = 100 * 366 * 24 * 3_600_000;
 
@@ -61,7 +61,7 @@ impl When {
                 };
                 let expression = cron.expression.clone();
                 let parsed = parse_cron(&expression);
-                let parsed = parsed.map_err(|reason| WhenError::Cron { expression, reason: said(&reason) })?;
+                let parsed = parsed.map_err(|reason| WhenError::Cron { expression, reason: cron_reason(&reason) })?;
                 Ok(When::Cron(Box::new(parsed), zone))
             }
             schedule::When::EveryMs(ms) => match i64::try_from(*ms).ok().filter(|ms| *ms <= AHEAD_MS_MAX) {
@@ -81,7 +81,7 @@ impl When {
         match self {
             When::Cron(cron, _) => {
                 let mut last = self.after(now).ok_or_else(|| WhenError::Never(cron.as_str().to_owned()))?;
-                for _ in 1..TICKS_LOOKED_AT {
+                for _ in 1..TICKS_SAMPLED {
                     let Some(next) = self.after(last) else { break };
                     let ms = next.0 - last.0;
                     if ms < min_ms {
@@ -151,6 +151,6 @@ fn zoned(time: Millis, zone: &TimeZone) -> Option<ZonedDateTime> {
 }
 
 /// Formats the cron library's error as part of a sentence.
-fn said/*=>cron_reason*/(reason: &CronError) -> String {
+fn cron_reason(reason: &CronError) -> String {
     reason.to_string().trim_end_matches('.').to_owned()
 }

@@ -9,7 +9,7 @@ use weft_proto::v1::ErrorCode;
 use super::outbox::is_shard;
 use super::producers::KeptBatch;
 use super::skipped::{SkippedEvents, detached};
-use super::{AppendResult, Refusal, State, Stored, seen};
+use super::{AppendResult, Refusal, State, StoredBatch, seen};
 use crate::key_index::CONDITION_FAILED_MESSAGE;
 
 /// A committed entry contains a corrupt batch.
@@ -23,7 +23,7 @@ pub struct ApplyError {
 }
 
 /// An append whose batch has been verified.
-pub(super) struct Checked/*=>CheckedAppend*/ {
+pub(super) struct CheckedAppend {
     partition: PartitionId,
     /// The events to store; `None` if all are skipped.
     batch: Option<Batch>,
@@ -40,7 +40,7 @@ pub(super) struct Checked/*=>CheckedAppend*/ {
     sequencing: Sequencing,
 }
 
-impl Checked {
+impl CheckedAppend {
     /// Returns the producer, if there is one, and the number of sequence numbers that the append uses.
     fn span(&self) -> Option<(Producer, u32)> {
         if let Some(skipped) = &self.skipped {
@@ -51,7 +51,7 @@ impl Checked {
     }
 }
 
-pub(super) fn check_all(appends: Vec<Append>) -> Result<Vec<Checked>, ApplyError> {
+pub(super) fn check_all(appends: Vec<Append>) -> Result<Vec<CheckedAppend>, ApplyError> {
     let read = |(index, append): (usize, Append)| {
         let partition = PartitionId { topic: TopicId(append.topic), index: append.partition };
         let sequencing = append.sequencing();
@@ -62,7 +62,7 @@ pub(super) fn check_all(appends: Vec<Append>) -> Result<Vec<Checked>, ApplyError
             return Err(ApplyError { index, partition, error: BatchError::Range("skipped") });
         }
         let awaited = append.awaited.map(|awaited| awaited.groups.into_iter().map(GroupId).collect());
-        Ok(Checked {
+        Ok(CheckedAppend {
             partition,
             batch,
             skipped,
@@ -101,11 +101,11 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn append(&mut self, at: LogPosition, append: &Checked) -> AppendResult {
+    pub(super) fn append(&mut self, at: LogPosition, append: &CheckedAppend) -> AppendResult {
         self.try_append(at, append).unwrap_or_else(AppendResult::Refused)
     }
 
-    fn try_append(&mut self, at: LogPosition, append: &Checked) -> Result<AppendResult, Refusal> {
+    fn try_append(&mut self, at: LogPosition, append: &CheckedAppend) -> Result<AppendResult, Refusal> {
         let id = append.partition;
         let partition = self.partitions.get(&id).ok_or_else(|| Refusal::unknown_partition(id))?;
         let end = partition.end();
@@ -165,12 +165,12 @@ impl State {
         }
         let awaited = append.awaited.as_ref().map(|groups| self.awaited_groups(id, groups)).transpose()?;
         if let Some(groups) = &awaited {
-            self.awaited.make_room(log_time, batch.count(), groups.len())?;
+            self.awaited.ensure_capacity(log_time, batch.count(), groups.len())?;
         }
         self.use_sequences(append, end, epoch, None);
         let stored = self.store(at, id, batch).expect("`admit` accepted the batch");
         if let Some(key) = key {
-            self.seen.note(id, key, stored.base_offset, stored.epoch, log_time);
+            self.seen.remember_stored(id, key, stored.base_offset, stored.epoch, log_time);
         }
         if let Some(groups) = awaited {
             self.awaited.add(id, stored.base_offset.0, stored.count, &groups, log_time);
@@ -195,7 +195,7 @@ impl State {
     }
 
     /// Advances the session of an append's producer, if it has one, and records the outcome for resends.
-    fn use_sequences(&mut self, append: &Checked, base_offset: Offset, epoch: Epoch, ticket: Option<u64>) {
+    fn use_sequences(&mut self, append: &CheckedAppend, base_offset: Offset, epoch: Epoch, ticket: Option<u64>) {
         let Some((producer, count)) = append.span() else { return };
         let skipped = append.skipped.clone();
         let kept = KeptBatch { first_sequence: producer.first_sequence, count, base_offset, epoch, ticket, skipped };
@@ -205,7 +205,7 @@ impl State {
 
     /// Assigns a batch the next offsets of a partition. Returns `None` if the partition is unknown or has no offsets
     /// left.
-    pub(super) fn store(&mut self, at: LogPosition, id: PartitionId, batch: &Batch) -> Option<Stored> {
+    pub(super) fn store(&mut self, at: LogPosition, id: PartitionId, batch: &Batch) -> Option<StoredBatch> {
         let log_time = self.log_time;
         let count = batch.count();
         let partition = self.partitions.get_mut(&id)?;
@@ -214,20 +214,20 @@ impl State {
         let bytes = u64::from(batch.header().len);
         let retention = *partition.retention();
         let begins_segment = partition.filling.add(&retention, log_time, bytes);
-        let was_limited = partition.is_limited();
+        let was_limited = partition.is_subject_to_retention();
         partition.extend(count);
         assert_eq!(partition.end().0, base_offset.0 + u64::from(count), "offsets are dense");
-        if partition.is_limited() && !was_limited {
-            self.note_limited(id);
+        if partition.is_subject_to_retention() && !was_limited {
+            self.update_retention_index(id);
         }
-        Some(Stored { begins_segment, ..stored(at, id, base_offset, log_time, batch) })
+        Some(StoredBatch { begins_segment, ..stored(at, id, base_offset, log_time, batch) })
     }
 
     /// Holds a batch until it is due. For its producer, and for the ID that `key` stands for, it counts as stored.
     fn delay(
         &mut self,
         at: LogPosition,
-        append: &Checked,
+        append: &CheckedAppend,
         batch: &Batch,
         due: Millis,
         key: Option<u128>,
@@ -242,7 +242,7 @@ impl State {
             self.seen.remember(
                 id,
                 key,
-                seen::Seen { offset, epoch: Epoch(at.term), ticket: Some(ticket), at: log_time },
+                seen::FirstAppend { offset, epoch: Epoch(at.term), ticket: Some(ticket), at: log_time },
             );
         }
         let stored = stored(at, bucket, Offset(ticket), log_time, batch);
@@ -265,12 +265,18 @@ impl State {
     }
 }
 
-pub(super) fn stored(at: LogPosition, id: PartitionId, base_offset: Offset, log_time: Millis, batch: &Batch) -> Stored {
+pub(super) fn stored(
+    at: LogPosition,
+    id: PartitionId,
+    base_offset: Offset,
+    log_time: Millis,
+    batch: &Batch,
+) -> StoredBatch {
     let header = batch.stamp(stamp(id, at, base_offset, log_time));
     let count = batch.count();
     let epoch = Epoch(at.term);
     let body = batch.body();
-    Stored { partition: id, base_offset, count, epoch, begins_segment: false, header, body }
+    StoredBatch { partition: id, base_offset, count, epoch, begins_segment: false, header, body }
 }
 
 fn stamp(id: PartitionId, at: LogPosition, base_offset: Offset, log_time: Millis) -> Stamp {

@@ -28,25 +28,25 @@ pub const AWAITED_MS_MAX: i64 = 3_600_000;
 
 /// The awaited events of a shard.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Awaited/*=>AwaitedEvents*/ {
+pub struct AwaitedEvents {
     events: BTreeMap<(PartitionId, u64), Event>,
     // `reported` lists the finished events whose publishers have received the outcome. `groups` and `bytes` are totals
     // over `events`.
-    told/*=>reported*/: BTreeSet<(PartitionId, u64)>,
+    reported: BTreeSet<(PartitionId, u64)>,
     groups: usize,
     bytes: usize,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 struct Event {
-    groups: BTreeMap<GroupId, Outcome>,
+    groups: BTreeMap<GroupId, GroupOutcome>,
     /// The log time of the append, or of the latest group's outcome.
     since: Millis,
 }
 
 /// One group's outcome for an event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Outcome/*=>GroupOutcome*/ {
+pub struct GroupOutcome {
     /// `Unspecified` until the group has finished.
     pub how: HandledAs,
     /// The result that came with the ack.
@@ -63,7 +63,7 @@ pub enum Outcomes<'a> {
     /// At least one group has not finished.
     Pending,
     /// All groups have finished.
-    Done(&'a BTreeMap<GroupId, Outcome>),
+    Done(&'a BTreeMap<GroupId, GroupOutcome>),
 }
 
 impl Event {
@@ -77,28 +77,28 @@ impl Event {
     }
 
     fn bytes(&self) -> usize {
-        self.groups.values().map(Outcome::bytes).sum()
+        self.groups.values().map(GroupOutcome::bytes).sum()
     }
 }
 
-impl Outcome {
+impl GroupOutcome {
     /// The outcome of an ack, with its result or the reason why the result was omitted.
-    pub fn acked(work: Option<&WorkResult>) -> Outcome {
+    pub fn acked(work: Option<&WorkResult>) -> GroupOutcome {
         let WorkResult { result, left_out_bytes, .. } = work.cloned().unwrap_or_default();
         let reason = match left_out_bytes {
             0 => String::new(),
             bytes => format!("its result of {bytes} bytes is left out: result_bytes_max is {RESULT_BYTES_MAX}"),
         };
-        Outcome { how: HandledAs::Acked, result, reason }
+        GroupOutcome { how: HandledAs::Acked, result, reason }
     }
 
-    pub fn parked(reason: String) -> Outcome {
-        Outcome { how: HandledAs::Parked, result: Bytes::new(), reason }
+    pub fn parked(reason: String) -> GroupOutcome {
+        GroupOutcome { how: HandledAs::Parked, result: Bytes::new(), reason }
     }
 
     /// The outcome of an event that expired, or that retention deleted.
-    pub fn expired() -> Outcome {
-        Outcome { how: HandledAs::Expired, ..Outcome::default() }
+    pub fn expired() -> GroupOutcome {
+        GroupOutcome { how: HandledAs::Expired, ..GroupOutcome::default() }
     }
 
     fn bytes(&self) -> usize {
@@ -106,7 +106,7 @@ impl Outcome {
     }
 }
 
-impl Awaited {
+impl AwaitedEvents {
     /// Returns the groups' outcomes for an event.
     pub fn outcomes(&self, id: PartitionId, offset: u64) -> Outcomes<'_> {
         match self.events.get(&(id, offset)) {
@@ -139,9 +139,9 @@ impl Awaited {
     ///
     /// # Errors
     /// `OVERLOADED`.
-    pub(super) fn make_room/*=>ensure_capacity*/(&mut self, now: Millis, events: u32, groups: usize) -> Result<(), Refusal> {
+    pub(super) fn ensure_capacity(&mut self, now: Millis, events: u32, groups: usize) -> Result<(), Refusal> {
         let more = (events as usize).saturating_mul(groups.max(1));
-        while self.groups.saturating_add(more) > AWAITED_MAX && self.forget_told() {}
+        while self.groups.saturating_add(more) > AWAITED_MAX && self.evict_reported() {}
         if self.groups.saturating_add(more) > AWAITED_MAX {
             self.forget_overdue(now);
         }
@@ -155,7 +155,7 @@ impl Awaited {
     /// Records `events` awaited events, starting at offset `first`.
     pub(super) fn add(&mut self, id: PartitionId, first: u64, events: u32, groups: &[GroupId], now: Millis) {
         for offset in first..first + u64::from(events) {
-            let groups = groups.iter().map(|group| (*group, Outcome::default())).collect();
+            let groups = groups.iter().map(|group| (*group, GroupOutcome::default())).collect();
             self.insert((id, offset), Event { groups, since: now }, false);
         }
     }
@@ -167,7 +167,7 @@ impl Awaited {
         group: GroupId,
         (first, last): (u64, u64),
         now: Millis,
-        outcome: impl Fn(u64) -> Outcome,
+        outcome: impl Fn(u64) -> GroupOutcome,
     ) {
         for ((_, offset), event) in self.events.range_mut((id, first)..=(id, last)) {
             let Some(known) = event.groups.get_mut(&group).filter(|known| known.how == HandledAs::Unspecified) else {
@@ -178,7 +178,7 @@ impl Awaited {
                 // This text is replicated state, and its length counts towards the limit, so all versions must agree on
                 // it.
                 let reason = "what was said has no room: results_bytes_max is reached".to_owned();
-                outcome = Outcome { result: Bytes::new(), reason, ..outcome };
+                outcome = GroupOutcome { result: Bytes::new(), reason, ..outcome };
             }
             self.bytes += outcome.bytes();
             *known = outcome;
@@ -188,7 +188,7 @@ impl Awaited {
 
     /// Ends every wait for a deleted group.
     pub(super) fn drop_group(&mut self, topic: TopicId, group: GroupId, now: Millis) {
-        let deleted = |_| Outcome { how: HandledAs::Deleted, ..Outcome::default() };
+        let deleted = |_| GroupOutcome { how: HandledAs::Deleted, ..GroupOutcome::default() };
         let partitions: BTreeSet<PartitionId> = self.events.keys().map(|(id, _)| *id).collect();
         for id in partitions.into_iter().filter(|id| id.topic == topic) {
             self.settle(id, group, (0, u64::MAX), now, deleted);
@@ -201,15 +201,15 @@ impl Awaited {
     }
 
     /// Marks finished events as reported to their publisher. They are kept until their capacity is needed.
-    pub(super) fn told/*=>mark_reported*/(&mut self, id: PartitionId, offsets: Range) {
+    pub(super) fn mark_reported(&mut self, id: PartitionId, offsets: Range) {
         let range = (id, offsets.first)..=(id, offsets.last.max(offsets.first));
         let done = self.events.range(range).filter(|(_, event)| event.is_done());
-        self.told.extend(done.map(|(key, _)| *key));
+        self.reported.extend(done.map(|(key, _)| *key));
     }
 
     /// Evicts the first reported event. Returns false if there is none.
-    fn forget_told/*=>evict_reported*/(&mut self) -> bool {
-        let first = self.told.first().copied();
+    fn evict_reported(&mut self) -> bool {
+        let first = self.reported.first().copied();
         first.map(|key| self.forget(key)).is_some()
     }
 
@@ -227,13 +227,13 @@ impl Awaited {
         self.groups += event.count();
         self.bytes += event.bytes();
         if is_reported {
-            self.told.insert(key);
+            self.reported.insert(key);
         }
         self.events.insert(key, event);
     }
 
     fn forget(&mut self, key: (PartitionId, u64)) {
-        self.told.remove(&key);
+        self.reported.remove(&key);
         if let Some(event) = self.events.remove(&key) {
             self.groups -= event.count();
             self.bytes -= event.bytes();
@@ -241,7 +241,7 @@ impl Awaited {
     }
 
     pub(super) fn to_proto(&self) -> Vec<AwaitedEvent> {
-        let group = |(group, outcome): (&GroupId, &Outcome)| AwaitedGroup {
+        let group = |(group, outcome): (&GroupId, &GroupOutcome)| AwaitedGroup {
             group: group.0,
             outcome: outcome.how.into(),
             result: outcome.result.clone(),
@@ -253,18 +253,18 @@ impl Awaited {
             offset: key.1,
             groups: event.groups.iter().map(group).collect(),
             since_ms: event.since.0,
-            told: self.told.contains(key),
+            told: self.reported.contains(key),
         };
         self.events.iter().map(event).collect()
     }
 
-    pub(super) fn from_proto(events: Vec<AwaitedEvent>) -> Awaited {
-        let mut awaited = Awaited::default();
+    pub(super) fn from_proto(events: Vec<AwaitedEvent>) -> AwaitedEvents {
+        let mut awaited = AwaitedEvents::default();
         for event in events {
             let id = PartitionId { topic: TopicId(event.topic), index: event.partition };
             let group = |group: AwaitedGroup| {
                 let how = group.outcome();
-                (GroupId(group.group), Outcome { how, result: group.result, reason: group.reason })
+                (GroupId(group.group), GroupOutcome { how, result: group.result, reason: group.reason })
             };
             let groups = event.groups.into_iter().map(group).collect();
             awaited.insert((id, event.offset), Event { groups, since: Millis(event.since_ms) }, event.told);

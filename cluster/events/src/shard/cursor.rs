@@ -75,6 +75,9 @@ impl Cursor {
             self.acked.insert(first, last);
         }
         let lowest = self.acked.first_key_value();
-        assert!(lowest.is_none_or(|(first, _)| *first > self.acked_below), "a range that touches `acked_below` is merged into it");
+        assert!(
+            lowest.is_none_or(|(first, _)| *first > self.acked_below),
+            "a range that touches `acked_below` is merged into it"
+        );
     }
 }

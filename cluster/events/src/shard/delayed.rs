@@ -29,7 +29,7 @@ const BUCKET_BYTES: u64 = 4 << 20;
 
 /// The delayed events of a shard.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Delayed/*=>DelayedEvents*/ {
+pub struct DelayedEvents {
     next_ticket: u64,
     waiting: BTreeMap<u64, Waiting>,
     /// The waiting tickets, ordered by due time.
@@ -39,7 +39,7 @@ pub struct Delayed/*=>DelayedEvents*/ {
     /// By their first ticket.
     buckets: BTreeMap<u64, Bucket>,
     next_bucket: u32,
-    ended: VecDeque<(u64, PartitionId, Ended)>,
+    ended: VecDeque<(u64, PartitionId, TicketEnd)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -57,7 +57,7 @@ struct Bucket {
 
 /// How a ticket has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ended/*=>TicketEnd*/ {
+pub enum TicketEnd {
     /// The event was appended at this offset.
     Delivered(Offset),
     /// The event will never be appended.
@@ -70,12 +70,12 @@ pub enum Ticket {
     /// The event is due at this time.
     Waiting(Millis),
     /// The event was delivered or cancelled.
-    Ended(Ended),
+    Ended(TicketEnd),
 }
 
 /// A waiting event and its location.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Due/*=>DueEvent*/ {
+pub struct DueEvent {
     /// When it is to be delivered.
     pub at: Millis,
     /// Its ticket, which is its offset in the bucket.
@@ -91,7 +91,7 @@ pub fn is_bucket(partition: PartitionId) -> bool {
     partition.topic == BUCKETS
 }
 
-impl Delayed {
+impl DelayedEvents {
     /// Returns the number of waiting events.
     pub fn len(&self) -> usize {
         self.waiting.len()
@@ -102,20 +102,20 @@ impl Delayed {
     }
 
     /// Returns the waiting events by due time. Ties are in the order of publishing.
-    pub fn by_due(&self) -> impl Iterator<Item = Due> {
+    pub fn by_due(&self) -> impl Iterator<Item = DueEvent> {
         self.by_due.iter().map(|&(at, ticket)| self.due(at, ticket))
     }
 
     /// Returns a partition's waiting events whose tickets are in `tickets`, in ticket order.
-    pub fn waiting_in(&self, partition: PartitionId, tickets: Range<u64>) -> impl Iterator<Item = Due> {
+    pub fn waiting_in(&self, partition: PartitionId, tickets: Range<u64>) -> impl Iterator<Item = DueEvent> {
         let waiting = self.waiting.range(tickets).filter(move |(_, waiting)| waiting.partition == partition);
         waiting.map(|(ticket, waiting)| self.due(waiting.due, *ticket))
     }
 
-    fn due(&self, at: Millis, ticket: u64) -> Due {
+    fn due(&self, at: Millis, ticket: u64) -> DueEvent {
         let partition = self.waiting[&ticket].partition;
         let (_, bucket) = self.buckets.range(..=ticket).next_back().expect("every waiting event is in a bucket");
-        Due { at, ticket, partition, bucket: PartitionId { topic: BUCKETS, index: bucket.index } }
+        DueEvent { at, ticket, partition, bucket: PartitionId { topic: BUCKETS, index: bucket.index } }
     }
 
     /// Returns the status of a partition's ticket, or `None` if it never existed or ended long ago.
@@ -173,7 +173,7 @@ impl Delayed {
     }
 
     /// Ends a ticket. Has no effect unless the ticket is waiting.
-    pub(super) fn end(&mut self, ticket: u64, ended: Ended) {
+    pub(super) fn end(&mut self, ticket: u64, ended: TicketEnd) {
         let Some(partition) = self.take(ticket) else { return };
         self.ended.push_back((ticket, partition, ended));
         if self.ended.len() > TICKETS_ENDED_KEPT {
@@ -226,13 +226,13 @@ impl Delayed {
             waiting: bucket.waiting,
             bytes: bucket.bytes,
         };
-        let ended = |(ticket, partition, ended): &(u64, PartitionId, Ended)| EndedTicket {
+        let ended = |(ticket, partition, ended): &(u64, PartitionId, TicketEnd)| EndedTicket {
             ticket: *ticket,
             topic: partition.topic.0,
             partition: partition.index,
             offset: match ended {
-                Ended::Delivered(offset) => Some(offset.0),
-                Ended::Cancelled => None,
+                TicketEnd::Delivered(offset) => Some(offset.0),
+                TicketEnd::Cancelled => None,
             },
         };
         if self.next_ticket == 0 {
@@ -259,7 +259,7 @@ impl Delayed {
         Some(state)
     }
 
-    pub(super) fn from_proto(state: DelayedState) -> Result<Delayed, &'static str> {
+    pub(super) fn from_proto(state: DelayedState) -> Result<DelayedEvents, &'static str> {
         let count = state.tickets.len();
         if state.next_ticket == u64::MAX {
             return Err("ticket numbers");
@@ -279,8 +279,12 @@ impl Delayed {
         // Building a map from a whole list is much cheaper than inserting each entry.
         let waiting: BTreeMap<u64, Waiting> = state.tickets.into_iter().zip(waiting).collect();
         let by_due = waiting.iter().map(|(ticket, waiting)| (waiting.due, *ticket)).collect();
-        let mut new =
-            Delayed { next_ticket: state.next_ticket, next_bucket: state.next_bucket, by_due, ..Delayed::default() };
+        let mut new = DelayedEvents {
+            next_ticket: state.next_ticket,
+            next_bucket: state.next_bucket,
+            by_due,
+            ..DelayedEvents::default()
+        };
         for bucket in state.buckets {
             new.buckets.insert(bucket.first_ticket, Bucket { index: bucket.index, waiting: 0, bytes: bucket.bytes });
         }
@@ -299,7 +303,7 @@ impl Delayed {
         new.waiting = waiting;
         let ended = |ended: EndedTicket| {
             let partition = PartitionId { topic: TopicId(ended.topic), index: ended.partition };
-            let how = ended.offset.map_or(Ended::Cancelled, |offset| Ended::Delivered(Offset(offset)));
+            let how = ended.offset.map_or(TicketEnd::Cancelled, |offset| TicketEnd::Delivered(Offset(offset)));
             (ended.ticket, partition, how)
         };
         new.ended = state.ended.into_iter().map(ended).collect();

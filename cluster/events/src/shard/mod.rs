@@ -1,7 +1,7 @@
 //! The replicated state machine of a shard: partition offsets, producer sessions, group cursors and timers.
 //!
 //! The leader (the owner) collects commands into a [`ShardEntry`] and commits it through Raft. Every replica passes it
-//! to [`State::apply`], and writes the batches in the resulting [`Outcome`] to its segments. [`State`] holds metadata;
+//! to [`State::apply`], and writes the batches in the resulting [`GroupOutcome`] to its segments. [`State`] holds metadata;
 //! the only events in it are [`Redrives`].
 //!
 //! # Protocol
@@ -66,13 +66,13 @@ use weft_proto::v1::ErrorCode;
 
 pub use append::ApplyError;
 pub use awaited::{
-    AWAITED_MAX, AWAITED_MS_MAX, Awaited, OUTCOME_KEPT_MS, Outcomes, RESULT_BYTES_MAX, RESULTS_BYTES_MAX,
+    AWAITED_MAX, AWAITED_MS_MAX, AwaitedEvents, OUTCOME_KEPT_MS, Outcomes, RESULT_BYTES_MAX, RESULTS_BYTES_MAX,
 };
 pub use cursor::{CURSOR_RANGES_MAX, Cursor};
-pub use delayed::{DELAY_MS_MAX, DELAYED_EVENTS_MAX, Delayed, Due, Ended, Ticket, is_bucket};
+pub use delayed::{DELAY_MS_MAX, DELAYED_EVENTS_MAX, DelayedEvents, DueEvent, Ticket, TicketEnd, is_bucket};
 pub use outbox::{OUTBOX_RECORDS_MAX, Outbox, is_shard, producer};
-pub use outcome::{AppendResult, Outcome, Refusal, Stored, Trimmed};
-pub use partition::{Compaction, EVENT_BYTES_MAX_DEFAULT, Failed, Group, Partition};
+pub use outcome::{AppendResult, Outcome, Refusal, StoredBatch, TrimmedPartition};
+pub use partition::{Compaction, EVENT_BYTES_MAX_DEFAULT, Group, Partition, PendingRetry};
 pub use producers::{
     EVICTED_PRODUCER_LIMIT, NEW_PRODUCER_LIMIT, PRODUCER_BATCHES_KEPT, PRODUCERS_PER_PARTITION_MAX,
     WRAPPING_SEQUENCES_LEVEL, compare_wrapping_sequences, wrapping_sequence_after,
@@ -101,15 +101,15 @@ pub struct State {
     // Boxed, because B-tree nodes are nearly half empty and there may be hundreds of thousands of partitions.
     partitions: BTreeMap<PartitionId, Box<Partition>>,
     /// The non-empty partitions that have a retention policy. Derived from `partitions`, to avoid scanning them all.
-    limited/*=>with_retention*/: BTreeSet<PartitionId>,
+    with_retention: BTreeSet<PartitionId>,
     /// The progress of each partition that was restored from a backup.
     restored: BTreeMap<PartitionId, RestoreState>,
     dropped_topics: BTreeSet<TopicId>,
     outbox: Outbox,
     redrives: Redrives,
-    delayed: Delayed,
+    delayed: DelayedEvents,
     schedules: Schedules,
-    awaited: Awaited,
+    awaited: AwaitedEvents,
     seen: SeenIds,
     kafka_groups: GroupStore,
 }
@@ -156,7 +156,7 @@ impl State {
         }
         for reported in entry.handled_told {
             let id = PartitionId { topic: TopicId(reported.topic), index: reported.partition };
-            self.awaited.told(id, reported.offsets.unwrap_or_default());
+            self.awaited.mark_reported(id, reported.offsets.unwrap_or_default());
         }
         for route in &entry.outbox_routes {
             self.outbox.route(route);
@@ -175,7 +175,7 @@ impl State {
     }
 
     /// Applies a blank or membership entry.
-    pub fn note/*=>apply_raft_entry*/(&mut self, at: LogPosition, membership: Option<StoredMembership>) {
+    pub fn apply_raft_entry(&mut self, at: LogPosition, membership: Option<StoredMembership>) {
         self.advance(at);
         if membership.is_some() {
             self.membership = membership;
@@ -214,8 +214,8 @@ impl State {
     }
 
     /// Returns the non-empty partitions that have a retention policy, by ID, without scanning the others.
-    pub fn limited/*=>partitions_with_retention*/(&self) -> impl Iterator<Item = (PartitionId, &Partition)> {
-        self.limited.iter().filter_map(|id| Some((*id, self.partition(*id)?)))
+    pub fn partitions_with_retention(&self) -> impl Iterator<Item = (PartitionId, &Partition)> {
+        self.with_retention.iter().filter_map(|id| Some((*id, self.partition(*id)?)))
     }
 
     /// Returns the parked events that await publishing to their dead-letter topics.
@@ -224,7 +224,7 @@ impl State {
     }
 
     /// Returns the delayed events.
-    pub fn delayed(&self) -> &Delayed {
+    pub fn delayed(&self) -> &DelayedEvents {
         &self.delayed
     }
 
@@ -234,7 +234,7 @@ impl State {
     }
 
     /// Events whose publishers wait for groups.
-    pub fn awaited(&self) -> &Awaited {
+    pub fn awaited(&self) -> &AwaitedEvents {
         &self.awaited
     }
 
@@ -270,14 +270,14 @@ impl State {
         partition.set_event_bytes_max(put.event_bytes_max);
         partition.dedup_window_ms = put.dedup_window_ms;
         partition.retention = partition::boxed(put.retention);
-        self.note_limited(id);
+        self.update_retention_index(id);
     }
 
     /// Must be called whenever the result of `Partition::is_subject_to_retention` may have changed.
-    fn note_limited/*=>update_retention_index*/(&mut self, id: PartitionId) {
-        match self.partition(id).is_some_and(Partition::is_limited) {
-            true => self.limited.insert(id),
-            false => self.limited.remove(&id),
+    fn update_retention_index(&mut self, id: PartitionId) {
+        match self.partition(id).is_some_and(Partition::is_subject_to_retention) {
+            true => self.with_retention.insert(id),
+            false => self.with_retention.remove(&id),
         };
     }
 
@@ -299,7 +299,7 @@ impl State {
         let gone: Vec<_> = self.partitions_of(topic).map(|(id, _)| id).collect();
         for id in gone {
             self.partitions.remove(&id);
-            self.limited.remove(&id);
+            self.with_retention.remove(&id);
             self.restored.remove(&id);
             out.dropped.push(id);
         }
@@ -351,19 +351,19 @@ impl State {
         let group = GroupId(ack.group);
         let now = self.log_time;
         for parked in &ack.parked {
-            let outcome = |_| awaited::Outcome::parked(parked.reason.clone());
+            let outcome = |_| awaited::GroupOutcome::parked(parked.reason.clone());
             self.awaited.settle(id, group, (parked.offset, parked.offset), now, outcome);
         }
         for range in &ack.expired {
-            self.awaited.settle(id, group, (range.first, range.last), now, |_| awaited::Outcome::expired());
+            self.awaited.settle(id, group, (range.first, range.last), now, |_| awaited::GroupOutcome::expired());
         }
         let results: BTreeMap<u64, _> = ack.results.iter().map(|result| (result.offset, result)).collect();
         for range in &ack.ranges {
-            let outcome = |offset| awaited::Outcome::acked(results.get(&offset).copied());
+            let outcome = |offset| awaited::GroupOutcome::acked(results.get(&offset).copied());
             self.awaited.settle(id, group, (range.first, range.last), now, outcome);
         }
         if let Some(last) = ack.seek.and_then(|offset| offset.checked_sub(1)) {
-            self.awaited.settle(id, group, (0, last), now, |_| awaited::Outcome::acked(None));
+            self.awaited.settle(id, group, (0, last), now, |_| awaited::GroupOutcome::acked(None));
         }
     }
 

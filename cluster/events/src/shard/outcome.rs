@@ -19,18 +19,18 @@ pub struct Outcome {
     /// For each Kafka group command of the entry, in its order.
     pub kafka_groups: Vec<Result<KafkaGroupError, Refusal>>,
     /// The batches of delayed events and schedule ticks that became due.
-    pub timed: Vec<Stored>,
+    pub timed: Vec<StoredBatch>,
     /// Partitions that are new.
     pub created: Vec<PartitionId>,
     /// Partitions whose segments are to be dropped.
     pub dropped: Vec<PartitionId>,
     /// Partitions whose start offset advanced.
-    pub trimmed: Vec<Trimmed>,
+    pub trimmed: Vec<TrimmedPartition>,
 }
 
 /// A partition whose oldest events were deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Trimmed/*=>TrimmedPartition*/ {
+pub struct TrimmedPartition {
     pub partition: PartitionId,
     /// The first retained offset.
     pub start: Offset,
@@ -44,7 +44,7 @@ pub struct Trimmed/*=>TrimmedPartition*/ {
 #[derive(Clone, Debug, PartialEq)]
 pub enum AppendResult {
     /// The batch got offsets. Every replica writes its header and body to the segments.
-    Stored(Stored),
+    Stored(StoredBatch),
     /// The batch was stored before. The fields are those of the original receipt.
     Duplicate {
         partition: PartitionId,
@@ -75,7 +75,7 @@ pub enum AppendResult {
         /// The ticket of its first event. The others have consecutive tickets.
         ticket: u64,
         /// The batch as it is stored meanwhile, in a bucket.
-        stored: Stored,
+        stored: StoredBatch,
     },
     /// Nothing was stored.
     Refused(Refusal),
@@ -83,7 +83,7 @@ pub enum AppendResult {
 
 /// A stored batch.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Stored/*=>StoredBatch*/ {
+pub struct StoredBatch {
     pub partition: PartitionId,
     /// Offset of its first event.
     pub base_offset: Offset,

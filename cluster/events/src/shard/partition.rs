@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use weft_cluster_base::ids::{GroupId, Millis, Offset};
-use weft_cluster_base::retention::Filling;
+use weft_cluster_base::retention::SegmentFill;
 use weft_cluster_registry::registry::stored_group_settings;
 use weft_proto::internal::v1::{AckCommand, PutGroup, Range};
 use weft_proto::v1::{ErrorCode, GroupSettings, Retention, StartAt};
@@ -26,7 +26,7 @@ pub struct Partition {
     pub(super) dedup_window_ms: u32,
     /// See `boxed`.
     pub(super) retention: Option<Box<Retention>>,
-    pub(super) filling: Filling,
+    pub(super) filling: SegmentFill,
     pub(super) compaction: Compaction,
     pub(super) producers: Producers,
     pub(super) groups: BTreeMap<GroupId, Group>,
@@ -56,7 +56,7 @@ pub struct Group {
     /// The settings that the shard last received from the registry.
     pub settings: GroupSettings,
     /// The events that await a retry, by offset. An entry for an acked offset is a requested redelivery.
-    pub failed: BTreeMap<u64, Failed>,
+    pub failed: BTreeMap<u64, PendingRetry>,
     /// The number of events that were skipped because their time to live had ended.
     pub expired: u64,
     /// The number of events that retention deleted before the group acked them.
@@ -65,7 +65,7 @@ pub struct Group {
 
 /// The retry state of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Failed/*=>PendingRetry*/ {
+pub struct PendingRetry {
     /// The number of failed deliveries. 0 for a requested redelivery that has not failed since.
     pub failures: u32,
     /// The log time of the next attempt.
@@ -75,7 +75,8 @@ pub struct Failed/*=>PendingRetry*/ {
 /// Maximum number of pending retries per group and partition. It is not derived from the dispatcher's limits, because
 /// replicas of different versions must agree on it.
 const FAILED_MAX: usize = 70_000;
-const _: () = assert!(FAILED_MAX >= LOOKAHEAD_EVENTS_MAX + ASIDE_EVENTS_MAX + REDELIVERED_MAX, "covers every tracked event");
+const _: () =
+    assert!(FAILED_MAX >= LOOKAHEAD_EVENTS_MAX + ASIDE_EVENTS_MAX + REDELIVERED_MAX, "covers every tracked event");
 
 /// How long after its retry was due a failed event still blocks compaction, in milliseconds. Limited because its group
 /// may have no consumers.
@@ -84,10 +85,10 @@ const FAILING_MS_MAX: i64 = 3_600_000;
 /// Converts a retention policy to its stored form. Most topics keep everything, which is stored as `None` to save
 /// memory.
 pub(super) fn boxed(retention: Option<Retention>) -> Option<Box<Retention>> {
-    retention.filter(|retention| *retention != ALL_STAY).map(Box::new)
+    retention.filter(|retention| *retention != KEEP_ALL).map(Box::new)
 }
 
-static ALL_STAY/*=>KEEP_ALL*/: Retention = Retention {
+static KEEP_ALL: Retention = Retention {
     age_ms: None,
     partition_bytes: None,
     acked: None,
@@ -104,7 +105,7 @@ impl Default for Partition {
             event_bytes_max: EVENT_BYTES_MAX_DEFAULT,
             dedup_window_ms: 0,
             retention: None,
-            filling: Filling::default(),
+            filling: SegmentFill::default(),
             compaction: Compaction::default(),
             producers: Producers::default(),
             groups: BTreeMap::new(),
@@ -134,11 +135,11 @@ impl Partition {
     }
 
     pub fn retention(&self) -> &Retention {
-        self.retention.as_deref().unwrap_or(&ALL_STAY)
+        self.retention.as_deref().unwrap_or(&KEEP_ALL)
     }
 
     /// Whether the partition is non-empty and has a retention policy.
-    pub(super) fn is_limited/*=>is_subject_to_retention*/(&self) -> bool {
+    pub(super) fn is_subject_to_retention(&self) -> bool {
         self.start < self.end && self.retention.is_some()
     }
 
@@ -147,7 +148,7 @@ impl Partition {
     }
 
     /// Returns the offset from which the log has no gaps.
-    pub fn whole_from/*=>contiguous_from*/(&self) -> Offset {
+    pub fn contiguous_from(&self) -> Offset {
         self.start.max(self.compaction.below)
     }
 
@@ -168,7 +169,7 @@ impl Partition {
 
     /// Whether the retention policy still allows deleting the events before `start`. Since the leader proposed it, the
     /// policy may have been removed, or a group may have sought back to acked events.
-    pub(super) fn lets_go/*=>allows_trim*/(&self, start: Offset) -> bool {
+    pub(super) fn allows_trim(&self, start: Offset) -> bool {
         let retention = self.retention();
         let has_limit = retention.age_ms() > 0 || retention.partition_bytes() > 0;
         has_limit || (retention.acked() && self.acked_below().is_some_and(|below| start <= below))
@@ -213,7 +214,7 @@ impl Partition {
         self.groups.values_mut().for_each(|group| group.trim(start));
         self.start = start;
         if start == self.end {
-            self.filling = Filling::default();
+            self.filling = SegmentFill::default();
         }
         self.groups.values().map(|group| group.missed).sum::<u64>() - before
     }
@@ -259,13 +260,16 @@ impl Partition {
             if !state.is_done(failed.offset) {
                 state.fail(
                     failed.offset,
-                    Failed { failures: failed.failures, due: Millis(now.0.saturating_add(i64::from(failed.wait_ms))) },
+                    PendingRetry {
+                        failures: failed.failures,
+                        due: Millis(now.0.saturating_add(i64::from(failed.wait_ms))),
+                    },
                 );
             }
         }
         for offset in command.redeliver.iter().flat_map(|range| range.first..=range.last) {
             if offset >= self.start.0 && state.is_done(offset) {
-                state.fail(offset, Failed { failures: 0, due: now });
+                state.fail(offset, PendingRetry { failures: 0, due: now });
             }
         }
         if let Some(offset) = command.seek {
@@ -279,7 +283,7 @@ impl Partition {
 impl Group {
     /// Records a pending retry. Beyond `FAILED_MAX` it is dropped, and the next leader treats the event as if it had
     /// not failed.
-    fn fail(&mut self, offset: u64, failed: Failed) {
+    fn fail(&mut self, offset: u64, failed: PendingRetry) {
         if self.failed.len() < FAILED_MAX || self.failed.contains_key(&offset) {
             self.failed.insert(offset, failed);
         }
@@ -301,11 +305,11 @@ impl Group {
 
     /// Returns the number of offsets in first..=last that are unacked or await redelivery.
     pub fn open_within(&self, first: u64, last: u64) -> u64 {
-        last - first + 1 - self.cursor.acked_within(first, last) + self.again_within(first, last)
+        last - first + 1 - self.cursor.acked_within(first, last) + self.redeliveries_within(first, last)
     }
 
     /// Returns the number of offsets in first..=last that are acked and await redelivery.
-    pub fn again_within/*=>redeliveries_within*/(&self, first: u64, last: u64) -> u64 {
+    pub fn redeliveries_within(&self, first: u64, last: u64) -> u64 {
         self.failed.range(first..=last).filter(|(offset, _)| self.cursor.contains(**offset)).count() as u64
     }
 

@@ -170,7 +170,7 @@ impl Producers {
             session.last = now;
         } else {
             self.take(id);
-            self.make_room();
+            self.evict_oldest();
             self.put(id, Session { epoch: batch.epoch, batches: [kept].into(), last: now });
         }
         assert_eq!(self.sessions.len(), self.by_age.len(), "each session has one age");
@@ -196,7 +196,7 @@ impl Producers {
     }
 
     /// Evicts sessions until one more fits.
-    fn make_room/*=>evict_oldest*/(&mut self) {
+    fn evict_oldest(&mut self) {
         while self.sessions.len() >= PRODUCERS_PER_PARTITION_MAX
             && let Some((_, id)) = self.by_age.first().copied()
         {

@@ -11,7 +11,7 @@ use weft_proto::v1::{ErrorCode, RestoreChunk, RestoreProgress, Retention};
 
 use super::append::{read, stored};
 use super::outbox::is_shard;
-use super::{ApplyError, Refusal, State, Stored, seen};
+use super::{ApplyError, Refusal, State, StoredBatch, seen};
 use crate::delivery::REDRIVE_OFFSETS_FROM;
 
 /// The highest offset that a restore may reach. New events then cannot reach the offsets of redrives.
@@ -25,9 +25,9 @@ pub struct RestoreOutcome {
     /// Its end offset after the command.
     pub end: Offset,
     /// The new batches for its segments. There can be gaps between them.
-    pub stored: Vec<Stored>,
+    pub stored: Vec<StoredBatch>,
     /// The new batches for the shard's delay logs.
-    pub delayed: Vec<Stored>,
+    pub delayed: Vec<StoredBatch>,
     /// The response to the client.
     pub progress: RestoreProgress,
 }
@@ -91,7 +91,7 @@ impl State {
         }
         if state != before || command.schedule.is_some() {
             self.restored.insert(id, state);
-            self.note_limited(id);
+            self.update_retention_index(id);
         }
         let progress = RestoreProgress { end_offset: state.end_offset, delayed: state.delayed };
         Ok(RestoreOutcome { partition: id, end: self.partition_mut(id).end, stored, delayed, progress })
@@ -141,7 +141,7 @@ impl State {
         batch: &Batch,
         chunk: &RestoreChunk,
         state: &mut RestoreState,
-    ) -> Stored {
+    ) -> StoredBatch {
         let original = batch.header();
         let base_offset = Offset(original.base_offset);
         let epoch = Epoch(original.term);
@@ -157,7 +157,7 @@ impl State {
             && let Some(key) = seen::key_of(batch)
             && self.seen.find(id, key, log_time, window_ms).is_none()
         {
-            self.seen.note(id, key, base_offset, epoch, log_time);
+            self.seen.remember_stored(id, key, base_offset, epoch, log_time);
         }
 
         let partition = self.partition_mut(id);
@@ -180,10 +180,24 @@ impl State {
             ..*original
         };
         let header = Bytes::copy_from_slice(&header.write());
-        Stored { partition: id, base_offset, count: batch.count(), epoch, begins_segment, header, body: batch.body() }
+        StoredBatch {
+            partition: id,
+            base_offset,
+            count: batch.count(),
+            epoch,
+            begins_segment,
+            header,
+            body: batch.body(),
+        }
     }
 
-    fn delay_restored(&mut self, at: LogPosition, id: PartitionId, batch: &Batch, state: &mut RestoreState) -> Stored {
+    fn delay_restored(
+        &mut self,
+        at: LogPosition,
+        id: PartitionId,
+        batch: &Batch,
+        state: &mut RestoreState,
+    ) -> StoredBatch {
         let (ticket, bucket) = self.delayed.add(id, batch, Millis(batch.header().log_time_ms));
         state.delayed = batch.header().end_offset();
         stored(at, bucket, Offset(ticket), self.log_time, batch)

@@ -14,7 +14,7 @@ pub const SEEN_IDS_MAX: usize = 100_000;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct SeenIds {
     /// Keyed by the hash of (source, id), so that memory use does not depend on their length.
-    first: BTreeMap<(PartitionId, u128), Seen>,
+    first: BTreeMap<(PartitionId, u128), FirstAppend>,
     /// The keys of `first`, ordered by age.
     by_age: BTreeMap<Age, u128>,
 }
@@ -24,7 +24,7 @@ type Age = (Millis, PartitionId, Offset, Option<u64>);
 
 /// Where an event was stored first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Seen/*=>FirstAppend*/ {
+pub(super) struct FirstAppend {
     /// For a delayed event, the partition's end when it was published.
     pub(super) offset: Offset,
     pub(super) epoch: Epoch,
@@ -33,7 +33,7 @@ pub(super) struct Seen/*=>FirstAppend*/ {
     pub(super) at: Millis,
 }
 
-impl Seen {
+impl FirstAppend {
     fn age(&self, id: PartitionId) -> Age {
         (self.at, id, self.offset, self.ticket)
     }
@@ -55,17 +55,17 @@ impl SeenIds {
     }
 
     /// Returns where an event with this key was stored, if that was within the last `window_ms`.
-    pub(super) fn find(&self, id: PartitionId, key: u128, now: Millis, window_ms: u32) -> Option<Seen> {
+    pub(super) fn find(&self, id: PartitionId, key: u128, now: Millis, window_ms: u32) -> Option<FirstAppend> {
         let seen = self.first.get(&(id, key)).copied();
         seen.filter(|seen| seen.at.0.saturating_add(i64::from(window_ms)) > now.0)
     }
 
-    pub(super) fn note/*=>remember_stored*/(&mut self, id: PartitionId, key: u128, offset: Offset, epoch: Epoch, at: Millis) {
-        self.remember(id, key, Seen { offset, epoch, ticket: None, at });
+    pub(super) fn remember_stored(&mut self, id: PartitionId, key: u128, offset: Offset, epoch: Epoch, at: Millis) {
+        self.remember(id, key, FirstAppend { offset, epoch, ticket: None, at });
     }
 
     /// Records an ID, and evicts the oldest ones beyond the limit.
-    pub(super) fn remember(&mut self, id: PartitionId, key: u128, seen: Seen) {
+    pub(super) fn remember(&mut self, id: PartitionId, key: u128, seen: FirstAppend) {
         self.put(id, key, seen);
         while self.first.len() > SEEN_IDS_MAX
             && let Some(((_, id, ..), key)) = self.by_age.pop_first()
@@ -81,7 +81,7 @@ impl SeenIds {
     }
 
     /// An ID that is repeated after its window starts a new window.
-    fn put(&mut self, id: PartitionId, key: u128, seen: Seen) {
+    fn put(&mut self, id: PartitionId, key: u128, seen: FirstAppend) {
         if let Some(before) = self.first.insert((id, key), seen) {
             self.by_age.remove(&before.age(id));
         }
@@ -108,8 +108,12 @@ impl SeenIds {
         for id in ids {
             let partition = PartitionId { topic: TopicId(id.topic), index: id.partition };
             let key = u128::from(id.hash_high) << 64 | u128::from(id.hash_low);
-            let first =
-                Seen { offset: Offset(id.offset), epoch: Epoch(id.term), ticket: id.ticket, at: Millis(id.seen_ms) };
+            let first = FirstAppend {
+                offset: Offset(id.offset),
+                epoch: Epoch(id.term),
+                ticket: id.ticket,
+                at: Millis(id.seen_ms),
+            };
             seen.put(partition, key, first);
         }
         seen

@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_cluster_base::ids::{Epoch, GroupId, LogPosition, Millis, Offset, PartitionId, ProducerId, TopicId};
-use weft_cluster_base::retention::Filling;
+use weft_cluster_base::retention::SegmentFill;
 use weft_cluster_registry::registry::{effective_ack_deadline_ms, stored_group_settings};
 use weft_proto::internal::v1::{
     CursorState, LogId, PartitionState, ProducerBatch, ProducerState, Range, RestoreState, ShardState, WaitingEvent,
 };
 
-use super::partition::{Compaction, Failed, Group, boxed};
+use super::partition::{Compaction, Group, PendingRetry, boxed};
 use super::producers::{KeptBatch, Producers, Session};
 use super::seen::SeenIds;
 use super::skipped::detached;
-use super::{Awaited, Cursor, Delayed, Outbox, Partition, Redrives, Schedules, State};
+use super::{AwaitedEvents, Cursor, DelayedEvents, Outbox, Partition, Redrives, Schedules, State};
 use crate::kafka_group::GroupStore;
 
 /// A stored state violates an invariant.
@@ -48,24 +48,25 @@ impl State {
     /// The state violates an invariant. The message names the invariant and the location.
     pub fn from_proto(state: ShardState) -> Result<State, StateError> {
         let mut partitions = BTreeMap::new();
-        let mut limited = BTreeSet::new();
+        let mut with_retention = BTreeSet::new();
         let mut restored = BTreeMap::new();
         for partition in state.partitions {
             let id = PartitionId { topic: TopicId(partition.topic), index: partition.partition };
             restored.extend(partition.restore.map(|restore| (id, restore)));
-            let partition = partition_from_proto(partition).map_err(|problem| StateError(format!("{problem} of {id}")))?;
-            limited.extend(partition.is_limited().then_some(id));
+            let partition =
+                partition_from_proto(partition).map_err(|problem| StateError(format!("{problem} of {id}")))?;
+            with_retention.extend(partition.is_subject_to_retention().then_some(id));
             if partitions.insert(id, Box::new(partition)).is_some() {
                 return Err(StateError(format!("partition {id} is there twice")));
             }
         }
-        let delayed = state.delayed.map(Delayed::from_proto).transpose();
+        let delayed = state.delayed.map(DelayedEvents::from_proto).transpose();
         Ok(State {
             applied: state.applied.map(|at| LogPosition { term: at.term, index: at.index }),
             membership: state.membership,
             log_time: Millis(state.log_time_ms),
             partitions,
-            limited,
+            with_retention,
             restored,
             dropped_topics: state.dropped_topics.into_iter().map(TopicId).collect(),
             outbox: state.outbox.map(Outbox::from_proto).unwrap_or_default(),
@@ -74,7 +75,7 @@ impl State {
                 .map_err(|problem| StateError(format!("{problem} among the delayed events")))?
                 .unwrap_or_default(),
             schedules: state.schedules.map(Schedules::from_proto).unwrap_or_default(),
-            awaited: Awaited::from_proto(state.awaited),
+            awaited: AwaitedEvents::from_proto(state.awaited),
             seen: SeenIds::from_proto(state.seen_ids),
             kafka_groups: GroupStore::from_proto(state.kafka_groups),
         })
@@ -119,7 +120,7 @@ fn partition_to_proto(id: PartitionId, partition: &Partition, restore: Option<&R
     }
 }
 
-fn failed_to_proto((offset, failed): (&u64, &Failed)) -> WaitingEvent {
+fn failed_to_proto((offset, failed): (&u64, &PendingRetry)) -> WaitingEvent {
     WaitingEvent { offset: *offset, failures: failed.failures, due_ms: failed.due.0 }
 }
 
@@ -157,7 +158,7 @@ fn partition_from_proto(state: PartitionState) -> Result<Partition, &'static str
         event_bytes_max: state.event_bytes_max,
         dedup_window_ms: state.dedup_window_ms,
         retention: boxed(state.retention),
-        filling: Filling { since: Millis(state.segment_since_ms), bytes: state.segment_bytes },
+        filling: SegmentFill { since: Millis(state.segment_since_ms), bytes: state.segment_bytes },
         compaction: Compaction {
             below: Offset(state.compacted_below),
             tombstones_below: Offset(state.tombstones_below),
@@ -198,7 +199,7 @@ fn group_from_proto(state: CursorState, end: u64) -> Result<Group, &'static str>
         return Err("a cursor's place");
     }
     let failed =
-        |failed: WaitingEvent| (failed.offset, Failed { failures: failed.failures, due: Millis(failed.due_ms) });
+        |failed: WaitingEvent| (failed.offset, PendingRetry { failures: failed.failures, due: Millis(failed.due_ms) });
     let failed = state.failed.into_iter().map(failed).collect();
     Ok(Group {
         cursor,

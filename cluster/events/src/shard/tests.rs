@@ -399,8 +399,8 @@ proptest! {
                 Step::Note => {
                     bench.at.index += 1;
                     let membership = StoredMembership { log_id: None, membership: Some(Membership::default()) };
-                    bench.state.note(bench.at, Some(membership.clone()));
-                    other.note(bench.at, Some(membership));
+                    bench.state.apply_raft_entry(bench.at, Some(membership.clone()));
+                    other.apply_raft_entry(bench.at, Some(membership));
                 }
             }
             let bytes = other.to_proto().encode_to_vec();
@@ -462,7 +462,10 @@ fn failures_are_kept_until_the_event_is_handled() {
     assert_eq!(run(many).unwrap_err().code, ErrorCode::Overloaded);
     let group = bench.home().group(GroupId(GROUP)).unwrap();
     let due = Millis(1_500);
-    assert_eq!(group.failed, BTreeMap::from([(0, Failed { failures: 1, due }), (2, Failed { failures: 2, due })]));
+    assert_eq!(
+        group.failed,
+        BTreeMap::from([(0, PendingRetry { failures: 1, due }), (2, PendingRetry { failures: 2, due })])
+    );
     assert!(!group.is_done(0) && group.is_done(1) && !group.is_done(2));
     assert_eq!((group.open_within(0, 5), group.open_within(1, 1), group.open_within(1, 2)), (5, 0, 1));
     assert_eq!(State::from_proto(bench.state.to_proto()).unwrap(), bench.state);

@@ -6,17 +6,17 @@ use weft_cluster_base::ids::{LogPosition, Offset, PartitionId, ScheduleId, Topic
 use weft_proto::internal::v1::{Fire, Tick, TimedCommands};
 
 use super::append::read;
-use super::delayed::Ended;
+use super::delayed::TicketEnd;
 use super::{ApplyError, Outcome, State};
 
 /// Timer commands whose batches have been verified.
-pub(super) struct Checked/*=>CheckedTimers*/ {
+pub(super) struct CheckedTimers {
     commands: TimedCommands,
     fires: Vec<Batch>,
     ticks: Vec<Batch>,
 }
 
-pub(super) fn check(commands: TimedCommands) -> Result<Checked, ApplyError> {
+pub(super) fn check(commands: TimedCommands) -> Result<CheckedTimers, ApplyError> {
     let check = |(index, (topic, partition, packed)): (usize, (u32, u32, &Bytes))| {
         let partition = PartitionId { topic: TopicId(topic), index: partition };
         read(packed.clone()).map_err(|error| ApplyError { index, partition, error })
@@ -25,14 +25,14 @@ pub(super) fn check(commands: TimedCommands) -> Result<Checked, ApplyError> {
     let fires = fires.map(check).collect::<Result<_, _>>()?;
     let ticks = commands.ticks.iter().map(|tick| (0, 0, &tick.packed)).enumerate();
     let ticks = ticks.map(check).collect::<Result<_, _>>()?;
-    Ok(Checked { commands, fires, ticks })
+    Ok(CheckedTimers { commands, fires, ticks })
 }
 
 impl State {
-    pub(super) fn run_timed(&mut self, at: LogPosition, checked: Checked, out: &mut Outcome) {
-        let Checked { commands, fires, ticks } = checked;
+    pub(super) fn run_timed(&mut self, at: LogPosition, checked: CheckedTimers, out: &mut Outcome) {
+        let CheckedTimers { commands, fires, ticks } = checked;
         for ticket in &commands.cancel_tickets {
-            self.delayed.end(*ticket, Ended::Cancelled);
+            self.delayed.end(*ticket, TicketEnd::Cancelled);
         }
         for (fire, batch) in commands.fires.iter().zip(&fires) {
             self.fire(at, fire, batch, out);
@@ -59,7 +59,7 @@ impl State {
         }
         let Some(stored) = self.store(at, partition, batch) else { return };
         for (ticket, offset) in fire.tickets.iter().zip(stored.base_offset.0..) {
-            self.delayed.end(*ticket, Ended::Delivered(Offset(offset)));
+            self.delayed.end(*ticket, TicketEnd::Delivered(Offset(offset)));
         }
         out.timed.push(stored);
     }

@@ -1,19 +1,19 @@
 //! Retention: applies the start offset and the compaction boundary that the leader has proposed.
 
 use weft_cluster_base::ids::{GroupId, Offset, PartitionId, TopicId};
-use weft_cluster_base::retention::compaction::tombstones_may_go;
-use weft_cluster_base::retention::{Held, Segment};
+use weft_cluster_base::retention::compaction::tombstones_expired;
+use weft_cluster_base::retention::{RetentionInput, Segment};
 use weft_proto::internal::v1::TrimPartition;
 
-use super::{Compaction, Outcome, State, Trimmed, awaited};
+use super::{Compaction, Outcome, State, TrimmedPartition, awaited};
 
 impl State {
     /// Returns the input for deciding which segments of a partition to delete, or `None` if the partition is unknown.
-    pub fn held/*=>retention_input*/(&self, id: PartitionId, segments: Vec<Segment>) -> Option<Held> {
+    pub fn retention_input(&self, id: PartitionId, segments: Vec<Segment>) -> Option<RetentionInput> {
         let partition = self.partition(id)?;
         let start = partition.start();
         let acked_below = partition.acked_below();
-        Some(Held { start, segments, acked_below, needed: self.outbox().first_of(id) })
+        Some(RetentionInput { start, segments, acked_below, needed: self.outbox().first_of(id) })
     }
 
     /// Returns the range that this replica must still compact, from `rewritten` to `below`, or `None` if it is empty.
@@ -45,7 +45,7 @@ impl State {
         let start = Offset(trim.start);
         let is_needed = self.outbox.first_of(id).is_some_and(|needed| needed < start);
         let Some(partition) = self.partitions.get_mut(&id) else { return };
-        if start <= partition.start() || start > partition.end() || is_needed || !partition.lets_go(start) {
+        if start <= partition.start() || start > partition.end() || is_needed || !partition.allows_trim(start) {
             return;
         }
         let events = start.0 - partition.start().0;
@@ -53,10 +53,10 @@ impl State {
         let groups: Vec<GroupId> = partition.groups().map(|(group, _)| group).collect();
         for group in groups {
             // Publishers that wait for a deleted event would otherwise wait until their timeout.
-            self.awaited.settle(id, group, (0, start.0 - 1), self.log_time, |_| awaited::Outcome::expired());
+            self.awaited.settle(id, group, (0, start.0 - 1), self.log_time, |_| awaited::GroupOutcome::expired());
         }
-        self.note_limited(id);
-        out.trimmed.push(Trimmed { partition: id, start, events, missed });
+        self.update_retention_index(id);
+        out.trimmed.push(TrimmedPartition { partition: id, start, events, missed });
     }
 
     fn compact(&mut self, id: PartitionId, below: Offset) {
@@ -72,7 +72,7 @@ impl State {
         known.below = below;
         // Tombstones are deleted later than the events they supersede, so that a reader who saw such an event still
         // reaches its tombstone.
-        if tombstones_may_go(&retention, now, known.cleared_since) {
+        if tombstones_expired(&retention, now, known.cleared_since) {
             (known.tombstones_below, known.cleared_below, known.cleared_since) = (known.cleared_below, below, now);
         }
     }

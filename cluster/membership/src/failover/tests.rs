@@ -13,7 +13,7 @@ fn ms(ms: u64) -> Duration {
 }
 
 fn alone() -> Vec<Survivor> {
-    vec![Survivor { may_stand: true, stays: true, last: None, replica: 1, node: ME }]
+    vec![Survivor { may_campaign: true, stays: true, last: None, replica: 1, node: ME }]
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn polls_immediately_only_if_the_leader_is_dead() {
     elections.handle(start, Input::Leaderless(vec![(RaftGroup(1), false), (RaftGroup(2), true)]), &mut effects);
     assert_eq!(elections.next_deadline(), Some(start));
     let polled =
-        Input::Asked { group: RaftGroup(2), survivors: alone(), voters: vec![[1].into()], took: ms(30), roll: 0.0 };
+        Input::Polled { group: RaftGroup(2), survivors: alone(), voters: vec![[1].into()], took: ms(30), roll: 0.0 };
     elections.handle(start, polled, &mut effects);
     assert_eq!((elections.next_deadline(), effects.as_slice()), (Some(start + ms(80)), &[RaftGroup(2)][..]));
     elections.handle(start, Input::Leaderless(Vec::new()), &mut effects);
@@ -63,7 +63,7 @@ enum Step {
     Leaderless { dead: bool },
     Led,
     Death,
-    Asked/*=>Polled*/ { took: u64, roll: f64 },
+    Polled { took: u64, roll: f64 },
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -72,7 +72,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => any::<bool>().prop_map(|dead| Step::Leaderless { dead }),
         1 => Just(Step::Led),
         1 => Just(Step::Death),
-        8 => (0..150u64, 0.0..=1.0f64).prop_map(|(took, roll)| Step::Asked { took, roll }),
+        8 => (0..150u64, 0.0..=1.0f64).prop_map(|(took, roll)| Step::Polled { took, roll }),
     ];
     proptest::collection::vec(step, 1..120)
 }
@@ -83,7 +83,7 @@ fn due(history: &[(u64, Step)]) -> Option<(f64, f64)> {
     let lost = led + history[led..].iter().position(|(_, step)| matches!(step, Step::Leaderless { .. }))?;
     let began = history[lost..].iter().rposition(|(_, step)| matches!(step, Step::Death)).map_or(lost, |at| lost + at);
     let tries = history[began..].iter().filter_map(|(at, step)| match step {
-        Step::Asked { took, .. } => Some(*at + took),
+        Step::Polled { took, .. } => Some(*at + took),
         _ => None,
     });
     let first = match history[began].1 {
@@ -108,7 +108,7 @@ fn elect(seed: u64, voters: u64, alive: u64) -> Option<u64> {
     let survivors: Vec<Survivor> = (1..=alive)
         .map(|id| {
             let last = Some(LogPosition { term: 1 + rng.below(2), index: rng.below(4) });
-            Survivor { may_stand: true, stays: rng.below(4) > 0, last, replica: id, node: NodeId(id) }
+            Survivor { may_campaign: true, stays: rng.below(4) > 0, last, replica: id, node: NodeId(id) }
         })
         .collect();
     let learns: Vec<u64> = (0..alive).map(|_| rng.below(300)).collect();
@@ -137,7 +137,8 @@ fn elect(seed: u64, voters: u64, alive: u64) -> Option<u64> {
             let mut stands = Vec::new();
             let took = ms(rng.below(20));
             let roll = rng.roll();
-            let polled = Input::Asked { group, survivors: responders, voters: vec![(1..=voters).collect()], took, roll };
+            let polled =
+                Input::Polled { group, survivors: responders, voters: vec![(1..=voters).collect()], took, roll };
             node.handle(now, polled, &mut stands);
             let mine = survivors[index];
             // Raft's rule: a majority's logs must end no later. Two simultaneous candidates split the vote.
@@ -173,10 +174,10 @@ proptest! {
                     is_led = true;
                 }
                 Step::Death => elections.handle(now, Input::Death, &mut stands),
-                Step::Asked { took, roll } => {
+                Step::Polled { took, roll } => {
                     let took = ms(*took);
                     let roll = *roll;
-                    let polled = Input::Asked { group, survivors: alone(), voters: vec![[1].into()], took, roll };
+                    let polled = Input::Polled { group, survivors: alone(), voters: vec![[1].into()], took, roll };
                     elections.handle(now, polled, &mut stands);
                     prop_assert_eq!(!stands.is_empty(), !is_led, "a sole voter starts an election only if the group has no leader");
                 }

@@ -5,18 +5,18 @@ use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{DrainNode, RemoveNode};
 use weft_proto::v1::{GroupSettings, Permission};
 
-use super::On;
+use super::Resource;
 use crate::registry::State;
 
 /// Returns the permission and the resource that a command requires, or `None` if the command refers to something that
 /// `registry` lacks.
-pub fn needs/*=>required_permission*/<'a>(registry: &'a State, command: &'a Command) -> Option<(Permission, On<'a>)> {
-    let topic = |id: u32| registry.topic_by_id(TopicId(id)).map(|topic| On::Topic(&topic.namespace, &topic.name));
+pub fn required_permission<'a>(registry: &'a State, command: &'a Command) -> Option<(Permission, Resource<'a>)> {
+    let topic = |id: u32| registry.topic_by_id(TopicId(id)).map(|topic| Resource::Topic(&topic.namespace, &topic.name));
     let schedule = |namespace: &str, name: &str| topic(registry.schedule(namespace, name)?.topic);
     Some(match command {
-        Command::CreateTopic(it) => (Permission::Admin, On::Topic(&it.namespace, &it.name)),
-        Command::ConfigureTopic(it) => (Permission::Admin, On::Topic(&it.namespace, &it.name)),
-        Command::DeleteTopic(it) => (Permission::Admin, On::Topic(&it.namespace, &it.name)),
+        Command::CreateTopic(it) => (Permission::Admin, Resource::Topic(&it.namespace, &it.name)),
+        Command::ConfigureTopic(it) => (Permission::Admin, Resource::Topic(&it.namespace, &it.name)),
+        Command::DeleteTopic(it) => (Permission::Admin, Resource::Topic(&it.namespace, &it.name)),
         Command::SetSchema(it) => (Permission::Admin, topic(it.topic)?),
         Command::DeleteSchema(it) => (Permission::Admin, topic(it.topic)?),
         // The node calls the handler under its own identity, so subscribers must not be able to choose the target.
@@ -27,9 +27,9 @@ pub fn needs/*=>required_permission*/<'a>(registry: &'a State, command: &'a Comm
         Command::CreateSchedule(it) => (Permission::Publish, topic(it.topic)?),
         Command::PauseSchedule(it) => (Permission::Publish, schedule(&it.namespace, &it.name)?),
         Command::DeleteSchedule(it) => (Permission::Publish, schedule(&it.namespace, &it.name)?),
-        Command::OpenProducer(_) => (Permission::Publish, On::Anything),
-        Command::PutInstance(it) => (Permission::Register, On::Service(&it.namespace, &it.service)),
-        Command::ConfigureService(it) => (Permission::Register, On::Service(&it.namespace, &it.service)),
+        Command::OpenProducer(_) => (Permission::Publish, Resource::Anything),
+        Command::PutInstance(it) => (Permission::Register, Resource::Service(&it.namespace, &it.service)),
+        Command::ConfigureService(it) => (Permission::Register, Resource::Service(&it.namespace, &it.service)),
         Command::Bootstrap(_)
         | Command::Recover(_)
         | Command::RegisterNode(_)
@@ -57,14 +57,14 @@ pub fn needs/*=>required_permission*/<'a>(registry: &'a State, command: &'a Comm
         | Command::GrantRole(_)
         | Command::PutToken(_)
         | Command::RevokeToken(_)
-        | Command::SetQuota(_) => (Permission::Admin, On::Cluster),
+        | Command::SetQuota(_) => (Permission::Admin, Resource::Cluster),
     })
 }
 
 /// Returns the topics on which a group command also requires the publish permission, because the group's parked events
 /// reach them. That is the dead-letter topic if the command names one. Otherwise it is every topic whose groups have,
 /// or could get, the same default dead-letter topic.
-pub fn parks_in/*=>dead_letter_resources*/<'a>(registry: &'a State, command: &'a Command) -> Vec<On<'a>> {
+pub fn dead_letter_resources<'a>(registry: &'a State, command: &'a Command) -> Vec<Resource<'a>> {
     let named = |settings: &'a Option<GroupSettings>| settings.as_ref()?.dead_letter_topic.as_deref();
     let (topic, group, named) = match command {
         Command::CreateGroup(it) => (it.topic, &it.name, named(&it.settings)),
@@ -73,7 +73,7 @@ pub fn parks_in/*=>dead_letter_resources*/<'a>(registry: &'a State, command: &'a
     };
     let Some(topic) = registry.topic_by_id(TopicId(topic)) else { return Vec::new() };
     if let Some(name) = named.filter(|name| !name.is_empty()) {
-        return vec![On::Topic(&topic.namespace, name)];
+        return vec![Resource::Topic(&topic.namespace, name)];
     }
     // Names may have dots: `eu.billing` of `orders` and `billing` of `orders.eu` both park in `orders.eu.billing.parked`.
     let both = format!("{}.{group}", topic.name);
@@ -81,13 +81,13 @@ pub fn parks_in/*=>dead_letter_resources*/<'a>(registry: &'a State, command: &'a
         let other = registry.topic(&topic.namespace, &both[..at]).filter(|other| other.id != topic.id)?;
         // A dot in the group's name can collide with another topic's groups, including those that are created later.
         let is_shared = at > topic.name.len() || registry.group(TopicId(other.id), &both[at + 1..]).is_some();
-        is_shared.then(|| On::Topic(&other.namespace, &other.name))
+        is_shared.then(|| Resource::Topic(&other.namespace, &other.name))
     };
     both.match_indices('.').filter_map(shares).collect()
 }
 
 /// Names a command's action for the audit log.
-pub fn deed/*=>audit_action*/(command: &Command) -> &'static str {
+pub fn audit_action(command: &Command) -> &'static str {
     match command {
         Command::CreateTopic(_) => "create topic",
         Command::ConfigureTopic(_) => "configure topic",
@@ -139,7 +139,7 @@ pub fn deed/*=>audit_action*/(command: &Command) -> &'static str {
 }
 
 /// Describes a command's object for the audit log, without secrets.
-pub fn object/*=>audit_object*/(registry: &State, command: &Command) -> String {
+pub fn audit_object(registry: &State, command: &Command) -> String {
     let token = |id: &str, to: &str| format!("token {id} of {to}");
     match command {
         Command::SetRole(it) => format!("role {}", it.role.as_ref().map_or("", |role| role.name.as_str())),
@@ -156,6 +156,6 @@ pub fn object/*=>audit_object*/(registry: &State, command: &Command) -> String {
         Command::SetQuota(it) => {
             format!("namespace {}", it.quota.as_ref().map_or("", |quota| quota.namespace.as_str()))
         }
-        _ => needs(registry, command).map_or_else(String::new, |(_, on)| on.to_string()),
+        _ => required_permission(registry, command).map_or_else(String::new, |(_, on)| on.to_string()),
     }
 }

@@ -1,10 +1,10 @@
 //! Authorization of calls for roles that are limited to methods and paths.
 
-use weft_cluster_base::caller::{Caller, Proof};
+use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_base::errors::error;
 use weft_proto::v1::{Error, ErrorCode, Permission, Role};
 
-use super::{On, allows, decide, groups, roles, unknown, way_in};
+use super::{Resource, allows, authentication_required, decide, groups, roles, suggest_grant};
 use crate::policy::{CallTarget, MethodPattern};
 use crate::registry::names::shown;
 use crate::view::ClusterView;
@@ -20,10 +20,10 @@ pub fn check_call(
     service: &str,
     target: &CallTarget<'_>,
 ) -> Result<(), Error> {
-    if !view.enforces_access || caller.proof == Proof::Node {
+    if !view.enforces_access || caller.credential == Credential::Node {
         return Ok(());
     }
-    let on = On::Service(namespace, service);
+    let on = Resource::Service(namespace, service);
     let permits = |role: &Role| allows(role, Permission::Call, on) && covers(role, target);
     let who = &caller.principal;
     if roles(&view.registry, who, groups(view, caller)?).any(permits) {
@@ -34,21 +34,21 @@ pub fn check_call(
         Err(_) => format!("call {on}"),
         Ok(()) => format!("call {} of {on}", shown(format!("{} {}", target.method, target.path).trim_end())),
     };
-    if caller.proof == Proof::None {
-        return Err(unknown(&action));
+    if caller.credential == Credential::None {
+        return Err(authentication_required(&action));
     }
     let is_ambiguous = !target.path.is_empty() && !MethodPattern::new("/").matches_strictly(target);
     let hint = if is_ambiguous { "; the path is ambiguous, so no role that is limited to paths covers it" } else { "" };
-    let message = format!("{who} may not {action}: {}{hint}", way_in(&view.registry, who, on, permits));
+    let message = format!("{who} may not {action}: {}{hint}", suggest_grant(&view.registry, who, on, permits));
     Err(error(ErrorCode::PermissionDenied, message))
 }
 
 /// Returns whether a caller may call every method of the service registered as `service`.
 pub fn may_call_all(view: &ClusterView, caller: &Caller, namespace: &str, service: &str) -> bool {
     let permits =
-        |role: &Role| role.methods.is_empty() && allows(role, Permission::Call, On::Service(namespace, service));
+        |role: &Role| role.methods.is_empty() && allows(role, Permission::Call, Resource::Service(namespace, service));
     !view.enforces_access
-        || caller.proof == Proof::Node
+        || caller.credential == Credential::Node
         || groups(view, caller).is_ok_and(|groups| roles(&view.registry, &caller.principal, groups).any(permits))
 }
 

@@ -12,14 +12,14 @@ use std::fmt;
 use weft_proto::internal::v1::TokenRecord;
 use weft_proto::v1::{Error, ErrorCode, Permission, Role};
 
-pub use command::{deed, needs, object, parks_in};
+pub use command::{audit_action, audit_object, dead_letter_resources, required_permission};
 pub use methods::{check_call, may_call_all};
 pub use token::{Token, is_token, without_secrets};
 
 use crate::registry::names::{namespace_or_default, shown};
 use crate::registry::{ADMIN, State};
 use crate::view::ClusterView;
-use weft_cluster_base::caller::{ANONYMOUS, Caller, Proof};
+use weft_cluster_base::caller::{ANONYMOUS, Caller, Credential};
 use weft_cluster_base::errors::error;
 use weft_cluster_base::filter::glob;
 use weft_cluster_base::ids::Millis;
@@ -29,7 +29,7 @@ pub const GROUP: &str = "group:";
 
 /// The resource that a request accesses. An empty namespace stands for "default".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum On/*=>Resource*/<'a> {
+pub enum Resource<'a> {
     /// A topic: its namespace and its name.
     Topic(&'a str, &'a str),
     /// At least one topic of this namespace.
@@ -48,10 +48,10 @@ pub enum On/*=>Resource*/<'a> {
 /// # Errors
 /// `UNAUTHENTICATED` if the caller has not authenticated, or its token has expired or was revoked. `PERMISSION_DENIED`
 /// otherwise, naming a role that would allow the request.
-pub fn check(view: &ClusterView, caller: &Caller, wants: Permission, on: On<'_>) -> Result<(), Error> {
+pub fn check(view: &ClusterView, caller: &Caller, wants: Permission, on: Resource<'_>) -> Result<(), Error> {
     if wants == Permission::Publish
-        && caller.proof != Proof::Node
-        && let On::Topic(namespace, name) = on
+        && caller.credential != Credential::Node
+        && let Resource::Topic(namespace, name) = on
         && view.is_audit(namespace, name)
     {
         return Err(error(
@@ -63,40 +63,40 @@ pub fn check(view: &ClusterView, caller: &Caller, wants: Permission, on: On<'_>)
 }
 
 /// Returns whether a caller's roles allow a request. Unlike [`check`] it builds no error, so it suits the filtering of lists.
-pub fn permits(view: &ClusterView, caller: &Caller, wants: Permission, on: On<'_>) -> bool {
+pub fn permits(view: &ClusterView, caller: &Caller, wants: Permission, on: Resource<'_>) -> bool {
     !view.enforces_access
-        || caller.proof == Proof::Node
+        || caller.credential == Credential::Node
         || groups(view, caller).is_ok_and(|groups| may(&view.registry, &caller.principal, groups, wants, on))
 }
 
 /// Returns whether a caller may publish to, subscribe to or administer a topic.
 pub fn may_see_topic(view: &ClusterView, caller: &Caller, namespace: &str, name: &str) -> bool {
     let permissions = [Permission::Subscribe, Permission::Publish, Permission::Admin];
-    permissions.into_iter().any(|wants| permits(view, caller, wants, On::Topic(namespace, name)))
+    permissions.into_iter().any(|wants| permits(view, caller, wants, Resource::Topic(namespace, name)))
 }
 
 /// Authorizes reading metadata: names, settings and positions. Any role allows this.
 ///
 /// # Errors
 /// As for [`check`].
-pub fn check_known/*=>check_read_metadata*/(view: &ClusterView, caller: &Caller) -> Result<(), Error> {
-    if !view.enforces_access || caller.proof == Proof::Node {
+pub fn check_read_metadata(view: &ClusterView, caller: &Caller) -> Result<(), Error> {
+    if !view.enforces_access || caller.credential == Credential::Node {
         return Ok(());
     }
     let groups = groups(view, caller)?;
     if roles(&view.registry, &caller.principal, groups).next().is_some() {
         return Ok(());
     }
-    if caller.proof == Proof::None {
-        return Err(unknown("read anything"));
+    if caller.credential == Credential::None {
+        return Err(authentication_required("read anything"));
     }
     let message = format!("{} has no role: an administrator can grant one with `weft grant add`", caller.principal);
     Err(error(ErrorCode::PermissionDenied, message))
 }
 
 /// Implements [`check`] if access is enforced.
-fn decide(view: &ClusterView, caller: &Caller, wants: Permission, on: On<'_>) -> Result<(), Error> {
-    if caller.proof == Proof::Node {
+fn decide(view: &ClusterView, caller: &Caller, wants: Permission, on: Resource<'_>) -> Result<(), Error> {
+    if caller.credential == Credential::Node {
         return Ok(());
     }
     let registry = &*view.registry;
@@ -105,20 +105,21 @@ fn decide(view: &ClusterView, caller: &Caller, wants: Permission, on: On<'_>) ->
         return Ok(());
     }
     let action = format!("{} {on}", verb(wants));
-    if caller.proof == Proof::None {
-        return Err(unknown(&action));
+    if caller.credential == Credential::None {
+        return Err(authentication_required(&action));
     }
     let who = &caller.principal;
-    let message = format!("{who} may not {action}: {}", way_in(registry, who, on, |role| allows(role, wants, on)));
+    let message =
+        format!("{who} may not {action}: {}", suggest_grant(registry, who, on, |role| allows(role, wants, on)));
     Err(error(ErrorCode::PermissionDenied, message))
 }
 
 /// Describes a grant that would allow a request. For a topic or service it never recommends `admin`, which is the first
 /// role.
-fn way_in/*=>suggest_grant*/(registry: &State, who: &str, on: On<'_>, permits: impl Fn(&Role) -> bool) -> String {
+fn suggest_grant(registry: &State, who: &str, on: Resource<'_>, permits: impl Fn(&Role) -> bool) -> String {
     let role = registry.roles().skip(1).find(|role| permits(role)).map(|role| role.name.as_str());
     match (role, on) {
-        (None, On::Topic(..) | On::AnyTopic(_) | On::Service(..)) => {
+        (None, Resource::Topic(..) | Resource::AnyTopic(_) | Resource::Service(..)) => {
             "only the role admin would allow it; create a narrower role with `weft role set`".to_owned()
         }
         (role, _) => {
@@ -130,29 +131,29 @@ fn way_in/*=>suggest_grant*/(registry: &State, who: &str, on: On<'_>, permits: i
 }
 
 /// Whether a principal or one of its groups has a role that allows a request.
-pub(crate) fn may(registry: &State, principal: &str, groups: &[String], wants: Permission, on: On<'_>) -> bool {
+pub(crate) fn may(registry: &State, principal: &str, groups: &[String], wants: Permission, on: Resource<'_>) -> bool {
     roles(registry, principal, groups).any(|role| allows(role, wants, on))
 }
 
 /// Whether a role is for administrators of the cluster.
 pub(crate) fn administers(role: &Role) -> bool {
-    allows(role, Permission::Admin, On::Cluster)
+    allows(role, Permission::Admin, Resource::Cluster)
 }
 
 /// Returns a caller's groups, after checking that its token is still valid.
 fn groups<'a>(view: &'a ClusterView, caller: &'a Caller) -> Result<&'a [String], Error> {
     let who = &caller.principal;
-    let id = match &caller.proof {
-        Proof::Token(id) => id,
-        Proof::Claims(claims) if claims.until <= view.as_of => {
+    let id = match &caller.credential {
+        Credential::Token(id) => id,
+        Credential::Claims(claims) if claims.until <= view.as_of => {
             return Err(error(ErrorCode::Unauthenticated, format!("the token of {who} has expired: get a new one")));
         }
-        Proof::Claims(claims) => return Ok(&claims.groups),
-        Proof::None | Proof::Node | Proof::Certificate => return Ok(&[]),
+        Credential::Claims(claims) => return Ok(&claims.groups),
+        Credential::None | Credential::Node | Credential::Certificate => return Ok(&[]),
     };
     let why = match view.registry.token(id) {
         None => format!("the token {id} of {who} was revoked"),
-        Some(token) if has_ended(token, view.as_of) => {
+        Some(token) if is_expired(token, view.as_of) => {
             let ended = shown_time(Millis(token.expires_ms));
             format!("the token {id} of {who} expired at {ended}; create a new one with `weft token create {who}`")
         }
@@ -162,7 +163,7 @@ fn groups<'a>(view: &'a ClusterView, caller: &'a Caller) -> Result<&'a [String],
 }
 
 /// Whether a token has expired at this time.
-pub(crate) fn has_ended/*=>is_expired*/(token: &TokenRecord, at: Millis) -> bool {
+pub(crate) fn is_expired(token: &TokenRecord, at: Millis) -> bool {
     token.expires_ms != 0 && token.expires_ms <= at.0
 }
 
@@ -177,21 +178,21 @@ fn roles<'a>(registry: &'a State, principal: &'a str, groups: &'a [String]) -> i
     registry.granted_to(principal).chain(of_groups).chain(others.into_iter().flatten())
 }
 
-fn allows(role: &Role, wants: Permission, on: On<'_>) -> bool {
+fn allows(role: &Role, wants: Permission, on: Resource<'_>) -> bool {
     let fits = |patterns: &[String], name: &str| patterns.iter().any(|pattern| glob::matches(pattern, name));
     let in_namespace = |namespace: &str| fits(&role.namespaces, namespace_or_default(namespace));
     let is_for_all = role.topics.is_empty() && role.services.is_empty();
     role.allows.contains(&wants.into())
         && match on {
-            On::Topic(namespace, name) => in_namespace(namespace) && (is_for_all || fits(&role.topics, name)),
-            On::AnyTopic(namespace) => in_namespace(namespace) && (is_for_all || !role.topics.is_empty()),
-            On::Service(namespace, name) => in_namespace(namespace) && (is_for_all || fits(&role.services, name)),
-            On::Cluster => is_for_all && role.namespaces.iter().any(|pattern| pattern == "*"),
-            On::Anything => true,
+            Resource::Topic(namespace, name) => in_namespace(namespace) && (is_for_all || fits(&role.topics, name)),
+            Resource::AnyTopic(namespace) => in_namespace(namespace) && (is_for_all || !role.topics.is_empty()),
+            Resource::Service(namespace, name) => in_namespace(namespace) && (is_for_all || fits(&role.services, name)),
+            Resource::Cluster => is_for_all && role.namespaces.iter().any(|pattern| pattern == "*"),
+            Resource::Anything => true,
         }
 }
 
-fn unknown/*=>authentication_required*/(action: &str) -> Error {
+fn authentication_required(action: &str) -> Error {
     let message = format!(
         "authentication is required: to {action}, send a token (`authorization: Bearer weft_...`, `weft --token`, a SASL password) \
              or present a client certificate"
@@ -210,15 +211,17 @@ fn verb(wants: Permission) -> &'static str {
     }
 }
 
-impl fmt::Display for On<'_> {
+impl fmt::Display for Resource<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let named = |namespace: &str, name: &str| shown(&format!("{}/{name}", namespace_or_default(namespace)));
         match self {
-            On::Topic(namespace, name) => write!(out, "topic {}", named(namespace, name)),
-            On::AnyTopic(namespace) => write!(out, "any topic of namespace {}", shown(namespace_or_default(namespace))),
-            On::Service(namespace, name) => write!(out, "service {}", named(namespace, name)),
-            On::Cluster => out.write_str("the cluster"),
-            On::Anything => out.write_str("anything"),
+            Resource::Topic(namespace, name) => write!(out, "topic {}", named(namespace, name)),
+            Resource::AnyTopic(namespace) => {
+                write!(out, "any topic of namespace {}", shown(namespace_or_default(namespace)))
+            }
+            Resource::Service(namespace, name) => write!(out, "service {}", named(namespace, name)),
+            Resource::Cluster => out.write_str("the cluster"),
+            Resource::Anything => out.write_str("anything"),
         }
     }
 }

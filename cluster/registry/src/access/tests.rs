@@ -55,7 +55,7 @@ pub(super) fn view(roles: Vec<Role>, grants: &[(&str, &str)]) -> ClusterView {
 }
 
 pub(super) fn with_certificate(name: &str) -> Caller {
-    Caller::proven(name, Proof::Certificate)
+    Caller::authenticated(name, Credential::Certificate)
 }
 
 fn refusal(checked: Result<(), Error>) -> (ErrorCode, String) {
@@ -67,7 +67,7 @@ fn refusal(checked: Result<(), Error>) -> (ErrorCode, String) {
 fn roles_allow_requests_and_denials_suggest_a_role() {
     let writer = role("writer", &[Permission::Publish], [&["default"], &["orders*"], &[]]);
     let view = view(vec![writer], &[("writer", "alice")]);
-    let publish = |caller: &Caller, topic| check(&view, caller, Permission::Publish, On::Topic("", topic));
+    let publish = |caller: &Caller, topic| check(&view, caller, Permission::Publish, Resource::Topic("", topic));
     let alice = with_certificate("alice");
     let bob = with_certificate("bob");
     assert_eq!(publish(&alice, "orders.eu"), Ok(()));
@@ -79,17 +79,17 @@ fn roles_allow_requests_and_denials_suggest_a_role() {
         message.contains("create a narrower role with `weft role set`") && !message.contains("grant add"),
         "{message}"
     );
-    let (_, message) = refusal(check(&view, &alice, Permission::Admin, On::Cluster));
+    let (_, message) = refusal(check(&view, &alice, Permission::Admin, Resource::Cluster));
     assert!(message.contains("the role admin would allow it (`weft grant add admin alice`)"), "{message}");
     let (code, message) = refusal(publish(&Caller::anonymous(), "orders"));
     assert_eq!(code, ErrorCode::Unauthenticated);
     assert!(message.contains("send a token"), "{message}");
     assert_eq!(publish(&Caller::node("n1"), "payments"), Ok(()));
-    assert_eq!(check_known(&view, &alice), Ok(()));
-    assert_eq!(refusal(check_known(&view, &bob)).0, ErrorCode::PermissionDenied);
-    assert_eq!(refusal(check_known(&view, &Caller::anonymous())).0, ErrorCode::Unauthenticated);
+    assert_eq!(check_read_metadata(&view, &alice), Ok(()));
+    assert_eq!(refusal(check_read_metadata(&view, &bob)).0, ErrorCode::PermissionDenied);
+    assert_eq!(refusal(check_read_metadata(&view, &Caller::anonymous())).0, ErrorCode::Unauthenticated);
     let open = ClusterView { enforces_access: false, ..view.clone() };
-    assert_eq!(check(&open, &Caller::anonymous(), Permission::Admin, On::Cluster), Ok(()));
+    assert_eq!(check(&open, &Caller::anonymous(), Permission::Admin, Resource::Cluster), Ok(()));
 }
 
 #[test]
@@ -99,14 +99,15 @@ fn nodes_alone_publish_to_the_audit() {
     let open = ClusterView { enforces_access: false, ..view.clone() };
     for (view, caller) in [(&view, &alice), (&open, &alice), (&open, &Caller::anonymous())] {
         for namespace in ["", "default"] {
-            let (code, message) = refusal(check(view, caller, Permission::Publish, On::Topic(namespace, "audit")));
+            let (code, message) =
+                refusal(check(view, caller, Permission::Publish, Resource::Topic(namespace, "audit")));
             assert!(code == ErrorCode::PermissionDenied && message.contains("only nodes"), "{message}");
         }
-        assert_eq!(check(view, caller, Permission::Subscribe, On::Topic("", "audit")), Ok(()));
-        assert_eq!(check(view, caller, Permission::Publish, On::Topic("shop", "audit")), Ok(()));
-        assert_eq!(check(view, caller, Permission::Publish, On::Topic("", "orders")), Ok(()));
+        assert_eq!(check(view, caller, Permission::Subscribe, Resource::Topic("", "audit")), Ok(()));
+        assert_eq!(check(view, caller, Permission::Publish, Resource::Topic("shop", "audit")), Ok(()));
+        assert_eq!(check(view, caller, Permission::Publish, Resource::Topic("", "orders")), Ok(()));
     }
-    assert_eq!(check(&view, &Caller::node("n1"), Permission::Publish, On::Topic("", "audit")), Ok(()));
+    assert_eq!(check(&view, &Caller::node("n1"), Permission::Publish, Resource::Topic("", "audit")), Ok(()));
     assert!(!open.is_open() && ClusterView::empty(weft_cluster_base::ids::NodeId(1)).is_open());
 }
 
@@ -121,11 +122,11 @@ fn naming_a_dead_letter_topic_requires_publishing_to_it() {
     };
     let create = |settings| Command::CreateGroup(CreateGroup { topic: 1, settings, ..CreateGroup::default() });
     for silent in [create(None), create(settings(None)), create(settings(Some("")))] {
-        assert_eq!(parks_in(&view.registry, &silent), []);
+        assert_eq!(dead_letter_resources(&view.registry, &silent), []);
     }
     let configure = ConfigureGroup { topic: 1, settings: settings(Some("audit")), ..ConfigureGroup::default() };
     for naming in [create(settings(Some("audit"))), Command::ConfigureGroup(configure)] {
-        assert_eq!(parks_in(&view.registry, &naming), [On::Topic("default", "audit")]);
+        assert_eq!(dead_letter_resources(&view.registry, &naming), [Resource::Topic("default", "audit")]);
     }
 }
 
@@ -147,9 +148,9 @@ fn sharing_a_default_dead_letter_topic_requires_publishing_to_the_other_topic() 
         (2, "billing", &[]),
         (2, "old", &["orders"]),
     ] {
-        let parks: Vec<On> = others.iter().map(|other| On::Topic("default", other)).collect();
+        let parks: Vec<Resource> = others.iter().map(|other| Resource::Topic("default", other)).collect();
         let create = Command::CreateGroup(CreateGroup { topic, name: name.into(), ..CreateGroup::default() });
-        assert_eq!(parks_in(&registry, &create), parks, "{name}");
+        assert_eq!(dead_letter_resources(&registry, &create), parks, "{name}");
     }
 }
 
@@ -157,25 +158,27 @@ fn sharing_a_default_dead_letter_topic_requires_publishing_to_the_other_topic() 
 fn handlers_reply_where_they_are_allowed_to() {
     let roles = vec![role("answer", &[Permission::Publish], [&["default"], &["answers"], &[]])];
     let view = view(roles, &[("answer", "handler:default/orders")]);
-    let may =
-        |of, to| check(&view, &Caller::handler("default", of), Permission::Publish, On::Topic("default", to)).is_ok();
+    let may = |of, to| {
+        check(&view, &Caller::handler("default", of), Permission::Publish, Resource::Topic("default", to)).is_ok()
+    };
     assert!(may("orders", "answers") && !may("orders", "payments") && !may("clicks", "answers"));
     // An identity provider can give its groups any name.
     let claims = Claims { groups: vec!["handler:default/orders".into()], until: Millis(i64::MAX) };
-    let claimant = Caller::proven("mallory", Proof::Claims(claims.into()));
-    let refusal = check(&view, &claimant, Permission::Publish, On::Topic("default", "answers")).expect_err("no role");
+    let claimant = Caller::authenticated("mallory", Credential::Claims(claims.into()));
+    let refusal =
+        check(&view, &claimant, Permission::Publish, Resource::Topic("default", "answers")).expect_err("no role");
     assert_eq!(refusal.code(), ErrorCode::PermissionDenied);
 }
 
 #[test]
 fn a_token_counts_as_long_as_the_registry_has_it() {
     let view = view(vec![], &[("admin", "group:ops")]);
-    let carol = |id: &str| Caller::proven("carol", Proof::Token(id.into()));
-    assert_eq!(check(&view, &carol("7"), Permission::Admin, On::Cluster), Ok(()));
-    let (code, message) = refusal(check(&view, &carol("8"), Permission::Admin, On::Cluster));
+    let carol = |id: &str| Caller::authenticated("carol", Credential::Token(id.into()));
+    assert_eq!(check(&view, &carol("7"), Permission::Admin, Resource::Cluster), Ok(()));
+    let (code, message) = refusal(check(&view, &carol("8"), Permission::Admin, Resource::Cluster));
     assert!(code == ErrorCode::Unauthenticated && message.contains("was revoked"), "{message}");
     assert!(
-        check(&view, &with_certificate("carol"), Permission::Admin, On::Cluster).is_err(),
+        check(&view, &with_certificate("carol"), Permission::Admin, Resource::Cluster).is_err(),
         "groups are the token's"
     );
 }
@@ -186,27 +189,30 @@ fn a_token_is_valid_until_it_expires() {
     let mut state = view.registry.to_proto();
     state.tokens[0].expires_ms = 1_797_750_000_000;
     view.registry = Arc::new(State::from_proto(state).expect("a good state"));
-    let carol = Caller::proven("carol", Proof::Token("7".into()));
+    let carol = Caller::authenticated("carol", Credential::Token("7".into()));
     view.as_of = Millis(1_797_749_999_999);
-    assert_eq!(check(&view, &carol, Permission::Admin, On::Cluster), Ok(()));
+    assert_eq!(check(&view, &carol, Permission::Admin, Resource::Cluster), Ok(()));
     view.as_of = Millis(1_797_750_000_000);
-    let (code, message) = refusal(check(&view, &carol, Permission::Admin, On::Cluster));
+    let (code, message) = refusal(check(&view, &carol, Permission::Admin, Resource::Cluster));
     let words = "the token 7 of carol expired at 2026-12-20T07:00:00Z";
     assert!(code == ErrorCode::Unauthenticated && message.contains(words), "{message}");
-    assert_eq!(refusal(check_known(&view, &carol)).0, ErrorCode::Unauthenticated);
+    assert_eq!(refusal(check_read_metadata(&view, &carol)).0, ErrorCode::Unauthenticated);
 }
 
 #[test]
 fn provider_claims_grant_group_roles_until_they_expire() {
     let mut view = view(vec![], &[("admin", "group:ops")]);
     let of = |groups: &[&str]| {
-        Caller::proven("erin", Proof::Claims(Arc::new(Claims { groups: texts(groups), until: Millis(10) })))
+        Caller::authenticated("erin", Credential::Claims(Arc::new(Claims { groups: texts(groups), until: Millis(10) })))
     };
     view.as_of = Millis(9);
-    assert_eq!(check(&view, &of(&["staff", "ops"]), Permission::Admin, On::Cluster), Ok(()));
-    assert_eq!(refusal(check(&view, &of(&["staff"]), Permission::Admin, On::Cluster)).0, ErrorCode::PermissionDenied);
+    assert_eq!(check(&view, &of(&["staff", "ops"]), Permission::Admin, Resource::Cluster), Ok(()));
+    assert_eq!(
+        refusal(check(&view, &of(&["staff"]), Permission::Admin, Resource::Cluster)).0,
+        ErrorCode::PermissionDenied
+    );
     view.as_of = Millis(10);
-    let (code, message) = refusal(check(&view, &of(&["ops"]), Permission::Admin, On::Cluster));
+    let (code, message) = refusal(check(&view, &of(&["ops"]), Permission::Admin, Resource::Cluster));
     assert!(code == ErrorCode::Unauthenticated && message.contains("has expired"), "{message}");
 }
 
@@ -218,10 +224,10 @@ fn a_token_authenticates_only_with_its_secret() {
     assert!(!format!("{record:?}").contains(&text[22..]), "the registry does not have the secret");
     let state = RegistryState { tokens: vec![record], ..RegistryState::default() };
     let state = State::from_proto(state).expect("a good state");
-    let holder = Token::read(&text).expect("its form is right").holder(&state).expect("it is known");
-    assert_eq!((&*holder.principal, &holder.proof), ("dave", &Proof::Token("0000000000000abc".into())));
+    let holder = Token::read(&text).expect("its form is right").authenticate(&state).expect("it is known");
+    assert_eq!((&*holder.principal, &holder.credential), ("dave", &Credential::Token("0000000000000abc".into())));
     let other = Token::write(0xabc, &[6; 32]);
-    let refused = Token::read(&other).expect("its form is right").holder(&state).expect_err("another secret");
+    let refused = Token::read(&other).expect("its form is right").authenticate(&state).expect_err("another secret");
     assert_eq!(refused.code(), ErrorCode::Unauthenticated);
     for wrong in ["", "weft_", "weft_1_2", &text[1..], &text[..85], &text.to_uppercase(), &format!("{text}0")] {
         assert!(Token::read(wrong).is_none(), "{wrong}");
@@ -236,10 +242,10 @@ fn audit_descriptions_contain_no_secrets() {
     let text = Token::write(0xabc, &[5; 32]);
     let token = Token::read(&text).expect("its form is right").record("dave".into(), vec![]);
     let made = Command::PutToken(PutToken { token: Some(token) });
-    let described = (deed(&made), object(&view.registry, &made));
+    let described = (audit_action(&made), audit_object(&view.registry, &made));
     assert_eq!(described, ("create token", "token 0000000000000abc of dave".to_owned()));
     let revoked = Command::RevokeToken(RevokeToken { id: "7".into(), last: false });
-    assert_eq!(object(&view.registry, &revoked), "token 7 of carol");
+    assert_eq!(audit_object(&view.registry, &revoked), "token 7 of carol");
 }
 
 #[test]
@@ -247,7 +253,8 @@ fn commands_require_permission_on_their_resource() {
     use weft_proto::internal::v1::registry_command::Command;
     use weft_proto::internal::v1::{CreateGroup, CreateTopic, GrantRole, SetSchema};
     let view = view(vec![], &[]);
-    let needs = |command: &Command| needs(&view.registry, command).map(|(wants, on)| (wants, on.to_string()));
+    let needs =
+        |command: &Command| required_permission(&view.registry, command).map(|(wants, on)| (wants, on.to_string()));
     let create = CreateTopic { name: "new".into(), ..CreateTopic::default() };
     assert_eq!(needs(&Command::CreateTopic(create)), Some((Permission::Admin, "topic \"default/new\"".into())));
     let group = |topic| Command::CreateGroup(CreateGroup { topic, ..CreateGroup::default() });
@@ -286,7 +293,7 @@ proptest! {
             0 => Caller::anonymous(),
             1 => with_certificate("alice"),
             2 => with_certificate("bob"),
-            _ => Caller::proven("carol", Proof::Token("7".into())),
+            _ => Caller::authenticated("carol", Credential::Token("7".into())),
         };
         let holds = [vec!["anonymous"], vec!["alice", "anonymous"], vec!["bob", "anonymous"], vec!["carol", "group:ops", "anonymous"]];
         let names: Vec<String> = (0..made.len()).map(|number| format!("r{number}")).collect();
@@ -298,9 +305,9 @@ proptest! {
         let grants = made.iter().zip(&names).flat_map(|((_, to), name)| to.iter().map(move |to| (name.as_str(), *to)));
         let view = view(roles.collect(), &grants.collect::<Vec<_>>());
         let on = match kind {
-            0 => On::Topic(NAMES[namespace], NAMES[name]),
-            1 => On::Service(NAMES[namespace], NAMES[name]),
-            _ => On::Cluster,
+            0 => Resource::Topic(NAMES[namespace], NAMES[name]),
+            1 => Resource::Service(NAMES[namespace], NAMES[name]),
+            _ => Resource::Cluster,
         };
         let fits = |chosen: &[usize], name: usize| chosen.iter().any(|at| PATTERNS[*at].1[name]);
         let expected = made.iter().any(|((allows, [namespaces, topics, services]), to)| {

@@ -8,7 +8,7 @@ use std::fmt::Write;
 
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
-use weft_cluster_base::caller::{Caller, Proof};
+use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_base::errors::error;
 use weft_proto::internal::v1::TokenRecord;
 use weft_proto::v1::{Error, ErrorCode};
@@ -76,13 +76,13 @@ impl<'a> Token<'a> {
     ///
     /// # Errors
     /// `UNAUTHENTICATED` if the registry has no token with this ID and secret.
-    pub fn holder/*=>authenticate*/(&self, registry: &State) -> Result<Caller, Error> {
+    pub fn authenticate(&self, registry: &State) -> Result<Caller, Error> {
         let record = registry.token(self.id).filter(|record| self.hash()[..].ct_eq(&record.secret_sha256).into());
         let record = record.ok_or_else(|| {
             let message = format!("the token {} is not known: it was revoked or belongs to another cluster", self.id);
             error(ErrorCode::Unauthenticated, message)
         })?;
-        Ok(Caller::proven(&record.principal, Proof::Token(self.id.into())))
+        Ok(Caller::authenticated(&record.principal, Credential::Token(self.id.into())))
     }
 
     fn hash(&self) -> [u8; 32] {

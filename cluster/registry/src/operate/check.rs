@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weft_proto::v1::{ClusterStatus, Member, MemberState};
 
-use crate::placement::SEATS_MIN;
+use crate::placement::VOTERS_MIN;
 
 /// The clock offset that causes a warning, in seconds. NTP keeps clocks within milliseconds.
 const CLOCK_WARN_S: f64 = 0.5;
@@ -22,7 +22,7 @@ const SOCKET_BYTES: f64 = (4 << 20) as f64;
 /// Below this a disk is nearly full. A few times the default of `storage.free_bytes_min`.
 const FREE_WARN_BYTES: f64 = (5u64 << 30) as f64;
 /// The size of the IPv6 and UDP headers.
-const HEADS_BYTES/*=>HEADER_BYTES*/: f64 = 48.0;
+const HEADER_BYTES: f64 = 48.0;
 
 /// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,14 +42,14 @@ pub struct Finding {
     pub about: &'static str,
     pub verdict: Verdict,
     /// The finding, as a sentence.
-    pub said/*=>message*/: String,
+    pub message: String,
     /// The command or action that fixes it. Empty if none is needed.
-    pub mend/*=>remedy*/: String,
+    pub remedy: String,
 }
 
 fn finding(about: &'static str, verdict: Verdict, message: impl Into<String>, remedy: impl Into<String>) -> Finding {
     let remedy = if verdict == Verdict::Ok { String::new() } else { remedy.into() };
-    Finding { about, verdict, said: message.into(), mend: remedy }
+    Finding { about, verdict, message: message.into(), remedy }
 }
 
 /// Returns the most severe verdict whose condition holds.
@@ -104,7 +104,7 @@ fn more_voters(members: &[Member]) -> String {
         return format!("restart {name}, or: weft cluster remove {name}");
     }
     // Neither edge nodes nor drained ones vote.
-    if members.iter().filter(|member| !member.edge && !member.draining).count() >= SEATS_MIN {
+    if members.iter().filter(|member| !member.edge && !member.draining).count() >= VOTERS_MIN {
         return "weft cluster status --wait 60s    # a voter is catching up".to_owned();
     }
     match members.iter().find(|member| member.draining) {
@@ -163,7 +163,12 @@ fn zones(members: &[Member]) -> Finding {
         }
         Some((zone, count)) => {
             let message = format!("{count} of {all} voters are in {zone}: its loss stops the cluster");
-            finding("zones", Verdict::Warn, message, "spread the nodes over three zones: weft start --set node.zone=ZONE")
+            finding(
+                "zones",
+                Verdict::Warn,
+                message,
+                "spread the nodes over three zones: weft start --set node.zone=ZONE",
+            )
         }
     }
 }
@@ -177,7 +182,12 @@ fn versions(status: &ClusterStatus, members: &[Member]) -> Finding {
     match versions.len() > 1 {
         true => {
             let message = format!("nodes run {}", versions.join(" and "));
-            finding("versions", Verdict::Warn, message, "upgrade the remaining nodes, then: weft cluster upgrade finalize")
+            finding(
+                "versions",
+                Verdict::Warn,
+                message,
+                "upgrade the remaining nodes, then: weft cluster upgrade finalize",
+            )
         }
         false => {
             let message = format!("{}, at feature level {level}; all nodes support level {known}", versions.join(""));
@@ -225,7 +235,12 @@ pub fn node(measures: &Measures) -> Vec<Finding> {
     found.extend(files.map(|(open, max)| {
         let verdict = worst(open > max * FILES_BAD, max < FILES_LIMIT);
         let message = format!("{open} of {max} file descriptors in use");
-        finding("open files", verdict, message, "ulimit -n 65536    # before the node starts; systemd: LimitNOFILE=65536")
+        finding(
+            "open files",
+            verdict,
+            message,
+            "ulimit -n 65536    # before the node starts; systemd: LimitNOFILE=65536",
+        )
     }));
     found.extend(free_bytes.map(|free| {
         let message = format!("{:.1} GiB free in the data directory", free / f64::from(1 << 30));
@@ -238,7 +253,7 @@ pub fn node(measures: &Measures) -> Vec<Finding> {
     }));
     found.extend(mtu.map(|(sent, carried)| {
         let message = format!("link.mtu is {sent}; the interface MTU is {carried}");
-        let fits = sent + HEADS_BYTES <= carried;
+        let fits = sent + HEADER_BYTES <= carried;
         finding("MTU", worst(false, !fits), message, "remove link.mtu: links discover the packet size")
     }));
     found
@@ -298,11 +313,11 @@ mod tests {
     }
 
     /// Returns the subject and severity of each problem.
-    fn wrong/*=>problems*/(found: &[Finding]) -> Vec<(&'static str, Verdict)> {
+    fn problems(found: &[Finding]) -> Vec<(&'static str, Verdict)> {
         for finding in found {
             assert_eq!(
                 finding.verdict == Verdict::Ok,
-                finding.mend.is_empty(),
+                finding.remedy.is_empty(),
                 "exactly the problems have a remedy: {finding:?}"
             );
         }
@@ -333,7 +348,7 @@ mod tests {
         for (number, (change, wanted)) in cases.into_iter().enumerate() {
             let (mut status, mut members) = good();
             change(&mut status, &mut members);
-            assert_eq!(wrong(&cluster(&status, &members)), wanted, "case {number}");
+            assert_eq!(problems(&cluster(&status, &members)), wanted, "case {number}");
         }
     }
 
@@ -359,7 +374,7 @@ mod tests {
             status.registry_failures_max = 0;
             change(&mut members);
             let found = registry(&status, &members);
-            assert!(found.verdict == Verdict::Warn && found.mend.contains(wanted), "{found:?}");
+            assert!(found.verdict == Verdict::Warn && found.remedy.contains(wanted), "{found:?}");
         }
     }
 
@@ -373,7 +388,7 @@ mod tests {
             socket_bytes: Some(SOCKET_BYTES),
             mtu: Some((1_452.0, 1_500.0)),
         };
-        assert_eq!((wrong(&node(&good)), node(&good).len()), (vec![], 6));
+        assert_eq!((problems(&node(&good)), node(&good).len()), (vec![], 6));
         assert_eq!(node(&Measures::default()), [], "unknown measurements yield no findings");
         let clocks = |ahead: f64| Measures { clocks: vec![("n2".into(), ahead)], ..Measures::default() };
         let certificates = |days: f64| Measures { certificates: vec![("api".into(), days)], ..Measures::default() };
@@ -389,7 +404,7 @@ mod tests {
             (Measures { socket_bytes: Some(212_992.0), ..Measures::default() }, ("UDP buffers", Verdict::Warn)),
             (Measures { mtu: Some((1_452.0, 1_450.0)), ..Measures::default() }, ("MTU", Verdict::Warn)),
         ] {
-            assert_eq!(wrong(&node(&measures)), [wanted], "{measures:?}");
+            assert_eq!(problems(&node(&measures)), [wanted], "{measures:?}");
         }
     }
 
@@ -404,6 +419,6 @@ mod tests {
             [None, Some(Verdict::Ok), Some(Verdict::Ok)]
         );
         let mixed = access(edge, core).expect("they have answered");
-        assert_eq!((mixed.verdict, mixed.said.contains("by e1,")), (Verdict::Bad, true), "{mixed:?}");
+        assert_eq!((mixed.verdict, mixed.message.contains("by e1,")), (Verdict::Bad, true), "{mixed:?}");
     }
 }

@@ -78,7 +78,7 @@ pub fn may_remove(view: &ClusterView, name: &str) -> Result<NodeId, Error> {
         }
     }
     refuse_last_copies(view, node, name)?;
-    refuse_while_refilled(view, node, name)?;
+    refuse_during_rebuild(view, node, name)?;
     Ok(node)
 }
 
@@ -157,10 +157,10 @@ fn refuse_last_copies(view: &ClusterView, node: NodeId, name: &str) -> Result<()
 }
 
 /// Fails if a shard needs the node for its quorum, because another of its replicas has failed and is not yet rebuilt.
-fn refuse_while_refilled/*=>refuse_during_rebuild*/(view: &ClusterView, node: NodeId, name: &str) -> Result<(), Error> {
+fn refuse_during_rebuild(view: &ClusterView, node: NodeId, name: &str) -> Result<(), Error> {
     for shard in (0..view.registry.shards_total()).map(ShardId) {
-        let Some(refilled) = view.refilled(shard).filter(|refilled| *refilled != node) else { continue };
-        if view.registry.shard(shard).is_some_and(|row| view.registry.strands(row, node, Some(refilled))) {
+        let Some(refilled) = view.rebuilding_node(shard).filter(|refilled| *refilled != node) else { continue };
+        if view.registry.shard(shard).is_some_and(|row| view.registry.would_lose_quorum(row, node, Some(refilled))) {
             let message = format!(
                 "without node {name:?}, shard {} would permanently lose its quorum, because its replica on {} has failed; \
              run {name:?} with its data directory until that replica is rebuilt. If the directory is lost, use `weft \

@@ -7,7 +7,7 @@ use weft_proto::internal::v1::ShardRecord;
 use weft_proto::v1;
 
 use super::homes;
-use crate::placement::SEATS_MIN;
+use crate::placement::VOTERS_MIN;
 use crate::registry::holds_replicas;
 use crate::view::{ClusterView, MemberState};
 
@@ -130,8 +130,8 @@ pub fn summary(
     let voters: Vec<NodeId> = view.registry.registry_voters().collect();
     let leads = |leader: &NodeId| view.usable(*leader) && has_majority(alive(view, voters.iter().copied()));
     let leader = view.registry_leader.filter(leads);
-    let registry_tolerates = bears(alive(view, voters.iter().copied()));
-    let shards_tolerate = shards().map(|shard| bears(replicas_alive(view, shard))).min().unwrap_or(0);
+    let registry_tolerates = failures_tolerated(alive(view, voters.iter().copied()));
+    let shards_tolerate = shards().map(|shard| failures_tolerated(replicas_alive(view, shard))).min().unwrap_or(0);
 
     let mut problems = Vec::new();
     let mut problem = |holds: bool, describe: &dyn Fn() -> String| {
@@ -152,8 +152,8 @@ pub fn summary(
     });
     // Three nodes should tolerate a failure, even if fewer of them vote yet.
     let nodes = view.registry.nodes().filter(|node| holds_replicas(node)).count();
-    let assigned = || view.registry.registry_seats().map(|(node, _)| node);
-    problem(nodes.max(assigned().count()) >= SEATS_MIN && registry_tolerates == 0, &|| {
+    let assigned = || view.registry.registry_members().map(|(node, _)| node);
+    problem(nodes.max(assigned().count()) >= VOTERS_MIN && registry_tolerates == 0, &|| {
         let away = names(assigned().filter(|node| !view.usable(*node)).map(|node| view.name_of(node)));
         let filled = assigned().filter(|node| view.usable(*node) && !voters.contains(node));
         let filled = names(filled.map(|node| view.name_of(node)));
@@ -232,7 +232,7 @@ fn names(names: impl Iterator<Item = String>) -> String {
 }
 
 /// Returns how many more of these voters can fail without losing the quorum.
-fn bears/*=>failures_tolerated*/((all, alive): (usize, usize)) -> u32 {
+fn failures_tolerated((all, alive): (usize, usize)) -> u32 {
     count(alive.saturating_sub(all / 2 + 1))
 }
 
@@ -249,7 +249,7 @@ fn alive(view: &ClusterView, voters: impl Iterator<Item = NodeId>) -> (usize, us
 /// Like `alive`, for a shard's replicas. A failed replica does not count, even if its node is healthy.
 fn replicas_alive(view: &ClusterView, shard: ShardId) -> (usize, usize) {
     let (all, alive) = alive(view, view.replicas_of(shard));
-    (all, alive - usize::from(view.refilled(shard).is_some_and(|node| view.usable(node))))
+    (all, alive - usize::from(view.rebuilding_node(shard).is_some_and(|node| view.usable(node))))
 }
 
 /// Whether a shard has a move in progress, or too few replicas on nodes that respond and have disk space.
@@ -257,7 +257,7 @@ fn underreplicated(view: &ClusterView, shard: ShardId) -> bool {
     let nodes = view.registry.nodes().filter(|node| holds_replicas(node)).count();
     let wanted = (view.registry.replication() as usize).min(nodes);
     let moving = view.registry.shard(shard).is_some_and(|row| !row.target.is_empty());
-    let takes = |node: &NodeId| view.usable(*node) && view.has_room(*node);
+    let takes = |node: &NodeId| view.usable(*node) && view.has_disk_space(*node);
     moving || view.replicas_of(shard).filter(takes).count() < wanted
 }
 

@@ -12,7 +12,7 @@ mod leaders;
 mod moves;
 mod quota;
 mod replicas;
-mod seats/*=>voters*/;
+mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ use weft_proto::internal::v1::{PlannedShard, ShardRecord};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use moves::{Membership, Move, next_move};
-pub use seats::{SEATS_MIN, Sitter, next_seats};
+pub use voters::{VOTERS_MIN, VoterCandidate, next_voters};
 
 /// A node as the planner sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]

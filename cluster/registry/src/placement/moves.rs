@@ -14,14 +14,14 @@ pub struct Membership {
     /// The replicas that vote.
     pub voters: BTreeSet<u64>,
     /// Whether the shard table already records the move as complete.
-    pub told/*=>is_reported*/: bool,
+    pub is_reported: bool,
 }
 
 /// A leader's next step towards the membership in the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Move {
     /// Transfer leadership first: this replica is being removed, or replaced on the same node.
-    HandOver/*=>TransferLeadership*/,
+    TransferLeadership,
     /// Add a replica that receives the log but does not vote yet.
     AddLearner(u64, NodeId),
     /// Change the voters to this set.
@@ -29,7 +29,7 @@ pub enum Move {
     /// Remove replicas that have stopped voting.
     DropLearners(BTreeSet<u64>),
     /// Report to the registry that the move is complete.
-    Tell/*=>ReportMoved*/,
+    ReportMoved,
 }
 
 /// Returns the next step towards `wanted` (replicas and their nodes): add learners, change the voters once the learners
@@ -41,7 +41,7 @@ pub fn next_move(now: &Membership, wanted: &BTreeMap<u64, NodeId>, caught_up: im
     let (mine, here) = now.leader;
     if wanted.iter().any(|(replica, node)| *node == here && *replica != mine) {
         // A node can hold only one replica of a group.
-        return Some(Move::HandOver);
+        return Some(Move::TransferLeadership);
     }
     if let Some((replica, node)) = wanted.iter().find(|(replica, _)| !now.replicas.contains_key(replica)) {
         return Some(Move::AddLearner(*replica, *node));
@@ -55,7 +55,7 @@ pub fn next_move(now: &Membership, wanted: &BTreeMap<u64, NodeId>, caught_up: im
         // The next leader removes this replica. A leader that removed itself would leave the group waiting for an
         // election timeout.
         if now.voters == with_mine {
-            return Some(Move::HandOver);
+            return Some(Move::TransferLeadership);
         }
         let follow = with_mine.iter().filter(|replica| **replica == mine || caught_up(**replica)).count();
         return (follow * 2 > with_mine.len()).then_some(Move::ChangeVoters(with_mine));
@@ -64,7 +64,7 @@ pub fn next_move(now: &Membership, wanted: &BTreeMap<u64, NodeId>, caught_up: im
     if !idle.is_empty() {
         return Some(Move::DropLearners(idle));
     }
-    (!now.told).then_some(Move::Tell)
+    (!now.is_reported).then_some(Move::ReportMoved)
 }
 
 #[cfg(test)]
@@ -80,7 +80,7 @@ mod tests {
     fn group(leader: u64, replicas: &[(u64, u64)]) -> Membership {
         let replicas = on(replicas);
         let leader = (leader, replicas[&leader]);
-        Membership { leader, voters: replicas.keys().copied().collect(), replicas, told: false }
+        Membership { leader, voters: replicas.keys().copied().collect(), replicas, is_reported: false }
     }
 
     #[test]
@@ -94,8 +94,8 @@ mod tests {
         now.voters = [1, 2, 9].into();
         assert_eq!(next_move(&now, &wanted, |_| true), Some(Move::DropLearners([3].into())));
         now.replicas.remove(&3);
-        assert_eq!(next_move(&now, &wanted, |_| true), Some(Move::Tell));
-        now.told = true;
+        assert_eq!(next_move(&now, &wanted, |_| true), Some(Move::ReportMoved));
+        now.is_reported = true;
         assert_eq!(next_move(&now, &wanted, |_| true), None);
     }
 
@@ -114,9 +114,9 @@ mod tests {
         now.voters.remove(&9);
         assert_eq!(next_move(&now, &wanted, |_| true), Some(Move::ChangeVoters([1, 2, 3, 9].into())));
         now.voters.insert(9);
-        assert_eq!(next_move(&now, &wanted, |_| true), Some(Move::HandOver));
+        assert_eq!(next_move(&now, &wanted, |_| true), Some(Move::TransferLeadership));
         let successor_here = on(&[(7, 1), (2, 2), (3, 3)]);
-        assert_eq!(next_move(&now, &successor_here, |_| true), Some(Move::HandOver), "one replica per node");
+        assert_eq!(next_move(&now, &successor_here, |_| true), Some(Move::TransferLeadership), "one replica per node");
     }
 
     proptest! {
@@ -135,7 +135,7 @@ mod tests {
             for _ in 0..40 {
                 let Some(step) = next_move(&now, &wanted, |_| true) else { break };
                 match step {
-                    Move::HandOver => {
+                    Move::TransferLeadership => {
                         let next = now.voters.iter().copied().find(|voter| *voter != now.leader.0 && wanted.contains_key(voter));
                         // The leader cannot transfer if it is alone or all others are leaving too. The planner never
                         // makes such plans.
@@ -145,11 +145,11 @@ mod tests {
                     Move::AddLearner(replica, node) => drop(now.replicas.insert(replica, node)),
                     Move::ChangeVoters(voters) => now.voters = voters,
                     Move::DropLearners(idle) => now.replicas.retain(|replica, _| !idle.contains(replica)),
-                    Move::Tell => now.told = true,
+                    Move::ReportMoved => now.is_reported = true,
                 }
                 prop_assert!(now.voters.contains(&now.leader.0), "{now:?}");
             }
-            prop_assert_eq!((&now.replicas, now.told), (&wanted, true));
+            prop_assert_eq!((&now.replicas, now.is_reported), (&wanted, true));
         }
     }
 }

@@ -131,7 +131,7 @@ impl Board<'_> {
         }
         // The quotas add up to all replicas, so a path should exist. If not, accept an imbalance rather than a missing
         // replica.
-        let start = self.make_room(&nodes, 2).unwrap_or(best);
+        let start = self.free_capacity(&nodes, 2).unwrap_or(best);
         self.add(shard, start);
         true
     }
@@ -149,7 +149,7 @@ impl Board<'_> {
             self.remove(shard, node);
             self.add(shard, to);
         }
-        best.is_some() || self.make_room(&[node], 2).is_some()
+        best.is_some() || self.free_capacity(&[node], 2).is_some()
     }
 
     /// Moves one replica to a node below its quota, or, failing that, to another such node.
@@ -166,13 +166,13 @@ impl Board<'_> {
             self.remove(shard, from);
             self.add(shard, to);
         }
-        best.is_some() || self.make_room(&sated, 1).is_some()
+        best.is_some() || self.free_capacity(&sated, 1).is_some()
     }
 
     /// Frees capacity for one replica on one of `starts` with the fewest moves, the last to a node whose fullness is
     /// below `full`. This is a breadth-first search for an augmenting path. The moves of a shortest path do not
     /// interfere with each other.
-    fn make_room/*=>free_capacity*/(&mut self, starts: &[usize], full: u8) -> Option<usize> {
+    fn free_capacity(&mut self, starts: &[usize], full: u8) -> Option<usize> {
         let mut steps: Vec<Option<Step>> = vec![None; self.slots.nodes.len()];
         let mut seen: BTreeSet<usize> = starts.iter().copied().collect();
         let mut queue: VecDeque<usize> = starts.iter().copied().collect();

@@ -9,12 +9,12 @@ use weft_cluster_base::ids::Millis;
 use weft_proto::internal::v1::{GrantRole, PutToken, RevokeToken, TokenRecord};
 use weft_proto::v1::{Error, ErrorCode, Grant, Permission, Role};
 
-use super::apply::{Answer, DONE, full, invalid, not_now};
+use super::apply::{CommandResult, DONE, failed_precondition, full, invalid};
 use super::limits::{
     GRANTS_MAX, PATTERNS_MAX, PRINCIPAL_CHARS_MAX, ROLES_MAX, SERVICE_CHARS_MAX, TOKEN_GROUPS_MAX, TOKENS_MAX,
 };
 use super::{State, names};
-use crate::access::{self, GROUP, On};
+use crate::access::{self, GROUP, Resource};
 use crate::policy::MethodPattern;
 
 /// The built-in role that allows everything.
@@ -66,7 +66,7 @@ impl State {
     }
 
     /// Returns the earliest token expiry that is later than `after`.
-    pub fn next_token_end/*=>next_token_expiry*/(&self, after: Millis) -> Option<Millis> {
+    pub fn next_token_expiry(&self, after: Millis) -> Option<Millis> {
         self.tokens().map(|token| Millis(token.expires_ms)).filter(|end| *end > after).min()
     }
 
@@ -75,10 +75,10 @@ impl State {
         self.tokens.values().map(Arc::as_ref)
     }
 
-    pub(super) fn set_role(&mut self, role: Option<&Role>) -> Answer {
+    pub(super) fn set_role(&mut self, role: Option<&Role>) -> CommandResult {
         let mut role = role.cloned().unwrap_or_default();
         if role.name == ADMIN {
-            return Err(not_now("the role admin is built in and allows everything; choose another name"));
+            return Err(failed_precondition("the role admin is built in and allows everything; choose another name"));
         }
         check_role(&role, self.level())?;
         if role.namespaces.is_empty() {
@@ -90,9 +90,9 @@ impl State {
         self.unless_locked_out(|state| drop(state.roles.insert(role.name.clone(), Arc::new(role))))
     }
 
-    pub(super) fn delete_role(&mut self, name: &str) -> Answer {
+    pub(super) fn delete_role(&mut self, name: &str) -> CommandResult {
         if name == ADMIN {
-            return Err(not_now("the role admin is built in and cannot be deleted"));
+            return Err(failed_precondition("the role admin is built in and cannot be deleted"));
         }
         self.known_role(name)?;
         self.unless_locked_out(|state| {
@@ -104,7 +104,7 @@ impl State {
         })
     }
 
-    pub(super) fn grant_role(&mut self, command: &GrantRole) -> Answer {
+    pub(super) fn grant_role(&mut self, command: &GrantRole) -> CommandResult {
         let Grant { role, to } = command.grant.clone().unwrap_or_default();
         if command.undo {
             if !self.grants.get(&to).is_some_and(|roles| roles.contains(&role)) {
@@ -122,7 +122,7 @@ impl State {
         DONE
     }
 
-    pub(super) fn put_token(&mut self, command: &PutToken) -> Answer {
+    pub(super) fn put_token(&mut self, command: &PutToken) -> CommandResult {
         let token = command.token.clone().unwrap_or_default();
         let check = self.principal_check();
         check(&token.principal)?;
@@ -133,14 +133,14 @@ impl State {
         }
         match self.token(&token.id) {
             Some(known) if known.secret_sha256 == token.secret_sha256 => return DONE,
-            Some(_) => return Err(not_now("a token with this ID already exists; create a new one")),
-            None if access::has_ended(&token, self.log_time) => {
+            Some(_) => return Err(failed_precondition("a token with this ID already exists; create a new one")),
+            None if access::is_expired(&token, self.log_time) => {
                 return Err(invalid("the token's expiry is in the past; specify a lifetime such as 30d"));
             }
             None => {}
         }
         if self.tokens.len() >= TOKENS_MAX {
-            self.forget_ended_tokens();
+            self.remove_expired_tokens();
         }
         if self.tokens.len() >= TOKENS_MAX {
             return Err(full("tokens", TOKENS_MAX));
@@ -149,17 +149,17 @@ impl State {
         DONE
     }
 
-    pub(super) fn revoke_token(&mut self, command: &RevokeToken) -> Answer {
+    pub(super) fn revoke_token(&mut self, command: &RevokeToken) -> CommandResult {
         let is_admins = |state: &State, token: &TokenRecord| {
-            !access::has_ended(token, state.log_time)
-                && access::may(state, &token.principal, &token.groups, Permission::Admin, On::Cluster)
+            !access::is_expired(token, state.log_time)
+                && access::may(state, &token.principal, &token.groups, Permission::Admin, Resource::Cluster)
         };
         let Some(token) = self.token(&command.id) else {
             return Err(error(ErrorCode::NotFound, format!("there is no token {}", names::shown(&command.id))));
         };
         let is_left = |other: &TokenRecord| other.id != token.id && is_admins(self, other);
         if !command.last && is_admins(self, token) && !self.tokens().any(is_left) {
-            return Err(not_now(
+            return Err(failed_precondition(
                 "this is the last token of an administrator; create another one first, or confirm that the remaining \
              administrators use certificates (`weft token revoke --last`)",
             ));
@@ -178,12 +178,13 @@ impl State {
     /// # Errors
     /// `FEATURE_LEVEL` if the name has spaces or non-ASCII characters, and the upgrade is not finalized.
     pub fn check_principal_level(&self, name: &str) -> Result<(), Error> {
-        if is_ascii_graphic(name) { Ok(()) } else { self.knows(UNICODE_PRINCIPALS) }
+        if is_ascii_graphic(name) { Ok(()) } else { self.require_level(UNICODE_PRINCIPALS) }
     }
 
     /// Expired tokens stay listed until the table is full.
-    fn forget_ended_tokens/*=>remove_expired_tokens*/(&mut self) {
-        let ended = self.tokens().filter(|token| access::has_ended(token, self.log_time)).map(|token| token.id.clone());
+    fn remove_expired_tokens(&mut self) {
+        let ended =
+            self.tokens().filter(|token| access::is_expired(token, self.log_time)).map(|token| token.id.clone());
         for id in ended.collect::<Vec<_>>() {
             self.tokens.remove(&id);
         }
@@ -207,7 +208,7 @@ impl State {
     }
 
     /// Applies a change to roles or grants, unless it would leave the cluster without an administrator.
-    fn unless_locked_out(&mut self, change: impl FnOnce(&mut State)) -> Answer {
+    fn unless_locked_out(&mut self, change: impl FnOnce(&mut State)) -> CommandResult {
         let is_administered = |state: &State| {
             // No client can authenticate as a handler.
             let of_clients = state.grants.iter().filter(|(to, _)| !to.starts_with(HANDLER));
@@ -217,7 +218,7 @@ impl State {
         let mut changed = self.clone();
         change(&mut changed);
         if is_administered(self) && !is_administered(&changed) {
-            return Err(not_now(
+            return Err(failed_precondition(
                 "the cluster would have no administrator left; grant the role admin to another principal first",
             ));
         }

@@ -12,10 +12,10 @@ use super::level::level_of;
 use super::limits::FEATURE_LEVEL;
 
 /// A command's outcome, or the reason for its rejection. A rejected command has changed nothing.
-pub(super) type Answer/*=>CommandResult*/ = Result<Outcome, Error>;
+pub(super) type CommandResult = Result<Outcome, Error>;
 
 /// The success of a command that returns no record.
-pub(super) const DONE: Answer = Ok(Outcome::Done(Done {}));
+pub(super) const DONE: CommandResult = Ok(Outcome::Done(Done {}));
 
 /// The error for a command that is invalid in any state.
 pub(super) fn invalid(message: impl Into<String>) -> Error {
@@ -23,7 +23,7 @@ pub(super) fn invalid(message: impl Into<String>) -> Error {
 }
 
 /// The error for a command that the current state does not allow.
-pub(super) fn not_now/*=>failed_precondition*/(message: impl Into<String>) -> Error {
+pub(super) fn failed_precondition(message: impl Into<String>) -> Error {
     error(ErrorCode::FailedPrecondition, message)
 }
 
@@ -44,8 +44,10 @@ impl State {
     /// FAILED_PRECONDITION (also for a plan based on another version of the shard table), FEATURE_LEVEL (the command
     /// needs a higher level, or is unknown to this version) and OVERLOADED (a table's limit).
     pub fn apply(&mut self, at: LogPosition, entry: &RegistryEntry) -> RegistryOutcome {
-        let outcome =
-            |answer: Answer| RegistryOutcome { index: at.index, outcome: Some(answer.unwrap_or_else(Outcome::Error)) };
+        let outcome = |answer: CommandResult| RegistryOutcome {
+            index: at.index,
+            outcome: Some(answer.unwrap_or_else(Outcome::Error)),
+        };
         if let Some(applied) = self.applied.filter(|applied| at.index <= applied.index) {
             let message = format!("entry {at} was applied before: the registry is at {applied}");
             return outcome(Err(error(ErrorCode::Internal, message)));
@@ -53,16 +55,16 @@ impl State {
         self.applied = Some(at);
         self.log_time = self.log_time.max(Millis(entry.log_time_ms));
         let id = entry.command.as_ref().map_or(0, |command| command.id);
-        if let Some(answered) = self.answered.get(id) {
+        if let Some(answered) = self.recent_outcomes.get(id) {
             return answered.clone();
         }
         let outcome = outcome(self.run(entry.command.as_ref()));
-        self.answered.note(id, self.log_time, &outcome);
+        self.recent_outcomes.record(id, self.log_time, &outcome);
         outcome
     }
 
     /// Applies a blank or membership entry, which only advances `applied`.
-    pub fn note/*=>apply_raft_entry*/(&mut self, at: LogPosition) {
+    pub fn apply_raft_entry(&mut self, at: LogPosition) {
         if self.applied.is_none_or(|applied| at.index > applied.index) {
             self.applied = Some(at);
         }
@@ -73,7 +75,7 @@ impl State {
     ///
     /// # Errors
     /// FEATURE_LEVEL, with upgrade instructions.
-    pub fn knows/*=>require_level*/(&self, level: u32) -> Result<(), Error> {
+    pub fn require_level(&self, level: u32) -> Result<(), Error> {
         if level <= self.level {
             return Ok(());
         }
@@ -85,7 +87,7 @@ impl State {
         Err(error(ErrorCode::FeatureLevel, message))
     }
 
-    fn run(&mut self, command: Option<&RegistryCommand>) -> Answer {
+    fn run(&mut self, command: Option<&RegistryCommand>) -> CommandResult {
         let Some((level, command)) = command.and_then(|it| it.command.as_ref().map(|command| (it.level, command)))
         else {
             return Err(error(
@@ -97,11 +99,11 @@ impl State {
             return self.bootstrap(level, bootstrap);
         }
         if self.cluster_id == 0 {
-            return Err(not_now("the cluster is not bootstrapped yet"));
+            return Err(failed_precondition("the cluster is not bootstrapped yet"));
         }
-        self.knows(level.max(level_of(command)))?;
+        self.require_level(level.max(level_of(command)))?;
         match command {
-            Command::Bootstrap(_) => Err(not_now("the cluster is already bootstrapped")),
+            Command::Bootstrap(_) => Err(failed_precondition("the cluster is already bootstrapped")),
             Command::Recover(command) => self.recover(command),
             Command::RegisterNode(command) => self.register_node(command),
             Command::DrainNode(command) => self.drain_node(command),

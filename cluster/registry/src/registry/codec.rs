@@ -48,7 +48,7 @@ impl State {
             tokens: records(&self.tokens),
             quotas: records(&self.quotas),
             kafka_brokers: records(&self.kafka_brokers),
-            answered: self.answered.records().cloned().collect(),
+            answered: self.recent_outcomes.records().cloned().collect(),
             applied: self.applied.map(|at| LogId { term: at.term, index: at.index }),
         }
     }
@@ -92,7 +92,7 @@ impl State {
             new.put_node(node);
         }
         if new.has_release_1_node() && new.registry_voters().next().is_none() {
-            new.mark_seats_as_voters();
+            new.mark_members_as_voters();
         }
         new.load_kafka_brokers(state.kafka_brokers)?;
         for topic in state.topics {
@@ -153,7 +153,7 @@ impl State {
             }
         }
         for answered in state.answered {
-            if new.answered.put(answered) {
+            if new.recent_outcomes.put(answered) {
                 return corrupt("two outcomes of one command".into());
             }
         }

@@ -5,13 +5,13 @@ use weft_cluster_base::ids::NodeId;
 use weft_proto::internal::v1::{DrainNode, NodeRecord};
 use weft_proto::v1::ErrorCode;
 
-use super::apply::{Answer, DONE, invalid, not_now};
+use super::apply::{CommandResult, DONE, failed_precondition, invalid};
 use super::{State, holds_replicas, names};
 
 impl State {
     /// Marks a node as draining, or undoes that. A node with a successor starts draining only when the successor
     /// registers, so that the shards are replanned once, not twice.
-    pub(super) fn drain_node(&mut self, command: &DrainNode) -> Answer {
+    pub(super) fn drain_node(&mut self, command: &DrainNode) -> CommandResult {
         let id = NodeId(command.id);
         let successor = command.successor.as_str();
         let node = self.node(id).cloned();
@@ -29,11 +29,11 @@ impl State {
                 )));
             }
             if self.node_by_name(successor).is_some_and(|node| node.draining) {
-                return Err(not_now(format!("node {successor:?} is itself drained")));
+                return Err(failed_precondition(format!("node {successor:?} is itself drained")));
             }
         }
         if is_here && !node.edge && !self.nodes().any(|other| other.id != id.0 && holds_replicas(other)) {
-            return Err(not_now(format!(
+            return Err(failed_precondition(format!(
                 "node {:?} is the only node that may hold replicas, so they cannot be moved; add a node first",
                 node.name
             )));

@@ -13,7 +13,7 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::{Error, ErrorCode, GroupOrder, GroupSettings, StartAt};
 
-use super::apply::{Answer, DONE, full, invalid, not_now};
+use super::apply::{CommandResult, DONE, failed_precondition, full, invalid};
 use super::limits::{
     ACCEPT_BYTES_MAX, ACK_DEADLINE_MS_MAX, ACK_DEADLINE_MS_MIN, BACKOFF_FACTOR_MAX, BACKOFF_MS_MAX, DELIVERIES_MAX,
     GROUPS_MAX, GROUPS_PER_TOPIC_MAX, IN_FLIGHT_MAX, NAME_CHARS_MAX, PRODUCERS_MAX, TOPIC_NAME_CHARS_MAX,
@@ -23,7 +23,7 @@ use crate::group_config::Config;
 
 impl State {
     /// Creates a group. If it exists, returns its record unchanged.
-    pub(super) fn create_group(&mut self, command: &CreateGroup) -> Answer {
+    pub(super) fn create_group(&mut self, command: &CreateGroup) -> CommandResult {
         names::check("group", &command.name).map_err(invalid)?;
         let topic = TopicId(command.topic);
         let Some(record) = self.topic_by_id(topic) else {
@@ -59,7 +59,7 @@ impl State {
     }
 
     /// Changes the settings that the command specifies. Shards adopt them when they see the new record.
-    pub(super) fn configure_group(&mut self, command: &ConfigureGroup) -> Answer {
+    pub(super) fn configure_group(&mut self, command: &ConfigureGroup) -> CommandResult {
         let topic = TopicId(command.topic);
         let (Some(record), Some(group)) = (self.topic_by_id(topic), self.group(topic, &command.name)) else {
             return Err(unknown_group(topic, &command.name));
@@ -100,7 +100,7 @@ impl State {
     }
 
     /// Deletes a group. Shards drop its cursors when they see the deletion.
-    pub(super) fn delete_group(&mut self, command: &DeleteGroup) -> Answer {
+    pub(super) fn delete_group(&mut self, command: &DeleteGroup) -> CommandResult {
         let topic = TopicId(command.topic);
         let id = self.group_names.get_mut(&topic).and_then(|groups| groups.remove(&command.name));
         let id = id.ok_or_else(|| unknown_group(topic, &command.name))?;
@@ -108,12 +108,12 @@ impl State {
             self.group_names.remove(&topic);
         }
         self.groups.remove(&id);
-        self.note_handler(id, None);
+        self.index_handler(id, None);
         DONE
     }
 
     /// Opens a producer session: the next epoch of a named producer, or a new ID. Only named producers are stored.
-    pub(super) fn open_producer(&mut self, command: &OpenProducer) -> Answer {
+    pub(super) fn open_producer(&mut self, command: &OpenProducer) -> CommandResult {
         if command.name.is_empty() {
             let id = self.allocate_producer_id();
             return Ok(Outcome::Producer(ProducerRecord { name: String::new(), id, epoch: 1 }));
@@ -122,7 +122,8 @@ impl State {
         let record = match self.producer(&command.name) {
             Some(last) => {
                 let epoch = last.epoch.checked_add(1);
-                let epoch = epoch.ok_or_else(|| not_now(format!("producer {:?} has no epoch left", last.name)))?;
+                let epoch =
+                    epoch.ok_or_else(|| failed_precondition(format!("producer {:?} has no epoch left", last.name)))?;
                 ProducerRecord { epoch, ..last.clone() }
             }
             None if self.producers.len() >= PRODUCERS_MAX => return Err(full("named producers", PRODUCERS_MAX)),
@@ -141,7 +142,7 @@ impl State {
     pub(super) fn put_group(&mut self, mut group: GroupRecord) -> GroupRecord {
         migrate_group(&mut group);
         let id = GroupId(group.id);
-        self.note_handler(id, group.handler.as_ref());
+        self.index_handler(id, group.handler.as_ref());
         self.group_names.entry(TopicId(group.topic)).or_default().insert(group.name.clone(), id);
         self.groups.insert(id, Arc::new(group.clone()));
         group

@@ -5,7 +5,7 @@ use weft_cluster_base::ids::{GroupId, TopicId};
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{BindHandler, GroupRecord, HandlerRecord};
 
-use super::apply::{Answer, full, invalid};
+use super::apply::{CommandResult, full, invalid};
 use super::groups::unknown_group;
 use super::limits::HANDLERS_MAX;
 use super::webhook::Webhook;
@@ -24,7 +24,7 @@ impl State {
     }
 
     /// Sets or removes a group's handler. With `instead_of`, does so only if that is still the current handler.
-    pub(super) fn bind_handler(&mut self, command: &BindHandler) -> Answer {
+    pub(super) fn bind_handler(&mut self, command: &BindHandler) -> CommandResult {
         let topic = TopicId(command.topic);
         let group = self.group(topic, &command.group).cloned();
         let group = group.ok_or_else(|| unknown_group(topic, &command.group))?;
@@ -43,7 +43,7 @@ impl State {
     }
 
     /// Updates the index of groups with a handler. `handler` is the group's current one.
-    pub(super) fn note_handler/*=>index_handler*/(&mut self, group: GroupId, handler: Option<&HandlerRecord>) {
+    pub(super) fn index_handler(&mut self, group: GroupId, handler: Option<&HandlerRecord>) {
         match handler {
             Some(_) => drop(self.handled.insert(group)),
             None => drop(self.handled.remove(&group)),

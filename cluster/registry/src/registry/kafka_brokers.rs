@@ -11,7 +11,7 @@ use weft_cluster_base::ids::NodeId;
 use weft_proto::internal::v1::{AnnounceKafkaBroker, KafkaBrokerRecord};
 use weft_proto::v1::ErrorCode;
 
-use super::apply::{Answer, DONE, invalid, not_now};
+use super::apply::{CommandResult, DONE, failed_precondition, invalid};
 use super::codec::StateError;
 use super::limits::NODES_MAX;
 use super::{State, names};
@@ -29,14 +29,14 @@ impl State {
         (broker.node == node.id && broker.generation == node.generation).then_some(broker.as_ref())
     }
 
-    pub(super) fn announce_kafka_broker(&mut self, command: &AnnounceKafkaBroker) -> Answer {
+    pub(super) fn announce_kafka_broker(&mut self, command: &AnnounceKafkaBroker) -> CommandResult {
         names::check_address(&command.address).map_err(invalid)?;
         let node_id = NodeId(command.node);
         let Some(node) = self.node(node_id) else {
             return Err(error(ErrorCode::NotFound, format!("there is no node with ID {node_id}")));
         };
         if node.generation != command.generation {
-            return Err(not_now(format!(
+            return Err(failed_precondition(format!(
                 "start {} of node {:?} is not its registered start, which is {}",
                 command.generation, node.name, node.generation
             )));

@@ -135,7 +135,7 @@ pub const SHARDS_MAX: u32 = 4_096;
 /// Replicas of one shard.
 pub const REPLICATION_MAX: u32 = 7;
 /// Voters in the registry's Raft group.
-pub const REGISTRY_SEATS_MAX/*=>REGISTRY_VOTERS_MAX*/: usize = 7;
+pub const REGISTRY_VOTERS_MAX: usize = 7;
 /// Characters of the name of a namespace, group, node or producer, and of a topic below feature level 3.
 pub const NAME_CHARS_MAX: usize = 128;
 /// Characters of a topic's name, as in Kafka.

@@ -17,7 +17,6 @@
 //! - Every table that clients can grow has a limit in [`limits`].
 
 mod access;
-mod answered/*=>recent_outcomes*/;
 mod apply;
 mod codec;
 mod drain;
@@ -30,6 +29,7 @@ pub mod names;
 mod nodes;
 mod observers;
 mod quotas;
+mod recent_outcomes;
 mod recover;
 mod release_1;
 mod schedules;
@@ -56,12 +56,12 @@ pub use handlers::{HANDLE, HANDLE_BATCH, check_handler};
 pub use level::{BACKUPS, COMPRESSION, DECLARED_SERVICES, EXTENDED_EVENTS, IDS, KAFKA, THRIFT_CLIENT_INFO, command};
 pub use nodes::{gossips, holds_replicas, is_present, own_record, start_of};
 pub use release_1::{effective_ack_deadline_ms, migrate_group, stored_group_settings};
-pub use schedules::place_of;
+pub use schedules::schedule_partition;
 pub use services::{
     HttpKey, POLICIES_BYTES_MAX, SUBSETS_MAX, Service, check_put, check_service_settings, check_subsets,
     configure_command, is_same_method,
 };
-pub(crate) use shards::refilled;
+pub(crate) use shards::rebuilding_node;
 pub use slots::SlotSettings;
 pub use webhook::Webhook;
 
@@ -114,7 +114,7 @@ pub struct State {
     quotas: OrdMap<String, Arc<QuotaRecord>>,
     // By node name.
     kafka_brokers: OrdMap<String, Arc<KafkaBrokerRecord>>,
-    answered/*=>recent_outcomes*/: answered::Answered,
+    recent_outcomes: recent_outcomes::RecentOutcomes,
     // Derived from the tables above, and rebuilt with them.
     node_names: OrdMap<String, NodeId>,
     topic_names: OrdMap<String, OrdMap<String, TopicId>>,
@@ -183,7 +183,7 @@ impl State {
     }
 
     /// Whether a node does not take part in gossip. See [`gossips`].
-    pub fn is_apart/*=>is_outside_gossip*/(&self, id: NodeId) -> bool {
+    pub fn is_outside_gossip(&self, id: NodeId) -> bool {
         self.node(id).is_some_and(|node| !gossips(node))
     }
 
@@ -200,7 +200,7 @@ impl State {
 
     /// Returns the nodes that are assigned a replica of the registry, with their replica IDs, by node ID. Includes
     /// those that do not vote yet.
-    pub fn registry_seats/*=>registry_members*/(&self) -> impl Iterator<Item = (NodeId, u64)> {
+    pub fn registry_members(&self) -> impl Iterator<Item = (NodeId, u64)> {
         self.nodes()
             .filter(|node| node.registry_replica_id != 0)
             .map(|node| (NodeId(node.id), node.registry_replica_id))
@@ -214,7 +214,7 @@ impl State {
     /// Whether a Raft group's leader has confirmed the assigned membership, so that no move is in progress.
     pub fn is_settled(&self, group: RaftGroup) -> bool {
         match group.shard() {
-            None => self.registry_voters().eq(self.registry_seats().map(|(node, _)| node)),
+            None => self.registry_voters().eq(self.registry_members().map(|(node, _)| node)),
             Some(shard) => self.shard(shard).is_some_and(|row| row.target.is_empty()),
         }
     }
@@ -287,7 +287,7 @@ impl State {
     }
 
     /// Returns true if the nodes and the shard table are certainly unchanged since `older`. Takes constant time.
-    pub fn has_places_of/*=>has_placement_of*/(&self, older: &State) -> bool {
+    pub fn has_placement_of(&self, older: &State) -> bool {
         self.nodes.ptr_eq(&older.nodes) && self.shards.ptr_eq(&older.shards)
     }
 

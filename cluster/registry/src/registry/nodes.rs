@@ -10,18 +10,21 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::{Error, ErrorCode};
 
-use super::apply::{Answer, DONE, full, invalid, not_now};
+use super::apply::{CommandResult, DONE, failed_precondition, full, invalid};
 use super::limits::{
-    FEATURE_LEVEL, NODE_TEXT_BYTES_MAX, NODES_MAX, REGISTRY_SEATS_MAX, REPLICATION_MAX, SHARDS_MAX, SUPERSEDED_MAX,
+    FEATURE_LEVEL, NODE_TEXT_BYTES_MAX, NODES_MAX, REGISTRY_VOTERS_MAX, REPLICATION_MAX, SHARDS_MAX, SUPERSEDED_MAX,
     WEIGHT_DEFAULT, WEIGHT_MAX,
 };
 use super::{State, names};
 
 impl State {
     /// Bootstraps the cluster. The k initial voters must have the registry replica IDs 1..=k, and other nodes 0.
-    pub(super) fn bootstrap(&mut self, level: u32, command: &Bootstrap) -> Answer {
+    pub(super) fn bootstrap(&mut self, level: u32, command: &Bootstrap) -> CommandResult {
         if self.cluster_id != 0 {
-            return Err(not_now(format!("the cluster is already bootstrapped, with ID {:016x}", self.cluster_id)));
+            return Err(failed_precondition(format!(
+                "the cluster is already bootstrapped, with ID {:016x}",
+                self.cluster_id
+            )));
         }
         check_bootstrap(level, command)?;
         let nodes: Vec<_> =
@@ -42,7 +45,7 @@ impl State {
         DONE
     }
 
-    pub(super) fn register_node(&mut self, command: &RegisterNode) -> Answer {
+    pub(super) fn register_node(&mut self, command: &RegisterNode) -> CommandResult {
         let node = command.node.as_ref().ok_or_else(|| invalid("the command contains no node"))?;
         let mut node = check_node(node, self.level)?;
         let id = NodeId(node.id);
@@ -72,20 +75,20 @@ impl State {
         let name = node.name.clone();
         self.put_node(node);
         self.succeeded_by(&name);
-        self.fill_release_1_seats();
+        self.fill_release_1_voters();
         DONE
     }
 
-    pub(super) fn remove_node(&mut self, command: &RemoveNode) -> Answer {
+    pub(super) fn remove_node(&mut self, command: &RemoveNode) -> CommandResult {
         let id = NodeId(command.id);
         let node = self.node(id).ok_or_else(|| error(ErrorCode::NotFound, format!("there is no node with ID {id}")))?;
-        if node.registry_replica_id != 0 && self.registry_seats().count() == 1 {
-            return Err(not_now(format!("node {:?} is the registry's only voter", node.name)));
+        if node.registry_replica_id != 0 && self.registry_members().count() == 1 {
+            return Err(failed_precondition(format!("node {:?} is the registry's only voter", node.name)));
         }
         // Without a majority of its replicas a shard can never be given to others.
-        let stranded = self.shards().filter(|row| self.strands(row, id, None)).count();
+        let stranded = self.shards().filter(|row| self.would_lose_quorum(row, id, None)).count();
         if stranded > 0 {
-            return Err(not_now(format!(
+            return Err(failed_precondition(format!(
                 "without node {:?}, shards would permanently lose their quorum ({stranded} affected); start it with its \
              data directory",
                 node.name
@@ -96,7 +99,7 @@ impl State {
     }
 
     /// Marks edge nodes as absent, unless they have begun to follow another node meanwhile.
-    pub(super) fn edges_lost(&mut self, command: &EdgesLost) -> Answer {
+    pub(super) fn edges_lost(&mut self, command: &EdgesLost) -> CommandResult {
         for id in &command.nodes {
             if let Some(node) = self.node(NodeId(*id)).filter(|node| node.follows == command.followed).cloned() {
                 self.put_node(NodeRecord { follows: 0, ..node });
@@ -107,26 +110,29 @@ impl State {
 
     /// Gives a registry voter a new replica ID. That this command was committed proves that the registry has a quorum
     /// without that voter.
-    pub(super) fn replace_seat/*=>replace_voter*/(&mut self, failed: u64) -> Answer {
+    pub(super) fn replace_voter(&mut self, failed: u64) -> CommandResult {
         let seat = self.nodes().find(|node| node.registry_replica_id == failed && failed != 0).cloned();
         let Some(mut node) = seat else {
-            return Err(not_now(format!("replica {failed} of the registry has already been replaced")));
+            return Err(failed_precondition(format!("replica {failed} of the registry has already been replaced")));
         };
-        if self.registry_seats().count() == 1 {
-            return Err(not_now(format!("node {:?} is the registry's only voter", node.name)));
+        if self.registry_members().count() == 1 {
+            return Err(failed_precondition(format!("node {:?} is the registry's only voter", node.name)));
         }
         (node.registry_replica_id, node.registry_votes) = (self.allocate_replica_id(), false);
         self.put_node(node);
         if self.has_release_1_node() {
-            self.mark_seats_as_voters();
+            self.mark_members_as_voters();
         }
         DONE
     }
 
-    pub(super) fn set_feature_level(&mut self, command: &SetFeatureLevel) -> Answer {
+    pub(super) fn set_feature_level(&mut self, command: &SetFeatureLevel) -> CommandResult {
         let level = command.level;
         if level < self.level {
-            return Err(not_now(format!("the cluster runs at feature level {}, which cannot be lowered", self.level)));
+            return Err(failed_precondition(format!(
+                "the cluster runs at feature level {}, which cannot be lowered",
+                self.level
+            )));
         }
         if let Some(node) = self.nodes().find(|node| node.level_max < level) {
             return Err(error(
@@ -173,16 +179,16 @@ impl State {
     }
 
     /// Assigns the registry's replicas to these nodes.
-    pub(super) fn plan_seats(&mut self, command: &PlanSeats) -> Answer {
-        let members: BTreeSet<u64> = self.registry_seats().map(|(node, _)| node.0).collect();
+    pub(super) fn plan_seats(&mut self, command: &PlanSeats) -> CommandResult {
+        let members: BTreeSet<u64> = self.registry_members().map(|(node, _)| node.0).collect();
         let present = &command.present;
         let wanted = &command.nodes;
         if present.iter().copied().collect::<BTreeSet<_>>() != members {
-            return Err(not_now("the registry's voters have changed since the plan was made"));
+            return Err(failed_precondition("the registry's voters have changed since the plan was made"));
         }
         let wanted: BTreeSet<u64> = wanted.iter().copied().collect();
-        if wanted.is_empty() || wanted.len() > REGISTRY_SEATS_MAX {
-            return Err(invalid(format!("the number of voters is {}: use 1 to {REGISTRY_SEATS_MAX}", wanted.len())));
+        if wanted.is_empty() || wanted.len() > REGISTRY_VOTERS_MAX {
+            return Err(invalid(format!("the number of voters is {}: use 1 to {REGISTRY_VOTERS_MAX}", wanted.len())));
         }
         if let Some(unknown) = wanted.iter().find(|id| self.node(NodeId(**id)).is_none()) {
             return Err(error(ErrorCode::NotFound, format!("there is no node with ID {}", NodeId(*unknown))));
@@ -202,7 +208,7 @@ impl State {
 
     /// Records which registry replicas vote. Replica IDs that are not assigned predate the latest plan, and are
     /// ignored.
-    pub(super) fn seats_taken(&mut self, command: &SeatsTaken) -> Answer {
+    pub(super) fn seats_taken(&mut self, command: &SeatsTaken) -> CommandResult {
         let votes = |node: &NodeRecord| command.replica_ids.contains(&node.registry_replica_id);
         let changed: Vec<NodeRecord> =
             self.nodes().filter(|node| node.registry_votes != votes(node)).cloned().collect();
@@ -240,11 +246,15 @@ fn check_bootstrap(level: u32, command: &Bootstrap) -> Result<(), Error> {
     if ids.len() < command.nodes.len() || names.len() < command.nodes.len() {
         return Err(invalid("two nodes have the same ID or name"));
     }
-    let mut replica_ids: Vec<_> = command.nodes.iter().map(|node| node.registry_replica_id).filter(|id| *id != 0).collect();
+    let mut replica_ids: Vec<_> =
+        command.nodes.iter().map(|node| node.registry_replica_id).filter(|id| *id != 0).collect();
     replica_ids.sort_unstable();
-    if replica_ids.is_empty() || replica_ids.len() > REGISTRY_SEATS_MAX || !replica_ids.iter().copied().eq(1..=replica_ids.len() as u64) {
+    if replica_ids.is_empty()
+        || replica_ids.len() > REGISTRY_VOTERS_MAX
+        || !replica_ids.iter().copied().eq(1..=replica_ids.len() as u64)
+    {
         return Err(invalid(format!(
-            "registry replica ids are {replica_ids:?}: use 1..=k with k up to {REGISTRY_SEATS_MAX}"
+            "registry replica ids are {replica_ids:?}: use 1..=k with k up to {REGISTRY_VOTERS_MAX}"
         )));
     }
     Ok(())

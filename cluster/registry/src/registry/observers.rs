@@ -5,7 +5,7 @@ use std::sync::Arc;
 use weft_cluster_base::ids::TopicId;
 use weft_proto::internal::v1::{ObserverRecord, ObserversSeen};
 
-use super::apply::{Answer, DONE};
+use super::apply::{CommandResult, DONE};
 use super::limits::OBSERVERS_PER_TOPIC_MAX;
 use super::{State, names};
 
@@ -21,7 +21,7 @@ impl State {
 
     /// Records the observers that are connected. Silently skips deleted topics and invalid names, because no client
     /// waits for the result. If a topic is at its limit, evicts the least recently seen observer.
-    pub(super) fn observers_seen(&mut self, command: &ObserversSeen) -> Answer {
+    pub(super) fn observers_seen(&mut self, command: &ObserversSeen) -> CommandResult {
         for seen in &command.seen {
             let topic = TopicId(seen.topic);
             if self.topic_by_id(topic).is_none() || names::check("observer", &seen.name).is_err() {

@@ -7,7 +7,7 @@ use weft_cluster_base::errors::over;
 use weft_proto::internal::v1::{BytesStored, NamespaceBytes, QuotaRecord};
 use weft_proto::v1::{Error, ErrorCode, Quota, Retry};
 
-use super::apply::{Answer, DONE, full, invalid};
+use super::apply::{CommandResult, DONE, full, invalid};
 use super::limits::QUOTAS_MAX;
 use super::{State, names};
 
@@ -23,7 +23,7 @@ impl State {
     }
 
     /// Replaces a namespace's quota. A quota whose limits are all 0 is removed.
-    pub(super) fn set_quota(&mut self, quota: Option<&Quota>) -> Answer {
+    pub(super) fn set_quota(&mut self, quota: Option<&Quota>) -> CommandResult {
         let mut quota = quota.cloned().unwrap_or_default();
         quota.namespace = names::namespace_or_default(&quota.namespace).to_owned();
         names::check("namespace", &quota.namespace).map_err(invalid)?;
@@ -42,7 +42,7 @@ impl State {
     }
 
     /// Records the stored bytes of the namespaces that have a storage quota.
-    pub(super) fn bytes_stored(&mut self, command: &BytesStored) -> Answer {
+    pub(super) fn bytes_stored(&mut self, command: &BytesStored) -> CommandResult {
         for NamespaceBytes { namespace, bytes } in &command.stored {
             let bounds = |record: &&Arc<QuotaRecord>| record.quota.as_ref().is_some_and(|it| it.stored_bytes_max > 0);
             if let Some(record) = self.quotas.get(namespace).filter(bounds) {

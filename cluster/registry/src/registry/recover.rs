@@ -7,7 +7,7 @@ use weft_cluster_base::ids::{NodeId, ShardId};
 use weft_proto::internal::v1::{NodeRecord, Recover, ShardRecord};
 
 use super::State;
-use super::apply::{Answer, DONE, invalid};
+use super::apply::{CommandResult, DONE, invalid};
 
 /// The surviving registry may lack its newest entries. IDs that those entries assigned must not be reused, because
 /// shards may still hold their data.
@@ -18,7 +18,7 @@ const REPLICA_ID_MAX: u64 = 1 << 62;
 impl State {
     /// Removes all nodes except the survivors, makes one of them the registry's only voter, and reduces each shard to
     /// its surviving replicas.
-    pub(super) fn recover(&mut self, command: &Recover) -> Answer {
+    pub(super) fn recover(&mut self, command: &Recover) -> CommandResult {
         let stay: BTreeSet<u64> = command.nodes.iter().copied().collect();
         if command.cluster_id == 0 || !stay.contains(&command.registry) || self.node(NodeId(command.registry)).is_none()
         {

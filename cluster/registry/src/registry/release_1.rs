@@ -16,8 +16,8 @@ use super::State;
 use crate::group_config::Config;
 
 /// The smallest and the largest number of registry voters that release 1 maintains.
-const SEATS_MIN/*=>VOTERS_MIN*/: usize = 3;
-const SEATS_MAX/*=>VOTERS_MAX*/: usize = 5;
+const VOTERS_MIN: usize = 3;
+const VOTERS_MAX: usize = 5;
 
 /// Returns a group's settings from a message of any release. Release 1 writes only `ack_deadline_ms`, where 0 is the default.
 pub fn stored_group_settings(settings: Option<GroupSettings>, ack_deadline_ms: u32) -> GroupSettings {
@@ -97,12 +97,12 @@ impl State {
 
     /// Assigns voters as release 1 does: up to three, or up to the next odd number, and only if there are enough nodes.
     /// The zone with the fewest voters goes first, then the lowest node ID.
-    pub(super) fn fill_release_1_seats/*=>fill_release_1_voters*/(&mut self) {
+    pub(super) fn fill_release_1_voters(&mut self) {
         if !self.has_release_1_node() {
             return;
         }
-        let members = self.registry_seats().count();
-        let wanted = (members | 1).clamp(SEATS_MIN, SEATS_MAX);
+        let members = self.registry_members().count();
+        let wanted = (members | 1).clamp(VOTERS_MIN, VOTERS_MAX);
         let missing = if self.nodes.len() < wanted { 0 } else { wanted.saturating_sub(members) };
         for _ in 0..missing {
             let mut in_zone: BTreeMap<&str, usize> = BTreeMap::new();
@@ -115,12 +115,12 @@ impl State {
             let registry_replica_id = self.allocate_replica_id();
             self.put_node(NodeRecord { registry_replica_id, ..best });
         }
-        self.mark_seats_as_voters();
+        self.mark_members_as_voters();
     }
 
     /// Release 1 does not record which members vote, and never proposes `SeatsTaken`, so all of its members count as
     /// voters.
-    pub(super) fn mark_seats_as_voters/*=>mark_members_as_voters*/(&mut self) {
+    pub(super) fn mark_members_as_voters(&mut self) {
         let unmarked = self.nodes().filter(|node| node.registry_replica_id != 0 && !node.registry_votes);
         for node in unmarked.cloned().collect::<Vec<_>>() {
             self.put_node(NodeRecord { registry_votes: true, ..node });

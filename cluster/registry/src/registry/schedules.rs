@@ -11,7 +11,7 @@ use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{CreateSchedule, DeleteSchedule, PauseSchedule, ScheduleRecord, TopicRecord};
 use weft_proto::v1::{CatchUp, Error, ErrorCode, Schedule, schedule};
 
-use super::apply::{Answer, DONE, full, invalid, not_now};
+use super::apply::{CommandResult, DONE, failed_precondition, full, invalid};
 use super::limits::{CRON_BYTES_MAX, SCHEDULE_EVENT_BYTES_MAX, SCHEDULES_MAX};
 use super::{State, names};
 use crate::registry::limits::CATCH_UP_MAX;
@@ -46,7 +46,7 @@ impl State {
     }
 
     /// The schedule's times are validated before the proposal, because replicas may have different time zone databases.
-    pub(super) fn create_schedule(&mut self, command: &CreateSchedule) -> Answer {
+    pub(super) fn create_schedule(&mut self, command: &CreateSchedule) -> CommandResult {
         let schedule = command.schedule.clone().unwrap_or_default();
         let namespace = names::namespace_or_default(&schedule.namespace).to_owned();
         check(&schedule)?;
@@ -57,7 +57,10 @@ impl State {
         };
         let topic_name = record.name.clone();
         if self.schedule(&namespace, &schedule.name).is_some() {
-            return Err(not_now(format!("schedule {namespace}/{} already exists; delete it first", schedule.name)));
+            return Err(failed_precondition(format!(
+                "schedule {namespace}/{} already exists; delete it first",
+                schedule.name
+            )));
         }
         if self.schedules.len() >= SCHEDULES_MAX {
             return Err(full("schedules", SCHEDULES_MAX));
@@ -72,7 +75,7 @@ impl State {
     }
 
     /// Pauses or resumes a schedule. Ticks that were due during a pause are not caught up.
-    pub(super) fn pause_schedule(&mut self, command: &PauseSchedule) -> Answer {
+    pub(super) fn pause_schedule(&mut self, command: &PauseSchedule) -> CommandResult {
         let unknown = || unknown(&command.namespace, &command.name);
         let mut record = self.schedule(&command.namespace, &command.name).ok_or_else(unknown)?.clone();
         let schedule = record.schedule.get_or_insert_default();
@@ -85,7 +88,7 @@ impl State {
     }
 
     /// Deletes a schedule. Its shard drops it when it sees the deletion.
-    pub(super) fn delete_schedule(&mut self, command: &DeleteSchedule) -> Answer {
+    pub(super) fn delete_schedule(&mut self, command: &DeleteSchedule) -> CommandResult {
         let record = self.schedule(&command.namespace, &command.name).cloned();
         let record = record.ok_or_else(|| unknown(&command.namespace, &command.name))?;
         self.drop_schedule(&record);
@@ -159,7 +162,7 @@ fn check(schedule: &Schedule) -> Result<(), Error> {
 
 /// Returns the partition that a schedule publishes to. It is chosen by the event's key, or by the schedule's name if
 /// there is no key.
-pub fn place_of/*=>schedule_partition*/(record: &ScheduleRecord, topic: &TopicRecord) -> PartitionId {
+pub fn schedule_partition(record: &ScheduleRecord, topic: &TopicRecord) -> PartitionId {
     let schedule = record.schedule.as_ref();
     let key = schedule.and_then(|schedule| schedule.event.as_ref()).map(|event| &event.key[..]);
     let name = schedule.map_or(&b""[..], |schedule| schedule.name.as_bytes());

@@ -11,7 +11,7 @@ use weft_proto::internal::v1::{DeleteSchema, SchemaRecord, SchemaVersion, SetSch
 use weft_proto::v1::{Compatibility, Error, ErrorCode, SchemaDefinition};
 
 use super::State;
-use super::apply::{Answer, DONE, full, invalid, not_now};
+use super::apply::{CommandResult, DONE, failed_precondition, full, invalid};
 use super::limits::{SCHEMA_BYTES_MAX, SCHEMA_VERSIONS_MAX, SCHEMAS_BYTES_MAX};
 
 impl State {
@@ -20,7 +20,7 @@ impl State {
         self.schemas.get(&topic).map(Arc::as_ref)
     }
 
-    pub(super) fn set_schema(&mut self, command: &SetSchema) -> Answer {
+    pub(super) fn set_schema(&mut self, command: &SetSchema) -> CommandResult {
         let topic = TopicId(command.topic);
         if self.topic_by_id(topic).is_none() {
             return Err(error(ErrorCode::UnknownTopic, format!("there is no topic with ID {topic}")));
@@ -33,7 +33,9 @@ impl State {
         let mut record = self.schema_of(topic).cloned().unwrap_or_default();
         let newest = record.versions.last();
         if newest.map_or(0, |newest| newest.id) != command.after {
-            return Err(not_now("the topic's schema was changed concurrently; review it and set yours again"));
+            return Err(failed_precondition(
+                "the topic's schema was changed concurrently; review it and set yours again",
+            ));
         }
         if newest.is_none_or(|newest| newest.definition.as_ref() != Some(&definition)) {
             let id = self.applied.map_or(0, |at| at.index);
@@ -52,7 +54,7 @@ impl State {
         Ok(Outcome::Schema(record))
     }
 
-    pub(super) fn delete_schema(&mut self, command: &DeleteSchema) -> Answer {
+    pub(super) fn delete_schema(&mut self, command: &DeleteSchema) -> CommandResult {
         let topic = TopicId(command.topic);
         if !self.drop_schema(topic) {
             return Err(error(ErrorCode::NotFound, format!("the topic with ID {topic} has no schema")));

@@ -19,7 +19,7 @@ pub use check::{HttpKey, check_put};
 pub use configure::{check_service_settings, configure_command};
 pub use policies::{POLICIES_BYTES_MAX, SUBSETS_MAX, check_subsets, is_same_method};
 
-use super::apply::{Answer, DONE, full, not_now};
+use super::apply::{CommandResult, DONE, failed_precondition, full};
 use super::limits::{GRPC_SERVICES_MAX, INSTANCES_MAX, INSTANCES_PER_SERVICE_MAX, SERVICES_MAX};
 use super::{State, names};
 use weft_cluster_base::errors::error;
@@ -168,11 +168,11 @@ impl State {
         service.instances().filter_map(|id| self.instance(id))
     }
 
-    pub(super) fn put_instance(&mut self, command: &PutInstance) -> Answer {
+    pub(super) fn put_instance(&mut self, command: &PutInstance) -> CommandResult {
         let PutInstance { namespace, service: name, mut grpc_services, instance } = check_put(command.clone())?;
         let mut instance = instance.expect("a checked command holds an instance");
         if self.node(NodeId(instance.home)).is_none() {
-            return Err(not_now(format!("home node {} is not registered", NodeId(instance.home))));
+            return Err(failed_precondition(format!("home node {} is not registered", NodeId(instance.home))));
         }
         let known = self.service(&namespace, &name).cloned();
         let known = known.as_ref();
@@ -213,7 +213,7 @@ impl State {
         Ok(Outcome::Instance(instance))
     }
 
-    pub(super) fn remove_instance(&mut self, command: &RemoveInstance) -> Answer {
+    pub(super) fn remove_instance(&mut self, command: &RemoveInstance) -> CommandResult {
         let id = InstanceId(command.id);
         let meant = |instance: &&Arc<InstanceRecord>| {
             let home = command.home == 0 || instance.home == command.home;
@@ -230,7 +230,7 @@ impl State {
         let service = self.services.get_mut(&instance.namespace).and_then(|it| it.get_mut(&instance.service));
         let service = service.expect("an instance's service is there while the instance is");
         service.instances.remove(&instance.address);
-        self.end_service(&instance.namespace, &instance.service);
+        self.remove_service_if_unused(&instance.namespace, &instance.service);
         DONE
     }
 
@@ -240,7 +240,7 @@ impl State {
         if self.level >= 2 { self.log_time.0 } else { 0 }
     }
 
-    pub(super) fn instance_health(&mut self, command: &InstanceHealth) -> Answer {
+    pub(super) fn instance_health(&mut self, command: &InstanceHealth) -> CommandResult {
         let now = self.health_changes_at();
         for flip in &command.flips {
             if let Some(instance) = self.instances.get_mut(&InstanceId(flip.id)).filter(|it| it.home == command.home) {
@@ -255,7 +255,7 @@ impl State {
         DONE
     }
 
-    pub(super) fn rehome_instances(&mut self, command: &RehomeInstances) -> Answer {
+    pub(super) fn rehome_instances(&mut self, command: &RehomeInstances) -> CommandResult {
         for rehomed in &command.rehomed {
             if self.node(NodeId(rehomed.home)).is_none() {
                 continue;
@@ -302,7 +302,7 @@ impl State {
     }
 
     /// Removes a service if it has no instances, declaration or settings.
-    fn end_service/*=>remove_service_if_unused*/(&mut self, namespace: &str, name: &str) {
+    fn remove_service_if_unused(&mut self, namespace: &str, name: &str) {
         let left = |service: &Service| {
             !service.instances.is_empty() || service.record.declaration.is_some() || service.has_settings()
         };
@@ -356,7 +356,7 @@ impl State {
         for name in grpc_services {
             let holder = self.service_of_grpc(namespace, name).filter(|holder| holder.record.name != service);
             let Some(holder) = holder.map(|holder| &holder.record.name) else { continue };
-            return Err(not_now(match service.starts_with(names::HTTP) {
+            return Err(failed_precondition(match service.starts_with(names::HTTP) {
                 true => format!(
                     "the route {name:?} belongs to service {holder:?}; change that service's routes first, or register as \
              {holder:?}"

@@ -11,11 +11,11 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::{Error, ErrorCode};
 
 use super::State;
-use super::apply::{Answer, DONE, invalid, not_now};
+use super::apply::{CommandResult, DONE, failed_precondition, invalid};
 use super::limits::REPLICATION_MAX;
 
 /// Returns the node on which a failed replica of the shard is being rebuilt, if any.
-pub(crate) fn refilled/*=>rebuilding_node*/(row: &ShardRecord) -> Option<NodeId> {
+pub(crate) fn rebuilding_node(row: &ShardRecord) -> Option<NodeId> {
     let has_successor =
         |old: &&ReplicaRecord| row.target.iter().any(|new| new.node == old.node && new.replica_id != old.replica_id);
     row.replicas.iter().find(has_successor).map(|failed| NodeId(failed.node))
@@ -24,7 +24,7 @@ pub(crate) fn refilled/*=>rebuilding_node*/(row: &ShardRecord) -> Option<NodeId>
 impl State {
     /// Whether a shard has a replica on `node`, and would have no quorum without `node` and `failed`. Registered nodes
     /// count even if they are down, because they may return.
-    pub(crate) fn strands/*=>would_lose_quorum*/(&self, row: &ShardRecord, node: NodeId, failed: Option<NodeId>) -> bool {
+    pub(crate) fn would_lose_quorum(&self, row: &ShardRecord, node: NodeId, failed: Option<NodeId>) -> bool {
         let mut holders = row.replicas.iter().map(|replica| NodeId(replica.node));
         let counts = |holder: &NodeId| *holder != node && Some(*holder) != failed && self.node(*holder).is_some();
         holders.clone().filter(counts).count() * 2 <= row.replicas.len() && holders.any(|holder| holder == node)
@@ -32,9 +32,9 @@ impl State {
 
     /// Applies all rows of a plan, or none. A shard without replicas gets the planned ones. Any other gets them as its
     /// target, which replaces that of a move in progress.
-    pub(super) fn plan_shards(&mut self, command: &PlanShards) -> Answer {
+    pub(super) fn plan_shards(&mut self, command: &PlanShards) -> CommandResult {
         if command.base_version != self.shards_version {
-            return Err(not_now(format!(
+            return Err(failed_precondition(format!(
                 "the plan is for version {} of the shard table, which is at {}",
                 command.base_version, self.shards_version
             )));
@@ -57,7 +57,7 @@ impl State {
     }
 
     /// Records a shard's current voters. Clears the target once it is reached.
-    pub(super) fn shard_moved(&mut self, command: &ShardMoved) -> Answer {
+    pub(super) fn shard_moved(&mut self, command: &ShardMoved) -> CommandResult {
         let id = ShardId(command.shard);
         let Some(row) = self.shard(id) else {
             return Err(error(ErrorCode::NotFound, format!("shard {id} has no row in the table")));
@@ -69,7 +69,9 @@ impl State {
             .map(|replica| (replica.replica_id, *replica))
             .collect();
         if voters.is_empty() || replicas.len() < voters.len() {
-            return Err(not_now(format!("the shard table does not contain all of replicas {voters:?} of shard {id}")));
+            return Err(failed_precondition(format!(
+                "the shard table does not contain all of replicas {voters:?} of shard {id}"
+            )));
         }
         let reached = row.target.is_empty() || ids(&row.target) == voters;
         let target = if reached { Vec::new() } else { row.target.clone() };
@@ -97,23 +99,25 @@ impl State {
     ///
     /// Only one replica of a shard is replaced at a time, and never the only one, whose data an operator may still want
     /// to inspect.
-    pub(super) fn replace_replica(&mut self, command: &ReplaceReplica) -> Answer {
+    pub(super) fn replace_replica(&mut self, command: &ReplaceReplica) -> CommandResult {
         let group = RaftGroup(command.group);
         let failed = command.replica_id;
-        let Some(shard) = group.shard() else { return self.replace_seat(failed) };
+        let Some(shard) = group.shard() else { return self.replace_voter(failed) };
         let Some(row) = self.shard(shard).cloned() else {
             return Err(error(ErrorCode::NotFound, format!("shard {shard} has no row in the table")));
         };
         let wanted = if row.target.is_empty() { &row.replicas } else { &row.target };
         if !wanted.iter().any(|replica| replica.replica_id == failed) {
-            return Err(not_now(format!("replica {failed} of shard {shard} has already been replaced or moved")));
+            return Err(failed_precondition(format!(
+                "replica {failed} of shard {shard} has already been replaced or moved"
+            )));
         }
         if row.replicas.len() == 1 {
-            return Err(not_now(format!("replica {failed} is the only one of shard {shard}")));
+            return Err(failed_precondition(format!("replica {failed} is the only one of shard {shard}")));
         }
         let present = row.replicas.iter().any(|replica| replica.replica_id == failed);
-        if present && refilled(&row).is_some() {
-            return Err(not_now(format!("another replica of shard {shard} is being replaced")));
+        if present && rebuilding_node(&row).is_some() {
+            return Err(failed_precondition(format!("another replica of shard {shard} is being replaced")));
         }
         let mut target = wanted.clone();
         let new = self.allocate_replica_id();
@@ -124,7 +128,7 @@ impl State {
     }
 
     /// Records an operator's choice of a shard's leader. Plans keep it as long as no replica moves.
-    pub(super) fn prefer_leader(&mut self, command: &PreferLeader) -> Answer {
+    pub(super) fn prefer_leader(&mut self, command: &PreferLeader) -> CommandResult {
         let id = ShardId(command.shard);
         let Some(row) = self.shard(id) else {
             return Err(error(ErrorCode::NotFound, format!("shard {id} has no row in the table")));
@@ -133,7 +137,7 @@ impl State {
         if !held.iter().any(|replica| replica.node == command.node) {
             let node = NodeId(command.node);
             let name = self.node(node).map_or_else(|| node.to_string(), |node| node.name.clone());
-            return Err(not_now(format!("{name} holds no replica of shard {id} that stays")));
+            return Err(failed_precondition(format!("{name} holds no replica of shard {id} that stays")));
         }
         if row.preferred != command.node {
             let record = ShardRecord { preferred: command.node, ..row.clone() };
@@ -156,7 +160,11 @@ impl State {
             )));
         }
         if let Some(unknown) = nodes.iter().find(|id| self.node(NodeId(**id)).is_none()) {
-            return Err(not_now(format!("shard {} is planned on unknown node {}", row.shard, NodeId(*unknown))));
+            return Err(failed_precondition(format!(
+                "shard {} is planned on unknown node {}",
+                row.shard,
+                NodeId(*unknown)
+            )));
         }
         if !nodes.contains(&row.preferred) {
             return Err(invalid(format!("shard {}'s preferred leader is not one of its nodes", row.shard)));

@@ -7,7 +7,7 @@ use weft_cluster_base::ids::{InstanceId, NodeId};
 use weft_proto::internal::v1::{MoveSlots, ReleaseSlots, ServiceRecord, SlotPhase, SlotRecord, SlotTable};
 use weft_proto::v1::{Balance, Error};
 
-use super::apply::{Answer, DONE, full};
+use super::apply::{CommandResult, DONE, full};
 use super::limits::SLOTS_TOTAL_MAX;
 use super::{Service, State, StateError, names};
 use crate::registry::limits::{SLOTS_DEFAULT, SLOTS_MAX};
@@ -102,7 +102,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn move_slots(&mut self, command: &MoveSlots) -> Answer {
+    pub(super) fn move_slots(&mut self, command: &MoveSlots) -> CommandResult {
         let namespace = names::namespace_or_default(&command.namespace);
         let existing = self.slot_table(namespace, &command.service).filter(|table| !self.is_obsolete(table)).cloned();
         let created = || {
@@ -134,7 +134,7 @@ impl State {
         DONE
     }
 
-    pub(super) fn release_slots(&mut self, command: &ReleaseSlots) -> Answer {
+    pub(super) fn release_slots(&mut self, command: &ReleaseSlots) -> CommandResult {
         let Some(mut table) = self.slot_table(&command.namespace, &command.service).cloned() else { return DONE };
         let epoch = self.next_slot_epoch();
         for released in &command.slots {

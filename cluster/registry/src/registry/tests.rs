@@ -41,7 +41,7 @@ impl Log {
     }
 
     /// Three nodes, ids 1 to 3, in zones a, b and c; 8 shards; three replicas each.
-    fn founded/*=>bootstrapped*/() -> Log {
+    fn bootstrapped() -> Log {
         let mut log = Log::new();
         assert!(log.ok(bootstrap(3)).is_none());
         log
@@ -155,8 +155,8 @@ fn row(state: &State, shard: u32) -> (Vec<(u64, u64)>, Vec<(u64, u64)>) {
     (pairs(&row.replicas), pairs(&row.target))
 }
 
-fn seats/*=>registry_members*/(state: &State) -> Vec<(u64, u64)> {
-    state.registry_seats().map(|(node, replica)| (node.0, replica)).collect()
+fn registry_members(state: &State) -> Vec<(u64, u64)> {
+    state.registry_members().map(|(node, replica)| (node.0, replica)).collect()
 }
 
 #[test]
@@ -180,14 +180,14 @@ fn bootstrap_runs_once_and_before_other_commands() {
     log.ok(bootstrap(3));
     let state = &log.state;
     assert_eq!((state.cluster_id(), state.level(), state.shards_total(), state.replication()), (77, 1, 8, 3));
-    assert_eq!(seats(state), [(1, 1), (2, 2), (3, 3)]);
+    assert_eq!(registry_members(state), [(1, 1), (2, 2), (3, 3)]);
     assert_eq!(state.shards().count(), 0);
     log.refused_with(bootstrap(3), ErrorCode::FailedPrecondition, "already bootstrapped");
 }
 
 #[test]
 fn a_new_data_directory_supersedes_the_old_one_of_its_name() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     log.ok(register(NodeRecord { generation: 4, client_address: "h:7400".into(), ..node(2, "n2", "b") }));
     assert_eq!(log.state.node(NodeId(2)).expect("renewed").client_address, "h:7400");
     assert_eq!(log.state.node(NodeId(2)).expect("renewed").registry_replica_id, 2, "a renewal keeps the replica ID");
@@ -206,7 +206,7 @@ fn a_new_data_directory_supersedes_the_old_one_of_its_name() {
     log.ok(register(node(22, "n2", "b")));
     assert!(log.state.node(NodeId(2)).is_none());
     assert_eq!(log.state.node_by_name("n2").expect("the new data directory").id, 22);
-    assert_eq!(seats(&log.state), [(1, 1), (3, 3), (22, 4)], "the voter gets a new replica ID");
+    assert_eq!(registry_members(&log.state), [(1, 1), (3, 3), (22, 4)], "the voter gets a new replica ID");
     log.refused_with(
         register(NodeRecord { generation: 9, ..node(2, "n2", "b") }),
         ErrorCode::NodeRefused,
@@ -216,7 +216,7 @@ fn a_new_data_directory_supersedes_the_old_one_of_its_name() {
 
 #[test]
 fn nodes_are_checked() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     log.refused_with(register(node(0, "n9", "a")), ErrorCode::InvalidArgument, "id 0");
     log.refused_with(register(node(9, "", "a")), ErrorCode::InvalidArgument, "node name is empty");
     log.refused_with(register(node(9, "n9", &"z".repeat(256))), ErrorCode::InvalidArgument, "255 bytes");
@@ -241,14 +241,14 @@ fn registry_members_follow_the_plan() {
     let mut log = Log::new();
     log.ok(bootstrap(1));
     (2..5).for_each(|id| drop(log.ok(register(node(id, &format!("n{id}"), "a")))));
-    assert_eq!(seats(&log.state), [(1, 1)]);
+    assert_eq!(registry_members(&log.state), [(1, 1)]);
     log.ok(plan(&[1], &[1, 2, 3]));
-    assert_eq!(seats(&log.state), [(1, 1), (2, 2), (3, 3)]);
+    assert_eq!(registry_members(&log.state), [(1, 1), (2, 2), (3, 3)]);
     log.refused_with(plan(&[1], &[1, 2]), ErrorCode::FailedPrecondition, "changed since");
     log.refused_with(plan(&[1, 2, 3], &[]), ErrorCode::InvalidArgument, "use 1 to 7");
     log.refused_with(plan(&[1, 2, 3], &[1, 9]), ErrorCode::NotFound, "no node");
     log.ok(plan(&[1, 2, 3], &[1, 2, 4]));
-    assert_eq!(seats(&log.state), [(1, 1), (2, 2), (4, 4)], "a moved voter gets a new replica ID");
+    assert_eq!(registry_members(&log.state), [(1, 1), (2, 2), (4, 4)], "a moved voter gets a new replica ID");
     let voters = |log: &Log| log.state.registry_voters().map(|node| node.0).collect::<Vec<_>>();
     assert_eq!(voters(&log), [1], "the others are catching up");
     log.ok(Command::SeatsTaken(SeatsTaken { replica_ids: vec![1, 2, 3] }));
@@ -268,7 +268,7 @@ fn registry_members_follow_the_plan() {
 
 #[test]
 fn topics_are_made_once_and_ids_never_come_back() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     let Some(Outcome::Topic(first)) = log.ok(create("orders", 4)) else { panic!("a record") };
     assert_eq!(
         (first.id, first.namespace.as_str(), first.pool.as_str(), first.created_ms),
@@ -310,7 +310,7 @@ fn topics_are_made_once_and_ids_never_come_back() {
 
 #[test]
 fn partitions_are_found_by_shard() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     log.ok(create("a", 20));
     log.ok(create("b", 3));
     log.ok(create("c", 16));
@@ -335,7 +335,7 @@ fn partitions_are_found_by_shard() {
 
 #[test]
 fn groups_and_producers_keep_their_ids() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     log.refused_with(group(1, "g"), ErrorCode::UnknownTopic, "t1");
     log.ok(create("orders", 1));
     let Some(Outcome::Group(gone)) = log.ok(group(1, "g")) else { panic!("a record") };
@@ -372,7 +372,7 @@ fn groups_and_producers_keep_their_ids() {
 
 #[test]
 fn a_plan_gives_replicas_then_targets() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     log.ok(register(node(4, "n4", "a")));
     log.ok(plan(0, &[(0, &[1, 2, 3]), (5, &[3, 1])]));
     assert_eq!(row(&log.state, 0), (vec![(4, 1), (5, 2), (6, 3)], vec![]));
@@ -403,7 +403,7 @@ fn a_plan_gives_replicas_then_targets() {
 fn an_operator_chooses_the_preferred_leader() {
     let prefer = |shard, node| Command::PreferLeader(PreferLeader { shard, node });
     let preferred = |log: &Log| log.state.shard(ShardId(0)).expect("a row").preferred;
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     log.ok(register(node(4, "n4", "a")));
     log.refused_with(prefer(0, 1), ErrorCode::NotFound, "no row");
     log.ok(plan(0, &[(0, &[1, 2, 3])]));
@@ -423,7 +423,7 @@ fn an_operator_chooses_the_preferred_leader() {
 #[test]
 fn a_failed_replica_comes_back_under_a_new_id() {
     let replace = |group: u64, replica_id| Command::ReplaceReplica(ReplaceReplica { group, replica_id });
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     log.ok(register(node(4, "n4", "a")));
     log.ok(plan(0, &[(0, &[1, 2, 3]), (5, &[1])]));
     assert_eq!(row(&log.state, 0), (vec![(4, 1), (5, 2), (6, 3)], vec![]));
@@ -442,19 +442,19 @@ fn a_failed_replica_comes_back_under_a_new_id() {
     assert_eq!(row(&log.state, 0), (vec![(9, 2), (6, 3), (10, 4)], vec![]));
     log.ok(replace(1, 6));
 
-    let members: Vec<_> = log.state.registry_seats().collect();
+    let members: Vec<_> = log.state.registry_members().collect();
     assert_eq!(members, [(NodeId(1), 1), (NodeId(2), 2), (NodeId(3), 3)]);
     log.ok(replace(0, 2));
     log.refused_with(replace(0, 2), ErrorCode::FailedPrecondition, "already been replaced");
     log.refused_with(replace(0, 0), ErrorCode::FailedPrecondition, "already been replaced");
-    let members: Vec<_> = log.state.registry_seats().collect();
+    let members: Vec<_> = log.state.registry_members().collect();
     assert_eq!(members, [(NodeId(1), 1), (NodeId(2), 12), (NodeId(3), 3)]);
     check(&log.state);
 }
 
 #[test]
 fn levels_gate_commands() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     let Outcome::Error(error) = log.run_level(2, create("t", 1)) else { panic!("refused") };
     assert_eq!(error.code(), ErrorCode::FeatureLevel);
     log.refused_with(
@@ -479,7 +479,7 @@ fn levels_gate_commands() {
 
 #[test]
 fn log_time_and_position_never_go_back() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     log.time = 500;
     let Some(Outcome::Topic(topic)) = log.ok(create("t", 1)) else { panic!("a record") };
     assert_eq!(topic.created_ms, 1_000);
@@ -488,15 +488,15 @@ fn log_time_and_position_never_go_back() {
     let outcome = log.state.apply(LogPosition { term: 1, index: 1 }, &entry).outcome;
     assert!(matches!(outcome, Some(Outcome::Error(error)) if error.code() == ErrorCode::Internal));
     assert!(log.state == before);
-    log.state.note(LogPosition { term: 2, index: 9 });
+    log.state.apply_raft_entry(LogPosition { term: 2, index: 9 });
     assert_eq!(log.state.applied(), Some(LogPosition { term: 2, index: 9 }));
-    log.state.note(LogPosition { term: 2, index: 3 });
+    log.state.apply_raft_entry(LogPosition { term: 2, index: 3 });
     assert_eq!(log.state.applied(), Some(LogPosition { term: 2, index: 9 }));
 }
 
 #[test]
 fn a_clone_stays_as_it_was() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     log.ok(create("a", 4));
     let seen = log.state.clone();
     log.ok(create("b", 4));
@@ -506,7 +506,7 @@ fn a_clone_stays_as_it_was() {
 
 #[test]
 fn rejects_invalid_snapshots() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     log.ok(create("a", 4));
     log.ok(group(1, "g"));
     log.ok(producer("p"));
@@ -566,7 +566,7 @@ fn check(state: &State) {
             assert!(replica.replica_id < state.next_replica_id);
         }
     }
-    for (node, replica_id) in state.registry_seats() {
+    for (node, replica_id) in state.registry_members() {
         assert!(replica_ids.insert(replica_id, (u32::MAX, node.0)).is_none(), "registry replicas have unique IDs");
     }
     let partitions: usize = (0..8).map(|shard| state.partitions_of_shard(ShardId(shard)).count()).sum();
@@ -579,8 +579,8 @@ proptest! {
 
     #[test]
     fn any_log_gives_one_state_that_survives_its_snapshot(commands in prop::collection::vec(command(), 0..60), cut in 0..60usize) {
-        let mut one = Log::founded();
-        let mut two = Log::founded();
+        let mut one = Log::bootstrapped();
+        let mut two = Log::bootstrapped();
         for (at, command) in commands.into_iter().enumerate() {
             if at == cut {
                 two.state = State::from_proto(two.state.to_proto()).expect("a valid snapshot");
@@ -595,7 +595,7 @@ proptest! {
 
 #[test]
 fn a_groups_settings_change_one_by_one() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     log.ok(create("orders", 1));
     log.ok(group(1, "g"));
     let configure =

@@ -12,7 +12,7 @@ use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{ConfigureTopic, CreateTopic, DeleteTopic, TopicRecord};
 use weft_proto::v1::{ErrorCode, Partitioner};
 
-use super::apply::{Answer, DONE, full, invalid};
+use super::apply::{CommandResult, DONE, full, invalid};
 use super::limits::{PARTITIONS_TOTAL_MAX, POOL_DEFAULT, TOPICS_MAX};
 use super::{State, names};
 
@@ -45,7 +45,7 @@ impl State {
         self.topic_by_id(id).into_iter().chain(restored)
     }
 
-    pub(super) fn create_topic(&mut self, command: &CreateTopic) -> Answer {
+    pub(super) fn create_topic(&mut self, command: &CreateTopic) -> CommandResult {
         let namespace = names::namespace_or_default(&command.namespace);
         names::check("namespace", namespace).map_err(invalid)?;
         names::check_topic("topic", &command.name).map_err(invalid)?;
@@ -93,7 +93,7 @@ impl State {
     }
 
     /// Changes the settings that the command specifies. Shards adopt them when they see the new record.
-    pub(super) fn configure_topic(&mut self, command: &ConfigureTopic) -> Answer {
+    pub(super) fn configure_topic(&mut self, command: &ConfigureTopic) -> CommandResult {
         let namespace = names::namespace_or_default(&command.namespace);
         let Some(topic) = self.topic(namespace, &command.name) else {
             return Err(error(ErrorCode::UnknownTopic, format!("there is no topic {namespace}/{}", command.name)));
@@ -113,7 +113,7 @@ impl State {
         Ok(Outcome::Topic(record))
     }
 
-    pub(super) fn delete_topic(&mut self, command: &DeleteTopic) -> Answer {
+    pub(super) fn delete_topic(&mut self, command: &DeleteTopic) -> CommandResult {
         let namespace = names::namespace_or_default(&command.namespace);
         let Some(topic) = self.topic(namespace, &command.name).cloned() else {
             return Err(error(ErrorCode::UnknownTopic, format!("there is no topic {namespace}/{}", command.name)));

@@ -1,6 +1,6 @@
 //! Parses webhook URLs, which a group can have as its handler in place of a service.
 
-use weft_common::address::shown_url;
+use weft_common::address::redact_url;
 
 use super::limits::WEBHOOK_BYTES_MAX;
 use super::names::{host_and_port, shown};
@@ -23,7 +23,7 @@ impl Webhook {
     pub fn read(url: &str) -> Result<Webhook, String> {
         const RULE: &str =
             "use https://host/path without user, password or fragment, and percent-encode non-ASCII characters";
-        let wrong = || format!("the webhook {} is not allowed: {RULE}", shown(&shown_url(url)));
+        let wrong = || format!("the webhook {} is not allowed: {RULE}", shown(&redact_url(url)));
         if url.len() > WEBHOOK_BYTES_MAX {
             return Err(format!("the webhook's URL has {} bytes: use at most {WEBHOOK_BYTES_MAX}", url.len()));
         }

@@ -10,7 +10,7 @@ const SERVICES_LISTED_MAX: usize = 20;
 
 /// Returns a finding for each service with failing calls, ejected instances or an open circuit, the worst first.
 pub fn check_traffic(report: &TrafficReport) -> Vec<Finding> {
-    let finding = |verdict, message, remedy| Finding { about: "services", verdict, said: message, mend: remedy };
+    let finding = |verdict, message, remedy| Finding { about: "services", verdict, message, remedy };
     let mut problems = problems(report);
     if problems.is_empty() {
         let mut notes = format_missing(&report.missing_nodes);

@@ -183,7 +183,7 @@ fn a_report_sums_services_subsets_and_instances() {
 fn check_rates_services_by_their_failures() {
     let finding = |response| {
         let finding = check_traffic(&report_of(vec![response], false, "")).remove(0);
-        (finding.verdict, finding.said)
+        (finding.verdict, finding.message)
     };
     for (successes, failures, verdict) in [
         (0, 4, Verdict::Ok),

@@ -27,7 +27,7 @@ impl Leases {
     }
 
     /// Reads the clock, and detects a pause.
-    pub(super) fn look/*=>observe*/(&mut self, now: Instant) {
+    pub(super) fn observe(&mut self, now: Instant) {
         let gap = now.saturating_duration_since(self.looked_at);
         if gap > PAUSE {
             self.paused += gap;

@@ -4,8 +4,8 @@
 //! health changes to write and the expired instances to remove. Callers see only the registry, so a decision is
 //! repeated until the registry has it.
 
-mod doors/*=>listeners*/;
 mod leases;
+mod listeners;
 mod rehoming;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,21 +15,21 @@ use std::time::{Duration, Instant};
 use weft_proto::internal::v1::{InstanceFlip, InstanceRecord};
 use xxhash_rust::xxh3::xxh3_64;
 
-pub use doors::door_at;
 use leases::Leases;
+pub use listeners::node_listener_at;
 pub use rehoming::{Homes, home_anywhere, home_of, rehome};
 
 use weft_cluster_base::ids::{InstanceId, Millis};
 use weft_common::Backoff;
 
 /// Maximum number of health changes in one registry command.
-pub const FLIPS_MAX/*=>HEALTH_CHANGES_MAX*/: usize = 1_000;
+pub const HEALTH_CHANGES_MAX: usize = 1_000;
 /// Maximum number of concurrent removals of expired instances.
 pub const REMOVALS_MAX: usize = 32;
 /// The pause between two writes of health changes, so that they are batched.
 const WRITE_PAUSE: Duration = Duration::from_millis(20);
 /// The delay before a failed write or removal is retried.
-const AGAIN_AFTER/*=>RETRY_DELAY*/: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The minimum time between the starts of two checks of an instance, however many calls fail.
 const CHECK_PAUSE: Duration = Duration::from_millis(100);
 
@@ -114,7 +114,7 @@ struct Watched {
     /// Consecutive results that contradict `healthy`.
     against: u32,
     /// A call has failed to connect, so a single failed check marks the instance unhealthy.
-    doubted/*=>call_failed*/: bool,
+    call_failed: bool,
     /// The number of failed checks since registration, until the first passes. These checks start fast and back off.
     unproven: Option<u32>,
     stage: Stage,
@@ -151,7 +151,7 @@ impl Home {
 
     /// Processes one input and appends the resulting actions to `effects`.
     pub fn handle(&mut self, now: Instant, input: Input, effects: &mut Vec<Effect>) {
-        self.leases.look(now);
+        self.leases.observe(now);
         match input {
             Input::Put(record) => self.put(now, record),
             Input::Gone(id) => self.gone(id),
@@ -159,7 +159,7 @@ impl Home {
             Input::Checked { id, number, result } => self.checked(now, id, number, result),
             Input::Written(taken) => {
                 self.writing = false;
-                self.write_after = Some(now + if taken { WRITE_PAUSE } else { AGAIN_AFTER });
+                self.write_after = Some(now + if taken { WRITE_PAUSE } else { RETRY_DELAY });
             }
             Input::Removed(id, answered) => self.removed(now, id, answered),
             Input::Tick => {}
@@ -171,7 +171,7 @@ impl Home {
 
     /// Renews a lease. Returns false if the instance is unknown or its lease has expired.
     pub fn renew(&mut self, now: Instant, id: InstanceId) -> bool {
-        self.leases.look(now);
+        self.leases.observe(now);
         let Some(watched) = self.watched.get(&id).filter(|watched| !watched.ended) else { return false };
         self.leases.grant(now, id, watched.record.ttl_ms);
         true
@@ -215,7 +215,7 @@ impl Home {
             healthy: record.healthy,
             reason: record.reason.clone(),
             against: 0,
-            doubted: false,
+            call_failed: false,
             unproven: (!record.healthy).then_some(0),
             stage: Stage::Due(now),
             began: None,
@@ -238,7 +238,7 @@ impl Home {
 
     fn check_now(&mut self, now: Instant, id: InstanceId) {
         let Some(watched) = self.watched.get_mut(&id).filter(|watched| watched.healthy) else { return };
-        watched.doubted = true;
+        watched.call_failed = true;
         match &mut watched.stage {
             Stage::Running(_, since) => *since = true,
             Stage::Due(at) => {
@@ -296,7 +296,7 @@ impl Home {
             let watched = &self.watched[id];
             InstanceFlip { id: id.0, healthy: watched.healthy, reason: watched.reason.clone() }
         };
-        effects.push(Effect::Write(self.unwritten.iter().take(FLIPS_MAX).map(flip).collect()));
+        effects.push(Effect::Write(self.unwritten.iter().take(HEALTH_CHANGES_MAX).map(flip).collect()));
         self.writing = true;
     }
 
@@ -319,7 +319,7 @@ impl Home {
         self.removals -= 1;
         // A removal or a new registration arrives through `Gone` or `Put`.
         if !answered && self.watched.get(&id).is_some_and(|watched| watched.ended) {
-            self.leases.grant_for(now, id, AGAIN_AFTER);
+            self.leases.grant_for(now, id, RETRY_DELAY);
         }
     }
 }
@@ -330,16 +330,16 @@ impl Watched {
         let (passed, needed) = match &result {
             Ok(()) => (true, check.map_or(1, |check| check.healthy_after)),
             // A failed call followed by a failed check needs no confirmation.
-            Err(_) if self.doubted => (false, 1),
+            Err(_) if self.call_failed => (false, 1),
             Err(_) => (false, check.map_or(1, |check| check.unhealthy_after)),
         };
         self.unproven = self.unproven.filter(|_| !passed).map(|failed| failed + 1);
-        self.doubted = self.doubted && passed && call_failed_since;
+        self.call_failed = self.call_failed && passed && call_failed_since;
         self.against = if passed == self.healthy { 0 } else { self.against + 1 };
         if self.against >= needed.max(1) {
             self.healthy = passed;
             self.against = 0;
-            self.doubted = false;
+            self.call_failed = false;
         }
         self.reason = match result {
             Ok(()) if self.healthy => String::new(),
@@ -354,7 +354,7 @@ impl Watched {
         let began = self.began.expect("a check that ended had begun");
         let interval = u64::from(self.record.check.as_ref().map_or(1_000, |check| check.interval_ms));
         let interval = Duration::from_millis(interval);
-        if call_failed_since && self.doubted {
+        if call_failed_since && self.call_failed {
             return began + CHECK_PAUSE.min(interval);
         }
         if let Some(failed) = self.unproven {

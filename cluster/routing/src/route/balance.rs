@@ -67,7 +67,13 @@ pub fn choose(
     Some(chosen.unwrap_or_else(|| scaled((rng >> 32) as u32, count)))
 }
 
-fn by_load(balance: Balance, count: usize, describe: &impl Fn(usize) -> Candidate, turn: u64, rng: u64) -> Option<usize> {
+fn by_load(
+    balance: Balance,
+    count: usize,
+    describe: &impl Fn(usize) -> Candidate,
+    turn: u64,
+    rng: u64,
+) -> Option<usize> {
     let open = |index: usize| describe(index).open;
     let high = (rng >> 32) as u32;
     let low = rng as u32;

@@ -90,7 +90,7 @@ impl<'a> KafkaBrokers<'a> {
         let mut nodes: Vec<NodeId> = self.view.replicas_of(shard).collect();
         nodes.sort_by_key(|node| Some(*node) != preferred);
 
-        let rebuilt = self.view.refilled(shard);
+        let rebuilt = self.view.rebuilding_node(shard);
         let mut replicas = KafkaReplicas { leader, ..KafkaReplicas::default() };
         for node in nodes {
             let Some(id) = self.view.registry.kafka_broker_id(node) else { continue };

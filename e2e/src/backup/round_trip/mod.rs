@@ -21,7 +21,7 @@ use weft_e2e::cluster::{Cluster, binary};
 use weft_sdk::{Ack, Client, Event, StartAt};
 
 use self::observe::{Facts, Scope};
-use crate::frame;
+use crate::harness;
 use crate::report::Report;
 
 /// How long a condition may take to hold.
@@ -41,7 +41,7 @@ pub(crate) enum Break {
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    frame: frame::Args<Break>,
+    frame: harness::Args<Break>,
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     first_seed: u64,
@@ -55,7 +55,7 @@ pub(crate) struct Args {
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let mut report = frame::report("backup-round-trip", args.frame.how);
+    let mut report = harness::report("backup-round-trip", args.frame.how);
     for seed in args.first_seed..args.first_seed + args.seeds {
         report.figure("seed", seed);
         if let Err(error) = Box::pin(round_trip(seed, &args, &mut report)).await {
@@ -167,7 +167,8 @@ async fn round_trip(seed: u64, args: &Args, report: &mut Report) -> Result<()> {
         expected = Some(Box::pin(back_up(&site, location, scope)).await?);
         Ok(())
     };
-    frame::on(Cluster::start_other(nodes, VARIABLES, &source_program).await?, args.frame.keep, report, back_up).await;
+    harness::run_on(Cluster::start_other(nodes, VARIABLES, &source_program).await?, args.frame.keep, report, back_up)
+        .await;
     let Some(expected) = expected else { return Ok(()) };
 
     let restore = async |cluster: &mut Cluster, _: &mut Report| {
@@ -195,7 +196,7 @@ async fn round_trip(seed: u64, args: &Args, report: &mut Report) -> Result<()> {
         compare(&expected, &observe::facts(&site, scope).await?).context("after a restart and a second restore")?;
         Box::pin(check_deliveries(&site, scope)).await
     };
-    frame::on(Cluster::start_with(nodes, VARIABLES).await?, args.frame.keep, report, restore).await;
+    harness::run_on(Cluster::start_with(nodes, VARIABLES).await?, args.frame.keep, report, restore).await;
     Ok(())
 }
 

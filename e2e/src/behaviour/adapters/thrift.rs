@@ -11,7 +11,7 @@ use tonic::async_trait;
 use weft_e2e::cluster::Cluster;
 use weft_proto::v1::StartAt;
 use weft_sdk::{ErrorCode, Event};
-use weft_thrift_wire::{Head, Kind, Limits, MessageType, Protocol, Tree};
+use weft_thrift_wire::{Kind, Limits, MessageHeader, MessageType, Protocol, Tree};
 
 use crate::behaviour::frontend::{
     Consumer, Cursor, Delivery, Frontend, Membership, Observer, Publish, Rejection, Start, Stored,
@@ -156,13 +156,13 @@ async fn connect(address: &str) -> Result<TcpStream> {
 async fn call(socket: &mut TcpStream, name: &str, arguments: Vec<Tree>) -> Result<Tree> {
     let protocol = Protocol::Binary;
     let arguments = Tree::Struct((1..).zip(arguments).collect()).write(protocol);
-    let message = Head { protocol, kind: MessageType::Call, name, seqid: 0 }.join(&arguments);
+    let message = MessageHeader { protocol, kind: MessageType::Call, name, seqid: 0 }.join(&arguments);
     socket.write_all(&[&u32::try_from(message.len())?.to_be_bytes()[..], &message].concat()).await?;
 
     let mut reply = vec![0; socket.read_u32().await? as usize];
     socket.read_exact(&mut reply).await?;
     let reply = Bytes::from(reply);
-    let (head, body) = Head::split(&reply)?;
+    let (head, body) = MessageHeader::split(&reply)?;
     let result = Tree::read(protocol, &body, Limits::default())?;
     ensure!(head.kind == MessageType::Reply, "{name} failed with {result:?}");
     match field(&result, 1) {

@@ -7,17 +7,17 @@ const GREETER: (&str, &str) = ("shop.Cart", "weft.demo.v1.Greeter");
 const BUILDS: &str = "builds Weft; covered by `cargo xtask proof`";
 
 pub(super) const PAGES: &[Page] = &[
-    Page { name: "services/discovery", stands_for: &[("10.0.0.7:8080", "$SERVER")], ..PLAIN },
-    Page { name: "services/load-balancing", stands_for: &[("Get", "Greet"), GREETER], ..PLAIN },
+    Page { name: "services/discovery", placeholders: &[("10.0.0.7:8080", "$SERVER")], ..PLAIN },
+    Page { name: "services/load-balancing", placeholders: &[("Get", "Greet"), GREETER], ..PLAIN },
     Page {
         name: "services/grpc",
         before: r#"cp "$REPOSITORY"/proto/proto/weft/demo/v1/*.proto cart.proto"#,
-        stands_for: &[("/Get", "/Greet"), (r#"{"id""#, r#"{"name""#), GREETER],
+        placeholders: &[("/Get", "/Greet"), (r#"{"id""#, r#"{"name""#), GREETER],
         ..PLAIN
     },
     Page {
         name: "services/http",
-        stands_for: &[
+        placeholders: &[
             ("--address 10.0.0.7:8080", "--address $SERVER"),
             ("10.0.0.7:8080", "'$SERVER'"),
             ("10.0.0.8:8080", "$SERVER"),
@@ -28,15 +28,15 @@ pub(super) const PAGES: &[Page] = &[
     Page {
         name: "services/thrift",
         before: r"weft topic create orders; printf '\x80\x01\0\x01\0\0\0\x03get\0\0\0\x01\0' > captured.bin",
-        stands_for: &[("10.0.0.7:9090", "$SERVER")],
-        left_out: &[("weft thrift call", "needs a Thrift server")],
+        placeholders: &[("10.0.0.7:9090", "$SERVER")],
+        skipped: &[("weft thrift call", "needs a Thrift server")],
         ..PLAIN
     },
     Page {
         name: "deploy/install",
         before: INSTALLED,
-        stands_for: &[("/etc/weft", "etc")],
-        left_out: &[
+        placeholders: &[("/etc/weft", "etc")],
+        skipped: &[
             ("cargo install", "builds Weft in release mode"),
             ("cargo xtask image", BUILDS),
             ("sysctl", ROOT),
@@ -47,12 +47,12 @@ pub(super) const PAGES: &[Page] = &[
         ],
         ..PLAIN
     },
-    Page { name: "deploy/kubernetes", left_out: &[("helm ", KUBERNETES), ("kubectl ", KUBERNETES)], ..PLAIN },
+    Page { name: "deploy/kubernetes", skipped: &[("helm ", KUBERNETES), ("kubectl ", KUBERNETES)], ..PLAIN },
     Page {
         name: "security/tls",
         flags: &["--tls"],
         before: "weft ca ensure n1 --dir ca --out certificates; export CURL_CA_BUNDLE=$(echo weft-dev-*/clients/ca.pem)",
-        stands_for: &[
+        placeholders: &[
             ("weft.example.com:7400", "$NODE"),
             ("clients-ca/ca.pem", "$CURL_CA_BUNDLE"),
             ("localhost:7403", "https://$ADMIN"),
@@ -62,7 +62,7 @@ pub(super) const PAGES: &[Page] = &[
     Page {
         name: "security/authentication",
         flags: &["--access"],
-        stands_for: &[("weft_...", "$(cat weft-dev-*/admin.token)")],
+        placeholders: &[("weft_...", "$(cat weft-dev-*/admin.token)")],
         refused: &["topic delete"],
         ..PLAIN
     },
@@ -77,8 +77,8 @@ pub(super) const PAGES: &[Page] = &[
     Page {
         name: "operations/backup",
         before: "weft topic create orders\nweft publish orders --data tea",
-        stands_for: &[("/backup/weft", "$HOME/backups")],
-        left_out: &[
+        placeholders: &[("/backup/weft", "$HOME/backups")],
+        skipped: &[
             ("into a new cluster", "needs a second cluster; covered by `e2e backup`"),
             ("AWS_", S3),
             ("s3://", S3),
@@ -87,20 +87,16 @@ pub(super) const PAGES: &[Page] = &[
     },
     Page {
         name: "operations/quorum-loss",
-        left_out: &[("weft recover", "needs a cluster that has lost its quorum")],
+        skipped: &[("weft recover", "needs a cluster that has lost its quorum")],
         ..PLAIN
     },
     Page {
         name: "operations/monitoring",
         before: "while sleep 0.2; do weft call weft.demo.v1.Greeter/Greet --data '{}' > /dev/null || true; done &",
-        stands_for: &[("weft top", "weft top --once --interval 1s"), ("--errors", "--count 1")],
+        placeholders: &[("weft top", "weft top --once --interval 1s"), ("--errors", "--count 1")],
         ..PLAIN
     },
-    Page {
-        name: "operations/console",
-        left_out: &[("ssh", "needs another machine"), ("kubectl", KUBERNETES)],
-        ..PLAIN
-    },
+    Page { name: "operations/console", skipped: &[("ssh", "needs another machine"), ("kubectl", KUBERNETES)], ..PLAIN },
     Page { name: "operations/troubleshooting", before: "weft topic create orders", ..PLAIN },
     Page { name: "reference/json-api", refused: &["\"many\""], endless: &["members:watch"], ..PLAIN },
 ];

@@ -4,7 +4,7 @@ use super::{PLAIN, Page};
 
 pub(super) const PAGES: &[Page] = &[Page {
     name: "services/key-ownership",
-    stands_for: &[("shop.Cart", "weft.demo.v1.Greeter")],
+    placeholders: &[("shop.Cart", "weft.demo.v1.Greeter")],
     after: r#"weft call weft.demo.v1.Greeter/Greet --header weft-key=7 --data '{"name": "Weft"}' > greeting
 grep -q Weft greeting
 weft service describe weft.demo.v1.Greeter > described

@@ -8,14 +8,14 @@ const BILLING: &str = "weft topic create orders; weft group create orders billin
 pub(super) const PAGES: &[Page] = &[
     Page {
         name: "../README",
-        left_out: &[("-- dev", RUNS), ("cargo xtask test", "runs the tests that include this one")],
+        skipped: &[("-- dev", RUNS), ("cargo xtask test", "runs the tests that include this one")],
         ..PLAIN
     },
-    Page { name: "start/quick-start", left_out: &[("weft dev", RUNS)], ..PLAIN },
+    Page { name: "start/quick-start", skipped: &[("weft dev", RUNS)], ..PLAIN },
     Page {
         name: "events/publishing",
         // The groups can exist only after the page has created their topic.
-        stands_for: &[("weft publish orders --data 'one", "consume; weft publish orders --data 'one")],
+        placeholders: &[("weft publish orders --data 'one", "consume; weft publish orders --data 'one")],
         before: r"consume() {
   for group in billing kitchen; do weft group create orders $group; weft subscribe orders --group $group --count 2 & done
 }",
@@ -24,7 +24,7 @@ pub(super) const PAGES: &[Page] = &[
     Page {
         name: "events/consumer-groups",
         before: "weft topic create orders --partitions 4; weft publish orders --data tea",
-        stands_for: &[("1042", "0")],
+        placeholders: &[("1042", "0")],
         after: "until weft topic observers orders | grep board; do meanwhile; done",
         ..PLAIN
     },
@@ -39,7 +39,7 @@ for reason in 'no such customer' 'no stock'; do
 done
 until weft group parked list orders billing | grep 'no stock' > parked; do meanwhile; done
 parked=$(grep -oE '[0-9]+/[0-9]+' parked | sed 1q)"#,
-        stands_for: &[("3/17", "$parked")],
+        placeholders: &[("3/17", "$parked")],
         ..PLAIN
     },
     Page { name: "events/retention", ..PLAIN },
@@ -47,14 +47,14 @@ parked=$(grep -oE '[0-9]+/[0-9]+' parked | sed 1q)"#,
         name: "events/schedules",
         before: r"for topic in reminders reports health news; do weft topic create $topic --partitions 4; done
 ticket=$(weft publish reminders --data later --delay 1h | grep -oE '[0-9]+/[0-9]+' | sed 1q)",
-        stands_for: &[("3/17", "$ticket")],
+        placeholders: &[("3/17", "$ticket")],
         ..PLAIN
     },
     Page {
         name: "events/handlers",
         before: ORDERS,
-        stands_for: &[("shipping.example", "'$SERVER'")],
-        left_out: &[("handlers:finish", "needs the token of an event that a webhook has accepted")],
+        placeholders: &[("shipping.example", "'$SERVER'")],
+        skipped: &[("handlers:finish", "needs the token of an event that a webhook has accepted")],
         ..PLAIN
     },
     Page {
@@ -66,7 +66,7 @@ reply() {
 }
 reply &"#,
         // The responder can be slow on a busy machine.
-        stands_for: &[("--timeout 2s", "--timeout 60s")],
+        placeholders: &[("--timeout 2s", "--timeout 60s")],
         ..PLAIN
     },
     Page { name: "events/schemas", refused: &["\"much\""], ..PLAIN },
@@ -83,7 +83,7 @@ broken_off() {
   echo ${at##*/}
 }
 first=$(broken_off); second=$(broken_off)"#,
-        stands_for: &[
+        placeholders: &[
             ("download 3-0-19", "download $other"),
             ("3-0-19", "$file"),
             ("upload=localhost:7400/v1/uploads/3-0-21", "upload=$NODE/v1/uploads/$second"),
@@ -104,7 +104,7 @@ for id in $first $second; do curl $NODE/v1/files/$id | cmp - film.mp4; done",
         before: r#"echo '[{"specversion": "1.0", "id": "3", "source": "/shop", "type": "order"}]' > events.json
 meanwhile() { curl $EVENTS -d more; sleep 0.05; }
 token() { meanwhile > /dev/null; curl "$GROUP/next?wait=60s&max=1" | field token; }"#,
-        stands_for: &[(r#"["..."]"#, r#"["'$(token)'"]"#)],
+        placeholders: &[(r#"["..."]"#, r#"["'$(token)'"]"#)],
         endless: &["text/event-stream", "from=latest"],
         ..PLAIN
     },
@@ -112,10 +112,10 @@ token() { meanwhile > /dev/null; curl "$GROUP/next?wait=60s&max=1" | field token
         name: "clients/cli",
         flags: &["--access", "--tls"],
         before: "unset WEFT_SERVER; cp weft-dev-*/clients/ca.pem .; exec < weft-dev-*/admin.token",
-        stands_for: &[("n1.example.com:7400", "$NODE"), ("n2.example.com:7400", "$NODE")],
+        placeholders: &[("n1.example.com:7400", "$NODE"), ("n2.example.com:7400", "$NODE")],
         ..PLAIN
     },
-    Page { name: "clients/kafka", left_out: &[("kcat ", "needs Kafka's clients; covered by `e2e kafka`")], ..PLAIN },
+    Page { name: "clients/kafka", skipped: &[("kcat ", "needs Kafka's clients; covered by `e2e kafka`")], ..PLAIN },
     Page {
         name: "clients/migrate-kafka",
         after: r"weft subscribe orders --from earliest --until-end --json | grep 1767225600000
@@ -123,7 +123,7 @@ weft group kafka list orders | grep billing",
         ..PLAIN
     },
     Page { name: "clients/migrate-nats", ..PLAIN },
-    Page { name: "clients/migrate-envoy-linkerd", stands_for: &[("10.0.0.7:8080", "$SERVER")], ..PLAIN },
-    Page { name: "operations/upgrades", left_out: &[("apt install", ROOT), ("systemctl", ROOT)], ..PLAIN },
-    Page { name: "reference/configuration", before: INSTALLED, stands_for: &[("/etc/weft", "etc")], ..PLAIN },
+    Page { name: "clients/migrate-envoy-linkerd", placeholders: &[("10.0.0.7:8080", "$SERVER")], ..PLAIN },
+    Page { name: "operations/upgrades", skipped: &[("apt install", ROOT), ("systemctl", ROOT)], ..PLAIN },
+    Page { name: "reference/configuration", before: INSTALLED, placeholders: &[("/etc/weft", "etc")], ..PLAIN },
 ];

@@ -4,6 +4,6 @@ use super::{PLAIN, Page};
 
 pub(super) const PAGES: &[Page] = &[Page {
     name: "services/rate-limits",
-    stands_for: &[("Checkout", "Greet"), ("shop.Cart", "weft.demo.v1.Greeter")],
+    placeholders: &[("Checkout", "Greet"), ("shop.Cart", "weft.demo.v1.Greeter")],
     ..PLAIN
 }];

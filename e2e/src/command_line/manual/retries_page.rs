@@ -4,6 +4,6 @@ use super::{PLAIN, Page};
 
 pub(super) const PAGES: &[Page] = &[Page {
     name: "services/retries",
-    stands_for: &[("Get", "Greet"), ("shop.Cart", "weft.demo.v1.Greeter")],
+    placeholders: &[("Get", "Greet"), ("shop.Cart", "weft.demo.v1.Greeter")],
     ..PLAIN
 }];

@@ -4,7 +4,7 @@ use super::{PLAIN, Page};
 
 pub(super) const PAGES: &[Page] = &[Page {
     name: "services/traffic-management",
-    stands_for: &[("10.0.0.7:8080", "$SERVER"), ("10.0.0.8:8080", "localhost:${SERVER##*:}")],
+    placeholders: &[("10.0.0.7:8080", "$SERVER"), ("10.0.0.8:8080", "localhost:${SERVER##*:}")],
     after: r#"weft service describe shop.Cart > described
 grep -q 'split: 90% to version=v1; 10% to version=v2' described
 grep -q 'header routes: x-canary=yes to version=v2' described

@@ -101,7 +101,7 @@ fn read(input: &mut dyn TInputProtocol) -> thrift::Result<Fields> {
 /// The server's processor.
 pub(super) struct Hello {
     /// Whether to return empty strings instead of echoing the argument.
-    pub(super) spoiled/*=>is_faulty*/: bool,
+    pub(super) is_faulty: bool,
 }
 
 impl TProcessor for Hello {
@@ -113,7 +113,7 @@ impl TProcessor for Hello {
         match called.name.as_str() {
             "note" => return Ok(()),
             "say" => {
-                let data = arguments.remove(&2).filter(|_| !self.spoiled).unwrap_or(Value::Text(String::new()));
+                let data = arguments.remove(&2).filter(|_| !self.is_faulty).unwrap_or(Value::Text(String::new()));
                 let refuses = data == Value::Text("refuse".to_owned());
                 output.write_message_begin(&response_header(TMessageType::Reply))?;
                 write(output, &[if refuses { (1, refusal()) } else { (0, data) }].into())?;

@@ -32,7 +32,7 @@ const LARGE: usize = 256 << 10;
 
 /// The format and port that a Node.js server prints.
 #[derive(Deserialize)]
-struct Listening/*=>NodeServer*/ {
+struct NodeServer {
     way: String,
     port: u16,
 }
@@ -42,15 +42,16 @@ struct Listening/*=>NodeServer*/ {
 pub(super) fn check(python: &Python, node: &str, address: &str, is_faulty: bool) -> Result<Vec<Case>> {
     let _servers = serve(python, node, is_faulty)?;
     let call = |protocols: &str, services: Vec<String>| -> Result<Client> {
-        let arguments: Vec<&str> = [address, protocols].into_iter().chain(services.iter().map(String::as_str)).collect();
+        let arguments: Vec<&str> =
+            [address, protocols].into_iter().chain(services.iter().map(String::as_str)).collect();
         python.node("thrift_client.js", &arguments)
     };
-    let plain = call("binary,compact", names("Rust", &rust::WAYS, "Framed"))?;
+    let plain = call("binary,compact", names("Rust", &rust::FORMATS, "Framed"))?;
     let json = call("json", names("Node", &NODE_JSON, "Json"))?;
     let large = "tea ".repeat(LARGE / 4);
     let mut cases = Vec::new();
     for service in names("Node", &NODE, "Unframed") {
-        for format in rust::WAYS {
+        for format in rust::FORMATS {
             let why = rust::conform(address, &service, format, &large).err().map(|error| format!("{error:#}"));
             let case = format!("rust {format} to {service}");
             cases.push(Case { case, passed: why.is_none(), why: why.unwrap_or_default() });
@@ -66,10 +67,10 @@ fn serve(python: &Python, node: &str, is_faulty: bool) -> Result<Client> {
     let fault_argument = is_faulty.to_string();
     let formats: Vec<&str> = NODE.into_iter().chain(NODE_JSON).collect();
     let mut program = python.node("thrift_server.js", &[&[fault_argument.as_str()], &formats[..]].concat())?;
-    let listening: Vec<Listening> = program.first_lines(formats.len())?;
+    let listening: Vec<NodeServer> = program.first_lines(formats.len())?;
     let mut servers: Vec<(String, String)> =
         listening.into_iter().map(|it| (name("Node", &it.way), format!("127.0.0.1:{}", it.port))).collect();
-    for format in rust::WAYS {
+    for format in rust::FORMATS {
         servers.push((name("Rust", format), rust::serve(format, is_faulty)?));
     }
     // Register in parallel, because the node's format detection takes a while for each server.

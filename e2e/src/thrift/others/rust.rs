@@ -21,7 +21,7 @@ use weft_e2e::cluster::free_ports;
 use super::hello::{self, Fields, Hello, Value};
 
 /// The combinations of protocol and transport that the crate supports.
-pub(super) const WAYS/*=>FORMATS*/: [&str; 4] = ["binary,framed", "binary,unframed", "compact,framed", "compact,unframed"];
+pub(super) const FORMATS: [&str; 4] = ["binary,framed", "binary,unframed", "compact,framed", "compact,unframed"];
 /// The number of connections that a server serves at a time. A node keeps several open.
 const WORKERS: usize = 32;
 /// The longest wait for a response, or for a server to listen.
@@ -57,7 +57,7 @@ pub(super) fn serve(format: &'static str, is_faulty: bool) -> Result<String> {
     let listen = address.clone();
     thread::spawn(move || {
         let (read, input, write, output) = factories(format);
-        TServer::new(read, input, write, output, Hello { spoiled: is_faulty }, WORKERS).listen(listen)
+        TServer::new(read, input, write, output, Hello { is_faulty }, WORKERS).listen(listen)
     });
     let began = Instant::now();
     while TcpStream::connect(&address).is_err() {

@@ -3,34 +3,34 @@
 use weft_proto::internal::v1::SchemaVersion;
 use weft_proto::v1::schema_definition::Kind;
 use weft_proto::v1::{Compatibility, Error, ErrorCode, Event, ProtobufSchema, SchemaDefinition, ThriftSchema};
-use weft_schemas::{Fault, Origin, Schema};
+use weft_schemas::{FieldError, Origin, Schema};
 
 use super::{error, invalid};
 
 /// Compiles a registered schema definition for validating events.
-pub fn schema(definition: &SchemaDefinition) -> Result<Schema, Fault> {
+pub fn schema(definition: &SchemaDefinition) -> Result<Schema, FieldError> {
     compile(definition, Origin::Registered)
 }
 
-fn compile(definition: &SchemaDefinition, origin: Origin) -> Result<Schema, Fault> {
+fn compile(definition: &SchemaDefinition, origin: Origin) -> Result<Schema, FieldError> {
     match &definition.kind {
         Some(Kind::JsonSchema(text)) => Schema::json(text.as_bytes(), origin),
         Some(Kind::Protobuf(ProtobufSchema { descriptors, message })) => Schema::protobuf(descriptors, message, origin),
         Some(Kind::Thrift(ThriftSchema { description, name })) => Schema::thrift(description.as_bytes(), name),
         None => {
             let reason = "it has no JSON Schema, protobuf message or Thrift struct".to_owned();
-            Err(Fault { path: String::new(), reason })
+            Err(FieldError { path: String::new(), reason })
         }
     }
 }
 
 /// Validates an event against its topic's schema.
-pub fn fits/*=>matches_schema*/(schema: &Schema, version: u32, event: &Event) -> Result<(), Error> {
+pub fn matches_schema(schema: &Schema, version: u32, event: &Event) -> Result<(), Error> {
     schema.check(&event.datacontenttype, &event.data).map_err(|fault| mismatch(version, &fault))
 }
 
 /// Returns the error for an event that violates its topic's schema.
-pub fn mismatch(version: u32, fault: &Fault) -> Error {
+pub fn mismatch(version: u32, fault: &FieldError) -> Error {
     error(
         ErrorCode::SchemaMismatch,
         format!("the event does not match its topic's schema (version {version}): {fault}"),
@@ -47,7 +47,7 @@ pub fn next_schema(
     if versions.last().is_some_and(|latest| latest.definition.as_ref() == Some(definition)) {
         return Ok(());
     }
-    let unusable = |fault: Fault| invalid(format!("the schema cannot be used: {fault}"));
+    let unusable = |fault: FieldError| invalid(format!("the schema cannot be used: {fault}"));
     let new = compile(definition, origin).map_err(unusable)?;
     let (rule, name) = match rule {
         Compatibility::Backward => (weft_schemas::Compatibility::Backward, "backward compatible"),
@@ -57,7 +57,7 @@ pub fn next_schema(
     };
     let Some((latest_version, older_versions)) = versions.split_last() else { return Ok(()) };
     let stored = |version: &SchemaVersion| schema(&version.definition.clone().unwrap_or_default()).map_err(unusable);
-    let incompatible = |version: &SchemaVersion, fault: Fault| {
+    let incompatible = |version: &SchemaVersion, fault: FieldError| {
         error(ErrorCode::SchemaMismatch, format!("the schema is not {name} with version {}: {fault}", version.version))
     };
 

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use weft_cluster_base::caller::Caller;
-use weft_cluster_registry::access::{self, On};
+use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::Permission;
@@ -24,7 +24,7 @@ use super::{DescribeError, GrpcChannel, describe};
 const DESCRIPTORS_BYTES_MAX: usize = 16 << 20;
 /// The lifetime of an entry. An instance can restart with different descriptors too quickly for health checks to
 /// notice.
-const KEPT_FOR/*=>ENTRY_TTL*/: Duration = Duration::from_secs(60);
+const ENTRY_TTL: Duration = Duration::from_secs(60);
 
 /// A cache of gRPC service descriptors. Cheap to clone.
 #[derive(Clone)]
@@ -37,7 +37,7 @@ pub struct DescriptorCache {
 struct Entry {
     service: ServiceDescriptor,
     bytes: usize,
-    asked_at/*=>fetched_at*/: Instant,
+    fetched_at: Instant,
     sources: Sources,
 }
 
@@ -79,20 +79,21 @@ impl DescriptorCache {
     ) -> Result<ServiceDescriptor, DescribeError> {
         let sources = self.sources(namespace, name);
         let key = (namespace.to_owned(), name.to_owned());
-        let cached = self.services.lock().get(&key).filter(|entry| entry.is_of(&sources)).map(|it| it.service.clone());
-        if let Some(service) = cached.filter(|_| self.is_for(caller, namespace, name)) {
+        let cached =
+            self.services.lock().get(&key).filter(|entry| entry.is_valid_for(&sources)).map(|it| it.service.clone());
+        if let Some(service) = cached.filter(|_| self.may_call(caller, namespace, name)) {
             return Ok(service);
         }
         let (service, bytes) = describe(grpc, name, metadata).await?;
-        self.keep(key, Entry { service: service.clone(), bytes, asked_at: Instant::now(), sources });
+        self.insert(key, Entry { service: service.clone(), bytes, fetched_at: Instant::now(), sources });
         Ok(service)
     }
 
-    fn is_for/*=>may_call*/(&self, caller: &Caller, namespace: &str, name: &str) -> bool {
+    fn may_call(&self, caller: &Caller, namespace: &str, name: &str) -> bool {
         let view = self.view.borrow();
         let service = view.registry.service_of_grpc(namespace, name);
         service.is_none_or(|service| {
-            let on = On::Service(namespace, &service.record().name);
+            let on = Resource::Service(namespace, &service.record().name);
             access::check(&view, caller, Permission::Call, on).is_ok()
         })
     }
@@ -106,12 +107,12 @@ impl DescriptorCache {
         }
     }
 
-    fn keep/*=>insert*/(&self, key: (String, String), entry: Entry) {
+    fn insert(&self, key: (String, String), entry: Entry) {
         let mut services = self.services.lock();
         services.insert(key, entry);
         let bytes = |services: &BTreeMap<_, Entry>| services.values().map(|entry| entry.bytes).sum::<usize>();
         while bytes(&services) > DESCRIPTORS_BYTES_MAX {
-            let oldest = services.iter().min_by_key(|(_, entry)| entry.asked_at).map(|(key, _)| key.clone());
+            let oldest = services.iter().min_by_key(|(_, entry)| entry.fetched_at).map(|(key, _)| key.clone());
             oldest.and_then(|key| services.remove(&key));
         }
         self.bytes.set(i64::try_from(bytes(&services)).unwrap_or(i64::MAX));
@@ -119,9 +120,9 @@ impl DescriptorCache {
 }
 
 impl Entry {
-    fn is_of/*=>is_valid_for*/(&self, sources: &Sources) -> bool {
+    fn is_valid_for(&self, sources: &Sources) -> bool {
         let same = |(one, other): (&Arc<InstanceRecord>, _)| Arc::ptr_eq(one, other);
-        self.asked_at.elapsed() < KEPT_FOR
+        self.fetched_at.elapsed() < ENTRY_TTL
             && self.sources.descriptors == sources.descriptors
             && self.sources.instances.len() == sources.instances.len()
             && self.sources.instances.iter().zip(&sources.instances).all(same)
@@ -144,7 +145,7 @@ mod tests {
     const SERVICE: &str = "test.Echo";
 
     /// Whether an anonymous caller receives a descriptor that is already cached.
-    async fn tells_anybody/*=>is_served_to_anonymous*/(enforces_access: bool) -> bool {
+    async fn is_served_to_anonymous(enforces_access: bool) -> bool {
         let service = ServiceRecord {
             namespace: "default".into(),
             name: "echo".into(),
@@ -158,7 +159,10 @@ mod tests {
         let pool = DescriptorPool::decode(tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET).expect("good descriptors");
         let service = pool.services().next().expect("there is one");
         let sources = cache.sources("", SERVICE);
-        cache.keep((String::new(), SERVICE.to_owned()), Entry { service, bytes: 1, asked_at: Instant::now(), sources });
+        cache.insert(
+            (String::new(), SERVICE.to_owned()),
+            Entry { service, bytes: 1, fetched_at: Instant::now(), sources },
+        );
         let rejects = |_: Request<Body>| async { Err::<Response<Body>, _>(Status::unauthenticated("no token")) };
         let grpc = GrpcChannel::new(service_fn(rejects));
         cache.service(&Caller::anonymous(), grpc, "", SERVICE, &MetadataMap::new()).await.is_ok()
@@ -166,7 +170,7 @@ mod tests {
 
     #[tokio::test]
     async fn cached_descriptors_require_call_permission() {
-        assert!(tells_anybody(false).await);
-        assert!(!tells_anybody(true).await);
+        assert!(is_served_to_anonymous(false).await);
+        assert!(!is_served_to_anonymous(true).await);
     }
 }

@@ -8,13 +8,13 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 /// Encodes any message, and decodes the responses of one method.
 #[derive(Clone)]
 pub struct DynamicCodec {
-    answer/*=>response_type*/: MessageDescriptor,
+    response_type: MessageDescriptor,
 }
 
 impl DynamicCodec {
     /// Creates a codec for calls to `method`.
     pub fn new(method: &MethodDescriptor) -> DynamicCodec {
-        DynamicCodec { answer: method.output() }
+        DynamicCodec { response_type: method.output() }
     }
 }
 
@@ -47,7 +47,7 @@ impl Decoder for DynamicCodec {
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<DynamicMessage>, Status> {
-        let message = DynamicMessage::decode(self.answer.clone(), buffer);
+        let message = DynamicMessage::decode(self.response_type.clone(), buffer);
         message.map(Some).map_err(|error| Status::internal(format!("cannot decode the response: {error}")))
     }
 }

@@ -16,7 +16,7 @@ use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse
 use weft_proto::v1::{Error, ErrorCode};
 
 use super::GrpcChannel;
-use crate::{error, from_status, from_told};
+use crate::{error, from_reflection_message, from_status};
 
 /// The maximum number and total size of the files that one service may need.
 const FILES_MAX: usize = 1_000;
@@ -26,13 +26,13 @@ const FILES_BYTES_MAX: usize = 16 << 20;
 #[derive(Debug)]
 pub enum DescribeError {
     /// The reflection call failed with this status.
-    Refused/*=>CallFailed*/(Status),
+    CallFailed(Status),
     /// Reflection returned an error response with this gRPC code and message.
-    Told/*=>ErrorResponse*/(i32, String),
+    ErrorResponse(i32, String),
     /// The service does not exist. The message lists the services that do.
     Unknown(String),
     /// The service is registered, but its instances report no service of that name.
-    Silent/*=>NotReported*/(String),
+    NotReported(String),
     /// The name refers to something other than a service.
     Misnamed(String),
     /// The response is invalid or incomplete.
@@ -43,13 +43,13 @@ impl DescribeError {
     /// Converts this into the error that clients receive.
     pub fn error(self) -> Error {
         match self {
-            DescribeError::Refused(status) => from_status(&status),
-            DescribeError::Told(code, message) => {
+            DescribeError::CallFailed(status) => from_status(&status),
+            DescribeError::ErrorResponse(code, message) => {
                 let other = || from_status(&Status::new(Code::from_i32(code), &message));
-                from_told(code, &message).unwrap_or_else(other)
+                from_reflection_message(code, &message).unwrap_or_else(other)
             }
             DescribeError::Unknown(message) => error(ErrorCode::UnknownService, message),
-            DescribeError::Silent(message) | DescribeError::Unusable(message) => {
+            DescribeError::NotReported(message) | DescribeError::Unusable(message) => {
                 error(ErrorCode::FailedPrecondition, message)
             }
             DescribeError::Misnamed(message) => error(ErrorCode::InvalidArgument, message),
@@ -66,9 +66,9 @@ pub async fn describe(
     service: &str,
     metadata: &MetadataMap,
 ) -> Result<(ServiceDescriptor, usize), DescribeError> {
-    let mut stream = Asking::open(grpc.clone(), metadata).await?;
-    let found = stream.ask(MessageRequest::FileContainingSymbol(service.to_owned())).await?;
-    let Found::Files(mut waiting) = found else {
+    let mut stream = ReflectionStream::open(grpc.clone(), metadata).await?;
+    let found = stream.find_files(MessageRequest::FileContainingSymbol(service.to_owned())).await?;
+    let FileLookup::Files(mut waiting) = found else {
         return Err(not_found(grpc, metadata, service).await);
     };
     let mut files: BTreeMap<String, FileDescriptorProto> = BTreeMap::new();
@@ -79,11 +79,11 @@ pub async fn describe(
             if files.contains_key(name) || !requested.insert(name.clone()) {
                 continue;
             }
-            match known(name) {
+            match well_known_file(name) {
                 Some(file) => waiting.push(file),
-                None => match stream.ask(MessageRequest::FileByFilename(name.clone())).await? {
-                    Found::Files(files) => waiting.extend(files),
-                    Found::Nothing(why) => {
+                None => match stream.find_files(MessageRequest::FileByFilename(name.clone())).await? {
+                    FileLookup::Files(files) => waiting.extend(files),
+                    FileLookup::Nothing(why) => {
                         return Err(DescribeError::Unusable(format!("its file {name} is missing: {why}")));
                     }
                 },
@@ -113,58 +113,60 @@ fn with_slash(name: &str, mut services: impl Iterator<Item = String>) -> Option<
 }
 
 /// Returns one of protobuf's well-known files, which need not be fetched.
-fn known/*=>well_known_file*/(name: &str) -> Option<FileDescriptorProto> {
+fn well_known_file(name: &str) -> Option<FileDescriptorProto> {
     let file = DescriptorPool::global().get_file_by_name(name)?;
     Some(file.file_descriptor_proto().clone())
 }
 
-enum Found/*=>FileLookup*/ {
+enum FileLookup {
     Files(Vec<FileDescriptorProto>),
     Nothing(String),
 }
 
 /// A reflection stream with one request in flight at a time.
-struct Asking/*=>ReflectionStream*/ {
-    questions/*=>requests*/: mpsc::Sender<ServerReflectionRequest>,
-    answers/*=>responses*/: Streaming<ServerReflectionResponse>,
+struct ReflectionStream {
+    requests: mpsc::Sender<ServerReflectionRequest>,
+    responses: Streaming<ServerReflectionResponse>,
 }
 
-impl Asking {
-    async fn open(grpc: GrpcChannel, metadata: &MetadataMap) -> Result<Asking, DescribeError> {
+impl ReflectionStream {
+    async fn open(grpc: GrpcChannel, metadata: &MetadataMap) -> Result<ReflectionStream, DescribeError> {
         let (requests, receiver) = mpsc::channel(1);
         let mut request = tonic::Request::new(ReceiverStream::new(receiver));
         *request.metadata_mut() = metadata.clone();
         let responses = ServerReflectionClient::new(grpc).server_reflection_info(request).await;
-        let responses = responses.map_err(DescribeError::Refused)?;
-        Ok(Asking { questions: requests, answers: responses.into_inner() })
+        let responses = responses.map_err(DescribeError::CallFailed)?;
+        Ok(ReflectionStream { requests, responses: responses.into_inner() })
     }
 
     async fn response(&mut self, query: MessageRequest) -> Result<Option<MessageResponse>, Status> {
         let query = ServerReflectionRequest { host: String::new(), message_request: Some(query) };
         let ended = || Status::unavailable("the reflection stream ended without a response");
-        self.questions.send(query).await.map_err(|_| ended())?;
-        Ok(self.answers.message().await?.ok_or_else(ended)?.message_response)
+        self.requests.send(query).await.map_err(|_| ended())?;
+        Ok(self.responses.message().await?.ok_or_else(ended)?.message_response)
     }
 
-    async fn ask/*=>find_files*/(&mut self, query: MessageRequest) -> Result<Found, DescribeError> {
+    async fn find_files(&mut self, query: MessageRequest) -> Result<FileLookup, DescribeError> {
         let response = match self.response(query).await {
             Ok(response) => response,
             // Some servers fail the stream instead of sending an error response.
-            Err(status) if status.code() == Code::NotFound => return Ok(Found::Nothing(status.message().to_owned())),
-            Err(status) => return Err(DescribeError::Refused(status)),
+            Err(status) if status.code() == Code::NotFound => {
+                return Ok(FileLookup::Nothing(status.message().to_owned()));
+            }
+            Err(status) => return Err(DescribeError::CallFailed(status)),
         };
         match response {
             Some(MessageResponse::FileDescriptorResponse(response)) => {
                 let decode = |bytes: &Vec<u8>| FileDescriptorProto::decode(bytes.as_slice());
                 let files: Result<Vec<_>, _> = response.file_descriptor_proto.iter().map(decode).collect();
                 let undecodable = |error| DescribeError::Unusable(format!("cannot decode a descriptor: {error}"));
-                Ok(Found::Files(files.map_err(undecodable)?))
+                Ok(FileLookup::Files(files.map_err(undecodable)?))
             }
             Some(MessageResponse::ErrorResponse(error)) if error.error_code == Code::NotFound as i32 => {
-                Ok(Found::Nothing(error.error_message))
+                Ok(FileLookup::Nothing(error.error_message))
             }
             Some(MessageResponse::ErrorResponse(error)) => {
-                Err(DescribeError::Told(error.error_code, error.error_message))
+                Err(DescribeError::ErrorResponse(error.error_code, error.error_message))
             }
             _ => Err(DescribeError::Unusable("reflection returned an unexpected response".into())),
         }
@@ -174,14 +176,14 @@ impl Asking {
 /// Builds the error for an unknown service, with a hint that lists the existing ones.
 async fn not_found(grpc: GrpcChannel, metadata: &MetadataMap, service: &str) -> DescribeError {
     let mut names = Vec::new();
-    if let Ok(mut stream) = Asking::open(grpc, metadata).await
+    if let Ok(mut stream) = ReflectionStream::open(grpc, metadata).await
         && let Ok(Some(MessageResponse::ListServicesResponse(list))) =
             stream.response(MessageRequest::ListServices(String::new())).await
     {
         names = list.service.into_iter().map(|service| service.name).collect();
     }
     if names.iter().any(|name| name == service) {
-        return DescribeError::Silent(format!(
+        return DescribeError::NotReported(format!(
             "{service} is registered, but its instances report no gRPC service of that name by reflection: if \
              it is an alias, register it with --grpc-service NAME"
         ));

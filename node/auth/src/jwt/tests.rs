@@ -60,8 +60,8 @@ pub(crate) fn claims(changes: Value) -> Value {
     claims
 }
 
-fn fault(token: &str) -> Fault {
-    let Refused(fault, why) = holder(token, &Issuer::new(1).keys(), &config(), NOW).expect_err("it is refused");
+fn fault(token: &str) -> RejectReason {
+    let TokenRejection(fault, why) = verify(token, &Issuer::new(1).keys(), &config(), NOW).expect_err("it is refused");
     assert!(!why.contains(token.rsplit('.').next().filter(|it| !it.is_empty()).unwrap_or("eyJ")), "{why}");
     fault
 }
@@ -70,9 +70,9 @@ fn fault(token: &str) -> Fault {
 fn valid_token_yields_principal_and_groups() {
     let issuer = Issuer::new(1);
     let groups = |changes: Value, config: &JwtConfig| {
-        let caller = holder(&issuer.token(&claims(changes)), &issuer.keys(), config, NOW).expect("it is good");
+        let caller = verify(&issuer.token(&claims(changes)), &issuer.keys(), config, NOW).expect("it is good");
         assert_eq!(&*caller.principal, "alice");
-        let Proof::Claims(claims) = caller.proof else { panic!("claims") };
+        let Credential::Claims(claims) = caller.credential else { panic!("claims") };
         assert_eq!(claims.until, Millis(1_130_000), "with the leeway");
         claims.groups.clone()
     };
@@ -87,22 +87,22 @@ fn valid_token_yields_principal_and_groups() {
 fn rejects_each_invalid_claim_with_its_reason() {
     let issuer = Issuer::new(1);
     for (changes, wanted) in [
-        (json!({"exp": 969}), Fault::Expired),
-        (json!({"exp": null}), Fault::Form),
-        (json!({"exp": "1100"}), Fault::Form),
-        (json!({"nbf": 1_031}), Fault::NotYet),
-        (json!({"nbf": "1031"}), Fault::Form),
-        (json!({"aud": "others"}), Fault::Audience),
-        (json!({"aud": ["weft2"]}), Fault::Audience),
-        (json!({"aud": null}), Fault::Audience),
-        (json!({"iss": "https://id/other"}), Fault::Issuer),
-        (json!({"cnf": {"jkt": "thumbprint"}}), Fault::Bound),
-        (json!({"cnf": {"x5t#S256": "thumbprint"}}), Fault::Bound),
-        (json!({"events": {"http://schemas.openid.net/event/backchannel-logout": {}}}), Fault::Purpose),
-        (json!({"sub": null}), Fault::Subject),
-        (json!({"sub": "node:n1"}), Fault::Subject),
-        (json!({"sub": "handler:default/orders"}), Fault::Subject),
-        (json!({"sub": "anonymous"}), Fault::Subject),
+        (json!({"exp": 969}), RejectReason::Expired),
+        (json!({"exp": null}), RejectReason::Form),
+        (json!({"exp": "1100"}), RejectReason::Form),
+        (json!({"nbf": 1_031}), RejectReason::NotYet),
+        (json!({"nbf": "1031"}), RejectReason::Form),
+        (json!({"aud": "others"}), RejectReason::Audience),
+        (json!({"aud": ["weft2"]}), RejectReason::Audience),
+        (json!({"aud": null}), RejectReason::Audience),
+        (json!({"iss": "https://id/other"}), RejectReason::Issuer),
+        (json!({"cnf": {"jkt": "thumbprint"}}), RejectReason::Bound),
+        (json!({"cnf": {"x5t#S256": "thumbprint"}}), RejectReason::Bound),
+        (json!({"events": {"http://schemas.openid.net/event/backchannel-logout": {}}}), RejectReason::Purpose),
+        (json!({"sub": null}), RejectReason::Subject),
+        (json!({"sub": "node:n1"}), RejectReason::Subject),
+        (json!({"sub": "handler:default/orders"}), RejectReason::Subject),
+        (json!({"sub": "anonymous"}), RejectReason::Subject),
     ] {
         assert_eq!(fault(&issuer.token(&claims(changes.clone()))), wanted, "{changes}");
     }
@@ -113,23 +113,23 @@ fn rejects_tokens_not_signed_by_provider() {
     let issuer = Issuer::new(1);
     let good = claims(json!({}));
     let none = sealed(&json!({"alg": "none"}), &good, |_| Vec::new());
-    assert_eq!(fault(&none), Fault::Algorithm);
+    assert_eq!(fault(&none), RejectReason::Algorithm);
     // Algorithm confusion: the public key must not work as an HMAC secret.
     let public = issuer.0.public_key().as_ref().to_vec();
     let confused = |text: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &public), text).as_ref().to_vec();
-    assert_eq!(fault(&sealed(&json!({"alg": "HS256", "kid": "k"}), &good, confused)), Fault::Algorithm);
-    assert_eq!(fault(&issuer.signed(&json!({"alg": "RS256", "kid": "k"}), &good)), Fault::Key);
-    assert_eq!(fault(&issuer.signed(&json!({"alg": "EdDSA", "kid": "other"}), &good)), Fault::Key);
-    assert_eq!(fault(&issuer.signed(&json!({"alg": "EdDSA", "crit": ["b64"]}), &good)), Fault::Form);
-    assert_eq!(fault(&Issuer::new(2).token(&good)), Fault::Signature);
+    assert_eq!(fault(&sealed(&json!({"alg": "HS256", "kid": "k"}), &good, confused)), RejectReason::Algorithm);
+    assert_eq!(fault(&issuer.signed(&json!({"alg": "RS256", "kid": "k"}), &good)), RejectReason::Key);
+    assert_eq!(fault(&issuer.signed(&json!({"alg": "EdDSA", "kid": "other"}), &good)), RejectReason::Key);
+    assert_eq!(fault(&issuer.signed(&json!({"alg": "EdDSA", "crit": ["b64"]}), &good)), RejectReason::Form);
+    assert_eq!(fault(&Issuer::new(2).token(&good)), RejectReason::Signature);
     let token = issuer.token(&good);
     let admin = issuer.token(&claims(json!({"sub": "root"})));
     let (_, signature) = token.rsplit_once('.').expect("three parts");
     let (text, _) = admin.rsplit_once('.').expect("three parts");
-    assert_eq!(fault(&format!("{text}.{signature}")), Fault::Signature);
+    assert_eq!(fault(&format!("{text}.{signature}")), RejectReason::Signature);
     for unreadable in ["", "a", "a.b.c", "..", &token[..20], &"a.".repeat(BYTES_MAX)] {
-        let refused = holder(unreadable, &issuer.keys(), &config(), NOW).expect_err("no token");
-        assert_eq!(refused.0, Fault::Form);
+        let refused = verify(unreadable, &issuer.keys(), &config(), NOW).expect_err("no token");
+        assert_eq!(refused.0, RejectReason::Form);
     }
 }
 
@@ -138,10 +138,10 @@ fn only_access_tokens_and_id_tokens_are_accepted() {
     let issuer = Issuer::new(1);
     let token = |media_type: &str| issuer.signed(&json!({"alg": "EdDSA", "typ": media_type}), &claims(json!({})));
     for media_type in ["logout+jwt", "application/Logout+JWT", "secevent+jwt", "dpop+jwt"] {
-        assert_eq!(fault(&token(media_type)), Fault::Purpose, "{media_type}");
+        assert_eq!(fault(&token(media_type)), RejectReason::Purpose, "{media_type}");
     }
     for media_type in ["JWT", "at+jwt", "application/at+jwt", "JOSE"] {
-        holder(&token(media_type), &issuer.keys(), &config(), NOW).expect(media_type);
+        verify(&token(media_type), &issuer.keys(), &config(), NOW).expect(media_type);
     }
 }
 
@@ -152,7 +152,7 @@ fn both_names_of_ed25519_are_accepted_for_tokens_and_keys() {
         let keys = jwks::read(issuer.key_set("k").replace("EdDSA", of_key).as_bytes()).expect("a set");
         for of_token in ["EdDSA", "Ed25519"] {
             let token = issuer.signed(&json!({"alg": of_token, "kid": "k"}), &claims(json!({})));
-            holder(&token, &keys, &config(), NOW).expect(of_token);
+            verify(&token, &keys, &config(), NOW).expect(of_token);
         }
     }
 }
@@ -161,7 +161,7 @@ fn both_names_of_ed25519_are_accepted_for_tokens_and_keys() {
 fn a_subject_may_have_spaces_and_non_ascii_letters() {
     let issuer = Issuer::new(1);
     let token = issuer.token(&claims(json!({"sub": "Büro Zürich"})));
-    assert_eq!(&*holder(&token, &issuer.keys(), &config(), NOW).expect("a valid token").principal, "Büro Zürich");
+    assert_eq!(&*verify(&token, &issuer.keys(), &config(), NOW).expect("a valid token").principal, "Büro Zürich");
 }
 
 #[test]
@@ -173,6 +173,6 @@ fn fuzz_json_web_tokens() {
     weft_fuzz::run(&[good.clone().into()], |input| {
         let text = String::from_utf8_lossy(input);
         // The last base64 digit has unused bits, but the decoder rejects changes to those too.
-        assert!(text == good || holder(&text, &keys, &config, NOW).is_err(), "{text}");
+        assert!(text == good || verify(&text, &keys, &config, NOW).is_err(), "{text}");
     });
 }

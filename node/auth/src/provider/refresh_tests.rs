@@ -70,7 +70,7 @@ impl Fixture {
         let host = Arc::new(Production::new(Arc::new(OsDisk)));
         let provider = Arc::new(IdentityProvider::new(host, config, Arc::new(|_| {})));
         let reload = Arc::new(Notify::new());
-        tokio::spawn(provider.clone().follow(reload.clone()));
+        tokio::spawn(provider.clone().refresh_loop(reload.clone()));
         provider.refreshes_finished.subscribe().wait_for(|finished| *finished > 0).await.unwrap();
         Fixture { provider, endpoint, token_file, reload }
     }

@@ -12,7 +12,7 @@ use weft_telemetry::{TRACEPARENT, TRACESTATE};
 
 use super::assembly::Assembly;
 use super::id::producers;
-use super::log::{CHUNK, FILE, Log, LogReader};
+use super::log::{CHUNK, FILE, LogPosition, UploadLog};
 use super::progress::{FileMetadata, Progress};
 use super::store::{HandledWait, store};
 use super::{CHUNK_BYTES, FileId};
@@ -30,7 +30,7 @@ pub struct StoredFile {
 
 /// Streams a file's bytes at the rate that the client reads them.
 pub struct FileReader {
-    log: Log,
+    log: UploadLog,
     assembly: Assembly,
     /// The end of the requested byte range, exclusive.
     end: u64,
@@ -43,7 +43,7 @@ impl StoredFile {
     }
 
     /// Returns the file's name and content type.
-    pub fn about/*=>metadata*/(&self) -> &FileMetadata {
+    pub fn metadata(&self) -> &FileMetadata {
         &self.progress.about
     }
 
@@ -59,7 +59,7 @@ impl StoredFile {
 
     /// Returns the description of the file that subscribers receive.
     pub fn json(&self) -> Value {
-        let FileMetadata { name, media_type, fields, .. } = self.about();
+        let FileMetadata { name, media_type, fields, .. } = self.metadata();
         let first = self.progress.mark_before(0).map_or(0, |mark| mark.offset);
         let mut description = json!({
             "id": self.id.to_string(),
@@ -78,7 +78,7 @@ impl StoredFile {
     }
 
     /// Publishes the event that announces the file. It is stored once, even if several requests announce the file.
-    pub(super) async fn tell/*=>announce*/(
+    pub(super) async fn announce(
         &self,
         sessions: &SessionManager,
         caller: &Caller,
@@ -91,7 +91,7 @@ impl StoredFile {
             // Lets a deduplicating topic drop a repeated announcement.
             id: self.key.clone(),
             r#type: FILE.to_owned(),
-            subject: self.about().name.clone(),
+            subject: self.metadata().name.clone(),
             datacontenttype: "application/json".to_owned(),
             headers: trace.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
             data: self.json().to_string().into(),
@@ -101,9 +101,9 @@ impl StoredFile {
     }
 
     /// Whether the file's announcement is in the log.
-    pub(super) async fn is_told/*=>is_announced*/(&self, opener: &SubscriptionOpener, caller: &Caller) -> Result<bool, Error> {
-        let from = LogReader { topic: &self.topic, partition: self.id.partition, offset: self.id.offset + 1 };
-        let mut log = Log::open(opener, caller, from, Some((&self.key, Some(FILE)))).await?;
+    pub(super) async fn is_announced(&self, opener: &SubscriptionOpener, caller: &Caller) -> Result<bool, Error> {
+        let from = LogPosition { topic: &self.topic, partition: self.id.partition, offset: self.id.offset + 1 };
+        let mut log = UploadLog::open(opener, caller, from, Some((&self.key, Some(FILE)))).await?;
         Ok(log.next().await?.is_some())
     }
 
@@ -118,8 +118,8 @@ impl StoredFile {
         let mark = self.progress.mark_before(range.start).ok_or_else(corrupt)?;
         // A chunk has at most `CHUNK_BYTES` and its own offset, so this many offsets can be skipped.
         let offset = mark.offset + (range.start - mark.bytes) / CHUNK_BYTES as u64;
-        let from = LogReader { topic: &self.topic, partition: self.id.partition, offset };
-        let log = Log::open(opener, caller, from, Some((&self.key, Some(CHUNK)))).await?;
+        let from = LogPosition { topic: &self.topic, partition: self.id.partition, offset };
+        let log = UploadLog::open(opener, caller, from, Some((&self.key, Some(CHUNK)))).await?;
         Ok(FileReader { log, assembly: Assembly::new(range.start), end: range.end })
     }
 }

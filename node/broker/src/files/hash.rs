@@ -25,12 +25,12 @@ impl Hash {
     }
 
     /// Serializes the state as base64.
-    pub(super) fn write/*=>encode*/(&self) -> String {
+    pub(super) fn encode(&self) -> String {
         STANDARD.encode(self.0.serialize())
     }
 
     /// Parses the output of `encode`. Returns `None` if `text` is not a valid state.
-    pub(super) fn read/*=>decode*/(text: &str) -> Option<Hash> {
+    pub(super) fn decode(text: &str) -> Option<Hash> {
         let state = STANDARD.decode(text).ok()?;
         let state = SerializedState::<Sha256>::try_from(state.as_slice()).ok()?;
         Sha256::deserialize(&state).ok().map(Hash)
@@ -45,7 +45,7 @@ mod tests {
     fn resumes_from_encoded_state() {
         let mut hash = Hash::default();
         hash.update(b"a");
-        let mut other = Hash::read(&hash.write()).expect("the state is valid");
+        let mut other = Hash::decode(&hash.encode()).expect("the state is valid");
         other.update(b"bc");
         // FIPS 180-2, B.1.
         assert_eq!(other.digest(), "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
@@ -53,8 +53,8 @@ mod tests {
 
     #[test]
     fn fuzz_encoded_hash_state() {
-        weft_fuzz::run(&[Hash::default().write().into_bytes()], |input| {
-            if let Some(mut hash) = Hash::read(&String::from_utf8_lossy(input)) {
+        weft_fuzz::run(&[Hash::default().encode().into_bytes()], |input| {
+            if let Some(mut hash) = Hash::decode(&String::from_utf8_lossy(input)) {
                 hash.update(b"more");
                 let _ = hash.digest();
             }

@@ -9,7 +9,7 @@ use super::hash::Hash;
 use super::id::is_key;
 use super::log::PROGRESS;
 use super::progress::{Mark, Progress};
-use super::window::Stored;
+use super::window::StoredPrefix;
 
 /// The state of an upload or a complete file, according to its progress events.
 #[derive(Clone, Debug, PartialEq)]
@@ -31,10 +31,10 @@ impl History {
     /// `None` otherwise.
     pub(super) fn begin(offset: u64, event: &Event) -> Option<History> {
         let key = std::str::from_utf8(&event.key).ok().filter(|key| event.r#type == PROGRESS && is_key(key))?;
-        let progress = Progress::read(&event.data).ok()?;
+        let progress = Progress::decode(&event.data).ok()?;
         let beginning = match progress.marks.is_empty() {
             true if progress.chunks == 0 && progress.sha256.is_none() => Some(Mark { bytes: 0, offset: offset + 1 }),
-            false if progress.sha256.is_some() && progress.is_borne_out(offset) => None,
+            false if progress.sha256.is_some() && progress.is_plausible_at(offset) => None,
             _ => return None,
         };
         let epoch = progress.turn.epoch;
@@ -47,8 +47,10 @@ impl History {
 
     /// Applies a later progress event. Ignores it if it is invalid or inconsistent with the log.
     pub(super) fn add(&mut self, offset: u64, data: &[u8]) {
-        let Some(progress) = Progress::read(data).ok().filter(|progress| progress.is_borne_out(offset)) else { return };
-        if self.is_whole() || progress.marks.first() != self.beginning.as_ref() {
+        let Some(progress) = Progress::decode(data).ok().filter(|progress| progress.is_plausible_at(offset)) else {
+            return;
+        };
+        if self.is_complete() || progress.marks.first() != self.beginning.as_ref() {
             return;
         }
         self.epoch = self.epoch.max(progress.turn.epoch);
@@ -67,7 +69,7 @@ impl History {
         self.epoch.checked_add(1).ok_or_else(exhausted)
     }
 
-    pub(super) fn is_whole/*=>is_complete*/(&self) -> bool {
+    pub(super) fn is_complete(&self) -> bool {
         self.progress.sha256.is_some()
     }
 
@@ -75,16 +77,16 @@ impl History {
     ///
     /// # Errors
     /// `CORRUPT` if the event lacks the state needed to resume the upload.
-    pub(super) fn stored(&self) -> Result<Stored, Error> {
+    pub(super) fn stored(&self) -> Result<StoredPrefix, Error> {
         let corrupt = || error(ErrorCode::Corrupt, "the upload's progress event lacks the state needed to resume it");
         let Progress { marks, chunks, hash, .. } = &self.progress;
         let mark = *marks.last().ok_or_else(corrupt)?;
-        let hash = if mark.bytes == 0 { Some(Hash::default()) } else { Hash::read(hash) };
-        Ok(Stored { mark, chunks: *chunks, hash: hash.ok_or_else(corrupt)? })
+        let hash = if mark.bytes == 0 { Some(Hash::default()) } else { Hash::decode(hash) };
+        Ok(StoredPrefix { mark, chunks: *chunks, hash: hash.ok_or_else(corrupt)? })
     }
 }
 
-impl Stored {
+impl StoredPrefix {
     /// Extends the prefix with the chunk at log `offset`, which starts at file position `at`.
     pub(super) fn add(&mut self, offset: u64, at: u64, data: &Bytes) {
         let mut assembly = Assembly::new(self.mark.bytes);
@@ -103,7 +105,7 @@ mod tests {
 
     fn event(progress: &Progress) -> Event {
         let key = "0123456789abcdef0123456789abcdef";
-        Event { key: key.into(), r#type: PROGRESS.to_owned(), data: progress.write(), ..Event::default() }
+        Event { key: key.into(), r#type: PROGRESS.to_owned(), data: progress.encode(), ..Event::default() }
     }
 
     fn mark(bytes: u64, offset: u64) -> Mark {
@@ -111,7 +113,7 @@ mod tests {
     }
 
     fn progress(chunks: u64, marks: &[Mark]) -> Progress {
-        Progress { chunks, marks: marks.to_vec(), hash: Hash::default().write(), ..Progress::default() }
+        Progress { chunks, marks: marks.to_vec(), hash: Hash::default().encode(), ..Progress::default() }
     }
 
     #[test]
@@ -119,12 +121,15 @@ mod tests {
         let begun = History::begin(7, &event(&Progress::default())).expect("a valid first event");
         assert_eq!(begun.stored().map(|stored| stored.mark), Ok(mark(0, 8)));
         let whole = Progress { sha256: Some("abc".into()), ..progress(1, &[mark(0, 8), mark(5, 9)]) };
-        assert!(History::begin(9, &event(&whole)).is_some_and(|file| file.is_whole()));
+        assert!(History::begin(9, &event(&whole)).is_some_and(|file| file.is_complete()));
         let other = Event { r#type: "order".into(), ..event(&whole) };
         for (case, event) in [
             ("past the end of the log", event(&progress(0, &[mark(5, i64::MAX as u64)]))),
             ("intermediate progress", event(&progress(1, &[mark(0, 8), mark(5, 9)]))),
-            ("a file that ends after its last progress event", event(&Progress { marks: vec![mark(0, 8), mark(5, 10)], ..whole })),
+            (
+                "a file that ends after its last progress event",
+                event(&Progress { marks: vec![mark(0, 8), mark(5, 10)], ..whole }),
+            ),
             ("another event type", other),
         ] {
             assert_eq!(History::begin(9, &event), None, "{case}");
@@ -141,20 +146,23 @@ mod tests {
             ("another beginning", progress(1, &[mark(3, 8), mark(5, 9)])),
             ("more bytes than chunks can have", progress(2, &[mark(0, 8), mark(far, 10)])),
             ("more chunks than events", progress(3, &[mark(0, 8), mark(5, 10)])),
-            ("no hash state to resume from", Progress { hash: String::new(), ..progress(1, &[mark(0, 8), mark(5, 9)]) }),
+            (
+                "no hash state to resume from",
+                Progress { hash: String::new(), ..progress(1, &[mark(0, 8), mark(5, 9)]) },
+            ),
         ] {
             let mut history = begun.clone();
-            history.add(20, &forged.write());
+            history.add(20, &forged.encode());
             assert_eq!(history, begun, "{case}");
         }
         let mut history = begun;
         history.add(20, b"no progress at all");
-        history.add(20, &progress(1, &[mark(0, 8), mark(5, 20)]).write());
+        history.add(20, &progress(1, &[mark(0, 8), mark(5, 20)]).encode());
         assert_eq!((history.progress.bytes(), history.offset), (5, 20));
         assert_eq!(history.next_epoch(), Ok(1));
         // A new writer reports stale progress, because its predecessor stored more in the meantime.
         let turn = Turn { epoch: 7, request: "a".into() };
-        history.add(21, &Progress { turn, ..progress(0, &[mark(0, 8)]) }.write());
+        history.add(21, &Progress { turn, ..progress(0, &[mark(0, 8)]) }.encode());
         assert_eq!((history.progress.bytes(), history.next_epoch()), (5, Ok(8)));
     }
 }

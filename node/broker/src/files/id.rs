@@ -13,7 +13,7 @@ pub struct FileId {
 
 impl FileId {
     /// Parses an ID. Returns `None` if it is invalid.
-    pub fn read/*=>parse*/(text: &str) -> Option<FileId> {
+    pub fn parse(text: &str) -> Option<FileId> {
         let [topic, partition, offset] = text.split('-').collect::<Vec<_>>()[..] else { return None };
         let id =
             FileId { topic: topic.parse().ok()?, partition: partition.parse().ok()?, offset: offset.parse().ok()? };
@@ -35,13 +35,13 @@ pub(super) fn is_key(key: &str) -> bool {
 
 /// Marks the producer IDs of uploads. IDs from the registry count up from 1, and those of shards have the highest bit
 /// set.
-const UPLOADS/*=>UPLOAD_PRODUCER_BIT*/: u64 = 1 << 62;
+const UPLOAD_PRODUCER_BIT: u64 = 1 << 62;
 
 /// Derives two producer IDs from an upload's key: one for its writers, and one for the file's announcement.
 pub(super) fn producers(key: &str) -> (u64, u64) {
     let [writer, announcer] = [key.get(..16), key.get(16..)].map(|half| {
         let bits = half.and_then(|half| u64::from_str_radix(half, 16).ok()).unwrap_or_default();
-        UPLOADS | bits & (UPLOADS - 1)
+        UPLOAD_PRODUCER_BIT | bits & (UPLOAD_PRODUCER_BIT - 1)
     });
     (writer, announcer)
 }
@@ -53,13 +53,13 @@ mod tests {
     #[test]
     fn fuzz_file_id_round_trip() {
         let id = FileId { topic: 3, partition: 0, offset: 1 << 40 };
-        assert_eq!(FileId::read(&id.to_string()), Some(id));
+        assert_eq!(FileId::parse(&id.to_string()), Some(id));
         for invalid in ["", "1-2", "1-2-3-4", "1-2-x", "01-2-3", "+1-2-3", "1-2--3"] {
-            assert_eq!(FileId::read(invalid), None, "{invalid}");
+            assert_eq!(FileId::parse(invalid), None, "{invalid}");
         }
         weft_fuzz::run(&[id.to_string().into_bytes()], |input| {
             let text = String::from_utf8_lossy(input);
-            if let Some(id) = FileId::read(&text) {
+            if let Some(id) = FileId::parse(&text) {
                 assert_eq!(id.to_string(), text);
             }
         });

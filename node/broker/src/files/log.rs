@@ -11,33 +11,33 @@ use weft_cluster_base::caller::Caller;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, ErrorCode, Event, StartAt, SubscribeOpen};
 
-use crate::sessions::polled::{PolledObserver, SubscriptionOpener, event};
+use crate::sessions::polled::{PolledObserver, SubscriptionOpener, decode_event};
 
 /// The event types of an upload.
 pub(super) const PROGRESS: &str = "dev.weft.file.progress";
 pub(super) const CHUNK: &str = "dev.weft.file.chunk";
 pub(super) const FILE: &str = "dev.weft.file";
 /// The header that holds a chunk's position in the file, in bytes.
-pub(super) const AT/*=>FILE_OFFSET_HEADER*/: &str = "weftfileoffset";
+pub(super) const FILE_OFFSET_HEADER: &str = "weftfileoffset";
 
 /// Timeout for reading an event that is already in the log.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Reads a partition from an offset up to its end at the time of opening.
-pub(super) struct Log/*=>UploadLog*/ {
+pub(super) struct UploadLog {
     observer: PolledObserver,
     /// Cancelled when the node shuts down.
     stop: CancellationToken,
 }
 
 /// The position at which an `UploadLog` starts reading.
-pub(super) struct LogReader/*=>LogPosition*/<'a> {
+pub(super) struct LogPosition<'a> {
     pub(super) topic: &'a TopicRecord,
     pub(super) partition: u32,
     pub(super) offset: u64,
 }
 
-impl Log {
+impl UploadLog {
     /// Opens a reader. `selector` restricts it to an upload's key and, optionally, to one event type.
     ///
     /// # Errors
@@ -45,9 +45,9 @@ impl Log {
     pub(super) async fn open(
         opener: &SubscriptionOpener,
         caller: &Caller,
-        from: LogReader<'_>,
+        from: LogPosition<'_>,
         selector: Option<(&str, Option<&str>)>,
-    ) -> Result<Log, Error> {
+    ) -> Result<UploadLog, Error> {
         let filter = match selector {
             Some((key, Some(kind))) => format!("key = {key} and type = {kind}"),
             Some((key, None)) => format!("key = {key}"),
@@ -63,7 +63,7 @@ impl Log {
             ..SubscribeOpen::default()
         };
         let observer = PolledObserver::open(opener, caller.clone(), open).await?;
-        Ok(Log { observer, stop: opener.sessions.inner.stop.clone() })
+        Ok(UploadLog { observer, stop: opener.sessions.inner.stop.clone() })
     }
 
     /// Returns the next event and its offset, or `None` at the end.
@@ -73,8 +73,8 @@ impl Log {
     pub(super) async fn next(&mut self) -> Result<Option<(u64, Event)>, Error> {
         let observed = self.observer.read(1, 1, Instant::now() + READ_TIMEOUT, &self.stop).await?.pop();
         match observed {
-            Some(observed) => Ok(Some((observed.offset, event(observed.record)?))),
-            None if self.observer.is_over() => Ok(None),
+            Some(observed) => Ok(Some((observed.offset, decode_event(observed.record)?))),
+            None if self.observer.is_finished() => Ok(None),
             None => Err(error(ErrorCode::NotReady, "this node timed out reading the upload; retry at another node")),
         }
     }
@@ -95,6 +95,6 @@ impl Log {
 
 /// Returns a chunk's file position and data, or `None` if the event is not a valid chunk.
 pub(super) fn chunk(event: Event) -> Option<(u64, Bytes)> {
-    let at = event.headers.get(AT).filter(|_| event.r#type == CHUNK)?.parse().ok()?;
+    let at = event.headers.get(FILE_OFFSET_HEADER).filter(|_| event.r#type == CHUNK)?.parse().ok()?;
     Some((at, event.data))
 }

@@ -9,28 +9,28 @@ use weft_proto::v1::{Error, ErrorCode, Retry};
 use super::FileId;
 use super::file::StoredFile;
 use super::history::History;
-use super::log::{CHUNK, Log, LogReader, PROGRESS, chunk};
+use super::log::{CHUNK, LogPosition, PROGRESS, UploadLog, chunk};
 use super::progress::{Progress, Turn};
-use super::window::Stored;
+use super::window::StoredPrefix;
 use super::writer::superseded;
 use crate::sessions::polled::SubscriptionOpener;
 
 /// An upload or file that was found in the log.
-pub(super) struct Found/*=>UploadLookup*/ {
+pub(super) struct UploadLookup {
     pub(super) topic: TopicRecord,
     pub(super) id: FileId,
     pub(super) history: History,
 }
 
-impl Found {
+impl UploadLookup {
     /// Finds an upload or file, and replays its progress events.
     ///
     /// # Errors
     /// `NOT_FOUND` or `OFFSET_TRIMMED`. Also fails if its events cannot be read.
-    pub(super) async fn read(opener: &SubscriptionOpener, caller: &Caller, id: FileId) -> Result<Found, Error> {
+    pub(super) async fn read(opener: &SubscriptionOpener, caller: &Caller, id: FileId) -> Result<UploadLookup, Error> {
         let mut first_error = None;
         for topic in topics(opener, id).await?.into_iter().filter(|topic| id.partition < topic.partitions) {
-            match Found::read_in(opener, caller, id, topic).await {
+            match UploadLookup::read_in(opener, caller, id, topic).await {
                 Ok(found) => return Ok(found),
                 // After a transient error the file may still be in this topic, and another topic may hold another file.
                 Err(error) if error.retry() != Retry::Never => return Err(error),
@@ -45,34 +45,35 @@ impl Found {
         caller: &Caller,
         id: FileId,
         topic: TopicRecord,
-    ) -> Result<Found, Error> {
+    ) -> Result<UploadLookup, Error> {
         let missing = || not_found(id);
-        let from = |offset| LogReader { topic: &topic, partition: id.partition, offset };
-        let first = async { Log::open(opener, caller, from(id.offset), None).await?.next().await }.await;
+        let from = |offset| LogPosition { topic: &topic, partition: id.partition, offset };
+        let first = async { UploadLog::open(opener, caller, from(id.offset), None).await?.next().await }.await;
         // The offset of an invented ID can be past the end of the partition.
         let first =
             first.map_err(|error| if error.code() == ErrorCode::InvalidArgument { missing() } else { error })?;
         let (offset, event) = first.filter(|(offset, _)| *offset == id.offset).ok_or_else(missing)?;
         let mut history = History::begin(offset, &event).ok_or_else(missing)?;
-        if !history.is_whole() {
-            let mut log = Log::open(opener, caller, from(offset + 1), Some((&history.key, Some(PROGRESS)))).await?;
-            while !history.is_whole()
+        if !history.is_complete() {
+            let mut log =
+                UploadLog::open(opener, caller, from(offset + 1), Some((&history.key, Some(PROGRESS)))).await?;
+            while !history.is_complete()
                 && let Some((offset, event)) = log.next().await?
             {
                 history.add(offset, &event.data);
             }
         }
-        Ok(Found { topic, id, history })
+        Ok(UploadLookup { topic, id, history })
     }
 
     /// Returns the stored prefix of the file, including the chunks that follow the latest progress event.
     ///
     /// # Errors
     /// Fails if the upload's events cannot be read.
-    pub(super) async fn stored(&self, opener: &SubscriptionOpener, caller: &Caller) -> Result<Stored, Error> {
+    pub(super) async fn stored(&self, opener: &SubscriptionOpener, caller: &Caller) -> Result<StoredPrefix, Error> {
         let mut stored = self.history.stored()?;
-        let from = LogReader { topic: &self.topic, partition: self.id.partition, offset: stored.mark.offset };
-        let mut log = Log::open(opener, caller, from, Some((&self.history.key, Some(CHUNK)))).await?;
+        let from = LogPosition { topic: &self.topic, partition: self.id.partition, offset: stored.mark.offset };
+        let mut log = UploadLog::open(opener, caller, from, Some((&self.history.key, Some(CHUNK)))).await?;
         while let Some((offset, at, data)) = log.next_chunk().await? {
             stored.add(offset, at, &data);
         }
@@ -88,14 +89,14 @@ impl Found {
         &mut self,
         opener: &SubscriptionOpener,
         caller: &Caller,
-        stored: &mut Stored,
+        stored: &mut StoredPrefix,
         (offset, turn): (u64, &Turn),
     ) -> Result<(), Error> {
-        let from = LogReader { topic: &self.topic, partition: self.id.partition, offset: stored.mark.offset };
-        let mut log = Log::open(opener, caller, from, Some((&self.history.key, None))).await?;
+        let from = LogPosition { topic: &self.topic, partition: self.id.partition, offset: stored.mark.offset };
+        let mut log = UploadLog::open(opener, caller, from, Some((&self.history.key, None))).await?;
         while let Some((at, event)) = log.next().await? {
             if at == offset {
-                let is_ours = Progress::read(&event.data).is_ok_and(|progress| progress.turn == *turn);
+                let is_ours = Progress::decode(&event.data).is_ok_and(|progress| progress.turn == *turn);
                 return if is_ours { Ok(()) } else { Err(superseded()) };
             }
             if event.r#type == PROGRESS {
@@ -128,6 +129,6 @@ async fn topics(opener: &SubscriptionOpener, id: FileId) -> Result<Vec<TopicReco
     if !known.is_empty() {
         return Ok(known);
     }
-    inner.registry.settled()?;
+    inner.registry.check_caught_up()?;
     Ok(inner.registry.read(inner.config.open_timeout).await?.topics_known_as(topic).cloned().collect())
 }

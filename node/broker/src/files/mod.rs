@@ -36,18 +36,18 @@ use weft_proto::v1::{Ack, Error, ErrorCode, Receipt};
 
 pub use file::{FileReader, StoredFile};
 pub use id::FileId;
-pub use name::cleaned;
+pub use name::sanitize_file_name;
 pub use progress::FileMetadata;
 pub use store::HandledWait;
 pub use upload::FileUpload;
 
 use crate::sessions::polled::{QualifiedName, SubscriptionOpener};
-use lookup::Found;
+use lookup::UploadLookup;
 use progress::{Mark, Progress, Turn};
 use store::may_publish;
 use upload::check_size;
-use window::Stored;
-use writer::Writer;
+use window::StoredPrefix;
+use writer::UploadWriter;
 
 /// Chunk size in bytes, if the topic allows events that large.
 pub const CHUNK_BYTES: usize = 512 << 10;
@@ -65,7 +65,7 @@ pub enum ResumedUpload {
     /// The upload continues at the requested offset.
     Upload(Box<FileUpload>),
     /// The upload has this many bytes, so the client must resume at that offset.
-    Elsewhere/*=>OffsetMismatch*/(u64),
+    OffsetMismatch(u64),
     /// The upload was already complete.
     File(Box<StoredFile>, Option<Receipt>),
 }
@@ -102,19 +102,19 @@ impl FileStore {
         may_publish(sessions, caller, &topic)?;
         let chunk_bytes = self.chunk_bytes(&topic)?;
         // Validate the groups to wait for before the client sends the file, not after.
-        sessions.waits(caller, &topic, handling.ack, (&handling.groups, handling.timeout_ms)).await?;
+        sessions.handled_spec(caller, &topic, handling.ack, (&handling.groups, handling.timeout_ms)).await?;
         if sessions.inner.forward.view().registry.level() < TUS_METADATA_LEVEL {
             about.tus_metadata.clear();
         }
         let host = &sessions.inner.host;
         let key = format!("{:016x}{:016x}", host.random_id(), host.random_id());
-        let mut writer = Writer::new(sessions, caller, &topic, &key, 0);
+        let mut writer = UploadWriter::new(sessions, caller, &topic, &key, 0);
         let mut progress = Progress { about, length, ..Progress::default() };
-        let offset = writer.say(&progress).await?;
+        let offset = writer.commit_progress(&progress).await?;
         let id = FileId { topic: topic.id, partition: key_partition(&topic, key.as_bytes()), offset };
         let mark = Mark { bytes: 0, offset: offset + 1 };
         progress.mark(mark);
-        writer.go_on(Stored { mark, ..Stored::default() });
+        writer.resume_from(StoredPrefix { mark, ..StoredPrefix::default() });
         Ok(FileUpload::new(id, progress, writer, chunk_bytes))
     }
 
@@ -123,9 +123,9 @@ impl FileStore {
     /// # Errors
     ///
     /// `NOT_FOUND` or `OFFSET_TRIMMED`. Also fails if the upload's events cannot be read.
-    pub async fn look/*=>status*/(&self, caller: &Caller, id: FileId) -> Result<UploadStatus, Error> {
-        let found = Found::read(&self.opener, caller, id).await?;
-        if found.history.is_whole() {
+    pub async fn status(&self, caller: &Caller, id: FileId) -> Result<UploadStatus, Error> {
+        let found = UploadLookup::read(&self.opener, caller, id).await?;
+        if found.history.is_complete() {
             return Ok(UploadStatus::File(found.file().into()));
         }
         let stored = found.stored(&self.opener, caller).await?;
@@ -139,8 +139,8 @@ impl FileStore {
     /// # Errors
     ///
     /// As for [`FileStore::status`], [`FileStore::resume`] and [`FileStore::finish`].
-    pub async fn look_and_complete/*=>status_and_complete*/(&self, caller: &Caller, id: FileId) -> Result<UploadStatus, Error> {
-        let status = self.look(caller, id).await?;
+    pub async fn status_and_complete(&self, caller: &Caller, id: FileId) -> Result<UploadStatus, Error> {
+        let status = self.status(caller, id).await?;
         let bytes = match &status {
             UploadStatus::Upload { bytes, length, .. } if *length == Some(*bytes) => *bytes,
             UploadStatus::Upload { .. } => return Ok(status),
@@ -150,7 +150,7 @@ impl FileStore {
         match self.resume(caller, id, bytes, &handling).await {
             Ok(ResumedUpload::Upload(upload)) => Ok(UploadStatus::File(self.finish(*upload, handling).await?.0.into())),
             Ok(ResumedUpload::File(file, _)) => Ok(UploadStatus::File(file)),
-            Ok(ResumedUpload::Elsewhere(_)) => Ok(status),
+            Ok(ResumedUpload::OffsetMismatch(_)) => Ok(status),
             Err(error) if error.code() == ErrorCode::PermissionDenied => Ok(status),
             Err(error) => Err(error),
         }
@@ -174,31 +174,32 @@ impl FileStore {
         offset: u64,
         handling: &HandledWait,
     ) -> Result<ResumedUpload, Error> {
-        let mut found = Found::read(&self.opener, caller, id).await?;
+        let mut found = UploadLookup::read(&self.opener, caller, id).await?;
         may_publish(&self.opener.sessions, caller, &found.topic)?;
-        if !found.history.is_whole() {
+        if !found.history.is_complete() {
             // Validate the groups to wait for before the client sends more data, not after the last byte.
             let groups = (handling.groups.as_slice(), handling.timeout_ms);
-            self.opener.sessions.waits(caller, &found.topic, handling.ack, groups).await?;
+            self.opener.sessions.handled_spec(caller, &found.topic, handling.ack, groups).await?;
             let chunk_bytes = self.chunk_bytes(&found.topic)?;
             let mut stored = found.stored(&self.opener, caller).await?;
             // A request with the wrong offset must not fence the current writer.
             if stored.mark.bytes != offset {
-                return Ok(ResumedUpload::Elsewhere(stored.mark.bytes));
+                return Ok(ResumedUpload::OffsetMismatch(stored.mark.bytes));
             }
             let (writer, progress) = self.take_over(caller, &mut found, &mut stored).await?;
-            if !found.history.is_whole() {
+            if !found.history.is_complete() {
                 // The previous writer may have stored more before it was fenced.
                 if stored.mark.bytes != offset {
-                    return Ok(ResumedUpload::Elsewhere(stored.mark.bytes));
+                    return Ok(ResumedUpload::OffsetMismatch(stored.mark.bytes));
                 }
                 return Ok(ResumedUpload::Upload(FileUpload::new(id, progress, writer, chunk_bytes).into()));
             }
         }
         let file = found.file();
         // The node that completed the upload may have died before announcing the file.
-        let is_announced = file.is_told(&self.opener, caller).await?;
-        let receipt = if is_announced { None } else { Some(file.tell(&self.opener.sessions, caller, handling).await?) };
+        let is_announced = file.is_announced(&self.opener, caller).await?;
+        let receipt =
+            if is_announced { None } else { Some(file.announce(&self.opener.sessions, caller, handling).await?) };
         Ok(ResumedUpload::File(file.into(), receipt))
     }
 
@@ -206,18 +207,18 @@ impl FileStore {
     async fn take_over(
         &self,
         caller: &Caller,
-        found: &mut Found,
-        stored: &mut Stored,
-    ) -> Result<(Writer, Progress), Error> {
+        found: &mut UploadLookup,
+        stored: &mut StoredPrefix,
+    ) -> Result<(UploadWriter, Progress), Error> {
         let sessions = &self.opener.sessions;
         let turn =
             Turn { epoch: found.history.next_epoch()?, request: format!("{:016x}", sessions.inner.host.random_id()) };
-        let mut writer = Writer::new(sessions, caller, &found.topic, &found.history.key, turn.epoch);
+        let mut writer = UploadWriter::new(sessions, caller, &found.topic, &found.history.key, turn.epoch);
         let mut progress = Progress { turn, ..found.history.progress.clone() };
-        progress.reach(stored);
-        let offset = writer.say(&progress).await?;
+        progress.advance_to(stored);
+        let offset = writer.commit_progress(&progress).await?;
         found.catch_up(&self.opener, caller, stored, (offset, &progress.turn)).await?;
-        writer.go_on(stored.clone());
+        writer.resume_from(stored.clone());
         Ok((writer, progress))
     }
 
@@ -231,7 +232,7 @@ impl FileStore {
         self.opener.tasks.spawn("file", async move {
             let _ = done.send(upload.finish(&handling).await);
         });
-        finished.await.unwrap_or_else(|_| Err(self.opener.sessions.leaving()))
+        finished.await.unwrap_or_else(|_| Err(self.opener.sessions.shutdown_error()))
     }
 
     /// Opens a file by its ID or its upload's ID.
@@ -240,8 +241,8 @@ impl FileStore {
     ///
     /// `NOT_FOUND`, `FAILED_PRECONDITION` if it is incomplete, or `OFFSET_TRIMMED` if retention deleted it.
     pub async fn open(&self, caller: &Caller, id: FileId) -> Result<StoredFile, Error> {
-        let found = Found::read(&self.opener, caller, id).await?;
-        if !found.history.is_whole() {
+        let found = UploadLookup::read(&self.opener, caller, id).await?;
+        if !found.history.is_complete() {
             let message = format!("upload {id} is incomplete; resume it first");
             return Err(error(ErrorCode::FailedPrecondition, message));
         }

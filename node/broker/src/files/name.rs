@@ -6,16 +6,16 @@ const NAME_BYTES_MAX: usize = 255;
 const UNNAMED: &str = "file";
 
 /// Returns the last component of a path, without control characters and short enough for a file system.
-pub fn cleaned/*=>sanitize_file_name*/(name: &str) -> String {
+pub fn sanitize_file_name(name: &str) -> String {
     let last = name.rsplit(['/', '\\']).next().unwrap_or_default();
-    let printable: String = last.chars().filter(|c| !c.is_control() && !turns_text(*c)).collect();
+    let printable: String = last.chars().filter(|c| !c.is_control() && !is_bidi_control(*c)).collect();
     let name = printable.trim().trim_end_matches('.');
     let name = name[..name.floor_char_boundary(NAME_BYTES_MAX)].trim_end();
     if name.is_empty() { UNNAMED.to_owned() } else { name.to_owned() }
 }
 
 /// Whether `c` changes the text direction. Such characters can make `gpj.exe` look like an image.
-fn turns_text/*=>is_bidi_control*/(c: char) -> bool {
+fn is_bidi_control(c: char) -> bool {
     matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
@@ -37,8 +37,8 @@ mod tests {
             ("", "file"),
         ];
         for (name, expected) in cases {
-            assert_eq!(cleaned(name), expected, "{name:?}");
+            assert_eq!(sanitize_file_name(name), expected, "{name:?}");
         }
-        assert_eq!(cleaned(&"ü".repeat(300)).len(), 254);
+        assert_eq!(sanitize_file_name(&"ü".repeat(300)).len(), 254);
     }
 }

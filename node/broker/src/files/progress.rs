@@ -9,7 +9,7 @@ use weft_proto::v1::{Error, ErrorCode};
 
 use super::CHUNK_BYTES;
 use super::hash::Hash;
-use super::window::Stored;
+use super::window::StoredPrefix;
 
 /// Maximum number of marks in a progress event. Beyond it, intermediate marks are dropped.
 const MARKS_MAX: usize = 256;
@@ -77,8 +77,9 @@ impl Progress {
     ///
     /// # Errors
     /// `CORRUPT` if it is malformed, for example because a client published it.
-    pub(super) fn read/*=>decode*/(data: &[u8]) -> Result<Progress, Error> {
-        let corrupt = |reason| error(ErrorCode::Corrupt, format!("cannot decode the upload's progress event: {reason}"));
+    pub(super) fn decode(data: &[u8]) -> Result<Progress, Error> {
+        let corrupt =
+            |reason| error(ErrorCode::Corrupt, format!("cannot decode the upload's progress event: {reason}"));
         let progress: Progress = serde_json::from_slice(data).map_err(|error| corrupt(error.to_string()))?;
         let marks = &progress.marks;
         let in_order = marks.is_sorted_by(|one, next| one.bytes <= next.bytes && one.offset <= next.offset);
@@ -90,7 +91,7 @@ impl Progress {
         }
     }
 
-    pub(super) fn write/*=>encode*/(&self) -> Bytes {
+    pub(super) fn encode(&self) -> Bytes {
         serde_json::to_vec(self).expect("strings and numbers always serialize").into()
     }
 
@@ -101,21 +102,25 @@ impl Progress {
 
     /// Whether this progress is plausible for an event at `offset`: all chunks must precede the event, each at its own
     /// offset.
-    pub(super) fn is_borne_out/*=>is_plausible_at*/(&self, offset: u64) -> bool {
+    pub(super) fn is_plausible_at(&self, offset: u64) -> bool {
         let (Some(first), Some(last)) = (self.marks.first(), self.marks.last()) else { return false };
         let fits = |pair: &[Mark]| {
             let bytes = pair[1].bytes - pair[0].bytes;
             let events = pair[1].offset - pair[0].offset;
             bytes <= events.saturating_mul(CHUNK_BYTES as u64)
         };
-        let has_hash = self.sha256.is_some() || Hash::read(&self.hash).is_some();
+        let has_hash = self.sha256.is_some() || Hash::decode(&self.hash).is_some();
         let events = last.offset - first.offset;
-        has_hash && first.bytes == 0 && last.offset <= offset && self.chunks <= events && self.marks.windows(2).all(fits)
+        has_hash
+            && first.bytes == 0
+            && last.offset <= offset
+            && self.chunks <= events
+            && self.marks.windows(2).all(fits)
     }
 
     /// Records `stored` as the current position.
-    pub(super) fn reach/*=>advance_to*/(&mut self, stored: &Stored) {
-        (self.chunks, self.hash) = (stored.chunks, stored.hash.write());
+    pub(super) fn advance_to(&mut self, stored: &StoredPrefix) {
+        (self.chunks, self.hash) = (stored.chunks, stored.hash.encode());
         self.mark(stored.mark);
     }
 
@@ -156,24 +161,24 @@ mod tests {
         assert_eq!(progress.mark_before(0), Some(Mark { bytes: 0, offset: 7 }));
         let mark = progress.mark_before(54_321).expect("an earlier mark exists");
         assert!(mark.bytes <= 54_321 && mark.bytes > 53_000, "marks are spread evenly: {mark:?}");
-        assert_eq!(Progress::read(&progress.write()), Ok(progress));
+        assert_eq!(Progress::decode(&progress.encode()), Ok(progress));
     }
 
     #[test]
     fn stored_form_of_tus_metadata_is_stable() {
         const GOLDEN: &str = r#"{"name":"a","media_type":"a/b","tus_metadata":"k dg==","chunks":0,"marks":[],"turn":{"epoch":0,"request":""}}"#;
-        let progress = Progress::read(GOLDEN.as_bytes()).expect("a valid event");
+        let progress = Progress::decode(GOLDEN.as_bytes()).expect("a valid event");
         assert_eq!(progress.about.tus_metadata, "k dg==");
-        assert_eq!(progress.write(), GOLDEN);
+        assert_eq!(progress.encode(), GOLDEN);
     }
 
     #[test]
     fn fuzz_progress_of_uploads() {
         let mut progress = Progress { length: Some(7), hash: "aGFzaA==".into(), ..Progress::default() };
         progress.mark(Mark { bytes: 3, offset: 4 });
-        weft_fuzz::run(&[progress.write().to_vec()], |input| {
-            if let Ok(progress) = Progress::read(input) {
-                let _ = (progress.bytes(), progress.mark_before(5), progress.is_borne_out(7));
+        weft_fuzz::run(&[progress.encode().to_vec()], |input| {
+            if let Ok(progress) = Progress::decode(input) {
+                let _ = (progress.bytes(), progress.mark_before(5), progress.is_plausible_at(7));
             }
         });
     }

@@ -10,15 +10,15 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_base::hashing::key_partition;
 use weft_cluster_base::ids::{Millis, PartitionId, TopicId};
 use weft_cluster_events::rejections::bad_batch;
-use weft_cluster_registry::access::On;
+use weft_cluster_registry::access::Resource;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Ack, Error, ErrorCode, Event, Permission, Receipt, Retry};
 
-use crate::sessions::budget::EVENT_BYTES;
-use crate::sessions::{SessionManager, named};
+use crate::sessions::budget::EVENT_OVERHEAD_BYTES;
+use crate::sessions::{SessionManager, with_topic_name};
 
 /// Delay before a rejected event is published again.
-pub(super) const PAUSE/*=>RETRY_DELAY*/: Duration = Duration::from_millis(50);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The consumer groups that a file's announcement waits for, as in a publish.
 #[derive(Clone, Debug, Default)]
@@ -42,28 +42,28 @@ pub(super) async fn store(
     handling: &HandledWait,
 ) -> Result<Receipt, Error> {
     may_publish(sessions, caller, topic)?;
-    let waits = sessions.waits(caller, topic, handling.ack, (&handling.groups, handling.timeout_ms)).await?;
+    let waits = sessions.handled_spec(caller, topic, handling.ack, (&handling.groups, handling.timeout_ms)).await?;
     let groups = waits.as_ref().map_or_else(Vec::new, |waits| waits.groups.clone());
     let producer = Producer { id: producer, epoch: 0, first_sequence: 0 };
     let packed = pack(topic, event, sessions.inner.host.wall(), producer)?;
     let partition = PartitionId { topic: TopicId(topic.id), index: key_partition(topic, &event.key) };
     let wait_max = sessions.inner.config.publish_timeout;
     sessions.within_quota(caller, &topic.namespace, (packed.len(), wait_max), false).await?;
-    let permit = sessions.inner.budget.clone().wait(EVENT_BYTES + packed.len()).await;
+    let permit = sessions.inner.budget.clone().wait(EVENT_OVERHEAD_BYTES + packed.len()).await;
     let mut publisher = sessions.inner.forward.publisher(caller.clone()).waits_for(groups);
     let until = sessions.inner.forward.publish_deadline();
     let receipt = loop {
         publisher.push(partition, packed.clone(), handling.ack, until, ());
-        match publisher.answers().await.pop().expect("the result is never empty").1 {
+        match publisher.next_results().await.pop().expect("the result is never empty").1 {
             Ok(receipt) => break receipt,
-            Err(error) if is_final(&error, until) => return Err(named(error, &topic.name)),
-            Err(_) => sleep(PAUSE).await,
+            Err(error) if is_final(&error, until) => return Err(with_topic_name(error, &topic.name)),
+            Err(_) => sleep(RETRY_DELAY).await,
         }
     };
     // Release the memory before waiting for consumer groups.
     drop(permit);
     match waits {
-        Some(waits) => Ok(sessions.outcome(&waits, receipt).await.receipt),
+        Some(waits) => Ok(sessions.await_handled(&waits, receipt).await.receipt),
         None => Ok(receipt),
     }
 }
@@ -73,7 +73,7 @@ pub(super) async fn store(
 /// # Errors
 /// As for `access::check`.
 pub(super) fn may_publish(sessions: &SessionManager, caller: &Caller, topic: &TopicRecord) -> Result<(), Error> {
-    sessions.check(caller, Permission::Publish, On::Topic(&topic.namespace, &topic.name))
+    sessions.check(caller, Permission::Publish, Resource::Topic(&topic.namespace, &topic.name))
 }
 
 /// Packs one event into a batch.

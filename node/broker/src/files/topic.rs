@@ -7,7 +7,7 @@ use weft_proto::v1::{Error, ErrorCode};
 use super::CHUNK_BYTES;
 
 /// Bytes reserved in each chunk event for its key, type and headers.
-const EVENT_ROOM/*=>EVENT_OVERHEAD_BYTES*/: usize = 1 << 10;
+const EVENT_OVERHEAD_BYTES: usize = 1 << 10;
 /// The lowest event size limit with which a topic can store files. Progress events must fit, too.
 const EVENT_BYTES_MIN: u32 = 64 << 10;
 
@@ -32,7 +32,7 @@ pub(super) fn chunk_bytes(topic: &TopicRecord, has_schema: bool) -> Result<usize
             topic.name, topic.event_bytes_max
         ));
     }
-    Ok(CHUNK_BYTES.min(topic.event_bytes_max as usize - EVENT_ROOM))
+    Ok(CHUNK_BYTES.min(topic.event_bytes_max as usize - EVENT_OVERHEAD_BYTES))
 }
 
 #[cfg(test)]

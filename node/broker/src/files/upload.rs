@@ -13,7 +13,7 @@ use super::file::StoredFile;
 use super::hash::Hash;
 use super::progress::Progress;
 use super::store::HandledWait;
-use super::writer::Writer;
+use super::writer::UploadWriter;
 use crate::sessions::SessionManager;
 
 /// Number of chunks between progress events, which limits how many chunks a resuming request must reread.
@@ -23,11 +23,11 @@ const PROGRESS_CHUNKS: u64 = 32;
 pub struct FileUpload {
     id: FileId,
     progress: Progress,
-    writer: Writer,
+    writer: UploadWriter,
     /// The hash of all bytes passed to `writer`.
     hash: Hash,
     /// The partial next chunk.
-    filling/*=>chunk_buffer*/: BytesMut,
+    chunk_buffer: BytesMut,
     /// Never 0.
     chunk_bytes: usize,
     _counted: GaugeGuard,
@@ -35,7 +35,7 @@ pub struct FileUpload {
 
 impl FileUpload {
     /// Continues after the writer's stored prefix. For `chunk_bytes`, see [`super::topic::chunk_bytes`].
-    pub(super) fn new(id: FileId, progress: Progress, writer: Writer, chunk_bytes: usize) -> FileUpload {
+    pub(super) fn new(id: FileId, progress: Progress, writer: UploadWriter, chunk_bytes: usize) -> FileUpload {
         let uploads = writer.sessions.inner.metrics.uploads.clone();
         let hash = writer.stored().hash.clone();
         FileUpload {
@@ -43,7 +43,7 @@ impl FileUpload {
             progress,
             writer,
             hash,
-            filling: BytesMut::new(),
+            chunk_buffer: BytesMut::new(),
             chunk_bytes,
             _counted: GaugeGuard::new(uploads),
         }
@@ -56,7 +56,7 @@ impl FileUpload {
 
     /// Returns the number of bytes received. They are stored after `flush`.
     pub fn bytes(&self) -> u64 {
-        self.writer.bytes() + self.filling.len() as u64
+        self.writer.bytes() + self.chunk_buffer.len() as u64
     }
 
     /// Returns the file's declared size in bytes, if any.
@@ -69,7 +69,7 @@ impl FileUpload {
     /// # Errors
     ///
     /// `INVALID_ARGUMENT` if a different size was declared or more bytes are stored, `TOO_LARGE`, or a publish error.
-    pub async fn announce/*=>declare_length*/(&mut self, length: u64) -> Result<(), Error> {
+    pub async fn declare_length(&mut self, length: u64) -> Result<(), Error> {
         check_size(&self.writer.sessions, length)?;
         let conflict = match self.progress.length {
             Some(declared) if declared == length => return Ok(()),
@@ -77,15 +77,15 @@ impl FileUpload {
             None if self.bytes() > length => format!("{} bytes have already been uploaded", self.bytes()),
             None => {
                 self.progress.length = Some(length);
-                self.progress.reach(self.writer.stored());
-                return self.writer.note(&self.progress).await;
+                self.progress.advance_to(self.writer.stored());
+                return self.writer.queue_progress(&self.progress).await;
             }
         };
         Err(error(ErrorCode::InvalidArgument, format!("the file's length is {length}, but {conflict}")))
     }
 
     /// Adds metadata from the client, such as other form fields.
-    pub fn describe/*=>set_fields*/(&mut self, fields: &BTreeMap<String, String>) {
+    pub fn set_fields(&mut self, fields: &BTreeMap<String, String>) {
         self.progress.about.fields.clone_from(fields);
     }
 
@@ -102,11 +102,11 @@ impl FileUpload {
         loop {
             let data = tokio::select! {
                 biased;
-                answers = self.writer.answers() => {
-                    self.writer.answered(answers).await?;
+                answers = self.writer.next_results() => {
+                    self.writer.handle_results(answers).await?;
                     continue;
                 }
-                () = stop.cancelled() => return Err(self.writer.sessions.leaving().into()),
+                () = stop.cancelled() => return Err(self.writer.sessions.shutdown_error().into()),
                 data = body.next() => data,
             };
             match data {
@@ -126,7 +126,7 @@ impl FileUpload {
         self.writer.flush().await?;
         // Free the buffer, because the upload may now be idle for long, waiting for more data or for the other files of
         // its form.
-        self.filling = BytesMut::new();
+        self.chunk_buffer = BytesMut::new();
         Ok(())
     }
 
@@ -141,13 +141,13 @@ impl FileUpload {
             let message = format!("the file has {bytes} bytes, but its declared length is {length}");
             return Err(error(ErrorCode::InvalidArgument, message));
         }
-        self.progress.reach(self.writer.stored());
+        self.progress.advance_to(self.writer.stored());
         self.progress.hash.clear();
         self.progress.sha256 = Some(self.hash.digest());
-        let offset = self.writer.say(&self.progress).await?;
-        let Writer { sessions, caller, topic, key, .. } = self.writer;
+        let offset = self.writer.commit_progress(&self.progress).await?;
+        let UploadWriter { sessions, caller, topic, key, .. } = self.writer;
         let file = StoredFile { topic, id: FileId { offset, ..self.id }, key, progress: self.progress };
-        let receipt = file.tell(&sessions, &caller, handling).await?;
+        let receipt = file.announce(&sessions, &caller, handling).await?;
         sessions.inner.metrics.files.inc();
         Ok((file, receipt))
     }
@@ -160,11 +160,11 @@ impl FileUpload {
             return Err(error(ErrorCode::InvalidArgument, message));
         }
         while !data.is_empty() {
-            let free = self.chunk_bytes - self.filling.len();
-            self.filling.extend_from_slice(&data.split_to(free.min(data.len())));
-            if self.filling.len() == self.chunk_bytes {
+            let free = self.chunk_bytes - self.chunk_buffer.len();
+            self.chunk_buffer.extend_from_slice(&data.split_to(free.min(data.len())));
+            if self.chunk_buffer.len() == self.chunk_bytes {
                 self.seal().await?;
-                self.filling.reserve(self.chunk_bytes);
+                self.chunk_buffer.reserve(self.chunk_bytes);
             }
         }
         Ok(())
@@ -172,14 +172,14 @@ impl FileUpload {
 
     /// Publishes the buffered bytes as a chunk, waiting for capacity if necessary.
     async fn seal(&mut self) -> Result<(), Error> {
-        if self.filling.is_empty() {
+        if self.chunk_buffer.is_empty() {
             return Ok(());
         }
         if self.writer.stored().chunks - self.progress.chunks >= PROGRESS_CHUNKS {
-            self.progress.reach(self.writer.stored());
-            self.writer.note(&self.progress).await?;
+            self.progress.advance_to(self.writer.stored());
+            self.writer.queue_progress(&self.progress).await?;
         }
-        let data = self.filling.split().freeze();
+        let data = self.chunk_buffer.split().freeze();
         let mut hash = self.hash.clone();
         hash.update(&data);
         self.writer.write(data, hash.clone()).await?;

@@ -14,7 +14,7 @@ const EVENTS_MAX: usize = weft_cluster_events::forward::IN_FLIGHT_MAX;
 
 /// The prefix of a file that is known to be stored.
 #[derive(Clone, Default)]
-pub(super) struct Stored/*=>StoredPrefix*/ {
+pub(super) struct StoredPrefix {
     pub(super) mark: Mark,
     pub(super) chunks: u64,
     /// The hash of the prefix.
@@ -23,14 +23,14 @@ pub(super) struct Stored/*=>StoredPrefix*/ {
 
 /// Decides which events to send and to retry. `R` is a reservation that each event holds until it is stored.
 pub(super) struct Window<R> {
-    stored: Stored,
+    stored: StoredPrefix,
     /// The log offset of the last stored event.
     offset: u64,
     /// The events after the last stored one, in sequence order.
     events: VecDeque<Queued<R>>,
     /// The sequence number of the next event.
     next: u64,
-    under_way/*=>in_flight*/: usize,
+    in_flight: usize,
     /// Set after a failure. Sending pauses until nothing is in flight, and then restarts at the first failed event.
     broken: bool,
 }
@@ -48,7 +48,7 @@ struct Queued<R> {
     /// `None` for a progress event.
     chunk: Option<Chunk>,
     state: State,
-    _room/*=>_reservation*/: R,
+    _reservation: R,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -62,18 +62,18 @@ enum State {
 impl<R> Window<R> {
     /// Creates an empty window whose first event gets sequence number 0.
     pub(super) fn new() -> Window<R> {
-        let stored = Stored::default();
+        let stored = StoredPrefix::default();
         let events = VecDeque::new();
-        Window { stored, offset: 0, events, next: 0, under_way: 0, broken: false }
+        Window { stored, offset: 0, events, next: 0, in_flight: 0, broken: false }
     }
 
     /// Continues after a prefix that earlier writers stored. The window must be empty.
-    pub(super) fn go_on/*=>resume_from*/(&mut self, stored: Stored) {
+    pub(super) fn resume_from(&mut self, stored: StoredPrefix) {
         assert!(self.is_empty(), "cannot change the stored prefix while events are in flight");
         self.stored = stored;
     }
 
-    pub(super) fn stored(&self) -> &Stored {
+    pub(super) fn stored(&self) -> &StoredPrefix {
         &self.stored
     }
 
@@ -110,26 +110,26 @@ impl<R> Window<R> {
     /// Queues the next event. The window must not be full.
     pub(super) fn push(&mut self, packed: Bytes, chunk: Option<Chunk>, reservation: R) {
         assert!(!self.is_full(), "pushed to a full window");
-        self.events.push_back(Queued { packed, chunk, state: State::Waiting, _room: reservation });
+        self.events.push_back(Queued { packed, chunk, state: State::Waiting, _reservation: reservation });
         self.next += 1;
     }
 
     /// Returns the next event that may be sent, with its sequence number, and marks it as in flight.
     pub(super) fn send(&mut self) -> Option<(u64, Bytes)> {
-        if self.broken && self.under_way > 0 {
+        if self.broken && self.in_flight > 0 {
             return None;
         }
         self.broken = false;
         let index = self.events.iter().position(|event| event.state == State::Waiting)?;
         self.events[index].state = State::Sent;
-        self.under_way += 1;
+        self.in_flight += 1;
         Some((self.first() + index as u64, self.events[index].packed.clone()))
     }
 
     /// Records the result for sequence `number`: the event's log offset, or `None` if it is not known to be stored.
-    pub(super) fn answered/*=>record_result*/(&mut self, number: u64, offset: Option<u64>) {
-        assert!(self.under_way > 0 && number >= self.first(), "each event that was sent has exactly one result");
-        self.under_way -= 1;
+    pub(super) fn record_result(&mut self, number: u64, offset: Option<u64>) {
+        assert!(self.in_flight > 0 && number >= self.first(), "each event that was sent has exactly one result");
+        self.in_flight -= 1;
         self.broken |= offset.is_none();
         let index = (number - self.first()) as usize;
         self.events[index].state = offset.map_or(State::Waiting, State::Stored);
@@ -137,7 +137,7 @@ impl<R> Window<R> {
             self.offset = offset;
             if let Some(Chunk { end, hash }) = self.events.pop_front().and_then(|event| event.chunk) {
                 let mark = Mark { bytes: end, offset: offset + 1 };
-                self.stored = Stored { mark, chunks: self.stored.chunks + 1, hash };
+                self.stored = StoredPrefix { mark, chunks: self.stored.chunks + 1, hash };
             }
         }
     }
@@ -159,27 +159,27 @@ mod tests {
         events: Vec<Bytes>,
         writer: u32,
         /// The log offsets of the newest writer's events, by sequence number.
-        taken/*=>offsets*/: Vec<u64>,
+        offsets: Vec<u64>,
     }
 
     impl Log {
         fn store(&mut self, (writer, number, packed): &Message) -> Option<u64> {
             if *writer > self.writer {
-                (self.writer, self.taken) = (*writer, Vec::new());
+                (self.writer, self.offsets) = (*writer, Vec::new());
             }
-            if *writer < self.writer || *number > self.taken.len() as u64 {
+            if *writer < self.writer || *number > self.offsets.len() as u64 {
                 return None;
             }
-            if *number == self.taken.len() as u64 {
-                self.taken.push(self.events.len() as u64);
+            if *number == self.offsets.len() as u64 {
+                self.offsets.push(self.events.len() as u64);
                 self.events.push(packed.clone());
             }
-            Some(self.taken[*number as usize])
+            Some(self.offsets[*number as usize])
         }
 
         /// Reassembles the file from the events before offset `end`.
-        fn read(&self, end: u64) -> (Stored, Vec<u8>) {
-            let mut stored = Stored::default();
+        fn read(&self, end: u64) -> (StoredPrefix, Vec<u8>) {
+            let mut stored = StoredPrefix::default();
             let mut file = Vec::new();
             for (packed, offset) in self.events[..end as usize].iter().zip(0..) {
                 if let Some((at, data)) = packed.split_first() {
@@ -198,7 +198,7 @@ mod tests {
         writer: u32,
         /// The expected file once the current writer finishes.
         file: Vec<u8>,
-        under_way/*=>in_flight*/: Vec<Message>,
+        in_flight: Vec<Message>,
         /// Events that their writer has stopped waiting for, but that still reach the log.
         late: Vec<Message>,
     }
@@ -206,22 +206,22 @@ mod tests {
     impl World {
         fn take_over(&mut self) {
             self.writer += 1;
-            self.late.append(&mut self.under_way);
+            self.late.append(&mut self.in_flight);
             self.window = Window::new();
             self.window.push(Bytes::new(), None, ());
             let (number, packed) = self.window.send().expect("the takeover event is queued");
             let offset = self.log.store(&(self.writer, number, packed));
-            self.window.answered(number, offset);
+            self.window.record_result(number, offset);
             let (stored, file) = self.log.read(self.window.offset() + 1);
-            self.window.go_on(stored);
+            self.window.resume_from(stored);
             self.file = file;
             self.file.resize(FILE_BYTES, self.writer as u8);
         }
 
         /// Completes one in-flight event. It is stored, lost or delayed, and the writer may not learn that it was
         /// stored.
-        fn answer/*=>complete_one*/(&mut self, choice: u8) {
-            let message = self.under_way.remove(usize::from(choice / 8) % self.under_way.len());
+        fn complete_one(&mut self, choice: u8) {
+            let message = self.in_flight.remove(usize::from(choice / 8) % self.in_flight.len());
             let number = message.1;
             let mut offset = None;
             match choice % 8 {
@@ -231,7 +231,7 @@ mod tests {
                 6 => self.arrive_late(),
                 _ => {}
             }
-            self.window.answered(number, offset);
+            self.window.record_result(number, offset);
         }
 
         fn arrive_late(&mut self) {
@@ -260,18 +260,18 @@ mod tests {
         let log = Log::default();
         let window = Window::new();
         let file = Vec::new();
-        let mut world = World { log, window, writer: 0, file, under_way: Vec::new(), late: Vec::new() };
+        let mut world = World { log, window, writer: 0, file, in_flight: Vec::new(), late: Vec::new() };
         world.take_over();
         let mut choices = choices.iter().copied().chain(std::iter::repeat(8));
         let mut next = move || choices.next().unwrap_or_default();
         while world.window.bytes() < FILE_BYTES as u64 || !world.window.is_empty() {
             world.fill(next());
             let writer = world.writer;
-            world.under_way.extend(std::iter::from_fn(|| world.window.send()).map(|(number, it)| (writer, number, it)));
+            world.in_flight.extend(std::iter::from_fn(|| world.window.send()).map(|(number, it)| (writer, number, it)));
             match next() {
                 255 => world.take_over(),
-                _ if world.under_way.is_empty() => {}
-                choice => world.answer(choice),
+                _ if world.in_flight.is_empty() => {}
+                choice => world.complete_one(choice),
             }
             let mark = world.window.stored().mark;
             let (_, read) = world.log.read(mark.offset);

@@ -16,16 +16,16 @@ use weft_proto::v1::{Ack, Error, ErrorCode, Event, Receipt};
 
 use super::hash::Hash;
 use super::id::producers;
-use super::log::{AT, CHUNK, PROGRESS};
+use super::log::{CHUNK, FILE_OFFSET_HEADER, PROGRESS};
 use super::progress::Progress;
-use super::store::{PAUSE, is_final, may_publish, pack};
-use super::window::{Chunk, Stored, Window};
+use super::store::{RETRY_DELAY, is_final, may_publish, pack};
+use super::window::{Chunk, StoredPrefix, Window};
 use crate::forward::BatchPublisher;
-use crate::sessions::budget::{EVENT_BYTES, Reservation};
-use crate::sessions::{SessionManager, named};
+use crate::sessions::budget::{EVENT_OVERHEAD_BYTES, Reservation};
+use crate::sessions::{SessionManager, with_topic_name};
 
 /// Publishes the events of an upload.
-pub(super) struct Writer/*=>UploadWriter*/ {
+pub(super) struct UploadWriter {
     pub(super) sessions: SessionManager,
     pub(super) caller: Caller,
     pub(super) topic: TopicRecord,
@@ -46,7 +46,7 @@ pub(super) fn superseded() -> Error {
     error(ErrorCode::ProducerFenced, message)
 }
 
-impl Writer {
+impl UploadWriter {
     /// Creates a writer for the upload with `key`. Its first stored event fences all writers with lower epochs.
     pub(super) fn new(
         sessions: &SessionManager,
@@ -54,8 +54,8 @@ impl Writer {
         topic: &TopicRecord,
         key: &str,
         epoch: u32,
-    ) -> Writer {
-        Writer {
+    ) -> UploadWriter {
+        UploadWriter {
             caller: caller.clone(),
             topic: topic.clone(),
             key: key.to_owned(),
@@ -68,11 +68,11 @@ impl Writer {
     }
 
     /// Continues after a prefix that earlier writers stored.
-    pub(super) fn go_on/*=>resume_from*/(&mut self, stored: Stored) {
-        self.window.go_on(stored);
+    pub(super) fn resume_from(&mut self, stored: StoredPrefix) {
+        self.window.resume_from(stored);
     }
 
-    pub(super) fn stored(&self) -> &Stored {
+    pub(super) fn stored(&self) -> &StoredPrefix {
         self.window.stored()
     }
 
@@ -85,8 +85,8 @@ impl Writer {
     ///
     /// # Errors
     /// As for `flush`.
-    pub(super) async fn say/*=>commit_progress*/(&mut self, progress: &Progress) -> Result<u64, Error> {
-        self.note(progress).await?;
+    pub(super) async fn commit_progress(&mut self, progress: &Progress) -> Result<u64, Error> {
+        self.queue_progress(progress).await?;
         self.flush().await?;
         Ok(self.window.offset())
     }
@@ -95,11 +95,11 @@ impl Writer {
     ///
     /// # Errors
     /// As for `flush`.
-    pub(super) async fn note/*=>queue_progress*/(&mut self, progress: &Progress) -> Result<(), Error> {
+    pub(super) async fn queue_progress(&mut self, progress: &Progress) -> Result<(), Error> {
         let event = Event {
             r#type: PROGRESS.to_owned(),
             datacontenttype: "application/json".to_owned(),
-            data: progress.write(),
+            data: progress.encode(),
             ..Event::default()
         };
         self.put(event, None).await
@@ -115,7 +115,7 @@ impl Writer {
         let event = Event {
             r#type: CHUNK.to_owned(),
             datacontenttype: "application/octet-stream".to_owned(),
-            headers: [(AT.to_owned(), at.to_string())].into(),
+            headers: [(FILE_OFFSET_HEADER.to_owned(), at.to_string())].into(),
             data,
             ..Event::default()
         };
@@ -134,15 +134,15 @@ impl Writer {
     }
 
     /// Drives the in-flight events and returns their next results. Never resolves if nothing is in flight. Cancel-safe.
-    pub(super) async fn answers/*=>next_results*/(&mut self) -> Vec<(u64, Result<Receipt, Error>)> {
-        self.publisher.answers().await
+    pub(super) async fn next_results(&mut self) -> Vec<(u64, Result<Receipt, Error>)> {
+        self.publisher.next_results().await
     }
 
     /// Records results and retries the failed events.
     ///
     /// # Errors
     /// As for `flush`.
-    pub(super) async fn answered/*=>handle_results*/(&mut self, results: Vec<(u64, Result<Receipt, Error>)>) -> Result<(), Error> {
+    pub(super) async fn handle_results(&mut self, results: Vec<(u64, Result<Receipt, Error>)>) -> Result<(), Error> {
         let first = self.window.first();
         let mut refused = false;
         let mut failed = None;
@@ -153,10 +153,10 @@ impl Writer {
                 // own result.
                 let follows = error.code() == ErrorCode::SequenceGap && number > self.window.first();
                 if !follows && failed.is_none() && is_final(error, self.until) {
-                    failed = Some(self.told(error.clone()));
+                    failed = Some(self.client_error(error.clone()));
                 }
             }
-            self.window.answered(number, outcome.ok().map(|receipt| receipt.offset.unwrap_or_default()));
+            self.window.record_result(number, outcome.ok().map(|receipt| receipt.offset.unwrap_or_default()));
         }
         if let Some(error) = failed {
             return Err(error);
@@ -165,7 +165,7 @@ impl Writer {
             self.until = self.sessions.inner.forward.publish_deadline();
         }
         if refused {
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
         self.send();
         Ok(())
@@ -176,7 +176,7 @@ impl Writer {
         while self.window.is_full() {
             self.advance().await?;
         }
-        let reservation = self.room(EVENT_BYTES + event.data.len()).await?;
+        let reservation = self.reserve(EVENT_OVERHEAD_BYTES + event.data.len()).await?;
         if self.window.is_empty() {
             self.until = self.sessions.inner.forward.publish_deadline();
         }
@@ -192,19 +192,20 @@ impl Writer {
     async fn advance(&mut self) -> Result<(), Error> {
         // After a failure, nothing may be in flight.
         self.send();
-        let answers = self.answers().await;
-        self.answered(answers).await
+        let answers = self.next_results().await;
+        self.handle_results(answers).await
     }
 
     /// Waits for `bytes` of namespace quota and of the node's publish budget, while driving the in-flight events.
-    async fn room/*=>reserve*/(&mut self, bytes: usize) -> Result<Reservation, Error> {
+    async fn reserve(&mut self, bytes: usize) -> Result<Reservation, Error> {
         let mut reservation = self.sessions.inner.budget.reservation();
         let namespace = &self.topic.namespace;
         let quota = self.sessions.quota(&self.caller, namespace, bytes, || false);
         if quota == Ok(Duration::ZERO) && reservation.try_add(bytes) {
             return Ok(reservation);
         }
-        let mut permit = pin!(self.sessions.clone().room(self.caller.clone(), namespace.clone(), bytes, quota));
+        let mut permit =
+            pin!(self.sessions.clone().wait_for_capacity(self.caller.clone(), namespace.clone(), bytes, quota));
         loop {
             tokio::select! {
                 biased;
@@ -212,7 +213,7 @@ impl Writer {
                     reservation.add(permit?);
                     return Ok(reservation);
                 }
-                answers = self.publisher.answers() => self.answered(answers).await?,
+                answers = self.publisher.next_results() => self.handle_results(answers).await?,
             }
         }
     }
@@ -227,7 +228,7 @@ impl Writer {
     }
 
     /// Converts a publish error into the error for the client.
-    fn told/*=>client_error*/(&self, failure: Error) -> Error {
+    fn client_error(&self, failure: Error) -> Error {
         match failure.code() {
             ErrorCode::ProducerFenced => superseded(),
             // The partition has evicted this producer's state, because thousands of other producers have written since.
@@ -235,7 +236,7 @@ impl Writer {
                 let message = "the partition no longer tracks this request; send HEAD to get the upload's offset, and resume there";
                 error(ErrorCode::NotReady, message)
             }
-            _ => named(failure, &self.topic.name),
+            _ => with_topic_name(failure, &self.topic.name),
         }
     }
 }

@@ -41,7 +41,7 @@ pub(super) struct Attempt {
     pub(super) node: Option<NodeId>,
     /// The shard leader according to the view.
     pub(super) owner: Option<Owner>,
-    pub(super) answer/*=>response*/: BoxFuture<'static, Result<Appended, Error>>,
+    pub(super) response: BoxFuture<'static, Result<Appended, Error>>,
 }
 
 impl Forwarder {
@@ -58,14 +58,14 @@ impl Forwarder {
     ) -> Attempt {
         let view = self.view();
         let owner = view.owner_of(partition);
-        let redirect = redirect.filter(|redirect| redirect.believed == owner && view.usable(redirect.to));
+        let redirect = redirect.filter(|redirect| redirect.view_owner == owner && view.usable(redirect.to));
         let node = redirect.map(|redirect| redirect.to).or(owner.map(|owner| owner.node));
         let shard = view.shard_of(partition);
-        if let Some(shard) = shard.filter(|shard| !view.majority_has_room(*shard)) {
+        if let Some(shard) = shard.filter(|shard| !view.majority_has_disk_space(*shard)) {
             // Reject locally, because a leader that stalled while its disk filled may not respond, or may have lost its
             // leadership.
             let response = Box::pin(std::future::ready(Err(rejections::disk_full(&view, shard))));
-            return Attempt { node: None, owner, answer: response };
+            return Attempt { node: None, owner, response };
         }
         let (Some(node), Some(shard)) = (node, shard) else {
             let error = match view.owner_out_of_reach(partition) {
@@ -73,7 +73,7 @@ impl Forwarder {
                 None => rejections::no_owner(partition),
             };
             let response = Box::pin(std::future::ready(Err(error)));
-            return Attempt { node: None, owner, answer: response };
+            return Attempt { node: None, owner, response };
         };
         let mut append = ForwardAppend {
             shard: shard.0,
@@ -95,11 +95,11 @@ impl Forwarder {
             let outcome = tokio::time::timeout(timeout, self.inner.shards.append(&origin.caller, append));
             let timed_out = |_| Err(rejections::outcome_unknown("the request to the shard leader timed out"));
             let response = async move { outcome.await.unwrap_or_else(timed_out) };
-            return Attempt { node: Some(node), owner, answer: Box::pin(response) };
+            return Attempt { node: Some(node), owner, response: Box::pin(response) };
         }
         self.inner.metrics.remote.inc();
         append.caller = origin.caller.to_wire();
-        Attempt { node: Some(node), owner, answer: Box::pin(self.inner.frames.send(node, append, timeout)) }
+        Attempt { node: Some(node), owner, response: Box::pin(self.inner.frames.send(node, append, timeout)) }
     }
 
     /// Returns offsets, sizes and cursors of partitions, reflecting all commits before the call. Omits partitions whose leader did not
@@ -123,7 +123,7 @@ impl Forwarder {
                 return self.inner.shards.sizes(&partitions);
             }
             let request = PartitionStats { sizes: true, ..PartitionStats::default() };
-            self.ask_stats(caller, (node, &partitions), request, timeout).await
+            self.remote_stats(caller, (node, &partitions), request, timeout).await
         });
         futures::future::join_all(requests).await.into_iter().flatten().collect()
     }
@@ -136,7 +136,7 @@ impl Forwarder {
                 return self.inner.shards.progress(&partitions);
             }
             let request = PartitionStats { sizes: true, progress: true, ..PartitionStats::default() };
-            self.ask_stats(caller, (node, &partitions), request, timeout).await
+            self.remote_stats(caller, (node, &partitions), request, timeout).await
         });
         futures::future::join_all(requests).await.into_iter().flatten().filter(|stat| stat.epoch > 0).collect()
     }
@@ -167,11 +167,11 @@ impl Forwarder {
                 .unwrap_or_default();
         }
         let request = PartitionStats { since_ms: since.map(|since| since.0), ..PartitionStats::default() };
-        self.ask_stats(caller, (node, &partitions), request, timeout).await
+        self.remote_stats(caller, (node, &partitions), request, timeout).await
     }
 
     /// Requests the statistics of `partitions` from another node. `query` holds the other fields of the request.
-    async fn ask_stats/*=>remote_stats*/(
+    async fn remote_stats(
         &self,
         caller: &Caller,
         (node, partitions): (NodeId, &[PartitionId]),
@@ -181,7 +181,7 @@ impl Forwarder {
         let partitions = partitions.iter().map(|id| PartitionRef { topic: id.topic.0, partition: id.index }).collect();
         let query = PartitionStats { partitions, caller: caller.to_wire(), ..query };
         let request = control_request::Request::PartitionStats(query);
-        match self.inner.links.ask(node, request, timeout).await {
+        match self.inner.links.control_request(node, request, timeout).await {
             Ok(Some(control_response::Response::PartitionStats(response))) => response.stats,
             _ => Vec::new(),
         }

@@ -13,7 +13,7 @@ use weft_proto::internal::v1::{ControlResponse, DeliverReply, ExportQuery, Resto
 use weft_proto::v1::{Error, PartitionExport, RestoreProgress};
 
 use super::Forwarder;
-use super::peer_requests::{in_time, unexpected};
+use super::peer_requests::{unexpected, with_deadline};
 
 impl Forwarder {
     /// Stores a part of a backup in a partition. The cluster must run at feature level 3. Idempotent.
@@ -25,7 +25,7 @@ impl Forwarder {
         let partition = PartitionId { topic: TopicId(command.topic), index: command.partition };
         let request = DeliverReply { restore: Some(command), ..DeliverReply::default() };
         let attempt = |owner, until| self.backup_request(owner, request.clone(), until).boxed();
-        match self.ask_owner(partition, timeout, attempt).await? {
+        match self.retry_at_leader(partition, timeout, attempt).await? {
             Response::Restore(progress) => Ok(progress),
             _ => Err(unexpected()),
         }
@@ -40,7 +40,7 @@ impl Forwarder {
         let partition = PartitionId { topic: TopicId(query.topic), index: query.partition };
         let request = DeliverReply { export: Some(query), ..DeliverReply::default() };
         let attempt = |owner, until| self.backup_request(owner, request.clone(), until).boxed();
-        match self.ask_owner(partition, timeout, attempt).await? {
+        match self.retry_at_leader(partition, timeout, attempt).await? {
             Response::Export(export) => Ok(export),
             _ => Err(unexpected()),
         }
@@ -48,7 +48,7 @@ impl Forwarder {
 
     async fn backup_request(&self, owner: NodeId, request: DeliverReply, until: Instant) -> Result<Response, Error> {
         let response = if owner == self.inner.links.me().id {
-            in_time(until, self.inner.shards.serve_backup(request.restore, request.export).map(Ok)).await?
+            with_deadline(until, self.inner.shards.serve_backup(request.restore, request.export).map(Ok)).await?
         } else {
             let timeout = until.saturating_duration_since(Instant::now());
             let body = vec![request.encode_to_vec().into()];

@@ -4,18 +4,18 @@
 use bytes::Bytes;
 use prometheus_client::metrics::gauge::Gauge;
 
-struct Waiting/*=>CountedBatch*/ {
+struct CountedBatch {
     packed: Bytes,
     held: Gauge,
 }
 
-impl AsRef<[u8]> for Waiting {
+impl AsRef<[u8]> for CountedBatch {
     fn as_ref(&self) -> &[u8] {
         &self.packed
     }
 }
 
-impl Drop for Waiting {
+impl Drop for CountedBatch {
     fn drop(&mut self) {
         self.held.dec_by(self.packed.len() as i64);
     }
@@ -24,7 +24,7 @@ impl Drop for Waiting {
 /// Wraps `packed` so that its size counts in `held` until the last clone or slice of it is dropped.
 pub(super) fn counted(packed: Bytes, held: &Gauge) -> Bytes {
     held.inc_by(packed.len() as i64);
-    Bytes::from_owner(Waiting { packed, held: held.clone() })
+    Bytes::from_owner(CountedBatch { packed, held: held.clone() })
 }
 
 #[cfg(test)]

@@ -51,7 +51,7 @@ pub struct DeliverySpec {
     /// Initial credit per shard, in events for a group and in bytes for an observer.
     pub credit: u64,
     /// For a group, the initial byte allowance per shard, as counted by [`allowance_cost`].
-    pub room/*=>allowance_bytes*/: u64,
+    pub allowance_bytes: u64,
     /// An observer's filter expression, or empty.
     pub filter: String,
     /// For an observer, the offset in each partition from which it may switch to a shared feed. `None` disables sharing.
@@ -90,14 +90,14 @@ enum Request {
     /// New credit or allowance is waiting in `Grants`.
     Granted,
     /// An ack, nack or extend, with its share of the request budget.
-    Frame { frame: deliver_request::Frame, _place/*=>_permit*/: OwnedSemaphorePermit },
+    Frame { frame: deliver_request::Frame, _permit: OwnedSemaphorePermit },
 }
 
 /// Credit and byte allowance not yet sent to the leader. Grants accumulate here, so that they need no queue memory.
 #[derive(Default)]
 struct Grants {
     credit: u64,
-    room/*=>allowance_bytes*/: u64,
+    allowance_bytes: u64,
 }
 
 impl Forwarder {
@@ -122,9 +122,14 @@ impl Forwarder {
             let (requests, requests_out) = mpsc::unbounded_channel();
             let grants = Arc::<Mutex<Grants>>::default();
             by_partition.extend(partitions.keys().map(|index| (*index, legs.len())));
-            let allowance_bytes = i64::try_from(spec.room).unwrap_or(i64::MAX);
-            let progress =
-                Progress { next: partitions, credit: spec.credit, room: allowance_bytes, acks: BTreeSet::new(), is_lost: false };
+            let allowance_bytes = i64::try_from(spec.allowance_bytes).unwrap_or(i64::MAX);
+            let progress = Progress {
+                next: partitions,
+                credit: spec.credit,
+                allowance_bytes,
+                acks: BTreeSet::new(),
+                is_lost: false,
+            };
             let progress = Arc::new(Mutex::new(progress));
             legs.push(LegHandle { requests: Some(requests), grants: grants.clone(), progress: progress.clone() });
             let leg = Leg {
@@ -183,8 +188,8 @@ impl DeliveryStreams {
     }
 
     /// Lets a shard send more bytes of a group's events.
-    pub(crate) fn make_room/*=>grant_bytes*/(&self, shard: usize, bytes: u64) {
-        self.add(shard, |grants| grants.room = grants.room.saturating_add(bytes));
+    pub(crate) fn grant_bytes(&self, shard: usize, bytes: u64) {
+        self.add(shard, |grants| grants.allowance_bytes = grants.allowance_bytes.saturating_add(bytes));
     }
 
     fn add(&self, shard: usize, add: impl FnOnce(&mut Grants)) {
@@ -221,14 +226,14 @@ impl DeliveryStreams {
 
     /// Returns an observer's next offset in each partition, after all frames received so far. That includes the frames
     /// still buffered, which `ready` returns.
-    pub(crate) fn reached/*=>next_offsets*/(&self) -> BTreeMap<u32, u64> {
+    pub(crate) fn next_offsets(&self) -> BTreeMap<u32, u64> {
         self.legs.iter().flat_map(|leg| leg.progress.lock().next.clone()).collect()
     }
 }
 
 impl Grants {
     fn is_empty(&self) -> bool {
-        (self.credit, self.room) == (0, 0)
+        (self.credit, self.allowance_bytes) == (0, 0)
     }
 }
 
@@ -239,7 +244,7 @@ struct Progress {
     /// The leader's remaining credit.
     credit: u64,
     /// For a group, the leader's remaining byte allowance. The last event can take it below 0.
-    room/*=>allowance_bytes*/: i64,
+    allowance_bytes: i64,
     /// The request IDs of unconfirmed acks.
     acks: BTreeSet<u64>,
     /// The subscriber has crashed. The leave frame after the last request reports this to the leader.
@@ -275,7 +280,7 @@ impl Leg {
             let node = hint.take().or_else(|| self.owner());
             if let Some(node) = node {
                 let began = tokio::time::Instant::now();
-                hint = self.serve(node, &mut requests).await;
+                hint = self.run_stream(node, &mut requests).await;
                 if self.may_share() {
                     continue;
                 }
@@ -286,7 +291,7 @@ impl Leg {
                     return;
                 }
             }
-            let pause = BACKOFF.pause(pauses, self.forward.roll());
+            let pause = BACKOFF.pause(pauses, self.forward.jitter());
             if !self.wait(pause, node, &mut requests).await {
                 return;
             }
@@ -302,7 +307,7 @@ impl Leg {
 
     /// Opens a stream to `node` and relays it until it ends. Returns the leader that the final frame redirects to, if
     /// any.
-    async fn serve/*=>run_stream*/(&self, node: NodeId, requests: &mut Requests) -> Option<NodeId> {
+    async fn run_stream(&self, node: NodeId, requests: &mut Requests) -> Option<NodeId> {
         self.forward.inner.metrics.deliver_opens.inc();
         let open = self.open();
         let view = self.forward.view();
@@ -441,10 +446,10 @@ impl Leg {
 
     /// Moves the pending grants into `progress`, and returns the frames that announce them.
     fn granted(&self) -> Vec<deliver_request::Frame> {
-        let Grants { credit, room: bytes } = std::mem::take(&mut *self.grants.lock());
+        let Grants { credit, allowance_bytes: bytes } = std::mem::take(&mut *self.grants.lock());
         let mut progress = self.lock();
         progress.credit = progress.credit.saturating_add(credit);
-        progress.room = progress.room.saturating_add(i64::try_from(bytes).unwrap_or(i64::MAX));
+        progress.allowance_bytes = progress.allowance_bytes.saturating_add(i64::try_from(bytes).unwrap_or(i64::MAX));
         let credit = (credit > 0).then_some(deliver_request::Frame::Credit(credit));
         credit.into_iter().chain((bytes > 0).then_some(deliver_request::Frame::Room(bytes))).collect()
     }
@@ -460,7 +465,7 @@ impl Leg {
             offsets: if self.spec.group.is_none() { progress.next.values().copied().collect() } else { Vec::new() },
             caller: None,
             isolates_suspects: self.spec.group.is_some(),
-            room: self.spec.group.map(|_| progress.room),
+            room: self.spec.group.map(|_| progress.allowance_bytes),
             address: self.spec.caller.remote.map(|remote| remote.to_string()).unwrap_or_default(),
             filter: self.spec.filter.clone(),
             shared: self.spec.shared,
@@ -479,7 +484,8 @@ impl Leg {
         match &frame {
             deliver_response::Frame::Deliveries(frame) => {
                 progress.credit = progress.credit.saturating_sub(frame.deliveries.len() as u64);
-                progress.room = progress.room.saturating_sub_unsigned(room_of(&frame.deliveries));
+                progress.allowance_bytes =
+                    progress.allowance_bytes.saturating_sub_unsigned(allowance_cost(&frame.deliveries));
             }
             deliver_response::Frame::Packed(frame) => {
                 progress.credit = progress.credit.saturating_sub(frame.packed.len() as u64);
@@ -501,14 +507,14 @@ impl Leg {
                 weft_proto::v1::ErrorCode::OutcomeUnknown,
                 "the shard leader changed or the group's dispatch restarted before the ack was confirmed; the events may be redelivered",
             );
-            if !self.refuse(request_id, error).await {
+            if !self.reject_ack(request_id, error).await {
                 return false;
             }
         }
         true
     }
 
-    async fn refuse/*=>reject_ack*/(&self, request_id: u64, error: Error) -> bool {
+    async fn reject_ack(&self, request_id: u64, error: Error) -> bool {
         let refused = vec![AckRefusal { range: None, error: Some(error) }];
         let frame = deliver_response::Frame::Ack(AckAnswer { request_id, refused });
         self.frames.send((self.index, frame)).await.is_ok()
@@ -534,7 +540,7 @@ impl Leg {
                 request = requests.recv() => match request {
                     None => break false,
                     Some(request) => {
-                        if !self.request_unserved(request).await {
+                        if !self.handle_without_leader(request).await {
                             break false;
                         }
                     }
@@ -546,12 +552,12 @@ impl Leg {
     }
 
     /// Handles a request while there is no stream: records grants, rejects acks, and drops everything else.
-    async fn request_unserved/*=>handle_without_leader*/(&self, request: Request) -> bool {
+    async fn handle_without_leader(&self, request: Request) -> bool {
         match request {
             Request::Frame { frame: deliver_request::Frame::Ack(ack), .. } if ack.request_id != 0 => {
                 let partition = ack.ranges.first().map_or(0, |range| range.partition);
                 let partition = PartitionId { topic: self.spec.topic, index: partition };
-                self.refuse(ack.request_id, rejections::no_owner(partition)).await
+                self.reject_ack(ack.request_id, rejections::no_owner(partition)).await
             }
             Request::Frame { .. } => true,
             Request::Granted => {
@@ -572,7 +578,7 @@ pub fn end_of(frame: &PackedFrame) -> u64 {
 }
 
 /// Returns the bytes that deliveries count against their consumer's allowance.
-pub fn room_of/*=>allowance_cost*/(deliveries: &[Delivery]) -> u64 {
-    let cost = |delivery: &Delivery| weft_shard::room_of(u32::try_from(delivery.event.len()).unwrap_or(u32::MAX));
+pub fn allowance_cost(deliveries: &[Delivery]) -> u64 {
+    let cost = |delivery: &Delivery| weft_shard::delivery_cost(u32::try_from(delivery.event.len()).unwrap_or(u32::MAX));
     deliveries.iter().map(|delivery| u64::from(cost(delivery))).sum()
 }

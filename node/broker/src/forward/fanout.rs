@@ -16,7 +16,7 @@ use weft_cluster_base::ids::TopicId;
 use weft_proto::internal::v1::{FeedMember, GroupMember, ObserverStat, deliver_response};
 use weft_telemetry::GaugeGuard;
 
-use super::ring::{Found, Ring};
+use super::ring::{Ring, RingLookup};
 use super::{DeliverySpec, Forwarder};
 
 /// Total buffer size of all shared feeds. Each feed gets an equal share, clamped to the two limits below.
@@ -31,14 +31,14 @@ type Key = (TopicId, Vec<u32>);
 
 /// The shared feeds of this node.
 #[derive(Default)]
-pub(super) struct Fans/*=>SharedFeeds*/ {
-    running: Mutex<BTreeMap<Key, Weak<Fan>>>,
+pub(super) struct SharedFeeds {
+    running: Mutex<BTreeMap<Key, Weak<SharedFeed>>>,
     /// Each task that fills a feed holds a clone, so the reference count gives the number of feeds.
     feeding: Arc<()>,
 }
 
 /// A shared feed. It stops when its last observer drops it.
-pub(super) struct Fan/*=>SharedFeed*/ {
+pub(super) struct SharedFeed {
     topic: TopicId,
     ring: Mutex<Ring>,
     grown: watch::Sender<()>,
@@ -56,20 +56,20 @@ impl Forwarder {
     /// Whether an observer at the offsets `next` can switch to a shared feed.
     pub(super) fn may_share(&self, topic: TopicId, next: &BTreeMap<u32, u64>) -> bool {
         let key = (topic, next.keys().copied().collect::<Vec<u32>>());
-        let shared = self.inner.fans.running.lock().get(&key).and_then(Weak::upgrade);
+        let shared = self.inner.shared_feeds.running.lock().get(&key).and_then(Weak::upgrade);
         shared.is_none_or(|shared| shared.ring.lock().covers(next))
     }
 
     /// Returns the shared feed of these partitions if it covers the offsets `next`. If there is no feed, starts one at
     /// `next`.
-    pub(super) fn shared_feed(&self, topic: TopicId, next: &BTreeMap<u32, u64>) -> Option<Arc<Fan>> {
+    pub(super) fn shared_feed(&self, topic: TopicId, next: &BTreeMap<u32, u64>) -> Option<Arc<SharedFeed>> {
         let key = (topic, next.keys().copied().collect::<Vec<u32>>());
-        let mut running = self.inner.fans.running.lock();
+        let mut running = self.inner.shared_feeds.running.lock();
         if let Some(shared) = running.get(&key).and_then(Weak::upgrade) {
             return shared.ring.lock().covers(next).then(|| shared.clone());
         }
         let stop = CancellationToken::new();
-        let shared = Arc::new(Fan {
+        let shared = Arc::new(SharedFeed {
             topic,
             ring: Mutex::new(Ring::new(next, self.inner.metrics.shared_feed_bytes.clone())),
             grown: watch::Sender::new(()),
@@ -85,7 +85,7 @@ impl Forwarder {
             group: None,
             consumer: self.inner.host.random_id(),
             credit: CREDIT,
-            room: 0,
+            allowance_bytes: 0,
             filter: String::new(),
             live_from: None,
             shared: true,
@@ -100,7 +100,8 @@ impl Forwarder {
 
     /// Returns the observers that read a topic through this node's shared feeds.
     pub fn feed_members(&self, topic: TopicId) -> Vec<FeedMember> {
-        let feeds: Vec<Arc<Fan>> = self.inner.fans.running.lock().values().filter_map(Weak::upgrade).collect();
+        let feeds: Vec<Arc<SharedFeed>> =
+            self.inner.shared_feeds.running.lock().values().filter_map(Weak::upgrade).collect();
         let mut all = Vec::new();
         for shared in feeds.into_iter().filter(|shared| shared.topic == topic) {
             for Member { member, since_ms, next } in shared.members.lock().values() {
@@ -120,8 +121,8 @@ impl Forwarder {
 }
 
 /// Fills a feed until its last observer leaves.
-async fn feed(forward: Forwarder, spec: DeliverySpec, shared: Weak<Fan>) {
-    let feeding = forward.inner.fans.feeding.clone();
+async fn feed(forward: Forwarder, spec: DeliverySpec, shared: Weak<SharedFeed>) {
+    let feeding = forward.inner.shared_feeds.feeding.clone();
     let _counted = GaugeGuard::new(&forward.inner.metrics.shared_feeds);
     let mut deliveries = forward.deliver(&spec);
     while let Some((shard, frame)) = deliveries.next().await {
@@ -141,9 +142,9 @@ async fn feed(forward: Forwarder, spec: DeliverySpec, shared: Weak<Fan>) {
     }
 }
 
-impl Fan {
+impl SharedFeed {
     /// Returns a receiver that is notified when the feed grows.
-    pub(super) fn news/*=>subscribe*/(&self) -> watch::Receiver<()> {
+    pub(super) fn subscribe(&self) -> watch::Receiver<()> {
         self.grown.subscribe()
     }
 
@@ -154,31 +155,36 @@ impl Fan {
 
     /// Looks up the next batch for an observer at the offsets `next`. Partitions are tried round-robin, starting after
     /// `last`.
-    pub(super) fn find(&self, next: &BTreeMap<u32, u64>, last: u32) -> Option<(u32, Found)> {
+    pub(super) fn find(&self, next: &BTreeMap<u32, u64>, last: u32) -> Option<(u32, RingLookup)> {
         let ring = self.ring.lock();
         let turns = next.range((Bound::Excluded(last), Bound::Unbounded)).chain(next.range(..=last));
         let found = turns.map(|(partition, next)| (*partition, ring.find(*partition, *next)));
-        found.into_iter().find(|(_, found)| *found != Found::Nothing)
+        found.into_iter().find(|(_, found)| *found != RingLookup::Pending)
     }
 
     /// Registers an observer for listings until the returned cursor is dropped.
-    pub(super) fn enter/*=>register*/(self: &Arc<Fan>, member: GroupMember, since_ms: i64, next: &BTreeMap<u32, u64>) -> FeedCursor {
+    pub(super) fn register(
+        self: &Arc<SharedFeed>,
+        member: GroupMember,
+        since_ms: i64,
+        next: &BTreeMap<u32, u64>,
+    ) -> FeedCursor {
         let id = member.consumer;
         self.members.lock().insert(id, Member { member, since_ms, next: next.clone() });
-        FeedCursor { fan: self.clone(), id }
+        FeedCursor { feed: self.clone(), id }
     }
 }
 
 /// An observer's registration and position in a shared feed.
 pub(super) struct FeedCursor {
-    fan/*=>feed*/: Arc<Fan>,
+    feed: Arc<SharedFeed>,
     id: u64,
 }
 
 impl FeedCursor {
     /// Records the observer's next offset in `partition`.
-    pub(super) fn moved/*=>advance*/(&self, partition: u32, next: u64) {
-        if let Some(member) = self.fan.members.lock().get_mut(&self.id) {
+    pub(super) fn advance(&self, partition: u32, next: u64) {
+        if let Some(member) = self.feed.members.lock().get_mut(&self.id) {
             member.next.insert(partition, next);
         }
     }
@@ -186,6 +192,6 @@ impl FeedCursor {
 
 impl Drop for FeedCursor {
     fn drop(&mut self) {
-        self.fan.members.lock().remove(&self.id);
+        self.feed.members.lock().remove(&self.id);
     }
 }

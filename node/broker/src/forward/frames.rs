@@ -16,12 +16,12 @@ use weft_cluster_events::rejections;
 use weft_cluster_events::shard::Appended;
 use weft_cluster_registry::view::ClusterView;
 use weft_host::{Stage, Tasks, Unordered};
-use weft_link::{Lane, LinkError, Links, Parts};
+use weft_link::{FrameParts, Lane, LinkError, Links};
 use weft_proto::internal::v1::{ForwardAnswer, ForwardAppend, forward_answer};
 use weft_proto::v1::{Ack, Error, ErrorCode};
 
 /// The first link protocol version that allows several batches in a frame.
-const SEVERAL_SINCE/*=>MULTI_BATCH_PROTOCOL_MIN*/: u32 = 2;
+const MULTI_BATCH_PROTOCOL_MIN: u32 = 2;
 /// Maximum size of a frame with several batches. Sharing a frame copies all batches but the first, so large ones go
 /// alone.
 const SHARED_BYTES_MAX: usize = 32 << 10;
@@ -33,7 +33,7 @@ const PACKED_FIELD: u32 = 6;
 type Outcome = Result<Appended, Error>;
 
 /// The queue of batches for shard leaders on other nodes.
-pub(super) struct Frames/*=>FrameQueue*/ {
+pub(super) struct FrameQueue {
     /// Bounded indirectly: publishers hold a memory reservation for each batch until its result arrives.
     queue: mpsc::UnboundedSender<Frame>,
 }
@@ -56,12 +56,17 @@ struct Sender {
     sent: Counter,
 }
 
-impl Frames {
+impl FrameQueue {
     /// Starts the sender task. `sent` counts frames.
-    pub(super) fn start(links: Links, view: watch::Receiver<Arc<ClusterView>>, sent: Counter, tasks: &Tasks) -> Frames {
+    pub(super) fn start(
+        links: Links,
+        view: watch::Receiver<Arc<ClusterView>>,
+        sent: Counter,
+        tasks: &Tasks,
+    ) -> FrameQueue {
         let (queue, queued) = mpsc::unbounded_channel();
         tasks.spawn("forward frames", Stage::Forward.of(Sender { links, view, sent }.run(queued)));
-        Frames { queue }
+        FrameQueue { queue }
     }
 
     /// Sends a batch to `node`, after those of earlier calls, and waits up to `timeout` for its receipt.
@@ -86,7 +91,7 @@ impl Frame {
 
     /// Whether `next`, a frame for the same leader, fits into this one and can share its response without being
     /// delayed.
-    fn has_room_for/*=>can_merge*/(&self, next: &Frame) -> bool {
+    fn can_merge(&self, next: &Frame) -> bool {
         let is_answered_at_once = |frame: &Frame| frame.append.ack() == Ack::Accepted;
         self.bytes + next.bytes <= SHARED_BYTES_MAX
             && self.timeout == next.timeout
@@ -102,7 +107,7 @@ fn join(waiting: impl Iterator<Item = Frame>, supports_multi_batch: impl Fn(Node
     for next in waiting.filter(|frame| !frame.first.is_closed()) {
         let owner = (next.node, next.append.shard);
         let last = last_of.get(&owner).map(|at| &mut frames[*at]);
-        match last.filter(|last| last.has_room_for(&next) && (!last.more.is_empty() || supports_multi_batch(next.node))) {
+        match last.filter(|last| last.can_merge(&next) && (!last.more.is_empty() || supports_multi_batch(next.node))) {
             Some(last) => {
                 last.bytes += next.bytes;
                 last.append.more.push(next.append);
@@ -136,7 +141,9 @@ impl Sender {
                 let free = BATCHES_PER_TURN - waiting.len();
                 waiting.extend(std::iter::from_fn(|| queued.try_recv().ok()).take(free));
             }
-            for frame in join(waiting.drain(..), |node| self.links.protocol_with(node) >= Some(SEVERAL_SINCE)) {
+            for frame in
+                join(waiting.drain(..), |node| self.links.protocol_with(node) >= Some(MULTI_BATCH_PROTOCOL_MIN))
+            {
                 self.sent.inc();
                 in_flight.push(self.send(frame));
             }
@@ -171,7 +178,8 @@ impl Sender {
 
 /// Yields the result of each batch in a frame, endlessly. Batches that the response omits get `OUTCOME_UNKNOWN`.
 fn outcomes(response: Result<Bytes, Error>, name: impl Fn() -> String) -> impl Iterator<Item = Outcome> {
-    let unknown = move |problem: &str| rejections::outcome_unknown(&format!("the response from {} is {problem}", name()));
+    let unknown =
+        move |problem: &str| rejections::outcome_unknown(&format!("the response from {} is {problem}", name()));
     let read = |response| ForwardAnswer::decode(response).map_err(|error| unknown(&format!("invalid: {error}")));
     let (ForwardAnswer { result, more, skipped }, failure) = match response.and_then(read) {
         Ok(response) => (response, None),
@@ -187,7 +195,7 @@ fn outcomes(response: Result<Bytes, Error>, name: impl Fn() -> String) -> impl I
 }
 
 /// Encodes `append` with its first batch as a separate part, to avoid copying the batch.
-fn parts(mut append: ForwardAppend) -> Parts {
+fn parts(mut append: ForwardAppend) -> FrameParts {
     let packed = std::mem::take(&mut append.packed);
     let mut head = BytesMut::with_capacity(append.encoded_len() + 16);
     append.encode_raw(&mut head);

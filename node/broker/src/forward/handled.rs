@@ -15,9 +15,9 @@ use weft_proto::v1::{Error, ErrorCode, Handled, Receipt};
 use super::Forwarder;
 
 /// Maximum number of queries in flight to other nodes. Each takes up to about a second, and further ones queue.
-pub(super) const QUESTIONS_MAX/*=>QUERIES_MAX*/: usize = 1_024;
+pub(super) const QUERIES_MAX: usize = 1_024;
 /// Timeout for one query. The leader responds after a second even if it has no new results.
-const QUESTION_TIMEOUT/*=>QUERY_TIMEOUT*/: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before a failed query is retried, for example while the shard has no leader.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
@@ -43,7 +43,9 @@ impl Forwarder {
                 caller: None,
             };
             let response = match self.view().owner_of(partition) {
-                Some(owner) => tokio::time::timeout_at(until, self.ask(caller, owner.node, query)).await.ok()?,
+                Some(owner) => {
+                    tokio::time::timeout_at(until, self.query_handled(caller, owner.node, query)).await.ok()?
+                }
                 None => Err(rejections::no_owner(partition)),
             };
             match response {
@@ -59,15 +61,20 @@ impl Forwarder {
         Some(handled)
     }
 
-    async fn ask/*=>query_handled*/(&self, caller: &Caller, owner: NodeId, query: AwaitHandled) -> Result<AwaitHandledAnswer, Error> {
+    async fn query_handled(
+        &self,
+        caller: &Caller,
+        owner: NodeId,
+        query: AwaitHandled,
+    ) -> Result<AwaitHandledAnswer, Error> {
         if owner == self.inner.links.me().id {
             return self.inner.shards.handled(caller, query).await;
         }
         let lost = || rejections::outcome_unknown("the connection to the shard leader was lost");
-        let _permit = self.inner.questions.acquire().await.map_err(|_| lost())?;
+        let _permit = self.inner.handled_queries.acquire().await.map_err(|_| lost())?;
         let query = AwaitHandled { caller: caller.to_wire(), ..query };
         let body = DeliverReply { await_handled: Some(query), ..DeliverReply::default() }.encode_to_vec();
-        let response = self.inner.links.request(owner, Lane::Deliver, vec![body.into()], QUESTION_TIMEOUT).await;
+        let response = self.inner.links.request(owner, Lane::Deliver, vec![body.into()], QUERY_TIMEOUT).await;
         match ControlResponse::decode(response.map_err(|_| lost())?).map(|response| response.response) {
             Ok(Some(control_response::Response::AwaitHandled(response))) => Ok(response),
             Ok(Some(control_response::Response::Error(error))) => Err(error),

@@ -104,11 +104,11 @@ impl Forwarder {
         let mut request = KafkaPeerRequest { group: Some(request), ..KafkaPeerRequest::default() };
         while writes_offsets && request.stamp.is_none() {
             let query = KafkaPeerRequest { stamp_shard: Some(shard.0), ..KafkaPeerRequest::default() };
-            request.stamp = self.ask_coordinator(shard, query).await.ok().and_then(|response| response.stamp);
+            request.stamp = self.request_coordinator(shard, query).await.ok().and_then(|response| response.stamp);
         }
         let mut may_have_applied = false;
         loop {
-            match self.ask_coordinator(shard, request.clone()).await.map(|response| response.group) {
+            match self.request_coordinator(shard, request.clone()).await.map(|response| response.group) {
                 Ok(Some(response)) => {
                     let was_deleted = deletes_group && response.error() == KafkaGroupError::GroupIdNotFound;
                     return Ok(if was_deleted && may_have_applied { KafkaGroupResponse::default() } else { response });
@@ -124,14 +124,14 @@ impl Forwarder {
     }
 
     /// Makes one attempt, which ends as soon as the shard's leader changes. Pauses before it returns an error.
-    async fn ask_coordinator/*=>request_coordinator*/(&self, shard: ShardId, request: KafkaPeerRequest) -> Result<KafkaPeerResponse, Error> {
+    async fn request_coordinator(&self, shard: ShardId, request: KafkaPeerRequest) -> Result<KafkaPeerResponse, Error> {
         let mut view = self.inner.view.clone();
         let leader = view.borrow().owner_of_shard(shard);
         let replaced = async { drop(view.wait_for(|view| view.owner_of_shard(shard) != leader).await) };
         let response = match leader {
             Some(leader) => tokio::select! {
                 biased;
-                response = self.ask_node(leader.node, request) => response,
+                response = self.request_kafka_node(leader.node, request) => response,
                 () = replaced => Err(interrupted()),
             },
             None => Err(no_coordinator()),
@@ -142,7 +142,7 @@ impl Forwarder {
         response
     }
 
-    async fn ask_node/*=>request_kafka_node*/(&self, node: NodeId, request: KafkaPeerRequest) -> Result<KafkaPeerResponse, Error> {
+    async fn request_kafka_node(&self, node: NodeId, request: KafkaPeerRequest) -> Result<KafkaPeerResponse, Error> {
         let mut response = if node == self.inner.links.me().id {
             Box::pin(self.inner.shards.serve_kafka_groups(request)).await
         } else {
@@ -176,7 +176,10 @@ impl Forwarder {
             let deadline = Instant::now() + LIST_TIMEOUT;
             let requests = by_leader.into_iter().map(|(leader, shards)| {
                 let list = Some(KafkaListQuery { shards, namespace: namespace.map(str::to_owned) });
-                timeout_at(deadline, self.ask_node(leader, KafkaPeerRequest { list, ..KafkaPeerRequest::default() }))
+                timeout_at(
+                    deadline,
+                    self.request_kafka_node(leader, KafkaPeerRequest { list, ..KafkaPeerRequest::default() }),
+                )
             });
             for response in futures::future::join_all(requests).await.into_iter().flatten().flatten() {
                 for shard in &response.shards {

@@ -27,7 +27,7 @@ impl Forwarder {
     pub async fn get_key(&self, query: KeyQuery, timeout: Duration) -> Result<GetKeyResponse, Error> {
         let partition = PartitionId { topic: TopicId(query.topic), index: query.partition };
         let attempt = |leader, until| self.get_key_at(leader, partition, query.clone(), until).boxed();
-        self.ask_owner(partition, timeout, attempt).await
+        self.retry_at_leader(partition, timeout, attempt).await
     }
 
     async fn get_key_at(

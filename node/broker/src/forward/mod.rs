@@ -29,13 +29,13 @@ use weft_telemetry::Tracer;
 
 pub(crate) use attempt::AppendOptions;
 pub use config::ForwardConfig;
-pub use deliver::{DeliverySpec, DeliveryStreams, end_of, room_of};
+pub use deliver::{DeliverySpec, DeliveryStreams, allowance_cost, end_of};
 pub use metrics::ForwardMetrics;
 pub use publish::BatchPublisher;
 pub use weft_shard::READ_BYTES_MAX;
 
-use fanout::Fans;
-use frames::Frames;
+use fanout::SharedFeeds;
+use frames::FrameQueue;
 use kafka_groups::CoordinatorWindows;
 
 /// Routes requests to shard leaders. Cheap to clone.
@@ -53,9 +53,9 @@ struct Inner {
     host: Arc<dyn Host>,
     tasks: Tasks,
     /// Limits the queries for HANDLED results that are in flight to other nodes.
-    questions/*=>handled_queries*/: Semaphore,
-    fans/*=>shared_feeds*/: Fans,
-    frames: Frames,
+    handled_queries: Semaphore,
+    shared_feeds: SharedFeeds,
+    frames: FrameQueue,
     coordinator_windows: CoordinatorWindows,
 }
 
@@ -80,12 +80,23 @@ impl Forwarder {
         tasks: Tasks,
     ) -> Forwarder {
         let metrics = ForwardMetrics::default();
-        let fans = Fans::default();
-        let questions = Semaphore::new(handled::QUESTIONS_MAX);
-        let frames = Frames::start(links.clone(), view.clone(), metrics.frames.clone(), &tasks);
+        let shared_feeds = SharedFeeds::default();
+        let handled_queries = Semaphore::new(handled::QUERIES_MAX);
+        let frames = FrameQueue::start(links.clone(), view.clone(), metrics.frames.clone(), &tasks);
         let coordinator_windows = CoordinatorWindows::default();
-        let inner =
-            Inner { shards, links, view, config, metrics, host, tasks, questions, fans, frames, coordinator_windows };
+        let inner = Inner {
+            shards,
+            links,
+            view,
+            config,
+            metrics,
+            host,
+            tasks,
+            handled_queries,
+            shared_feeds,
+            frames,
+            coordinator_windows,
+        };
         Forwarder { inner: Arc::new(inner) }
     }
 
@@ -105,7 +116,7 @@ impl Forwarder {
     }
 
     /// Returns a random number from 0 to 1, for retry jitter.
-    fn roll/*=>jitter*/(&self) -> f64 {
+    fn jitter(&self) -> f64 {
         let mut byte = [0; 1];
         self.inner.host.entropy(&mut byte);
         f64::from(byte[0]) / 255.0

@@ -13,7 +13,7 @@ use super::Forwarder;
 
 impl Forwarder {
     /// Replaces shared feeds with the observers behind them, for the nodes that respond.
-    pub async fn name_observers/*=>expand_shared_feeds*/(&self, topic: TopicId, stats: &mut [PartitionStat], timeout: Duration) {
+    pub async fn expand_shared_feeds(&self, topic: TopicId, stats: &mut [PartitionStat], timeout: Duration) {
         let shared = stats.iter().flat_map(|stat| &stat.observers).filter(|observer| observer.shared);
         let nodes: BTreeSet<u64> = shared.filter_map(|feed| Some(feed.member.as_ref()?.node)).collect();
         let requests = nodes.into_iter().map(|node| self.feed_members_of(NodeId(node), topic, timeout));
@@ -30,7 +30,7 @@ impl Forwarder {
             return self.feed_members(topic);
         }
         let request = Request::FeedMembers(FeedMembers { topic: topic.0 });
-        match self.inner.links.ask(node, request, timeout).await {
+        match self.inner.links.control_request(node, request, timeout).await {
             Ok(Some(Response::FeedMembers(response))) => response.members,
             _ => Vec::new(),
         }

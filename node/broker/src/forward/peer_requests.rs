@@ -36,7 +36,7 @@ impl Forwarder {
         timeout: Duration,
     ) -> Result<u64, Error> {
         let attempt = |owner, until| self.settle_at(owner, caller, &settle, until).boxed();
-        self.ask_owner(partition, timeout, attempt).await
+        self.retry_at_leader(partition, timeout, attempt).await
     }
 
     /// Returns the status of a delayed event, and cancels it if requested. Idempotent.
@@ -47,11 +47,11 @@ impl Forwarder {
     pub async fn ticket(&self, caller: &Caller, query: AskTicket, timeout: Duration) -> Result<Ticket, Error> {
         let partition = PartitionId { topic: TopicId(query.topic), index: query.partition };
         let attempt = |owner, until| self.ticket_at(owner, caller, &query, until).boxed();
-        self.ask_owner(partition, timeout, attempt).await
+        self.retry_at_leader(partition, timeout, attempt).await
     }
 
     /// Runs `attempt` against the partition's current leader, and retries transient errors until `timeout`.
-    pub(super) async fn ask_owner/*=>retry_at_leader*/<'a, T>(
+    pub(super) async fn retry_at_leader<'a, T>(
         &self,
         partition: PartitionId,
         timeout: Duration,
@@ -100,7 +100,7 @@ impl Forwarder {
 
     async fn settle_at(&self, owner: NodeId, caller: &Caller, settle: &Settle, until: Instant) -> Result<u64, Error> {
         if owner == self.inner.links.me().id {
-            return in_time(until, self.inner.shards.settle(caller, settle.clone())).await;
+            return with_deadline(until, self.inner.shards.settle(caller, settle.clone())).await;
         }
         let settle = Settle { caller: caller.to_wire(), ..settle.clone() };
         match self.control(owner, control_request::Request::Settle(settle), until).await? {
@@ -117,7 +117,7 @@ impl Forwarder {
         until: Instant,
     ) -> Result<Ticket, Error> {
         if owner == self.inner.links.me().id {
-            return in_time(until, self.inner.shards.ticket(caller, query.clone())).await;
+            return with_deadline(until, self.inner.shards.ticket(caller, query.clone())).await;
         }
         let query = AskTicket { caller: caller.to_wire(), ..query.clone() };
         match self.control(owner, control_request::Request::Ticket(query), until).await? {
@@ -134,7 +134,7 @@ impl Forwarder {
         until: Instant,
     ) -> Result<control_response::Response, Error> {
         let timeout = until.saturating_duration_since(Instant::now());
-        let reply = self.inner.links.ask(node, request, timeout).await;
+        let reply = self.inner.links.control_request(node, request, timeout).await;
         match reply.map_err(|_| rejections::outcome_unknown("the connection to the shard leader was lost"))? {
             Some(control_response::Response::Error(error)) => Err(error),
             Some(response) => Ok(response),
@@ -144,7 +144,10 @@ impl Forwarder {
 }
 
 /// Awaits a request to a local shard leader. Returns `OUTCOME_UNKNOWN` if it has not finished by `until`.
-pub(super) async fn in_time/*=>with_deadline*/<T>(until: Instant, request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+pub(super) async fn with_deadline<T>(
+    until: Instant,
+    request: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
     let timed_out = |_| Err(rejections::outcome_unknown("the request to the shard leader timed out"));
     tokio::time::timeout_at(until, request).await.unwrap_or_else(timed_out)
 }

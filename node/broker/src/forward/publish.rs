@@ -22,22 +22,22 @@ use super::Forwarder;
 use super::attempt::{AppendOptions, Origin};
 
 /// A batch's tag and its result.
-type Answer/*=>TaggedResult*/<T> = (T, Result<Receipt, Error>);
+type TaggedResult<T> = (T, Result<Receipt, Error>);
 
 /// A finished attempt: its partition, its number and its result.
-type Ended/*=>FinishedAttempt*/ = (PartitionId, u64, Result<Appended, Error>);
+type FinishedAttempt = (PartitionId, u64, Result<Appended, Error>);
 
-struct UnderWay/*=>InFlightAttempt*/ {
+struct InFlightAttempt {
     partition: PartitionId,
     attempt: u64,
-    answer/*=>response*/: BoxFuture<'static, Result<Appended, Error>>,
+    response: BoxFuture<'static, Result<Appended, Error>>,
 }
 
-impl Future for UnderWay {
-    type Output = Ended;
+impl Future for InFlightAttempt {
+    type Output = FinishedAttempt;
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Ended> {
-        self.answer.poll_unpin(cx).map(|outcome| (self.partition, self.attempt, outcome))
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<FinishedAttempt> {
+        self.response.poll_unpin(cx).map(|outcome| (self.partition, self.attempt, outcome))
     }
 }
 
@@ -65,9 +65,9 @@ pub struct BatchPublisher<T> {
     touched: Vec<PartitionId>,
     /// No window has a deadline before this.
     due: Option<Instant>,
-    attempts: Unordered<UnderWay>,
+    attempts: Unordered<InFlightAttempt>,
     effects: Vec<Effect<T>>,
-    answers/*=>results*/: Vec<Answer<T>>,
+    results: Vec<TaggedResult<T>>,
 }
 
 impl Forwarder {
@@ -87,7 +87,7 @@ impl Forwarder {
             due: None,
             attempts: Unordered::default(),
             effects: Vec::new(),
-            answers: Vec::new(),
+            results: Vec::new(),
         }
     }
 
@@ -153,15 +153,15 @@ impl<T> BatchPublisher<T> {
 
     /// Whether every batch's result has been returned.
     pub(crate) fn is_idle(&self) -> bool {
-        self.windows.values().all(Window::is_empty) && self.answers.is_empty()
+        self.windows.values().all(Window::is_empty) && self.results.is_empty()
     }
 
     /// Sends and retries batches until results are available, and returns them all. Never resolves while idle. Cancel-safe.
-    pub async fn answers/*=>next_results*/(&mut self) -> Vec<Answer<T>> {
+    pub async fn next_results(&mut self) -> Vec<TaggedResult<T>> {
         loop {
             self.pump();
-            if !self.answers.is_empty() {
-                return std::mem::take(&mut self.answers);
+            if !self.results.is_empty() {
+                return std::mem::take(&mut self.results);
             }
             let due = self.due;
             let sleep = async {
@@ -172,9 +172,9 @@ impl<T> BatchPublisher<T> {
             };
             tokio::select! {
                 biased;
-                Some(ended) = self.attempts.next(), if !self.attempts.is_empty() => self.ended(ended),
+                Some(ended) = self.attempts.next(), if !self.attempts.is_empty() => self.on_attempt_finished(ended),
                 // The stream of views ends when the node shuts down.
-                Some(view) = self.views.next() => self.moved(&view),
+                Some(view) = self.views.next() => self.on_view_changed(&view),
                 () = sleep => {}
             }
         }
@@ -187,7 +187,7 @@ impl<T> BatchPublisher<T> {
         }
         loop {
             while let Some(Some(ended)) = self.attempts.next().now_or_never() {
-                self.ended(ended);
+                self.on_attempt_finished(ended);
             }
             if self.touched.is_empty() {
                 return;
@@ -209,8 +209,8 @@ impl<T> BatchPublisher<T> {
                 Effect::Send { attempt, packed, ack, deadline, redirect } => {
                     (attempt, packed, ack, Instant::from_std(deadline), redirect)
                 }
-                Effect::Answer(tag, outcome) => {
-                    self.answers.push((tag, outcome));
+                Effect::Respond(tag, outcome) => {
+                    self.results.push((tag, outcome));
                     continue;
                 }
             };
@@ -225,7 +225,7 @@ impl<T> BatchPublisher<T> {
             let options = options.unwrap_or(AppendOptions { condition: self.condition, ..AppendOptions::default() });
             let started = self.forward.attempt(origin, partition, (packed, options), ack, timeout, redirect);
             window.sent(attempt, started.node, started.owner);
-            self.attempts.push(UnderWay { partition, attempt, answer: started.answer });
+            self.attempts.push(InFlightAttempt { partition, attempt, response: started.response });
         }
         self.due = self.due.into_iter().chain(window.next_deadline().map(Instant::from_std)).min();
     }
@@ -235,7 +235,7 @@ impl<T> BatchPublisher<T> {
             .extend(self.windows.iter().filter(|(_, window)| !window.is_empty()).map(|(partition, _)| *partition));
     }
 
-    fn ended/*=>on_attempt_finished*/(&mut self, (partition, attempt, outcome): Ended) {
+    fn on_attempt_finished(&mut self, (partition, attempt, outcome): FinishedAttempt) {
         let Some(window) = self.windows.get_mut(&partition) else { return };
         let outcome = outcome.map(|appended| {
             if let Some(options) = self.options_of.and_then(|options_of| options_of(window.tag_mut(attempt)?)) {
@@ -243,7 +243,7 @@ impl<T> BatchPublisher<T> {
             }
             appended.receipt
         });
-        let roll = if outcome.is_err() { self.forward.roll() } else { 0.0 };
+        let roll = if outcome.is_err() { self.forward.jitter() } else { 0.0 };
         if outcome.is_err() {
             self.forward.inner.metrics.retries.inc();
         }
@@ -252,7 +252,7 @@ impl<T> BatchPublisher<T> {
         self.touched.push(partition);
     }
 
-    fn moved/*=>on_view_changed*/(&mut self, view: &ClusterView) {
+    fn on_view_changed(&mut self, view: &ClusterView) {
         let now = Instant::now().into_std();
         for (partition, window) in &mut self.windows {
             if let Some(owner) = view.owner_of(*partition) {

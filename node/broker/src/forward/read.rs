@@ -34,7 +34,7 @@ impl Forwarder {
             consumer: self.inner.host.random_id(),
             // A leader sends at least one batch, whatever its size.
             credit: 1,
-            room: 0,
+            allowance_bytes: 0,
             filter: String::new(),
             live_from: None,
             shared: false,

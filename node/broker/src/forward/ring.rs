@@ -7,18 +7,18 @@ use prometheus_client::metrics::gauge::Gauge;
 
 /// The result of looking up an offset.
 #[derive(Debug, PartialEq)]
-pub(super) enum Found/*=>RingLookup*/ {
+pub(super) enum RingLookup {
     /// The batch that contains the offset, and the batch's end offset.
     Batch(Bytes, u64),
     /// The offset has not arrived yet.
-    Nothing/*=>Pending*/,
+    Pending,
     /// The offset is before the buffered range.
-    Gone/*=>Evicted*/,
+    Evicted,
 }
 
 /// Holds a gapless run of batches for each partition.
 pub(super) struct Ring {
-    partitions: BTreeMap<u32, Held>,
+    partitions: BTreeMap<u32, PartitionBuffer>,
     /// The partition of each buffered batch, oldest first.
     ages: VecDeque<u32>,
     bytes: usize,
@@ -26,12 +26,12 @@ pub(super) struct Ring {
     all_bytes: Gauge,
 }
 
-struct Held/*=>PartitionBuffer*/ {
+struct PartitionBuffer {
     start: u64,
     batches: VecDeque<(u64, Bytes)>,
 }
 
-impl Held {
+impl PartitionBuffer {
     fn end(&self) -> u64 {
         self.batches.back().map_or(self.start, |(end, _)| *end)
     }
@@ -40,7 +40,9 @@ impl Held {
 impl Ring {
     /// Creates a ring that starts at the given offsets, and adds its size to `all_bytes`.
     pub(super) fn new(starts: &BTreeMap<u32, u64>, all_bytes: Gauge) -> Ring {
-        let held = |(partition, start): (&u32, &u64)| (*partition, Held { start: *start, batches: VecDeque::new() });
+        let held = |(partition, start): (&u32, &u64)| {
+            (*partition, PartitionBuffer { start: *start, batches: VecDeque::new() })
+        };
         Ring { partitions: starts.iter().map(held).collect(), ages: VecDeque::new(), bytes: 0, all_bytes }
     }
 
@@ -89,10 +91,12 @@ impl Ring {
     }
 
     /// Looks up the batch that contains offset `next`.
-    pub(super) fn find(&self, partition: u32, next: u64) -> Found {
-        let Some(held) = self.partitions.get(&partition).filter(|held| held.start <= next) else { return Found::Gone };
+    pub(super) fn find(&self, partition: u32, next: u64) -> RingLookup {
+        let Some(held) = self.partitions.get(&partition).filter(|held| held.start <= next) else {
+            return RingLookup::Evicted;
+        };
         let index = held.batches.partition_point(|(end, _)| *end <= next);
-        held.batches.get(index).map_or(Found::Nothing, |(end, batch)| Found::Batch(batch.clone(), *end))
+        held.batches.get(index).map_or(RingLookup::Pending, |(end, batch)| RingLookup::Batch(batch.clone(), *end))
     }
 }
 
@@ -140,23 +144,23 @@ mod tests {
             ring.push(partition, 4, Bytes::from_static(b"old"), 300);
         }
         ring.begin_at(0, 4);
-        assert!(matches!(ring.find(0, 0), Found::Batch(..)), "there is no gap");
+        assert!(matches!(ring.find(0, 0), RingLookup::Batch(..)), "there is no gap");
         ring.begin_at(0, 9);
         ring.push(0, 11, Bytes::from_static(b"new"), 300);
-        assert_eq!((ring.find(0, 4), ring.bytes, ring.ages.len()), (Found::Gone, 6, 2));
-        assert!(matches!((ring.find(0, 9), ring.find(1, 0)), (Found::Batch(..), Found::Batch(..))));
+        assert_eq!((ring.find(0, 4), ring.bytes, ring.ages.len()), (RingLookup::Evicted, 6, 2));
+        assert!(matches!((ring.find(0, 9), ring.find(1, 0)), (RingLookup::Batch(..), RingLookup::Batch(..))));
     }
 
     fn read(ring: &Ring, partition: u32, next: &mut u64, ends: &BTreeMap<u32, u64>, logs: &BTreeMap<u32, Vec<u64>>) {
         loop {
             match ring.find(partition, *next) {
-                Found::Batch(_, end) => {
+                RingLookup::Batch(_, end) => {
                     let following = logs[&partition].iter().find(|end| **end > *next);
                     assert_eq!(following, Some(&end), "no batch is skipped");
                     *next = end;
                 }
-                Found::Nothing => return assert_eq!(*next, ends[&partition]),
-                Found::Gone => return *next = ends[&partition],
+                RingLookup::Pending => return assert_eq!(*next, ends[&partition]),
+                RingLookup::Evicted => return *next = ends[&partition],
             }
         }
     }
@@ -169,9 +173,9 @@ mod tests {
         assert!(!ring.covers(&BTreeMap::from([(0, 6)])) && !ring.covers(&BTreeMap::from([(1, 9)])));
         ring.push(0, 8, Bytes::from_static(b"one"), 3);
         ring.push(0, 9, Bytes::from_static(b"two"), 3);
-        assert_eq!(ring.find(0, 7), Found::Gone);
-        assert_eq!(ring.find(0, 8), Found::Batch(Bytes::from_static(b"two"), 9));
-        assert_eq!((ring.find(0, 9), ring.ends()), (Found::Nothing, BTreeMap::from([(0, 9)])));
+        assert_eq!(ring.find(0, 7), RingLookup::Evicted);
+        assert_eq!(ring.find(0, 8), RingLookup::Batch(Bytes::from_static(b"two"), 9));
+        assert_eq!((ring.find(0, 9), ring.ends()), (RingLookup::Pending, BTreeMap::from([(0, 9)])));
         assert_eq!(held.get(), 3, "the gauge counts buffered bytes");
         drop(ring);
         assert_eq!(held.get(), 0);

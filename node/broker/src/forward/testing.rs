@@ -66,7 +66,7 @@ pub(super) async fn node_on(host: Arc<dyn Host>, shards: ShardConfig, enforces_a
     let ca = Authority::create(&*host, "test").expect("a CA");
     let issued = ca.issue(&*host, "n1", &[], &[]).expect("a certificate");
     let credentials = weft_tls::credentials(&ca.issued().cert_pem, &issued).expect("credentials");
-    let me = weft_link::Me {
+    let me = weft_link::LocalNode {
         id: identity.node,
         name: "n1".into(),
         zone: "a".into(),
@@ -130,14 +130,17 @@ pub(super) async fn node_on(host: Arc<dyn Host>, shards: ShardConfig, enforces_a
 
 impl TestNode {
     /// Returns the node's shard manager and peer links.
-    pub fn rooms/*=>shards_and_links*/(&self) -> (ShardManager, Links) {
+    pub fn shards_and_links(&self) -> (ShardManager, Links) {
         (self.forward.inner.shards.clone(), self.forward.inner.links.clone())
     }
 
     pub async fn propose(&self, command: registry_command::Command) -> registry_outcome::Outcome {
         let command = registry::command(command);
-        let outcome =
-            self.registry.propose(&Caller::anonymous(), command, TIMEOUT).await.expect("the registry accepts the command");
+        let outcome = self
+            .registry
+            .propose(&Caller::anonymous(), command, TIMEOUT)
+            .await
+            .expect("the registry accepts the command");
         outcome.outcome.expect("an outcome")
     }
 

@@ -1,7 +1,7 @@
 //! Publishing and delivery on a single node.
 
 mod dispatch;
-mod named/*=>metrics*/;
+mod metrics;
 mod timers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +23,7 @@ use super::testing::{TIMEOUT, TestNode, node, node_on, node_with};
 use super::*;
 
 /// Timeout for a prompt delivery or redelivery, well below the ack deadline of 30 s.
-const AT_ONCE/*=>PROMPT_TIMEOUT*/: Duration = Duration::from_secs(20);
+const PROMPT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// `count` events of one key, in batches of two, packed by an idempotent producer.
 fn batches(count: u64, key: &str) -> Vec<Bytes> {
@@ -52,7 +52,7 @@ async fn publish(
     }
     let mut offsets = Vec::new();
     while !publisher.is_idle() {
-        let answers = timeout(TIMEOUT, publisher.answers()).await;
+        let answers = timeout(TIMEOUT, publisher.next_results()).await;
         let answers = answers.unwrap_or_else(|_| {
             let view = node.forward.view();
             let group = view
@@ -82,7 +82,7 @@ fn observer(topic: TopicId) -> DeliverySpec {
         group: None,
         consumer: 1,
         credit: 1 << 20,
-        room: 0,
+        allowance_bytes: 0,
         filter: String::new(),
         live_from: None,
         shared: false,
@@ -98,7 +98,8 @@ async fn observe(node: &TestNode, topic: TopicId, partitions: u32, count: u64) -
     let mut seen = BTreeMap::<u32, Vec<Bytes>>::new();
     let mut left = count;
     while left > 0 {
-        let (_, frame) = timeout(TIMEOUT, deliveries.next()).await.expect("a frame arrives").expect("the streams are open");
+        let (_, frame) =
+            timeout(TIMEOUT, deliveries.next()).await.expect("a frame arrives").expect("the streams are open");
         let deliver_response::Frame::Packed(frame) = frame else { panic!("not for an observer: {frame:?}") };
         let batch = Batch::parse(frame.packed).expect("a batch");
         batch.check_body().expect("its CRC is right");
@@ -148,7 +149,8 @@ async fn finds_offsets_by_log_time() {
     let mut deliveries = node.forward.deliver(&observer(topic));
     let mut stored = Vec::new();
     while stored.last().is_none_or(|(end, _)| *end < 40) {
-        let (_, frame) = timeout(TIMEOUT, deliveries.next()).await.expect("a frame arrives").expect("the streams are open");
+        let (_, frame) =
+            timeout(TIMEOUT, deliveries.next()).await.expect("a frame arrives").expect("the streams are open");
         let deliver_response::Frame::Packed(frame) = frame else { panic!("not for an observer: {frame:?}") };
         let batch = Batch::parse(frame.packed).expect("a batch");
         stored.push((batch.header().end_offset(), batch.header().log_time_ms));
@@ -169,15 +171,22 @@ async fn finds_offsets_by_log_time() {
 /// Handles `count` events of a group one by one and confirms each ack; returns their offsets in order.
 async fn handle(node: &TestNode, topic: TopicId, group: GroupId, count: usize) -> Vec<u64> {
     let partitions = (0..4).map(|index| (index, 0)).collect();
-    let spec =
-        DeliverySpec { partitions, group: Some(group), consumer: 2, credit: 100, room: 1 << 20, ..observer(topic) };
+    let spec = DeliverySpec {
+        partitions,
+        group: Some(group),
+        consumer: 2,
+        credit: 100,
+        allowance_bytes: 1 << 20,
+        ..observer(topic)
+    };
     let mut deliveries = node.forward.deliver(&spec);
     let mut handled = Vec::new();
     let mut confirmed = BTreeSet::new();
     let until = Instant::now() + TIMEOUT;
     while confirmed.len() < count {
         let next = tokio::time::timeout_at(until, deliveries.next()).await;
-        let (shard, frame) = next.unwrap_or_else(|_| panic!("{} handled", handled.len())).expect("the streams are open");
+        let (shard, frame) =
+            next.unwrap_or_else(|_| panic!("{} handled", handled.len())).expect("the streams are open");
         match frame {
             deliver_response::Frame::Deliveries(frame) => {
                 for delivery in frame.deliveries {
@@ -224,7 +233,7 @@ async fn reports_batch_errors_immediately() {
     publisher.push(unknown, good, Ack::Committed, soon, "unknown");
     let mut answers = BTreeMap::new();
     while !publisher.is_idle() {
-        answers.extend(timeout(TIMEOUT, publisher.answers()).await.expect("results arrive"));
+        answers.extend(timeout(TIMEOUT, publisher.next_results()).await.expect("results arrive"));
     }
     let code = |tag| answers[tag].as_ref().expect_err("refused").code();
     assert_eq!(code("flipped"), ErrorCode::InvalidArgument);
@@ -286,7 +295,11 @@ fn range_of(delivery: &v1::Delivery) -> OffsetRange {
 /// Returns a consumer's next delivery, skipping epoch frames and ack responses.
 async fn next_delivery(deliveries: &mut DeliveryStreams) -> (usize, v1::Delivery) {
     loop {
-        match timeout(AT_ONCE, deliveries.next()).await.expect("prompt redelivery").expect("the streams are open") {
+        match timeout(PROMPT_TIMEOUT, deliveries.next())
+            .await
+            .expect("prompt redelivery")
+            .expect("the streams are open")
+        {
             (shard, deliver_response::Frame::Deliveries(frame)) => {
                 let [delivery] = frame.deliveries.try_into().expect("one event per key at a time");
                 return (shard, delivery);
@@ -303,7 +316,7 @@ async fn redelivers_promptly_when_consumer_leaves_or_is_lost() {
     let topic = node.topic(1).await;
     publish(&node, topic, 1, "k", batches(4, "k")).await;
     let group = node.group(topic).await;
-    let spec = DeliverySpec { group: Some(group), credit: 9, room: 1 << 20, ..observer(topic) };
+    let spec = DeliverySpec { group: Some(group), credit: 9, allowance_bytes: 1 << 20, ..observer(topic) };
 
     // Graceful leave: the pending ack is committed and confirmed, and later deliveries are released.
     let mut first = node.forward.deliver(&spec);
@@ -372,7 +385,7 @@ async fn reports_disk_full_when_partition_has_no_leader() {
     publish(&node, topic, 1, "k", batches(2, "k")).await;
     disk.set_capacity(Some(0));
     let is_full = async {
-        while node.forward.view().has_room(node.forward.view().me) {
+        while node.forward.view().has_disk_space(node.forward.view().me) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -381,7 +394,7 @@ async fn reports_disk_full_when_partition_has_no_leader() {
     let mut publisher = node.forward.publisher(Caller::anonymous());
     let soon = Instant::now() + Duration::from_secs(2);
     publisher.push(PartitionId { topic, index: 0 }, batches(2, "k").remove(0), Ack::Committed, soon, ());
-    let answers = timeout(TIMEOUT, publisher.answers()).await.expect("an answer");
+    let answers = timeout(TIMEOUT, publisher.next_results()).await.expect("an answer");
     assert_eq!(answers[0].1.as_ref().expect_err("refused").code(), ErrorCode::DiskFull);
     node.tasks.stop(TIMEOUT).await;
 }

@@ -16,7 +16,7 @@ use weft_proto::internal::v1::{ConfigureTopic, OutboxPlace, OutboxRecord, Outbox
 use weft_proto::v1::{Ack, ErrorCode};
 
 use super::obstacles::{Obstacle, Obstacles};
-use super::{OutboxRelay, described, destination_bytes_max};
+use super::{OutboxRelay, destination_bytes_max, to_anyhow};
 use crate::forward::BatchPublisher;
 
 /// How long the publishes of one turn are retried.
@@ -47,7 +47,7 @@ impl OutboxRelay {
         let mut gaps = BTreeSet::new();
         let mut failed = BTreeSet::new();
         while !publisher.is_idle() {
-            for (record, outcome) in publisher.answers().await {
+            for (record, outcome) in publisher.next_results().await {
                 let partition = partition_of(&record);
                 match outcome.map_err(|error| (error.code(), error)) {
                     // FAILED_PRECONDITION: it was stored earlier, and the partition no longer has its receipt.
@@ -62,7 +62,7 @@ impl OutboxRelay {
                     Err((ErrorCode::SequenceGap | ErrorCode::ProducerFenced, _)) => drop(gaps.insert(partition)),
                     Err((_, error)) => {
                         failed.insert(partition);
-                        obstacles.add(Obstacle::shared_by(&record), &record, &described(error));
+                        obstacles.add(Obstacle::shared_by(&record), &record, &to_anyhow(error));
                     }
                 }
             }
@@ -74,7 +74,7 @@ impl OutboxRelay {
         if routes.is_empty() && finished.is_empty() {
             return Ok(());
         }
-        self.shards.commit_outbox(shard, routes, finished).await.map_err(described)
+        self.shards.commit_outbox(shard, routes, finished).await.map_err(to_anyhow)
     }
 
     /// Queues the copies of consecutive records for each partition. Returns the records whose events no longer exist.
@@ -148,7 +148,7 @@ impl OutboxRelay {
     async fn make_fit(&self, topic: TopicId, copy_bytes: usize) -> Result<()> {
         let registry = self.forward.view().registry.clone();
         if copy_bytes > EVENT_BYTES_MAX + TIME_BYTES_MAX {
-            registry.knows(DEAD_LETTERS_LEVEL).map_err(described).context("the copy is larger than 8 MiB")?;
+            registry.require_level(DEAD_LETTERS_LEVEL).map_err(to_anyhow).context("the copy is larger than 8 MiB")?;
         }
         let topic = registry.topic_by_id(topic).context("the dead-letter topic was deleted")?;
         if copy_bytes.min(EVENT_BYTES_MAX) <= topic.event_bytes_max as usize {

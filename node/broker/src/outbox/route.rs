@@ -13,7 +13,7 @@ use weft_proto::internal::v1::{CreateGroup, CreateTopic, GroupRecord, OutboxReco
 use weft_proto::v1::StartAt;
 
 use super::obstacles::{Obstacle, Obstacles};
-use super::{OutboxRelay, described, destination_bytes_max};
+use super::{OutboxRelay, destination_bytes_max, to_anyhow};
 
 impl OutboxRelay {
     /// Commits the routes of `records`, and deletes the `obsolete` ones.
@@ -57,7 +57,7 @@ impl OutboxRelay {
         }
         let routes =
             routes.into_iter().map(|((topic, partition), ids)| OutboxRoute { ids, topic, partition, restart: false });
-        self.shards.commit_outbox(shard, routes.collect(), obsolete).await.map_err(described)
+        self.shards.commit_outbox(shard, routes.collect(), obsolete).await.map_err(to_anyhow)
     }
 
     /// Returns a record's dead-letter topic. Creates it if necessary, and on it the group whose acks track the list of parked events.

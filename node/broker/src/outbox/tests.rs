@@ -28,7 +28,7 @@ async fn publish(node: &TestNode, partition: PartitionId, event: &Event) {
     let packed = packer.finish(None, None).expect("it holds a record");
     let mut publisher = node.forward.publisher(Caller::anonymous());
     publisher.push(partition, packed, Ack::Committed, Instant::now() + TIMEOUT, ());
-    publisher.answers().await.remove(0).1.expect("the event is stored");
+    publisher.next_results().await.remove(0).1.expect("the event is stored");
 }
 
 /// Parks the first `count` events of a topic.
@@ -40,7 +40,7 @@ async fn park(node: &TestNode, topic: TopicId, count: u64) {
         group: Some(node.group(topic).await),
         consumer: 1,
         credit: count,
-        room: 64 << 20,
+        allowance_bytes: 64 << 20,
         filter: String::new(),
         live_from: None,
         shared: false,
@@ -68,7 +68,7 @@ async fn events_at_and_beyond_the_limits_reach_a_topic_with_a_lower_limit() {
     let source = create_topic(&node, "t".into(), EVENT_BYTES_MAX as u32).await;
     let name = dead_letter_topic("t", &GroupRecord { name: "g".into(), ..GroupRecord::default() });
     let destination = create_topic(&node, name, 1_000).await;
-    start(node.rooms().0, node.forward.clone(), node.registry.clone(), "n1", &node.tasks);
+    start(node.shards_and_links().0, node.forward.clone(), node.registry.clone(), "n1", &node.tasks);
 
     let with_headers = |count: usize| {
         let value = "v".repeat(HEADERS_BYTES_MAX / HEADERS_MAX - 3);

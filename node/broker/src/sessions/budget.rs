@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The memory overhead charged for each unacknowledged event or batch: its slot in a batch, its tag and its result.
-pub(crate) const EVENT_BYTES/*=>EVENT_OVERHEAD_BYTES*/: usize = 256;
+pub(crate) const EVENT_OVERHEAD_BYTES: usize = 256;
 
 /// A pool of bytes with a FIFO wait queue. Cheap to clone.
 #[derive(Clone)]
@@ -31,7 +31,7 @@ impl ByteBudget {
         Reservation { budget: self.clone(), bytes: 0 }
     }
 
-    fn give_back/*=>release*/(&self, bytes: usize) {
+    fn release(&self, bytes: usize) {
         self.bytes.add_permits(bytes);
         assert!(self.bytes.available_permits() <= self.bytes_max, "released more bytes than were reserved");
     }
@@ -67,7 +67,7 @@ impl Reservation {
     pub(super) fn release(&mut self, bytes: usize) {
         let bytes = bytes.min(self.bytes);
         self.bytes -= bytes;
-        self.budget.give_back(bytes);
+        self.budget.release(bytes);
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -77,7 +77,7 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.budget.give_back(self.bytes);
+        self.budget.release(self.bytes);
     }
 }
 

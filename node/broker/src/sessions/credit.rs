@@ -1,11 +1,11 @@
 //! Distributes a subscriber's credit (prefetch limit) over the shards that deliver to it.
 
 /// Tracks the credit that each shard holds, and computes new grants. Does no I/O.
-pub(super) struct Split/*=>CreditSplit*/ {
+pub(super) struct CreditSplit {
     held: Vec<u64>,
 }
 
-impl Split {
+impl CreditSplit {
     /// Returns each shard's initial credit: an equal share, but at least 1 so that no shard starves. Deliveries that
     /// exceed the subscriber's credit are buffered on this node.
     pub(super) fn share(shards: usize, credit: u64) -> u64 {
@@ -13,7 +13,7 @@ impl Split {
     }
 
     pub(super) fn new(shards: usize, share: u64) -> Self {
-        Split { held: vec![share; shards] }
+        CreditSplit { held: vec![share; shards] }
     }
 
     /// Records that a shard has used credit.
@@ -22,13 +22,13 @@ impl Split {
     }
 
     /// Records a grant to a shard.
-    pub(super) fn given/*=>granted*/(&mut self, shard: usize, credit: u64) {
+    pub(super) fn granted(&mut self, shard: usize, credit: u64) {
         self.held[shard] = self.held[shard].saturating_add(credit);
     }
 
     /// Divides `credit` among the shards, favouring those that hold the least. Returns the non-zero grants without
     /// recording them.
-    pub(super) fn give/*=>distribute*/(&self, credit: u64) -> Vec<(usize, u64)> {
+    pub(super) fn distribute(&self, credit: u64) -> Vec<(usize, u64)> {
         let mut order: Vec<usize> = (0..self.held.len()).collect();
         order.sort_by_key(|shard| self.held[*shard]);
         let mut grants = vec![0; self.held.len()];
@@ -58,13 +58,13 @@ mod tests {
 
     #[test]
     fn grants_first_to_shards_with_least_credit() {
-        let mut split = Split::new(3, Split::share(3, 30));
+        let mut split = CreditSplit::new(3, CreditSplit::share(3, 30));
         assert_eq!(split.held, vec![10, 10, 10]);
         split.used(1, 10);
         split.used(2, 4);
         let mut give = |credit, grants: Vec<(usize, u64)>| {
-            assert_eq!(split.give(credit), grants);
-            grants.into_iter().for_each(|(shard, grant)| split.given(shard, grant));
+            assert_eq!(split.distribute(credit), grants);
+            grants.into_iter().for_each(|(shard, grant)| split.granted(shard, grant));
         };
         give(6, vec![(1, 6)]);
         give(4, vec![(1, 2), (2, 2)]);
@@ -74,10 +74,10 @@ mod tests {
 
     #[test]
     fn every_shard_has_a_share() {
-        assert_eq!(Split::share(8, 3), 1);
-        assert_eq!(Split::share(0, 3), 3);
-        let split = Split::new(2, 1);
-        assert_eq!(split.give(0), vec![]);
-        assert_eq!(split.give(u64::MAX).len(), 2);
+        assert_eq!(CreditSplit::share(8, 3), 1);
+        assert_eq!(CreditSplit::share(0, 3), 3);
+        let split = CreditSplit::new(2, 1);
+        assert_eq!(split.distribute(0), vec![]);
+        assert_eq!(split.distribute(u64::MAX).len(), 2);
     }
 }

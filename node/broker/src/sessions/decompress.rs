@@ -11,12 +11,12 @@ use weft_batch::{Batch, BatchError, Header};
 
 /// A cache of the decompressed batches that some observer still references.
 pub(super) struct PlainBatches {
-    known: Mutex<BTreeMap<Name, Weak<Plain>>>,
+    known: Mutex<BTreeMap<BatchKey, Weak<Plain>>>,
     held: Gauge,
 }
 
 /// Identifies a batch: topic, partition, base offset and the CRC of the stored body.
-type Name/*=>BatchKey*/ = (u32, u32, u64, u32);
+type BatchKey = (u32, u32, u64, u32);
 
 struct Plain {
     bytes: Bytes,
@@ -29,9 +29,9 @@ impl Drop for Plain {
     }
 }
 
-struct Shared/*=>SharedPlain*/(Arc<Plain>);
+struct SharedPlain(Arc<Plain>);
 
-impl AsRef<[u8]> for Shared {
+impl AsRef<[u8]> for SharedPlain {
     fn as_ref(&self) -> &[u8] {
         &self.0.bytes
     }
@@ -47,12 +47,12 @@ impl PlainBatches {
     ///
     /// # Errors
     /// As for [`Batch::plain`].
-    pub(super) fn of/*=>decompress*/(&self, packed: &Bytes) -> Result<Bytes, BatchError> {
+    pub(super) fn decompress(&self, packed: &Bytes) -> Result<Bytes, BatchError> {
         let batch = Batch::parse(packed.clone())?;
         let Header { topic, partition, base_offset, body_crc, .. } = *batch.header();
         let key = (topic, partition, base_offset, body_crc);
         if let Some(known) = self.known.lock().get(&key).and_then(Weak::upgrade) {
-            return Ok(Bytes::from_owner(Shared(known)));
+            return Ok(Bytes::from_owner(SharedPlain(known)));
         }
         // Decompress outside the lock. Concurrent callers may then each get their own copy.
         let bytes = batch.plain()?.bytes().clone();
@@ -61,7 +61,7 @@ impl PlainBatches {
         let mut known = self.known.lock();
         known.retain(|_, plain| plain.strong_count() > 0);
         known.insert(key, Arc::downgrade(&plain));
-        Ok(Bytes::from_owner(Shared(plain)))
+        Ok(Bytes::from_owner(SharedPlain(plain)))
     }
 }
 
@@ -80,7 +80,7 @@ mod tests {
         let held = Gauge::default();
         let stored = packed.len();
         let batches = PlainBatches::new(held.clone());
-        let plain = || batches.of(&packed).expect("the batch is valid");
+        let plain = || batches.decompress(&packed).expect("the batch is valid");
         let one = plain();
         let other = plain();
         assert!(stored < 1_000 && one.len() > 10_000 && one.as_ptr() == other.as_ptr());

@@ -13,47 +13,47 @@ use weft_proto::v1::PackedFrame;
 use weft_telemetry::GaugeGuard;
 
 use super::SessionManager;
-use super::credit::Split;
+use super::credit::CreditSplit;
 use crate::forward::{DeliverySpec, DeliveryStreams, end_of};
 
 /// How long a client may read nothing before its feed pauses.
 const PAUSE_AFTER: Duration = Duration::from_secs(1);
 /// Bytes that stay buffered during a pause, so that a returning client gets events immediately.
-const KEPT_BYTES/*=>PAUSED_BYTES_MAX*/: usize = 64 << 10;
+const PAUSED_BYTES_MAX: usize = 64 << 10;
 /// The memory overhead charged per frame. A frame that only reports a filter's progress has no other bytes.
 const FRAME_BYTES: usize = 128;
 /// The initial prefetch in bytes, before the client's speed is known.
-const FIRST_BYTES/*=>INITIAL_PREFETCH_BYTES*/: u64 = 1 << 20;
+const INITIAL_PREFETCH_BYTES: u64 = 1 << 20;
 /// Timeout for querying the end offsets of the partitions.
 const ENDS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The batches buffered for an observer, and the position from which its streams are reopened after a pause.
-pub(super) struct Feed/*=>ObserverFeed*/ {
-    events/*=>sessions*/: SessionManager,
+pub(super) struct ObserverFeed {
+    sessions: SessionManager,
     /// Its offsets advance past each batch that is passed to the client.
     spec: DeliverySpec,
     /// The buffered batches, each with its shard.
     held: VecDeque<(usize, PackedFrame)>,
     held_bytes: usize,
     /// During a pause, the offset of the first dropped batch in each partition.
-    let_go/*=>dropped_from*/: BTreeMap<u32, u64>,
+    dropped_from: BTreeMap<u32, u64>,
     /// How far the prefetch has grown beyond its initial size, in bytes.
-    more/*=>extra_prefetch_bytes*/: u64,
+    extra_prefetch_bytes: u64,
     /// When the client last read something.
-    taken_at/*=>last_read_at*/: Instant,
+    last_read_at: Instant,
     paused: bool,
     _observer: Arc<()>,
     _counted: GaugeGuard,
 }
 
 /// Returns an observer's initial credit per shard, in bytes.
-pub(super) fn first_bytes/*=>initial_credit*/(sessions: &SessionManager, shards: usize) -> u64 {
-    Split::share(shards, ahead_bytes_max(sessions).min(FIRST_BYTES))
+pub(super) fn initial_credit(sessions: &SessionManager, shards: usize) -> u64 {
+    CreditSplit::share(shards, prefetch_bytes_max(sessions).min(INITIAL_PREFETCH_BYTES))
 }
 
 /// Returns an observer's prefetch limit: its share of `events.observers_bytes_max`, capped at
 /// `events.observer_bytes_max`.
-fn ahead_bytes_max/*=>prefetch_bytes_max*/(sessions: &SessionManager) -> u64 {
+fn prefetch_bytes_max(sessions: &SessionManager) -> u64 {
     let config = &sessions.inner.config;
     let observers = Arc::strong_count(&sessions.inner.observers) - 1;
     let part = config.observers_bytes_max.as_u64() / observers.max(1) as u64;
@@ -64,17 +64,17 @@ fn bytes_of(frame: &PackedFrame) -> usize {
     FRAME_BYTES + frame.packed.len()
 }
 
-impl Feed {
+impl ObserverFeed {
     /// Creates the feed of an observer whose streams were opened with `spec`.
-    pub(super) fn new(sessions: &SessionManager, spec: DeliverySpec) -> Feed {
-        Feed {
-            events: sessions.clone(),
+    pub(super) fn new(sessions: &SessionManager, spec: DeliverySpec) -> ObserverFeed {
+        ObserverFeed {
+            sessions: sessions.clone(),
             spec,
             held: VecDeque::new(),
             held_bytes: 0,
-            let_go: BTreeMap::new(),
-            more: 0,
-            taken_at: Instant::now(),
+            dropped_from: BTreeMap::new(),
+            extra_prefetch_bytes: 0,
+            last_read_at: Instant::now(),
             paused: false,
             _observer: sessions.inner.observers.clone(),
             _counted: GaugeGuard::new(sessions.inner.metrics.observers.clone()),
@@ -84,7 +84,7 @@ impl Feed {
     /// Buffers a batch for the client. During a pause, drops it and records where to reread.
     pub(super) fn hold(&mut self, shard: usize, frame: PackedFrame) {
         if self.paused {
-            self.let_go.entry(frame.partition).or_insert(frame.from_offset);
+            self.dropped_from.entry(frame.partition).or_insert(frame.from_offset);
             return;
         }
         self.held_bytes += bytes_of(&frame);
@@ -95,41 +95,42 @@ impl Feed {
     pub(super) fn pop(&mut self) -> Option<((usize, u64), PackedFrame)> {
         let (shard, frame) = self.held.pop_front()?;
         self.held_bytes -= bytes_of(&frame);
-        self.pass(&frame);
-        let credit = if self.paused { 0 } else { self.again(frame.packed.len() as u64) };
+        self.advance_past(&frame);
+        let credit = if self.paused { 0 } else { self.refill_credit(frame.packed.len() as u64) };
         Some(((shard, credit), frame))
     }
 
     /// Returns the credit that replaces `bytes` consumed. If the client has drained the buffer, the prefetch grows, so
     /// that the client does not wait a round trip to the leader for each batch.
-    fn again/*=>refill_credit*/(&mut self, bytes: u64) -> u64 {
+    fn refill_credit(&mut self, bytes: u64) -> u64 {
         if !self.held.is_empty() {
             return bytes;
         }
-        let more = bytes.min(ahead_bytes_max(&self.events).saturating_sub(FIRST_BYTES + self.more));
-        self.more += more;
+        let more = bytes
+            .min(prefetch_bytes_max(&self.sessions).saturating_sub(INITIAL_PREFETCH_BYTES + self.extra_prefetch_bytes));
+        self.extra_prefetch_bytes += more;
         bytes + more
     }
 
     /// Decompresses a batch. On failure, returns it unchanged, so that the client reports the error.
     pub(super) fn plain(&self, packed: Bytes) -> Bytes {
-        self.events.inner.plain.of(&packed).unwrap_or(packed)
+        self.sessions.inner.plain.decompress(&packed).unwrap_or(packed)
     }
 
     /// Advances the observer's position past a batch.
-    fn pass/*=>advance_past*/(&mut self, frame: &PackedFrame) {
+    fn advance_past(&mut self, frame: &PackedFrame) {
         let next = self.spec.partitions.entry(frame.partition).or_default();
         *next = end_of(frame).max(*next);
     }
 
     /// Records that the client has read something.
-    pub(super) fn taken/*=>record_read*/(&mut self) {
-        self.taken_at = Instant::now();
+    pub(super) fn record_read(&mut self) {
+        self.last_read_at = Instant::now();
     }
 
     /// Returns when the feed should pause unless the client reads first.
     pub(super) fn pause_at(&self) -> Option<Instant> {
-        (!self.paused && self.held_bytes > KEPT_BYTES).then(|| self.taken_at + PAUSE_AFTER)
+        (!self.paused && self.held_bytes > PAUSED_BYTES_MAX).then(|| self.last_read_at + PAUSE_AFTER)
     }
 
     /// Drops the buffer except for its first `PAUSED_BYTES_MAX`, and drops further batches. Those stop soon, because
@@ -138,11 +139,11 @@ impl Feed {
         self.held_bytes = 0;
         for (shard, frame) in std::mem::take(&mut self.held) {
             // Keep only a prefix: once one batch is dropped, all later ones are.
-            self.paused |= self.held_bytes + bytes_of(&frame) > KEPT_BYTES;
+            self.paused |= self.held_bytes + bytes_of(&frame) > PAUSED_BYTES_MAX;
             self.hold(shard, frame);
         }
         self.paused = true;
-        self.events.inner.metrics.observer_pauses.inc();
+        self.sessions.inner.metrics.observer_pauses.inc();
     }
 
     /// Whether the feed is paused and the client has read the remaining buffer.
@@ -152,7 +153,7 @@ impl Feed {
 
     /// Ends the pause, and returns new streams that replace `deliveries`.
     pub(super) async fn resume(&mut self, deliveries: &mut DeliveryStreams) -> DeliveryStreams {
-        let forward = &self.events.inner.forward;
+        let forward = &self.sessions.inner.forward;
         if let Some(live_from) = &mut self.spec.live_from {
             let topic = self.spec.topic;
             let partitions = self.spec.partitions.keys().map(|index| PartitionId { topic, index: *index });
@@ -161,21 +162,21 @@ impl Feed {
             // Without a leader's end offset, the observer uses no shared feed for that shard until its next pause.
             *live_from = ends.iter().map(|stat| (stat.partition, stat.end_offset)).collect();
         }
-        self.go_on(deliveries);
-        self.spec.credit = first_bytes(&self.events, deliveries.shards());
-        (self.paused, self.more, self.taken_at) = (false, 0, Instant::now());
-        self.events.inner.forward.deliver(&self.spec)
+        self.set_resume_offsets(deliveries);
+        self.spec.credit = initial_credit(&self.sessions, deliveries.shards());
+        (self.paused, self.extra_prefetch_bytes, self.last_read_at) = (false, 0, Instant::now());
+        self.sessions.inner.forward.deliver(&self.spec)
     }
 
     /// Moves each partition's position to its first dropped batch or, if none was dropped, past everything received.
-    fn go_on/*=>set_resume_offsets*/(&mut self, deliveries: &mut DeliveryStreams) {
-        let mut begins = deliveries.reached();
+    fn set_resume_offsets(&mut self, deliveries: &mut DeliveryStreams) {
+        let mut begins = deliveries.next_offsets();
         while let Some((shard, frame)) = deliveries.ready() {
             if let Frame::Packed(frame) = frame {
                 self.hold(shard, frame);
             }
         }
-        begins.extend(std::mem::take(&mut self.let_go));
+        begins.extend(std::mem::take(&mut self.dropped_from));
         // Do not reread events that a filter skipped, because retention may have deleted them by now. An observer that
         // reads until the end has no `live_from` and does reread them, because it needs their progress frames to
         // finish.

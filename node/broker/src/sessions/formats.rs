@@ -8,10 +8,10 @@ use weft_proto::internal::v1::{PushEvent, PushRequest};
 use weft_proto::v1::Event;
 
 use super::SessionManager;
-use super::polled::{QualifiedName, event};
+use super::polled::{QualifiedName, decode_event};
 
 /// The header that explains why the data is not in the requested format.
-const WHY_KEPT/*=>CONVERSION_ERROR_HEADER*/: &str = "conversionerror";
+const CONVERSION_ERROR_HEADER: &str = "conversionerror";
 /// Maximum size of one handler call's events after conversion. With the rest of the request, this fits gRPC's default
 /// limit of 4 MiB.
 const BATCH_BYTES_MAX: usize = 3 << 20;
@@ -27,16 +27,16 @@ impl SessionManager {
 
     /// Converts an event's data to an accepted format. On failure, returns the event unchanged with the reason.
     pub fn converted(&self, topic: &QualifiedName, mut event: Event, accept: Option<&Accept>) -> Event {
-        let schema = self.described(topic);
+        let schema = self.schema_by_name(topic);
         if let Some(schema) = &schema {
-            schema.name_content(&mut event);
+            schema.fill_content_type(&mut event);
         }
         let Some(accept) = accept else { return event };
         let message = schema.as_ref().and_then(|schema| schema.message());
         let converted = convert(&event.data, &event.datacontenttype, accept, message);
         (event.data, event.datacontenttype) = (converted.data, converted.content_type);
-        if let Some(why) = converted.kept {
-            event.headers.insert(WHY_KEPT.to_owned(), why);
+        if let Some(why) = converted.unconverted_reason {
+            event.headers.insert(CONVERSION_ERROR_HEADER.to_owned(), why);
         }
         event
     }
@@ -56,13 +56,13 @@ fn convert_batch(events: &mut [PushEvent], accept: &Accept, converted: impl Fn(E
     let mut bytes = events.iter().map(|pushed| pushed.event.len()).sum::<usize>();
     for pushed in events {
         // Pass an undecodable event on unchanged, so that its handler reports the error.
-        let Ok(read) = event(pushed.event.clone()) else { continue };
+        let Ok(read) = decode_event(pushed.event.clone()) else { continue };
         bytes -= pushed.event.len();
         let mut written = converted(read.clone(), Some(accept));
         if is_batch && written.data.len() > read.data.len() && bytes + written.encoded_len() > BATCH_BYTES_MAX {
             written = converted(read, None);
             let why = format!("the batch would exceed {BATCH_BYTES_MAX} bytes after conversion; use smaller batches");
-            written.headers.insert(WHY_KEPT.to_owned(), why);
+            written.headers.insert(CONVERSION_ERROR_HEADER.to_owned(), why);
         }
         pushed.event = written.encode_to_vec().into();
         bytes += pushed.event.len();
@@ -85,7 +85,7 @@ mod tests {
         for (index, pushed) in events.into_iter().enumerate() {
             let got = Event::decode(pushed.event).unwrap();
             assert_eq!(
-                (got.data == small.data, got.headers.contains_key(WHY_KEPT)),
+                (got.data == small.data, got.headers.contains_key(CONVERSION_ERROR_HEADER)),
                 (index >= 3, index >= 3),
                 "{index}"
             );

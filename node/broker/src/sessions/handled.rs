@@ -15,7 +15,7 @@ use super::SessionManager;
 
 /// The consumer groups that a request's or stream's publishes wait for, and the timeout.
 #[derive(Clone)]
-pub struct Waits/*=>HandledSpec*/ {
+pub struct HandledSpec {
     /// Group IDs. Empty means all groups.
     pub(crate) groups: Vec<u32>,
     timeout: Duration,
@@ -26,21 +26,21 @@ pub struct Waits/*=>HandledSpec*/ {
 }
 
 /// The part of a client's deadline that is reserved for sending the response.
-const ANSWER_TIME/*=>RESPONSE_MARGIN*/: Duration = Duration::from_millis(100);
+const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 
-impl Waits {
+impl HandledSpec {
     /// Limits the wait so that the response reaches the client before `deadline`.
-    pub(super) fn until(self, deadline: Option<Instant>) -> Waits {
-        Waits { deadline: deadline.and_then(|deadline| deadline.checked_sub(ANSWER_TIME)), ..self }
+    pub(super) fn until(self, deadline: Option<Instant>) -> HandledSpec {
+        HandledSpec { deadline: deadline.and_then(|deadline| deadline.checked_sub(RESPONSE_MARGIN)), ..self }
     }
 }
 
 /// The result of waiting for consumer groups.
-pub struct Waited/*=>HandledOutcome*/ {
+pub struct HandledOutcome {
     /// The receipt with the groups' results. Its level is still COMMITTED if they are unknown.
     pub(crate) receipt: Receipt,
     /// Whether shutdown interrupted the wait. The client can get the results from another node.
-    pub(super) leaving/*=>interrupted*/: bool,
+    pub(super) interrupted: bool,
 }
 
 impl SessionManager {
@@ -49,13 +49,13 @@ impl SessionManager {
     /// # Errors
     ///
     /// `UNKNOWN_GROUP` or `INVALID_ARGUMENT`.
-    pub async fn waits/*=>handled_spec*/(
+    pub async fn handled_spec(
         &self,
         caller: &Caller,
         topic: &TopicRecord,
         ack: Ack,
         (groups, timeout_ms): (&[String], u32),
-    ) -> Result<Option<Waits>, Error> {
+    ) -> Result<Option<HandledSpec>, Error> {
         let Some(timeout) = checks::handled(ack, groups, timeout_ms)? else { return Ok(None) };
         let topic = TopicId(topic.id);
         let mut registry = self.inner.forward.view().registry.clone();
@@ -70,11 +70,11 @@ impl SessionManager {
         let mut groups = groups.iter().map(id).collect::<Result<Vec<u32>, Error>>()?;
         groups.sort_unstable();
         groups.dedup();
-        Ok(Some(Waits { groups, timeout, deadline: None, caller: caller.clone(), topic }))
+        Ok(Some(HandledSpec { groups, timeout, deadline: None, caller: caller.clone(), topic }))
     }
 
     /// Waits until the groups have processed the events of a receipt.
-    pub fn outcome/*=>await_handled*/(&self, waits: &Waits, receipt: Receipt) -> BoxFuture<'static, Waited> {
+    pub fn await_handled(&self, waits: &HandledSpec, receipt: Receipt) -> BoxFuture<'static, HandledOutcome> {
         let sessions = self.clone();
         let waits = waits.clone();
         let until = Instant::now() + waits.timeout;
@@ -86,13 +86,13 @@ impl SessionManager {
                 Some(Some(handled)) => {
                     sessions.inner.metrics.handled.inc();
                     let receipt = Receipt { ack: Ack::Handled.into(), handled, ..receipt };
-                    Waited { receipt, leaving: false }
+                    HandledOutcome { receipt, interrupted: false }
                 }
                 Some(None) => {
                     sessions.inner.metrics.unhandled.inc();
-                    Waited { receipt, leaving: false }
+                    HandledOutcome { receipt, interrupted: false }
                 }
-                None => Waited { receipt, leaving: true },
+                None => HandledOutcome { receipt, interrupted: true },
             }
         }
         .boxed()

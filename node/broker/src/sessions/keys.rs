@@ -6,11 +6,11 @@ use weft_cluster_base::errors::over;
 use weft_cluster_base::hashing::key_partition;
 use weft_cluster_events::key_index::check_keyed_topic;
 use weft_cluster_events::rejections::invalid;
-use weft_cluster_registry::access::On;
+use weft_cluster_registry::access::Resource;
 use weft_proto::internal::v1::KeyQuery;
 use weft_proto::v1::{Error, ErrorCode, GetKeyRequest, GetKeyResponse, Permission};
 
-use super::{SessionManager, named};
+use super::{SessionManager, with_topic_name};
 
 impl SessionManager {
     /// Returns the latest event of a key in a compacted topic. The read is linearizable, and requires the permission to subscribe.
@@ -20,7 +20,7 @@ impl SessionManager {
     /// `FAILED_PRECONDITION` if the topic is not compacted, or `TOO_LARGE` if the partition's index exceeds its memory limit.
     pub async fn get_key(&self, caller: &Caller, request: GetKeyRequest) -> Result<GetKeyResponse, Error> {
         let topic = self.topic(&request.namespace, &request.topic).await?;
-        self.check(caller, Permission::Subscribe, On::Topic(&topic.namespace, &topic.name))?;
+        self.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &topic.name))?;
         check_keyed_topic(&topic, &self.inner.forward.view().registry)?;
         if request.key.is_empty() {
             return Err(invalid("`key` is empty; specify the key to look up"));
@@ -31,6 +31,6 @@ impl SessionManager {
         }
         let query = KeyQuery { topic: topic.id, partition: key_partition(&topic, &request.key), key: request.key };
         let response = self.inner.forward.get_key(query, self.inner.config.open_timeout).await;
-        response.map_err(|error| named(error, &topic.name))
+        response.map_err(|error| with_topic_name(error, &topic.name))
     }
 }

@@ -44,7 +44,7 @@ use weft_api::checks;
 use weft_auth::AuditLog;
 use weft_batch::{COMPRESSIONS, Compression};
 use weft_cluster_base::caller::Caller;
-use weft_cluster_registry::access::On;
+use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::COMPRESSION;
 use weft_cluster_routing::shared_limits::SharedLimits;
 use weft_host::{Host, Stage};
@@ -93,14 +93,14 @@ pub(crate) struct Inner {
     audit: AuditLog,
     /// This node's shares of the namespace quotas.
     limits: Arc<SharedLimits>,
-    names: Arc<observer_names::Names>,
+    names: Arc<observer_names::ObserverNames>,
     schemas: schemas::Schemas,
     plain: PlainBatches,
     idle_producers: pipeline::IdleProducers,
     /// Each observer's feed holds a clone, so the reference count gives the number of observers.
     observers: Arc<()>,
     /// The round-robin counter that picks the partition for keyless events of unary publishes.
-    turn/*=>round_robin*/: std::sync::atomic::AtomicU32,
+    round_robin: std::sync::atomic::AtomicU32,
 }
 
 impl SessionManager {
@@ -117,7 +117,7 @@ impl SessionManager {
     ) -> SessionManager {
         let budget = ByteBudget::new(usize::try_from(config.publish_bytes_max.as_u64()).unwrap_or(usize::MAX));
         let metrics = SessionMetrics { reply_bytes: inboxes.bytes(), ..SessionMetrics::default() };
-        let turn = Default::default();
+        let round_robin = Default::default();
         let names = Arc::default();
         let schemas = schemas::Schemas::default();
         let is_open = forward.view().is_open();
@@ -140,7 +140,7 @@ impl SessionManager {
                 plain,
                 idle_producers: pipeline::IdleProducers::default(),
                 observers: Arc::default(),
-                turn,
+                round_robin,
             }),
         }
     }
@@ -157,7 +157,7 @@ impl SessionManager {
     }
 
     /// Returns the error that ends streams at shutdown.
-    pub fn leaving/*=>shutdown_error*/(&self) -> Error {
+    pub fn shutdown_error(&self) -> Error {
         weft_api::error(ErrorCode::NotReady, "this node is shutting down; reconnect to another node")
     }
 
@@ -166,18 +166,18 @@ impl SessionManager {
     /// # Errors
     ///
     /// The errors of `access::check` and `quota::connect`.
-    pub fn check(&self, caller: &Caller, wants: Permission, on: On<'_>) -> Result<(), Error> {
+    pub fn check(&self, caller: &Caller, wants: Permission, on: Resource<'_>) -> Result<(), Error> {
         if !self.inner.is_open {
             self.inner.audit.check(&self.inner.forward.view(), caller, wants, on)?;
         }
         match on {
-            On::Topic(namespace, _) if caller.via.is_new() => self.connect(caller, namespace),
+            Resource::Topic(namespace, _) if caller.via.is_new() => self.connect(caller, namespace),
             _ => Ok(()),
         }
     }
 
     /// Resolves with the error once the caller loses the permission.
-    async fn refused/*=>access_revoked*/(&self, caller: &Caller, wants: Permission, on: On<'_>) -> Error {
+    async fn access_revoked(&self, caller: &Caller, wants: Permission, on: Resource<'_>) -> Error {
         let mut view = self.inner.registry.view();
         loop {
             if let Err(refusal) = self.check(caller, wants, on) {
@@ -195,7 +195,7 @@ impl SessionManager {
         if let Some(topic) = self.inner.forward.view().registry.topic(namespace, name) {
             return Ok(topic.clone());
         }
-        self.inner.registry.settled()?;
+        self.inner.registry.check_caught_up()?;
         let registry = self.inner.registry.read(self.inner.config.open_timeout).await?;
         let unknown = || weft_api::error(ErrorCode::UnknownTopic, format!("there is no topic named {name:?}"));
         registry.topic(namespace, name).cloned().ok_or_else(unknown)
@@ -299,8 +299,8 @@ impl SessionManager {
         if !name.is_empty() {
             checks::name("producer", &name)?;
         }
-        self.inner.registry.settled()?;
-        self.check(caller, Permission::Publish, On::Anything)?;
+        self.inner.registry.check_caught_up()?;
+        self.check(caller, Permission::Publish, Resource::Anything)?;
         let command = registry_command::Command::OpenProducer(internal::OpenProducer { name });
         match self.propose(caller, command).await? {
             registry_outcome::Outcome::Producer(producer) => {
@@ -322,14 +322,14 @@ async fn first_frame<T, E: ProtocolError>(
     let first = tokio::time::timeout(FIRST_FRAME_TIMEOUT, requests.next()).await.map_err(|_| {
         let message =
             format!("no `open` frame arrived within {FIRST_FRAME_TIMEOUT:?}; send it as the first frame of the stream");
-        E::of(weft_api::error(ErrorCode::InvalidArgument, message))
+        E::from_api_error(weft_api::error(ErrorCode::InvalidArgument, message))
     })?;
     first.transpose()
 }
 
 /// Puts the topic's name into an `UNKNOWN_TOPIC` error. A shard leader knows only the ID of a deleted topic, and
 /// clients only its name.
-pub(crate) fn named/*=>with_topic_name*/(error: Error, topic: &str) -> Error {
+pub(crate) fn with_topic_name(error: Error, topic: &str) -> Error {
     match error.code() {
         ErrorCode::UnknownTopic => Error { message: format!("topic {topic} was deleted"), ..error },
         _ => error,

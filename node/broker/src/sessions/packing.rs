@@ -23,36 +23,36 @@ pub(super) fn check_event(topic: &TopicRecord, event: &Event) -> Result<(), Erro
 
 /// Checks that every node of the cluster understands the event's fields.
 pub(super) fn check_level(registry: &Registry, event: &Event) -> Result<(), Error> {
-    if has_extended_fields(event) { registry.knows(EXTENDED_EVENTS) } else { Ok(()) }
+    if has_extended_fields(event) { registry.require_level(EXTENDED_EVENTS) } else { Ok(()) }
 }
 
 /// A batch and the tags of its events, in order.
-pub(super) struct Packed/*=>TaggedBatch*/<T> {
+pub(super) struct TaggedBatch<T> {
     pub(super) partition: PartitionId,
     pub(super) batch: Bytes,
-    pub(super) names/*=>tags*/: Vec<T>,
+    pub(super) tags: Vec<T>,
 }
 
 /// Packs a topic's events. `T` is the caller's tag for matching an event with its result.
-pub(super) struct Packing/*=>TopicPacker*/<T> {
+pub(super) struct TopicPacker<T> {
     topic: TopicRecord,
     limits: Limits,
     open: BTreeMap<u32, (Packer, Vec<T>)>,
     /// The round-robin counter that picks the partition for keyless events.
-    turn/*=>round_robin*/: u32,
+    round_robin: u32,
 }
 
-impl<T> Packing<T> {
-    pub(super) fn new(topic: TopicRecord, batch_bytes: usize, compression: Compression, turn: u32) -> Self {
+impl<T> TopicPacker<T> {
+    pub(super) fn new(topic: TopicRecord, batch_bytes: usize, compression: Compression, round_robin: u32) -> Self {
         let event_bytes = topic.event_bytes_max as usize;
         let ids_alone = topic.dedup_window_ms > 0;
         let limits = Limits { batch_bytes, event_bytes, ids_alone, compression, ..Limits::default() };
-        Packing { topic, limits, open: BTreeMap::new(), turn }
+        TopicPacker { topic, limits, open: BTreeMap::new(), round_robin }
     }
 
     /// Adds an event. If its partition's batch is full, returns that batch and starts a new one. If the event cannot be
     /// packed, returns its tag with the error.
-    pub(super) fn push(&mut self, event: &Event, now: Millis, tag: T) -> Result<Option<Packed<T>>, (T, Error)> {
+    pub(super) fn push(&mut self, event: &Event, now: Millis, tag: T) -> Result<Option<TaggedBatch<T>>, (T, Error)> {
         if let Err(error) = check_event(&self.topic, event) {
             return Err((tag, error));
         }
@@ -81,11 +81,11 @@ impl<T> Packing<T> {
     }
 
     /// Finishes and returns a partition's batch, or `None` if it is empty.
-    pub(super) fn take(&mut self, index: u32) -> Option<Packed<T>> {
+    pub(super) fn take(&mut self, index: u32) -> Option<TaggedBatch<T>> {
         let (packer, tags) = self.open.get_mut(&index)?;
         let batch = packer.finish(Some((self.topic.id, index)), None).ok()?;
         let partition = PartitionId { topic: TopicId(self.topic.id), index };
-        Some(Packed { partition, batch, names: std::mem::take(tags) })
+        Some(TaggedBatch { partition, batch, tags: std::mem::take(tags) })
     }
 
     fn push_to(&mut self, index: u32, event: &Event, now: Millis, tag: T) -> Result<(), (T, Error)> {
@@ -105,8 +105,8 @@ impl<T> Packing<T> {
         if let Some(partition) = required {
             return partition;
         }
-        self.turn = self.turn.wrapping_add(1);
-        self.turn % self.topic.partitions
+        self.round_robin = self.round_robin.wrapping_add(1);
+        self.round_robin % self.topic.partitions
     }
 }
 
@@ -128,12 +128,12 @@ mod tests {
 
     #[test]
     fn partitions_by_key_or_round_robin() {
-        let mut packing = Packing::new(topic(), 4096, Compression::None, 0);
+        let mut packing = TopicPacker::new(topic(), 4096, Compression::None, 0);
         for name in 0..8 {
             assert!(packing.push(&event("", 10), Millis(5), name).is_ok_and(|full| full.is_none()));
         }
         assert_eq!(packing.partitions().len(), 4);
-        let mut packing = Packing::new(topic(), 4096, Compression::None, 0);
+        let mut packing = TopicPacker::new(topic(), 4096, Compression::None, 0);
         for name in 0..8 {
             assert!(packing.push(&event("k", 10), Millis(5), name).is_ok());
         }
@@ -141,7 +141,7 @@ mod tests {
         assert_eq!(partitions.len(), 1);
         assert_eq!(partitions[0].index, partition_of(b"k", 4));
         let packed = packing.take(partitions[0].index).expect("events are packed");
-        assert_eq!(packed.names, (0..8).collect::<Vec<_>>());
+        assert_eq!(packed.tags, (0..8).collect::<Vec<_>>());
         assert_eq!(Batch::parse(packed.batch).map(|batch| batch.count()), Ok(8));
         assert!(packing.take(partitions[0].index).is_none(), "nothing is left");
     }
@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn compacted_topic_rejects_keyless_event() {
         let retention = Some(Retention { compacted: Some(true), ..Retention::default() });
-        let mut packing = Packing::new(TopicRecord { retention, ..topic() }, 4096, Compression::None, 0);
+        let mut packing = TopicPacker::new(TopicRecord { retention, ..topic() }, 4096, Compression::None, 0);
         assert!(packing.push(&event("k", 10), Millis(5), 1).is_ok());
         let refused = packing.push(&event("", 10), Millis(5), 2).err().expect("it has no key");
         assert_eq!((refused.0, refused.1.code()), (2, ErrorCode::InvalidArgument));
@@ -157,11 +157,11 @@ mod tests {
 
     #[test]
     fn returns_full_batch_and_rejects_oversized_event() {
-        let mut packing = Packing::new(topic(), 1500, Compression::None, 0);
+        let mut packing = TopicPacker::new(topic(), 1500, Compression::None, 0);
         assert!(packing.push(&event("k", 900), Millis(5), 1).is_ok_and(|full| full.is_none()));
         let full = packing.push(&event("k", 900), Millis(5), 2).ok().flatten().expect("the first batch is full");
-        assert_eq!(full.names, vec![1]);
-        assert_eq!(packing.take(full.partition.index).map(|packed| packed.names), Some(vec![2]));
+        assert_eq!(full.tags, vec![1]);
+        assert_eq!(packing.take(full.partition.index).map(|packed| packed.tags), Some(vec![2]));
         let refused = packing.push(&event("k", 1001), Millis(5), 3).err().expect("too large");
         assert_eq!((refused.0, refused.1.code()), (3, ErrorCode::TooLarge));
     }

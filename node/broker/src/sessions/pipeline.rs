@@ -21,8 +21,8 @@ use weft_host::{Stage, Tasks};
 use weft_proto::internal::v1::{Sequencing, TopicRecord};
 use weft_proto::v1::{Error, Receipt};
 
-use super::budget::{ByteBudget, EVENT_BYTES, Reservation};
-use super::quota::{batch_makes_room, is_compacted};
+use super::budget::{ByteBudget, EVENT_OVERHEAD_BYTES, Reservation};
+use super::quota::{batch_frees_space, is_compacted};
 use super::{SessionManager, records, traces};
 pub(super) use numbering::IdleProducers;
 use sender::{BatchSender, Submission};
@@ -87,7 +87,7 @@ impl BatchPipeline {
     ///
     /// `OVERLOADED` if the wait would be too long, or if the storage quota is reached.
     pub async fn admit(&self, caller: &Caller, topic: &TopicRecord, bytes: usize) -> Result<Duration, Error> {
-        let charged = EVENT_BYTES + bytes;
+        let charged = EVENT_OVERHEAD_BYTES + bytes;
         // A full namespace accepts tombstones. `publish` checks whether the batch has anything else.
         let quota = self.sessions.quota(caller, &topic.namespace, charged, || is_compacted(topic));
         if quota == Ok(Duration::ZERO) {
@@ -101,7 +101,7 @@ impl BatchPipeline {
 
     /// Waits for the memory to pack a batch. To avoid a deadlock, the caller must not hold another [`BatchMemory`].
     pub async fn reserve(&self, bytes: usize) -> BatchMemory {
-        BatchMemory(self.reserve_from(&self.sessions.inner.budget, EVENT_BYTES + bytes).await)
+        BatchMemory(self.reserve_from(&self.sessions.inner.budget, EVENT_OVERHEAD_BYTES + bytes).await)
     }
 
     /// Validates a batch against the topic's schema and queues it. Waits while the connection has too many unacknowledged bytes.
@@ -114,7 +114,7 @@ impl BatchPipeline {
         self.check_storage_quota(topic, &packed)?;
         self.check_schema(TopicId(topic.id), &packed).await?;
 
-        let bytes = EVENT_BYTES + packed.len();
+        let bytes = EVENT_OVERHEAD_BYTES + packed.len();
         memory.release(memory.bytes().saturating_sub(bytes));
         let connection_memory = self.reserve_from(&self.budget, bytes).await;
 
@@ -146,7 +146,7 @@ impl BatchPipeline {
     fn check_storage_quota(&self, topic: &TopicRecord, packed: &Bytes) -> Result<(), Error> {
         if is_compacted(topic)
             && let Err(error) = quota::store(&self.sessions.inner.forward.view(), &topic.namespace)
-            && !batch_makes_room(topic, packed)
+            && !batch_frees_space(topic, packed)
         {
             self.sessions.inner.metrics.refused_by_quota();
             return Err(error);

@@ -13,16 +13,16 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_events::key_index::check_conditional;
 use weft_cluster_events::rejections;
-use weft_cluster_registry::access::On;
+use weft_cluster_registry::access::Resource;
 use weft_host::Stage;
 use weft_proto::v1::{
     Ack, Error, Handled, Permission, PublishRequest, PublishResponse, PublishResult, Receipt, publish_result,
 };
 
-use super::budget::EVENT_BYTES;
-use super::packing::{Packed, Packing, check_level};
-use super::quota::makes_room;
-use super::{SessionManager, named, traces};
+use super::budget::EVENT_OVERHEAD_BYTES;
+use super::packing::{TaggedBatch, TopicPacker, check_level};
+use super::quota::frees_space;
+use super::{SessionManager, traces, with_topic_name};
 use crate::forward::BatchPublisher;
 
 /// Maximum size of a batch packed from one request, which is also the maximum size of a request.
@@ -40,7 +40,7 @@ pub(super) async fn publish(
     checks::events_count(request.events.len())?;
     let ack = checks::ack(request.ack)?;
     let topic = sessions.topic(&request.namespace, &request.topic).await?;
-    sessions.check(&caller, Permission::Publish, On::Topic(&topic.namespace, &topic.name))?;
+    sessions.check(&caller, Permission::Publish, Resource::Topic(&topic.namespace, &topic.name))?;
     let view = sessions.inner.forward.view();
     if let Some(condition) = &request.condition {
         check_conditional(&topic, &view.registry, condition, &request.events, ack)?;
@@ -48,14 +48,15 @@ pub(super) async fn publish(
     // Wait at most half of the client's timeout, so that a rejection arrives before it and the other half remains for
     // the publish.
     let wait_max = sessions.inner.config.publish_timeout.min(timeout.map_or(Duration::MAX, |timeout| timeout / 2));
-    let only_tombstones = makes_room(&topic, &request.events);
+    let only_tombstones = frees_space(&topic, &request.events);
     sessions.within_quota(&caller, &topic.namespace, (request.encoded_len(), wait_max), only_tombstones).await?;
     let (caller, _span) = traces::begin(sessions.inner.forward.tracer(), caller, &mut request, topic.event_bytes_max);
-    let waits = sessions.waits(&caller, &topic, ack, (&request.groups, request.handled_timeout_ms)).await?;
+    let waits = sessions.handled_spec(&caller, &topic, ack, (&request.groups, request.handled_timeout_ms)).await?;
     let client_deadline = timeout.map(|timeout| began + timeout);
     let waits = waits.map(|waits| waits.until(client_deadline));
     let mut reserved = sessions.inner.budget.reservation();
-    let budget = sessions.inner.budget.clone().wait(request.encoded_len() + EVENT_BYTES * request.events.len());
+    let budget =
+        sessions.inner.budget.clone().wait(request.encoded_len() + EVENT_OVERHEAD_BYTES * request.events.len());
     match tokio::time::timeout(wait_max, budget).await {
         Ok(permit) => reserved.add(permit),
         Err(_) => {
@@ -64,10 +65,10 @@ pub(super) async fn publish(
             return Err(rejections::overloaded("events.publish_bytes_max", max));
         }
     }
-    let turn = sessions.inner.turn.fetch_add(1, Ordering::Relaxed);
+    let turn = sessions.inner.round_robin.fetch_add(1, Ordering::Relaxed);
     let name = topic.name.clone();
     let mut violations = sessions.validate_events(TopicId(topic.id), &request.events).finish().await;
-    let mut packing = Packing::new(topic, BATCH_BYTES_MAX, sessions.compression(), turn);
+    let mut packing = TopicPacker::new(topic, BATCH_BYTES_MAX, sessions.compression(), turn);
     let groups = waits.as_ref().map_or_else(Vec::new, |waits| waits.groups.clone());
     let mut publisher = sessions.inner.forward.publisher(caller).waits_for(groups).conditional(request.condition);
     let mut results: Vec<Option<Result<Receipt, Error>>> = vec![None; request.events.len()];
@@ -89,17 +90,18 @@ pub(super) async fn publish(
         }
     }
     let mut answer = |indexes: Vec<usize>, outcome: Result<Receipt, Error>| {
-        let mut each = each(outcome);
+        let mut each = per_event_results(outcome);
         for (position, index) in indexes.into_iter().enumerate() {
             results[index] = Some(each(position));
         }
     };
     let mut awaiting_groups = FuturesUnordered::new();
     while !publisher.is_idle() {
-        for (indexes, outcome) in Stage::Forward.of(publisher.answers()).await {
+        for (indexes, outcome) in Stage::Forward.of(publisher.next_results()).await {
             match (outcome, &waits) {
                 (Ok(receipt), Some(waits)) => {
-                    awaiting_groups.push(sessions.outcome(waits, receipt).map(|waited| (indexes, waited.receipt)));
+                    awaiting_groups
+                        .push(sessions.await_handled(waits, receipt).map(|waited| (indexes, waited.receipt)));
                 }
                 (outcome, _) => answer(indexes, outcome),
             }
@@ -119,7 +121,7 @@ pub(super) async fn publish(
             }
             Err(error) => {
                 metrics.errors.inc();
-                publish_result::Result::Error(named(error, &name))
+                publish_result::Result::Error(with_topic_name(error, &name))
             }
         };
         PublishResult { result: Some(result) }
@@ -127,12 +129,12 @@ pub(super) async fn publish(
     Ok(PublishResponse { results: results.into_iter().map(result).collect() })
 }
 
-fn push(publisher: &mut BatchPublisher<Vec<usize>>, packed: Packed<usize>, ack: Ack, deadline: Instant) {
-    publisher.push(packed.partition, packed.batch, ack, deadline, packed.names);
+fn push(publisher: &mut BatchPublisher<Vec<usize>>, packed: TaggedBatch<usize>, ack: Ack, deadline: Instant) {
+    publisher.push(packed.partition, packed.batch, ack, deadline, packed.tags);
 }
 
 /// Returns a function that derives an event's result from its batch's result, given the event's index in the batch.
-pub(super) fn each/*=>per_event_results*/(mut outcome: Result<Receipt, Error>) -> impl FnMut(usize) -> Result<Receipt, Error> {
+pub(super) fn per_event_results(mut outcome: Result<Receipt, Error>) -> impl FnMut(usize) -> Result<Receipt, Error> {
     let mut handled = BTreeMap::<usize, Vec<Handled>>::new();
     for one in outcome.as_mut().map_or_else(|_| Vec::new(), |receipt| std::mem::take(&mut receipt.handled)) {
         handled.entry(one.event as usize).or_default().push(Handled { event: 0, ..one });

@@ -20,7 +20,7 @@ use weft_api::{HeartbeatTimer, ProtocolError, checks};
 use weft_batch::Producer;
 use weft_cluster_base::caller::{Caller, Trace};
 use weft_cluster_events::rejections::invalid;
-use weft_cluster_registry::access::On;
+use weft_cluster_registry::access::Resource;
 use weft_host::Stage;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{
@@ -29,8 +29,8 @@ use weft_proto::v1::{
 };
 
 use super::budget::Reservation;
-use super::handled::{Waited, Waits};
-use super::packing::Packing;
+use super::handled::{HandledOutcome, HandledSpec};
+use super::packing::TopicPacker;
 use super::validation::Violations;
 use super::{SessionManager, first_frame};
 use crate::forward::BatchPublisher;
@@ -57,14 +57,14 @@ pub(super) async fn serve<E: ProtocolError>(
 ) -> Result<(), E> {
     let Some(first) = first_frame(&mut requests).await? else { return Ok(()) };
     let Some(Frame::Open(open)) = first.frame else {
-        return Err(E::of(invalid("the first frame of a publish stream must be `open`")));
+        return Err(E::from_api_error(invalid("the first frame of a publish stream must be `open`")));
     };
-    let mut stream = PublishStream::open(sessions, caller, open).await.map_err(E::of)?;
+    let mut stream = PublishStream::open(sessions, caller, open).await.map_err(E::from_api_error)?;
     let mut reading = true;
     let mut leaving = false;
     let mut waiting: Option<(Frame, PendingPermit)> = None;
     // A response without answers: the settings or a heartbeat.
-    let mut notice = stream.changed_settings().map_err(E::of)?;
+    let mut notice = stream.changed_settings().map_err(E::from_api_error)?;
     // These are created once, because starting to wait takes locks that all streams share.
     let mut gone = pin!(responses.closed());
     let mut stopped = pin!(sessions.inner.stop.cancelled());
@@ -84,16 +84,16 @@ pub(super) async fn serve<E: ProtocolError>(
             return Ok(());
         }
         if !reading && waiting.is_none() && stream.is_idle() {
-            return if leaving { Err(E::of(sessions.leaving())) } else { Ok(()) };
+            return if leaving { Err(E::from_api_error(sessions.shutdown_error())) } else { Ok(()) };
         }
         let may_read = reading && waiting.is_none() && stream.has_capacity();
         tokio::select! {
             biased;
             // This comes first so that a busy stream cannot starve it.
             () = SettingsWatch::changed(&mut stream.watch), if stream.watch.is_some() => {
-                notice = stream.changed_settings().map_err(E::of)?;
+                notice = stream.changed_settings().map_err(E::from_api_error)?;
             }
-            outcomes = Stage::Forward.of(stream.publisher.answers()) => stream.appended(outcomes),
+            outcomes = Stage::Forward.of(stream.publisher.next_results()) => stream.appended(outcomes),
             Some((pending, waited)) = stream.awaiting_groups.next(), if !stream.awaiting_groups.is_empty() => {
                 stream.waited(pending, waited);
             }
@@ -103,7 +103,7 @@ pub(super) async fn serve<E: ProtocolError>(
                 match permit {
                     Ok(permit) => {
                         stream.reserved.add(permit);
-                        stream.take(frame).map_err(E::of)?;
+                        stream.process(frame).map_err(E::from_api_error)?;
                     }
                     Err(error) => stream.reject_over_quota(frame, &error),
                 }
@@ -112,11 +112,11 @@ pub(super) async fn serve<E: ProtocolError>(
                 if stream.validating.is_some() =>
             {
                 let (frame, _) = stream.validating.take().expect("it was just polled");
-                stream.take_validated(frame, violations).map_err(E::of)?;
+                stream.process_validated(frame, violations).map_err(E::from_api_error)?;
             }
             first = requests.next(), if may_read => {
                 reading = read_turn(first.transpose(), &mut requests, |message| {
-                    waiting = stream.admit(message).map_err(E::of)?;
+                    waiting = stream.admit(message).map_err(E::from_api_error)?;
                     let continues = waiting.is_none() && stream.turn_events < EVENTS_PER_TURN;
                     Ok(continues && stream.has_capacity())
                 })?;
@@ -147,9 +147,9 @@ fn read_turn<T, E>(
     Ok(true)
 }
 
-fn packing(sessions: &SessionManager, topic: &TopicRecord) -> Packing<PendingEvent> {
+fn packing(sessions: &SessionManager, topic: &TopicRecord) -> TopicPacker<PendingEvent> {
     let batch_bytes = usize::try_from(sessions.inner.config.batch_bytes_max.as_u64()).unwrap_or(usize::MAX);
-    Packing::new(topic.clone(), batch_bytes, sessions.compression(), 0)
+    TopicPacker::new(topic.clone(), batch_bytes, sessions.compression(), 0)
 }
 
 fn check_partition(topic: &TopicRecord, partition: u32) -> Result<(), Error> {
@@ -173,10 +173,10 @@ struct PublishStream<'a> {
     heartbeat: HeartbeatTimer,
     publisher: BatchPublisher<PendingBatch>,
     /// Present with HANDLED.
-    waits: Option<Waits>,
+    waits: Option<HandledSpec>,
     /// Committed batches that wait for consumer groups.
-    awaiting_groups: FuturesUnordered<BoxFuture<'static, (PendingBatch, Waited)>>,
-    packing: Packing<PendingEvent>,
+    awaiting_groups: FuturesUnordered<BoxFuture<'static, (PendingBatch, HandledOutcome)>>,
+    packing: TopicPacker<PendingEvent>,
     /// The frame that another thread is validating. Later frames wait, which preserves their order.
     validating: Option<(Frame, BoxFuture<'static, Violations>)>,
     reserved: Reservation,
@@ -193,9 +193,9 @@ impl<'a> PublishStream<'a> {
         let ack = checks::ack(open.ack)?;
         let heartbeat = HeartbeatTimer::new(open.heartbeat_ms)?;
         let topic = settings::find_topic(sessions, &open).await?;
-        sessions.check(&caller, Permission::Publish, On::Topic(&topic.namespace, &topic.name))?;
+        sessions.check(&caller, Permission::Publish, Resource::Topic(&topic.namespace, &topic.name))?;
         settings::check_topic_id(&topic, open.topic_id)?;
-        let waits = sessions.waits(&caller, &topic, ack, (&open.groups, open.handled_timeout_ms)).await?;
+        let waits = sessions.handled_spec(&caller, &topic, ack, (&open.groups, open.handled_timeout_ms)).await?;
         let groups = waits.as_ref().map_or_else(Vec::new, |waits| waits.groups.clone());
         // A stream outlives the request that opened it, so its events have their own traces.
         let publisher = sessions.inner.forward.publisher(caller.traced(Trace::default()));

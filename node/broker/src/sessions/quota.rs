@@ -7,7 +7,7 @@ use prost::Message;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};
 use weft_batch::Batch;
-use weft_cluster_base::caller::{Caller, Proof};
+use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_base::retention::compaction::is_tombstone;
 use weft_cluster_routing::quota;
 use weft_proto::internal::v1::TopicRecord;
@@ -16,16 +16,16 @@ use weft_proto::v1::{Error, Event};
 use super::SessionManager;
 
 /// Delay before a quota with too long a queue is tried again.
-const AGAIN_AFTER/*=>RETRY_AFTER*/: Duration = Duration::from_millis(250);
+const RETRY_AFTER: Duration = Duration::from_millis(250);
 
 /// Whether `events` are all tombstones for a compacted topic. Tombstones free space, so a full namespace still accepts
 /// them.
-pub(super) fn makes_room/*=>frees_space*/(topic: &TopicRecord, events: &[Event]) -> bool {
+pub(super) fn frees_space(topic: &TopicRecord, events: &[Event]) -> bool {
     is_compacted(topic) && events.iter().all(is_tombstone)
 }
 
 /// Like `frees_space`, for a packed batch.
-pub(super) fn batch_makes_room/*=>batch_frees_space*/(topic: &TopicRecord, packed: &Bytes) -> bool {
+pub(super) fn batch_frees_space(topic: &TopicRecord, packed: &Bytes) -> bool {
     let is_one = |(_, record): (u32, Bytes)| Event::decode(record).is_ok_and(|event| is_tombstone(&event));
     let is_all = |batch: Batch| batch.records().is_ok_and(|mut records| records.all(is_one));
     is_compacted(topic) && Batch::parse(packed.clone()).is_ok_and(is_all)
@@ -72,7 +72,7 @@ impl SessionManager {
     ) -> Result<Duration, Error> {
         let view = self.inner.forward.view();
         // Events that nodes publish themselves derive from publishes that were already admitted.
-        if view.registry.quota(namespace).is_none() || caller.proof == Proof::Node {
+        if view.registry.quota(namespace).is_none() || caller.credential == Credential::Node {
             return Ok(Duration::ZERO);
         }
         if let Err(refusal) = quota::store(&view, namespace)
@@ -110,7 +110,7 @@ impl SessionManager {
     /// # Errors
     ///
     /// `OVERLOADED` if no capacity is available within `events.publish_timeout`.
-    pub async fn room/*=>wait_for_capacity*/(
+    pub async fn wait_for_capacity(
         self,
         caller: Caller,
         namespace: String,
@@ -142,7 +142,7 @@ impl SessionManager {
                         metrics.refused_by_quota();
                         return Err(refusal);
                     }
-                    sleep(AGAIN_AFTER).await;
+                    sleep(RETRY_AFTER).await;
                 }
             }
             quota = self.quota(&caller, &namespace, charged, || false);
@@ -163,9 +163,9 @@ mod tests {
     use tokio_util::sync::CancellationToken;
     use weft_batch::{Limits, Packer, Producer, TOMBSTONE};
     use weft_cluster_base::connections::Connections;
-    use weft_cluster_registry::access::On;
+    use weft_cluster_registry::access::Resource;
     use weft_cluster_registry::view::ClusterView;
-    use weft_cluster_routing::quota::Silent;
+    use weft_cluster_routing::quota::IncompletePolls;
     use weft_host::testing::MemoryDisk;
     use weft_proto::internal::v1::registry_command::Command;
     use weft_proto::internal::v1::{DeleteTopic, SetQuota};
@@ -183,12 +183,12 @@ mod tests {
     use weft_auth::AuditLog;
 
     /// Starts a node with a topic `t` and a publish rate quota.
-    async fn bounded/*=>with_rate_quota*/(publish_bytes_per_second: u64) -> (TestNode, SessionManager) {
-        bounded_by(Quota { publish_bytes_per_second, ..Quota::default() }).await
+    async fn with_rate_quota(publish_bytes_per_second: u64) -> (TestNode, SessionManager) {
+        with_quota(Quota { publish_bytes_per_second, ..Quota::default() }).await
     }
 
     /// Starts a node with a topic `t` and the given quota.
-    async fn bounded_by/*=>with_quota*/(quota: Quota) -> (TestNode, SessionManager) {
+    async fn with_quota(quota: Quota) -> (TestNode, SessionManager) {
         let node = node(&MemoryDisk::default()).await;
         node.topic(1).await;
         node.propose(Command::SetQuota(SetQuota { quota: Some(quota) })).await;
@@ -209,12 +209,13 @@ mod tests {
     /// Returns how long a publish of one more byte would have to wait.
     fn debt(sessions: &SessionManager) -> Duration {
         let view = sessions.inner.forward.view();
-        quota::publish(sessions.limits(), &view, "", 1, Duration::MAX, Instant::now().into_std()).expect("the wait is unlimited")
+        quota::publish(sessions.limits(), &view, "", 1, Duration::MAX, Instant::now().into_std())
+            .expect("the wait is unlimited")
     }
 
     #[tokio::test]
     async fn cancelled_stream_leaves_no_quota_debt() {
-        let (node, sessions) = bounded(1).await;
+        let (node, sessions) = with_rate_quota(1).await;
         let caller = Caller::anonymous();
         assert_eq!(sessions.quota(&caller, "", 8, || false), Ok(Duration::ZERO), "uses the quota for 8 s");
         let frame = |frame: Frame| Ok::<_, Error>(PublishStreamRequest { frame: Some(frame) });
@@ -238,7 +239,7 @@ mod tests {
 
     #[tokio::test]
     async fn rejects_long_quota_wait_with_limit_and_retry_time() {
-        let (node, sessions) = bounded(1).await;
+        let (node, sessions) = with_rate_quota(1).await;
         let caller = Caller::anonymous();
         assert_eq!(sessions.quota(&caller, "", 100, || false), Ok(Duration::ZERO), "uses the quota for 100 s");
         let check = |refusal: &Error| {
@@ -287,21 +288,26 @@ mod tests {
 
     #[tokio::test]
     async fn charges_handler_reply_to_quota() {
-        let (node, sessions) = bounded(1).await;
-        assert_eq!(sessions.quota(&Caller::anonymous(), "", 1_000, || false), Ok(Duration::ZERO), "uses the quota for 1,000 s");
+        let (node, sessions) = with_rate_quota(1).await;
+        assert_eq!(
+            sessions.quota(&Caller::anonymous(), "", 1_000, || false),
+            Ok(Duration::ZERO),
+            "uses the quota for 1,000 s"
+        );
         let reply = ReplyEvent { reply_to: "topic/default/t".into(), event: Some(Event::default()) };
-        let refusal = sessions.reply(&Caller::handler("other", "asked"), reply).await.expect_err("the quota is exhausted");
+        let refusal =
+            sessions.reply(&Caller::handler("other", "asked"), reply).await.expect_err("the quota is exhausted");
         assert_eq!((refusal.code(), &*refusal.limit), (ErrorCode::Overloaded, "quota.publish_bytes_per_second"));
         node.stop().await;
     }
 
     #[tokio::test]
     async fn rejects_connection_over_quota() {
-        let (node, sessions) = bounded_by(Quota { connections_max: 1, ..Quota::default() }).await;
+        let (node, sessions) = with_quota(Quota { connections_max: 1, ..Quota::default() }).await;
         let all = Connections::default();
         let connections = [all.open(), all.open()];
         let [first, second] = connections.each_ref().map(|it| Caller { via: it.via(), ..Caller::anonymous() });
-        assert_eq!(sessions.check(&first, Permission::Subscribe, On::Topic("", "t")), Ok(()));
+        assert_eq!(sessions.check(&first, Permission::Subscribe, Resource::Topic("", "t")), Ok(()));
         let request = PublishRequest { topic: "t".into(), events: vec![Event::default()], ..PublishRequest::default() };
         let refusal = sessions.publish(second, request, None).await.expect_err("the only connection is in use");
         assert_eq!((refusal.code(), &*refusal.limit), (ErrorCode::Overloaded, "quota.connections_max"));
@@ -325,21 +331,22 @@ mod tests {
                 packer.push(event, 1).expect("it fits");
             }
             let packed = packer.finish(None, None).expect("it has some");
-            assert_eq!([makes_room(&topic, &events), batch_makes_room(&topic, &packed)], [expected; 2], "{events:?}");
+            assert_eq!([frees_space(&topic, &events), batch_frees_space(&topic, &packed)], [expected; 2], "{events:?}");
         }
     }
 
     #[tokio::test]
     async fn storage_quota_blocks_publishes_until_topic_is_deleted() {
-        let (node, sessions) = bounded_by(Quota { stored_bytes_max: 10, ..Quota::default() }).await;
+        let (node, sessions) = with_quota(Quota { stored_bytes_max: 10, ..Quota::default() }).await;
         let event = Event { data: vec![7; 100].into(), ..Event::default() };
         let request = PublishRequest { topic: "t".into(), events: vec![event], ..PublishRequest::default() };
         let publish = || sessions.publish(Caller::anonymous(), request.clone(), None);
         publish().await.expect("it stores nothing yet");
         let await_report = async |is_full: bool| {
-            let is_reported = || node.forward.view().registry.quota("").is_some_and(|it| (it.stored_bytes > 0) == is_full);
+            let is_reported =
+                || node.forward.view().registry.quota("").is_some_and(|it| (it.stored_bytes > 0) == is_full);
             while !is_reported() {
-                sessions.tell_stored(&mut Silent::default()).await;
+                sessions.report_storage(&mut IncompletePolls::default()).await;
                 sleep(Duration::from_millis(10)).await;
             }
         };
@@ -355,7 +362,7 @@ mod tests {
 
     #[tokio::test]
     async fn charges_file_bytes_to_quota() {
-        let (node, sessions) = bounded(2_000).await;
+        let (node, sessions) = with_rate_quota(2_000).await;
         let files = FileStore::new(SubscriptionOpener { sessions: sessions.clone(), tasks: node.tasks.clone() });
         let topic = QualifiedName { namespace: String::new(), name: "t".into() };
         let begun =

@@ -27,9 +27,9 @@ const TO_TOPIC: &str = "topic/";
 /// The memory overhead charged per buffered reply.
 const REPLY_BYTES: usize = 256;
 /// Delay before checking for responders, so that requests with a fast reply skip the check.
-const LOOK_AFTER/*=>RESPONDER_CHECK_DELAY*/: Duration = Duration::from_millis(5);
+const RESPONDER_CHECK_DELAY: Duration = Duration::from_millis(5);
 /// How long after a failover observers have to reconnect before a request fails with `NO_RESPONDER`.
-const RETURN_TIMEOUT/*=>RECONNECT_GRACE*/: Duration = Duration::from_secs(1);
+const RECONNECT_GRACE: Duration = Duration::from_secs(1);
 const STATS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The inboxes of requesters on this node. Cheap to clone.
@@ -129,7 +129,7 @@ pub(super) async fn request(
         None => return Err(weft_api::error(ErrorCode::Internal, "the publish returned no result")),
     };
     let partition = PartitionId { topic: TopicId(topic.id), index: partition };
-    let mut unanswerable = Box::pin(nobody_there(sessions, &caller, partition));
+    let mut unanswerable = Box::pin(no_responders(sessions, &caller, partition));
     let mut replies = Vec::new();
     let answer =
         |replies: Vec<Reply>| RequestReplies { replies: replies.into_iter().map(|reply| reply.event).collect() };
@@ -159,8 +159,8 @@ pub(super) async fn request(
 
 /// Resolves if the partition has no observer and its topic has no group, and never otherwise. A group counts even
 /// without consumers, because it keeps the request for later.
-async fn nobody_there/*=>no_responders*/(sessions: &SessionManager, caller: &Caller, partition: PartitionId) {
-    tokio::time::sleep(LOOK_AFTER).await;
+async fn no_responders(sessions: &SessionManager, caller: &Caller, partition: PartitionId) {
+    tokio::time::sleep(RESPONDER_CHECK_DELAY).await;
     let forward = &sessions.inner.forward;
     while forward.view().registry.groups_of(partition.topic).next().is_none() {
         let stats = forward.stats(caller, &[partition], None, STATS_TIMEOUT).await;
@@ -168,7 +168,7 @@ async fn nobody_there/*=>no_responders*/(sessions: &SessionManager, caller: &Cal
         let Some(stat) = stats.first().filter(|stat| stat.observers.is_empty() && stat.groups.is_empty()) else {
             break;
         };
-        let left = RETURN_TIMEOUT.saturating_sub(Duration::from_millis(stat.acting_ms));
+        let left = RECONNECT_GRACE.saturating_sub(Duration::from_millis(stat.acting_ms));
         if left.is_zero() {
             return;
         }

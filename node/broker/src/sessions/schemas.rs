@@ -13,7 +13,7 @@ use weft_cluster_registry::registry::State;
 use weft_proto::internal::v1::SchemaVersion;
 use weft_proto::v1::schema_definition::Kind;
 use weft_proto::v1::{Error, ErrorCode, Event, SchemaDefinition};
-use weft_schemas::{Fault, MessageDescriptor, Schema, json_content_type};
+use weft_schemas::{FieldError, MessageDescriptor, Schema, json_content_type};
 
 use super::polled::QualifiedName;
 use super::{SessionManager, validation};
@@ -31,7 +31,7 @@ pub struct TopicSchema {
     version: u32,
     definition: SchemaDefinition,
     /// Compiled on first use, which for a publish is on a blocking thread.
-    compiled: OnceLock<Result<Schema, Fault>>,
+    compiled: OnceLock<Result<Schema, FieldError>>,
     misfits: Counter,
 }
 
@@ -67,7 +67,7 @@ impl SessionManager {
     }
 
     /// Returns the schema with which readers interpret a topic's events, if it has one.
-    pub fn described/*=>schema_by_name*/(&self, topic: &QualifiedName) -> Option<Arc<TopicSchema>> {
+    pub fn schema_by_name(&self, topic: &QualifiedName) -> Option<Arc<TopicSchema>> {
         let topic = TopicId(self.inner.forward.view().registry.topic(&topic.namespace, &topic.name)?.id);
         self.schema_of(topic)
     }
@@ -80,7 +80,7 @@ impl TopicSchema {
     }
 
     /// Sets the schema's content type on an event that has none.
-    pub fn name_content/*=>fill_content_type*/(&self, event: &mut Event) {
+    pub fn fill_content_type(&self, event: &mut Event) {
         if !event.datacontenttype.is_empty() {
             return;
         }
@@ -104,7 +104,7 @@ impl TopicSchema {
         self.compiled.get().is_some()
     }
 
-    fn compile(&self) -> &Result<Schema, Fault> {
+    fn compile(&self) -> &Result<Schema, FieldError> {
         self.compiled.get_or_init(|| checks::schema(&self.definition))
     }
 

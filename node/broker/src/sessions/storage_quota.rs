@@ -6,14 +6,14 @@ use std::time::Duration;
 use tokio::time::sleep;
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_registry::registry::State;
-use weft_cluster_routing::quota::{self, Silent};
+use weft_cluster_routing::quota::{self, IncompletePolls};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{BytesStored, NamespaceBytes};
 
 use super::SessionManager;
 
 /// Interval between queries for partition sizes.
-const LOOK_EVERY/*=>POLL_INTERVAL*/: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for one query.
 const SIZES_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of partitions in one query.
@@ -21,17 +21,17 @@ const PARTITIONS_MAX: usize = 1_024;
 
 impl SessionManager {
     /// Reports namespace storage use to the registry until shutdown.
-    pub async fn keep_stored/*=>run_storage_reports*/(self) {
-        let mut silent = Silent::default();
+    pub async fn run_storage_reports(self) {
+        let mut silent = IncompletePolls::default();
         loop {
-            sleep(LOOK_EVERY).await;
-            self.tell_stored(&mut silent).await;
+            sleep(POLL_INTERVAL).await;
+            self.report_storage(&mut silent).await;
         }
     }
 
     /// If this node leads the registry, measures the namespaces that have a storage quota and reports significant
     /// changes.
-    pub(super) async fn tell_stored/*=>report_storage*/(&self, silent: &mut Silent) {
+    pub(super) async fn report_storage(&self, silent: &mut IncompletePolls) {
         let view = self.inner.forward.view();
         let leads = view.registry_leader == Some(view.me);
         let bounded = view.registry.quotas().filter(|quota| leads && quota.stored_bytes_max > 0);
@@ -44,7 +44,7 @@ impl SessionManager {
             let counts = silent.counts(&namespace, is_all);
             let stored = NamespaceBytes { namespace, bytes };
             let record = view.registry.quota(&stored.namespace);
-            if record.is_some_and(|record| quota::is_news(record, bytes, counts)) {
+            if record.is_some_and(|record| quota::should_report(record, bytes, counts)) {
                 changed.push(stored.clone());
             }
             all.push(stored);
@@ -54,7 +54,7 @@ impl SessionManager {
             return;
         }
         let command = Command::BytesStored(BytesStored { stored: changed });
-        if let Err(error) = self.propose(&self.inner.registry.own(), command).await {
+        if let Err(error) = self.propose(&self.inner.registry.node_caller(), command).await {
             tracing::debug!(reason = error.message, "cannot report namespace storage use to the registry; will retry");
         }
     }
@@ -64,7 +64,7 @@ impl SessionManager {
         let all = |(topic, partitions): (TopicId, u32)| (0..partitions).map(move |index| PartitionId { topic, index });
         let topics = registry.topics(namespace).map(|topic| (TopicId(topic.id), topic.partitions));
         let partitions: Vec<PartitionId> = topics.flat_map(all).collect();
-        let caller = self.inner.registry.own();
+        let caller = self.inner.registry.node_caller();
         let mut bytes = 0;
         let mut reported = 0;
         for chunk in partitions.chunks(PARTITIONS_MAX) {

@@ -14,7 +14,7 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{GroupId, Millis, PartitionId, TopicId};
 use weft_cluster_events::delivery::Config;
 use weft_cluster_events::outbox::DEAD_LETTERS_LEVEL;
-use weft_cluster_registry::access::On;
+use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::State;
 use weft_proto::internal::v1::{
     CreateGroup, GroupRecord, PartitionStat, TopicRecord, registry_command, registry_outcome,
@@ -24,8 +24,8 @@ use weft_proto::v1::{
     SubscribeResponse, subscribe_request, subscribe_response,
 };
 
-use super::credit::Split;
-use super::feed::{self, Feed};
+use super::credit::CreditSplit;
+use super::feed::{self, ObserverFeed};
 use super::plain_events::PlainEvents;
 use super::prefetch::PrefetchWindow;
 use super::subscription::Subscription;
@@ -72,11 +72,11 @@ pub(super) async fn serve<E: ProtocolError>(
     let Some(first) = first_frame(&mut requests).await? else { return Ok(()) };
     let Some(subscribe_request::Frame::Open(open)) = first.frame else {
         let message = "the first frame of a subscription must be `open`";
-        return Err(E::of(weft_api::error(ErrorCode::InvalidArgument, message)));
+        return Err(E::from_api_error(weft_api::error(ErrorCode::InvalidArgument, message)));
     };
-    let heartbeat = HeartbeatTimer::new(open.heartbeat_ms).map_err(E::of)?;
+    let heartbeat = HeartbeatTimer::new(open.heartbeat_ms).map_err(E::from_api_error)?;
     let watch_settings = open.watch_settings;
-    let (mut subscription, opened) = open_boxed(sessions, caller.clone(), open).await.map_err(E::of)?;
+    let (mut subscription, opened) = open_boxed(sessions, caller.clone(), open).await.map_err(E::from_api_error)?;
     subscription.announces_settings = watch_settings;
     let outcome = relay(sessions, caller, &mut subscription, opened, heartbeat, requests, responses).await;
     // Earlier releases would take this for a clean leave. They see a crash when the streams are dropped.
@@ -106,27 +106,30 @@ async fn relay<E: ProtocolError>(
     let mut stopped = pin!(sessions.inner.stop.cancelled());
     loop {
         // Outside the `select!`, whose last branches get no turn on a busy stream.
-        if let Some(settings) = watch.check().map_err(E::of)? {
+        if let Some(settings) = watch.check().map_err(E::from_api_error)? {
             subscription.settings_changed(settings);
         }
         if !sessions.inner.is_open {
-            watch.authorize(&sessions.inner.forward.view()).map_err(E::of)?;
+            watch.authorize(&sessions.inner.forward.view()).map_err(E::from_api_error)?;
         }
         if let Some(error) = subscription.missed.take() {
             // Events from before the gap may have arrived together with it.
             if let (None, Ok(permit)) = (&opened, responses.try_reserve()) {
-                subscription.fill().and_then(|()| send_ready(subscription, permit, responses)).map_err(E::of)?;
+                subscription
+                    .fill()
+                    .and_then(|()| send_ready(subscription, permit, responses))
+                    .map_err(E::from_api_error)?;
             }
-            return Err(E::of(error));
+            return Err(E::from_api_error(error));
         }
-        if opened.is_some() && (subscription.settled() || leaving.is_some() || Instant::now() >= opened_by) {
+        if opened.is_some() && (subscription.has_all_epochs() || leaving.is_some() || Instant::now() >= opened_by) {
             let frame = opened.take().map(subscribe_response::Frame::Opened);
             subscription.outbox.push_front(SubscribeResponse { frame });
         }
         if opened.is_none() {
-            subscription.fill().map_err(E::of)?;
-            if subscription.is_over() && subscription.outbox.is_empty() {
-                return leaving.map_or(Ok(()), |leaving| leaving.outcome.map_err(E::of));
+            subscription.fill().map_err(E::from_api_error)?;
+            if subscription.is_finished() && subscription.outbox.is_empty() {
+                return leaving.map_or(Ok(()), |leaving| leaving.outcome.map_err(E::from_api_error));
             }
         }
         let leave_by = leaving.as_ref().map_or(opened_by, |leaving| leaving.by);
@@ -137,17 +140,17 @@ async fn relay<E: ProtocolError>(
             biased;
             permit = responses.reserve(), if may_send => {
                 let Ok(permit) = permit else { return Ok(()) };
-                send_ready(subscription, permit, responses).map_err(E::of)?;
+                send_ready(subscription, permit, responses).map_err(E::from_api_error)?;
                 heartbeat.restart();
             }
             () = heartbeat.due(), if opened.is_none() && !may_send => subscription.heartbeat(),
             () = subscription.deliveries.request_capacity(), if !has_capacity => {}
-            request = requests.next(), if reading && has_capacity && subscription.reads() => match request.transpose()? {
+            request = requests.next(), if reading && has_capacity && subscription.accepts_client_frames() => match request.transpose()? {
                 Some(request) => {
                     if matches!(&request.frame, Some(subscribe_request::Frame::Nack(nack)) if nack.park) {
-                        sessions.inner.forward.view().registry.require_release_2("dead-letter topics").map_err(E::of)?;
+                        sessions.inner.forward.view().registry.require_release_2("dead-letter topics").map_err(E::from_api_error)?;
                     }
-                    subscription.requested(request).map_err(E::of)?;
+                    subscription.on_client_frame(request).map_err(E::from_api_error)?;
                 }
                 None => {
                     reading = false;
@@ -156,15 +159,15 @@ async fn relay<E: ProtocolError>(
                     }
                 }
             },
-            frame = subscription.deliveries.next(), if subscription.takes() => match frame {
+            frame = subscription.deliveries.next(), if subscription.accepts_shard_frames() => match frame {
                 Some((shard, frame)) => {
                     configure_isolation(sessions, subscription);
-                    subscription.delivered(shard, frame);
+                    subscription.on_shard_frame(shard, frame);
                     take_ready(subscription);
                 }
                 None => subscription.end(),
             },
-            reads = taken(responses), if subscription.may_resume() => {
+            reads = drained(responses), if subscription.may_resume() => {
                 if !reads {
                     return Ok(());
                 }
@@ -173,12 +176,12 @@ async fn relay<E: ProtocolError>(
             () = &mut gone => return Ok(()),
             () = &mut stopped, if leaving.is_none() => {
                 if !subscription.leave() {
-                    return Err(E::of(sessions.leaving()));
+                    return Err(E::from_api_error(sessions.shutdown_error()));
                 }
-                (reading, leaving) = (false, Some(Leaving::new(Err(sessions.leaving()))));
+                (reading, leaving) = (false, Some(Leaving::new(Err(sessions.shutdown_error()))));
             }
             () = tokio::time::sleep_until(leave_by), if leaving.is_some() => {
-                return leaving.map_or(Ok(()), |leaving| leaving.outcome.map_err(E::of));
+                return leaving.map_or(Ok(()), |leaving| leaving.outcome.map_err(E::from_api_error));
             }
             () = tokio::time::sleep_until(opened_by), if opened.is_some() => {}
             () = tokio::time::sleep_until(release_at.unwrap_or(opened_by)), if release_at.is_some() => subscription.release(),
@@ -215,16 +218,16 @@ fn send_ready<'a, E>(
 /// Takes the frames that have already arrived from the shards, so that their deliveries share a response.
 fn take_ready(subscription: &mut Subscription) {
     for _ in 0..FRAMES_PER_TURN {
-        if !subscription.takes() || subscription.missed.is_some() {
+        if !subscription.accepts_shard_frames() || subscription.missed.is_some() {
             break;
         }
         let Some((shard, frame)) = subscription.deliveries.ready() else { break };
-        subscription.delivered(shard, frame);
+        subscription.on_shard_frame(shard, frame);
     }
 }
 
 /// Resolves when the frontend has consumed all responses. Returns false if it has closed the channel.
-async fn taken/*=>drained*/<E>(responses: &Responses<E>) -> bool {
+async fn drained<E>(responses: &Responses<E>) -> bool {
     responses.reserve_many(responses.max_capacity()).await.is_ok()
 }
 
@@ -263,7 +266,7 @@ async fn open_subscription(
     }
     if !(open.filter.is_empty() && open.name.is_empty()) {
         // An older leader would ignore the filter and the name.
-        sessions.inner.forward.view().registry.knows(FILTER_LEVEL)?;
+        sessions.inner.forward.view().registry.require_level(FILTER_LEVEL)?;
     }
     let topic = find_topic(sessions, &caller, &open).await?;
     let consumer = sessions.inner.host.random_id();
@@ -279,7 +282,7 @@ async fn open_subscription(
     };
     let partitions: BTreeMap<u32, u64> = (0..topic.partitions).map(|index| (index, 0)).collect();
     let spec = spec(sessions, caller, &topic, partitions, Some(GroupId(group.id)), consumer, |shards| {
-        Split::share(shards, credit)
+        CreditSplit::share(shards, credit)
     });
     let deliveries = sessions.inner.forward.deliver(&spec);
     let ack_deadline_ms = ack_deadline_ms(&group);
@@ -322,7 +325,7 @@ fn check_flow_control(open: &SubscribeOpen) -> Result<(), Error> {
 /// Looks up the topic, authorizes the caller, and checks `topic_id`.
 async fn find_topic(sessions: &SessionManager, caller: &Caller, open: &SubscribeOpen) -> Result<TopicRecord, Error> {
     let mut topic = sessions.topic(&open.namespace, &open.topic).await?;
-    sessions.check(caller, Permission::Subscribe, On::Topic(&topic.namespace, &topic.name))?;
+    sessions.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &topic.name))?;
     if open.topic_id > topic.id {
         // IDs only grow, so another node may have seen the topic recreated before this one.
         let registry = sessions.inner.registry.read(sessions.inner.config.open_timeout).await?;
@@ -421,7 +424,7 @@ async fn observe(
         StartAt::Earliest => offsets.into_keys().map(|partition| (partition, 0)).collect(),
         _ => offsets,
     };
-    let spec = spec(sessions, caller, &topic, from, None, consumer, |shards| feed::first_bytes(sessions, shards));
+    let spec = spec(sessions, caller, &topic, from, None, consumer, |shards| feed::initial_credit(sessions, shards));
     // An observer that reads until the end cannot use a shared feed, which continues past the end.
     let live_from = (!open.until_end).then(|| stats.iter().map(|stat| (stat.partition, stat.end_offset)).collect());
     let spec = DeliverySpec { filter: open.filter, name: open.name.clone(), live_from, ..spec };
@@ -429,8 +432,8 @@ async fn observe(
     let mut subscription = Subscription::new(deliveries, &spec, credit, Duration::ZERO, metrics);
     subscription.compressions = open.compressions;
     subscription.plain = open.plain.then(|| PlainEvents::new(sessions.inner.metrics.unreadable.clone()));
-    subscription.named = (!open.name.is_empty()).then(|| sessions.inner.names.enter(spec.topic, open.name));
-    subscription.feed = Some(Feed::new(sessions, spec));
+    subscription.name_guard = (!open.name.is_empty()).then(|| sessions.inner.names.register(spec.topic, open.name));
+    subscription.feed = Some(ObserverFeed::new(sessions, spec));
     if open.until_end {
         let ends = stats.iter().map(|stat| (stat.partition, stat.end_offset));
         subscription.end_at(ends.filter(|(partition, end)| begins[partition] < *end).collect());
@@ -509,7 +512,7 @@ fn spec(
         group,
         consumer,
         credit,
-        room: allowance_bytes,
+        allowance_bytes,
         filter: String::new(),
         live_from: None,
         shared: false,
@@ -519,7 +522,7 @@ fn spec(
 
 /// Returns each shard's share of a byte allowance.
 fn share_bytes(shards: usize, bytes: u64) -> u64 {
-    Split::share(shards, bytes).clamp(SHARE_BYTES_MIN, SHARE_BYTES_MAX)
+    CreditSplit::share(shards, bytes).clamp(SHARE_BYTES_MIN, SHARE_BYTES_MAX)
 }
 
 #[cfg(test)]
@@ -546,15 +549,15 @@ mod tests {
         let caller = Caller::anonymous;
         let join = async || open_subscription(&sessions, caller(), open.clone()).await.expect("it may join").0;
         let mut first = join().await;
-        assert!(!first.settled(), "no shard has reported its epoch yet");
-        while !first.settled() {
-            assert!(first.takes(), "shard frames are accepted until all epochs are known");
+        assert!(!first.has_all_epochs(), "no shard has reported its epoch yet");
+        while !first.has_all_epochs() {
+            assert!(first.accepts_shard_frames(), "shard frames are accepted until all epochs are known");
             let frame = timeout(TIMEOUT, first.deliveries.next()).await.expect("every shard gets the group");
             let (shard, frame) = frame.expect("the node runs");
-            first.delivered(shard, frame);
+            first.on_shard_frame(shard, frame);
         }
         let second = join().await;
-        assert!(!second.settled(), "a later join waits too");
+        assert!(!second.has_all_epochs(), "a later join waits too");
         drop((first, second));
         node.stop().await;
     }

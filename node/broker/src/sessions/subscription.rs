@@ -18,22 +18,22 @@ use weft_proto::v1::{
 
 use super::SessionMetrics;
 use super::continued_acks::ContinuedAcks;
-use super::credit::Split;
-use super::feed::Feed;
+use super::credit::CreditSplit;
+use super::feed::ObserverFeed;
 use super::isolation::Isolation;
-use super::observer_names::Named;
+use super::observer_names::ObserverNameGuard;
 use super::plain_events::PlainEvents;
 use super::prefetch::PrefetchWindow;
-use crate::forward::{DeliverySpec, DeliveryStreams, room_of};
+use crate::forward::{DeliverySpec, DeliveryStreams, allowance_cost};
 
 /// With this many responses queued for the client, no more frames are read from the shards.
 const OUTBOX_MAX: usize = 64;
 /// Maximum bytes of events in one response, which a single event may exceed.
 const FRAME_BYTES_MAX: usize = 256 << 10;
 /// With this many bytes of unconfirmed acks and unread ack responses, no more frames are read from the client.
-const ANSWERS_BYTES_MAX/*=>ACK_BYTES_MAX*/: usize = 1 << 20;
+const ACK_BYTES_MAX: usize = 1 << 20;
 /// The memory overhead charged per ack or ack response, in addition to its ranges and rejections.
-const ANSWER_BYTES/*=>ACK_OVERHEAD_BYTES*/: usize = 256;
+const ACK_OVERHEAD_BYTES: usize = 256;
 
 /// The state of one subscription.
 pub(super) struct Subscription {
@@ -43,7 +43,7 @@ pub(super) struct Subscription {
     /// The responses queued for the client.
     pub(super) outbox: VecDeque<SubscribeResponse>,
     /// The memory charged for unconfirmed acks and for the ack responses in `outbox`.
-    answers_bytes/*=>ack_bytes*/: usize,
+    ack_bytes: usize,
     /// The client's remaining credit: in events for a group, and in bytes for an observer. The last batch can take it
     /// below 0.
     credit: i64,
@@ -53,9 +53,9 @@ pub(super) struct Subscription {
     pub(super) plain: Option<PlainEvents>,
     /// Whether the client opened with `watch_settings`.
     pub(super) announces_settings: bool,
-    split: Split,
+    split: CreditSplit,
     /// For a group, each shard's byte allowance.
-    room/*=>allowance_bytes*/: u64,
+    allowance_bytes: u64,
     /// For each shard, the bytes that have left this node's buffers and have not been granted back yet.
     freed: Vec<u64>,
     /// Deliveries that the client cannot take yet, each with its arrival time.
@@ -69,28 +69,28 @@ pub(super) struct Subscription {
     released: Vec<u64>,
     epochs: BTreeMap<u32, u64>,
     /// After `await_epochs`, the partitions that have not reported their epoch yet.
-    unsettled/*=>awaited_epochs*/: BTreeSet<u32>,
+    awaited_epochs: BTreeSet<u32>,
     /// With `until_end`, the end offsets of the partitions that have not reached them yet.
     ends: Option<BTreeMap<u32, u64>>,
-    over/*=>finished*/: bool,
+    finished: bool,
     /// Whether the consumer has left its group. Later deliveries are discarded.
     left: bool,
-    acks: BTreeMap<u64, Waiting>,
+    acks: BTreeMap<u64, PendingAck>,
     acks_sent: u64,
     continued: ContinuedAcks,
     metrics: SessionMetrics,
     /// Set for an observer.
-    pub(super) feed: Option<Feed>,
+    pub(super) feed: Option<ObserverFeed>,
     /// The compression codecs that an observer accepts.
     pub(super) compressions: Vec<i32>,
     /// Set for a named observer.
-    pub(super) named/*=>name_guard*/: Option<Named>,
+    pub(super) name_guard: Option<ObserverNameGuard>,
     /// The error that ends an observer whose next events were deleted before it read them.
     pub(super) missed: Option<Error>,
 }
 
 /// A client's ack frame that is waiting for confirmation from one or more shards.
-struct Waiting/*=>PendingAck*/ {
+struct PendingAck {
     request_id: u64,
     /// The key of the multi-frame ack that this frame belongs to, if any.
     whole: Option<u64>,
@@ -101,16 +101,16 @@ struct Waiting/*=>PendingAck*/ {
     refused: Vec<AckRefusal>,
 }
 
-impl Waiting {
+impl PendingAck {
     /// Records a shard's response. A rejection without a range applies to all ranges that were sent to the shard.
-    fn answered/*=>record_response*/(&mut self, shard: usize, refused: Vec<AckRefusal>) {
+    fn record_response(&mut self, shard: usize, refused: Vec<AckRefusal>) {
         let Some(sent) = self.parts.remove(&shard) else { return };
         for refusal in refused {
             match (refusal.range, refusal.error) {
                 (Some(range), error) => self.refused.push(AckRefusal { range: Some(range), error }),
                 (None, error) => {
                     let error = error.unwrap_or_default();
-                    self.refused.extend(sent.iter().map(|range| refuse(*range, error.clone())));
+                    self.refused.extend(sent.iter().map(|range| rejection(*range, error.clone())));
                 }
             }
         }
@@ -127,8 +127,8 @@ impl Subscription {
     ) -> Self {
         Subscription {
             group: spec.group,
-            split: Split::new(deliveries.shards(), spec.credit),
-            room: spec.room,
+            split: CreditSplit::new(deliveries.shards(), spec.credit),
+            allowance_bytes: spec.allowance_bytes,
             freed: vec![0; deliveries.shards()],
             released: vec![0; deliveries.shards()],
             ack_deadline,
@@ -136,16 +136,16 @@ impl Subscription {
             blocked_until: None,
             deliveries,
             outbox: VecDeque::new(),
-            answers_bytes: 0,
+            ack_bytes: 0,
             credit: i64::try_from(credit).unwrap_or(i64::MAX),
             window: None,
             plain: None,
             announces_settings: false,
             held: VecDeque::new(),
             epochs: spec.partitions.keys().map(|index| (*index, 0)).collect(),
-            unsettled: BTreeSet::new(),
+            awaited_epochs: BTreeSet::new(),
             ends: None,
-            over: false,
+            finished: false,
             left: false,
             acks: BTreeMap::new(),
             acks_sent: 0,
@@ -153,18 +153,18 @@ impl Subscription {
             metrics,
             feed: None,
             compressions: Vec::new(),
-            named: None,
+            name_guard: None,
             missed: None,
         }
     }
 
     /// Makes `has_all_epochs` return false until every partition has reported its epoch.
     pub(super) fn await_epochs(&mut self) {
-        self.unsettled = self.epochs.keys().copied().collect();
+        self.awaited_epochs = self.epochs.keys().copied().collect();
     }
 
-    pub(super) fn settled/*=>has_all_epochs*/(&self) -> bool {
-        self.unsettled.is_empty()
+    pub(super) fn has_all_epochs(&self) -> bool {
+        self.awaited_epochs.is_empty()
     }
 
     /// Makes the subscription end once every partition has reached its offset in `ends`.
@@ -173,20 +173,20 @@ impl Subscription {
     }
 
     /// Whether the subscription has ended, apart from the responses that are still in `outbox`.
-    pub(super) fn is_over/*=>is_finished*/(&self) -> bool {
-        self.over
+    pub(super) fn is_finished(&self) -> bool {
+        self.finished
     }
 
     /// Whether to read more frames from the shards. While epochs are awaited the outbox is not sent, so its limit does
     /// not apply.
-    pub(super) fn takes/*=>accepts_shard_frames*/(&self) -> bool {
-        (self.outbox.len() < OUTBOX_MAX || !self.settled()) && !self.over
+    pub(super) fn accepts_shard_frames(&self) -> bool {
+        (self.outbox.len() < OUTBOX_MAX || !self.has_all_epochs()) && !self.finished
     }
 
     /// Whether to read more frames from the client. False while too many acks are unconfirmed or their responses
     /// unread.
-    pub(super) fn reads/*=>accepts_client_frames*/(&self) -> bool {
-        self.answers_bytes < ANSWERS_BYTES_MAX
+    pub(super) fn accepts_client_frames(&self) -> bool {
+        self.ack_bytes < ACK_BYTES_MAX
     }
 
     /// Removes and returns the next response for the client.
@@ -196,11 +196,11 @@ impl Subscription {
         if let Some(feed) = &mut self.feed
             && !matches!(response.frame, Some(subscribe_response::Frame::Heartbeat(_)))
         {
-            feed.taken();
+            feed.record_read();
         }
         match &response.frame {
             Some(subscribe_response::Frame::Deliveries(frame)) => self.free(&frame.deliveries),
-            Some(subscribe_response::Frame::Ack(answer)) => self.answers_bytes -= bytes_of(answer),
+            Some(subscribe_response::Frame::Ack(answer)) => self.ack_bytes -= bytes_of(answer),
             _ => {}
         }
         Some(response)
@@ -211,9 +211,9 @@ impl Subscription {
     fn free(&mut self, deliveries: &[Delivery]) {
         for delivery in deliveries {
             let Some(shard) = self.deliveries.shard_of(delivery.partition) else { continue };
-            self.freed[shard] += room_of(std::slice::from_ref(delivery));
-            if self.freed[shard] >= self.room / 2 {
-                self.deliveries.make_room(shard, std::mem::take(&mut self.freed[shard]));
+            self.freed[shard] += allowance_cost(std::slice::from_ref(delivery));
+            if self.freed[shard] >= self.allowance_bytes / 2 {
+                self.deliveries.grant_bytes(shard, std::mem::take(&mut self.freed[shard]));
             }
         }
     }
@@ -228,7 +228,7 @@ impl Subscription {
         if let Some(group_settings) = settings.group.as_ref().and_then(|group| group.settings.as_ref()) {
             self.ack_deadline = Config::of(group_settings).ack_deadline;
         }
-        if self.announces_settings && !self.over {
+        if self.announces_settings && !self.finished {
             self.outbox.retain(|response| !matches!(response.frame, Some(subscribe_response::Frame::Settings(_))));
             self.respond(subscribe_response::Frame::Settings(settings));
         }
@@ -241,7 +241,7 @@ impl Subscription {
 
     /// Stops reading from the shards.
     pub(super) fn end(&mut self) {
-        self.over = true;
+        self.finished = true;
     }
 
     /// Leaves the group, so that unacked events go to other consumers. Pending acks are still confirmed before the
@@ -321,7 +321,7 @@ impl Subscription {
 
     /// Whether an observer's paused feed can resume once the frontend has sent its buffered responses.
     pub(super) fn may_resume(&self) -> bool {
-        self.feed.as_ref().is_some_and(Feed::may_resume) && self.outbox.is_empty() && self.credit > 0
+        self.feed.as_ref().is_some_and(ObserverFeed::may_resume) && self.outbox.is_empty() && self.credit > 0
     }
 
     /// Resumes an observer's paused feed.
@@ -402,7 +402,7 @@ impl Subscription {
     }
 
     /// Handles a frame from the client.
-    pub(super) fn requested/*=>on_client_frame*/(&mut self, request: SubscribeRequest) -> Result<(), Error> {
+    pub(super) fn on_client_frame(&mut self, request: SubscribeRequest) -> Result<(), Error> {
         let invalid = |message: &str| Err(weft_api::error(ErrorCode::InvalidArgument, message));
         let whole = self.continued.add(&request)?;
         match request.frame {
@@ -460,7 +460,7 @@ impl Subscription {
         self.credit = self.credit.saturating_add(i64::try_from(credit).unwrap_or(i64::MAX));
         // An observer's shards get their credit as batches are passed on to the client.
         if self.group.is_some() {
-            for (shard, credit) in self.split.give(credit) {
+            for (shard, credit) in self.split.distribute(credit) {
                 self.grant(shard, credit);
             }
             self.regrant_released();
@@ -470,14 +470,14 @@ impl Subscription {
     /// Grants a shard more credit.
     fn grant(&mut self, shard: usize, credit: u64) {
         self.deliveries.grant(shard, credit);
-        self.split.given(shard, credit);
+        self.split.granted(shard, credit);
     }
 
     fn ack(&mut self, frame: AckFrame, whole: Option<u64>) {
         let (shards, unknown) = self.by_shard(frame.ranges);
         let confirm = frame.request_id != 0;
         let mut waiting =
-            Waiting { request_id: frame.request_id, whole, bytes: 0, parts: BTreeMap::new(), refused: unknown };
+            PendingAck { request_id: frame.request_id, whole, bytes: 0, parts: BTreeMap::new(), refused: unknown };
         self.acks_sent += 1;
         let key = self.acks_sent;
         for (shard, ranges) in shards {
@@ -492,14 +492,15 @@ impl Subscription {
                 waiting.parts.insert(shard, ranges);
             } else {
                 let error = rejections::overloaded("subscription_ranges_max", SUBSCRIPTION_RANGES_MAX as u64);
-                waiting.refused.extend(ranges.into_iter().map(|range| refuse(range, error.clone())));
+                waiting.refused.extend(ranges.into_iter().map(|range| rejection(range, error.clone())));
             }
         }
         if confirm {
-            waiting.bytes = ANSWER_BYTES + waiting.parts.values().map(|ranges| size_of_val(&ranges[..])).sum::<usize>();
-            let reads = self.reads();
-            self.answers_bytes += waiting.bytes;
-            if reads && !self.reads() {
+            waiting.bytes =
+                ACK_OVERHEAD_BYTES + waiting.parts.values().map(|ranges| size_of_val(&ranges[..])).sum::<usize>();
+            let reads = self.accepts_client_frames();
+            self.ack_bytes += waiting.bytes;
+            if reads && !self.accepts_client_frames() {
                 self.metrics.answer_waits.inc();
             }
             self.acks.insert(key, waiting);
@@ -510,12 +511,12 @@ impl Subscription {
     /// Responds to the client once all shards have responded to the ack.
     fn settle_ack(&mut self, key: u64) {
         if self.acks.get(&key).is_some_and(|waiting| waiting.parts.is_empty())
-            && let Some(Waiting { request_id, whole, bytes, refused, .. }) = self.acks.remove(&key)
+            && let Some(PendingAck { request_id, whole, bytes, refused, .. }) = self.acks.remove(&key)
         {
-            self.answers_bytes -= bytes;
+            self.ack_bytes -= bytes;
             let Some(refused) = self.continued.settle(whole, refused) else { return };
             let answer = AckAnswer { request_id, refused };
-            self.answers_bytes += bytes_of(&answer);
+            self.ack_bytes += bytes_of(&answer);
             self.respond(subscribe_response::Frame::Ack(answer));
         }
     }
@@ -527,14 +528,14 @@ impl Subscription {
         for range in ranges {
             if range.first > range.last {
                 let message = format!("the range from {} to {} is empty", range.first, range.last);
-                unknown.push(refuse(range, weft_api::error(ErrorCode::InvalidArgument, message)));
+                unknown.push(rejection(range, weft_api::error(ErrorCode::InvalidArgument, message)));
                 continue;
             }
             match self.deliveries.shard_of(range.partition) {
                 Some(shard) => shards.entry(shard).or_default().push(range),
                 None => {
                     let message = format!("partition {} does not exist", range.partition);
-                    unknown.push(refuse(range, weft_api::error(ErrorCode::UnknownPartition, message)));
+                    unknown.push(rejection(range, weft_api::error(ErrorCode::UnknownPartition, message)));
                 }
             }
         }
@@ -542,7 +543,7 @@ impl Subscription {
     }
 
     /// Handles a frame from a shard.
-    pub(super) fn delivered/*=>on_shard_frame*/(&mut self, shard: usize, frame: deliver_response::Frame) {
+    pub(super) fn on_shard_frame(&mut self, shard: usize, frame: deliver_response::Frame) {
         match frame {
             deliver_response::Frame::Deliveries(frame) => self.hold(shard, frame),
             deliver_response::Frame::Packed(frame) => {
@@ -552,11 +553,11 @@ impl Subscription {
             }
             deliver_response::Frame::Ack(AckAnswer { request_id, refused }) => {
                 if let Some(waiting) = self.acks.get_mut(&request_id) {
-                    waiting.answered(shard, refused);
+                    waiting.record_response(shard, refused);
                     self.settle_ack(request_id);
                 }
             }
-            deliver_response::Frame::Epoch(frame) => self.began(frame),
+            deliver_response::Frame::Epoch(frame) => self.begin_epoch(frame),
             deliver_response::Frame::Gone(error) => self.missed = Some(error),
         }
     }
@@ -590,8 +591,8 @@ impl Subscription {
     }
 
     /// Handles a new leader's epoch frame, which invalidates the partition's earlier deliveries.
-    fn began/*=>begin_epoch*/(&mut self, frame: EpochFrame) {
-        self.unsettled.remove(&frame.partition);
+    fn begin_epoch(&mut self, frame: EpochFrame) {
+        self.awaited_epochs.remove(&frame.partition);
         let Some(epoch) = self.epochs.get_mut(&frame.partition) else { return };
         if *epoch >= frame.epoch {
             return;
@@ -624,9 +625,9 @@ fn range_of(delivery: &Delivery) -> OffsetRange {
 
 /// Returns the memory charged for a queued ack response.
 fn bytes_of(answer: &AckAnswer) -> usize {
-    ANSWER_BYTES + answer.refused.len() * (size_of::<AckRefusal>() + ANSWER_BYTES)
+    ACK_OVERHEAD_BYTES + answer.refused.len() * (size_of::<AckRefusal>() + ACK_OVERHEAD_BYTES)
 }
 
-fn refuse/*=>rejection*/(range: OffsetRange, error: Error) -> AckRefusal {
+fn rejection(range: OffsetRange, error: Error) -> AckRefusal {
     AckRefusal { range: Some(range), error: Some(error) }
 }

@@ -6,7 +6,7 @@ use tokio::sync::watch;
 use weft_api::records;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{GroupId, TopicId};
-use weft_cluster_registry::access::{self, On};
+use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::v1::{Error, ErrorCode, Group, Permission, SubscribeOpened, SubscribeSettings, Topic};
 
@@ -68,6 +68,11 @@ impl SubscriptionWatch {
 
     /// Checks that the caller may still subscribe to the topic.
     pub(super) fn authorize(&self, view: &ClusterView) -> Result<(), Error> {
-        access::check(view, &self.caller, Permission::Subscribe, On::Topic(&self.topic.namespace, &self.topic.name))
+        access::check(
+            view,
+            &self.caller,
+            Permission::Subscribe,
+            Resource::Topic(&self.topic.namespace, &self.topic.name),
+        )
     }
 }

@@ -22,7 +22,7 @@ mod validation;
 
 /// A frame from the client. The first one opens the session.
 #[derive(Debug, Serialize, Deserialize)]
-enum Ask/*=>ClientFrame*/ {
+enum ClientFrame {
     Publish {
         topic: String,
     },
@@ -37,20 +37,20 @@ enum Ask/*=>ClientFrame*/ {
         key: String,
         data: Vec<u8>,
     },
-    Ack(At),
+    Ack(EventPosition),
 }
 
 /// A frame for the client.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-enum Tell/*=>ServerFrame*/ {
+enum ServerFrame {
     Receipt { id: u64, offset: u64 },
-    Event { at: At, data: Vec<u8> },
+    Event { at: EventPosition, data: Vec<u8> },
     Acked,
     Failed(String),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-struct At/*=>EventPosition*/ {
+struct EventPosition {
     partition: u32,
     epoch: u64,
     offset: u64,
@@ -59,14 +59,14 @@ struct At/*=>EventPosition*/ {
 struct Pipe(Framed<DuplexStream, LengthDelimitedCodec>);
 
 impl Pipe {
-    async fn say/*=>send*/(&mut self, frame: &impl Serialize) {
+    async fn send(&mut self, frame: &impl Serialize) {
         self.0
             .send(Bytes::from(postcard::to_stdvec(frame).expect("the frame serializes")))
             .await
             .expect("the other end reads");
     }
 
-    async fn hear/*=>receive*/<T: for<'a> Deserialize<'a>>(&mut self) -> Option<T> {
+    async fn receive<T: for<'a> Deserialize<'a>>(&mut self) -> Option<T> {
         let frame = self.0.next().await?.expect("a whole frame");
         Some(postcard::from_bytes(&frame).expect("a valid frame"))
     }
@@ -75,8 +75,8 @@ impl Pipe {
 /// The frontend: one pipe is one session.
 async fn serve(sessions: SessionManager, mut pipe: Pipe) {
     let caller = Caller::anonymous();
-    let ended = match pipe.hear().await {
-        Some(Ask::Publish { topic }) => {
+    let ended = match pipe.receive().await {
+        Some(ClientFrame::Publish { topic }) => {
             let open = PublishOpen { topic, ..PublishOpen::default() };
             let open = PublishStreamRequest { frame: Some(publish_stream_request::Frame::Open(open)) };
             relay(pipe, open, publishes, receipts, async |requests, responses| {
@@ -84,7 +84,7 @@ async fn serve(sessions: SessionManager, mut pipe: Pipe) {
             })
             .await
         }
-        Some(Ask::Subscribe { topic, group, last }) => {
+        Some(ClientFrame::Subscribe { topic, group, last }) => {
             let start = if last == 0 { StartAt::Earliest } else { StartAt::Last };
             let open = SubscribeOpen { topic, group, start: start.into(), offset: last, ..SubscribeOpen::default() };
             let open = SubscribeRequest { frame: Some(subscribe_request::Frame::Open(open)) };
@@ -97,7 +97,7 @@ async fn serve(sessions: SessionManager, mut pipe: Pipe) {
     };
     let (mut pipe, ended) = ended;
     if let Err(error) = ended {
-        pipe.say(&Tell::Failed(error.message)).await;
+        pipe.send(&ServerFrame::Failed(error.message)).await;
     }
 }
 
@@ -105,8 +105,8 @@ async fn serve(sessions: SessionManager, mut pipe: Pipe) {
 async fn relay<Q, R>(
     mut pipe: Pipe,
     open: Q,
-    to_request: fn(Ask) -> Q,
-    to_frames: fn(R) -> Vec<Tell>,
+    to_request: fn(ClientFrame) -> Q,
+    to_frames: fn(R) -> Vec<ServerFrame>,
     session: impl AsyncFnOnce(
         futures::channel::mpsc::Receiver<Result<Q, Error>>,
         Sender<Result<R, Error>>,
@@ -122,11 +122,11 @@ async fn relay<Q, R>(
             biased;
             Some(response) = responses_out.recv() => {
                 for frame in to_frames(response.expect("errors come at the end")) {
-                    pipe.say(&frame).await;
+                    pipe.send(&frame).await;
                 }
             }
             ended = &mut session => return (pipe, ended),
-            frame = pipe.hear(), if requests.is_some() => match frame {
+            frame = pipe.receive(), if requests.is_some() => match frame {
                 Some(frame) => requests.as_mut().expect("checked by the guard").send(Ok(to_request(frame))).await.expect("the session is open"),
                 None => requests = None,
             },
@@ -134,25 +134,27 @@ async fn relay<Q, R>(
     }
 }
 
-fn publishes(frame: Ask) -> PublishStreamRequest {
-    let Ask::Event { id, key, data } = frame else { panic!("{frame:?} on a stream of publishes") };
+fn publishes(frame: ClientFrame) -> PublishStreamRequest {
+    let ClientFrame::Event { id, key, data } = frame else { panic!("{frame:?} on a stream of publishes") };
     let event = Event { key: key.into(), data: data.into(), ..Event::default() };
     let events = PublishEvents { first_request_id: id, events: vec![event] };
     PublishStreamRequest { frame: Some(publish_stream_request::Frame::Events(events)) }
 }
 
-fn receipts(response: PublishStreamResponse) -> Vec<Tell> {
+fn receipts(response: PublishStreamResponse) -> Vec<ServerFrame> {
     let to_frame = |answer: weft_proto::v1::PublishAnswer| match answer.result {
         Some(publish_answer::Result::Receipt(receipt)) => {
-            Tell::Receipt { id: answer.request_id, offset: receipt.offset.expect("it is committed") }
+            ServerFrame::Receipt { id: answer.request_id, offset: receipt.offset.expect("it is committed") }
         }
-        other => Tell::Failed(format!("{other:?}")),
+        other => ServerFrame::Failed(format!("{other:?}")),
     };
     response.answers.into_iter().map(to_frame).collect()
 }
 
-fn subscribes(frame: Ask) -> SubscribeRequest {
-    let Ask::Ack(At { partition, epoch, offset }) = frame else { panic!("{frame:?} on a subscription") };
+fn subscribes(frame: ClientFrame) -> SubscribeRequest {
+    let ClientFrame::Ack(EventPosition { partition, epoch, offset }) = frame else {
+        panic!("{frame:?} on a subscription")
+    };
     let range = OffsetRange { partition, epoch, first: offset, last: offset, ..OffsetRange::default() };
     SubscribeRequest {
         frame: Some(subscribe_request::Frame::Ack(AckFrame {
@@ -163,13 +165,14 @@ fn subscribes(frame: Ask) -> SubscribeRequest {
     }
 }
 
-fn deliveries(response: SubscribeResponse) -> Vec<Tell> {
+fn deliveries(response: SubscribeResponse) -> Vec<ServerFrame> {
     let data = |record: &[u8]| Event::decode(record).expect("an event").data.to_vec();
     match response.frame {
         Some(subscribe_response::Frame::Deliveries(frame)) => {
             let to_frame = |delivery: weft_proto::v1::Delivery| {
-                let at = At { partition: delivery.partition, epoch: delivery.epoch, offset: delivery.offset };
-                Tell::Event { at, data: data(&delivery.event) }
+                let at =
+                    EventPosition { partition: delivery.partition, epoch: delivery.epoch, offset: delivery.offset };
+                ServerFrame::Event { at, data: data(&delivery.event) }
             };
             frame.deliveries.into_iter().map(to_frame).collect()
         }
@@ -178,23 +181,23 @@ fn deliveries(response: SubscribeResponse) -> Vec<Tell> {
             let first = batch.header().base_offset;
             let records = batch.records().expect("the batch is uncompressed");
             let records: Vec<_> = records.map(|(_, record)| record).collect();
-            let to_frame = |(offset, record): (u64, &Bytes)| Tell::Event {
-                at: At { partition: frame.partition, epoch: 0, offset },
+            let to_frame = |(offset, record): (u64, &Bytes)| ServerFrame::Event {
+                at: EventPosition { partition: frame.partition, epoch: 0, offset },
                 data: data(record),
             };
             (first..).zip(&records).map(to_frame).collect()
         }
-        Some(subscribe_response::Frame::Ack(answer)) if answer.refused.is_empty() => vec![Tell::Acked],
+        Some(subscribe_response::Frame::Ack(answer)) if answer.refused.is_empty() => vec![ServerFrame::Acked],
         _ => Vec::new(),
     }
 }
 
-async fn connect(sessions: &SessionManager, node: &TestNode, first: Ask) -> Pipe {
+async fn connect(sessions: &SessionManager, node: &TestNode, first: ClientFrame) -> Pipe {
     let (here, there) = tokio::io::duplex(64 << 10);
     let framed = |io| Pipe(Framed::new(io, LengthDelimitedCodec::new()));
     node.tasks.spawn("pipe", serve(sessions.clone(), framed(there)));
     let mut pipe = framed(here);
-    pipe.say(&first).await;
+    pipe.send(&first).await;
     pipe
 }
 
@@ -218,33 +221,33 @@ async fn custom_frontend_publishes_observes_and_consumes() {
     let sessions = sessions(&node);
     let topic = || "t".to_owned();
 
-    let mut publisher = connect(&sessions, &node, Ask::Publish { topic: topic() }).await;
+    let mut publisher = connect(&sessions, &node, ClientFrame::Publish { topic: topic() }).await;
     for id in 0..3 {
-        publisher.say(&Ask::Event { id, key: id.to_string(), data: vec![id as u8; 10] }).await;
-        assert_eq!(publisher.hear().await, Some(Tell::Receipt { id, offset: id }));
+        publisher.send(&ClientFrame::Event { id, key: id.to_string(), data: vec![id as u8; 10] }).await;
+        assert_eq!(publisher.receive().await, Some(ServerFrame::Receipt { id, offset: id }));
     }
     for group in ["", "g"] {
-        let open = Ask::Subscribe { topic: topic(), group: group.into(), last: 0 };
+        let open = ClientFrame::Subscribe { topic: topic(), group: group.into(), last: 0 };
         let mut subscriber = connect(&sessions, &node, open).await;
         let mut delivered = Vec::new();
         for offset in 0..3 {
-            let Some(Tell::Event { at, data }) = subscriber.hear().await else { panic!("no event {offset}") };
+            let Some(ServerFrame::Event { at, data }) = subscriber.receive().await else { panic!("no event {offset}") };
             assert_eq!((at.offset, data), (offset, vec![offset as u8; 10]));
             delivered.push(at);
         }
         for at in delivered.into_iter().filter(|_| !group.is_empty()) {
-            subscriber.say(&Ask::Ack(at)).await;
-            assert_eq!(subscriber.hear().await, Some(Tell::Acked));
+            subscriber.send(&ClientFrame::Ack(at)).await;
+            assert_eq!(subscriber.receive().await, Some(ServerFrame::Acked));
         }
     }
     for (last, first) in [(1, 2), (2, 1), (3, 0), (9, 0)] {
-        let open = Ask::Subscribe { topic: topic(), group: String::new(), last };
-        let Some(Tell::Event { at, .. }) = connect(&sessions, &node, open).await.hear().await else {
+        let open = ClientFrame::Subscribe { topic: topic(), group: String::new(), last };
+        let Some(ServerFrame::Event { at, .. }) = connect(&sessions, &node, open).await.receive().await else {
             panic!("no event of the last {last}")
         };
         assert_eq!(at.offset, first, "the last {last}");
     }
-    let mut nowhere = connect(&sessions, &node, Ask::Publish { topic: "none".into() }).await;
-    assert_eq!(nowhere.hear().await, Some(Tell::Failed("there is no topic named \"none\"".into())));
+    let mut nowhere = connect(&sessions, &node, ClientFrame::Publish { topic: "none".into() }).await;
+    assert_eq!(nowhere.receive().await, Some(ServerFrame::Failed("there is no topic named \"none\"".into())));
     node.stop().await;
 }

@@ -22,7 +22,7 @@ pub(super) fn begin(
         Some(span) => caller.traced(span.trace().clone()),
         None => caller,
     };
-    request.events.iter_mut().for_each(|event| go_on(&caller.trace, event, event_bytes_max));
+    request.events.iter_mut().for_each(|event| inject(&caller.trace, event, event_bytes_max));
     (caller, span)
 }
 
@@ -43,7 +43,7 @@ pub(super) fn begin_batch(tracer: &Tracer, topic: &str, packed: &Bytes) -> Optio
 }
 
 /// Adds the trace context to an event that has none. A header that would exceed a limit of the event is omitted.
-pub(super) fn go_on/*=>inject*/(trace: &Trace, event: &mut Event, event_bytes_max: u32) {
+pub(super) fn inject(trace: &Trace, event: &mut Event, event_bytes_max: u32) {
     let Some(parent) = trace.parent().filter(|_| !event.headers.contains_key(TRACEPARENT)) else { return };
     for (name, value) in [(TRACEPARENT, parent), (TRACESTATE, trace.state())] {
         if value.is_empty() || event.headers.contains_key(name) {
@@ -90,7 +90,7 @@ mod tests {
     #[test]
     fn trace_headers_never_push_an_event_over_a_limit() {
         let added = |mut event: Event| {
-            go_on(&Trace::received(OF_REQUEST, "vendor=1"), &mut event, EVENT_BYTES_MAX);
+            inject(&Trace::received(OF_REQUEST, "vendor=1"), &mut event, EVENT_BYTES_MAX);
             [TRACEPARENT, TRACESTATE].map(|name| event.headers.contains_key(name))
         };
         let with_headers = |count: usize, bytes: usize| Event {

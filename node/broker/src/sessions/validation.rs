@@ -80,7 +80,7 @@ impl SessionManager {
     /// # Errors
     ///
     /// `SCHEMA_MISMATCH`.
-    pub async fn fits/*=>validate_event*/(&self, topic: TopicId, event: &Event) -> Result<(), Error> {
+    pub async fn validate_event(&self, topic: TopicId, event: &Event) -> Result<(), Error> {
         let validation = self.validate_events(topic, std::slice::from_ref(event));
         validation.finish().await.into_values().next().map_or(Ok(()), Err)
     }

@@ -11,9 +11,9 @@ use crate::history::SeriesKey;
 use crate::query::Query;
 use crate::show::{State, state};
 use crate::table::Table;
-use crate::{Console, Refusal, chart, measures, plot, show};
+use crate::{Console, PageError, chart, measures, plot, show};
 
-pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refusal> {
+pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageError> {
     let backend = console.backend();
     let status = backend.status()?;
     let (free_bytes, all_services, report) = tokio::join!(

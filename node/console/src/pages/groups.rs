@@ -11,10 +11,10 @@ use crate::health::{GroupState, TREND_SAMPLES};
 use crate::history::{GroupProgress, SeriesKey};
 use crate::query::Query;
 use crate::table::Table;
-use crate::{Console, Refusal, show};
+use crate::{Console, PageError, show};
 
 /// Number of topics that are described concurrently.
-const ASKED_MAX/*=>CONCURRENT_DESCRIBES*/: usize = 8;
+const CONCURRENT_DESCRIBES: usize = 8;
 
 /// A group with the values that the owners of its topic report.
 struct Row {
@@ -55,7 +55,7 @@ impl GroupStatus {
 
 /// Returns the descriptions of these topics, by name. Topics that cannot be described, such as deleted ones, are
 /// omitted.
-pub(super) async fn described/*=>describe_topics*/(
+pub(super) async fn describe_topics(
     console: &Console,
     query: &Query,
     topics: BTreeSet<String>,
@@ -64,10 +64,15 @@ pub(super) async fn described/*=>describe_topics*/(
         let described = console.backend().topic(query.namespace(), &topic).await.ok()?;
         Some((topic, described))
     };
-    stream::iter(topics).map(fetch).buffer_unordered(ASKED_MAX).filter_map(|found| async { found }).collect().await
+    stream::iter(topics)
+        .map(fetch)
+        .buffer_unordered(CONCURRENT_DESCRIBES)
+        .filter_map(|found| async { found })
+        .collect()
+        .await
 }
 
-pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refusal> {
+pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageError> {
     let mut groups = console.backend().groups(query.namespace()).await?;
     let there_are_none = groups.is_empty();
     groups.retain(|group| matches(query, &group.name) || matches(query, &group.topic));
@@ -77,7 +82,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
         .select(query, groups);
     let topics = selected.rows.iter().map(|group| group.topic.clone()).collect();
     let (described, kafka) =
-        tokio::join!(described(console, query, topics), kafka_groups::section(console, query, None));
+        tokio::join!(describe_topics(console, query, topics), kafka_groups::section(console, query, None));
     let selected = selected.map(|group| row(console, &described, group));
     let table = Table::new("Groups")
         .text(

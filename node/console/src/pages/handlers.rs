@@ -3,13 +3,13 @@
 use maud::{Markup, html};
 use weft_proto::v1::{Handler, HandlerState};
 
-use super::{Page, empty, linked, matches, plain, search, service_place, to};
+use super::{Page, empty, linked, matches, plain, search, service_url, to};
 use crate::query::Query;
 use crate::show::{State, state};
 use crate::table::Table;
-use crate::{Console, Refusal, show};
+use crate::{Console, PageError, show};
 
-pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refusal> {
+pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageError> {
     let mut handlers = console.backend().handlers(query.namespace()).await?;
     let there_are_none = handlers.is_empty();
     handlers.retain(|it| [&it.service, &it.topic, &it.group].into_iter().any(|name| matches(query, name)));
@@ -17,11 +17,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
     let since =
         |it: &Handler| html! { @if it.since_ms == 0 { (show::UNKNOWN) } @else { (show::ago(it.since_ms, now)) } };
     let table = Table::new("Handlers")
-        .text(
-            "service",
-            |it: &Handler| it.service.clone(),
-            |it| linked(&service_place(query, &it.service), &it.service),
-        )
+        .text("service", |it: &Handler| it.service.clone(), |it| linked(&service_url(query, &it.service), &it.service))
         .text("method", |it| it.method.clone(), |it| plain(&it.method))
         .text("state", |it| it.state().as_str_name().to_owned(), health)
         .text("since", |it| format!("{:020}", it.since_ms), since)

@@ -9,7 +9,7 @@ use super::{Page, facts, matches, nothing, plain, problem_note, to};
 use crate::query::Query;
 use crate::show::{self, State};
 use crate::table::Table;
-use crate::{Console, Refusal};
+use crate::{Console, PageError};
 
 /// Number of groups that are described concurrently.
 const CONCURRENT_DESCRIBES: usize = 16;
@@ -59,7 +59,7 @@ pub(super) async fn section(console: &Console, query: &Query, topic: Option<&str
 }
 
 /// Shows the group that the parameter `group` names.
-pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refusal> {
+pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageError> {
     let group = console.backend().kafka_group(query.namespace(), query.get("group")).await?;
     let group_state = state(group.state());
     let KafkaGroup { name, protocol_type, protocol, generation, members, offsets, .. } = group;
@@ -77,7 +77,8 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
         h2 { "Committed offsets" }
         @if offsets.is_empty() { p { "No offsets are committed." } } @else { (offsets_table(query, offsets)) }
     };
-    Ok(Page::new(format!("Kafka group {}", escape(&name, &[])), body).below("Groups", query.link(&["groups"])))
+    Ok(Page::new(format!("Kafka group {}", escape(&name, &[])), body)
+        .with_breadcrumb("Groups", query.link(&["groups"])))
 }
 
 fn members_table(query: &Query, members: Vec<KafkaGroupMember>) -> Markup {

@@ -12,21 +12,21 @@ use super::{Page, empty, to};
 use crate::graph::Graph;
 use crate::query::Query;
 use crate::table::Table;
-use crate::{Browse, Calls, Console, BrowseStart, Refusal, show};
+use crate::{BrowseRequest, BrowseStart, CallerCount, Console, PageError, show};
 
 /// Maximum number of topics whose latest events are read to find their sources.
 const TOPICS_MAX: usize = 30;
 /// Number of topics that are read concurrently.
-const ASKED_MAX/*=>CONCURRENT_READS*/: usize = 8;
+const CONCURRENT_READS: usize = 8;
 /// Number of latest events that are read from each partition.
 const NEWEST_MAX: usize = 10;
 /// How long the sources are cached, because reading events is expensive. A change in the list of topics bypasses the
 /// cache.
-const KEPT_FOR/*=>CACHE_TTL*/: Duration = Duration::from_secs(60);
+const CACHE_TTL: Duration = Duration::from_secs(60);
 /// The prefix of the sources that Weft itself sets on events.
 const OWN_SOURCE: &str = "weft:";
 
-pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refusal> {
+pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageError> {
     let groups = console.backend().groups(query.namespace()).await?;
     let schedules = console.backend().schedules(query.namespace()).await?;
     let services = console.backend().services(query.namespace()).await?;
@@ -53,20 +53,22 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
 }
 
 /// Returns the sources of the latest events, each with its topic. Topics that the viewer may not read are omitted.
-async fn sources(console: &Console, query: &Query) -> Result<BTreeSet<(String, String)>, Refusal> {
+async fn sources(console: &Console, query: &Query) -> Result<BTreeSet<(String, String)>, PageError> {
     let topics = console.backend().topics(query.namespace()).await?;
     let names: Vec<String> = topics.into_iter().take(TOPICS_MAX).map(|topic| topic.name).collect();
     let fetch = |topic: String| async move {
         let from = BrowseStart::Last(NEWEST_MAX as u64);
-        let browse = Browse { namespace: query.namespace(), topic: &topic, from, each: NEWEST_MAX };
+        let browse = BrowseRequest { namespace: query.namespace(), topic: &topic, from, each: NEWEST_MAX };
         let newest = console.backend().browse(browse).await.unwrap_or_default();
         let named = newest.into_iter().map(|stored| stored.event.source);
         let others = named.filter(|source| !source.is_empty() && !source.starts_with(OWN_SOURCE));
         others.map(|source| (source, topic.clone())).collect::<Vec<_>>()
     };
     let cache_key = names.join(" ");
-    let read = async { stream::iter(names).map(fetch).buffer_unordered(ASKED_MAX).concat().await.into_iter().collect() };
-    Ok(console.inner.sources.or(console.backend(), (query.namespace(), &cache_key), KEPT_FOR, read).await)
+    let read = async {
+        stream::iter(names).map(fetch).buffer_unordered(CONCURRENT_READS).concat().await.into_iter().collect()
+    };
+    Ok(console.inner.sources.get_or_fetch(console.backend(), (query.namespace(), &cache_key), CACHE_TTL, read).await)
 }
 
 /// Returns the link to the service that has a client's name, or an empty string if there is none.
@@ -106,7 +108,7 @@ fn calls(console: &Console, query: &Query, services: &[Service]) -> Markup {
     }
     let link = |name: &str| service_link(query, services, name);
     let mut graph = Graph::new(["Callers", "Services"]);
-    for Calls { caller, service, .. } in &calls {
+    for CallerCount { caller, service, .. } in &calls {
         let from = graph.add(0, caller, caller, link(caller));
         let to = graph.add(1, service, service, link(service));
         graph.connect(from, to);
@@ -119,16 +121,16 @@ fn calls(console: &Console, query: &Query, services: &[Service]) -> Markup {
 }
 
 /// Renders the table of call counts and rates by caller and service.
-pub(super) fn callers(console: &Console, query: &Query, calls: Vec<Calls>) -> Markup {
-    let rate = |it: &Calls| {
+pub(super) fn callers(console: &Console, query: &Query, calls: Vec<CallerCount>) -> Markup {
+    let rate = |it: &CallerCount| {
         let counter = format!("caller {}/{}/{}", query.namespace(), it.service, it.caller);
         console.rate(counter, it.made as f64)
     };
     let rows = calls.into_iter().map(|it| (rate(&it), it)).collect();
     Table::new("Callers")
-        .text("caller", |(_, it): &(_, Calls)| it.caller.clone(), |(_, it)| html! { (it.caller) })
+        .text("caller", |(_, it): &(_, CallerCount)| it.caller.clone(), |(_, it)| html! { (it.caller) })
         .text("service", |(_, it)| it.service.clone(), |(_, it)| to(query, &["services", &it.service], &it.service))
         .count("calls", |(_, it)| Some(it.made))
-        .number("calls/s", |(rate, _): &(Option<f64>, Calls)| *rate, |rate| show::rate(Some(rate)))
+        .number("calls/s", |(rate, _): &(Option<f64>, CallerCount)| *rate, |rate| show::rate(Some(rate)))
         .render(query, rows)
 }

@@ -7,12 +7,12 @@ use maud::{Markup, html};
 use weft_proto::v1::Service;
 
 use super::{Page, plain};
-use crate::call::{ANSWER_BYTES_MAX, Answer, Call, make};
+use crate::call::{Call, CallOutcome, RESPONSE_BYTES_MAX, invoke};
 use crate::form::Form;
 use crate::query::Query;
 use crate::show::{State, state};
 use crate::table::Table;
-use crate::{Console, Method, Refusal, show};
+use crate::{Console, MethodInfo, PageError, show};
 
 /// Maximum number of gRPC services, within one registered service, whose methods are listed.
 const SERVICES_MAX: usize = 10;
@@ -22,7 +22,7 @@ const TIMEOUT_S_MAX: u64 = 60;
 
 /// The target of a call: the registered service, the gRPC service and the method.
 #[derive(Clone, Copy)]
-pub(super) struct At/*=>MethodPath*/<'a> {
+pub(super) struct MethodPath<'a> {
     pub(super) service: &'a str,
     pub(super) grpc_service: &'a str,
     pub(super) method: &'a str,
@@ -40,16 +40,16 @@ pub(super) async fn list(console: &Console, query: &Query, service: &Service) ->
             Err(why) => unknown.push(why),
         }
     }
-    let link = |(name, method): &(String, Method)| {
+    let link = |(name, method): &(String, MethodInfo)| {
         let url = query.link(&["services", &service.name, "call", name, &method.name]);
         html! { a href=(url) { (name) "/" (method.name) } }
     };
     html! {
         @if !rows.is_empty() {
             (Table::new("Methods")
-                .text("method", |(name, method): &(String, Method)| format!("{name}/{}", method.name), link)
-                .plain("request", |(_, method)| message(&method.input, method.takes_stream))
-                .plain("response", |(_, method)| message(&method.output, method.answers_stream))
+                .text("method", |(name, method): &(String, MethodInfo)| format!("{name}/{}", method.name), link)
+                .plain("request", |(_, method)| message(&method.input, method.is_client_streaming))
+                .plain("response", |(_, method)| message(&method.output, method.is_server_streaming))
                 .render(query, rows))
         }
         @for why in unknown {
@@ -64,7 +64,7 @@ fn message(name: &str, is_stream: bool) -> Markup {
 }
 
 /// Returns the page with a method's form, prefilled with an example request.
-pub(super) async fn page(console: &Console, query: &Query, at: At<'_>) -> Result<Page, Refusal> {
+pub(super) async fn page(console: &Console, query: &Query, at: MethodPath<'_>) -> Result<Page, PageError> {
     let method = find(console, query, at).await?;
     let (_, message) = show::data(method.example.as_bytes());
     let sent = query.rejected_form("call");
@@ -73,50 +73,50 @@ pub(super) async fn page(console: &Console, query: &Query, at: At<'_>) -> Result
     Ok(framed(query, at, html! { (sent.error()) (form) }))
 }
 
-async fn find(console: &Console, query: &Query, at: At<'_>) -> Result<Method, Refusal> {
+async fn find(console: &Console, query: &Query, at: MethodPath<'_>) -> Result<MethodInfo, PageError> {
     let result = console.inner.methods.of(console.backend(), query.namespace(), at.grpc_service).await;
-    let methods =
-        result.map_err(|why| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("Cannot load the method: {why}")))?;
-    let missing = || Refusal::new(StatusCode::NOT_FOUND, format!("{} has no method {}", at.grpc_service, at.method));
+    let methods = result
+        .map_err(|why| PageError::new(StatusCode::SERVICE_UNAVAILABLE, format!("Cannot load the method: {why}")))?;
+    let missing = || PageError::new(StatusCode::NOT_FOUND, format!("{} has no method {}", at.grpc_service, at.method));
     methods.into_iter().find(|method| method.name == at.method).ok_or_else(missing)
 }
 
 /// Makes the call, and returns the page with the form and the response.
-pub(super) async fn call(console: &Console, query: &Query, at: At<'_>, sent: &Form) -> Result<Page, Refusal> {
+pub(super) async fn call(console: &Console, query: &Query, at: MethodPath<'_>, sent: &Form) -> Result<Page, PageError> {
     let seconds = sent.get("timeout").trim().parse().ok().filter(|seconds| (1..=TIMEOUT_S_MAX).contains(seconds));
     let invalid = || {
         let message = format!("Invalid timeout {:?}: enter 1 to {TIMEOUT_S_MAX} seconds", sent.get("timeout"));
-        Refusal::new(StatusCode::BAD_REQUEST, message)
+        PageError::new(StatusCode::BAD_REQUEST, message)
     };
     let seconds = seconds.ok_or_else(invalid)?;
     let message = sent.get("message").replace("\r\n", "\n");
     let namespace = query.namespace();
     let timeout = Duration::from_secs(seconds);
     let call = Call { namespace, grpc_service: at.grpc_service, method: at.method, message: &message, timeout };
-    let (outcome, took) = make(console.backend(), &call).await;
+    let (outcome, took) = invoke(console.backend(), &call).await;
     // The form works without the method's description.
     let method = find(console, query, at).await.ok();
     let body = html! {
         (form(query, at, method.as_ref(), &message, &seconds.to_string()))
-        (answered(&outcome, took))
+        (render_outcome(&outcome, took))
     };
     Ok(framed(query, at, body))
 }
 
-fn framed(query: &Query, at: At<'_>, body: Markup) -> Page {
-    let page = Page::new(format!("{}/{}", at.grpc_service, at.method), body).still();
+fn framed(query: &Query, at: MethodPath<'_>, body: Markup) -> Page {
+    let page = Page::new(format!("{}/{}", at.grpc_service, at.method), body).without_updates();
     let service = query.link(&["services", at.service]);
-    page.below("Services", query.link(&["services"])).below(at.service, service)
+    page.with_breadcrumb("Services", query.link(&["services"])).with_breadcrumb(at.service, service)
 }
 
-fn form(query: &Query, at: At<'_>, method: Option<&Method>, message: &str, seconds: &str) -> Markup {
+fn form(query: &Query, at: MethodPath<'_>, method: Option<&MethodInfo>, message: &str, seconds: &str) -> Markup {
     let url = query.link(&["services", at.service, "call", at.grpc_service, at.method]) + "#answer";
     html! {
         @if let Some(method) = method {
             p {
-                "This method takes " @if method.takes_stream { "a stream of " } code { (method.input) }
-                " and returns " @if method.answers_stream { "a stream of " } code { (method.output) } "."
-                @if method.takes_stream { " To send several messages, enter them one after another." }
+                "This method takes " @if method.is_client_streaming { "a stream of " } code { (method.input) }
+                " and returns " @if method.is_server_streaming { "a stream of " } code { (method.output) } "."
+                @if method.is_client_streaming { " To send several messages, enter them one after another." }
             }
         }
         form.grid method="post" action=(url) {
@@ -128,7 +128,7 @@ fn form(query: &Query, at: At<'_>, method: Option<&Method>, message: &str, secon
     }
 }
 
-fn answered/*=>render_outcome*/(outcome: &Answer, took: Duration) -> Markup {
+fn render_outcome(outcome: &CallOutcome, took: Duration) -> Markup {
     let took = show::seconds(took.as_secs_f64());
     html! {
         h2 #answer { "Response" }
@@ -141,6 +141,6 @@ fn answered/*=>render_outcome*/(outcome: &Answer, took: Duration) -> Markup {
         }
         @for message in &outcome.messages { pre tabindex="0" { (message) } }
         @if outcome.messages.is_empty() && outcome.failure.is_none() { p { "The response has no messages." } }
-        @if outcome.is_cut { p.faint { "Only the first " (show::bytes(ANSWER_BYTES_MAX as u64)) " are shown." } }
+        @if outcome.is_truncated { p.faint { "Only the first " (show::bytes(RESPONSE_BYTES_MAX as u64)) " are shown." } }
     }
 }

@@ -28,7 +28,7 @@ use weft_proto::v1::Error;
 use crate::form::Form;
 use crate::query::Query;
 use crate::show::State;
-use crate::{Body, Console, Refusal, assets, html as html_response, show, sign_in};
+use crate::{Body, Console, PageError, assets, html as html_response, show, sign_in};
 
 /// The sections, in the order of their links.
 const SECTIONS: [(&str, &str); 10] = [
@@ -50,7 +50,7 @@ pub(crate) struct Page {
     /// The heading, which is also the browser's title.
     title: String,
     /// The breadcrumbs: the title and link of each parent page.
-    above/*=>breadcrumbs*/: Vec<(String, String)>,
+    breadcrumbs: Vec<(String, String)>,
     body: Markup,
     /// Whether the page receives live updates.
     live: bool,
@@ -58,30 +58,30 @@ pub(crate) struct Page {
 
 impl Page {
     fn new(title: impl Into<String>, body: Markup) -> Page {
-        Page { status: StatusCode::OK, title: title.into(), above: Vec::new(), body, live: true }
+        Page { status: StatusCode::OK, title: title.into(), breadcrumbs: Vec::new(), body, live: true }
     }
 
     /// An error page.
     pub(crate) fn of_status(status: StatusCode, title: &str, body: Markup) -> Page {
-        Page { status, ..Page::new(title, body) }.still()
+        Page { status, ..Page::new(title, body) }.without_updates()
     }
 
     /// Adds a breadcrumb.
-    fn below/*=>with_breadcrumb*/(mut self, title: impl Into<String>, link: String) -> Page {
-        self.above.push((title.into(), link));
+    fn with_breadcrumb(mut self, title: impl Into<String>, link: String) -> Page {
+        self.breadcrumbs.push((title.into(), link));
         self
     }
 
     /// Disables live updates.
-    fn still/*=>without_updates*/(self) -> Page {
+    fn without_updates(self) -> Page {
         Page { live: false, ..self }
     }
 
     /// Renders the markup inside the frame, which is also the content of a live update.
     pub(crate) fn content(&self) -> Markup {
         html! {
-            @if !self.above.is_empty() {
-                p.crumbs { @for (title, link) in &self.above { a href=(link) { (title) } " / " } }
+            @if !self.breadcrumbs.is_empty() {
+                p.crumbs { @for (title, link) in &self.breadcrumbs { a href=(link) { (title) } " / " } }
             }
             h1 { (self.title) }
             (self.body)
@@ -112,7 +112,7 @@ impl Page {
                             a href=(link) aria-current=[(here == path).then_some("page")] { (title) }
                         } }
                         span #live role="status" {}
-                        (sign_in::sign(&console.backend().visitor()))
+                        (sign_in::account_controls(&console.backend().viewer()))
                     } }
                     main #content tabindex="-1" data-live[self.live] { (self.content()) }
                 }
@@ -126,11 +126,11 @@ impl Page {
 ///
 /// # Errors
 /// There is no such page, or its data is unavailable.
-pub(crate) async fn find(console: &Console, query: &Query) -> Result<Page, Refusal> {
+pub(crate) async fn find(console: &Console, query: &Query) -> Result<Page, PageError> {
     Box::pin(route(console, query)).await.or_else(|refusal| rejected::after_get(query, refusal))
 }
 
-async fn route(console: &Console, query: &Query) -> Result<Page, Refusal> {
+async fn route(console: &Console, query: &Query) -> Result<Page, PageError> {
     match query.segments().as_slice() {
         [] => cluster::page(console, query).await,
         ["topics"] => topics::page(console, query).await,
@@ -145,7 +145,7 @@ async fn route(console: &Console, query: &Query) -> Result<Page, Refusal> {
         ["services"] => services::page(console, query).await,
         ["services", service] => services::one(console, query, service).await,
         &["services", service, "call", grpc_service, method] => {
-            methods::page(console, query, methods::At { service, grpc_service, method }).await
+            methods::page(console, query, methods::MethodPath { service, grpc_service, method }).await
         }
         ["schedules"] => schedules::page(console, query).await,
         ["schedules", schedule] => schedules::one(console, query, schedule).await,
@@ -158,18 +158,22 @@ async fn route(console: &Console, query: &Query) -> Result<Page, Refusal> {
 }
 
 /// The response to a posted form.
-pub(crate) enum Done/*=>FormOutcome*/ {
+pub(crate) enum FormOutcome {
     /// A redirect.
-    Next/*=>Redirect*/(String),
+    Redirect(String),
     /// A page that has no URL of its own.
-    Shown/*=>Render*/(Page),
+    Render(Page),
 }
 
 /// Performs a form's action. If the form could not be read or is rejected, returns its page with the error.
 ///
 /// # Errors
 /// There is no such form.
-pub(crate) async fn submit(console: &Console, query: &Query, form: Result<Form, Refusal>) -> Result<Done, Refusal> {
+pub(crate) async fn submit(
+    console: &Console,
+    query: &Query,
+    form: Result<Form, PageError>,
+) -> Result<FormOutcome, PageError> {
     let (form, refusal) = match form {
         Ok(form) => match change(console, query, &form).await {
             Ok(done) => return Ok(done),
@@ -177,14 +181,14 @@ pub(crate) async fn submit(console: &Console, query: &Query, form: Result<Form, 
         },
         Err(refusal) => (Form::default(), refusal),
     };
-    rejected::after_post(console, query, form, refusal).await.map(Done::Shown)
+    rejected::after_post(console, query, form, refusal).await.map(FormOutcome::Render)
 }
 
-async fn change(console: &Console, query: &Query, form: &Form) -> Result<Done, Refusal> {
+async fn change(console: &Console, query: &Query, form: &Form) -> Result<FormOutcome, PageError> {
     let next = match query.segments().as_slice() {
         &["services", service, "call", grpc_service, method] => {
-            let at = methods::At { service, grpc_service, method };
-            return methods::call(console, query, at, form).await.map(Done::Shown);
+            let at = methods::MethodPath { service, grpc_service, method };
+            return methods::call(console, query, at, form).await.map(FormOutcome::Render);
         }
         ["topics", topic, "publish"] => topic::publish(console, query, topic, form).await,
         ["groups", topic, group, "pause"] => group::pause(console, query, topic, group, form).await,
@@ -194,15 +198,15 @@ async fn change(console: &Console, query: &Query, form: &Form) -> Result<Done, R
         ["schedules", schedule, "fire"] => schedules::fire(console, query, schedule).await,
         _ => Err(no_page()),
     };
-    next.map(Done::Next)
+    next.map(FormOutcome::Redirect)
 }
 
-fn no_page() -> Refusal {
-    Refusal::new(StatusCode::NOT_FOUND, "This page does not exist")
+fn no_page() -> PageError {
+    PageError::new(StatusCode::NOT_FOUND, "This page does not exist")
 }
 
 /// A page that shows only an error.
-pub(crate) fn refused/*=>error_page*/(status: StatusCode, message: &str) -> Page {
+pub(crate) fn error_page(status: StatusCode, message: &str) -> Page {
     let body = html! {
         p { (message) "." }
         p { a href=(crate::ROOT) { "Go to the cluster overview" } }
@@ -210,15 +214,15 @@ pub(crate) fn refused/*=>error_page*/(status: StatusCode, message: &str) -> Page
     let page = Page { status, ..Page::new(status.canonical_reason().unwrap_or("Error"), body) };
     // A starting node or a shard in failover will respond soon, so keep live updates on: they then replace the error
     // with the page.
-    if status == StatusCode::SERVICE_UNAVAILABLE { page } else { page.still() }
+    if status == StatusCode::SERVICE_UNAVAILABLE { page } else { page.without_updates() }
 }
 
-impl From<Error> for Refusal {
-    fn from(error: Error) -> Refusal {
+impl From<Error> for PageError {
+    fn from(error: Error) -> PageError {
         let status = StatusCode::from_u16(row_of(error.code()).http).expect("the table has statuses only");
         let mut letters = error.message.chars();
         let first = letters.next().map(|letter| letter.to_uppercase().to_string()).unwrap_or_default();
-        Refusal::new(status, first + letters.as_str())
+        PageError::new(status, first + letters.as_str())
     }
 }
 
@@ -271,11 +275,11 @@ fn to(query: &Query, segments: &[&str], text: &str) -> Markup {
 /// Returns a handler's service or webhook, and the link to it.
 fn handler<'a>(query: &Query, written: &'a str) -> Option<(&'a str, String)> {
     let (service, _) = service_and_method(written)?;
-    Some((service, service_place(query, service)))
+    Some((service, service_url(query, service)))
 }
 
 /// Returns the link to a service, or an empty string for a webhook.
-fn service_place/*=>service_url*/(query: &Query, service: &str) -> String {
+fn service_url(query: &Query, service: &str) -> String {
     if is_webhook(service) { String::new() } else { query.link(&["services", service]) }
 }
 

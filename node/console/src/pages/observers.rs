@@ -7,9 +7,9 @@ use super::{Page, empty, matches, plain, search, to};
 use crate::query::Query;
 use crate::show::{State, state};
 use crate::table::Table;
-use crate::{Console, Refusal, show};
+use crate::{Console, PageError, show};
 
-pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refusal> {
+pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageError> {
     let mut topics = console.backend().topics(query.namespace()).await?;
     topics.retain(|topic| matches(query, &topic.name));
     // Only the shard leaders know the observers, so they are queried for one page of topics at a time.
@@ -17,7 +17,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
         .text("topic", |topic: &Topic| topic.name.clone(), |_| super::nothing())
         .select(query, topics);
     let names = selected.rows.iter().map(|topic| topic.name.clone()).collect();
-    let described = super::groups::described(console, query, names).await;
+    let described = super::groups::describe_topics(console, query, names).await;
     let of_topic = |(topic, it): (String, weft_proto::v1::TopicDescription)| {
         it.observers.into_iter().map(move |observer| (topic.clone(), observer)).collect::<Vec<_>>()
     };

@@ -9,10 +9,10 @@ use weft_cluster_events::shard::parked;
 use weft_proto::v1::{GroupCursor, OffsetRange, SettleEventsRequest, Settlement};
 
 use super::button;
-use crate::backend::{Browse, BrowseStart, Stored};
+use crate::backend::{BrowseRequest, BrowseStart, StoredEvent};
 use crate::form::Form;
 use crate::query::Query;
-use crate::{Console, Refusal, show};
+use crate::{Console, PageError, show};
 
 /// Maximum number of parked events in the list. More may exist.
 const LISTED_MAX: usize = 100;
@@ -24,7 +24,7 @@ pub(super) struct Parked {
     /// Partition and offset in the group's topic.
     origin: (u32, u64),
     /// The event's copy in the dead-letter topic.
-    stored: Stored,
+    stored: StoredEvent,
 }
 
 impl Parked {
@@ -48,7 +48,7 @@ pub(super) async fn list(
     topic: &str,
     group: &str,
     dead_letters: &str,
-) -> Result<Vec<Parked>, Refusal> {
+) -> Result<Vec<Parked>, PageError> {
     let backend = console.backend();
     // The topic is created with its first event.
     let Ok(described) = backend.topic(query.namespace(), dead_letters).await else { return Ok(Vec::new()) };
@@ -58,22 +58,27 @@ pub(super) async fn list(
     let holding = described.partitions.iter().filter(|it| it.end_offset() > it.start_offset()).take(PARTITIONS_MAX);
     let dealt_with = |partition: u32| done.get(&partition).map_or(0, |cursor| cursor.acked_below);
     let offsets = holding.map(|it| (it.partition, it.start_offset().max(dealt_with(it.partition)))).collect();
-    let browse =
-        Browse { namespace: query.namespace(), topic: dead_letters, from: BrowseStart::Offsets(offsets), each: LISTED_MAX };
+    let browse = BrowseRequest {
+        namespace: query.namespace(),
+        topic: dead_letters,
+        from: BrowseStart::Offsets(offsets),
+        each: LISTED_MAX,
+    };
     let found = backend.browse(browse).await?;
-    let waits = |stored: &Stored| !done.get(&stored.partition).is_some_and(|cursor| is_acked(cursor, stored.offset));
+    let waits =
+        |stored: &StoredEvent| !done.get(&stored.partition).is_some_and(|cursor| is_acked(cursor, stored.offset));
     let mut listed: Vec<Parked> =
         found.into_iter().filter(waits).filter_map(|stored| of_group(stored, topic, group)).collect();
     if listed.is_empty() && described.partitions.iter().any(|it| it.end_offset.is_none()) {
         let message = "The owners of the dead-letter topic did not respond";
-        return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message));
+        return Err(PageError::new(StatusCode::SERVICE_UNAVAILABLE, message));
     }
     listed.sort_by_key(|parked| parked.origin);
     listed.truncate(LISTED_MAX);
     Ok(listed)
 }
 
-async fn dead_letters(console: &Console, query: &Query, topic: &str, group: &str) -> Result<String, Refusal> {
+async fn dead_letters(console: &Console, query: &Query, topic: &str, group: &str) -> Result<String, PageError> {
     let described = console.backend().group(query.namespace(), topic, group).await?;
     let settings = described.group.and_then(|group| group.settings).unwrap_or_default();
     Ok(settings.dead_letter_topic().to_owned())
@@ -84,7 +89,7 @@ fn is_acked(cursor: &GroupCursor, offset: u64) -> bool {
 }
 
 /// Returns the dead letter if it belongs to this topic and group. Several groups may share a dead-letter topic.
-fn of_group(stored: Stored, topic: &str, group: &str) -> Option<Parked> {
+fn of_group(stored: StoredEvent, topic: &str, group: &str) -> Option<Parked> {
     let parked = Parked { origin: (0, 0), stored };
     let is_its = (parked.header(parked::TOPIC), parked.header(parked::GROUP)) == (topic, group);
     let origin = (parked.header(parked::PARTITION).parse().ok()?, parked.header(parked::OFFSET).parse().ok()?);
@@ -92,7 +97,13 @@ fn of_group(stored: Stored, topic: &str, group: &str) -> Option<Parked> {
 }
 
 /// Renders the list, with buttons to retry or drop the selected events.
-pub(super) fn table(query: &Query, topic: &str, group: &str, now: i64, parked: Result<Vec<Parked>, Refusal>) -> Markup {
+pub(super) fn table(
+    query: &Query,
+    topic: &str,
+    group: &str,
+    now: i64,
+    parked: Result<Vec<Parked>, PageError>,
+) -> Markup {
     let sent = query.rejected_form("parked");
     let parked = match parked {
         Ok(parked) => parked,
@@ -107,7 +118,7 @@ pub(super) fn table(query: &Query, topic: &str, group: &str, now: i64, parked: R
         let since = parked.header(parked::PARKED_MS).parse().unwrap_or(parked.stored.stored_ms);
         html! {
             td { input type="checkbox" name="event" value=(parked.name()) checked[sent.has("event", &parked.name())] aria-label=(format!("Event {name}")); }
-            td { a href=(super::events::place(query, topic, partition, offset)) { (name) } }
+            td { a href=(super::events::event_url(query, topic, partition, offset)) { (name) } }
             td.long { (show::line(&parked.stored.event.key, 40)) }
             td.n { (parked.header(parked::FAILURES)) }
             td { (show::ago(since, now)) }
@@ -147,10 +158,11 @@ pub(super) async fn settle(
     topic: &str,
     group: &str,
     form: &Form,
-) -> Result<String, Refusal> {
+) -> Result<String, PageError> {
     let chosen: Option<Vec<[u64; 4]>> = form.all("event").map(numbers).collect();
     let chosen = chosen.filter(|chosen| !chosen.is_empty() && chosen.len() <= LISTED_MAX);
-    let none = || Refusal::new(StatusCode::BAD_REQUEST, format!("Select 1 to {LISTED_MAX} events from the list first"));
+    let none =
+        || PageError::new(StatusCode::BAD_REQUEST, format!("Select 1 to {LISTED_MAX} events from the list first"));
     let chosen = chosen.ok_or_else(none)?;
     let retry = form.get("do") == "retry";
     let dead_letters = dead_letters(console, query, topic, group).await?;
@@ -169,7 +181,7 @@ pub(super) async fn settle(
                 "Cannot retry {} that the topic no longer holds; the copies remain listed",
                 show::counted(left, "event")
             );
-            return Err(Refusal::new(StatusCode::CONFLICT, message));
+            return Err(PageError::new(StatusCode::CONFLICT, message));
         }
     } else {
         console.backend().settle(request(&dead_letters, Settlement::Skip)).await?;

@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use super::{Page, SECTIONS, events, find, flow, search, why};
 use crate::form::{Form, RejectedForm, error_note};
 use crate::query::Query;
-use crate::{Console, Refusal};
+use crate::{Console, PageError};
 
 /// Returns the page that holds a form which was posted to `query`.
 ///
@@ -16,8 +16,8 @@ pub(super) async fn after_post(
     console: &Console,
     query: &Query,
     fields: Form,
-    refusal: Refusal,
-) -> Result<Page, Refusal> {
+    refusal: PageError,
+) -> Result<Page, PageError> {
     let segments = query.segments();
     let (page, name) = match segments.as_slice() {
         ["services", _, "call", _, _] => (&segments[..], "call"),
@@ -33,7 +33,7 @@ pub(super) async fn after_post(
         _ => Page::new("Request failed", html! { (error_note(&refusal.message)) (resubmit(query, &fields)) }),
     };
     // Live updates would replace the input and the error.
-    Ok(Page { status: refusal.status, ..page }.still())
+    Ok(Page { status: refusal.status, ..page }.without_updates())
 }
 
 /// A form that sends the same fields again.
@@ -52,7 +52,7 @@ fn resubmit(query: &Query, fields: &Form) -> Markup {
 ///
 /// # Errors
 /// Returns `refusal` if the page has no such form, or it was not filled in.
-pub(super) fn after_get(query: &Query, refusal: Refusal) -> Result<Page, Refusal> {
+pub(super) fn after_get(query: &Query, refusal: PageError) -> Result<Page, PageError> {
     let section = |path: &str| SECTIONS.iter().find(|(known, _)| *known == path).map_or("", |(_, title)| title);
     let error = error_note(&refusal.message);
     let filled = |names: &[&str]| names.iter().any(|name| !query.get(name).is_empty());

@@ -10,13 +10,13 @@ use crate::form::Form;
 use crate::query::Query;
 use crate::show::{State, state};
 use crate::table::Table;
-use crate::{Console, Refusal, show};
+use crate::{Console, PageError, show};
 
-fn asked/*=>schedule_request*/(query: &Query, name: &str) -> ScheduleRequest {
+fn schedule_request(query: &Query, name: &str) -> ScheduleRequest {
     ScheduleRequest { name: name.to_owned(), namespace: query.namespace().to_owned() }
 }
 
-pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refusal> {
+pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageError> {
     let mut schedules = console.backend().schedules(query.namespace()).await?;
     let there_are_none = schedules.is_empty();
     schedules.retain(|schedule| matches(query, &schedule.name));
@@ -54,8 +54,8 @@ fn when(schedule: &Schedule) -> String {
 }
 
 /// Returns the page of one schedule.
-pub(super) async fn one(console: &Console, query: &Query, name: &str) -> Result<Page, Refusal> {
-    let described = console.backend().schedule(asked(query, name)).await?;
+pub(super) async fn one(console: &Console, query: &Query, name: &str) -> Result<Page, PageError> {
+    let described = console.backend().schedule(schedule_request(query, name)).await?;
     let schedule = described.schedule.unwrap_or_default();
     let now = console.backend().now_ms();
     let event = schedule.event.clone().unwrap_or_default();
@@ -73,7 +73,7 @@ pub(super) async fn one(console: &Console, query: &Query, name: &str) -> Result<
         h2 { "Event data" }
         pre tabindex="0" { (show::data(&event.data).1) }
     };
-    Ok(Page::new(format!("Schedule {name}"), body).below("Schedules", query.link(&["schedules"])))
+    Ok(Page::new(format!("Schedule {name}"), body).with_breadcrumb("Schedules", query.link(&["schedules"])))
 }
 
 fn forms(query: &Query, name: &str, paused: bool) -> Markup {
@@ -91,8 +91,8 @@ fn forms(query: &Query, name: &str, paused: bool) -> Markup {
 }
 
 /// Pauses or resumes a schedule.
-pub(super) async fn pause(console: &Console, query: &Query, name: &str, form: &Form) -> Result<String, Refusal> {
-    let ScheduleRequest { name, namespace } = asked(query, name);
+pub(super) async fn pause(console: &Console, query: &Query, name: &str, form: &Form) -> Result<String, PageError> {
+    let ScheduleRequest { name, namespace } = schedule_request(query, name);
     let link = query.link(&["schedules", &name]);
     let pause = PauseScheduleRequest { name, namespace, paused: form.get("paused") == "true" };
     console.backend().pause_schedule(pause).await?;
@@ -100,9 +100,9 @@ pub(super) async fn pause(console: &Console, query: &Query, name: &str, form: &F
 }
 
 /// Publishes a schedule's event now, and returns the link to it.
-pub(super) async fn fire(console: &Console, query: &Query, name: &str) -> Result<String, Refusal> {
-    let topic = console.backend().schedule(asked(query, name)).await?.schedule.unwrap_or_default().topic;
-    let receipt = console.backend().fire_schedule(asked(query, name)).await?;
-    let unknown = || Refusal::new(StatusCode::ACCEPTED, "The event was published, but its offset is not known yet");
-    Ok(super::events::place(query, &topic, receipt.partition, receipt.offset.ok_or_else(unknown)?))
+pub(super) async fn fire(console: &Console, query: &Query, name: &str) -> Result<String, PageError> {
+    let topic = console.backend().schedule(schedule_request(query, name)).await?.schedule.unwrap_or_default().topic;
+    let receipt = console.backend().fire_schedule(schedule_request(query, name)).await?;
+    let unknown = || PageError::new(StatusCode::ACCEPTED, "The event was published, but its offset is not known yet");
+    Ok(super::events::event_url(query, &topic, receipt.partition, receipt.offset.ok_or_else(unknown)?))
 }

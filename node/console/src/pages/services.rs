@@ -12,7 +12,7 @@ use super::{Page, empty, matches, search, to};
 use crate::health::{self, Health};
 use crate::query::Query;
 use crate::table::Table;
-use crate::{Console, Refusal, show};
+use crate::{Console, PageError, show};
 
 pub(super) use detail::page as one;
 
@@ -26,7 +26,7 @@ struct ServiceRow<'a> {
     stats: Option<&'a TrafficStats>,
 }
 
-pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refusal> {
+pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageError> {
     let namespace = query.namespace();
     let (services, report) = tokio::join!(console.backend().services(namespace), traffic(console, namespace, ""));
     let mut services = services?;

@@ -6,22 +6,22 @@ use http::StatusCode;
 use maud::{Markup, html};
 use weft_proto::v1::{Event, GroupDescription, PartitionDescription, Retention, TopicDescription};
 
-use super::events::{events, place};
+use super::events::{event_url, events};
 use super::groups::GroupStatus;
 use super::{Page, empty, facts, kafka_groups, observers, plain, problem_note, to, why};
-use crate::backend::{Browse, BrowseStart, Stored};
+use crate::backend::{BrowseRequest, BrowseStart, StoredEvent};
 use crate::form::Form;
 use crate::history::SeriesKey;
 use crate::query::Query;
 use crate::table::Table;
-use crate::{Console, Refusal, chart, show};
+use crate::{Console, PageError, chart, show};
 
 /// Number of latest events that are read from each partition, and shown for the whole topic.
 const NEWEST_MAX: usize = 10;
 
-pub(super) async fn page(console: &Console, query: &Query, name: &str) -> Result<Page, Refusal> {
+pub(super) async fn page(console: &Console, query: &Query, name: &str) -> Result<Page, PageError> {
     let from = BrowseStart::Last(NEWEST_MAX as u64);
-    let browse = Browse { namespace: query.namespace(), topic: name, from, each: NEWEST_MAX };
+    let browse = BrowseRequest { namespace: query.namespace(), topic: name, from, each: NEWEST_MAX };
     let backend = console.backend();
     let (described, found, kafka) = tokio::join!(
         backend.topic(query.namespace(), name),
@@ -65,11 +65,17 @@ pub(super) async fn page(console: &Console, query: &Query, name: &str) -> Result
         h2 #publish { "Publish a test event" }
         (form(query, name))
     };
-    Ok(Page::new(name, body).below("Topics", query.link(&["topics"])))
+    Ok(Page::new(name, body).with_breadcrumb("Topics", query.link(&["topics"])))
 }
 
 /// The latest events, or why they cannot be shown. `is_incomplete` is true if an owner did not respond.
-fn newest(query: &Query, topic: &str, found: Result<Vec<Stored>, Refusal>, is_incomplete: bool, now: i64) -> Markup {
+fn newest(
+    query: &Query,
+    topic: &str,
+    found: Result<Vec<StoredEvent>, PageError>,
+    is_incomplete: bool,
+    now: i64,
+) -> Markup {
     let mut found = match found {
         Ok(found) => found,
         Err(refusal) => return html! { p { (refusal.message) "." } },
@@ -161,11 +167,11 @@ fn form(query: &Query, topic: &str) -> Markup {
 }
 
 /// Publishes the form's event, and returns the link to it.
-pub(super) async fn publish(console: &Console, query: &Query, topic: &str, form: &Form) -> Result<String, Refusal> {
+pub(super) async fn publish(console: &Console, query: &Query, topic: &str, form: &Form) -> Result<String, PageError> {
     // Browsers send every line break as CRLF.
     let data = form.get("data").replace("\r\n", "\n");
     if data.is_empty() {
-        return Err(Refusal::new(StatusCode::BAD_REQUEST, "The event has no data; fill in the field \"Data\""));
+        return Err(PageError::new(StatusCode::BAD_REQUEST, "The event has no data; fill in the field \"Data\""));
     }
     let text = |name| form.get(name).trim().to_owned();
     let event = Event {
@@ -177,7 +183,7 @@ pub(super) async fn publish(console: &Console, query: &Query, topic: &str, form:
         ..Event::default()
     };
     let receipt = console.backend().publish(query.namespace(), topic, event).await?;
-    Ok(place(query, topic, receipt.partition, receipt.offset.unwrap_or_default()))
+    Ok(event_url(query, topic, receipt.partition, receipt.offset.unwrap_or_default()))
 }
 
 #[cfg(test)]

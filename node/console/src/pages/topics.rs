@@ -6,20 +6,20 @@ use maud::html;
 use weft_proto::v1::Topic;
 
 use super::{Page, empty, matches, search, to};
-use crate::backend::Totals;
+use crate::backend::TopicTotals;
 use crate::history::SeriesKey;
 use crate::query::Query;
 use crate::table::Table;
-use crate::{Console, Refusal, show};
+use crate::{Console, PageError, show};
 
 /// A topic with the totals that its shard leaders report.
 struct Row {
     topic: Topic,
-    totals: Option<Totals>,
+    totals: Option<TopicTotals>,
     rate: Option<f64>,
 }
 
-pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refusal> {
+pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageError> {
     let mut topics = console.backend().topics(query.namespace()).await?;
     let there_are_none = topics.is_empty();
     topics.retain(|topic| matches(query, &topic.name));
@@ -55,7 +55,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
     Ok(Page::new("Topics", body))
 }
 
-fn row(console: &Console, topic: Topic, totals: &BTreeMap<u32, Totals>) -> Row {
+fn row(console: &Console, topic: Topic, totals: &BTreeMap<u32, TopicTotals>) -> Row {
     let totals = totals.get(&topic.id).copied();
     let rate = totals.and_then(|totals| console.series_rate(SeriesKey::Topic(topic.id), totals.stored));
     Row { topic, totals, rate }

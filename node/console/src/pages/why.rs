@@ -7,17 +7,17 @@ use weft_proto::v1::{Decision, ListDecisionsResponse};
 use super::{Page, nothing, plain};
 use crate::query::Query;
 use crate::table::Table;
-use crate::{Console, Refusal, show};
+use crate::{Console, PageError, show};
 
 /// The subjects that the form accepts.
 const EXAMPLES: &str =
     "a partition (orders/3), an event (orders/3/17), a shard number, a service, a node, registry, or a call's trace ID";
 
-pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refusal> {
+pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageError> {
     let about = query.get("about").trim();
     let found = match about {
         "" => nothing(),
-        _ => told(console, query, console.backend().decisions(query.namespace(), about).await?),
+        _ => render_decisions(console, query, console.backend().decisions(query.namespace(), about).await?),
     };
     Ok(framed(query, found))
 }
@@ -42,7 +42,7 @@ pub(super) async fn section(console: &Console, query: &Query, about: &str) -> Ma
     let Ok(found) = console.backend().decisions(query.namespace(), about).await else { return nothing() };
     html! {
         h2 { "Recent decisions" }
-        (told(console, query, found))
+        (render_decisions(console, query, found))
     }
 }
 
@@ -51,7 +51,7 @@ pub(super) fn link(query: &Query, about: &str, text: &str) -> Markup {
     html! { a href=(query.link_with(&["why"], &[("about", about)])) { (text) } }
 }
 
-fn told/*=>render_decisions*/(console: &Console, query: &Query, found: ListDecisionsResponse) -> Markup {
+fn render_decisions(console: &Console, query: &Query, found: ListDecisionsResponse) -> Markup {
     let now = console.backend().now_ms();
     let ListDecisionsResponse { now: sentences, mut decisions, silent } = found;
     // Show the newest decisions first.

@@ -26,22 +26,22 @@ async fn degraded_services_and_groups_are_shown_with_their_causes() {
         ("/groups/orders/search", "Lag, last 60 minutes"),
         ("/groups/orders/billing", "No history yet."),
     ] {
-        let body = get(&used(false), path).await.body;
+        let body = get(&fake_cluster(false), path).await.body;
         assert!(body.contains(expected) && !body.contains(HOSTILE), "{path} has no {expected:?}: {body}");
     }
-    assert!(get(&used(true), "").await.body.contains("No problems found"));
+    assert!(get(&fake_cluster(true), "").await.body.contains("No problems found"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn records_history_without_open_pages() {
-    let console = Console::new(used(false), Vec::new());
+    let console = Console::new(fake_cluster(false), Vec::new());
     tokio::time::timeout(SAMPLE_INTERVAL * 7 / 2, console.record_history()).await.expect_err("it does not end");
     assert_eq!(console.history().points(&SeriesKey::Calls).iter().filter(|point| point.rate > 0.0).count(), 4);
 }
 
 #[tokio::test]
 async fn history_and_problems_require_a_role() {
-    let fake = Arc::new(Fake { visitor: Visitor::Unknown, ..Fake::new(false) });
+    let fake = Arc::new(FakeBackend { visitor: Visitor::Anonymous, ..FakeBackend::new(false) });
     let got = get(&fake, "").await;
     assert_eq!(got.status, StatusCode::UNAUTHORIZED);
     assert!(!got.body.contains("shop.Cart") && !got.body.contains("<figure"), "{}", got.body);
@@ -49,7 +49,7 @@ async fn history_and_problems_require_a_role() {
 
 #[tokio::test]
 async fn silent_owners_are_not_mistaken_for_an_empty_topic() {
-    let fake = used(false);
+    let fake = fake_cluster(false);
     fake.owners_are_silent.store(true, Ordering::Relaxed);
     let topic = get(&fake, "/topics/orders").await.body;
     assert!(topic.contains("No response from the owners of 4 of 4 partitions"), "{topic}");
@@ -61,12 +61,12 @@ async fn silent_owners_are_not_mistaken_for_an_empty_topic() {
 }
 
 /// Follows a search to its end. Returns the events found, and the number of pages.
-async fn search(fake: &Arc<Fake>, parameters: &str) -> (Vec<String>, usize) {
+async fn search(fake: &Arc<FakeBackend>, parameters: &str) -> (Vec<String>, usize) {
     let mut next = Some(format!("/topics/orders/events?{parameters}"));
     let mut found = Vec::new();
     let mut pages = 0;
     while let Some(path) = next {
-        let Got { status, body, .. } = get(fake, &path).await;
+        let TestResponse { status, body, .. } = get(fake, &path).await;
         assert!(status == StatusCode::OK && !body.contains("data-live") && pages < 500, "{path}: {body}");
         let target = |rest: &str| rest.split('"').next().unwrap().replace("&amp;", "&");
         found.extend(body.split("href=\"/console/topics/orders/events/").skip(1).map(target));
@@ -79,7 +79,7 @@ async fn search(fake: &Arc<Fake>, parameters: &str) -> (Vec<String>, usize) {
 
 #[tokio::test]
 async fn a_search_returns_each_match_once() {
-    let fake = used(false);
+    let fake = fake_cluster(false);
     let partition = weft_cluster_base::hashing::partition_of(b"customer-7", 4);
     assert_eq!(search(&fake, "key=customer-7").await, (vec![format!("{partition}/7")], 1));
     assert_eq!(search(&fake, "key=customer-7&filter=type+%3D+other").await, (vec![], 1));
@@ -95,7 +95,7 @@ async fn a_search_returns_each_match_once() {
 
 #[tokio::test]
 async fn a_search_of_large_events_stops_at_its_limit_and_continues() {
-    let fake = Arc::new(Fake { event_bytes: 1 << 20, ..Fake::new(false) });
+    let fake = Arc::new(FakeBackend { event_bytes: 1 << 20, ..FakeBackend::new(false) });
     let first = get(&fake, "/topics/orders/events?key=customer-7&partition=0").await.body;
     assert!(
         first.contains("0 matches in the newest 56 events of partition 0. Not searched yet: 1\u{202f}144"),

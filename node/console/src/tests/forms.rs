@@ -10,7 +10,7 @@ async fn a_group_seeks_to_each_kind_of_position() {
         ("to=offset&partition=2&offset=+17", "seek billing Offset Some(2) 17 0"),
         ("to=time&time=1970-01-01T00:01", "seek billing Time None 0 60000"),
     ] {
-        let fake = used(false);
+        let fake = fake_cluster(false);
         let got = post(&fake, "/groups/orders/billing/seek", form).await;
         assert_eq!(got.headers[header::LOCATION], "/console/groups/orders/billing?moved=1", "{form}: {}", got.body);
         assert_eq!(*fake.changes.lock(), [change]);
@@ -18,8 +18,8 @@ async fn a_group_seeks_to_each_kind_of_position() {
 }
 
 /// Checks that a page has one error and the input, and that no live update will replace them.
-fn assert_rejected(got: &Got, error: &str, input: &str) {
-    let Got { status, body, .. } = got;
+fn assert_rejected(got: &TestResponse, error: &str, input: &str) {
+    let TestResponse { status, body, .. } = got;
     assert!(status.is_client_error(), "{status}: {body}");
     let notes: Vec<_> = body.split("role=\"alert\"").skip(1).map(|rest| rest.split("</p>").next().unwrap()).collect();
     assert!(matches!(notes[..], [note] if note.contains(error)), "no {error:?}: {body}");
@@ -43,7 +43,7 @@ async fn a_rejected_post_keeps_its_input() {
         ("/groups/orders/billing/parked", "event=3/1001/0/1&event=x", "Select 1 to", "value=\"3/1001/0/1\" checked"),
         (call, "timeout=99&message=mine", "Invalid timeout", "\nmine</textarea>"),
     ] {
-        let fake = used(false);
+        let fake = fake_cluster(false);
         assert_rejected(&post(&fake, path, form).await, error, input);
         assert!(fake.changes.lock().is_empty(), "{path} {form}");
     }
@@ -62,13 +62,13 @@ async fn a_rejected_query_keeps_its_input() {
         ("/why?about=nothing", "no such subject", "value=\"nothing\""),
         ("/topics?q=ord&namespace=a+b", "namespace", "value=\"ord\""),
     ] {
-        assert_rejected(&get(&used(false), path).await, error, input);
+        assert_rejected(&get(&fake_cluster(false), path).await, error, input);
     }
 }
 
 #[tokio::test]
 async fn a_wrong_token_does_not_lose_the_requested_page() {
-    let fake = Arc::new(Fake { visitor: Visitor::Unknown, ..Fake::new(false) });
+    let fake = Arc::new(FakeBackend { visitor: Visitor::Anonymous, ..FakeBackend::new(false) });
     let got = post(&fake, "/sign-in", "token=wrong-token&next=%2Fconsole%2Fgroups").await;
     assert_rejected(&got, "not known", "value=\"/console/groups\"");
     assert!(!got.body.contains("wrong-token"));

@@ -19,8 +19,8 @@ use weft_proto::v1::{Delivery, ErrorCode, Event, HandleBatchResponse, HandleResp
 use weft_telemetry::{SpanKind, TraceSpan, Tracer, trace_of};
 
 use super::pauses::WebhookPauses;
-use super::token::Token;
-use super::{ReplySender, Spec, WebhookClient, thrift};
+use super::token::DeliveryToken;
+use super::{PushSpec, ReplySender, WebhookClient, thrift};
 
 /// The service that handlers serve.
 const SERVICE: &str = "weft.v1.EventHandler";
@@ -52,7 +52,7 @@ pub struct InvokeError {
 pub type HandlerInvoker = Arc<dyn Fn(Invocation) -> BoxFuture<'static, Result<Bytes, InvokeError>> + Send + Sync>;
 
 /// Returns an invoker for gRPC, Thrift and webhook handlers. A call uses the trace and the key of its first event.
-pub fn through/*=>mesh_invoker*/(
+pub fn mesh_invoker(
     calls: CallProxy<Http2Pool>,
     thrift_calls: CallProxy<ThriftPool>,
     webhooks: WebhookClient,
@@ -66,7 +66,7 @@ pub fn through/*=>mesh_invoker*/(
         let webhooks = webhooks.clone();
         let tracer = tracer.clone();
         Box::pin(async move {
-            let (trace, key) = of_first(&invocation.request);
+            let (trace, key) = first_trace_and_key(&invocation.request);
             let span = span(&tracer, &trace, &invocation);
             let caller = caller.traced(span.as_ref().map_or(trace, |span| span.trace().clone()));
             if is_webhook(&invocation.handler.service) {
@@ -95,13 +95,13 @@ pub fn through/*=>mesh_invoker*/(
                 hops: 0,
             };
             let response = calls.unary(&call, &format!("/{SERVICE}/{method}"), &request).await;
-            response.map_err(|error| unheard(error, service, method))
+            response.map_err(|error| from_unary_error(error, service, method))
         })
     })
 }
 
 /// Returns the trace context and the routing key of the request's first event.
-fn of_first/*=>first_trace_and_key*/(request: &PushRequest) -> (Trace, Option<u64>) {
+fn first_trace_and_key(request: &PushRequest) -> (Trace, Option<u64>) {
     let first = request.events.first().map(|pushed| decoded(&pushed.event)).unwrap_or_default();
     (trace_of(&first), key_of(&first))
 }
@@ -126,7 +126,7 @@ fn span(tracer: &Tracer, trace: &Trace, invocation: &Invocation) -> Option<Trace
     Some(span.with("messaging.batch.message_count", events.len().to_string()))
 }
 
-fn unheard/*=>from_unary_error*/(error: UnaryError, service: &str, method: &str) -> InvokeError {
+fn from_unary_error(error: UnaryError, service: &str, method: &str) -> InvokeError {
     let describe = |status: Status| {
         let code = status.code();
         let message = status.message();
@@ -134,13 +134,15 @@ fn unheard/*=>from_unary_error*/(error: UnaryError, service: &str, method: &str)
     };
     match error {
         // An instance that lacks the method has not processed the events, so they wait for one that has it.
-        UnaryError::Refused(status) => InvokeError { sent: status.code() != Code::Unimplemented, reason: describe(status) },
-        UnaryError::Failed(failure) => lost(failure, service),
+        UnaryError::Refused(status) => {
+            InvokeError { sent: status.code() != Code::Unimplemented, reason: describe(status) }
+        }
+        UnaryError::Failed(failure) => from_call_error(failure, service),
     }
 }
 
 /// Converts a failed call into an `InvokeError`, and decides whether it counts as a delivery attempt.
-pub(super) fn lost/*=>from_call_error*/(failure: CallError, service: &str) -> InvokeError {
+pub(super) fn from_call_error(failure: CallError, service: &str) -> InvokeError {
     match failure {
         CallError::Failed(failed) => {
             // Other rejections, such as for size, would only repeat, so they count as an attempt.
@@ -166,7 +168,7 @@ pub(super) fn lost/*=>from_call_error*/(failure: CallError, service: &str) -> In
 /// # Errors
 /// The call failed, or its response is malformed.
 pub(super) async fn handle(
-    spec: &Spec,
+    spec: &PushSpec,
     events: &[Delivery],
     deadline: Instant,
     invoke: &HandlerInvoker,
@@ -177,10 +179,10 @@ pub(super) async fn handle(
     let namespace = spec.namespace.clone();
     let handler = spec.handler.clone();
     let encoded = invoke(Invocation { namespace, handler, request, deadline, pauses }).await?;
-    let mut responses = read(spec, encoded, events.len())?;
+    let mut responses = parse_responses(spec, encoded, events.len())?;
     for (delivery, response) in events.iter().zip(&mut responses) {
         if let Some(result) = response.result.clone().filter(|_| response.verdict() == Verdict::Handled)
-            && let Err(reason) = answered(spec, delivery, result, reply).await
+            && let Err(reason) = send_reply(spec, delivery, result, reply).await
         {
             // Redeliver the event, so that its reply is produced and sent again.
             *response = HandleResponse { verdict: Verdict::Retry.into(), reason, ..HandleResponse::default() };
@@ -189,13 +191,13 @@ pub(super) async fn handle(
     Ok(responses)
 }
 
-fn request(spec: &Spec, events: &[Delivery]) -> PushRequest {
+fn request(spec: &PushSpec, events: &[Delivery]) -> PushRequest {
     let pushed = |delivery: &Delivery| {
         let Delivery { partition: index, offset, attempt, epoch, dispatch, .. } = *delivery;
         let partition = PartitionId { topic: TopicId(spec.topic.0), index };
-        let token = Token { partition, group: GroupId(spec.group.0), offset, epoch: Epoch(epoch), dispatch };
+        let token = DeliveryToken { partition, group: GroupId(spec.group.0), offset, epoch: Epoch(epoch), dispatch };
         let event = delivery.event.clone();
-        let token = token.write();
+        let token = token.encode();
         PushEvent { partition: index, offset, attempt, event, token }
     };
     PushRequest {
@@ -206,7 +208,7 @@ fn request(spec: &Spec, events: &[Delivery]) -> PushRequest {
     }
 }
 
-fn read/*=>parse_responses*/(spec: &Spec, encoded: Bytes, events: usize) -> Result<Vec<HandleResponse>, InvokeError> {
+fn parse_responses(spec: &PushSpec, encoded: Bytes, events: usize) -> Result<Vec<HandleResponse>, InvokeError> {
     let responses = match spec.handler.method == HANDLE {
         true => HandleResponse::decode(encoded).map(|response| vec![response]),
         false => HandleBatchResponse::decode(encoded).map(|batch| batch.responses),
@@ -227,7 +229,7 @@ fn read/*=>parse_responses*/(spec: &Spec, encoded: Bytes, events: usize) -> Resu
 
 /// Sends a handler's result to the requester, if the event is a request. A requester that has stopped waiting is not an
 /// error.
-async fn answered/*=>send_reply*/(spec: &Spec, delivery: &Delivery, result: Event, reply: &ReplySender) -> Result<(), String> {
+async fn send_reply(spec: &PushSpec, delivery: &Delivery, result: Event, reply: &ReplySender) -> Result<(), String> {
     let request =
         Event::decode(delivery.event.clone()).map_err(|error| format!("the event cannot be decoded: {error}"))?;
     let Some(result) = weft_batch::reply_to(&request, result) else { return Ok(()) };
@@ -247,8 +249,8 @@ mod tests {
 
     use super::*;
 
-    fn spec(method: &str) -> Spec {
-        Spec {
+    fn spec(method: &str) -> PushSpec {
+        PushSpec {
             topic: TopicId(1),
             partitions: vec![0],
             group: GroupId(2),
@@ -267,7 +269,8 @@ mod tests {
             let refusal = weft_api::error(ErrorCode::PermissionDenied, format!("not for {caller}"));
             Box::pin(std::future::ready(Err(refusal)))
         });
-        let result = answered(&spec(HANDLE), &Delivery { event, ..Delivery::default() }, Event::default(), &refuse).await;
+        let result =
+            send_reply(&spec(HANDLE), &Delivery { event, ..Delivery::default() }, Event::default(), &refuse).await;
         assert_eq!(result, Err("cannot deliver the reply: not for handler:default/orders".to_owned()));
     }
 
@@ -287,7 +290,10 @@ mod tests {
         let responses = handle(&spec(HANDLE), &events, Instant::now(), &invoke, &refuse, Arc::default())
             .await
             .expect("the handler responded");
-        assert_eq!((responses[0].verdict(), &*responses[0].reason), (Verdict::Retry, "cannot deliver the reply: over quota"));
+        assert_eq!(
+            (responses[0].verdict(), &*responses[0].reason),
+            (Verdict::Retry, "cannot deliver the reply: over quota")
+        );
     }
 
     /// The internal `PushRequest` must be wire-compatible with the public requests that handlers decode.
@@ -327,7 +333,7 @@ mod tests {
             HandleBatchResponse { responses: verdicts.iter().copied().map(response).collect() }.encode_to_vec().into()
         };
         let read = |method, answer, events| {
-            read(&spec(method), answer, events).map(|it| it.len()).map_err(|error| error.reason)
+            parse_responses(&spec(method), answer, events).map(|it| it.len()).map_err(|error| error.reason)
         };
         assert_eq!(read("HandleBatch", batch(&[1, 2, 3]), 3), Ok(3));
         assert_eq!(read("Handle", response(4).encode_to_vec().into(), 1), Ok(1));
@@ -345,7 +351,7 @@ mod tests {
 
     #[test]
     fn events_wait_while_no_instance_has_the_method() {
-        let error_for = |code| unheard(UnaryError::Refused(Status::new(code, "no")), "shop.Billing", HANDLE);
+        let error_for = |code| from_unary_error(UnaryError::Refused(Status::new(code, "no")), "shop.Billing", HANDLE);
         let lacking = error_for(Code::Unimplemented);
         assert!(!lacking.sent && lacking.reason.contains("weft.v1.EventHandler/Handle"), "{lacking:?}");
         assert!(error_for(Code::Internal).sent);
@@ -357,7 +363,7 @@ mod tests {
         let batch = HandleBatchResponse { responses: vec![one.clone(), one.clone()] };
         weft_fuzz::run(&[one.encode_to_vec(), batch.encode_to_vec()], |input| {
             for method in ["Handle", "HandleBatch"] {
-                let _ = read(&spec(method), Bytes::copy_from_slice(input), 2);
+                let _ = parse_responses(&spec(method), Bytes::copy_from_slice(input), 2);
             }
         });
     }

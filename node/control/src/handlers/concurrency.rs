@@ -13,10 +13,10 @@ use tokio::sync::watch;
 use weft_cluster_base::ids::GroupId;
 use weft_cluster_registry::registry::Webhook;
 
-use super::{HandlersConfig, Spec};
+use super::{HandlersConfig, PushSpec};
 
 /// The concurrency limits of all webhook hosts and services that this node calls.
-pub(super) struct Rooms/*=>ConcurrencyLimiter*/ {
+pub(super) struct ConcurrencyLimiter {
     max: Share,
     callees: Mutex<BTreeMap<String, Arc<Callee>>>,
 }
@@ -28,14 +28,14 @@ struct Share {
 }
 
 /// Identifies a group on a shard, by the group and its first partition on that shard.
-type Part/*=>GroupShard*/ = (GroupId, u32);
+type GroupShard = (GroupId, u32);
 
 /// A webhook host or a service, with the calls in flight to it.
 pub(super) struct Callee {
     /// The limit for the host, or for each instance of the service.
     max: Share,
     /// The calls and bytes in flight for each group and shard that has any.
-    parts: Mutex<BTreeMap<Part, Share>>,
+    parts: Mutex<BTreeMap<GroupShard, Share>>,
     /// Notified when a call ends.
     freed: watch::Sender<()>,
 }
@@ -43,18 +43,18 @@ pub(super) struct Callee {
 /// The capacity that one call holds. It is released on drop.
 pub(super) struct CallPermit {
     callee: Arc<Callee>,
-    part: Part,
+    part: GroupShard,
     bytes: u64,
 }
 
-impl Rooms {
-    pub(super) fn new(config: &HandlersConfig) -> Rooms {
+impl ConcurrencyLimiter {
+    pub(super) fn new(config: &HandlersConfig) -> ConcurrencyLimiter {
         let max = Share { calls: config.calls_max, bytes: config.bytes_max.as_u64() };
-        Rooms { max, callees: Mutex::default() }
+        ConcurrencyLimiter { max, callees: Mutex::default() }
     }
 
     /// Returns the callee of a group's handler.
-    pub(super) fn callee(&self, spec: &Spec) -> Arc<Callee> {
+    pub(super) fn callee(&self, spec: &PushSpec) -> Arc<Callee> {
         let service = &spec.handler.service;
         let name = match Webhook::read(service) {
             Ok(Webhook { address, .. }) => address,
@@ -75,7 +75,7 @@ impl Rooms {
 impl Callee {
     /// Returns a permit for one more call, or `None` if the group or shard has used its share. The limit scales with
     /// `instances`.
-    pub(super) fn take/*=>try_acquire*/(self: &Arc<Self>, spec: &Spec, instances: usize) -> Option<CallPermit> {
+    pub(super) fn try_acquire(self: &Arc<Self>, spec: &PushSpec, instances: usize) -> Option<CallPermit> {
         let mut parts = self.parts.lock();
         let instances = u32::try_from(instances).unwrap_or(u32::MAX).max(1);
         let all = Share {
@@ -112,7 +112,7 @@ impl Callee {
     }
 }
 
-fn of_group(group: GroupId) -> RangeInclusive<Part> {
+fn of_group(group: GroupId) -> RangeInclusive<GroupShard> {
     (group, 0)..=(group, u32::MAX)
 }
 
@@ -147,8 +147,8 @@ mod tests {
 
     use super::*;
 
-    fn spec(service: &str) -> Spec {
-        Spec {
+    fn spec(service: &str) -> PushSpec {
+        PushSpec {
             topic: TopicId(1),
             partitions: vec![0],
             group: GroupId(1),
@@ -161,12 +161,12 @@ mod tests {
 
     /// Returns a callee with the given limit, and a function that acquires a permit for (group, partition, instances).
     fn callee(calls_max: u32) -> (Arc<Callee>, impl Fn(u32, u32, usize) -> Option<CallPermit>) {
-        let limiter = Rooms::new(&HandlersConfig { calls_max, ..HandlersConfig::default() });
+        let limiter = ConcurrencyLimiter::new(&HandlersConfig { calls_max, ..HandlersConfig::default() });
         let callee = limiter.callee(&spec("thrift:Billing"));
         let shared = callee.clone();
         let take = move |group, partition, instances| {
-            let spec = Spec { group: GroupId(group), partitions: vec![partition], ..spec("thrift:Billing") };
-            shared.take(&spec, instances)
+            let spec = PushSpec { group: GroupId(group), partitions: vec![partition], ..spec("thrift:Billing") };
+            shared.try_acquire(&spec, instances)
         };
         (callee, take)
     }
@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn webhooks_on_one_host_share_a_limit() {
-        let limiter = Rooms::new(&HandlersConfig::default());
+        let limiter = ConcurrencyLimiter::new(&HandlersConfig::default());
         let callee = |service: &str| limiter.callee(&spec(service));
         let one = callee("https://shop.example/events?key=1");
         assert!(Arc::ptr_eq(&one, &callee("https://shop.example:443/other")));

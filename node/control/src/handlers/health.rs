@@ -6,27 +6,27 @@ use parking_lot::Mutex;
 use weft_proto::internal::v1::HandlerStat;
 use weft_proto::v1::HandlerState;
 
-use super::{Shared, Spec};
+use super::{DispatcherState, PushSpec};
 
 /// The status of one group's handler on one shard.
-pub(super) struct Health/*=>HandlerHealth*/ {
-    spec: Arc<Spec>,
+pub(super) struct HandlerHealth {
+    spec: Arc<PushSpec>,
     stat: Mutex<HandlerStat>,
 }
 
-impl Health {
-    pub(super) fn new(spec: Arc<Spec>) -> Health {
-        Health { spec, stat: Mutex::default() }
+impl HandlerHealth {
+    pub(super) fn new(spec: Arc<PushSpec>) -> HandlerHealth {
+        HandlerHealth { spec, stat: Mutex::default() }
     }
 
     /// Sets the state, and a description of the problem for operators.
-    pub(super) fn set(&self, shared: &Shared, state: HandlerState, problem: String) {
+    pub(super) fn set(&self, shared: &DispatcherState, state: HandlerState, problem: String) {
         let mut stat = self.stat.lock();
         if stat.state() != state {
             stat.set_state(state);
             stat.since_ms = shared.host.wall().0;
             if state == HandlerState::Failing {
-                let Spec { namespace, topic_name: topic, group_name: group, .. } = &*self.spec;
+                let PushSpec { namespace, topic_name: topic, group_name: group, .. } = &*self.spec;
                 tracing::warn!(namespace, topic, group, problem, "a handler is failing");
             }
         }
@@ -34,7 +34,7 @@ impl Health {
     }
 
     /// Records that there is an instance to call. A failing handler stays failing until a call succeeds.
-    pub(super) fn callable(&self, shared: &Shared) {
+    pub(super) fn callable(&self, shared: &DispatcherState) {
         if self.stat.lock().state() != HandlerState::Failing {
             self.set(shared, HandlerState::Ready, String::new());
         }

@@ -28,7 +28,7 @@ use weft_api::error;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{GroupId, NodeId, PartitionId, ShardId, TopicId};
 use weft_cluster_events::rejections;
-use weft_cluster_registry::access::{self, On};
+use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::view::ClusterView;
 use weft_host::{BoxFuture, Host, Tasks};
 use weft_link::Links;
@@ -42,17 +42,17 @@ use weft_proto::v1::{
 };
 use weft_shard::ShardManager;
 
-pub use call::{HandlerInvoker, through};
+pub use call::{HandlerInvoker, mesh_invoker};
 pub use config::HandlersConfig;
 pub use metrics::HandlerMetrics;
 pub use webhook::{WebhookClient, roots};
 
-use concurrency::Rooms;
-use health::{Health, worse};
+use concurrency::ConcurrencyLimiter;
+use health::{HandlerHealth, worse};
 use pauses::WebhookPauses;
-use push::{Finish, Push};
-use token::Token;
-use validation::Consents;
+use push::{FinishRequest, PushTask};
+use token::DeliveryToken;
+use validation::WebhookValidations;
 
 /// Total bytes of events that may be in handler calls or queued for them. Each group on each shard gets an equal share,
 /// clamped to the two limits below.
@@ -82,21 +82,21 @@ pub struct HandlerParts {
     /// Calls handlers.
     pub invoke: HandlerInvoker,
     /// Validates webhooks before they receive events.
-    pub ask/*=>validator*/: WebhookValidator,
+    pub validator: WebhookValidator,
     /// Sends replies to requesters.
     pub reply: ReplySender,
     /// The `[handlers]` settings.
     pub config: HandlersConfig,
 }
 
-struct Shared/*=>DispatcherState*/ {
+struct DispatcherState {
     host: Arc<dyn Host>,
     shards: ShardManager,
     view: watch::Receiver<Arc<ClusterView>>,
     invoke: HandlerInvoker,
-    consents/*=>validations*/: Consents,
+    validations: WebhookValidations,
     pauses: Arc<WebhookPauses>,
-    rooms/*=>limiter*/: Rooms,
+    limiter: ConcurrencyLimiter,
     reply: ReplySender,
     /// This node's identity as the consumer.
     caller: Caller,
@@ -105,15 +105,15 @@ struct Shared/*=>DispatcherState*/ {
     metrics: HandlerMetrics,
 }
 
-impl Shared {
+impl DispatcherState {
     /// Returns the byte allowance of one group on one shard.
-    fn room/*=>allowance_bytes*/(&self) -> i64 {
+    fn allowance_bytes(&self) -> i64 {
         let groups = self.groups.load(Ordering::Relaxed).max(1) as i64;
         (BYTES_MAX / groups).clamp(GROUP_BYTES_MIN, GROUP_BYTES_MAX)
     }
 
     /// Returns a random number from 0 to 1, for retry jitter.
-    fn roll/*=>jitter*/(&self) -> f64 {
+    fn jitter(&self) -> f64 {
         let mut byte = [0; 1];
         self.host.entropy(&mut byte);
         f64::from(byte[0]) / 255.0
@@ -122,7 +122,7 @@ impl Shared {
 
 /// Describes one push task: a group, its handler, and its topic's partitions on one shard.
 #[derive(Clone, Debug, PartialEq)]
-struct Spec/*=>PushSpec*/ {
+struct PushSpec {
     topic: TopicId,
     partitions: Vec<u32>,
     group: GroupId,
@@ -132,14 +132,14 @@ struct Spec/*=>PushSpec*/ {
     group_name: String,
 }
 
-struct Running/*=>RunningPush*/ {
-    spec: Arc<Spec>,
+struct RunningPush {
+    spec: Arc<PushSpec>,
     stop: CancellationToken,
-    finishes: mpsc::Sender<Finish>,
-    health: Arc<Health>,
+    finishes: mpsc::Sender<FinishRequest>,
+    health: Arc<HandlerHealth>,
 }
 
-type Table = BTreeMap<(GroupId, ShardId), Running>;
+type Table = BTreeMap<(GroupId, ShardId), RunningPush>;
 
 /// Runs the handlers of consumer groups on the shards that this node leads. Cheap to clone.
 #[derive(Clone)]
@@ -159,17 +159,17 @@ impl HandlerDispatcher {
 
     /// Starts pushing events until the node stops, and returns the metrics.
     pub fn start(&self, parts: HandlerParts, tasks: &Tasks) -> HandlerMetrics {
-        let HandlerParts { host, shards, invoke, ask: validator, reply, config } = parts;
+        let HandlerParts { host, shards, invoke, validator, reply, config } = parts;
         let caller = Caller::node(&self.links.me().name);
         let metrics = HandlerMetrics::default();
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(DispatcherState {
             host,
             shards,
             view: self.view.clone(),
             invoke,
-            consents: Consents::new(validator),
+            validations: WebhookValidations::new(validator),
             pauses: Arc::new(WebhookPauses::new(metrics.pauses.clone())),
-            rooms: Rooms::new(&config),
+            limiter: ConcurrencyLimiter::new(&config),
             reply,
             caller,
             groups: AtomicUsize::default(),
@@ -180,7 +180,7 @@ impl HandlerDispatcher {
     }
 
     /// Starts and stops push tasks as the view changes.
-    async fn follow(self, shared: Arc<Shared>, tasks: Tasks) {
+    async fn follow(self, shared: Arc<DispatcherState>, tasks: Tasks) {
         let mut view = shared.view.clone();
         loop {
             let now = view.borrow_and_update().clone();
@@ -199,15 +199,15 @@ impl HandlerDispatcher {
                 let (finishes, finishes_out) = mpsc::channel(FINISHES_MAX);
                 let spec = Arc::new(spec);
                 let stop = CancellationToken::new();
-                let health = Arc::new(Health::new(spec.clone()));
-                let push = Push {
+                let health = Arc::new(HandlerHealth::new(spec.clone()));
+                let push = PushTask {
                     shared: shared.clone(),
                     spec: spec.clone(),
                     health: health.clone(),
                     finishes: finishes_out,
                     stop: stop.clone(),
                 };
-                self.running.lock().insert(key, Running { spec, stop, finishes, health });
+                self.running.lock().insert(key, RunningPush { spec, stop, finishes, health });
                 tasks.spawn("push to a handler", push.run());
             }
             if view.changed().await.is_err() {
@@ -217,7 +217,7 @@ impl HandlerDispatcher {
     }
 
     /// Returns the status of the handlers that this node pushes to.
-    pub fn stats_here/*=>local_stats*/(&self) -> Vec<HandlerStat> {
+    pub fn local_stats(&self) -> Vec<HandlerStat> {
         self.running.lock().iter().map(|((group, _), running)| running.health.stat(group.0)).collect()
     }
 
@@ -226,17 +226,17 @@ impl HandlerDispatcher {
         let links = &self.links;
         let view = self.view.borrow().clone();
         // A node that does not take part in gossip leads no shards, so it pushes nothing.
-        let pushes = |node: &NodeId| *node != view.me && view.usable(*node) && !view.registry.is_apart(*node);
+        let pushes = |node: &NodeId| *node != view.me && view.usable(*node) && !view.registry.is_outside_gossip(*node);
         let others = view.members.keys().filter(|node| pushes(node));
         let requests = others.map(|node| async move {
-            match links.ask(*node, Request::HandlerStats(HandlerStats {}), STATS_TIMEOUT).await {
+            match links.control_request(*node, Request::HandlerStats(HandlerStats {}), STATS_TIMEOUT).await {
                 Ok(Some(Response::HandlerStats(HandlerStatsAnswer { stats }))) => Some(stats),
                 _ => None,
             }
         });
         let remote = join_all(requests).await.into_iter().flatten().flatten();
         let mut all = BTreeMap::new();
-        for stat in self.stats_here().into_iter().chain(remote) {
+        for stat in self.local_stats().into_iter().chain(remote) {
             let group = GroupId(stat.group);
             let known = all.remove(&group).unwrap_or_default();
             all.insert(group, worse(known, stat));
@@ -251,12 +251,12 @@ impl HandlerDispatcher {
     /// assigned to the handler. `NO_OWNER` if no leader responds before the timeout. `OUTCOME_UNKNOWN` if the commit is not
     /// confirmed.
     pub async fn finish(&self, caller: &Caller, request: FinishEventRequest) -> Result<(), Error> {
-        let partition = Token::read(&request.token)?.partition;
+        let partition = DeliveryToken::parse(&request.token)?.partition;
         check(&request)?;
         {
             let view = self.view.borrow();
             let topic = view.registry.topic_by_id(partition.topic);
-            let on = topic.map_or(On::Cluster, |topic| On::Topic(&topic.namespace, &topic.name));
+            let on = topic.map_or(Resource::Cluster, |topic| Resource::Topic(&topic.namespace, &topic.name));
             access::check(&view, caller, Permission::Subscribe, on)?;
         }
         let until = Instant::now() + FINISH_TIMEOUT;
@@ -287,7 +287,7 @@ impl HandlerDispatcher {
     /// # Errors
     /// As for `finish`, and `NOT_OWNER` if this node does not lead the shard.
     pub async fn finish_here(&self, caller: &Caller, request: FinishEventRequest) -> Result<(), Error> {
-        let Token { partition, group, offset, epoch, dispatch } = Token::read(&request.token)?;
+        let DeliveryToken { partition, group, offset, epoch, dispatch } = DeliveryToken::parse(&request.token)?;
         let response = check(&request)?;
         tracing::trace!(%caller, %partition, offset, "settling an accepted event");
         let shard = self.view.borrow().shard_of(partition).ok_or_else(|| rejections::elsewhere(None))?;
@@ -295,7 +295,7 @@ impl HandlerDispatcher {
         let finishes = finishes.ok_or_else(|| rejections::elsewhere(None))?;
         let (reply, outcome) = oneshot::channel();
         let range = OffsetRange { partition: partition.index, epoch: epoch.0, first: offset, last: offset, dispatch };
-        let finish = Finish { range, response, reply };
+        let finish = FinishRequest { range, response, reply };
         finishes.send(finish).await.map_err(|_| rejections::elsewhere(None))?;
         let lost = || error(ErrorCode::OutcomeUnknown, "the shard leader was lost before the commit was confirmed");
         match tokio::time::timeout(FINISH_TIMEOUT, outcome).await {
@@ -306,7 +306,7 @@ impl HandlerDispatcher {
 
     async fn finish_at(&self, owner: NodeId, caller: &Caller, request: FinishEventRequest) -> Result<(), Error> {
         let finish = FinishEvent { request: Some(request), caller: caller.to_wire() };
-        match self.links.ask(owner, Request::FinishEvent(finish), FINISH_TIMEOUT).await {
+        match self.links.control_request(owner, Request::FinishEvent(finish), FINISH_TIMEOUT).await {
             Ok(Some(Response::Done(_))) => Ok(()),
             Ok(Some(Response::Error(error))) => Err(error),
             _ => Err(error(
@@ -333,8 +333,8 @@ fn check(request: &FinishEventRequest) -> Result<HandleResponse, Error> {
 }
 
 /// Returns the push tasks that this node should run according to `view`.
-fn wanted(view: &ClusterView) -> BTreeMap<(GroupId, ShardId), Spec> {
-    let mut wanted = BTreeMap::<_, Spec>::new();
+fn wanted(view: &ClusterView) -> BTreeMap<(GroupId, ShardId), PushSpec> {
+    let mut wanted = BTreeMap::<_, PushSpec>::new();
     for (GroupRecord { id, topic, name, .. }, handler) in view.registry.handled_groups() {
         let group = GroupId(*id);
         let topic = TopicId(*topic);
@@ -345,7 +345,7 @@ fn wanted(view: &ClusterView) -> BTreeMap<(GroupId, ShardId), Spec> {
                 .shard_of(partition)
                 .filter(|shard| view.owner_of_shard(*shard).is_some_and(|owner| owner.node == view.me));
             let Some(shard) = here else { continue };
-            let spec = wanted.entry((group, shard)).or_insert_with(|| Spec {
+            let spec = wanted.entry((group, shard)).or_insert_with(|| PushSpec {
                 topic,
                 partitions: Vec::new(),
                 group,

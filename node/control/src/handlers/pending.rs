@@ -8,20 +8,20 @@ use weft_proto::v1::{AckFrame, ExtendFrame, NackFrame, OffsetRange};
 
 /// The frames to send to the group. They accumulate until the group's channel has capacity, and are merged meanwhile.
 #[derive(Default)]
-pub(super) struct Due/*=>PendingFrames*/ {
+pub(super) struct PendingFrames {
     acks: Vec<OffsetRange>,
     frames: VecDeque<Frame>,
     credit: u64,
-    room/*=>allowance_bytes*/: u64,
+    allowance_bytes: u64,
     leaves: bool,
     /// The request ID of the last ack that expects a confirmation.
-    confirmed/*=>last_request_id*/: u64,
+    last_request_id: u64,
 }
 
-impl Due {
+impl PendingFrames {
     pub(super) fn is_empty(&self) -> bool {
         let nothing = self.acks.is_empty() && self.frames.is_empty() && !self.leaves;
-        nothing && self.credit == 0 && self.room == 0
+        nothing && self.credit == 0 && self.allowance_bytes == 0
     }
 
     /// Returns the next frame. Acks precede credit, so that the group knows which events are handled before it delivers
@@ -44,7 +44,7 @@ impl Due {
         if self.credit > 0 {
             return Some(Frame::Credit(std::mem::take(&mut self.credit)));
         }
-        (self.room > 0).then(|| Frame::Room(std::mem::take(&mut self.room)))
+        (self.allowance_bytes > 0).then(|| Frame::Room(std::mem::take(&mut self.allowance_bytes)))
     }
 
     /// Queues an ack. An ack with a result gets its own frame, because the result applies to all ranges of a frame.
@@ -58,14 +58,14 @@ impl Due {
     }
 
     /// Queues an ack that expects a confirmation, and returns its request ID.
-    pub(super) fn confirmed/*=>ack_with_confirmation*/(&mut self, range: OffsetRange) -> u64 {
-        self.confirmed += 1;
+    pub(super) fn ack_with_confirmation(&mut self, range: OffsetRange) -> u64 {
+        self.last_request_id += 1;
         self.frames.push_back(Frame::Ack(AckFrame {
-            request_id: self.confirmed,
+            request_id: self.last_request_id,
             ranges: vec![range],
             ..AckFrame::default()
         }));
-        self.confirmed
+        self.last_request_id
     }
 
     pub(super) fn nack(&mut self, nack: NackFrame) {
@@ -91,13 +91,13 @@ impl Due {
         self.credit += events;
     }
 
-    pub(super) fn room/*=>grant_bytes*/(&mut self, bytes: u64) {
-        self.room += bytes;
+    pub(super) fn grant_bytes(&mut self, bytes: u64) {
+        self.allowance_bytes += bytes;
     }
 
     /// Queues a leave after the pending acks and nacks, and discards the pending credit and allowance.
     pub(super) fn leave(&mut self) {
-        (self.leaves, self.credit, self.room) = (true, 0, 0);
+        (self.leaves, self.credit, self.allowance_bytes) = (true, 0, 0);
     }
 }
 
@@ -121,17 +121,17 @@ mod tests {
     #[test]
     fn merges_pending_frames_and_keeps_order() {
         let range = |first, last| OffsetRange { partition: 0, epoch: 1, first, last, dispatch: 1 };
-        let mut due = Due::default();
+        let mut due = PendingFrames::default();
         assert!(due.is_empty() && due.next().is_none());
         due.credit(2);
-        due.room(10);
+        due.grant_bytes(10);
         (3..=5).for_each(|offset| due.ack(range(offset, offset), Bytes::new()));
         due.ack(range(6, 6), Bytes::from_static(b"paid"));
         let nack = |first| NackFrame { ranges: vec![range(first, first)], delay_ms: 7, ..NackFrame::default() };
         due.nack(nack(7));
         due.nack(nack(8));
         due.extend([].into_iter());
-        assert_eq!(due.confirmed(range(9, 9)), 1);
+        assert_eq!(due.ack_with_confirmation(range(9, 9)), 1);
         let frames: Vec<Frame> = std::iter::from_fn(|| due.next()).collect();
         assert_eq!(
             frames,

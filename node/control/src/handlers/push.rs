@@ -23,19 +23,19 @@ use weft_cluster_registry::registry::{HANDLE, Service};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route;
 use weft_common::Backoff;
-use weft_common::address::shown_url;
+use weft_common::address::redact_url;
 use weft_proto::internal::v1::{DeliverOpen, DeliverRequest, DeliverResponse, InstanceRecord, deliver_response};
 use weft_proto::v1::{
     AckAnswer, Balance, Delivery, Error, ErrorCode, HandleResponse, HandlerState, NackFrame, OffsetRange, Verdict,
 };
-use weft_shard::room_of;
+use weft_shard::delivery_cost;
 use weft_telemetry::GaugeGuard;
 
 use super::call::{self, InvokeError};
 use super::concurrency::Callee;
-use super::health::Health;
-use super::pending::Due;
-use super::{Shared, Spec};
+use super::health::HandlerHealth;
+use super::pending::PendingFrames;
+use super::{DispatcherState, PushSpec};
 
 /// Backoff for rejoining the group and for retrying unreachable instances.
 const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(50), Duration::from_secs(2));
@@ -56,7 +56,7 @@ const TICK_MAX: Duration = Duration::from_secs(5);
 
 /// The batching and concurrency limits for a handler method.
 #[derive(Clone, Copy)]
-struct Form/*=>CallLimits*/ {
+struct CallLimits {
     /// Maximum number of events in one call.
     events_max: usize,
     /// Maximum number of concurrent calls.
@@ -65,17 +65,17 @@ struct Form/*=>CallLimits*/ {
     credit: u64,
 }
 
-impl Form {
-    fn of(method: &str) -> Form {
+impl CallLimits {
+    fn of(method: &str) -> CallLimits {
         match method == HANDLE {
-            true => Form { events_max: 1, calls_max: 64, credit: 128 },
-            false => Form { events_max: 500, calls_max: 4, credit: 4_000 },
+            true => CallLimits { events_max: 1, calls_max: 64, credit: 128 },
+            false => CallLimits { events_max: 500, calls_max: 4, credit: 4_000 },
         }
     }
 }
 
 /// An event that waits for a call, or is in one.
-struct Held/*=>HeldEvent*/ {
+struct HeldEvent {
     delivery: Delivery,
     /// When its ack deadline began.
     since: Instant,
@@ -85,37 +85,37 @@ struct Held/*=>HeldEvent*/ {
     bytes: Gauge,
 }
 
-impl Held {
-    fn new(delivery: Delivery, since: Instant, instance: InstanceId, bytes: &Gauge) -> Held {
+impl HeldEvent {
+    fn new(delivery: Delivery, since: Instant, instance: InstanceId, bytes: &Gauge) -> HeldEvent {
         bytes.inc_by(delivery.event.len() as i64);
-        Held { delivery, since, instance, bytes: bytes.clone() }
+        HeldEvent { delivery, since, instance, bytes: bytes.clone() }
     }
 }
 
-impl Drop for Held {
+impl Drop for HeldEvent {
     fn drop(&mut self) {
         self.bytes.dec_by(self.delivery.event.len() as i64);
     }
 }
 
 /// A client's `FinishEvent` request for an accepted event.
-pub(super) struct Finish/*=>FinishRequest*/ {
+pub(super) struct FinishRequest {
     pub(super) range: OffsetRange,
     pub(super) response: HandleResponse,
     pub(super) reply: oneshot::Sender<Result<(), Error>>,
 }
 
 /// The task that pushes one group's events on one shard.
-pub(super) struct Push/*=>PushTask*/ {
-    pub(super) shared: Arc<Shared>,
-    pub(super) spec: Arc<Spec>,
-    pub(super) health: Arc<Health>,
-    pub(super) finishes: mpsc::Receiver<Finish>,
+pub(super) struct PushTask {
+    pub(super) shared: Arc<DispatcherState>,
+    pub(super) spec: Arc<PushSpec>,
+    pub(super) health: Arc<HandlerHealth>,
+    pub(super) finishes: mpsc::Receiver<FinishRequest>,
     /// Cancelled when this node should stop pushing the group.
     pub(super) stop: CancellationToken,
 }
 
-impl Push {
+impl PushTask {
     /// Runs until `stop` is cancelled.
     pub(super) async fn run(mut self) {
         let shared = self.shared.clone();
@@ -127,7 +127,7 @@ impl Push {
             if began.elapsed() > BACKOFF.max {
                 tries = 0;
             }
-            let pause = BACKOFF.pause(tries, self.shared.roll());
+            let pause = BACKOFF.pause(tries, self.shared.jitter());
             tries += 1;
             if self.stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
                 return;
@@ -141,13 +141,13 @@ impl Push {
         let shared = self.shared.clone();
         let _waiting = GaugeGuard::new(&shared.metrics.waiting);
         match is_webhook(&self.spec.handler.service) {
-            true => self.until_agreed(&shared).await,
+            true => self.until_validated(&shared).await,
             false => self.until_registered(&shared).await,
         }
         .is_some()
     }
 
-    async fn until_registered(&mut self, shared: &Shared) -> Option<()> {
+    async fn until_registered(&mut self, shared: &DispatcherState) -> Option<()> {
         let mut view = shared.view.clone();
         loop {
             view.mark_unchanged();
@@ -155,22 +155,24 @@ impl Push {
                 Ok(()) => break,
                 Err(reason) => self.health.set(shared, HandlerState::Waiting, reason),
             }
-            self.meanwhile(view.changed()).await?.ok()?;
+            self.wait_outside_group(view.changed()).await?.ok()?;
         }
         self.health.callable(shared);
         (!self.stop.is_cancelled()).then_some(())
     }
 
-    async fn until_agreed/*=>until_validated*/(&mut self, shared: &Shared) -> Option<()> {
+    async fn until_validated(&mut self, shared: &DispatcherState) -> Option<()> {
         let spec = self.spec.clone();
         while let Some(pause) = shared.pauses.get(&spec.handler.service) {
             self.health.set(shared, HandlerState::Waiting, pause.reason);
-            self.meanwhile(tokio::time::sleep_until(pause.until)).await?;
+            self.wait_outside_group(tokio::time::sleep_until(pause.until)).await?;
         }
         let mut warned = false;
-        while let Err(reason) = self.meanwhile(shared.consents.ask(&spec.handler.service, shared.roll())).await? {
+        while let Err(reason) =
+            self.wait_outside_group(shared.validations.validate(&spec.handler.service, shared.jitter())).await?
+        {
             if !std::mem::replace(&mut warned, true) {
-                let Spec { namespace, topic_name: topic, group_name: group, .. } = &*spec;
+                let PushSpec { namespace, topic_name: topic, group_name: group, .. } = &*spec;
                 tracing::warn!(namespace, topic, group, reason, "a webhook failed validation; its events are waiting");
             }
             self.health.set(shared, HandlerState::Waiting, reason);
@@ -181,36 +183,36 @@ impl Push {
 
     /// Awaits `future` while outside the group, and rejects `FinishEvent` requests meanwhile. Returns `None` if the
     /// task must stop.
-    async fn meanwhile/*=>wait_outside_group*/<T>(&mut self, future: impl Future<Output = T>) -> Option<T> {
+    async fn wait_outside_group<T>(&mut self, future: impl Future<Output = T>) -> Option<T> {
         tokio::pin!(future);
         loop {
             tokio::select! {
                 biased;
                 () = self.stop.cancelled() => return None,
                 done = &mut future => return Some(done),
-                Some(finish) = self.finishes.recv() => drop(finish.reply.send(Err(not_here()))),
+                Some(finish) = self.finishes.recv() => drop(finish.reply.send(Err(not_assigned()))),
             }
         }
     }
 
     async fn join(&mut self) {
         let shared = self.shared.clone();
-        let limits = Form::of(&self.spec.handler.method);
+        let limits = CallLimits::of(&self.spec.handler.method);
         let open = DeliverOpen {
             topic: self.spec.topic.0,
             partitions: self.spec.partitions.clone(),
             group: self.spec.group.0,
             consumer: shared.host.random_id(),
             credit: limits.credit,
-            room: Some(shared.room()),
-            address: handler_name(&shown_url(&self.spec.handler.service), &self.spec.handler.method),
+            room: Some(shared.allowance_bytes()),
+            address: handler_name(&redact_url(&self.spec.handler.service), &self.spec.handler.method),
             ..DeliverOpen::default()
         };
         let (requests, requests_out) = mpsc::channel(FRAMES_MAX);
         let (responses, responses_out) = mpsc::channel(FRAMES_MAX);
         let me = shared.view.borrow().me;
         let serving = shared.shards.deliver(me, &shared.caller, open, requests_out, responses);
-        let session = Session::new(self, limits).run(requests, responses_out);
+        let session = PushSession::new(self, limits).run(requests, responses_out);
         // The shard's side ends once the session has left, and the session ends once the shard has sent its last frame.
         tokio::join!(Box::pin(serving), Box::pin(session));
     }
@@ -218,7 +220,7 @@ impl Push {
 
 /// Checks that the handler has an instance to call. A webhook always passes: it was validated earlier, and only a call
 /// shows whether it is reachable.
-fn callable(shared: &Shared, spec: &Spec) -> Result<(), String> {
+fn callable(shared: &DispatcherState, spec: &PushSpec) -> Result<(), String> {
     if is_webhook(&spec.handler.service) {
         return Ok(());
     }
@@ -231,26 +233,26 @@ fn callable(shared: &Shared, spec: &Spec) -> Result<(), String> {
 }
 
 /// Returns the number of callable instances. A webhook counts as one.
-fn instances(shared: &Shared, spec: &Spec) -> usize {
+fn instances(shared: &DispatcherState, spec: &PushSpec) -> usize {
     let view = shared.view.borrow().clone();
     let service = route::service(&view, &spec.namespace, &spec.handler.service);
     service.map_or(1, |service| route::callable(&view, service).count())
 }
 
-fn not_here/*=>not_assigned*/() -> Error {
+fn not_assigned() -> Error {
     let message = "the event is no longer assigned to its handler: its ack deadline has passed or its \
                    partition's leader has changed; it will be redelivered";
     error(ErrorCode::FailedPrecondition, message)
 }
 
 /// One membership in the group, from joining to leaving.
-struct Session/*=>PushSession*/<'a> {
-    push: &'a mut Push,
-    form/*=>limits*/: Form,
-    waiting: VecDeque<Held>,
-    calls: FuturesUnordered<BoxFuture<'static, Called>>,
+struct PushSession<'a> {
+    push: &'a mut PushTask,
+    limits: CallLimits,
+    waiting: VecDeque<HeldEvent>,
+    calls: FuturesUnordered<BoxFuture<'static, FinishedCall>>,
     /// The target instance of each call in flight.
-    callees/*=>targets*/: Vec<InstanceId>,
+    targets: Vec<InstanceId>,
     /// The concurrency limit that this session shares with other groups and shards.
     callee: Arc<Callee>,
     /// Notified when the callee has free capacity.
@@ -263,35 +265,35 @@ struct Session/*=>PushSession*/<'a> {
     in_calls: BTreeMap<(u32, u64), (OffsetRange, Option<HandleResponse>)>,
     /// The clients that wait for an ack to be committed, by request ID.
     confirms: BTreeMap<u64, oneshot::Sender<Result<(), Error>>>,
-    due/*=>pending*/: Due,
+    pending: PendingFrames,
     /// No call starts before this time, after an instance was unreachable or while a webhook is paused.
-    rest_until/*=>backoff_until*/: Option<Instant>,
-    rests/*=>backoffs*/: u32,
+    backoff_until: Option<Instant>,
+    backoffs: u32,
     tick_at: Instant,
     left: bool,
 }
 
 /// The events of a finished call, and the handler's response for each.
-type Called/*=>FinishedCall*/ = (Vec<Held>, Result<Vec<HandleResponse>, InvokeError>);
+type FinishedCall = (Vec<HeldEvent>, Result<Vec<HandleResponse>, InvokeError>);
 
-impl<'a> Session<'a> {
-    fn new(push: &'a mut Push, limits: Form) -> Session<'a> {
-        let callee = push.shared.rooms.callee(&push.spec);
-        Session {
+impl<'a> PushSession<'a> {
+    fn new(push: &'a mut PushTask, limits: CallLimits) -> PushSession<'a> {
+        let callee = push.shared.limiter.callee(&push.spec);
+        PushSession {
             push,
-            form: limits,
+            limits,
             waiting: VecDeque::new(),
             calls: FuturesUnordered::new(),
-            callees: Vec::new(),
+            targets: Vec::new(),
             freed: callee.freed(),
             callee,
             is_full: false,
             accepted: BTreeMap::new(),
             in_calls: BTreeMap::new(),
             confirms: BTreeMap::new(),
-            due: Due::default(),
-            rest_until: None,
-            rests: 0,
+            pending: PendingFrames::default(),
+            backoff_until: None,
+            backoffs: 0,
             tick_at: Instant::now(),
             left: false,
         }
@@ -310,17 +312,17 @@ impl<'a> Session<'a> {
                 self.leave(leave_by);
             }
             // Ignore deadlines that have stopped mattering, because one in the past would wake the loop continuously.
-            let backoff_until = self.rest_until.filter(|_| !stopping && !self.left);
+            let backoff_until = self.backoff_until.filter(|_| !stopping && !self.left);
             let wake = [Some(self.tick_at), backoff_until, leave_by.filter(|_| !self.left)].into_iter().flatten().min();
             tokio::select! {
                 biased;
-                permit = requests.reserve(), if !self.due.is_empty() => match permit {
-                    Ok(permit) => permit.send(DeliverRequest { frame: self.due.next() }),
+                permit = requests.reserve(), if !self.pending.is_empty() => match permit {
+                    Ok(permit) => permit.send(DeliverRequest { frame: self.pending.next() }),
                     Err(_) => return,
                 },
-                Some((events, outcome)) = self.calls.next(), if !self.calls.is_empty() => self.called(events, outcome),
+                Some((events, outcome)) = self.calls.next(), if !self.calls.is_empty() => self.on_call_finished(events, outcome),
                 response = responses.recv() => match response.and_then(|response| response.frame) {
-                    Some(frame) => self.heard(frame),
+                    Some(frame) => self.on_shard_frame(frame),
                     None => return,
                 },
                 Some(finish) = self.push.finishes.recv(), if !self.left => self.finish(finish),
@@ -339,12 +341,12 @@ impl<'a> Session<'a> {
         let over = leave_by.is_some_and(|by| idle || Instant::now() >= by);
         if over || (idle && self.accepted.is_empty() && callable(&self.push.shared, &self.push.spec).is_err()) {
             self.waiting.clear();
-            self.due.leave();
+            self.pending.leave();
             self.left = true;
         }
     }
 
-    fn heard/*=>on_shard_frame*/(&mut self, frame: deliver_response::Frame) {
+    fn on_shard_frame(&mut self, frame: deliver_response::Frame) {
         match frame {
             deliver_response::Frame::Deliveries(frame) if !self.left => {
                 let since = Instant::now();
@@ -356,7 +358,7 @@ impl<'a> Session<'a> {
                     let event = (!keyed.is_empty()).then(|| call::decoded(&delivery.event));
                     let instance = event.and_then(|event| route::of_key(&keyed, call::key_of(&event)?));
                     let bytes = &self.push.shared.metrics.bytes;
-                    self.waiting.push_back(Held::new(delivery, since, instance.unwrap_or(ANY), bytes));
+                    self.waiting.push_back(HeldEvent::new(delivery, since, instance.unwrap_or(ANY), bytes));
                 }
             }
             deliver_response::Frame::Ack(AckAnswer { request_id, refused }) => {
@@ -367,7 +369,7 @@ impl<'a> Session<'a> {
                 }
             }
             deliver_response::Frame::Gone(error) => {
-                let Spec { topic_name: topic, group_name: group, .. } = &*self.push.spec;
+                let PushSpec { topic_name: topic, group_name: group, .. } = &*self.push.spec;
                 tracing::debug!(topic, group, reason = error.message, "the shard ended the handler's delivery stream");
             }
             _ => {}
@@ -377,8 +379,8 @@ impl<'a> Session<'a> {
     /// Returns the instances that keys map to. Empty if calls need no grouping by instance, because they have one event
     /// each or the service is not keyed.
     fn keyed<'v>(&self, view: &'v ClusterView) -> Vec<&'v Arc<InstanceRecord>> {
-        let Spec { namespace, handler, .. } = &*self.push.spec;
-        if self.form.events_max == 1 {
+        let PushSpec { namespace, handler, .. } = &*self.push.spec;
+        if self.limits.events_max == 1 {
             return Vec::new();
         }
         let service = route::service(view, namespace, &handler.service).ok();
@@ -388,32 +390,32 @@ impl<'a> Session<'a> {
 
     /// Returns the limits of the next calls. A call has one key, so an owned service gets one event per call even with
     /// `HandleBatch`.
-    fn current_form/*=>current_limits*/(&self) -> Form {
-        if self.form.events_max == 1 {
-            return self.form;
+    fn current_limits(&self) -> CallLimits {
+        if self.limits.events_max == 1 {
+            return self.limits;
         }
-        let Spec { namespace, handler, .. } = &*self.push.spec;
+        let PushSpec { namespace, handler, .. } = &*self.push.spec;
         let view = self.push.shared.view.borrow();
         let is_owned = view.registry.service_of_grpc(namespace, &handler.service).is_some_and(Service::is_owned);
-        if is_owned { Form::of(HANDLE) } else { self.form }
+        if is_owned { CallLimits::of(HANDLE) } else { self.limits }
     }
 
     /// Starts calls for the waiting events, as far as the limits allow.
     fn call(&mut self, stopping: bool) {
         let now = Instant::now();
-        if stopping || self.wait_out_pause() || self.rest_until.is_some_and(|until| now < until) {
+        if stopping || self.wait_out_pause() || self.backoff_until.is_some_and(|until| now < until) {
             return;
         }
-        self.rest_until = None;
+        self.backoff_until = None;
         self.freed.mark_unchanged();
         let was_full = std::mem::replace(&mut self.is_full, false);
-        let limits = self.current_form();
+        let limits = self.current_limits();
         while self.calls.len() < limits.calls_max
             && let Some(instance) = self.next(limits)
         {
             let shared = self.push.shared.clone();
             let spec = self.push.spec.clone();
-            let Some(mut permit) = self.callee.take(&spec, instances(&shared, &spec)) else {
+            let Some(mut permit) = self.callee.try_acquire(&spec, instances(&shared, &spec)) else {
                 self.is_full = true;
                 if !was_full {
                     shared.metrics.full.inc();
@@ -428,7 +430,7 @@ impl<'a> Session<'a> {
             };
             let events = self.take(now, instance, limits);
             permit.hold(events.iter().map(|held| held.delivery.event.len()).sum());
-            self.callees.push(instance);
+            self.targets.push(instance);
             let deadline = now + self.ack_deadline().mul_f64(0.9);
             shared.metrics.calls.inc();
             self.calls.push(Box::pin(async move {
@@ -444,27 +446,27 @@ impl<'a> Session<'a> {
 
     /// Returns whether the webhook is paused, and if so, schedules the next call for the end of the pause.
     fn wait_out_pause(&mut self) -> bool {
-        let Push { shared, spec, health, .. } = &*self.push;
+        let PushTask { shared, spec, health, .. } = &*self.push;
         let Some(pause) = shared.pauses.get(&spec.handler.service) else { return false };
         if !self.waiting.is_empty() {
             health.set(shared, HandlerState::Waiting, pause.reason);
         }
-        self.rest_until = Some(pause.until);
+        self.backoff_until = Some(pause.until);
         true
     }
 
     /// Returns the instance to call next: one with waiting events and no call in flight, or any once enough events are
     /// waiting.
-    fn next(&self, limits: Form) -> Option<InstanceId> {
+    fn next(&self, limits: CallLimits) -> Option<InstanceId> {
         let enough = self.waiting.len() >= EVENTS_MIN.min(limits.events_max);
-        self.waiting.iter().map(|held| held.instance).find(|instance| enough || !self.callees.contains(instance))
+        self.waiting.iter().map(|held| held.instance).find(|instance| enough || !self.targets.contains(instance))
     }
 
     /// Takes the events for the next call to `instance`, and restarts the ack deadline of those that have waited.
     ///
     /// A failed call counts against all of its events. If the group dead-letters events, a redelivered event is therefore sent
     /// alone, so that a poison event does not use up the deliveries of the others.
-    fn take(&mut self, now: Instant, instance: InstanceId, limits: Form) -> Vec<Held> {
+    fn take(&mut self, now: Instant, instance: InstanceId, limits: CallLimits) -> Vec<HeldEvent> {
         let fresh = self.ack_deadline() / TICKS_PER_DEADLINE;
         let mut events = Vec::new();
         let mut others = Vec::new();
@@ -491,29 +493,29 @@ impl<'a> Session<'a> {
             }
         }
         others.into_iter().rev().for_each(|held| self.waiting.push_front(held));
-        self.due.extend(
+        self.pending.extend(
             events.iter_mut().filter(|held| now.duration_since(held.since) > fresh).map(|held| renewed(held, now)),
         );
         events
     }
 
     /// Handles the result of a call.
-    fn called/*=>on_call_finished*/(&mut self, events: Vec<Held>, outcome: Result<Vec<HandleResponse>, InvokeError>) {
+    fn on_call_finished(&mut self, events: Vec<HeldEvent>, outcome: Result<Vec<HandleResponse>, InvokeError>) {
         let shared = self.push.shared.clone();
         let instance = events.first().map(|held| held.instance);
-        if let Some(at) = self.callees.iter().position(|callee| Some(*callee) == instance) {
-            self.callees.swap_remove(at);
+        if let Some(at) = self.targets.iter().position(|callee| Some(*callee) == instance) {
+            self.targets.swap_remove(at);
         }
         match outcome {
             Ok(responses) => {
-                self.rests = 0;
+                self.backoffs = 0;
                 self.push.health.set(&shared, HandlerState::Ready, String::new());
                 events.into_iter().zip(responses).for_each(|(held, response)| self.settle(&held, response));
             }
             Err(InvokeError { sent: false, reason }) => {
                 self.push.health.set(&shared, HandlerState::Waiting, reason);
-                self.rest_until = Some(Instant::now() + BACKOFF.pause(self.rests, shared.roll()));
-                self.rests = self.rests.saturating_add(1);
+                self.backoff_until = Some(Instant::now() + BACKOFF.pause(self.backoffs, shared.jitter()));
+                self.backoffs = self.backoffs.saturating_add(1);
                 events.into_iter().rev().for_each(|held| self.waiting.push_front(held));
             }
             Err(InvokeError { sent: true, reason }) => {
@@ -526,11 +528,12 @@ impl<'a> Session<'a> {
     }
 
     /// Settles an event according to the handler's response.
-    fn settle(&mut self, held: &Held, response: HandleResponse) {
+    fn settle(&mut self, held: &HeldEvent, response: HandleResponse) {
         let metrics = &self.push.shared.metrics;
         let range = range_of(&held.delivery);
         let position = (range.partition, range.first);
-        self.due.room(u64::from(room_of(u32::try_from(held.delivery.event.len()).unwrap_or(u32::MAX))));
+        self.pending
+            .grant_bytes(u64::from(delivery_cost(u32::try_from(held.delivery.event.len()).unwrap_or(u32::MAX))));
         let early = self.in_calls.remove(&position).and_then(|(_, early)| early);
         match response.verdict() {
             // A `FinishEvent` request implies that the handler accepted the event, even if that response was lost.
@@ -538,58 +541,59 @@ impl<'a> Session<'a> {
                 metrics.accepted.inc();
                 let until = held.since + self.ack_deadline();
                 self.accepted.insert(position, (range, until));
-                return early.into_iter().for_each(|early| self.finished(range, early));
+                return early.into_iter().for_each(|early| self.apply_finish(range, early));
             }
             Verdict::Handled => {
                 metrics.handled.inc();
                 // Publishers that wait for the group receive the result, or an error if it is too large.
-                self.due.ack(range, response.result.map(|event| event.data).unwrap_or_default());
+                self.pending.ack(range, response.result.map(|event| event.data).unwrap_or_default());
             }
             _ => {
                 metrics.refused.inc();
-                self.due.nack(nack(range, response));
+                self.pending.nack(nack(range, response));
             }
         }
-        self.due.credit(1);
+        self.pending.credit(1);
     }
 
     /// Handles a client's `FinishEvent` request for an accepted event.
-    fn finish(&mut self, Finish { range, response, reply }: Finish) {
+    fn finish(&mut self, FinishRequest { range, response, reply }: FinishRequest) {
         let position = (range.partition, range.first);
         let accepted = self.accepted.get(&position).is_some_and(|(known, _)| *known == range);
-        let is_open = |early: &Option<HandleResponse>| early.as_ref().is_none_or(|it| it.verdict() == Verdict::Accepted);
+        let is_open =
+            |early: &Option<HandleResponse>| early.as_ref().is_none_or(|it| it.verdict() == Verdict::Accepted);
         let called = self.in_calls.get_mut(&position).filter(|(known, early)| *known == range && is_open(early));
         if response.verdict() == Verdict::Handled {
             // Always pass the ack to the group, which knows whether it is valid, even if it repeats one sent to an
             // earlier session.
-            let request_id = self.due.confirmed(range);
+            let request_id = self.pending.ack_with_confirmation(range);
             self.confirms.insert(request_id, reply);
         } else {
-            let _ = reply.send(if accepted || called.is_some() { Ok(()) } else { Err(not_here()) });
+            let _ = reply.send(if accepted || called.is_some() { Ok(()) } else { Err(not_assigned()) });
         }
         match called {
             // Apply the response when the call ends. Only then may the group redeliver or dead-letter the event.
             Some((_, early)) => *early = Some(response),
-            None if accepted => self.finished(range, response),
+            None if accepted => self.apply_finish(range, response),
             None => {}
         }
     }
 
     /// Applies the response of a `FinishEvent` request to an accepted event.
-    fn finished/*=>apply_finish*/(&mut self, range: OffsetRange, response: HandleResponse) {
+    fn apply_finish(&mut self, range: OffsetRange, response: HandleResponse) {
         let position = (range.partition, range.first);
         let metrics = &self.push.shared.metrics;
         match response.verdict() {
             Verdict::Accepted => {
                 let until = Instant::now() + self.ack_deadline();
-                self.due.extend([range].into_iter());
+                self.pending.extend([range].into_iter());
                 self.accepted.insert(position, (range, until));
                 return;
             }
             Verdict::Handled => _ = metrics.handled.inc(),
             _ => {
                 metrics.refused.inc();
-                self.due.nack(nack(range, response));
+                self.pending.nack(nack(range, response));
             }
         }
         self.forget(position);
@@ -599,7 +603,7 @@ impl<'a> Session<'a> {
     fn forget(&mut self, position: (u32, u64)) {
         if self.accepted.remove(&position).is_some() {
             self.push.shared.metrics.accepted.dec();
-            self.due.credit(1);
+            self.pending.credit(1);
         }
     }
 
@@ -613,7 +617,7 @@ impl<'a> Session<'a> {
         self.tick_at = now + (deadline / TICKS_PER_DEADLINE).min(TICK_MAX);
         let fresh = deadline / TICKS_PER_DEADLINE;
         if !self.left {
-            self.due.extend(
+            self.pending.extend(
                 self.waiting
                     .iter_mut()
                     .filter(|held| now.duration_since(held.since) > fresh)
@@ -637,7 +641,7 @@ impl<'a> Session<'a> {
     }
 }
 
-impl Drop for Session<'_> {
+impl Drop for PushSession<'_> {
     fn drop(&mut self) {
         self.push.shared.metrics.accepted.dec_by(self.accepted.len() as i64);
     }
@@ -648,7 +652,7 @@ fn range_of(delivery: &Delivery) -> OffsetRange {
     OffsetRange { partition, epoch, first: offset, last: offset, dispatch }
 }
 
-fn renewed(held: &mut Held, now: Instant) -> OffsetRange {
+fn renewed(held: &mut HeldEvent, now: Instant) -> OffsetRange {
     held.since = now;
     range_of(&held.delivery)
 }

@@ -24,7 +24,7 @@ const CALLS_MAX: u32 = 8;
 /// The name of a group whose calls never return.
 const STUCK: &str = "stuck";
 
-type Answer/*=>CallResult*/ = Result<Vec<Verdict>, InvokeError>;
+type CallResult = Result<Vec<Verdict>, InvokeError>;
 
 struct World {
     node: TestNode,
@@ -44,7 +44,7 @@ struct World {
 
 impl World {
     /// Starts a group whose handler responds with `answer`, which receives the call's number, counted from 0.
-    async fn start(answer: impl Fn(usize, &[PushEvent]) -> Answer + Send + Sync + 'static) -> World {
+    async fn start(answer: impl Fn(usize, &[PushEvent]) -> CallResult + Send + Sync + 'static) -> World {
         let node = node(&MemoryDisk::default()).await;
         let topic = node.topic(1).await;
         let group = node.group(topic).await;
@@ -82,7 +82,7 @@ impl World {
                     answer
                 })
             });
-        let (shards, links) = node.rooms();
+        let (shards, links) = node.shards_and_links();
         let handlers = HandlerDispatcher::new(links, node.registry.view());
         let reply: ReplySender = Arc::new(|_, _| Box::pin(std::future::ready(Ok(()))));
         let agreed = Arc::<AtomicBool>::default();
@@ -93,7 +93,7 @@ impl World {
         });
         let host = node.host.clone();
         let config = HandlersConfig { calls_max: CALLS_MAX, ..HandlersConfig::default() };
-        let metrics = handlers.start(HandlerParts { host, shards, invoke, ask: validator, reply, config }, &node.tasks);
+        let metrics = handlers.start(HandlerParts { host, shards, invoke, validator, reply, config }, &node.tasks);
         let world = World { node, handlers, topic, group, pushed, agreed, stuck, slow, metrics };
         world.bind("g", SERVICE, "HandleBatch").await;
         world
@@ -127,7 +127,7 @@ impl World {
         let mut publisher = self.node.forward.publisher(Caller::anonymous());
         let partition = PartitionId { topic: self.topic, index: 0 };
         publisher.push(partition, packed, Ack::Committed, self.node.forward.publish_deadline(), ());
-        assert!(publisher.answers().await.into_iter().all(|((), outcome)| outcome.is_ok()));
+        assert!(publisher.next_results().await.into_iter().all(|((), outcome)| outcome.is_ok()));
     }
 
     async fn acked(&self) -> u64 {
@@ -140,14 +140,14 @@ impl World {
     async fn until(&self, description: &str, holds: impl AsyncFn() -> bool) {
         let began = Instant::now();
         while !holds().await {
-            let state = self.handlers.stats_here();
+            let state = self.handlers.local_stats();
             assert!(began.elapsed() < TIMEOUT, "{description}: {state:?}, {} acked", self.acked().await);
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
 
     fn state(&self) -> HandlerState {
-        self.handlers.stats_here().first().map_or(HandlerState::Unspecified, HandlerStat::state)
+        self.handlers.local_stats().first().map_or(HandlerState::Unspecified, HandlerStat::state)
     }
 
     /// Returns the attempt number of each push, by offset.
@@ -175,7 +175,7 @@ impl std::io::Write for Log {
     }
 }
 
-fn all(verdict: Verdict, events: &[PushEvent]) -> Answer {
+fn all(verdict: Verdict, events: &[PushEvent]) -> CallResult {
     Ok(vec![verdict; events.len()])
 }
 
@@ -206,7 +206,7 @@ async fn events_wait_until_webhook_is_validated() {
     let world = World::start(|_, events| all(Verdict::Handled, events)).await;
     world.bind("g", "https://shop.example/events", HANDLE).await;
     world.store(3).await;
-    let refused = || world.handlers.stats_here().iter().any(|stat| stat.problem == "validation failed");
+    let refused = || world.handlers.local_stats().iter().any(|stat| stat.problem == "validation failed");
     world.until("it is refused", async || refused()).await;
     assert_eq!((world.state(), world.attempts().len()), (HandlerState::Waiting, 0));
     world.agreed.store(true, Ordering::SeqCst);
@@ -311,7 +311,9 @@ async fn accepted_events_can_be_finished_later() {
     assert_eq!(finish(&stale, Verdict::Handled).await, Err(ErrorCode::StaleEpoch));
     assert_eq!(world.acked().await, 1);
     assert_eq!(finish(&tokens[1], Verdict::Retry).await, Ok(()));
-    world.until("the event is redelivered", async || world.attempts().values().any(|attempts| *attempts == [1, 2])).await;
+    world
+        .until("the event is redelivered", async || world.attempts().values().any(|attempts| *attempts == [1, 2]))
+        .await;
     world.node.stop().await;
 }
 
@@ -349,7 +351,11 @@ async fn applies_verdict_that_arrives_before_call_returns() {
         assert_eq!(finish(verdict).await, Ok(()));
         assert_eq!(finish(Verdict::Park).await, Err(ErrorCode::FailedPrecondition), "it is finished");
         world.slow.store(false, Ordering::SeqCst);
-        world.until("the verdict is applied", async || (&world.attempts()[&0], world.acked().await) == (&attempts, acked)).await;
+        world
+            .until("the verdict is applied", async || {
+                (&world.attempts()[&0], world.acked().await) == (&attempts, acked)
+            })
+            .await;
         world.node.stop().await;
     }
 }

@@ -9,7 +9,7 @@ use weft_proto::v1::{Event, HandleResponse};
 use weft_thrift::{EventContext, HANDLE, handle_arguments, handle_result};
 use weft_thrift_wire::{Exception, ExceptionType, Limits, MessageType, Protocol};
 
-use super::call::{Invocation, InvokeError, key_of, lost};
+use super::call::{Invocation, InvokeError, from_call_error, key_of};
 
 /// Maximum number of Thrift values in a response. A response holds at most one event, which needs far fewer.
 const VALUES_MAX: usize = 1_000;
@@ -48,10 +48,11 @@ pub(super) async fn handle(
     };
     let head = ThriftRequest::new(plain, HANDLE, Protocol::Binary, false).within(&call.caller.trace);
     let exchange = Box::pin(calls.exchange(&call, &head, handle_arguments(event, context).into()));
-    let whole = timeout_at(deadline, exchange).await.unwrap_or_else(|_| Err(CallError::late()));
-    let response = whole.map_err(|failure| lost(failure, &handler.service))?;
+    let whole = timeout_at(deadline, exchange).await.unwrap_or_else(|_| Err(CallError::deadline_exceeded()));
+    let response = whole.map_err(|failure| from_call_error(failure, &handler.service))?;
     if response.head.kind == MessageType::Exception {
-        let exception = Exception::read(Protocol::Binary, &response.data).map_err(|error| invalid(error.to_string()))?;
+        let exception =
+            Exception::read(Protocol::Binary, &response.data).map_err(|error| invalid(error.to_string()))?;
         // An instance that lacks the method has not processed the event, so the event waits for one that has it.
         let sent = exception.kind != ExceptionType::UnknownMethod as i32;
         return Err(InvokeError { sent, ..invalid(exception.message) });
@@ -74,7 +75,7 @@ mod tests {
     use weft_proto::internal::v1::{HandlerRecord, PushRequest};
     use weft_proto::v1::{Balance, Verdict};
     use weft_thrift::{Form, Value};
-    use weft_thrift_wire::{Head, Messages, Transport, Tree};
+    use weft_thrift_wire::{MessageDecoder, MessageHeader, Transport, Tree};
 
     use super::*;
     use weft_mesh::CallsConfig;
@@ -105,10 +106,10 @@ mod tests {
         calls
     }
 
-    type Respond = fn(Head<'_>, &Bytes) -> Vec<u8>;
+    type Respond = fn(MessageHeader<'_>, &Bytes) -> Vec<u8>;
 
     async fn answer(mut io: DuplexStream, respond: Respond, calls: Arc<AtomicU32>) {
-        let mut messages = Messages::new(Transport::Framed, Limits::default());
+        let mut messages = MessageDecoder::new(Transport::Framed, Limits::default());
         let mut buffer = BytesMut::new();
         loop {
             let Ok(message) = messages.next(&mut buffer) else {
@@ -117,7 +118,7 @@ mod tests {
                     _ => return,
                 }
             };
-            let (head, body) = Head::split(&message.payload).expect("a call");
+            let (head, body) = MessageHeader::split(&message.payload).expect("a call");
             assert_eq!(head.name, HANDLE);
             let answer = respond(head, &body);
             calls.fetch_add(1, Ordering::Relaxed);
@@ -126,17 +127,17 @@ mod tests {
     }
 
     /// Responds with the event as the result.
-    fn handled(head: Head<'_>, body: &Bytes) -> Vec<u8> {
+    fn handled(head: MessageHeader<'_>, body: &Bytes) -> Vec<u8> {
         let Ok(Tree::Struct(arguments)) = Tree::read(head.protocol, body, Limits::default()) else { panic!() };
         let event = Event::read(arguments[0].1.clone(), Form::Plain).expect("an event");
         let response = HandleResponse { verdict: Verdict::Handled.into(), result: Some(event), ..Default::default() };
         let result = Tree::Struct(vec![(0, response.write(Form::Plain).expect("a struct"))]).write(head.protocol);
-        Head { kind: MessageType::Reply, ..head }.join(&result)
+        MessageHeader { kind: MessageType::Reply, ..head }.join(&result)
     }
 
-    fn unknown(head: Head<'_>, _: &Bytes) -> Vec<u8> {
+    fn unknown(head: MessageHeader<'_>, _: &Bytes) -> Vec<u8> {
         let exception = Exception { kind: ExceptionType::UnknownMethod as i32, message: "no such method".into() };
-        Head { kind: MessageType::Exception, ..head }.join(&exception.write(head.protocol))
+        MessageHeader { kind: MessageType::Exception, ..head }.join(&exception.write(head.protocol))
     }
 
     #[tokio::test]
@@ -177,7 +178,10 @@ mod tests {
         serve(&net, 80, handled);
         let response =
             handle(&node.calls, Caller::anonymous(), invocation("thrift:Echo"), "Echo").await.expect("an answer");
-        assert_eq!((response.verdict(), response.result.map(|event| event.data)), (Verdict::Handled, Some("tea".into())));
+        assert_eq!(
+            (response.verdict(), response.result.map(|event| event.data)),
+            (Verdict::Handled, Some("tea".into()))
+        );
 
         // For a service without instances, the event waits and no failure is counted.
         let missing = handle(&node.calls, Caller::anonymous(), invocation("thrift:Nobody"), "Nobody").await;

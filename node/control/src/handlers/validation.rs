@@ -11,28 +11,28 @@ use weft_common::Backoff;
 use super::WebhookValidator;
 
 /// Backoff between handshakes with a webhook that fails validation.
-const ASKED_AGAIN/*=>RETRY_BACKOFF*/: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(10));
+const RETRY_BACKOFF: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(10));
 /// How long a successful validation is reused.
-const GOOD_FOR/*=>VALID_FOR*/: Duration = Duration::from_secs(10);
+const VALID_FOR: Duration = Duration::from_secs(10);
 
 /// The validation state of webhooks, by URL.
-pub(super) struct Consents/*=>WebhookValidations*/ {
-    ask/*=>validator*/: WebhookValidator,
-    asked/*=>by_url*/: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<ValidationState>>>>,
+pub(super) struct WebhookValidations {
+    validator: WebhookValidator,
+    by_url: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<ValidationState>>>>,
 }
 
 #[derive(Default)]
 struct ValidationState {
     /// Failed handshakes since the last success.
-    refusals/*=>failures*/: u32,
+    failures: u32,
     /// The earliest time for the next handshake.
     next: Option<Instant>,
-    agreed/*=>validated_at*/: Option<Instant>,
+    validated_at: Option<Instant>,
 }
 
-impl Consents {
-    pub(super) fn new(validator: WebhookValidator) -> Consents {
-        Consents { ask: validator, asked: Mutex::default() }
+impl WebhookValidations {
+    pub(super) fn new(validator: WebhookValidator) -> WebhookValidations {
+        WebhookValidations { validator, by_url: Mutex::default() }
     }
 
     /// Runs the handshake once its backoff has passed, unless another caller has validated the webhook recently.
@@ -40,11 +40,11 @@ impl Consents {
     ///
     /// # Errors
     /// The reason why validation failed.
-    pub(super) async fn ask/*=>validate*/(&self, url: &str, jitter: f64) -> Result<(), String> {
+    pub(super) async fn validate(&self, url: &str, jitter: f64) -> Result<(), String> {
         let state = self.of(url);
         // The mutex is fair, so every waiter eventually gets its turn and sees the failure.
         let mut state = state.lock().await;
-        if state.agreed.is_some_and(|at| at.elapsed() < GOOD_FOR) {
+        if state.validated_at.is_some_and(|at| at.elapsed() < VALID_FOR) {
             return Ok(());
         }
         if let Some(next) = state.next {
@@ -53,17 +53,17 @@ impl Consents {
         let result = (self.ask)(url.to_owned()).await;
         let now = Instant::now();
         *state = match &result {
-            Ok(()) => ValidationState { agreed: Some(now), ..ValidationState::default() },
+            Ok(()) => ValidationState { validated_at: Some(now), ..ValidationState::default() },
             Err(_) => {
-                let next = Some(now + ASKED_AGAIN.pause(state.refusals, jitter));
-                ValidationState { refusals: state.refusals.saturating_add(1), next, agreed: None }
+                let next = Some(now + RETRY_BACKOFF.pause(state.failures, jitter));
+                ValidationState { failures: state.failures.saturating_add(1), next, validated_at: None }
             }
         };
         result
     }
 
     fn of(&self, url: &str) -> Arc<tokio::sync::Mutex<ValidationState>> {
-        let mut states = self.asked.lock();
+        let mut states = self.by_url.lock();
         // Drop the entries that have no waiter and have expired.
         states.retain(|_, state| Arc::strong_count(state) > 1 || state.try_lock().is_ok_and(|state| state.matters()));
         states.entry(url.to_owned()).or_default().clone()
@@ -72,8 +72,8 @@ impl Consents {
 
 impl ValidationState {
     fn matters(&self) -> bool {
-        self.next.is_some_and(|next| next.elapsed() < ASKED_AGAIN.max)
-            || self.agreed.is_some_and(|at| at.elapsed() < GOOD_FOR)
+        self.next.is_some_and(|next| next.elapsed() < RETRY_BACKOFF.max)
+            || self.validated_at.is_some_and(|at| at.elapsed() < VALID_FOR)
     }
 }
 
@@ -93,9 +93,9 @@ mod tests {
             let agrees = counted.fetch_add(1, Ordering::SeqCst) == 4;
             Box::pin(std::future::ready(if agrees { Ok(()) } else { Err("no".to_owned()) }))
         });
-        let consents = Consents::new(validator);
+        let consents = WebhookValidations::new(validator);
         let began = Instant::now();
-        let waits = (0..8).map(|_| async { while consents.ask("https://shop.example", 1.0).await.is_err() {} });
+        let waits = (0..8).map(|_| async { while consents.validate("https://shop.example", 1.0).await.is_err() {} });
         join_all(waits).await;
         assert_eq!(count.load(Ordering::SeqCst), 5, "four failures, and one success that all waiters share");
         assert_eq!(began.elapsed().as_secs(), 1 + 2 + 4 + 8);

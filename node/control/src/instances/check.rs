@@ -21,35 +21,36 @@ use weft_proto::v1::health_check::Kind;
 use super::thrift;
 
 /// The HTTP/2 client preface, followed by an empty SETTINGS frame. Source: RFC 9113 §3.4.
-const GREETING/*=>HTTP2_PREFACE*/: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 /// The frame type with which an HTTP/2 server responds.
 const SETTINGS: u8 = 4;
 /// Timeout for the preface exchange.
-const GREETING_TIMEOUT/*=>PREFACE_TIMEOUT*/: Duration = Duration::from_millis(500);
+const PREFACE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs the health check that an instance's record configures, with its timeout.
 ///
 /// # Errors
 /// A one-sentence reason why the instance is unhealthy.
 pub(super) async fn check(dialer: &Dialer, record: &InstanceRecord) -> Result<(), String> {
-    let connecting = async { Ok(dialer.open(&InstanceEndpoint::of(record), speaks(record)).await?.io) };
+    let connecting = async { Ok(dialer.open(&InstanceEndpoint::of(record), app_protocol(record)).await?.io) };
     if let Some(Kind::ThriftMethod(_)) = kind(record) {
         let with_format = InstanceRecord { thrift: dialer.thrift_formats().of(record), ..record.clone() };
-        return over(connecting, &with_format).await;
+        return check_over(connecting, &with_format).await;
     }
-    over(connecting, record).await
+    check_over(connecting, record).await
 }
 
 /// Returns a hint for the user if a healthy instance of a gRPC service does not use HTTP/2, which suggests that the
 /// service's name lacks a prefix.
-pub(super) async fn misnamed/*=>protocol_mismatch_hint*/(dialer: &Dialer, record: &InstanceRecord) -> Option<String> {
+pub(super) async fn protocol_mismatch_hint(dialer: &Dialer, record: &InstanceRecord) -> Option<String> {
     let service = &record.service;
     // A passed gRPC check already proves that the instance uses HTTP/2.
     if !names::is_grpc(service) || matches!(kind(record), Some(Kind::GrpcService(_))) {
         return None;
     }
-    let greeting = async { greets(dialer.open(&InstanceEndpoint::of(record), AppProtocol::Http2).await?.io).await };
-    let greets = tokio::time::timeout(GREETING_TIMEOUT, greeting).await.is_ok_and(|greets| greets == Ok(true));
+    let greeting =
+        async { responds_to_preface(dialer.open(&InstanceEndpoint::of(record), AppProtocol::Http2).await?.io).await };
+    let greets = tokio::time::timeout(PREFACE_TIMEOUT, greeting).await.is_ok_and(|greets| greets == Ok(true));
     (!greets).then(|| {
         format!(
             "it does not respond to HTTP/2, and {service} is a gRPC service because its name has no prefix: use \
@@ -59,10 +60,10 @@ pub(super) async fn misnamed/*=>protocol_mismatch_hint*/(dialer: &Dialer, record
 }
 
 /// Whether the server responds to the HTTP/2 preface with SETTINGS.
-async fn greets/*=>responds_to_preface*/(mut io: Box<dyn Io>) -> Result<bool, String> {
+async fn responds_to_preface(mut io: Box<dyn Io>) -> Result<bool, String> {
     let mut head = [0; 9];
     let exchange = async {
-        io.write_all(GREETING).await?;
+        io.write_all(HTTP2_PREFACE).await?;
         io.flush().await?;
         io.read_exact(&mut head).await
     };
@@ -70,7 +71,7 @@ async fn greets/*=>responds_to_preface*/(mut io: Box<dyn Io>) -> Result<bool, St
     Ok(head[3] == SETTINGS)
 }
 
-fn speaks/*=>app_protocol*/(record: &InstanceRecord) -> AppProtocol {
+fn app_protocol(record: &InstanceRecord) -> AppProtocol {
     match kind(record) {
         Some(Kind::HttpPath(_)) => AppProtocol::Http1,
         Some(Kind::ThriftMethod(_)) => AppProtocol::Other,
@@ -84,7 +85,7 @@ fn kind(record: &InstanceRecord) -> Option<&Kind> {
     record.check.as_ref().and_then(|check| check.kind.as_ref())
 }
 
-async fn over/*=>check_over*/(
+async fn check_over(
     connecting: impl Future<Output = Result<Box<dyn Io>, String>>,
     record: &InstanceRecord,
 ) -> Result<(), String> {

@@ -3,14 +3,14 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use weft_host::{Disk, Open};
+use weft_host::{Disk, OpenMode};
 use weft_proto::internal::v1::PutInstance;
 use weft_proto::v1::Retry;
 
 use super::InstanceManager;
 
 /// Delay between attempts.
-const AGAIN_AFTER/*=>RETRY_AFTER*/: Duration = Duration::from_secs(1);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Maximum size of a CA file.
 const CA_BYTES_MAX: u64 = 64 << 10;
 
@@ -31,7 +31,7 @@ pub(super) async fn register(instances: InstanceManager, mut put: PutInstance, t
         }
     }
     loop {
-        match instances.register(&inner.registry.own(), put.clone()).await {
+        match instances.register(&inner.registry.node_caller(), put.clone()).await {
             Ok(instance) => {
                 let id = instance.id;
                 let address = instance.address;
@@ -41,14 +41,16 @@ pub(super) async fn register(instances: InstanceManager, mut put: PutInstance, t
                 let error = refusal.message;
                 return tracing::error!(service, error, "cannot register an instance from the configuration");
             }
-            Err(refusal) => tracing::debug!(service, error = refusal.message, "cannot register an instance; will retry"),
+            Err(refusal) => {
+                tracing::debug!(service, error = refusal.message, "cannot register an instance; will retry")
+            }
         }
-        tokio::time::sleep(AGAIN_AFTER).await;
+        tokio::time::sleep(RETRY_AFTER).await;
     }
 }
 
 fn pem(disk: &dyn Disk, path: &std::path::Path) -> std::io::Result<String> {
-    let file = disk.open(path, Open::Read)?;
+    let file = disk.open(path, OpenMode::Read)?;
     let bytes = file.len()?;
     if bytes > CA_BYTES_MAX {
         return Err(std::io::Error::other(format!("the file has {bytes} bytes; the limit is {CA_BYTES_MAX}")));

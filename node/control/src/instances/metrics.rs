@@ -67,7 +67,7 @@ impl InstanceMetrics {
         );
     }
 
-    pub(super) fn show/*=>set_counts*/(&self, counts: Counts) {
+    pub(super) fn set_counts(&self, counts: Counts) {
         let set = |gauge: &Gauge, count: usize| gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
         set(&self.at_home, counts.instances);
         set(&self.healthy, counts.healthy);

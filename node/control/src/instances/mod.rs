@@ -39,7 +39,7 @@ use weft_registry::RegistryHandle;
 pub use config::InstancesConfig;
 pub use metrics::InstanceMetrics;
 
-use watch::{Message, Watch};
+use watch::{InstanceMonitor, MonitorMessage};
 
 /// Timeout for registering or deregistering an instance, including registry failovers.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,7 +57,7 @@ const REHOMED_MAX: usize = 1_000;
 const MESSAGES_MAX: usize = 1_024;
 /// Maximum number of instances queued for an immediate check after a failed call. Further ones wait for their regular
 /// check.
-const DOUBTS_MAX/*=>URGENT_CHECKS_MAX*/: usize = 10_000;
+const URGENT_CHECKS_MAX: usize = 10_000;
 
 /// Manages service instances on this node. Cheap to clone.
 #[derive(Clone)]
@@ -75,16 +75,16 @@ struct Inner {
     listeners: Vec<SocketAddr>,
     config: InstancesConfig,
     metrics: InstanceMetrics,
-    messages: mpsc::Sender<Message>,
+    messages: mpsc::Sender<MonitorMessage>,
     registrations: Semaphore,
-    doubts/*=>urgent_checks*/: Mutex<BTreeSet<InstanceId>>,
-    doubted/*=>urgent_check_requested*/: Notify,
+    urgent_checks: Mutex<BTreeSet<InstanceId>>,
+    urgent_check_requested: Notify,
     leaving: AtomicBool,
 }
 
 impl Inner {
-    fn take_doubts/*=>take_urgent_checks*/(&self) -> BTreeSet<InstanceId> {
-        std::mem::take(&mut *self.doubts.lock())
+    fn take_urgent_checks(&self) -> BTreeSet<InstanceId> {
+        std::mem::take(&mut *self.urgent_checks.lock())
     }
 }
 
@@ -115,12 +115,12 @@ impl InstanceManager {
             config,
             metrics: InstanceMetrics::default(),
             messages,
-            doubts: Mutex::default(),
-            doubted: Notify::new(),
+            urgent_checks: Mutex::default(),
+            urgent_check_requested: Notify::new(),
             leaving: AtomicBool::new(false),
         };
         let instances = InstanceManager { inner: Arc::new(inner) };
-        tasks.spawn_vital("instances", Watch::new(instances.clone()).run(inbox));
+        tasks.spawn_vital("instances", InstanceMonitor::new(instances.clone()).run(inbox));
         instances
     }
 
@@ -140,11 +140,11 @@ impl InstanceManager {
     /// The instance is checked immediately, and one failed check removes it from the load-balancing pool.
     pub fn failed(&self, id: InstanceId, reason: &str) {
         let inner = &self.inner;
-        let mut urgent = inner.doubts.lock();
-        if urgent.len() < DOUBTS_MAX && urgent.insert(id) {
+        let mut urgent = inner.urgent_checks.lock();
+        if urgent.len() < URGENT_CHECKS_MAX && urgent.insert(id) {
             tracing::debug!(instance = %id, reason, "a call could not reach an instance");
             inner.metrics.doubts.inc();
-            inner.doubted.notify_one();
+            inner.urgent_check_requested.notify_one();
         }
     }
 
@@ -166,7 +166,7 @@ impl InstanceManager {
     /// # Errors
     /// As for [`InstanceManager::register`].
     pub async fn register_anywhere(&self, put: PutInstance) -> Result<InstanceRecord, v1::Error> {
-        self.put(&self.inner.registry.own(), put, home::home_anywhere).await
+        self.put(&self.inner.registry.node_caller(), put, home::home_anywhere).await
     }
 
     async fn put(
@@ -188,7 +188,7 @@ impl InstanceManager {
         let checked = check::check(&inner.dialer, instance).await;
         instance.healthy = checked.is_ok();
         instance.reason = match checked {
-            Ok(()) => check::misnamed(&inner.dialer, instance).await.unwrap_or_default(),
+            Ok(()) => check::protocol_mismatch_hint(&inner.dialer, instance).await.unwrap_or_default(),
             Err(reason) => reason,
         };
         if instance.healthy && !instance.reason.is_empty() {
@@ -215,7 +215,7 @@ impl InstanceManager {
         let found = tokio::time::timeout(LOOKUP_TIMEOUT, inner.host.resolve(address)).await;
         let found = found.ok().and_then(Result::ok).unwrap_or_default();
         let view = inner.registry.view().borrow().clone();
-        match home::door_at(&view, &inner.listeners, address, &found) {
+        match home::node_listener_at(&view, &inner.listeners, address, &found) {
             None => Ok(()),
             Some(listener) => Err(error(
                 ErrorCode::InvalidArgument,
@@ -242,7 +242,8 @@ impl InstanceManager {
             return Ok(instance.ttl_ms);
         }
         let renew = RenewLease { instance: id.0, caller: caller.to_wire() };
-        let response = inner.links.ask(NodeId(instance.home), Request::RenewLease(renew), RENEW_TIMEOUT).await;
+        let response =
+            inner.links.control_request(NodeId(instance.home), Request::RenewLease(renew), RENEW_TIMEOUT).await;
         let silent = |why: String| error(ErrorCode::NoOwner, format!("the home node of instance {id}: {why}"));
         match response.map_err(|lost| silent(lost.to_string()))? {
             Some(Response::Done(_)) => Ok(instance.ttl_ms),
@@ -266,7 +267,7 @@ impl InstanceManager {
         }
         let (reply, renewed) = oneshot::channel();
         // The monitor task ends only at shutdown, and then the instance moves to another node.
-        inner.messages.send(Message::Renew(id, reply)).await.map_err(|_| moved())?;
+        inner.messages.send(MonitorMessage::Renew(id, reply)).await.map_err(|_| moved())?;
         if renewed.await.map_err(|_| moved())? { Ok(()) } else { Err(gone(id)) }
     }
 
@@ -327,7 +328,7 @@ impl InstanceManager {
         let count = rehomed.len();
         if count > 0 {
             let command = Command::RehomeInstances(RehomeInstances { from: from.0, rehomed });
-            match self.change(&inner.registry.own(), command, REHOME_TIMEOUT).await {
+            match self.change(&inner.registry.node_caller(), command, REHOME_TIMEOUT).await {
                 Ok(_) => {
                     tracing::info!(%from, count, "moved instances to a new home node");
                     inner.metrics.rehomed.inc_by(count as u64);

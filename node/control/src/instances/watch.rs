@@ -18,12 +18,12 @@ use weft_proto::v1::ErrorCode;
 use super::{InstanceManager, check};
 
 /// Interval between checks for dead home nodes, in addition to the check on each view change.
-const LOOK_EVERY/*=>POLL_INTERVAL*/: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for writing a health change or a lease expiry to the registry.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A message for the monitor task.
-pub(super) enum Message/*=>MonitorMessage*/ {
+pub(super) enum MonitorMessage {
     Input(Input),
     /// Renews a lease. The reply is false if the lease has already expired.
     Renew(InstanceId, oneshot::Sender<bool>),
@@ -31,7 +31,7 @@ pub(super) enum Message/*=>MonitorMessage*/ {
     Rehomed(NodeId),
 }
 
-pub(super) struct Watch/*=>InstanceMonitor*/ {
+pub(super) struct InstanceMonitor {
     instances: InstanceManager,
     home: Home,
     homes: Homes,
@@ -46,10 +46,10 @@ fn now() -> std::time::Instant {
     Instant::now().into_std()
 }
 
-impl Watch {
-    pub(super) fn new(instances: InstanceManager) -> Watch {
+impl InstanceMonitor {
+    pub(super) fn new(instances: InstanceManager) -> InstanceMonitor {
         let view = instances.inner.registry.view();
-        Watch {
+        InstanceMonitor {
             home: Home::new(now(), instances.inner.config.checks_max as usize),
             instances,
             homes: Homes::default(),
@@ -61,10 +61,10 @@ impl Watch {
     }
 
     /// Runs until the node stops.
-    pub(super) async fn run(mut self, mut messages: mpsc::Receiver<Message>) {
+    pub(super) async fn run(mut self, mut messages: mpsc::Receiver<MonitorMessage>) {
         let inner = self.instances.inner.clone();
         let mut states = inner.registry.states();
-        let mut poll = interval(LOOK_EVERY);
+        let mut poll = interval(POLL_INTERVAL);
         loop {
             let due = self.home.next_deadline();
             let due = async {
@@ -77,7 +77,7 @@ impl Watch {
                 biased;
                 changed = states.changed() => if changed.is_err() { return } else { None },
                 changed = self.view.changed() => if changed.is_err() { return } else { None },
-                () = inner.doubted.notified() => None,
+                () = inner.urgent_check_requested.notified() => None,
                 message = messages.recv() => if message.is_none() { return } else { message },
                 _ = poll.tick() => None,
                 () = due => None,
@@ -87,22 +87,22 @@ impl Watch {
             let state = states.borrow_and_update().clone();
             self.follow(state);
             match message {
-                Some(Message::Input(input)) => self.tell(input),
-                Some(Message::Renew(id, reply)) => drop(reply.send(self.home.renew(now(), id))),
-                Some(Message::Rehomed(home)) => drop(self.rehoming.remove(&home)),
+                Some(MonitorMessage::Input(input)) => self.handle(input),
+                Some(MonitorMessage::Renew(id, reply)) => drop(reply.send(self.home.renew(now(), id))),
+                Some(MonitorMessage::Rehomed(home)) => drop(self.rehoming.remove(&home)),
                 None => {}
             }
-            for id in inner.take_doubts() {
-                self.tell(Input::CheckNow(id));
+            for id in inner.take_urgent_checks() {
+                self.handle(Input::CheckNow(id));
             }
-            self.tell(Input::Tick);
+            self.handle(Input::Tick);
             self.rehome();
             self.act();
-            inner.metrics.show(self.home.counts());
+            inner.metrics.set_counts(self.home.counts());
         }
     }
 
-    fn tell/*=>handle*/(&mut self, input: Input) {
+    fn handle(&mut self, input: Input) {
         self.home.handle(now(), input, &mut self.effects);
     }
 
@@ -117,8 +117,8 @@ impl Watch {
             };
             self.homes.moved(id, home(was), home(is));
             match is.filter(|_| home(is) == Some(me)) {
-                Some(record) => self.tell(Input::Put(record.clone())),
-                None if home(was) == Some(me) => self.tell(Input::Gone(id)),
+                Some(record) => self.handle(Input::Put(record.clone())),
+                None if home(was) == Some(me) => self.handle(Input::Gone(id)),
                 None => {}
             }
         }
@@ -141,7 +141,7 @@ impl Watch {
             let messages = inner.messages.clone();
             inner.tasks.spawn("rehome instances", async move {
                 instances.rehome(ended, &left).await;
-                let _ = messages.send(Message::Rehomed(ended)).await;
+                let _ = messages.send(MonitorMessage::Rehomed(ended)).await;
             });
         }
     }
@@ -170,7 +170,7 @@ impl Watch {
                 inner.metrics.checks_failed.inc();
                 tracing::debug!(instance = %id, reason, "a health check failed");
             }
-            let _ = inner.messages.send(Message::Input(Input::Checked { id, number, result })).await;
+            let _ = inner.messages.send(MonitorMessage::Input(Input::Checked { id, number, result })).await;
         });
     }
 
@@ -186,7 +186,7 @@ impl Watch {
         inner.tasks.clone().spawn("instance flips", async move {
             let count = flips.len() as u64;
             let command = Command::InstanceHealth(InstanceHealth { home: inner.me.0, flips });
-            let written = match instances.change(&inner.registry.own(), command, WRITE_TIMEOUT).await {
+            let written = match instances.change(&inner.registry.node_caller(), command, WRITE_TIMEOUT).await {
                 Ok(_) => true,
                 Err(refusal) => {
                     tracing::warn!(
@@ -197,7 +197,7 @@ impl Watch {
                 }
             };
             inner.metrics.flips.inc_by(if written { count } else { 0 });
-            let _ = inner.messages.send(Message::Input(Input::Written(written))).await;
+            let _ = inner.messages.send(MonitorMessage::Input(Input::Written(written))).await;
         });
     }
 
@@ -211,16 +211,18 @@ impl Watch {
                 reason: "lease expired".into(),
                 registered_ms: registered.0,
             };
-            let answered =
-                match instances.change(&inner.registry.own(), Command::RemoveInstance(remove), WRITE_TIMEOUT).await {
-                    Ok(_) => {
-                        inner.metrics.leases_ended.inc();
-                        tracing::info!(instance = %id, "instance lease expired");
-                        true
-                    }
-                    Err(refusal) => refusal.code() == ErrorCode::NotFound,
-                };
-            let _ = inner.messages.send(Message::Input(Input::Removed(id, answered))).await;
+            let answered = match instances
+                .change(&inner.registry.node_caller(), Command::RemoveInstance(remove), WRITE_TIMEOUT)
+                .await
+            {
+                Ok(_) => {
+                    inner.metrics.leases_ended.inc();
+                    tracing::info!(instance = %id, "instance lease expired");
+                    true
+                }
+                Err(refusal) => refusal.code() == ErrorCode::NotFound,
+            };
+            let _ = inner.messages.send(MonitorMessage::Input(Input::Removed(id, answered))).await;
         });
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use weft_cluster_base::caller::Caller;
-use weft_cluster_registry::access::{On, Token, without_secrets};
+use weft_cluster_registry::access::{Resource, Token, without_secrets};
 use weft_cluster_registry::registry::ADMIN;
 use weft_host::Host;
 use weft_proto::internal::v1::registry_command::Command;
@@ -16,7 +16,7 @@ use weft_proto::v1::{self, ErrorCode, Permission};
 use super::{MetadataStore, unexpected};
 
 /// Delay between attempts to store the administrator's token.
-const AGAIN_AFTER/*=>RETRY_AFTER*/: Duration = Duration::from_secs(1);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Manages roles, grants, tokens and quotas. Cheap to clone.
 ///
@@ -49,7 +49,7 @@ impl AccessAdmin {
     /// # Errors
     /// `PERMISSION_DENIED` unless the caller is a cluster administrator.
     pub async fn roles(&self, caller: &Caller) -> Result<Vec<v1::Role>, v1::Error> {
-        self.may_look(caller)?;
+        self.check_admin(caller)?;
         let mut roles: Vec<v1::Role> = self.store.newest().await.roles().cloned().collect();
         // The built-in role permits everything, but lists only the permissions that released clients can decode.
         for role in roles.iter_mut().filter(|role| role.name == ADMIN) {
@@ -82,7 +82,7 @@ impl AccessAdmin {
     /// # Errors
     /// As for `roles`.
     pub async fn grants(&self, caller: &Caller) -> Result<Vec<v1::Grant>, v1::Error> {
-        self.may_look(caller)?;
+        self.check_admin(caller)?;
         Ok(self.store.newest().await.grants().collect())
     }
 
@@ -102,11 +102,11 @@ impl AccessAdmin {
         }
         let text = new_token(&*self.host);
         let record = Token::read(&text).ok_or_else(unexpected)?.record(principal, groups);
-        let record = TokenRecord { expires_ms: end(&*self.host, ttl_ms), ..record };
+        let record = TokenRecord { expires_ms: expiry_ms(&*self.host, ttl_ms), ..record };
         let id = record.id.clone();
         self.store.change(caller, Command::PutToken(PutToken { token: Some(record) })).await?;
         let view = self.store.view();
-        let token = view.registry.token(&id).map(shown).ok_or_else(unexpected)?;
+        let token = view.registry.token(&id).map(public_token).ok_or_else(unexpected)?;
         Ok(v1::CreateTokenResponse { token: Some(token), text })
     }
 
@@ -115,8 +115,8 @@ impl AccessAdmin {
     /// # Errors
     /// As for `roles`.
     pub async fn tokens(&self, caller: &Caller) -> Result<Vec<v1::Token>, v1::Error> {
-        self.may_look(caller)?;
-        Ok(self.store.newest().await.tokens().map(shown).collect())
+        self.check_admin(caller)?;
+        Ok(self.store.newest().await.tokens().map(public_token).collect())
     }
 
     /// Revokes a token by its ID or full text. `last` allows revoking the last administrator token.
@@ -143,14 +143,14 @@ impl AccessAdmin {
     /// # Errors
     /// As for `roles`.
     pub async fn quotas(&self, caller: &Caller) -> Result<Vec<v1::Quota>, v1::Error> {
-        self.may_look(caller)?;
+        self.check_admin(caller)?;
         Ok(self.store.newest().await.quotas().cloned().collect())
     }
 
     /// Stores `token` and grants its principal the admin role, retrying until the registry accepts both.
     ///
     /// `node` is this node's identity. `settled` is cancelled on success or on a permanent rejection.
-    pub async fn keep_admin/*=>install_admin_token*/(self, node: Caller, token: TokenRecord, settled: CancellationToken) {
+    pub async fn install_admin_token(self, node: Caller, token: TokenRecord, settled: CancellationToken) {
         let _ends = settled.clone().drop_guard();
         let grant = v1::Grant { role: ADMIN.into(), to: token.principal.clone() };
         loop {
@@ -170,13 +170,13 @@ impl AccessAdmin {
                     }
                 }
             }
-            sleep(AGAIN_AFTER).await;
+            sleep(RETRY_AFTER).await;
         }
     }
 
-    fn may_look/*=>check_admin*/(&self, caller: &Caller) -> Result<(), v1::Error> {
+    fn check_admin(&self, caller: &Caller) -> Result<(), v1::Error> {
         self.store.settled()?;
-        self.store.check(caller, Permission::Admin, On::Cluster)
+        self.store.check(caller, Permission::Admin, Resource::Cluster)
     }
 }
 
@@ -188,11 +188,11 @@ pub fn new_token(host: &dyn Host) -> String {
 }
 
 /// Returns the expiry time of a token created now with `ttl_ms`. 0 means that it never expires.
-fn end/*=>expiry_ms*/(host: &dyn Host, ttl_ms: u64) -> i64 {
+fn expiry_ms(host: &dyn Host, ttl_ms: u64) -> i64 {
     if ttl_ms == 0 { 0 } else { host.wall().0.saturating_add(i64::try_from(ttl_ms).unwrap_or(i64::MAX)) }
 }
 
-fn shown/*=>public_token*/(record: &TokenRecord) -> v1::Token {
+fn public_token(record: &TokenRecord) -> v1::Token {
     let TokenRecord { id, principal, groups, created_ms, expires_ms, .. } = record.clone();
     v1::Token { id, principal, groups, created_ms, expires_ms }
 }

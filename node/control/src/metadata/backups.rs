@@ -7,8 +7,8 @@ use weft_batch::Batch;
 use weft_broker::forward::Forwarder;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_events::rejections::bad_batch;
-use weft_cluster_registry::access::On;
-use weft_cluster_registry::registry::{BACKUPS, State, place_of};
+use weft_cluster_registry::access::Resource;
+use weft_cluster_registry::registry::{BACKUPS, State, schedule_partition};
 use weft_host::Host;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
@@ -45,7 +45,7 @@ impl BackupAdmin {
     ) -> Result<v1::PartitionExport, v1::Error> {
         let v1::ExportPartitionRequest { topic, namespace, partition, from_ticket } = request;
         let topic = self.topic(&namespace, &topic, partition).await?;
-        self.store.check(caller, Permission::Subscribe, On::Topic(&topic.namespace, &topic.name))?;
+        self.store.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &topic.name))?;
         let query = ExportQuery { topic: topic.id, partition, from_ticket };
         let export = self.forward.export(query, CHANGE_TIMEOUT).await?;
         Ok(v1::PartitionExport { former_topic_ids: topic.former_ids, ..export })
@@ -61,7 +61,7 @@ impl BackupAdmin {
         request: v1::RestoreTopicRequest,
     ) -> Result<v1::RestoreTopicResponse, v1::Error> {
         self.store.settled()?;
-        self.store.check(caller, Permission::Admin, On::Cluster)?;
+        self.store.check(caller, Permission::Admin, Resource::Cluster)?;
         let v1::RestoreTopicRequest { name, namespace, partitions, event_bytes_max, former_ids, partitioner } = request;
         let create =
             CreateTopic { namespace, name, partitions, event_bytes_max, former_ids, partitioner, ..Default::default() };
@@ -82,9 +82,9 @@ impl BackupAdmin {
     ) -> Result<v1::RestoreProgress, v1::Error> {
         let v1::RestorePartitionRequest { topic, namespace, partition, chunk, ticks } = request;
         let topic = self.topic(&namespace, &topic, partition).await?;
-        self.store.check(caller, Permission::Admin, On::Cluster)?;
+        self.store.check(caller, Permission::Admin, Resource::Cluster)?;
         // This protects the audit topic, to which not even an administrator may write.
-        self.store.check(caller, Permission::Publish, On::Topic(&topic.namespace, &topic.name))?;
+        self.store.check(caller, Permission::Publish, Resource::Topic(&topic.namespace, &topic.name))?;
         let chunk = self.host.run_blocking(move || check_records(chunk.unwrap_or_default())).await?;
         let schedule = match ticks {
             Some(ticks) => Some(self.schedule_progress(&topic, partition, &ticks).await?),
@@ -102,7 +102,7 @@ impl BackupAdmin {
     ) -> Result<ScheduleProgress, v1::Error> {
         let id_in = |registry: &State| {
             let record = registry.schedule(&topic.namespace, &saved.schedule)?;
-            (record.topic == topic.id && place_of(record, topic).index == partition).then_some(record.id)
+            (record.topic == topic.id && schedule_partition(record, topic).index == partition).then_some(record.id)
         };
         let registry = self.store.with(|registry| id_in(registry).is_some()).await?;
         let Some(schedule) = id_in(&registry) else {
@@ -118,7 +118,7 @@ impl BackupAdmin {
         checks::topic(namespace, name)?;
         let has = |registry: &State| registry.level() >= BACKUPS && registry.topic(namespace, name).is_some();
         let registry = self.store.with(has).await?;
-        registry.knows(BACKUPS)?;
+        registry.require_level(BACKUPS)?;
         let unknown = || error(ErrorCode::UnknownTopic, format!("there is no topic {name}"));
         let topic = registry.topic(namespace, name).ok_or_else(unknown)?;
         if partition >= topic.partitions {

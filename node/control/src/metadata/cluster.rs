@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::Stream;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{Epoch, NodeId, RaftGroup, ShardId};
-use weft_cluster_control::decisions::{EventPlace, Question};
+use weft_cluster_control::decisions::{DecisionQuery, EventAddress};
 use weft_cluster_registry::operate::{self, Leader};
 use weft_cluster_registry::view::ClusterView;
 use weft_host::BoxFuture;
@@ -98,7 +98,7 @@ impl ClusterAdmin {
     }
 
     /// Returns this node's view of the cluster, even if it has not caught up.
-    pub fn present/*=>current_view*/(&self) -> Arc<ClusterView> {
+    pub fn current_view(&self) -> Arc<ClusterView> {
         self.store.view()
     }
 
@@ -125,19 +125,21 @@ impl ClusterAdmin {
     ) -> Result<v1::ListDecisionsResponse, v1::Error> {
         let view = self.view()?;
         let service_states = async {
-            match (&self.traffic, Question::read(&view, &request.namespace, &request.about)) {
-                (Some(traffic), Ok(Question::Service { namespace, name })) => traffic.states(namespace, name).await,
+            match (&self.traffic, DecisionQuery::read(&view, &request.namespace, &request.about)) {
+                (Some(traffic), Ok(DecisionQuery::Service { namespace, name })) => {
+                    traffic.states(namespace, name).await
+                }
                 _ => Vec::new(),
             }
         };
         let (response, service_states) = tokio::join!(self.backend.explain(request), service_states);
         let mut response = response?;
         response.now.extend(service_states);
-        if let Some(event) = EventPlace::read(&request.about) {
+        if let Some(event) = EventAddress::read(&request.about) {
             let name = event.topic.to_owned();
             let namespace = request.namespace.clone();
             let topic = self.topics.describe(caller, v1::DescribeTopicRequest { name, namespace }).await?;
-            response.now = [event.now(&topic), response.now].concat();
+            response.now = [event.describe(&topic), response.now].concat();
         }
         Ok(response)
     }
@@ -205,7 +207,7 @@ impl ClusterAdmin {
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the shard table changed during each of 5 attempts.
-    pub async fn spread/*=>balance_leaders*/(&self, caller: &Caller) -> Result<usize, v1::Error> {
+    pub async fn balance_leaders(&self, caller: &Caller) -> Result<usize, v1::Error> {
         let mut refused = None;
         for _ in 0..PLANS_MAX {
             let view = self.view()?;

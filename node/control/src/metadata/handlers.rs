@@ -6,10 +6,10 @@ use weft_api::records::{fixed_handler_method, handler_method};
 use weft_api::{checks, error};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{GroupId, TopicId};
-use weft_cluster_registry::access::{self, On};
+use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::{HANDLE, HANDLE_BATCH, State, check_handler, names};
 use weft_cluster_registry::view::ClusterView;
-use weft_common::address::shown_url;
+use weft_common::address::redact_url;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{
@@ -73,8 +73,8 @@ impl HandlerAdmin {
             true => self.handlers.stats().await.remove(&GroupId(bound.id)),
             false => None,
         };
-        let stat = stat.unwrap_or_else(|| fresh(self.store.view().registry.log_time().0));
-        Ok(shown(&record, &bound, &handler, Some(&stat)))
+        let stat = stat.unwrap_or_else(|| initial_stat(self.store.view().registry.log_time().0));
+        Ok(public_handler(&record, &bound, &handler, Some(&stat)))
     }
 
     /// Unbinds a group from its handler.
@@ -110,9 +110,11 @@ impl HandlerAdmin {
         let view = self.store.view();
         let listed = registry.handled_groups().filter_map(|(group, handler)| {
             let record = registry.topic_by_id(TopicId(group.topic))?;
-            let is_requested =
-                record.namespace == names::namespace_or_default(&namespace) && (topic.is_empty() || record.name == topic);
-            is_requested.then(|| seen_by(caller, &view, record, shown(record, group, handler, stats.get(&GroupId(group.id)))))
+            let is_requested = record.namespace == names::namespace_or_default(&namespace)
+                && (topic.is_empty() || record.name == topic);
+            is_requested.then(|| {
+                redact_for(caller, &view, record, public_handler(record, group, handler, stats.get(&GroupId(group.id))))
+            })
         });
         let mut listed: Vec<v1::Handler> = listed.collect();
         listed.sort_by(|one, other| (&one.topic, &one.group).cmp(&(&other.topic, &other.group)));
@@ -125,7 +127,7 @@ impl HandlerAdmin {
     /// `STALE_EPOCH` or `FAILED_PRECONDITION` if the event is no longer assigned to the handler.
     pub async fn finish(&self, caller: &Caller, request: v1::FinishEventRequest) -> Result<(), v1::Error> {
         let finished = self.handlers.finish(caller, request).await;
-        finished.inspect_err(|failure| self.store.noted(caller, "finish event", failure))
+        finished.inspect_err(|failure| self.store.audit_denial(caller, "finish event", failure))
     }
 
     async fn topic(&self, namespace: &str, name: &str) -> Result<TopicRecord, v1::Error> {
@@ -135,7 +137,7 @@ impl HandlerAdmin {
 }
 
 /// Returns the status of a handler that has not been called yet.
-fn fresh/*=>initial_stat*/(now_ms: i64) -> HandlerStat {
+fn initial_stat(now_ms: i64) -> HandlerStat {
     let problem = "the handler was just bound and has not been called yet".to_owned();
     HandlerStat { state: v1::HandlerState::Waiting.into(), problem, since_ms: now_ms, ..HandlerStat::default() }
 }
@@ -157,14 +159,19 @@ pub fn handler_record(service: String, method: String, structured: bool) -> Resu
 }
 
 /// Redacts a webhook's URL, which may contain a secret, unless the caller may bind the topic's handlers.
-fn seen_by/*=>redact_for*/(caller: &Caller, view: &ClusterView, topic: &TopicRecord, handler: v1::Handler) -> v1::Handler {
-    match access::check(view, caller, Permission::Admin, On::Topic(&topic.namespace, &topic.name)) {
+fn redact_for(caller: &Caller, view: &ClusterView, topic: &TopicRecord, handler: v1::Handler) -> v1::Handler {
+    match access::check(view, caller, Permission::Admin, Resource::Topic(&topic.namespace, &topic.name)) {
         Ok(()) => handler,
-        Err(_) => v1::Handler { service: shown_url(&handler.service), ..handler },
+        Err(_) => v1::Handler { service: redact_url(&handler.service), ..handler },
     }
 }
 
-fn shown/*=>public_handler*/(topic: &TopicRecord, group: &GroupRecord, handler: &HandlerRecord, stat: Option<&HandlerStat>) -> v1::Handler {
+fn public_handler(
+    topic: &TopicRecord,
+    group: &GroupRecord,
+    handler: &HandlerRecord,
+    stat: Option<&HandlerStat>,
+) -> v1::Handler {
     let HandlerStat { state, problem, since_ms, .. } = stat.cloned().unwrap_or_default();
     v1::Handler {
         topic: topic.name.clone(),
@@ -185,11 +192,11 @@ mod tests {
 
     #[test]
     fn redacts_webhook_url_without_admin_permission() {
-        let fake = FakeRegistry::founded();
+        let fake = FakeRegistry::bootstrapped();
         let topic = TopicRecord { namespace: "default".into(), name: "orders".into(), ..TopicRecord::default() };
         let seen = |caller: &Caller, service: &str| {
             let handler = v1::Handler { service: service.into(), ..v1::Handler::default() };
-            seen_by(caller, &fake.view.borrow(), &topic, handler).service
+            redact_for(caller, &fake.view.borrow(), &topic, handler).service
         };
         let anonymous = Caller::anonymous();
         let url = "https://shop.example/events?key=5ec2e7";

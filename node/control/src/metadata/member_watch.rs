@@ -52,7 +52,7 @@ impl MemberWatch {
                 return Ok(None);
             }
             let view = self.views.borrow_and_update().clone();
-            access::check_known(&view, &self.caller)?;
+            access::check_read_metadata(&view, &self.caller)?;
             if self.store.settled().is_err() {
                 continue;
             }

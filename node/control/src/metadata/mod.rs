@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use weft_api::error;
 use weft_auth::{AuditLog, is_refusal};
 use weft_cluster_base::caller::Caller;
-use weft_cluster_registry::access::{self as rules, On};
+use weft_cluster_registry::access::{self as rules, Resource};
 use weft_cluster_registry::registry::{self, State};
 use weft_cluster_registry::view::ClusterView;
 use weft_host::BoxFuture;
@@ -57,7 +57,7 @@ pub trait RegistryBackend: Send + Sync + 'static {
 
 impl RegistryBackend for RegistryHandle {
     fn settled(&self) -> Result<(), v1::Error> {
-        RegistryHandle::settled(self)
+        RegistryHandle::check_caught_up(self)
     }
 
     fn propose<'a>(
@@ -115,14 +115,14 @@ impl MetadataStore {
     ///
     /// # Errors
     /// As for `cluster::access::check`.
-    pub fn check(&self, caller: &Caller, wants: Permission, on: On<'_>) -> Result<(), v1::Error> {
+    pub fn check(&self, caller: &Caller, wants: Permission, on: Resource<'_>) -> Result<(), v1::Error> {
         self.audit.check(&self.view.borrow(), caller, wants, on)
     }
 
     /// Audits a denial that another component returned.
-    fn noted/*=>audit_denial*/(&self, caller: &Caller, action: &str, failure: &v1::Error) {
+    fn audit_denial(&self, caller: &Caller, action: &str, failure: &v1::Error) {
         if is_refusal(failure) {
-            self.audit.note(caller, action, String::new, Some(failure));
+            self.audit.record(caller, action, String::new, Some(failure));
         }
     }
 
@@ -133,14 +133,14 @@ impl MetadataStore {
             return Ok(());
         }
         let mut registry = view.registry.clone();
-        if rules::needs(&registry, command).is_none() {
+        if rules::required_permission(&registry, command).is_none() {
             // The command may refer to an object that is newer than this node's copy of the registry.
             registry = self.newest().await;
         }
         let missing = || error(ErrorCode::NotFound, "the object of this request no longer exists");
-        let (wants, on) = rules::needs(&registry, command).ok_or_else(missing)?;
+        let (wants, on) = rules::required_permission(&registry, command).ok_or_else(missing)?;
         rules::check(&view, caller, wants, on)?;
-        let parks_in = rules::parks_in(&registry, command);
+        let parks_in = rules::dead_letter_resources(&registry, command);
         parks_in.into_iter().try_for_each(|on| rules::check(&view, caller, Permission::Publish, on))
     }
 
@@ -150,18 +150,19 @@ impl MetadataStore {
     /// # Errors
     /// Returns authorization errors and the registry's rejections and timeouts.
     pub async fn change(&self, caller: &Caller, command: Command) -> Result<Outcome, v1::Error> {
-        if !self.audit.follows(caller) {
+        if !self.audit.is_audited(caller) {
             return self.run(caller, command).await;
         }
         // Describe the object first, because a deleted one has no name afterwards.
         let registry = self.view().registry.clone();
-        let action = rules::deed(&command);
-        let on = rules::object(&registry, &command);
-        let is_administration = rules::needs(&registry, &command).is_none_or(|(wants, _)| wants == Permission::Admin);
+        let action = rules::audit_action(&command);
+        let on = rules::audit_object(&registry, &command);
+        let is_administration =
+            rules::required_permission(&registry, &command).is_none_or(|(wants, _)| wants == Permission::Admin);
         let changed = self.run(caller, command).await;
         let failure = changed.as_ref().err();
         if is_administration || failure.is_some_and(is_refusal) {
-            self.audit.note(caller, action, || on, failure);
+            self.audit.record(caller, action, || on, failure);
         }
         changed
     }
@@ -221,7 +222,7 @@ mod tests {
 
     #[tokio::test]
     async fn rejects_audit_topic_as_dead_letter_topic() {
-        let fake = FakeRegistry::founded();
+        let fake = FakeRegistry::bootstrapped();
         let name = "orders".to_owned();
         let event_bytes_max = 1 << 20;
         fake.run(Command::CreateTopic(CreateTopic { name, partitions: 1, event_bytes_max, ..CreateTopic::default() }));

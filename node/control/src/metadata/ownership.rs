@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use weft_api::{checks, error};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::InstanceId;
-use weft_cluster_registry::access::On;
+use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::{Service, State, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::ownership::{self, slot_of};
@@ -89,7 +89,7 @@ struct SlotWatch {
 impl SlotWatch {
     fn authorize(&self) -> Result<(), v1::Error> {
         let InstanceRecord { namespace, service, .. } = &*self.instance;
-        self.store.check(&self.caller, Permission::Register, On::Service(namespace, service))
+        self.store.check(&self.caller, Permission::Register, Resource::Service(namespace, service))
     }
 
     async fn next(&mut self) -> Result<Option<v1::SlotsUpdate>, v1::Error> {

@@ -9,8 +9,8 @@ use weft_broker::sessions::SessionManager;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{Millis, PartitionId, TopicId};
 use weft_cluster_events::schedule;
-use weft_cluster_registry::access::{self, On};
-use weft_cluster_registry::registry::{names, place_of};
+use weft_cluster_registry::access::{self, Resource};
+use weft_cluster_registry::registry::{names, schedule_partition};
 use weft_cluster_registry::view::ClusterView;
 use weft_host::Host;
 use weft_proto::internal::v1::registry_command::Command;
@@ -63,7 +63,7 @@ impl ScheduleAdmin {
         let topic = self.topic(&schedule.namespace, &schedule.topic).await?;
         let interval = i64::try_from(self.interval_ms_min()).unwrap_or(i64::MAX);
         checks::schedule(&schedule, self.host.wall(), interval, topic.1)?;
-        self.sessions.fits(TopicId(topic.0), &schedule.event.clone().unwrap_or_default()).await?;
+        self.sessions.validate_event(TopicId(topic.0), &schedule.event.clone().unwrap_or_default()).await?;
         let command = CreateSchedule { topic: topic.0, schedule: Some(schedule) };
         match self.store.change(caller, Command::CreateSchedule(command)).await? {
             Outcome::Schedule(record) => Ok(record.schedule.unwrap_or_default()),
@@ -80,7 +80,7 @@ impl ScheduleAdmin {
         checks::name("namespace", names::namespace_or_default(namespace))?;
         let registry = self.store.newest().await;
         let view = self.store.view();
-        let seen = |record: &ScheduleRecord| seen_by(caller, &view, record.schedule.clone().unwrap_or_default());
+        let seen = |record: &ScheduleRecord| redact_for(caller, &view, record.schedule.clone().unwrap_or_default());
         Ok(registry.schedules(namespace).map(seen).collect())
     }
 
@@ -131,7 +131,7 @@ impl ScheduleAdmin {
             next_ms: next.map(|next| next.0),
             ticks: progress.map(|(ticks, _)| ticks),
             last_ms,
-            schedule: record.schedule.map(|schedule| seen_by(caller, &self.store.view(), schedule)),
+            schedule: record.schedule.map(|schedule| redact_for(caller, &self.store.view(), schedule)),
         })
     }
 
@@ -162,10 +162,15 @@ impl ScheduleAdmin {
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`, or `NOT_FOUND`.
-    pub async fn ticket(&self, caller: &Caller, request: v1::TicketRequest, cancel: bool) -> Result<v1::Ticket, v1::Error> {
+    pub async fn ticket(
+        &self,
+        caller: &Caller,
+        request: v1::TicketRequest,
+        cancel: bool,
+    ) -> Result<v1::Ticket, v1::Error> {
         let v1::TicketRequest { topic, namespace, partition, ticket } = request;
         if cancel {
-            self.store.check(caller, Permission::Publish, On::Topic(&namespace, &topic))?;
+            self.store.check(caller, Permission::Publish, Resource::Topic(&namespace, &topic))?;
         }
         let (topic, _, partitions) = self.topic(&namespace, &topic).await?;
         if partition >= partitions {
@@ -185,7 +190,7 @@ impl ScheduleAdmin {
         let found = registry.schedule(namespace, name);
         let found = found.and_then(|record| Some((record, registry.topic_by_id(TopicId(record.topic))?)));
         let unknown = || error(ErrorCode::NotFound, format!("there is no schedule named {name:?}"));
-        found.map(|(record, topic)| (record.clone(), place_of(record, topic))).ok_or_else(unknown)
+        found.map(|(record, topic)| (record.clone(), schedule_partition(record, topic))).ok_or_else(unknown)
     }
 
     /// Returns a topic's ID, `event_bytes_max` and partition count.
@@ -199,8 +204,8 @@ impl ScheduleAdmin {
 }
 
 /// Removes a schedule's event unless the caller may publish or subscribe to its topic.
-fn seen_by/*=>redact_for*/(caller: &Caller, view: &ClusterView, schedule: v1::Schedule) -> v1::Schedule {
-    let may = |wants| access::check(view, caller, wants, On::Topic(&schedule.namespace, &schedule.topic)).is_ok();
+fn redact_for(caller: &Caller, view: &ClusterView, schedule: v1::Schedule) -> v1::Schedule {
+    let may = |wants| access::check(view, caller, wants, Resource::Topic(&schedule.namespace, &schedule.topic)).is_ok();
     if may(Permission::Subscribe) || may(Permission::Publish) {
         schedule
     } else {
@@ -215,10 +220,10 @@ mod tests {
 
     #[test]
     fn hides_schedule_event_without_topic_permission() {
-        let open = FakeRegistry::founded().store().view();
+        let open = FakeRegistry::bootstrapped().store().view();
         let guarded = ClusterView { enforces_access: true, ..ClusterView::clone(&open) };
         let schedule = v1::Schedule { event: Some(v1::Event::default()), ..v1::Schedule::default() };
-        let sees = |caller, view| seen_by(&caller, view, schedule.clone()).event.is_some();
+        let sees = |caller, view| redact_for(&caller, view, schedule.clone()).event.is_some();
         assert!(sees(Caller::anonymous(), &open) && sees(Caller::node("n1"), &guarded));
         assert!(!sees(Caller::anonymous(), &guarded));
     }

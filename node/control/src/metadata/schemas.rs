@@ -7,7 +7,7 @@ use weft_api::checks::{self, SchemaOrigin};
 use weft_api::error;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::TopicId;
-use weft_cluster_registry::access::On;
+use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::names;
 use weft_host::Host;
 use weft_proto::internal::v1::registry_command::Command;
@@ -49,14 +49,14 @@ impl SchemaAdmin {
         let rule = rule(compatibility, record.as_ref())?;
         let versions = record.unwrap_or_default().versions;
         let after = versions.last().map_or(0, |newest| newest.id);
-        let is_exempt = restored && self.store.check(caller, Permission::Admin, On::Cluster).is_ok();
+        let is_exempt = restored && self.store.check(caller, Permission::Admin, Resource::Cluster).is_ok();
         let origin = if is_exempt { SchemaOrigin::Registered } else { SchemaOrigin::New };
-        self.judge(definition.clone(), versions, rule, origin).await?;
+        self.check_compatible(definition.clone(), versions, rule, origin).await?;
         let set = SetSchema { topic: topic.id, after, definition: Some(definition), compatibility: rule.into() };
         let Outcome::Schema(record) = self.store.change(caller, Command::SetSchema(set)).await? else {
             return Err(unexpected());
         };
-        record.versions.last().map(|newest| described(&topic, &record, newest)).ok_or_else(unexpected)
+        record.versions.last().map(|newest| public_schema(&topic, &record, newest)).ok_or_else(unexpected)
     }
 
     /// Lists the latest schema of each topic in a namespace, without definitions.
@@ -69,8 +69,8 @@ impl SchemaAdmin {
         let registry = self.store.newest().await;
         let schemas = registry.topics(namespace).filter_map(|topic| {
             let record = registry.schema_of(TopicId(topic.id))?;
-            let schema = described(topic, record, record.versions.last()?);
-            Some(v1::Schema { definition: schema.definition.map(named), ..schema })
+            let schema = public_schema(topic, record, record.versions.last()?);
+            Some(v1::Schema { definition: schema.definition.map(summarize), ..schema })
         });
         Ok(schemas.collect())
     }
@@ -82,10 +82,10 @@ impl SchemaAdmin {
     pub async fn describe(&self, request: v1::DescribeSchemaRequest) -> Result<v1::Schema, v1::Error> {
         let v1::DescribeSchemaRequest { topic, namespace, version } = request;
         let (topic, record) = self.find(&namespace, &topic).await?;
-        let record = record.ok_or_else(|| none(&topic))?;
+        let record = record.ok_or_else(|| no_schema(&topic))?;
         let is_it = |it: &&SchemaVersion| version == 0 || it.version == version;
         let found = record.versions.iter().rev().find(is_it);
-        let found = found.map(|found| described(&topic, &record, found));
+        let found = found.map(|found| public_schema(&topic, &record, found));
         found.ok_or_else(|| {
             let known: Vec<String> = record.versions.iter().map(|it| it.version.to_string()).collect();
             let message = format!(
@@ -103,7 +103,7 @@ impl SchemaAdmin {
     /// `UNKNOWN_TOPIC` or `NOT_FOUND`.
     pub async fn delete(&self, caller: &Caller, request: v1::DeleteSchemaRequest) -> Result<(), v1::Error> {
         let (topic, record) = self.find(&request.namespace, &request.topic).await?;
-        record.ok_or_else(|| none(&topic))?;
+        record.ok_or_else(|| no_schema(&topic))?;
         self.store.change(caller, Command::DeleteSchema(DeleteSchema { topic: topic.id })).await.map(drop)
     }
 
@@ -119,7 +119,9 @@ impl SchemaAdmin {
         let mut versions = record.unwrap_or_default().versions;
         let version = versions.last().map_or(0, |newest| newest.version);
         match what {
-            Some(What::Definition(definition)) => self.judge(definition, versions, rule, SchemaOrigin::New).await?,
+            Some(What::Definition(definition)) => {
+                self.check_compatible(definition, versions, rule, SchemaOrigin::New).await?
+            }
             Some(What::Event(event)) => {
                 let Some(newest) = versions.pop() else { return Ok(0) };
                 let guard = self.comparing.clone().lock_owned().await;
@@ -127,7 +129,7 @@ impl SchemaAdmin {
                     let _guard = guard;
                     let schema = checks::schema(&newest.definition.unwrap_or_default());
                     let schema = schema.map_err(|fault| error(ErrorCode::FailedPrecondition, fault.to_string()))?;
-                    checks::fits(&schema, version, &event)
+                    checks::matches_schema(&schema, version, &event)
                 };
                 self.host.run_blocking(checked).await?;
             }
@@ -142,7 +144,7 @@ impl SchemaAdmin {
     }
 
     /// Checks a new definition against the stored versions. The thread holds the lock, because it runs on if the client leaves.
-    async fn judge/*=>check_compatible*/(
+    async fn check_compatible(
         &self,
         definition: SchemaDefinition,
         versions: Vec<SchemaVersion>,
@@ -179,11 +181,11 @@ fn rule(requested: i32, record: Option<&SchemaRecord>) -> Result<Compatibility, 
     }
 }
 
-fn none/*=>no_schema*/(topic: &TopicRecord) -> v1::Error {
+fn no_schema(topic: &TopicRecord) -> v1::Error {
     error(ErrorCode::NotFound, format!("the topic {} has no schema", topic.name))
 }
 
-fn described/*=>public_schema*/(topic: &TopicRecord, record: &SchemaRecord, version: &SchemaVersion) -> v1::Schema {
+fn public_schema(topic: &TopicRecord, record: &SchemaRecord, version: &SchemaVersion) -> v1::Schema {
     v1::Schema {
         topic: topic.name.clone(),
         namespace: topic.namespace.clone(),
@@ -196,7 +198,7 @@ fn described/*=>public_schema*/(topic: &TopicRecord, record: &SchemaRecord, vers
 }
 
 /// Reduces a definition to its kind and the name of its message or struct.
-fn named/*=>summarize*/(definition: SchemaDefinition) -> SchemaDefinition {
+fn summarize(definition: SchemaDefinition) -> SchemaDefinition {
     let kind = definition.kind.map(|kind| match kind {
         Kind::JsonSchema(_) => Kind::JsonSchema(String::new()),
         Kind::Protobuf(schema) => Kind::Protobuf(ProtobufSchema { message: schema.message, ..Default::default() }),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use weft_api::{checks, error};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{InstanceId, NodeId};
-use weft_cluster_registry::access::On;
+use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::{Service, configure_command, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_host::BoxFuture;
@@ -76,7 +76,7 @@ impl ServiceAdmin {
     ) -> Result<v1::RegisterInstanceResponse, v1::Error> {
         self.store.settled()?;
         let put = checks::register_instance(request)?;
-        self.store.check(caller, Permission::Register, On::Service(&put.namespace, &put.service))?;
+        self.store.check(caller, Permission::Register, Resource::Service(&put.namespace, &put.service))?;
         let record = self.instances.register(caller, put).await?;
         let home = self.store.view().name_of(NodeId(record.home));
         let InstanceRecord { id, ttl_ms, healthy, reason, .. } = record;
@@ -107,7 +107,7 @@ impl ServiceAdmin {
         }
         let registry = self.store.read().await?;
         let known = registry.service(&namespace, &service).ok_or_else(|| unknown_service(&namespace, &service))?;
-        self.store.check(caller, Permission::Register, On::Service(&namespace, &known.record().name))?;
+        self.store.check(caller, Permission::Register, Resource::Service(&namespace, &known.record().name))?;
         let missing = || error(ErrorCode::NotFound, format!("service {service:?} has no instance at {address}"));
         self.instances.deregister(caller, known.instance_at(&address).ok_or_else(missing)?).await
     }
@@ -173,7 +173,7 @@ impl ServiceAdmin {
     /// # Errors
     /// `UNKNOWN_SERVICE`, or an authorization error if `caller` cannot call the service.
     pub fn descriptors(&self, caller: &Caller, namespace: &str, name: &str) -> Result<bytes::Bytes, v1::Error> {
-        self.store.check(caller, Permission::Call, On::Service(namespace, name))?;
+        self.store.check(caller, Permission::Call, Resource::Service(namespace, name))?;
         let view = self.store.view();
         let known = view.registry.service(namespace, name).ok_or_else(|| unknown_service(namespace, name))?;
         Ok(known.record().descriptors.clone())
@@ -187,7 +187,7 @@ impl ServiceAdmin {
         let registry = self.store.with(|registry| registry.instance(id).is_some()).await?;
         let missing = || error(ErrorCode::NotFound, format!("no instance has the ID {id}"));
         let InstanceRecord { namespace, service, .. } = &**registry.instance(id).ok_or_else(missing)?;
-        self.store.check(caller, Permission::Register, On::Service(namespace, service))
+        self.store.check(caller, Permission::Register, Resource::Service(namespace, service))
     }
 
     /// Returns this node's view with the latest registry state available.

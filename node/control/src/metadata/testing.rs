@@ -40,7 +40,7 @@ impl FakeRegistry {
 
     /// Creates a cluster of nodes 1 to 3 with four shards, all led by node 1. The last shard is on nodes 1 and 2, and
     /// the others are on all three.
-    pub fn founded/*=>bootstrapped*/() -> Arc<FakeRegistry> {
+    pub fn bootstrapped() -> Arc<FakeRegistry> {
         let fake = FakeRegistry::new(ClusterView {
             me: NodeId(1),
             registry: Arc::new(State::default()),

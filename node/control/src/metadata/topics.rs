@@ -15,7 +15,7 @@ use weft_batch::Batch;
 use weft_broker::forward::Forwarder;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
-use weft_cluster_registry::access::{self, On};
+use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::{State, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_host::BoxFuture;
@@ -79,7 +79,7 @@ impl PartitionOwners for Forwarder {
         Box::pin(async move {
             let mut stats = Forwarder::stats(self, caller, partitions, None, timeout).await;
             if let Some(partition) = partitions.first() {
-                self.name_observers(partition.topic, &mut stats, timeout).await;
+                self.expand_shared_feeds(partition.topic, &mut stats, timeout).await;
             }
             stats
         })
@@ -137,13 +137,13 @@ impl TopicAdmin {
         if access::may_see_topic(&self.store.view(), caller, namespace, name) {
             return Ok(());
         }
-        let topic = On::Topic(namespace, name);
+        let topic = Resource::Topic(namespace, name);
         let message = format!(
             "{} has no permission on {topic}; an administrator can grant a role with `weft grant add`",
             caller.principal
         );
         let denial = error(ErrorCode::PermissionDenied, message);
-        self.store.audit.note(caller, "describe topic", || topic.to_string(), Some(&denial));
+        self.store.audit.record(caller, "describe topic", || topic.to_string(), Some(&denial));
         Err(denial)
     }
 

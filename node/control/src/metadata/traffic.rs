@@ -7,7 +7,7 @@ use futures::stream::{self, BoxStream};
 use tokio::time::{Instant, sleep};
 use weft_api::{checks, error};
 use weft_cluster_base::caller::Caller;
-use weft_cluster_registry::access::{self, On};
+use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::{State, names};
 use weft_cluster_routing::call_stats::{self, TAP_LEASE_MS, WINDOW_MS_DEFAULT, WINDOW_MS_MAX};
 use weft_mesh::{CallStats, TapSession};
@@ -85,12 +85,12 @@ impl TrafficAdmin {
         check_length("method", &filter.method)?;
         filter.namespace = names::namespace_or_default(&filter.namespace).to_owned();
         filter.service = self.registered_name(&filter.namespace, &filter.service).await?;
-        let target = On::Service(&filter.namespace, &filter.service);
+        let target = Resource::Service(&filter.namespace, &filter.service);
         self.store.check(&caller, Permission::Tap, target)?;
 
         let session = self.stats.tap(filter.clone());
         let first = session.poll().await?;
-        self.store.audit.note(&caller, "tap", || target.to_string(), None);
+        self.store.audit.record(&caller, "tap", || target.to_string(), None);
         let missing_nodes = first.missing_nodes;
         let batch = v1::TapBatch { calls: first.calls, dropped: first.dropped, missing_nodes: missing_nodes.clone() };
         let tap =
@@ -164,12 +164,12 @@ impl ActiveTap {
 
     /// Resolves when the caller may no longer tap the service.
     async fn denied(&self) -> v1::Error {
-        let target = On::Service(&self.filter.namespace, &self.filter.service);
+        let target = Resource::Service(&self.filter.namespace, &self.filter.service);
         let mut views = self.store.views();
         loop {
             let view = views.borrow_and_update().clone();
             if let Err(denial) = access::check(&view, &self.caller, Permission::Tap, target) {
-                self.store.audit.note(&self.caller, "tap", || target.to_string(), Some(&denial));
+                self.store.audit.record(&self.caller, "tap", || target.to_string(), Some(&denial));
                 return denial;
             }
             if views.changed().await.is_err() {

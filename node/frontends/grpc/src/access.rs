@@ -6,7 +6,7 @@ use weft_control::metadata::access as backend;
 use weft_proto::v1;
 use weft_proto::v1::access_server::{self, AccessServer};
 
-type Answer/*=>RpcResult*/<T> = Result<Response<T>, tonic::Status>;
+type RpcResult<T> = Result<Response<T>, tonic::Status>;
 
 /// Implements `weft.v1.Access`. Cheap to clone.
 #[derive(Clone)]
@@ -26,67 +26,67 @@ impl AccessService {
 
 #[tonic::async_trait]
 impl access_server::Access for AccessService {
-    async fn set_role(&self, request: Request<v1::Role>) -> Answer<v1::Role> {
+    async fn set_role(&self, request: Request<v1::Role>) -> RpcResult<v1::Role> {
         self.0.set_role(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 
-    async fn list_roles(&self, request: Request<v1::ListRolesRequest>) -> Answer<v1::ListRolesResponse> {
+    async fn list_roles(&self, request: Request<v1::ListRolesRequest>) -> RpcResult<v1::ListRolesResponse> {
         let roles = self.0.roles(&caller(&request)).await.map_err(status)?;
         let page = request.get_ref();
         let (roles, next_page_token) = paginate(roles, page.page_size, &page.page_token).map_err(status)?;
         Ok(Response::new(v1::ListRolesResponse { roles, next_page_token }))
     }
 
-    async fn delete_role(&self, request: Request<v1::DeleteRoleRequest>) -> Answer<v1::DeleteRoleResponse> {
+    async fn delete_role(&self, request: Request<v1::DeleteRoleRequest>) -> RpcResult<v1::DeleteRoleResponse> {
         self.0.delete_role(&caller(&request), request.into_inner().name).await.map_err(status)?;
         Ok(Response::new(v1::DeleteRoleResponse {}))
     }
 
-    async fn grant_role(&self, request: Request<v1::Grant>) -> Answer<v1::Grant> {
+    async fn grant_role(&self, request: Request<v1::Grant>) -> RpcResult<v1::Grant> {
         let caller = caller(&request);
         let grant = request.into_inner();
         self.0.grant(&caller, grant.clone(), false).await.map_err(status)?;
         Ok(Response::new(grant))
     }
 
-    async fn revoke_role(&self, request: Request<v1::Grant>) -> Answer<v1::RevokeRoleResponse> {
+    async fn revoke_role(&self, request: Request<v1::Grant>) -> RpcResult<v1::RevokeRoleResponse> {
         self.0.grant(&caller(&request), request.into_inner(), true).await.map_err(status)?;
         Ok(Response::new(v1::RevokeRoleResponse {}))
     }
 
-    async fn list_grants(&self, request: Request<v1::ListGrantsRequest>) -> Answer<v1::ListGrantsResponse> {
+    async fn list_grants(&self, request: Request<v1::ListGrantsRequest>) -> RpcResult<v1::ListGrantsResponse> {
         let grants = self.0.grants(&caller(&request)).await.map_err(status)?;
         let page = request.get_ref();
         let (grants, next_page_token) = paginate(grants, page.page_size, &page.page_token).map_err(status)?;
         Ok(Response::new(v1::ListGrantsResponse { grants, next_page_token }))
     }
 
-    async fn create_token(&self, request: Request<v1::CreateTokenRequest>) -> Answer<v1::CreateTokenResponse> {
+    async fn create_token(&self, request: Request<v1::CreateTokenRequest>) -> RpcResult<v1::CreateTokenResponse> {
         self.0.create_token(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 
-    async fn list_tokens(&self, request: Request<v1::ListTokensRequest>) -> Answer<v1::ListTokensResponse> {
+    async fn list_tokens(&self, request: Request<v1::ListTokensRequest>) -> RpcResult<v1::ListTokensResponse> {
         let tokens = self.0.tokens(&caller(&request)).await.map_err(status)?;
         let page = request.get_ref();
         let (tokens, next_page_token) = paginate(tokens, page.page_size, &page.page_token).map_err(status)?;
         Ok(Response::new(v1::ListTokensResponse { tokens, next_page_token }))
     }
 
-    async fn revoke_token(&self, request: Request<v1::RevokeTokenRequest>) -> Answer<v1::RevokeTokenResponse> {
+    async fn revoke_token(&self, request: Request<v1::RevokeTokenRequest>) -> RpcResult<v1::RevokeTokenResponse> {
         let caller = caller(&request);
         let v1::RevokeTokenRequest { id, last } = request.into_inner();
         self.0.revoke_token(&caller, id, last).await.map_err(status)?;
         Ok(Response::new(v1::RevokeTokenResponse {}))
     }
 
-    async fn set_quota(&self, request: Request<v1::Quota>) -> Answer<v1::Quota> {
+    async fn set_quota(&self, request: Request<v1::Quota>) -> RpcResult<v1::Quota> {
         let caller = caller(&request);
         let quota = request.into_inner();
         self.0.set_quota(&caller, quota.clone()).await.map_err(status)?;
         Ok(Response::new(quota))
     }
 
-    async fn list_quotas(&self, request: Request<v1::ListQuotasRequest>) -> Answer<v1::ListQuotasResponse> {
+    async fn list_quotas(&self, request: Request<v1::ListQuotasRequest>) -> RpcResult<v1::ListQuotasResponse> {
         let quotas = self.0.quotas(&caller(&request)).await.map_err(status)?;
         let page = request.get_ref();
         let (quotas, next_page_token) = paginate(quotas, page.page_size, &page.page_token).map_err(status)?;

@@ -6,7 +6,7 @@ use weft_control::metadata::backups::BackupAdmin;
 use weft_proto::v1;
 use weft_proto::v1::backups_server::{self, BackupsServer};
 
-type Answer/*=>RpcResult*/<T> = Result<Response<T>, tonic::Status>;
+type RpcResult<T> = Result<Response<T>, tonic::Status>;
 
 /// Implements `weft.v1.Backups`. Cheap to clone.
 #[derive(Clone)]
@@ -26,15 +26,15 @@ impl BackupsService {
 
 #[tonic::async_trait]
 impl backups_server::Backups for BackupsService {
-    async fn export_partition(&self, request: Request<v1::ExportPartitionRequest>) -> Answer<v1::PartitionExport> {
+    async fn export_partition(&self, request: Request<v1::ExportPartitionRequest>) -> RpcResult<v1::PartitionExport> {
         self.0.export_partition(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 
-    async fn restore_topic(&self, request: Request<v1::RestoreTopicRequest>) -> Answer<v1::RestoreTopicResponse> {
+    async fn restore_topic(&self, request: Request<v1::RestoreTopicRequest>) -> RpcResult<v1::RestoreTopicResponse> {
         self.0.restore_topic(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 
-    async fn restore_partition(&self, request: Request<v1::RestorePartitionRequest>) -> Answer<v1::RestoreProgress> {
+    async fn restore_partition(&self, request: Request<v1::RestorePartitionRequest>) -> RpcResult<v1::RestoreProgress> {
         self.0.restore_partition(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 }

@@ -49,7 +49,7 @@ impl events_server::Events for EventsService {
     ) -> Result<Response<Self::PublishStreamStream>, Status> {
         let sessions = self.sessions.clone();
         let caller = weft_api::caller(&request);
-        Ok(Response::new(ResponseStream::of(|responses| async move {
+        Ok(Response::new(ResponseStream::from_session(|responses| async move {
             if let Err(status) = sessions.publish_stream(caller, request.into_inner(), &responses).await {
                 // Sending fails only if the client has disconnected.
                 let _ = responses.send(Err(status)).await;
@@ -120,7 +120,7 @@ pub struct ResponseStream<T> {
 impl<T> ResponseStream<T> {
     /// Creates a stream of the responses that `session` sends to its channel. The stream ends when the session
     /// finishes.
-    fn of/*=>from_session*/<S: Future<Output = ()> + Send + 'static>(
+    fn from_session<S: Future<Output = ()> + Send + 'static>(
         session: impl FnOnce(mpsc::Sender<Result<T, Status>>) -> S,
     ) -> ResponseStream<T> {
         let (responses, responses_out) = mpsc::channel(RESPONSES_WAITING_MAX);
@@ -157,7 +157,7 @@ mod tests {
 
     #[tokio::test]
     async fn reading_responses_drives_the_session() {
-        let stream = ResponseStream::of(|responses| async move {
+        let stream = ResponseStream::from_session(|responses| async move {
             for number in 0..3 * RESPONSES_WAITING_MAX {
                 responses.send(Ok(number)).await.expect("they are read");
                 if number % 5 == 0 {
@@ -171,7 +171,7 @@ mod tests {
 
     #[tokio::test]
     async fn yielding_session_resumes_only_after_other_tasks() {
-        let mut stream = ResponseStream::of(|responses| async move {
+        let mut stream = ResponseStream::from_session(|responses| async move {
             for number in 0..2 {
                 responses.send(Ok(number)).await.expect("they are read");
                 tokio::task::yield_now().await;

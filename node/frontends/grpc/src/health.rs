@@ -181,7 +181,11 @@ mod tests {
         assert_eq!(status("weft.v1.Events"), ServingStatus::Serving);
         assert_eq!(status("weft.v1.Nothing"), ServingStatus::ServiceUnknown);
         assert_eq!(status("shop.Other"), ServingStatus::ServiceUnknown);
-        assert_eq!(status("shop.Cart"), ServingStatus::NotServing, "one instance is unhealthy, the other's home is gone");
+        assert_eq!(
+            status("shop.Cart"),
+            ServingStatus::NotServing,
+            "one instance is unhealthy, the other's home is gone"
+        );
         assert_eq!(health.status("other", "shop.Cart"), ServingStatus::ServiceUnknown);
 
         let mut watched = health.clone().watch(String::new(), "shop.Cart".into());

@@ -14,7 +14,7 @@ use super::proxy::GrpcProxy;
 
 /// Returns a channel that serves Weft's own services from `routes` and all others through `proxy`. Each request carries its `Caller`
 /// in its extensions.
-pub fn answering/*=>channel*/(routes: Routes, proxy: GrpcProxy, access: Authenticator) -> GrpcChannel {
+pub fn channel(routes: Routes, proxy: GrpcProxy, access: Authenticator) -> GrpcChannel {
     let routes = routes.prepare();
     GrpcChannel::new(service_fn(move |request: Request<Body>| {
         let mut routes = routes.clone();
@@ -24,7 +24,7 @@ pub fn answering/*=>channel*/(routes: Routes, proxy: GrpcProxy, access: Authenti
             let path = request.uri().path().to_owned();
             let timeout = http2::grpc_timeout(request.headers());
             let caller = request.extensions().get().cloned().unwrap_or_else(Caller::anonymous);
-            if builtin::is_own(&path) {
+            if builtin::is_builtin_path(&path) {
                 if let Err(error) = builtin::check_known(&access, &caller, &path) {
                     return Ok(weft_api::status(error).into_http());
                 }
@@ -33,12 +33,12 @@ pub fn answering/*=>channel*/(routes: Routes, proxy: GrpcProxy, access: Authenti
                     None => pending.await,
                     Some(timeout) => match tokio::time::timeout(timeout, pending).await {
                         Ok(response) => response,
-                        Err(_) => return Ok(builtin::late().into_http()),
+                        Err(_) => return Ok(builtin::deadline_exceeded().into_http()),
                     },
                 };
-                return Ok(builtin::explained(response, &path));
+                return Ok(builtin::clarify_error(response, &path));
             }
-            Ok(proxy.answer(request, caller).await)
+            Ok(proxy.handle_in_process(request, caller).await)
         }
     }))
 }

@@ -6,7 +6,7 @@ use weft_control::metadata::schedules as backend;
 use weft_proto::v1;
 use weft_proto::v1::schedules_server::{self, SchedulesServer};
 
-type Answer/*=>RpcResult*/<T> = Result<Response<T>, tonic::Status>;
+type RpcResult<T> = Result<Response<T>, tonic::Status>;
 
 /// Implements `weft.v1.Schedules`. Cheap to clone.
 #[derive(Clone)]
@@ -26,13 +26,13 @@ impl SchedulesService {
 
 #[tonic::async_trait]
 impl schedules_server::Schedules for SchedulesService {
-    async fn create_schedule(&self, request: Request<v1::CreateScheduleRequest>) -> Answer<v1::Schedule> {
+    async fn create_schedule(&self, request: Request<v1::CreateScheduleRequest>) -> RpcResult<v1::Schedule> {
         let caller = caller(&request);
         let schedule = request.into_inner().schedule.unwrap_or_default();
         self.0.create(&caller, schedule).await.map(Response::new).map_err(status)
     }
 
-    async fn list_schedules(&self, request: Request<v1::ListSchedulesRequest>) -> Answer<v1::ListSchedulesResponse> {
+    async fn list_schedules(&self, request: Request<v1::ListSchedulesRequest>) -> RpcResult<v1::ListSchedulesResponse> {
         let schedules = self.0.list(&caller(&request), &request.get_ref().namespace).await.map_err(status)?;
         let page = request.get_ref();
         let (schedules, next_page_token) = paginate(schedules, page.page_size, &page.page_token).map_err(status)?;
@@ -43,28 +43,28 @@ impl schedules_server::Schedules for SchedulesService {
         }))
     }
 
-    async fn describe_schedule(&self, request: Request<v1::ScheduleRequest>) -> Answer<v1::ScheduleDescription> {
+    async fn describe_schedule(&self, request: Request<v1::ScheduleRequest>) -> RpcResult<v1::ScheduleDescription> {
         self.0.describe(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 
-    async fn pause_schedule(&self, request: Request<v1::PauseScheduleRequest>) -> Answer<v1::Schedule> {
+    async fn pause_schedule(&self, request: Request<v1::PauseScheduleRequest>) -> RpcResult<v1::Schedule> {
         self.0.pause(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 
-    async fn delete_schedule(&self, request: Request<v1::ScheduleRequest>) -> Answer<v1::DeleteScheduleResponse> {
+    async fn delete_schedule(&self, request: Request<v1::ScheduleRequest>) -> RpcResult<v1::DeleteScheduleResponse> {
         self.0.delete(&caller(&request), request.into_inner()).await.map_err(status)?;
         Ok(Response::new(v1::DeleteScheduleResponse {}))
     }
 
-    async fn fire_schedule(&self, request: Request<v1::ScheduleRequest>) -> Answer<v1::Receipt> {
+    async fn fire_schedule(&self, request: Request<v1::ScheduleRequest>) -> RpcResult<v1::Receipt> {
         self.0.fire(caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 
-    async fn describe_ticket(&self, request: Request<v1::TicketRequest>) -> Answer<v1::Ticket> {
+    async fn describe_ticket(&self, request: Request<v1::TicketRequest>) -> RpcResult<v1::Ticket> {
         self.0.ticket(&caller(&request), request.into_inner(), false).await.map(Response::new).map_err(status)
     }
 
-    async fn cancel_ticket(&self, request: Request<v1::TicketRequest>) -> Answer<v1::Ticket> {
+    async fn cancel_ticket(&self, request: Request<v1::TicketRequest>) -> RpcResult<v1::Ticket> {
         self.0.ticket(&caller(&request), request.into_inner(), true).await.map(Response::new).map_err(status)
     }
 }

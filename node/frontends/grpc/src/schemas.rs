@@ -6,7 +6,7 @@ use weft_control::metadata::schemas as backend;
 use weft_proto::v1;
 use weft_proto::v1::schemas_server::{self, SchemasServer};
 
-type Answer/*=>RpcResult*/<T> = Result<Response<T>, tonic::Status>;
+type RpcResult<T> = Result<Response<T>, tonic::Status>;
 
 /// Implements `weft.v1.Schemas`. Cheap to clone.
 #[derive(Clone)]
@@ -26,27 +26,27 @@ impl SchemasService {
 
 #[tonic::async_trait]
 impl schemas_server::Schemas for SchemasService {
-    async fn set_schema(&self, request: Request<v1::SetSchemaRequest>) -> Answer<v1::Schema> {
+    async fn set_schema(&self, request: Request<v1::SetSchemaRequest>) -> RpcResult<v1::Schema> {
         self.0.set(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 
-    async fn list_schemas(&self, request: Request<v1::ListSchemasRequest>) -> Answer<v1::ListSchemasResponse> {
+    async fn list_schemas(&self, request: Request<v1::ListSchemasRequest>) -> RpcResult<v1::ListSchemasResponse> {
         let schemas = self.0.list(&request.get_ref().namespace).await.map_err(status)?;
         let page = request.get_ref();
         let (schemas, next_page_token) = paginate(schemas, page.page_size, &page.page_token).map_err(status)?;
         Ok(Response::new(v1::ListSchemasResponse { schemas, next_page_token }))
     }
 
-    async fn describe_schema(&self, request: Request<v1::DescribeSchemaRequest>) -> Answer<v1::Schema> {
+    async fn describe_schema(&self, request: Request<v1::DescribeSchemaRequest>) -> RpcResult<v1::Schema> {
         self.0.describe(request.into_inner()).await.map(Response::new).map_err(status)
     }
 
-    async fn delete_schema(&self, request: Request<v1::DeleteSchemaRequest>) -> Answer<v1::DeleteSchemaResponse> {
+    async fn delete_schema(&self, request: Request<v1::DeleteSchemaRequest>) -> RpcResult<v1::DeleteSchemaResponse> {
         self.0.delete(&caller(&request), request.into_inner()).await.map_err(status)?;
         Ok(Response::new(v1::DeleteSchemaResponse {}))
     }
 
-    async fn check_schema(&self, request: Request<v1::CheckSchemaRequest>) -> Answer<v1::CheckSchemaResponse> {
+    async fn check_schema(&self, request: Request<v1::CheckSchemaRequest>) -> RpcResult<v1::CheckSchemaResponse> {
         let version = self.0.check(request.into_inner()).await.map_err(status)?;
         Ok(Response::new(v1::CheckSchemaResponse { version }))
     }

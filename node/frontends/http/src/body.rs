@@ -19,12 +19,12 @@ pub struct BufferedBody {
 }
 
 /// A response body and its memory reservation, which is released once the body has been sent.
-struct Answer/*=>ReservedBody*/ {
+struct ReservedBody {
     bytes: Vec<u8>,
     _grant: MemoryGrant,
 }
 
-impl AsRef<[u8]> for Answer {
+impl AsRef<[u8]> for ReservedBody {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -34,9 +34,9 @@ impl AsRef<[u8]> for Answer {
 ///
 /// # Errors
 /// Returns 429 if the memory budget is exhausted.
-pub(crate) fn counted/*=>with_reservation*/(bytes: Vec<u8>, mut grant: MemoryGrant) -> Result<Bytes, Problem> {
+pub(crate) fn with_reservation(bytes: Vec<u8>, mut grant: MemoryGrant) -> Result<Bytes, Problem> {
     reserve(&mut grant, bytes.len())?;
-    Ok(Bytes::from_owner(Answer { bytes, _grant: grant }))
+    Ok(Bytes::from_owner(ReservedBody { bytes, _grant: grant }))
 }
 
 /// Resizes `grant` to `bytes`.
@@ -62,7 +62,7 @@ pub(crate) async fn read(memory: &MemoryBudget, bytes_max: u64, mut body: Body) 
     check(body.size_hint().lower(), bytes_max)?;
     let mut bytes = BytesMut::new();
     while let Some(frame) = body.frame().await {
-        let Ok(data) = frame.map_err(|error| broken(&error))?.into_data() else { continue };
+        let Ok(data) = frame.map_err(|error| read_error(&error))?.into_data() else { continue };
         let size = bytes.len() + data.len();
         check(size as u64, bytes_max)?;
         reserve(&mut grant, size)?;
@@ -86,13 +86,13 @@ fn check(bytes: u64, bytes_max: u64) -> Result<(), Problem> {
 }
 
 /// Converts a failure to read a request body into 408 for a timeout, and 400 otherwise.
-pub(super) fn broken/*=>read_error*/(error: &axum::Error) -> Problem {
+pub(super) fn read_error(error: &axum::Error) -> Problem {
     let mut source = error.source();
     while let Some(error) = source {
         if error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::TimedOut) {
-            return Problem::of_http(StatusCode::REQUEST_TIMEOUT, error.to_string());
+            return Problem::from_http_status(StatusCode::REQUEST_TIMEOUT, error.to_string());
         }
         source = error.source();
     }
-    Problem::of_http(StatusCode::BAD_REQUEST, format!("the request's body cannot be read: {error}"))
+    Problem::from_http_status(StatusCode::BAD_REQUEST, format!("the request's body cannot be read: {error}"))
 }

@@ -15,7 +15,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, CorsLayer};
 use weft_api::Problem;
 use weft_cluster_registry::registry::names::shown;
-use weft_common::address::{is_local, name_of};
+use weft_common::address::{host_without_port, is_local};
 
 use super::events::LAST_EVENT_ID;
 use super::files;
@@ -29,7 +29,7 @@ const ANY: &str = "*";
 pub(super) fn guard(routes: Router, origins: &[String]) -> Router {
     let allowed: Arc<[String]> = origins.into();
     let guarded = routes.layer(from_fn(move |request: Request, next: Next| {
-        let denial = refusal(&request, &allowed);
+        let denial = rejection(&request, &allowed);
         async move {
             match denial {
                 Some(problem) => problem.into_response(),
@@ -46,7 +46,9 @@ pub(super) fn guard(routes: Router, origins: &[String]) -> Router {
         .allow_origin(allow)
         .allow_methods(AllowMethods::mirror_request())
         .allow_headers(AllowHeaders::mirror_request())
-        .expose_headers([ETAG, LAST_EVENT_ID, RETRY_AFTER].into_iter().chain(files::SHOWN).collect::<Vec<_>>());
+        .expose_headers(
+            [ETAG, LAST_EVENT_ID, RETRY_AFTER].into_iter().chain(files::EXPOSED_HEADERS).collect::<Vec<_>>(),
+        );
     guarded.layer(cors)
 }
 
@@ -64,12 +66,12 @@ pub(super) fn check_get(headers: &HeaderMap) -> Result<(), Problem> {
         return Ok(());
     }
     let message = "browsers must use POST for this request, because any site can trigger a GET";
-    Err(Problem::of_http(StatusCode::FORBIDDEN, message))
+    Err(Problem::from_http_status(StatusCode::FORBIDDEN, message))
 }
 
 /// Returns the error for a browser request that uses an untrusted host name (DNS rebinding), or that may have side
 /// effects and comes from an origin that is not allowed.
-fn refusal/*=>rejection*/<B>(request: &http::Request<B>, allowed: &[String]) -> Option<Problem> {
+fn rejection<B>(request: &http::Request<B>, allowed: &[String]) -> Option<Problem> {
     let text = |name| request.headers().get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
     let host = text(HOST).or_else(|| request.uri().authority().map(ToString::to_string)).unwrap_or_default();
     let origin = text(ORIGIN);
@@ -79,17 +81,17 @@ fn refusal/*=>rejection*/<B>(request: &http::Request<B>, allowed: &[String]) -> 
 
     let is_browser = origin.is_some() || is_browser(&agent);
     let is_known = || {
-        let authority = |origin: &String| origin.split_once("://").map(|(_, host)| name_of(host).to_owned());
-        allowed.iter().filter_map(authority).any(|name| name.eq_ignore_ascii_case(name_of(&host)))
+        let authority = |origin: &String| origin.split_once("://").map(|(_, host)| host_without_port(host).to_owned());
+        allowed.iter().filter_map(authority).any(|name| name.eq_ignore_ascii_case(host_without_port(&host)))
     };
     let by_origin = origin.as_deref().is_some_and(is_allowed);
     if is_browser && request.uri().path() != "/" && !is_local(&host) && !by_origin && !is_known() {
         let message = format!(
             "browsers may not reach this node by the untrusted name {}: use the node's address, or add the \
              page's origin to api.cors_origins",
-            shown(name_of(&host))
+            shown(host_without_port(&host))
         );
-        return Some(Problem::of_http(StatusCode::MISDIRECTED_REQUEST, message));
+        return Some(Problem::from_http_status(StatusCode::MISDIRECTED_REQUEST, message));
     }
     let reads = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
     let origin = origin.filter(|_| !reads || request.headers().contains_key(UPGRADE))?;
@@ -103,7 +105,7 @@ fn refusal/*=>rejection*/<B>(request: &http::Request<B>, allowed: &[String]) -> 
         return None;
     }
     let message = format!("the origin {} may not use this node: add it to api.cors_origins", shown(&origin));
-    Some(Problem::of_http(StatusCode::FORBIDDEN, message))
+    Some(Problem::from_http_status(StatusCode::FORBIDDEN, message))
 }
 
 #[cfg(test)]
@@ -129,11 +131,11 @@ mod tests {
             ("GET", "https://evil.example", true, true),
         ];
         for (method, origin, upgrade, refused) in cases {
-            let refusal = refusal(&request(method, origin, upgrade), &allowed);
+            let refusal = rejection(&request(method, origin, upgrade), &allowed);
             assert_eq!(refusal.is_some(), refused, "{method} {origin}");
             assert!(refusal.is_none_or(|problem| problem.status() == StatusCode::FORBIDDEN));
         }
-        assert!(refusal(&request("POST", "https://evil.example", false), &[ANY.to_owned()]).is_none());
+        assert!(rejection(&request("POST", "https://evil.example", false), &[ANY.to_owned()]).is_none());
     }
 
     #[test]
@@ -141,7 +143,7 @@ mod tests {
         let status = |scheme: Scheme, origin: &str| {
             let request =
                 http::Request::post("/").header(HOST, "localhost:7400").header(ORIGIN, origin).extension(scheme);
-            refusal(&request.body(()).unwrap(), &[]).map(|problem| problem.status().as_u16())
+            rejection(&request.body(()).unwrap(), &[]).map(|problem| problem.status().as_u16())
         };
         assert_eq!(status(Scheme::HTTPS, "https://localhost:7400"), None);
         assert_eq!(status(Scheme::HTTPS, "http://localhost:7400"), Some(403));
@@ -154,7 +156,7 @@ mod tests {
         let shop = "https://shop.example".to_owned();
         let refused = |host: &str, path: &str, name: &str, value: &str| {
             let request = http::Request::builder().uri(path).header(HOST, host).header(name, value).body(()).unwrap();
-            refusal(&request, std::slice::from_ref(&shop)).map(|problem| problem.status().as_u16())
+            rejection(&request, std::slice::from_ref(&shop)).map(|problem| problem.status().as_u16())
         };
         let agent = "user-agent";
         let firefox = "Mozilla/5.0 (X11; Linux x86_64)";

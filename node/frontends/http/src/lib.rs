@@ -38,8 +38,8 @@ use weft_host::Tasks;
 use weft_mesh::{CallProxy, Http1Pool};
 use weft_net::budget::MemoryBudget;
 
-use events::Events;
-use files::Transfers;
+use events::EventsState;
+use files::FilesState;
 
 /// The backends and limits that HTTP handlers use. Cheap to clone.
 #[derive(Clone)]
@@ -48,7 +48,7 @@ pub struct HttpState {
     /// Serves in-process gRPC requests.
     pub grpc: GrpcChannel,
     /// The descriptors of users' gRPC services.
-    pub described/*=>descriptors*/: DescriptorCache,
+    pub descriptors: DescriptorCache,
     /// The proxy for users' HTTP services.
     pub calls: CallProxy<Http1Pool>,
     /// Runs subscriptions.
@@ -66,13 +66,13 @@ impl HttpState {
     ///
     /// # Errors
     /// Returns 413 above `api.message_bytes_max`, 429 without free memory, 408 on a timeout, and 400 for a malformed body.
-    pub async fn read/*=>read_body*/(&self, body: axum::body::Body) -> Result<body::BufferedBody, weft_api::Problem> {
+    pub async fn read_body(&self, body: axum::body::Body) -> Result<body::BufferedBody, weft_api::Problem> {
         body::read(&self.memory, self.body_bytes_max, body).await
     }
 
-    fn events(&self) -> Events {
+    fn events(&self) -> EventsState {
         let opener = SubscriptionOpener { sessions: self.sessions.clone(), tasks: self.tasks.clone() };
-        Events {
+        EventsState {
             sessions: self.sessions.clone(),
             consumers: SharedConsumers::new(opener, self.stop.clone()),
             documents: Arc::default(),
@@ -82,14 +82,14 @@ impl HttpState {
         }
     }
 
-    fn transfers(&self) -> Transfers {
+    fn transfers(&self) -> FilesState {
         let opener = SubscriptionOpener { sessions: self.sessions.clone(), tasks: self.tasks.clone() };
-        Transfers { files: FileStore::new(opener), memory: self.memory.clone() }
+        FilesState { files: FileStore::new(opener), memory: self.memory.clone() }
     }
 }
 
 /// A router for JSON calls to users' gRPC services only, for other parts of the node that make such calls.
-pub fn calling/*=>call_router*/<S: Clone + Send + Sync + 'static>(state: HttpState) -> Router<S> {
+pub fn call_router<S: Clone + Send + Sync + 'static>(state: HttpState) -> Router<S> {
     Router::new().route("/v1/call/{service}/{method}", post(api::call)).with_state(state)
 }
 
@@ -99,12 +99,12 @@ pub fn router(state: HttpState, origins: &[String]) -> Router {
     let proxy = proxy::Proxy { calls: state.calls.clone(), tasks: state.tasks.clone() };
     let files = files::routes(state.transfers(), origins);
     let routes = Router::new()
-        .route("/", get(page::show))
+        .route("/", get(page::index))
         .route("/v1/openapi.json", get(api::openapi))
         .merge(events::routes(state.events()))
-        .merge(calling(state.clone()))
-        .fallback(api::other)
-        .method_not_allowed_fallback(page::other_method)
+        .merge(call_router(state.clone()))
+        .fallback(api::fallback)
+        .method_not_allowed_fallback(page::method_not_allowed)
         .with_state(state);
     // Proxied requests bypass the CORS guard, because each service sets its own CORS policy.
     proxy.in_front_of(cors::guard(routes, origins).merge(files))

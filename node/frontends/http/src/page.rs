@@ -10,7 +10,7 @@ use weft_cluster_registry::registry::names::shown;
 use weft_telemetry::VERSION;
 
 /// `GET /`.
-pub(super) async fn show/*=>index*/(scheme: Option<Extension<Scheme>>, headers: HeaderMap) -> Response {
+pub(super) async fn index(scheme: Option<Extension<Scheme>>, headers: HeaderMap) -> Response {
     let is_encrypted = scheme.is_some_and(|Extension(scheme)| scheme == Scheme::HTTPS);
     let (kind, page) = match header(&headers, ACCEPT.as_str()).contains("text/html") {
         true => ("text/html; charset=utf-8", html(is_encrypted)),
@@ -20,26 +20,26 @@ pub(super) async fn show/*=>index*/(scheme: Option<Extension<Scheme>>, headers: 
 }
 
 /// Returns the error for an unmatched path, with a hint if the request looks like gRPC.
-pub(super) async fn nothing/*=>not_found*/(uri: Uri, headers: HeaderMap) -> Problem {
+pub(super) async fn not_found(uri: Uri, headers: HeaderMap) -> Problem {
     let kind = header(&headers, CONTENT_TYPE.as_str());
     if kind.starts_with("application/grpc-web") {
-        return Problem::of_http(
+        return Problem::from_http_status(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
             "gRPC-Web is not supported at this path: use gRPC over HTTP/2",
         );
     }
     if kind.starts_with("application/grpc") {
         let message = "gRPC needs HTTP/2: connect without an HTTP/1.1 proxy";
-        return Problem::of_http(StatusCode::HTTP_VERSION_NOT_SUPPORTED, message);
+        return Problem::from_http_status(StatusCode::HTTP_VERSION_NOT_SUPPORTED, message);
     }
-    Problem::of_http(
+    Problem::from_http_status(
         StatusCode::NOT_FOUND,
         format!("there is nothing at {}: no route or HTTP service matches; see GET / for the paths", shown(uri.path())),
     )
 }
 
 /// Handles a method that the path does not support. The router adds the `Allow` header.
-pub(super) async fn other_method/*=>method_not_allowed*/(method: Method, uri: Uri) -> Response {
+pub(super) async fn method_not_allowed(method: Method, uri: Uri) -> Response {
     if method == Method::OPTIONS {
         return StatusCode::NO_CONTENT.into_response();
     }
@@ -48,7 +48,7 @@ pub(super) async fn other_method/*=>method_not_allowed*/(method: Method, uri: Ur
         shown(uri.path()),
         shown(method.as_str())
     );
-    Problem::of_http(StatusCode::METHOD_NOT_ALLOWED, message).into_response()
+    Problem::from_http_status(StatusCode::METHOD_NOT_ALLOWED, message).into_response()
 }
 
 fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
@@ -82,7 +82,7 @@ mod tests {
     async fn a_browser_gets_html_and_others_text() {
         for (accept, start) in [("text/html,*/*", "<!doctype html>"), ("*/*", "This is Weft")] {
             let headers = HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(accept))]);
-            let page = axum::body::to_bytes(show(None, headers).await.into_body(), 1 << 16).await.unwrap();
+            let page = axum::body::to_bytes(index(None, headers).await.into_body(), 1 << 16).await.unwrap();
             assert!(page.starts_with(start.as_bytes()), "{page:?}");
         }
     }
@@ -96,7 +96,7 @@ mod tests {
         ];
         for (kind, status, part) in cases {
             let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(kind))]);
-            let problem = nothing(Uri::from_static("/shop.Cart/Get"), headers).await;
+            let problem = not_found(Uri::from_static("/shop.Cart/Get"), headers).await;
             assert_eq!(problem.status(), status);
             assert!(problem.json()["detail"].as_str().unwrap().contains(part), "{kind}");
         }

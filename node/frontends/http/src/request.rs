@@ -26,7 +26,7 @@ impl<S: Send + Sync> FromRequestParts<S> for RequestContext {
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<RequestContext, Problem> {
         let path = Path::<BTreeMap<String, String>>::from_request_parts(parts, state).await;
-        let Path(path) = path.map_err(|wrong| Problem::of_http(StatusCode::BAD_REQUEST, wrong.body_text()))?;
+        let Path(path) = path.map_err(|wrong| Problem::from_http_status(StatusCode::BAD_REQUEST, wrong.body_text()))?;
         let mut query = BTreeMap::new();
         for (name, value) in form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes()) {
             if query.insert(name.to_string(), value.into_owned()).is_some() {
@@ -40,7 +40,7 @@ impl<S: Send + Sync> FromRequestParts<S> for RequestContext {
 
 impl RequestContext {
     /// Rejects query parameters that are not in `names`, so that a typo is not silently ignored.
-    pub(super) fn takes/*=>check_parameters*/(&self, names: &[&str]) -> Result<(), Problem> {
+    pub(super) fn check_parameters(&self, names: &[&str]) -> Result<(), Problem> {
         match self.query.keys().find(|name| !names.contains(&name.as_str())) {
             None => Ok(()),
             Some(name) => {
@@ -89,7 +89,7 @@ impl RequestContext {
                     "the content encoding is {}, which is not supported: send the body unencoded",
                     shown(encoding)
                 );
-                Err(Problem::of_http(StatusCode::UNSUPPORTED_MEDIA_TYPE, message))
+                Err(Problem::from_http_status(StatusCode::UNSUPPORTED_MEDIA_TYPE, message))
             }
         }
     }
@@ -97,16 +97,16 @@ impl RequestContext {
     /// Returns the topic named in the path, in the namespace from the query.
     pub(super) fn topic(&self) -> QualifiedName {
         let namespace = namespace_or_default(self.get("namespace").unwrap_or_default()).to_owned();
-        QualifiedName { namespace, name: self.named("topic") }
+        QualifiedName { namespace, name: self.path_parameter("topic") }
     }
 
     /// Returns the consumer group named in the path.
     pub(super) fn group(&self) -> GroupName {
-        GroupName { topic: self.topic(), name: self.named("group") }
+        GroupName { topic: self.topic(), name: self.path_parameter("group") }
     }
 
     /// Returns a path parameter, or an empty string.
-    pub(super) fn named/*=>path_parameter*/(&self, name: &str) -> String {
+    pub(super) fn path_parameter(&self, name: &str) -> String {
         self.path.get(name).cloned().unwrap_or_default()
     }
 }

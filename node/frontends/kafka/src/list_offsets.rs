@@ -44,7 +44,8 @@ pub(crate) async fn list_offsets(context: &RequestContext, request: ListOffsetsR
     }
 
     // As in Weft's own API, any role may read offsets.
-    let authorized = access::check_known(&context.view(), &context.caller).map_err(|error| read_error_code(&error));
+    let authorized =
+        access::check_read_metadata(&context.view(), &context.caller).map_err(|error| read_error_code(&error));
     let resolver = TopicResolver::new(context);
     let mut lookups = Vec::new();
     for (topic, responses) in request.topics.iter().zip(&mut topics) {

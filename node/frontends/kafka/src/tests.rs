@@ -146,7 +146,7 @@ impl TestServer {
     }
 
     fn memory_in_use(&self) -> i64 {
-        self.frontend.backends.memory.shown().get()
+        self.frontend.backends.memory.gauge().get()
     }
 }
 

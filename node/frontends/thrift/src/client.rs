@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::AsyncReadExt;
 use weft_api::over;
 use weft_host::Io;
-use weft_mesh::{BodyPart, BodySink, BodySource, CallClient, CallError, ThriftAnswer, ThriftPool};
+use weft_mesh::{BodyPart, BodySink, BodySource, CallClient, CallError, ThriftPool, ThriftResponse};
 use weft_net::budget::MemoryGrant;
 use weft_proto::v1::{Error, ErrorCode};
 
@@ -14,57 +14,61 @@ use weft_proto::v1::{Error, ErrorCode};
 pub(super) const AHEAD_BYTES_MAX: usize = 64 << 10;
 
 /// Collects a call's response, and detects if the client disconnects.
-pub(super) struct Waiting/*=>ResponseCollector*/<'a> {
+pub(super) struct ResponseCollector<'a> {
     /// The client's connection. `None` for a oneway call, which continues even if the client disconnects.
     io: Option<&'a mut Box<dyn Io>>,
     /// The connection's read buffer, which receives pipelined data.
     buffer: &'a mut BytesMut,
     /// The connection's memory reservation, which grows with the response.
     grant: &'a mut MemoryGrant,
-    answer/*=>head*/: Option<ThriftAnswer>,
+    head: Option<ThriftResponse>,
     result: Vec<u8>,
     bytes_max: usize,
     /// The error to report if the response was rejected for exceeding a limit.
-    refusal/*=>limit_error*/: Option<Error>,
+    limit_error: Option<Error>,
 }
 
-impl<'a> Waiting<'a> {
+impl<'a> ResponseCollector<'a> {
     /// Creates a collector for a response of at most `bytes_max` bytes. `io` is `None` for a oneway call.
     pub(super) fn new(
         io: Option<&'a mut Box<dyn Io>>,
         buffer: &'a mut BytesMut,
         grant: &'a mut MemoryGrant,
         bytes_max: usize,
-    ) -> Waiting<'a> {
-        Waiting { io, buffer, grant, answer: None, result: Vec::new(), bytes_max, refusal: None }
+    ) -> ResponseCollector<'a> {
+        ResponseCollector { io, buffer, grant, head: None, result: Vec::new(), bytes_max, limit_error: None }
     }
 
     /// Returns the collected response or the error, given the call's `outcome`.
-    pub(super) fn end/*=>finish*/(self, outcome: Result<(), CallError>) -> Result<(ThriftAnswer, Vec<u8>), CallError> {
-        match (outcome, self.refusal) {
+    pub(super) fn finish(self, outcome: Result<(), CallError>) -> Result<(ThriftResponse, Vec<u8>), CallError> {
+        match (outcome, self.limit_error) {
             (Err(_), Some(error)) => Err(error.into()),
             (Err(failure), None) => Err(failure),
-            (Ok(()), _) => Ok((self.answer.expect("a successful call has a response head"), self.result)),
+            (Ok(()), _) => Ok((self.head.expect("a successful call has a response head"), self.result)),
         }
     }
 
-    fn refuse/*=>reject_response*/(&mut self, limit: &str, max: u64, why: &str) -> CallError {
+    fn reject_response(&mut self, limit: &str, max: u64, why: &str) -> CallError {
         let message = format!("the call has run, but {why}: {limit} is {max}");
-        self.refusal = Some(over(ErrorCode::OutcomeUnknown, limit, max, message));
+        self.limit_error = Some(over(ErrorCode::OutcomeUnknown, limit, max, message));
         CallError::Gone
     }
 }
 
-impl BodySink<ThriftPool> for Waiting<'_> {
+impl BodySink<ThriftPool> for ResponseCollector<'_> {
     async fn put(&mut self, part: BodyPart<ThriftPool>) -> Result<(), CallError> {
         let BodyPart::Data(data, _) = part else { return Ok(()) };
         let bytes = self.result.len() + data.len();
         if bytes > self.bytes_max {
-            return Err(self.refuse("thrift.message_bytes_max", self.bytes_max as u64, "its response is too large"));
+            return Err(self.reject_response(
+                "thrift.message_bytes_max",
+                self.bytes_max as u64,
+                "its response is too large",
+            ));
         }
         if !self.grant.resize(self.grant.bytes() + data.len() as u64) {
             let max = self.grant.budget().bytes_max().unsigned_abs();
-            return Err(self.refuse("thrift.memory_max", max, "there is no memory for its response"));
+            return Err(self.reject_response("thrift.memory_max", max, "there is no memory for its response"));
         }
         self.result.extend_from_slice(&data);
         Ok(())
@@ -83,11 +87,11 @@ impl BodySink<ThriftPool> for Waiting<'_> {
     }
 }
 
-impl CallClient<ThriftPool> for Waiting<'_> {
-    async fn head(&mut self, head: ThriftAnswer, _end: bool) -> Result<(), CallError> {
+impl CallClient<ThriftPool> for ResponseCollector<'_> {
+    async fn head(&mut self, head: ThriftResponse, _end: bool) -> Result<(), CallError> {
         // Discard any partial response of an earlier attempt.
         self.result.clear();
-        self.answer = Some(head);
+        self.head = Some(head);
         Ok(())
     }
 

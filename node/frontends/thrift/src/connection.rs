@@ -15,17 +15,19 @@ use weft_cluster_base::connections;
 use weft_cluster_registry::registry::names::shown;
 use weft_cluster_routing::route;
 use weft_host::{Connection, ConnectionPermit, Io, hang_up};
-use weft_mesh::{CallError, CallSpec, ThriftAnswer, ThriftClientInfo};
+use weft_mesh::{CallError, CallSpec, ThriftClientInfo, ThriftResponse};
 use weft_net::budget::MemoryGrant;
 use weft_proto::v1::{Error, ErrorCode, ThriftTransport};
 use weft_telemetry::GaugeGuard;
-use weft_thrift_wire::{self as wire, Envelope, Head, Message, MessageType, Messages, Opening, Protocol, Transport};
+use weft_thrift_wire::{
+    self as wire, Envelope, Message, MessageDecoder, MessageHeader, MessageType, Opening, Protocol, Transport,
+};
 
-use super::Inner;
+use super::ListenerState;
 use super::api;
-use super::client::{AHEAD_BYTES_MAX, Arguments, Waiting};
+use super::client::{AHEAD_BYTES_MAX, Arguments, ResponseCollector};
 use super::errors;
-use super::metrics::Ending;
+use super::metrics::CloseReason;
 use super::route::RoutedCall;
 
 /// A connection's fixed memory cost: its task and its read-ahead buffer.
@@ -35,7 +37,7 @@ const READ_BYTES: usize = 8 << 10;
 
 /// Serves a connection until either side closes it.
 pub(super) async fn serve(
-    frontend: &Arc<Inner>,
+    frontend: &Arc<ListenerState>,
     connection: Connection,
     permit: &ConnectionPermit,
     service: &str,
@@ -48,10 +50,10 @@ pub(super) async fn serve(
             let buffer = BytesMut::new();
             let is_encrypted = false;
             let certified = None;
-            let own = None;
+            let api_session = None;
             let shutdown = stop.clone();
             let connected = frontend.access.connected();
-            let mut state = Served {
+            let mut state = ThriftConnection {
                 frontend,
                 io,
                 is_encrypted,
@@ -62,7 +64,7 @@ pub(super) async fn serve(
                 service,
                 buffer,
                 grant,
-                own,
+                api_session,
                 stop: shutdown,
                 fault: None,
             };
@@ -70,13 +72,13 @@ pub(super) async fn serve(
             (io, fault) = (state.io, state.fault);
             outcome
         }
-        None => Err(Ending::Memory),
+        None => Err(CloseReason::Memory),
     };
     if let Err(close_reason) = outcome {
         frontend.metrics.ended(close_reason);
         let reason = fault.as_deref().unwrap_or(close_reason.reason());
         tracing::info!(%remote, service, reason, "closing a Thrift client's connection");
-        if close_reason == Ending::Handshake {
+        if close_reason == CloseReason::Handshake {
             // Free the connection slot at once. No response was sent, so there is nothing for the client to read.
             return;
         }
@@ -86,8 +88,8 @@ pub(super) async fn serve(
 }
 
 /// The state of one client connection.
-pub(super) struct Served/*=>ThriftConnection*/<'a> {
-    pub(super) frontend: &'a Inner,
+pub(super) struct ThriftConnection<'a> {
+    pub(super) frontend: &'a ListenerState,
     pub(super) io: Box<dyn Io>,
     /// Whether the TLS handshake has completed.
     is_encrypted: bool,
@@ -104,7 +106,7 @@ pub(super) struct Served/*=>ThriftConnection*/<'a> {
     /// The connection's memory reservation.
     pub(super) grant: MemoryGrant,
     /// The session with Weft's own API, once the client has called it.
-    pub(super) own/*=>api_session*/: Option<api::Client>,
+    pub(super) api_session: Option<api::ApiSession>,
     /// Cancelled when the node shuts down.
     pub(super) stop: CancellationToken,
     /// The client's error that closes the connection, for the log.
@@ -113,30 +115,30 @@ pub(super) struct Served/*=>ThriftConnection*/<'a> {
 
 /// The next step of a connection's loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Then/*=>NextStep*/ {
+pub(super) enum NextStep {
     /// Read the next message.
-    GoOn/*=>Continue*/,
+    Continue,
     /// Close the connection gracefully.
-    End/*=>Close*/,
+    Close,
 }
 
-impl Served<'_> {
-    async fn run(&mut self, permit: &ConnectionPermit, stop: &CancellationToken) -> Result<(), Ending> {
+impl ThriftConnection<'_> {
+    async fn run(&mut self, permit: &ConnectionPermit, stop: &CancellationToken) -> Result<(), CloseReason> {
         let Some(transport) = self.detect(permit, stop).await? else { return Ok(()) };
-        let mut messages = Messages::new(transport, self.frontend.limits());
+        let mut messages = MessageDecoder::new(transport, self.frontend.limits());
         loop {
             let step = match messages.next(&mut self.buffer) {
-                Ok(message) => self.serve(message, transport).await?,
+                Ok(message) => self.handle(message, transport).await?,
                 Err(wire::Error::Incomplete) if messages.take_expects_continue() => {
                     self.write(b"HTTP/1.1 100 Continue\r\n\r\n").await?;
-                    Then::GoOn
+                    NextStep::Continue
                 }
                 // During shutdown, a partly received call is still served.
-                Err(wire::Error::Incomplete) if stop.is_cancelled() && self.buffer.is_empty() => Then::End,
+                Err(wire::Error::Incomplete) if stop.is_cancelled() && self.buffer.is_empty() => NextStep::Close,
                 Err(wire::Error::Incomplete) => self.read(stop).await?,
-                Err(reason) => errors::answer(self, transport, reason).await?,
+                Err(reason) => errors::reject_message(self, transport, reason).await?,
             };
-            if step == Then::End {
+            if step == NextStep::Close {
                 return Ok(());
             }
         }
@@ -148,49 +150,49 @@ impl Served<'_> {
         &mut self,
         permit: &ConnectionPermit,
         stop: &CancellationToken,
-    ) -> Result<Option<Transport>, Ending> {
-        let opening = if self.wants_tls() {
-            let handshake = permit.handshake(self.frontend.config.handshake_timeout, self.open(stop)).await;
-            handshake.unwrap_or(Err(Ending::Handshake))?
+    ) -> Result<Option<Transport>, CloseReason> {
+        let opening = if self.lacks_required_tls() {
+            let handshake = permit.handshake(self.frontend.config.handshake_timeout, self.read_opening(stop)).await;
+            handshake.unwrap_or(Err(CloseReason::Handshake))?
         } else {
             // Clients open connections in advance and stay silent until their first call, so no handshake timeout
             // applies.
-            permit.settle();
-            self.open(stop).await?
+            permit.complete_handshake();
+            self.read_opening(stop).await?
         };
         // After a TLS handshake, detect again on the decrypted bytes.
-        let opening = if opening == Some(Opening::Tls) { self.open(stop).await? } else { opening };
+        let opening = if opening == Some(Opening::Tls) { self.read_opening(stop).await? } else { opening };
         match opening {
             Some(Opening::Thrift(transport)) => Ok(Some(transport)),
-            Some(Opening::Tls) => Err(Ending::Tls),
+            Some(Opening::Tls) => Err(CloseReason::Tls),
             None => Ok(None),
         }
     }
 
     /// Reads until the first bytes identify the protocol, and completes the handshake if it is TLS. Returns `None` if
     /// the connection closes first.
-    async fn open/*=>read_opening*/(&mut self, stop: &CancellationToken) -> Result<Option<Opening>, Ending> {
+    async fn read_opening(&mut self, stop: &CancellationToken) -> Result<Option<Opening>, CloseReason> {
         loop {
             match wire::detect(&self.buffer) {
                 Ok(Opening::Tls) => return self.encrypt().await.map(|()| Some(Opening::Tls)),
                 Ok(opening) => return Ok(Some(opening)),
                 Err(wire::Error::Incomplete) => {
-                    if self.read(stop).await? == Then::End {
+                    if self.read(stop).await? == NextStep::Close {
                         return Ok(None);
                     }
                 }
                 Err(reason) => {
                     self.fault = Some(reason.to_string());
-                    return Err(Ending::Protocol);
+                    return Err(CloseReason::Protocol);
                 }
             }
         }
     }
 
     /// Completes the TLS handshake that the client has started, and switches the connection to the encrypted stream.
-    async fn encrypt(&mut self) -> Result<(), Ending> {
+    async fn encrypt(&mut self) -> Result<(), CloseReason> {
         let frontend = self.frontend;
-        let tls = frontend.tls.as_ref().filter(|_| !self.is_encrypted).ok_or(Ending::Tls)?;
+        let tls = frontend.tls.as_ref().filter(|_| !self.is_encrypted).ok_or(CloseReason::Tls)?;
         let io = std::mem::replace(&mut self.io, Box::new(tokio::io::empty()));
         match timeout(frontend.config.handshake_timeout, tls.accept(self.buffer.split().freeze(), io)).await {
             Ok(Ok((io, certified))) => {
@@ -199,65 +201,65 @@ impl Served<'_> {
             }
             Ok(Err(error)) => {
                 self.fault = Some(format!("its TLS handshake failed: {error}"));
-                Err(Ending::Tls)
+                Err(CloseReason::Tls)
             }
-            Err(_) => Err(Ending::Handshake),
+            Err(_) => Err(CloseReason::Handshake),
         }
     }
 
     /// Whether the port requires TLS and the connection is not encrypted.
-    fn wants_tls/*=>lacks_required_tls*/(&self) -> bool {
-        !self.is_encrypted && self.frontend.tls.as_ref().is_some_and(|tls| !tls.takes_plain())
+    fn lacks_required_tls(&self) -> bool {
+        !self.is_encrypted && self.frontend.tls.as_ref().is_some_and(|tls| !tls.allows_plaintext())
     }
 
     /// Returns the connection's memory use between calls.
     fn bytes(&self) -> u64 {
-        let waiting = self.buffer.len() + self.own.as_ref().map_or(0, api::Client::bytes);
+        let waiting = self.buffer.len() + self.api_session.as_ref().map_or(0, api::ApiSession::bytes);
         CONNECTION_BYTES + waiting as u64
     }
 
     /// Returns the error for calls on a connection that lacks the required TLS.
-    fn refusal/*=>tls_error*/(&self) -> Option<Error> {
+    fn tls_error(&self) -> Option<Error> {
         let message = "this port requires TLS (thrift.tls)";
-        self.wants_tls().then(|| error(ErrorCode::FailedPrecondition, message))
+        self.lacks_required_tls().then(|| error(ErrorCode::FailedPrecondition, message))
     }
 
     /// Reads more bytes into the buffer. Returns `Close` if the client has disconnected, or if the node is shutting
     /// down and no message is partly received.
-    pub(super) async fn read(&mut self, stop: &CancellationToken) -> Result<Then, Ending> {
+    pub(super) async fn read(&mut self, stop: &CancellationToken) -> Result<NextStep, CloseReason> {
         if !self.grant.resize(self.bytes()) {
-            return Err(Ending::Memory);
+            return Err(CloseReason::Memory);
         }
         let config = &self.frontend.config;
         let begun = !self.buffer.is_empty();
         let (limit, reason) =
-            if begun { (config.read_timeout, Ending::Slow) } else { (config.idle_timeout, Ending::Idle) };
+            if begun { (config.read_timeout, CloseReason::Slow) } else { (config.idle_timeout, CloseReason::Idle) };
         self.buffer.reserve(READ_BYTES);
         let read = tokio::select! {
             biased;
             read = timeout(limit, self.io.read_buf(&mut self.buffer)) => read,
-            () = stop.cancelled(), if !begun => return Ok(Then::End),
-            never = tend(&mut self.own) => match never {},
+            () = stop.cancelled(), if !begun => return Ok(NextStep::Close),
+            never = drive_session(&mut self.api_session) => match never {},
         };
         match read {
-            Ok(Ok(bytes)) if bytes > 0 => Ok(Then::GoOn),
-            Ok(_) => Ok(Then::End),
+            Ok(Ok(bytes)) if bytes > 0 => Ok(NextStep::Continue),
+            Ok(_) => Ok(NextStep::Close),
             Err(_) => Err(reason),
         }
     }
 
     /// Serves one message and sends its response.
-    async fn serve/*=>handle*/(&mut self, message: Message, transport: Transport) -> Result<Then, Ending> {
+    async fn handle(&mut self, message: Message, transport: Transport) -> Result<NextStep, CloseReason> {
         let Message { payload, envelope } = message;
-        let (mut head, arguments) = match Head::split(&payload) {
+        let (mut head, arguments) = match MessageHeader::split(&payload) {
             Ok(split) => split,
-            Err(wire::Error::Fbthrift) => return errors::answer_fbthrift(self, envelope, &payload).await,
-            Err(reason) => return errors::answer(self, transport, reason).await,
+            Err(wire::Error::Fbthrift) => return errors::reject_fbthrift(self, envelope, &payload).await,
+            Err(reason) => return errors::reject_message(self, transport, reason).await,
         };
         let frontend = self.frontend;
         frontend.metrics.called(head.protocol, transport);
         let _open = (frontend.open.subscribe(), GaugeGuard::new(&frontend.metrics.open));
-        let mut routed = match self.refusal() {
+        let mut routed = match self.tls_error() {
             Some(rejection) => Err(rejection),
             None => RoutedCall::read(&head, &envelope, self.service, Instant::now(), frontend.config.call_timeout),
         };
@@ -269,14 +271,15 @@ impl Served<'_> {
             }
             routed.request.client = self.client_info(&envelope);
         }
-        if let Some(refresh) = routed.as_ref().ok().and_then(|routed| frontend.access.key_refresh(routed.token.as_deref()))
+        if let Some(refresh) =
+            routed.as_ref().ok().and_then(|routed| frontend.access.key_refresh(routed.token.as_deref()))
         {
             refresh.await;
         }
         let outcome = match &routed {
-            Ok(routed) => match (self.caller(routed), frontend.api.as_ref().filter(|_| routed.is_own())) {
-                (Ok(caller), Some(api)) => self.own(api, caller, routed, &head, &arguments).await,
-                (Ok(caller), None) => self.call(caller, routed, arguments).await,
+            Ok(routed) => match (self.caller(routed), frontend.api.as_ref().filter(|_| routed.is_builtin())) {
+                (Ok(caller), Some(api)) => self.call_builtin(api, caller, routed, &head, &arguments).await,
+                (Ok(caller), None) => self.proxy(caller, routed, arguments).await,
                 (Err(rejection), _) => Err(rejection.into()),
             },
             Err(rejection) => Err(rejection.clone().into()),
@@ -286,12 +289,14 @@ impl Served<'_> {
             Ok(response) => response,
             Err(CallError::Gone) => {
                 frontend.calls.metrics().cancelled.inc();
-                return Ok(Then::End);
+                return Ok(NextStep::Close);
             }
-            Err(CallError::Reset(_)) => self.failed(service, &head, error(ErrorCode::Internal, "Thrift has no resets")),
-            Err(CallError::Failed(failed)) => self.failed(service, &head, failed.error),
+            Err(CallError::Reset(_)) => {
+                self.report_failure(service, &head, error(ErrorCode::Internal, "Thrift has no resets"))
+            }
+            Err(CallError::Failed(failed)) => self.report_failure(service, &head, failed.error),
         };
-        self.answer(&head, envelope, answer, &result).await
+        self.respond(&head, envelope, answer, &result).await
     }
 
     fn client_info(&mut self, envelope: &Envelope) -> Option<ThriftClientInfo> {
@@ -319,20 +324,20 @@ impl Served<'_> {
     fn caller(&self, routed: &RoutedCall) -> Result<Caller, Error> {
         let access = &self.frontend.access;
         let caller = access.caller(routed.token.as_deref(), self.certified.as_ref(), self.remote)?;
-        if routed.is_own() {
+        if routed.is_builtin() {
             access.check_known(&caller)?;
         }
         Ok(Caller { via: self.connected.via(), trace: routed.trace(), ..caller })
     }
 
     /// Proxies a call to a user's service.
-    async fn call/*=>proxy*/(
+    async fn proxy(
         &mut self,
         caller: Caller,
         routed: &RoutedCall,
         arguments: Bytes,
-    ) -> Result<(ThriftAnswer, Vec<u8>), CallError> {
-        let mut call = routed.call(caller);
+    ) -> Result<(ThriftResponse, Vec<u8>), CallError> {
+        let mut call = routed.spec(caller);
         if self.frontend.calls.is_limited_to_methods(&call)
             && !wire::is_single_struct(routed.request.protocol, &arguments, self.frontend.limits())
         {
@@ -341,15 +346,15 @@ impl Served<'_> {
         }
         let target = weft_cluster_registry::policy::CallTarget { service: call.service, method: call.method, path: "" };
         let default = || self.frontend.calls.default_deadline(call.namespace, &target);
-        call.deadline = routed.named_deadline().or_else(default).or(call.deadline);
+        call.deadline = routed.client_deadline().or_else(default).or(call.deadline);
         call.key = call.key.or_else(|| self.key(&call, routed.request.protocol, &arguments));
         let io = (!call.once).then_some(&mut self.io);
         let bytes_max = self.frontend.limits().message_bytes_max;
-        let mut client = Waiting::new(io, &mut self.buffer, &mut self.grant, bytes_max);
-        let proxied = self.frontend.calls.carry(&call, &routed.request, Arguments(Some(arguments)), &mut client);
+        let mut client = ResponseCollector::new(io, &mut self.buffer, &mut self.grant, bytes_max);
+        let proxied = self.frontend.calls.proxy(&call, &routed.request, Arguments(Some(arguments)), &mut client);
         let deadline = call.deadline.unwrap_or_else(Instant::now);
-        let proxied = timeout_at(deadline, pin!(proxied)).await.unwrap_or_else(|_| Err(CallError::late()));
-        client.end(proxied).map_err(|mut failure| {
+        let proxied = timeout_at(deadline, pin!(proxied)).await.unwrap_or_else(|_| Err(CallError::deadline_exceeded()));
+        client.finish(proxied).map_err(|mut failure| {
             if let CallError::Failed(failed) = &mut failure
                 && failed.error.code() == ErrorCode::Deadline
                 && !failed.not_sent
@@ -362,7 +367,12 @@ impl Served<'_> {
     }
 
     /// Logs and counts one of Weft's own errors, and encodes it as a Thrift exception.
-    pub(super) fn failed/*=>report_failure*/(&self, service: &str, head: &Head<'_>, failure: Error) -> (ThriftAnswer, Vec<u8>) {
+    pub(super) fn report_failure(
+        &self,
+        service: &str,
+        head: &MessageHeader<'_>,
+        failure: Error,
+    ) -> (ThriftResponse, Vec<u8>) {
         let frontend = self.frontend;
         frontend.calls.metrics().failed(failure.code());
         let remote = self.remote;
@@ -376,22 +386,22 @@ impl Served<'_> {
         }
         let info = Vec::new();
         let exception = errors::exception(&frontend.node, &failure).write(head.protocol);
-        (ThriftAnswer { kind: MessageType::Exception, info }, exception)
+        (ThriftResponse { kind: MessageType::Exception, info }, exception)
     }
 
     /// Sends a response in the protocol and transport of the request.
-    pub(super) async fn answer/*=>respond*/(
+    pub(super) async fn respond(
         &mut self,
-        head: &Head<'_>,
+        head: &MessageHeader<'_>,
         envelope: Envelope,
-        answer: ThriftAnswer,
+        answer: ThriftResponse,
         result: &[u8],
-    ) -> Result<Then, Ending> {
+    ) -> Result<NextStep, CloseReason> {
         // The response to a multiplexed call names only the method, without the service prefix.
         let name = head.name.rsplit(':').next().unwrap_or_default();
         let mut payload = Vec::new();
         if head.kind != MessageType::Oneway {
-            payload = Head { kind: answer.kind, name, ..*head }.join(result);
+            payload = MessageHeader { kind: answer.kind, name, ..*head }.join(result);
         }
         let keep_alive = !matches!(&envelope, Envelope::Http(http) if !http.keep_alive);
         let envelope = envelope.into_response(answer.info);
@@ -401,29 +411,29 @@ impl Served<'_> {
         }
         // Release the call's memory. Shrinking cannot fail.
         self.grant.resize(self.bytes());
-        Ok(if keep_alive { Then::GoOn } else { Then::End })
+        Ok(if keep_alive { NextStep::Continue } else { NextStep::Close })
     }
 
     /// Writes `bytes`. Fails if the client reads nothing for `thrift.write_timeout`.
-    pub(super) async fn write(&mut self, mut bytes: &[u8]) -> Result<(), Ending> {
+    pub(super) async fn write(&mut self, mut bytes: &[u8]) -> Result<(), CloseReason> {
         let within = self.frontend.config.write_timeout;
         while !bytes.is_empty() {
             match timeout(within, self.io.write(bytes)).await {
                 Ok(Ok(written)) if written > 0 => bytes = &bytes[written..],
                 // The client has disconnected, which the next read detects.
                 Ok(_) => return Ok(()),
-                Err(_) => return Err(Ending::Stalled),
+                Err(_) => return Err(CloseReason::Stalled),
             }
         }
         let flushed = timeout(within, self.io.flush()).await;
-        flushed.map(drop).map_err(|_| Ending::Stalled)
+        flushed.map(drop).map_err(|_| CloseReason::Stalled)
     }
 }
 
 /// Drives the API session's consumers, if there is a session.
-async fn tend/*=>drive_session*/(session: &mut Option<api::Client>) -> Infallible {
+async fn drive_session(session: &mut Option<api::ApiSession>) -> Infallible {
     match session {
-        Some(session) => session.tend().await,
+        Some(session) => session.drive().await,
         None => std::future::pending().await,
     }
 }

@@ -46,10 +46,10 @@ use metrics::Metrics;
 /// The listener for Thrift clients. Cheap to clone.
 #[derive(Clone)]
 pub struct ThriftListener {
-    inner: Arc<Inner>,
+    inner: Arc<ListenerState>,
 }
 
-struct Inner/*=>ListenerState*/ {
+struct ListenerState {
     /// This node's name, for exceptions.
     node: String,
     calls: CallProxy<ThriftPool>,
@@ -67,7 +67,7 @@ struct Inner/*=>ListenerState*/ {
     open: watch::Sender<()>,
 }
 
-impl Inner {
+impl ListenerState {
     fn limits(&self) -> Limits {
         let message_bytes_max = usize::try_from(self.config.message_bytes_max.as_u64()).unwrap_or(usize::MAX);
         Limits { message_bytes_max, ..Limits::default() }
@@ -90,7 +90,7 @@ impl ThriftListener {
         let accept_metrics = AcceptMetrics::default();
         let open = watch::Sender::new(());
         ThriftListener {
-            inner: Arc::new(Inner {
+            inner: Arc::new(ListenerState {
                 node,
                 calls,
                 api,

@@ -10,7 +10,7 @@ use weft_tls::CertificateMetrics;
 
 /// The reason why the node closed a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
-pub(super) enum Ending/*=>CloseReason*/ {
+pub(super) enum CloseReason {
     /// `thrift.idle_timeout`.
     Idle,
     /// `thrift.handshake_timeout` or `thrift.handshakes_max`.
@@ -27,31 +27,33 @@ pub(super) enum Ending/*=>CloseReason*/ {
     Protocol,
 }
 
-impl Ending {
+impl CloseReason {
     /// Returns the text to log if no more specific error is known.
     pub(super) fn reason(self) -> &'static str {
         match self {
-            Ending::Idle => "it had no call for thrift.idle_timeout",
-            Ending::Handshake => "its TLS handshake took too long (thrift.handshake_timeout, thrift.handshakes_max)",
-            Ending::Slow => "the client paused within a message for thrift.read_timeout",
-            Ending::Stalled => "the client read none of a response for thrift.write_timeout",
-            Ending::Memory => "there is no memory for it (thrift.memory_max)",
-            Ending::Tls => {
+            CloseReason::Idle => "it had no call for thrift.idle_timeout",
+            CloseReason::Handshake => {
+                "its TLS handshake took too long (thrift.handshake_timeout, thrift.handshakes_max)"
+            }
+            CloseReason::Slow => "the client paused within a message for thrift.read_timeout",
+            CloseReason::Stalled => "the client read none of a response for thrift.write_timeout",
+            CloseReason::Memory => "there is no memory for it (thrift.memory_max)",
+            CloseReason::Tls => {
                 "the client started a TLS handshake, but TLS is disabled (thrift.tls) or already established"
             }
-            Ending::Protocol => "the client sent invalid Thrift",
+            CloseReason::Protocol => "the client sent invalid Thrift",
         }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Ended/*=>CloseLabels*/ {
-    reason: Ending,
+struct CloseLabels {
+    reason: CloseReason,
 }
 
 /// The protocol and transport of a call.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Spoken/*=>CallLabels*/ {
+struct CallLabels {
     protocol: &'static str,
     transport: &'static str,
 }
@@ -59,8 +61,8 @@ struct Spoken/*=>CallLabels*/ {
 /// Metrics of the Thrift listener. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct Metrics {
-    ended: Family<Ended, Counter>,
-    calls: Family<Spoken, Counter>,
+    ended: Family<CloseLabels, Counter>,
+    calls: Family<CallLabels, Counter>,
     /// The number of calls in flight.
     pub(super) open: Gauge,
     /// The number of failed oneway calls, which are not reported to the client.
@@ -72,13 +74,13 @@ pub(super) struct Metrics {
 }
 
 impl Metrics {
-    pub(super) fn ended(&self, reason: Ending) {
-        self.ended.get_or_create(&Ended { reason }).inc();
+    pub(super) fn ended(&self, reason: CloseReason) {
+        self.ended.get_or_create(&CloseLabels { reason }).inc();
     }
 
     #[cfg(test)]
-    pub(super) fn ended_count(&self, reason: Ending) -> u64 {
-        self.ended.get_or_create(&Ended { reason }).get()
+    pub(super) fn ended_count(&self, reason: CloseReason) -> u64 {
+        self.ended.get_or_create(&CloseLabels { reason }).get()
     }
 
     pub(super) fn called(&self, protocol: Protocol, transport: Transport) {
@@ -88,7 +90,7 @@ impl Metrics {
             Transport::Header => "header",
             Transport::Http => "http",
         };
-        self.calls.get_or_create(&Spoken { protocol: protocol.name(), transport }).inc();
+        self.calls.get_or_create(&CallLabels { protocol: protocol.name(), transport }).inc();
     }
 
     /// Registers the metrics as `weft_thrift_*`.

@@ -13,7 +13,7 @@ use weft_cluster_routing::route;
 use weft_mesh::{CallSpec, ThriftClientInfo, ThriftRequest, is_trusted_header};
 use weft_proto::v1::{Error, ErrorCode};
 use weft_telemetry::{TRACEPARENT, TRACESTATE};
-use weft_thrift_wire::{Envelope, Head, Headers, MessageType};
+use weft_thrift_wire::{Envelope, Headers, MessageHeader, MessageType};
 
 /// The service that is Weft's own API.
 const OWN: &str = "Weft";
@@ -43,7 +43,7 @@ pub(super) struct RoutedCall {
     method: String,
     deadline: Instant,
     /// Whether `deadline` comes from the client rather than from the listener's default.
-    is_limited/*=>has_client_deadline*/: bool,
+    has_client_deadline: bool,
     idempotent: bool,
     /// The hash of the `weft-key` header, if present.
     key: Option<u64>,
@@ -64,7 +64,7 @@ impl RoutedCall {
     /// # Errors
     /// Fails if the message is not a call, or its headers are invalid or too large.
     pub(super) fn read(
-        head: &Head<'_>,
+        head: &MessageHeader<'_>,
         envelope: &Envelope,
         service: &str,
         now: Instant,
@@ -114,7 +114,7 @@ impl RoutedCall {
             namespace: header(NAMESPACE).unwrap_or_default().to_owned(),
             method: method.to_owned(),
             deadline: now + timeout,
-            is_limited: timeout_ms.is_some(),
+            has_client_deadline: timeout_ms.is_some(),
             idempotent: header(IDEMPOTENT) == Some("true"),
             key: value(&headers, KEY).map(route::key_hash),
             hops,
@@ -131,13 +131,13 @@ impl RoutedCall {
     }
 
     /// Whether the call is for Weft's own API.
-    pub(super) fn is_own/*=>is_builtin*/(&self) -> bool {
+    pub(super) fn is_builtin(&self) -> bool {
         self.service == THRIFT_OWN
     }
 
     /// Returns the deadline, if the client set one.
-    pub(super) fn named_deadline/*=>client_deadline*/(&self) -> Option<Instant> {
-        self.is_limited.then_some(self.deadline)
+    pub(super) fn client_deadline(&self) -> Option<Instant> {
+        self.has_client_deadline.then_some(self.deadline)
     }
 
     /// Returns the service's registered name, including the `thrift:` prefix.
@@ -155,7 +155,7 @@ impl RoutedCall {
     }
 
     /// Returns the protocol-independent description of the call for the mesh.
-    pub(super) fn call/*=>spec*/(&self, caller: Caller) -> CallSpec<'_> {
+    pub(super) fn spec(&self, caller: Caller) -> CallSpec<'_> {
         CallSpec {
             caller,
             client: &self.client,
@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     fn read(name: &str, envelope: &Envelope, port: &str) -> Result<(String, String), ErrorCode> {
-        let head = Head { protocol: Protocol::Binary, kind: MessageType::Call, name, seqid: 1 };
+        let head = MessageHeader { protocol: Protocol::Binary, kind: MessageType::Call, name, seqid: 1 };
         let routed = RoutedCall::read(&head, envelope, port, Instant::now(), Duration::from_secs(1));
         routed.map(|routed| (routed.service, routed.method)).map_err(|error| error.code())
     }
@@ -229,7 +229,7 @@ mod tests {
         let info: Headers = sent.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
         let expected: Headers = vec![info[1].clone(), (HOPS.into(), "1".into())];
         let envelope = Envelope::Header(Header { info, ..Header::default() });
-        let head = Head { protocol: Protocol::Binary, kind: MessageType::Call, name: "Cart:get", seqid: 1 };
+        let head = MessageHeader { protocol: Protocol::Binary, kind: MessageType::Call, name: "Cart:get", seqid: 1 };
         let call = RoutedCall::read(&head, &envelope, "", Instant::now(), Duration::from_secs(1)).expect("a call");
         assert_eq!(call.request.info, expected);
     }
@@ -247,8 +247,8 @@ mod tests {
     fn reads_client_name_from_header() {
         let info = vec![(CALLER.into(), "shop.Orders".into())];
         let envelope = Envelope::Header(Header { info, ..Header::default() });
-        let head = Head { protocol: Protocol::Binary, kind: MessageType::Call, name: "Cart:get", seqid: 1 };
+        let head = MessageHeader { protocol: Protocol::Binary, kind: MessageType::Call, name: "Cart:get", seqid: 1 };
         let routed = RoutedCall::read(&head, &envelope, "", Instant::now(), Duration::from_secs(1)).expect("a call");
-        assert_eq!(routed.call(Caller::anonymous()).client, "shop.Orders");
+        assert_eq!(routed.spec(Caller::anonymous()).client, "shop.Orders");
     }
 }

@@ -29,11 +29,12 @@ use weft_mesh::{CallsConfig, ThriftPool};
 use weft_proto::internal::v1::{InstanceRecord, RegistryState};
 use weft_proto::v1::{ThriftInstance, ThriftProtocol, ThriftTransport};
 use weft_thrift_wire::{
-    Envelope, Error, Exception, Head, Header, Http, Limits, Message, MessageType, Messages, Protocol, Transport,
+    Envelope, Error, Exception, Header, Http, Limits, Message, MessageDecoder, MessageHeader, MessageType, Protocol,
+    Transport,
 };
 use weft_tls::{HTTP1, ServerTls, ServerTlsConfig};
 
-use super::metrics::Ending;
+use super::metrics::CloseReason;
 use super::{ThriftConfig, ThriftListener};
 
 /// The struct {1: "tea"} in binary.
@@ -42,13 +43,13 @@ const ANY_SIZE: Limits = Limits { message_bytes_max: usize::MAX, depth_max: 64, 
 const TRANSPORTS: [ThriftTransport; 4] =
     [ThriftTransport::Framed, ThriftTransport::Unframed, ThriftTransport::Header, ThriftTransport::Http];
 
-fn speaks/*=>thrift_format*/(transport: ThriftTransport, protocol: ThriftProtocol) -> Option<ThriftInstance> {
+fn thrift_format(transport: ThriftTransport, protocol: ThriftProtocol) -> Option<ThriftInstance> {
     Some(ThriftInstance { transport: transport.into(), protocol: protocol.into(), ..Default::default() })
 }
 
 fn frontend(node: &MeshTestNode<ThriftPool>, config: ThriftConfig) -> ThriftListener {
     let host = Arc::new(Production::new(Arc::new(OsDisk)));
-    let tls = ServerTls::open_if_on(host, &config.tls, &[HTTP1]).expect("good files");
+    let tls = ServerTls::open_if_enabled(host, &config.tls, &[HTTP1]).expect("good files");
     ThriftListener::new("n1", node.calls.clone(), (None, Authenticator::off()), config, tls, node.tasks.clone())
 }
 
@@ -74,7 +75,7 @@ impl Listener for Port {
 pub(super) struct Client {
     pub(super) io: DuplexStream,
     buffer: BytesMut,
-    messages: Messages,
+    messages: MessageDecoder,
 }
 
 impl Client {
@@ -95,7 +96,7 @@ impl Client {
     }
 
     fn over(io: DuplexStream, transport: Transport) -> Client {
-        Client { io, buffer: BytesMut::new(), messages: Messages::new(transport, ANY_SIZE) }
+        Client { io, buffer: BytesMut::new(), messages: MessageDecoder::new(transport, ANY_SIZE) }
     }
 
     pub(super) async fn send(&mut self, bytes: &[u8]) {
@@ -103,14 +104,14 @@ impl Client {
     }
 
     /// Makes a call in framed binary. An exception's message is the error.
-    async fn ask/*=>invoke*/(&mut self, method: &str, body: &[u8]) -> Result<(), String> {
+    async fn invoke(&mut self, method: &str, body: &[u8]) -> Result<(), String> {
         self.send(&Envelope::Framed.wrap(call(Protocol::Binary, method, 1, body))).await;
         self.outcome().await
     }
 
     async fn outcome(&mut self) -> Result<(), String> {
         let response = self.next().await.expect("a response");
-        let is_reply = Head::split(&response.payload).expect("a message").0.kind == MessageType::Reply;
+        let is_reply = MessageHeader::split(&response.payload).expect("a message").0.kind == MessageType::Reply;
         if is_reply { Ok(()) } else { Err(exception(&response)) }
     }
 
@@ -119,7 +120,11 @@ impl Client {
     }
 }
 
-async fn next(io: &mut (impl AsyncRead + Unpin), messages: &mut Messages, buffer: &mut BytesMut) -> Option<Message> {
+async fn next(
+    io: &mut (impl AsyncRead + Unpin),
+    messages: &mut MessageDecoder,
+    buffer: &mut BytesMut,
+) -> Option<Message> {
     loop {
         match messages.next(buffer) {
             Ok(message) => return Some(message),
@@ -133,11 +138,11 @@ async fn next(io: &mut (impl AsyncRead + Unpin), messages: &mut Messages, buffer
 }
 
 pub(super) fn call(protocol: Protocol, name: &str, seqid: i32, body: &[u8]) -> Vec<u8> {
-    Head { protocol, kind: MessageType::Call, name, seqid }.join(body)
+    MessageHeader { protocol, kind: MessageType::Call, name, seqid }.join(body)
 }
 
 pub(super) fn exception(message: &Message) -> String {
-    let (head, body) = Head::split(&message.payload).expect("a message");
+    let (head, body) = MessageHeader::split(&message.payload).expect("a message");
     assert_eq!(head.kind, MessageType::Exception);
     Exception::read(head.protocol, &body).expect("an exception").message
 }
@@ -152,15 +157,15 @@ fn serve(net: &MemoryNet, port: u16, transport: Transport) -> Arc<Mutex<Vec<Stri
         while let Some(mut io) = incoming.recv().await {
             let seen = seen.clone();
             tokio::spawn(async move {
-                let mut messages = Messages::new(transport, ANY_SIZE);
+                let mut messages = MessageDecoder::new(transport, ANY_SIZE);
                 let mut buffer = BytesMut::new();
                 while let Some(Message { payload, envelope }) = next(&mut io, &mut messages, &mut buffer).await {
-                    let (head, body) = Head::split(&payload).expect("a call");
+                    let (head, body) = MessageHeader::split(&payload).expect("a call");
                     seen.lock().push(head.name.to_owned());
                     match (head.name, head.kind) {
                         (_, MessageType::Oneway) => {}
                         ("echo", _) => {
-                            let reply = Head { kind: MessageType::Reply, ..head }.join(&body);
+                            let reply = MessageHeader { kind: MessageType::Reply, ..head }.join(&body);
                             io.write_all(&envelope.wrap(reply)).await.expect("sent");
                         }
                         _ => return,
@@ -206,7 +211,7 @@ async fn every_client_reaches_every_instance_through_two_nodes() {
             let instance_transport = [Transport::Framed, Transport::Unframed, Transport::Header, Transport::Http][at];
             let called = serve(&net, port, instance_transport);
             let instance =
-                InstanceRecord { thrift: speaks(transport, protocol), ..record(port.into(), far.id(), port) };
+                InstanceRecord { thrift: thrift_format(transport, protocol), ..record(port.into(), far.id(), port) };
             instances(&near, std::slice::from_ref(&instance));
             instances(&far, &[instance]);
             for client in [Protocol::Binary, Protocol::OldBinary, Protocol::Compact] {
@@ -225,9 +230,13 @@ async fn every_client_reaches_every_instance_through_two_nodes() {
                     let mut connection = Client::connect(&frontend, client_transport);
                     connection.send(&bytes).await;
                     let response = connection.next().await.expect("a response");
-                    let expected = Head { protocol: client, kind: MessageType::Reply, name: "echo", seqid: 7 };
-                    let read = Head::split(&response.payload).expect("a message");
-                    assert_eq!(read, (expected, body.clone().expect("a struct")), "{client:?} {client_transport:?} to {transport:?}");
+                    let expected = MessageHeader { protocol: client, kind: MessageType::Reply, name: "echo", seqid: 7 };
+                    let read = MessageHeader::split(&response.payload).expect("a message");
+                    assert_eq!(
+                        read,
+                        (expected, body.clone().expect("a struct")),
+                        "{client:?} {client_transport:?} to {transport:?}"
+                    );
                 }
             }
             assert_eq!(called.lock().len(), 12);
@@ -250,7 +259,7 @@ async fn calls_of_a_connection_are_answered_in_order_and_failures_do_not_end_it(
     }
     client.send(&frames).await;
     let first = client.next().await.expect("a response");
-    assert_eq!(Head::split(&first.payload).expect("a message").0.kind, MessageType::Reply);
+    assert_eq!(MessageHeader::split(&first.payload).expect("a message").0.kind, MessageType::Reply);
     let unknown = exception(&client.next().await.expect("a response"));
     assert!(
         unknown.starts_with("UNKNOWN_SERVICE: no service")
@@ -261,7 +270,7 @@ async fn calls_of_a_connection_are_answered_in_order_and_failures_do_not_end_it(
     let lost = exception(&client.next().await.expect("a response"));
     assert!(lost.starts_with("OUTCOME_UNKNOWN: "), "{lost}");
     let last = client.next().await.expect("a response");
-    assert_eq!(Head::split(&last.payload).expect("a message").0.seqid, 3);
+    assert_eq!(MessageHeader::split(&last.payload).expect("a message").0.seqid, 3);
     // A call that may have run is not retried.
     assert_eq!(*called.lock(), ["echo", "vanish", "echo"]);
 
@@ -270,7 +279,13 @@ async fn calls_of_a_connection_are_answered_in_order_and_failures_do_not_end_it(
     let refused = exception(&client.next().await.expect("a response"));
     assert!(refused.starts_with("TOO_LARGE: ") && refused.contains("thrift.message_bytes_max"), "{refused}");
     client.send(&Envelope::Framed.wrap(call(Protocol::Compact, "echo", 5, b"\0"))).await;
-    assert_eq!(Head::split(&client.next().await.expect("the connection is still open").payload).expect("a message").0.seqid, 5);
+    assert_eq!(
+        MessageHeader::split(&client.next().await.expect("the connection is still open").payload)
+            .expect("a message")
+            .0
+            .seqid,
+        5
+    );
 }
 
 #[tokio::test]
@@ -281,7 +296,8 @@ async fn oneway_call_continues_after_client_disconnects() {
     let called = serve(&net, 80, Transport::Framed);
     let frontend = frontend(&node, ThriftConfig::default());
     let mut client = Client::connect(&frontend, Transport::Unframed);
-    let oneway = Head { protocol: Protocol::Binary, kind: MessageType::Oneway, name: "note", seqid: 0 }.join(TEA);
+    let oneway =
+        MessageHeader { protocol: Protocol::Binary, kind: MessageType::Oneway, name: "note", seqid: 0 }.join(TEA);
     client.send(&[oneway.clone(), oneway].concat()).await;
     drop(client);
     let both = async {
@@ -299,12 +315,12 @@ async fn invalid_input_closes_only_its_connection() {
     let frontend =
         frontend(&node, ThriftConfig { read_timeout: Duration::from_millis(500), ..ThriftConfig::default() });
     for (bytes, why) in [
-        (&b"\xde\xad\xbe\xef\xca\xfe"[..], Ending::Protocol),
-        (b"\x16\x03\x01\x02\x00\x01", Ending::Tls),
-        (b"\x00\x00\x00\x00\x80\x01", Ending::Protocol),
-        (b"GET / HTTP/1.1\r\n\r\n", Ending::Protocol),
+        (&b"\xde\xad\xbe\xef\xca\xfe"[..], CloseReason::Protocol),
+        (b"\x16\x03\x01\x02\x00\x01", CloseReason::Tls),
+        (b"\x00\x00\x00\x00\x80\x01", CloseReason::Protocol),
+        (b"GET / HTTP/1.1\r\n\r\n", CloseReason::Protocol),
         // The client stalls in the middle of a message.
-        (b"\x80\x01\x00\x01\x00\x00", Ending::Slow),
+        (b"\x80\x01\x00\x01\x00\x00", CloseReason::Slow),
     ] {
         let before = frontend.inner.metrics.ended_count(why);
         let mut client = Client::connect(&frontend, Transport::Unframed);
@@ -319,15 +335,15 @@ async fn invalid_input_closes_only_its_connection() {
 
 /// An instance that violates the protocol in the way that the method's name selects.
 async fn misbehave(mut io: DuplexStream) {
-    let mut messages = Messages::new(Transport::Framed, Limits::default());
+    let mut messages = MessageDecoder::new(Transport::Framed, Limits::default());
     let mut buffer = BytesMut::new();
     while let Some(Message { payload, envelope }) = next(&mut io, &mut messages, &mut buffer).await {
-        let (head, body) = Head::split(&payload).expect("a call");
-        let answer = |head: Head<'_>| envelope.wrap(head.join(&body));
-        let right = Head { kind: MessageType::Reply, ..head };
+        let (head, body) = MessageHeader::split(&payload).expect("a call");
+        let answer = |head: MessageHeader<'_>| envelope.wrap(head.join(&body));
+        let right = MessageHeader { kind: MessageType::Reply, ..head };
         let bytes = match head.name {
-            "name" => answer(Head { name: "other", ..right }),
-            "seqid" => answer(Head { seqid: head.seqid + 1, ..right }),
+            "name" => answer(MessageHeader { name: "other", ..right }),
+            "seqid" => answer(MessageHeader { seqid: head.seqid + 1, ..right }),
             "call" => answer(head),
             "garbage" => Envelope::Framed.wrap(b"\xde\xad\xbe\xef".to_vec()),
             "half" => answer(right)[..20].to_vec(),
@@ -368,7 +384,7 @@ async fn invalid_response_fails_only_its_call() {
     for (seqid, method) in [(8, "twice"), (9, "echo")] {
         client.send(&Envelope::Framed.wrap(call(Protocol::Binary, method, seqid, TEA))).await;
         let response = client.next().await.expect("a response");
-        let head = Head::split(&response.payload).expect("a message").0;
+        let head = MessageHeader::split(&response.payload).expect("a message").0;
         assert_eq!((head.kind, head.name, head.seqid), (MessageType::Reply, method, seqid));
     }
 }
@@ -388,7 +404,13 @@ async fn oversized_theader_frame_leaves_connection_open() {
     assert!(exception(&refused).starts_with("TOO_LARGE: "), "{}", exception(&refused));
     assert!(matches!(refused.envelope, Envelope::Header(Header { seqid: 1, .. })), "{:?}", refused.envelope);
     client.send(&headers(2).wrap(call(Protocol::Binary, "echo", 2, TEA))).await;
-    assert_eq!(Head::split(&client.next().await.expect("the connection is still open").payload).expect("a message").0.seqid, 2);
+    assert_eq!(
+        MessageHeader::split(&client.next().await.expect("the connection is still open").payload)
+            .expect("a message")
+            .0
+            .seqid,
+        2
+    );
 }
 
 #[tokio::test]
@@ -409,7 +431,7 @@ async fn rejects_fbthrift_compact_protocol_with_explanation() {
 async fn echo(mut io: impl AsyncRead + AsyncWrite + Unpin) -> Message {
     io.write_all(&Envelope::Framed.wrap(call(Protocol::Binary, "echo", 7, TEA))).await.expect("it is read");
     io.flush().await.expect("it is read");
-    let mut messages = Messages::new(Transport::Framed, Limits::default());
+    let mut messages = MessageDecoder::new(Transport::Framed, Limits::default());
     let mut buffer = BytesMut::new();
     next(&mut io, &mut messages, &mut buffer).await.expect("a response")
 }
@@ -437,17 +459,17 @@ async fn tls_port_accepts_plaintext_only_if_configured() {
         let name = "weft.example".try_into().expect("a name");
         let encrypted = TlsConnector::from(client.clone()).connect(name, near).await.expect("a handshake");
         let response = echo(encrypted).await;
-        assert_eq!(Head::split(&response.payload).expect("a message").0.kind, MessageType::Reply);
+        assert_eq!(MessageHeader::split(&response.payload).expect("a message").0.kind, MessageType::Reply);
 
         let response = echo(Client::connect(&frontend, Transport::Framed).io).await;
         if plain {
-            assert_eq!(Head::split(&response.payload).expect("a message").0.kind, MessageType::Reply);
+            assert_eq!(MessageHeader::split(&response.payload).expect("a message").0.kind, MessageType::Reply);
         } else {
             let refused = exception(&response);
             assert!(refused.starts_with("FAILED_PRECONDITION: ") && refused.contains("thrift.tls"), "{refused}");
             let mut silent = Client::connect(&frontend, Transport::Framed).io;
             silent.read_u8().await.expect_err("a silent connection is closed");
-            assert_eq!(frontend.inner.metrics.ended_count(Ending::Handshake), 1);
+            assert_eq!(frontend.inner.metrics.ended_count(CloseReason::Handshake), 1);
         }
     }
 }
@@ -489,7 +511,7 @@ async fn reloads_certificate_without_closing_connections() {
     };
     let after = tokio::time::timeout(Duration::from_secs(50), taken).await.expect("the files are read again");
     for io in [before, after] {
-        assert_eq!(Head::split(&echo(io).await.payload).expect("a message").0.kind, MessageType::Reply);
+        assert_eq!(MessageHeader::split(&echo(io).await.payload).expect("a message").0.kind, MessageType::Reply);
     }
     assert!(connect(&old).await.is_err(), "the old certificate is no longer presented");
 }
@@ -505,9 +527,9 @@ async fn each_port_has_its_service() {
     assert_eq!(Vec::from_iter(ports.iter().map(|(address, _)| address.port())), [1, 2]);
     let connect =
         |port: usize| Client::connect_to(&frontend, Transport::Framed, &ports[port].1, CancellationToken::new());
-    assert!(connect(0).ask("echo", TEA).await.is_err_and(|error| error.contains("thrift:Other")));
-    assert_eq!(connect(0).ask("Echo:echo", TEA).await, Ok(()));
-    assert_eq!(connect(1).ask("echo", TEA).await, Ok(()));
+    assert!(connect(0).invoke("echo", TEA).await.is_err_and(|error| error.contains("thrift:Other")));
+    assert_eq!(connect(0).invoke("Echo:echo", TEA).await, Ok(()));
+    assert_eq!(connect(1).invoke("echo", TEA).await, Ok(()));
 }
 
 #[tokio::test(start_paused = true)]
@@ -519,7 +541,7 @@ async fn each_failure_has_one_line_in_the_log() {
     let _of_this_thread = tracing::subscriber::set_default(logged);
     let (_net, node) = home(&[]).await;
     let frontend = frontend(&node, ThriftConfig { idle_timeout: Duration::from_secs(5), ..ThriftConfig::default() });
-    let oneway = Head { protocol: Protocol::Binary, kind: MessageType::Oneway, name: "Nobody:note", seqid: 0 };
+    let oneway = MessageHeader { protocol: Protocol::Binary, kind: MessageType::Oneway, name: "Nobody:note", seqid: 0 };
     let failing = [call(Protocol::Binary, "Nobody:get", 1, TEA), oneway.join(TEA)].concat();
     for bytes in [&failing[..], b"\xde\xad\xbe\xef\xca\xfe", b"\x16\x03\x01\x02\x00\x01"] {
         let mut client = Client::connect(&frontend, Transport::Unframed);

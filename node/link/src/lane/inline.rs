@@ -12,15 +12,17 @@ use futures::{FutureExt, StreamExt};
 use tokio::task::coop::{consume_budget, unconstrained};
 use weft_host::{BoxFuture, Unordered};
 
-use super::{ANSWERING_BYTES_MAX, ANSWERING_MAX, BATCH_FRAMES, FLAG_CANCEL, HEAD_BYTES, Outgoing, join, outgoing};
-use crate::frame::{Broken, FrameReader};
+use super::{
+    ANSWERING_BYTES_MAX, ANSWERING_MAX, BATCH_FRAMES, FLAG_CANCEL, HEAD_BYTES, Outgoing, encode_frames, outgoing,
+};
+use crate::frame::{FrameReader, StreamError};
 use crate::peers::Link;
-use crate::{Inner, Lane, Parts};
+use crate::{FrameParts, Inner, Lane};
 
-type Answering = BoxFuture<'static, Result<Parts, String>>;
+type Answering = BoxFuture<'static, Result<FrameParts, String>>;
 
 /// A request in progress.
-struct Running/*=>RunningRequest*/ {
+struct RunningRequest {
     /// Only calls can be cancelled. Other requests already hold a position in a queue.
     answer: Either<Abortable<Answering>, Answering>,
     number: u64,
@@ -30,7 +32,7 @@ struct Running/*=>RunningRequest*/ {
 }
 
 /// A request that has finished or was cancelled.
-struct Ended/*=>FinishedRequest*/ {
+struct FinishedRequest {
     number: u64,
     /// The size of the request.
     bytes: usize,
@@ -38,30 +40,34 @@ struct Ended/*=>FinishedRequest*/ {
     answer: Option<Outgoing>,
 }
 
-impl Future for Running {
-    type Output = Ended;
+impl Future for RunningRequest {
+    type Output = FinishedRequest;
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Ended> {
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<FinishedRequest> {
         let answered = match &mut self.answer {
             Either::Left(call) => ready!(call.poll_unpin(cx)).ok(),
             Either::Right(other) => Some(ready!(other.poll_unpin(cx))),
         };
-        let Running { number, lane, bytes, .. } = *self;
-        Poll::Ready(Ended { number, bytes, answer: answered.map(|answered| outgoing(number, answered, lane, None)) })
+        let RunningRequest { number, lane, bytes, .. } = *self;
+        Poll::Ready(FinishedRequest {
+            number,
+            bytes,
+            answer: answered.map(|answered| outgoing(number, answered, lane, None)),
+        })
     }
 }
 
 /// Responses that are about to be written, or that wait for the peer's flow control.
 #[derive(Default)]
-struct Unwritten/*=>ResponseBuffer*/ {
+struct ResponseBuffer {
     chunks: Vec<Bytes>,
     bytes: usize,
 }
 
-impl Unwritten {
+impl ResponseBuffer {
     fn add(&mut self, answers: &[Outgoing]) {
         let before = self.chunks.len();
-        join(answers, &mut self.chunks);
+        encode_frames(answers, &mut self.chunks);
         self.bytes += self.chunks[before..].iter().map(Bytes::len).sum::<usize>();
     }
 
@@ -73,7 +79,7 @@ impl Unwritten {
                 self.bytes -= written.bytes;
             }
             // The link is lost, so the responses are discarded.
-            Err(_) => *self = Unwritten::default(),
+            Err(_) => *self = ResponseBuffer::default(),
         }
     }
 }
@@ -87,15 +93,15 @@ pub(super) async fn serve(
     mut send: quinn::SendStream,
     receive: quinn::RecvStream,
 ) {
-    let Some(handler) = inner.door().await else { return };
+    let Some(handler) = inner.handler().await else { return };
     let from = link.peer.id;
     let mut reader = FrameReader::new(receive, lane.frame_bytes_max() + HEAD_BYTES);
-    let mut running = Unordered::<Running>::default();
+    let mut running = Unordered::<RunningRequest>::default();
     let mut running_bytes = 0;
     let mut open = true;
     let mut cancels = BTreeMap::<u64, AbortHandle>::new();
     let mut batch = Vec::new();
-    let mut unwritten = Unwritten::default();
+    let mut unwritten = ResponseBuffer::default();
     // Requests other than calls run to completion after the link ends, because they hold positions in queues.
     //
     // One commit completes more requests than tokio's cooperative budget allows per poll, and the rest would be polled
@@ -119,7 +125,7 @@ pub(super) async fn serve(
                     tokio::task::yield_now().await;
                 }
                 let mut ready = Some(first);
-                while let Some(Ended { number, bytes, answer }) = ready.take() {
+                while let Some(FinishedRequest { number, bytes, answer }) = ready.take() {
                     running_bytes -= bytes;
                     cancels.remove(&number);
                     batch.extend(answer);
@@ -148,15 +154,15 @@ pub(super) async fn serve(
                             } else {
                                 Either::Right(answer)
                             };
-                            running.push(Running { answer, number, lane, bytes, _activity: link.activity.clone() });
+                            running.push(RunningRequest { answer, number, lane, bytes, _activity: link.activity.clone() });
                             running_bytes += bytes;
                         }
                         consume_budget().await;
                         continue;
                     }
                     Ok(Some(_)) => Some("a request is shorter than its header".to_owned()),
-                    Ok(None) | Err(Broken::Lost) => None,
-                    Err(Broken::Rules(reason)) => Some(reason),
+                    Ok(None) | Err(StreamError::Lost) => None,
+                    Err(StreamError::Protocol(reason)) => Some(reason),
                 };
                 open = false;
                 if let Some(reason) = reason {

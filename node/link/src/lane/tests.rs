@@ -7,18 +7,18 @@ use super::*;
 #[test]
 fn frames_do_not_change() {
     let capacity = Arc::new(Semaphore::new(2));
-    let outgoing = |number, flags, parts: Parts| Outgoing {
+    let outgoing = |number, flags, parts: FrameParts| Outgoing {
         number,
         flags,
         bytes: parts.iter().map(Bytes::len).sum(),
         parts,
         claim: None,
-        _room: Some(capacity.clone().try_acquire_owned().expect("a permit is free")),
+        _permit: Some(capacity.clone().try_acquire_owned().expect("a permit is free")),
         _queued: None,
     };
     let parts = vec![Bytes::from_static(b"a request"), vec![7; COPIED_BYTES_MAX + 1].into()];
     let batch = [outgoing(0x0102, 0, parts), outgoing(3, FLAG_REFUSED, vec![Bytes::from_static(b"why")])];
     let mut chunks = Vec::new();
-    join(&batch, &mut chunks);
+    encode_frames(&batch, &mut chunks);
     golden("link-frames", &chunks.concat());
 }

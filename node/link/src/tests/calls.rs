@@ -4,10 +4,10 @@ use super::*;
 
 /// Echoes requests. A request that starts with "never" takes a sender, signals on it that it is running, and holds it
 /// until it is cancelled.
-struct Keeps/*=>HoldingHandler*/(Mutex<Vec<mpsc::UnboundedSender<()>>>);
+struct HoldingHandler(Mutex<Vec<mpsc::UnboundedSender<()>>>);
 
-impl Inbound for Keeps {
-    fn request(&self, _from: NodeId, _lane: Lane, body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
+impl InboundHandler for HoldingHandler {
+    fn request(&self, _from: NodeId, _lane: Lane, body: Bytes) -> BoxFuture<'static, Result<FrameParts, String>> {
         let kept = self.0.lock().pop_if(|_| body.starts_with(b"never"));
         Box::pin(async move {
             match kept {
@@ -39,7 +39,7 @@ async fn cancels_call_while_caller_reads_no_responses() {
     let a = started_with(config, &ca, me(1, "n1", 1), 0).await.expect("links");
     let b = node(&ca, 2, "n2").await;
     let (kept, mut cancelled) = mpsc::unbounded_channel();
-    b.links.serve(Arc::new(Keeps(Mutex::new(vec![kept]))));
+    b.links.set_handler(Arc::new(HoldingHandler(Mutex::new(vec![kept]))));
     a.links.dial(b.at()).await.expect("a link");
     let link = a.links.inner.link_at(b.at()).expect("a link");
     let (mut send, mut receive) = open_stream(&link.connection, KIND_REQUESTS, Lane::Call).await.expect("a stream");
@@ -59,7 +59,7 @@ async fn calls_are_cancelled_when_their_link_ends_also_if_no_more_are_read() {
     for count in [1, lane::ANSWERING_MAX as u64 + 1] {
         let (a, b) = pair().await;
         let (kept, mut cancelled) = mpsc::unbounded_channel();
-        b.links.serve(Arc::new(Keeps(Mutex::new(vec![kept; count as usize]))));
+        b.links.set_handler(Arc::new(HoldingHandler(Mutex::new(vec![kept; count as usize]))));
         let link = a.links.inner.link_at(b.at()).expect("a link");
         let (mut send, _receive) = open_stream(&link.connection, KIND_REQUESTS, Lane::Call).await.expect("a stream");
         let frames: Vec<u8> = (0..count).flat_map(|number| frame(number, 0, b"never")).collect();
@@ -77,7 +77,7 @@ async fn cancels_call_while_window_is_full() {
     for (bytes, taken) in [(5, lane::ANSWERING_MAX), ((1 << 20) - lane::HEAD_BYTES, lane::ANSWERING_BYTES_MAX >> 20)] {
         let (a, b) = pair().await;
         let (kept, mut runs) = mpsc::unbounded_channel();
-        b.links.serve(Arc::new(Keeps(Mutex::new(vec![kept; taken + 3]))));
+        b.links.set_handler(Arc::new(HoldingHandler(Mutex::new(vec![kept; taken + 3]))));
         let body = Bytes::from([&b"never"[..], &vec![0; bytes - 5]].concat());
         let call = || {
             let links = a.links.clone();
@@ -92,12 +92,16 @@ async fn cancels_call_while_window_is_full() {
         }
         let now = tokio::time::Instant::now();
         let late =
-            a.links.request_by(b.id(), Lane::Call, Parts::new(), now, Some(now + Duration::from_millis(50))).await;
+            a.links.request_by(b.id(), Lane::Call, FrameParts::new(), now, Some(now + Duration::from_millis(50))).await;
         assert!(matches!(late, Err(LinkError::Deadline(_))), "the link is not missing: {late:?}");
         assert_eq!(a.links.inner.metrics.calls_held.get(), 4);
         for first in &calls[..3] {
             first.abort();
-            assert_eq!(tokio::time::timeout(TIMEOUT, runs.recv()).await, Ok(Some(())), "the next call takes the free slot");
+            assert_eq!(
+                tokio::time::timeout(TIMEOUT, runs.recv()).await,
+                Ok(Some(())),
+                "the next call takes the free slot"
+            );
         }
         calls.iter().for_each(|call| call.abort());
         assert_eq!(tokio::time::timeout(TIMEOUT, runs.recv()).await, Ok(None), "none is left of {taken}");

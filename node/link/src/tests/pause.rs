@@ -8,7 +8,7 @@ use super::*;
 async fn clock_readings_that_queued_up_during_a_pause_are_ignored() {
     let ca = authority();
     // The peer runs on another thread, so it keeps sending while this one is blocked.
-    let (_peer, address) = Victim::start(&ca, me(3, "n3", 1), 0).await;
+    let (_peer, address) = KillableNode::start(&ca, me(3, "n3", 1), 0).await;
     let config = LinkConfig { clock_tolerance: Duration::from_secs(1), ..LinkConfig::default() };
     let served = started_with(config.clone(), &ca, me(1, "n1", 1), 0).await.expect("links start");
     let fresh = started_with(config, &ca, me(2, "n2", 1), 0).await.expect("links start");

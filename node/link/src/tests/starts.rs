@@ -26,7 +26,7 @@ async fn second_node(ca: &Authority, ids: &[u64]) -> Node {
     for (id, generation) in ids.iter().zip(1..) {
         lineage.begin(Start { generation: Generation(generation), id: *id });
     }
-    let me = Me { start: ids[ids.len() - 1], ..me(2, "n2", ids.len() as u64) };
+    let me = LocalNode { start: ids[ids.len() - 1], ..me(2, "n2", ids.len() as u64) };
     resumed(LinkConfig::default(), ca, me, 0, StartHistory { lineage, ..StartHistory::default() })
         .await
         .expect("links start")
@@ -48,7 +48,7 @@ async fn a_peer_that_was_away_drops_a_copy_once_the_registry_contradicts_it() {
     let first = node(&ca, 1, "n1").await;
     let copy = second_node(&ca, COPY).await;
     copy.links.dial(first.at()).await.expect("n1 knows no start of n2");
-    first.links.met([(NodeId(2), SEEN)]);
-    tokio::time::timeout(TIMEOUT, copy.links.outdated()).await.expect("the copy is rejected");
+    first.links.adopt_starts([(NodeId(2), SEEN)]);
+    tokio::time::timeout(TIMEOUT, copy.links.wait_until_outdated()).await.expect("the copy is rejected");
     second_node(&ca, ORIGINAL).await.links.dial(first.at()).await.expect("the copy does not lock out the original");
 }

@@ -18,7 +18,7 @@ fn framed(message: &impl Message) -> Vec<u8> {
 /// The bytes that the decoder receives, or the error's message.
 fn output(path: &str, body: &[u8], chunk_bytes: usize) -> Result<Vec<u8>, String> {
     let budget = MemoryBudget::new(64 << 20, Gauge::default());
-    let mut split = SplitMessages::new(path, Messages::new(path, 9 << 20, &budget));
+    let mut split = SplitMessages::new(path, MessageLimiter::new(path, 9 << 20, &budget));
     let mut output = Vec::new();
     for chunk in body.chunks(chunk_bytes) {
         split.push(Bytes::copy_from_slice(chunk));

@@ -17,7 +17,7 @@ async fn head(client: &mut SendRequest<Bytes>, path: &str, authorization: Option
 #[tokio::test]
 async fn identifies_callers_and_rejects_anonymous_api_requests() {
     let token = Token::write(1, &[7; 32]);
-    let server = House::open_for(ApiConfig::default(), None, Authenticator::of_alice(&token));
+    let server = TestServer::open_for(ApiConfig::default(), None, Authenticator::for_alice(&token));
     let mut client = server.client().await;
     check(&mut client).await.expect("health checks need no token");
     let bearer = format!("Bearer {token}");
@@ -40,7 +40,7 @@ async fn identifies_callers_and_rejects_anonymous_api_requests() {
     let known = head(&mut client, "/weft.v1.Topics/ListTopics", Some(&bearer)).await;
     assert_eq!(status(&known), (tonic::Code::Unimplemented as i32).to_string());
     let page = |header: &str| format!("GET / HTTP/1.1\r\nhost: n\r\nconnection: close\r\n{header}\r\n");
-    assert!(say_to(&server, page("").as_bytes()).await.starts_with("HTTP/1.1 200"));
-    let refused = say_to(&server, page("weft-token: weft_1\r\n").as_bytes()).await;
+    assert!(exchange(&server, page("").as_bytes()).await.starts_with("HTTP/1.1 200"));
+    let refused = exchange(&server, page("weft-token: weft_1\r\n").as_bytes()).await;
     assert!(refused.starts_with("HTTP/1.1 401") && refused.contains("www-authenticate: Bearer"), "{refused}");
 }

@@ -6,7 +6,7 @@ use weft_proto::v1::ErrorCode;
 
 use super::frames::*;
 use super::*;
-use crate::metrics::{Ending, Refusal};
+use crate::metrics::{CloseReason, RejectReason};
 
 /// Extracts the error code and text of each GOAWAY frame from the listener's output.
 fn goaways(mut bytes: &[u8]) -> Vec<(u32, String)> {
@@ -23,8 +23,8 @@ fn goaways(mut bytes: &[u8]) -> Vec<(u32, String)> {
     found
 }
 
-impl House {
-    fn ended(&self, reason: Ending) -> u64 {
+impl TestServer {
+    fn ended(&self, reason: CloseReason) -> u64 {
         self.metrics().ended_count(reason)
     }
 
@@ -40,7 +40,7 @@ impl House {
 
 #[tokio::test]
 async fn a_flood_of_resets_ends_its_connection() {
-    let server = House::open(ApiConfig { resets_burst: 50, resets_per_second: 1, ..ApiConfig::default() });
+    let server = TestServer::open(ApiConfig { resets_burst: 50, resets_per_second: 1, ..ApiConfig::default() });
     let mut client = server.client().await;
     let pair = |at: u32| [head(2 * at + 1, WATCH, 0), frame(RST_STREAM, 0, 2 * at + 1, &8u32.to_be_bytes())].concat();
     for _ in 0..3 {
@@ -59,15 +59,15 @@ async fn a_flood_of_resets_ends_its_connection() {
         }
         tokio::task::yield_now().await;
     }
-    server.becomes(|server| server.ended(Ending::Resets) >= 1 && server.listener.connections() == 1).await;
+    server.wait_until(|server| server.ended(CloseReason::Resets) >= 1 && server.listener.connections() == 1).await;
     check(&mut client).await.expect("others are served");
-    server.becomes_clean().await;
+    server.assert_released().await;
 }
 
 #[tokio::test]
 async fn clients_that_never_read_are_cut_off() {
     let config = ApiConfig { write_timeout: Duration::from_secs(3), ..ApiConfig::default() };
-    let server = House::open(config);
+    let server = TestServer::open(config);
     let mut client = server.client().await;
     // Maximal stream and connection windows, so that only the socket applies backpressure.
     let mut flood = hello(&[0, 4, 0x7f, 0xff, 0xff, 0xff]);
@@ -79,35 +79,35 @@ async fn clients_that_never_read_are_cut_off() {
         stream.write_all(&flood).await.expect("a write");
         never_read.push(stream);
     }
-    server.becomes(|server| server.metrics().open.get() == 1_000).await;
+    server.wait_until(|server| server.metrics().open.get() == 1_000).await;
     check(&mut client).await.expect("others are served");
     let buffered = server.metrics().memory_bytes.get().unsigned_abs();
     assert!(buffered > 1_000 * (64 << 10) && buffered < server.listener.inner.config.memory_max.as_u64(), "{buffered}");
-    server.becomes(|server| server.ended(Ending::Stalled) == 10).await;
+    server.wait_until(|server| server.ended(CloseReason::Stalled) == 10).await;
     check(&mut client).await.expect("others are served");
-    server.becomes_clean().await;
+    server.assert_released().await;
 }
 
 #[tokio::test]
 async fn resets_response_that_gets_no_window() {
     let config = ApiConfig { stream_write_timeout: Duration::from_millis(50), ..ApiConfig::default() };
-    let server = House::open(config);
+    let server = TestServer::open(config);
     let mut builder = client::Builder::new();
     let handshake = builder.initial_window_size(0).handshake::<_, Bytes>(server.connect().await);
     let (mut client, connection) = handshake.await.expect("a handshake");
     server.tasks.spawn("test client", async move { drop(connection.await) });
-    let (response, _stream) = ask(&mut client, CHECK, &EMPTY);
+    let (response, _stream) = send_request(&mut client, CHECK, &EMPTY);
     let mut body = response.await.expect("a head").into_body();
     let error = body.data().await.expect("an end").expect_err("the window is zero");
     assert_eq!(error.reason(), Some(Reason::CANCEL));
     assert_eq!(server.metrics().stalled.get(), 1);
     drop((client, body, _stream));
-    server.becomes_clean().await;
+    server.assert_released().await;
 }
 
 #[tokio::test]
 async fn endless_headers_close_the_connection() {
-    let server = House::open(ApiConfig { header_bytes_max: ByteSize::kib(8), ..ApiConfig::default() });
+    let server = TestServer::open(ApiConfig { header_bytes_max: ByteSize::kib(8), ..ApiConfig::default() });
     let mut client = server.client().await;
     // A header block that never ends, with 100-byte literal names and values.
     let header = [&[0, 100][..], &[b'n'; 100], &[100], &[b'v'; 100]].concat();
@@ -117,12 +117,12 @@ async fn endless_headers_close_the_connection() {
     let (output, checked) = tokio::join!(server.flood(flood), check(&mut client));
     checked.expect("others are served");
     assert_eq!(goaways(&output).len(), 1);
-    server.becomes_clean().await;
+    server.assert_released().await;
 }
 
 #[tokio::test]
 async fn rejects_oversized_headers_with_grpc_error() {
-    let server = House::open(ApiConfig { header_bytes_max: ByteSize::kib(8), ..ApiConfig::default() });
+    let server = TestServer::open(ApiConfig { header_bytes_max: ByteSize::kib(8), ..ApiConfig::default() });
     let mut client = server.client().await;
     let large = |path: &str, value_bytes: usize| {
         let mut large = request(path);
@@ -146,15 +146,15 @@ async fn rejects_oversized_headers_with_grpc_error() {
     assert_eq!(response.await.expect("a response").status(), 431);
     let (response, mut stream) = client.send_request(large(ECHO, 7 << 10), false).expect("ready");
     stream.send_data(Bytes::from_static(b"one"), true).expect("open");
-    assert_eq!(&whole(response).await.expect("a response").0[..], b"one");
+    assert_eq!(&read_response(response).await.expect("a response").0[..], b"one");
     assert_eq!(server.metrics().headers_refused.get(), 2);
     check(&mut client).await.expect("others are served");
-    server.becomes_clean().await;
+    server.assert_released().await;
 }
 
 #[tokio::test]
 async fn rejects_connections_over_limit_with_goaway() {
-    let server = House::open(ApiConfig { connections_max: 20, ..ApiConfig::default() });
+    let server = TestServer::open(ApiConfig { connections_max: 20, ..ApiConfig::default() });
     let mut client = server.client().await;
     let mut silent = Vec::new();
     for _ in 0..19 {
@@ -162,7 +162,7 @@ async fn rejects_connections_over_limit_with_goaway() {
         stream.write_all(&hello(&[])).await.expect("a write");
         silent.push(stream);
     }
-    server.becomes(|server| server.listener.connections() == 20).await;
+    server.wait_until(|server| server.listener.connections() == 20).await;
     for at in 0..3_000 {
         let output = server.flood(hello(&[])).await;
         let (code, why) = goaways(&output).pop().expect("a GOAWAY");
@@ -171,16 +171,16 @@ async fn rejects_connections_over_limit_with_goaway() {
             check(&mut client).await.expect("others are served");
         }
     }
-    assert_eq!(server.metrics().refused_count(Refusal::Connections), 3_000);
+    assert_eq!(server.metrics().refused_count(RejectReason::Connections), 3_000);
     drop(silent);
-    server.becomes(|server| server.listener.connections() == 1).await;
+    server.wait_until(|server| server.listener.connections() == 1).await;
     check(&mut server.client().await).await.expect("capacity is available again");
-    server.becomes_clean().await;
+    server.assert_released().await;
 }
 
 #[tokio::test]
 async fn exhausted_memory_rejects_connections_and_calls() {
-    let server = House::open(ApiConfig { memory_max: ByteSize::mib(4), ..ApiConfig::default() });
+    let server = TestServer::open(ApiConfig { memory_max: ByteSize::mib(4), ..ApiConfig::default() });
     let mut client = server.client().await;
     let mut open = Vec::new();
     // Exhaust the budget with connections.
@@ -209,34 +209,34 @@ async fn exhausted_memory_rejects_connections_and_calls() {
     assert_eq!(refused.reason(), Some(Reason::REFUSED_STREAM));
     assert!(server.metrics().requests_refused.get() == 1 && server.metrics().memory_bytes.get() <= 4 << 20);
     drop((open, calls));
-    server.becomes(|server| server.listener.connections() == 1).await;
+    server.wait_until(|server| server.listener.connections() == 1).await;
     check(&mut client).await.expect("capacity is available again");
-    server.becomes_clean().await;
+    server.assert_released().await;
 }
 
 #[tokio::test]
 async fn closes_silent_and_idle_connections() {
     let config = ApiConfig { keepalive_interval: Duration::from_millis(50), ..ApiConfig::default() };
-    let server = House::open(ApiConfig { keepalive_timeout: Duration::from_millis(50), ..config });
+    let server = TestServer::open(ApiConfig { keepalive_timeout: Duration::from_millis(50), ..config });
     // This client sends its preface, but never answers a ping.
     let mut stream = server.connect().await;
     stream.write_all(&hello(&[])).await.expect("a write");
-    server.becomes(|server| server.ended(Ending::Silent) == 1 && server.listener.connections() == 0).await;
+    server.wait_until(|server| server.ended(CloseReason::Silent) == 1 && server.listener.connections() == 0).await;
     drop(stream);
-    server.becomes_clean().await;
+    server.assert_released().await;
 
-    let server = House::open(ApiConfig { idle_timeout: Duration::from_secs(1), ..ApiConfig::default() });
+    let server = TestServer::open(ApiConfig { idle_timeout: Duration::from_secs(1), ..ApiConfig::default() });
     let mut client = server.client().await;
     check(&mut client).await.expect("a response");
-    server.becomes(|server| server.ended(Ending::Idle) == 1 && server.listener.connections() == 0).await;
+    server.wait_until(|server| server.ended(CloseReason::Idle) == 1 && server.listener.connections() == 0).await;
     assert!(client.ready().await.is_err(), "the client has received the GOAWAY");
-    server.becomes_clean().await;
+    server.assert_released().await;
 }
 
 #[tokio::test]
 async fn large_requests_that_do_not_end_leave_memory_to_others() {
     const BYTES: usize = 900 << 10;
-    let server = House::open(ApiConfig { memory_max: ByteSize::mib(8), ..ApiConfig::default() });
+    let server = TestServer::open(ApiConfig { memory_max: ByteSize::mib(8), ..ApiConfig::default() });
     let mut client = server.client().await;
     let head = [&[0], &(1u32 << 20).to_be_bytes()[..]].concat();
     let mut responses = Vec::new();
@@ -264,5 +264,5 @@ async fn large_requests_that_do_not_end_leave_memory_to_others() {
     }
     assert!((8..16).contains(&refused), "{refused} refused");
     drop((client, streams));
-    server.becomes_clean().await;
+    server.assert_released().await;
 }

@@ -29,7 +29,7 @@ fn number(bytes: &[u8]) -> u32 {
 /// A client may acknowledge the GOAWAY's ping before it sends calls that it had already started, as gRPC's C core does.
 #[tokio::test]
 async fn late_calls_do_not_fail_accepted_calls() {
-    let server = House::open(ApiConfig::default());
+    let server = TestServer::open(ApiConfig::default());
     let (mut read, mut write) = tokio::io::split(server.connect().await);
     write.write_all(&[hello(&[]), head(1, ECHO, 0)].concat()).await.expect("a write");
     assert_eq!(next(&mut read, HEADERS).await.0, 1);
@@ -53,7 +53,7 @@ async fn late_calls_do_not_fail_accepted_calls() {
     let mut rest = Vec::new();
     read.read_to_end(&mut rest).await.expect("an orderly close");
     drop((read, write));
-    server.becomes(|server| server.held() == (0, 0, 0, 0)).await;
+    server.wait_until(|server| server.held() == (0, 0, 0, 0)).await;
 }
 
 /// Late calls can share a read with the PING acknowledgement, and so arrive before the final GOAWAY is written.
@@ -61,7 +61,7 @@ async fn late_calls_do_not_fail_accepted_calls() {
 async fn late_calls_sent_with_the_ping_acknowledgement_do_not_fail_accepted_calls() {
     const INITIAL_WINDOW_ZERO: [u8; 6] = [0, 4, 0, 0, 0, 0];
     for chunk_bytes in (1..=100).rev().chain([usize::MAX]) {
-        let server = House::open(ApiConfig::default());
+        let server = TestServer::open(ApiConfig::default());
         let (mut read, mut write) = tokio::io::split(server.connect().await);
         write.write_all(&[hello(&INITIAL_WINDOW_ZERO), head(1, ECHO, 0)].concat()).await.unwrap();
         assert_eq!(next(&mut read, HEADERS).await.0, 1);
@@ -90,13 +90,13 @@ async fn late_calls_sent_with_the_ping_acknowledgement_do_not_fail_accepted_call
 
 #[tokio::test]
 async fn a_listener_has_finished_when_its_clients_have_hung_up() {
-    let server = House::open(ApiConfig::default());
+    let server = TestServer::open(ApiConfig::default());
     let mut client = server.client().await;
     check(&mut client).await.expect("a response");
     // Shutdown does not wait for a client that has sent nothing.
     let silent = server.connect().await;
     // The listener's own task, one for each connection, and the client's.
-    server.becomes(|server| server.tasks.count() == 4).await;
+    server.wait_until(|server| server.tasks.count() == 4).await;
     server.stop.cancel();
     let deadline = Instant::now() + Duration::from_millis(TIMEOUT_MS);
     assert_eq!(server.listener.finished(deadline).await, 0);
@@ -104,5 +104,5 @@ async fn a_listener_has_finished_when_its_clients_have_hung_up() {
     assert!(Instant::now() < deadline);
     drop((client, silent));
     server.hang_up.cancel();
-    server.becomes(|server| server.held() == (0, 0, 0, 0)).await;
+    server.wait_until(|server| server.held() == (0, 0, 0, 0)).await;
 }

@@ -1,16 +1,16 @@
 //! Tests of a TLS port, with TLS and plaintext clients.
 
-use weft_tls::testing::Port;
+use weft_tls::testing::TestPort;
 use weft_tls::{HTTP1, HTTP2};
 
 use super::*;
 
-fn port() -> Port {
-    Port::new(TestHost::new(MemoryDisk::default(), 2))
+fn port() -> TestPort {
+    TestPort::new(TestHost::new(MemoryDisk::default(), 2))
 }
 
-fn house/*=>tls_listener*/(port: &Port) -> House {
-    House::open_with(ApiConfig::default(), Some(port.tls(&[HTTP2, HTTP1])))
+fn tls_listener(port: &TestPort) -> TestServer {
+    TestServer::open_with(ApiConfig::default(), Some(port.tls(&[HTTP2, HTTP1])))
 }
 
 async fn page(io: &mut (impl AsyncReadExt + AsyncWriteExt + Unpin)) -> String {
@@ -25,7 +25,7 @@ async fn page(io: &mut (impl AsyncReadExt + AsyncWriteExt + Unpin)) -> String {
 async fn both_versions_of_http_are_spoken_within_tls() {
     let port = port();
     let client_tls = [HTTP2, HTTP1];
-    let server = house(&port);
+    let server = tls_listener(&port);
     let io = port.connect(server.connect().await, &client_tls).await.expect("a handshake");
     assert_eq!(io.get_ref().1.alpn_protocol(), Some(HTTP2));
     let (client, connection) = client::handshake(io).await.expect("HTTP/2");
@@ -39,27 +39,27 @@ async fn both_versions_of_http_are_spoken_within_tls() {
     let response = page(&mut io).await;
     assert!(response.starts_with("HTTP/1.1 200") && response.contains("This is Weft"), "{response}");
     drop((client, io));
-    server.becomes_clean().await;
+    server.assert_released().await;
 }
 
 #[tokio::test]
 async fn rejects_plaintext_client_in_its_own_protocol() {
     let mut port = port();
-    let strict = house(&port);
-    let response = say_to(&strict, b"GET / HTTP/1.1\r\nhost: n\r\n\r\n").await;
+    let strict = tls_listener(&port);
+    let response = exchange(&strict, b"GET / HTTP/1.1\r\nhost: n\r\n\r\n").await;
     assert!(response.starts_with("HTTP/1.1 400") && response.contains("use https://"), "{response}");
     let (mut client, connection) = client::handshake(strict.connect().await).await.expect("it is not waited for");
     let sent = client.send_request(request(CHECK), true);
     let error = connection.await.expect_err("it is refused");
     assert_eq!(error.reason(), Some(Reason::INADEQUATE_SECURITY));
     assert!(error.to_string().contains("use https://") || error.is_go_away(), "{error}");
-    assert_eq!(strict.metrics().refused_count(Refusal::Plain), 2);
+    assert_eq!(strict.metrics().refused_count(RejectReason::Plain), 2);
     drop((client, sent));
-    strict.becomes_clean().await;
+    strict.assert_released().await;
 
     port.files.plain = true;
-    let served = house(&port);
-    let response = say_to(&served, b"GET / HTTP/1.1\r\nhost: n\r\nconnection: close\r\n\r\n").await;
+    let served = tls_listener(&port);
+    let response = exchange(&served, b"GET / HTTP/1.1\r\nhost: n\r\nconnection: close\r\n\r\n").await;
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
 }
 
@@ -67,7 +67,7 @@ async fn rejects_plaintext_client_in_its_own_protocol() {
 async fn stalled_handshakes_do_not_block_new_clients() {
     let port = port();
     let config = ApiConfig { connections_max: 4, handshakes_max: 8, ..ApiConfig::default() };
-    let server = House::open_with(config, Some(port.tls(&[HTTP1])));
+    let server = TestServer::open_with(config, Some(port.tls(&[HTTP1])));
     let mut idle = Vec::new();
     for _ in 0..12 {
         let mut stream = server.connect().await;
@@ -79,21 +79,21 @@ async fn stalled_handshakes_do_not_block_new_clients() {
     let response = response.expect("it does not wait until the others run out of time");
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     drop(idle);
-    server.becomes_clean().await;
+    server.assert_released().await;
 }
 
 #[tokio::test]
 async fn handshakes_that_fail_or_do_not_end_are_counted() {
     let port = port();
-    let broken = house(&port);
+    let broken = tls_listener(&port);
     let hello = [b"\x16\x03\x01\x00\x08".as_slice(), &[1; 64]].concat();
-    say_to(&broken, &hello).await;
-    broken.becomes(|server| server.metrics().refused_count(Refusal::Tls) == 1).await;
-    broken.becomes_clean().await;
+    exchange(&broken, &hello).await;
+    broken.wait_until(|server| server.metrics().refused_count(RejectReason::Tls) == 1).await;
+    broken.assert_released().await;
 
     let config = ApiConfig { handshake_timeout: Duration::from_millis(50), ..ApiConfig::default() };
-    let late = House::open_with(config, Some(port.tls(&[HTTP2])));
-    assert_eq!(say_to(&late, b"\x16\x03\x01\x02\x00\x01").await, "");
-    late.becomes(|server| server.metrics().refused_count(Refusal::Handshake) == 1).await;
-    late.becomes_clean().await;
+    let late = TestServer::open_with(config, Some(port.tls(&[HTTP2])));
+    assert_eq!(exchange(&late, b"\x16\x03\x01\x02\x00\x01").await, "");
+    late.wait_until(|server| server.metrics().refused_count(RejectReason::Handshake) == 1).await;
+    late.assert_released().await;
 }

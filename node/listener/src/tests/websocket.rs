@@ -12,7 +12,7 @@ fn open(path: &str, protocol: &str) -> Request<()> {
 }
 
 /// Connects a client that has received the listener's settings, which precede the first response.
-async fn client(server: &House) -> SendRequest<Bytes> {
+async fn client(server: &TestServer) -> SendRequest<Bytes> {
     let mut client = server.client().await;
     check(&mut client).await.expect("a response");
     assert!(client.is_extended_connect_protocol_enabled());
@@ -21,7 +21,7 @@ async fn client(server: &House) -> SendRequest<Bytes> {
 
 #[tokio::test]
 async fn a_websocket_is_a_stream_among_others() {
-    let server = House::open(ApiConfig::default());
+    let server = TestServer::open(ApiConfig::default());
     let mut client = client(&server).await;
     let (response, mut out) = client.send_request(open("/ws", "websocket"), false).expect("ready");
     let (head, mut incoming) = response.await.expect("a response").into_parts();
@@ -40,12 +40,12 @@ async fn a_websocket_is_a_stream_among_others() {
     out.send_data(Bytes::new(), true).expect("open");
     while let Some(Ok(_)) = incoming.data().await {}
     assert!(incoming.is_end_stream(), "the handler has ended it, too");
-    server.becomes_clean().await;
+    server.assert_released().await;
 }
 
 #[tokio::test]
 async fn rejects_invalid_websocket_requests() {
-    let server = House::open(ApiConfig::default());
+    let server = TestServer::open(ApiConfig::default());
     let mut client = client(&server).await;
     for (path, protocol, status) in
         [("/", "websocket", 400), ("/echo", "websocket", 405), ("/none", "websocket", 404), ("/ws", "other", 501)]
@@ -53,30 +53,30 @@ async fn rejects_invalid_websocket_requests() {
         let (response, _out) = client.send_request(open(path, protocol), false).expect("ready");
         assert_eq!(response.await.expect("a response").status().as_u16(), status, "{protocol} at {path}");
     }
-    server.becomes_clean().await;
+    server.assert_released().await;
 }
 
 #[tokio::test]
 async fn reset_cancels_pending_websocket_upgrade() {
-    let server = House::open(ApiConfig::default());
+    let server = TestServer::open(ApiConfig::default());
     let mut client = client(&server).await;
     let (response, out) = client.send_request(open("/silent", "websocket"), false).expect("ready");
-    server.becomes(|server| server.metrics().open.get() == 1).await;
+    server.wait_until(|server| server.metrics().open.get() == 1).await;
     drop((response, out));
-    server.becomes(|server| server.metrics().open.get() == 0).await;
+    server.wait_until(|server| server.metrics().open.get() == 0).await;
     check(&mut client).await.expect("the connection stays open");
-    server.becomes_clean().await;
+    server.assert_released().await;
 }
 
 #[tokio::test]
 async fn a_websocket_counts_as_a_connection() {
-    let server = House::open(ApiConfig { connections_max: 2, ..ApiConfig::default() });
+    let server = TestServer::open(ApiConfig { connections_max: 2, ..ApiConfig::default() });
     let mut client = client(&server).await;
     let (response, out) = client.send_request(open("/ws", "websocket"), false).expect("ready");
     assert_eq!(response.await.expect("a response").status().as_u16(), 200);
     let (refused, _out) = client.send_request(open("/ws", "websocket"), false).expect("ready");
     assert_eq!(refused.await.expect("a response").status().as_u16(), 429);
     drop(out);
-    server.becomes(|server| server.listener.connections() == 1).await;
-    server.becomes_clean().await;
+    server.wait_until(|server| server.listener.connections() == 1).await;
+    server.assert_released().await;
 }

@@ -69,13 +69,13 @@ type PieceSlot = Arc<Mutex<Option<Piece>>>;
 ///
 /// # Errors
 /// Returns the error of `work` if it fails before the response begins.
-pub async fn answer/*=>start_response*/<W>(work: impl FnOnce(HttpResponseSink) -> W) -> Result<Response<PendingResponse>, CallError>
+pub async fn start_response<W>(work: impl FnOnce(HttpResponseSink) -> W) -> Result<Response<PendingResponse>, CallError>
 where
     W: Future<Output = Result<(), CallError>> + Send + 'static,
 {
     let slot = PieceSlot::default();
-    let work = Box::pin(work(HttpResponseSink { place: slot.clone(), answered: false, interim: None }));
-    let mut answering = PendingResponse { work: Some(work), place: slot, failure: None, has_yielded: false };
+    let work = Box::pin(work(HttpResponseSink { slot: slot.clone(), answered: false, interim: None }));
+    let mut answering = PendingResponse { work: Some(work), slot, failure: None, has_yielded: false };
     match poll_fn(|cx| answering.poll_piece(cx)).await {
         Some(Piece::Head(head)) => Ok(head.map(|()| answering)),
         _ => Err(answering.failure.take().unwrap_or(CallError::Gone)),
@@ -84,7 +84,7 @@ where
 
 /// A sink that passes a response to its reader with backpressure.
 pub struct HttpResponseSink {
-    place/*=>slot*/: PieceSlot,
+    slot: PieceSlot,
     answered: bool,
     interim: Option<InterimResponses>,
 }
@@ -96,10 +96,10 @@ impl HttpResponseSink {
     }
 
     /// Puts a piece into the slot, waiting until the previous one has been read.
-    async fn give/*=>send*/(&self, piece: Piece) -> Result<(), CallError> {
+    async fn send(&self, piece: Piece) -> Result<(), CallError> {
         let mut piece = Some(piece);
         poll_fn(|_| {
-            let mut slot = self.place.lock();
+            let mut slot = self.slot.lock();
             if slot.is_some() {
                 return Poll::Pending;
             }
@@ -114,8 +114,8 @@ impl<P: Protocol<Trailers = HeaderMap>> BodySink<P> for HttpResponseSink {
     async fn put(&mut self, part: BodyPart<P>) -> Result<(), CallError> {
         match part {
             BodyPart::Data(data, _) if data.is_empty() => Ok(()),
-            BodyPart::Data(data, _) => self.give(Piece::Frame(Frame::data(data))).await,
-            BodyPart::Trailers(trailers) => self.give(Piece::Frame(Frame::trailers(trailers))).await,
+            BodyPart::Data(data, _) => self.send(Piece::Frame(Frame::data(data))).await,
+            BodyPart::Trailers(trailers) => self.send(Piece::Frame(Frame::trailers(trailers))).await,
             BodyPart::End => Ok(()),
         }
     }
@@ -129,7 +129,7 @@ impl<P: Protocol<Trailers = HeaderMap>> BodySink<P> for HttpResponseSink {
 impl<P: Protocol<Response = Response<()>, Trailers = HeaderMap>> CallClient<P> for HttpResponseSink {
     async fn head(&mut self, head: Response<()>, _: bool) -> Result<(), CallError> {
         self.answered = true;
-        self.give(Piece::Head(head)).await
+        self.send(Piece::Head(head)).await
     }
 
     async fn interim(&mut self, mut head: Response<()>) -> Result<(), CallError> {
@@ -150,7 +150,7 @@ impl<P: Protocol<Response = Response<()>, Trailers = HeaderMap>> CallClient<P> f
 /// A response body that drives its call while it is polled.
 pub struct PendingResponse {
     work: Option<BoxFuture<'static, Result<(), CallError>>>,
-    place/*=>slot*/: PieceSlot,
+    slot: PieceSlot,
     failure: Option<CallError>,
     /// Whether the reader has had a chance to write the data that preceded the failure.
     has_yielded: bool,
@@ -164,7 +164,7 @@ impl PendingResponse {
             self.failure = ended.err();
             self.work = None;
         }
-        match self.place.lock().take() {
+        match self.slot.lock().take() {
             None if self.work.is_some() => Poll::Pending,
             piece => Poll::Ready(piece),
         }

@@ -25,16 +25,16 @@ use weft_telemetry::GaugeGuard;
 use super::instance_io::{InstanceIo, RequestLineRewriter};
 use super::keep_alive;
 use super::pool::Http1Pool;
-use super::request_body::Sent;
-use crate::idle::Age;
+use super::request_body::RequestBody;
+use crate::idle::ConnectionAge;
 
 /// An established connection.
 pub(super) struct Connection {
-    requests: SendRequest<Sent>,
+    requests: SendRequest<RequestBody>,
     /// hyper's connection future. `None` once the connection has ended.
     driver: Option<BoxFuture<'static, hyper::Result<()>>>,
     rewriter: RequestLineRewriter,
-    age: Age,
+    age: ConnectionAge,
     /// Set by the last response.
     idle_timeout: Duration,
 }
@@ -47,7 +47,7 @@ impl Connection {
     pub(super) async fn new(
         wire: OpenConnection<GaugeGuard>,
         head_bytes_max: usize,
-        age: Age,
+        age: ConnectionAge,
     ) -> hyper::Result<Connection> {
         let rewriter = RequestLineRewriter::default();
         // The client receives re-encoded headers and framing, so these deviations end here.
@@ -65,7 +65,7 @@ impl Connection {
 
     /// Returns whether the connection is too old for another request, or the instance may be about to close it.
     pub(super) fn is_expired(&self, now: Instant) -> bool {
-        self.age.is_over(now, self.idle_timeout)
+        self.age.is_expired(now, self.idle_timeout)
     }
 
     /// Whether the connection can take another request: the instance has neither closed it nor sent unsolicited data.
@@ -82,8 +82,8 @@ impl Connection {
     }
 }
 
-impl AsRef<Age> for Connection {
-    fn as_ref(&self) -> &Age {
+impl AsRef<ConnectionAge> for Connection {
+    fn as_ref(&self) -> &ConnectionAge {
         &self.age
     }
 }
@@ -107,7 +107,7 @@ impl Lease {
     ///
     /// # Errors
     /// hyper's error, which is `is_canceled` if no byte was sent.
-    pub(super) async fn ask/*=>send_request*/(&mut self, request: Request<Sent>) -> hyper::Result<Response<Incoming>> {
+    pub(super) async fn send_request(&mut self, request: Request<RequestBody>) -> hyper::Result<Response<Incoming>> {
         let connection = self.connection.as_mut().expect("the connection is present until drop");
         self.is_last = request.headers().get(CONNECTION).is_some_and(|word| word == "close");
         connection.rewriter.prepare(&request);
@@ -142,7 +142,7 @@ impl Drop for Lease {
         let Some(mut connection) = self.connection.take().filter(|_| !self.is_last) else { return };
         // After a response without a body, hyper has not been polled since it ended. `is_quiet` does that.
         if connection.is_quiet() {
-            connection.age.rest(Instant::now());
+            connection.age.mark_idle(Instant::now());
             self.pool.keep(connection);
         }
     }
@@ -155,12 +155,12 @@ fn announces_body(headers: &HeaderMap) -> bool {
 }
 
 /// A response body, with the connection that it arrives on.
-pub(super) struct Answer/*=>ResponseBody*/ {
+pub(super) struct ResponseBody {
     pub(super) body: Incoming,
     pub(super) lease: Lease,
 }
 
-impl Body for Answer {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = hyper::Error;
 

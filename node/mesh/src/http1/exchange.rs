@@ -14,12 +14,12 @@ use weft_net::http1::RawTarget;
 use weft_proto::v1::ErrorCode;
 
 use super::bodies::HttpBodySource;
-use super::connection::Answer;
+use super::connection::ResponseBody;
 use super::pool::Http1Pool;
 use super::{HttpRequest, TIMEOUT, interim, request_body, upgrade};
-use crate::body::{BodyPart, BodySource, CallClient, ReplayableRequest, pass_and_stay};
+use crate::body::{BodyPart, BodySource, CallClient, ReplayableRequest, send_request_body};
 use crate::failure::CallError;
-use crate::relay::{beside, relay};
+use crate::relay::{relay, while_connected};
 use crate::trusted::TrustedHeaders;
 
 /// How long response headers are held back for the first part of a body of known length.
@@ -28,17 +28,17 @@ const HEAD_WAIT: Duration = Duration::from_millis(500);
 const STREAM_HEAD_WAIT: Duration = Duration::from_millis(20);
 
 /// Sends a request to the instance and its response to `client`. A failure triggers an immediate health check.
-pub(super) async fn carry/*=>send*/(
+pub(super) async fn send(
     pool: &Arc<Http1Pool>,
     request: &mut ReplayableRequest<'_, Http1Pool, impl BodySource<Http1Pool>>,
     trusted: TrustedHeaders<'_>,
     client: &mut impl CallClient<Http1Pool>,
 ) -> Result<(), CallError> {
-    let result = match upgrade::is_asked(request.head()) {
+    let result = match upgrade::is_requested(request.head()) {
         // Upgrades are long-lived and limited only by their clients' connections. Boxed, so that other calls' futures
         // stay small.
-        true => Box::pin(upgrade::carry(pool, request, trusted, client)).await,
-        false => ask(pool, request, trusted, client).await,
+        true => Box::pin(upgrade::send(pool, request, trusted, client)).await,
+        false => send_request(pool, request, trusted, client).await,
     };
     if let Err(CallError::Failed(failed)) = &result
         && (failed.unreachable || !failed.not_sent)
@@ -48,15 +48,15 @@ pub(super) async fn carry/*=>send*/(
     result
 }
 
-async fn ask/*=>send_request*/(
+async fn send_request(
     pool: &Arc<Http1Pool>,
     request: &mut ReplayableRequest<'_, Http1Pool, impl BodySource<Http1Pool>>,
     trusted: TrustedHeaders<'_>,
     client: &mut impl CallClient<Http1Pool>,
 ) -> Result<(), CallError> {
-    let _permit = beside(client, pin!(pool.room.enter(&pool.shared, &pool.endpoint))).await??;
-    let mut head = to_instance(request.head(), trusted, request.left(Instant::now())?, pool);
-    frame(&mut head, request.is_empty());
+    let _permit = while_connected(client, pin!(pool.concurrency.acquire(&pool.shared, &pool.endpoint))).await??;
+    let mut head = to_instance(request.head(), trusted, request.time_left(Instant::now())?, pool);
+    set_framing(&mut head, request.is_empty());
     let interim = interim::subscribe(&mut head);
     let whole = request.take_whole();
     let ended = whole.is_some();
@@ -64,7 +64,7 @@ async fn ask/*=>send_request*/(
     let begin = pin!(async {
         let mut lease = pool.lease().await?;
         let probe = pool.probe();
-        let reply = lease.ask(head.map(|()| body)).await;
+        let reply = lease.send_request(head.map(|()| body)).await;
         let (head, body) = reply.map_err(|error| failure(&error))?.into_parts();
         probe.passed();
         if head.status == StatusCode::SWITCHING_PROTOCOLS {
@@ -74,7 +74,7 @@ async fn ask/*=>send_request*/(
         (*reply.status_mut(), *reply.headers_mut()) = (head.status, head.headers);
         let end = body.is_end_stream();
         let wait = if body.size_hint().exact().is_some() { HEAD_WAIT } else { STREAM_HEAD_WAIT };
-        let mut body = Driven { first: None, rest: HttpBodySource::new(Answer { body, lease }, broken) };
+        let mut body = RelayedBody { first: None, rest: HttpBodySource::new(ResponseBody { body, lease }, broken) };
         // Many servers write the headers separately. Once they are forwarded, a failure can no longer be reported or
         // retried.
         if !end {
@@ -82,19 +82,19 @@ async fn ask/*=>send_request*/(
         }
         Ok((reply, body, end))
     });
-    let mut upload = pin!(pass_and_stay(request, &mut parts, ended));
+    let mut upload = pin!(send_request_body(request, &mut parts, ended));
     let response = interim::forward_until(upload.as_mut(), begin, &interim, client).await?;
     relay(upload, pin!(ready(Ok(response))), client).await
 }
 
 /// A response body that is being relayed to the client.
-struct Driven/*=>RelayedBody*/ {
+struct RelayedBody {
     /// The part that arrived before the headers were forwarded.
     first: Option<BodyPart<Http1Pool>>,
-    rest: HttpBodySource<Answer>,
+    rest: HttpBodySource<ResponseBody>,
 }
 
-impl BodySource<Http1Pool> for Driven {
+impl BodySource<Http1Pool> for RelayedBody {
     async fn next(&mut self) -> Result<BodyPart<Http1Pool>, CallError> {
         match self.first.take() {
             Some(part) => Ok(part),
@@ -141,7 +141,7 @@ pub(super) fn to_instance(
 
 /// Sets the framing headers from the actual body instead of trusting the client's. The instance must never mistake the
 /// next request for part of this body, or part of this body for the next request.
-pub(super) fn frame/*=>set_framing*/(request: &mut http::Request<()>, ended: bool) {
+pub(super) fn set_framing(request: &mut http::Request<()>, ended: bool) {
     let has_length = request.headers().contains_key(CONTENT_LENGTH);
     let has_body_mostly = [Method::POST, Method::PUT, Method::PATCH].contains(request.method());
     let headers = request.headers_mut();

@@ -4,7 +4,7 @@ use http::header::{
     CONNECTION, CONTENT_LENGTH, HOST, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TRAILER, TRANSFER_ENCODING, UPGRADE,
 };
 use http::{HeaderMap, HeaderName, HeaderValue};
-use weft_net::http2::headers::OF_CONNECTION;
+use weft_net::http2::headers::CONNECTION_HEADERS;
 
 /// Headers that address a proxy.
 const OF_PROXY: [HeaderName; 3] =
@@ -27,7 +27,7 @@ pub fn strip_hop_by_hop(headers: &mut HeaderMap, switches: bool) {
         .flat_map(|names| names.split(','))
         .filter_map(|name| name.trim().parse().ok())
         .collect();
-    for name in OF_CONNECTION.iter().chain(&OF_PROXY).chain(&named).filter(|name| !KEPT.contains(name)) {
+    for name in CONNECTION_HEADERS.iter().chain(&OF_PROXY).chain(&named).filter(|name| !KEPT.contains(name)) {
         headers.remove(name);
     }
     if let Some(protocol) = protocol {

@@ -16,7 +16,7 @@ use super::head::HttpRequest;
 use crate::body::{BodySource, CallClient, ReplayableRequest};
 use crate::concurrency::ConcurrencyLimit;
 use crate::failure::CallError;
-use crate::idle::{Age, Probe};
+use crate::idle::{ConnectionAge, Probe};
 use crate::trusted::TrustedHeaders;
 use crate::{PoolContext, Protocol};
 
@@ -25,7 +25,7 @@ pub struct Http1Pool {
     id: InstanceId,
     pub(super) endpoint: InstanceEndpoint,
     pub(super) shared: Arc<PoolContext>,
-    pub(super) room/*=>concurrency*/: ConcurrencyLimit,
+    pub(super) concurrency: ConcurrencyLimit,
     /// The idle connections, most recently used last.
     idle: Mutex<Vec<Connection>>,
 }
@@ -38,20 +38,20 @@ impl Protocol for Http1Pool {
     fn new(instance: &InstanceRecord, shared: Arc<PoolContext>) -> Arc<Http1Pool> {
         let concurrency = ConcurrencyLimit::new("calls.http_connections_max", shared.config.http_connections_max);
         let endpoint = InstanceEndpoint::of(instance);
-        Arc::new(Http1Pool { id: InstanceId(instance.id), endpoint, shared, room: concurrency, idle: Mutex::default() })
+        Arc::new(Http1Pool { id: InstanceId(instance.id), endpoint, shared, concurrency, idle: Mutex::default() })
     }
 
-    fn fits(&self, instance: &InstanceRecord) -> bool {
-        self.endpoint.is_of(instance)
+    fn matches_record(&self, instance: &InstanceRecord) -> bool {
+        self.endpoint.matches(instance)
     }
 
-    fn carry(
+    fn send(
         self: &Arc<Self>,
         request: &mut ReplayableRequest<'_, Http1Pool, impl BodySource<Http1Pool>>,
         trusted: TrustedHeaders<'_>,
         client: &mut impl CallClient<Http1Pool>,
     ) -> impl Future<Output = Result<(), CallError>> + Send {
-        exchange::carry(self, request, trusted, client)
+        exchange::send(self, request, trusted, client)
     }
 
     fn sweep(self: &Arc<Self>, healthy: bool) {
@@ -105,7 +105,7 @@ impl Http1Pool {
                 metrics.connects.inc();
                 let wire = OpenConnection::new(opened.io, GaugeGuard::new(metrics.connections_open.clone()));
                 let head_bytes_max = usize::try_from(config.header_bytes_max.as_u64()).unwrap_or(usize::MAX);
-                Connection::new(wire, head_bytes_max, Age::new(&self.endpoint, config))
+                Connection::new(wire, head_bytes_max, ConnectionAge::new(&self.endpoint, config))
                     .await
                     .map_err(|error| error.to_string())
             }

@@ -13,7 +13,7 @@ use crate::body::{BodyPart, BodySink};
 use crate::failure::CallError;
 
 /// The request body as hyper reads it.
-pub(super) enum Sent/*=>RequestBody*/ {
+pub(super) enum RequestBody {
     /// A complete body.
     Whole(std::vec::IntoIter<Bytes>),
     /// A streamed body. The flag is true once the last part has been read.
@@ -21,21 +21,21 @@ pub(super) enum Sent/*=>RequestBody*/ {
 }
 
 /// The sending end of a streamed body. `None` if the body is complete or has ended.
-pub(super) struct Parts/*=>RequestBodySender*/(Option<mpsc::Sender<BodyPart<Http1Pool>>>);
+pub(super) struct RequestBodySender(Option<mpsc::Sender<BodyPart<Http1Pool>>>);
 
 /// Creates a request body: a complete and possibly empty one from `whole`, or else a streamed one that the sender
 /// feeds.
-pub(super) fn body(whole: Option<Vec<Bytes>>) -> (Parts, Sent) {
+pub(super) fn body(whole: Option<Vec<Bytes>>) -> (RequestBodySender, RequestBody) {
     match whole {
-        Some(whole) => (Parts(None), Sent::Whole(whole.into_iter())),
+        Some(whole) => (RequestBodySender(None), RequestBody::Whole(whole.into_iter())),
         None => {
             let (parts, received) = mpsc::channel(1);
-            (Parts(Some(parts)), Sent::Parts(received, false))
+            (RequestBodySender(Some(parts)), RequestBody::Parts(received, false))
         }
     }
 }
 
-impl BodySink<Http1Pool> for Parts {
+impl BodySink<Http1Pool> for RequestBodySender {
     async fn put(&mut self, part: BodyPart<Http1Pool>) -> Result<(), CallError> {
         let is_last = !matches!(part, BodyPart::Data(_, false));
         let Some(parts) = &self.0 else { return Err(CallError::Gone) };
@@ -57,15 +57,15 @@ impl BodySink<Http1Pool> for Parts {
     }
 }
 
-impl Body for Sent {
+impl Body for RequestBody {
     type Data = Bytes;
     type Error = &'static str;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, &'static str>>> {
         let (received, ended) = match &mut *self {
-            Sent::Whole(parts) => return Poll::Ready(parts.next().map(|data| Ok(Frame::data(data)))),
-            Sent::Parts(_, true) => return Poll::Ready(None),
-            Sent::Parts(received, ended) => (received, ended),
+            RequestBody::Whole(parts) => return Poll::Ready(parts.next().map(|data| Ok(Frame::data(data)))),
+            RequestBody::Parts(_, true) => return Poll::Ready(None),
+            RequestBody::Parts(received, ended) => (received, ended),
         };
         let part = ready!(received.poll_recv(cx));
         *ended = !matches!(part, Some(BodyPart::Data(_, false)));
@@ -80,16 +80,18 @@ impl Body for Sent {
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Sent::Whole(parts) => parts.as_slice().is_empty(),
-            Sent::Parts(_, ended) => *ended,
+            RequestBody::Whole(parts) => parts.as_slice().is_empty(),
+            RequestBody::Parts(_, ended) => *ended,
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Sent::Whole(parts) => SizeHint::with_exact(parts.as_slice().iter().map(|data| data.len() as u64).sum()),
-            Sent::Parts(_, true) => SizeHint::with_exact(0),
-            Sent::Parts(..) => SizeHint::default(),
+            RequestBody::Whole(parts) => {
+                SizeHint::with_exact(parts.as_slice().iter().map(|data| data.len() as u64).sum())
+            }
+            RequestBody::Parts(_, true) => SizeHint::with_exact(0),
+            RequestBody::Parts(..) => SizeHint::default(),
         }
     }
 }

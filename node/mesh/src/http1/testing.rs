@@ -33,7 +33,7 @@ pub fn serve(net: &MemoryNet, port: u16) -> ReceivedRequests {
         while let Some(io) = accepted.recv().await {
             *shared.connections.lock() += 1;
             let shared = shared.clone();
-            let service = service_fn(move |request| answer(shared.clone(), request));
+            let service = service_fn(move |request| respond(shared.clone(), request));
             let serving = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(io), service);
             tokio::spawn(serving.with_upgrades());
         }
@@ -41,7 +41,10 @@ pub fn serve(net: &MemoryNet, port: u16) -> ReceivedRequests {
     seen
 }
 
-async fn answer/*=>respond*/(seen: ReceivedRequests, mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, &'static str> {
+async fn respond(
+    seen: ReceivedRequests,
+    mut request: Request<Incoming>,
+) -> Result<Response<Full<Bytes>>, &'static str> {
     seen.requests.lock().push(format!("{} {}", request.method(), request.uri()));
     let status = if request.uri().path() == "/teapot" { StatusCode::IM_A_TEAPOT } else { StatusCode::OK };
     if request.uri().path() == "/vanish" {

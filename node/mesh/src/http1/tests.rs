@@ -16,7 +16,7 @@ use weft_cluster_base::ids::InstanceId;
 use weft_proto::internal::v1::{CallHead, InstanceRecord};
 use weft_proto::v1::ErrorCode;
 
-use super::exchange::frame;
+use super::exchange::set_framing;
 use super::testing::serve;
 use super::{Http1Pool, HttpRequest};
 use crate::frames::{request_of, whole_call};
@@ -34,7 +34,7 @@ fn request(method: Method, path: &'static str) -> HttpRequest {
     HttpRequest(request.body(()).expect("a head"))
 }
 
-async fn ask/*=>send*/(
+async fn send(
     node: &MeshTestNode<Http1Pool>,
     method: Method,
     path: &'static str,
@@ -67,11 +67,11 @@ async fn proxies_to_local_and_remote_instances() {
         let seen = serve(&net, 80);
         let node = if is_home { &far } else { &near };
         for body in ["".to_owned(), "x".to_owned(), "x".repeat(300_000)] {
-            let whole = ask(node, Method::POST, "/cart?x=1", &body).await.expect("a response");
+            let whole = send(node, Method::POST, "/cart?x=1", &body).await.expect("a response");
             assert_eq!((whole.head.status(), whole.data), (StatusCode::OK, Bytes::from(body)));
         }
         assert_eq!(
-            ask(node, Method::GET, "/teapot", "").await.expect("a response").head.status(),
+            send(node, Method::GET, "/teapot", "").await.expect("a response").head.status(),
             StatusCode::IM_A_TEAPOT
         );
         assert_eq!(*seen.requests.lock(), ["POST /cart?x=1", "POST /cart?x=1", "POST /cart?x=1", "GET /teapot"]);
@@ -92,7 +92,7 @@ fn framing_follows_body_not_client_headers() {
         if let Some(length) = length {
             head.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from_static(length));
         }
-        frame(&mut head, ended);
+        set_framing(&mut head, ended);
         let text = |name| head.headers().get(name).map(|value| value.to_str().expect("text"));
         let found = (text(CONTENT_LENGTH), text(TRANSFER_ENCODING), text(CONNECTION));
         assert_eq!(found, wanted, "{} {length:?}", head.method());
@@ -107,9 +107,9 @@ async fn retries_only_idempotent_requests() {
         Err(CallError::Failed(failed)) => failed.error.code(),
         _ => panic!("expected a proxy failure"),
     };
-    assert_eq!(code(ask(&near, Method::POST, "/vanish", "x").await), ErrorCode::OutcomeUnknown);
+    assert_eq!(code(send(&near, Method::POST, "/vanish", "x").await), ErrorCode::OutcomeUnknown);
     assert_eq!(seen.requests.lock().len(), 1);
-    assert_eq!(code(ask(&near, Method::PUT, "/vanish", "x").await), ErrorCode::OutcomeUnknown);
+    assert_eq!(code(send(&near, Method::PUT, "/vanish", "x").await), ErrorCode::OutcomeUnknown);
     assert_eq!(seen.requests.lock().len(), 1 + CallsConfig::default().attempts_max as usize);
 }
 
@@ -133,7 +133,7 @@ async fn failure_right_after_headers_counts_as_no_response() {
                 io.write_all(answer.as_bytes()).await.expect("the pipe has capacity");
             }
         });
-        let found = match ask(if is_home { &far } else { &near }, method.clone(), "/", "x").await {
+        let found = match send(if is_home { &far } else { &near }, method.clone(), "/", "x").await {
             Ok(whole) => Ok(whole.data),
             Err(CallError::Failed(failed)) => Err(failed.error.code()),
             Err(_) => panic!("unexpected reset or cancellation"),
@@ -160,7 +160,7 @@ async fn does_not_reuse_closed_connection() {
         }
     });
     for _ in 0..3 {
-        let whole = ask(&far, Method::POST, "/", "x").await.expect("a response");
+        let whole = send(&far, Method::POST, "/", "x").await.expect("a response");
         assert_eq!(whole.data, "ok");
     }
     assert_eq!(connections.load(Ordering::Relaxed), 3);
@@ -196,7 +196,7 @@ async fn does_not_reuse_connection_with_possible_leftover_body() {
             }
         });
         for _ in 0..2 {
-            ask(&far, method.clone(), "/", body).await.expect("a response");
+            send(&far, method.clone(), "/", body).await.expect("a response");
         }
         assert_eq!(connections.load(Ordering::Relaxed), wanted, "{method} {body:?}, {answer:?}");
     }
@@ -217,7 +217,7 @@ async fn connections_that_have_gone_silent_cost_one_request() {
     let (net, node) = home().await;
     let relay = net.relay(80, 90);
     let seen = serve(&net, 90);
-    let post = || tokio::time::timeout(Duration::from_millis(100), ask(&node, Method::POST, "/", "x"));
+    let post = || tokio::time::timeout(Duration::from_millis(100), send(&node, Method::POST, "/", "x"));
     futures::future::join_all([post(), post(), post()]).await;
     assert_eq!(*seen.connections.lock(), 3);
     relay.send_replace(());
@@ -232,7 +232,7 @@ async fn requests_follow_dns_changes() {
     // Two requests per second keep the connection in use.
     let requests = 2 * CallsConfig::default().resolve_interval.as_secs() as usize;
     for _ in 0..requests + 2 {
-        ask(&node, Method::GET, "/", "").await.expect("a response");
+        send(&node, Method::GET, "/", "").await.expect("a response");
         net.name("shop.example:1", &[81]);
         tokio::time::sleep(Duration::from_millis(500)).await;
     }

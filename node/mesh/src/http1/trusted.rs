@@ -29,7 +29,7 @@ pub fn remove_trusted_headers(headers: &mut HeaderMap) {
 
 #[cfg(test)]
 mod tests {
-    use weft_cluster_base::caller::{Caller, Proof};
+    use weft_cluster_base::caller::{Caller, Credential};
     use weft_thrift_wire::Headers;
 
     use super::*;
@@ -67,7 +67,7 @@ mod tests {
     #[test]
     fn replaces_every_spelling_in_every_protocol() {
         let anonymous = Caller::anonymous();
-        let named = Caller::proven("Zoë 100%\r\n", Proof::Certificate);
+        let named = Caller::authenticated("Zoë 100%\r\n", Credential::Certificate);
         let owned = TrustedHeaders { caller: &anonymous, fence: Some(Fence { slot: 0, epoch: 42, serial: true }) };
         let cases: [(TrustedHeaders<'_>, &[&str]); 3] = [
             (TrustedHeaders::of(&anonymous), &[]),

@@ -18,11 +18,11 @@ use tokio::time::Instant;
 use tokio_util::io::ReaderStream;
 
 use super::bodies::HttpBodySource;
-use super::connection::Answer;
-use super::exchange::{failure, frame, reason, to_instance};
+use super::connection::ResponseBody;
+use super::exchange::{failure, reason, set_framing, to_instance};
 use super::pool::Http1Pool;
 use super::{HttpRequest, request_body};
-use crate::body::{BodyPart, BodySink, BodySource, CallClient, ReplayableRequest, pass_and_stay};
+use crate::body::{BodyPart, BodySink, BodySource, CallClient, ReplayableRequest, send_request_body};
 use crate::failure::CallError;
 use crate::relay::relay;
 use crate::trusted::TrustedHeaders;
@@ -31,23 +31,23 @@ use crate::trusted::TrustedHeaders;
 const READ_BYTES: usize = 16 << 10;
 
 /// Whether a request is an upgrade request.
-pub(super) fn is_asked/*=>is_requested*/(head: &HttpRequest) -> bool {
+pub(super) fn is_requested(head: &HttpRequest) -> bool {
     head.0.headers().contains_key(UPGRADE)
 }
 
 /// Sends an upgrade request to the instance, and relays its response and the upgraded connection to `client`.
-pub(super) async fn carry/*=>send*/(
+pub(super) async fn send(
     pool: &Arc<Http1Pool>,
     request: &mut ReplayableRequest<'_, Http1Pool, impl BodySource<Http1Pool>>,
     trusted: TrustedHeaders<'_>,
     client: &mut impl CallClient<Http1Pool>,
 ) -> Result<(), CallError> {
-    let mut head = to_instance(request.head(), trusted, request.left(Instant::now())?, pool);
-    frame(&mut head, true);
+    let mut head = to_instance(request.head(), trusted, request.time_left(Instant::now())?, pool);
+    set_framing(&mut head, true);
     let (upgraded, opened) = oneshot::channel();
     let begin = async {
         let mut lease = pool.lease().await?;
-        let result = lease.ask(head.map(|()| request_body::body(Some(Vec::new())).1)).await;
+        let result = lease.send_request(head.map(|()| request_body::body(Some(Vec::new())).1)).await;
         let mut response = result.map_err(|error| failure(&error))?;
         let mut reply = Response::new(());
         (*reply.status_mut(), *reply.headers_mut()) = (response.status(), response.headers().clone());
@@ -63,24 +63,24 @@ pub(super) async fn carry/*=>send*/(
                 StreamBody::new(frames).boxed_unsync()
             }
             // The instance declined the upgrade, so relay an ordinary response.
-            _ => Answer { body: response.into_body(), lease }.map_err(|error| reason(&error)).boxed_unsync(),
+            _ => ResponseBody { body: response.into_body(), lease }.map_err(|error| reason(&error)).boxed_unsync(),
         };
         Ok((reply, HttpBodySource::new(body, CallError::unknown), false))
     };
     let up = async {
         let mut out = match opened.await {
-            Ok(write) => Out(write),
+            Ok(write) => UpgradedSink(write),
             Err(_) => std::future::pending().await,
         };
-        pass_and_stay(request, &mut out, false).await
+        send_request_body(request, &mut out, false).await
     };
     relay(pin!(up), pin!(begin), client).await
 }
 
 /// The direction of an upgraded connection that goes to the instance.
-struct Out/*=>UpgradedSink*/(WriteHalf<TokioIo<Upgraded>>);
+struct UpgradedSink(WriteHalf<TokioIo<Upgraded>>);
 
-impl BodySink<Http1Pool> for Out {
+impl BodySink<Http1Pool> for UpgradedSink {
     async fn put(&mut self, part: BodyPart<Http1Pool>) -> Result<(), CallError> {
         let written = match part {
             BodyPart::Data(data, _) => match self.0.write_all(&data).await {

@@ -9,7 +9,7 @@ use weft_net::budget::MemoryBudget;
 use weft_net::http2::{BodySendError, SendBody};
 
 use super::pool::Http2Pool;
-use super::read_ahead::Ahead;
+use super::read_ahead::ReadAheadBuffer;
 use crate::body::{BodyPart, BodySink, BodySource};
 use crate::failure::CallError;
 
@@ -17,7 +17,7 @@ use crate::failure::CallError;
 pub struct H2Source {
     stream: RecvStream,
     /// Data buffered while the sink was blocked.
-    ahead: Ahead,
+    ahead: ReadAheadBuffer,
     /// Whether the data has ended, so that only trailers can follow.
     trailers: bool,
     /// The error that followed the buffered data.
@@ -28,7 +28,7 @@ pub struct H2Source {
 impl H2Source {
     /// Wraps `stream`. `failure` converts its errors, and `unread` limits the data buffered across all calls.
     pub fn new(stream: RecvStream, unread: &MemoryBudget, failure: fn(h2::Error) -> CallError) -> Self {
-        H2Source { stream, ahead: Ahead::new(unread), trailers: false, broken: None, failure }
+        H2Source { stream, ahead: ReadAheadBuffer::new(unread), trailers: false, broken: None, failure }
     }
 
     /// Whether no data or trailers remain.
@@ -41,7 +41,7 @@ impl H2Source {
             match ready!(self.stream.poll_data(context)) {
                 Some(Ok(data)) => {
                     if !self.ahead.push(data) {
-                        return Poll::Ready(self.ahead.refusal());
+                        return Poll::Ready(self.ahead.budget_error());
                     }
                 }
                 Some(Err(error)) => self.broken = Some((self.failure)(error)),

@@ -53,13 +53,13 @@ pub(super) async fn open(endpoint: &InstanceEndpoint, shared: &PoolContext) -> R
 
 async fn open_now(endpoint: &InstanceEndpoint, shared: &PoolContext) -> Result<Opened, String> {
     let Connection { io, remote } = shared.dialer.open(endpoint, AppProtocol::Http2).await?;
-    greet(io, remote, &shared.config).await.map_err(|reason| format!("the HTTP/2 handshake failed: {reason}"))
+    handshake(io, remote, &shared.config).await.map_err(|reason| format!("the HTTP/2 handshake failed: {reason}"))
 }
 
 /// Performs the handshake and waits for a ping response, which only an HTTP/2 server sends. The response follows the
 /// instance's settings, so its stream limit is known afterwards.
-async fn greet/*=>handshake*/(io: Box<dyn Io>, remote: SocketAddr, config: &CallsConfig) -> Result<Opened, String> {
-    let io = MeteredIo::new(io).of_http2_server(BLOCK_BYTES_MAX, BLOCK_RULE);
+async fn handshake(io: Box<dyn Io>, remote: SocketAddr, config: &CallsConfig) -> Result<Opened, String> {
+    let io = MeteredIo::new(io).for_http2_server(BLOCK_BYTES_MAX, BLOCK_RULE);
     let stats = io.stats();
     let outbox = io.outbox();
     let stream_window = u32::try_from(config.stream_window.as_u64()).unwrap_or(WINDOW_BYTES_MOST);

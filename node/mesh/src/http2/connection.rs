@@ -41,7 +41,7 @@ pub(super) struct Connection {
     /// Set while the connection is stalled.
     stalled: Mutex<Option<Stalled>>,
     stalled_metric: Gauge,
-    given_up/*=>pending_resets*/: Arc<GivenUp>,
+    pending_resets: Arc<PendingResets>,
 }
 
 struct Stalled {
@@ -52,18 +52,18 @@ struct Stalled {
 /// Cancelled calls whose reset has not been sent yet. The connection's task also holds this, because it outlives the
 /// handle.
 #[derive(Default)]
-pub(super) struct GivenUp/*=>PendingResets*/ {
+pub(super) struct PendingResets {
     streams: Mutex<VecDeque<SendBody>>,
     task: AtomicWaker,
 }
 
-impl GivenUp {
+impl PendingResets {
     fn is_empty(&self) -> bool {
         self.streams.lock().is_empty()
     }
 
     /// Resets up to `RESETS_AT_ONCE` streams by dropping them, and returns how many.
-    fn tell_some/*=>reset_some*/(&self) -> usize {
+    fn reset_some(&self) -> usize {
         let mut streams = self.streams.lock();
         let some = streams.len().min(RESETS_AT_ONCE);
         let reset: Vec<SendBody> = streams.drain(..some).collect();
@@ -89,7 +89,7 @@ impl Connection {
             idle_since: Mutex::new(Instant::now()),
             stalled: Mutex::new(None),
             stalled_metric,
-            given_up: Arc::default(),
+            pending_resets: Arc::default(),
         })
     }
 
@@ -99,7 +99,7 @@ impl Connection {
     }
 
     /// Whether the connection can take another call now.
-    pub(super) fn has_room/*=>has_capacity*/(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.calls() < self.stats.streams_max() as usize && !self.is_stalled()
     }
 
@@ -120,7 +120,7 @@ impl Connection {
         self.window.shed();
     }
 
-    fn note_stall/*=>update_stall*/(&self) {
+    fn update_stall(&self) {
         let mut stalled = self.stalled.lock();
         if self.is_stalled() != stalled.is_some() {
             *stalled = match *stalled {
@@ -143,9 +143,9 @@ impl Connection {
     }
 
     /// Queues the reset of a cancelled call. The call counts against the connection until the reset is sent.
-    pub(super) fn give_up/*=>queue_reset*/(&self, stream: SendBody) {
-        self.given_up.streams.lock().push_back(stream);
-        self.given_up.task.wake();
+    pub(super) fn queue_reset(&self, stream: SendBody) {
+        self.pending_resets.streams.lock().push_back(stream);
+        self.pending_resets.task.wake();
     }
 
     /// Closes the connection to new calls.
@@ -180,7 +180,7 @@ pub(super) async fn run(
     let mut turn = YieldOnce::default();
     let mut had_capacity = true;
     let mut effects = Vec::new();
-    let upgraded = connection.upgrade().map(|it| (it.given_up.clone(), it.stats.clone(), it.window.clone()));
+    let upgraded = connection.upgrade().map(|it| (it.pending_resets.clone(), it.stats.clone(), it.window.clone()));
     let Some((resets, stats, window)) = upgraded else { return Ok(()) };
     let mut timer = std::pin::pin!(sleep_until(Instant::from_std(keepalive.next_deadline())));
     let running = poll_fn(|cx| {
@@ -194,8 +194,8 @@ pub(super) async fn run(
         outbox.send(cx);
         window.turn_ends(handed);
         let has_capacity = connection.upgrade().is_some_and(|it| {
-            it.note_stall();
-            it.has_room()
+            it.update_stall();
+            it.has_capacity()
         });
         let had = std::mem::replace(&mut had_capacity, has_capacity);
         if has_capacity && !had {
@@ -208,7 +208,7 @@ pub(super) async fn run(
         // shows that the instance has read the previous resets. This runs after the poll above, which reads the
         // acknowledgement.
         if !resets.is_empty() && running.set_initial_window_size(stream_window).is_ok() {
-            let count = resets.tell_some();
+            let count = resets.reset_some();
             keepalive.handle(Instant::now().into_std(), Input::Reset(count), &mut effects);
             if let Some(connection) = connection.upgrade() {
                 (0..count).for_each(|_| connection.leave());
@@ -219,7 +219,7 @@ pub(super) async fn run(
         }
         // The keepalive check runs after the poll, so that it sees all bytes that have arrived.
         while timer.as_mut().poll(cx).is_ready() {
-            let seen = Input::Look { read_bytes: stats.read_bytes() };
+            let seen = Input::Check { read_bytes: stats.read_bytes() };
             keepalive.handle(Instant::now().into_std(), seen, &mut effects);
             timer.as_mut().reset(Instant::from_std(keepalive.next_deadline()));
         }
@@ -227,13 +227,13 @@ pub(super) async fn run(
             match effect {
                 // Probe with SETTINGS instead of PING, because gRPC servers close a connection after more than two
                 // pings without data.
-                Effect::Ask if running.set_initial_window_size(stream_window).is_ok() => cx.waker().wake_by_ref(),
-                Effect::Ask => {}
+                Effect::Ping if running.set_initial_window_size(stream_window).is_ok() => cx.waker().wake_by_ref(),
+                Effect::Ping => {}
                 Effect::Drain => connection.upgrade().iter().for_each(|it| it.close()),
                 Effect::Close => return Poll::Ready(Err("the instance stopped responding".into())),
             }
         }
-        turn.sleeps();
+        turn.mark_idle();
         Poll::Pending
     });
     Stage::Instance.of(running).await

@@ -35,9 +35,9 @@ impl Connections {
     }
 
     /// Returns the connection with the fewest calls among those with capacity.
-    pub(super) fn least/*=>least_loaded*/(&mut self) -> Option<Arc<Connection>> {
+    pub(super) fn least_loaded(&mut self) -> Option<Arc<Connection>> {
         self.0.retain(|connection| !connection.is_closed());
-        self.0.iter().filter(|it| it.has_room()).min_by_key(|it| it.calls()).cloned()
+        self.0.iter().filter(|it| it.has_capacity()).min_by_key(|it| it.calls()).cloned()
     }
 
     /// Whether another connection may be opened. At the limit of stalled connections, sheds the one stalled longest.
@@ -67,7 +67,7 @@ impl Connections {
     }
 
     /// Stops using the connections whose address is not in `addresses`.
-    pub(super) fn keep_to/*=>retain_addresses*/(&mut self, addresses: &[SocketAddr]) {
+    pub(super) fn retain_addresses(&mut self, addresses: &[SocketAddr]) {
         self.0.retain(|connection| addresses.contains(&connection.remote));
     }
 

@@ -10,22 +10,22 @@ use weft_proto::v1::ErrorCode;
 
 use super::body::H2Source;
 use super::pool::{Http2Pool, Lease};
-use super::response::Answer;
+use super::response::CheckedResponse;
 use super::{failure, request};
-use crate::body::{BodySource, CallClient, ReplayableRequest, pass_and_stay};
+use crate::body::{BodySource, CallClient, ReplayableRequest, send_request_body};
 use crate::failure::CallError;
-use crate::relay::{beside, relay};
+use crate::relay::{relay, while_connected};
 use crate::trusted::TrustedHeaders;
 
 /// Sends a call to the instance over any connection with capacity.
-pub(super) async fn carry/*=>send*/(
+pub(super) async fn send(
     pool: &Arc<Http2Pool>,
     request: &mut ReplayableRequest<'_, Http2Pool, impl BodySource<Http2Pool>>,
     trusted: TrustedHeaders<'_>,
     client: &mut impl CallClient<Http2Pool>,
 ) -> Result<(), CallError> {
-    let mut lease = beside(client, pin!(pool.lease())).await??;
-    let ended = over(&mut lease, request, trusted, client).await;
+    let mut lease = while_connected(client, pin!(pool.lease())).await??;
+    let ended = send_over(&mut lease, request, trusted, client).await;
     match ended {
         Err(CallError::Failed(failed)) if !failed.not_sent && !client.is_answered() && lease.is_unwritten() => {
             lease.close();
@@ -40,13 +40,13 @@ pub(super) async fn carry/*=>send*/(
 }
 
 /// Sends the call over a leased connection and relays its response.
-async fn over/*=>send_over*/(
+async fn send_over(
     lease: &mut Lease,
     request: &mut ReplayableRequest<'_, Http2Pool, impl BodySource<Http2Pool>>,
     trusted: TrustedHeaders<'_>,
     client: &mut impl CallClient<Http2Pool>,
 ) -> Result<(), CallError> {
-    let mut head = request::to_instance(request.head(), request.left(Instant::now())?, lease.endpoint());
+    let mut head = request::to_instance(request.head(), request.time_left(Instant::now())?, lease.endpoint());
     trusted.write_http(head.headers_mut());
     lease.check_headers(&head)?;
     let ended = request.is_empty();
@@ -60,14 +60,14 @@ async fn over/*=>send_over*/(
     let begin = async {
         let (head, body) = response.await.map_err(failure::of_instance)?.into_parts();
         let head = Response::from_parts(head, ());
-        let body = H2Source::new(body, &unread, failure::of_answer);
+        let body = H2Source::new(body, &unread, failure::of_response);
         let end = body.is_ended();
-        let checked = Answer::new(&head, body, end, header_bytes_max, broken)?;
+        let checked = CheckedResponse::new(&head, body, end, header_bytes_max, broken)?;
         Ok((head, checked, end))
     };
-    let relayed = relay(pin!(pass_and_stay(request, target, ended)), pin!(begin), client).await;
+    let relayed = relay(pin!(send_request_body(request, target, ended)), pin!(begin), client).await;
     if matches!(relayed, Ok(()) | Err(CallError::Reset(_))) {
-        lease.is_over();
+        lease.complete();
     }
     relayed
 }

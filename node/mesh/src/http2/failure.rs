@@ -16,11 +16,11 @@ pub(crate) fn of_instance(error: h2::Error) -> CallError {
         // RFC 9113 §6.8 and §8.7: streams above the last one named by GOAWAY, and refused ones, were not processed.
         return CallError::refused(ErrorCode::Unreachable, format!("the instance did not accept the call: {error}"));
     }
-    of_answer(error)
+    of_response(error)
 }
 
 /// Converts an error after the response headers. The call has run by then, whatever the error claims.
-pub(crate) fn of_answer/*=>of_response*/(error: h2::Error) -> CallError {
+pub(crate) fn of_response(error: h2::Error) -> CallError {
     if error.is_remote() && error.is_reset() {
         return CallError::Reset(error.reason().unwrap_or(Reason::INTERNAL_ERROR).into());
     }

@@ -107,7 +107,7 @@ mod tests {
     use prost::Message;
     use weft_cluster_base::caller::Caller;
     use weft_cluster_base::ids::InstanceId;
-    use weft_link::Parts;
+    use weft_link::FrameParts;
     use weft_proto::internal::v1::{
         CallAnswer, CallFrame, CallHead, CallOpen, CallResponseHead, CallTrailers, CallWhole, call_answer, call_frame,
         call_open,
@@ -152,7 +152,7 @@ mod tests {
         request
     }
 
-    fn joined(parts: &Parts) -> Bytes {
+    fn joined(parts: &FrameParts) -> Bytes {
         Bytes::from(parts.concat())
     }
 
@@ -189,7 +189,7 @@ mod tests {
         assert_eq!((status, map(heads), trailers_of(trails)), (200, Ok(headers), Ok(trailers_map.clone())));
         assert_eq!(whole, body.concat());
 
-        let read = |parts: Parts| CallFrame::decode(joined(&parts)).expect("readable").frame.expect("there");
+        let read = |parts: FrameParts| CallFrame::decode(joined(&parts)).expect("readable").frame.expect("there");
         let call_frame::Frame::Response(CallResponseHead { status, headers, end: is_all }) =
             read(response(&answer, true))
         else {
@@ -214,7 +214,7 @@ mod tests {
         let body = [Bytes::from_static(b"he"), Bytes::from_static(b"llo")];
         let mut head = Response::new(());
         *head.headers_mut() = headers;
-        let CallError::Failed(failed) = CallError::homeless("gone") else { panic!("expected a proxy failure") };
+        let CallError::Failed(failed) = CallError::home_unavailable("gone") else { panic!("expected a proxy failure") };
         let frames = [
             whole_call(InstanceId(300), &node, &call, Some(Duration::from_millis(2)), 9, body.iter()),
             whole_call(InstanceId(1), &anonymous, &bare, None, 1, [].iter()),
@@ -232,7 +232,7 @@ mod tests {
             frame(call_frame::Frame::Credit(65_536)),
             continued(9),
         ];
-        let hex = |parts: &Parts| parts.concat().iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+        let hex = |parts: &FrameParts| parts.concat().iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let frames: Vec<String> = frames.iter().map(hex).collect();
         assert_eq!(frames, GOLDEN);
     }

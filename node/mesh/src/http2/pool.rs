@@ -31,7 +31,7 @@ use crate::trusted::TrustedHeaders;
 use crate::{PoolContext, Protocol};
 
 /// A call that waits for capacity checks again at this interval, even without a notification.
-const LOOK_EVERY/*=>RECHECK_INTERVAL*/: Duration = Duration::from_millis(100);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The HTTP/2 connections to one gRPC instance.
 pub struct Http2Pool {
@@ -62,7 +62,7 @@ pub(super) struct Lease {
 }
 
 /// The result of trying to get a slot.
-enum Look/*=>SlotAttempt*/ {
+enum SlotAttempt {
     Use(Arc<Connection>),
     Opening(watch::Receiver<Option<Result<(), String>>>),
     Full,
@@ -84,23 +84,23 @@ impl Protocol for Http2Pool {
         })
     }
 
-    fn fits(&self, instance: &InstanceRecord) -> bool {
-        self.endpoint.is_of(instance)
+    fn matches_record(&self, instance: &InstanceRecord) -> bool {
+        self.endpoint.matches(instance)
     }
 
-    fn carry(
+    fn send(
         self: &Arc<Self>,
         request: &mut ReplayableRequest<'_, Http2Pool, impl BodySource<Http2Pool>>,
         trusted: TrustedHeaders<'_>,
         client: &mut impl CallClient<Http2Pool>,
     ) -> impl Future<Output = Result<(), CallError>> + Send {
-        exchange::carry(self, request, trusted, client)
+        exchange::send(self, request, trusted, client)
     }
 
     fn sweep(self: &Arc<Self>, healthy: bool) {
         self.close_idle(Instant::now());
         match healthy {
-            true => self.follow_name(Instant::now()),
+            true => self.refresh_dns(Instant::now()),
             false => self.state().connections.close(),
         }
     }
@@ -114,42 +114,42 @@ impl Http2Pool {
     /// Nothing has been sent then.
     pub(super) async fn lease(self: &Arc<Self>) -> Result<Lease, CallError> {
         // The fast path needs no timer.
-        if let Look::Use(connection) = self.look() {
+        if let SlotAttempt::Use(connection) = self.try_acquire_slot() {
             return Ok(Lease::new(self, connection));
         }
         let _waiting = self.wait()?;
         let timeout = self.shared.config.connect_timeout + self.shared.config.room_timeout;
-        tokio::time::timeout(timeout, self.room()).await.unwrap_or_else(|_| Err(self.no_room()))
+        tokio::time::timeout(timeout, self.wait_for_slot()).await.unwrap_or_else(|_| Err(self.capacity_timeout()))
     }
 
     /// Waits for a slot.
-    async fn room/*=>wait_for_slot*/(self: &Arc<Self>) -> Result<Lease, CallError> {
+    async fn wait_for_slot(self: &Arc<Self>) -> Result<Lease, CallError> {
         loop {
             // Subscribe before checking, so that no notification is missed in between.
             let freed = self.freed.notified();
-            match self.look() {
-                Look::Use(connection) => return Ok(Lease::new(self, connection)),
-                Look::Opening(mut opening) => match opening.wait_for(Option::is_some).await.as_deref() {
+            match self.try_acquire_slot() {
+                SlotAttempt::Use(connection) => return Ok(Lease::new(self, connection)),
+                SlotAttempt::Opening(mut opening) => match opening.wait_for(Option::is_some).await.as_deref() {
                     Ok(Some(Err(reason))) => return Err(CallError::unreachable(reason.clone())),
                     Ok(_) => {}
                     // The task that opens the connection was cancelled.
                     Err(_) => return Err(CallError::refused(ErrorCode::NotReady, "the node is stopping")),
                 },
                 // An instance that has stopped reading causes no notification, so check again periodically.
-                Look::Full => drop(tokio::time::timeout(LOOK_EVERY, freed).await),
+                SlotAttempt::Full => drop(tokio::time::timeout(RECHECK_INTERVAL, freed).await),
             }
         }
     }
 
-    fn look/*=>try_acquire_slot*/(self: &Arc<Self>) -> Look {
+    fn try_acquire_slot(self: &Arc<Self>) -> SlotAttempt {
         let config = &self.shared.config;
         let mut state = self.state();
-        let least = state.connections.least();
+        let least = state.connections.least_loaded();
         let busy = least.as_ref().is_none_or(|least| least.calls() >= config.connection_calls);
         if busy
             && state.opening.is_none()
             && state.connections.may_grow(config, &self.shared.metrics)
-            && let Ok(permit) = self.shared.places.clone().try_acquire_owned()
+            && let Ok(permit) = self.shared.connection_permits.clone().try_acquire_owned()
         {
             state.opening = Some(self.open(permit));
         }
@@ -157,10 +157,10 @@ impl Http2Pool {
             (Some(least), _) => {
                 // Count the call under the lock, so that two calls cannot take the same slot.
                 least.enter();
-                Look::Use(least)
+                SlotAttempt::Use(least)
             }
-            (None, Some(opening)) => Look::Opening(opening.clone()),
-            (None, None) => Look::Full,
+            (None, Some(opening)) => SlotAttempt::Opening(opening.clone()),
+            (None, None) => SlotAttempt::Full,
         }
     }
 
@@ -174,12 +174,12 @@ impl Http2Pool {
         Err(self.overloaded("calls.waiting_max", most, message))
     }
 
-    fn no_room/*=>capacity_timeout*/(&self) -> CallError {
+    fn capacity_timeout(&self) -> CallError {
         let config = &self.shared.config;
         let open = self.state().connections.len();
         let timeout = config.room_timeout;
         let endpoint = &self.endpoint;
-        if open < config.connections_max && self.shared.places.available_permits() == 0 {
+        if open < config.connections_max && self.shared.connection_permits.available_permits() == 0 {
             let limit = "calls.connections_total_max";
             let max = config.connections_total_max;
             let message = format!(
@@ -279,7 +279,7 @@ impl Http2Pool {
     fn close_idle(&self, now: Instant) {
         let mut state = self.state();
         let shared = &self.shared;
-        if shared.places.available_permits() > 0 {
+        if shared.connection_permits.available_permits() > 0 {
             return state.connections.close_idle(now, shared.config.idle_timeout);
         }
         state.connections.close_idle(now, Duration::ZERO);
@@ -287,7 +287,7 @@ impl Http2Pool {
     }
 
     /// Resolves the instance's host name again if that is due. Connections to outdated addresses get no new calls.
-    fn follow_name/*=>refresh_dns*/(self: &Arc<Self>, now: Instant) {
+    fn refresh_dns(self: &Arc<Self>, now: Instant) {
         {
             let mut state = self.state();
             let is_due = now.saturating_duration_since(state.looked_up) >= self.shared.config.resolve_interval;
@@ -300,7 +300,7 @@ impl Http2Pool {
         self.shared.tasks.spawn("call name", async move {
             let found = pool.shared.dialer.look_up(&pool.endpoint).await;
             if !found.is_empty() {
-                pool.state().connections.keep_to(&found);
+                pool.state().connections.retain_addresses(&found);
             }
         });
     }
@@ -370,7 +370,7 @@ impl Lease {
     }
 
     /// Records that the call has ended, so that no reset is needed.
-    pub(super) fn is_over/*=>complete*/(&mut self) {
+    pub(super) fn complete(&mut self) {
         self.stream = None;
     }
 
@@ -420,7 +420,7 @@ impl Drop for Lease {
             && !stream.is_gone()
         {
             // The slot is freed once the reset has been sent.
-            return self.connection.give_up(stream);
+            return self.connection.queue_reset(stream);
         }
         self.connection.leave();
         if self.pool.waiting.load(Ordering::Relaxed) > 0 {

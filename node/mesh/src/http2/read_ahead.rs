@@ -17,7 +17,7 @@ const FREE_BYTES: usize = 64 << 10;
 const JOINED_BYTES_MAX: usize = 8 << 10;
 
 /// The buffered parts of a body.
-pub(super) struct Ahead/*=>ReadAheadBuffer*/ {
+pub(super) struct ReadAheadBuffer {
     parts: VecDeque<Bytes>,
     /// The most recent small parts, to which more can be appended.
     small: BytesMut,
@@ -25,9 +25,9 @@ pub(super) struct Ahead/*=>ReadAheadBuffer*/ {
     grant: MemoryGrant,
 }
 
-impl Ahead {
-    pub(super) fn new(budget: &MemoryBudget) -> Ahead {
-        Ahead { parts: VecDeque::new(), small: BytesMut::new(), bytes: 0, grant: budget.grant() }
+impl ReadAheadBuffer {
+    pub(super) fn new(budget: &MemoryBudget) -> ReadAheadBuffer {
+        ReadAheadBuffer { parts: VecDeque::new(), small: BytesMut::new(), bytes: 0, grant: budget.grant() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -52,7 +52,7 @@ impl Ahead {
     }
 
     /// Returns the error for a call whose buffer has exhausted the budget.
-    pub(super) fn refusal/*=>budget_error*/(&self) -> CallError {
+    pub(super) fn budget_error(&self) -> CallError {
         const LIMIT: &str = "calls.unread_bytes_max";
         let max = self.grant.budget().bytes_max().unsigned_abs();
         let message = format!(
@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn small_parts_are_joined_and_all_bytes_come_in_order() {
         let budget = MemoryBudget::new(1 << 20, Gauge::default());
-        let mut ahead = Ahead::new(&budget);
+        let mut ahead = ReadAheadBuffer::new(&budget);
         let sizes = [1, 10, 9_000, 7_000, 2_000, 8_192, 3, 100_000, 5, 5];
         let data: Vec<u8> = (0..sizes.iter().sum::<usize>()).map(|at| at as u8).collect();
         let mut rest = Bytes::from(data.clone());
@@ -104,8 +104,8 @@ mod tests {
     #[test]
     fn small_buffers_need_no_budget() {
         let budget = MemoryBudget::new(100 << 10, Gauge::default());
-        let mut greedy = Ahead::new(&budget);
-        let mut modest = Ahead::new(&budget);
+        let mut greedy = ReadAheadBuffer::new(&budget);
+        let mut modest = ReadAheadBuffer::new(&budget);
         let part = Bytes::from(vec![0; 32 << 10]);
         let pushed = (0..10).take_while(|_| greedy.push(part.clone())).count();
         assert_eq!(pushed, 5, "64 KiB are free, and the budget has 100 KiB");

@@ -29,7 +29,7 @@ const STATUS_MAX: u8 = 16;
 const SHOWN_BYTES_MAX: usize = 64;
 
 /// The body of an instance's response, checked to end with a `grpc-status` in its trailers.
-pub(super) struct Answer/*=>CheckedResponse*/ {
+pub(super) struct CheckedResponse {
     body: H2Source,
     header_bytes_max: u64,
     /// Whether the response is gRPC, and so must end with a status.
@@ -42,7 +42,7 @@ pub(super) struct Answer/*=>CheckedResponse*/ {
     broken: Counter,
 }
 
-impl Answer {
+impl CheckedResponse {
     /// Validates the response headers `head` and wraps the body. `end` means that there is no body. The headers and the
     /// trailers are each limited to `header_bytes_max` (`calls.header_bytes_max`).
     ///
@@ -54,16 +54,16 @@ impl Answer {
         end: bool,
         header_bytes_max: u64,
         broken: Counter,
-    ) -> Result<Answer, CallError> {
+    ) -> Result<CheckedResponse, CallError> {
         let headers = head.headers();
-        measure("metadata", headers, header_bytes_max)?;
+        check_size("metadata", headers, header_bytes_max)?;
         check(headers)?;
         let content_type = headers.get(CONTENT_TYPE).map_or(&b""[..], |value| value.as_bytes());
         let wants_status = head.status() == StatusCode::OK && content_type.starts_with(b"application/grpc");
         if end && wants_status && !headers.contains_key(STATUS) {
             return Err(no_status());
         }
-        Ok(Answer { body, header_bytes_max, wants_status, short: false, begun: false, broken })
+        Ok(CheckedResponse { body, header_bytes_max, wants_status, short: false, begun: false, broken })
     }
 
     /// Returns the next part after validating it.
@@ -77,7 +77,7 @@ impl Answer {
                 Ok(BodyPart::Data(data, false))
             }
             BodyPart::Trailers(trailers) => {
-                measure("trailers", &trailers, self.header_bytes_max)?;
+                check_size("trailers", &trailers, self.header_bytes_max)?;
                 check(&trailers)?;
                 match self.wants_status && !trailers.contains_key(STATUS) {
                     true => Err(no_status()),
@@ -90,7 +90,7 @@ impl Answer {
     }
 }
 
-impl BodySource<Http2Pool> for Answer {
+impl BodySource<Http2Pool> for CheckedResponse {
     async fn next(&mut self) -> Result<BodyPart<Http2Pool>, CallError> {
         match self.checked().await {
             Err(failure) if self.begun && self.wants_status => {
@@ -148,7 +148,7 @@ fn no_status() -> CallError {
 }
 
 /// Rejects headers that exceed `calls.header_bytes_max`.
-fn measure/*=>check_size*/(kind: &str, headers: &HeaderMap, bytes_max: u64) -> Result<(), CallError> {
+fn check_size(kind: &str, headers: &HeaderMap, bytes_max: u64) -> Result<(), CallError> {
     let bytes = list_bytes(headers);
     if bytes as u64 <= bytes_max {
         return Ok(());

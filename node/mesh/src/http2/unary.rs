@@ -40,10 +40,12 @@ impl CallProxy<Http2Pool> {
             })?;
         let exchange = Box::pin(self.exchange(call, &head, framed(message)));
         let whole = match call.deadline {
-            Some(deadline) => timeout_at(deadline, exchange).await.unwrap_or_else(|_| Err(CallError::late())),
+            Some(deadline) => {
+                timeout_at(deadline, exchange).await.unwrap_or_else(|_| Err(CallError::deadline_exceeded()))
+            }
             None => exchange.await,
         };
-        answer(&whole.map_err(UnaryError::Failed)?).map_err(UnaryError::Refused)
+        response_message(&whole.map_err(UnaryError::Failed)?).map_err(UnaryError::Refused)
     }
 }
 
@@ -56,7 +58,7 @@ fn framed(message: &impl Message) -> Bytes {
     body.freeze()
 }
 
-fn answer/*=>response_message*/(whole: &BufferedResponse<Http2Pool>) -> Result<Bytes, Status> {
+fn response_message(whole: &BufferedResponse<Http2Pool>) -> Result<Bytes, Status> {
     for headers in std::iter::once(whole.head.headers()).chain(&whole.trailers) {
         if let Some(status) = Status::from_header_map(headers).filter(|status| status.code() != Code::Ok) {
             return Err(status);

@@ -18,7 +18,7 @@ use weft_proto::v1::{Error, Policy};
 
 use super::CallRouter;
 use super::authorization::is_reflection;
-use super::balancer::Rotation;
+use super::balancer::BalancerPool;
 use super::call::CallSpec;
 use super::stats::ServiceMeter;
 use breaker::{Breaker, BreakerPass};
@@ -93,7 +93,7 @@ impl CallRouter {
     pub(super) async fn admit(
         &self,
         limits: &ServiceLimits,
-        rotation: &Rotation,
+        rotation: &BalancerPool,
         call: &CallSpec<'_>,
         path: &str,
     ) -> Result<Admission, Error> {

@@ -19,7 +19,7 @@ use weft_proto::v1::ErrorCode;
 
 use super::pipe::{self, RequestReceiver, ResponsePart, ResponseSender};
 use super::slots::SlotTicket;
-use crate::body::{BodySource, CallClient, ReplayableRequest, pass_and_stay};
+use crate::body::{BodySource, CallClient, ReplayableRequest, send_request_body};
 use crate::failure::CallError;
 use crate::protocol::{Fields, Head};
 use crate::relay::{relay, while_sending};
@@ -55,7 +55,7 @@ impl<P: Protocol> CallProxy<P> {
         request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
         client: &mut impl CallClient<P>,
     ) -> Result<(), CallError> {
-        request.left(Instant::now())?;
+        request.time_left(Instant::now())?;
         let head = copy_of(request.head())?;
         let whole = request.take_whole();
         let is_whole = whole.is_some();
@@ -75,7 +75,7 @@ impl<P: Protocol> CallProxy<P> {
         };
         self.spawn_detached(call);
 
-        let mut upload = pin!(pass_and_stay(request, &mut upload, is_whole));
+        let mut upload = pin!(send_request_body(request, &mut upload, is_whole));
         let (head, end) = loop {
             match while_sending(upload.as_mut(), pin!(download.receive()), client).await? {
                 ResponsePart::Interim(head) => client.interim(head).await?,

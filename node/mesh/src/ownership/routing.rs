@@ -115,7 +115,7 @@ pub(crate) async fn wait<P: Protocol, T>(
 impl CallRouter {
     /// Waits until the view changes or it is time to retry. Returns false if `until` came first.
     async fn pause(&self, view: &Arc<ClusterView>, until: Instant) -> Result<bool, CallError> {
-        let _waiting = self.wait_in_line().ok_or_else(|| self.too_many_waiting())?;
+        let _waiting = self.enter_wait_queue().ok_or_else(|| self.too_many_waiting())?;
         let mut views = self.view.clone();
         let changed = async { drop(views.wait_for(|newer| !Arc::ptr_eq(newer, view)).await) };
         let _ = timeout_at(until.min(Instant::now() + RETRY_INTERVAL), changed).await;

@@ -144,7 +144,7 @@ impl CallRouter {
     pub(crate) async fn admit_to_slot(&self, route: SlotRoute) -> Result<SlotTicket, CallError> {
         let entered = match self.slots.enter(route) {
             Err(Admission::Behind | Admission::NoLease) => {
-                let _waiting = self.wait_in_line().ok_or_else(|| self.too_many_waiting())?;
+                let _waiting = self.enter_wait_queue().ok_or_else(|| self.too_many_waiting())?;
                 self.slots.enter_when_ready(route).await
             }
             entered => entered,
@@ -153,7 +153,7 @@ impl CallRouter {
 
         if *ticket.phase.borrow() == CallPhase::Queued {
             // A queue may not outgrow the capacity that is left, so that a few hot keys cannot take all of it.
-            let _waiting = self.wait_in_line_leaving(ticket.queued_ahead).ok_or_else(|| self.too_many_waiting())?;
+            let _waiting = self.enter_wait_queue_leaving(ticket.queued_ahead).ok_or_else(|| self.too_many_waiting())?;
             let _queued = GaugeGuard::new(&self.slots.metrics.queued);
             // The sender lives as long as the ticket.
             let _ = ticket.phase.wait_for(|phase| *phase != CallPhase::Queued).await;

@@ -68,7 +68,7 @@ impl CallStats {
     ) -> TrafficResponse {
         let mut queries = Vec::new();
         for (node, followers) in targets {
-            queries.push(self.ask(view, query, node, followers, timeout));
+            queries.push(self.query_node(view, query, node, followers, timeout));
         }
         let mut responses = join_all(queries).await;
         responses.insert(0, local);
@@ -77,7 +77,7 @@ impl CallStats {
         sum
     }
 
-    async fn ask/*=>query_node*/(
+    async fn query_node(
         &self,
         view: &ClusterView,
         query: &Query,
@@ -87,7 +87,7 @@ impl CallStats {
     ) -> TrafficResponse {
         let forward_to = followers.iter().map(|follower| follower.0).collect();
         let request = Request::Traffic(TrafficRequest { query: Some(query.clone()), forward_to });
-        match self.context.links.ask(node, request, timeout).await {
+        match self.context.links.control_request(node, request, timeout).await {
             Ok(Some(Response::Traffic(response))) => response,
             _ => {
                 followers.push(node);

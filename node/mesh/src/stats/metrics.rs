@@ -148,7 +148,7 @@ impl StatsMetrics {
         registry.register(
             "weft_calls_instances_left_out",
             "Number of instances aggregated under the label `other` because of telemetry.label_sets_max",
-            self.instance_labels.left_out(),
+            self.instance_labels.overflow_gauge(),
         );
         registry.register(
             "weft_calls_instances_ejected",
@@ -177,7 +177,7 @@ impl StatsMetrics {
 
     /// Counts calls to a service. All its series start together, so that ratios of them are defined.
     pub(super) fn add_calls(&self, service: &ServiceLabel, sample: &CallSample) {
-        let label = self.service_labels.place(service.clone());
+        let label = self.service_labels.admit(service.clone());
         for (result, count) in RESULTS.into_iter().zip(by_result(sample)) {
             self.results.get_or_create(&call_labels(&label, result)).inc_by(count.into());
         }
@@ -187,7 +187,7 @@ impl StatsMetrics {
 
     /// Counts attempts at an instance.
     pub(super) fn add_attempts(&self, instance: &InstanceLabel, sample: &CallSample) {
-        let label = self.instance_labels.place(instance.clone());
+        let label = self.instance_labels.admit(instance.clone());
         for (result, count) in RESULTS.into_iter().zip(by_result(sample)) {
             self.attempts.get_or_create(&attempt_labels(&label, result)).inc_by(count.into());
         }
@@ -199,10 +199,10 @@ impl StatsMetrics {
         let mut degraded = self.degraded.lock();
         let mut states: BTreeMap<ServiceLabel, (i64, i64)> = degraded.drain(..).map(|label| (label, (0, 0))).collect();
         for service in ejected {
-            states.entry(self.service_labels.place(service)).or_default().0 += 1;
+            states.entry(self.service_labels.admit(service)).or_default().0 += 1;
         }
         for service in open_circuits {
-            states.entry(self.service_labels.place(service)).or_default().1 += 1;
+            states.entry(self.service_labels.admit(service)).or_default().1 += 1;
         }
         for (label, (ejected, open)) in states {
             self.instances_ejected.get_or_create(&label).set(ejected);

@@ -48,7 +48,7 @@ impl StatsContext {
     }
 
     fn note(&self, name: &ServiceLabel, text: String) {
-        self.decisions.of_service(&name.namespace, &name.service, text);
+        self.decisions.record_for_service(&name.namespace, &name.service, text);
     }
 }
 

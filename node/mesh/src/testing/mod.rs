@@ -20,7 +20,7 @@ use weft_cluster_registry::view::ClusterView;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
 use weft_host::{BoxFuture, Host, Tasks};
-use weft_link::{Inbound, Lane, LinkConfig, LinkStream, Links, Me, Parts};
+use weft_link::{FrameParts, InboundHandler, Lane, LinkConfig, LinkStream, Links, LocalNode};
 use weft_net::endpoint::Dialer;
 use weft_proto::internal::v1::{
     CallHead, CallOpen, InstanceRecord, NodeRecord, RegistryState, ServiceRecord, call_open,
@@ -41,10 +41,10 @@ pub const PIPE_BYTES: usize = 64 << 10;
 pub const THRIFT_BYTES_MAX: usize = 17 << 20;
 
 /// Dispatches the peer requests that calls use.
-struct PeerDoor/*=>PeerHandler*/<P: Protocol>(CallProxy<P>);
+struct PeerHandler<P: Protocol>(CallProxy<P>);
 
-impl<P: Protocol> Inbound for PeerDoor<P> {
-    fn request(&self, from: NodeId, lane: Lane, body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
+impl<P: Protocol> InboundHandler for PeerHandler<P> {
+    fn request(&self, from: NodeId, lane: Lane, body: Bytes) -> BoxFuture<'static, Result<FrameParts, String>> {
         assert_eq!(lane, Lane::Call);
         self.0.serve_whole(from, CallHead::decode(body).expect("a call"))
     }
@@ -55,7 +55,7 @@ impl<P: Protocol> Inbound for PeerDoor<P> {
             if let Ok(Some(first)) = stream.receive.next().await {
                 match CallOpen::decode(first).expect("a call").open.expect("a call") {
                     call_open::Open::Head(head) => calls.serve_stream(head, stream).await,
-                    call_open::Open::Continued(id) => calls.go_on(from, id, stream),
+                    call_open::Open::Continued(id) => calls.attach_response_stream(from, id, stream),
                 }
             }
         })
@@ -101,7 +101,7 @@ impl<P: Protocol> MeshTestNode<P> {
             audit: weft_auth::AuditLog::default(),
             limits: Arc::default(),
         }));
-        links.serve(Arc::new(PeerDoor(calls.clone())));
+        links.set_handler(Arc::new(PeerHandler(calls.clone())));
         MeshTestNode { calls, tasks, view, failed, newest, links }
     }
 
@@ -140,7 +140,7 @@ async fn links(ca: &Authority, id: u64, tasks: &Tasks) -> Links {
     let name = format!("n{id}");
     let issued = ca.issue(&*host, &name, &[], &[]).expect("a certificate");
     let credentials = weft_tls::credentials(&ca.issued().cert_pem, &issued).expect("credentials");
-    let me = Me {
+    let me = LocalNode {
         id: NodeId(id),
         name,
         zone: "a".into(),

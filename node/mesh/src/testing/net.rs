@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tokio::io::{DuplexStream, copy_bidirectional};
 use tokio::sync::{mpsc, watch};
 use weft_host::testing::{MemoryDisk, TestHost};
-use weft_host::{BoxFuture, Connection, Disk, Host, Listener, SocketBuffers, Work, Workers};
+use weft_host::{BlockingWork, BoxFuture, Connection, Disk, Host, Listener, SocketBuffers, Workers};
 
 use super::PIPE_BYTES;
 
@@ -118,7 +118,7 @@ impl Host for MemoryNet {
     fn entropy(&self, buffer: &mut [u8]) {
         self.host.entropy(buffer);
     }
-    fn blocking(&self, work: Work) -> BoxFuture<'static, ()> {
+    fn blocking(&self, work: BlockingWork) -> BoxFuture<'static, ()> {
         self.host.blocking(work)
     }
     fn spawn(&self, on: Workers, task: BoxFuture<'static, ()>) -> tokio::task::JoinHandle<()> {

@@ -15,7 +15,7 @@ use weft_proto::internal::v1::{CallHeader, InstanceRecord};
 use crate::body::{BodyPart, BodySource, CallClient, ReplayableRequest};
 use crate::buffered::Body;
 use crate::protocol::{Fields, Head, Protocol};
-use crate::relay::{beside, relay};
+use crate::relay::{relay, while_connected};
 use crate::testing::MemoryNet;
 use crate::{CallError, PoolContext, TrustedHeaders};
 
@@ -49,23 +49,23 @@ impl Protocol for Line {
         Arc::new(Line { endpoint: InstanceEndpoint::of(instance), shared, idle: Mutex::default() })
     }
 
-    fn fits(&self, instance: &InstanceRecord) -> bool {
-        self.endpoint.is_of(instance)
+    fn matches_record(&self, instance: &InstanceRecord) -> bool {
+        self.endpoint.matches(instance)
     }
 
-    async fn carry(
+    async fn send(
         self: &Arc<Self>,
         request: &mut ReplayableRequest<'_, Self, impl BodySource<Self>>,
         _trusted: TrustedHeaders<'_>,
         client: &mut impl CallClient<Self>,
     ) -> Result<(), CallError> {
-        request.left(Instant::now())?;
+        request.time_left(Instant::now())?;
         let idle = self.idle.lock().pop();
         let mut io = match idle {
             Some(io) => io,
             None => {
                 let opening = self.shared.dialer.open(&self.endpoint, AppProtocol::Http1);
-                BufStream::new(beside(client, pin!(opening)).await?.map_err(CallError::unreachable)?.io)
+                BufStream::new(while_connected(client, pin!(opening)).await?.map_err(CallError::unreachable)?.io)
             }
         };
         let mut line = format!("{} ", request.head().0).into_bytes();
@@ -79,7 +79,7 @@ impl Protocol for Line {
             }
             Ok::<(), CallError>(())
         };
-        beside(client, pin!(gathered)).await??;
+        while_connected(client, pin!(gathered)).await??;
         line.push(b'\n');
         let begin = async {
             let broke = |error: std::io::Error| CallError::unknown(format!("the connection broke: {error}"));

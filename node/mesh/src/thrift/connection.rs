@@ -11,10 +11,10 @@ use weft_host::Io;
 use weft_net::budget::{MemoryBudget, MemoryGrant};
 use weft_proto::v1::{ErrorCode, ThriftInstance};
 use weft_telemetry::GaugeGuard;
-use weft_thrift_wire::{Error, Message, Messages};
+use weft_thrift_wire::{Error, Message, MessageDecoder};
 
 use crate::failure::CallError;
-use crate::idle::Age;
+use crate::idle::ConnectionAge;
 
 /// The configuration key of the message size limit.
 pub(super) const BYTES_MAX: &str = "thrift.message_bytes_max";
@@ -27,10 +27,10 @@ const FREE_BYTES: usize = 64 << 10;
 pub(super) struct Connection {
     io: Box<dyn Io>,
     buffer: BytesMut,
-    messages: Messages,
+    messages: MessageDecoder,
     seqid: i32,
     pub(super) format: Arc<ThriftInstance>,
-    pub(super) age: Age,
+    pub(super) age: ConnectionAge,
     pub(super) opened: Instant,
     pub(super) idle_since: Instant,
     _open: GaugeGuard,
@@ -40,8 +40,8 @@ impl Connection {
     pub(super) fn new(
         io: Box<dyn Io>,
         format: Arc<ThriftInstance>,
-        messages: Messages,
-        age: Age,
+        messages: MessageDecoder,
+        age: ConnectionAge,
         open: Gauge,
     ) -> Connection {
         let opened = Instant::now();
@@ -70,9 +70,9 @@ impl Connection {
     }
 
     /// Records that its call has finished.
-    pub(super) fn rest/*=>mark_idle*/(&mut self) {
+    pub(super) fn mark_idle(&mut self) {
         self.idle_since = Instant::now();
-        self.age.rest(self.idle_since);
+        self.age.mark_idle(self.idle_since);
     }
 
     /// Closes the sending side and waits until the server closes the connection, which it does after the calls that it has
@@ -123,7 +123,7 @@ impl Connection {
                 Err(error) => return Err(unreadable(error)),
             }
             if !grant.resize(self.buffer.len().saturating_sub(FREE_BYTES) as u64) {
-                return Err(no_room(unread));
+                return Err(budget_error(unread));
             }
             self.buffer.reserve(READ_BYTES);
             match self.io.read_buf(&mut self.buffer).await {
@@ -142,8 +142,8 @@ impl Connection {
     }
 }
 
-impl AsRef<Age> for Connection {
-    fn as_ref(&self) -> &Age {
+impl AsRef<ConnectionAge> for Connection {
+    fn as_ref(&self) -> &ConnectionAge {
         &self.age
     }
 }
@@ -160,22 +160,22 @@ pub(super) fn unreadable(error: Error) -> CallError {
 }
 
 /// Returns the error for a message that exceeds the memory budget.
-pub(super) fn no_room/*=>budget_error*/(unread: &MemoryBudget) -> CallError {
+pub(super) fn budget_error(unread: &MemoryBudget) -> CallError {
     const LIMIT: &str = "calls.unread_bytes_max";
     let max = unread.bytes_max().unsigned_abs();
     CallError::over(LIMIT, max, format!("buffered call data has reached {LIMIT} ({max} bytes)"))
 }
 
 /// Buffers the parts of a message until it is complete.
-pub(super) struct Gathered/*=>MessageBuffer*/ {
+pub(super) struct MessageBuffer {
     parts: Vec<Bytes>,
     bytes: usize,
     grant: MemoryGrant,
 }
 
-impl Gathered {
-    pub(super) fn new(unread: &MemoryBudget) -> Gathered {
-        Gathered { parts: Vec::new(), bytes: 0, grant: unread.grant() }
+impl MessageBuffer {
+    pub(super) fn new(unread: &MemoryBudget) -> MessageBuffer {
+        MessageBuffer { parts: Vec::new(), bytes: 0, grant: unread.grant() }
     }
 
     /// Adds a part. Returns false if the budget cannot cover it.

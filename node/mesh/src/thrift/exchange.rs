@@ -9,19 +9,19 @@ use weft_cluster_base::errors::{error, over};
 use weft_net::budget::MemoryGrant;
 use weft_net::endpoint::thrift;
 use weft_proto::v1::{ErrorCode, ThriftInstance};
-use weft_thrift_wire::{Envelope, Error, Head, Message, MessageType, translate};
+use weft_thrift_wire::{Envelope, Error, Message, MessageHeader, MessageType, translate};
 
-use super::connection::{BYTES_MAX, Gathered, unreadable};
-use super::head::{ThriftAnswer, ThriftRequest};
+use super::connection::{BYTES_MAX, MessageBuffer, unreadable};
+use super::head::{ThriftRequest, ThriftResponse};
 use super::oneway;
 use super::pool::{Lease, ThriftPool};
 use crate::body::{BodyPart, BodySource, CallClient, ReplayableRequest};
 use crate::failure::CallError;
-use crate::relay::{beside, relay};
+use crate::relay::{relay, while_connected};
 use crate::trusted::TrustedHeaders;
 
 /// Sends a call to the instance, and its response to `client`.
-pub(super) async fn carry/*=>proxy_call*/(
+pub(super) async fn proxy_call(
     pool: &Arc<ThriftPool>,
     request: &mut ReplayableRequest<'_, ThriftPool, impl BodySource<ThriftPool>>,
     trusted: TrustedHeaders<'_>,
@@ -31,9 +31,9 @@ pub(super) async fn carry/*=>proxy_call*/(
     // whatever their size.
     let head = request.head();
     let deadline = request.deadline();
-    let mut lease = beside(client, pin!(pool.lease(head))).await??;
-    request.left(Instant::now())?;
-    let arguments = beside(client, pin!(gather(pool, request))).await??;
+    let mut lease = while_connected(client, pin!(pool.lease(head))).await??;
+    request.time_left(Instant::now())?;
+    let arguments = while_connected(client, pin!(gather(pool, request))).await??;
     let seqid = lease.connection.next_seqid();
     let message = message(pool, &lease.connection.format, head, trusted, &arguments, seqid)?;
     drop(arguments);
@@ -52,7 +52,7 @@ pub(super) async fn carry/*=>proxy_call*/(
         } else {
             Box::pin(oneway::finish(pool, lease, head, deadline)).await;
         }
-        Ok((ThriftAnswer { kind: MessageType::Oneway, info: Vec::new() }, Struct(None), true))
+        Ok((ThriftResponse { kind: MessageType::Oneway, info: Vec::new() }, ResultBody(None), true))
     };
     let up = request.read_ahead();
     let relayed = relay(pin!(up), pin!(begin), client).await;
@@ -71,7 +71,7 @@ async fn gather(
     pool: &ThriftPool,
     request: &mut ReplayableRequest<'_, ThriftPool, impl BodySource<ThriftPool>>,
 ) -> Result<Bytes, CallError> {
-    let mut arguments = Gathered::new(pool.unread());
+    let mut arguments = MessageBuffer::new(pool.unread());
     loop {
         let (data, end) = match request.next().await? {
             BodyPart::Data(data, end) => (data, end),
@@ -114,7 +114,7 @@ fn message(
     })?;
     let name = thrift::method(format, request.service(), request.method());
     let kind = if request.is_oneway { MessageType::Oneway } else { MessageType::Call };
-    let message = Head { protocol: to, kind, name: &name, seqid }.join(&arguments);
+    let message = MessageHeader { protocol: to, kind, name: &name, seqid }.join(&arguments);
     let rewritten = trusted.rewrite_thrift(&request.info);
     Ok(thrift::wrap(format, &pool.endpoint.address, message, seqid, rewritten.as_ref().unwrap_or(&request.info)))
 }
@@ -125,7 +125,7 @@ async fn receive(
     mut lease: Lease,
     request: &ThriftRequest,
     seqid: i32,
-) -> Result<(ThriftAnswer, Struct), CallError> {
+) -> Result<(ThriftResponse, ResultBody), CallError> {
     let (Message { payload, envelope }, grant) = lease.connection.receive(pool.unread()).await?;
     match &envelope {
         Envelope::Http(http) if !(200..300).contains(&http.status) => {
@@ -136,16 +136,16 @@ async fn receive(
         }
         _ => {}
     }
-    let (head, result) = Head::split(&payload).map_err(unreadable)?;
+    let (head, result) = MessageHeader::split(&payload).map_err(unreadable)?;
     check(&head, request, seqid)?;
     let result = translate(head.protocol, request.protocol, &result, pool.limits()).map_err(unreadable)?;
     let info = envelope.headers();
     lease.release(&envelope);
-    Ok((ThriftAnswer { kind: head.kind, info }, Struct(Some((result, grant)))))
+    Ok((ThriftResponse { kind: head.kind, info }, ResultBody(Some((result, grant)))))
 }
 
 /// Checks that a response belongs to this call. Some servers omit the method name from an exception.
-fn check(head: &Head<'_>, request: &ThriftRequest, seqid: i32) -> Result<(), CallError> {
+fn check(head: &MessageHeader<'_>, request: &ThriftRequest, seqid: i32) -> Result<(), CallError> {
     let name = head.name.rsplit(':').next().unwrap_or_default();
     let is_nameless = head.kind == MessageType::Exception && name.is_empty();
     let mismatch = match head.kind {
@@ -159,9 +159,9 @@ fn check(head: &Head<'_>, request: &ThriftRequest, seqid: i32) -> Result<(), Cal
 }
 
 /// A complete result struct, with its memory grant.
-struct Struct/*=>ResultBody*/(Option<(Bytes, MemoryGrant)>);
+struct ResultBody(Option<(Bytes, MemoryGrant)>);
 
-impl BodySource<ThriftPool> for Struct {
+impl BodySource<ThriftPool> for ResultBody {
     async fn next(&mut self) -> Result<BodyPart<ThriftPool>, CallError> {
         Ok(self.0.as_ref().map_or(BodyPart::End, |(result, _)| BodyPart::Data(result.clone(), true)))
     }

@@ -144,14 +144,14 @@ impl Head for ThriftRequest {
 
 /// The message header of a Thrift response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ThriftAnswer/*=>ThriftResponse*/ {
+pub struct ThriftResponse {
     /// A reply or an application exception. `Oneway` means that there is no response.
     pub kind: MessageType,
     /// The response's THeader and HTTP headers.
     pub info: Headers,
 }
 
-impl Head for ThriftAnswer {
+impl Head for ThriftResponse {
     fn fields(&self) -> Fields<&str, impl Iterator<Item = (&[u8], &[u8])>> {
         Fields { path: "", authority: "", status: self.kind as u32, headers: pairs(&self.info) }
     }
@@ -164,7 +164,10 @@ impl Head for ThriftAnswer {
     fn read(fields: Fields<String, Vec<CallHeader>>) -> Result<Self, String> {
         let kind = u8::try_from(fields.status).map_err(|_| "invalid Thrift message type".to_owned());
         let kind = MessageType::of(kind?).map_err(|error| error.to_string())?;
-        Ok(ThriftAnswer { kind, info: fields.headers.into_iter().map(|header| (header.name, header.value)).collect() })
+        Ok(ThriftResponse {
+            kind,
+            info: fields.headers.into_iter().map(|header| (header.name, header.value)).collect(),
+        })
     }
 }
 

@@ -98,7 +98,9 @@ impl IdleConnections {
         let now = Instant::now();
         loop {
             let mut connection = self.connections.lock().pop()?;
-            if *connection.format == *format && !connection.age.is_over(now, self.idle_timeout) && connection.is_quiet()
+            if *connection.format == *format
+                && !connection.age.is_expired(now, self.idle_timeout)
+                && connection.is_quiet()
             {
                 return Some(connection);
             }
@@ -122,7 +124,7 @@ impl IdleConnections {
         if self.must_yield(&connection) {
             return;
         }
-        connection.rest();
+        connection.mark_idle();
         let mut state = self.state.lock();
         self.connections.lock().push(connection);
         let had_closing_task = std::mem::replace(&mut state.has_closing_task, true);

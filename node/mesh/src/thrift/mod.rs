@@ -14,7 +14,7 @@ mod trusted;
 use weft_cluster_registry::registry::THRIFT_CLIENT_INFO;
 use weft_cluster_routing::route;
 
-pub use head::{ThriftAnswer, ThriftClientInfo, ThriftRequest};
+pub use head::{ThriftClientInfo, ThriftRequest, ThriftResponse};
 pub use pool::ThriftPool;
 
 use crate::CallProxy;
@@ -32,6 +32,6 @@ impl CallProxy<ThriftPool> {
 
     /// Returns a random value for [`ThriftClientInfo::connection`].
     pub fn new_connection_id(&self) -> u64 {
-        self.router.roll()
+        self.router.random()
     }
 }

@@ -9,18 +9,18 @@ use weft_net::budget::MemoryBudget;
 use weft_net::endpoint::{AppProtocol, InstanceEndpoint, thrift};
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::ThriftInstance;
-use weft_thrift_wire::{Envelope, Limits, Messages};
+use weft_thrift_wire::{Envelope, Limits, MessageDecoder};
 
 use super::connection::Connection;
 use super::exchange;
 use super::format::InstanceFormat;
-use super::head::{NoTrailers, ThriftAnswer, ThriftRequest};
+use super::head::{NoTrailers, ThriftRequest, ThriftResponse};
 use super::idle::{IdleConnections, Unserved};
 use super::oneway::OnewayCalls;
 use crate::body::{BodySource, CallClient, ReplayableRequest};
 use crate::concurrency::ConcurrencyLimit;
 use crate::failure::CallError;
-use crate::idle::Age;
+use crate::idle::ConnectionAge;
 use crate::trusted::TrustedHeaders;
 use crate::{PoolContext, Protocol};
 
@@ -45,7 +45,7 @@ pub(super) struct Lease {
 
 impl Protocol for ThriftPool {
     type Request = ThriftRequest;
-    type Response = ThriftAnswer;
+    type Response = ThriftResponse;
     type Trailers = NoTrailers;
 
     fn new(instance: &InstanceRecord, shared: Arc<PoolContext>) -> Arc<ThriftPool> {
@@ -61,17 +61,17 @@ impl Protocol for ThriftPool {
         })
     }
 
-    fn fits(&self, instance: &InstanceRecord) -> bool {
-        self.endpoint.is_of(instance) && self.format.is_of(instance)
+    fn matches_record(&self, instance: &InstanceRecord) -> bool {
+        self.endpoint.matches(instance) && self.format.is_of(instance)
     }
 
-    fn carry(
+    fn send(
         self: &Arc<Self>,
         request: &mut ReplayableRequest<'_, ThriftPool, impl BodySource<ThriftPool>>,
         trusted: TrustedHeaders<'_>,
         client: &mut impl CallClient<ThriftPool>,
     ) -> impl Future<Output = Result<(), CallError>> + Send {
-        exchange::carry(self, request, trusted, client)
+        exchange::proxy_call(self, request, trusted, client)
     }
 
     fn sweep(self: &Arc<Self>, healthy: bool) {
@@ -96,7 +96,7 @@ impl ThriftPool {
         if let Some(lease) = self.oneway.claim(request).await {
             return Ok(lease);
         }
-        let slot = self.concurrency.enter(&self.shared, &self.endpoint).await?;
+        let slot = self.concurrency.acquire(&self.shared, &self.endpoint).await?;
         let (connection, unserved) = match self.idle.take(&format) {
             Some(connection) => (connection, None),
             None => {
@@ -114,8 +114,8 @@ impl ThriftPool {
         let opened = opened.unwrap_or_else(|_| Err(format!("no connection within {within:?}")));
         let io = opened.map_err(|reason| self.unreachable(&reason))?.io;
         shared.metrics.connects.inc();
-        let messages = Messages::new(thrift::transport(&format), self.limits());
-        let age = Age::new(&self.endpoint, &shared.config);
+        let messages = MessageDecoder::new(thrift::transport(&format), self.limits());
+        let age = ConnectionAge::new(&self.endpoint, &shared.config);
         Ok(Connection::new(io, format, messages, age, shared.metrics.connections_open.clone()))
     }
 

@@ -67,7 +67,7 @@ impl InstanceEndpoint {
     }
 
     /// Returns whether this endpoint matches an instance's record.
-    pub fn is_of/*=>matches*/(&self, instance: &InstanceRecord) -> bool {
+    pub fn matches(&self, instance: &InstanceRecord) -> bool {
         self.address == instance.address
             && self.tls == instance.tls
             && self.tls_ca_pem == instance.tls_ca_pem
@@ -102,11 +102,11 @@ impl Dialer {
             true => RootCertStore::empty(),
             false => weft_tls::roots(&*host.disk(), tls_ca).map_err(|error| format!("calls.tls_ca: {error}"))?,
         };
-        Ok(Dialer::believing(host, roots))
+        Ok(Dialer::with_roots(host, roots))
     }
 
     /// Creates a dialer that trusts `roots`.
-    pub fn believing/*=>with_roots*/(host: Arc<dyn Host>, roots: RootCertStore) -> Dialer {
+    pub fn with_roots(host: Arc<dyn Host>, roots: RootCertStore) -> Dialer {
         Dialer { host, roots: Arc::new(roots), certificate: None, thrift_formats: thrift::DetectedFormats::default() }
     }
 
@@ -153,7 +153,7 @@ impl Dialer {
             AppProtocol::Http1 => &[weft_tls::HTTP1],
             AppProtocol::Other => &[],
         };
-        let mut config = weft_tls::client(&self.host, self.believed(endpoint)?, alpn)?;
+        let mut config = weft_tls::client(&self.host, self.trusted_roots(endpoint)?, alpn)?;
         if let Some(certificate) = &self.certificate {
             config.client_auth_cert_resolver = certificate.clone();
         }
@@ -162,7 +162,7 @@ impl Dialer {
     }
 
     /// Returns the CAs trusted for an instance: those it was registered with, or else those of `calls.tls_ca`.
-    fn believed/*=>trusted_roots*/(&self, endpoint: &InstanceEndpoint) -> Result<Arc<RootCertStore>, String> {
+    fn trusted_roots(&self, endpoint: &InstanceEndpoint) -> Result<Arc<RootCertStore>, String> {
         match endpoint.tls_ca_pem.is_empty() {
             true if self.roots.is_empty() => Err(
                 "no CA is trusted for the instance's certificate: register it with tls_ca_pem, or set calls.tls_ca on its \

@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use tokio_rustls::TlsAcceptor;
 use weft_host::Host;
-use weft_tls::{Authority, Clients, HTTP1, HTTP2, credentials};
+use weft_tls::{Authority, ClientAuth, HTTP1, HTTP2, credentials};
 
 /// Returns an acceptor with a certificate for `name`, signed by `ca`. It supports HTTP/2 and HTTP/1.1.
 pub fn acceptor(ca: &Authority, host: Arc<dyn Host>, name: &str) -> TlsAcceptor {
     let issued = ca.issue(&*host, "instance", &[name.to_owned()], &[]).expect("a certificate");
     let identity = credentials(&ca.issued().cert_pem, &issued).expect("credentials");
-    let config = weft_tls::server(&host, &identity, Clients::All, &[HTTP2, HTTP1]).expect("a good certificate");
+    let config = weft_tls::server(&host, &identity, ClientAuth::Disabled, &[HTTP2, HTTP1]).expect("a good certificate");
     TlsAcceptor::from(Arc::new(config))
 }
 
 /// Like [`acceptor`], but supports only TLS 1.2 and HTTP/2.
-pub fn old_acceptor/*=>tls12_acceptor*/(ca: &Authority, host: &dyn Host, name: &str) -> TlsAcceptor {
+pub fn tls12_acceptor(ca: &Authority, host: &dyn Host, name: &str) -> TlsAcceptor {
     let issued = ca.issue(host, "instance", &[name.to_owned()], &[]).expect("a certificate");
     let identity = credentials(&ca.issued().cert_pem, &issued).expect("credentials");
     let mut config = rustls::ServerConfig::builder_with_provider(weft_tls::provider())

@@ -27,11 +27,11 @@ const STREAM_MAX: u32 = u32::MAX >> 1;
 
 /// An incremental parser that collects statistics of the frames in one direction.
 #[derive(Debug)]
-pub(super) struct Frames/*=>FrameStats*/ {
+pub(super) struct FrameStats {
     /// RST_STREAM frames.
     pub(super) resets: u64,
     /// The encoded size of the largest header block: a HEADERS frame and its CONTINUATION frames.
-    pub(super) block_bytes_most/*=>largest_block_bytes*/: usize,
+    pub(super) largest_block_bytes: usize,
     /// The bytes of DATA frames, including padding, as flow control counts them.
     pub(super) data_bytes: u64,
     /// The total of the connection-level WINDOW_UPDATE frames, which apply to the opposite direction.
@@ -59,11 +59,11 @@ pub(super) struct Frames/*=>FrameStats*/ {
     field_bytes: u8,
 }
 
-impl Default for Frames {
-    fn default() -> Frames {
-        Frames {
+impl Default for FrameStats {
+    fn default() -> FrameStats {
+        FrameStats {
             resets: 0,
-            block_bytes_most: 0,
+            largest_block_bytes: 0,
             data_bytes: 0,
             window_bytes: 0,
             streams_max: u32::MAX,
@@ -83,10 +83,10 @@ impl Default for Frames {
     }
 }
 
-impl Frames {
+impl FrameStats {
     /// Creates the parser for a client's frames, which follow its preface.
-    pub(super) fn of_client/*=>for_client*/() -> Frames {
-        Frames { payload: PREFACE_BYTES, ..Frames::default() }
+    pub(super) fn for_client() -> FrameStats {
+        FrameStats { payload: PREFACE_BYTES, ..FrameStats::default() }
     }
 
     /// Parses the next bytes of the connection.
@@ -137,7 +137,7 @@ impl Frames {
             CONTINUATION => self.block_bytes += self.payload,
             _ => {}
         }
-        self.block_bytes_most = self.block_bytes_most.max(self.block_bytes);
+        self.largest_block_bytes = self.largest_block_bytes.max(self.block_bytes);
     }
 
     /// Parses part of the current frame's payload.
@@ -214,11 +214,11 @@ mod tests {
         let preface = [vec![b'P'; PREFACE_BYTES], settings, shutdown].concat();
         let frames = [preface, headers.concat(), others.concat(), windows.concat()].concat();
         for size in [1, 2, 7, 9, 10, 64, frames.len()] {
-            let mut reader = Frames::of_client();
+            let mut reader = FrameStats::for_client();
             frames.chunks(size).for_each(|chunk| reader.read(chunk));
             assert_eq!((reader.streams_max, reader.header_bytes_max), (20, 8_192), "in chunks of {size}");
             assert_eq!((reader.data_bytes, reader.window_bytes), (310, 70_001), "in chunks of {size}");
-            assert_eq!((reader.resets, reader.block_bytes_most), (2, 31), "in chunks of {size}");
+            assert_eq!((reader.resets, reader.largest_block_bytes), (2, 31), "in chunks of {size}");
             assert_eq!((reader.highest_stream, reader.left()), (5, 0), "in chunks of {size}");
             assert_eq!((reader.ping_ack, reader.shutdown_ping), (Some(2), Some(3)), "in chunks of {size}");
         }
@@ -229,8 +229,8 @@ mod tests {
         let settings = frame_on(0, 4, &[0, 3, 0, 0, 0, 20, 0, 6, 0, 0, 32, 0]);
         let seeds = [[settings, frame(1, &[1; 20]), frame(9, &[9; 4]), frame(0, &[1; 10]), frame(3, &[0; 4])].concat()];
         weft_fuzz::run(&seeds, |input| {
-            let mut whole = Frames::default();
-            let mut cut = Frames::default();
+            let mut whole = FrameStats::default();
+            let mut cut = FrameStats::default();
             whole.read(input);
             input.chunks(3).for_each(|chunk| cut.read(chunk));
             assert_eq!((whole.data_bytes, whole.resets), (cut.data_bytes, cut.resets), "chunking must not matter");

@@ -7,7 +7,7 @@ use http::header::{self, HeaderName};
 use http::{HeaderMap, Request, Uri};
 
 /// Connection-specific HTTP/1.1 request headers, which HTTP/2 forbids or represents differently.
-pub const OF_CONNECTION/*=>CONNECTION_HEADERS*/: [HeaderName; 8] = [
+pub const CONNECTION_HEADERS: [HeaderName; 8] = [
     header::CONNECTION,
     header::EXPECT,
     header::HOST,
@@ -19,13 +19,13 @@ pub const OF_CONNECTION/*=>CONNECTION_HEADERS*/: [HeaderName; 8] = [
 ];
 
 /// The overhead that HTTP/2 counts for each header, in addition to its name and value.
-const BESIDE_BYTES/*=>HEADER_OVERHEAD_BYTES*/: usize = 32;
+const HEADER_OVERHEAD_BYTES: usize = 32;
 
 /// Returns the size of headers as HTTP/2 counts it: names, values and 32 bytes per header.
 ///
 /// Source: RFC 9113 §6.5.2.
 pub fn list_bytes(headers: &HeaderMap) -> usize {
-    headers.iter().map(|(name, value)| name.as_str().len() + value.len() + BESIDE_BYTES).sum()
+    headers.iter().map(|(name, value)| name.as_str().len() + value.len() + HEADER_OVERHEAD_BYTES).sum()
 }
 
 /// Returns [`list_bytes`] plus the size of the request's path and authority.
@@ -40,7 +40,7 @@ pub fn sent_bytes(request: &Request<()>) -> usize {
     const NAMES: usize = ":method".len() + ":scheme".len() + ":path".len() + ":authority".len();
     let scheme = request.uri().scheme_str().map_or(0, str::len);
     NAMES
-        + 4 * BESIDE_BYTES
+        + 4 * HEADER_OVERHEAD_BYTES
         + request.method().as_str().len()
         + scheme
         + request_bytes(request.uri(), request.headers())

@@ -138,13 +138,13 @@ impl SendBody {
 
     async fn wait_for_capacity(&mut self, bytes: usize) -> Result<usize, BodySendError> {
         match self.window.clone() {
-            Some(window) => self.shared_room(&window, bytes).await,
-            None => self.room(bytes).await,
+            Some(window) => self.wait_for_shared_window(&window, bytes).await,
+            None => self.wait_for_stream_window(bytes).await,
         }
     }
 
     /// Waits until up to `bytes` are available in both the stream's window and the shared one.
-    async fn shared_room/*=>wait_for_shared_window*/(&mut self, window: &SendWindow, bytes: usize) -> Result<usize, BodySendError> {
+    async fn wait_for_shared_window(&mut self, window: &SendWindow, bytes: usize) -> Result<usize, BodySendError> {
         let known_bytes = self.sent + bytes as u64;
         let mut needed = pin!(window.needed());
         loop {
@@ -152,7 +152,7 @@ impl SendBody {
             let grown = window.grown();
             let capacity_bytes = tokio::select! {
                 biased;
-                capacity_bytes = self.room(bytes.min(PART_BYTES_MAX)) => capacity_bytes?,
+                capacity_bytes = self.wait_for_stream_window(bytes.min(PART_BYTES_MAX)) => capacity_bytes?,
                 () = &mut needed => break,
             };
             let taken = window.take(known_bytes, capacity_bytes.min(bytes));
@@ -174,7 +174,7 @@ impl SendBody {
     }
 
     /// Waits until the stream has capacity for some of `bytes`, and returns the capacity.
-    async fn room/*=>wait_for_stream_window*/(&mut self, bytes: usize) -> Result<usize, BodySendError> {
+    async fn wait_for_stream_window(&mut self, bytes: usize) -> Result<usize, BodySendError> {
         let stream = &mut self.stream;
         let timeout = self.timeout;
         stream.reserve_capacity(bytes);

@@ -12,7 +12,7 @@ use super::IoStats;
 
 /// A request of fewer bytes is small and can use the reserve. A full DATA frame of the default size is not small, because more
 /// usually follows.
-const FREE_BYTES/*=>SMALL_REQUEST_BYTES*/: u64 = 16 << 10;
+const SMALL_REQUEST_BYTES: u64 = 16 << 10;
 /// One part in this many of the window is reserved for small requests. It must be less than half, because a peer sends
 /// a window update only after it has read half of the window.
 const RESERVED_PART: i64 = 4;
@@ -36,7 +36,7 @@ pub struct SendWindow {
 impl SendWindow {
     /// Creates the window of the connection whose frames `stats` counts.
     pub fn new(stats: Arc<IoStats>) -> Arc<SendWindow> {
-        let largest = AtomicI64::new(stats.may_go_bytes());
+        let largest = AtomicI64::new(stats.send_window_bytes());
         let handed = AtomicU64::new(0);
         let written = AtomicU64::new(0);
         Arc::new(SendWindow { stats, handed, written, largest, grown: Notify::new(), needed: Notify::new() })
@@ -44,7 +44,7 @@ impl SendWindow {
 
     /// Returns whether only the reserve for small calls is left, because the peer is not reading.
     pub fn is_stalled(&self) -> bool {
-        self.open(self.handed.load(Ordering::Relaxed)) <= 0
+        self.unreserved_bytes(self.handed.load(Ordering::Relaxed)) <= 0
     }
 
     /// Aborts the streams that are waiting for capacity.
@@ -64,7 +64,7 @@ impl SendWindow {
         if !self.stats.is_blocked() {
             self.written.store(handed, Ordering::Release);
         }
-        self.largest.fetch_max(self.stats.may_go_bytes(), Ordering::Relaxed);
+        self.largest.fetch_max(self.stats.send_window_bytes(), Ordering::Relaxed);
         if !self.is_stalled() {
             self.grown.notify_waiters();
         }
@@ -74,10 +74,10 @@ impl SendWindow {
     /// including data that is waiting to be sent.
     pub(super) fn take(&self, known_bytes: u64, bytes: usize) -> usize {
         // A request that is known to be large gets none of the reserve, or a burst of uploads would exhaust it.
-        let free = if known_bytes < FREE_BYTES { bytes } else { 0 };
+        let free = if known_bytes < SMALL_REQUEST_BYTES { bytes } else { 0 };
         let mut handed = self.handed.load(Ordering::Acquire);
         loop {
-            let open = usize::try_from(self.open(handed)).unwrap_or(0);
+            let open = usize::try_from(self.unreserved_bytes(handed)).unwrap_or(0);
             let taken = bytes.min(open.max(free));
             if taken == 0 {
                 return 0;
@@ -92,7 +92,7 @@ impl SendWindow {
 
     /// Takes all of `bytes` if the request so far fits in one DATA frame of the default size and the peer is reading.
     pub(super) fn take_small(&self, known_bytes: u64, bytes: usize) -> bool {
-        known_bytes <= FREE_BYTES && !self.is_stalled() && self.take(0, bytes) == bytes
+        known_bytes <= SMALL_REQUEST_BYTES && !self.is_stalled() && self.take(0, bytes) == bytes
     }
 
     /// Resolves when capacity may be available again.
@@ -106,9 +106,9 @@ impl SendWindow {
     }
 
     /// Returns the free window beyond the reserve, given that `handed` bytes have been handed to the connection.
-    fn open/*=>unreserved_bytes*/(&self, handed: u64) -> i64 {
+    fn unreserved_bytes(&self, handed: u64) -> i64 {
         let waiting = handed.saturating_sub(self.written.load(Ordering::Acquire));
-        let left = self.stats.may_go_bytes() - i64::try_from(waiting).unwrap_or(i64::MAX);
+        let left = self.stats.send_window_bytes() - i64::try_from(waiting).unwrap_or(i64::MAX);
         left - self.largest.load(Ordering::Relaxed) / RESERVED_PART
     }
 }
@@ -125,8 +125,8 @@ mod tests {
         let reserved = 65_535 / 4;
         assert_eq!(window.take(1 << 20, 1 << 20), all - reserved);
         assert!(window.is_stalled());
-        assert_eq!(window.take(FREE_BYTES, 1), 0);
-        assert_eq!((window.take(100, 100), window.take(FREE_BYTES - 1, 5)), (100, 5));
+        assert_eq!(window.take(SMALL_REQUEST_BYTES, 1), 0);
+        assert_eq!((window.take(100, 100), window.take(SMALL_REQUEST_BYTES - 1, 5)), (100, 5));
         // Nothing was written, as if the data had been dropped with its streams.
         window.turn_ends(window.turn_begins());
         assert!(!window.is_stalled());

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use weft_host::Io;
 
-use super::frames::{self, Frames, HEAD_BYTES};
+use super::frames::{self, FrameStats, HEAD_BYTES};
 use super::write_buffer::WriteBuffer;
 
 /// Traffic statistics of one connection, which [`MeteredIo`] updates.
@@ -22,8 +22,8 @@ pub struct IoStats {
     resets: AtomicU64,
     blocked: AtomicBool,
     /// The HTTP/2 connection windows for data from the peer, and for data to it.
-    theirs/*=>receive_window*/: Window,
-    ours/*=>send_window*/: Window,
+    receive_window: Window,
+    send_window: Window,
     /// The limits in the peer's HTTP/2 settings.
     streams_max: AtomicU32,
     header_bytes_max: AtomicU32,
@@ -36,8 +36,8 @@ impl Default for IoStats {
             written_bytes: AtomicU64::new(0),
             resets: AtomicU64::new(0),
             blocked: AtomicBool::new(false),
-            theirs: Window::default(),
-            ours: Window::default(),
+            receive_window: Window::default(),
+            send_window: Window::default(),
             streams_max: AtomicU32::new(u32::MAX),
             header_bytes_max: AtomicU32::new(u32::MAX),
         }
@@ -76,13 +76,13 @@ impl IoStats {
     }
 
     /// Returns the remaining receive window of the HTTP/2 connection in bytes.
-    pub fn may_come_bytes/*=>receive_window_bytes*/(&self) -> i64 {
-        self.theirs.left()
+    pub fn receive_window_bytes(&self) -> i64 {
+        self.receive_window.left()
     }
 
     /// Returns the remaining send window of the HTTP/2 connection in bytes.
-    pub(crate) fn may_go_bytes/*=>send_window_bytes*/(&self) -> i64 {
-        self.ours.left()
+    pub(crate) fn send_window_bytes(&self) -> i64 {
+        self.send_window.left()
     }
 
     /// Returns the peer's limit on concurrent HTTP/2 streams.
@@ -100,21 +100,21 @@ impl IoStats {
         self.blocked.load(Ordering::Relaxed)
     }
 
-    fn came/*=>record_received*/(&self, frames: &Frames) {
+    fn record_received(&self, frames: &FrameStats) {
         self.resets.store(frames.resets, Ordering::Relaxed);
-        self.theirs.data_bytes.store(frames.data_bytes, Ordering::Relaxed);
-        self.ours.update_bytes.store(frames.window_bytes, Ordering::Relaxed);
+        self.receive_window.data_bytes.store(frames.data_bytes, Ordering::Relaxed);
+        self.send_window.update_bytes.store(frames.window_bytes, Ordering::Relaxed);
         self.streams_max.store(frames.streams_max, Ordering::Relaxed);
         self.header_bytes_max.store(frames.header_bytes_max, Ordering::Relaxed);
     }
 
-    fn went/*=>record_sent*/(&self, frames: &Frames) {
-        self.ours.data_bytes.store(frames.data_bytes, Ordering::Relaxed);
-        self.theirs.update_bytes.store(frames.window_bytes, Ordering::Relaxed);
+    fn record_sent(&self, frames: &FrameStats) {
+        self.send_window.data_bytes.store(frames.data_bytes, Ordering::Relaxed);
+        self.receive_window.update_bytes.store(frames.window_bytes, Ordering::Relaxed);
     }
 
     /// Records the result of a socket write, and returns it.
-    pub(super) fn counted/*=>record_write*/(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+    pub(super) fn record_write(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         match &written {
             Poll::Ready(Ok(bytes)) => {
                 self.written_bytes.fetch_add(*bytes as u64, Ordering::Release);
@@ -133,9 +133,9 @@ pub struct MeteredIo {
     /// Bytes to return before reading from the connection.
     first: Bytes,
     /// The parsers of incoming and outgoing frames, if the connection uses HTTP/2.
-    frames: Option<(Frames, Frames)>,
+    frames: Option<(FrameStats, FrameStats)>,
     /// Whether this side is the server, so that the peer opens the streams.
-    serves/*=>is_server*/: bool,
+    is_server: bool,
     /// The last stream that the client opened before it acknowledged the shutdown PING.
     last_stream: Option<u32>,
     /// The partly read header of the next frame. Used only during a graceful shutdown.
@@ -160,12 +160,12 @@ impl MeteredIo {
         let head_bytes = 0;
         let first = Bytes::new();
         let frames = None;
-        let serves = false;
+        let is_server = false;
         MeteredIo {
             out,
             first,
             frames,
-            serves,
+            is_server,
             last_stream: None,
             head,
             head_bytes,
@@ -187,14 +187,14 @@ impl MeteredIo {
     }
 
     /// Inspects frames of an HTTP/2 client, starting after the replayed bytes.
-    pub fn of_http2_client/*=>for_http2_client*/(self) -> MeteredIo {
-        MeteredIo { frames: Some(Default::default()), serves: true, ..self }
+    pub fn for_http2_client(self) -> MeteredIo {
+        MeteredIo { frames: Some(Default::default()), is_server: true, ..self }
     }
 
     /// Inspects frames of an HTTP/2 server. An encoded header block over `bytes_max` bytes fails the connection with the
     /// message `rule`.
-    pub fn of_http2_server/*=>for_http2_server*/(self, bytes_max: usize, rule: &'static str) -> MeteredIo {
-        let frames = Some((Frames::default(), Frames::of_client()));
+    pub fn for_http2_server(self, bytes_max: usize, rule: &'static str) -> MeteredIo {
+        let frames = Some((FrameStats::default(), FrameStats::for_client()));
         MeteredIo { frames, block_bytes_max: bytes_max, block_rule: rule, ..self }
     }
 
@@ -211,9 +211,9 @@ impl MeteredIo {
 
 impl MeteredIo {
     /// Returns the incoming frames if this is a server that is shutting down gracefully.
-    fn leaving(&mut self) -> Option<&mut Frames> {
+    fn leaving(&mut self) -> Option<&mut FrameStats> {
         let (incoming, outgoing) = self.frames.as_mut()?;
-        (self.serves && outgoing.shutdown_ping.is_some()).then_some(incoming)
+        (self.is_server && outgoing.shutdown_ping.is_some()).then_some(incoming)
     }
 
     /// During a graceful shutdown, inspects each frame header before h2 reads it.
@@ -279,8 +279,8 @@ impl AsyncRead for MeteredIo {
             wire.stats.read_bytes.fetch_add(read.len() as u64, Ordering::Relaxed);
             if let Some((frames, _)) = &mut wire.frames {
                 frames.read(read);
-                wire.stats.came(frames);
-                if frames.block_bytes_most > wire.block_bytes_max {
+                wire.stats.record_received(frames);
+                if frames.largest_block_bytes > wire.block_bytes_max {
                     return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, wire.block_rule)));
                 }
             }
@@ -308,7 +308,7 @@ impl AsyncWrite for MeteredIo {
                 frames.read(&part[..taken]);
                 left -= taken;
             }
-            wire.stats.went(frames);
+            wire.stats.record_sent(frames);
         }
         written
     }
@@ -345,7 +345,7 @@ mod tests {
         for (serves, kind) in [(true, 0xff), (false, 8)] {
             let (mut near, far) = duplex(100);
             let wire = MeteredIo::new(Box::new(far));
-            let mut wire = if serves { wire.of_http2_client() } else { wire.of_http2_server(100, "") };
+            let mut wire = if serves { wire.for_http2_client() } else { wire.for_http2_server(100, "") };
             if !serves {
                 wire.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.expect("a write");
             }

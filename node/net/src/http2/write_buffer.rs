@@ -115,19 +115,19 @@ impl Wire {
             let before = self.waiting.len();
             let all: Vec<IoSlice<'_>> =
                 std::iter::once(IoSlice::new(&self.waiting)).chain(parts.iter().copied()).collect();
-            let written = ready!(self.stats.counted(Pin::new(&mut self.io).poll_write_vectored(cx, &all)))?;
+            let written = ready!(self.stats.record_write(Pin::new(&mut self.io).poll_write_vectored(cx, &all)))?;
             self.waiting.advance(written.min(before));
             if written > before || written == 0 {
                 return Poll::Ready(Ok(written.saturating_sub(before)));
             }
         }
-        self.stats.counted(Pin::new(&mut self.io).poll_write_vectored(cx, parts))
+        self.stats.record_write(Pin::new(&mut self.io).poll_write_vectored(cx, parts))
     }
 
     /// Writes the buffered bytes.
     fn send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.waiting.is_empty() {
-            let written = ready!(self.stats.counted(Pin::new(&mut self.io).poll_write(cx, &self.waiting)))?;
+            let written = ready!(self.stats.record_write(Pin::new(&mut self.io).poll_write(cx, &self.waiting)))?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
@@ -197,7 +197,7 @@ mod tests {
         }
     }
 
-    struct World/*=>Fixture*/ {
+    struct Fixture {
         outbox: WriteBuffer,
         stats: Arc<IoStats>,
         taken: Arc<Mutex<Vec<u8>>>,
@@ -205,7 +205,7 @@ mod tests {
         flushes: Arc<AtomicUsize>,
     }
 
-    fn world/*=>fixture*/(at_once: usize, broken: usize) -> World {
+    fn fixture(at_once: usize, broken: usize) -> Fixture {
         let taken = Arc::default();
         let writes = Arc::default();
         let stats = Arc::new(IoStats::default());
@@ -214,10 +214,10 @@ mod tests {
         let its_writes = Arc::clone(&writes);
         let its_flushes = flushes.clone();
         let socket = Socket { taken: its_taken, writes: its_writes, flushes: its_flushes, at_once, broken };
-        World { outbox: WriteBuffer::new(Box::new(socket), stats.clone()), stats, taken, writes, flushes }
+        Fixture { outbox: WriteBuffer::new(Box::new(socket), stats.clone()), stats, taken, writes, flushes }
     }
 
-    impl World {
+    impl Fixture {
         /// Writes all of `data` with vectored writes of two slices, and flushes.
         async fn write(&self, data: &[u8]) -> io::Result<()> {
             let mut rest = data;
@@ -241,7 +241,7 @@ mod tests {
 
     #[tokio::test]
     async fn gathered_data_is_sent_in_one_write() {
-        let world = world(usize::MAX, usize::MAX);
+        let world = fixture(usize::MAX, usize::MAX);
         world.write(b"at once, ").await.expect("taken");
         assert_eq!(world.writes.load(Ordering::Relaxed), 1);
         world.outbox.gather();
@@ -258,7 +258,7 @@ mod tests {
     #[tokio::test]
     async fn large_writes_bypass_the_buffer_in_order() {
         for at_once in [1, 1_000, 40_000, usize::MAX] {
-            let world = world(at_once, usize::MAX);
+            let world = fixture(at_once, usize::MAX);
             let data: Vec<u8> = (0..100_000u32).map(|at| at as u8).collect();
             world.outbox.gather();
             for part in
@@ -276,7 +276,7 @@ mod tests {
 
     #[tokio::test]
     async fn send_error_is_returned_by_next_write() {
-        let world = world(usize::MAX, 1);
+        let world = fixture(usize::MAX, 1);
         world.outbox.gather();
         world.write(b"one").await.expect("taken");
         world.send().await;

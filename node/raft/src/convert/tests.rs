@@ -36,7 +36,7 @@ fn envelope(acked: Option<u64>) -> wire::RaftRequest {
     wire::RaftRequest { group: 5, from: 3, to: 4, request: None, acked }
 }
 
-fn concat(parts: &Parts) -> Bytes {
+fn concat(parts: &FrameParts) -> Bytes {
     parts.iter().flat_map(|part| part.iter().copied()).collect::<Vec<u8>>().into()
 }
 

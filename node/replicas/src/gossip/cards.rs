@@ -35,14 +35,14 @@ pub(super) struct Card {
 }
 
 /// A card's generation and revision. Higher is newer.
-pub(super) type Age/*=>CardVersion*/ = (Generation, u32);
+pub(super) type CardVersion = (Generation, u32);
 
 impl Card {
-    fn age/*=>card_version*/(&self) -> Age {
+    fn card_version(&self) -> CardVersion {
         (self.generation, self.revision)
     }
 
-    fn is_sane/*=>is_valid*/(&self) -> bool {
+    fn is_valid(&self) -> bool {
         let texts = [&self.name, &self.client_address, &self.version];
         self.node != NodeId(0) && texts.iter().all(|text| text.len() <= TEXT_BYTES_MAX)
     }
@@ -68,7 +68,10 @@ impl Cards {
     /// Stores a card if it is valid and newer than the stored one. Returns whether it did.
     pub(super) fn insert(&mut self, card: Card) -> bool {
         let has_capacity = self.by_node.len() < CARDS_MAX || self.by_node.contains_key(&card.node);
-        if !has_capacity || !card.is_sane() || self.by_node.get(&card.node).is_some_and(|have| have.age() >= card.age()) {
+        if !has_capacity
+            || !card.is_valid()
+            || self.by_node.get(&card.node).is_some_and(|have| have.card_version() >= card.card_version())
+        {
             return false;
         }
         self.by_node.insert(card.node, card);
@@ -87,16 +90,17 @@ impl Cards {
     }
 
     /// Lists the version of each stored card.
-    pub(super) fn digest(&self) -> Vec<(NodeId, Age)> {
-        self.by_node.values().take(DIGEST_MAX).map(|card| (card.node, card.age())).collect()
+    pub(super) fn digest(&self) -> Vec<(NodeId, CardVersion)> {
+        self.by_node.values().take(DIGEST_MAX).map(|card| (card.node, card.card_version())).collect()
     }
 
     /// Returns the cards that the sender of `digest` lacks, in packets, and whether the sender has a newer card.
-    pub(super) fn compare(&self, digest: &[(NodeId, Age)]) -> (Vec<Vec<Card>>, bool) {
-        let theirs: BTreeMap<NodeId, Age> = digest.iter().copied().collect();
-        let lacking = |card: &&Card| theirs.get(&card.node).is_none_or(|age| *age < card.age());
+    pub(super) fn compare(&self, digest: &[(NodeId, CardVersion)]) -> (Vec<Vec<Card>>, bool) {
+        let theirs: BTreeMap<NodeId, CardVersion> = digest.iter().copied().collect();
+        let lacking = |card: &&Card| theirs.get(&card.node).is_none_or(|age| *age < card.card_version());
         let lacks: Vec<Card> = self.by_node.values().filter(lacking).cloned().collect();
-        let newer = theirs.iter().any(|(node, age)| self.by_node.get(node).is_none_or(|card| card.age() < *age));
+        let newer =
+            theirs.iter().any(|(node, age)| self.by_node.get(node).is_none_or(|card| card.card_version() < *age));
         (lacks.chunks(PACKET_CARDS_MAX).map(<[Card]>::to_vec).collect(), newer)
     }
 }
@@ -168,10 +172,10 @@ mod tests {
                     cards.insert(card);
                 }
             }
-            if let Ok(digest) = postcard::from_bytes::<Vec<(NodeId, Age)>>(input) {
+            if let Ok(digest) = postcard::from_bytes::<Vec<(NodeId, CardVersion)>>(input) {
                 let _ = cards.compare(&digest);
             }
-            assert!(cards.packets().concat().iter().all(Card::is_sane));
+            assert!(cards.packets().concat().iter().all(Card::is_valid));
         });
     }
 }

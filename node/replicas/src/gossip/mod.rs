@@ -82,7 +82,7 @@ impl Gossip {
     }
 
     /// Gossips this node's number of fenced replicas whenever it changes.
-    pub fn tell_fenced/*=>gossip_fenced_count*/(&self, mut fenced: watch::Receiver<u32>, tasks: &Tasks) {
+    pub fn gossip_fenced_count(&self, mut fenced: watch::Receiver<u32>, tasks: &Tasks) {
         let inputs = self.inputs.clone();
         fenced.mark_changed();
         tasks.spawn("gossip fenced", async move {

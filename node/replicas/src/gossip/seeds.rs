@@ -18,7 +18,7 @@ use super::{GossipConfig, GossipMembers};
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A seed that does not resolve or respond is logged only after this long, because the other nodes may be starting too,
 /// and DNS names such as those of pods may appear after their nodes.
-const NORMAL_FOR/*=>WARN_AFTER*/: Duration = Duration::from_secs(10);
+const WARN_AFTER: Duration = Duration::from_secs(10);
 /// The maximum number of addresses tried per name.
 pub(crate) const ADDRESSES_MAX: usize = 16;
 
@@ -32,8 +32,8 @@ pub(super) async fn run(
     inputs: mpsc::Sender<Input>,
     members: watch::Receiver<GossipMembers>,
 ) {
-    let mut unresolved = Failing::new();
-    let mut silent = Failing::new();
+    let mut unresolved = FailingSeeds::new();
+    let mut silent = FailingSeeds::new();
     loop {
         let addresses = resolve(&*host, &seeds, &mut unresolved).await;
         let up: BTreeSet<SocketAddr> = {
@@ -48,7 +48,7 @@ pub(super) async fn run(
         let dialled = futures::future::join_all(dials).await;
         // The links log rejections themselves.
         let unanswered = dialled.iter().filter(|(_, peer)| matches!(peer, Err(LinkError::NotSent(_))));
-        for seed in silent.news(unanswered.map(|(at, _)| *at)) {
+        for seed in silent.update(unanswered.map(|(at, _)| *at)) {
             tracing::warn!(
                 %seed,
                 "a seed does not respond; check that its node is running with this address as node.peer_listen and that UDP \
@@ -65,7 +65,7 @@ pub(super) async fn run(
     }
 }
 
-async fn resolve(host: &dyn Host, seeds: &[String], unresolved: &mut Failing<String>) -> BTreeSet<SocketAddr> {
+async fn resolve(host: &dyn Host, seeds: &[String], unresolved: &mut FailingSeeds<String>) -> BTreeSet<SocketAddr> {
     let mut found = BTreeSet::new();
     let mut reasons = BTreeMap::new();
     for seed in seeds {
@@ -81,27 +81,27 @@ async fn resolve(host: &dyn Host, seeds: &[String], unresolved: &mut Failing<Str
         };
         reasons.insert(seed.clone(), reason);
     }
-    for seed in unresolved.news(reasons.keys().cloned()) {
+    for seed in unresolved.update(reasons.keys().cloned()) {
         tracing::warn!(seed, reason = reasons[&seed], "cannot resolve a seed (retrying; logged once)");
     }
     found
 }
 
 /// For each failing seed, when it started failing, or `None` once that has been logged.
-struct Failing/*=>FailingSeeds*/<S>(BTreeMap<S, Option<Instant>>);
+struct FailingSeeds<S>(BTreeMap<S, Option<Instant>>);
 
-impl<S: Clone + Ord> Failing<S> {
-    fn new() -> Failing<S> {
-        Failing(BTreeMap::new())
+impl<S: Clone + Ord> FailingSeeds<S> {
+    fn new() -> FailingSeeds<S> {
+        FailingSeeds(BTreeMap::new())
     }
 
     /// Replaces the set of failing seeds, and returns those that are due to be logged.
-    fn news/*=>update*/(&mut self, failing: impl IntoIterator<Item = S>) -> Vec<S> {
+    fn update(&mut self, failing: impl IntoIterator<Item = S>) -> Vec<S> {
         let before = std::mem::take(&mut self.0);
         let mut due = Vec::new();
         for seed in failing {
             let mut since = before.get(&seed).copied().unwrap_or_else(|| Some(Instant::now()));
-            if since.take_if(|since| since.elapsed() >= NORMAL_FOR).is_some() {
+            if since.take_if(|since| since.elapsed() >= WARN_AFTER).is_some() {
                 due.push(seed.clone());
             }
             self.0.insert(seed, since);
@@ -116,10 +116,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_seed_that_fails_for_long_is_named_once() {
-        let mut failing = Failing::new();
+        let mut failing = FailingSeeds::new();
         for (seeds, named) in [(&[1, 2][..], &[][..]), (&[1], &[1]), (&[1, 2], &[]), (&[1, 2], &[2]), (&[1, 2], &[])] {
-            assert_eq!(failing.news(seeds.iter().copied()), named, "{seeds:?}");
-            sleep(NORMAL_FOR).await;
+            assert_eq!(failing.update(seeds.iter().copied()), named, "{seeds:?}");
+            sleep(WARN_AFTER).await;
         }
     }
 }

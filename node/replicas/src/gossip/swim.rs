@@ -12,13 +12,13 @@ use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 use weft_cluster_base::ids::NodeId;
-use weft_cluster_membership::membership::{self, Identity, PACKET_BYTES_MAX, Standing};
+use weft_cluster_membership::membership::{self, GossipStatus, Identity, PACKET_BYTES_MAX};
 use weft_cluster_registry::view::{Member, MemberState};
 use weft_host::instants::{SHARED_EVERY, interval, shared};
-use weft_link::{Links, Me};
+use weft_link::{Links, LocalNode};
 
 use super::card_encoding::{FENCED_SINCE_PROTOCOL, Release1Card, decode_card, decode_cards, is_readable_by_release_1};
-use super::cards::{Age, Card, Cards};
+use super::cards::{Card, CardVersion, Cards};
 use super::random::Random;
 use super::{GossipConfig, GossipMembers, Metrics};
 
@@ -46,7 +46,7 @@ pub(super) enum Input {
 }
 
 /// The key of a card among SWIM's broadcasts.
-pub(super) struct Key(NodeId, Age);
+pub(super) struct Key(NodeId, CardVersion);
 
 impl Invalidates for Key {
     fn invalidates(&self, other: &Self) -> bool {
@@ -56,12 +56,12 @@ impl Invalidates for Key {
 
 /// Stores the cards that arrive as SWIM broadcasts.
 #[derive(Clone)]
-struct Shelf/*=>CardStore*/ {
+struct CardStore {
     cards: Arc<Mutex<Cards>>,
     links: Links,
 }
 
-impl Shelf {
+impl CardStore {
     fn cards(&self) -> MutexGuard<'_, Cards> {
         self.cards.lock()
     }
@@ -73,7 +73,7 @@ impl Shelf {
     }
 }
 
-impl BroadcastHandler<Identity> for Shelf {
+impl BroadcastHandler<Identity> for CardStore {
     type Key = Key;
     type Error = postcard::Error;
 
@@ -89,13 +89,13 @@ impl BroadcastHandler<Identity> for Shelf {
 
 /// The state of the task.
 pub(super) struct Swim {
-    me: Me,
+    me: LocalNode,
     links: Links,
     metrics: Metrics,
     members: watch::Sender<GossipMembers>,
-    foca: Foca<Identity, PostcardCodec, Random, Shelf>,
+    foca: Foca<Identity, PostcardCodec, Random, CardStore>,
     runtime: AccumulatingRuntime<Identity>,
-    shelf/*=>store*/: Shelf,
+    store: CardStore,
     card: Card,
     timers: BTreeMap<(Instant, u64), Timer<Identity>>,
     timers_set: u64,
@@ -135,9 +135,9 @@ impl Swim {
             replicas_fenced: 0,
             leaving: false,
         };
-        let shelf = Shelf { cards: Arc::default(), links: links.clone() };
+        let store = CardStore { cards: Arc::default(), links: links.clone() };
         let settings = membership::config(&config.timing());
-        let foca = Foca::with_custom_broadcast(identity, settings, rng, PostcardCodec, shelf.clone());
+        let foca = Foca::with_custom_broadcast(identity, settings, rng, PostcardCodec, store.clone());
         let mut swim = Swim {
             me,
             links,
@@ -145,7 +145,7 @@ impl Swim {
             members,
             foca,
             runtime: AccumulatingRuntime::new(),
-            shelf,
+            store,
             card: card.clone(),
             timers: BTreeMap::new(),
             timers_set: 0,
@@ -155,7 +155,7 @@ impl Swim {
             changes: 0,
         };
         swim.spread(&card);
-        swim.settle();
+        swim.flush();
         swim
     }
 
@@ -192,10 +192,10 @@ impl Swim {
                 _ = digests.tick() => self.send_digest(),
                 _ = lacks.tick() => {
                     self.dirty = true;
-                    self.ask_for_cards();
+                    self.request_missing_cards();
                 }
             }
-            self.settle();
+            self.flush();
         }
     }
 
@@ -258,13 +258,13 @@ impl Swim {
     }
 
     fn on_digest(&mut self, from: SocketAddr, answer: bool, body: &[u8]) -> bool {
-        let Ok(digest) = postcard::from_bytes::<Vec<(NodeId, Age)>>(body) else { return false };
-        let (lacks, newer) = self.shelf.cards().compare(&digest);
+        let Ok(digest) = postcard::from_bytes::<Vec<(NodeId, CardVersion)>>(body) else { return false };
+        let (lacks, newer) = self.store.cards().compare(&digest);
         for cards in lacks {
             self.send_cards(&[from], &cards);
         }
         if newer && answer {
-            let digest = self.shelf.cards().digest();
+            let digest = self.store.cards().digest();
             self.send(from, KIND_DIGEST_BACK, &digest);
         }
         true
@@ -315,7 +315,7 @@ impl Swim {
             tracing::debug!(%error, "cannot announce that this node is leaving");
         }
         self.left = true;
-        self.settle();
+        self.flush();
     }
 
     fn up_addresses(&self) -> Vec<SocketAddr> {
@@ -329,18 +329,18 @@ impl Swim {
             return;
         }
         self.turn = (self.turn + 1) % addresses.len();
-        let digest = self.shelf.cards().digest();
+        let digest = self.store.cards().digest();
         self.send(addresses[self.turn], KIND_DIGEST, &digest);
     }
 
     /// Sends a digest to the members whose card is missing or belongs to an earlier start.
-    fn ask_for_cards/*=>request_missing_cards*/(&mut self) {
+    fn request_missing_cards(&mut self) {
         if self.left {
             return;
         }
-        let digest = self.shelf.cards().digest();
+        let digest = self.store.cards().digest();
         let fresh = |identity: &Identity| {
-            self.shelf.cards().get(identity.node).is_some_and(|card| card.generation >= identity.generation)
+            self.store.cards().get(identity.node).is_some_and(|card| card.generation >= identity.generation)
         };
         let lacking: Vec<SocketAddr> =
             self.foca.iter_members().map(|member| member.id()).filter(|id| !fresh(id)).map(|id| id.address).collect();
@@ -351,7 +351,7 @@ impl Swim {
 
     /// Sends cards to each address, in the layout that the peer there reads.
     fn send_cards(&self, addresses: &[SocketAddr], cards: &[Card]) {
-        let release_1_peers = self.shelf.release_1_peers();
+        let release_1_peers = self.store.release_1_peers();
         for address in addresses {
             if release_1_peers.contains(address) {
                 self.send(*address, KIND_CARDS, &cards.iter().cloned().map(Release1Card::from).collect::<Vec<_>>());
@@ -368,7 +368,7 @@ impl Swim {
     }
 
     /// Sends SWIM's packets, schedules its timers, handles its notifications, and publishes the members.
-    fn settle/*=>flush*/(&mut self) {
+    fn flush(&mut self) {
         while let Some((to, data)) = self.runtime.to_send() {
             let mut packet = BytesMut::with_capacity(data.len() + 1);
             packet.put_u8(KIND_SWIM);
@@ -387,7 +387,7 @@ impl Swim {
             self.dirty = true;
             self.on_notification(&notification);
         }
-        let changes = self.shelf.cards().changes();
+        let changes = self.store.cards().changes();
         if std::mem::take(&mut self.dirty) || changes != self.changes {
             self.changes = changes;
             self.publish();
@@ -398,9 +398,9 @@ impl Swim {
         match notification {
             OwnedNotification::MemberUp(member) => {
                 tracing::info!(node = %member.node, address = %member.address, "member up");
-                self.links.learn(member.node, member.address);
+                self.links.learn_address(member.node, member.address);
                 // Broadcasts stop after a few rounds, so a late member would miss earlier cards.
-                let packets = self.shelf.cards().packets();
+                let packets = self.store.cards().packets();
                 for cards in packets {
                     self.send_cards(&[member.address], &cards);
                 }
@@ -412,7 +412,7 @@ impl Swim {
                 // peer is dead.
                 self.links.probe(member.node);
             }
-            OwnedNotification::Rename(_, member) => self.links.learn(member.node, member.address),
+            OwnedNotification::Rename(_, member) => self.links.learn_address(member.node, member.address),
             OwnedNotification::Rejoin(member) => {
                 tracing::warn!(bump = member.bump, "other members declared this node down; it has rejoined");
                 self.metrics.rejoins.inc();
@@ -424,7 +424,7 @@ impl Swim {
 
     /// Publishes the members if they have changed.
     fn publish(&mut self) {
-        let standings = membership::standings(self.foca.iter_membership_state());
+        let standings = membership::statuses(self.foca.iter_membership_state());
         self.forget_gone(&standings);
         let mut members = BTreeMap::new();
         for standing in standings.values().filter(|standing| standing.identity.node != self.me.id) {
@@ -446,19 +446,19 @@ impl Swim {
     }
 
     /// Drops the cards and links of members that SWIM has forgotten after they were down for long.
-    fn forget_gone(&mut self, standings: &BTreeMap<NodeId, Standing>) {
+    fn forget_gone(&mut self, standings: &BTreeMap<NodeId, GossipStatus>) {
         let before = self.members.borrow().clone();
         for gone in before.keys().filter(|node| **node != self.me.id && !standings.contains_key(node)) {
             tracing::info!(node = %gone, "member forgotten");
-            self.shelf.cards().forget(*gone);
+            self.store.cards().forget(*gone);
             self.links.forget(*gone);
         }
     }
 
     /// Returns `None` until the member's card has arrived.
-    fn member(&self, standing: &Standing) -> Option<Member> {
+    fn member(&self, standing: &GossipStatus) -> Option<Member> {
         let identity = &standing.identity;
-        let card = self.shelf.cards().get(identity.node)?.clone();
+        let card = self.store.cards().get(identity.node)?.clone();
         let leaving = card.leaving && card.generation == identity.generation;
         let state = match standing.up {
             _ if leaving => MemberState::Left,
@@ -482,7 +482,7 @@ impl Swim {
     }
 
     fn myself(&self) -> Member {
-        let Me { id, name, zone, generation, client_address, peer_address, version, .. } = self.me.clone();
+        let LocalNode { id, name, zone, generation, client_address, peer_address, version, .. } = self.me.clone();
         let state = if self.card.leaving { MemberState::Left } else { MemberState::Alive };
         Member {
             id,

@@ -7,17 +7,17 @@ use weft_cluster_registry::view::MemberState;
 use weft_host::BoxFuture;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
-use weft_link::{Inbound, Lane, LinkConfig, LinkStream, Me, Parts};
+use weft_link::{FrameParts, InboundHandler, Lane, LinkConfig, LinkStream, LocalNode};
 use weft_tls::Authority;
 
 use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-struct Door/*=>GossipHandler*/(Gossip);
+struct GossipHandler(Gossip);
 
-impl Inbound for Door {
-    fn request(&self, _from: NodeId, _lane: Lane, _body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
+impl InboundHandler for GossipHandler {
+    fn request(&self, _from: NodeId, _lane: Lane, _body: Bytes) -> BoxFuture<'static, Result<FrameParts, String>> {
         Box::pin(async { Err("nothing here".into()) })
     }
     fn stream(&self, _from: NodeId, _lane: Lane, _stream: LinkStream) -> BoxFuture<'static, ()> {
@@ -41,7 +41,7 @@ impl Node {
         let name = format!("n{id}");
         let issued = ca.issue(&*host, &name, &[], &[]).expect("a certificate");
         let credentials = weft_tls::credentials(&ca.issued().cert_pem, &issued).expect("credentials");
-        let me = Me {
+        let me = LocalNode {
             id: NodeId(id),
             name,
             zone: format!("z{id}"),
@@ -68,7 +68,7 @@ impl Node {
         };
         let full = watch::Sender::new(false);
         let gossip = Gossip::start(host, config, links.clone(), seeds, full.subscribe(), &tasks);
-        links.serve(Arc::new(Door(gossip.clone())));
+        links.set_handler(Arc::new(GossipHandler(gossip.clone())));
         Node { gossip, links, tasks, full }
     }
 
@@ -155,7 +155,8 @@ async fn a_full_disk_is_known_to_all() {
         one.sees("both are there", |members| members.len() == 2).await;
         two.full.send_replace(full);
         for node in [&one, &two] {
-            let is_known = |members: &GossipMembers| members.get(&NodeId(2)).is_some_and(|member| member.disk_full == full);
+            let is_known =
+                |members: &GossipMembers| members.get(&NodeId(2)).is_some_and(|member| member.disk_full == full);
             node.sees("the disk of the second", is_known).await;
             assert!(!node.gossip.members().borrow()[&NodeId(1)].disk_full);
         }

@@ -1,7 +1,7 @@
 //! Replicas that are corrupt or have lost entries are rebuilt under new IDs.
 
 use weft_host::blocking::may_block;
-use weft_host::{Disk, Open};
+use weft_host::{Disk, OpenMode};
 
 use super::*;
 
@@ -28,7 +28,7 @@ fn healed(cluster: &Cluster, which: usize, id: RaftGroup, old: u64) {
 
 #[test]
 fn corrupt_journal_rebuilds_replica_under_new_id() {
-    let mut cluster = founded(3);
+    let mut cluster = bootstrapped(3);
     let leader = cluster.node(0).all_owned().registry_leader.unwrap();
     let corrupted = (0..3).find(|which| cluster.node(*which).id != leader).unwrap();
     cluster.node(corrupted).create_topic("a-topic-to-find");
@@ -46,10 +46,10 @@ fn corrupt_journal_rebuilds_replica_under_new_id() {
             Some((path, at as u64))
         })
         .expect("the creation is in the journal");
-    disk.flip(&path, at, 0);
+    disk.flip_bit(&path, at, 0);
     cluster.start(corrupted);
     healed(&cluster, corrupted, RaftGroup::REGISTRY, old);
-    let voters: Vec<_> = cluster.node(corrupted).registry.state().registry_seats().collect();
+    let voters: Vec<_> = cluster.node(corrupted).registry.state().registry_members().collect();
     assert_eq!(voters.len(), 3, "{voters:?}");
     // The rebuilt replica votes: with one other voter, it keeps the registry available.
     let other = (0..3).find(|which| *which != corrupted && cluster.node(*which).id == leader).unwrap();
@@ -60,7 +60,7 @@ fn corrupt_journal_rebuilds_replica_under_new_id() {
 /// The node has lost its groups and their votes, so they must be rebuilt under new IDs.
 #[test]
 fn a_node_that_lost_its_journal_does_not_take_its_old_ids() {
-    let mut cluster = founded(3);
+    let mut cluster = bootstrapped(3);
     let view = cluster.node(0).all_owned();
     let leader = view.registry_leader.unwrap();
     let corrupted = (0..3).find(|which| cluster.node(*which).id != leader).unwrap();
@@ -72,7 +72,7 @@ fn a_node_that_lost_its_journal_does_not_take_its_old_ids() {
         if path.extension().is_some_and(|extension| extension == "wal") {
             // Flip one bit in each frame's header.
             let frames = disk.bytes(&path).unwrap().len() as u64 / 4096;
-            (0..frames).for_each(|frame| disk.flip(&path, frame * 4096 + 20, 3));
+            (0..frames).for_each(|frame| disk.flip_bit(&path, frame * 4096 + 20, 3));
         } else if path.components().any(|part| part.as_os_str() == "CURRENT") {
             may_block(|| disk.remove(&path).unwrap());
         }
@@ -98,7 +98,7 @@ fn earlier_state(cluster: &Cluster, which: usize) -> Vec<(std::path::PathBuf, Ve
 /// The log ends too early, and nothing on the disk reveals it. Only the leader knows.
 #[test]
 fn replica_missing_acked_entries_is_rebuilt_under_new_id() {
-    let mut cluster = founded(3);
+    let mut cluster = bootstrapped(3);
     let leader = cluster.node(0).all_owned().registry_leader.unwrap();
     let forgets = (0..3).find(|which| cluster.node(*which).id != leader).unwrap();
     (0..3).for_each(|which| drop(cluster.node(which).all_owned()));
@@ -114,7 +114,7 @@ fn replica_missing_acked_entries_is_rebuilt_under_new_id() {
     may_block(|| {
         now.iter().for_each(|path| disk.remove(path).unwrap());
         for (path, bytes) in before {
-            let file = disk.open(&path, Open::Replace).unwrap();
+            let file = disk.open(&path, OpenMode::Replace).unwrap();
             file.write_at(&bytes, 0).unwrap();
             file.sync_data().unwrap();
             disk.sync_dir(path.parent().unwrap()).unwrap();
@@ -127,7 +127,7 @@ fn replica_missing_acked_entries_is_rebuilt_under_new_id() {
 
 #[test]
 fn fenced_shard_replica_is_rebuilt() {
-    let cluster = founded(3);
+    let cluster = bootstrapped(3);
     let view = cluster.node(0).all_owned();
     let (shard, owner) = view.owners.iter().next().expect("shards are owned");
     let corrupted = (0..3).find(|which| cluster.node(*which).id != owner.node).unwrap();
@@ -147,7 +147,7 @@ fn fenced_shard_replica_is_rebuilt() {
 /// it saw acknowledged.
 #[test]
 fn acked_index_is_checked_only_for_current_leader() {
-    let cluster = founded(3);
+    let cluster = bootstrapped(3);
     let leader = cluster.node(0).all_owned().registry_leader.unwrap();
     let which = (0..3).find(|which| cluster.node(*which).id != leader).unwrap();
     let node = cluster.node(which);

@@ -24,7 +24,7 @@ fn append_large_entries(leader: &Node) {
 fn failover_reads_no_entries_that_a_follower_has_or_a_dead_node_cannot_take() {
     let mut cluster = Cluster::new(3);
     cluster.config.entries_kept = 1_000;
-    let mut cluster = found(cluster);
+    let mut cluster = bootstrap_cluster(cluster);
     let victim = cluster.which(cluster.node(0).all_owned().registry_leader.unwrap());
     let survivors: Vec<usize> = (0..3).filter(|which| *which != victim).collect();
     append_large_entries(cluster.node(victim));

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn leader_keeps_epoch_if_successor_is_down() {
-    let mut cluster = founded(3);
+    let mut cluster = bootstrapped(3);
     let leader = cluster.node(0).all_owned().registry_leader.unwrap();
     let at = cluster.which(leader);
     let successor = (0..3).find(|which| *which != at).unwrap();
@@ -31,7 +31,7 @@ fn led(cluster: &Cluster) -> (RaftReplica, NodeId) {
 /// A proposal made during a transfer waits for it, and fails with `NotLeader` if the successor takes over.
 #[test]
 fn proposals_wait_for_leadership_transfer() {
-    let cluster = founded(3);
+    let cluster = bootstrapped(3);
     let (group, successor) = led(&cluster);
     let epoch = group.leadership().borrow().epoch;
     let entry = weft_raft::Command::of(&weft_proto::internal::v1::RegistryEntry::default());
@@ -57,11 +57,11 @@ fn proposals_wait_for_leadership_transfer() {
 
 #[test]
 fn leader_with_full_disk_transfers_despite_stuck_proposal() {
-    let cluster = founded(3);
+    let cluster = bootstrapped(3);
     let (group, successor) = led(&cluster);
     let epoch = group.leadership().borrow().epoch;
     block(async {
-        let mut in_flight = std::pin::pin!(testing::propose_for_good(&group));
+        let mut in_flight = std::pin::pin!(testing::propose_forever(&group));
         assert!(futures::poll!(in_flight.as_mut()).is_pending());
         testing::fill_disk(&group);
         tokio::select! {
@@ -73,7 +73,7 @@ fn leader_with_full_disk_transfers_despite_stuck_proposal() {
 
 #[test]
 fn restarted_node_takes_over_idle_shard() {
-    let mut cluster = founded(3);
+    let mut cluster = bootstrapped(3);
     // Balancing does not move a shard that is on its preferred leader.
     let settled = |view: &ClusterView| {
         let mut rows = view.registry.shards();

@@ -10,7 +10,7 @@ fn voters(cluster: &Cluster, which: usize, count: usize) -> BTreeMap<u64, NodeId
     loop {
         let node = cluster.node(which);
         let listed: BTreeMap<u64, NodeId> =
-            node.registry.state().registry_seats().map(|(node, replica)| (replica, node)).collect();
+            node.registry.state().registry_members().map(|(node, replica)| (replica, node)).collect();
         let group = node.registry.group().filter(|group| group.settled());
         if listed.len() == count && group.is_some_and(|group| group.voters() == listed) {
             return listed;
@@ -22,7 +22,7 @@ fn voters(cluster: &Cluster, which: usize, count: usize) -> BTreeMap<u64, NodeId
 
 #[test]
 fn five_voter_registry_tolerates_loss_of_two_initial_nodes() {
-    let mut cluster = founded(3);
+    let mut cluster = bootstrapped(3);
     voters(&cluster, 0, 3);
     for which in 3..5 {
         assert_eq!(cluster.add(), which);
@@ -39,7 +39,7 @@ fn five_voter_registry_tolerates_loss_of_two_initial_nodes() {
 
 #[test]
 fn removed_node_is_replaced_as_voter() {
-    let mut cluster = founded(3);
+    let mut cluster = bootstrapped(3);
     assert_eq!(cluster.add(), 3);
     cluster.start(3);
     cluster.node(3).all_owned();
@@ -86,7 +86,7 @@ fn a_node_that_knows_no_leader_of_the_registry_is_not_followed() {
 #[test]
 fn sequential_joins_preserve_every_shard_majority() {
     for _ in 0..3 {
-        let mut cluster = founded(1);
+        let mut cluster = bootstrapped(1);
         cluster.node(0).create_topic("before");
         for which in 1..5 {
             assert_eq!(cluster.add(), which);

@@ -7,7 +7,7 @@ use weft_batch::{Batch, BatchError, HEADER_BYTES, Header};
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{Millis, Offset, PartitionId, TopicId};
 use weft_cluster_events::rejections;
-use weft_cluster_events::shard::{Delayed, Partition, State};
+use weft_cluster_events::shard::{DelayedEvents, Partition, State};
 use weft_proto::internal::v1::ExportQuery;
 use weft_proto::v1::{Error, ErrorCode, PartitionExport, PendingRedeliveries};
 
@@ -83,7 +83,7 @@ async fn read_page(
 }
 
 /// Returns the ranges of a batch's events that are still waiting.
-fn waiting_runs(delayed: &Delayed, id: PartitionId, header: &Header) -> Vec<Range<u32>> {
+fn waiting_runs(delayed: &DelayedEvents, id: PartitionId, header: &Header) -> Vec<Range<u32>> {
     let mut runs: Vec<Range<u32>> = Vec::new();
     for due in delayed.waiting_in(id, header.base_offset..header.end_offset()) {
         let index = u32::try_from(due.ticket - header.base_offset).expect("the ticket is within the batch");

@@ -28,7 +28,7 @@ impl ShardManager {
         let replica = self.replica_of(id)?;
         replica.acting()?;
         let view = replica.shared.view();
-        if replica.shared.storage.full() || !view.majority_has_room(replica.shard) {
+        if replica.shared.storage.full() || !view.majority_has_disk_space(replica.shard) {
             replica.shared.metrics.disk_full.inc();
             return Err(disk_full(&view, replica.shard));
         }

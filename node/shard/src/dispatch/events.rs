@@ -10,18 +10,18 @@ use tokio::time::Instant;
 use weft_batch::{Batch, Envelope, is_event};
 use weft_cluster_base::filter::Filter;
 use weft_cluster_base::ids::{Millis, PartitionId, TopicId};
-use weft_cluster_events::delivery::Outline;
+use weft_cluster_events::delivery::EventSummary;
 
 use super::super::replica::ShardReplica;
-use super::room_of;
+use super::delivery_cost;
 
 /// The maximum bytes of batches cached by one group's task. A single batch may exceed it.
-const KEPT_BYTES_MAX/*=>CACHED_BYTES_MAX*/: usize = 4 << 20;
+const CACHED_BYTES_MAX: usize = 4 << 20;
 /// Bytes read at a time.
 const READ_BYTES_MAX: usize = 256 << 10;
 
 /// A cached batch, split into records.
-struct Loaded/*=>CachedBatch*/ {
+struct CachedBatch {
     end: u64,
     records: Vec<Record>,
     stored: Millis,
@@ -36,7 +36,7 @@ struct Record {
 }
 
 /// An event that is ready for delivery.
-pub(super) struct Known/*=>CachedEvent*/ {
+pub(super) struct CachedEvent {
     /// The encoded event.
     pub(super) bytes: Bytes,
     pub(super) happened: Millis,
@@ -48,7 +48,7 @@ pub(super) struct Known/*=>CachedEvent*/ {
 pub(super) struct Events {
     replica: Arc<ShardReplica>,
     topic: TopicId,
-    loaded: BTreeMap<(u32, u64), Loaded>,
+    loaded: BTreeMap<(u32, u64), CachedBatch>,
     ages: VecDeque<(u32, u64)>,
     bytes: usize,
 }
@@ -66,7 +66,7 @@ impl Events {
         partition: u32,
         from: u64,
         filter: Option<&Filter>,
-    ) -> io::Result<(u64, Vec<Outline>)> {
+    ) -> io::Result<(u64, Vec<EventSummary>)> {
         let log_time = self.replica.state().shard.log_time();
         let clock = (Instant::now().into_std(), self.replica.log_time(log_time));
         let id = PartitionId { topic: self.topic, index: partition };
@@ -75,14 +75,14 @@ impl Events {
         let mut all = Vec::new();
         for batch in self.read(id, from).await? {
             let stored = Millis(batch.header().log_time_ms);
-            let outline = |envelope: Envelope| Outline {
-                gone: 0,
+            let outline = |envelope: Envelope| EventSummary {
+                gap_before: 0,
                 key_hash: envelope.key_hash,
-                bytes: room_of(envelope.len),
+                bytes: delivery_cost(envelope.len),
                 expires: expires(stored, envelope.ttl_s, clock),
                 skipped: filter.is_some(),
             };
-            let mut events: Vec<Outline> = batch.envelopes().map(outline).collect();
+            let mut events: Vec<EventSummary> = batch.envelopes().map(outline).collect();
             let wanted = filter.map(|filter| filter.pick(&batch)).transpose().map_err(damaged)?;
             for index in wanted.unwrap_or_default() {
                 events[index as usize].skipped = false;
@@ -91,16 +91,16 @@ impl Events {
             if all.is_empty() {
                 (base, next) = (begins.min(from), begins.min(from));
             }
-            events[0].gone = begins - next;
+            events[0].gap_before = begins - next;
             next = batch.header().end_offset();
             all.append(&mut events);
-            self.keep(partition, &batch)?;
+            self.insert(partition, &batch)?;
         }
         Ok((base, all))
     }
 
     /// Returns the event at a committed offset. Returns `None` if it was deleted, or if the record is not a valid event.
-    pub(super) async fn event(&mut self, partition: u32, offset: u64) -> io::Result<Option<Known>> {
+    pub(super) async fn event(&mut self, partition: u32, offset: u64) -> io::Result<Option<CachedEvent>> {
         let record = self.record(partition, offset).await?;
         if record.as_ref().is_some_and(|record| !is_event(&record.bytes)) {
             tracing::warn!(topic = %self.topic, partition, offset, "a group skipped a stored record that is not a valid event");
@@ -109,17 +109,17 @@ impl Events {
         Ok(record)
     }
 
-    async fn record(&mut self, partition: u32, offset: u64) -> io::Result<Option<Known>> {
-        if let Some(event) = self.at_hand(partition, offset) {
+    async fn record(&mut self, partition: u32, offset: u64) -> io::Result<Option<CachedEvent>> {
+        if let Some(event) = self.cached(partition, offset) {
             return Ok(Some(event));
         }
         let id = PartitionId { topic: self.topic, index: partition };
         let batches = self.read(id, offset).await?;
         let is_gone = batches.first().is_some_and(|next| offset < next.header().base_offset);
         for batch in &batches {
-            self.keep(partition, batch)?;
+            self.insert(partition, batch)?;
         }
-        let event = self.at_hand(partition, offset);
+        let event = self.cached(partition, offset);
         if event.is_none() && !is_gone {
             return Err(io::Error::new(io::ErrorKind::InvalidData, format!("no event at offset {offset} of {id}")));
         }
@@ -134,7 +134,7 @@ impl Events {
             let batch = Batch::parse(stored).map_err(damaged)?;
             bytes += batch.plain_len();
             // Reading more than the cache holds would evict the requested event.
-            if bytes > KEPT_BYTES_MAX && !batches.is_empty() {
+            if bytes > CACHED_BYTES_MAX && !batches.is_empty() {
                 break;
             }
             batches.push(batch.plain().map_err(damaged)?);
@@ -142,11 +142,11 @@ impl Events {
         Ok(batches)
     }
 
-    fn at_hand/*=>cached*/(&self, partition: u32, offset: u64) -> Option<Known> {
+    fn cached(&self, partition: u32, offset: u64) -> Option<CachedEvent> {
         find(&self.loaded, partition, offset)
     }
 
-    fn keep/*=>insert*/(&mut self, partition: u32, batch: &Batch) -> io::Result<()> {
+    fn insert(&mut self, partition: u32, batch: &Batch) -> io::Result<()> {
         let key = (partition, batch.header().base_offset);
         if self.loaded.contains_key(&key) {
             return Ok(());
@@ -156,7 +156,7 @@ impl Events {
             let happened = Millis(header.min_time_ms.saturating_add(i64::from(envelope.time_delta_ms)));
             Record { bytes, happened }
         };
-        let loaded = Loaded {
+        let loaded = CachedBatch {
             end: header.end_offset(),
             records: batch.envelopes().zip(batch.records().map_err(damaged)?).map(record).collect(),
             stored: Millis(header.log_time_ms),
@@ -165,23 +165,26 @@ impl Events {
         self.bytes += loaded.bytes;
         self.loaded.insert(key, loaded);
         self.ages.push_back(key);
-        while self.bytes > KEPT_BYTES_MAX && self.ages.len() > 1 {
+        while self.bytes > CACHED_BYTES_MAX && self.ages.len() > 1 {
             let Some(oldest) = self.ages.pop_front() else { break };
             self.bytes -= self.loaded.remove(&oldest).map_or(0, |loaded| loaded.bytes);
         }
         assert_eq!(self.ages.len(), self.loaded.len(), "each cached batch must be in the eviction queue");
         assert_eq!(self.ages.back(), Some(&key), "the newest batch must not be evicted");
-        assert!(self.ages.len() > 1 || self.bytes == batch.bytes().len(), "the byte count must match the cached batches");
+        assert!(
+            self.ages.len() > 1 || self.bytes == batch.bytes().len(),
+            "the byte count must match the cached batches"
+        );
         Ok(())
     }
 }
 
 /// Returns the event at an offset, if its batch is in `loaded`.
-fn find(loaded: &BTreeMap<(u32, u64), Loaded>, partition: u32, offset: u64) -> Option<Known> {
+fn find(loaded: &BTreeMap<(u32, u64), CachedBatch>, partition: u32, offset: u64) -> Option<CachedEvent> {
     let ((_, base), loaded) = loaded.range((partition, 0)..=(partition, offset)).next_back()?;
     let index = usize::try_from(offset - base).ok()?;
     let Record { bytes, happened } = loaded.records.get(index)?.clone();
-    (offset < loaded.end).then_some(Known { bytes, happened, stored: loaded.stored })
+    (offset < loaded.end).then_some(CachedEvent { bytes, happened, stored: loaded.stored })
 }
 
 fn damaged(error: weft_batch::BatchError) -> io::Error {
@@ -204,7 +207,7 @@ mod tests {
     fn an_event_is_found_in_the_batches_of_its_own_partition() {
         let record = |bytes: &'static str| Record { bytes: bytes.into(), happened: Millis(1) };
         let records = vec![record("a"), record("b")];
-        let batch = |base: u64| Loaded { end: base + 2, records: records.clone(), stored: Millis(2), bytes: 2 };
+        let batch = |base: u64| CachedBatch { end: base + 2, records: records.clone(), stored: Millis(2), bytes: 2 };
         let loaded = BTreeMap::from([((0, 9), batch(9)), ((1, 4), batch(4))]);
         let found = |partition, offset| find(&loaded, partition, offset).map(|event| event.bytes);
         assert_eq!((found(1, 5), found(0, 9)), (Some("b".into()), Some("a".into())));

@@ -11,14 +11,14 @@ use weft_cluster_events::flow::{Meter, Timed};
 use weft_proto::internal::v1::FlowCounts;
 
 use super::super::replica::ShardReplica;
-use super::events::Known;
+use super::events::CachedEvent;
 
 /// The flow meter of a group's task, shared with its readers. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Flow(Arc<Mutex<Meter>>);
 
 /// The timing of one delivery.
-pub(super) struct Given/*=>DeliveryTiming*/ {
+pub(super) struct DeliveryTiming {
     partition: u32,
     offset: u64,
     since_stored: Duration,
@@ -26,10 +26,10 @@ pub(super) struct Given/*=>DeliveryTiming*/ {
     transport: Option<Duration>,
 }
 
-impl Given {
+impl DeliveryTiming {
     /// `log_time` is the current log time.
-    pub(super) fn of(delivery: &Delivery, event: &Known, log_time: Millis) -> Given {
-        Given {
+    pub(super) fn of(delivery: &Delivery, event: &CachedEvent, log_time: Millis) -> DeliveryTiming {
+        DeliveryTiming {
             partition: delivery.partition,
             offset: delivery.offset,
             since_stored: between(event.stored, log_time),
@@ -50,7 +50,7 @@ impl Flow {
     }
 
     /// Samples each partition's end offset and number of in-flight events.
-    pub(super) fn look/*=>sample*/(&self, replica: &ShardReplica, topic: TopicId, core: &Dispatcher) {
+    pub(super) fn sample(&self, replica: &ShardReplica, topic: TopicId, core: &Dispatcher) {
         let now = now();
         let mut meter = self.0.lock();
         for (index, in_flight) in core.in_flight_by_partition() {
@@ -59,11 +59,11 @@ impl Flow {
     }
 
     /// Records events that are delivered to a consumer together.
-    pub(super) fn given/*=>record_deliveries*/(&self, timings: &[Given]) {
+    pub(super) fn record_deliveries(&self, timings: &[DeliveryTiming]) {
         let now = now();
         let mut meter = self.0.lock();
-        for Given { partition, offset, since_stored, transport } in timings {
-            meter.given(now, *partition, *offset, *since_stored, *transport);
+        for DeliveryTiming { partition, offset, since_stored, transport } in timings {
+            meter.delivered(now, *partition, *offset, *since_stored, *transport);
         }
     }
 
@@ -73,7 +73,7 @@ impl Flow {
     }
 
     /// Records a dispatcher effect that skips, fails, dead-letters or expires events.
-    pub(super) fn note/*=>record_effect*/(&self, now: std::time::Instant, effect: &Effect) {
+    pub(super) fn record_effect(&self, now: std::time::Instant, effect: &Effect) {
         let meter = || self.0.lock();
         match effect {
             Effect::Skip { propose } => {
@@ -82,7 +82,7 @@ impl Flow {
             Effect::Failed { partition, offset, .. } => meter().returned(now, *partition, *offset),
             Effect::Park { partition, offset, .. } => meter().parked(now, *partition, *offset),
             Effect::Expire { partition, .. } => meter().expired(now, *partition),
-            Effect::Deliver { .. } | Effect::Ack { .. } | Effect::Pass { .. } | Effect::WantMore { .. } => {}
+            Effect::Deliver { .. } | Effect::Ack { .. } | Effect::SkipDeleted { .. } | Effect::WantMore { .. } => {}
         }
     }
 

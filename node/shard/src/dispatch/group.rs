@@ -15,19 +15,19 @@ use weft_cluster_base::filter::Filter;
 use weft_cluster_base::ids::{Epoch, GroupId, Millis, PartitionId, TopicId};
 use weft_cluster_events::delivery::{
     self, Config, ConsumerId, Dispatcher, Effect, Failures, Input, NACK_DELAY_MAX, ProposedRange, REDRIVE_OFFSETS_FROM,
-    RefusedBecause, RefusedRange,
+    RefusalReason, RefusedRange,
 };
 use weft_cluster_events::rejections;
-use weft_cluster_events::shard::{Failed, RESULT_BYTES_MAX};
+use weft_cluster_events::shard::{PendingRetry, RESULT_BYTES_MAX};
 use weft_proto::internal::v1::{ParkedEvent, WorkResult};
 use weft_proto::v1::{self, AckRefusal, Delivery, DeliveryFrame, ErrorCode};
 use weft_telemetry::GaugeGuard;
 
 use super::super::replica::{Reader, ShardReplica};
-use super::events::{Events, Known};
-use super::flow::{Flow, Given};
-use super::round::{Ended, Round};
-use super::{Message, redrive, room_of};
+use super::events::{CachedEvent, Events};
+use super::flow::{DeliveryTiming, Flow};
+use super::round::{Round, RoundOutcome};
+use super::{Message, delivery_cost, redrive};
 
 /// Bytes of events in one delivery frame; one event may exceed it.
 const FRAME_BYTES_MAX: usize = 256 << 10;
@@ -47,10 +47,10 @@ pub(super) async fn run(
 ) {
     let Some(mut leadership) = replica.leaderships() else { return };
     let mut groups_changed = replica.groups_changed.subscribe();
-    let mut task = Task::new(replica.clone(), topic, group, epoch, flow);
+    let mut task = DispatchTask::new(replica.clone(), topic, group, epoch, flow);
     task.open();
     let mut joined = false;
-    let mut acks: OptionFuture<BoxFuture<'static, Ended>> = None.into();
+    let mut acks: OptionFuture<BoxFuture<'static, RoundOutcome>> = None.into();
     let mut acks_run = false;
     let mut messages = Vec::new();
     let mut stalled = Vec::new();
@@ -64,12 +64,13 @@ pub(super) async fn run(
             return;
         }
         task.park();
-        task.flow.look(&replica, topic, &task.core);
+        task.flow.sample(&replica, topic, &task.core);
         stalled.resize_with(task.core.stalled(), || GaugeGuard::new(replica.shared.metrics.stalled.clone()));
         if !acks_run && !task.round.is_empty() {
             let round = std::mem::take(&mut task.round);
             task.redelivering = round.redelivering();
-            acks = Some(Box::pin(round.run(replica.clone(), topic, group, epoch)) as BoxFuture<'static, Ended>).into();
+            acks = Some(Box::pin(round.run(replica.clone(), topic, group, epoch)) as BoxFuture<'static, RoundOutcome>)
+                .into();
             acks_run = true;
         }
         let is_idle = joined && task.consumers.is_empty() && !acks_run && inputs.is_empty();
@@ -124,7 +125,7 @@ async fn sleep_until(deadline: Option<Instant>) {
     }
 }
 
-struct Task/*=>DispatchTask*/ {
+struct DispatchTask {
     replica: Arc<ShardReplica>,
     topic: TopicId,
     group: GroupId,
@@ -136,7 +137,7 @@ struct Task/*=>DispatchTask*/ {
     consumers: BTreeMap<ConsumerId, mpsc::UnboundedSender<DeliveryFrame>>,
     events: Events,
     /// Partitions with a committed seek, which must be reopened.
-    sought/*=>pending_seeks*/: Vec<u32>,
+    pending_seeks: Vec<u32>,
     /// For each partition, the offset from which the dispatcher needs more events.
     wants: BTreeMap<u32, u64>,
     /// Whether new events may be available for `wants`.
@@ -163,20 +164,20 @@ struct Task/*=>DispatchTask*/ {
     parked_metric: Counter,
 }
 
-impl Task {
+impl DispatchTask {
     fn new(replica: Arc<ShardReplica>, topic: TopicId, group: GroupId, epoch: Epoch, flow: Flow) -> Self {
         let (config, filter) = config_of(&replica, topic, group);
-        let parked_metric = replica.shared.metrics.named.parked(&replica.shared.view().registry, topic, group);
-        Task {
+        let parked_metric = replica.shared.metrics.by_topic.parked(&replica.shared.view().registry, topic, group);
+        DispatchTask {
             topic,
             group,
             epoch,
-            number: replica.dispatchers.number(),
+            number: replica.dispatchers.next_dispatch_number(),
             core: Dispatcher::new(epoch, config, replica.shared.host.random_id()),
             effects: Vec::new(),
             consumers: BTreeMap::new(),
             events: Events::new(replica.clone(), topic),
-            sought: Vec::new(),
+            pending_seeks: Vec::new(),
             wants: BTreeMap::new(),
             more: false,
             round: Round::default(),
@@ -229,13 +230,13 @@ impl Task {
         let id = PartitionId { topic: self.topic, index: partition };
         let pending = state.shard.redrives().pending(id, self.group, offsets.start);
         for (delivery, _) in pending.take_while(|(delivery, _)| delivery.offset < offsets.end) {
-            let failed = Failed { failures: delivery.failures, due: Millis(delivery.due_ms) };
+            let failed = PendingRetry { failures: delivery.failures, due: Millis(delivery.due_ms) };
             self.redelivered.push_back((partition, delivery.offset, failures(failed, log_time)));
         }
     }
 
     /// Returns the event that is delivered under an offset, unless it was deleted.
-    async fn event(&mut self, partition: u32, offset: u64) -> io::Result<Option<Known>> {
+    async fn event(&mut self, partition: u32, offset: u64) -> io::Result<Option<CachedEvent>> {
         if offset < REDRIVE_OFFSETS_FROM {
             return self.events.event(partition, offset).await;
         }
@@ -264,9 +265,9 @@ impl Task {
 
     /// Restarts a partition's dispatch at its cursor after a seek. Earlier deliveries and their uncommitted results
     /// become void, so no dispatcher effect may be pending.
-    fn begin_anew/*=>restart_partition*/(&mut self, partition: u32) {
+    fn restart_partition(&mut self, partition: u32) {
         // Dispatch numbers increase, so the later of two deliveries of an event has the higher number.
-        self.number = self.replica.dispatchers.number();
+        self.number = self.replica.dispatchers.next_dispatch_number();
         self.round.forget(partition);
         self.flow.settled(partition, &[(0, u64::MAX)]);
         self.parked.retain(|(of, _)| *of != partition);
@@ -316,7 +317,7 @@ impl Task {
 
     fn take(&mut self, message: Message) {
         let input = match message {
-            Message::Join { consumer, credit, room: byte_credit, isolates_suspects, frames } => {
+            Message::Join { consumer, credit, byte_credit, isolates_suspects, frames } => {
                 self.consumers.insert(consumer, frames);
                 // The credit comes last, because it starts the deliveries.
                 self.input(Input::Join { consumer, credit: 0, room: byte_credit });
@@ -334,7 +335,7 @@ impl Task {
                 Input::Leave { consumer, lost }
             }
             Message::Credit { consumer, events } => Input::Credit { consumer, events },
-            Message::Room { consumer, bytes } => Input::Room { consumer, bytes },
+            Message::ByteCredit { consumer, bytes } => Input::ByteCredit { consumer, bytes },
             Message::Ack { consumer, ranges, result, reply } => {
                 self.tokens += 1;
                 self.replies.insert(self.tokens, (consumer, result, reply));
@@ -347,7 +348,7 @@ impl Task {
                 return self.round.add(ranges.into_iter().map(range).collect(), Vec::new(), reply);
             }
             Message::Redeliver { partition, ranges, reply } => {
-                let waiting = self.waiting_again(partition, &ranges);
+                let waiting = self.pending_redeliveries(partition, &ranges);
                 return self.round.redeliver(partition, ranges, waiting, reply);
             }
             Message::Seek { partition, offset, reply } => return self.round.seek(partition, offset, reply),
@@ -358,11 +359,11 @@ impl Task {
     /// Applies a finished round to the dispatcher and responds to its acks. Returns false if part of the round was
     /// rejected permanently. The dispatcher's state is then ahead of the shard's, so the dispatch must restart from the
     /// committed state.
-    fn committed(&mut self, mut ended: Ended) -> bool {
+    fn committed(&mut self, mut ended: RoundOutcome) -> bool {
         self.redelivering.clear();
         for (partition, part) in std::mem::take(&mut ended.committed) {
             if part.seek.is_some() {
-                self.sought.push(partition);
+                self.pending_seeks.push(partition);
                 continue;
             }
             self.flow.settled(partition, &part.ranges);
@@ -380,13 +381,13 @@ impl Task {
     }
 
     /// Counts the events outside `ranges` that await redelivery, plus those in the round in flight.
-    fn waiting_again/*=>pending_redeliveries*/(&self, partition: u32, ranges: &[(u64, u64)]) -> u64 {
+    fn pending_redeliveries(&self, partition: u32, ranges: &[(u64, u64)]) -> u64 {
         let in_flight = self.redelivering.get(&partition).copied().unwrap_or(0);
         let state = self.replica.state();
         let id = PartitionId { topic: self.topic, index: partition };
         let Some(group) = state.shard.partition(id).and_then(|partition| partition.group(self.group)) else { return 0 };
-        let in_ranges: u64 = ranges.iter().map(|(first, last)| group.again_within(*first, *last)).sum();
-        in_flight + group.again_within(0, u64::MAX).saturating_sub(in_ranges)
+        let in_ranges: u64 = ranges.iter().map(|(first, last)| group.redeliveries_within(*first, *last)).sum();
+        in_flight + group.redeliveries_within(0, u64::MAX).saturating_sub(in_ranges)
     }
 
     /// Queues the events in `ranges` that the shard's state has marked for redelivery.
@@ -411,11 +412,11 @@ impl Task {
                     continue;
                 };
                 let bytes = u32::try_from(event.bytes.len()).unwrap_or(u32::MAX);
-                self.input(Input::Redeliver { partition, offset, bytes: room_of(bytes), failures });
+                self.input(Input::Redeliver { partition, offset, bytes: delivery_cost(bytes), failures });
             }
             if self.effects.is_empty() {
-                if let Some(partition) = self.sought.pop() {
-                    self.begin_anew(partition);
+                if let Some(partition) = self.pending_seeks.pop() {
+                    self.restart_partition(partition);
                     continue;
                 }
                 if !std::mem::take(&mut self.more) {
@@ -426,7 +427,7 @@ impl Task {
             }
             let now = Instant::now().into_std();
             for effect in std::mem::take(&mut self.effects) {
-                self.flow.note(now, &effect);
+                self.flow.record_effect(now, &effect);
                 match effect {
                     Effect::Deliver { consumer, deliveries } => self.deliver(consumer, deliveries).await?,
                     Effect::Ack { token, propose, refused } => {
@@ -435,7 +436,7 @@ impl Task {
                             self.replies.remove(&token).expect("the dispatcher responds to each ack once");
                         let timed = self.flow.acked(consumer, &propose);
                         timed.iter().for_each(|timed| self.replica.shared.metrics.timed(timed));
-                        self.note_result(&propose, &result);
+                        self.record_result(&propose, &result);
                         self.round.add(propose, refused, reply);
                     }
                     Effect::Skip { propose } => {
@@ -443,7 +444,7 @@ impl Task {
                         self.replica.shared.metrics.skipped.inc_by(events);
                         self.pass(propose);
                     }
-                    Effect::Pass { propose } => self.pass(propose),
+                    Effect::SkipDeleted { propose } => self.pass(propose),
                     Effect::Failed { partition, offset, failures } => {
                         self.round.failed(partition, offset, failures, now);
                     }
@@ -472,7 +473,7 @@ impl Task {
 
     /// Attaches an ack's result to the events whose publishers are waiting. A handler's result may exceed the limit,
     /// because it also serves as a reply. The publishers then receive only its length.
-    fn note_result/*=>record_result*/(&mut self, acked: &[ProposedRange], result: &Bytes) {
+    fn record_result(&mut self, acked: &[ProposedRange], result: &Bytes) {
         if result.is_empty() {
             return;
         }
@@ -521,7 +522,7 @@ impl Task {
                 self.input(Input::Missing { partition: delivery.partition, offset: delivery.offset });
                 continue;
             };
-            timings.push(Given::of(&delivery, &event, log_time));
+            timings.push(DeliveryTiming::of(&delivery, &event, log_time));
             let event = event.bytes;
             if bytes + event.len() > FRAME_BYTES_MAX && !frame.deliveries.is_empty() {
                 self.send(consumer, std::mem::take(&mut frame));
@@ -538,7 +539,7 @@ impl Task {
                 suspect: self.core.is_suspect(delivery.partition, delivery.offset),
             });
         }
-        self.flow.given(&timings);
+        self.flow.record_deliveries(&timings);
         if !frame.deliveries.is_empty() {
             self.send(consumer, frame);
         }
@@ -569,7 +570,7 @@ fn config_of(replica: &ShardReplica, topic: TopicId, group: GroupId) -> (Config,
 }
 
 /// Converts a committed failure record, whose due time is a log time, to local time.
-fn failures(failed: Failed, log_time: Millis) -> Failures {
+fn failures(failed: PendingRetry, log_time: Millis) -> Failures {
     let wait = Duration::from_millis(u64::try_from(failed.due.0.saturating_sub(log_time.0)).unwrap_or(0));
     Failures { count: failed.failures, due: Instant::now().into_std() + wait.min(NACK_DELAY_MAX) }
 }
@@ -583,12 +584,12 @@ fn refusal_of(refused: RefusedRange) -> AckRefusal {
         dispatch: refused.range.dispatch,
     };
     let error = match refused.reason {
-        RefusedBecause::StaleEpoch => error(ErrorCode::StaleEpoch, "delivered in a leader epoch that has ended"),
-        RefusedBecause::NotInFlight => error(
+        RefusalReason::StaleEpoch => error(ErrorCode::StaleEpoch, "delivered in a leader epoch that has ended"),
+        RefusalReason::NotInFlight => error(
             ErrorCode::FailedPrecondition,
             "not in flight for this consumer: its ack deadline passed, a seek moved the group, or it was never delivered to it",
         ),
-        RefusedBecause::UnknownPartition => rejections::elsewhere(None),
+        RefusalReason::UnknownPartition => rejections::elsewhere(None),
     };
     AckRefusal { range: Some(range), error: Some(error) }
 }

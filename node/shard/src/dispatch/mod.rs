@@ -76,7 +76,7 @@ impl Dispatchers {
     }
 
     /// Allocates the number for a new dispatch.
-    fn number/*=>next_dispatch_number*/(&self) -> u32 {
+    fn next_dispatch_number(&self) -> u32 {
         self.begun.fetch_add(1, Ordering::Relaxed) + 1
     }
 }
@@ -93,7 +93,7 @@ enum Message {
     Join {
         consumer: ConsumerId,
         credit: u64,
-        room/*=>byte_credit*/: i64,
+        byte_credit: i64,
         isolates_suspects: bool,
         frames: mpsc::UnboundedSender<DeliveryFrame>,
     },
@@ -110,7 +110,7 @@ enum Message {
         consumer: ConsumerId,
         events: u64,
     },
-    Room/*=>ByteCredit*/ {
+    ByteCredit {
         consumer: ConsumerId,
         bytes: u64,
     },
@@ -155,7 +155,7 @@ enum Message {
 struct Membership {
     replica: Arc<ShardReplica>,
     /// The consumer's key in `Dispatchers::members`.
-    listed/*=>member_key*/: (TopicId, GroupId, ConsumerId),
+    member_key: (TopicId, GroupId, ConsumerId),
     inputs: mpsc::Sender<Message>,
     left: bool,
 }
@@ -171,11 +171,11 @@ impl Membership {
 
 impl Drop for Membership {
     fn drop(&mut self) {
-        self.replica.dispatchers.lock_members().remove(&self.listed);
+        self.replica.dispatchers.lock_members().remove(&self.member_key);
         if self.left {
             return;
         }
-        let leave = Message::Leave { consumer: self.listed.2, lost: true };
+        let leave = Message::Leave { consumer: self.member_key.2, lost: true };
         // If the channel is closed, the task has ended and holds no state for this consumer.
         if let Err(mpsc::error::TrySendError::Full(leave)) = self.inputs.try_send(leave) {
             let inputs = self.inputs.clone();
@@ -185,7 +185,7 @@ impl Drop for Membership {
 }
 
 /// Returns the bytes that a delivery of this size counts against its consumer's byte credit.
-pub fn room_of/*=>delivery_cost*/(event_bytes: u32) -> u32 {
+pub fn delivery_cost(event_bytes: u32) -> u32 {
     event_bytes.saturating_add(DELIVERY_BYTES)
 }
 
@@ -206,10 +206,16 @@ pub(super) async fn serve(
     let (frames_in, mut frames) = mpsc::unbounded_channel();
     let credit = open.credit;
     let byte_credit = open.room.unwrap_or(i64::MAX);
-    let join = Message::Join { consumer, credit, room: byte_credit, isolates_suspects: open.isolates_suspects, frames: frames_in };
+    let join = Message::Join {
+        consumer,
+        credit,
+        room: byte_credit,
+        isolates_suspects: open.isolates_suspects,
+        frames: frames_in,
+    };
     let inputs = join_group(&replica, topic, group, epoch, join).await?;
     let member_key = (topic, group, consumer);
-    let mut membership = Membership { replica: replica.clone(), listed: member_key, inputs, left: false };
+    let mut membership = Membership { replica: replica.clone(), member_key, inputs, left: false };
     let principal = caller.principal.to_string();
     let address = open.address;
     let member = GroupMember { consumer: open.consumer, node: from.0, address, principal, ..GroupMember::default() };
@@ -235,13 +241,13 @@ pub(super) async fn serve(
                         return Ok(());
                     }
                 }
-                None => return Err(cut_off(&replica)),
+                None => return Err(dispatch_ended(&replica)),
             },
             request = requests.recv(), if acks.len() < ACKS_WAITING_MAX => {
                 let Some(request) = request else { return Ok(()) };
                 let Some(message) = message(consumer, request, &acks) else { continue };
                 if !membership.send(message).await {
-                    return Err(cut_off(&replica));
+                    return Err(dispatch_ended(&replica));
                 }
             }
         }
@@ -377,16 +383,16 @@ pub(super) async fn settle(replica: &Arc<ShardReplica>, id: PartitionId, settle:
         false => Message::Redeliver { partition: id.index, ranges, reply },
     };
     join_group(replica, id.topic, group, epoch, message).await?;
-    let refused = outcome.await.unwrap_or_else(|_| vec![lost()]);
+    let refused = outcome.await.unwrap_or_else(|_| vec![ack_outcome_unknown()]);
     refused.into_iter().find_map(|refusal| refusal.error).map_or(Ok(count), Err)
 }
 
 /// Returns the error for a consumer whose group task has ended.
-fn cut_off/*=>dispatch_ended*/(replica: &ShardReplica) -> Error {
+fn dispatch_ended(replica: &ShardReplica) -> Error {
     replica.acting().err().unwrap_or_else(|| rejections::elsewhere(None))
 }
 
-fn cut/*=>truncate_reason*/(mut reason: String) -> String {
+fn truncate_reason(mut reason: String) -> String {
     reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
     reason
 }
@@ -400,23 +406,23 @@ fn message(
 ) -> Option<Message> {
     Some(match request.frame? {
         deliver_request::Frame::Credit(events) => Message::Credit { consumer, events },
-        deliver_request::Frame::Room(bytes) => Message::Room { consumer, bytes },
+        deliver_request::Frame::Room(bytes) => Message::ByteCredit { consumer, bytes },
         deliver_request::Frame::Ack(frame) => {
             let (reply, outcome) = oneshot::channel();
             if frame.request_id != 0 {
                 let request_id = frame.request_id;
                 acks.push(Box::pin(async move {
-                    AckAnswer { request_id, refused: outcome.await.unwrap_or_else(|_| vec![lost()]) }
+                    AckAnswer { request_id, refused: outcome.await.unwrap_or_else(|_| vec![ack_outcome_unknown()]) }
                 }));
             }
             Message::Ack { consumer, ranges: ranges(frame.ranges), result: frame.result, reply }
         }
         deliver_request::Frame::Nack(frame) => {
-            let reason = cut(frame.reason);
+            let reason = truncate_reason(frame.reason);
             let verdict = match (frame.release, frame.park) {
                 (true, _) => Verdict::Release,
                 (_, true) => Verdict::Park(reason),
-                _ => Verdict::Again(Duration::from_millis(u64::from(frame.delay_ms)), reason),
+                _ => Verdict::Retry(Duration::from_millis(u64::from(frame.delay_ms)), reason),
             };
             Message::Nack { consumer, ranges: ranges(frame.ranges), verdict }
         }
@@ -430,7 +436,7 @@ fn message(
 }
 
 /// The error for an ack that was not confirmed before the leader changed or the group's dispatch restarted.
-fn lost/*=>ack_outcome_unknown*/() -> AckRefusal {
+fn ack_outcome_unknown() -> AckRefusal {
     let message = "the shard leader changed or the group's dispatch restarted before the ack was confirmed; the events may be redelivered";
     let error = error(ErrorCode::OutcomeUnknown, message);
     AckRefusal { range: None, error: Some(error) }

@@ -11,12 +11,12 @@ use weft_proto::internal::v1::{AckCommand, Redrive, Settle};
 use weft_proto::v1::{Error, ErrorCode};
 
 use super::super::replica::ShardReplica;
-use super::events::Known;
+use super::events::CachedEvent;
 use super::round::propose;
 
 /// Commits the copies of a request, and returns their number. The group's task finds them in the shard's state.
 pub(super) async fn add(replica: &ShardReplica, epoch: Epoch, settle: Settle) -> Result<u64, Error> {
-    replica.shared.view().registry.knows(DEAD_LETTERS_LEVEL)?;
+    replica.shared.view().registry.require_level(DEAD_LETTERS_LEVEL)?;
     let Settle { topic, partition, group, copies, .. } = settle;
     let count = copies.len() as u64;
     let command = AckCommand { topic, partition, group, epoch: epoch.0, redrive: copies, ..AckCommand::default() };
@@ -26,11 +26,11 @@ pub(super) async fn add(replica: &ShardReplica, epoch: Epoch, settle: Settle) ->
 }
 
 /// Returns the copy that is delivered under an offset, if it is still pending.
-pub(super) fn event(replica: &ShardReplica, id: PartitionId, group: GroupId, offset: u64) -> Option<Known> {
+pub(super) fn event(replica: &ShardReplica, id: PartitionId, group: GroupId, offset: u64) -> Option<CachedEvent> {
     let state = replica.state();
     let Redrive { event, .. } = state.shard.redrives().get(id, group, offset)?;
     let now = state.shard.log_time();
-    Some(Known { bytes: event.clone(), happened: now, stored: now })
+    Some(CachedEvent { bytes: event.clone(), happened: now, stored: now })
 }
 
 /// Rejects the redelivery of single events that compaction has removed. Clients of earlier releases retry dead letters in this way,
@@ -40,7 +40,7 @@ pub(super) async fn check_retained(
     id: PartitionId,
     ranges: &[(u64, u64)],
 ) -> Result<(), Error> {
-    let complete_from = replica.state().shard.partition(id).map_or(0, |partition| partition.whole_from().0);
+    let complete_from = replica.state().shard.partition(id).map_or(0, |partition| partition.contiguous_from().0);
     for &(offset, _) in ranges.iter().filter(|(first, last)| first == last && *first < complete_from) {
         let batches = replica.read(id, offset, 1).await;
         let batches = batches

@@ -15,18 +15,18 @@ use super::super::queue::{Ack, Work};
 use super::super::replica::ShardReplica;
 
 /// The delay before an ack command without an outcome is retried within the same epoch.
-const AGAIN_AFTER/*=>RETRY_DELAY*/: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A group's delivery results that are proposed together.
 #[derive(Default)]
 pub(super) struct Round {
-    parts: BTreeMap<u32, Part>,
+    parts: BTreeMap<u32, PartitionResults>,
     replies: Vec<(oneshot::Sender<Vec<AckRefusal>>, Vec<AckRefusal>)>,
 }
 
 /// A round's results for one partition.
 #[derive(Default)]
-pub(super) struct Part/*=>PartitionResults*/ {
+pub(super) struct PartitionResults {
     /// The acked offset ranges.
     pub(super) ranges: Vec<(u64, u64)>,
     /// Ranges that were acked earlier and must be redelivered.
@@ -41,9 +41,9 @@ pub(super) struct Part/*=>PartitionResults*/ {
 }
 
 /// The outcome of a round.
-pub(super) struct Ended/*=>RoundOutcome*/ {
+pub(super) struct RoundOutcome {
     /// The committed results, by partition.
-    pub(super) committed: BTreeMap<u32, Part>,
+    pub(super) committed: BTreeMap<u32, PartitionResults>,
     replies: Vec<(oneshot::Sender<Vec<AckRefusal>>, Vec<AckRefusal>)>,
     failed: Option<Error>,
 }
@@ -110,7 +110,7 @@ impl Round {
     /// Discards a partition's results after a seek has voided them. A further pending seek is kept.
     pub(super) fn forget(&mut self, partition: u32) {
         if let Some(part) = self.parts.get_mut(&partition) {
-            *part = Part { seek: part.seek, ..Part::default() };
+            *part = PartitionResults { seek: part.seek, ..PartitionResults::default() };
         }
     }
 
@@ -137,12 +137,18 @@ impl Round {
         add(&mut self.part(partition).expired, offset, offset);
     }
 
-    fn part(&mut self, partition: u32) -> &mut Part {
+    fn part(&mut self, partition: u32) -> &mut PartitionResults {
         self.parts.entry(partition).or_default()
     }
 
     /// Proposes the round until it is committed or the epoch is over.
-    pub(super) async fn run(self, replica: Arc<ShardReplica>, topic: TopicId, group: GroupId, epoch: Epoch) -> Ended {
+    pub(super) async fn run(
+        self,
+        replica: Arc<ShardReplica>,
+        topic: TopicId,
+        group: GroupId,
+        epoch: Epoch,
+    ) -> RoundOutcome {
         let commands = self.parts.into_iter().map(|(partition, mut part)| {
             let replica = &replica;
             async move {
@@ -168,7 +174,7 @@ impl Round {
                 (partition, part, propose(replica, command, epoch).await)
             }
         });
-        let mut ended = Ended { committed: BTreeMap::new(), replies: self.replies, failed: None };
+        let mut ended = RoundOutcome { committed: BTreeMap::new(), replies: self.replies, failed: None };
         for (partition, part, outcome) in futures::future::join_all(commands).await {
             match outcome {
                 Ok(()) => drop(ended.committed.insert(partition, part)),
@@ -210,11 +216,11 @@ pub(super) async fn propose(replica: &ShardReplica, command: AckCommand, epoch: 
         if !repeats || replica.acting().map(|leadership| leadership.epoch) != Ok(epoch) {
             return Err(error);
         }
-        tokio::time::sleep(AGAIN_AFTER).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-impl Ended {
+impl RoundOutcome {
     /// The reason why part of the round was not confirmed as committed, if any.
     pub(super) fn refused(&self) -> Option<String> {
         self.failed.as_ref().map(|error| error.message.clone())

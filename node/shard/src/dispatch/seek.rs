@@ -9,7 +9,7 @@ use weft_proto::internal::v1::Settle;
 use weft_proto::v1::Error;
 
 use super::super::replica::ShardReplica;
-use super::{Message, join_group, lost};
+use super::{Message, ack_outcome_unknown, join_group};
 
 /// Moves a group to the offset or time in `settle`, clamped to the retained range. Returns the new offset.
 pub(super) async fn seek(
@@ -31,6 +31,6 @@ pub(super) async fn seek(
     let (reply, outcome) = oneshot::channel();
     let message = Message::Seek { partition: id.index, offset, reply };
     join_group(replica, id.topic, GroupId(settle.group), epoch, message).await?;
-    let refused = outcome.await.unwrap_or_else(|_| vec![lost()]);
+    let refused = outcome.await.unwrap_or_else(|_| vec![ack_outcome_unknown()]);
     refused.into_iter().find_map(|refusal| refusal.error).map_or(Ok(offset), Err)
 }

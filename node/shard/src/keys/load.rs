@@ -168,7 +168,7 @@ impl ShardReplica {
             let state = self.state();
             let current = state.shard.partition(partition);
             let is_deleted = |to: &Offset| *to > from || current.is_some_and(|current| current.end() == from);
-            let deleted_to = current.map(|current| current.whole_from().max(from)).filter(is_deleted);
+            let deleted_to = current.map(|current| current.contiguous_from().max(from)).filter(is_deleted);
             let missing =
                 || io::Error::new(io::ErrorKind::InvalidData, format!("the events from {from} on are missing"));
             return deleted_to.map(KeyChanges::starting_at).ok_or_else(missing);

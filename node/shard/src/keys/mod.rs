@@ -128,7 +128,7 @@ impl ShardReplica {
             retained: RetainedEvents { start: partition.start(), compacted_below: compaction.rewritten },
             end: partition.end(),
             tombstones_below: compaction.tombstones_below,
-            whole_from: partition.whole_from(),
+            whole_from: partition.contiguous_from(),
         })
     }
 }

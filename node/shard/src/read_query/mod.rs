@@ -112,7 +112,7 @@ impl LedPartition {
             Some(partition) => Ok(OffsetBounds {
                 start: partition.start().0,
                 end: partition.end().0,
-                whole_from: partition.whole_from().0,
+                whole_from: partition.contiguous_from().0,
             }),
             None if state.shard.dropped(id.topic) => {
                 Err(error(ErrorCode::UnknownTopic, format!("topic {} was deleted", id.topic)))

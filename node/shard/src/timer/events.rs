@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use weft_batch::{Batch, BatchError, EVENT_BYTES_MAX, Envelope, Limits, Packer};
 use weft_cluster_base::ids::{Offset, PartitionId};
-use weft_cluster_events::shard::Due;
+use weft_cluster_events::shard::DueEvent;
 use weft_proto::internal::v1::Fire;
 
 use super::super::replica::ShardReplica;
@@ -25,22 +25,22 @@ const NEAR: u64 = 16;
 
 /// Prefetches events that are due soon, so that publishing them does not wait for the disk.
 #[derive(Default)]
-pub(super) struct Ahead/*=>Prefetcher*/ {
-    kept/*=>prefetched*/: BTreeMap<u64, Kept>,
+pub(super) struct Prefetcher {
+    prefetched: BTreeMap<u64, DelayedEvent>,
     /// The tickets that are being committed. The shard's state still lists them as waiting.
     taken: BTreeSet<u64>,
 }
 
 /// An event as stored in its delay log.
-struct Kept/*=>DelayedEvent*/ {
+struct DelayedEvent {
     envelope: Envelope,
     record: Bytes,
     time_ms: i64,
 }
 
-impl Ahead {
+impl Prefetcher {
     /// Prefetches events for as long as it is polled. Cancel-safe.
-    pub(super) async fn keep_up/*=>prefetch*/(&mut self, replica: &ShardReplica) -> Infallible {
+    pub(super) async fn prefetch(&mut self, replica: &ShardReplica) -> Infallible {
         loop {
             match self.fill(replica).await {
                 Some(wait) => tokio::time::sleep(wait).await,
@@ -57,23 +57,23 @@ impl Ahead {
             let now = replica.log_time(state.shard.log_time());
             let delayed = state.shard.delayed();
             let soon = delayed.by_due().take_while(|due| due.at.0 <= now.0 + AHEAD_MS).take(EVENTS_PER_TURN);
-            let soon: Vec<Due> = soon.collect();
+            let soon: Vec<DueEvent> = soon.collect();
             (now, soon.clone(), delayed.by_due().nth(soon.len()).map(|next| next.at))
         };
         let tickets = soon.iter().map(|due| due.ticket).filter(|ticket| !self.taken.contains(ticket));
         let wanted: BTreeSet<u64> = tickets.collect();
         // Drop prefetched events that were cancelled.
-        self.kept.retain(|ticket, _| wanted.contains(ticket));
+        self.prefetched.retain(|ticket, _| wanted.contains(ticket));
         for due in soon.iter().filter(|due| wanted.contains(&due.ticket)) {
-            if self.kept.contains_key(&due.ticket) {
+            if self.prefetched.contains_key(&due.ticket) {
                 continue;
             }
-            let bytes: usize = self.kept.values().map(|event| event.record.len()).sum();
+            let bytes: usize = self.prefetched.values().map(|event| event.record.len()).sum();
             if bytes >= AHEAD_BYTES_MAX {
                 return None;
             }
             // A read error is reported when the event becomes due.
-            read(replica, due, &wanted, &mut self.kept).await.ok()?;
+            read(replica, due, &wanted, &mut self.prefetched).await.ok()?;
         }
         // Wait at least half of `AHEAD_MS`, so that several events are read at a time.
         let wait = (next?.0 - now.0 - AHEAD_MS / 2).max(AHEAD_MS / 2);
@@ -81,17 +81,17 @@ impl Ahead {
     }
 
     /// Packs due events into batches for their partitions, in due order, up to `TURN_BYTES_MAX`.
-    pub(super) async fn fires(&mut self, replica: &ShardReplica, due: &[Due]) -> io::Result<Vec<Fire>> {
+    pub(super) async fn fires(&mut self, replica: &ShardReplica, due: &[DueEvent]) -> io::Result<Vec<Fire>> {
         self.taken.clear();
         let wanted: BTreeSet<u64> = due.iter().map(|due| due.ticket).collect();
         let mut packing = BTreeMap::<PartitionId, Packing>::new();
         let mut fires = Vec::new();
         let mut bytes = 0;
         for due in due {
-            if !self.kept.contains_key(&due.ticket) {
-                read(replica, due, &wanted, &mut self.kept).await?;
+            if !self.prefetched.contains_key(&due.ticket) {
+                read(replica, due, &wanted, &mut self.prefetched).await?;
             }
-            let event = self.kept.remove(&due.ticket).ok_or_else(|| {
+            let event = self.prefetched.remove(&due.ticket).ok_or_else(|| {
                 let message = format!("no event at offset {} of {}", due.ticket, due.bucket);
                 io::Error::new(io::ErrorKind::InvalidData, message)
             })?;
@@ -116,9 +116,9 @@ impl Ahead {
 /// Reads a due event into `prefetched`, together with nearby later events that are in `wanted`.
 async fn read(
     replica: &ShardReplica,
-    due: &Due,
+    due: &DueEvent,
     wanted: &BTreeSet<u64>,
-    prefetched: &mut BTreeMap<u64, Kept>,
+    prefetched: &mut BTreeMap<u64, DelayedEvent>,
 ) -> io::Result<()> {
     let near = wanted.range(due.ticket + 1..=due.ticket + NEAR).next().is_some();
     let bytes_max = if near { READ_BYTES_MAX } else { 1 };
@@ -131,7 +131,7 @@ async fn read(
                 let time_ms = header.min_time_ms.saturating_add(i64::from(envelope.time_delta_ms));
                 // Copy the record, so that it does not keep the whole read buffer in memory.
                 let record = Bytes::copy_from_slice(&record);
-                prefetched.insert(ticket, Kept { envelope, record, time_ms });
+                prefetched.insert(ticket, DelayedEvent { envelope, record, time_ms });
             }
         }
     }
@@ -151,7 +151,7 @@ impl Packing {
         Packing { partition, packer, tickets: Vec::new() }
     }
 
-    fn push(&mut self, ticket: u64, event: &Kept) -> Result<(), BatchError> {
+    fn push(&mut self, ticket: u64, event: &DelayedEvent) -> Result<(), BatchError> {
         self.packer.push_record(event.envelope, &event.record, event.time_ms)?;
         self.tickets.push(ticket);
         Ok(())

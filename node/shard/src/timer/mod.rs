@@ -11,15 +11,15 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 use weft_cluster_events::rejections;
-use weft_cluster_events::shard::{Due, Ticket};
+use weft_cluster_events::shard::{DueEvent, Ticket};
 use weft_cluster_registry::registry;
 use weft_proto::internal::v1::TimedCommands;
 use weft_proto::v1::Error;
 
-use events::Ahead;
+use events::Prefetcher;
 use plans::Plans;
 
-use super::queue::{Timed, Work};
+use super::queue::{TimerWork, Work};
 use super::replica::ShardReplica;
 
 /// The maximum number of delayed events per turn.
@@ -39,7 +39,7 @@ pub(super) async fn run(replica: Arc<ShardReplica>) {
     let mut view = replica.shared.view.clone();
     let mut changed = replica.timers.subscribe();
     let mut plans = Plans::default();
-    let mut ahead = Ahead::default();
+    let mut ahead = Prefetcher::default();
     loop {
         changed.mark_unchanged();
         let acts = leadership.borrow_and_update().acting;
@@ -47,7 +47,7 @@ pub(super) async fn run(replica: Arc<ShardReplica>) {
         let wait = match acts {
             true => turn(&replica, &registry, &mut plans, &mut ahead).await,
             false => {
-                ahead = Ahead::default();
+                ahead = Prefetcher::default();
                 None
             }
         };
@@ -66,7 +66,7 @@ pub(super) async fn run(replica: Arc<ShardReplica>) {
             changed = changed.changed() => changed.is_ok(),
             changed = view.changed(), if acts => changed.is_ok(),
             () = sleep => true,
-            never = ahead.keep_up(&replica), if acts => match never {},
+            never = ahead.prefetch(&replica), if acts => match never {},
         };
         if !open {
             return;
@@ -79,13 +79,13 @@ async fn turn(
     replica: &Arc<ShardReplica>,
     registry: &registry::State,
     plans: &mut Plans,
-    ahead: &mut Ahead,
+    ahead: &mut Prefetcher,
 ) -> Option<Duration> {
     let (now, due, next_event, schedules) = {
         let state = replica.state();
         let now = replica.log_time(state.shard.log_time());
         let delayed = state.shard.delayed();
-        let due: Vec<Due> = delayed.by_due().take_while(|due| due.at <= now).take(EVENTS_PER_TURN).collect();
+        let due: Vec<DueEvent> = delayed.by_due().take_while(|due| due.at <= now).take(EVENTS_PER_TURN).collect();
         let next_event = delayed.by_due().nth(due.len()).map(|next| next.at);
         let schedules: Vec<_> = state.shard.schedules().iter().map(|(id, progress)| (id, *progress)).collect();
         (now, due, next_event, schedules)
@@ -99,7 +99,7 @@ async fn turn(
     let fires = match ahead.fires(replica, &due).await {
         Ok(fires) => fires,
         // The event was cancelled meanwhile, and its delay log was deleted.
-        Err(_) if due.iter().any(|due| !waits(replica, due)) => return Some(Duration::ZERO),
+        Err(_) if due.iter().any(|due| !is_waiting(replica, due)) => return Some(Duration::ZERO),
         Err(error) => {
             replica.shared.stalls.failed(&subject(), &format!("cannot read them: {error}"));
             // Schedule ticks are still published.
@@ -116,7 +116,7 @@ async fn turn(
     let committed = tokio::select! {
         biased;
         committed = commit(replica, TimedCommands { fires, ticks, ..TimedCommands::default() }) => committed,
-        never = ahead.keep_up(replica) => match never {},
+        never = ahead.prefetch(replica) => match never {},
     };
     match committed {
         Ok(()) => {
@@ -134,7 +134,7 @@ async fn turn(
     }
 }
 
-fn waits/*=>is_waiting*/(replica: &ShardReplica, due: &Due) -> bool {
+fn is_waiting(replica: &ShardReplica, due: &DueEvent) -> bool {
     let ticket = replica.state().shard.delayed().ticket(due.partition, due.ticket);
     matches!(ticket, Some(Ticket::Waiting(_)))
 }
@@ -147,6 +147,6 @@ pub(super) async fn commit(replica: &ShardReplica, commands: TimedCommands) -> R
     replica.acting()?;
     let (reply, outcome) = oneshot::channel();
     // Dropping the slot would remove the command from the queue.
-    let _slot = replica.queue.enter(Work::Timed(Timed { commands, reply, permit: None }));
+    let _slot = replica.queue.enter(Work::Timed(TimerWork { commands, reply, permit: None }));
     outcome.await.unwrap_or_else(|_| Err(rejections::outcome_unknown("the shard leader is shutting down")))
 }

@@ -15,10 +15,10 @@ use super::TURN_BYTES_MAX;
 /// Caches the next firing time of each of a shard's schedules, which is computed once per tick.
 #[derive(Default)]
 pub(super) struct Plans {
-    all: BTreeMap<ScheduleId, Planned>,
+    all: BTreeMap<ScheduleId, SchedulePlan>,
 }
 
-struct Planned/*=>SchedulePlan*/ {
+struct SchedulePlan {
     record: Arc<ScheduleRecord>,
     /// `None` if this version cannot parse the schedule.
     plan: Option<Plan>,
@@ -41,9 +41,9 @@ impl Plans {
         let mut first = None::<Millis>;
         for (id, progress) in schedules {
             let Some(record) = registry.schedule_by_id(*id) else { continue };
-            let planned = self.all.entry(*id).or_insert_with(|| Planned::new(record, progress, now));
+            let planned = self.all.entry(*id).or_insert_with(|| SchedulePlan::new(record, progress, now));
             if !Arc::ptr_eq(&planned.record, record) {
-                *planned = Planned::new(record, progress, now);
+                *planned = SchedulePlan::new(record, progress, now);
             }
             match planned.next(progress, now) {
                 Some(at) if at <= now => {
@@ -59,14 +59,14 @@ impl Plans {
     }
 }
 
-impl Planned {
-    fn new(record: &Arc<ScheduleRecord>, progress: &Progress, now: Millis) -> Planned {
+impl SchedulePlan {
+    fn new(record: &Arc<ScheduleRecord>, progress: &Progress, now: Millis) -> SchedulePlan {
         let plan = Plan::of(record).inspect_err(|error| {
             tracing::error!(schedule = name(record), %error, "cannot parse a schedule written by another version; it will not fire");
         });
         let plan = plan.ok();
         let next = plan.as_ref().and_then(|plan| plan.next(progress.last, now));
-        Planned { record: record.clone(), plan, ticks: progress.ticks, next }
+        SchedulePlan { record: record.clone(), plan, ticks: progress.ticks, next }
     }
 
     fn next(&mut self, progress: &Progress, now: Millis) -> Option<Millis> {

@@ -1,10 +1,10 @@
 //! Registers annotated Kubernetes Services as Weft services. The current registry leader watches the Services and their endpoints,
 //! and updates instances and service settings as they change.
 
+mod desired;
 mod labels;
 mod offer;
 mod settings;
-mod wanted/*=>desired*/;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -21,16 +21,16 @@ use weft_registry::RegistryHandle;
 
 use super::Metrics;
 use crate::config::KubernetesConfig;
-use wanted::{Changes, Wanted};
-use watch::Cluster;
+use desired::{DesiredState, InstanceChanges};
+use watch::ClusterWatch;
 
 /// Changes from the watches are batched and applied at this interval.
-const LOOK_EVERY/*=>BATCH_INTERVAL*/: Duration = Duration::from_millis(100);
+const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval of a full reconciliation even without changes, because an instance may have been deregistered manually, or
 /// a change may have been rejected.
-const COMPARE_EVERY/*=>RESYNC_INTERVAL*/: Duration = Duration::from_secs(2);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(2);
 /// Delay between checks of whether this node leads the registry, and between attempts to create the Kubernetes client.
-const AGAIN_AFTER/*=>RETRY_INTERVAL*/: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent registrations, deregistrations or declarations.
 const CHANGES_MAX: usize = 32;
 /// How long a declaration or a change of settings may take to commit.
@@ -38,7 +38,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs for the node's lifetime, and reconciles the registry with the Kubernetes Services whenever this node leads the
 /// registry.
-pub(crate) async fn follow/*=>run_discovery*/(
+pub(crate) async fn run_discovery(
     instances: InstanceManager,
     registry: RegistryHandle,
     config: KubernetesConfig,
@@ -50,10 +50,15 @@ pub(crate) async fn follow/*=>run_discovery*/(
         if registry.acting() {
             match super::client() {
                 Ok(client) => {
-                    let cluster = Cluster::watch(&client, &config, &metrics);
-                    Follower { instances: &instances, registry: &registry, metrics: &metrics, faults: BTreeMap::new() }
-                        .run(cluster)
-                        .await;
+                    let cluster = ClusterWatch::watch(&client, &config, &metrics);
+                    Reconciler {
+                        instances: &instances,
+                        registry: &registry,
+                        metrics: &metrics,
+                        faults: BTreeMap::new(),
+                    }
+                    .run(cluster)
+                    .await;
                 }
                 Err(error) if error != logged_error => {
                     tracing::error!(error, "Kubernetes service discovery is not running");
@@ -64,11 +69,11 @@ pub(crate) async fn follow/*=>run_discovery*/(
             metrics.instances.set(0);
             metrics.faults.set(0);
         }
-        tokio::time::sleep(AGAIN_AFTER).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
-struct Follower/*=>Reconciler*/<'a> {
+struct Reconciler<'a> {
     instances: &'a InstanceManager,
     registry: &'a RegistryHandle,
     metrics: &'a Metrics,
@@ -76,19 +81,19 @@ struct Follower/*=>Reconciler*/<'a> {
     faults: BTreeMap<String, String>,
 }
 
-impl Follower<'_> {
+impl Reconciler<'_> {
     /// Runs until another node leads the registry.
-    async fn run(mut self, mut cluster: Cluster) {
+    async fn run(mut self, mut cluster: ClusterWatch) {
         tracing::info!("watching Kubernetes Services annotated with weft.dev/service");
-        let mut ticks = interval(LOOK_EVERY);
+        let mut ticks = interval(BATCH_INTERVAL);
         let mut changed = true;
         let mut compared = Instant::now();
         while self.registry.acting() {
             tokio::select! {
                 Some(()) = cluster.changes.next() => changed = true,
-                _ = ticks.tick() => if changed || compared.elapsed() >= COMPARE_EVERY {
+                _ = ticks.tick() => if changed || compared.elapsed() >= RESYNC_INTERVAL {
                     if let Some(wanted) = cluster.wanted() {
-                        self.compare(wanted, cluster.pod_faults().collect()).await;
+                        self.reconcile(wanted, cluster.pod_faults().collect()).await;
                     }
                     changed = false;
                     compared = Instant::now();
@@ -98,15 +103,15 @@ impl Follower<'_> {
     }
 
     /// Updates the registry to match `wanted`. Logs new errors, including `pod_faults`, and updates the metrics.
-    async fn compare/*=>reconcile*/(&mut self, wanted: Wanted, pod_faults: Vec<(String, String)>) {
+    async fn reconcile(&mut self, wanted: DesiredState, pod_faults: Vec<(String, String)>) {
         // A service is declared before it is configured, and its keys are recorded after that. Both precede its instances.
         let mut undeclared = self.declare(&wanted).await;
         let unconfigured = self.configure(&wanted).await;
         undeclared.extend(self.declare(&wanted).await);
 
-        let Changes { gone, put } = wanted.changes(&self.registry.state());
+        let InstanceChanges { gone, put } = wanted.changes(&self.registry.state());
         let instances = self.instances;
-        let own = self.registry.own();
+        let own = self.registry.node_caller();
         let removed = futures::stream::iter(gone).map(|id| {
             let own = &own;
             async move {
@@ -153,8 +158,8 @@ impl Follower<'_> {
     }
 
     /// Applies the settings of annotations. Returns the errors by service.
-    async fn configure(&self, wanted: &Wanted) -> Vec<(String, String)> {
-        let own = &self.registry.own();
+    async fn configure(&self, wanted: &DesiredState) -> Vec<(String, String)> {
+        let own = &self.registry.node_caller();
         let mut faults = Vec::new();
         for (subject, configuration) in wanted.configurations(&self.registry.state()) {
             let result = match configuration {
@@ -175,12 +180,12 @@ impl Follower<'_> {
 
     /// Declares the services of existing Kubernetes Services, so that the registry keeps them when their last instance
     /// is removed. Returns the errors by service.
-    async fn declare(&self, wanted: &Wanted) -> Vec<(String, String)> {
+    async fn declare(&self, wanted: &DesiredState) -> Vec<(String, String)> {
         let state = self.registry.state();
         if state.level() < DECLARED_SERVICES {
             return Vec::new();
         }
-        let own = &self.registry.own();
+        let own = &self.registry.node_caller();
         let results = futures::stream::iter(wanted.declarations(&state)).map(|declare| async move {
             let service = declare.service.clone();
             let result = self.registry.propose(own, command(Command::DeclareService(declare)), PROPOSE_TIMEOUT).await;

@@ -6,8 +6,8 @@ use k8s_openapi::api::core::v1::{Service, ServicePort};
 use weft_cluster_registry::registry::names;
 use weft_proto::internal::v1::PutInstance;
 
+use super::desired::{ORIGIN, text};
 use super::settings::{AnnotatedSettings, is_setting, setting_names};
-use super::wanted::{ORIGIN, text};
 use crate::config::{ServiceConfig, nearest_key};
 
 /// The prefix of Weft's annotations.
@@ -18,7 +18,7 @@ const KEYS: [&str; 8] = ["service", "namespace", "port", "protocol", "check", "t
 const PROTOCOLS: [(&str, &str); 3] = [("thrift", names::THRIFT), ("http", names::HTTP), ("grpc", "")];
 
 /// The services that a Kubernetes Service offers.
-pub(super) struct Offer/*=>ServiceOffer*/<'a> {
+pub(super) struct ServiceOffer<'a> {
     /// The names of the services that its pods serve.
     pub(super) names: Vec<String>,
     /// The name of the port in its slices; a Service's only port may have none.
@@ -29,10 +29,10 @@ pub(super) struct Offer/*=>ServiceOffer*/<'a> {
     settings: Vec<(&'a str, &'a str)>,
 }
 
-impl<'a> Offer<'a> {
+impl<'a> ServiceOffer<'a> {
     /// # Errors
     /// Names the invalid annotation and its valid values. Errors in settings are left to [`Self::settings`].
-    pub(super) fn of(service: &'a Service) -> Result<Offer<'a>, String> {
+    pub(super) fn of(service: &'a Service) -> Result<ServiceOffer<'a>, String> {
         let metadata = &service.metadata;
         let annotations: BTreeMap<&str, &str> = metadata
             .annotations
@@ -74,7 +74,7 @@ impl<'a> Offer<'a> {
         };
         let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default();
         let port = port(ports, value("port"))?.to_owned();
-        Ok(Offer { names, port, instance, settings })
+        Ok(ServiceOffer { names, port, instance, settings })
     }
 
     /// Returns the settings of one of the services.

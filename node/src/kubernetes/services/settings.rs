@@ -105,7 +105,7 @@ impl AnnotatedSettings {
             return Ok(None);
         }
         // A lower level cannot record the keys, so a removed annotation would leave its setting behind.
-        registry.knows(DECLARED_SERVICES).map_err(|error| error.message)?;
+        registry.require_level(DECLARED_SERVICES).map_err(|error| error.message)?;
 
         let current = ServiceSettings::of(record);
         let mut entries = write_section(&current);

@@ -15,13 +15,13 @@ use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
+use super::desired::{DesiredState, is_annotated};
 use super::labels::Labels;
-use super::wanted::{Wanted, concerns};
 use crate::config::KubernetesConfig;
 use crate::kubernetes::Metrics;
 
 /// The watched objects of the Kubernetes cluster.
-pub(super) struct Cluster/*=>ClusterWatch*/ {
+pub(super) struct ClusterWatch {
     scopes: Vec<Scope>,
     /// Yields when a watched object has changed. A broken watch restarts automatically.
     pub(super) changes: BoxStream<'static, ()>,
@@ -61,8 +61,8 @@ impl<K: Resource<DynamicType = ()> + Clone + 'static> Watched<K> {
     }
 }
 
-impl Cluster {
-    pub(super) fn watch(client: &kube::Client, config: &KubernetesConfig, metrics: &Metrics) -> Cluster {
+impl ClusterWatch {
+    pub(super) fn watch(client: &kube::Client, config: &KubernetesConfig, metrics: &Metrics) -> ClusterWatch {
         let namespaces = &config.namespaces;
         let mut scopes = Vec::new();
         let mut changes = Vec::new();
@@ -71,7 +71,7 @@ impl Cluster {
         for namespace in namespaces {
             // Only the names of Services without Weft's annotations are kept.
             let (services, changed) = watch(client, namespace, metrics, |service: &mut Service| {
-                if !concerns(service) {
+                if !is_annotated(service) {
                     service.spec = None;
                     service.metadata.annotations = None;
                 }
@@ -99,17 +99,20 @@ impl Cluster {
             });
             scopes.push(Scope { namespace: namespace.cloned(), services, slices, pods });
         }
-        Cluster { scopes, changes: select_all(changes).boxed() }
+        ClusterWatch { scopes, changes: select_all(changes).boxed() }
     }
 
     /// Returns the desired state of the namespaces that have been read, or `None` while a watch of all namespaces has
     /// not been read.
-    pub(super) fn wanted(&self) -> Option<Wanted> {
+    pub(super) fn wanted(&self) -> Option<DesiredState> {
         let (read, unread): (Vec<&Scope>, Vec<&Scope>) = self.scopes.iter().partition(|scope| scope.is_read());
         let unread = unread.into_iter().map(|scope| scope.namespace.clone()).collect::<Option<_>>()?;
         let services: Vec<Arc<Service>> = read.iter().flat_map(|scope| scope.services.store.state()).collect();
         let slices: Vec<Arc<EndpointSlice>> = read.iter().flat_map(|scope| scope.slices.store.state()).collect();
-        Some(Wanted { unread, ..Wanted::of(&services, &slices, &|namespace, pod| self.labels(namespace, pod)) })
+        Some(DesiredState {
+            unread,
+            ..DesiredState::of(&services, &slices, &|namespace, pod| self.labels(namespace, pod))
+        })
     }
 
     fn labels(&self, namespace: &str, pod: &str) -> Option<Labels> {

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn released_entries_come_from_the_disk_and_the_others_from_memory() {
-    live(&MemoryDisk::default(), &small(), async |storage, _, _| {
+    run_process(&MemoryDisk::default(), &small(), async |storage, _, _| {
         let log = storage.create_group(GROUP, 1).await.unwrap();
         let comes_from_disk = async |index: u64, payload: &[u8]| {
             let before = storage.metrics().entries_read.get();
@@ -29,7 +29,7 @@ fn released_entries_come_from_the_disk_and_the_others_from_memory() {
 
 #[test]
 fn counts_entries_backwards_within_byte_limit() {
-    live(&MemoryDisk::default(), &small(), async |storage, _, _| {
+    run_process(&MemoryDisk::default(), &small(), async |storage, _, _| {
         let log = storage.create_group(GROUP, 1).await.unwrap();
         append(&log, vec![entry(1, 0, b"a"), entry(1, 1, b"large"), entry(1, 2, b"cc"), entry(1, 3, b"d")])
             .await

@@ -21,7 +21,7 @@ fn find(disk: &MemoryDisk, needle: &[u8]) -> (PathBuf, u64) {
 
 /// Creates two groups and appends three entries to each, alternately and one per frame.
 fn write_two(disk: &MemoryDisk) {
-    live(disk, &small(), async |storage, _, _| {
+    run_process(disk, &small(), async |storage, _, _| {
         let one = storage.create_group(RaftGroup(1), 11).await.unwrap();
         let two = storage.create_group(RaftGroup(2), 22).await.unwrap();
         for index in 0..3 {
@@ -32,7 +32,7 @@ fn write_two(disk: &MemoryDisk) {
 }
 
 fn fenced(disk: &MemoryDisk) -> Vec<(u64, Option<String>)> {
-    live(disk, &small(), async |_, recovered, _| {
+    run_process(disk, &small(), async |_, recovered, _| {
         recovered.into_iter().map(|group| (group.group.0, group.fenced)).collect()
     })
 }
@@ -41,7 +41,7 @@ fn fenced(disk: &MemoryDisk) -> Vec<(u64, Option<String>)> {
 fn drops_torn_tail_and_continues_journal() {
     let disk = MemoryDisk::default();
     write_two(&disk);
-    live(&disk, &small(), async |storage, _, _| {
+    run_process(&disk, &small(), async |storage, _, _| {
         let one = storage.log(RaftGroup(1)).unwrap();
         append(&one, vec![entry(1, 3, &[b'l'; 5000])]).await.unwrap();
     });
@@ -52,12 +52,12 @@ fn drops_torn_tail_and_continues_journal() {
     for _ in 0..3 {
         assert!(fenced(&disk).iter().all(|(_, reason)| reason.is_none()));
     }
-    live(&disk, &small(), async |storage, _, _| {
+    run_process(&disk, &small(), async |storage, _, _| {
         let one = storage.log(RaftGroup(1)).unwrap();
         assert_eq!(one.state().last, Some(at(1, 2)));
         append(&one, vec![entry(2, 3, b"again")]).await.unwrap();
     });
-    live(&disk, &small(), async |storage, recovered, _| {
+    run_process(&disk, &small(), async |storage, recovered, _| {
         assert!(recovered.iter().all(|group| group.fenced.is_none()));
         let one = storage.log(RaftGroup(1)).unwrap();
         assert_eq!(one.read(3..4, 99).await.unwrap(), vec![entry(2, 3, b"again")]);
@@ -70,14 +70,14 @@ fn a_flipped_payload_bit_fences_its_group_only() {
         let disk = MemoryDisk::default();
         write_two(&disk);
         let (path, position) = find(&disk, needle.as_bytes());
-        disk.flip(&path, position, 0);
+        disk.flip_bit(&path, position, 0);
         // The group stays fenced after a restart, and after a checkpoint has released the journal.
         for _ in 0..2 {
             let found = fenced(&disk);
             assert_eq!(found[0], (1, None));
             assert!(found[1].1.as_ref().unwrap().contains("does not match its CRC"), "{found:?}");
         }
-        live(&disk, &small(), async |storage, _, _| {
+        run_process(&disk, &small(), async |storage, _, _| {
             let one = storage.log(RaftGroup(1)).unwrap();
             assert_eq!(one.state().last, Some(at(1, 2)));
             append(&one, vec![entry(1, 3, b"goes on")]).await.unwrap();
@@ -87,7 +87,7 @@ fn a_flipped_payload_bit_fences_its_group_only() {
             storage.checkpoint().await.unwrap();
         });
         assert!(fenced(&disk)[1].1.is_some());
-        live(&disk, &small(), async |storage, _, _| {
+        run_process(&disk, &small(), async |storage, _, _| {
             storage.delete_group(RaftGroup(2)).await.unwrap();
             let two = storage.create_group(RaftGroup(2), 23).await.unwrap();
             append(&two, vec![entry(1, 0, b"new")]).await.unwrap();
@@ -104,7 +104,7 @@ fn a_lost_header_in_the_middle_fences_all_groups() {
     let frame = position / 4096 * 4096;
     for damage in [20u64, 0] {
         let copy = disk.bytes(&path).unwrap();
-        disk.flip(&path, frame + damage, 3);
+        disk.flip_bit(&path, frame + damage, 3);
         let found = fenced(&disk);
         assert!(found.iter().all(|(_, reason)| reason.is_some()), "{damage}: {found:?}");
         disk.corrupt(&path, |bytes| bytes.clone_from(&copy));
@@ -118,20 +118,20 @@ fn a_lost_header_in_the_middle_fences_all_groups() {
 fn frame_loss_is_recorded_permanently() {
     let disk = MemoryDisk::default();
     write_two(&disk);
-    live(&disk, &small(), async |storage, _, _| assert!(!storage.lost()));
+    run_process(&disk, &small(), async |storage, _, _| assert!(!storage.has_lost_frames()));
     let (path, position) = find(&disk, b"two 1");
     let copy = disk.bytes(&path).unwrap();
-    disk.flip(&path, position / 4096 * 4096 + 20, 3);
-    live(&disk, &small(), async |storage, _, _| assert!(storage.lost()));
+    disk.flip_bit(&path, position / 4096 * 4096 + 20, 3);
+    run_process(&disk, &small(), async |storage, _, _| assert!(storage.has_lost_frames()));
     disk.corrupt(&path, |bytes| bytes.clone_from(&copy));
-    live(&disk, &small(), async |storage, _, _| assert!(storage.lost()));
+    run_process(&disk, &small(), async |storage, _, _| assert!(storage.has_lost_frames()));
 }
 
 #[test]
 fn a_journal_that_ends_before_its_checkpoint_is_damage() {
     let disk = MemoryDisk::default();
     write_two(&disk);
-    live(&disk, &small(), async |storage, _, _| {
+    run_process(&disk, &small(), async |storage, _, _| {
         append(&storage.log(RaftGroup(1)).unwrap(), vec![entry(1, 3, b"the last")]).await.unwrap();
         storage.checkpoint().await.unwrap();
     });
@@ -144,11 +144,11 @@ fn a_journal_that_ends_before_its_checkpoint_is_damage() {
 fn corrupt_entry_found_by_reader_fences_group() {
     let disk = MemoryDisk::default();
     write_two(&disk);
-    live(&disk, &small(), async |storage, _, _| {
+    run_process(&disk, &small(), async |storage, _, _| {
         let one = storage.log(RaftGroup(1)).unwrap();
         assert_eq!(one.read(1..2, 9).await.unwrap().len(), 1);
         let (path, position) = find(&disk, b"one 1");
-        disk.flip(&path, position + 2, 7);
+        disk.flip_bit(&path, position + 2, 7);
         assert_eq!(one.read(1..2, 9).await.unwrap_err().kind(), io::ErrorKind::InvalidData);
         assert_eq!(append(&one, vec![entry(1, 3, b"no")]).await.unwrap_err().kind(), io::ErrorKind::InvalidData);
     });
@@ -158,7 +158,7 @@ fn corrupt_entry_found_by_reader_fences_group() {
 fn corrupt_segment_is_not_served_and_truncated_segment_fences() {
     let disk = MemoryDisk::default();
     let part = partition(4);
-    live(&disk, &small(), async |storage, _, _| {
+    run_process(&disk, &small(), async |storage, _, _| {
         storage.create_group(GROUP, 1).await.unwrap();
         let replica = Arc::new(Replica::default());
         storage.register(GROUP, replica.clone());
@@ -175,15 +175,15 @@ fn corrupt_segment_is_not_served_and_truncated_segment_fences() {
     let whole = disk.bytes(&path).unwrap();
     let second = joined(batch(part, 0, 300)).len() as u64;
     for byte in [second + 10, second + 150] {
-        disk.flip(&path, byte, 1);
-        live(&disk, &small(), async |storage, _, _| {
+        disk.flip_bit(&path, byte, 1);
+        run_process(&disk, &small(), async |storage, _, _| {
             let segments = storage.segments(GROUP);
             assert_eq!(segments.read(part, Offset(0), 1).await.unwrap().len(), 1);
             assert_eq!(segments.read(part, Offset(1), 1).await.unwrap_err().kind(), io::ErrorKind::InvalidData);
         });
         let report = may_block(|| dump(&disk, Path::new(DIR))).unwrap();
         assert_eq!(report.problems.len(), 1, "{report:?}");
-        disk.flip(&path, byte, 1);
+        disk.flip_bit(&path, byte, 1);
     }
     let report = may_block(|| dump(&disk, Path::new(DIR))).unwrap();
     assert!(report.problems.is_empty());
@@ -198,7 +198,7 @@ fn corrupt_segment_is_not_served_and_truncated_segment_fences() {
 fn scrub_finds_corruption_in_unread_segments() {
     let disk = MemoryDisk::default();
     let part = partition(4);
-    live(&disk, &small(), async |storage, _, _| {
+    run_process(&disk, &small(), async |storage, _, _| {
         storage.create_group(GROUP, 1).await.unwrap();
         let replica = Arc::new(Replica::default());
         storage.register(GROUP, replica.clone());
@@ -218,7 +218,7 @@ fn scrub_finds_corruption_in_unread_segments() {
     assert!(segments.len() > 2, "{segments:?}");
     let bytes: usize = segments.iter().map(|path| disk.bytes(path).unwrap().len()).sum();
     let scrubbed = |config: &StorageConfig| {
-        live(&disk, config, async |storage, _, _| {
+        run_process(&disk, config, async |storage, _, _| {
             for _ in 0..500 {
                 if storage.damage(GROUP).is_some() || storage.metrics().scrubbed_bytes.get() >= bytes as u64 {
                     break;
@@ -232,10 +232,10 @@ fn scrub_finds_corruption_in_unread_segments() {
     assert_eq!(scrubbed(&StorageConfig { scrub_bytes_per_second: ByteSize::b(0), ..small() }), (None, 0));
     let last = segments.last().unwrap();
     for byte in [10, 150, disk.bytes(last).unwrap().len() - 1] {
-        disk.flip(last, byte as u64, 3);
+        disk.flip_bit(last, byte as u64, 3);
         let (damage, _) = scrubbed(&config);
         assert!(damage.as_ref().is_some_and(|damage| damage.contains("is corrupt at byte")), "{byte}: {damage:?}");
-        disk.flip(last, byte as u64, 3);
+        disk.flip_bit(last, byte as u64, 3);
     }
 }
 
@@ -244,13 +244,13 @@ fn recovers_from_corrupt_current_or_manifest() {
     for name in ["CURRENT", "MANIFEST-2"] {
         let disk = MemoryDisk::default();
         write_two(&disk);
-        live(&disk, &small(), async |storage, _, _| {
+        run_process(&disk, &small(), async |storage, _, _| {
             storage.checkpoint().await.unwrap();
             append(&storage.log(RaftGroup(1)).unwrap(), vec![entry(1, 3, b"more")]).await.unwrap();
             storage.checkpoint().await.unwrap();
         });
-        disk.flip(&Path::new(DIR).join(name), 24, 1);
-        live(&disk, &small(), async |storage, recovered, _| {
+        disk.flip_bit(&Path::new(DIR).join(name), 24, 1);
+        run_process(&disk, &small(), async |storage, recovered, _| {
             assert!(recovered.iter().all(|group| group.fenced.is_none()), "{name}: {recovered:?}");
             assert_eq!(storage.log(RaftGroup(1)).unwrap().state().last, Some(at(1, 3)));
         });

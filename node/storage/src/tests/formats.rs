@@ -20,7 +20,7 @@ fn journal_frames_do_not_change() {
     let (frame, crc) = encoder.encode(99, 0x0102_0304, records.len(), || records.iter());
     assert_eq!(frame.len() as u64, frame::frame_bytes(3, 18));
     golden("journal-frame", frame);
-    let frame::Found::Whole(read) = frame::decode(frame, 0) else { panic!("it is whole") };
+    let frame::Found::Complete(read) = frame::decode(frame, 0) else { panic!("it is whole") };
     assert_eq!((read.lsn, read.prev_crc, read.crc, read.records.len()), (99, 0x0102_0304, crc, 3));
 }
 
@@ -103,7 +103,7 @@ fn a_lineage_keeps_its_bytes_and_is_ignored_by_earlier_releases() {
 #[test]
 fn fuzz_journal_frames_and_manifests() {
     let disk = MemoryDisk::default();
-    live(&disk, &small(), async |storage, _, _| {
+    run_process(&disk, &small(), async |storage, _, _| {
         for group in 1..4 {
             storage.create_group(RaftGroup(group), group).await.unwrap();
         }

@@ -25,7 +25,7 @@ async fn settled(storage: &Storage, disk: &MemoryDisk) {
 #[test]
 fn segment_writes_resume_after_full_disk() {
     let disk = MemoryDisk::default();
-    live(&disk, &small(), async |storage, _, host| {
+    run_process(&disk, &small(), async |storage, _, host| {
         storage.create_group(GROUP, 1).await.unwrap();
         settled(&storage, &disk).await;
         let segments = storage.segments(GROUP);
@@ -58,7 +58,7 @@ fn segment_writes_resume_after_full_disk() {
 #[test]
 fn journal_writes_resume_after_full_disk() {
     let disk = MemoryDisk::default();
-    live(&disk, &small(), async |storage, _, host| {
+    run_process(&disk, &small(), async |storage, _, host| {
         let log = storage.create_group(GROUP, 1).await.unwrap();
         settled(&storage, &disk).await;
         let files = journal_files(&disk);
@@ -75,7 +75,7 @@ fn journal_writes_resume_after_full_disk() {
         written.await.unwrap();
         assert_eq!(host.aborted(), None);
     });
-    live(&disk, &small(), async |storage, _, _| {
+    run_process(&disk, &small(), async |storage, _, _| {
         assert_eq!(storage.log(GROUP).unwrap().state().last, Some(at(1, 0)));
     });
 }
@@ -83,7 +83,7 @@ fn journal_writes_resume_after_full_disk() {
 #[test]
 fn checkpoint_can_be_retried_after_full_disk() {
     let disk = MemoryDisk::default();
-    live(&disk, &small(), async |storage, _, host| {
+    run_process(&disk, &small(), async |storage, _, host| {
         storage.create_group(GROUP, 1).await.unwrap();
         settled(&storage, &disk).await;
         disk.set_capacity(Some(used(&disk)));
@@ -101,7 +101,7 @@ fn checkpoint_retries_on_full_disk_are_rate_limited() {
     struct FreezeCounter(AtomicUsize);
 
     impl Checkpointed for FreezeCounter {
-        fn freeze(&self, _force: bool) -> Option<Frozen> {
+        fn freeze(&self, _force: bool) -> Option<FrozenReplica> {
             self.0.fetch_add(1, Ordering::Relaxed);
             None
         }
@@ -109,7 +109,7 @@ fn checkpoint_retries_on_full_disk_are_rate_limited() {
     }
 
     let disk = MemoryDisk::default();
-    live(&disk, &small(), async |storage, _, _| {
+    run_process(&disk, &small(), async |storage, _, _| {
         let log = storage.create_group(GROUP, 1).await.unwrap();
         settled(&storage, &disk).await;
         let freezes = Arc::new(FreezeCounter::default());
@@ -129,10 +129,10 @@ fn checkpoint_retries_on_full_disk_are_rate_limited() {
 #[test]
 fn catch_up_is_limited_until_the_checkpoint_that_it_triggers() {
     let disk = MemoryDisk::default();
-    live(&disk, &small(), async |storage, _, _| {
+    run_process(&disk, &small(), async |storage, _, _| {
         settled(&storage, &disk).await;
         disk.set_capacity(Some(used(&disk) + 800_000));
-        space::look(&storage.inner).await;
+        space::check(&storage.inner).await;
         assert!(storage.admit_catch_up(50_000) && storage.admit_catch_up(40_000));
         assert!(!storage.admit_catch_up(20_000), "an eighth of the free space is used");
         // Nothing was written, as after a log conflict, and this append alone exceeds the limit.
@@ -145,7 +145,7 @@ fn catch_up_is_limited_until_the_checkpoint_that_it_triggers() {
 fn watermark_has_hysteresis() {
     let disk = MemoryDisk::default();
     let config = StorageConfig { free_bytes_min: ByteSize::kib(64), ..small() };
-    live(&disk, &config, async |storage, _, _| {
+    run_process(&disk, &config, async |storage, _, _| {
         settled(&storage, &disk).await;
         let mut is_full_now = storage.full_watch();
         let mut leave = async |free: u64, full: bool| {
@@ -158,7 +158,7 @@ fn watermark_has_hysteresis() {
         leave(80 << 10, false).await;
         leave(63 << 10, true).await;
         disk.set_capacity(Some(used(&disk) + (66 << 10)));
-        space::look(&storage.inner).await;
+        space::check(&storage.inner).await;
         assert!(storage.full(), "66 KiB are above the watermark, and not enough above it");
     });
 }
@@ -168,7 +168,7 @@ fn appends_between_space_checks_count_as_used() {
     let disk = MemoryDisk::default();
     disk.set_capacity(Some(1 << 20));
     let config = StorageConfig { free_bytes_min: ByteSize::kib(64), ..small() };
-    live(&disk, &config, async |storage, _, _| {
+    run_process(&disk, &config, async |storage, _, _| {
         let log = storage.create_group(GROUP, 1).await.unwrap();
         settled(&storage, &disk).await;
         assert!(!storage.full());
@@ -183,7 +183,7 @@ fn ballast_is_released_on_full_disk_and_recreated() {
     let disk = MemoryDisk::default();
     let config = StorageConfig { free_bytes_min: ByteSize::kib(64), ballast_bytes: ByteSize::kib(32), ..small() };
     let has_ballast = || disk.files().iter().any(|path| path.ends_with("BALLAST"));
-    live(&disk, &config, async |storage, _, _| {
+    run_process(&disk, &config, async |storage, _, _| {
         until(has_ballast).await;
         settled(&storage, &disk).await;
         disk.set_capacity(Some(used(&disk) + (8 << 10)));
@@ -193,7 +193,7 @@ fn ballast_is_released_on_full_disk_and_recreated() {
     });
     // Free space is below the reserve of half the ballast, which segments must not use.
     disk.set_capacity(Some(used(&disk) + (12 << 10)));
-    live(&disk, &config, async |storage, _, _| {
+    run_process(&disk, &config, async |storage, _, _| {
         storage.create_group(GROUP, 1).await.unwrap();
         let segments = storage.segments(GROUP);
         let (header, body) = batch(partition(0), 0, 100);
@@ -212,13 +212,13 @@ fn ballast_is_released_on_full_disk_and_recreated() {
 fn rejects_snapshot_that_does_not_fit() {
     let disk = MemoryDisk::default();
     let config = StorageConfig { free_bytes_min: ByteSize::kib(64), ..small() };
-    live(&disk, &config, async |storage, _, _| {
+    run_process(&disk, &config, async |storage, _, _| {
         storage.create_group(GROUP, 1).await.unwrap();
         settled(&storage, &disk).await;
         let wanted = vec![SegmentInfo { partition: partition(0), base: Offset(0), bytes: 20 << 10, crc: 1 }];
         assert!(storage.segments(GROUP).stage(wanted.clone()).await.is_ok());
         disk.set_capacity(Some(used(&disk) + (80 << 10)));
-        space::look(&storage.inner).await;
+        space::check(&storage.inner).await;
         assert!(is_full(&storage.segments(GROUP).stage(wanted).await.err().unwrap()));
         assert!(storage.segments(GROUP).stage(Vec::new()).await.is_ok());
     });
@@ -228,7 +228,7 @@ fn rejects_snapshot_that_does_not_fit() {
 fn descriptor_exhaustion_is_retryable() {
     let disk = MemoryDisk::default();
     let stored = joined(batch(partition(0), 0, 1500));
-    live(&disk, &small(), async |storage, _, host| {
+    run_process(&disk, &small(), async |storage, _, host| {
         let log = storage.create_group(GROUP, 1).await.unwrap();
         settled(&storage, &disk).await;
         let replica = Arc::new(Replica::default());
@@ -258,7 +258,7 @@ fn descriptor_exhaustion_is_retryable() {
     });
     // The second checkpoint must have synced the segment that the first could not open.
     disk.crash(Crash::LoseAll);
-    live(&disk, &small(), async |storage, _, _| {
+    run_process(&disk, &small(), async |storage, _, _| {
         assert_eq!(storage.log(GROUP).unwrap().state().last, Some(at(1, 1)));
         let read = storage.segments(GROUP).read(partition(0), Offset(0), 1 << 20).await.unwrap();
         assert_eq!(read, vec![stored.clone()]);
@@ -270,7 +270,7 @@ fn segment_files_that_are_open_are_bounded() {
     const OPEN_MAX: usize = 16;
     let disk = MemoryDisk::default();
     let config = StorageConfig { files_open_max: OPEN_MAX as u32, ..small() };
-    live(&disk, &config, async |storage, _, _| {
+    run_process(&disk, &config, async |storage, _, _| {
         storage.create_group(GROUP, 1).await.unwrap();
         let segments = storage.segments(GROUP);
         for round in 0..2 {

@@ -26,7 +26,7 @@ impl Model {
 
 /// A group's history: the model after each operation, the number of durable operations, and the applied entries.
 #[derive(Default)]
-struct Life/*=>GroupHistory*/ {
+struct GroupHistory {
     history: Vec<Model>,
     acked: Arc<AtomicUsize>,
     term: u64,
@@ -37,7 +37,7 @@ struct Life/*=>GroupHistory*/ {
     covered: Option<LogPosition>,
 }
 
-impl Life {
+impl GroupHistory {
     fn now(&self) -> &Model {
         self.history.last().unwrap()
     }
@@ -54,14 +54,14 @@ fn storage_config(rng: &mut SeededRng) -> StorageConfig {
     }
 }
 
-async fn operate(storage: &Storage, rng: &mut SeededRng, histories: &mut BTreeMap<u64, Life>) {
+async fn operate(storage: &Storage, rng: &mut SeededRng, histories: &mut BTreeMap<u64, GroupHistory>) {
     let id = 1 + rng.below(3);
     let Some(log) = storage.log(RaftGroup(id)) else { return };
     let life = histories.get_mut(&id).unwrap();
     let mut model = life.now().clone();
     let number = life.history.len();
     let acked = Arc::clone(&life.acked);
-    let ack: Done = Box::new(move |result| {
+    let ack: WriteCallback = Box::new(move |result| {
         result.unwrap();
         assert!(acked.swap(number, Ordering::Relaxed) < number, "in order");
     });
@@ -121,7 +121,12 @@ async fn operate(storage: &Storage, rng: &mut SeededRng, histories: &mut BTreeMa
 }
 
 /// Checks that the recovered state is one that the model allows, and resets the model to it.
-async fn verify(seed: u64, storage: &Storage, recovered: &[RecoveredGroup], histories: &mut BTreeMap<u64, Life>) {
+async fn verify(
+    seed: u64,
+    storage: &Storage,
+    recovered: &[RecoveredGroup],
+    histories: &mut BTreeMap<u64, GroupHistory>,
+) {
     for (id, life) in histories {
         let found = recovered.iter().find(|group| group.group.0 == *id).expect("the group is there");
         assert_eq!(found.fenced, None, "seed {seed} group {id}");
@@ -140,7 +145,7 @@ async fn verify(seed: u64, storage: &Storage, recovered: &[RecoveredGroup], hist
         };
         let model = life.history[acked..].iter().find(fits);
         assert!(model.is_some(), "seed {seed} group {id}: {acked} of {} acked, found {state:?}", life.history.len());
-        let reported = life.replica.told.lock().take();
+        let reported = life.replica.checkpointed_at.lock().take();
         life.covered = life.covered.max(reported);
         let checkpoint = found.checkpoint.as_ref().map(|(at, _)| *at);
         assert!(checkpoint >= life.covered, "seed {seed} group {id}");
@@ -170,18 +175,18 @@ async fn verify(seed: u64, storage: &Storage, recovered: &[RecoveredGroup], hist
 fn run(seed: u64) {
     let mut rng = SeededRng::new(seed);
     let disk = MemoryDisk::default();
-    let mut histories: BTreeMap<u64, Life> = BTreeMap::new();
-    live(&disk, &small(), async |storage, _, _| {
+    let mut histories: BTreeMap<u64, GroupHistory> = BTreeMap::new();
+    run_process(&disk, &small(), async |storage, _, _| {
         for id in 1..=3 {
             storage.create_group(RaftGroup(id), id).await.unwrap();
         }
     });
     for id in 1..=3 {
-        histories.insert(id, Life { history: vec![Model::default()], term: 1, ..Life::default() });
+        histories.insert(id, GroupHistory { history: vec![Model::default()], term: 1, ..GroupHistory::default() });
     }
     for _ in 0..6 {
         let config = storage_config(&mut rng);
-        live(&disk, &config, async |storage, recovered, host| {
+        run_process(&disk, &config, async |storage, recovered, host| {
             verify(seed, &storage, &recovered, &mut histories).await;
             for _ in 0..rng.below(120) {
                 operate(&storage, &mut rng, &mut histories).await;

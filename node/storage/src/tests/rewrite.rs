@@ -15,17 +15,17 @@ fn config() -> StorageConfig {
 }
 
 /// Rewrites the segments that start before `below`, keeping only the offsets in `left`. Each event has its own batch.
-pub(super) async fn leave/*=>compact_to*/(segments: &Segments, below: u64, join_bytes: u64, left: &[u64]) {
+pub(super) async fn compact_to(segments: &Segments, below: u64, join_bytes: u64, left: &[u64]) {
     let left: BTreeSet<u64> = left.iter().copied().collect();
     let retain = move |batch: &Batch| Ok(Vec::from_iter(left.contains(&batch.header().base_offset).then_some(0..1)));
     rewrite(segments, below, join_bytes, Arc::new(retain)).await;
 }
 
-async fn rewrite(segments: &Segments, below: u64, join_bytes: u64, retain: Stays) {
+async fn rewrite(segments: &Segments, below: u64, join_bytes: u64, retain: RetainFilter) {
     let partition = partition(PART);
     let below = Offset(below);
     let snapshots = segments.snapshots();
-    let rewrite = Rewrite { partition, below, stays: retain, join_bytes, bytes_per_second: u64::MAX, snapshots };
+    let rewrite = Rewrite { partition, below, retain, join_bytes, bytes_per_second: u64::MAX, snapshots };
     assert!(segments.rewrite(&rewrite).await.unwrap(), "no snapshot was installed");
 }
 
@@ -42,8 +42,8 @@ async fn offsets(segments: &Segments) -> Vec<u64> {
 struct Idle(Segments);
 
 impl Checkpointed for Idle {
-    fn freeze(&self, force: bool) -> Option<Frozen> {
-        force.then(|| Frozen { at: at(1, 8), state: Bytes::from_static(b"again"), extents: self.0.extents() })
+    fn freeze(&self, force: bool) -> Option<FrozenReplica> {
+        force.then(|| FrozenReplica { at: at(1, 8), state: Bytes::from_static(b"again"), extents: self.0.extents() })
     }
     fn checkpointed(&self, _: LogPosition) {}
 }
@@ -53,7 +53,7 @@ fn a_crash_leaves_the_old_files_or_the_new_ones() {
     for seed in 0..20 {
         let disk = MemoryDisk::default();
         let files = || disk.files().iter().filter(|path| path.extension().is_some_and(|end| end == "seg")).count();
-        live(&disk, &config(), async |storage, _, _| {
+        run_process(&disk, &config(), async |storage, _, _| {
             storage.create_group(GROUP, 1).await.unwrap();
             let replica = Arc::new(Replica::default());
             storage.register(GROUP, replica.clone());
@@ -61,30 +61,30 @@ fn a_crash_leaves_the_old_files_or_the_new_ones() {
             fill(&segments, 0..8);
             replica.set(at(1, 8), b"all", &segments);
             storage.checkpoint().await.unwrap();
-            leave(&segments, 6, 0, &[2, 5]).await;
+            compact_to(&segments, 6, 0, &[2, 5]).await;
             assert_eq!((offsets(&segments).await, ends(&segments)), (vec![2, 5, 6, 7], vec![3, 6, 8]));
             assert_eq!(files(), 6, "old files remain while a checkpoint refers to them");
         });
         disk.crash(Crash::Some(seed));
-        live(&disk, &config(), async |storage, recovered, _| {
+        run_process(&disk, &config(), async |storage, recovered, _| {
             assert_eq!(recovered[0].fenced, None);
             let segments = storage.segments(GROUP);
             assert_eq!(offsets(&segments).await, (0..8).collect::<Vec<_>>());
             assert_eq!(files(), 4, "no checkpoint refers to the new files");
             storage.register(GROUP, Arc::new(Idle(segments.clone())));
-            leave(&segments, 6, 0, &[2, 5]).await;
+            compact_to(&segments, 6, 0, &[2, 5]).await;
             storage.checkpoint().await.unwrap();
             assert_eq!(files(), 6, "the manifest before it may be needed");
             storage.checkpoint().await.unwrap();
             assert_eq!(files(), 3);
         });
         disk.crash(Crash::Some(seed));
-        live(&disk, &config(), async |storage, recovered, _| {
+        run_process(&disk, &config(), async |storage, recovered, _| {
             assert_eq!(recovered[0].fenced, None);
             let segments = storage.segments(GROUP);
             assert_eq!((offsets(&segments).await, ends(&segments)), (vec![2, 5, 6, 7], vec![3, 6, 8]));
             fill(&segments, 8..10);
-            leave(&segments, 8, u64::MAX, &[2, 7]).await;
+            compact_to(&segments, 8, u64::MAX, &[2, 7]).await;
             assert_eq!((offsets(&segments).await, ends(&segments)), (vec![2, 7, 8, 9], vec![8, 10]));
         });
     }
@@ -93,7 +93,7 @@ fn a_crash_leaves_the_old_files_or_the_new_ones() {
 #[test]
 fn rewrite_does_not_restore_trimmed_segments() {
     let disk = MemoryDisk::default();
-    live(&disk, &config(), async |storage, _, _| {
+    run_process(&disk, &config(), async |storage, _, _| {
         storage.create_group(GROUP, 1).await.unwrap();
         let segments = storage.segments(GROUP);
         fill(&segments, 0..8);

@@ -5,7 +5,7 @@ use super::*;
 /// A disk with a replica that has `events` events in two partitions.
 fn source(events: u64) -> MemoryDisk {
     let disk = MemoryDisk::default();
-    live(&disk, &small(), async |storage, _, _| {
+    run_process(&disk, &small(), async |storage, _, _| {
         storage.create_group(GROUP, 1).await.unwrap();
         let replica = Arc::new(Replica::default());
         storage.register(GROUP, replica.clone());
@@ -59,13 +59,13 @@ async fn receive(staging: &mut Staging, content: &[(SegmentInfo, Bytes)]) {
 #[test]
 fn snapshot_pins_files_during_rewrite() {
     let unread = StorageConfig { scrub_bytes_per_second: ByteSize::b(0), ..small() };
-    live(&source(10), &unread, async |storage, _, _| {
+    run_process(&source(10), &unread, async |storage, _, _| {
         let segments = storage.segments(GROUP);
         let (before, pin) = segments.manifest(segments.extents()).await.unwrap();
         let all = content(&segments, &before).await;
         // The snapshot's last segment grows before it is rewritten, so even its rewritten version has more events.
         fill(&segments, 10..14).await;
-        super::rewrite::leave(&segments, 12, 0, &[1, 4, 9, 10, 11]).await;
+        super::rewrite::compact_to(&segments, 12, 0, &[1, 4, 9, 10, 11]).await;
         assert_eq!(content(&segments, &before).await, all);
         let (after, _pin) = segments.manifest(segments.extents()).await.unwrap();
         for (info, bytes) in content(&segments, &after).await {
@@ -82,7 +82,7 @@ fn a_snapshot_is_installed_whole_or_not_at_all() {
     let mut files = Vec::new();
     // The scrub would pin the file that it reads.
     let unread = StorageConfig { scrub_bytes_per_second: ByteSize::b(0), ..small() };
-    let content: Vec<(SegmentInfo, Bytes)> = live(&from, &unread, async |storage, _, _| {
+    let content: Vec<(SegmentInfo, Bytes)> = run_process(&from, &unread, async |storage, _, _| {
         let segments = storage.segments(GROUP);
         let (infos, pin) = segments.manifest(segments.extents()).await.unwrap();
         let replica = Arc::new(Replica::default());
@@ -106,7 +106,7 @@ fn a_snapshot_is_installed_whole_or_not_at_all() {
     assert!(files.len() > 6);
 
     let to = source(12);
-    live(&to, &small(), async |storage, _, _| {
+    run_process(&to, &small(), async |storage, _, _| {
         let log = storage.log(GROUP).unwrap();
         append(&log, vec![entry(1, 0, b"a"), entry(1, 1, b"b"), entry(1, 2, b"stale")]).await.unwrap();
         let segments = storage.segments(GROUP);
@@ -132,7 +132,7 @@ fn a_snapshot_is_installed_whole_or_not_at_all() {
     });
     for round in 0..3 {
         to.crash(Crash::LoseAll);
-        live(&to, &small(), async |storage, recovered, _| {
+        run_process(&to, &small(), async |storage, recovered, _| {
             assert_eq!(recovered[0].fenced, None);
             let (position, state) = recovered[0].checkpoint.clone().unwrap();
             assert_eq!((position, &state[..]), (at(2, 9), &b"installed"[..]));
@@ -149,7 +149,7 @@ fn a_snapshot_is_installed_whole_or_not_at_all() {
 #[test]
 fn a_crash_around_the_switch_leaves_the_old_or_the_new() {
     let from = source(20);
-    let content: Vec<(SegmentInfo, Bytes)> = live(&from, &small(), async |storage, _, _| {
+    let content: Vec<(SegmentInfo, Bytes)> = run_process(&from, &small(), async |storage, _, _| {
         let segments = storage.segments(GROUP);
         let (infos, _pin) = segments.manifest(segments.extents()).await.unwrap();
         content(&segments, &infos).await
@@ -159,7 +159,7 @@ fn a_crash_around_the_switch_leaves_the_old_or_the_new() {
     let mut new = 0;
     for yields in 0..24 {
         let to = source(5);
-        live(&to, &small(), async |storage, _, _| {
+        run_process(&to, &small(), async |storage, _, _| {
             let mut staging = storage.segments(GROUP).stage(files.clone()).await.unwrap();
             receive(&mut staging, &content).await;
             tokio::spawn(staging.commit(at(2, 9), Bytes::from_static(b"installed")));
@@ -168,7 +168,7 @@ fn a_crash_around_the_switch_leaves_the_old_or_the_new() {
             }
         });
         to.crash(Crash::Some(yields));
-        live(&to, &small(), async |storage, recovered, _| {
+        run_process(&to, &small(), async |storage, recovered, _| {
             assert_eq!(recovered[0].fenced, None);
             match &recovered[0].checkpoint.as_ref().unwrap().1[..] {
                 b"installed" => {
@@ -189,14 +189,14 @@ fn a_crash_around_the_switch_leaves_the_old_or_the_new() {
 #[test]
 fn checkpoint_during_snapshot_transfer_does_not_hide_snapshot() {
     let from = source(20);
-    let content: Vec<(SegmentInfo, Bytes)> = live(&from, &small(), async |storage, _, _| {
+    let content: Vec<(SegmentInfo, Bytes)> = run_process(&from, &small(), async |storage, _, _| {
         let segments = storage.segments(GROUP);
         let (infos, _pin) = segments.manifest(segments.extents()).await.unwrap();
         content(&segments, &infos).await
     });
     let files: Vec<_> = content.iter().map(|(info, _)| info.clone()).collect();
     let to = source(5);
-    live(&to, &small(), async |storage, _, _| {
+    run_process(&to, &small(), async |storage, _, _| {
         let replica = Arc::new(Replica::default());
         storage.register(GROUP, replica.clone());
         let mut staging = storage.segments(GROUP).stage(files.clone()).await.unwrap();
@@ -206,7 +206,7 @@ fn checkpoint_during_snapshot_transfer_does_not_hide_snapshot() {
         staging.commit(at(2, 9), Bytes::from_static(b"installed")).await.unwrap();
     });
     to.crash(Crash::LoseAll);
-    live(&to, &small(), async |storage, recovered, _| {
+    run_process(&to, &small(), async |storage, recovered, _| {
         assert_eq!(recovered[0].fenced, None);
         let (position, state) = recovered[0].checkpoint.clone().unwrap();
         assert_eq!((position, &state[..]), (at(2, 9), &b"installed"[..]));

@@ -15,7 +15,7 @@ fn append(segments: &Segments, first: u64, times_ms: &[i64]) {
 fn finds_times_in_reopened_segments_and_in_unwritten_batches() {
     let disk = MemoryDisk::default();
     let config = StorageConfig { segment_bytes: ByteSize::kib(130), ..small() };
-    live(&disk, &config, async |storage, _, _| {
+    run_process(&disk, &config, async |storage, _, _| {
         storage.create_group(GROUP, 1).await.unwrap();
         let replica = Arc::new(Replica::default());
         storage.register(GROUP, replica.clone());
@@ -24,7 +24,7 @@ fn finds_times_in_reopened_segments_and_in_unwritten_batches() {
         replica.set(at(1, 4), b"state", &segments);
         storage.checkpoint().await.unwrap();
     });
-    live(&disk, &config, async |storage, _, _| {
+    run_process(&disk, &config, async |storage, _, _| {
         let segments = storage.segments(GROUP);
         append(&segments, 4, &[50]);
         let cases =

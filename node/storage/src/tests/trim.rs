@@ -5,14 +5,14 @@ use super::*;
 const PART: u32 = 0;
 
 pub(super) fn ends(segments: &Segments) -> Vec<u64> {
-    segments.held(partition(PART)).iter().map(|segment| segment.end.0).collect()
+    segments.list(partition(PART)).iter().map(|segment| segment.end.0).collect()
 }
 
 /// Appends events with two in each segment.
 pub(super) fn fill(segments: &Segments, events: Range<u64>) {
     for base in events {
         let (header, body) = batch(partition(PART), base, 400);
-        let append = if base % 2 == 0 { Segments::begin } else { Segments::append };
+        let append = if base % 2 == 0 { Segments::append_to_new_segment } else { Segments::append };
         append(segments, partition(PART), Offset(base), header, body).unwrap();
     }
 }
@@ -24,7 +24,7 @@ fn trimmed_files_are_deleted_once_no_checkpoint_refers_to_them() {
     // The scrub would pin the file that it reads.
     let config = StorageConfig { segment_bytes: ByteSize::mib(1), scrub_bytes_per_second: ByteSize::b(0), ..small() };
     let files = || disk.files().iter().filter(|path| path.extension().is_some_and(|end| end == "seg")).count();
-    live(&disk, &config, async |storage, _, _| {
+    run_process(&disk, &config, async |storage, _, _| {
         storage.create_group(GROUP, 1).await.unwrap();
         let replica = Arc::new(Replica::default());
         storage.register(GROUP, replica.clone());
@@ -44,7 +44,7 @@ fn trimmed_files_are_deleted_once_no_checkpoint_refers_to_them() {
         assert_eq!(files(), 3);
     });
     disk.crash(Crash::LoseAll);
-    live(&disk, &config, async |storage, recovered, _| {
+    run_process(&disk, &config, async |storage, recovered, _| {
         assert_eq!(recovered[0].fenced, None);
         let replica = Arc::new(Replica::default());
         storage.register(GROUP, replica.clone());
@@ -62,7 +62,7 @@ fn trimmed_files_are_deleted_once_no_checkpoint_refers_to_them() {
         storage.checkpoint().await.unwrap();
     });
     disk.crash(Crash::LoseAll);
-    live(&disk, &config, async |storage, recovered, _| {
+    run_process(&disk, &config, async |storage, recovered, _| {
         assert_eq!(recovered[0].fenced, None);
         let segments = storage.segments(GROUP);
         fill(&segments, 6..9);

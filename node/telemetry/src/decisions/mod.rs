@@ -3,8 +3,8 @@
 //! Each node keeps its recent decisions in memory, and [`explain`] merges those of all nodes. `cluster::decisions` selects the
 //! records that are relevant to a query.
 
-mod ask/*=>query*/;
 mod config;
+mod query;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use weft_cluster_base::ids::{NodeId, RaftGroup};
 use weft_cluster_control::decisions::{History, of_members, of_view};
 use weft_cluster_registry::view::{ClusterView, Member};
 use weft_host::Host;
-use weft_link::{OnVerdict, Peer, Verdict};
+use weft_link::{Peer, Verdict, VerdictCallback};
 use weft_proto::internal::v1::{AskDecisions, DecisionRecord};
 
-pub use ask::explain;
 pub use config::DecisionsConfig;
+pub use query::explain;
 
 /// This node's recent decisions. Cheap to clone.
 ///
@@ -31,7 +31,7 @@ pub use config::DecisionsConfig;
 pub struct DecisionLog {
     host: Arc<dyn Host>,
     history: Arc<Mutex<History>>,
-    noted/*=>recorded*/: Counter,
+    recorded: Counter,
     bytes: Gauge,
 }
 
@@ -40,12 +40,12 @@ impl DecisionLog {
     pub fn new(host: Arc<dyn Host>, config: &DecisionsConfig) -> DecisionLog {
         let bytes_max = usize::try_from(config.bytes_max.as_u64()).unwrap_or(usize::MAX);
         let history = Arc::new(Mutex::new(History::new(bytes_max)));
-        DecisionLog { host, history, noted: Counter::default(), bytes: Gauge::default() }
+        DecisionLog { host, history, recorded: Counter::default(), bytes: Gauge::default() }
     }
 
     /// Registers the metrics.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register("weft_decisions_noted", "Number of decisions recorded for `weft why`", self.noted.clone());
+        registry.register("weft_decisions_noted", "Number of decisions recorded for `weft why`", self.recorded.clone());
         registry.register(
             "weft_decisions_bytes",
             "Bytes used by the decision log, limited by decisions.bytes_max",
@@ -54,27 +54,27 @@ impl DecisionLog {
     }
 
     /// Records a decision at the current time.
-    pub fn note/*=>record*/(&self, record: DecisionRecord) {
+    pub fn record(&self, record: DecisionRecord) {
         let now = self.host.wall();
         let mut history = self.history.lock();
-        history.note(now, record);
+        history.record(now, record);
         self.bytes.set(history.bytes() as i64);
-        self.noted.inc();
+        self.recorded.inc();
     }
 
     /// Records a decision about a Raft group. `text` begins with a verb whose subject is this node.
-    pub fn of_group/*=>record_for_group*/(&self, group: RaftGroup, text: impl Into<String>) {
-        self.note(DecisionRecord { text: text.into(), group: Some(group.0), ..DecisionRecord::default() });
+    pub fn record_for_group(&self, group: RaftGroup, text: impl Into<String>) {
+        self.record(DecisionRecord { text: text.into(), group: Some(group.0), ..DecisionRecord::default() });
     }
 
     /// Records a decision about another node. `text` begins with a verb whose subject is this node.
-    pub fn of_node/*=>record_for_node*/(&self, node: NodeId, text: impl Into<String>) {
-        self.note(DecisionRecord { text: text.into(), node: node.0, ..DecisionRecord::default() });
+    pub fn record_for_node(&self, node: NodeId, text: impl Into<String>) {
+        self.record(DecisionRecord { text: text.into(), node: node.0, ..DecisionRecord::default() });
     }
 
     /// Records a decision about a service, such as an ejection. `text` begins with a verb whose subject is this node.
-    pub fn of_service/*=>record_for_service*/(&self, namespace: &str, service: &str, text: impl Into<String>) {
-        self.note(DecisionRecord {
+    pub fn record_for_service(&self, namespace: &str, service: &str, text: impl Into<String>) {
+        self.record(DecisionRecord {
             text: text.into(),
             namespace: namespace.to_owned(),
             service: service.to_owned(),
@@ -83,7 +83,7 @@ impl DecisionLog {
     }
 
     /// Returns a callback that records changes of peer status.
-    pub fn on_verdict(&self) -> OnVerdict {
+    pub fn on_verdict(&self) -> VerdictCallback {
         let decisions = self.clone();
         Arc::new(move |peer: &Peer, verdict: Verdict, because: &str| {
             let name = &peer.name;
@@ -92,7 +92,7 @@ impl DecisionLog {
                 Verdict::Suspect => format!("suspects {name} and sends it no new requests: {because}"),
                 Verdict::Dead => format!("declares {name} dead: {because}"),
             };
-            decisions.of_node(peer.id, text);
+            decisions.record_for_node(peer.id, text);
         })
     }
 
@@ -108,7 +108,7 @@ impl DecisionLog {
             let now = view.borrow_and_update().clone();
             let present = members.borrow_and_update().clone();
             let changes = of_members(now.me, &last_members, &present).into_iter().chain(of_view(&last_view, &now));
-            changes.for_each(|record| self.note(record));
+            changes.for_each(|record| self.record(record));
             (last_view, last_members) = (now, present);
             let changed = tokio::select! {
                 biased;
@@ -122,7 +122,7 @@ impl DecisionLog {
     }
 
     /// Returns this node's decisions that match a query.
-    pub fn here/*=>local_matches*/(&self, query: &AskDecisions, me: NodeId) -> Vec<DecisionRecord> {
+    pub fn local_matches(&self, query: &AskDecisions, me: NodeId) -> Vec<DecisionRecord> {
         self.history.lock().about(query, me)
     }
 }

@@ -9,10 +9,10 @@ use weft_host::testing::{MemoryDisk, TestHost};
 
 use super::*;
 use crate::HTTP1;
-use crate::testing::Port;
+use crate::testing::TestPort;
 
 /// Completes a handshake and exchanges one byte each way. Returns the server's certificate.
-async fn greet/*=>handshake*/(port: &Port, tls: &ServerTls) -> io::Result<Vec<u8>> {
+async fn handshake(port: &TestPort, tls: &ServerTls) -> io::Result<Vec<u8>> {
     let (near, far) = duplex(1 << 16);
     let serving = async {
         let (mut io, _) = tls.accept(Bytes::new(), Box::new(far)).await?;
@@ -35,18 +35,18 @@ async fn greet/*=>handshake*/(port: &Port, tls: &ServerTls) -> io::Result<Vec<u8
 #[tokio::test]
 async fn reloads_valid_certificate_and_ignores_invalid_one() {
     let host = TestHost::new(MemoryDisk::default(), 1);
-    let port = Port::new(host.clone());
+    let port = TestPort::new(host.clone());
     let tls = port.tls(&[HTTP1]);
     let reload = Arc::new(Notify::new());
     let metrics = CertificateMetrics::default();
     let tasks = Tasks::new(host.clone());
     tasks.spawn("certificate", tls.clone().watch(reload.clone(), metrics.clone()));
-    let first = greet(&port, &tls).await.expect("a handshake");
+    let first = handshake(&port, &tls).await.expect("a handshake");
     let becomes = async |refused: i64, other: &Vec<u8>| {
         for _ in 0..1_000 {
             reload.notify_waiters();
             tokio::time::sleep(Duration::from_millis(1)).await;
-            let seen = greet(&port, &tls).await.expect("a handshake");
+            let seen = handshake(&port, &tls).await.expect("a handshake");
             if metrics.refused.get() == refused && seen != *other {
                 return seen;
             }
@@ -65,20 +65,20 @@ async fn reloads_valid_certificate_and_ignores_invalid_one() {
 
 #[tokio::test]
 async fn client_ca_requires_certificate_unless_optional() {
-    let mut port = Port::new(TestHost::new(MemoryDisk::default(), 1));
+    let mut port = TestPort::new(TestHost::new(MemoryDisk::default(), 1));
     port.files.client_ca = "/tls/clients.pem".into();
     port.store_authority(&port.files.client_ca);
-    let refused = greet(&port, &port.tls(&[HTTP1])).await.expect_err("the client has no certificate");
+    let refused = handshake(&port, &port.tls(&[HTTP1])).await.expect_err("the client has no certificate");
     assert!(refused.to_string().contains("no certificates"), "{refused}");
     port.files.client_optional = true;
-    greet(&port, &port.tls(&[HTTP1])).await.expect("the certificate is optional");
+    handshake(&port, &port.tls(&[HTTP1])).await.expect("the certificate is optional");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_connection_ends_with_its_clients_certificate_and_is_not_resumed() {
     const VALID: Duration = Duration::from_secs(3_600);
     let host = TestHost::new(MemoryDisk::default(), 1);
-    let mut port = Port::new(host.clone());
+    let mut port = TestPort::new(host.clone());
     port.files.client_ca = "/tls/clients.pem".into();
     port.store_authority(&port.files.client_ca);
     let tls = port.tls(&[HTTP1]);
@@ -86,7 +86,7 @@ async fn a_connection_ends_with_its_clients_certificate_and_is_not_resumed() {
     let connect = async || {
         let (near, far) = duplex(1 << 16);
         let connecting = async {
-            let mut io = alice.connect(Port::name(), near).await.expect("the server is trusted");
+            let mut io = alice.connect(TestPort::name(), near).await.expect("the server is trusted");
             // Reading the first byte also receives the session tickets for resumption.
             let _ = io.read_u8().await;
             io

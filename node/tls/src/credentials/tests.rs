@@ -43,7 +43,7 @@ fn errors_name_the_file_and_the_fault() {
         let issued = ca.issue(&host(), name, &[], &[]).unwrap();
         issued.store(&OsDisk, &at(&format!("{name}.pem")), &at(&format!("{name}.key"))).unwrap();
     }
-    OsDisk.open(&at("junk"), Open::Create).unwrap().write_at(b"junk", 0).unwrap();
+    OsDisk.open(&at("junk"), OpenMode::Create).unwrap().write_at(b"junk", 0).unwrap();
     let cases = [
         ("none", "n1.pem", "n1.key", "none: cannot be opened"),
         ("junk", "n1.pem", "n1.key", "junk: contains no PEM certificate"),
@@ -87,6 +87,6 @@ fn fuzz_certificates() {
     weft_fuzz::run(&[pem.into_bytes()], |input| drop(roots_in(&String::from_utf8_lossy(input))));
     weft_fuzz::run(&[der], |input| {
         let certificate = CertificateDer::from(input.to_vec());
-        let _ = (name_of(&certificate), is_authority(&certificate), believed(vec![certificate]));
+        let _ = (name_of(&certificate), is_authority(&certificate), trust_store(vec![certificate]));
     });
 }

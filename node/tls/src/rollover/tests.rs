@@ -12,21 +12,21 @@ use weft_host::disk::OsDisk;
 use weft_host::production::Production;
 
 use super::*;
-use crate::{Clients, Clock, Credentials, TlsConfig, load, server};
+use crate::{ClientAuth, Credentials, HostClock, TlsConfig, load, server};
 
 const NODES: [&str; 2] = ["n1", "n2"];
 const VALID: Duration = Duration::from_secs(86_400);
 
 /// The CA's directory, and one per node with the files that an operator has copied there.
-struct World/*=>Fixture*/ {
+struct Fixture {
     host: Arc<dyn Host>,
-    folder/*=>directory*/: TempDir,
+    directory: TempDir,
 }
 
-impl World {
-    fn new() -> World {
+impl Fixture {
+    fn new() -> Fixture {
         let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));
-        let fixture = World { host, folder: tempfile::tempdir().expect("a directory") };
+        let fixture = Fixture { host, directory: tempfile::tempdir().expect("a directory") };
         let ca = fixture.ca();
         let host = &*fixture.host;
         OsDisk.create_dir_all(&ca).expect("a directory");
@@ -37,43 +37,45 @@ impl World {
             let cert = ca.join(format!("{node}.pem"));
             let key = ca.join(format!("{node}.key"));
             issued.expect("a good name").store(&OsDisk, &cert, &key).expect("new files");
-            OsDisk.create_dir_all(&fixture.folder.path().join(node)).expect("a directory");
-            fixture.give_authorities(node);
-            fixture.give_certificate(node);
+            OsDisk.create_dir_all(&fixture.directory.path().join(node)).expect("a directory");
+            fixture.copy_ca(node);
+            fixture.copy_certificate(node);
         }
         fixture
     }
 
     fn ca(&self) -> PathBuf {
-        self.folder.path().join("ca")
+        self.directory.path().join("ca")
     }
 
-    fn give/*=>copy_file*/(&self, node: &str, file: &str, destination: &str) {
+    fn copy_file(&self, node: &str, file: &str, destination: &str) {
         let text = read_pem(&OsDisk, &self.ca().join(file), "").expect("it is there");
-        replace(&OsDisk, &self.folder.path().join(node).join(destination), &text).expect("it is written");
+        replace(&OsDisk, &self.directory.path().join(node).join(destination), &text).expect("it is written");
     }
 
-    fn give_authorities/*=>copy_ca*/(&self, node: &str) {
-        self.give(node, "ca.pem", "ca.pem");
+    fn copy_ca(&self, node: &str) {
+        self.copy_file(node, "ca.pem", "ca.pem");
     }
 
-    fn give_certificate/*=>copy_certificate*/(&self, node: &str) {
-        self.give(node, &format!("{node}.pem"), "node.pem");
-        self.give(node, &format!("{node}.key"), "node.key");
+    fn copy_certificate(&self, node: &str) {
+        self.copy_file(node, &format!("{node}.pem"), "node.pem");
+        self.copy_file(node, &format!("{node}.key"), "node.key");
     }
 
     fn credentials(&self, node: &str) -> Credentials {
-        let at = |file: &str| self.folder.path().join(node).join(file);
-        load(&OsDisk, &TlsConfig { ca: at("ca.pem"), cert: at("node.pem"), key: at("node.key") }).expect("valid credentials")
+        let at = |file: &str| self.directory.path().join(node).join(file);
+        load(&OsDisk, &TlsConfig { ca: at("ca.pem"), cert: at("node.pem"), key: at("node.key") })
+            .expect("valid credentials")
     }
 
     /// Completes a mutual TLS handshake and transfers one byte.
-    async fn meet/*=>connect*/(&self, from: &Credentials, to: &Credentials) -> io::Result<()> {
-        let server_config = server(&self.host, to, Clients::Certified, &[]).expect("valid credentials");
-        let client_config = ClientConfig::builder_with_details(provider(), Arc::new(Clock(self.host.clone())));
+    async fn connect(&self, from: &Credentials, to: &Credentials) -> io::Result<()> {
+        let server_config = server(&self.host, to, ClientAuth::RequiredWithTls13, &[]).expect("valid credentials");
+        let client_config = ClientConfig::builder_with_details(provider(), Arc::new(HostClock(self.host.clone())));
         let client_config = client_config.with_safe_default_protocol_versions().expect("versions");
         let client_config = client_config.with_root_certificates(from.roots.clone());
-        let client_config = client_config.with_client_auth_cert(from.chain.clone(), from.key.clone_key()).expect("valid credentials");
+        let client_config =
+            client_config.with_client_auth_cert(from.chain.clone(), from.key.clone_key()).expect("valid credentials");
         let (near, far) = duplex(1 << 16);
         let serving = async {
             let mut io = TlsAcceptor::from(Arc::new(server_config)).accept(far).await?;
@@ -89,9 +91,9 @@ impl World {
         served.and(connected)
     }
 
-    async fn all_meet/*=>assert_all_connect*/(&self, when: &str) {
+    async fn assert_all_connect(&self, when: &str) {
         for (from, to) in [(NODES[0], NODES[1]), (NODES[1], NODES[0])] {
-            let met = self.meet(&self.credentials(from), &self.credentials(to)).await;
+            let met = self.connect(&self.credentials(from), &self.credentials(to)).await;
             met.unwrap_or_else(|error| panic!("{when}: {from} to {to}: {error}"));
         }
     }
@@ -99,28 +101,28 @@ impl World {
 
 #[tokio::test]
 async fn nodes_connect_after_every_copied_file() {
-    let fixture = World::new();
+    let fixture = Fixture::new();
     let ca = fixture.ca();
     let first = fixture.credentials("n1");
     let rollover = Rollover::new(&*fixture.host, &ca);
-    fixture.all_meet("before").await;
+    fixture.assert_all_connect("before").await;
 
     let new = rollover.begin().expect("a new authority");
     assert_eq!(rollover.begin().expect("nothing more"), new);
     for node in NODES {
-        fixture.give_authorities(node);
-        fixture.all_meet("two authorities").await;
+        fixture.copy_ca(node);
+        fixture.assert_all_connect("two authorities").await;
     }
 
     let (signer, issued) = rollover.renew(&[], &ca, VALID).expect("new certificates");
     assert_eq!((&signer, issued), (&new, NODES.map(str::to_owned).to_vec()));
     assert_eq!(rollover.renew(&[], &ca, VALID).expect("nothing more"), (signer, Vec::new()));
     for node in NODES {
-        fixture.give_certificate(node);
-        fixture.all_meet("new certificates").await;
+        fixture.copy_certificate(node);
+        fixture.assert_all_connect("new certificates").await;
     }
     let renewed = fixture.credentials("n1");
-    let (dns, ips) = reached_by(&renewed.chain[0], "n1");
+    let (dns, ips) = alternative_names(&renewed.chain[0], "n1");
     assert_eq!((dns, ips), (vec!["node.example".to_owned()], vec![IpAddr::from([10, 0, 0, 1])]));
     let own = renewed.certificate().authorities(fixture.host.wall());
     assert_eq!(own.iter().filter(|(_, is_own)| *is_own).collect::<Vec<_>>(), [&(new.clone(), true)]);
@@ -129,16 +131,16 @@ async fn nodes_connect_after_every_copied_file() {
     assert_eq!(rollover.finish(&ca).expect("the old one goes"), new);
     assert_eq!(rollover.finish(&ca).expect("nothing more"), new);
     for node in NODES {
-        fixture.give_authorities(node);
-        fixture.all_meet("one authority").await;
+        fixture.copy_ca(node);
+        fixture.assert_all_connect("one authority").await;
     }
     let former = Credentials { roots: renewed.roots, ..first };
-    fixture.meet(&former, &fixture.credentials("n2")).await.expect_err("certificates from the old CA are rejected");
+    fixture.connect(&former, &fixture.credentials("n2")).await.expect_err("certificates from the old CA are rejected");
 }
 
 #[test]
 fn out_of_order_steps_fail_and_name_the_next_step() {
-    let fixture = World::new();
+    let fixture = Fixture::new();
     let ca = fixture.ca();
     let rollover = Rollover::new(&*fixture.host, &ca);
     let assert_next_step = |outcome: Result<String, PkiError>, step: &str| {
@@ -161,12 +163,12 @@ fn out_of_order_steps_fail_and_name_the_next_step() {
 
 #[test]
 fn interrupted_step_can_be_repeated() {
-    let fixture = World::new();
+    let fixture = Fixture::new();
     let ca = fixture.ca();
     let rollover = Rollover::new(&*fixture.host, &ca);
     let new = rollover.begin().expect("a new authority");
     // Simulate a crash after the key was replaced, but before the certificate was.
-    fixture.give("ca", "next.key", "ca.key");
+    fixture.copy_file("ca", "next.key", "ca.key");
     Authority::load(&OsDisk, &ca.join("ca.pem"), &ca.join("ca.key")).err().expect("the key does not match");
     assert_eq!(rollover.renew(&[], &ca, VALID).expect("the rotation resumes").0, new);
     Authority::load(&OsDisk, &ca.join("ca.pem"), &ca.join("ca.key")).expect("valid credentials");

@@ -10,8 +10,8 @@ use weft_batch::{EXACT_TIME, HEADERS_BYTES_MAX, HEADERS_MAX};
 use weft_proto::v1::Event;
 
 use super::time::{self, EventTime};
-use super::{Delivered, Unreadable};
-use crate::shown;
+use super::{CloudEventError, DeliveredEvent};
+use crate::excerpt;
 
 /// The extension that holds a key that is not UTF-8, in base64. Any other key is `partitionkey`.
 pub const KEY_BASE64: &str = "weftkeybase64";
@@ -26,43 +26,45 @@ pub const OPAQUE_DATA: &str = "weft-opaque-data";
 /// Bounds memory only. The publish enforces `HEADERS_MAX`, with the same error in every protocol.
 pub(super) const PARSED_HEADERS_MAX: usize = 4 * HEADERS_MAX;
 /// Extensions that hold an event's position. They are generated for each delivery and ignored on publish.
-const PLACE/*=>POSITION_EXTENSIONS*/: [&str; 4] = ["weftpartition", "weftoffset", "weftepoch", "weftattempt"];
+const POSITION_EXTENSIONS: [&str; 4] = ["weftpartition", "weftoffset", "weftepoch", "weftattempt"];
 /// Reserved attribute names. All names that start with `weft` are reserved too.
-const TAKEN/*=>RESERVED_NAMES*/: [&str; 9] =
+const RESERVED_NAMES: [&str; 9] =
     ["specversion", "id", "source", "type", "subject", "time", "datacontenttype", "partitionkey", "data"];
 
 /// Builds an event from attributes that arrive one at a time.
 #[derive(Default)]
-pub(super) struct Draft/*=>EventBuilder*/ {
+pub(super) struct EventBuilder {
     event: Event,
     specversion: bool,
     exact_time: Option<String>,
 }
 
 /// An invalid attribute.
-pub(super) struct Wrong/*=>AttributeError*/ {
+pub(super) struct AttributeError {
     attribute: String,
     wrong: String,
 }
 
-impl Wrong {
-    pub(super) fn new(attribute: &str, wrong: impl Into<String>) -> Wrong {
-        Wrong { attribute: shown(attribute), wrong: wrong.into() }
+impl AttributeError {
+    pub(super) fn new(attribute: &str, wrong: impl Into<String>) -> AttributeError {
+        AttributeError { attribute: excerpt(attribute), wrong: wrong.into() }
     }
 
     /// Adds the event's 1-based position in its batch.
-    pub(super) fn of(self, event: Option<usize>) -> Unreadable {
-        Unreadable::Attribute { event, attribute: self.attribute, wrong: self.wrong }
+    pub(super) fn of(self, event: Option<usize>) -> CloudEventError {
+        CloudEventError::Attribute { event, attribute: self.attribute, wrong: self.wrong }
     }
 }
 
-impl Draft {
+impl EventBuilder {
     /// Sets an attribute. An empty value counts as absent, except for extensions.
-    pub(super) fn set(&mut self, name: &str, value: String) -> Result<(), Wrong> {
+    pub(super) fn set(&mut self, name: &str, value: String) -> Result<(), AttributeError> {
         let event = &mut self.event;
         match name {
             "specversion" if value == "1.0" => self.specversion = true,
-            "specversion" => return Err(Wrong::new(name, format!("is {}: only 1.0 is supported", shown(&value)))),
+            "specversion" => {
+                return Err(AttributeError::new(name, format!("is {}: only 1.0 is supported", excerpt(&value))));
+            }
             "id" => event.id = value,
             "source" => event.source = value,
             "type" => event.r#type = value,
@@ -77,42 +79,51 @@ impl Draft {
             DELIVER_AT => event.deliver_at_ms = parse_time(name, &value)?.ms.max(0),
             TTL => {
                 event.ttl_s = value.parse().map_err(|_| {
-                    Wrong::new(name, format!("is {}: use whole seconds, 0 to {}", shown(&value), u32::MAX))
+                    AttributeError::new(name, format!("is {}: use whole seconds, 0 to {}", excerpt(&value), u32::MAX))
                 })?
             }
             "partitionkey" => return self.key(name, value.into()),
             KEY_BASE64 => {
-                let key =
-                    STANDARD.decode(value).map_err(|error| Wrong::new(name, format!("is not base64: {error}")))?;
+                let key = STANDARD
+                    .decode(value)
+                    .map_err(|error| AttributeError::new(name, format!("is not base64: {error}")))?;
                 return self.key(name, key.into());
             }
             HEADERS => {
                 let headers: BTreeMap<String, String> = serde_json::from_str(&value)
-                    .map_err(|error| Wrong::new(name, format!("is not a JSON object of strings: {error}")))?;
+                    .map_err(|error| AttributeError::new(name, format!("is not a JSON object of strings: {error}")))?;
                 headers.into_iter().try_for_each(|(name, value)| self.header(name, value))?;
             }
-            _ if PLACE.contains(&name) => {}
-            "data" => return Err(Wrong::new(name, "is not an attribute: send data in the body")),
+            _ if POSITION_EXTENSIONS.contains(&name) => {}
+            "data" => return Err(AttributeError::new(name, "is not an attribute: send data in the body")),
             _ if has_letters_and_digits(name) => return self.header(name.to_owned(), value),
-            _ => return Err(Wrong::new(name, "is not a valid attribute name: use lower-case letters and digits")),
+            _ => {
+                return Err(AttributeError::new(
+                    name,
+                    "is not a valid attribute name: use lower-case letters and digits",
+                ));
+            }
         }
         Ok(())
     }
 
-    fn key(&mut self, name: &str, key: Bytes) -> Result<(), Wrong> {
+    fn key(&mut self, name: &str, key: Bytes) -> Result<(), AttributeError> {
         if !self.event.key.is_empty() {
-            return Err(Wrong::new(name, format!("is a second key: use either partitionkey or {KEY_BASE64}")));
+            return Err(AttributeError::new(name, format!("is a second key: use either partitionkey or {KEY_BASE64}")));
         }
         self.event.key = key;
         Ok(())
     }
 
-    pub(super) fn header(&mut self, name: String, value: String) -> Result<(), Wrong> {
+    pub(super) fn header(&mut self, name: String, value: String) -> Result<(), AttributeError> {
         if self.event.headers.contains_key(&name) {
-            return Err(Wrong::new(&name, format!("appears twice: remove it from {HEADERS}")));
+            return Err(AttributeError::new(&name, format!("appears twice: remove it from {HEADERS}")));
         }
         if self.event.headers.len() == PARSED_HEADERS_MAX {
-            return Err(Wrong::new(&name, format!("exceeds the limit: an event has at most {HEADERS_MAX} extensions")));
+            return Err(AttributeError::new(
+                &name,
+                format!("exceeds the limit: an event has at most {HEADERS_MAX} extensions"),
+            ));
         }
         self.event.headers.insert(name, value);
         Ok(())
@@ -130,7 +141,7 @@ impl Draft {
     }
 
     /// Returns the event, or an error if a required attribute is missing.
-    pub(super) fn finish(mut self, data: Bytes) -> Result<Event, Wrong> {
+    pub(super) fn finish(mut self, data: Bytes) -> Result<Event, AttributeError> {
         if let Some(time) = self.exact_time.take() {
             let headers = &mut self.event.headers;
             let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
@@ -149,16 +160,17 @@ impl Draft {
         ];
         match there.iter().find(|(_, there)| !there) {
             Some((name, _)) => {
-                Err(Wrong::new(name, "is missing: a CloudEvent has specversion (1.0), id, source and type"))
+                Err(AttributeError::new(name, "is missing: a CloudEvent has specversion (1.0), id, source and type"))
             }
             None => Ok(Event { data, ..self.event }),
         }
     }
 }
 
-fn parse_time(name: &str, value: &str) -> Result<EventTime, Wrong> {
-    time::parse(value)
-        .ok_or_else(|| Wrong::new(name, format!("is {}: use a time such as 2018-04-05T17:31:00Z", shown(value))))
+fn parse_time(name: &str, value: &str) -> Result<EventTime, AttributeError> {
+    time::parse(value).ok_or_else(|| {
+        AttributeError::new(name, format!("is {}: use a time such as 2018-04-05T17:31:00Z", excerpt(value)))
+    })
 }
 
 fn has_letters_and_digits(name: &str) -> bool {
@@ -172,12 +184,12 @@ pub fn time_attribute(event: &Event) -> Cow<'_, str> {
 
 /// Whether a header's name is valid as a CloudEvents extension, and not reserved.
 pub fn is_extension(name: &str) -> bool {
-    has_letters_and_digits(name) && !name.starts_with("weft") && !TAKEN.contains(&name)
+    has_letters_and_digits(name) && !name.starts_with("weft") && !RESERVED_NAMES.contains(&name)
 }
 
 /// Calls `emit` with the name and value of every attribute except `datacontenttype`.
-pub(super) fn each/*=>for_each_attribute*/(delivered: &Delivered, mut emit: impl FnMut(&str, &str)) {
-    let Delivered { namespace, topic, partition, offset, epoch, attempt, event } = *delivered;
+pub(super) fn for_each_attribute(delivered: &DeliveredEvent, mut emit: impl FnMut(&str, &str)) {
+    let DeliveredEvent { namespace, topic, partition, offset, epoch, attempt, event } = *delivered;
     let or = |value: &'_ str, missing: String| if value.is_empty() { missing } else { value.to_owned() };
     emit("specversion", "1.0");
     emit("id", &or(&event.id, format!("{namespace}/{topic}/{partition}/{offset}")));
@@ -198,7 +210,9 @@ pub(super) fn each/*=>for_each_attribute*/(delivered: &Delivered, mut emit: impl
     if event.ttl_s > 0 {
         some(TTL, event.ttl_s.to_string().into());
     }
-    for (name, value) in PLACE.iter().zip([Some(partition.into()), Some(offset), Some(epoch), attempt.map(u64::from)]) {
+    for (name, value) in
+        POSITION_EXTENSIONS.iter().zip([Some(partition.into()), Some(offset), Some(epoch), attempt.map(u64::from)])
+    {
         some(name, value.map(|value| value.to_string()).unwrap_or_default().into());
     }
     let is_internal = |name: &str| name == OPAQUE_DATA || name == EXACT_TIME && time::exact(event).is_some();

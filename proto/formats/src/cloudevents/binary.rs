@@ -8,15 +8,15 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
 use weft_proto::v1::Event;
 
-use super::attributes::{Draft, Wrong, each};
-use super::{Delivered, Unreadable};
+use super::attributes::{AttributeError, EventBuilder, for_each_attribute};
+use super::{CloudEventError, DeliveredEvent};
 
 const PREFIX: &str = "ce-";
 /// The ASCII characters to percent-encode. Non-ASCII characters are always encoded.
 const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 
-pub(super) fn read(headers: &HeaderMap, content_type: &str, body: Bytes) -> Result<Event, Unreadable> {
-    let mut draft = Draft::default();
+pub(super) fn read(headers: &HeaderMap, content_type: &str, body: Bytes) -> Result<Event, CloudEventError> {
+    let mut draft = EventBuilder::default();
     let mut named = headers.keys().filter(|name| name.as_str().starts_with(PREFIX)).peekable();
     if named.peek().is_none() {
         return Ok(Event { data: body, datacontenttype: content_type.to_owned(), ..Event::default() });
@@ -26,9 +26,11 @@ pub(super) fn read(headers: &HeaderMap, content_type: &str, body: Bytes) -> Resu
         let values: Vec<&HeaderValue> = headers.get_all(header).iter().take(2).collect();
         let read = match values[..] {
             [value] => text(value).and_then(|text| draft.set(name, text).map_err(Some)),
-            _ => Err(Some(Wrong::new(name, "appears twice: send one header per attribute"))),
+            _ => Err(Some(AttributeError::new(name, "appears twice: send one header per attribute"))),
         };
-        read.map_err(|wrong| wrong.unwrap_or_else(|| Wrong::new(name, "is not UTF-8, percent-encoded")).of(None))?;
+        read.map_err(|wrong| {
+            wrong.unwrap_or_else(|| AttributeError::new(name, "is not UTF-8, percent-encoded")).of(None)
+        })?;
     }
     if !content_type.is_empty() {
         draft.set("datacontenttype", content_type.to_owned()).map_err(|wrong| wrong.of(None))?;
@@ -37,7 +39,7 @@ pub(super) fn read(headers: &HeaderMap, content_type: &str, body: Bytes) -> Resu
 }
 
 /// Decodes a header value, which is percent-encoded and, from older clients, quoted.
-fn text(value: &HeaderValue) -> Result<String, Option<Wrong>> {
+fn text(value: &HeaderValue) -> Result<String, Option<AttributeError>> {
     let bytes = value.as_bytes();
     let unquoted = match bytes.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")) {
         Some(quoted) => Cow::Owned(unescaped(quoted)),
@@ -57,8 +59,8 @@ fn unescaped(quoted: &[u8]) -> Vec<u8> {
 }
 
 /// Writes the headers of a request or response whose body is `delivered.event.data`.
-pub fn write_headers(delivered: &Delivered, headers: &mut HeaderMap) {
-    each(delivered, |name, value| {
+pub fn write_headers(delivered: &DeliveredEvent, headers: &mut HeaderMap) {
+    for_each_attribute(delivered, |name, value| {
         let name = HeaderName::try_from(format!("{PREFIX}{name}"));
         let value = HeaderValue::try_from(utf8_percent_encode(value, ENCODED).to_string());
         if let (Ok(name), Ok(value)) = (name, value) {

@@ -12,24 +12,24 @@ use serde_json::value::RawValue;
 use weft_batch::HEADERS_MAX;
 use weft_proto::v1::Event;
 
-use super::attributes::{Draft, OPAQUE_DATA, PARSED_HEADERS_MAX, Wrong, each};
-use super::{Delivered, EVENTS_MAX, Unreadable};
-use crate::{media, shown, strip_bom};
+use super::attributes::{AttributeError, EventBuilder, OPAQUE_DATA, PARSED_HEADERS_MAX, for_each_attribute};
+use super::{CloudEventError, DeliveredEvent, EVENTS_MAX};
+use crate::{excerpt, media, strip_bom};
 
 /// Maximum number of JSON members in one event: the extensions plus the standard attributes.
 const MEMBERS_MAX: usize = PARSED_HEADERS_MAX + 20;
 
-pub(super) fn read(body: &Bytes) -> Result<Event, Unreadable> {
+pub(super) fn read(body: &Bytes) -> Result<Event, CloudEventError> {
     let members = serde_json::from_slice(strip_bom(body))
-        .map_err(|error| Unreadable::Document { expected: "a CloudEvent in JSON", wrong: error.to_string() })?;
+        .map_err(|error| CloudEventError::Document { expected: "a CloudEvent in JSON", wrong: error.to_string() })?;
     event(members, body).map_err(|wrong| wrong.of(None))
 }
 
-pub(super) fn read_batch(body: &Bytes) -> Result<Vec<Event>, Unreadable> {
-    let wrong = |wrong| Unreadable::Document { expected: "an array of CloudEvents in JSON", wrong };
+pub(super) fn read_batch(body: &Bytes) -> Result<Vec<Event>, CloudEventError> {
+    let wrong = |wrong| CloudEventError::Document { expected: "an array of CloudEvents in JSON", wrong };
     let Documents(documents) = serde_json::from_slice(strip_bom(body)).map_err(|error| wrong(error.to_string()))?;
     if documents.len() > EVENTS_MAX {
-        return Err(Unreadable::TooMany);
+        return Err(CloudEventError::TooMany);
     }
     let events = documents.iter().enumerate().map(|(index, document)| {
         let members = serde_json::from_str(document.get()).map_err(|e| wrong(format!("event {}: {e}", index + 1)))?;
@@ -89,7 +89,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for Members<'a> {
                         return Err(A::Error::custom(format!("an event has at most {HEADERS_MAX} extensions")));
                     }
                     if members.iter().any(|(known, _)| *known == name) {
-                        return Err(A::Error::custom(format!("`{}` appears twice", shown(&name))));
+                        return Err(A::Error::custom(format!("`{}` appears twice", excerpt(&name))));
                     }
                     members.push((name, value));
                 }
@@ -101,13 +101,13 @@ impl<'de: 'a, 'a> Deserialize<'de> for Members<'a> {
 }
 
 /// Builds an event from `members`, which must borrow from `body`.
-fn event(Members(members): Members, body: &Bytes) -> Result<Event, Wrong> {
-    let mut draft = Draft::default();
+fn event(Members(members): Members, body: &Bytes) -> Result<Event, AttributeError> {
+    let mut draft = EventBuilder::default();
     let mut data = None;
     for (name, value) in members {
         if matches!(&*name, "data" | "data_base64") {
             if let Some((other, _)) = data.replace((name, value)) {
-                return Err(Wrong::new(&other, "conflicts with other data: use either data or data_base64"));
+                return Err(AttributeError::new(&other, "conflicts with other data: use either data or data_base64"));
             }
         } else if let Some(value) = attribute(&name, value)? {
             draft.set(&name, value)?;
@@ -118,9 +118,10 @@ fn event(Members(members): Members, body: &Bytes) -> Result<Event, Wrong> {
         Some((name, value)) if name == "data" => plain(value, &mut draft, body)?,
         Some((_, value)) if value.get() == "null" => Bytes::new(),
         Some((name, value)) => {
-            let text = string(value).ok_or_else(|| Wrong::new(&name, "is not a string: use base64"))?;
-            let bytes =
-                STANDARD.decode(&*text).map_err(|error| Wrong::new(&name, format!("is not base64: {error}")))?;
+            let text = string(value).ok_or_else(|| AttributeError::new(&name, "is not a string: use base64"))?;
+            let bytes = STANDARD
+                .decode(&*text)
+                .map_err(|error| AttributeError::new(&name, format!("is not base64: {error}")))?;
             if draft.content_type().is_empty() && !bytes.is_empty() && std::str::from_utf8(&bytes).is_ok() {
                 draft.header(OPAQUE_DATA.to_owned(), "true".to_owned())?;
             }
@@ -131,15 +132,15 @@ fn event(Members(members): Members, body: &Bytes) -> Result<Event, Wrong> {
 }
 
 /// The text of an attribute, if it is set.
-fn attribute(name: &str, value: &RawValue) -> Result<Option<String>, Wrong> {
+fn attribute(name: &str, value: &RawValue) -> Result<Option<String>, AttributeError> {
     match value.get() {
         "null" => Ok(None),
         text if text.starts_with(['{', '[']) => {
-            Err(Wrong::new(name, "is not a string, number or boolean: send it as data"))
+            Err(AttributeError::new(name, "is not a string, number or boolean: send it as data"))
         }
         text if text.starts_with('"') => match string(value) {
             Some(text) => Ok(Some(text.into_owned())),
-            None => Err(Wrong::new(name, "is a string with an unpaired surrogate")),
+            None => Err(AttributeError::new(name, "is a string with an unpaired surrogate")),
         },
         text => Ok(Some(text.to_owned())),
     }
@@ -151,14 +152,14 @@ fn string(value: &RawValue) -> Option<Cow<'_, str>> {
 
 /// Reads the member `data`. JSON data is preserved verbatim. For any other content type, the data is the string's
 /// contents.
-fn plain(value: &RawValue, draft: &mut Draft, body: &Bytes) -> Result<Bytes, Wrong> {
+fn plain(value: &RawValue, draft: &mut EventBuilder, body: &Bytes) -> Result<Bytes, AttributeError> {
     draft.implied_content_type("application/json");
     if media::is_json(draft.content_type()) {
         return Ok(body.slice_ref(value.get().as_bytes()));
     }
     let text = string(value).ok_or_else(|| {
-        let content_type = shown(draft.content_type());
-        Wrong::new(
+        let content_type = excerpt(draft.content_type());
+        AttributeError::new(
             "data",
             format!("is not a string, but datacontenttype is {content_type}: use a string or data_base64"),
         )
@@ -171,9 +172,9 @@ fn plain(value: &RawValue, draft: &mut Draft, body: &Bytes) -> Result<Bytes, Wro
 /// JSON data is embedded verbatim, including line breaks, unless it is nested more than 64 levels deep. Text is written
 /// as a string, and anything else as `data_base64`. Data without a content type is treated as JSON if it parses,
 /// otherwise as `text/plain` if it is UTF-8, otherwise as bytes.
-pub fn write_json(delivered: &Delivered, document: &mut Vec<u8>) {
+pub fn write_json(delivered: &DeliveredEvent, document: &mut Vec<u8>) {
     let event = delivered.event;
-    let (content_type, data) = written(event);
+    let (content_type, data) = data_representation(event);
     let mut before = b'{';
     let mut member = |name: &str, value: &[u8]| {
         document.push(before);
@@ -188,7 +189,7 @@ pub fn write_json(delivered: &Delivered, document: &mut Vec<u8>) {
         string_into(value, &mut text);
         member(name, &text);
     };
-    each(delivered, &mut emit);
+    for_each_attribute(delivered, &mut emit);
     if !content_type.is_empty() {
         emit("datacontenttype", content_type);
     }
@@ -202,7 +203,7 @@ pub fn write_json(delivered: &Delivered, document: &mut Vec<u8>) {
 }
 
 /// Writes delivered events as one JSON array, of content type [`super::JSON_BATCH`].
-pub fn write_batch<'a>(events: impl IntoIterator<Item = Delivered<'a>>, document: &mut Vec<u8>) {
+pub fn write_batch<'a>(events: impl IntoIterator<Item = DeliveredEvent<'a>>, document: &mut Vec<u8>) {
     document.push(b'[');
     for (index, delivered) in events.into_iter().enumerate() {
         if index > 0 {
@@ -251,7 +252,7 @@ fn depth(json: &[u8]) -> usize {
 }
 
 /// Chooses the content type and the representation of an event's data.
-fn written/*=>data_representation*/(event: &Event) -> (&str, Data<'_>) {
+fn data_representation(event: &Event) -> (&str, Data<'_>) {
     let content_type = event.datacontenttype.as_str();
     let data = &event.data[..];
     if data.is_empty() {

@@ -23,7 +23,7 @@ pub use attributes::{DELIVER_AT, HEADERS, KEY_BASE64, OPAQUE_DATA, TTL, is_exten
 pub use binary::write_headers;
 pub use json::{write_batch, write_json};
 
-use crate::{media, shown};
+use crate::{excerpt, media};
 
 /// The content type of structured mode.
 pub const JSON: &str = "application/cloudevents+json";
@@ -38,7 +38,7 @@ pub const EVENTS_MAX: usize = 1_000;
 /// strings because CloudEvents integers have only 32 bits. [`read`] ignores them, so a delivered event can be
 /// republished as is.
 #[derive(Clone, Copy, Debug)]
-pub struct Delivered/*=>DeliveredEvent*/<'a> {
+pub struct DeliveredEvent<'a> {
     pub namespace: &'a str,
     pub topic: &'a str,
     pub partition: u32,
@@ -52,7 +52,7 @@ pub struct Delivered/*=>DeliveredEvent*/<'a> {
 
 /// Why a request holds no events that can be published.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unreadable/*=>CloudEventError*/ {
+pub enum CloudEventError {
     /// An unsupported CloudEvents format (HTTP 415).
     #[error("the content type is {0}: send {JSON}, {JSON_BATCH}, or the data with its own type and `ce-` headers")]
     MediaType(String),
@@ -78,14 +78,14 @@ pub enum Unreadable/*=>CloudEventError*/ {
 ///
 /// # Errors
 /// The error names the invalid event and attribute, and the remedy.
-pub fn read(headers: &HeaderMap, body: Bytes) -> Result<Vec<Event>, Unreadable> {
+pub fn read(headers: &HeaderMap, body: Bytes) -> Result<Vec<Event>, CloudEventError> {
     let content_type = headers.get(CONTENT_TYPE).map(|value| String::from_utf8_lossy(value.as_bytes()));
     let content_type = content_type.unwrap_or_default();
     let essence = media::essence(&content_type).to_ascii_lowercase();
     match essence.as_str() {
         JSON => Ok(vec![json::read(&body)?]),
         JSON_BATCH => json::read_batch(&body),
-        other if other.starts_with("application/cloudevents") => Err(Unreadable::MediaType(shown(other))),
+        other if other.starts_with("application/cloudevents") => Err(CloudEventError::MediaType(excerpt(other))),
         _ => Ok(vec![binary::read(headers, &content_type, body)?]),
     }
 }

@@ -22,13 +22,21 @@ fn request(text: &str) -> (HeaderMap, Bytes) {
     (headers, Bytes::copy_from_slice(body.as_bytes()))
 }
 
-fn read_text(text: &str) -> Result<Vec<Event>, Unreadable> {
+fn read_text(text: &str) -> Result<Vec<Event>, CloudEventError> {
     let (headers, body) = request(text);
     read(&headers, body)
 }
 
-fn delivered(event: &Event) -> Delivered<'_> {
-    Delivered { namespace: "default", topic: "orders", partition: 3, offset: 17, epoch: 2, attempt: Some(1), event }
+fn delivered(event: &Event) -> DeliveredEvent<'_> {
+    DeliveredEvent {
+        namespace: "default",
+        topic: "orders",
+        partition: 3,
+        offset: 17,
+        epoch: 2,
+        attempt: Some(1),
+        event,
+    }
 }
 
 fn headers(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
@@ -162,7 +170,7 @@ fn deeply_nested_json_is_written_as_base64() {
 fn fills_in_missing_required_attributes() {
     let event = Event { key: vec![0xff].into(), data: "one espresso".into(), ..Event::default() };
     let mut written = Vec::new();
-    write_batch([delivered(&event), Delivered { attempt: None, ..delivered(&event) }], &mut written);
+    write_batch([delivered(&event), DeliveredEvent { attempt: None, ..delivered(&event) }], &mut written);
     let object = |attempt| {
         format!(
             r#"{{"specversion":"1.0","id":"default/orders/3/17","source":"weft:default/orders","type":"weft.event","weftkeybase64":"/w==","weftpartition":"3","weftoffset":"17","weftepoch":"2"{attempt},"datacontenttype":"text/plain","data":"one espresso"}}"#

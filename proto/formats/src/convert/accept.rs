@@ -1,7 +1,7 @@
 //! Content negotiation with the HTTP `Accept` header (RFC 9110, section 12.5.1).
 
 use super::Format;
-use crate::{media, shown};
+use crate::{excerpt, media};
 
 /// Maximum number of media types read from one header. The rest are ignored.
 const RANGES_MAX: usize = 32;
@@ -17,12 +17,12 @@ pub struct BadAccept(String);
 
 /// The result of content negotiation for one event.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Wanted/*=>Negotiated*/<'a> {
-    AsItWas/*=>Unchanged*/,
+pub(super) enum Negotiated<'a> {
+    Unchanged,
     /// Convert to this format, and label the result with the client's media type.
     Format(Format, &'a str),
     /// The client accepts neither the event's type nor any supported output format.
-    Nothing/*=>NotAcceptable*/,
+    NotAcceptable,
 }
 
 impl Accept {
@@ -40,38 +40,38 @@ impl Accept {
     }
 
     /// Returns the first type without a wildcard that is not a supported output format.
-    pub fn unwritten/*=>first_unsupported*/(&self) -> Option<&str> {
-        self.0.iter().map(String::as_str).find(|range| !range.ends_with('*') && written(range).is_none())
+    pub fn first_unsupported(&self) -> Option<&str> {
+        self.0.iter().map(String::as_str).find(|range| !range.ends_with('*') && output_format(range).is_none())
     }
 
     /// Chooses the most preferred outcome for data of `content_type`.
-    pub(super) fn wanted/*=>negotiate*/(&self, content_type: &str) -> Wanted<'_> {
+    pub(super) fn negotiate(&self, content_type: &str) -> Negotiated<'_> {
         if self.0.is_empty() {
-            return Wanted::AsItWas;
+            return Negotiated::Unchanged;
         }
         let essence = media::essence(content_type).to_ascii_lowercase();
         let own = Format::of(&essence);
         let wanted = self.0.iter().find_map(|range| match range.strip_suffix('*') {
-            Some("*/") => Some(Wanted::AsItWas),
-            Some(kind) => essence.starts_with(kind).then_some(Wanted::AsItWas),
-            None if *range == essence => Some(Wanted::AsItWas),
-            None => written(range).map(|to| match own == Some(to) {
-                true => Wanted::AsItWas,
-                false => Wanted::Format(to, range),
+            Some("*/") => Some(Negotiated::Unchanged),
+            Some(kind) => essence.starts_with(kind).then_some(Negotiated::Unchanged),
+            None if *range == essence => Some(Negotiated::Unchanged),
+            None => output_format(range).map(|to| match own == Some(to) {
+                true => Negotiated::Unchanged,
+                false => Negotiated::Format(to, range),
             }),
         });
-        wanted.unwrap_or(Wanted::Nothing)
+        wanted.unwrap_or(Negotiated::NotAcceptable)
     }
 }
 
 /// Returns the output format for a media type. Types with a `+` suffix are never produced.
-fn written/*=>output_format*/(range: &str) -> Option<Format> {
+fn output_format(range: &str) -> Option<Format> {
     Format::of(range).filter(|_| !range.contains('+'))
 }
 
 /// Parses one entry into its quality, in thousandths, and its media type.
 fn range(part: &str) -> Result<(u16, String), BadAccept> {
-    let bad = || BadAccept(shown(part));
+    let bad = || BadAccept(excerpt(part));
     let essence = media::essence(part).to_ascii_lowercase();
     let (kind, subtype) = essence.split_once('/').ok_or_else(bad)?;
     let is_token = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'*');

@@ -15,7 +15,7 @@ const STRING_REFERENCE: u64 = 25;
 pub(super) fn read(data: &[u8]) -> Result<Value, Unconvertible> {
     let mut reader = Reader {
         decoder: Decoder::from(data),
-        room: ValueBudget::new(),
+        budget: ValueBudget::new(),
         piece: vec![0; PIECE_BYTES],
         strings: None,
         referenced_bytes: 0,
@@ -33,7 +33,7 @@ pub(super) fn write(value: &Value, output: &mut Output) -> Result<(), Unconverti
 
 struct Reader<'a> {
     decoder: Decoder<&'a [u8]>,
-    room/*=>budget*/: ValueBudget,
+    budget: ValueBudget,
     piece: Vec<u8>,
     /// The strings that can be referenced, inside a string namespace.
     strings: Option<Vec<Value>>,
@@ -72,7 +72,7 @@ impl Reader<'_> {
     fn after(&mut self, header: Header, depth: usize) -> Result<Value, Unconvertible> {
         /// Tags 2 to 5: big and decimal numbers, in bytes or parts.
         const NUMBERS: std::ops::RangeInclusive<u64> = 2..=5;
-        self.room.take(depth)?;
+        self.budget.take(depth)?;
         Ok(match header {
             Header::Positive(number) => Value::Unsigned(number),
             Header::Negative(inverted) => i64::try_from(inverted)

@@ -7,9 +7,9 @@ use serde::ser::{Error, Serialize, SerializeMap, Serializer};
 use serde_json::value::RawValue;
 
 use super::number::fits_64_bits;
-use super::value::{Tree, Value, ValueBudget, name};
+use super::value::{Value, ValueBudget, ValueSeed, name};
 use super::{Output, Unconvertible};
-use crate::{shown, strip_bom};
+use crate::{excerpt, strip_bom};
 
 pub(super) fn is(data: &[u8]) -> bool {
     serde_json::from_slice::<&RawValue>(strip_bom(data)).is_ok()
@@ -18,10 +18,10 @@ pub(super) fn is(data: &[u8]) -> bool {
 pub(super) fn read(data: &[u8]) -> Result<Value, Unconvertible> {
     let mut json = serde_json::Deserializer::from_slice(strip_bom(data));
     let budget = ValueBudget::new();
-    let value = Tree { room: &budget, depth: 0 }.deserialize(&mut json).map_err(Unconvertible::new)?;
+    let value = ValueSeed { budget: &budget, depth: 0 }.deserialize(&mut json).map_err(Unconvertible::new)?;
     json.end().map_err(Unconvertible::new)?;
     match rounded_number(data) {
-        Some(number) => Err(Unconvertible(format!("{} does not fit into 64 bits", shown(number)))),
+        Some(number) => Err(Unconvertible(format!("{} does not fit into 64 bits", excerpt(number)))),
         None => Ok(value),
     }
 }

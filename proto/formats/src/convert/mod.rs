@@ -23,8 +23,8 @@ pub use prost_reflect::MessageDescriptor;
 
 pub use accept::{Accept, BadAccept};
 
-use self::accept::Wanted;
-use crate::{media, shown};
+use self::accept::Negotiated;
+use crate::{excerpt, media};
 
 /// Maximum size of a conversion's result. Data that would exceed it is not converted.
 pub const CONVERTED_BYTES_MAX: usize = 16 << 20;
@@ -34,7 +34,7 @@ pub const VALUES_MAX: usize = 1 << 18;
 pub const DEPTH_MAX: usize = 100;
 /// Maximum length of the reason for a failed conversion. It is sent in a header, and parser errors can quote long
 /// input.
-const WHY_CHARACTERS_MAX/*=>REASON_CHARACTERS_MAX*/: usize = 300;
+const REASON_CHARACTERS_MAX: usize = 300;
 
 /// The formats that are converted into each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ pub struct Converted {
     /// The content type of `data`, or empty if it is unspecified.
     pub content_type: String,
     /// If the data could not be converted and is unchanged, a one-line reason.
-    pub kept/*=>unconverted_reason*/: Option<String>,
+    pub unconverted_reason: Option<String>,
 }
 
 /// Why data cannot be converted.
@@ -90,12 +90,12 @@ impl Unconvertible {
 /// `message` is the protobuf message type, if the topic's schema specifies one.
 pub fn convert(data: &Bytes, content_type: &str, accept: &Accept, message: Option<&MessageDescriptor>) -> Converted {
     let known = if content_type.is_empty() && json::is(data) { "application/json" } else { content_type };
-    let (converted, kept) = match accept.wanted(known) {
-        Wanted::AsItWas => (None, None),
-        Wanted::Nothing => {
+    let (converted, kept) = match accept.negotiate(known) {
+        Negotiated::Unchanged => (None, None),
+        Negotiated::NotAcceptable => {
             (None, Some(format!("it is {}, which cannot be converted to an accepted type", named(known))))
         }
-        Wanted::Format(to, media_type) => match into(data, known, to, message) {
+        Negotiated::Format(to, media_type) => match into(data, known, to, message) {
             Ok(data) => (Some((data, media_type.to_owned())), None),
             Err(Unconvertible(why)) => {
                 (None, Some(format!("{} cannot be converted to {media_type}: {why}", named(known))))
@@ -103,17 +103,21 @@ pub fn convert(data: &Bytes, content_type: &str, accept: &Accept, message: Optio
         },
     };
     let (data, content_type) = converted.unwrap_or_else(|| (data.clone(), content_type.to_owned()));
-    Converted { data, content_type, kept: kept.as_deref().map(cut) }
+    Converted { data, content_type, unconverted_reason: kept.as_deref().map(truncate_reason) }
 }
 
 /// Truncates a reason and puts it on one line.
-fn cut/*=>truncate_reason*/(why: &str) -> String {
-    let begun = why.chars().take(WHY_CHARACTERS_MAX).map(|it| if it.is_control() { ' ' } else { it });
-    begun.chain(why.chars().nth(WHY_CHARACTERS_MAX).map(|_| '…')).collect()
+fn truncate_reason(why: &str) -> String {
+    let begun = why.chars().take(REASON_CHARACTERS_MAX).map(|it| if it.is_control() { ' ' } else { it });
+    begun.chain(why.chars().nth(REASON_CHARACTERS_MAX).map(|_| '…')).collect()
 }
 
 fn named(content_type: &str) -> String {
-    if content_type.is_empty() { "data without a content type".to_owned() } else { shown(media::essence(content_type)) }
+    if content_type.is_empty() {
+        "data without a content type".to_owned()
+    } else {
+        excerpt(media::essence(content_type))
+    }
 }
 
 fn into(

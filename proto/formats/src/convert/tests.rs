@@ -15,7 +15,7 @@ fn accept(text: &str) -> Accept {
 /// Returns the converted data, or the reason for the failure.
 fn to(content_type: &str, data: impl AsRef<[u8]>, wanted: &str) -> Result<Vec<u8>, String> {
     let converted = convert(&Bytes::copy_from_slice(data.as_ref()), content_type, &accept(wanted), None);
-    match converted.kept {
+    match converted.unconverted_reason {
         None => Ok(converted.data.to_vec()),
         Some(why) => {
             assert_eq!((&converted.data[..], converted.content_type.as_str()), (data.as_ref(), content_type));
@@ -32,26 +32,26 @@ fn text(result: Result<Vec<u8>, String>) -> String {
 fn negotiates_the_most_preferred_type() {
     let xml = "application/xml";
     let table = [
-        ("", "application/json", Wanted::AsItWas),
-        ("*/*", "image/png", Wanted::AsItWas),
-        ("text/html, image/*;q=0.5", "image/png", Wanted::AsItWas),
-        ("application/json", "application/geo+json", Wanted::AsItWas),
+        ("", "application/json", Negotiated::Unchanged),
+        ("*/*", "image/png", Negotiated::Unchanged),
+        ("text/html, image/*;q=0.5", "image/png", Negotiated::Unchanged),
+        ("application/json", "application/geo+json", Negotiated::Unchanged),
         (
             "application/xml;q=0.5, application/cbor;q=0.9",
             "application/json",
-            Wanted::Format(Format::Cbor, "application/cbor"),
+            Negotiated::Format(Format::Cbor, "application/cbor"),
         ),
         (
             "application/X-MsgPack, application/cbor",
             "text/xml",
-            Wanted::Format(Format::MessagePack, "application/x-msgpack"),
+            Negotiated::Format(Format::MessagePack, "application/x-msgpack"),
         ),
-        ("application/cbor;q=0, application/xml", "application/cbor", Wanted::Format(Format::Xml, xml)),
-        ("text/html, */*;q=0.1", "application/json", Wanted::AsItWas),
-        ("text/html, application/geo+json", "application/json", Wanted::Nothing),
+        ("application/cbor;q=0, application/xml", "application/cbor", Negotiated::Format(Format::Xml, xml)),
+        ("text/html, */*;q=0.1", "application/json", Negotiated::Unchanged),
+        ("text/html, application/geo+json", "application/json", Negotiated::NotAcceptable),
     ];
     for (accepted, content_type, expected) in table {
-        assert_eq!(accept(accepted).wanted(content_type), expected, "{accepted} of {content_type}");
+        assert_eq!(accept(accepted).negotiate(content_type), expected, "{accepted} of {content_type}");
     }
     for bad in ["json", "application/json;q=2", "application/json;q=much", "*/json", "/", "a/b c"] {
         let error = Accept::parse(&format!("text/plain, {bad}")).expect_err(bad).to_string();
@@ -172,7 +172,7 @@ fn protobuf_converts_through_canonical_json() {
     let event = weft_proto::v1::Event { key: "k".into(), time_ms: 5, ..Default::default() };
     let data = Bytes::from(prost::Message::encode_to_vec(&event));
     let json = convert(&data, "application/x-protobuf", &accept("application/json"), Some(&message));
-    assert_eq!((&json.data[..], json.kept), (&br#"{"key":"aw==","timeMs":"5"}"#[..], None));
+    assert_eq!((&json.data[..], json.unconverted_reason), (&br#"{"key":"aw==","timeMs":"5"}"#[..], None));
     let back = convert(&json.data, "application/json", &accept("application/protobuf"), Some(&message));
     assert_eq!((back.data, back.content_type.as_str()), (data, "application/protobuf"));
 }
@@ -244,8 +244,8 @@ fn fuzz_formats() {
 fn a_reason_is_short_whatever_a_parser_quotes() {
     let data = format!("<a></{}>", "b".repeat(200_000));
     let accept = Accept::parse("application/json").unwrap();
-    let why = convert(&data.into(), "application/xml", &accept, None).kept.unwrap();
-    assert_eq!(why.chars().count(), WHY_CHARACTERS_MAX + 1, "{why}");
+    let why = convert(&data.into(), "application/xml", &accept, None).unconverted_reason.unwrap();
+    assert_eq!(why.chars().count(), REASON_CHARACTERS_MAX + 1, "{why}");
 }
 
 #[test]
@@ -256,6 +256,6 @@ fn finds_unsupported_output_types() {
         ("application/jsno", Some("application/jsno")),
         ("application/json, image/png", Some("image/png")),
     ] {
-        assert_eq!(Accept::parse(text).unwrap().unwritten(), unwritten, "{text}");
+        assert_eq!(Accept::parse(text).unwrap().first_unsupported(), unwritten, "{text}");
     }
 }

@@ -105,27 +105,27 @@ impl ValueBudget {
 
 /// Deserializes a `Value` from any self-describing format, within a budget.
 #[derive(Clone, Copy)]
-pub(super) struct Tree/*=>ValueSeed*/<'a> {
-    pub(super) room/*=>budget*/: &'a ValueBudget,
+pub(super) struct ValueSeed<'a> {
+    pub(super) budget: &'a ValueBudget,
     pub(super) depth: usize,
 }
 
-impl Tree<'_> {
+impl ValueSeed<'_> {
     fn within(self) -> Self {
-        Tree { depth: self.depth + 1, ..self }
+        ValueSeed { depth: self.depth + 1, ..self }
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Tree<'_> {
+impl<'de> DeserializeSeed<'de> for ValueSeed<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Value, D::Error> {
-        self.room.take(self.depth).map_err(D::Error::custom)?;
+        self.budget.take(self.depth).map_err(D::Error::custom)?;
         from.deserialize_any(self)
     }
 }
 
-impl<'de> Visitor<'de> for Tree<'_> {
+impl<'de> Visitor<'de> for ValueSeed<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter) -> fmt::Result {

@@ -1,10 +1,10 @@
 //! Compatibility of JSON Schema versions. Each version is a set of values, and the reader's set must contain the
 //! writer's.
 
+mod describe;
 mod example;
 mod expansion;
 mod structure;
-mod words/*=>describe*/;
 
 use jsonschema::canonical::{self, CanonicalSchema, CanonicalizationError, Containment, PreparedDocument};
 use serde_json::Value;
@@ -12,15 +12,15 @@ use serde_json::Value;
 pub use self::expansion::ALTERNATIVES_MAX;
 use super::shape::SchemaGraph;
 use super::{Json, patterns};
-use crate::{Compatibility, Fault, at, fault, shown};
+use crate::{Compatibility, FieldError, at, excerpt, fault};
 
 /// Maximum number of subschemas that are compared to locate a difference.
-const PLACES_MAX/*=>LOCATIONS_MAX*/: usize = 50;
+const LOCATIONS_MAX: usize = 50;
 /// The difference of two versions only improves the error message, and costs far more than comparing them.
 const SUBTRACTION_COST_MAX: u64 = ALTERNATIVES_MAX / 20;
 
 /// Checks that `new` is a compatible successor of `old`.
-pub(super) fn check(new: &Json, old: &Json, rule: Compatibility) -> Result<(), Fault> {
+pub(super) fn check(new: &Json, old: &Json, rule: Compatibility) -> Result<(), FieldError> {
     if new.source == old.source {
         return Ok(());
     }
@@ -34,7 +34,7 @@ pub(super) fn check(new: &Json, old: &Json, rule: Compatibility) -> Result<(), F
 }
 
 /// Checks that `reader` accepts every value that `writer` accepts.
-fn check_reader(reader: &Json, writer: &Json, reader_is_new: bool) -> Result<(), Fault> {
+fn check_reader(reader: &Json, writer: &Json, reader_is_new: bool) -> Result<(), FieldError> {
     let reader_graph = SchemaGraph::new(&reader.source)?;
     let writer_graph = SchemaGraph::new(&writer.source)?;
     if structure::covers(&reader_graph, &writer_graph, &reader.name_patterns) {
@@ -47,7 +47,7 @@ fn check_reader(reader: &Json, writer: &Json, reader_is_new: bool) -> Result<(),
              {ALTERNATIVES_MAX} (schema_alternatives_max)"
         )));
     }
-    Pair {
+    VersionPair {
         reader: &Version::new(&reader.source)?,
         writer: &Version::new(&writer.source)?,
         reader_is_new,
@@ -62,7 +62,7 @@ struct Version<'a> {
 }
 
 impl Version<'_> {
-    fn new(source: &Value) -> Result<Version<'_>, Fault> {
+    fn new(source: &Value) -> Result<Version<'_>, FieldError> {
         let options = canonical::options().offline().with_pattern_options(patterns::library_options());
         let prepared = options.prepare(source).map_err(|error| fault(unjudged(&error)))?;
         Ok(Version { source, prepared })
@@ -70,11 +70,11 @@ impl Version<'_> {
 }
 
 fn unjudged(error: &CanonicalizationError) -> String {
-    format!("cannot determine whether the versions are compatible: {}", shown(&error.to_string()))
+    format!("cannot determine whether the versions are compatible: {}", excerpt(&error.to_string()))
 }
 
 /// The reader's and the writer's version of a schema.
-struct Pair/*=>VersionPair*/<'a> {
+struct VersionPair<'a> {
     reader: &'a Version<'a>,
     writer: &'a Version<'a>,
     reader_is_new: bool,
@@ -86,15 +86,15 @@ struct Pair/*=>VersionPair*/<'a> {
 enum Difference {
     /// The values that only the writer's schema accepts, if they could be computed.
     LeftOver(Option<Value>),
-    Unjudged/*=>Undetermined*/(String),
+    Undetermined(String),
 }
 
-impl Pair<'_> {
+impl VersionPair<'_> {
     /// Checks that the reader's schema accepts every value that the writer's accepts.
-    fn check(&self) -> Result<(), Fault> {
+    fn check(&self) -> Result<(), FieldError> {
         let Err(mut difference) = self.compare("") else { return Ok(()) };
         let mut path = String::new();
-        let mut remaining = PLACES_MAX;
+        let mut remaining = LOCATIONS_MAX;
         // The innermost difference gives the most specific error.
         while let Some(inner) = self.inside(&path, &mut remaining) {
             (path, difference) = inner;
@@ -102,32 +102,32 @@ impl Pair<'_> {
         let sources = self.reader.source.pointer(&path).zip(self.writer.source.pointer(&path));
         let left = if let Difference::LeftOver(left) = &difference { left.as_ref() } else { None };
         let example = sources.and_then(|(reader, writer)| example::between(reader, writer, left));
-        let example = example.map(|data| format!("; {} is rejected, for example", shown(&data.to_string())));
+        let example = example.map(|data| format!("; {} is rejected, for example", excerpt(&data.to_string())));
         // An example can prove an incompatibility that the library could not determine.
-        if let (Difference::Unjudged(why), None) = (&difference, &example) {
+        if let (Difference::Undetermined(why), None) = (&difference, &example) {
             return Err(at(path, why));
         }
         if let Some((keyword, what)) =
-            sources.and_then(|(reader, writer)| words::change(reader, writer, self.reader_is_new))
+            sources.and_then(|(reader, writer)| describe::change(reader, writer, self.reader_is_new))
         {
             return Err(at(format!("{path}/{keyword}"), what + &example.unwrap_or_default()));
         }
         let what = "data that is valid in one version is invalid in the other";
-        let more = example.or_else(|| left.map(|left| format!(": {}", shown(&left.to_string()))));
+        let more = example.or_else(|| left.map(|left| format!(": {}", excerpt(&left.to_string()))));
         Err(at(path, what.to_owned() + &more.unwrap_or_default()))
     }
 
     /// Compares the subschemas at a JSON pointer.
     fn compare(&self, pointer: &str) -> Result<(), Difference> {
         let at = |version: &Version<'_>| version.prepared.canonicalize_at(pointer);
-        let unjudged = |error| Difference::Unjudged(unjudged(&error));
+        let unjudged = |error| Difference::Undetermined(unjudged(&error));
         let reader = at(self.reader).map_err(unjudged)?;
         let writer = at(self.writer).map_err(unjudged)?;
         match reader.covers(&writer).map_err(unjudged)? {
             Containment::Yes => Ok(()),
             Containment::No => Err(Difference::LeftOver(self.subtracts.then(|| left_over(&reader, &writer)).flatten())),
             Containment::Unknown => {
-                Err(Difference::Unjudged("cannot determine whether the versions are compatible here".to_owned()))
+                Err(Difference::Undetermined("cannot determine whether the versions are compatible here".to_owned()))
             }
         }
     }

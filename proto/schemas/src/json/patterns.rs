@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 
 pub(super) use self::matcher::{MatchScratch, Pattern};
 use super::steps::{Counted, Node};
-use crate::{Fault, Origin, fault, shown};
+use crate::{FieldError, Origin, excerpt, fault};
 
 /// Memory for all compiled patterns of a new schema (`schema_patterns_bytes_max`).
 pub const PATTERNS_BYTES_MAX: usize = 16 << 20;
@@ -44,7 +44,7 @@ impl PatternError {
         match self {
             PatternError::Unsupported => format!(
                 "the pattern {} is invalid, or uses look-around or a back-reference",
-                Value::from(shown(pattern))
+                Value::from(excerpt(pattern))
             ),
             PatternError::TooLarge => format!(
                 "its patterns need more than {PATTERNS_BYTES_MAX} bytes in total (schema_patterns_bytes_max), or \
@@ -97,7 +97,7 @@ impl PatternCompiler {
     }
 
     /// Compiles the keys of `patternProperties`. `jsonschema` matches them itself; these copies measure what that costs.
-    pub(super) fn name_patterns(&mut self, subschemas: &[&Value]) -> Result<Patterns, Fault> {
+    pub(super) fn name_patterns(&mut self, subschemas: &[&Value]) -> Result<Patterns, FieldError> {
         let groups = subschemas.iter().filter_map(|schema| schema.get("patternProperties")?.as_object());
         let mut patterns = Patterns::new();
         for text in groups.flat_map(Map::keys).collect::<BTreeSet<_>>() {
@@ -116,7 +116,7 @@ impl PatternCompiler {
     }
 
     /// Returns a copy of `schema` whose patterns avoid the syntax that only JavaScript accepts, or `None` if they all do.
-    pub(super) fn portable(&mut self, schema: &Value, subschemas: &[&Value]) -> Result<Option<Value>, Fault> {
+    pub(super) fn portable(&mut self, schema: &Value, subschemas: &[&Value]) -> Result<Option<Value>, FieldError> {
         let mut texts = BTreeSet::new();
         for subschema in subschemas {
             texts.extend(subschema.get("pattern").and_then(Value::as_str));
@@ -214,6 +214,6 @@ impl<'i> Keyword<'i, Counted> for PatternKeyword {
         }
         // The library copies the value into the error.
         node.steps().take(4 * node.text().map_or(0, str::len) as u64);
-        Err(ValidationError::custom(format!("value does not match \"{}\"", shown(&self.text))))
+        Err(ValidationError::custom(format!("value does not match \"{}\"", excerpt(&self.text))))
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use referencing::{Draft, Registry, Resolver};
 use serde_json::{Map, Value};
 
-use crate::{Fault, fault, shown};
+use crate::{FieldError, excerpt, fault};
 
 /// Maximum number of subschemas that apply to one value. A subschema counts once for each path that leads to it.
 pub(super) const SUBSCHEMAS_MAX: u32 = 2_000;
@@ -39,7 +39,7 @@ pub(super) struct SchemaGraph<'a> {
 impl<'a> SchemaGraph<'a> {
     /// # Errors
     /// A subschema refers back to itself for the same value, is too large, or has a reference without a target.
-    pub(super) fn new(root: &'a Value) -> Result<SchemaGraph<'a>, Fault> {
+    pub(super) fn new(root: &'a Value) -> Result<SchemaGraph<'a>, FieldError> {
         const BASE: &str = "json-schema:///";
         let draft = Draft::default().detect(root);
         let unresolved = |error: &dyn std::fmt::Display| fault(format!("its references cannot be used: {error}"));
@@ -98,7 +98,7 @@ struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
-    fn shape(&mut self, part: &Part<'a>, level: u32) -> Result<Shape, Fault> {
+    fn shape(&mut self, part: &Part<'a>, level: u32) -> Result<Shape, FieldError> {
         let Some(keywords) = part.schema.as_object() else { return Ok(Shape { subschemas: 1, levels: 1 }) };
         match self.seen.get(&std::ptr::from_ref(part.schema)) {
             Some(Some(shape)) => return Ok(*shape),
@@ -139,16 +139,16 @@ impl<'a> Walk<'a> {
 
 impl<'a> Part<'a> {
     /// Enters a subschema, applying its `$schema` and `$id`.
-    fn child(&self, schema: &'a Value) -> Result<Part<'a>, Fault> {
+    fn child(&self, schema: &'a Value) -> Result<Part<'a>, FieldError> {
         let draft = self.draft.detect(schema);
         let resolver = self.resolver.in_subresource(draft.create_resource_ref(schema));
         let resolver =
-            resolver.map_err(|error| fault(format!("its $id cannot be used: {}", shown(&error.to_string()))))?;
+            resolver.map_err(|error| fault(format!("its $id cannot be used: {}", excerpt(&error.to_string()))))?;
         Ok(Part { schema, resolver, draft })
     }
 
     /// Returns the inline subschemas that apply to the same value as this one.
-    fn of_the_same_value(&self, keywords: &'a Map<String, Value>) -> Result<Vec<Part<'a>>, Fault> {
+    fn of_the_same_value(&self, keywords: &'a Map<String, Value>) -> Result<Vec<Part<'a>>, FieldError> {
         let mut all: Vec<&Value> = Vec::new();
         for (keyword, value) in keywords {
             match (keyword.as_str(), value) {
@@ -166,12 +166,12 @@ impl<'a> Part<'a> {
     }
 
     /// Follows a reference. The lookup has already applied the target's `$id`.
-    fn referred(&self, reference: &str) -> Result<Part<'a>, Fault> {
+    fn referred(&self, reference: &str) -> Result<Part<'a>, FieldError> {
         let found = self.resolver.lookup(reference).map_err(|error| {
             fault(format!(
                 "the reference {} cannot be resolved within the schema: {}",
-                shown(reference),
-                shown(&error.to_string())
+                excerpt(reference),
+                excerpt(&error.to_string())
             ))
         })?;
         let (schema, resolver, draft) = found.into_inner();

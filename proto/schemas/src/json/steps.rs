@@ -94,7 +94,7 @@ impl<'a> Node<'a> {
 
     /// Returns the value if it is a string. The caller charges for reading it.
     pub(super) fn text(&self) -> Option<&'a str> {
-        self.seen(1)?.as_str()
+        self.charge(1)?.as_str()
     }
 
     pub(super) fn steps(&self) -> &'a Steps<'a> {
@@ -102,7 +102,7 @@ impl<'a> Node<'a> {
     }
 
     /// Charges `steps`, and returns the value unless the budget is exhausted.
-    fn seen/*=>charge*/(&self, steps: u64) -> Option<&'a Value> {
+    fn charge(&self, steps: u64) -> Option<&'a Value> {
         self.steps.take(steps).then_some(self.value)
     }
 }
@@ -131,34 +131,34 @@ impl<'a> json::Node<'a, Counted> for Node<'a> {
     type Number = &'a serde_json::Number;
 
     fn as_object(&self) -> Option<Members<'a>> {
-        Some(Members { members: self.seen(1)?.as_object()?, steps: self.steps })
+        Some(Members { members: self.charge(1)?.as_object()?, steps: self.steps })
     }
 
     fn as_array(&self) -> Option<Items<'a>> {
-        Some(Items { items: self.seen(1)?.as_array()?, steps: self.steps })
+        Some(Items { items: self.charge(1)?.as_array()?, steps: self.steps })
     }
 
     /// Patterns and formats read the whole text.
     fn as_string(&self) -> Option<Cow<'a, str>> {
         let text = self.value.as_str()?;
         let parsing = if self.steps.parses_regexes { regex_parsing_steps(text) } else { 0 };
-        self.seen(1 + text.len() as u64 / 8 + parsing).map(|_| Cow::Borrowed(text))
+        self.charge(1 + text.len() as u64 / 8 + parsing).map(|_| Cow::Borrowed(text))
     }
 
     fn as_number(&self) -> Option<&'a serde_json::Number> {
-        self.seen(1)?.as_number()
+        self.charge(1)?.as_number()
     }
 
     fn as_boolean(&self) -> Option<bool> {
-        self.seen(1)?.as_bool()
+        self.charge(1)?.as_bool()
     }
 
     fn is_null(&self) -> bool {
-        self.seen(1).is_some_and(Value::is_null)
+        self.charge(1).is_some_and(Value::is_null)
     }
 
     fn is_string(&self) -> bool {
-        self.seen(1).is_some_and(Value::is_string)
+        self.charge(1).is_some_and(Value::is_string)
     }
 
     fn json_type(&self) -> JsonType {
@@ -171,11 +171,11 @@ impl<'a> json::Node<'a, Counted> for Node<'a> {
     }
 
     fn string_length_within(&self, min: u64, max: u64) -> Option<bool> {
-        json::Node::string_length_within(&self.seen(1)?, min, max)
+        json::Node::string_length_within(&self.charge(1)?, min, max)
     }
 
     fn equals_value(&self, expected: &Value) -> bool {
-        self.seen(1).is_some_and(|value| json::cmp::equal(value, expected))
+        self.charge(1).is_some_and(|value| json::cmp::equal(value, expected))
     }
 
     fn to_value(&self) -> Cow<'a, Value> {

@@ -6,7 +6,7 @@ use referencing::Draft;
 use serde_json::Value;
 
 use super::shape::SchemaGraph;
-use crate::{shown, strip_bom};
+use crate::{excerpt, strip_bom};
 
 const WARNINGS_MAX: usize = 20;
 /// Keywords that describe a schema and never affect validation.
@@ -37,7 +37,7 @@ fn warning(keyword: &str, draft: Draft) -> Option<String> {
     if draft.is_known_keyword(keyword) || ANNOTATIONS.contains(&keyword) || keyword.starts_with("x-") {
         return None;
     }
-    let quoted = Value::from(shown(keyword));
+    let quoted = Value::from(excerpt(keyword));
     Some(match Draft::Draft202012.is_known_keyword(keyword) {
         true => format!("the keyword {quoted} has no effect in the draft that $schema selects"),
         false => format!("the keyword {quoted} is unknown and has no effect: check its spelling"),

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost_reflect::{Cardinality, EnumDescriptor, ExtensionDescriptor, FieldDescriptor, Kind, MessageDescriptor};
 
 use super::reserved::ReservedNumbers;
-use crate::{ComparisonBudget, Compatibility, Fault, at, joined, shown};
+use crate::{ComparisonBudget, Compatibility, FieldError, at, excerpt, joined};
 
 /// Types whose JSON form is not that of a message or enum with the same fields.
 const SPECIAL_IN_JSON: [&str; 17] = [
@@ -38,7 +38,7 @@ pub(super) fn violations(
     new: &MessageDescriptor,
     old: &MessageDescriptor,
     rule: Compatibility,
-) -> Result<Vec<Fault>, Fault> {
+) -> Result<Vec<FieldError>, FieldError> {
     let pending = vec![(new.clone(), old.clone(), String::new())];
     let mut comparison = Comparison { rule, pending, violations: Vec::new(), budget: ComparisonBudget::new() };
     // Messages can be recursive.
@@ -104,12 +104,12 @@ struct Comparison {
     rule: Compatibility,
     /// The new message, the old message and their path.
     pending: Vec<(MessageDescriptor, MessageDescriptor, String)>,
-    violations: Vec<Fault>,
+    violations: Vec<FieldError>,
     budget: ComparisonBudget,
 }
 
 impl Comparison {
-    fn messages(&mut self, new: &MessageDescriptor, old: &MessageDescriptor, path: &str) -> Result<(), Fault> {
+    fn messages(&mut self, new: &MessageDescriptor, old: &MessageDescriptor, path: &str) -> Result<(), FieldError> {
         for message in [new, old] {
             let reserved = message.reserved_ranges().len() + message.reserved_names().len();
             self.budget.take(1 + message.fields().len() + message.extensions().len() + reserved)?;
@@ -122,7 +122,7 @@ impl Comparison {
         let old_fields = fields(old);
         let new_reserved = ReservedNumbers::of(new);
         let old_reserved = ReservedNumbers::of(old);
-        let path_of = |field: &Field| shown(&joined(path, &field.name));
+        let path_of = |field: &Field| excerpt(&joined(path, &field.name));
 
         for (number, old) in &old_fields {
             let reason = match new_fields.get(number) {
@@ -162,7 +162,7 @@ impl Comparison {
     }
 
     /// Returns why a field's change is incompatible. Queues its message types for comparison.
-    fn field_change(&mut self, new: &Field, old: &Field, path: String) -> Result<Option<String>, Fault> {
+    fn field_change(&mut self, new: &Field, old: &Field, path: String) -> Result<Option<String>, FieldError> {
         let is_required = |field: &Field| field.cardinality == Cardinality::Required;
         let is_repeated = |field: &Field| field.cardinality == Cardinality::Repeated;
         let rule = self.rule;
@@ -171,7 +171,7 @@ impl Comparison {
         };
         let reason = if new.name != old.name || new.json_name != old.json_name {
             let name = if new.name == old.name { &new.json_name } else { &new.name };
-            format!("the field was renamed to {}, which breaks JSON messages", shown(name))
+            format!("the field was renamed to {}, which breaks JSON messages", excerpt(name))
         } else if is_repeated(new) != is_repeated(old) || new.is_map != old.is_map {
             "the field is repeated in only one version".to_owned()
         } else if new.is_group != old.is_group {
@@ -190,7 +190,7 @@ impl Comparison {
         {
             reason
         } else if new.default != old.default {
-            format!("the field's default was {} and is {} now", shown(&old.default), shown(&new.default))
+            format!("the field's default was {} and is {} now", excerpt(&old.default), excerpt(&new.default))
         } else {
             return Ok(None);
         };
@@ -198,7 +198,7 @@ impl Comparison {
     }
 
     /// Values can be added, but not removed or renamed.
-    fn enum_change(&mut self, new: &EnumDescriptor, old: &EnumDescriptor) -> Result<Option<String>, Fault> {
+    fn enum_change(&mut self, new: &EnumDescriptor, old: &EnumDescriptor) -> Result<Option<String>, FieldError> {
         self.budget.take(old.values().len() / 64)?;
         let removed = old.values().find(|value| {
             new.get_value_by_name(value.name()).is_none_or(|counterpart| counterpart.number() != value.number())

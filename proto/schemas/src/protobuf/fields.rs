@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use prost_reflect::{Cardinality, DescriptorPool, DynamicMessage, FieldDescriptor, ReflectMessage, Value};
 
 use super::reserved::ReservedNumbers;
-use crate::{Fault, at, fault};
+use crate::{FieldError, at, fault};
 
 /// The rules of each message type, by its full name.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ impl FieldRules {
     }
 
     /// Checks a message and those within it. Almost any bytes decode as any message, so only unknown fields tell types apart.
-    pub(super) fn check(&self, message: &DynamicMessage, required: Required) -> Result<(), Fault> {
+    pub(super) fn check(&self, message: &DynamicMessage, required: Required) -> Result<(), FieldError> {
         let descriptor = message.descriptor();
         let name = descriptor.full_name();
         let Some(rules) = self.0.get(name) else { return Ok(()) };
@@ -55,7 +55,7 @@ impl FieldRules {
         Ok(())
     }
 
-    fn check_value(&self, value: &Value, required: Required) -> Result<(), Fault> {
+    fn check_value(&self, value: &Value, required: Required) -> Result<(), FieldError> {
         match value {
             Value::Message(message) => self.check(message, required),
             Value::List(items) => {
@@ -72,7 +72,7 @@ impl FieldRules {
 }
 
 /// Prepends a field or an index to a fault's path. Paths are built only on failure, because they can be long.
-fn inside(parent: &str, fault: Fault) -> Fault {
+fn inside(parent: &str, fault: FieldError) -> FieldError {
     let separator = if fault.path.is_empty() || fault.path.starts_with('[') { "" } else { "." };
     at(format!("{parent}{separator}{}", fault.path), fault.reason)
 }

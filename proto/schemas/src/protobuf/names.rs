@@ -3,12 +3,12 @@
 
 use prost_reflect::prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto};
 
-use crate::{Fault, fault};
+use crate::{FieldError, fault};
 
 /// The longest full name in a new protobuf schema (`schema_name_bytes_max`).
 pub const NAME_BYTES_MAX: usize = 512;
 
-pub(super) fn check(files: &[FileDescriptorProto]) -> Result<(), Fault> {
+pub(super) fn check(files: &[FileDescriptorProto]) -> Result<(), FieldError> {
     let longest = files.iter().map(|file| {
         let services = file.service.iter().map(|service| service.name().len());
         let inner = longest_in_scope(&file.message_type, &file.enum_type, &file.extension);

@@ -28,7 +28,7 @@ fn multiply_recursive_schemas_validate_in_bounded_steps() {
         for levels in [3, 30, 100] {
             assert!(schema.check("", nested(levels).as_bytes()).is_err(), "{levels}");
         }
-        assert!(told(schema.check("", nested(3).as_bytes())).len() > 20);
+        assert!(error_text(schema.check("", nested(3).as_bytes())).len() > 20);
     }
     // `unevaluatedProperties` evaluates each level twice, which is exponential in the depth.
     let unevaluated = of_definitions(json!({"a": {
@@ -43,13 +43,13 @@ fn step_and_depth_errors_name_their_limit() {
     let schema = of_json(&json!({"items": {"allOf": alternatives}}));
     assert_eq!(schema.check("", b"[1000, 1001]"), Ok(()));
     let many = format!("[{}1000]", "1000,".repeat(10_000));
-    assert!(told(schema.check("", many.as_bytes())).contains("schema_steps_max"));
+    assert!(error_text(schema.check("", many.as_bytes())).contains("schema_steps_max"));
     let deep =
         of_json(&json!({"anyOf": [{"allOf": [{"anyOf": [{"allOf": [{"anyOf": [{"allOf": [{"anyOf": [{"allOf": [{
             "anyOf": [{"minProperties": 1}]
         }]}]}]}]}]}]}]}]}));
     assert_eq!(deep.check("", nested(40).as_bytes()), Ok(()));
-    assert!(told(deep.check("", nested(120).as_bytes())).contains("levels"));
+    assert!(error_text(deep.check("", nested(120).as_bytes())).contains("levels"));
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn parsing_a_regex_in_an_event_counts_as_steps() {
         schema.check("", Value::from(regex).to_string().as_bytes())
     };
     assert_eq!(check(100), Ok(()));
-    assert!(told(check(5_000)).contains("schema_steps_max"));
+    assert!(error_text(check(5_000)).contains("schema_steps_max"));
 }
 
 #[test]

@@ -37,10 +37,10 @@ fn incompatibility_is_described_with_an_example() {
         ),
     ];
     for (old, new, part) in cases {
-        let fault = told(of_json(&new).may_follow(&of_json(&old), Compatibility::Backward));
+        let fault = error_text(of_json(&new).may_follow(&of_json(&old), Compatibility::Backward));
         assert!(fault.contains(part), "{old} -> {new}: {fault}");
     }
-    let fault = told(
+    let fault = error_text(
         of_json(&note).may_follow(&of_json(&with(note.clone(), "required", json!(["note"]))), Compatibility::Forward),
     );
     assert!(fault.contains(r#"/required: "note" is not required any more"#), "{fault}");
@@ -49,7 +49,7 @@ fn incompatibility_is_described_with_an_example() {
 #[test]
 fn error_for_untyped_data_names_the_assumed_format() {
     let schema = order("int64 total = 1;");
-    let fault = told(schema.check("", br#"{"total": 1}"#));
+    let fault = error_text(schema.check("", br#"{"total": 1}"#));
     assert!(
         fault.contains("read as a protobuf message") && fault.contains("--content-type application/json"),
         "{fault}"

@@ -49,7 +49,7 @@ fn accepts_patterns_that_javascript_accepts() {
     }
     let version = |length: u32| of_json(&json!({"type": "string", "pattern": r"^[\w-.]+$", "maxLength": length}));
     assert_eq!(version(9).may_follow(&version(5), Compatibility::Backward), Ok(()));
-    assert!(told(version(5).may_follow(&version(9), Compatibility::Backward)).contains("maxLength"));
+    assert!(error_text(version(5).may_follow(&version(9), Compatibility::Backward)).contains("maxLength"));
 }
 
 #[test]

@@ -24,9 +24,9 @@ fn pattern_matching_counts_towards_the_step_limit() {
     let pattern = "a[ab]{2000}c";
     let text = "ab".repeat(1_500);
     let values = of_json(&json!({"pattern": pattern}));
-    assert!(told(values.check("", json!(text).to_string().as_bytes())).contains("schema_steps_max"));
+    assert!(error_text(values.check("", json!(text).to_string().as_bytes())).contains("schema_steps_max"));
     let names = of_json(&json!({"patternProperties": {pattern: false}}));
-    assert!(told(names.check("", json!({text: 1}).to_string().as_bytes())).contains("schema_steps_max"));
+    assert!(error_text(names.check("", json!({text: 1}).to_string().as_bytes())).contains("schema_steps_max"));
     assert_eq!(values.check("", json!(format!("a{}c", "b".repeat(2_000))).to_string().as_bytes()), Ok(()));
 }
 
@@ -50,7 +50,7 @@ fn patterns_of_a_schema_share_a_memory_limit() {
     ];
     for schema in schemas {
         let fault = within(32 * MIB, || Schema::json(schema.to_string().as_bytes(), Origin::New).map(drop));
-        assert!(told(fault).contains("schema_patterns_bytes_max"));
+        assert!(error_text(fault).contains("schema_patterns_bytes_max"));
     }
     let repeated = with_patterns((0..1_000).map(|_| "(a{1000}){20}b".to_owned()));
     within(32 * MIB, || of_json(&repeated));
@@ -69,7 +69,7 @@ fn comparing_products_of_alternatives_is_bounded() {
     let wider = of_json(&product_of_unions(5, 6));
     assert_eq!(within(16 * MIB, || wider.may_follow(&old, Compatibility::Backward)), Ok(()));
     let fault = within(16 * MIB, || wider.may_follow(&old, Compatibility::Forward));
-    assert!(told(fault).contains("schema_alternatives_max"));
+    assert!(error_text(fault).contains("schema_alternatives_max"));
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn comparing_cycles_of_different_lengths_is_bounded() {
             .expect("it is valid")
     };
     let fault = within(64 * MIB, || thrift(230).may_follow(&thrift(231), Compatibility::Backward));
-    assert!(told(fault).contains("schema_comparison_steps_max"));
+    assert!(error_text(fault).contains("schema_comparison_steps_max"));
 
     let protobuf = |length: usize| {
         let messages: String =
@@ -105,7 +105,7 @@ fn comparing_cycles_of_different_lengths_is_bounded() {
             .expect("it is valid")
     };
     let fault = within(64 * MIB, || protobuf(230).may_follow(&protobuf(231), Compatibility::Backward));
-    assert!(told(fault).contains("schema_comparison_steps_max"));
+    assert!(error_text(fault).contains("schema_comparison_steps_max"));
 }
 
 #[test]
@@ -121,13 +121,13 @@ fn long_protobuf_names_are_rejected() {
     };
     let descriptors = FileDescriptorSet { file: vec![file] }.encode_to_vec();
     let fault = within(16 * MIB, || Schema::protobuf(&descriptors, &format!("{package}.M0"), Origin::New).map(drop));
-    assert!(told(fault).contains("schema_name_bytes_max"));
+    assert!(error_text(fault).contains("schema_name_bytes_max"));
 }
 
 #[test]
 fn registered_schemas_are_exempt_from_the_pattern_limit() {
     let source = with_patterns((0..40).map(|index| format!("^{}{index}$", r"\s?".repeat(110)))).to_string();
-    assert!(told(Schema::json(source.as_bytes(), Origin::New).map(drop)).contains("schema_patterns_bytes_max"));
+    assert!(error_text(Schema::json(source.as_bytes(), Origin::New).map(drop)).contains("schema_patterns_bytes_max"));
     let schema = Schema::json(source.as_bytes(), Origin::Registered).expect("it keeps working");
     assert_eq!(schema.check("", br#"{"p39": " 39"}"#), Ok(()));
     assert!(schema.check("", br#"{"p39": "40"}"#).is_err());

@@ -81,9 +81,9 @@ fn checks_versions_before_the_latest() {
         assert_eq!(new.may_follow(&latest, Compatibility::Backward), Ok(()));
         new.may_follow_older(&older, &latest, Compatibility::Backward)
     };
-    assert!(told(follows("int32 a = 1;", "reserved 1;", "reserved 1; string a = 2;")).contains("name"));
-    assert!(told(follows("int32 a = 1;", "", "sint32 a = 1;")).contains("sint32"));
-    assert!(told(follows("int32 a = 1;", "", "int32 b = 1;")).contains("renamed"));
+    assert!(error_text(follows("int32 a = 1;", "reserved 1;", "reserved 1; string a = 2;")).contains("name"));
+    assert!(error_text(follows("int32 a = 1;", "", "sint32 a = 1;")).contains("sint32"));
+    assert!(error_text(follows("int32 a = 1;", "", "int32 b = 1;")).contains("renamed"));
     // A change that was forced earlier does not block later versions.
     assert_eq!(follows("int32 a = 1;", "string a = 1;", "string a = 1; bool b = 2;"), Ok(()));
     assert_eq!(follows("int32 a = 1;", "", "bool b = 2;"), Ok(()));

@@ -53,11 +53,15 @@ fn structs_are_read_in_both_protocols_and_as_json() {
         let data = good.write(protocol);
         assert_eq!((schema.check("", &data), schema.check(media_type, &data)), (Ok(()), Ok(())));
         assert_eq!(schema.content_type_of(&data), Some(media_type));
-        let error_for = |fields: Vec<(i16, Tree)>| told(schema.check(media_type, &Tree::Struct(fields).write(protocol)));
+        let error_for =
+            |fields: Vec<(i16, Tree)>| error_text(schema.check(media_type, &Tree::Struct(fields).write(protocol)));
         assert_eq!(error_for(Vec::new()), "it lacks total, which Order requires");
         assert_eq!(error_for(vec![(1, Tree::I32(5))]), "total: it is not a valid i64");
         assert_eq!(error_for(vec![(1, Tree::I64(5)), (9, text())]), "Order has no field of id 9");
-        assert_eq!(error_for(vec![items(vec![item(text()), item(Tree::I8(1))])]), "items[1].name: it is not a valid string");
+        assert_eq!(
+            error_for(vec![items(vec![item(text()), item(Tree::I8(1))])]),
+            "items[1].name: it is not a valid string"
+        );
         let no_text = item(Tree::Bytes(vec![0xff].into()));
         assert_eq!(error_for(vec![items(vec![no_text])]), "items[0].name: it is not UTF-8 text");
         let both = Tree::Struct(vec![(1, Tree::I64(1)), (2, Tree::I32(1))]);
@@ -67,18 +71,22 @@ fn structs_are_read_in_both_protocols_and_as_json() {
     let json = |json: Value| schema.check("application/json", json.to_string().as_bytes());
     let order = json!({"total": 5, "items": [{"name": "tea"}], "notes": {"7": "hot"}, "paid": {"points": 3}});
     assert_eq!(json(order.clone()), Ok(()));
-    assert_eq!(told(json(json!({"total": 5, "items": [{"name": 1}]}))), "items[0].name: it is not a valid string");
-    assert_eq!(told(json(json!({"total": 5, "notes": {"x": "hot"}}))), "notes[0]: it is not a valid i16");
-    assert_eq!(told(json(json!({"totl": 5}))), "Order has no field totl");
-    assert!(told(schema.check("", order.to_string().as_bytes())).contains("--content-type application/json"));
-    assert!(told(schema.check("text/plain", b"")).contains("application/vnd.apache.thrift.compact"));
+    assert_eq!(
+        error_text(json(json!({"total": 5, "items": [{"name": 1}]}))),
+        "items[0].name: it is not a valid string"
+    );
+    assert_eq!(error_text(json(json!({"total": 5, "notes": {"x": "hot"}}))), "notes[0]: it is not a valid i16");
+    assert_eq!(error_text(json(json!({"totl": 5}))), "Order has no field totl");
+    assert!(error_text(schema.check("", order.to_string().as_bytes())).contains("--content-type application/json"));
+    assert!(error_text(schema.check("text/plain", b"")).contains("application/vnd.apache.thrift.compact"));
     assert_eq!(schema.content_type_of(b"tea"), None);
 }
 
 #[test]
 fn rejects_invalid_descriptions() {
-    let refused =
-        |description: &Value, name: &str| told(Schema::thrift(description.to_string().as_bytes(), name).map(drop));
+    let refused = |description: &Value, name: &str| {
+        error_text(Schema::thrift(description.to_string().as_bytes(), name).map(drop))
+    };
     assert!(refused(&json!({"a": 1}), "Order").contains("thrift --gen json:merge"));
     assert!(refused(&described(&[]), "Odrer").contains("there are Amount, Item, Order"));
     assert!(refused(&described(&[field(1, "a", "float", "")]), "Order").starts_with("Order.a: float is not a type"));
@@ -112,7 +120,7 @@ fn structs_change_by_the_rules_of_the_wire() {
             }
         }
     }
-    assert!(told(struct_of(&[]).may_follow(&order(""), Compatibility::Full)).contains("not of the same kind"));
+    assert!(error_text(struct_of(&[]).may_follow(&order(""), Compatibility::Full)).contains("not of the same kind"));
 }
 
 #[test]

@@ -3,10 +3,14 @@
 use std::collections::BTreeSet;
 
 use super::description::{Description, Field, Struct, Type};
-use crate::{ComparisonBudget, Compatibility, Fault, at, joined, shown};
+use crate::{ComparisonBudget, Compatibility, FieldError, at, excerpt, joined};
 
 /// Checks that the struct `new` is a compatible successor of `old`. Each is a description and a struct name.
-pub(super) fn check(new: (&Description, &str), old: (&Description, &str), rule: Compatibility) -> Result<(), Fault> {
+pub(super) fn check(
+    new: (&Description, &str),
+    old: (&Description, &str),
+    rule: Compatibility,
+) -> Result<(), FieldError> {
     let first = Pair { new: new.1.to_owned(), old: old.1.to_owned(), path: String::new() };
     let mut changes = Changes { rule, seen: BTreeSet::new(), waiting: vec![first] };
     let mut budget = ComparisonBudget::new();
@@ -37,12 +41,12 @@ struct Changes {
 }
 
 impl Changes {
-    fn structs(&mut self, new: &Struct, old: &Struct, path: &str) -> Result<(), Fault> {
+    fn structs(&mut self, new: &Struct, old: &Struct, path: &str) -> Result<(), FieldError> {
         if new.is_union != old.is_union {
             return Err(at(path, "it is a union in only one version"));
         }
         for (id, was) in &old.fields {
-            let path = shown(&joined(path, &was.name));
+            let path = excerpt(&joined(path, &was.name));
             match new.fields.get(id) {
                 Some(is) => self.field(is, was, &path)?,
                 None => {
@@ -62,7 +66,7 @@ impl Changes {
         }
     }
 
-    fn field(&mut self, new: &Field, old: &Field, path: &str) -> Result<(), Fault> {
+    fn field(&mut self, new: &Field, old: &Field, path: &str) -> Result<(), FieldError> {
         if new.name != old.name {
             return Err(at(path, format!("the field was renamed to {}, which breaks JSON structs", new.name)));
         }

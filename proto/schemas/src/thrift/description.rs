@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::Deserialize;
 
-use crate::{Fault, at, fault, shown};
+use crate::{FieldError, at, excerpt, fault};
 
 /// Structs, unions and exceptions, by name.
 #[derive(Debug)]
@@ -51,21 +51,21 @@ pub(super) enum Type {
 
 #[derive(Deserialize)]
 struct Program {
-    structs: Vec<Written>,
+    structs: Vec<RawStruct>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Written/*=>RawStruct*/ {
+struct RawStruct {
     name: String,
     #[serde(default)]
     is_union: bool,
-    fields: Vec<WrittenField>,
+    fields: Vec<RawField>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct WrittenField/*=>RawField*/ {
+struct RawField {
     key: i16,
     name: String,
     type_id: String,
@@ -90,17 +90,17 @@ struct Inner {
 
 impl Description {
     /// Parses a description, and checks that every referenced struct is defined.
-    pub(super) fn read(text: &[u8]) -> Result<Description, Fault> {
+    pub(super) fn read(text: &[u8]) -> Result<Description, FieldError> {
         let program: Program = serde_json::from_slice(text).map_err(|error| {
-            let error = shown(&error.to_string());
+            let error = excerpt(&error.to_string());
             fault(format!("not the output of `thrift --gen json:merge`: {error}"))
         })?;
         let mut structs = BTreeMap::new();
-        for Written { name, is_union, fields } in program.structs {
+        for RawStruct { name, is_union, fields } in program.structs {
             let mut known = BTreeMap::new();
-            for WrittenField { key, name: field, type_id, inner, required } in fields {
+            for RawField { key, name: field, type_id, inner, required } in fields {
                 let of = Type::read(&type_id, inner.as_ref())
-                    .map_err(|error| at(format!("{}.{}", shown(&name), shown(&field)), error))?;
+                    .map_err(|error| at(format!("{}.{}", excerpt(&name), excerpt(&field)), error))?;
                 known.insert(key, Field { name: field, of, is_required: required == "required" });
             }
             structs.insert(name, Struct::new(is_union, known));
@@ -109,7 +109,7 @@ impl Description {
         for (name, of) in &description.0 {
             let is_open = |field: &&Field| field.of.structs().any(|inner| description.find(inner).is_none());
             if let Some(field) = of.fields.values().find(is_open) {
-                let path = format!("{}.{}", shown(name), shown(&field.name));
+                let path = format!("{}.{}", excerpt(name), excerpt(&field.name));
                 return Err(at(
                     path,
                     format!("{} is not described: generate the description with its includes", field.of),
@@ -161,7 +161,7 @@ impl Type {
             ("map", Some(inner)) => {
                 Type::Map(of(&inner.key_type_id, &inner.key_type)?, of(&inner.value_type_id, &inner.value_type)?)
             }
-            _ => return Err(format!("{} is not a type, or is incomplete", shown(id))),
+            _ => return Err(format!("{} is not a type, or is incomplete", excerpt(id))),
         })
     }
 

@@ -4,9 +4,9 @@ use prost::Message;
 use prost_reflect::DescriptorPool;
 use weft_proto::v1;
 
-use crate::{Api, Fault, weft};
+use crate::{Api, FieldError, weft};
 
-fn ask/*=>transcode*/<M: Message + Default>(method: &str, target: &str, body: &str) -> Result<M, Fault> {
+fn transcode<M: Message + Default>(method: &str, target: &str, body: &str) -> Result<M, FieldError> {
     let pool = DescriptorPool::decode(v1::DESCRIPTORS).expect("good descriptors");
     let api = Api::new(&pool, weft::PACKAGE, weft::ROUTES).expect("a good table");
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
@@ -16,7 +16,7 @@ fn ask/*=>transcode*/<M: Message + Default>(method: &str, target: &str, body: &s
 
 #[test]
 fn path_query_and_body_fill_one_message() {
-    let topic = ask("PATCH", "/v1/topics/orders?namespace=eu", r#"{"dedupWindowMs": 5}"#);
+    let topic = transcode("PATCH", "/v1/topics/orders?namespace=eu", r#"{"dedupWindowMs": 5}"#);
     let expected = v1::ConfigureTopicRequest {
         name: "orders".into(),
         namespace: "eu".into(),
@@ -25,27 +25,27 @@ fn path_query_and_body_fill_one_message() {
         retention: None,
     };
     assert_eq!(topic, Ok(expected));
-    let group = ask::<v1::ConfigureGroupRequest>("PATCH", "/v1/topics/orders/groups/mail", r#"{"paused": true}"#);
+    let group = transcode::<v1::ConfigureGroupRequest>("PATCH", "/v1/topics/orders/groups/mail", r#"{"paused": true}"#);
     let group = group.expect("a message");
     assert_eq!((&*group.topic, &*group.group, group.settings.and_then(|it| it.paused)), ("orders", "mail", Some(true)));
     let paused = |verb: &str| {
         let target = format!("/v1/schedules/nightly:{verb}");
-        ask::<v1::PauseScheduleRequest>("POST", &target, "").map(|request| request.paused)
+        transcode::<v1::PauseScheduleRequest>("POST", &target, "").map(|request| request.paused)
     };
     assert_eq!((paused("pause"), paused("resume")), (Ok(true), Ok(false)));
     let methods =
-        ask::<v1::ConfigureServiceRequest>("PATCH", "/v1/services/a.B", r#"{"idempotentMethods": ["a.B/Get"]}"#);
+        transcode::<v1::ConfigureServiceRequest>("PATCH", "/v1/services/a.B", r#"{"idempotentMethods": ["a.B/Get"]}"#);
     assert_eq!(methods.map(|it| (it.set_idempotent_methods, it.set_call_keys)), Ok((true, false)));
-    let described = ask::<v1::ConfigureServiceRequest>("PATCH", "/v1/services/a.B", r#"{"descriptors": "AAE="}"#);
+    let described = transcode::<v1::ConfigureServiceRequest>("PATCH", "/v1/services/a.B", r#"{"descriptors": "AAE="}"#);
     assert_eq!(described.map(|it| (it.set_descriptors, it.descriptors.to_vec())), Ok((true, vec![0, 1])));
-    let ticket = ask::<v1::TicketRequest>("GET", "/v1/topics/t/partitions/3/tickets/18446744073709551615", "");
+    let ticket = transcode::<v1::TicketRequest>("GET", "/v1/topics/t/partitions/3/tickets/18446744073709551615", "");
     assert_eq!(ticket.map(|it| (it.partition, it.ticket)), Ok((3, u64::MAX)));
 }
 
 #[test]
 fn errors_name_the_invalid_parameter() {
     let wrong = |method, target: &str, body: &str| {
-        let fault = ask::<v1::CreateTopicRequest>(method, target, body).expect_err(target);
+        let fault = transcode::<v1::CreateTopicRequest>(method, target, body).expect_err(target);
         (fault.path, fault.reason)
     };
     let (path, reason) = wrong("GET", "/v1/topics?name=a", "");

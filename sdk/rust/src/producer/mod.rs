@@ -1,7 +1,7 @@
 //! The idempotent producer. It batches events per partition, pipelines the batches, and retries them across failovers,
 //! so that each event is stored once and in order.
 
-mod lane/*=>partition_queue*/;
+mod partition_queue;
 mod pool;
 mod sender;
 mod single;
@@ -21,9 +21,9 @@ use weft_common::rng::SeededRng;
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::{Ack, Compression, Event, Handled, OpenProducerRequest, Receipt, Topic};
 
-use self::lane::{Identity, Reply};
+use self::partition_queue::{Identity, Reply};
 pub(crate) use self::pool::ProducerPool;
-use self::state::{Finished, State};
+use self::state::{Finished, ProducerState};
 use crate::client::{Client, Clock};
 use crate::error::Error;
 
@@ -202,10 +202,10 @@ impl ProducerBuilder {
         let timeout = self.settings.timeout + self.settings.handled_timeout;
         let compression = Some(self.settings.compression).filter(|wanted| compressions.contains(&(*wanted).into()));
         let settings = Settings { timeout, compression: compression.unwrap_or_default(), ..self.settings };
-        let state = State::new(&topic, identity, keyless, rng, settings.clone());
-        let shared = Arc::new(Shared {
+        let state = ProducerState::new(&topic, identity, keyless, rng, settings.clone());
+        let shared = Arc::new(ProducerShared {
             state: Mutex::new(state),
-            room: Notify::new(),
+            capacity: Notify::new(),
             work: Notify::new(),
             progress: Notify::new(),
             clock: self.client.clock(),
@@ -216,7 +216,7 @@ impl ProducerBuilder {
             is_outdated: AtomicBool::new(false),
         });
         tokio::spawn(sender::run(self.client, shared.clone(), settings));
-        Ok(Producer { owner: Arc::new(Owner(shared)) })
+        Ok(Producer { owner: Arc::new(CloseGuard(shared)) })
     }
 }
 
@@ -267,23 +267,23 @@ async fn open_identity(client: &Client, name: &str) -> Result<(Identity, Vec<i32
 /// ```
 #[derive(Clone)]
 pub struct Producer {
-    owner: Arc<Owner>,
+    owner: Arc<CloseGuard>,
 }
 
 /// Closes the producer when its last clone is dropped.
-struct Owner/*=>CloseGuard*/(Arc<Shared>);
+struct CloseGuard(Arc<ProducerShared>);
 
-impl Drop for Owner {
+impl Drop for CloseGuard {
     fn drop(&mut self) {
         self.0.lock().closing = true;
         self.0.work.notify_one();
     }
 }
 
-pub(crate) struct Shared/*=>ProducerShared*/ {
-    state: Mutex<State>,
+pub(crate) struct ProducerShared {
+    state: Mutex<ProducerState>,
     /// Notified when in-flight bytes are released.
-    room/*=>capacity*/: Notify,
+    capacity: Notify,
     /// Wakes the sender task.
     work: Notify,
     /// Notified when batches complete.
@@ -300,17 +300,17 @@ pub(crate) struct Shared/*=>ProducerShared*/ {
     is_outdated: AtomicBool,
 }
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
+impl ProducerShared {
+    fn lock(&self) -> MutexGuard<'_, ProducerState> {
         self.state.lock()
     }
 
     /// Resolves the receipt futures of finished batches, and wakes waiting callers.
-    fn tell/*=>complete*/(&self, finished: Finished) {
+    fn complete(&self, finished: Finished) {
         for (batch, result) in finished {
-            batch.answer(result);
+            batch.complete(result);
         }
-        self.room.notify_waiters();
+        self.capacity.notify_waiters();
         self.progress.notify_waiters();
     }
 }
@@ -347,7 +347,7 @@ impl Producer {
     /// - `Closed` if the producer is closed, or the error that terminated it.
     pub async fn send(&self, event: Event) -> Result<Pending, Error> {
         let (reply, receipt) = oneshot::channel();
-        self.take(event, Some(reply)).await?;
+        self.enqueue(event, Some(reply)).await?;
         Ok(Pending(receipt))
     }
 
@@ -359,7 +359,7 @@ impl Producer {
     ///
     /// See [`Producer::send`].
     pub async fn push(&self, event: Event) -> Result<(), Error> {
-        self.take(event, None).await
+        self.enqueue(event, None).await
     }
 
     /// Appends a stored batch from another log to `partition`, without inspecting its events.
@@ -383,28 +383,28 @@ impl Producer {
             true => batch.clone(),
             false => batch.plain().map_err(|error| Error::invalid(error.to_string()))?,
         };
-        self.room().await.copy(partition, first_sequence, &batch)?;
+        self.wait_for_capacity().await.copy(partition, first_sequence, &batch)?;
         shared.work.notify_one();
         Ok(())
     }
 
-    async fn take/*=>enqueue*/(&self, event: Event, reply: Option<Reply>) -> Result<(), Error> {
+    async fn enqueue(&self, event: Event, reply: Option<Reply>) -> Result<(), Error> {
         let shared = &self.owner.0;
-        if self.room().await.push(&event, reply, (shared.clock)())? {
+        if self.wait_for_capacity().await.push(&event, reply, (shared.clock)())? {
             shared.work.notify_one();
         }
         Ok(())
     }
 
     /// Locks the state once it has capacity for more events, or the producer has terminated.
-    async fn room/*=>wait_for_capacity*/(&self) -> MutexGuard<'_, State> {
+    async fn wait_for_capacity(&self) -> MutexGuard<'_, ProducerState> {
         let shared = &self.owner.0;
         loop {
-            let released = shared.room.notified();
+            let released = shared.capacity.notified();
             tokio::pin!(released);
             {
                 let state = shared.lock();
-                if state.has_room() || state.ended.is_some() {
+                if state.has_capacity() || state.ended.is_some() {
                     return state;
                 }
                 // Register under the lock, so that a notification between the check and the wait is not lost.
@@ -468,7 +468,7 @@ impl Producer {
             tokio::pin!(progress);
             {
                 let mut state = shared.lock();
-                if state.answered(generation) {
+                if state.is_flushed(generation) {
                     return state.report();
                 }
                 progress.as_mut().enable();

@@ -13,7 +13,7 @@ use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::publish_stream_request::Frame;
 use weft_proto::v1::{PublishAnswer, PublishOpen, PublishStreamRequest, PublishStreamResponse, publish_answer};
 
-use super::{Settings, Shared, open_identity};
+use super::{ProducerShared, Settings, open_identity};
 use crate::client::{Client, MESSAGE_BYTES_MAX};
 use crate::error::{Error, ErrorCode, Retry};
 use crate::manager::Connection;
@@ -21,14 +21,14 @@ use crate::manager::Connection;
 /// The number of frames queued for the connection, ahead of its flow control.
 const FRAMES_AHEAD: usize = 16;
 /// If a batch has no response for this long, the producer fails over to another node.
-const ANSWER_TIMEOUT/*=>RESPONSE_TIMEOUT*/: Duration = Duration::from_secs(40);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 /// How long the opening of a stream may take.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often to check for expired batches while no node is reachable.
 const SEARCH_TICK: Duration = Duration::from_millis(500);
 
 /// Runs until the producer terminates, or is closed and all its events have completed.
-pub(super) async fn run(client: Client, shared: Arc<Shared>, settings: Settings) {
+pub(super) async fn run(client: Client, shared: Arc<ProducerShared>, settings: Settings) {
     let mut sender = Sender { client, shared, settings, last_error: None, tries: 0 };
     while let Some(connection) = sender.next_connection().await {
         let ended = match sender.open(&connection).await {
@@ -37,14 +37,14 @@ pub(super) async fn run(client: Client, shared: Arc<Shared>, settings: Settings)
         };
         match ended {
             Ok(()) => return,
-            Err(error) => sender.between(&connection, connection.channel.classify(error)).await,
+            Err(error) => sender.handle_stream_error(&connection, connection.channel.classify(error)).await,
         }
     }
 }
 
 struct Sender {
     client: Client,
-    shared: Arc<Shared>,
+    shared: Arc<ProducerShared>,
     settings: Settings,
     last_error: Option<Error>,
     tries: u32,
@@ -59,7 +59,7 @@ impl Sender {
     /// Waits for a connection, failing expired batches meanwhile. Returns `None` when the producer is finished.
     async fn next_connection(&mut self) -> Option<Connection> {
         loop {
-            if self.is_over() {
+            if self.is_finished() {
                 return None;
             }
             match self.client.connection(Instant::now() + SEARCH_TICK).await {
@@ -104,15 +104,15 @@ impl Sender {
         let mut frames: VecDeque<PublishStreamRequest> = VecDeque::new();
         loop {
             self.expire();
-            self.number_anew().await?;
+            self.renew_identities().await?;
             let deadline = self.gather(&mut frames);
-            if self.is_over() {
+            if self.is_finished() {
                 return Ok(());
             }
             tokio::select! {
                 biased;
                 answered = answers.message() => {
-                    self.answered(connection, answered?)?;
+                    self.handle_response(connection, answered?)?;
                     // Let the callers that just got receipts publish again, so that their events join the next batch.
                     tokio::task::yield_now().await;
                 }
@@ -137,11 +137,15 @@ impl Sender {
         let mut state = self.shared.lock();
         let batches = state.due(Instant::now());
         frames.extend(batches.into_iter().map(|batch| PublishStreamRequest { frame: Some(Frame::Batch(batch)) }));
-        let answer = state.waiting_since().map(|since| since + self.answer_timeout());
+        let answer = state.waiting_since().map(|since| since + self.response_timeout());
         answer.into_iter().chain(state.deadline()).min()
     }
 
-    fn answered/*=>handle_response*/(&mut self, connection: &Connection, response: Option<PublishStreamResponse>) -> Result<(), Error> {
+    fn handle_response(
+        &mut self,
+        connection: &Connection,
+        response: Option<PublishStreamResponse>,
+    ) -> Result<(), Error> {
         let Some(response) = response else { return Err(Error::Lost("the node ended the publish stream".into())) };
         if let Some(topic) = response.opened.and_then(|opened| opened.topic) {
             let known = &self.shared.topic;
@@ -160,26 +164,26 @@ impl Sender {
         let elsewhere = {
             let mut state = self.shared.lock();
             for answer in response.answers {
-                state.answer(answer, &mut finished);
+                state.handle_answer(answer, &mut finished);
             }
-            state.elsewhere()
+            state.take_failover_reason()
         };
-        self.shared.tell(finished);
+        self.shared.complete(finished);
         match elsewhere {
             Some(error) => Err(Error::Lost(format!("the node could not reach a shard owner: {error}").into())),
             None => Ok(()),
         }
     }
 
-    fn answer_timeout/*=>response_timeout*/(&self) -> Duration {
-        ANSWER_TIMEOUT + self.settings.handled_timeout
+    fn response_timeout(&self) -> Duration {
+        RESPONSE_TIMEOUT + self.settings.handled_timeout
     }
 
     fn check_timeout(&self) -> Result<(), Error> {
         let waiting = self.shared.lock().waiting_since();
         match waiting {
-            Some(since) if since.elapsed() >= self.answer_timeout() => {
-                Err(Error::Lost(format!("no response to a batch in {:?}", self.answer_timeout()).into()))
+            Some(since) if since.elapsed() >= self.response_timeout() => {
+                Err(Error::Lost(format!("no response to a batch in {:?}", self.response_timeout()).into()))
             }
             _ => Ok(()),
         }
@@ -188,9 +192,9 @@ impl Sender {
     /// Obtains a new identity for each partition whose sequence cannot continue. Batches that may be stored under the
     /// old one fail with an unknown outcome. A named producer terminates instead, because a new session would fence
     /// itself.
-    async fn number_anew/*=>renew_identities*/(&mut self) -> Result<(), Error> {
+    async fn renew_identities(&mut self) -> Result<(), Error> {
         loop {
-            let Some(index) = self.shared.lock().unnumbered() else { return Ok(()) };
+            let Some(index) = self.shared.lock().needing_identity() else { return Ok(()) };
             if !self.settings.name.is_empty() {
                 let message = "earlier events are missing: this named producer's sequence cannot continue";
                 self.end(Error::unknown(message));
@@ -201,17 +205,17 @@ impl Sender {
             self.shared.lock().renumber(index, identity, &mut finished);
             let unknown = finished.len();
             tracing::warn!(partition = index, unknown, "a new producer id: the outcome of earlier batches is unknown");
-            self.shared.tell(finished);
+            self.shared.complete(finished);
         }
     }
 
     /// Handles the end of a stream: terminates the producer, or prepares to resend all unacknowledged batches.
-    async fn between/*=>handle_stream_error*/(&mut self, connection: &Connection, error: Error) {
+    async fn handle_stream_error(&mut self, connection: &Connection, error: Error) {
         tracing::debug!(%error, address = %connection.address, "the publish stream ended");
         if error.retry() == Retry::Never {
             return self.end(error);
         }
-        self.client.give_up(connection, &error);
+        self.client.fail_over_on(connection, &error);
         self.shared.lock().lost();
         let lost = matches!(error, Error::Lost(_));
         self.last_error = Some(error);
@@ -226,17 +230,17 @@ impl Sender {
         let mut finished = Vec::new();
         self.shared.lock().expire(Instant::now(), self.last_error.as_ref(), &mut finished);
         if !finished.is_empty() {
-            self.shared.tell(finished);
+            self.shared.complete(finished);
         }
     }
 
     fn end(&self, error: Error) {
         let mut finished = Vec::new();
         self.shared.lock().end(error, &mut finished);
-        self.shared.tell(finished);
+        self.shared.complete(finished);
     }
 
-    fn is_over/*=>is_finished*/(&self) -> bool {
+    fn is_finished(&self) -> bool {
         let state = self.shared.lock();
         state.ended.is_some() || state.closing && state.is_idle()
     }

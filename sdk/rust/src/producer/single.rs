@@ -12,8 +12,8 @@ use weft_proto::v1::{
     Topic, publish_answer,
 };
 
-use super::lane::Identity;
 use super::open_identity;
+use super::partition_queue::Identity;
 use crate::client::Client;
 use crate::error::{Error, ErrorCode, Retry};
 use crate::token::Channel;
@@ -118,7 +118,7 @@ impl Client {
                     Ok(Err(error)) => connection.channel.classify(error),
                     Err(_) => return Err(Error::Deadline(format!("publish at {}", connection.address).into())),
                 };
-            self.give_up(&connection, &error);
+            self.fail_over_on(&connection, &error);
             may_be_stored |= error.retry() == Retry::IfIdempotent;
             let pause = self.backoff(tries);
             if error.retry() == Retry::Never || Instant::now() + pause >= deadline {

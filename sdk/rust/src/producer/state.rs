@@ -10,24 +10,24 @@ use weft_common::rng::SeededRng;
 use weft_proto::v1::publish_answer::Result as Answered;
 use weft_proto::v1::{Ack, Event, PublishAnswer, PublishBatch, Receipt, Topic};
 
-use super::lane::{Batch, Identity, Lane, Outcome, Reply};
+use super::partition_queue::{Batch, Identity, Outcome, PartitionQueue, Reply};
 use super::{Published, Settings};
 use crate::error::{Error, ErrorCode};
 
 /// The delay before a rejected batch is resent.
 const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(10), Duration::from_millis(100));
 /// Caps a node's `retry_after_ms`, because the cause can end sooner, for example if a quota is raised.
-const REST_MAX/*=>RETRY_AFTER_MAX*/: Duration = Duration::from_secs(5);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(5);
 
 /// Batches with their final results. Their futures are resolved after the lock is released.
 pub(crate) type Finished = Vec<(Batch, Result<Receipt, Error>)>;
 
-pub(crate) struct State/*=>ProducerState*/ {
-    queues: Vec<Lane>,
+pub(crate) struct ProducerState {
+    queues: Vec<PartitionQueue>,
     /// The partitions that have buffered or queued events.
     active: BTreeSet<usize>,
     /// The partition of each request in flight, by request ID.
-    out/*=>in_flight*/: BTreeMap<u64, usize>,
+    in_flight: BTreeMap<u64, usize>,
     next_request: u64,
     /// The partition that receives keyless events until its batch is full.
     keyless: usize,
@@ -44,7 +44,7 @@ pub(crate) struct State/*=>ProducerState*/ {
     /// The latest error that caused a retry, until the next receipt.
     waits_for: Option<Error>,
     /// Set if the connected node could not reach a shard leader, so another node should be tried.
-    elsewhere/*=>failover_reason*/: Option<Error>,
+    failover_reason: Option<Error>,
     /// Whether the producer copies batches from another log. Their sequence numbers record the copy's progress, so no
     /// batch may shift into the numbers of a failed one: a resumed copy would skip some events and duplicate others.
     copies: bool,
@@ -56,26 +56,32 @@ pub(crate) struct State/*=>ProducerState*/ {
     settings: Settings,
 }
 
-impl State {
-    pub(crate) fn new(topic: &Topic, identity: Identity, keyless: u64, rng: SeededRng, settings: Settings) -> State {
+impl ProducerState {
+    pub(crate) fn new(
+        topic: &Topic,
+        identity: Identity,
+        keyless: u64,
+        rng: SeededRng,
+        settings: Settings,
+    ) -> ProducerState {
         let event_bytes = topic.event_bytes_max as usize;
         let ids_alone = topic.dedup_window_ms > 0;
         let batch_bytes = settings.batch_bytes;
         let compression = settings.compression;
         let limits = Limits { batch_bytes, event_bytes, ids_alone, compression, ..Limits::default() };
         let now = Instant::now();
-        let queue = |index| match Lane::new(index, limits, identity, now) {
+        let queue = |index| match PartitionQueue::new(index, limits, identity, now) {
             queue if settings.ack == Ack::Accepted => queue.with_gaps(),
             queue => queue,
         };
-        let queues: Vec<Lane> = (0..topic.partitions).map(queue).collect();
-        State {
+        let queues: Vec<PartitionQueue> = (0..topic.partitions).map(queue).collect();
+        ProducerState {
             keyless: usize::try_from(keyless % queues.len() as u64).expect("below the number of queues"),
             deduplicates: ids_alone,
             partitioner: topic.partitioner(),
             queues,
             active: BTreeSet::new(),
-            out: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             next_request: 1,
             bytes: 0,
             generation: 0,
@@ -83,7 +89,7 @@ impl State {
             counts: Published::default(),
             first_error: None,
             waits_for: None,
-            elsewhere: None,
+            failover_reason: None,
             copies: false,
             closing: false,
             ended: None,
@@ -93,7 +99,7 @@ impl State {
     }
 
     /// Returns whether the in-flight bytes are below their limit.
-    pub(crate) fn has_room/*=>has_capacity*/(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.bytes < self.settings.in_flight_bytes_max
     }
 
@@ -161,7 +167,7 @@ impl State {
     }
 
     /// Returns whether every batch up to and including `generation` has completed.
-    pub(crate) fn answered/*=>is_flushed*/(&self, generation: u64) -> bool {
+    pub(crate) fn is_flushed(&self, generation: u64) -> bool {
         self.unanswered.first_key_value().is_none_or(|(first, _)| *first > generation)
     }
 
@@ -203,7 +209,7 @@ impl State {
             let mut sealed = 0;
             while let Some(next) = queue.next(self.next_request, now, self.settings.linger, self.generation) {
                 sealed += usize::from(next.sealed);
-                self.out.insert(self.next_request, index);
+                self.in_flight.insert(self.next_request, index);
                 batches.push(PublishBatch { request_id: self.next_request, partition, packed: next.packed });
                 self.next_request += 1;
             }
@@ -218,7 +224,7 @@ impl State {
         let timeout = self.settings.timeout;
         let queues = || self.active.iter().map(|index| &self.queues[*index]);
         let send = queues().filter_map(|queue| queue.deadline(self.settings.linger)).min();
-        let expire = queues().filter_map(Lane::oldest).min().map(|sealed| sealed + timeout);
+        let expire = queues().filter_map(PartitionQueue::oldest).min().map(|sealed| sealed + timeout);
         send.into_iter().chain(expire).min()
     }
 
@@ -228,8 +234,8 @@ impl State {
     }
 
     /// Handles the response to one batch.
-    pub(crate) fn answer/*=>handle_answer*/(&mut self, answer: PublishAnswer, finished: &mut Finished) {
-        let Some(index) = self.out.remove(&answer.request_id) else { return };
+    pub(crate) fn handle_answer(&mut self, answer: PublishAnswer, finished: &mut Finished) {
+        let Some(index) = self.in_flight.remove(&answer.request_id) else { return };
         let queue = &mut self.queues[index];
         let mut rest = Duration::ZERO;
         let error = match answer.result {
@@ -241,7 +247,7 @@ impl State {
                 return;
             }
             Some(Answered::Error(error)) => {
-                rest = Duration::from_millis(error.retry_after_ms.into()).min(REST_MAX);
+                rest = Duration::from_millis(error.retry_after_ms.into()).min(RETRY_AFTER_MAX);
                 Error::from(error)
             }
             None => Error::unknown("the node sent an empty response"),
@@ -253,10 +259,10 @@ impl State {
             // Half a batch would be stored.
             (Outcome::Split(_), _) if self.copies => self.end(error, finished),
             (Outcome::Split(generation), _) => *self.unanswered.entry(generation).or_default() += 1,
-            (Outcome::Done | Outcome::Again, _) => {
+            (Outcome::Done | Outcome::Retry, _) => {
                 tracing::debug!(%error, partition = index, "retrying a batch");
-                if gave_up(&error) {
-                    self.elsewhere = Some(error.clone());
+                if is_leader_unreachable(&error) {
+                    self.failover_reason = Some(error.clone());
                 }
                 self.waits_for = Some(error);
             }
@@ -264,13 +270,13 @@ impl State {
     }
 
     /// Takes the reason to fail over to another node, if there is one.
-    pub(crate) fn elsewhere/*=>take_failover_reason*/(&mut self) -> Option<Error> {
-        self.elsewhere.take()
+    pub(crate) fn take_failover_reason(&mut self) -> Option<Error> {
+        self.failover_reason.take()
     }
 
     /// Handles the loss of the stream. All unacknowledged batches will be resent.
     pub(crate) fn lost(&mut self) {
-        self.out.clear();
+        self.in_flight.clear();
         for index in &self.active {
             self.queues[*index].lost();
         }
@@ -307,7 +313,7 @@ impl State {
     }
 
     /// Finds a partition that needs a new identity.
-    pub(crate) fn unnumbered/*=>needing_identity*/(&self) -> Option<usize> {
+    pub(crate) fn needing_identity(&self) -> Option<usize> {
         self.active.iter().copied().find(|index| self.queues[*index].needs_identity())
     }
 
@@ -323,7 +329,7 @@ impl State {
 
     /// Ends the producer: everything fails with `error`.
     pub(crate) fn end(&mut self, error: Error, finished: &mut Finished) {
-        self.out.clear();
+        self.in_flight.clear();
         let now = Instant::now();
         for index in std::mem::take(&mut self.active) {
             let batches = self.queues[index].drain(self.generation, now);
@@ -377,7 +383,7 @@ impl State {
 
 /// Returns whether the node failed to reach the shard leader, so that another node might succeed. Errors such as a full
 /// disk or queue come from the leader, and are the same through any node.
-fn gave_up/*=>is_leader_unreachable*/(error: &Error) -> bool {
+fn is_leader_unreachable(error: &Error) -> bool {
     matches!(error.code(), ErrorCode::NotReady | ErrorCode::NoOwner | ErrorCode::OutcomeUnknown | ErrorCode::Deadline)
 }
 
@@ -402,7 +408,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(5);
 
     /// A producer that copies three batches of two events each.
-    fn copying() -> State {
+    fn copying() -> ProducerState {
         let settings = Settings {
             name: "copy".into(),
             first_session: true,
@@ -416,7 +422,7 @@ mod tests {
             timeout: TIMEOUT,
         };
         let topic = Topic { partitions: 1, event_bytes_max: 1 << 10, ..Topic::default() };
-        let mut state = State::new(&topic, Identity { id: 1, epoch: 1 }, 0, SeededRng::new(1), settings);
+        let mut state = ProducerState::new(&topic, Identity { id: 1, epoch: 1 }, 0, SeededRng::new(1), settings);
         let mut packer = Packer::new(Limits::default());
         (0..2).for_each(|_| packer.push(&Event::default(), 1).expect("an empty event fits"));
         let packed = packer.finish(None, None).expect("it has events");
@@ -436,7 +442,10 @@ mod tests {
             assert_eq!(sent.len(), 3);
             let refused = v1::Error { code: code.into(), retry: v1::Retry::Never.into(), ..v1::Error::default() };
             let result = Some(Answered::Error(refused));
-            state.answer(PublishAnswer { request_id: sent[0].request_id, result, ..Default::default() }, &mut finished);
+            state.handle_answer(
+                PublishAnswer { request_id: sent[0].request_id, result, ..Default::default() },
+                &mut finished,
+            );
             assert_eq!(state.ended.as_ref().map(Error::code), Some(code), "nothing moves up into its numbers");
             assert!(state.is_idle() && state.due(Instant::now()).is_empty());
         }
@@ -444,7 +453,7 @@ mod tests {
 
     #[test]
     fn overloaded_batch_waits_for_retry_after() {
-        for (retry_after_ms, rest) in [(3_000, Duration::from_secs(3)), (90_000, REST_MAX)] {
+        for (retry_after_ms, rest) in [(3_000, Duration::from_secs(3)), (90_000, RETRY_AFTER_MAX)] {
             let mut state = copying();
             let mut finished = Finished::new();
             let began = Instant::now();
@@ -452,7 +461,7 @@ mod tests {
                 let code = ErrorCode::Overloaded.into();
                 let retry = v1::Retry::Same.into();
                 let refusal = v1::Error { code, retry, retry_after_ms, ..v1::Error::default() };
-                state.answer(
+                state.handle_answer(
                     PublishAnswer { request_id, result: Some(Answered::Error(refusal)), ..Default::default() },
                     &mut finished,
                 );

@@ -11,7 +11,7 @@ use tokio::sync::{Notify, oneshot};
 use weft_proto::v1::{self, Event, SubscribeOpen};
 
 use super::consumer_stream;
-use super::group::{Place, State, Verdict};
+use super::group::{ConsumerState, DeliveryId, NackKind};
 use super::leases::Leases;
 use crate::client::Client;
 use crate::error::{Error, ErrorCode};
@@ -49,27 +49,27 @@ const RESULT_BYTES_MAX: usize = 4 << 10;
 /// ```
 pub struct Consumer {
     /// One for each topic, in the order in which they are polled.
-    streams: Vec<Arc<Shared>>,
+    streams: Vec<Arc<ConsumerShared>>,
 }
 
-pub(super) struct Shared/*=>ConsumerShared*/ {
+pub(super) struct ConsumerShared {
     topic: String,
-    state: Mutex<State>,
+    state: Mutex<ConsumerState>,
     /// Notified when deliveries or ack responses arrive, or when a session, an epoch or the consumer ends.
-    pub(super) news/*=>changed*/: Notify,
+    pub(super) changed: Notify,
     /// Wakes the stream task, which has frames to send.
     pub(super) work: Notify,
 }
 
-impl Shared {
-    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+impl ConsumerShared {
+    pub(super) fn lock(&self) -> MutexGuard<'_, ConsumerState> {
         self.state.lock()
     }
 
     /// Waits until `look` returns a value, calling it again after every state change.
-    async fn wait<T>(&self, mut look: impl FnMut(&mut State) -> Option<T>) -> T {
+    async fn wait<T>(&self, mut look: impl FnMut(&mut ConsumerState) -> Option<T>) -> T {
         loop {
-            let news = self.news.notified();
+            let news = self.changed.notified();
             tokio::pin!(news);
             {
                 let mut state = self.lock();
@@ -85,10 +85,11 @@ impl Shared {
 
 impl Consumer {
     pub(super) async fn open(client: Client, open: SubscribeOpen, leases: Option<Leases>) -> Result<Consumer, Error> {
-        let mut state = State::new(open.credit);
+        let mut state = ConsumerState::new(open.credit);
         state.leases = leases;
         let topic = open.topic.clone();
-        let shared = Arc::new(Shared { topic, state: Mutex::new(state), news: Notify::new(), work: Notify::new() });
+        let shared =
+            Arc::new(ConsumerShared { topic, state: Mutex::new(state), changed: Notify::new(), work: Notify::new() });
         let consumer = Consumer { streams: vec![shared.clone()] };
         tokio::spawn(consumer_stream::run(client, shared.clone(), open));
         shared.wait(|state| state.ended.clone().map(Err).or(state.opened.then_some(Ok(())))).await?;
@@ -111,7 +112,7 @@ impl Consumer {
 
     /// The outer error ends the consumer. The inner one concerns one delivery.
     pub(super) async fn receive(&mut self) -> Result<Result<Delivery, Error>, Error> {
-        let look = |state: &mut State| state.take().map(Ok).or_else(|| state.ended.clone().map(Err));
+        let look = |state: &mut ConsumerState| state.take().map(Ok).or_else(|| state.ended.clone().map(Err));
         let (received, index) = if let [shared] = &self.streams[..] {
             (shared.wait(look).await, 0)
         } else {
@@ -190,11 +191,12 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    fn new(shared: &Arc<Shared>, session: u64, delivery: v1::Delivery) -> Result<Delivery, Error> {
+    fn new(shared: &Arc<ConsumerShared>, session: u64, delivery: v1::Delivery) -> Result<Delivery, Error> {
         let v1::Delivery { partition, offset, epoch, attempt, event, dispatch, .. } = delivery;
-        let place = Place { partition, epoch, dispatch, offset };
+        let id = DeliveryId { partition, epoch, dispatch, offset };
         let settled = AtomicBool::new(false);
-        let handle = Handle { ticket: Arc::new(Ticket { shared: shared.clone(), session, place, attempt, settled }) };
+        let handle =
+            Handle { delivery: Arc::new(DeliveryState { shared: shared.clone(), session, id, attempt, settled }) };
         let event = Event::decode(event).map_err(|error| {
             Error::refused(ErrorCode::Corrupt, format!("partition {partition} offset {offset}: {error}"))
         })?;
@@ -203,7 +205,7 @@ impl Delivery {
 
     /// Returns the name of the event's topic.
     pub fn topic(&self) -> &str {
-        &self.handle.ticket.shared.topic
+        &self.handle.delivery.shared.topic
     }
 }
 
@@ -212,50 +214,50 @@ impl Delivery {
 /// Only the first ack, nack or park of a delivery has an effect.
 #[derive(Clone)]
 pub struct Handle {
-    ticket/*=>delivery*/: Arc<Ticket>,
+    delivery: Arc<DeliveryState>,
 }
 
-struct Ticket/*=>DeliveryState*/ {
-    shared: Arc<Shared>,
+struct DeliveryState {
+    shared: Arc<ConsumerShared>,
     session: u64,
-    place/*=>id*/: Place,
+    id: DeliveryId,
     attempt: u32,
     settled: AtomicBool,
 }
 
-impl Ticket {
+impl DeliveryState {
     /// Returns `true` only for the first ack or nack.
     fn claim(&self) -> bool {
         !self.settled.swap(true, Ordering::Relaxed)
     }
 
     /// Ends the delivery's lease, sends the nack if there is one, and returns the credit.
-    fn settle(&self, state: &mut State, nack: Option<Verdict>) {
-        if state.release(self.session, self.place, self.attempt) {
+    fn settle(&self, state: &mut ConsumerState, nack: Option<NackKind>) {
+        if state.release(self.session, self.id, self.attempt) {
             if let Some(verdict) = nack {
-                state.nack(self.session, self.place, verdict);
+                state.nack(self.session, self.id, verdict);
             }
-            state.settle(self.session, self.place);
+            state.settle(self.session, self.id);
         }
     }
 
-    fn is_valid(&self, state: &State) -> bool {
-        let has_lease = || state.leases.as_ref().is_none_or(|leases| leases.holds(self.place, self.attempt));
-        state.is_valid(self.session, self.place) && (self.settled.load(Ordering::Relaxed) || has_lease())
+    fn is_valid(&self, state: &ConsumerState) -> bool {
+        let has_lease = || state.leases.as_ref().is_none_or(|leases| leases.holds(self.id, self.attempt));
+        state.is_valid(self.session, self.id) && (self.settled.load(Ordering::Relaxed) || has_lease())
     }
 
     /// Whether the delivery became void before it was acked or nacked.
-    fn is_stale(&self, state: &State) -> bool {
+    fn is_stale(&self, state: &ConsumerState) -> bool {
         !self.settled.load(Ordering::Relaxed) && !self.is_valid(state)
     }
 }
 
-impl Drop for Ticket {
+impl Drop for DeliveryState {
     fn drop(&mut self) {
         if self.claim() {
             // A panic also drops the consumer, which leaves its group cleanly and so would count no failure.
             let nack = std::thread::panicking()
-                .then(|| Verdict::Again { delay_ms: 0, reason: "its consumer panicked".into() });
+                .then(|| NackKind::Redeliver { delay_ms: 0, reason: "its consumer panicked".into() });
             self.settle(&mut self.shared.lock(), nack);
             self.shared.work.notify_one();
         }
@@ -298,12 +300,12 @@ impl Handle {
     }
 
     fn send_ack(&self, result: Bytes, confirm: Option<oneshot::Sender<Result<(), Error>>>) -> bool {
-        let Ticket { shared, place, .. } = &*self.ticket;
-        let first = self.ticket.claim();
+        let DeliveryState { shared, id, .. } = &*self.delivery;
+        let first = self.delivery.claim();
         if first {
             let mut state = shared.lock();
-            state.ack(*place, result, confirm);
-            self.ticket.settle(&mut state, None);
+            state.ack(*id, result, confirm);
+            self.delivery.settle(&mut state, None);
             drop(state);
             shared.work.notify_one();
         }
@@ -320,28 +322,28 @@ impl Handle {
     /// The reason is truncated to 1,024 bytes, and stored in a header of the parked event.
     pub fn nack_because(&self, delay: Duration, reason: impl Into<String>) {
         let delay_ms = u32::try_from(delay.as_millis()).unwrap_or(u32::MAX);
-        self.refuse(Verdict::Again { delay_ms, reason: reason.into() });
+        self.refuse(NackKind::Redeliver { delay_ms, reason: reason.into() });
     }
 
     /// Moves the event to the group's dead-letter topic instead of redelivering it.
     ///
     /// The reason is truncated to 1,024 bytes, and stored in a header of the parked event.
     pub fn park(&self, reason: impl Into<String>) {
-        self.refuse(Verdict::Park { reason: reason.into() });
+        self.refuse(NackKind::Park { reason: reason.into() });
     }
 
-    fn refuse(&self, verdict: Verdict) {
-        let shared = &self.ticket.shared;
-        if self.ticket.claim() {
-            self.ticket.settle(&mut shared.lock(), Some(verdict));
+    fn refuse(&self, verdict: NackKind) {
+        let shared = &self.delivery.shared;
+        if self.delivery.claim() {
+            self.delivery.settle(&mut shared.lock(), Some(verdict));
             shared.work.notify_one();
         }
     }
 
     /// Restarts the ack deadline. Call it periodically if processing takes longer than the deadline.
     pub fn extend(&self) {
-        let Ticket { shared, session, place, .. } = &*self.ticket;
-        shared.lock().extend(*session, *place);
+        let DeliveryState { shared, session, id, .. } = &*self.delivery;
+        shared.lock().extend(*session, *id);
         shared.work.notify_one();
     }
 
@@ -349,20 +351,20 @@ impl Handle {
     ///
     /// A void delivery is redelivered, so stop processing it.
     pub fn is_valid(&self) -> bool {
-        self.ticket.is_valid(&self.ticket.shared.lock())
+        self.delivery.is_valid(&self.delivery.shared.lock())
     }
 
     /// Waits until the delivery becomes void (see [`Handle::is_valid`]).
     pub async fn voided(&self) {
-        self.ticket.shared.wait(|state| (!self.ticket.is_valid(state)).then_some(())).await;
+        self.delivery.shared.wait(|state| (!self.delivery.is_valid(state)).then_some(())).await;
     }
 
     pub(super) fn is_stale(&self) -> bool {
-        self.ticket.is_stale(&self.ticket.shared.lock())
+        self.delivery.is_stale(&self.delivery.shared.lock())
     }
 
     /// Waits until the delivery is void, unless it is acked or nacked first.
     pub(super) async fn stale(&self) {
-        self.ticket.shared.wait(|state| self.ticket.is_stale(state).then_some(())).await;
+        self.delivery.shared.wait(|state| self.delivery.is_stale(state).then_some(())).await;
     }
 }

@@ -14,7 +14,7 @@ use weft_proto::v1::subscribe_response::Frame;
 use weft_proto::v1::{SubscribeOpen, SubscribeRequest, SubscribeResponse, SubscribeSettings};
 
 use super::OPEN_TIMEOUT;
-use super::consumer::Shared;
+use super::consumer::ConsumerShared;
 use super::leases::Leases;
 use crate::client::{Client, MESSAGE_BYTES_MAX};
 use crate::error::{Error, Retry};
@@ -23,7 +23,7 @@ use crate::manager::Connection;
 /// The number of frames queued for the connection, ahead of its flow control.
 const FRAMES_AHEAD: usize = 16;
 /// How long acks are batched while an earlier ack frame is in flight.
-const GATHER/*=>ACK_LINGER*/: Duration = Duration::from_millis(2);
+const ACK_LINGER: Duration = Duration::from_millis(2);
 /// The delay before acks are resent after a retryable rejection.
 const ACK_PAUSE: Duration = Duration::from_millis(50);
 /// How often a consumer without a connection checks whether it should stop.
@@ -34,7 +34,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs until the consumer is closed and its acks are answered.
-pub(super) async fn run(client: Client, shared: Arc<Shared>, open: SubscribeOpen) {
+pub(super) async fn run(client: Client, shared: Arc<ConsumerShared>, open: SubscribeOpen) {
     let mut consumer = ConsumerStream { client, shared, open, started: Instant::now(), tries: 0 };
     loop {
         let ended = match consumer.client.connection(Instant::now() + SEARCH_TICK).await {
@@ -48,7 +48,7 @@ pub(super) async fn run(client: Client, shared: Arc<Shared>, open: SubscribeOpen
         match ended {
             Ok(()) => return consumer.end(Error::Closed),
             Err((error, connection)) => {
-                if !consumer.between(error, connection).await {
+                if !consumer.handle_stream_error(error, connection).await {
                     return;
                 }
             }
@@ -58,7 +58,7 @@ pub(super) async fn run(client: Client, shared: Arc<Shared>, open: SubscribeOpen
 
 struct ConsumerStream {
     client: Client,
-    shared: Arc<Shared>,
+    shared: Arc<ConsumerShared>,
     open: SubscribeOpen,
     started: Instant,
     tries: u32,
@@ -95,7 +95,7 @@ impl ConsumerStream {
         {
             self.shared.lock().opened = true;
         }
-        self.shared.news.notify_waiters();
+        self.shared.changed.notify_waiters();
         Ok(Stream { requests: Some(requests), responses })
     }
 
@@ -111,7 +111,7 @@ impl ConsumerStream {
             let next_extension = {
                 let mut state = self.shared.lock();
                 if state.extend_due(now) {
-                    self.shared.news.notify_waiters();
+                    self.shared.changed.notify_waiters();
                 }
                 if state.closing {
                     let since = *closing_since.get_or_insert(now);
@@ -143,7 +143,7 @@ impl ConsumerStream {
                     if self.received(response)? {
                         gather_until = Some(now + ACK_PAUSE);
                     }
-                    self.shared.news.notify_waiters();
+                    self.shared.changed.notify_waiters();
                 }
                 slot = reserve(requests.as_ref()), if !frames.is_empty() => {
                     let slot = slot.map_err(|_| Error::Lost("the subscription is closed".into()))?;
@@ -151,7 +151,7 @@ impl ConsumerStream {
                 }
                 () = self.shared.work.notified() => {
                     if gather_until.is_none() && self.shared.lock().may_gather() {
-                        gather_until = Some(now + GATHER);
+                        gather_until = Some(now + ACK_LINGER);
                     }
                 }
                 () = until(wake) => {}
@@ -166,7 +166,7 @@ impl ConsumerStream {
         match response.frame {
             Some(Frame::Deliveries(frame)) => state.deliver(frame.deliveries),
             Some(Frame::Epoch(frame)) => state.epoch(frame),
-            Some(Frame::Ack(answer)) => return Ok(state.answered(answer)),
+            Some(Frame::Ack(answer)) => return Ok(state.handle_ack_answer(answer)),
             Some(Frame::Opened(opened)) => state.set_ack_deadline(opened.ack_deadline_ms),
             Some(Frame::Settings(SubscribeSettings { group: Some(group), .. })) => {
                 state.set_ack_deadline(group.settings.unwrap_or_default().ack_deadline_ms());
@@ -177,7 +177,7 @@ impl ConsumerStream {
     }
 
     /// Handles the end of a stream: voids its deliveries and backs off. Returns `false` if the consumer terminates.
-    async fn between/*=>handle_stream_error*/(&mut self, error: Error, connection: Option<Connection>) -> bool {
+    async fn handle_stream_error(&mut self, error: Error, connection: Option<Connection>) -> bool {
         let (opened, closing) = {
             let state = self.shared.lock();
             (state.opened, state.closing)
@@ -189,10 +189,10 @@ impl ConsumerStream {
         }
         tracing::debug!(%error, "consumer is reconnecting");
         if let Some(connection) = connection {
-            self.client.give_up(&connection, &error);
+            self.client.fail_over_on(&connection, &error);
         }
         self.shared.lock().begin();
-        self.shared.news.notify_waiters();
+        self.shared.changed.notify_waiters();
         tokio::time::sleep(self.client.backoff(self.tries)).await;
         self.tries = self.tries.saturating_add(1);
         true
@@ -200,7 +200,7 @@ impl ConsumerStream {
 
     fn end(&self, error: Error) {
         self.shared.lock().end(error);
-        self.shared.news.notify_waiters();
+        self.shared.changed.notify_waiters();
     }
 }
 

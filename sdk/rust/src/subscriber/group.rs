@@ -21,17 +21,17 @@ const RANGES_MAX: usize = 4_096;
 
 /// Identifies an event within one epoch and dispatch of its partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place/*=>DeliveryId*/ {
+pub(super) struct DeliveryId {
     pub(super) partition: u32,
     pub(super) epoch: u64,
     pub(super) dispatch: u32,
     pub(super) offset: u64,
 }
 
-impl Place {
-    pub(super) fn of(delivery: &Delivery) -> Place {
+impl DeliveryId {
+    pub(super) fn of(delivery: &Delivery) -> DeliveryId {
         let Delivery { partition, epoch, dispatch, offset, .. } = *delivery;
-        Place { partition, epoch, dispatch, offset }
+        DeliveryId { partition, epoch, dispatch, offset }
     }
 }
 
@@ -41,21 +41,21 @@ pub(super) type Confirm = oneshot::Sender<Result<(), Error>>;
 #[derive(Default)]
 struct Acks {
     /// The acked deliveries, each with the callers that wait for its confirmation.
-    places/*=>deliveries*/: BTreeMap<Place, Vec<Confirm>>,
+    deliveries: BTreeMap<DeliveryId, Vec<Confirm>>,
     /// The acks that were sent before, and may already be committed.
-    resent: BTreeSet<Place>,
+    resent: BTreeSet<DeliveryId>,
     /// The results attached to acks, for publishers that wait with `Ack::Handled`.
-    results: BTreeMap<Place, Bytes>,
+    results: BTreeMap<DeliveryId, Bytes>,
 }
 
 /// The kind of a nack.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Verdict/*=>NackKind*/ {
-    Again/*=>Redeliver*/ { delay_ms: u32, reason: String },
+pub(super) enum NackKind {
+    Redeliver { delay_ms: u32, reason: String },
     Park { reason: String },
 }
 
-pub(super) struct State/*=>ConsumerState*/ {
+pub(super) struct ConsumerState {
     credit: u64,
     /// Deliveries that the application has not taken yet, each with its session.
     queue: VecDeque<(u64, Delivery)>,
@@ -66,9 +66,9 @@ pub(super) struct State/*=>ConsumerState*/ {
     /// Incremented for each stream. Deliveries of an earlier session are void.
     session: u64,
     acks: Acks,
-    nacks: BTreeMap<Verdict, Vec<Place>>,
-    extends: Vec<Place>,
-    out/*=>acks_in_flight*/: BTreeMap<u64, Acks>,
+    nacks: BTreeMap<NackKind, Vec<DeliveryId>>,
+    extends: Vec<DeliveryId>,
+    acks_in_flight: BTreeMap<u64, Acks>,
     next_request: u64,
     /// Credit to return to the node.
     credit_due: u64,
@@ -79,9 +79,9 @@ pub(super) struct State/*=>ConsumerState*/ {
     pub(super) ended: Option<Error>,
 }
 
-impl State {
-    pub(super) fn new(credit: u64) -> State {
-        State {
+impl ConsumerState {
+    pub(super) fn new(credit: u64) -> ConsumerState {
+        ConsumerState {
             credit,
             queue: VecDeque::new(),
             open: BTreeMap::new(),
@@ -90,7 +90,7 @@ impl State {
             acks: Acks::default(),
             nacks: BTreeMap::new(),
             extends: Vec::new(),
-            out: BTreeMap::new(),
+            acks_in_flight: BTreeMap::new(),
             next_request: 1,
             credit_due: 0,
             leases: None,
@@ -111,8 +111,8 @@ impl State {
         if let Some(leases) = &mut self.leases {
             leases.clear();
         }
-        for (_, acks) in std::mem::take(&mut self.out) {
-            self.acks.resent.extend(acks.places.keys().copied());
+        for (_, acks) in std::mem::take(&mut self.acks_in_flight) {
+            self.acks.resent.extend(acks.deliveries.keys().copied());
             self.acks.merge(acks);
         }
     }
@@ -129,7 +129,7 @@ impl State {
                 self.epoch(EpochFrame { partition: delivery.partition, epoch: delivery.epoch });
             }
             if let Some(leases) = &mut self.leases {
-                let stale = leases.insert(Place::of(&delivery), delivery.attempt, Instant::now());
+                let stale = leases.insert(DeliveryId::of(&delivery), delivery.attempt, Instant::now());
                 self.discard(stale);
             }
             // A redelivery within the session replaces the earlier delivery, and frees its credit.
@@ -155,9 +155,9 @@ impl State {
     }
 
     /// Drops deliveries that have lost their leases, and returns their credit.
-    fn discard(&mut self, stale: Vec<Place>) {
+    fn discard(&mut self, stale: Vec<DeliveryId>) {
         let Some(leases) = self.leases.as_ref().filter(|_| !stale.is_empty()) else { return };
-        self.queue.retain(|(_, delivery)| leases.holds(Place::of(delivery), delivery.attempt));
+        self.queue.retain(|(_, delivery)| leases.holds(DeliveryId::of(delivery), delivery.attempt));
         for id in stale {
             self.settle(self.session, id);
         }
@@ -180,7 +180,7 @@ impl State {
     }
 
     /// Stops extending a delivery. Returns `false` if it had lost its lease, in which case it is already settled.
-    pub(super) fn release(&mut self, session: u64, id: Place, attempt: u32) -> bool {
+    pub(super) fn release(&mut self, session: u64, id: DeliveryId, attempt: u32) -> bool {
         session == self.session && self.leases.as_mut().is_none_or(|leases| leases.release(id, attempt))
     }
 
@@ -190,13 +190,13 @@ impl State {
     }
 
     /// Whether a delivery may still be handled.
-    pub(super) fn is_valid(&self, session: u64, id: Place) -> bool {
+    pub(super) fn is_valid(&self, session: u64, id: DeliveryId) -> bool {
         let newest = self.epochs.get(&id.partition).copied().unwrap_or(0);
         session == self.session && id.epoch >= newest && self.ended.is_none()
     }
 
     /// Returns a delivery's credit, at most once.
-    pub(super) fn settle(&mut self, session: u64, id: Place) {
+    pub(super) fn settle(&mut self, session: u64, id: DeliveryId) {
         if session != self.session {
             return;
         }
@@ -208,26 +208,26 @@ impl State {
     }
 
     /// Queues an ack. It is sent even if its session has ended, because the event was handled.
-    pub(super) fn ack(&mut self, id: Place, result: Bytes, confirm: Option<Confirm>) {
+    pub(super) fn ack(&mut self, id: DeliveryId, result: Bytes, confirm: Option<Confirm>) {
         if let Some(error) = &self.ended {
             if let Some(confirm) = confirm {
                 let _ = confirm.send(Err(error.clone()));
             }
             return;
         }
-        self.acks.places.entry(id).or_default().extend(confirm);
+        self.acks.deliveries.entry(id).or_default().extend(confirm);
         if !result.is_empty() {
             self.acks.results.insert(id, result);
         }
     }
 
-    pub(super) fn nack(&mut self, session: u64, id: Place, verdict: Verdict) {
+    pub(super) fn nack(&mut self, session: u64, id: DeliveryId, verdict: NackKind) {
         if self.is_valid(session, id) {
             self.nacks.entry(verdict).or_default().push(id);
         }
     }
 
-    pub(super) fn extend(&mut self, session: u64, id: Place) {
+    pub(super) fn extend(&mut self, session: u64, id: DeliveryId) {
         if self.is_valid(session, id) {
             self.extends.push(id);
         }
@@ -235,7 +235,7 @@ impl State {
 
     /// Returns whether any ack is unsent or unconfirmed.
     pub(super) fn has_acks(&self) -> bool {
-        !self.acks.places.is_empty() || !self.out.is_empty()
+        !self.acks.deliveries.is_empty() || !self.acks_in_flight.is_empty()
     }
 
     /// Returns whether all nacks are sent and all acks are confirmed.
@@ -246,7 +246,7 @@ impl State {
     /// Returns whether acks may be batched for longer: a frame is already in flight, and the consumer is not short of
     /// credit.
     pub(super) fn may_gather(&self) -> bool {
-        !self.out.is_empty() && self.credit_due < self.credit / 2 && self.acks.places.len() < RANGES_MAX
+        !self.acks_in_flight.is_empty() && self.credit_due < self.credit / 2 && self.acks.deliveries.len() < RANGES_MAX
     }
 
     /// The frames to send now.
@@ -256,28 +256,30 @@ impl State {
             ids.sort_unstable();
             let ranges = ranges(ids.into_iter());
             frames.push(Frame::Nack(match verdict {
-                Verdict::Again { delay_ms, reason } => NackFrame { ranges, delay_ms, reason, ..NackFrame::default() },
-                Verdict::Park { reason } => NackFrame { ranges, park: true, reason, ..NackFrame::default() },
+                NackKind::Redeliver { delay_ms, reason } => {
+                    NackFrame { ranges, delay_ms, reason, ..NackFrame::default() }
+                }
+                NackKind::Park { reason } => NackFrame { ranges, park: true, reason, ..NackFrame::default() },
             }));
         }
         if !self.extends.is_empty() {
             let mut ids = std::mem::take(&mut self.extends);
             ids.sort_unstable();
-            let extend = |ids: &[Place]| Frame::Extend(ExtendFrame { ranges: ranges(ids.iter().copied()) });
+            let extend = |ids: &[DeliveryId]| Frame::Extend(ExtendFrame { ranges: ranges(ids.iter().copied()) });
             frames.extend(ids.chunks(RANGES_MAX).map(extend));
         }
-        while !self.acks.places.is_empty() && self.out.len() < ACK_FRAMES_OUT_MAX {
+        while !self.acks.deliveries.is_empty() && self.acks_in_flight.len() < ACK_FRAMES_OUT_MAX {
             let acks = self.acks.next(RANGES_MAX);
             let request_id = self.next_request;
             self.next_request += 1;
             let result = acks.results.values().next().cloned().unwrap_or_default();
             frames.push(Frame::Ack(AckFrame {
                 request_id,
-                ranges: ranges(acks.places.keys().copied()),
+                ranges: ranges(acks.deliveries.keys().copied()),
                 result,
                 continued: false,
             }));
-            self.out.insert(request_id, acks);
+            self.acks_in_flight.insert(request_id, acks);
         }
         // Credit follows the acks, so that the owner knows which events are handled before it delivers more.
         if self.credit_due > 0 && !self.closing {
@@ -287,17 +289,16 @@ impl State {
     }
 
     /// Handles the response to an ack frame. Returns `true` if some acks must be resent.
-    pub(super) fn answered/*=>handle_ack_answer*/(&mut self, answer: AckAnswer) -> bool {
-        let Some(acks) = self.out.remove(&answer.request_id) else { return false };
+    pub(super) fn handle_ack_answer(&mut self, answer: AckAnswer) -> bool {
+        let Some(acks) = self.acks_in_flight.remove(&answer.request_id) else { return false };
         let refusals: Vec<(Option<OffsetRange>, Error)> = answer
             .refused
             .into_iter()
             .map(|refusal| (refusal.range, refusal.error.unwrap_or_default().into()))
             .collect();
         let mut again = false;
-        for (id, confirms) in acks.places {
-            let refused =
-                refusals.iter().find(|(range, _)| holds(range.as_ref(), id)).map(|(_, error)| error.clone());
+        for (id, confirms) in acks.deliveries {
+            let refused = refusals.iter().find(|(range, _)| holds(range.as_ref(), id)).map(|(_, error)| error.clone());
             let resent = acks.resent.contains(&id);
             match refused {
                 Some(error) if error.retry() != Retry::Never => {
@@ -306,7 +307,7 @@ impl State {
                     if resent || error.retry() == Retry::IfIdempotent {
                         self.acks.resent.insert(id);
                     }
-                    self.acks.places.entry(id).or_default().extend(confirms);
+                    self.acks.deliveries.entry(id).or_default().extend(confirms);
                 }
                 refused => {
                     // The node rejects an ack for an event that is not outstanding, which is also the case if the
@@ -328,8 +329,8 @@ impl State {
 
     /// Terminates the consumer, and fails all pending confirmations.
     pub(super) fn end(&mut self, error: Error) {
-        let waiting = std::mem::take(&mut self.out).into_values().chain([std::mem::take(&mut self.acks)]);
-        for confirm in waiting.flat_map(|acks| acks.places.into_values().flatten()) {
+        let waiting = std::mem::take(&mut self.acks_in_flight).into_values().chain([std::mem::take(&mut self.acks)]);
+        for confirm in waiting.flat_map(|acks| acks.deliveries.into_values().flatten()) {
             let _ = confirm.send(Err(error.clone()));
         }
         self.queue.clear();
@@ -339,8 +340,8 @@ impl State {
 
 impl Acks {
     fn merge(&mut self, other: Acks) {
-        for (id, confirms) in other.places {
-            self.places.entry(id).or_default().extend(confirms);
+        for (id, confirms) in other.deliveries {
+            self.deliveries.entry(id).or_default().extend(confirms);
         }
         self.resent.extend(other.resent);
         self.results.extend(other.results);
@@ -349,10 +350,10 @@ impl Acks {
     /// Takes the acks for one frame: either a single ack with a result, or up to `count` acks that precede the next
     /// such ack.
     fn next(&mut self, count: usize) -> Acks {
-        let first = self.places.keys().next();
+        let first = self.deliveries.keys().next();
         let count = match self.results.keys().next() {
             Some(id) if Some(id) == first => 1,
-            Some(id) => self.places.range(..id).take(count).count(),
+            Some(id) => self.deliveries.range(..id).take(count).count(),
             None => count,
         };
         self.split(count)
@@ -360,14 +361,14 @@ impl Acks {
 
     /// Takes the first `count` acks.
     fn split(&mut self, count: usize) -> Acks {
-        match self.places.keys().nth(count).copied() {
+        match self.deliveries.keys().nth(count).copied() {
             None => std::mem::take(self),
             Some(first_left) => {
-                let left = self.places.split_off(&first_left);
+                let left = self.deliveries.split_off(&first_left);
                 let resent_left = self.resent.split_off(&first_left);
                 let results_left = self.results.split_off(&first_left);
                 Acks {
-                    places: std::mem::replace(&mut self.places, left),
+                    deliveries: std::mem::replace(&mut self.deliveries, left),
                     resent: std::mem::replace(&mut self.resent, resent_left),
                     results: std::mem::replace(&mut self.results, results_left),
                 }
@@ -377,19 +378,17 @@ impl Acks {
 }
 
 /// Returns whether a rejection covers a delivery. One without a range covers the whole frame.
-fn holds(range: Option<&OffsetRange>, id: Place) -> bool {
+fn holds(range: Option<&OffsetRange>, id: DeliveryId) -> bool {
     let Some(range) = range else { return true };
     // A rejection has a dispatch only if the dispatch was its cause.
-    let same = range.partition == id.partition
-        && range.epoch == id.epoch
-        && [0, id.dispatch].contains(&range.dispatch);
+    let same = range.partition == id.partition && range.epoch == id.epoch && [0, id.dispatch].contains(&range.dispatch);
     same && (range.first..=range.last).contains(&id.offset)
 }
 
 /// Merges sorted delivery IDs into offset ranges.
-fn ranges(ids: impl Iterator<Item = Place>) -> Vec<OffsetRange> {
+fn ranges(ids: impl Iterator<Item = DeliveryId>) -> Vec<OffsetRange> {
     let mut ranges: Vec<OffsetRange> = Vec::new();
-    for Place { partition, epoch, dispatch, offset } in ids {
+    for DeliveryId { partition, epoch, dispatch, offset } in ids {
         match ranges.last_mut() {
             Some(last)
                 if (last.partition, last.epoch, last.dispatch) == (partition, epoch, dispatch)
@@ -411,23 +410,23 @@ mod tests {
 
     #[test]
     fn a_redelivery_replaces_the_waiting_delivery_and_keeps_its_credit() {
-        let mut state = State::new(CREDIT);
+        let mut state = ConsumerState::new(CREDIT);
         state.leases = Some(Leases::new(Duration::MAX));
         state.begin();
         let delivery = |attempt| Delivery { epoch: 1, dispatch: 1, offset: 7, attempt, ..Delivery::default() };
         state.deliver(vec![delivery(1), delivery(2)]);
         assert_eq!(state.take().map(|(_, delivery)| delivery.attempt), Some(2));
         assert!(state.take().is_none());
-        assert!(!state.release(1, Place::of(&delivery(1)), 1));
+        assert!(!state.release(1, DeliveryId::of(&delivery(1)), 1));
         assert_eq!(state.frames(), [Frame::Credit(1)]);
     }
 
     #[test]
     fn an_ack_with_a_result_has_a_frame_of_its_own() {
-        let mut state = State::new(CREDIT);
+        let mut state = ConsumerState::new(CREDIT);
         state.begin();
         for (offset, result) in [(1, ""), (2, ""), (3, "three"), (4, "")] {
-            state.ack(Place { partition: 0, epoch: 1, dispatch: 1, offset }, result.into(), None);
+            state.ack(DeliveryId { partition: 0, epoch: 1, dispatch: 1, offset }, result.into(), None);
         }
         let summary = |frame: Frame| match frame {
             Frame::Ack(ack) => (ack.ranges[0].first, ack.ranges[0].last, ack.result),
@@ -439,12 +438,12 @@ mod tests {
 
     #[test]
     fn acks_identify_their_dispatch() {
-        let mut state = State::new(CREDIT);
+        let mut state = ConsumerState::new(CREDIT);
         state.begin();
         // A seek happened between the two deliveries, so the ack of the first is rejected.
         let mut confirmed = [1, 2].map(|dispatch| {
             let (confirm, confirmed) = oneshot::channel();
-            state.ack(Place { partition: 0, epoch: 1, dispatch, offset: 7 }, Bytes::new(), Some(confirm));
+            state.ack(DeliveryId { partition: 0, epoch: 1, dispatch, offset: 7 }, Bytes::new(), Some(confirm));
             confirmed
         });
         let frames = state.frames();
@@ -456,8 +455,11 @@ mod tests {
             ..v1::Error::default()
         };
         let refused = vec![AckRefusal { range: Some(ranges[0]), error: Some(error) }];
-        assert!(!state.answered(AckAnswer { request_id: *request_id, refused }));
-        assert_eq!(confirmed.each_mut().map(|confirmed| confirmed.try_recv().expect("a confirmation").is_ok()), [false, true]);
+        assert!(!state.handle_ack_answer(AckAnswer { request_id: *request_id, refused }));
+        assert_eq!(
+            confirmed.each_mut().map(|confirmed| confirmed.try_recv().expect("a confirmation").is_ok()),
+            [false, true]
+        );
     }
 
     #[test]
@@ -470,22 +472,22 @@ mod tests {
                 ..v1::Error::default()
             }),
         };
-        let sent = |state: &mut State| match state.frames().as_slice() {
+        let sent = |state: &mut ConsumerState| match state.frames().as_slice() {
             [Frame::Ack(ack)] => ack.request_id,
             other => panic!("one ack frame, not {other:?}"),
         };
         for (again, code) in [(false, ErrorCode::FailedPrecondition), (true, ErrorCode::OutcomeUnknown)] {
-            let mut state = State::new(CREDIT);
+            let mut state = ConsumerState::new(CREDIT);
             state.begin();
             let (confirm, mut confirmed) = oneshot::channel();
-            state.ack(Place { partition: 0, epoch: 1, dispatch: 1, offset: 7 }, Bytes::new(), Some(confirm));
+            state.ack(DeliveryId { partition: 0, epoch: 1, dispatch: 1, offset: 7 }, Bytes::new(), Some(confirm));
             let mut request_id = sent(&mut state);
             if again {
                 // The connection is lost before the answer.
                 state.begin();
                 request_id = sent(&mut state);
             }
-            assert!(!state.answered(AckAnswer { request_id, refused: vec![refusal()] }));
+            assert!(!state.handle_ack_answer(AckAnswer { request_id, refused: vec![refusal()] }));
             let confirmed = confirmed.try_recv().expect("a confirmation");
             assert_eq!(confirmed.expect_err("refused").code(), code);
             assert!(!state.has_acks());

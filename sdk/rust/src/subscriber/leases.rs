@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::group::Place;
+use super::group::DeliveryId;
 
 /// Two extensions can be late or lost before a deadline expires.
 const EXTENSIONS_PER_DEADLINE: u32 = 3;
 
 struct Lease {
-    place/*=>id*/: Place,
+    id: DeliveryId,
     attempt: u32,
     received_at: Instant,
 }
@@ -51,31 +51,31 @@ impl Leases {
     }
 
     /// Adds a delivery, and returns those that it makes stale.
-    pub(super) fn insert(&mut self, id: Place, attempt: u32, now: Instant) -> Vec<Place> {
+    pub(super) fn insert(&mut self, id: DeliveryId, attempt: u32, now: Instant) -> Vec<DeliveryId> {
         let mut stale = self.advance(id.partition, id.epoch, id.dispatch);
-        let lease = Lease { place: id, attempt, received_at: now };
-        stale.extend(self.held.insert((id.partition, id.offset), lease).map(|older| older.place));
+        let lease = Lease { id, attempt, received_at: now };
+        stale.extend(self.held.insert((id.partition, id.offset), lease).map(|older| older.id));
         self.next_extension.get_or_insert(now + self.interval);
         stale
     }
 
     /// Records a partition's epoch and dispatch, and returns the deliveries of earlier ones.
-    pub(super) fn advance(&mut self, partition: u32, epoch: u64, dispatch: u32) -> Vec<Place> {
+    pub(super) fn advance(&mut self, partition: u32, epoch: u64, dispatch: u32) -> Vec<DeliveryId> {
         let latest = self.latest.entry(partition).or_default();
         if (epoch, dispatch) <= *latest {
             return Vec::new();
         }
         *latest = (epoch, dispatch);
-        self.remove_if(|lease| lease.place.partition == partition)
+        self.remove_if(|lease| lease.id.partition == partition)
     }
 
-    pub(super) fn holds(&self, id: Place, attempt: u32) -> bool {
+    pub(super) fn holds(&self, id: DeliveryId, attempt: u32) -> bool {
         let lease = self.held.get(&(id.partition, id.offset));
-        lease.is_some_and(|lease| lease.place == id && lease.attempt == attempt)
+        lease.is_some_and(|lease| lease.id == id && lease.attempt == attempt)
     }
 
     /// Stops extending a delivery. Returns `false` if it was stale.
-    pub(super) fn release(&mut self, id: Place, attempt: u32) -> bool {
+    pub(super) fn release(&mut self, id: DeliveryId, attempt: u32) -> bool {
         self.holds(id, attempt) && self.held.remove(&(id.partition, id.offset)).is_some()
     }
 
@@ -84,16 +84,16 @@ impl Leases {
     }
 
     /// If an extension is due, returns the deliveries to extend, and those that are stale after `extension_max`.
-    pub(super) fn take_due(&mut self, now: Instant) -> Option<(Vec<Place>, Vec<Place>)> {
+    pub(super) fn take_due(&mut self, now: Instant) -> Option<(Vec<DeliveryId>, Vec<DeliveryId>)> {
         self.next_extension.filter(|due| *due <= now)?;
         let extension_max = self.extension_max;
         let expired = self.remove_if(|lease| now - lease.received_at >= extension_max);
         self.next_extension = (!self.held.is_empty()).then(|| now + self.interval);
-        Some((self.held.values().map(|lease| lease.place).collect(), expired))
+        Some((self.held.values().map(|lease| lease.id).collect(), expired))
     }
 
-    fn remove_if(&mut self, is_stale: impl Fn(&Lease) -> bool) -> Vec<Place> {
-        let stale = self.held.values().filter(|lease| is_stale(lease)).map(|lease| lease.place).collect();
+    fn remove_if(&mut self, is_stale: impl Fn(&Lease) -> bool) -> Vec<DeliveryId> {
+        let stale = self.held.values().filter(|lease| is_stale(lease)).map(|lease| lease.id).collect();
         self.held.retain(|_, lease| !is_stale(lease));
         stale
     }
@@ -104,16 +104,16 @@ mod tests {
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
-    const FIRST: Place = Place { partition: 0, epoch: 2, dispatch: 2, offset: 7 };
+    const FIRST: DeliveryId = DeliveryId { partition: 0, epoch: 2, dispatch: 2, offset: 7 };
 
     #[test]
     fn later_deliveries_make_earlier_ones_stale() {
         for (later, is_stale) in [
             (FIRST, true),
-            (Place { offset: 8, ..FIRST }, false),
-            (Place { offset: 8, dispatch: 3, ..FIRST }, true),
-            (Place { offset: 8, epoch: 3, dispatch: 1, ..FIRST }, true),
-            (Place { partition: 1, epoch: 3, ..FIRST }, false),
+            (DeliveryId { offset: 8, ..FIRST }, false),
+            (DeliveryId { offset: 8, dispatch: 3, ..FIRST }, true),
+            (DeliveryId { offset: 8, epoch: 3, dispatch: 1, ..FIRST }, true),
+            (DeliveryId { partition: 1, epoch: 3, ..FIRST }, false),
         ] {
             let now = Instant::now();
             let mut leases = Leases::new(SECOND);

@@ -54,7 +54,7 @@ pub struct Observer {
     open: BTreeMap<u64, FeedState>,
     /// The feeds to reopen, and the earliest time to do so. They are stored here so that cancelling `next` loses none.
     reopen: VecDeque<SubscribeOpen>,
-    rest_until/*=>backoff_until*/: Option<Instant>,
+    backoff_until: Option<Instant>,
     next_feed: u64,
     /// The next offset of each partition.
     positions: BTreeMap<u32, u64>,
@@ -138,7 +138,7 @@ impl Observer {
             (Some(_), Some(partition)) => Pinned::One(partition),
             (Some(_), None) => Pinned::All,
         };
-        let (topic, held) = places(&builder, pinned).await?;
+        let (topic, held) = offset_ranges(&builder, pinned).await?;
         let template = SubscribeOpen { topic_id: topic.id, ..template };
         let mut observer = Observer {
             client: builder.client,
@@ -151,7 +151,7 @@ impl Observer {
             feeds: SelectAll::new(),
             open: BTreeMap::new(),
             reopen: VecDeque::new(),
-            rest_until: None,
+            backoff_until: None,
             next_feed: 0,
             current: None,
             skipped: 0,
@@ -235,7 +235,7 @@ impl Observer {
     /// See [`Observer::next`].
     pub async fn next_batch(&mut self) -> Result<Option<ObservedBatch>, Error> {
         loop {
-            self.go_on().await?;
+            self.reopen_feeds().await?;
             let Some((feed, response)) = self.feeds.next().await else {
                 if self.open.is_empty() {
                     return Ok(None);
@@ -294,8 +294,8 @@ impl Observer {
             return Err(error);
         }
         tracing::debug!(%error, "observer is reconnecting");
-        self.client.give_up(&state.connection, &error);
-        self.rest_until = Some(Instant::now() + self.client.backoff(self.tries));
+        self.client.fail_over_on(&state.connection, &error);
+        self.backoff_until = Some(Instant::now() + self.client.backoff(self.tries));
         self.tries = self.tries.saturating_add(1);
         let partitions = match state.partition {
             Some(partition) => partition..partition + 1,
@@ -317,10 +317,10 @@ impl Observer {
     }
 
     /// Opens the feeds that `resume` scheduled. Each is dequeued only once it is open, for cancel safety.
-    async fn go_on/*=>reopen_feeds*/(&mut self) -> Result<(), Error> {
-        if let Some(until) = self.rest_until {
+    async fn reopen_feeds(&mut self) -> Result<(), Error> {
+        if let Some(until) = self.backoff_until {
             tokio::time::sleep_until(until).await;
-            self.rest_until = None;
+            self.backoff_until = None;
         }
         while let Some(open) = self.reopen.front().cloned() {
             self.subscribe(open).await?;
@@ -339,7 +339,7 @@ impl Observer {
                 Ok(()) => return Ok(()),
                 Err(error) => connection.channel.classify(error),
             };
-            self.client.give_up(&connection, &error);
+            self.client.fail_over_on(&connection, &error);
             let pause = self.client.backoff(tries);
             if error.retry() == Retry::Never || Instant::now() + pause >= deadline {
                 return Err(error);
@@ -389,7 +389,10 @@ enum Pinned {
 ///
 /// Without them, an observer that starts at the end and loses its node before the first event would not know where to
 /// resume.
-async fn places/*=>offset_ranges*/(builder: &SubscriberBuilder, pinned: Pinned) -> Result<(Topic, BTreeMap<u32, Range<u64>>), Error> {
+async fn offset_ranges(
+    builder: &SubscriberBuilder,
+    pinned: Pinned,
+) -> Result<(Topic, BTreeMap<u32, Range<u64>>), Error> {
     let deadline = Instant::now() + TIMEOUT;
     let mut tries = 0;
     loop {

@@ -111,7 +111,7 @@ impl Fake {
     pub(crate) async fn start(log: Log, fault: Fault) -> Fake {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let service = Door { log, fault };
+        let service = FakeService { log, fault };
         let server = tonic::transport::Server::builder()
             .add_service(TopicsServer::new(service.clone()))
             .add_service(EventsServer::new(service).max_decoding_message_size(16 << 20));
@@ -121,7 +121,7 @@ impl Fake {
 }
 
 #[derive(Clone)]
-struct Door/*=>FakeService*/ {
+struct FakeService {
     log: Log,
     fault: Fault,
 }
@@ -131,7 +131,7 @@ fn topic() -> Topic {
 }
 
 #[tonic::async_trait]
-impl Topics for Door {
+impl Topics for FakeService {
     async fn create_topic(&self, _: Request<CreateTopicRequest>) -> Result<Response<Topic>, Status> {
         Ok(Response::new(topic()))
     }
@@ -198,7 +198,7 @@ impl Topics for Door {
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl Events for Door {
+impl Events for FakeService {
     type PublishStreamStream = Answers<PublishStreamResponse>;
     type SubscribeStream = Answers<SubscribeResponse>;
 
@@ -272,7 +272,7 @@ impl Events for Door {
 }
 
 async fn publish(
-    service: Door,
+    service: FakeService,
     mut requests: Streaming<PublishStreamRequest>,
     answers: mpsc::Sender<Result<PublishStreamResponse, Status>>,
 ) {
@@ -322,7 +322,7 @@ async fn send(frames: &mpsc::Sender<Result<SubscribeResponse, Status>>, frame: s
 }
 
 async fn observe(
-    service: Door,
+    service: FakeService,
     open: SubscribeOpen,
     _requests: Streaming<SubscribeRequest>,
     frames: mpsc::Sender<Result<SubscribeResponse, Status>>,
@@ -351,7 +351,7 @@ async fn observe(
 }
 
 async fn consume(
-    service: Door,
+    service: FakeService,
     open: SubscribeOpen,
     mut requests: Streaming<SubscribeRequest>,
     frames: mpsc::Sender<Result<SubscribeResponse, Status>>,

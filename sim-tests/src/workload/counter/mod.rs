@@ -15,7 +15,7 @@ use weft_sdk::{Ack, ErrorCode};
 pub use server::{CounterServer, CounterStore};
 
 use super::calls::{Call, Caller, Outcome, record};
-use super::{AGAIN, Phase, Shared};
+use super::{Phase, RETRY_DELAY, WorkloadContext};
 
 const SERVICE: &str = "sim.Counter";
 const TOPIC: &str = "increments";
@@ -31,7 +31,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const HANDOFF_INTERVAL: Duration = Duration::from_millis(2_500);
 
 /// Runs the workload until the faults have ended and every key has been incremented once more.
-pub(super) async fn run(shared: Shared) {
+pub(super) async fn run(shared: WorkloadContext) {
     shared.open.fetch_add(1, Ordering::Relaxed);
     create(&shared).await;
     let callers = join_all((0..shared.counter_callers).map(|number| call(&shared, number)));
@@ -46,12 +46,12 @@ async fn until_done<T, F: Future<Output = Result<T, weft_sdk::Error>>>(attempt: 
             return;
         }
         tracing::warn!(%error, "retrying a change of the counter service");
-        sleep(AGAIN).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
-async fn create(shared: &Shared) {
-    let client = shared.connect_surely(0).await;
+async fn create(shared: &WorkloadContext) {
+    let client = shared.connect_with_retry(0).await;
     let ownership = Some(KeyOwnership { serial: true, slots: SLOTS });
     let request = ConfigureServiceRequest {
         service: SERVICE.into(),
@@ -70,26 +70,26 @@ async fn create(shared: &Shared) {
     until_done(|| async { client.handlers().bind(TOPIC, "counter", &handler, Binding::default()).await }).await;
 }
 
-fn address(shared: &Shared, instance: usize) -> String {
+fn address(shared: &WorkloadContext, instance: usize) -> String {
     format!("{}:{PORT}", shared.instances[instance])
 }
 
 /// Registers an instance through the node with the same number, which becomes its home node if it is up.
-async fn register(shared: &Shared, instance: usize) {
-    let client = shared.connect_surely(instance).await;
+async fn register(shared: &WorkloadContext, instance: usize) {
+    let client = shared.connect_with_retry(instance).await;
     let check = HealthCheck { kind: Some(health_check::Kind::Tcp(true)), interval_ms: 500, ..HealthCheck::default() };
     let builder = client.services().instance(SERVICE, &address(shared, instance)).check(check).ttl(Duration::ZERO);
     until_done(|| builder.register_once()).await;
 }
 
 /// Deregisters each instance in turn, and registers it again.
-async fn hand_off(shared: &Shared) {
+async fn hand_off(shared: &WorkloadContext) {
     for instance in (0..shared.instances.len()).cycle() {
         sleep(HANDOFF_INTERVAL).await;
         if shared.phase() != Phase::Storm {
             return;
         }
-        let client = shared.connect_surely(2).await;
+        let client = shared.connect_with_retry(2).await;
         if let Err(error) = client.services().deregister(SERVICE, &address(shared, instance)).await {
             tracing::warn!(%error, "cannot deregister a counter instance");
         }
@@ -98,7 +98,7 @@ async fn hand_off(shared: &Shared) {
     }
 }
 
-fn increment(shared: &Shared, key: u64) -> Call {
+fn increment(shared: &WorkloadContext, key: u64) -> Call {
     Call {
         id: shared.next_id(),
         service: Some(SERVICE),
@@ -108,18 +108,18 @@ fn increment(shared: &Shared, key: u64) -> Call {
     }
 }
 
-async fn connect(shared: &Shared, node: usize) -> Caller {
+async fn connect(shared: &WorkloadContext, node: usize) -> Caller {
     let server = &shared.servers[node % shared.servers.len()];
     loop {
         if let Ok(Ok(caller)) = timeout(Duration::from_secs(1), Caller::connect(server)).await {
             return caller;
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
 /// Each caller stays with one node, so that a node that is cut off keeps receiving calls.
-async fn call(shared: &Shared, number: usize) {
+async fn call(shared: &WorkloadContext, number: usize) {
     let who = format!("counter-{number}");
     let mut rng = shared.rng(70 + number as u64);
     let mut caller = connect(shared, number).await;
@@ -129,7 +129,7 @@ async fn call(shared: &Shared, number: usize) {
         call.work_ms = rng.random_range(1..20);
         match rng.random_range(0..60) {
             0 => call = Call { work_ms: ABANDONED_WORK_MS, timeout: Some(ABANDON_AFTER), ..call },
-            1 => call = Call { work_ms: ABANDONED_WORK_MS, give_up: Some(ABANDON_AFTER), ..call },
+            1 => call = Call { work_ms: ABANDONED_WORK_MS, cancel_after: Some(ABANDON_AFTER), ..call },
             // A short deadline keeps the caller active while some keys have no owner.
             2..30 => call.timeout = Some(CALL_TIMEOUT / 3),
             _ => {}
@@ -141,9 +141,9 @@ async fn call(shared: &Shared, number: usize) {
     }
 }
 
-async fn publish(shared: &Shared) {
+async fn publish(shared: &WorkloadContext) {
     let mut rng = shared.rng(69);
-    let client = shared.connect_surely(1).await;
+    let client = shared.connect_with_retry(1).await;
     while shared.phase() == Phase::Storm {
         let events = (0..3).map(|_| {
             let mut event = weft_sdk::event(rng.random_range(0..KEYS).to_string(), "+1");
@@ -158,7 +158,7 @@ async fn publish(shared: &Shared) {
 }
 
 /// A slot that never gets an owner again keeps the run from ending, which fails it.
-async fn increment_every_key(shared: &Shared) {
+async fn increment_every_key(shared: &WorkloadContext) {
     for key in 0..KEYS {
         for node in key as usize.. {
             let caller = connect(shared, node).await;
@@ -166,7 +166,7 @@ async fn increment_every_key(shared: &Shared) {
             if matches!(outcome, Outcome::Answered(_)) {
                 break;
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 }

@@ -16,7 +16,7 @@ use weft_proto::v1::{HandleBatchRequest, HandleBatchResponse};
 use weft_sdk::handlers::{handled, retry};
 
 use super::PORT;
-use crate::history::{History, What};
+use crate::history::{History, HistoryEvent};
 use crate::workload::calls::{CALL_ID, WORK_MS, read};
 
 /// The time between the read and the write of a handler delivery.
@@ -96,7 +96,7 @@ impl CounterServer {
             let call = number(&head.headers, CALL_ID);
             let key = head.headers.get("weft-key")?.to_str().ok()?;
             let work = Duration::from_millis(number(&head.headers, WORK_MS));
-            self.history.add(&self.name, What::CallRan { call, instance: self.name.clone() });
+            self.history.add(&self.name, HistoryEvent::CallRan { call, instance: self.name.clone() });
             let is_written = self.increment(&head.headers, call, key, work).await;
             (if is_written { Code::Ok } else { Code::Aborted }, body)
         };
@@ -125,11 +125,11 @@ impl CounterServer {
         let run = self.store.next_run();
         let slot = number(headers, "weft-slot") as u32;
         let epoch = number(headers, "weft-epoch");
-        self.history.add(&self.name, What::KeyBegan { run, call, key: key.to_owned(), slot, epoch });
+        self.history.add(&self.name, HistoryEvent::KeyBegan { run, call, key: key.to_owned(), slot, epoch });
         let value = self.store.access(key, epoch, None);
         tokio::time::sleep(work).await;
         let written = value.and_then(|value| self.store.access(key, epoch, Some(value + 1)));
-        self.history.add(&self.name, What::KeyEnded { run, key: key.to_owned(), written });
+        self.history.add(&self.name, HistoryEvent::KeyEnded { run, key: key.to_owned(), written });
         written.is_some()
     }
 }

@@ -16,10 +16,10 @@ use rand::{RngExt as _, SeedableRng};
 use tokio::time::sleep;
 use weft_sdk::{Client, Event};
 use weft_sim::plan::{Fault, Plan};
-use weft_sim::workload::{Phase, Shared};
+use weft_sim::workload::{Phase, WorkloadContext};
 
 use super::dead_letters::{connect, eventually};
-use super::scenarios::{conduct, ms, random, seeds};
+use super::scenarios::{ms, random, run_scenario, seeds};
 use features::{EVENT_BYTES_MAX, Features, GROUP, WANTED};
 
 const TOPICS: usize = 4;
@@ -157,7 +157,7 @@ impl Workload {
 }
 
 /// Returns the queues that are not empty.
-async fn backlog(shared: &Shared, workloads: &[Workload]) -> Vec<String> {
+async fn backlog(shared: &WorkloadContext, workloads: &[Workload]) -> Vec<String> {
     let mut backlog = Vec::new();
     for workload in workloads {
         if !workload.is_dispatched().await {
@@ -177,7 +177,7 @@ async fn backlog(shared: &Shared, workloads: &[Workload]) -> Vec<String> {
 }
 
 /// One queue feeds the next, so all must be empty in several consecutive samples.
-async fn assert_queues_drain(shared: &Shared, workloads: &[Workload]) {
+async fn assert_queues_drain(shared: &WorkloadContext, workloads: &[Workload]) {
     let mut empty_samples = 0;
     let mut last = Vec::new();
     for _ in 0..60 {
@@ -196,7 +196,7 @@ async fn assert_queues_drain(shared: &Shared, workloads: &[Workload]) {
     panic!("queues do not drain: {last:#?}");
 }
 
-async fn run(shared: Shared) -> turmoil::Result {
+async fn run(shared: WorkloadContext) -> turmoil::Result {
     let client = connect(&shared).await;
     let mut rng = StdRng::seed_from_u64(shared.seed());
     let mut workloads = Vec::new();
@@ -205,7 +205,7 @@ async fn run(shared: Shared) -> turmoil::Result {
         features.create(&client).await?;
         workloads.push(Workload {
             features,
-            client: shared.connect_surely(number).await,
+            client: shared.connect_with_retry(number).await,
             published: RefCell::default(),
             handled: RefCell::default(),
             is_repaired: Cell::new(false),
@@ -245,6 +245,6 @@ fn faults_end(plan: &Plan) -> Duration {
 fn queues_drain_in_random_combinations_of_features() {
     for seed in seeds::<u64, 24>(std::array::from_fn(|index| 400 + index as u64)) {
         println!("seed {seed}");
-        conduct(plan(seed), run);
+        run_scenario(plan(seed), run);
     }
 }

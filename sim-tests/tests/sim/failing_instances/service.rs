@@ -18,7 +18,7 @@ use weft_sim::plan::Plan;
 use weft_sim::workload::calls::{Call, Caller, Outcome, SERVICE};
 
 use crate::host::seeded;
-use crate::instances::{Answer, connect};
+use crate::instances::{TestResult, connect};
 use crate::scenarios::ms;
 
 pub(super) const FAILURE_MESSAGE: &str = "database-is-down";
@@ -53,7 +53,7 @@ pub(super) struct TestService {
 }
 
 /// Runs a scenario against a cluster without faults.
-pub(super) fn simulate<F: Future<Output = Answer<()>> + 'static>(seed: u64, scenario: fn(Vec<String>) -> F) {
+pub(super) fn simulate<F: Future<Output = TestResult<()>> + 'static>(seed: u64, scenario: fn(Vec<String>) -> F) {
     seeded(seed, move || {
         let mut cluster = Cluster::new(&Plan::calm(seed), History::default()).expect("a cluster");
         let nodes = cluster.client_addresses();
@@ -64,13 +64,13 @@ pub(super) fn simulate<F: Future<Output = Answer<()>> + 'static>(seed: u64, scen
 
 impl TestService {
     /// Registers the instances, and waits until each of them has served a call.
-    pub(super) async fn start(nodes: &[String]) -> Answer<TestService> {
+    pub(super) async fn start(nodes: &[String]) -> TestResult<TestService> {
         let instances: [Rc<Instance>; 3] = Default::default();
         for ((instance, node), port) in instances.iter().zip(nodes).zip(FIRST_PORT..) {
             spawn_local(listen(TcpListener::bind(("0.0.0.0", port)).await?, instance.clone()));
             let address = format!("{}:{port}", turmoil::lookup(CLIENTS));
             let request = RegisterInstanceRequest { service: SERVICE.into(), address, ..Default::default() };
-            let register = async || Answer::Ok(connect(node).await?.register_instance(request.clone()).await?);
+            let register = async || TestResult::Ok(connect(node).await?.register_instance(request.clone()).await?);
             while register().await.is_err() {
                 sleep(ms(100)).await;
             }
@@ -83,7 +83,7 @@ impl TestService {
         Ok(service)
     }
 
-    pub(super) async fn configure(&self, balance: Balance, policies: Vec<Policy>) -> Answer<()> {
+    pub(super) async fn configure(&self, balance: Balance, policies: Vec<Policy>) -> TestResult<()> {
         let request = ConfigureServiceRequest {
             service: SERVICE.into(),
             balance: balance.into(),
@@ -142,7 +142,7 @@ async fn serve(
     instance: Rc<Instance>,
     request: http::Request<h2::RecvStream>,
     mut respond: SendResponse<Bytes>,
-) -> Answer<()> {
+) -> TestResult<()> {
     let Some(work_ms) = request.headers().get("work-ms") else { return Ok(()) };
     let work_ms: u64 = work_ms.to_str()?.parse()?;
     let mut body = request.into_body();

@@ -12,7 +12,7 @@ use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use weft_kafka_wire::messages::metadata::MetadataRequest;
 use weft_sim::cluster::{CLIENTS, Cluster};
-use weft_sim::history::{History, What};
+use weft_sim::history::{History, HistoryEvent};
 use weft_sim::plan::{Fault, Plan};
 
 use super::client::{KafkaClient, Route};
@@ -70,7 +70,7 @@ pub(super) fn run(plan: Plan, membership: Membership, steps: Vec<Step>) -> Vec<S
             cluster.controls.iter().map(|node| format!("{}:{PORT}", cluster.sim.lookup(node.name.as_str())));
         let workload = Rc::new(KafkaWorkload::new(plan.seed, addresses.collect()));
         let (commands, mut received) = mpsc::unbounded_channel();
-        cluster.sim.client(CLIENTS, conduct(workload.clone(), membership, steps, plan.storm, commands));
+        cluster.sim.client(CLIENTS, run_clients(workload.clone(), membership, steps, plan.storm, commands));
 
         let mut has_begun = false;
         let mut is_finished = false;
@@ -88,7 +88,7 @@ pub(super) fn run(plan: Plan, membership: Membership, steps: Vec<Step>) -> Vec<S
         }
 
         let note = |entry: weft_sim::history::Entry| match entry.what {
-            What::Fault { text } => Some(format!("{} ms: {text}", entry.at_us / 1_000)),
+            HistoryEvent::Fault { text } => Some(format!("{} ms: {text}", entry.at_us / 1_000)),
             _ => None,
         };
         let notes: Vec<_> = notes.entries().into_iter().filter_map(note).collect();
@@ -106,7 +106,7 @@ fn log_filter() -> String {
     std::env::var("RUST_LOG").unwrap_or_else(|_| "off".into())
 }
 
-async fn conduct/*=>run_clients*/(
+async fn run_clients(
     workload: Rc<KafkaWorkload>,
     membership: Membership,
     steps: Vec<Step>,

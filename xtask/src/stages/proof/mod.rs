@@ -120,7 +120,9 @@ impl PassRecord {
             checks.filter(|stage| !self.has_passed(tree, stage)).map(|stage| format!("  {}\n", stage.name)).collect();
         match open.len() {
             0 => format!("\nall {total} stages of proof have passed on the current code\n"),
-            count => format!("\n{count} of {total} stages of proof have not passed on the current code:\n{}", open.concat()),
+            count => {
+                format!("\n{count} of {total} stages of proof have not passed on the current code:\n{}", open.concat())
+            }
         }
     }
 }

@@ -93,7 +93,8 @@ fn system(check: &Check) -> Vec<Stage> {
 }
 
 fn with_faults(stage: Stage, check: &Check) -> Vec<Stage> {
-    let faulty = check.faults.iter().map(|(fault, failure)| stage.with_fault(fault, failure).inputs(check_alone(check)));
+    let faulty =
+        check.faults.iter().map(|(fault, failure)| stage.with_fault(fault, failure).inputs(check_alone(check)));
     std::iter::once(stage.clone().inputs(product_and_checks(check.reads))).chain(faulty).collect()
 }
 
@@ -107,6 +108,7 @@ fn product_and_checks(reads: &[&str]) -> Inputs {
 /// An injected fault tests the check, not the product. It depends only on the check, the shared harness and the client programs.
 fn check_alone(check: &Check) -> Inputs {
     let others = CHECKS.iter().chain(&LONG_CHECKS).filter(|other| other.module != check.module);
-    let excluded = others.flat_map(|other| [format!("e2e/src/{}", other.module), format!("e2e/src/{}.rs", other.module)]);
+    let excluded =
+        others.flat_map(|other| [format!("e2e/src/{}", other.module), format!("e2e/src/{}.rs", other.module)]);
     Inputs { excluded: excluded.collect(), ..Inputs::new(&[], &[&["e2e"], check.reads].concat()) }
 }

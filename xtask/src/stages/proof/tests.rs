@@ -55,7 +55,8 @@ fn other_seeds_and_an_uncommitted_install_do_not_count() -> Result<()> {
     let other_seeds = plan::stages(500, 15)?.into_iter().find(|stage| stage.name == "sim seeds").context("no seeds")?;
     assert_ne!(committed.hash(&workspace, &named("sim seeds")), committed.hash(&workspace, &other_seeds));
 
-    let edited = TreeSnapshot { uncommitted: ["cli/src/main.rs".to_owned()].into(), ..tree(&[("cli/src/main.rs", "a")]) };
+    let edited =
+        TreeSnapshot { uncommitted: ["cli/src/main.rs".to_owned()].into(), ..tree(&[("cli/src/main.rs", "a")]) };
     assert_ne!(committed.hash(&workspace, &named("install")), edited.hash(&workspace, &named("install")));
     assert_eq!(committed.hash(&workspace, &named("release")), edited.hash(&workspace, &named("release")));
     Ok(())
@@ -75,7 +76,10 @@ fn only_a_pass_on_unchanged_inputs_is_recorded_and_a_failure_withdraws_it() -> R
     record.update(&stage, &Outcome::Passed, &old, &old)?;
     assert!(record.has_passed(&old, &stage) && !record.has_passed(&new, &stage));
     let stages = [named("build binaries"), stage.clone(), named("release")];
-    assert_eq!(record.report(&old, &stages), "\n1 of 2 stages of proof have not passed on the current code:\n  release\n");
+    assert_eq!(
+        record.report(&old, &stages),
+        "\n1 of 2 stages of proof have not passed on the current code:\n  release\n"
+    );
 
     record.update(&stage, &Outcome::Failed("exit status 1".into()), &old, &old)?;
     assert!(!record.has_passed(&old, &stage));

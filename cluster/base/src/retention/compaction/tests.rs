@@ -8,16 +8,16 @@ use super::*;
 const HOUR_MS: u64 = 3_600_000;
 
 /// An event's key, which may be empty, and its value, or `None` for a tombstone.
-type Said/*=>KeyValue*/ = (&'static str, Option<u8>);
+type KeyValue = (&'static str, Option<u8>);
 
-fn event((key, value): &Said) -> Event {
+fn event((key, value): &KeyValue) -> Event {
     let kind = if value.is_none() { TOMBSTONE } else { "" };
     let data: Vec<u8> = value.iter().copied().collect();
     Event { key: Bytes::from_static(key.as_bytes()), data: data.into(), r#type: kind.into(), ..Event::default() }
 }
 
 /// A batch as a partition stores it.
-fn batch(base_offset: u64, stored: i64, events: &[Said]) -> Batch {
+fn batch(base_offset: u64, stored: i64, events: &[KeyValue]) -> Batch {
     let mut packer = Packer::new(Limits::default());
     events.iter().for_each(|entry| packer.push(&event(entry), 1).unwrap());
     let packed = Batch::parse(packer.finish(None, None).unwrap()).unwrap();
@@ -26,9 +26,9 @@ fn batch(base_offset: u64, stored: i64, events: &[Said]) -> Batch {
 }
 
 /// Returns consecutive batches with the log times 0, 1, 2 and so on.
-fn log(batches: &[Vec<Said>]) -> Vec<Batch> {
+fn log(batches: &[Vec<KeyValue>]) -> Vec<Batch> {
     let mut base = 0;
-    let stored = |(time, events): (i64, &Vec<Said>)| {
+    let stored = |(time, events): (i64, &Vec<KeyValue>)| {
         let stored = batch(base, time, events);
         base = stored.header().end_offset();
         stored
@@ -38,14 +38,14 @@ fn log(batches: &[Vec<Said>]) -> Vec<Batch> {
 
 /// Compacts the batches from `done` to `below`, and returns the offset up to which the log is then compacted.
 fn compact(log: &mut Vec<Batch>, done: u64, below: u64, tombstones_below: u64) -> u64 {
-    let mut newest = Newest::new(Offset(tombstones_below));
+    let mut newest = NewestOffsets::new(Offset(tombstones_below));
     let new = |batch: &&Batch| done <= batch.header().base_offset && batch.header().end_offset() <= below;
-    log.iter().filter(new).for_each(|batch| assert!(newest.note(batch).unwrap()));
+    log.iter().filter(new).for_each(|batch| assert!(newest.add(batch).unwrap()));
     if newest.end().0 == 0 {
         return done;
     }
     let parts = |batch: &Batch| {
-        let parts = batch.parts(&newest.stay(batch).unwrap()).unwrap();
+        let parts = batch.parts(&newest.retained(batch).unwrap()).unwrap();
         parts.into_iter().map(|part| Batch::parse(part).unwrap()).collect::<Vec<_>>()
     };
     *log = log.iter().flat_map(parts).collect();
@@ -110,7 +110,7 @@ fn it_waits_until_there_is_enough_to_compact() {
 fn tombstones_stay_for_a_day_or_the_configured_time() {
     let short = Retention { tombstones_ms: Some(1_000), ..Retention::default() };
     for (retention, stay) in [(Retention::default(), 24 * HOUR_MS as i64), (short, 1_000)] {
-        let may_go = |now| tombstones_may_go(&retention, Millis(now), Millis(5));
+        let may_go = |now| tombstones_expired(&retention, Millis(now), Millis(5));
         assert_eq!([may_go(stay + 4), may_go(stay + 5)], [false, true]);
     }
 }
@@ -122,7 +122,7 @@ fn segments_are_joined_as_far_as_other_limits_allow() {
     assert_eq!(limits.map(|kept| join_bytes(&kept)), [u64::MAX, 100, 0, 0]);
 }
 
-fn said/*=>key_value*/() -> impl Strategy<Value = Said> {
+fn key_value() -> impl Strategy<Value = KeyValue> {
     let key = prop_oneof![Just(""), Just("a"), Just("b"), Just("c"), Just("d")];
     (key, proptest::option::weighted(0.7, 0..9u8))
 }
@@ -131,7 +131,7 @@ proptest! {
     /// The same events remain whether compaction runs in one step or many, and they are the right ones.
     #[test]
     fn the_result_does_not_depend_on_the_steps(
-        batches in proptest::collection::vec(proptest::collection::vec(said(), 1..5), 1..20),
+        batches in proptest::collection::vec(proptest::collection::vec(key_value(), 1..5), 1..20),
         steps in proptest::collection::btree_map(0..40u64, 0..40u64, 1..5),
     ) {
         let whole = log(&batches);

@@ -45,7 +45,7 @@ fn keeps_offsets_log_times_and_epochs() {
     let kept: Vec<_> =
         headers.iter().map(|it| (it.topic, it.base_offset, it.log_time_ms, it.term, it.producer)).collect();
     assert_eq!(kept, [(1, 100, 10, 9, None), (1, 110, 20, 9, None), (1, 113, 30, 9, None)]);
-    assert_eq!((bench.home().start(), bench.home().whole_from()), (Offset(100), Offset(113)));
+    assert_eq!((bench.home().start(), bench.home().contiguous_from()), (Offset(100), Offset(113)));
     assert_eq!(bench.cursor(), (100, vec![]));
     assert_eq!(bench.short(from(3, 1, 0, 1)), Ok((true, 114, 1)), "the producer's ID is free in this cluster");
 }

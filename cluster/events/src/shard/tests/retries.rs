@@ -20,8 +20,8 @@ fn group(bench: &Bench) -> &Group {
 
 /// A step on the path from parking to the dead-letter topic.
 #[derive(Clone, Debug)]
-enum Way/*=>OutboxStep*/ {
-    GiveUp/*=>Park*/(usize),
+enum OutboxStep {
+    Park(usize),
     /// Assigns sequence numbers to this many records.
     Route(usize),
     /// The leader skips `behind` records and publishes `count`. If it `dies`, their receipts are not recorded.
@@ -32,11 +32,11 @@ enum Way/*=>OutboxStep*/ {
     },
 }
 
-fn way/*=>outbox_step*/() -> impl Strategy<Value = Way> {
+fn outbox_step() -> impl Strategy<Value = OutboxStep> {
     prop_oneof![
-        2 => (1..6usize).prop_map(Way::GiveUp),
-        2 => (1..6usize).prop_map(Way::Route),
-        3 => (0..3usize, 1..20usize, any::<bool>()).prop_map(|(behind, count, dies)| Way::Publish { behind, count, dies }),
+        2 => (1..6usize).prop_map(OutboxStep::Park),
+        2 => (1..6usize).prop_map(OutboxStep::Route),
+        3 => (0..3usize, 1..20usize, any::<bool>()).prop_map(|(behind, count, dies)| OutboxStep::Publish { behind, count, dies }),
     ]
 }
 
@@ -46,34 +46,34 @@ struct Parking {
     target: Bench,
     /// Records whose event was stored there, in order.
     stored: Vec<u64>,
-    given_up/*=>parked_count*/: u64,
+    parked_count: u64,
 }
 
 impl Parking {
     fn new() -> Parking {
         let mut source = Bench::new();
         source.put_group(StartAt::Earliest as u32);
-        Parking { source, target: Bench::new(), stored: Vec::new(), given_up: 0 }
+        Parking { source, target: Bench::new(), stored: Vec::new(), parked_count: 0 }
     }
 
-    fn go(&mut self, step: &Way) {
+    fn go(&mut self, step: &OutboxStep) {
         match *step {
-            Way::GiveUp(count) => {
+            OutboxStep::Park(count) => {
                 let first = self.source.home().end().0;
                 self.source.append(packed(count, 1, None));
                 let parked = |offset| ParkedEvent { offset, failures: 3, reason: "no".into() };
                 let parked = (first..).take(count).map(parked).collect();
                 let acks = vec![AckCommand { parked, ..ack(1, &[]) }];
                 assert_eq!(self.source.apply(ShardEntry { acks, ..ShardEntry::default() }).acks, [Ok(())]);
-                self.given_up += count as u64;
+                self.parked_count += count as u64;
             }
-            Way::Route(count) => {
+            OutboxStep::Route(count) => {
                 let homeless = self.source.state.outbox().records().filter(|record| record.place.is_none());
                 let ids = homeless.take(count).map(|record| record.id).collect();
                 let outbox_routes = vec![OutboxRoute { ids, topic: 9, partition: 0, restart: false }];
                 self.source.apply(ShardEntry { outbox_routes, ..ShardEntry::default() });
             }
-            Way::Publish { behind, count, dies } => {
+            OutboxStep::Publish { behind, count, dies } => {
                 let placed = self.source.state.outbox().records().filter_map(|record| Some((record.id, record.place?)));
                 // The target remembers no more than these.
                 let placed: Vec<_> = placed.take(PRODUCER_BATCHES_KEPT).skip(behind).take(count).collect();
@@ -146,17 +146,17 @@ proptest! {
 
     /// Each parked event is stored in the dead-letter topic once, even if leaders repeat or abandon steps.
     #[test]
-    fn parked_events_are_published_once(steps in proptest::collection::vec(way(), 1..60)) {
+    fn parked_events_are_published_once(steps in proptest::collection::vec(outbox_step(), 1..60)) {
         let mut parking = Parking::new();
         for step in steps {
             parking.source.state = State::from_proto(parking.source.state.to_proto()).unwrap();
             parking.go(&step);
         }
         while parking.source.state.outbox().records().len() > 0 {
-            parking.go(&Way::Route(usize::MAX));
-            parking.go(&Way::Publish { behind: 0, count: usize::MAX, dies: false });
+            parking.go(&OutboxStep::Route(usize::MAX));
+            parking.go(&OutboxStep::Publish { behind: 0, count: usize::MAX, dies: false });
         }
-        prop_assert_eq!(parking.stored, (0..parking.given_up).collect::<Vec<_>>(), "in order, too");
-        prop_assert_eq!(parking.target.home().end(), Offset(parking.given_up));
+        prop_assert_eq!(parking.stored, (0..parking.parked_count).collect::<Vec<_>>(), "in order, too");
+        prop_assert_eq!(parking.target.home().end(), Offset(parking.parked_count));
     }
 }

@@ -6,7 +6,7 @@ use super::*;
 
 /// The result that a client receives for a batch.
 #[derive(Clone, Debug, PartialEq)]
-struct Told/*=>BatchResult*/ {
+struct BatchResult {
     /// `None` if nothing is stored.
     offset: Option<u64>,
     stored: u32,
@@ -14,8 +14,8 @@ struct Told/*=>BatchResult*/ {
     condition_failed: bool,
 }
 
-fn told/*=>batch_result*/(offset: Option<u64>, stored: u32, skipped: &[u32]) -> Told {
-    Told { offset, stored, skipped: skipped.to_vec(), condition_failed: false }
+fn batch_result(offset: Option<u64>, stored: u32, skipped: &[u32]) -> BatchResult {
+    BatchResult { offset, stored, skipped: skipped.to_vec(), condition_failed: false }
 }
 
 /// Returns a batch of `span` events from producer 9 that skips those at `indexes`.
@@ -27,7 +27,7 @@ fn skipping(first_sequence: u64, span: u32, indexes: &[u32]) -> Append {
     Append { skipped, ..append(events) }
 }
 
-fn send(bench: &mut Bench, append: Append) -> Result<Told, ErrorCode> {
+fn send(bench: &mut Bench, append: Append) -> Result<BatchResult, ErrorCode> {
     let requested = append.skipped.clone().map(Box::new);
     let outcome = bench.apply(ShardEntry { appends: vec![append], ..ShardEntry::default() }).appends.remove(0);
     let (offset, stored, skipped) = match outcome {
@@ -37,7 +37,7 @@ fn send(bench: &mut Bench, append: Append) -> Result<Told, ErrorCode> {
         AppendResult::Delayed { .. } => panic!("nothing is delayed"),
         AppendResult::Refused(refusal) => return Err(refusal.code),
     };
-    Ok(Told {
+    Ok(BatchResult {
         offset: (stored > 0).then_some(offset.0),
         stored,
         skipped: skipped.iter().flat_map(|skipped| skipped.indexes()).collect(),
@@ -53,15 +53,15 @@ fn restart(bench: &mut Bench) {
 fn a_batch_uses_its_whole_span_and_a_resend_gets_the_original_outcome() {
     let mut bench = Bench::new();
     let steps = [
-        ("some skipped", skipping(0, 10, &[1, 8]), Ok(told(Some(0), 8, &[1, 8]))),
+        ("some skipped", skipping(0, 10, &[1, 8]), Ok(batch_result(Some(0), 8, &[1, 8]))),
         ("inside the span", skipping(8, 1, &[]), Err(ErrorCode::FailedPrecondition)),
         ("all skipped, after a gap", skipping(11, 2, &[0, 1]), Err(ErrorCode::SequenceGap)),
-        ("all skipped", skipping(10, 2, &[0, 1]), Ok(told(None, 0, &[0, 1]))),
-        ("none skipped", skipping(12, 3, &[]), Ok(told(Some(8), 3, &[]))),
-        ("some skipped, now valid", skipping(0, 10, &[]), Ok(told(Some(0), 8, &[1, 8]))),
-        ("some skipped, now others", skipping(0, 10, &[2]), Ok(told(Some(0), 8, &[1, 8]))),
-        ("all skipped, now valid", skipping(10, 2, &[]), Ok(told(None, 0, &[0, 1]))),
-        ("none skipped, now invalid", skipping(12, 3, &[0, 1, 2]), Ok(told(Some(8), 3, &[]))),
+        ("all skipped", skipping(10, 2, &[0, 1]), Ok(batch_result(None, 0, &[0, 1]))),
+        ("none skipped", skipping(12, 3, &[]), Ok(batch_result(Some(8), 3, &[]))),
+        ("some skipped, now valid", skipping(0, 10, &[]), Ok(batch_result(Some(0), 8, &[1, 8]))),
+        ("some skipped, now others", skipping(0, 10, &[2]), Ok(batch_result(Some(0), 8, &[1, 8]))),
+        ("all skipped, now valid", skipping(10, 2, &[]), Ok(batch_result(None, 0, &[0, 1]))),
+        ("none skipped, now invalid", skipping(12, 3, &[0, 1, 2]), Ok(batch_result(Some(8), 3, &[]))),
         ("another span", skipping(0, 8, &[]), Err(ErrorCode::FailedPrecondition)),
     ];
     for (name, append, expected) in steps {
@@ -74,14 +74,14 @@ fn a_batch_uses_its_whole_span_and_a_resend_gets_the_original_outcome() {
 #[test]
 fn a_resend_does_not_evaluate_its_condition_again() {
     let mut bench = Bench::new();
-    let failed = Told { condition_failed: true, ..told(None, 0, &[0]) };
+    let failed = BatchResult { condition_failed: true, ..batch_result(None, 0, &[0]) };
     // The append, whether its verdict is current, whether the condition holds, and the outcome.
     let steps = [
         (skipping(0, 1, &[]), false, true, Err(ErrorCode::NotReady)),
         (skipping(0, 1, &[]), true, false, Ok(failed.clone())),
-        (skipping(1, 1, &[]), true, true, Ok(told(Some(0), 1, &[]))),
+        (skipping(1, 1, &[]), true, true, Ok(batch_result(Some(0), 1, &[]))),
         (skipping(0, 1, &[]), true, true, Ok(failed)),
-        (skipping(1, 1, &[]), true, false, Ok(told(Some(0), 1, &[]))),
+        (skipping(1, 1, &[]), true, false, Ok(batch_result(Some(0), 1, &[]))),
         (append(packed(1, 3, None)), true, false, Err(ErrorCode::ConditionFailed)),
     ];
     for (step, (append, is_current, holds, expected)) in steps.into_iter().enumerate() {
@@ -137,7 +137,7 @@ proptest! {
             let at_first: Vec<u32> = (0..span).filter(|index| events[*index as usize].0).collect();
             let later: Vec<u32> = (0..span).filter(|index| events[*index as usize].1).collect();
             let stored = span - at_first.len() as u32;
-            let expected = Ok(told((stored > 0).then_some(end), stored, &at_first));
+            let expected = Ok(batch_result((stored > 0).then_some(end), stored, &at_first));
             prop_assert_eq!(&send(&mut bench, skipping(sequence, span, &at_first)), &expected);
             resends.push((skipping(sequence, span, &later), expected));
             sequence += u64::from(span);

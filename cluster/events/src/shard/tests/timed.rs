@@ -67,14 +67,14 @@ fn a_delayed_event_gets_its_offset_when_it_is_fired_and_only_then() {
     assert_eq!((bench.home().end(), bench.state.delayed().len()), (Offset(1), 3));
     assert_eq!(bench.state.delayed().by_due().map(|due| due.ticket).collect::<Vec<_>>(), [0, 1, 2]);
     assert_eq!(bench.fire(&[1, 0]), [(1, 2)]);
-    assert_eq!(bench.ticket(1), Some(Ticket::Ended(Ended::Delivered(Offset(1)))));
-    assert_eq!(bench.ticket(0), Some(Ticket::Ended(Ended::Delivered(Offset(2)))));
+    assert_eq!(bench.ticket(1), Some(Ticket::Ended(TicketEnd::Delivered(Offset(1)))));
+    assert_eq!(bench.ticket(0), Some(Ticket::Ended(TicketEnd::Delivered(Offset(2)))));
     assert_eq!(bench.fire(&[2, 0]), [], "one has been delivered: neither is once more");
     assert_eq!(bench.fire(&[2, 2]), [], "twice in one batch");
     bench.cancel(2);
     bench.cancel(0);
-    assert_eq!((bench.ticket(2), bench.ticket(3)), (Some(Ticket::Ended(Ended::Cancelled)), None));
-    assert!(matches!(bench.ticket(0), Some(Ticket::Ended(Ended::Delivered(_)))), "too late");
+    assert_eq!((bench.ticket(2), bench.ticket(3)), (Some(Ticket::Ended(TicketEnd::Cancelled)), None));
+    assert!(matches!(bench.ticket(0), Some(Ticket::Ended(TicketEnd::Delivered(_)))), "too late");
     assert_eq!(bench.fire(&[2]), []);
     let elsewhere = PartitionId { index: 3, ..HOME };
     assert_eq!(bench.state.delayed().ticket(elsewhere, 0), None, "a ticket is its partition's");
@@ -217,7 +217,7 @@ proptest! {
     fn a_ticket_ends_once(acts in proptest::collection::vec(act(), 1..60)) {
         let mut bench = Bench::new();
         // How each ticket ended. `offsets` counts the assigned offsets.
-        let mut model = BTreeMap::<u64, Option<Ended>>::new();
+        let mut model = BTreeMap::<u64, Option<TicketEnd>>::new();
         let mut offsets = 0;
         let mut seen = Vec::new();
         for act in acts {
@@ -237,7 +237,7 @@ proptest! {
                 Act::Cancel(ticket) => {
                     bench.cancel(ticket);
                     if let Some(ended) = model.get_mut(&ticket) {
-                        ended.get_or_insert(Ended::Cancelled);
+                        ended.get_or_insert(TicketEnd::Cancelled);
                     }
                 }
                 Act::Look => {
@@ -250,7 +250,7 @@ proptest! {
                     let fired = bench.fire(&seen);
                     prop_assert_eq!(fired.len(), usize::from(waits));
                     for ticket in seen.iter().filter(|_| waits) {
-                        model.insert(*ticket, Some(Ended::Delivered(Offset(offsets))));
+                        model.insert(*ticket, Some(TicketEnd::Delivered(Offset(offsets))));
                         offsets += 1;
                     }
                 }

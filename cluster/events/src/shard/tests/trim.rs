@@ -41,7 +41,7 @@ fn missed(bench: &Bench) -> u64 {
 fn a_trim_advances_the_cursor_and_counts_missed_events() {
     let mut bench = aging(10);
     let outcome = bench.apply(to(5));
-    assert_eq!(outcome.trimmed, [Trimmed { partition: HOME, start: Offset(5), events: 5, missed: 3 }]);
+    assert_eq!(outcome.trimmed, [TrimmedPartition { partition: HOME, start: Offset(5), events: 5, missed: 3 }]);
     assert_eq!((bench.home().start(), bench.cursor(), missed(&bench)), (Offset(5), (5, vec![]), 3));
     for late in [3, 5, 11] {
         assert!(bench.apply(to(late)).trimmed.is_empty(), "it never goes back, nor beyond the end");
@@ -58,7 +58,7 @@ fn the_retention_index_lists_only_non_empty_partitions_with_a_policy() {
     let mut bench = Bench::new();
     let found = |bench: &Bench| {
         assert_eq!(State::from_proto(bench.state.to_proto()).unwrap(), bench.state);
-        bench.state.limited().map(|(id, _)| id).collect::<Vec<_>>()
+        bench.state.partitions_with_retention().map(|(id, _)| id).collect::<Vec<_>>()
     };
     let aging = Retention { age_ms: Some(60_000), ..Retention::default() };
     bench.short(packed(3, 1, None)).unwrap();
@@ -100,7 +100,7 @@ fn a_parked_event_stays_until_it_is_published() {
     let mut bench = aging(10);
     let parked = vec![ParkedEvent { offset: 4, failures: 3, reason: "no".into() }];
     bench.apply(ShardEntry { acks: vec![AckCommand { parked, ..ack(1, &[]) }], ..ShardEntry::default() });
-    assert_eq!(bench.state.held(HOME, Vec::new()).unwrap().needed, Some(Offset(4)));
+    assert_eq!(bench.state.retention_input(HOME, Vec::new()).unwrap().needed, Some(Offset(4)));
     assert!(bench.apply(to(5)).trimmed.is_empty());
     assert_eq!(bench.apply(to(4)).trimmed.len(), 1);
     bench.apply(ShardEntry { outbox_sent: vec![OutboxSent { ids: vec![0] }], ..ShardEntry::default() });
@@ -328,7 +328,7 @@ proptest! {
                     }
                 }
                 Step::Decide => {
-                    let held = bench.state.held(HOME, segments.clone()).unwrap();
+                    let held = bench.state.retention_input(HOME, segments.clone()).unwrap();
                     let start = retention::start(&retention, Millis(bench.now), &held);
                     let before = bench.home().start();
                     let trimmed = bench.apply(to(start.0)).trimmed;

@@ -46,7 +46,7 @@ impl Bench {
             Outcomes::Pending => return None,
             Outcomes::Done(outcomes) => outcomes,
         };
-        let describe = |(group, outcome): (&GroupId, &super::super::awaited::Outcome)| {
+        let describe = |(group, outcome): (&GroupId, &super::super::awaited::GroupOutcome)| {
             let text = String::from_utf8_lossy(&outcome.result).into_owned() + &outcome.reason;
             (group.0, outcome.how, text)
         };

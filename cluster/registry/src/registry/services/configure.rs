@@ -8,7 +8,7 @@ use weft_proto::internal::v1::{ConfigureService, ServiceRecord};
 use weft_proto::v1::{self, Balance, ConfigureServiceRequest, Error, ErrorCode, Policy};
 
 use super::{check, policies};
-use crate::registry::apply::{Answer, full, invalid};
+use crate::registry::apply::{CommandResult, full, invalid};
 use crate::registry::limits::{DESCRIPTORS_BYTES_MAX, DESCRIPTORS_TOTAL_BYTES_MAX, GRPC_SERVICES_MAX, SERVICES_MAX};
 use crate::registry::{Service, State, names};
 
@@ -74,7 +74,7 @@ pub fn check_service_settings(
 }
 
 impl State {
-    pub(in crate::registry) fn configure_service(&mut self, command: &ConfigureService) -> Answer {
+    pub(in crate::registry) fn configure_service(&mut self, command: &ConfigureService) -> CommandResult {
         let namespace = names::namespace_or_default(&command.namespace);
         let known = self.service(namespace, &command.service);
         let previous = match known {
@@ -96,7 +96,7 @@ impl State {
         }
 
         self.put_service(record.clone());
-        self.end_service(&record.namespace, &record.name);
+        self.remove_service_if_unused(&record.namespace, &record.name);
         Ok(Outcome::Service(record))
     }
 

@@ -5,7 +5,7 @@ use weft_proto::internal::v1::{DeclareService, ServiceDeclaration, ServiceRecord
 use weft_proto::v1::Error;
 
 use super::check;
-use crate::registry::apply::{Answer, DONE, full, invalid};
+use crate::registry::apply::{CommandResult, DONE, full, invalid};
 use crate::registry::limits::{GRPC_SERVICES_MAX, NODE_TEXT_BYTES_MAX, SERVICES_MAX};
 use crate::registry::{State, names};
 
@@ -15,14 +15,14 @@ const ORIGINS_MAX: usize = 256;
 const SETTINGS_MAX: usize = 64;
 
 impl State {
-    pub(in crate::registry) fn declare_service(&mut self, command: &DeclareService) -> Answer {
+    pub(in crate::registry) fn declare_service(&mut self, command: &DeclareService) -> CommandResult {
         let namespace = names::namespace_or_default(&command.namespace);
         let name = &command.service;
         let known = self.service(namespace, name).map(|service| service.record().clone());
         let Some(declaration) = &command.declaration else {
             if let Some(record) = known {
                 self.put_service(ServiceRecord { declaration: None, ..record });
-                self.end_service(namespace, name);
+                self.remove_service_if_unused(namespace, name);
             }
             return DONE;
         };

@@ -17,11 +17,11 @@ use crate::registry::limits::{DESCRIPTORS_BYTES_MAX, WEIGHT_DEFAULT};
 struct Log(State, u64, i64);
 
 impl Log {
-    fn founded/*=>bootstrapped*/() -> Log {
-        Log::founded_at(1)
+    fn bootstrapped() -> Log {
+        Log::bootstrapped_at(1)
     }
 
-    fn founded_at/*=>bootstrapped_at*/(level: u32) -> Log {
+    fn bootstrapped_at(level: u32) -> Log {
         let node = |id: u64| NodeRecord {
             id,
             name: format!("n{id}"),
@@ -94,7 +94,7 @@ fn remove(id: u64, home: u64) -> Command {
 
 #[test]
 fn an_instance_is_found_by_every_name_of_its_service() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     let first = log.put("shop", &["shop.Cart", "shop.Orders"], "10.0.0.1:80");
     let second = log.put("shop", &["shop.Cart"], "10.0.0.2:80");
     assert_eq!((first, second), (1, 2));
@@ -113,7 +113,7 @@ fn an_instance_is_found_by_every_name_of_its_service() {
 
 #[test]
 fn the_same_address_again_is_the_same_instance_with_new_settings() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     let id = log.put("a.B", &[], "h:1");
     let moved = InstanceRecord { home: 2, address: "h:1".into(), weight: 7, ..Default::default() };
     let Outcome::Instance(again) = log.ok(put_with("a.B", &[], moved)) else { panic!("an instance is answered") };
@@ -123,12 +123,15 @@ fn the_same_address_again_is_the_same_instance_with_new_settings() {
 
 #[test]
 fn a_service_is_removed_with_its_last_instance_unless_it_has_settings() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     let id = log.put("shop", &["shop.Cart"], "h:1");
     log.refused(remove(id, 2), ErrorCode::NotFound, "home node or registration has changed");
     assert!(!log.0.instance_gone(InstanceId(id)), "it is there");
     log.ok(remove(id, 1));
-    assert!(log.0.instance_gone(InstanceId(id)) && !log.0.instance_gone(InstanceId(id + 1)), "only an assigned ID counts as deleted");
+    assert!(
+        log.0.instance_gone(InstanceId(id)) && !log.0.instance_gone(InstanceId(id + 1)),
+        "only an assigned ID counts as deleted"
+    );
     assert!(log.0.service("", "shop").is_none() && log.0.service_of_grpc("", "shop.Cart").is_none());
     log.refused(remove(id, 0), ErrorCode::NotFound, "no instance i1");
 
@@ -146,7 +149,7 @@ fn a_service_is_removed_with_its_last_instance_unless_it_has_settings() {
 
 #[test]
 fn a_service_whose_settings_are_the_usual_ones_ends_with_its_last_instance() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     let set = |balance: Balance| {
         Command::ConfigureService(ConfigureService {
             service: "shop".into(),
@@ -169,7 +172,7 @@ fn a_service_whose_settings_are_the_usual_ones_ends_with_its_last_instance() {
 
 #[test]
 fn a_grpc_name_belongs_to_one_service() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     log.put("shop", &["shop.Cart"], "h:1");
     log.refused(put("shop.Cart", &[], "h:2"), ErrorCode::FailedPrecondition, "belongs to service \"shop\"");
     log.refused(put("grpc.health.v1.Health", &[], "h:2"), ErrorCode::InvalidArgument, "reserved for Weft");
@@ -179,7 +182,7 @@ fn a_grpc_name_belongs_to_one_service() {
 
 #[test]
 fn only_the_home_node_changes_an_instances_health() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     let id = log.put("a.B", &[], "h:1");
     let flip = |home, healthy| {
         let flips = vec![InstanceFlip { id, healthy, reason: "é".repeat(300) }];
@@ -199,7 +202,7 @@ fn an_instance_records_when_its_health_changed() {
         let flips = vec![InstanceFlip { id: 1, healthy, reason: "refused".into() }];
         Command::InstanceHealth(InstanceHealth { home: 1, flips })
     };
-    let mut log = Log::founded_at(2);
+    let mut log = Log::bootstrapped_at(2);
     log.put("a.B", &[], "h:1");
     assert_eq!(since(&log), 5_000);
     for (time, healthy, wanted) in [(6_000, true, 5_000), (7_000, false, 7_000), (8_000, false, 7_000)] {
@@ -210,7 +213,7 @@ fn an_instance_records_when_its_health_changed() {
     log.put("a.B", &[], "h:1");
     assert_eq!(since(&log), 8_000, "a new registration makes it healthy");
 
-    let mut old = Log::founded();
+    let mut old = Log::bootstrapped();
     old.put("a.B", &[], "h:1");
     old.ok(flip(false));
     assert_eq!(since(&old), 0, "nodes of level 1 do not know the field");
@@ -218,7 +221,7 @@ fn an_instance_records_when_its_health_changed() {
 
 #[test]
 fn rehoming_needs_the_current_home_and_a_registered_target() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     let ids = [log.put("a.B", &[], "h:1"), log.put("a.B", &[], "h:2")];
     let rehome = |from, to| {
         let rehomed = vec![Rehomed { id: ids[0], home: to }];
@@ -233,7 +236,7 @@ fn rehoming_needs_the_current_home_and_a_registered_target() {
 
 #[test]
 fn idempotent_methods_are_checked_and_matched() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     log.put("shop", &["shop.Cart", "shop.CartOld"], "h:1");
     let configure = |methods: &[&str]| {
         Command::ConfigureService(ConfigureService {
@@ -259,7 +262,7 @@ fn idempotent_methods_are_checked_and_matched() {
 
 #[test]
 fn descriptors_are_kept_within_their_limits() {
-    let mut log = Log::founded_at(2);
+    let mut log = Log::bootstrapped_at(2);
     log.put("shop.Cart", &[], "h:1");
     log.put("thrift:Cart", &[], "h:2");
     let configure = |service: &str, descriptors: Vec<u8>| {
@@ -276,7 +279,7 @@ fn descriptors_are_kept_within_their_limits() {
     log.ok(configure("shop.Cart", vec![1; DESCRIPTORS_BYTES_MAX]));
     log.ok(configure("shop.Cart", vec![7]));
     assert_eq!(log.0.service("", "shop.Cart").expect("there").record().descriptors[..], [7]);
-    let mut old = Log::founded();
+    let mut old = Log::bootstrapped();
     old.put("shop.Cart", &[], "h:1");
     old.refused(configure("shop.Cart", vec![7]), ErrorCode::FeatureLevel, "feature level 2");
 }
@@ -291,7 +294,7 @@ fn oneway_methods_are_validated_and_keep_their_service() {
             ..Default::default()
         })
     };
-    let mut log = Log::founded_at(3);
+    let mut log = Log::bootstrapped_at(3);
     log.put("shop.Cart", &[], "h:1");
     let id = log.put("thrift:Cart", &[], "h:2");
     for wrong in ["note", "thrift:Cart/", "thrift:Cart/*", "thrift:Other/note"] {
@@ -306,7 +309,7 @@ fn oneway_methods_are_validated_and_keep_their_service() {
     log.ok(configure("thrift:Cart", &[]));
     assert!(log.0.service("", "thrift:Cart").is_none());
 
-    let mut old = Log::founded_at(2);
+    let mut old = Log::bootstrapped_at(2);
     old.put("thrift:Cart", &[], "h:2");
     old.refused(configure("thrift:Cart", &["thrift:Cart/note"]), ErrorCode::FeatureLevel, "feature level 3");
     let thrift = ThriftInstance { transport: weft_proto::v1::ThriftTransport::HeaderHttp.into(), ..Default::default() };
@@ -318,7 +321,7 @@ fn oneway_methods_are_validated_and_keep_their_service() {
 
 #[test]
 fn keys_of_thrift_calls_are_checked_and_found() {
-    let mut log = Log::founded_at(2);
+    let mut log = Log::bootstrapped_at(2);
     log.put("shop.Cart", &[], "h:1");
     log.put("thrift:Cart", &[], "h:2");
     let configure = |service: &str, entry: &str| {
@@ -347,7 +350,7 @@ fn keys_of_thrift_calls_are_checked_and_found() {
     assert_eq!(service.key_fields("thrift:Cart", "get"), Some(vec![2, -1]));
     assert_eq!(service.key_fields("thrift:Cart", "put"), None);
 
-    let mut old = Log::founded();
+    let mut old = Log::bootstrapped();
     old.put("shop.Cart", &[], "h:1");
     let keyed = ConfigureService { service: "shop.Cart".into(), balance: Balance::Keyed.into(), ..Default::default() };
     old.refused(Command::ConfigureService(keyed), ErrorCode::FeatureLevel, "feature level 2");
@@ -358,7 +361,7 @@ fn a_timeout_stays_until_another_is_given() {
     let configure = |timeout_ms| {
         Command::ConfigureService(ConfigureService { service: "shop.Cart".into(), timeout_ms, ..Default::default() })
     };
-    let mut log = Log::founded_at(2);
+    let mut log = Log::bootstrapped_at(2);
     log.put("shop.Cart", &[], "h:1");
     for (given, wanted) in [(Some(1_500), 1_500), (None, 1_500), (Some(0), 0)] {
         log.ok(configure(given));
@@ -366,14 +369,14 @@ fn a_timeout_stays_until_another_is_given() {
         assert_eq!((service.record().timeout_ms, service.has_settings()), (wanted, wanted > 0));
     }
 
-    let mut old = Log::founded();
+    let mut old = Log::bootstrapped();
     old.put("shop.Cart", &[], "h:1");
     old.refused(configure(Some(1_500)), ErrorCode::FeatureLevel, "feature level 2");
 }
 
 #[test]
 fn rejects_invalid_registrations_with_a_remedy() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     for address in ["", "host", ":80", "host:0", "host:99999", "http://h:1", "a b:1"] {
         log.refused(put("a.B", &[], address), ErrorCode::InvalidArgument, "host:port");
     }
@@ -400,7 +403,7 @@ fn rejects_invalid_registrations_with_a_remedy() {
 
 #[test]
 fn a_lease_that_ran_out_does_not_end_a_newer_registration() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     let id = log.put("shop.Cart", &[], "h1:80");
     let remove =
         |registered_ms| Command::RemoveInstance(RemoveInstance { id, home: 1, registered_ms, ..Default::default() });
@@ -411,8 +414,8 @@ fn a_lease_that_ran_out_does_not_end_a_newer_registration() {
 
 #[test]
 fn a_thrift_service_and_a_grpc_service_may_have_one_name() {
-    Log::founded().refused(put("thrift:Cart", &[], "h1:90"), ErrorCode::FeatureLevel, "feature level 2");
-    let mut log = Log::founded_at(2);
+    Log::bootstrapped().refused(put("thrift:Cart", &[], "h1:90"), ErrorCode::FeatureLevel, "feature level 2");
+    let mut log = Log::bootstrapped_at(2);
     let home = InstanceRecord { home: 1, ..Default::default() };
     let at = |address: &str| InstanceRecord { address: address.into(), ..home.clone() };
     let speaks = |http_path: &str| Some(ThriftInstance { http_path: http_path.into(), ..Default::default() });
@@ -437,8 +440,8 @@ fn a_thrift_service_and_a_grpc_service_may_have_one_name() {
 
 #[test]
 fn an_http_service_has_routes_and_keys() {
-    Log::founded().refused(put("http:shop", &[], "h1:80"), ErrorCode::FeatureLevel, "feature level 2");
-    let mut log = Log::founded_at(2);
+    Log::bootstrapped().refused(put("http:shop", &[], "h1:80"), ErrorCode::FeatureLevel, "feature level 2");
+    let mut log = Log::bootstrapped_at(2);
     log.put("http:shop", &[], "h1:80");
     log.put("http:site", &["http://Shop.example/", "http://*/site/"], "h1:81");
     let routes = |log: &Log, name| log.0.service("", name).expect("there").http_routes().to_vec();
@@ -484,7 +487,7 @@ fn an_http_service_has_routes_and_keys() {
 
 #[test]
 fn the_routes_of_a_service_are_replaced_and_do_not_pile_up() {
-    let mut log = Log::founded_at(2);
+    let mut log = Log::bootstrapped_at(2);
     log.put("http:shop", &["http://shop.example"], "h1:80");
     log.put("http:shop", &[], "h2:80");
     log.put("http:site", &[], "h1:81");
@@ -519,7 +522,7 @@ fn the_routes_of_a_service_are_replaced_and_do_not_pile_up() {
 
 #[test]
 fn methods_of_http_services_are_in_capitals() {
-    let mut log = Log::founded_at(2);
+    let mut log = Log::bootstrapped_at(2);
     log.put("http:shop", &[], "h1:80");
     let configure = |method: &str| {
         Command::ConfigureService(ConfigureService {

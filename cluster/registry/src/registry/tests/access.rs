@@ -63,7 +63,7 @@ fn names_with_spaces_and_non_ascii_letters_need_level_3() {
     }
     log.ok(token("1", "build bot", 1));
     let groups = ["Domain Admins".to_owned()];
-    assert!(crate::access::may(&log.state, "someone", &groups, Permission::Admin, crate::access::On::Cluster));
+    assert!(crate::access::may(&log.state, "someone", &groups, Permission::Admin, crate::access::Resource::Cluster));
     for wrong in ["", " a", "a ", "group: a", "a\nb", "a\u{202e}b", "a\u{9b}", "node:n 1", &"ü".repeat(256)] {
         log.refused_with(grant(ADMIN, wrong, false), ErrorCode::InvalidArgument, "is not allowed");
     }
@@ -71,7 +71,7 @@ fn names_with_spaces_and_non_ascii_letters_need_level_3() {
 
 #[test]
 fn deleting_a_role_deletes_its_grants() {
-    Log::founded().refused_with(grant(ADMIN, "a", false), ErrorCode::FeatureLevel, "needs feature level 2");
+    Log::bootstrapped().refused_with(grant(ADMIN, "a", false), ErrorCode::FeatureLevel, "needs feature level 2");
     let mut log = upgraded();
     log.refused_with(grant("writer", "alice", false), ErrorCode::NotFound, "no role \"writer\"");
     log.refused_with(set(role("writer", &[])), ErrorCode::InvalidArgument, "must allow something");
@@ -162,11 +162,11 @@ fn an_expired_token_is_not_valid() {
     log.refused_with(until("1", log.time), ErrorCode::InvalidArgument, "expiry is in the past");
     log.ok(until("1", log.time + 10));
     log.ok(until("2", 0));
-    assert_eq!(log.state.next_token_end(Millis(0)), Some(Millis(log.time + 10)));
+    assert_eq!(log.state.next_token_expiry(Millis(0)), Some(Millis(log.time + 10)));
     log.time += 10;
     log.refused_with(revoke("2", false), ErrorCode::FailedPrecondition, "last token of an administrator");
     log.ok(revoke("1", false));
-    assert_eq!(log.state.next_token_end(Millis(0)), None);
+    assert_eq!(log.state.next_token_expiry(Millis(0)), None);
     let ends = TokenRecord { id: "1".into(), expires_ms: 1_797_750_000_000, ..TokenRecord::default() };
     golden("registry-token-ends", &ends.encode_to_vec());
 }
@@ -178,7 +178,7 @@ fn a_namespace_has_as_many_topics_as_its_quota_allows() {
             quota: Some(Quota { namespace: namespace.into(), topics_max, ..Quota::default() }),
         })
     };
-    Log::founded().refused_with(set("", 1), ErrorCode::FeatureLevel, "needs feature level 2");
+    Log::bootstrapped().refused_with(set("", 1), ErrorCode::FeatureLevel, "needs feature level 2");
     let mut log = upgraded();
     log.refused_with(set("two words", 1), ErrorCode::InvalidArgument, "namespace");
     log.ok(set("", 1));

@@ -8,7 +8,7 @@ use super::*;
 use crate::registry::limits::{ANSWERED_BYTES_MAX, ANSWERED_MS_MAX};
 
 /// Runs a command under an id.
-fn ask/*=>run_with_id*/(log: &mut Log, id: u64, command: Command) -> RegistryOutcome {
+fn run_with_id(log: &mut Log, id: u64, command: Command) -> RegistryOutcome {
     log.index += 1;
     let entry = RegistryEntry {
         log_time_ms: log.time,
@@ -20,39 +20,40 @@ fn ask/*=>run_with_id*/(log: &mut Log, id: u64, command: Command) -> RegistryOut
 #[test]
 fn a_retried_command_runs_once() {
     let mut log = upgraded();
-    let first = ask(&mut log, 7, create("a", 1));
+    let first = run_with_id(&mut log, 7, create("a", 1));
     assert!(matches!(first.outcome, Some(Outcome::Topic(_))), "{first:?}");
     let before = log.state.clone();
-    assert_eq!(ask(&mut log, 7, create("a", 1)), first, "also the index is that of the first");
+    assert_eq!(run_with_id(&mut log, 7, create("a", 1)), first, "also the index is that of the first");
     log.state.applied = before.applied;
     assert!(log.state == before);
     log.state = State::from_proto(log.state.to_proto()).expect("a valid snapshot");
-    assert_eq!(ask(&mut log, 7, create("a", 1)), first, "a snapshot knows it, too");
+    assert_eq!(run_with_id(&mut log, 7, create("a", 1)), first, "a snapshot knows it, too");
     for id in [8, 0] {
-        let refused = ask(&mut log, id, create("a", 1));
+        let refused = run_with_id(&mut log, id, create("a", 1));
         assert!(matches!(refused.outcome, Some(Outcome::Error(_))), "another command: {refused:?}");
     }
     log.ok(delete("a"));
-    let now = ask(&mut log, 8, create("a", 1));
+    let now = run_with_id(&mut log, 8, create("a", 1));
     assert!(matches!(now.outcome, Some(Outcome::Topic(_))), "a rejected command runs when retried: {now:?}");
 }
 
 #[test]
 fn outcomes_expire() {
     let mut log = upgraded();
-    ask(&mut log, 7, create("a", 1));
+    run_with_id(&mut log, 7, create("a", 1));
     log.time += ANSWERED_MS_MAX;
-    ask(&mut log, 8, create("b", 1));
-    assert!(matches!(ask(&mut log, 7, create("a", 1)).outcome, Some(Outcome::Topic(_))));
+    run_with_id(&mut log, 8, create("b", 1));
+    assert!(matches!(run_with_id(&mut log, 7, create("a", 1)).outcome, Some(Outcome::Topic(_))));
     log.time += 1;
-    ask(&mut log, 9, create("c", 1));
-    assert!(matches!(ask(&mut log, 7, create("a", 1)).outcome, Some(Outcome::Error(_))));
+    run_with_id(&mut log, 9, create("c", 1));
+    assert!(matches!(run_with_id(&mut log, 7, create("a", 1)).outcome, Some(Outcome::Error(_))));
 }
 
 #[test]
 fn the_oldest_outcomes_are_evicted_first() {
     let mut log = upgraded();
-    let drain = |log: &mut Log, id| ask(log, id, Command::DrainNode(DrainNode { id: 1, ..DrainNode::default() }));
+    let drain =
+        |log: &mut Log, id| run_with_id(log, id, Command::DrainNode(DrainNode { id: 1, ..DrainNode::default() }));
     drain(&mut log, 1);
     let bytes = log.state.to_proto().answered[0].encoded_len();
     let fit = (ANSWERED_BYTES_MAX / bytes) as u64;

@@ -179,7 +179,7 @@ fn entry(command: Command) -> Vec<u8> {
 
 /// Returns a registry with records of many kinds.
 fn busy() -> Log {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     log.ok(create("orders", 4));
     log.ok(group(1, "g"));
     log.ok(producer("p"));

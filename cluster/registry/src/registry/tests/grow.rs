@@ -18,7 +18,7 @@ fn new(id: u64, name: &str) -> NodeRecord {
 
 /// Returns a cluster of three nodes at feature level 2.
 pub(super) fn upgraded() -> Log {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     for id in 1..=3 {
         log.ok(register(NodeRecord { generation: 2, ..new(id, &format!("n{id}")) }));
     }
@@ -32,7 +32,7 @@ fn draining(log: &Log) -> Vec<u64> {
 
 #[test]
 fn nodes_are_drained_as_long_as_one_stays() {
-    Log::founded().refused_with(drain(1, ""), ErrorCode::FeatureLevel, "needs feature level 2");
+    Log::bootstrapped().refused_with(drain(1, ""), ErrorCode::FeatureLevel, "needs feature level 2");
     let mut log = upgraded();
     log.ok(drain(1, ""));
     log.ok(drain(2, ""));
@@ -51,7 +51,7 @@ fn nodes_are_drained_as_long_as_one_stays() {
 #[test]
 fn only_the_followed_node_can_report_an_edge_node_lost() {
     let lost = |followed| Command::EdgesLost(EdgesLost { followed, nodes: vec![4, 9] });
-    Log::founded().refused_with(lost(1), ErrorCode::FeatureLevel, "needs feature level 2");
+    Log::bootstrapped().refused_with(lost(1), ErrorCode::FeatureLevel, "needs feature level 2");
     let mut log = upgraded();
     let edge = |follows| register(NodeRecord { edge: true, follows, ..new(4, "n4") });
     let follows = |log: &Log| log.state.node(NodeId(4)).expect("it is registered").follows;
@@ -88,7 +88,7 @@ fn a_node_is_drained_once_its_successor_is_here() {
 
 #[test]
 fn recovery_keeps_only_the_surviving_nodes_and_replicas() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     log.ok(register(node(4, "n4", "a")));
     let Some(Outcome::Topic(before)) = log.ok(create("before", 4)) else { panic!("a record") };
     log.ok(plan(0, &[(0, &[1, 2, 3]), (1, &[2, 3, 4]), (2, &[1, 2, 4]), (3, &[2, 3, 4])]));
@@ -117,7 +117,7 @@ fn recovery_keeps_only_the_surviving_nodes_and_replicas() {
     log.refused_with(wrong(|it| it.registry = 2), ErrorCode::InvalidArgument, "known node");
     log.ok(Command::Recover(recover));
     let state = &log.state;
-    assert_eq!((state.cluster_id(), seats(state)), (99, vec![(1, 1)]));
+    assert_eq!((state.cluster_id(), registry_members(state)), (99, vec![(1, 1)]));
     assert_eq!(state.nodes().map(|node| node.id).collect::<Vec<_>>(), [1, 4]);
     assert!(state.is_superseded(NodeId(2)) && state.is_superseded(NodeId(3)));
     assert_eq!(row(state, 0), (vec![(4, 1)], vec![]));

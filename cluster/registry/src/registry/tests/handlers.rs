@@ -31,7 +31,7 @@ fn configure(filter: &str) -> Command {
 
 /// A cluster at level 2 with topic 1 and its groups "g" and "h".
 fn log() -> Log {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     log.ok(create("orders", 4));
     log.ok(group(1, "g"));
     log.ok(group(1, "h"));

@@ -6,7 +6,7 @@ use weft_proto::v1::Grant;
 use super::*;
 
 fn at_level_3() -> Log {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     log.state.level = KAFKA;
     log
 }
@@ -30,7 +30,7 @@ fn broker(log: &Log, node: u64) -> Option<(u32, &str)> {
 
 #[test]
 fn an_id_belongs_to_the_name_and_an_address_to_the_start() {
-    Log::founded().refused_with(announce(1, 1), ErrorCode::FeatureLevel, "level 3");
+    Log::bootstrapped().refused_with(announce(1, 1), ErrorCode::FeatureLevel, "level 3");
     let mut log = at_level_3();
     log.ok(announce(3, 1));
     log.ok(announce(2, 1));
@@ -94,7 +94,7 @@ fn kafka_topic_names_require_level_3_wherever_they_are_stored() {
             Command::ConfigureGroup(ConfigureGroup { topic: 1, name: "g".into(), settings }),
             Command::GrantRole(GrantRole { grant: Some(grant), undo: false }),
         ];
-        let mut log = Log::founded();
+        let mut log = Log::bootstrapped();
         log.ok(create("orders", 1));
         log.ok(group(1, "g"));
         for command in commands {

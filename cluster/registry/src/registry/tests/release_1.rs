@@ -52,9 +52,9 @@ fn proposals_carry_the_ack_deadline_for_release_1() {
 fn joining_nodes_become_voters_as_in_release_1() {
     let mut log = old_cluster();
     log.ok(register(old_node(2)));
-    assert_eq!(seats(&log.state), [(1, 1)]);
+    assert_eq!(registry_members(&log.state), [(1, 1)]);
     log.ok(register(upgraded_node(3)));
-    assert_eq!(seats(&log.state), [(1, 1), (2, 2), (3, 3)]);
+    assert_eq!(registry_members(&log.state), [(1, 1), (2, 2), (3, 3)]);
     assert_eq!((log.state.replica_id_max(), log.state.registry_voters().count()), (3, 3));
 }
 

@@ -30,7 +30,11 @@ fn names(state: &State) -> Vec<String> {
 
 #[test]
 fn schedules_are_created_paused_and_deleted() {
-    Log::founded().refused_with(create_schedule(1, schedule("a")), ErrorCode::FeatureLevel, "needs feature level 2");
+    Log::bootstrapped().refused_with(
+        create_schedule(1, schedule("a")),
+        ErrorCode::FeatureLevel,
+        "needs feature level 2",
+    );
     let mut log = upgraded();
     log.refused_with(create_schedule(1, schedule("a")), ErrorCode::UnknownTopic, "no topic");
     log.ok(create("orders", 4));
@@ -77,7 +81,7 @@ fn a_schedule_has_the_partition_of_its_key_or_its_name() {
     let mut log = upgraded();
     log.ok(create("orders", 1_000));
     let place = |log: &mut Log, schedule| match log.ok(create_schedule(1, schedule)) {
-        Some(Outcome::Schedule(record)) => place_of(&record, log.state.topic("", "orders").unwrap()).index,
+        Some(Outcome::Schedule(record)) => schedule_partition(&record, log.state.topic("", "orders").unwrap()).index,
         other => panic!("{other:?}"),
     };
     let keyed = |name| Schedule { event: Some(Event { key: "k".into(), ..Event::default() }), ..schedule(name) };

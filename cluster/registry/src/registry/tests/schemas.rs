@@ -37,7 +37,7 @@ fn versions(log: &Log, topic: u32) -> Vec<u32> {
 
 #[test]
 fn schemas_are_versioned_and_deleted_with_their_topic() {
-    Log::founded().refused_with(set(1, 0, json("{}")), ErrorCode::FeatureLevel, "needs feature level 2");
+    Log::bootstrapped().refused_with(set(1, 0, json("{}")), ErrorCode::FeatureLevel, "needs feature level 2");
     let mut log = upgraded();
     log.refused_with(set(1, 0, json("{}")), ErrorCode::UnknownTopic, "no topic with ID t1");
     log.ok(create("orders", 1));

@@ -6,7 +6,7 @@ use super::*;
 
 #[test]
 fn topics_since_finds_changed_topics() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     for name in ["a", "b", "c", "d"] {
         log.ok(create(name, 2));
     }
@@ -24,7 +24,7 @@ fn topics_since_finds_changed_topics() {
 
 #[test]
 fn detects_objects_created_and_deleted_between_two_states() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     log.ok(create("a", 2));
     log.ok(group(1, "g"));
     for (come, go) in [
@@ -44,15 +44,15 @@ fn detects_objects_created_and_deleted_between_two_states() {
 
 #[test]
 fn topics_do_not_change_the_placement() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     log.ok(plan(0, &[(0, &[1, 2, 3])]));
     let mut before = log.state.clone();
     log.ok(create("a", 2));
     log.ok(group(1, "g"));
-    assert!(log.state.has_places_of(&before));
+    assert!(log.state.has_placement_of(&before));
     for change in [register(node(4, "n4", "a")), plan(1, &[(0, &[1, 2, 4])])] {
         log.ok(change.clone());
-        assert!(!log.state.has_places_of(&before), "{change:?}");
+        assert!(!log.state.has_placement_of(&before), "{change:?}");
         before = log.state.clone();
     }
 }
@@ -71,7 +71,7 @@ fn restore(name: &str, former_ids: &[u32]) -> Command {
 
 #[test]
 fn a_restored_topic_takes_its_former_id_only_if_it_was_never_assigned() {
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     log.refused_with(restore("early", &[5]), ErrorCode::FeatureLevel, "level 3");
     log.state.level = BACKUPS;
     for (name, former_ids, id, kept) in [
@@ -112,7 +112,7 @@ fn partitioned(name: &str, partitioner: i32) -> Command {
 #[test]
 fn only_a_partitioner_other_than_the_default_requires_level_3() {
     use weft_proto::v1::Partitioner;
-    let mut log = Log::founded();
+    let mut log = Log::bootstrapped();
     assert_eq!(crate::registry::command(partitioned("t", Partitioner::Weft.into())).level, 1);
     log.refused_with(partitioned("t", Partitioner::Murmur2.into()), ErrorCode::FeatureLevel, "level 3");
     log.state.level = 3;

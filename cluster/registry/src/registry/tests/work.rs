@@ -29,7 +29,7 @@ fn keep(name: &str, retention: Retention) -> Command {
 
 #[test]
 fn the_dedup_window_can_change() {
-    Log::founded().refused_with(windowed("a", 5), ErrorCode::FeatureLevel, "needs feature level 2");
+    Log::bootstrapped().refused_with(windowed("a", 5), ErrorCode::FeatureLevel, "needs feature level 2");
     let mut log = upgraded();
     log.ok(windowed("a", 5));
     let window = |log: &Log| log.state.topic("", "a").map(|topic| topic.dedup_window_ms);
@@ -66,7 +66,7 @@ fn the_largest_event_of_a_topic_may_grow() {
 #[test]
 fn retention_can_change() {
     let age = |ms| Retention { age_ms: Some(ms), ..Retention::default() };
-    Log::founded().refused_with(kept("a", age(5_000)), ErrorCode::FeatureLevel, "needs feature level 2");
+    Log::bootstrapped().refused_with(kept("a", age(5_000)), ErrorCode::FeatureLevel, "needs feature level 2");
     let mut log = upgraded();
     log.ok(kept("a", age(5_000)));
     let retention = |log: &Log| log.state.topic("", "a").and_then(|topic| topic.retention);

@@ -10,8 +10,8 @@ use weft_proto::internal::v1::{GroupMember, deliver_response};
 use weft_proto::v1::PackedFrame;
 
 use super::{Leg, Request, Requests};
-use crate::forward::fanout::Fan;
-use crate::forward::ring::Found;
+use crate::forward::fanout::SharedFeed;
+use crate::forward::ring::RingLookup;
 
 impl Leg {
     /// Returns the observer's next offsets if it may use shared feeds and has reached `live_from` in every partition.
@@ -26,16 +26,16 @@ impl Leg {
         self.live().is_some_and(|next| self.forward.may_share(self.spec.topic, &next))
     }
 
-    pub(super) fn shared_feed(&self) -> Option<Arc<Fan>> {
+    pub(super) fn shared_feed(&self) -> Option<Arc<SharedFeed>> {
         self.live().and_then(|next| self.forward.shared_feed(self.spec.topic, &next))
     }
 
     /// Reads from a shared feed until the observer falls out of its buffer. Returns false if the subscriber has left.
-    pub(super) async fn follow(&self, feed: &Arc<Fan>, requests: &mut Requests) -> bool {
+    pub(super) async fn follow(&self, feed: &Arc<SharedFeed>, requests: &mut Requests) -> bool {
         // The session has already validated the filter.
         let filter = Filter::parse_any(&self.spec.filter).unwrap_or_default();
-        let cursor = feed.enter(self.member(), self.forward.inner.host.wall().0, &self.lock().next);
-        let mut updates = feed.news();
+        let cursor = feed.register(self.member(), self.forward.inner.host.wall().0, &self.lock().next);
+        let mut updates = feed.subscribe();
         let mut last = u32::MAX;
         loop {
             updates.mark_unchanged();
@@ -45,15 +45,15 @@ impl Leg {
                     if progress.credit > 0 { feed.find(&progress.next, last) } else { None }
                 };
                 match found {
-                    Some((partition, Found::Batch(packed, end))) => {
-                        if !self.take(partition, packed, end, filter.as_ref()).await {
+                    Some((partition, RingLookup::Batch(packed, end))) => {
+                        if !self.pass_filtered(partition, packed, end, filter.as_ref()).await {
                             return false;
                         }
-                        cursor.moved(partition, end);
+                        cursor.advance(partition, end);
                         last = partition;
                     }
-                    Some((_, Found::Gone)) => return true,
-                    Some((_, Found::Nothing)) | None => break,
+                    Some((_, RingLookup::Evicted)) => return true,
+                    Some((_, RingLookup::Pending)) | None => break,
                 }
             }
             tokio::select! {
@@ -71,7 +71,7 @@ impl Leg {
 
     /// Applies the observer's filter to a shared batch and passes on the matches. Returns false if the subscriber is
     /// gone.
-    async fn take/*=>pass_filtered*/(&self, partition: u32, packed: Bytes, end: u64, filter: Option<&Filter>) -> bool {
+    async fn pass_filtered(&self, partition: u32, packed: Bytes, end: u64, filter: Option<&Filter>) -> bool {
         let places = filter.and_then(|filter| filter.pick(&Batch::parse(packed.clone()).ok()?).ok());
         if places.as_ref().is_some_and(Vec::is_empty) {
             self.lock().next.insert(partition, end);

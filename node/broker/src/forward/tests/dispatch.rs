@@ -14,7 +14,7 @@ fn consumer(topic: TopicId, group: GroupId) -> DeliverySpec {
         group: Some(group),
         consumer: 1,
         credit: 100,
-        room: 1 << 20,
+        allowance_bytes: 1 << 20,
         filter: String::new(),
         live_from: None,
         shared: false,
@@ -37,7 +37,8 @@ async fn switching_to_keyed_order_applies_to_in_flight_events() {
     let mut deliveries = node.forward.deliver(&consumer(topic, group));
     let mut delivered = BTreeSet::new();
     while delivered.len() < 4 {
-        let next = timeout(TIMEOUT, deliveries.next()).await.expect("all events are delivered").expect("the streams are open");
+        let next =
+            timeout(TIMEOUT, deliveries.next()).await.expect("all events are delivered").expect("the streams are open");
         if let (_, deliver_response::Frame::Deliveries(frame)) = next {
             delivered.extend(frame.deliveries.into_iter().map(|delivery| delivery.offset));
         }
@@ -54,10 +55,11 @@ async fn switching_to_keyed_order_applies_to_in_flight_events() {
 }
 
 /// Waits for at least `count` deliveries, and returns each with its shard.
-async fn given/*=>collect_deliveries*/(deliveries: &mut DeliveryStreams, count: usize) -> Vec<(usize, v1::Delivery)> {
+async fn collect_deliveries(deliveries: &mut DeliveryStreams, count: usize) -> Vec<(usize, v1::Delivery)> {
     let mut delivered = Vec::new();
     while delivered.len() < count {
-        match timeout(AT_ONCE, deliveries.next()).await.expect("prompt delivery").expect("the streams are open") {
+        match timeout(PROMPT_TIMEOUT, deliveries.next()).await.expect("prompt delivery").expect("the streams are open")
+        {
             (shard, deliver_response::Frame::Deliveries(frame)) => {
                 delivered.extend(frame.deliveries.into_iter().map(|delivery| (shard, delivery)));
             }
@@ -80,13 +82,14 @@ async fn seek_does_not_affect_other_partitions_of_shard() {
     let (sought, other) = pairs.find(|(one, two)| view.shard_of(id(*one)) == view.shard_of(id(*two))).expect("a pair");
     for index in [sought, other] {
         let mut keys = (0..).map(|number: u32| number.to_string());
-        let key = keys.find(|key| partition_of(key.as_bytes(), PARTITIONS) == index).expect("some key maps to the partition");
+        let key =
+            keys.find(|key| partition_of(key.as_bytes(), PARTITIONS) == index).expect("some key maps to the partition");
         publish(&node, topic, PARTITIONS, &key, batches(2, &key)).await;
     }
     let group = node.group(topic).await;
     let partitions = BTreeMap::from([(sought, 0), (other, 0)]);
     let mut deliveries = node.forward.deliver(&DeliverySpec { partitions, ..consumer(topic, group) });
-    let first = given(&mut deliveries, 2).await;
+    let first = collect_deliveries(&mut deliveries, 2).await;
     let opens = node.forward.inner.metrics.deliver_opens.get();
 
     let settle = internal::Settle {
@@ -97,7 +100,7 @@ async fn seek_does_not_affect_other_partitions_of_shard() {
         ..internal::Settle::default()
     };
     assert_eq!(node.forward.settle(&Caller::anonymous(), id(sought), settle, TIMEOUT).await, Ok(0));
-    let (_, again) = given(&mut deliveries, 1).await.remove(0);
+    let (_, again) = collect_deliveries(&mut deliveries, 1).await.remove(0);
     assert_eq!((again.partition, again.offset), (sought, 0));
     assert!(first.iter().all(|(_, before)| before.dispatch < again.dispatch), "the redelivery has a later dispatch");
 
@@ -112,7 +115,7 @@ async fn seek_does_not_affect_other_partitions_of_shard() {
     let (shard, held) = first.into_iter().find(|(_, delivery)| delivery.partition == other).expect("one of each");
     let ack = AckFrame { request_id: 2, ranges: vec![range_of(&held)], ..AckFrame::default() };
     assert!(deliveries.request(shard, deliver_request::Frame::Ack(ack), 1));
-    let (_, next) = given(&mut deliveries, 1).await.remove(0);
+    let (_, next) = collect_deliveries(&mut deliveries, 1).await.remove(0);
     assert_eq!((next.partition, next.offset), (other, 1), "the other partition's delivery stayed valid");
     assert_eq!(node.forward.inner.metrics.deliver_opens.get(), opens, "the consumer did not rejoin");
     node.stop().await;

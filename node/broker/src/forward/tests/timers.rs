@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use weft_host::{BoxFuture, Connection, Disk, Host, Listener, SocketBuffers, Work, Workers};
+use weft_host::{BlockingWork, BoxFuture, Connection, Disk, Host, Listener, SocketBuffers, Workers};
 use weft_proto::internal::v1::{AskTicket, CreateGroup, CreateSchedule};
 use weft_proto::v1::{CatchUp, Schedule, TicketState, schedule};
 
@@ -13,12 +13,12 @@ use super::*;
 const HOUR_MS: i64 = 3_600_000;
 
 /// The production host with a manually set wall clock.
-struct Clocked/*=>ManualClockHost*/ {
+struct ManualClockHost {
     world: Production,
     wall: AtomicI64,
 }
 
-impl Host for Clocked {
+impl Host for ManualClockHost {
     fn disk(&self) -> Arc<dyn Disk> {
         self.world.disk()
     }
@@ -49,7 +49,7 @@ impl Host for Clocked {
     fn entropy(&self, buffer: &mut [u8]) {
         self.world.entropy(buffer);
     }
-    fn blocking(&self, work: Work) -> BoxFuture<'static, ()> {
+    fn blocking(&self, work: BlockingWork) -> BoxFuture<'static, ()> {
         self.world.blocking(work)
     }
     fn spawn(&self, on: Workers, task: BoxFuture<'static, ()>) -> tokio::task::JoinHandle<()> {
@@ -62,7 +62,7 @@ impl Host for Clocked {
 
 /// A node with a topic of one partition.
 struct World {
-    clock: Arc<Clocked>,
+    clock: Arc<ManualClockHost>,
     node: TestNode,
     partition: PartitionId,
 }
@@ -71,7 +71,7 @@ impl World {
     async fn new() -> World {
         let world = Production::new(Arc::new(MemoryDisk::default()));
         let wall = AtomicI64::new(world.wall().0);
-        let clock = Arc::new(Clocked { world, wall });
+        let clock = Arc::new(ManualClockHost { world, wall });
         let node = node_on(clock.clone(), ShardConfig::default(), false).await;
         let partition = PartitionId { topic: node.topic(1).await, index: 0 };
         World { clock, node, partition }
@@ -82,7 +82,7 @@ impl World {
     }
 
     /// Advances the clock, and then changes the registry, which makes the shard's timer reread the clock.
-    async fn pass/*=>advance*/(&self, ms: i64) {
+    async fn advance(&self, ms: i64) {
         self.clock.wall.fetch_add(ms, Ordering::Relaxed);
         let group =
             CreateGroup { topic: self.partition.topic.0, name: format!("g{}", self.now()), ..Default::default() };
@@ -97,7 +97,7 @@ impl World {
         let packed = packer.finish(None, None).expect("an event");
         let mut publisher = self.node.forward.publisher(Caller::anonymous());
         publisher.push(self.partition, packed, Ack::Committed, self.node.forward.publish_deadline(), 0);
-        let answers = timeout(TIMEOUT, publisher.answers()).await.expect("an answer");
+        let answers = timeout(TIMEOUT, publisher.next_results()).await.expect("an answer");
         let (_, receipt) = answers.into_iter().next().expect("one answer");
         receipt.expect("a receipt").ticket.expect("a ticket")
     }
@@ -123,13 +123,13 @@ async fn stores_delayed_events_in_due_order_and_never_early() {
     let second = world.delay("in two hours", now + 2 * HOUR_MS).await;
     assert_eq!(world.ticket(never, true).await.state(), TicketState::Cancelled);
 
-    world.pass(HOUR_MS).await;
+    world.advance(HOUR_MS).await;
     assert_eq!(world.stored(1).await, ["in one hour"]);
     assert_eq!(world.ticket(first, true).await.offset, Some(0), "too late to cancel it");
     let waits = world.ticket(second, false).await;
     assert_eq!((waits.state(), waits.deliver_at_ms), (TicketState::Waiting, now + 2 * HOUR_MS));
 
-    world.pass(5 * HOUR_MS).await;
+    world.advance(5 * HOUR_MS).await;
     assert_eq!(world.stored(3).await, ["in one hour", "in two hours", "in three hours"]);
     assert_eq!(world.ticket(last, false).await.offset, Some(2));
     assert_eq!(world.ticket(never, false).await.state(), TicketState::Cancelled);
@@ -148,11 +148,11 @@ async fn schedules_fire_and_follow_catch_up_policy() {
     }
     let count = |events: &[Bytes], name: &str| events.iter().filter(|data| *data == name).count();
     // Both schedules have the same start time, because the clock only moves in `advance`.
-    world.pass(HOUR_MS).await;
+    world.advance(HOUR_MS).await;
     let events = world.stored(2).await;
     assert_eq!((count(&events, "all"), count(&events, "none")), (1, 1));
     // Three more ticks are due, two of which were missed.
-    world.pass(3 * HOUR_MS).await;
+    world.advance(3 * HOUR_MS).await;
     let events = world.stored(6).await;
     assert_eq!((count(&events, "all"), count(&events, "none")), (4, 2));
     world.node.stop().await;

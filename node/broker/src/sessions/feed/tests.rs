@@ -13,7 +13,7 @@ use weft_proto::v1::{Ack, Event, PublishRequest, StartAt, SubscribeOpen};
 use super::*;
 use crate::forward::testing::{TestNode, node};
 use crate::sessions::config::Compression;
-use crate::sessions::polled::{PolledObserver, SubscriptionOpener, event};
+use crate::sessions::polled::{PolledObserver, SubscriptionOpener, decode_event};
 use crate::sessions::{EventsConfig, RESPONSES_WAITING_MAX, ReplyInboxes};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -74,13 +74,14 @@ async fn drops_and_rereads_buffer_of_stalled_client() {
         sleep(Duration::from_millis(5)).await;
     }
     assert!((AHEAD_BYTES..=AHEAD_BYTES + left + BATCH_BYTES).contains(&most), "{most} bytes were read ahead");
-    assert!(held() <= left + KEPT_BYTES, "{} bytes are still buffered", held());
+    assert!(held() <= left + PAUSED_BYTES_MAX, "{} bytes are still buffered", held());
     assert_eq!(pauses(), 1);
 
     let mut offsets = Vec::new();
     let stop = CancellationToken::new();
     while offsets.len() < EVENTS as usize {
-        let seen = observer.read(100, 1 << 20, Instant::now() + TIMEOUT, &stop).await.expect("the subscription is open");
+        let seen =
+            observer.read(100, 1 << 20, Instant::now() + TIMEOUT, &stop).await.expect("the subscription is open");
         assert!(!seen.is_empty(), "nothing arrived after {} events", offsets.len());
         offsets.extend(seen.iter().map(|seen| seen.offset));
     }
@@ -106,7 +107,7 @@ async fn buffers_batches_compressed_and_returns_original_data() {
     assert!(node.forward.metrics().observer_bytes.get() < 1_000, "the batch is buffered compressed");
     let seen = observer.read(1, 1 << 20, Instant::now() + TIMEOUT, &CancellationToken::new()).await;
     let record = seen.expect("the subscription is open").remove(0).record;
-    assert_eq!(event(record).expect("an event").data, large().data);
+    assert_eq!(decode_event(record).expect("an event").data, large().data);
     drop(observer);
     node.stop().await;
 }
@@ -118,8 +119,8 @@ fn spec(topic: TopicId) -> DeliverySpec {
         partitions: BTreeMap::from([(0, 0)]),
         group: None,
         consumer: 1,
-        credit: FIRST_BYTES,
-        room: 0,
+        credit: INITIAL_PREFETCH_BYTES,
+        allowance_bytes: 0,
         filter: String::new(),
         live_from: None,
         shared: false,
@@ -138,7 +139,7 @@ async fn resumes_after_events_skipped_by_filter() {
     let live_from = Some(begins.clone());
     let spec = DeliverySpec { partitions: begins, filter, live_from, ..spec(topic) };
     let mut deliveries = node.forward.deliver(&spec);
-    let mut feed = Feed::new(&opener.sessions, spec);
+    let mut feed = ObserverFeed::new(&opener.sessions, spec);
 
     let key = |index| (0..).map(|number| format!("k{number}")).find(|key| partition_of(key.as_bytes(), 2) == index);
     let quiet = key(0).expect("some key maps to the partition");
@@ -150,13 +151,14 @@ async fn resumes_after_events_skipped_by_filter() {
         publish(&opener, Event { key: busy.clone().into(), r#type: "wanted".into(), ..large() }).await;
     }
     while feed.held.len() < 3 {
-        let (shard, frame) = timeout(TIMEOUT, deliveries.next()).await.expect("a frame arrives").expect("the streams are open");
+        let (shard, frame) =
+            timeout(TIMEOUT, deliveries.next()).await.expect("a frame arrives").expect("the streams are open");
         let Frame::Packed(frame) = frame else { panic!("not for an observer: {frame:?}") };
         feed.hold(shard, frame);
     }
     let until = Instant::now() + TIMEOUT;
-    while deliveries.reached()[&0] < EVENTS {
-        assert!(Instant::now() < until, "stuck at {:?}", deliveries.reached());
+    while deliveries.next_offsets()[&0] < EVENTS {
+        assert!(Instant::now() < until, "stuck at {:?}", deliveries.next_offsets());
         sleep(Duration::from_millis(5)).await;
     }
 
@@ -175,7 +177,7 @@ async fn prefetch_grows_for_client_that_keeps_up() {
     let node = node(&MemoryDisk::default()).await;
     let topic = node.topic(1).await;
     let opener = opener(&node, EventsConfig { observer_bytes_max: ByteSize::mib(3), ..EventsConfig::default() });
-    let mut feed = Feed::new(&opener.sessions, spec(topic));
+    let mut feed = ObserverFeed::new(&opener.sessions, spec(topic));
     let mut again = |waiting: usize| {
         let frame = PackedFrame { packed: vec![0; AHEAD_BYTES].into(), ..PackedFrame::default() };
         (0..waiting).for_each(|_| feed.hold(0, frame.clone()));

@@ -67,7 +67,7 @@ impl BatchSender {
         while is_open || self.in_flight > 0 {
             tokio::select! {
                 biased;
-                outcomes = Stage::Forward.of(self.publisher.answers()) => {
+                outcomes = Stage::Forward.of(self.publisher.next_results()) => {
                     outcomes.into_iter().for_each(|(batch, outcome)| self.finish(batch, outcome));
                 }
                 count = queue.recv_many(&mut submissions, BATCHES_PER_TURN), if is_open => {

@@ -18,8 +18,8 @@ use weft_proto::v1::{
 
 use super::frames::SessionFrames;
 use super::prefetched::Prefetched;
-use super::tokens::{self, DeliveryPosition, place};
-use super::{ANSWER_BYTES_MAX, SubscriptionOpener};
+use super::tokens::{self, DeliveryPosition, delivery_position};
+use super::{RESPONSE_BYTES_MAX, SubscriptionOpener};
 
 /// How long a response that is not full waits for more events.
 const GATHER_TIME: Duration = Duration::from_millis(5);
@@ -46,7 +46,7 @@ pub struct PolledConsumer {
     credit: u64,
     /// The prefetch limit: the most that the client has polled for, and at least one event per shard. With less, the session would
     /// hold events back where they cannot be released from here.
-    ahead/*=>prefetch_limit*/: u64,
+    prefetch_limit: u64,
     ack_deadline: Duration,
     /// Fetched by the client and not settled, with their deadlines.
     fetched: BTreeMap<DeliveryPosition, Instant>,
@@ -82,7 +82,7 @@ impl PolledConsumer {
             hold_time: if is_release_free { HOLD_TIME.min(ack_deadline / 2) } else { ack_deadline / 2 },
             polled_at: Instant::now(),
             credit,
-            ahead: credit,
+            prefetch_limit: credit,
             ack_deadline,
             fetched: BTreeMap::new(),
             acks: 0,
@@ -91,21 +91,21 @@ impl PolledConsumer {
 
     /// Buffers deliveries between polls. If the client does not poll again soon, they are released to other consumers without
     /// counting as failures. Cancel-safe.
-    pub async fn tend/*=>buffer_between_polls*/(&mut self) -> Infallible {
-        self.tend_until_ended().await;
+    pub async fn buffer_between_polls(&mut self) -> Infallible {
+        self.buffer_until_ended().await;
         std::future::pending().await
     }
 
     /// Like `buffer_between_polls`, but resolves when the subscription has ended. The next poll returns the reason.
-    pub(super) async fn tend_until_ended/*=>buffer_until_ended*/(&mut self) {
+    pub(super) async fn buffer_until_ended(&mut self) {
         loop {
-            let is_full = self.bytes() > ANSWER_BYTES_MAX;
+            let is_full = self.bytes() > RESPONSE_BYTES_MAX;
             let release_at = if is_full { self.polled_at } else { self.polled_at + self.hold_time };
             tokio::select! {
                 biased;
                 () = sleep_until(release_at), if !self.waiting.is_empty() => self.release().await,
                 frame = self.frames.next_if_open() => match frame {
-                    Some(frame) => self.take(frame),
+                    Some(frame) => self.handle_frame(frame),
                     None => return,
                 },
             }
@@ -113,7 +113,7 @@ impl PolledConsumer {
     }
 
     async fn release(&mut self) {
-        let permit = self.frames.room().await;
+        let permit = self.frames.reserve().await;
         let frame = Some(release(self.waiting.release()));
         if let Some(permit) = permit {
             permit.send(Ok(SubscribeRequest { frame }));
@@ -125,7 +125,7 @@ impl PolledConsumer {
         let now = Instant::now();
         if self.fetched.values().any(|until| *until > now) {
             while let Some(frame) = self.frames.ready() {
-                self.take(frame);
+                self.handle_frame(frame);
             }
             let unseen = (!self.waiting.is_empty()).then(|| release(self.waiting.release()));
             self.frames.abandon(unseen);
@@ -137,7 +137,7 @@ impl PolledConsumer {
     /// Leaves the group gracefully. Events that the client never saw use no delivery attempt.
     pub fn leave(mut self) {
         while let Some(frame) = self.frames.ready() {
-            self.take(frame);
+            self.handle_frame(frame);
         }
         if !self.waiting.is_empty() {
             self.frames.try_send(release(self.waiting.release()));
@@ -174,8 +174,8 @@ impl PolledConsumer {
         let now = Instant::now();
         self.waiting.retain(|arrived, _| now.duration_since(arrived) < self.ack_deadline);
         self.fetched.retain(|_, until| *until > now);
-        self.ahead = self.ahead.max(events_max as u64);
-        let more = self.ahead.saturating_sub(self.credit + self.waiting.len() as u64);
+        self.prefetch_limit = self.prefetch_limit.max(events_max as u64);
+        let more = self.prefetch_limit.saturating_sub(self.credit + self.waiting.len() as u64);
         if more > 0 {
             self.frames.send(Request::Credit(more)).await;
             self.credit += more;
@@ -184,7 +184,7 @@ impl PolledConsumer {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return Ok(()),
-                frame = self.frames.next() => self.take(frame?),
+                frame = self.frames.next() => self.handle_frame(frame?),
                 () = sleep_until(until) => return Ok(()),
             }
         }
@@ -195,7 +195,7 @@ impl PolledConsumer {
     /// event is available.
     pub async fn fetch(&mut self, events_max: usize) -> Vec<Delivery> {
         let began = Instant::now();
-        while self.bytes() < ANSWER_BYTES_MAX {
+        while self.bytes() < RESPONSE_BYTES_MAX {
             let until = match self.waiting.expects_return() {
                 true => began + RETURN_TIME,
                 false if self.waiting.len() < events_max => began + GATHER_TIME,
@@ -213,7 +213,7 @@ impl PolledConsumer {
                     () = sleep_until(until) => break,
                 },
             };
-            self.take(frame);
+            self.handle_frame(frame);
         }
         self.waiting.restore_order();
 
@@ -223,14 +223,14 @@ impl PolledConsumer {
         let mut bytes = 0;
         let mut waited = Vec::new();
         while events.len() < events_max
-            && bytes < ANSWER_BYTES_MAX
+            && bytes < RESPONSE_BYTES_MAX
             && let Some((arrived, delivery)) = self.waiting.pop()
         {
             bytes += delivery.event.len();
             if now.duration_since(arrived) > self.ack_deadline / 10 {
-                waited.push(place(&delivery));
+                waited.push(delivery_position(&delivery));
             }
-            self.fetched.insert(place(&delivery), now + self.ack_deadline);
+            self.fetched.insert(delivery_position(&delivery), now + self.ack_deadline);
             events.push(delivery);
         }
         // Extend deliveries that were buffered for long, so that the client gets the full ack deadline.
@@ -241,10 +241,10 @@ impl PolledConsumer {
     }
 
     /// Releases fetched events that never reached a client. Other consumers get them, and no failure is counted.
-    pub(crate) async fn give_back/*=>release_fetched*/(&mut self, events: &[Delivery]) {
+    pub(crate) async fn release_fetched(&mut self, events: &[Delivery]) {
         let release = |ranges| Request::Nack(NackFrame { ranges, release: true, ..NackFrame::default() });
         // An error means that some events are no longer in flight here, so they need no release.
-        let _ = self.tell(events.iter().map(place).collect(), release).await;
+        let _ = self.update_deliveries(events.iter().map(delivery_position).collect(), release).await;
     }
 
     /// Returns the time allowed between fetching an event and acking it.
@@ -252,7 +252,7 @@ impl PolledConsumer {
         self.ack_deadline
     }
 
-    fn take/*=>handle_frame*/(&mut self, frame: Response) {
+    fn handle_frame(&mut self, frame: Response) {
         match frame {
             Response::Deliveries(frame) => {
                 let now = Instant::now();
@@ -284,7 +284,7 @@ impl PolledConsumer {
             loop {
                 match self.frames.next().await? {
                     Response::Ack(answer) if answer.request_id == request_id => return Ok::<_, Error>(answer.refused),
-                    frame => self.take(frame),
+                    frame => self.handle_frame(frame),
                 }
             }
         };
@@ -298,7 +298,7 @@ impl PolledConsumer {
     /// # Errors
     ///
     /// `FAILED_PRECONDITION` if some events are no longer in flight. The others are still processed.
-    pub async fn tell/*=>update_deliveries*/(
+    pub async fn update_deliveries(
         &mut self,
         positions: Vec<DeliveryPosition>,
         request: impl Fn(Vec<OffsetRange>) -> Request,

@@ -75,7 +75,7 @@ impl SessionFrames {
 
     /// Splits the session for a client with its own connection. Dropping the sender makes a consumer leave gracefully; then read the
     /// receiver to its end.
-    pub fn apart/*=>into_channels*/(mut self) -> (SessionRequests, SessionResponses) {
+    pub fn into_channels(mut self) -> (SessionRequests, SessionResponses) {
         self.tasks = None;
         let requests = self.requests.take().expect("the sender is present until drop");
         (requests, std::mem::replace(&mut self.responses, mpsc::channel(1).1))
@@ -107,7 +107,7 @@ impl SessionFrames {
     }
 
     /// Reserves a slot to send one frame without waiting. Returns `None` if the session has ended.
-    pub async fn room/*=>reserve*/(&self) -> Option<mpsc::Permit<'_, Result<SubscribeRequest, Error>>> {
+    pub async fn reserve(&self) -> Option<mpsc::Permit<'_, Result<SubscribeRequest, Error>>> {
         self.requests.as_ref()?.reserve().await.ok()
     }
 

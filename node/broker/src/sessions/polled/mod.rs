@@ -17,12 +17,12 @@ pub use consumer::PolledConsumer;
 pub use frames::{SessionFrames, SessionRequests, SessionResponses, abandon};
 pub use observer::{ObservedEvent, PolledObserver};
 pub use shared::{SettleAction, SharedConsumers};
-pub use tokens::{DeliveryPosition, place, ranges, read as read_tokens, write as write_token};
+pub use tokens::{DeliveryPosition, delivery_position, ranges, read as read_tokens, write as write_token};
 
 use super::SessionManager;
 
 /// Maximum bytes of events in one response, which a single event may exceed. Thrift libraries reject frames over 16 MiB.
-pub const ANSWER_BYTES_MAX/*=>RESPONSE_BYTES_MAX*/: usize = 4 << 20;
+pub const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// The name of a topic, a schedule or a service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,6 +50,6 @@ pub struct SubscriptionOpener {
 /// # Errors
 ///
 /// Fails if the stored record is not a valid event.
-pub fn event/*=>decode_event*/(record: Bytes) -> Result<Event, Error> {
+pub fn decode_event(record: Bytes) -> Result<Event, Error> {
     Event::decode(record).map_err(|reason| error(ErrorCode::Corrupt, format!("cannot decode an event: {reason}")))
 }

@@ -31,7 +31,7 @@ pub struct PolledObserver {
     /// Bytes of batches that were taken from the session, and not yet returned to it as credit.
     owed_credit: u64,
     /// Whether an observer that reads until the end has received the end frame.
-    over/*=>reached_end*/: bool,
+    reached_end: bool,
 }
 
 /// An event buffered for the client.
@@ -74,7 +74,7 @@ impl PolledObserver {
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             owed_credit: 0,
-            over: false,
+            reached_end: false,
         })
     }
 
@@ -105,7 +105,7 @@ impl PolledObserver {
         until: Instant,
         stop: &CancellationToken,
     ) -> Result<Vec<ObservedEvent>, Error> {
-        while self.waiting.is_empty() && !self.over {
+        while self.waiting.is_empty() && !self.reached_end {
             self.return_credit().await;
             let frame = tokio::select! {
                 biased;
@@ -113,13 +113,13 @@ impl PolledObserver {
                 frame = self.frames.next() => frame?,
                 () = sleep_until(until) => break,
             };
-            self.take(frame)?;
+            self.handle_frame(frame)?;
         }
         while self.waiting.len() < events_max
             && self.bytes() < bytes_max
             && let Some(frame) = self.frames.ready()
         {
-            self.take(frame)?;
+            self.handle_frame(frame)?;
         }
         self.return_credit().await;
         let mut events = Vec::new();
@@ -142,8 +142,8 @@ impl PolledObserver {
     }
 
     /// Returns whether an observer that reads until the end has reached it.
-    pub fn is_over/*=>is_finished*/(&self) -> bool {
-        self.over && self.waiting.is_empty()
+    pub fn is_finished(&self) -> bool {
+        self.reached_end && self.waiting.is_empty()
     }
 
     /// Returns the consumed bytes to the session as credit. Cancel-safe.
@@ -154,11 +154,11 @@ impl PolledObserver {
         }
     }
 
-    fn take/*=>handle_frame*/(&mut self, frame: Response) -> Result<(), Error> {
+    fn handle_frame(&mut self, frame: Response) -> Result<(), Error> {
         let PackedFrame { partition, from_offset, packed, places } = match frame {
             Response::Packed(frame) => frame,
             frame => {
-                self.over |= matches!(frame, Response::End(_));
+                self.reached_end |= matches!(frame, Response::End(_));
                 return Ok(());
             }
         };

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use tokio::time::Instant;
 use weft_proto::v1::Delivery;
 
-use super::tokens::{DeliveryPosition, place};
+use super::tokens::{DeliveryPosition, delivery_position};
 
 /// A queue of deliveries, each with its time of arrival.
 ///
@@ -49,7 +49,7 @@ impl Prefetched {
             let rank = self.released.len();
             self.released.entry((delivery.partition, delivery.offset)).or_insert(rank);
         }
-        self.queue.drain(..).map(|(_, delivery)| place(&delivery)).collect()
+        self.queue.drain(..).map(|(_, delivery)| delivery_position(&delivery)).collect()
     }
 
     /// Whether a released event has not come back yet. It never will if another consumer took it.

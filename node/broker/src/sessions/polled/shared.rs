@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use weft_api::checks::SHARED_CONSUMERS_MAX;
 use weft_api::{error, over};
-use weft_cluster_base::caller::{Caller, Proof};
-use weft_cluster_registry::access::On;
+use weft_cluster_base::caller::{Caller, Credential};
+use weft_cluster_registry::access::Resource;
 use weft_proto::v1::subscribe_request::Frame;
 use weft_proto::v1::{Delivery, Error, ErrorCode, OffsetRange, Permission, SubscribeOpen};
 
@@ -22,7 +22,7 @@ use super::tokens::DeliveryPosition;
 use super::{GroupName, SubscriptionOpener};
 
 /// Capacity of a consumer's request queue.
-const ASKS_WAITING_MAX/*=>REQUESTS_WAITING_MAX*/: usize = 64;
+const REQUESTS_WAITING_MAX: usize = 64;
 /// A consumer leaves its group after it has had no request for its ack deadline plus this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -36,17 +36,17 @@ struct Inner {
     opener: SubscriptionOpener,
     /// Cancelled when the node shuts down.
     stop: CancellationToken,
-    groups: Mutex<BTreeMap<GroupName, mpsc::Sender<Ask>>>,
+    groups: Mutex<BTreeMap<GroupName, mpsc::Sender<ConsumerRequest>>>,
 }
 
 /// A client's request to a shared consumer.
-enum Ask/*=>ConsumerRequest*/ {
+enum ConsumerRequest {
     Poll(Poll),
     /// `topic` is the topic ID in the delivery tokens.
     Settle {
         topic: u32,
-        places/*=>positions*/: Vec<DeliveryPosition>,
-        how/*=>action*/: SettleAction,
+        positions: Vec<DeliveryPosition>,
+        action: SettleAction,
         reply: oneshot::Sender<Result<(), Error>>,
     },
 }
@@ -71,7 +71,7 @@ pub enum SettleAction {
     /// Ack the deliveries with this result.
     Ack(Bytes),
     /// Nack, dead-letter or extend the deliveries, with the frame that the function builds from their ranges.
-    Tell/*=>Update*/(Box<dyn Fn(Vec<OffsetRange>) -> Frame + Send>),
+    Update(Box<dyn Fn(Vec<OffsetRange>) -> Frame + Send>),
 }
 
 impl SharedConsumers {
@@ -100,19 +100,19 @@ impl SharedConsumers {
         let sessions = &self.inner.opener.sessions;
         let namespace = open.namespace.clone();
         let topic = open.topic.clone();
-        let on = On::Topic(&namespace, &topic);
+        let on = Resource::Topic(&namespace, &topic);
         sessions.check(caller, Permission::Subscribe, on)?;
         // The consumer joins under the first caller's name, but with the node's authority, so that it keeps serving the
         // others if that caller loses access.
-        let first = Caller { proof: Proof::Node, ..caller.clone() };
+        let first = Caller { credential: Credential::Node, ..caller.clone() };
         let (reply, replied) = oneshot::channel();
-        let poll = Ask::Poll(Poll { events_max, until, reply });
+        let poll = ConsumerRequest::Poll(Poll { events_max, until, reply });
         let requests = self.consumer(&first, open, events_max)?;
-        requests.send(poll).await.map_err(|_| left())?;
+        requests.send(poll).await.map_err(|_| consumer_left())?;
         tokio::select! {
             biased;
-            refusal = sessions.refused(caller, Permission::Subscribe, on) => Err(refusal),
-            replied = replied => replied.unwrap_or_else(|_| Err(left())),
+            refusal = sessions.access_revoked(caller, Permission::Subscribe, on) => Err(refusal),
+            replied = replied => replied.unwrap_or_else(|_| Err(consumer_left())),
         }
     }
 
@@ -128,7 +128,7 @@ impl SharedConsumers {
         (topic, positions): (u32, Vec<DeliveryPosition>),
         action: SettleAction,
     ) -> Result<(), Error> {
-        let on = On::Topic(&group.topic.namespace, &group.topic.name);
+        let on = Resource::Topic(&group.topic.namespace, &group.topic.name);
         self.inner.opener.sessions.check(caller, Permission::Subscribe, on)?;
         let elsewhere = || {
             let message = format!(
@@ -140,12 +140,20 @@ impl SharedConsumers {
         };
         let requests = self.inner.groups.lock().get(group).cloned().ok_or_else(elsewhere)?;
         let (reply, replied) = oneshot::channel();
-        requests.send(Ask::Settle { topic, places: positions, how: action, reply }).await.map_err(|_| elsewhere())?;
+        requests
+            .send(ConsumerRequest::Settle { topic, places: positions, how: action, reply })
+            .await
+            .map_err(|_| elsewhere())?;
         replied.await.unwrap_or_else(|_| Err(elsewhere()))
     }
 
     /// Returns the request channel of a group's consumer, and starts the consumer if there is none.
-    fn consumer(&self, caller: &Caller, open: SubscribeOpen, events_max: usize) -> Result<mpsc::Sender<Ask>, Error> {
+    fn consumer(
+        &self,
+        caller: &Caller,
+        open: SubscribeOpen,
+        events_max: usize,
+    ) -> Result<mpsc::Sender<ConsumerRequest>, Error> {
         let topic = super::QualifiedName { namespace: open.namespace.clone(), name: open.topic.clone() };
         let group = GroupName { topic, name: open.group.clone() };
         let mut groups = self.inner.groups.lock();
@@ -159,17 +167,17 @@ impl SharedConsumers {
                 format!("HTTP clients of this node already consume from {SHARED_CONSUMERS_MAX} groups ({LIMIT})");
             return Err(over(ErrorCode::Overloaded, LIMIT, SHARED_CONSUMERS_MAX as u64, message));
         }
-        let (requests, inbox) = mpsc::channel(ASKS_WAITING_MAX);
+        let (requests, inbox) = mpsc::channel(REQUESTS_WAITING_MAX);
         let opener = self.inner.opener.clone();
         let stop = self.inner.stop.clone();
         let caller = caller.clone();
         self.inner.opener.tasks.spawn("shared consumer", async move {
             let ended = match PolledConsumer::join(&opener, caller, open, events_max).await {
-                Ok(consumer) => Shared { consumer, asked: inbox, polls: VecDeque::new(), stop }.run().await,
+                Ok(consumer) => SharedConsumer { consumer, inbox, polls: VecDeque::new(), stop }.run().await,
                 Err(error) => Some((error, inbox, VecDeque::new())),
             };
             if let Some((error, inbox, polls)) = ended {
-                refuse(&error, inbox, polls);
+                fail_requests(&error, inbox, polls);
             }
         });
         groups.insert(group, requests.clone());
@@ -178,17 +186,17 @@ impl SharedConsumers {
 }
 
 /// The error for a client whose shared consumer has just left the group.
-fn left/*=>consumer_left*/() -> Error {
+fn consumer_left() -> Error {
     error(ErrorCode::NotReady, "this node's consumer has just left the group; retry the request")
 }
 
 /// Fails all waiting and queued requests with the error that ended the consumer.
-fn refuse/*=>fail_requests*/(error: &Error, mut inbox: mpsc::Receiver<Ask>, mut polls: VecDeque<Poll>) {
+fn fail_requests(error: &Error, mut inbox: mpsc::Receiver<ConsumerRequest>, mut polls: VecDeque<Poll>) {
     inbox.close();
     while let Ok(request) = inbox.try_recv() {
         match request {
-            Ask::Poll(poll) => polls.push_back(poll),
-            Ask::Settle { reply, .. } => drop(reply.send(Err(error.clone()))),
+            ConsumerRequest::Poll(poll) => polls.push_back(poll),
+            ConsumerRequest::Settle { reply, .. } => drop(reply.send(Err(error.clone()))),
         }
     }
     for poll in polls {
@@ -197,17 +205,17 @@ fn refuse/*=>fail_requests*/(error: &Error, mut inbox: mpsc::Receiver<Ask>, mut 
 }
 
 /// A consumer and the clients that wait for its events.
-struct Shared/*=>SharedConsumer*/ {
+struct SharedConsumer {
     consumer: PolledConsumer,
-    asked/*=>inbox*/: mpsc::Receiver<Ask>,
+    inbox: mpsc::Receiver<ConsumerRequest>,
     polls: VecDeque<Poll>,
     stop: CancellationToken,
 }
 
-impl Shared {
+impl SharedConsumer {
     /// Serves requests until the consumer is idle, which returns `None`, or until the subscription ends, which returns
     /// the error and the unserved requests.
-    async fn run(mut self) -> Option<(Error, mpsc::Receiver<Ask>, VecDeque<Poll>)> {
+    async fn run(mut self) -> Option<(Error, mpsc::Receiver<ConsumerRequest>, VecDeque<Poll>)> {
         let idle = self.consumer.ack_deadline() + IDLE_TIMEOUT;
         let mut leave_at = Instant::now() + idle;
         loop {
@@ -215,37 +223,37 @@ impl Shared {
             let next_request = match self.polls.front_mut() {
                 None => tokio::select! {
                     biased;
-                    request = self.asked.recv() => request,
+                    request = self.inbox.recv() => request,
                     () = sleep_until(leave_at) => return None,
                     // The next poll joins again, because the topic or group may have been recreated by then.
-                    () = self.consumer.tend_until_ended() => return Some((left(), self.asked, self.polls)),
+                    () = self.consumer.buffer_until_ended() => return Some((consumer_left(), self.inbox, self.polls)),
                 },
                 Some(first) => {
                     let events_max = first.events_max;
                     let until = first.until;
                     tokio::select! {
                         biased;
-                        request = self.asked.recv() => request,
+                        request = self.inbox.recv() => request,
                         // The client has disconnected.
                         () = first.reply.closed() => continue,
                         waited = self.consumer.wait(events_max, until, &self.stop) => match waited {
                             Ok(()) => {
-                                self.answer().await;
+                                self.respond().await;
                                 continue;
                             }
-                            Err(error) => return Some((error, self.asked, self.polls)),
+                            Err(error) => return Some((error, self.inbox, self.polls)),
                         },
                     }
                 }
             };
             leave_at = Instant::now() + idle;
             match next_request? {
-                Ask::Poll(poll) => {
+                ConsumerRequest::Poll(poll) => {
                     // Order polls by deadline, so that none times out late because it is queued behind a longer one.
                     let at = self.polls.partition_point(|other| other.until <= poll.until);
                     self.polls.insert(at, poll);
                 }
-                Ask::Settle { topic, places: positions, how: action, reply } => {
+                ConsumerRequest::Settle { topic, positions, action, reply } => {
                     let _ = reply.send(self.settle(topic, positions, action).await);
                 }
             }
@@ -253,23 +261,28 @@ impl Shared {
     }
 
     /// Responds to the poll with the earliest deadline, with the available events.
-    async fn answer/*=>respond*/(&mut self) {
+    async fn respond(&mut self) {
         let Some(Poll { events_max, reply, .. }) = self.polls.pop_front() else { return };
         let events = self.consumer.fetch(events_max).await;
         if let Err(Ok(PolledEvents { events, .. })) =
             reply.send(Ok(PolledEvents { topic: self.consumer.topic, events }))
         {
-            self.consumer.give_back(&events).await;
+            self.consumer.release_fetched(&events).await;
         }
     }
 
-    async fn settle(&mut self, topic: u32, positions: Vec<DeliveryPosition>, action: SettleAction) -> Result<(), Error> {
+    async fn settle(
+        &mut self,
+        topic: u32,
+        positions: Vec<DeliveryPosition>,
+        action: SettleAction,
+    ) -> Result<(), Error> {
         if topic != self.consumer.topic {
             return Err(error(ErrorCode::FailedPrecondition, "the token belongs to a topic that was deleted"));
         }
         match action {
             SettleAction::Ack(result) => self.consumer.ack(positions, result).await,
-            SettleAction::Tell(frame) => self.consumer.tell(positions, frame).await,
+            SettleAction::Update(frame) => self.consumer.update_deliveries(positions, frame).await,
         }
     }
 }

@@ -15,14 +15,14 @@ use super::{GroupName, QualifiedName};
 pub type DeliveryPosition = (u32, u64, u64);
 
 /// Returns a delivery's position.
-pub fn place/*=>delivery_position*/(delivery: &Delivery) -> DeliveryPosition {
+pub fn delivery_position(delivery: &Delivery) -> DeliveryPosition {
     (delivery.partition, join_dispatch(delivery.epoch, delivery.dispatch), delivery.offset)
 }
 
 /// Formats a delivery's token. `topic` is the topic's ID.
 pub fn write(group: &GroupName, topic: u32, delivery: &Delivery) -> String {
     let GroupName { topic: QualifiedName { namespace, name: of }, name } = group;
-    let (partition, epoch, offset) = place(delivery);
+    let (partition, epoch, offset) = delivery_position(delivery);
     format!("{namespace}/{of}/{name}/{topic}.{partition}.{epoch}.{offset}")
 }
 
@@ -42,13 +42,13 @@ pub fn read(tokens: &[String]) -> Result<BTreeMap<(GroupName, u32), Vec<Delivery
             let message = format!("{} is not a delivery token; pass the delivery's token unchanged", shown(token));
             error(ErrorCode::InvalidArgument, message)
         };
-        let (group, position) = one(token).ok_or_else(invalid)?;
+        let (group, position) = parse_token(token).ok_or_else(invalid)?;
         groups.entry(group).or_default().push(position);
     }
     Ok(groups)
 }
 
-fn one/*=>parse_token*/(token: &str) -> Option<((GroupName, u32), DeliveryPosition)> {
+fn parse_token(token: &str) -> Option<((GroupName, u32), DeliveryPosition)> {
     let [namespace, topic, name, position] = token.splitn(5, '/').collect::<Vec<_>>()[..] else { return None };
     let [id, partition, epoch, offset] = position.splitn(5, '.').collect::<Vec<_>>()[..] else { return None };
     let topic = QualifiedName { namespace: namespace.to_owned(), name: topic.to_owned() };

@@ -10,8 +10,8 @@ use weft_batch::{ENVELOPE_BYTES, Header, Producer};
 use weft_cluster_events::rejections::invalid;
 use weft_proto::v1::{Error, Event, EventBatch, PublishBatch, PublishEvents, PublishStreamRequest};
 
-use super::super::budget::EVENT_BYTES;
-use super::super::quota::{batch_makes_room, makes_room};
+use super::super::budget::EVENT_OVERHEAD_BYTES;
+use super::super::quota::{batch_frees_space, frees_space};
 use super::{EVENTS_PER_BATCH, Frame, PublishStream};
 
 /// Resolves when there is capacity for a frame.
@@ -19,12 +19,12 @@ pub(super) type PendingPermit = BoxFuture<'static, Result<OwnedSemaphorePermit, 
 
 /// Returns the bytes that an event reserves until it is answered.
 pub(super) fn event_bytes(event: &Event) -> usize {
-    EVENT_BYTES + event.encoded_len()
+    EVENT_OVERHEAD_BYTES + event.encoded_len()
 }
 
 /// Returns the bytes that a batch reserves until it is answered. Each of its events may need an error.
 pub(super) fn batch_bytes(batch: &EventBatch) -> usize {
-    EVENT_BYTES + batch.events.iter().map(event_bytes).sum::<usize>()
+    EVENT_OVERHEAD_BYTES + batch.events.iter().map(event_bytes).sum::<usize>()
 }
 
 fn producer_of(batch: &PublishBatch) -> Option<Producer> {
@@ -45,7 +45,7 @@ impl PublishStream<'_> {
                 if self.reject_behind_gap(batch.request_id, batch.partition, || producer_of(batch)) {
                     return Ok(None);
                 }
-                EVENT_BYTES + batch.packed.len()
+                EVENT_OVERHEAD_BYTES + batch.packed.len()
             }
             Frame::Events(frame) => frame.events.iter().map(event_bytes).sum(),
             Frame::Batches(frame) => {
@@ -63,20 +63,24 @@ impl PublishStream<'_> {
                     return Ok(None);
                 }
                 // The quota is charged about as much as for the same events packed by the client.
-                uncharged = frame.batches.iter().map(|batch| batch.events.len() * (EVENT_BYTES - ENVELOPE_BYTES)).sum();
+                uncharged = frame
+                    .batches
+                    .iter()
+                    .map(|batch| batch.events.len() * (EVENT_OVERHEAD_BYTES - ENVELOPE_BYTES))
+                    .sum();
                 frame.batches.iter().map(batch_bytes).sum()
             }
         };
         let only_tombstones = || match &frame {
             Frame::Open(_) => false,
-            Frame::Batch(batch) => batch_makes_room(&self.topic, &batch.packed),
-            Frame::Events(frame) => makes_room(&self.topic, &frame.events),
-            Frame::Batches(frame) => frame.batches.iter().all(|batch| makes_room(&self.topic, &batch.events)),
+            Frame::Batch(batch) => batch_frees_space(&self.topic, &batch.packed),
+            Frame::Events(frame) => frees_space(&self.topic, &frame.events),
+            Frame::Batches(frame) => frame.batches.iter().all(|batch| frees_space(&self.topic, &batch.events)),
         };
         let charged = bytes - uncharged;
         let quota = self.sessions.quota(&self.caller, &self.topic.namespace, charged, only_tombstones);
         if quota == Ok(Duration::ZERO) && self.reserved.try_add(bytes) {
-            self.take(frame)?;
+            self.process(frame)?;
             return Ok(None);
         }
         let namespace = self.topic.namespace.clone();

@@ -7,10 +7,10 @@ use weft_cluster_base::caller::Trace;
 use weft_proto::v1::{Error, PublishAnswer, PublishStreamResponse, Receipt, RejectedEvent, publish_answer};
 use weft_telemetry::TraceSpan;
 
-use super::super::budget::EVENT_BYTES;
-use super::super::handled::Waited;
-use super::super::named;
-use super::super::publish::each;
+use super::super::budget::EVENT_OVERHEAD_BYTES;
+use super::super::handled::HandledOutcome;
+use super::super::publish::per_event_results;
+use super::super::with_topic_name;
 use super::event_batch::SequencedBatch;
 use super::{PublishStream, Responses};
 use crate::forward::AppendOptions;
@@ -62,7 +62,7 @@ impl PendingBatch {
             Requests::Sequenced(batch) => 1 + batch.invalid.len(),
             Requests::Events(events) => events.len(),
         };
-        self.bytes.min(entries * EVENT_BYTES)
+        self.bytes.min(entries * EVENT_OVERHEAD_BYTES)
     }
 }
 
@@ -75,7 +75,7 @@ impl PublishStream<'_> {
                     let remaining = pending.stored_bytes();
                     self.reserved.release(pending.bytes - remaining);
                     pending.bytes = remaining;
-                    let outcome = self.sessions.outcome(waits, receipt);
+                    let outcome = self.sessions.await_handled(waits, receipt);
                     self.awaiting_groups.push(outcome.map(|waited| (pending, waited)).boxed());
                 }
                 (outcome, _) => self.finish(pending, outcome),
@@ -84,8 +84,8 @@ impl PublishStream<'_> {
     }
 
     /// Answers a batch whose wait for consumer groups has ended.
-    pub(super) fn waited(&mut self, pending: PendingBatch, waited: Waited) {
-        if waited.leaving && !matches!(pending.requests, Requests::Events(_)) {
+    pub(super) fn waited(&mut self, pending: PendingBatch, waited: HandledOutcome) {
+        if waited.interrupted && !matches!(pending.requests, Requests::Events(_)) {
             // Without an answer, the producer resends the batch to a node that can report the groups' outcomes.
             return self.reserved.release(pending.bytes);
         }
@@ -106,7 +106,7 @@ impl PublishStream<'_> {
                 Err(error) => self.answer(batch.request_id, Err(batch.locate(error))),
             },
             Requests::Events(events) => {
-                let mut each = each(outcome);
+                let mut each = per_event_results(outcome);
                 for (index, event) in events.into_iter().enumerate() {
                     self.answer(event.id, each(index));
                 }
@@ -127,7 +127,7 @@ impl PublishStream<'_> {
             }
             Err(error) => {
                 metrics.errors.inc();
-                publish_answer::Result::Error(named(error, &self.topic.name))
+                publish_answer::Result::Error(with_topic_name(error, &self.topic.name))
             }
         };
         self.answers.push(PublishAnswer { request_id, result: Some(result), rejected });

@@ -77,7 +77,7 @@ impl BatchRules<'_> {
                 self.check_event(event, batch.partition, span)?;
                 let bytes = valid.size_with(event)?;
                 if let Some(trace) = trace {
-                    traces::go_on(trace, event, self.topic.event_bytes_max);
+                    traces::inject(trace, event, self.topic.event_bytes_max);
                 }
                 packer.push(event, self.now.0).map_err(bad_batch)?;
                 Ok(ValidEvents { bytes, deliver_at_ms: Some(event.deliver_at_ms) })
@@ -139,7 +139,7 @@ impl BatchRules<'_> {
             )));
         }
         if event.deliver_at_ms != 0 || event.ttl_s != 0 {
-            self.registry.knows(TIMED_LEVEL)?;
+            self.registry.require_level(TIMED_LEVEL)?;
         }
         if event.deliver_at_ms > self.now.0 {
             self.check_delay(event.deliver_at_ms)?;

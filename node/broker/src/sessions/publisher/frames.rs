@@ -5,14 +5,14 @@ use std::sync::Arc;
 use weft_batch::{BATCH_BYTES_MAX, Batch, Compression};
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_events::rejections::{bad_batch, invalid};
-use weft_cluster_registry::access::On;
+use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::COMPRESSION;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, ErrorCode, Permission, PublishBatch, PublishBatches, PublishEvents};
 use weft_telemetry::TraceSpan;
 
-use super::super::budget::EVENT_BYTES;
-use super::super::packing::{Packed, check_level};
+use super::super::budget::EVENT_OVERHEAD_BYTES;
+use super::super::packing::{TaggedBatch, check_level};
 use super::super::validation::{Validation, Violations};
 use super::super::{records, traces};
 use super::admission::{batch_bytes, event_bytes};
@@ -27,9 +27,9 @@ const STEPS_PER_EVENT: u64 = 100;
 
 impl PublishStream<'_> {
     /// Processes a frame whose bytes are reserved. Expensive schema validation continues in `validating`.
-    pub(super) fn take/*=>process*/(&mut self, frame: Frame) -> Result<(), Error> {
+    pub(super) fn process(&mut self, frame: Frame) -> Result<(), Error> {
         let TopicRecord { namespace, name, .. } = &self.topic;
-        self.sessions.check(&self.caller, Permission::Publish, On::Topic(namespace, name))?;
+        self.sessions.check(&self.caller, Permission::Publish, Resource::Topic(namespace, name))?;
         let topic = TopicId(self.topic.id);
         let validation = match &frame {
             Frame::Batch(batch) => match self.check_packed(batch) {
@@ -48,21 +48,21 @@ impl PublishStream<'_> {
         match validation {
             Validation::Done { violations, steps } => {
                 self.turn_events += (steps / STEPS_PER_EVENT) as usize;
-                self.take_validated(frame, violations)?;
+                self.process_validated(frame, violations)?;
             }
             Validation::Pending(pending) => self.validating = Some((frame, pending)),
         }
         Ok(())
     }
 
-    pub(super) fn take_validated/*=>process_validated*/(&mut self, frame: Frame, mut violations: Violations) -> Result<(), Error> {
+    pub(super) fn process_validated(&mut self, frame: Frame, mut violations: Violations) -> Result<(), Error> {
         match frame {
             Frame::Batch(batch) => match violations.pop_first() {
                 Some((index, error)) => self.reject_packed(&batch, records::in_batch(index, error)),
-                None => self.take_packed(batch),
+                None => self.process_packed(batch),
             },
-            Frame::Events(frame) => self.take_events(frame, violations)?,
-            Frame::Batches(frame) => self.take_batches(frame, violations),
+            Frame::Events(frame) => self.process_events(frame, violations)?,
+            Frame::Batches(frame) => self.process_batches(frame, violations),
             Frame::Open(_) => {}
         }
         Ok(())
@@ -78,7 +78,7 @@ impl PublishStream<'_> {
         }
         let batch = Batch::parse(batch.packed.clone()).map_err(bad_batch)?;
         if batch.header().compression != Compression::None {
-            self.sessions.inner.forward.view().registry.knows(COMPRESSION)?;
+            self.sessions.inner.forward.view().registry.require_level(COMPRESSION)?;
             // Decompression takes as long as many small frames, so it ends the turn.
             self.turn_events = EVENTS_PER_TURN;
         }
@@ -86,19 +86,19 @@ impl PublishStream<'_> {
     }
 
     fn reject_packed(&mut self, batch: &PublishBatch, error: Error) {
-        self.reserved.release(EVENT_BYTES + batch.packed.len());
+        self.reserved.release(EVENT_OVERHEAD_BYTES + batch.packed.len());
         self.answer(batch.request_id, Err(error));
     }
 
-    fn take_packed/*=>process_packed*/(&mut self, batch: PublishBatch) {
-        let bytes = EVENT_BYTES + batch.packed.len();
+    fn process_packed(&mut self, batch: PublishBatch) {
+        let bytes = EVENT_OVERHEAD_BYTES + batch.packed.len();
         let span = traces::begin_batch(self.sessions.inner.forward.tracer(), &self.topic.name, &batch.packed);
         let pending = PendingBatch { requests: Requests::Packed(batch.request_id), bytes, span: span.map(Arc::new) };
         self.forward_batch(batch.partition, batch.packed, pending);
     }
 
     /// `violations` are indexed by the events of all batches in order.
-    fn take_batches/*=>process_batches*/(&mut self, frame: PublishBatches, mut violations: Violations) {
+    fn process_batches(&mut self, frame: PublishBatches, mut violations: Violations) {
         let sessions = self.sessions;
         let view = sessions.inner.forward.view();
         self.follow_settings(&view);
@@ -137,7 +137,7 @@ impl PublishStream<'_> {
         self.publisher.push(partition, packed, self.ack, deadline, pending);
     }
 
-    fn take_events/*=>process_events*/(&mut self, mut frame: PublishEvents, mut violations: Violations) -> Result<(), Error> {
+    fn process_events(&mut self, mut frame: PublishEvents, mut violations: Violations) -> Result<(), Error> {
         let view = self.sessions.inner.forward.view();
         self.follow_settings(&view);
         let now = self.sessions.inner.host.wall();
@@ -149,7 +149,7 @@ impl PublishStream<'_> {
             let id = id.ok_or_else(|| invalid("the request IDs overflow; use a lower first_request_id"))?;
             let pending = PendingEvent { id, bytes: event_bytes(event), span: span.clone() };
             if let Some(span) = &span {
-                traces::go_on(span.trace(), event, self.topic.event_bytes_max);
+                traces::inject(span.trace(), event, self.topic.event_bytes_max);
             }
             let packed = match violations.remove(&index).map_or_else(|| check_level(&view.registry, event), Err) {
                 Ok(()) => self.packing.push(event, now, pending),
@@ -182,10 +182,10 @@ impl PublishStream<'_> {
         }
     }
 
-    fn forward_events(&mut self, packed: Packed<PendingEvent>) {
-        let bytes = packed.names.iter().map(|event| event.bytes).sum();
-        let span = packed.names.iter().find_map(|event| event.span.clone());
-        let pending = PendingBatch { requests: Requests::Events(packed.names), bytes, span };
+    fn forward_events(&mut self, packed: TaggedBatch<PendingEvent>) {
+        let bytes = packed.tags.iter().map(|event| event.bytes).sum();
+        let span = packed.tags.iter().find_map(|event| event.span.clone());
+        let pending = PendingBatch { requests: Requests::Events(packed.tags), bytes, span };
         let deadline = self.sessions.inner.forward.publish_deadline();
         self.publisher.push(packed.partition, packed.batch, self.ack, deadline, pending);
     }

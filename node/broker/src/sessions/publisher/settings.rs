@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use weft_cluster_base::ids::TopicId;
-use weft_cluster_registry::access::On;
+use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, ErrorCode, Permission, PublishOpen, PublishOpened, PublishStreamResponse, Topic};
@@ -90,7 +90,11 @@ impl PublishStream<'_> {
         self.follow_settings(&view);
         let topic = Some(weft_api::records::topic(&self.topic));
         let Some(watch) = self.watch.as_mut().filter(|watch| watch.reported != topic) else { return Ok(None) };
-        self.sessions.check(&self.caller, Permission::Publish, On::Topic(&self.topic.namespace, &self.topic.name))?;
+        self.sessions.check(
+            &self.caller,
+            Permission::Publish,
+            Resource::Topic(&self.topic.namespace, &self.topic.name),
+        )?;
         watch.reported.clone_from(&topic);
         Ok(Some(PublishStreamResponse { answers: Vec::new(), opened: Some(PublishOpened { topic }) }))
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use weft_batch::{Compression, Header};
 use weft_proto::v1::{Error, PackedFrame, subscribe_response};
 
-use super::{Feed, PlainEvents, Subscription};
+use super::{ObserverFeed, PlainEvents, Subscription};
 
 impl Subscription {
     /// Queues one frame at a time, because a pausing feed cannot drop the frames in the outbox.
@@ -14,7 +14,7 @@ impl Subscription {
         while self.credit > 0 && self.outbox.is_empty() {
             while self.outbox.is_empty()
                 && !self.plain.as_ref().is_some_and(PlainEvents::is_full)
-                && let Some(((shard, credit), frame)) = self.feed.as_mut().and_then(Feed::pop)
+                && let Some(((shard, credit), frame)) = self.feed.as_mut().and_then(ObserverFeed::pop)
             {
                 if self.wants(&frame) {
                     self.observe(frame)?;
@@ -29,8 +29,8 @@ impl Subscription {
             }
         }
         let is_at_end = self.ends.as_ref().is_some_and(BTreeMap::is_empty);
-        if is_at_end && !self.over && self.plain.as_ref().is_none_or(PlainEvents::is_empty) {
-            self.over = true;
+        if is_at_end && !self.finished && self.plain.as_ref().is_none_or(PlainEvents::is_empty) {
+            self.finished = true;
             self.respond(subscribe_response::Frame::End(true));
         }
         Ok(())

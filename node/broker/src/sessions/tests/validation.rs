@@ -110,7 +110,11 @@ async fn readers_skip_a_stored_record_that_is_not_an_event() {
         publisher.push(PartitionId { topic, index: 0 }, packed, Ack::Committed, Instant::now() + WAIT, ());
     }
     while !publisher.is_idle() {
-        publisher.answers().await.into_iter().for_each(|((), receipt)| drop(receipt.expect("the batch is stored")));
+        publisher
+            .next_results()
+            .await
+            .into_iter()
+            .for_each(|((), receipt)| drop(receipt.expect("the batch is stored")));
     }
     let open = SubscribeOpen { topic: "t".into(), start: StartAt::Earliest.into(), ..SubscribeOpen::default() };
 
@@ -118,7 +122,7 @@ async fn readers_skip_a_stored_record_that_is_not_an_event() {
     let until_end = SubscribeOpen { until_end: true, ..open.clone() };
     let mut observer = PolledObserver::open(&opener, Caller::anonymous(), until_end).await.expect("it opens");
     let mut observed = Vec::new();
-    while !observer.is_over() {
+    while !observer.is_finished() {
         let events = observer.read(10, 1 << 20, Instant::now() + WAIT, &CancellationToken::new()).await;
         observed.extend(events.expect("the read succeeds").iter().map(|event| event.offset));
     }

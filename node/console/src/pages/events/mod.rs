@@ -6,11 +6,11 @@ use http::StatusCode;
 use maud::{Markup, html};
 
 use super::{Page, facts, plain, why};
-use crate::backend::{Browse, BrowseStart, Stored};
+use crate::backend::{BrowseRequest, BrowseStart, StoredEvent};
 use crate::form::{parse_number, parse_time};
 use crate::query::Query;
 use crate::table::{ROWS_MAX, Table};
-use crate::{Console, Refusal, show};
+use crate::{Console, PageError, show};
 
 pub(super) use search::is_requested as is_search;
 
@@ -33,7 +33,7 @@ const FORMATS: [(&str, &str, Option<&str>); 7] = [
 ];
 
 /// Returns the URL of an event's page.
-pub(super) fn place/*=>event_url*/(query: &Query, topic: &str, partition: u32, offset: u64) -> String {
+pub(super) fn event_url(query: &Query, topic: &str, partition: u32, offset: u64) -> String {
     link(query, &["topics", topic, "events", &partition.to_string(), &offset.to_string()], &[])
 }
 
@@ -44,15 +44,15 @@ fn link(query: &Query, segments: &[&str], params: &[(&str, &str)]) -> String {
 }
 
 /// Converts an event to the selected format.
-fn formatted(console: &Console, query: &Query, topic: &str, stored: Stored) -> Result<Stored, Refusal> {
+fn formatted(console: &Console, query: &Query, topic: &str, stored: StoredEvent) -> Result<StoredEvent, PageError> {
     let format = query.get("format");
     match FORMATS.iter().find(|(value, ..)| *value == format) {
         Some((.., Some(accept))) => {
             let event = console.backend().convert(query.namespace(), topic, stored.event, accept);
-            Ok(Stored { event, json: None, ..stored })
+            Ok(StoredEvent { event, json: None, ..stored })
         }
         Some(_) => Ok(stored),
-        None => Err(Refusal::new(
+        None => Err(PageError::new(
             StatusCode::BAD_REQUEST,
             format!("{format:?} is not a supported format; choose one from the list"),
         )),
@@ -89,18 +89,20 @@ pub(super) fn framed(query: &Query, topic: &str, content: Markup) -> Page {
         (content)
     };
     let page = Page::new(format!("Events in {topic}"), body);
-    page.below("Topics", query.link(&["topics"])).below(topic, query.link(&["topics", topic]))
+    page.with_breadcrumb("Topics", query.link(&["topics"])).with_breadcrumb(topic, query.link(&["topics", topic]))
 }
 
-pub(super) async fn page(console: &Console, query: &Query, topic: &str) -> Result<Page, Refusal> {
+pub(super) async fn page(console: &Console, query: &Query, topic: &str) -> Result<Page, PageError> {
     let partition = parse_number("Partition", query.get("partition"))?;
     let from = from(query, partition)?;
     if is_search(query) {
         // Live updates would repeat the scan every few seconds.
-        return Ok(framed(query, topic, search::results(console, query, topic, partition, &from).await?).still());
+        return Ok(
+            framed(query, topic, search::results(console, query, topic, partition, &from).await?).without_updates()
+        );
     }
     let is_newest = matches!(from, BrowseStart::Last(_));
-    let browse = Browse { namespace: query.namespace(), topic, from, each: ROWS_MAX };
+    let browse = BrowseRequest { namespace: query.namespace(), topic, from, each: ROWS_MAX };
     let mut found = console.backend().browse(browse).await?;
     found.retain(|stored| partition.is_none_or(|partition| stored.partition == partition));
     match partition {
@@ -122,9 +124,9 @@ pub(super) async fn page(console: &Console, query: &Query, topic: &str) -> Resul
 }
 
 /// Returns the position at which the list begins.
-fn from(query: &Query, partition: Option<u32>) -> Result<BrowseStart, Refusal> {
+fn from(query: &Query, partition: Option<u32>) -> Result<BrowseStart, PageError> {
     if let Some(offset) = parse_number("Offset", query.get("offset"))? {
-        let partition = partition.ok_or_else(|| Refusal::invalid("An offset requires a partition. Enter both"))?;
+        let partition = partition.ok_or_else(|| PageError::invalid("An offset requires a partition. Enter both"))?;
         return Ok(BrowseStart::Offsets([(partition, offset)].into()));
     }
     Ok(parse_time("Stored since", query.get("since"))?.map_or(BrowseStart::Last(ROWS_MAX as u64), BrowseStart::Time))
@@ -145,14 +147,14 @@ fn neighbours(query: &Query, topic: &str, partition: u32, first: u64, last: u64)
 }
 
 /// A list of events.
-pub(super) fn events(query: &Query, topic: &str, events: Vec<Stored>, now: i64) -> Markup {
-    let link = |it: &Stored| {
-        html! { a href=(place(query, topic, it.partition, it.offset)) { (it.partition) "/" (it.offset) } }
+pub(super) fn events(query: &Query, topic: &str, events: Vec<StoredEvent>, now: i64) -> Markup {
+    let link = |it: &StoredEvent| {
+        html! { a href=(event_url(query, topic, it.partition, it.offset)) { (it.partition) "/" (it.offset) } }
     };
-    let data = |it: &Stored| html! { span.mono { (show::line(it.readable(), PREVIEW)) } };
+    let data = |it: &StoredEvent| html! { span.mono { (show::line(it.readable(), PREVIEW)) } };
     Table::new("Events")
         .plain("event", link)
-        .text("stored", |it: &Stored| format!("{:020}", it.stored_ms), move |it| show::ago(it.stored_ms, now))
+        .text("stored", |it: &StoredEvent| format!("{:020}", it.stored_ms), move |it| show::ago(it.stored_ms, now))
         .text("key", |it| show::line(&it.event.key, PREVIEW), |it| plain(show::line(&it.event.key, 40)))
         .text("type", |it| it.event.r#type.clone(), |it| plain(&it.event.r#type))
         .plain("data", data)
@@ -166,27 +168,30 @@ pub(super) async fn one(
     topic: &str,
     partition: &str,
     offset: &str,
-) -> Result<Page, Refusal> {
-    let missing = || Refusal::new(StatusCode::NOT_FOUND, format!("Topic {topic} has no event {partition}/{offset}"));
+) -> Result<Page, PageError> {
+    let missing = || PageError::new(StatusCode::NOT_FOUND, format!("Topic {topic} has no event {partition}/{offset}"));
     let (Ok(partition_number), Ok(offset_number)) = (partition.parse::<u32>(), offset.parse::<u64>()) else {
         return Err(missing());
     };
     let from = BrowseStart::Offsets([(partition_number, offset_number)].into());
-    let browse = Browse { namespace: query.namespace(), topic, from, each: 1 };
+    let browse = BrowseRequest { namespace: query.namespace(), topic, from, each: 1 };
     let found = console.backend().browse(browse).await?.into_iter().next();
     let stored = found.filter(|stored| stored.offset == offset_number).ok_or_else(missing)?;
     let stored = formatted(console, query, topic, stored)?;
     let body = html! {
         (format_form(query))
-        (whole(&stored))
+        (event_details(&stored))
         p { (why::link(query, &format!("{topic}/{partition}/{offset}"), "Delivery status by group")) }
     };
-    let page = Page::new(format!("Event {partition}/{offset}"), body).still();
+    let page = Page::new(format!("Event {partition}/{offset}"), body).without_updates();
     let list = link(query, &["topics", topic, "events"], &[("partition", partition)]);
-    Ok(page.below("Topics", query.link(&["topics"])).below(topic, query.link(&["topics", topic])).below("Events", list))
+    Ok(page
+        .with_breadcrumb("Topics", query.link(&["topics"]))
+        .with_breadcrumb(topic, query.link(&["topics", topic]))
+        .with_breadcrumb("Events", list))
 }
 
-fn whole/*=>event_details*/(stored: &Stored) -> Markup {
+fn event_details(stored: &StoredEvent) -> Markup {
     let event = &stored.event;
     let readable = stored.readable();
     let shown = &readable[..readable.len().min(SHOWN_MAX)];

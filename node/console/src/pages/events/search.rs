@@ -13,7 +13,7 @@ use crate::backend::BrowseStart;
 use crate::query::Query;
 use crate::search::{PartitionSearch, Search};
 use crate::table::Table;
-use crate::{Console, Refusal, show};
+use crate::{Console, PageError, show};
 
 /// Returns whether the request is a search.
 pub(in crate::pages) fn is_requested(query: &Query) -> bool {
@@ -27,10 +27,10 @@ pub(super) async fn results(
     topic: &str,
     partition: Option<u32>,
     from: &BrowseStart,
-) -> Result<Markup, Refusal> {
+) -> Result<Markup, PageError> {
     let key = query.get("key").as_bytes();
     let filter = Filter::parse_any(query.get("filter").trim());
-    let filter = filter.map_err(|error| Refusal::invalid(error.to_string()))?;
+    let filter = filter.map_err(|error| PageError::invalid(error.to_string()))?;
     let predicate =
         |event: &Event| (key.is_empty() || event.key == key) && filter.as_ref().is_none_or(|it| it.matches(event));
     let cursor = parse_cursor(query.get("before"))?;
@@ -40,7 +40,7 @@ pub(super) async fn results(
     let mut described = description.partitions;
     let count = described.len() as u32;
     if let Some(partition) = partition.filter(|partition| *partition >= count) {
-        return Err(Refusal::invalid(format!("Partition {partition} does not exist: the topic has {count}")));
+        return Err(PageError::invalid(format!("Partition {partition} does not exist: the topic has {count}")));
     }
     let only = partition.or_else(|| (!key.is_empty()).then(|| partition_with(partitioner, key, count)));
     described.retain(|it| only.is_none_or(|only| it.partition == only));
@@ -67,12 +67,12 @@ fn unsearched(
     described: &PartitionDescription,
     from: &BrowseStart,
     cursor: &BTreeMap<u32, u64>,
-) -> Result<PartitionSearch, Refusal> {
+) -> Result<PartitionSearch, PageError> {
     let partition = described.partition;
     let Some((start, end)) = described.start_offset.zip(described.end_offset) else {
         let message =
             format!("The owner of partition {partition} did not respond. Try again, or choose another partition");
-        return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message));
+        return Err(PageError::new(StatusCode::SERVICE_UNAVAILABLE, message));
     };
     let first = if let BrowseStart::Offsets(offsets) = from { offsets.get(&partition).copied() } else { None };
     let below = cursor.get(&partition).map_or(end, |below| end.min(*below));
@@ -80,13 +80,13 @@ fn unsearched(
 }
 
 /// Parses `PARTITION-OFFSET_PARTITION-OFFSET`: the offsets below which a search continues.
-fn parse_cursor(text: &str) -> Result<BTreeMap<u32, u64>, Refusal> {
+fn parse_cursor(text: &str) -> Result<BTreeMap<u32, u64>, PageError> {
     let position = |position: &str| {
         let (partition, offset) = position.split_once('-')?;
         Some((partition.parse().ok()?, offset.parse().ok()?))
     };
     let cursor: Option<_> = text.split_terminator('_').map(position).collect();
-    cursor.ok_or_else(|| Refusal::invalid("The search position in this link is invalid. Search again"))
+    cursor.ok_or_else(|| PageError::invalid("The search position in this link is invalid. Search again"))
 }
 
 fn summary(query: &Query, matches: usize, partitions: &[PartitionSearch], only: Option<u32>) -> Markup {

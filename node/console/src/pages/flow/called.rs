@@ -7,7 +7,7 @@ use weft_cluster_events::flow::Queue;
 use weft_proto::v1::Service;
 
 use super::{SHARE, difference, off, percent};
-use crate::pages::services::calls::{self, Calls};
+use crate::pages::services::calls::{self, CallCounts};
 use crate::pages::to;
 use crate::query::Query;
 use crate::table::Table;
@@ -16,7 +16,7 @@ use crate::{Console, show};
 /// A service with its per-second call statistics, which are unknown until two samples exist.
 struct Row<'a> {
     service: &'a Service,
-    calls: Option<Calls>,
+    calls: Option<CallCounts>,
 }
 
 impl Row<'_> {
@@ -28,7 +28,7 @@ impl Row<'_> {
     }
 
     fn measured_p99(&self) -> Option<f64> {
-        self.calls.as_ref()?.within(SHARE)
+        self.calls.as_ref()?.quantile(SHARE)
     }
 
     fn predicted_p99(&self) -> Option<f64> {

@@ -35,7 +35,7 @@ pub(super) fn needed(flow: &GroupFlow) -> (String, String) {
 
 /// Renders the number of consumers needed for the target time, and a chart of the predicted p99 response time by
 /// consumer count.
-pub(super) fn answer/*=>estimate*/(flow: &GroupFlow, within: Option<Duration>) -> Markup {
+pub(super) fn estimate(flow: &GroupFlow, within: Option<Duration>) -> Markup {
     let limit_ms = within.map(|time| time.as_secs_f64() * 1e3);
     let bars = bars(flow);
     let (needed, remark) = needed(flow);

@@ -4,16 +4,21 @@ use http::StatusCode;
 use maud::{Markup, html};
 use weft_proto::v1::{FlowPrediction, GroupFlow};
 
-use super::{consumers, difference, measured, off, percent, request, time, way, within};
+use super::{consumers, difference, lifecycle, measured, off, percent, request, time, within};
 use crate::pages::{Page, facts, plain, to};
 use crate::plot::Pair;
 use crate::query::Query;
-use crate::{Console, Refusal, plot, show};
+use crate::{Console, PageError, plot, show};
 
-pub(in crate::pages) async fn one(console: &Console, query: &Query, topic: &str, name: &str) -> Result<Page, Refusal> {
+pub(in crate::pages) async fn one(
+    console: &Console,
+    query: &Query,
+    topic: &str,
+    name: &str,
+) -> Result<Page, PageError> {
     let within = within(query)?;
     let flow = console.backend().flow(request(query, topic, name, within)).await?.into_iter().next();
-    let flow = flow.ok_or_else(|| Refusal::new(StatusCode::NOT_FOUND, format!("There is no group {name}")))?;
+    let flow = flow.ok_or_else(|| PageError::new(StatusCode::NOT_FOUND, format!("There is no group {name}")))?;
     let per_s = |rate| plain(show::rate(Some(rate)));
     let body = html! {
         (facts(&[
@@ -26,16 +31,16 @@ pub(in crate::pages) async fn one(console: &Console, query: &Query, topic: &str,
         ]))
         @if flow.utilisation >= 1.0 { p.note { "Events arrive faster than the consumers can handle them, so the lag is growing." } }
         h2 { "Measured and predicted" }
-        (beside(&flow))
+        (comparison(&flow))
         h2 { "Event lifecycle" }
-        (way::drawn(&flow))
+        (lifecycle::render(&flow))
         h2 { "Consumers needed" }
         (consumers::form(query))
-        (consumers::answer(&flow, within))
+        (consumers::estimate(&flow, within))
         p { (to(query, &["groups", topic, name], "Group details")) }
     };
-    let page = Page::new(format!("Flow of {name}"), body).below("Flow", query.link(&["flow"]));
-    Ok(page.below(topic, query.link(&["topics", topic])))
+    let page = Page::new(format!("Flow of {name}"), body).with_breadcrumb("Flow", query.link(&["flow"]));
+    Ok(page.with_breadcrumb(topic, query.link(&["topics", topic])))
 }
 
 fn known(ms: f64) -> String {
@@ -43,7 +48,7 @@ fn known(ms: f64) -> String {
 }
 
 /// Compares the measurements with an M/M/c queue that has the same arrival rate, service time and number of consumers.
-fn beside/*=>comparison*/(flow: &GroupFlow) -> Markup {
+fn comparison(flow: &GroupFlow) -> Markup {
     let of = |value: fn(&FlowPrediction) -> f64| flow.predicted.as_ref().map(value);
     let unknown = || show::UNKNOWN.to_owned();
     let waiting = flow.waiting as f64;

@@ -4,7 +4,7 @@
 mod called;
 mod consumers;
 mod group;
-mod way/*=>lifecycle*/;
+mod lifecycle;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use weft_proto::v1::{DescribeFlowRequest, Group, GroupFlow, Service};
 use super::{Page, empty, handler, handler_link, to};
 use crate::query::Query;
 use crate::table::Table;
-use crate::{Console, Refusal, plot, show};
+use crate::{Console, PageError, plot, show};
 
 pub(super) use consumers::form;
 pub(super) use group::one;
@@ -25,7 +25,7 @@ pub(super) use group::one;
 /// Maximum number of topics that one page measures.
 const TOPICS_MAX: usize = 50;
 /// Number of topics that are queried concurrently.
-const ASKED_MAX/*=>CONCURRENT_QUERIES*/: usize = 8;
+const CONCURRENT_QUERIES: usize = 8;
 /// The share of events that must be handled within the target time, as in `weft flow`.
 const SHARE: f64 = 0.99;
 
@@ -41,7 +41,7 @@ impl Row {
     }
 }
 
-pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refusal> {
+pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageError> {
     let within = within(query)?;
     let groups = console.backend().groups(query.namespace()).await?;
     let services = console.backend().services(query.namespace()).await?;
@@ -71,7 +71,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
 }
 
 /// Parses the optional target response time from the `within` parameter.
-fn within(query: &Query) -> Result<Option<Duration>, Refusal> {
+fn within(query: &Query) -> Result<Option<Duration>, PageError> {
     let text = query.get("within").trim();
     if text.is_empty() {
         return Ok(None);
@@ -79,7 +79,10 @@ fn within(query: &Query) -> Result<Option<Duration>, Refusal> {
     let is_some = |time: &Duration| (1..=u128::from(u32::MAX)).contains(&time.as_millis());
     let time = humantime::parse_duration(text).ok().filter(is_some);
     let invalid = || {
-        Refusal::new(StatusCode::BAD_REQUEST, format!("{text:?} is not a valid duration; use a form like 200ms or 5s"))
+        PageError::new(
+            StatusCode::BAD_REQUEST,
+            format!("{text:?} is not a valid duration; use a form like 200ms or 5s"),
+        )
     };
     time.map(Some).ok_or_else(invalid)
 }
@@ -106,7 +109,7 @@ async fn flows(
         (topic, flows)
     };
     let found: Vec<(String, Vec<GroupFlow>)> =
-        stream::iter(topics).map(fetch).buffer_unordered(ASKED_MAX).collect().await;
+        stream::iter(topics).map(fetch).buffer_unordered(CONCURRENT_QUERIES).collect().await;
     let by_name = |(topic, flows): (String, Vec<GroupFlow>)| {
         flows.into_iter().map(move |flow| ((topic.clone(), flow.group.clone()), flow))
     };
@@ -133,8 +136,11 @@ fn table(query: &Query, rows: Vec<Row>, has_target: bool) -> Markup {
         .number("response time", |row| measured(row.flow.response_ms), time)
         .number("predicted", Row::predicted_ms, time)
         .number("deviation", |row| off(row.flow.response_ms, row.predicted_ms()), difference);
-    let table =
-        if has_target { table.plain("consumers needed", |row| html! { (consumers::needed(&row.flow).0) }) } else { table };
+    let table = if has_target {
+        table.plain("consumers needed", |row| html! { (consumers::needed(&row.flow).0) })
+    } else {
+        table
+    };
     table.render(query, rows)
 }
 

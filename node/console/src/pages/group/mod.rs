@@ -9,20 +9,20 @@ use weft_proto::v1::{ConfigureGroupRequest, GroupCursor, GroupDescription, Group
 
 use super::groups::GroupStatus;
 use super::{Page, button, facts, parked, plain, problem_note, problems};
-use crate::backend::{Browse, BrowseStart};
+use crate::backend::{BrowseRequest, BrowseStart};
 use crate::form::Form;
 use crate::health::GroupState;
 use crate::history::SeriesKey;
 use crate::query::Query;
 use crate::table::Table;
-use crate::{Console, Refusal, chart, show};
+use crate::{Console, PageError, chart, show};
 
 pub(super) use seek::seek;
 
 /// Maximum number of lagging partitions that are read to find the oldest unacked event.
 const OLDEST_OF_MAX: usize = 16;
 
-pub(super) async fn page(console: &Console, query: &Query, topic: &str, name: &str) -> Result<Page, Refusal> {
+pub(super) async fn page(console: &Console, query: &Query, topic: &str, name: &str) -> Result<Page, PageError> {
     let described = console.backend().topic(query.namespace(), topic).await?;
     let group = match described.groups.into_iter().find(|group| group.name == name) {
         Some(group) => group,
@@ -73,7 +73,9 @@ pub(super) async fn page(console: &Console, query: &Query, topic: &str, name: &s
         (settings(&group_settings))
     };
     let above = query.link(&["topics", topic]);
-    Ok(Page::new(format!("Group {name}"), body).below("Topics", query.link(&["topics"])).below(topic, above))
+    Ok(Page::new(format!("Group {name}"), body)
+        .with_breadcrumb("Topics", query.link(&["topics"]))
+        .with_breadcrumb(topic, above))
 }
 
 /// Returns when the oldest unacked event was stored.
@@ -83,7 +85,7 @@ async fn oldest(console: &Console, query: &Query, topic: &str, cursors: &[GroupC
     if offsets.is_empty() {
         return None;
     }
-    let browse = Browse { namespace: query.namespace(), topic, from: BrowseStart::Offsets(offsets), each: 1 };
+    let browse = BrowseRequest { namespace: query.namespace(), topic, from: BrowseStart::Offsets(offsets), each: 1 };
     let found = console.backend().browse(browse).await.unwrap_or_default();
     found.iter().map(|stored| stored.stored_ms).min()
 }
@@ -106,7 +108,7 @@ pub(super) async fn pause(
     topic: &str,
     group: &str,
     form: &Form,
-) -> Result<String, Refusal> {
+) -> Result<String, PageError> {
     let settings = GroupSettings { paused: Some(form.get("paused") == "true"), ..GroupSettings::default() };
     let change = ConfigureGroupRequest {
         topic: topic.to_owned(),

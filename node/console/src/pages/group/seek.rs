@@ -5,7 +5,7 @@ use weft_proto::v1::{SeekGroupRequest, StartAt};
 
 use crate::form::{Form, parse_number, parse_time};
 use crate::query::Query;
-use crate::{Console, Refusal, show};
+use crate::{Console, PageError, show};
 
 /// The value, label and meaning of each choice.
 const POSITIONS: [(&str, &str, StartAt); 4] = [
@@ -43,9 +43,9 @@ pub(in crate::pages) async fn seek(
     topic: &str,
     group: &str,
     form: &Form,
-) -> Result<String, Refusal> {
+) -> Result<String, PageError> {
     let position = POSITIONS.iter().find(|(value, ..)| *value == form.get("to"));
-    let (.., to) = *position.ok_or_else(|| Refusal::invalid("Choose a position in \"Move to\""))?;
+    let (.., to) = *position.ok_or_else(|| PageError::invalid("Choose a position in \"Move to\""))?;
     let partition = parse_number("Partition", form.get("partition"))?;
     let offset = parse_number("Offset", form.get("offset"))?;
     let time_ms = parse_time("Time", form.get("time"))?;
@@ -54,10 +54,10 @@ pub(in crate::pages) async fn seek(
         [("Offset", StartAt::Offset, offset.is_some()), ("Time", StartAt::Time, time_ms.is_some())]
     {
         if to == needs && !is_set {
-            return Err(Refusal::invalid(format!("\"{field}\" is empty. Enter the position to move to")));
+            return Err(PageError::invalid(format!("\"{field}\" is empty. Enter the position to move to")));
         }
         if to != needs && is_set {
-            return Err(Refusal::invalid(format!(
+            return Err(PageError::invalid(format!(
                 "\"{field}\" does not apply to this position. Clear it, or change \"Move to\""
             )));
         }

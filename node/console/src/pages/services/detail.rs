@@ -9,7 +9,7 @@ use crate::history::SeriesKey;
 use crate::pages::{Page, empty, facts, map, methods, plain, problem_note, problems, why};
 use crate::query::Query;
 use crate::table::Table;
-use crate::{Console, Refusal, chart, health, show};
+use crate::{Console, PageError, chart, health, show};
 
 /// An instance with its recent calls.
 struct InstanceRow<'a> {
@@ -17,7 +17,7 @@ struct InstanceRow<'a> {
     traffic: Option<&'a InstanceTraffic>,
 }
 
-pub(in crate::pages) async fn page(console: &Console, query: &Query, name: &str) -> Result<Page, Refusal> {
+pub(in crate::pages) async fn page(console: &Console, query: &Query, name: &str) -> Result<Page, PageError> {
     let backend = console.backend();
     let ServiceDescription { service, instances, .. } = backend.service(query.namespace(), name).await?;
     let service = service.unwrap_or_default();
@@ -81,7 +81,7 @@ pub(in crate::pages) async fn page(console: &Console, query: &Query, name: &str)
         }
         (decisions)
     };
-    Ok(Page::new(name, body).below("Services", query.link(&["services"])))
+    Ok(Page::new(name, body).with_breadcrumb("Services", query.link(&["services"])))
 }
 
 fn subsets_table(query: &Query, subsets: &[SubsetTraffic]) -> Markup {

@@ -17,7 +17,10 @@ use parking_lot::Mutex;
 use weft_cluster_events::shard::parked;
 use weft_proto::v1::{self, Error, ErrorCode, Event};
 
-use crate::{Answer, Backend, Browse, Calls, BrowseStart, Method, Reply, Sample, Scan, Scanned, Stored, Totals, Visitor};
+use crate::{
+    Backend, BackendFuture, BrowseRequest, BrowseStart, CallerCount, JsonBody, MethodInfo, Sample, ScanRequest,
+    ScanResult, StoredEvent, TopicTotals, Viewer,
+};
 
 /// The fake's fixed clock: Sunday, 20 December 2026.
 const NOW_MS: i64 = 1_797_750_000_000;
@@ -28,7 +31,7 @@ pub(crate) const TOKEN: &str = "weft_1_2";
 
 /// The fake [`Backend`].
 #[derive(Default)]
-pub(crate) struct Fake/*=>FakeBackend*/ {
+pub(crate) struct FakeBackend {
     /// Whether the cluster is new and unused.
     pub(crate) is_empty: bool,
     /// Whether the owners of all partitions fail to respond.
@@ -36,7 +39,7 @@ pub(crate) struct Fake/*=>FakeBackend*/ {
     /// The size that a scan counts for each event.
     pub(crate) event_bytes: usize,
     /// The current viewer.
-    pub(crate) visitor: Visitor,
+    pub(crate) visitor: Viewer,
     /// The changes that were made, each as text.
     pub(crate) changes: Mutex<Vec<String>>,
     /// The event that was published last. Its position is partition 2, offset 1201.
@@ -47,11 +50,11 @@ pub(crate) struct Fake/*=>FakeBackend*/ {
     pub(crate) paused: AtomicBool,
 }
 
-fn ready<'a, T: Send + 'a>(value: T) -> Answer<'a, T> {
+fn ready<'a, T: Send + 'a>(value: T) -> BackendFuture<'a, T> {
     async { Ok(value) }.boxed()
 }
 
-fn missing<'a, T: Send + 'a>(code: ErrorCode, subject: &str) -> Answer<'a, T> {
+fn missing<'a, T: Send + 'a>(code: ErrorCode, subject: &str) -> BackendFuture<'a, T> {
     let error = Error { code: code.into(), message: format!("there is no {subject}"), ..Error::default() };
     async { Err(error) }.boxed()
 }
@@ -60,23 +63,23 @@ fn unauthenticated(why: &str) -> Error {
     Error { code: ErrorCode::Unauthenticated.into(), message: why.into(), ..Error::default() }
 }
 
-impl Fake {
+impl FakeBackend {
     /// Creates a cluster that is unused if `is_empty` is set.
-    pub(crate) fn new(is_empty: bool) -> Fake {
-        Fake { is_empty, ..Fake::default() }
+    pub(crate) fn new(is_empty: bool) -> FakeBackend {
+        FakeBackend { is_empty, ..FakeBackend::default() }
     }
 
     fn some<T>(&self, all: Vec<T>) -> Vec<T> {
         if self.is_empty { Vec::new() } else { all }
     }
 
-    fn last(&self) -> Vec<Stored> {
+    fn last(&self) -> Vec<StoredEvent> {
         let published = self.published.lock().clone();
-        let position = Stored { partition: 2, offset: 1_201, stored_ms: NOW_MS, ..Stored::default() };
-        published.map(|event| Stored { event, ..position }).into_iter().collect()
+        let position = StoredEvent { partition: 2, offset: 1_201, stored_ms: NOW_MS, ..StoredEvent::default() };
+        published.map(|event| StoredEvent { event, ..position }).into_iter().collect()
     }
 
-    fn changed<T: Send + 'static>(&self, change: String, response: T) -> Answer<'_, T> {
+    fn changed<T: Send + 'static>(&self, change: String, response: T) -> BackendFuture<'_, T> {
         self.changes.lock().push(change);
         ready(response)
     }
@@ -200,7 +203,7 @@ fn service(name: &str, healthy: u32) -> v1::Service {
     v1::Service { name, namespace, policies, instances: 2, instances_healthy: healthy, ..v1::Service::default() }
 }
 
-fn event(partition: u32, offset: u64) -> Stored {
+fn event(partition: u32, offset: u64) -> StoredEvent {
     let data = match offset % 4 {
         0 => HOSTILE.as_bytes().to_vec(),
         1 => br#"{"order":17,"items":[{"name":"espresso","price":3.20}],"paid":true}"#.to_vec(),
@@ -216,10 +219,10 @@ fn event(partition: u32, offset: u64) -> Stored {
         ..Event::default()
     };
     let json = (offset % 4 == 2).then(|| Bytes::from_static(br#"{"order":18}"#));
-    Stored { partition, offset, stored_ms: NOW_MS - 1_000 * (2_000 - offset as i64), event, json }
+    StoredEvent { partition, offset, stored_ms: NOW_MS - 1_000 * (2_000 - offset as i64), event, json }
 }
 
-fn parked_event(offset: u64) -> Stored {
+fn parked_event(offset: u64) -> StoredEvent {
     let mut stored = event(0, offset);
     let headers = [
         (parked::TOPIC, "orders".to_owned()),
@@ -234,20 +237,20 @@ fn parked_event(offset: u64) -> Stored {
 }
 
 #[allow(clippy::disallowed_methods, reason = "no node runs here")]
-impl Backend for Fake {
-    fn visitor(&self) -> Visitor {
+impl Backend for FakeBackend {
+    fn viewer(&self) -> Viewer {
         self.visitor.clone()
     }
 
-    fn enter(&self, token: &str, _: SocketAddr) -> Result<Arc<dyn Backend>, Error> {
+    fn authenticate(&self, token: &str, _: SocketAddr) -> Result<Arc<dyn Backend>, Error> {
         if token != TOKEN {
             return Err(unauthenticated("the token is not known"));
         }
-        Ok(Arc::new(Fake { visitor: Visitor::Known("alice".into()), ..Fake::new(self.is_empty) }))
+        Ok(Arc::new(FakeBackend { visitor: Viewer::SignedIn("alice".into()), ..FakeBackend::new(self.is_empty) }))
     }
 
-    fn admits(&self) -> Result<(), Error> {
-        if self.visitor == Visitor::Unknown { Err(unauthenticated("the caller is not authenticated")) } else { Ok(()) }
+    fn authorize(&self) -> Result<(), Error> {
+        if self.visitor == Viewer::Anonymous { Err(unauthenticated("the caller is not authenticated")) } else { Ok(()) }
     }
 
     fn spawn(&self, work: BoxFuture<'static, ()>) {
@@ -282,7 +285,7 @@ impl Backend for Fake {
         async { BTreeMap::from([(1, 52_000_000_000), (2, 7 << 30)]) }.boxed()
     }
 
-    fn decisions<'a>(&'a self, _: &'a str, about: &'a str) -> Answer<'a, v1::ListDecisionsResponse> {
+    fn decisions<'a>(&'a self, _: &'a str, about: &'a str) -> BackendFuture<'a, v1::ListDecisionsResponse> {
         if about == "nothing" {
             return missing(ErrorCode::NotFound, "such subject");
         }
@@ -328,19 +331,19 @@ impl Backend for Fake {
         async { Some(incident::sample(0)) }.boxed()
     }
 
-    fn topics<'a>(&'a self, namespace: &'a str) -> Answer<'a, Vec<v1::Topic>> {
+    fn topics<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Topic>> {
         if namespace.contains(' ') {
             return missing(ErrorCode::InvalidArgument, "namespace with a space");
         }
         ready(self.some(vec![topic(1, "orders"), topic(2, "payments")]))
     }
 
-    fn totals<'a>(&'a self, topics: &'a [v1::Topic]) -> BoxFuture<'a, BTreeMap<u32, Totals>> {
-        let totals = Totals { stored: 4_902, events: 4_902, bytes: 3 << 20 };
+    fn totals<'a>(&'a self, topics: &'a [v1::Topic]) -> BoxFuture<'a, BTreeMap<u32, TopicTotals>> {
+        let totals = TopicTotals { stored: 4_902, events: 4_902, bytes: 3 << 20 };
         async move { topics.iter().map(|topic| (topic.id, totals)).collect() }.boxed()
     }
 
-    fn topic<'a>(&'a self, _: &'a str, name: &'a str) -> Answer<'a, v1::TopicDescription> {
+    fn topic<'a>(&'a self, _: &'a str, name: &'a str) -> BackendFuture<'a, v1::TopicDescription> {
         if !["orders", "payments", "orders.billing.parked"].contains(&name) {
             return missing(ErrorCode::UnknownTopic, &format!("topic default/{name}"));
         }
@@ -373,7 +376,7 @@ impl Backend for Fake {
         })
     }
 
-    fn browse<'a>(&'a self, browse: Browse<'a>) -> Answer<'a, Vec<Stored>> {
+    fn browse<'a>(&'a self, browse: BrowseRequest<'a>) -> BackendFuture<'a, Vec<StoredEvent>> {
         *self.browsed.lock() += 1;
         if browse.topic == "payments" {
             return missing(ErrorCode::PermissionDenied, "role that allows it");
@@ -381,23 +384,29 @@ impl Backend for Fake {
         let found = match browse.from {
             _ if self.owners_are_silent.load(Ordering::Relaxed) => Vec::new(),
             _ if browse.topic.ends_with(".parked") => vec![parked_event(1), parked_event(2)],
-            BrowseStart::Offsets(offsets) if offsets.get(&2) == Some(&1_201) && self.published.lock().is_some() => self.last(),
-            BrowseStart::Offsets(offsets) => offsets.into_iter().map(|(partition, offset)| event(partition, offset)).collect(),
-            BrowseStart::Last(_) | BrowseStart::Time(_) => (1_190..1_200).map(|offset| event(1, offset)).chain(self.last()).collect(),
+            BrowseStart::Offsets(offsets) if offsets.get(&2) == Some(&1_201) && self.published.lock().is_some() => {
+                self.last()
+            }
+            BrowseStart::Offsets(offsets) => {
+                offsets.into_iter().map(|(partition, offset)| event(partition, offset)).collect()
+            }
+            BrowseStart::Last(_) | BrowseStart::Time(_) => {
+                (1_190..1_200).map(|offset| event(1, offset)).chain(self.last()).collect()
+            }
         };
         ready(self.some(found))
     }
 
-    fn scan<'a>(&'a self, scan: Scan<'a>) -> Answer<'a, Scanned> {
+    fn scan<'a>(&'a self, scan: ScanRequest<'a>) -> BackendFuture<'a, ScanResult> {
         if scan.topic == "payments" {
             return missing(ErrorCode::PermissionDenied, "role that allows it");
         }
         let limit = 8 << 20;
-        let mut matches: Vec<Stored> = scan.offsets.map(|offset| event(scan.partition, offset)).collect();
+        let mut matches: Vec<StoredEvent> = scan.offsets.map(|offset| event(scan.partition, offset)).collect();
         let bytes = matches.len() * self.event_bytes;
         let oldest_ms = matches.first().map(|stored| stored.stored_ms);
         matches.retain(|stored| (scan.predicate)(&stored.event));
-        ready(Scanned { matches, oldest_ms, bytes: bytes.min(limit), is_complete: bytes <= limit })
+        ready(ScanResult { matches, oldest_ms, bytes: bytes.min(limit), is_complete: bytes <= limit })
     }
 
     fn convert(&self, _: &str, _: &str, event: Event, accept: &str) -> Event {
@@ -407,7 +416,7 @@ impl Backend for Fake {
         }
     }
 
-    fn publish<'a>(&'a self, _: &'a str, topic: &'a str, event: Event) -> Answer<'a, v1::Receipt> {
+    fn publish<'a>(&'a self, _: &'a str, topic: &'a str, event: Event) -> BackendFuture<'a, v1::Receipt> {
         match topic {
             "orders" => {}
             "payments" => return missing(ErrorCode::PermissionDenied, "role that allows it"),
@@ -418,20 +427,20 @@ impl Backend for Fake {
         self.changed(format!("publish {topic} {}", String::from_utf8_lossy(&event.data)), receipt)
     }
 
-    fn groups<'a>(&'a self, _: &'a str) -> Answer<'a, Vec<v1::Group>> {
+    fn groups<'a>(&'a self, _: &'a str) -> BackendFuture<'a, Vec<v1::Group>> {
         let groups = [("billing", ""), ("audit", "shop.Audit/Handle"), ("search", "")];
         ready(self.some(groups.map(|(name, handler)| group("orders", name, handler)).into()))
     }
 
-    fn kafka_groups<'a>(&'a self, _: &'a str) -> Answer<'a, Vec<v1::KafkaGroupSummary>> {
+    fn kafka_groups<'a>(&'a self, _: &'a str) -> BackendFuture<'a, Vec<v1::KafkaGroupSummary>> {
         ready(self.some(vec![kafka::summary()]))
     }
 
-    fn kafka_group<'a>(&'a self, _: &'a str, name: &'a str) -> Answer<'a, v1::KafkaGroup> {
+    fn kafka_group<'a>(&'a self, _: &'a str, name: &'a str) -> BackendFuture<'a, v1::KafkaGroup> {
         if name == HOSTILE { ready(kafka::group()) } else { missing(ErrorCode::UnknownGroup, "such Kafka group") }
     }
 
-    fn group<'a>(&'a self, _: &'a str, topic: &'a str, name: &'a str) -> Answer<'a, v1::GroupDescription> {
+    fn group<'a>(&'a self, _: &'a str, topic: &'a str, name: &'a str) -> BackendFuture<'a, v1::GroupDescription> {
         match (topic, name) {
             ("orders", "billing") if self.is_empty => {
                 let cursors = (0..4).map(|partition| v1::GroupCursor { partition, ..Default::default() }).collect();
@@ -443,7 +452,7 @@ impl Backend for Fake {
         }
     }
 
-    fn flow(&self, which: v1::DescribeFlowRequest) -> Answer<'_, Vec<v1::GroupFlow>> {
+    fn flow(&self, which: v1::DescribeFlowRequest) -> BackendFuture<'_, Vec<v1::GroupFlow>> {
         let mut flows = if which.topic == "orders" { vec![flow("billing"), flow("audit")] } else { Vec::new() };
         flows.retain(|flow| which.group.is_empty() || flow.group == which.group);
         if !which.group.is_empty() && flows.is_empty() {
@@ -458,29 +467,29 @@ impl Backend for Fake {
         })
     }
 
-    fn configure_group(&self, change: v1::ConfigureGroupRequest) -> Answer<'_, ()> {
+    fn configure_group(&self, change: v1::ConfigureGroupRequest) -> BackendFuture<'_, ()> {
         let paused = change.settings.unwrap_or_default().paused();
         self.paused.store(paused, Ordering::Relaxed);
         self.changed(format!("{} paused={paused}", change.group), ())
     }
 
-    fn seek_group(&self, seek: v1::SeekGroupRequest) -> Answer<'_, Vec<v1::GroupPosition>> {
+    fn seek_group(&self, seek: v1::SeekGroupRequest) -> BackendFuture<'_, Vec<v1::GroupPosition>> {
         let change =
             format!("seek {} {:?} {:?} {} {}", seek.group, seek.to(), seek.partition, seek.offset, seek.time_ms);
         self.changed(change, vec![v1::GroupPosition::default()])
     }
 
-    fn settle(&self, settle: v1::SettleEventsRequest) -> Answer<'_, u64> {
+    fn settle(&self, settle: v1::SettleEventsRequest) -> BackendFuture<'_, u64> {
         let ranges: Vec<String> = settle.ranges.iter().map(|it| format!("{}/{}", it.partition, it.first)).collect();
         let action = settle.settlement().as_str_name().trim_start_matches("SETTLEMENT_").to_lowercase();
         self.changed(format!("{action} {} {} {}", settle.topic, settle.group, ranges.join(" ")), ranges.len() as u64)
     }
 
-    fn services<'a>(&'a self, _: &'a str) -> Answer<'a, Vec<v1::Service>> {
+    fn services<'a>(&'a self, _: &'a str) -> BackendFuture<'a, Vec<v1::Service>> {
         ready(self.some(vec![service("shop.Cart", 1), service("shop.Audit", 2), service("thrift:Stock", 0)]))
     }
 
-    fn service<'a>(&'a self, _: &'a str, name: &'a str) -> Answer<'a, v1::ServiceDescription> {
+    fn service<'a>(&'a self, _: &'a str, name: &'a str) -> BackendFuture<'a, v1::ServiceDescription> {
         if !["shop.Cart", "shop.Audit"].contains(&name) {
             return missing(ErrorCode::UnknownService, &format!("service default/{name}"));
         }
@@ -499,7 +508,7 @@ impl Backend for Fake {
         ready(v1::ServiceDescription { service: Some(service(name, 1)), instances, ..Default::default() })
     }
 
-    fn traffic(&self, _: v1::GetTrafficRequest) -> Answer<'_, v1::TrafficReport> {
+    fn traffic(&self, _: v1::GetTrafficRequest) -> BackendFuture<'_, v1::TrafficReport> {
         ready(if self.is_empty { v1::TrafficReport::default() } else { incident::traffic() })
     }
 
@@ -507,22 +516,22 @@ impl Backend for Fake {
         (service == "shop.Audit").then(incident::slots)
     }
 
-    fn methods<'a>(&'a self, _: &'a str, grpc_service: &'a str) -> Answer<'a, Vec<Method>> {
+    fn methods<'a>(&'a self, _: &'a str, grpc_service: &'a str) -> BackendFuture<'a, Vec<MethodInfo>> {
         if grpc_service != "shop.Cart" {
             return missing(ErrorCode::FailedPrecondition, "gRPC reflection");
         }
-        let method = |name: &str, answers_stream: bool| Method {
+        let method = |name: &str, is_server_streaming: bool| MethodInfo {
             name: name.into(),
             input: "shop.CartRequest".into(),
             output: "shop.Cart".into(),
-            answers_stream,
+            is_server_streaming,
             example: r#"{"id":"","items":[{"name":"","count":0}]}"#.into(),
-            ..Method::default()
+            ..MethodInfo::default()
         };
         ready(vec![method("Get", false), method("Watch", true)])
     }
 
-    fn call(&self, request: Request<Full<Bytes>>) -> BoxFuture<'_, Response<Reply>> {
+    fn call(&self, request: Request<Full<Bytes>>) -> BoxFuture<'_, Response<JsonBody>> {
         async move {
             let uri = request.uri().to_string();
             let sent = request.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
@@ -537,22 +546,22 @@ impl Backend for Fake {
             } else {
                 (200, "application/json", format!(r#"{{"id":"c7","note":"{HOSTILE}"}}"#))
             };
-            let body: Reply = Full::new(Bytes::from(body)).map_err(|never| match never {}).boxed_unsync();
+            let body: JsonBody = Full::new(Bytes::from(body)).map_err(|never| match never {}).boxed_unsync();
             Response::builder().status(status).header("content-type", kind).body(body).expect("a response")
         }
         .boxed()
     }
 
-    fn callers(&self, _: &str) -> Vec<Calls> {
-        let calls = |caller: &str, made| Calls { caller: caller.into(), service: "shop.Cart".into(), made };
+    fn callers(&self, _: &str) -> Vec<CallerCount> {
+        let calls = |caller: &str, made| CallerCount { caller: caller.into(), service: "shop.Cart".into(), made };
         self.some(vec![calls("shop.Audit", 812), calls(HOSTILE, 3)])
     }
 
-    fn schedules<'a>(&'a self, _: &'a str) -> Answer<'a, Vec<v1::Schedule>> {
+    fn schedules<'a>(&'a self, _: &'a str) -> BackendFuture<'a, Vec<v1::Schedule>> {
         ready(self.some(vec![schedule()]))
     }
 
-    fn schedule(&self, which: v1::ScheduleRequest) -> Answer<'_, v1::ScheduleDescription> {
+    fn schedule(&self, which: v1::ScheduleRequest) -> BackendFuture<'_, v1::ScheduleDescription> {
         if which.name != "wake" {
             return missing(ErrorCode::NotFound, &format!("schedule named {:?}", which.name));
         }
@@ -562,16 +571,16 @@ impl Backend for Fake {
         ready(v1::ScheduleDescription { schedule: Some(schedule()), partition: 1, next_ms, ticks, last_ms })
     }
 
-    fn pause_schedule(&self, pause: v1::PauseScheduleRequest) -> Answer<'_, ()> {
+    fn pause_schedule(&self, pause: v1::PauseScheduleRequest) -> BackendFuture<'_, ()> {
         self.changed(format!("schedule {} paused={}", pause.name, pause.paused), ())
     }
 
-    fn fire_schedule(&self, which: v1::ScheduleRequest) -> Answer<'_, v1::Receipt> {
+    fn fire_schedule(&self, which: v1::ScheduleRequest) -> BackendFuture<'_, v1::Receipt> {
         let receipt = v1::Receipt { partition: 1, offset: Some(1_217), ..v1::Receipt::default() };
         self.changed(format!("fire {}", which.name), receipt)
     }
 
-    fn handlers<'a>(&'a self, _: &'a str) -> Answer<'a, Vec<v1::Handler>> {
+    fn handlers<'a>(&'a self, _: &'a str) -> BackendFuture<'a, Vec<v1::Handler>> {
         let handler = |group: &str, state: v1::HandlerState, problem: &str| v1::Handler {
             topic: "orders".into(),
             group: group.into(),

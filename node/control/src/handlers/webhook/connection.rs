@@ -57,7 +57,7 @@ impl Connector {
             let host = self.host.clone();
             let tls_ca = self.tls_ca.clone();
             let roots = self.host.run_blocking(move || roots(&*host, &tls_ca)).await?;
-            Ok(Dialer::believing(self.host.clone(), roots))
+            Ok(Dialer::with_roots(self.host.clone(), roots))
         };
         self.secure.get_or_try_init(make).await
     }

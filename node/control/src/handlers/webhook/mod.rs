@@ -30,17 +30,17 @@ use weft_proto::v1::HandleResponse;
 use weft_registry::RegistryHandle;
 
 use super::call::{Invocation, InvokeError};
-use super::token::Token;
+use super::token::DeliveryToken;
 use super::{HandlersConfig, WebhookValidator};
 use connection::Connector;
 pub use connection::roots;
 
 /// Timeout for the validation handshake.
-const CONSENT_TIMEOUT/*=>VALIDATION_TIMEOUT*/: Duration = Duration::from_secs(10);
+const VALIDATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for unbinding a webhook that returned 410.
 const UNBIND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a response body. A longer one is not used as a result.
-const ANSWER_BYTES_MAX/*=>RESPONSE_BYTES_MAX*/: usize = 256 << 10;
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 /// The HTTP client for webhooks. Cheap to clone.
 #[derive(Clone)]
@@ -78,12 +78,12 @@ impl WebhookClient {
     /// A one-sentence reason if the webhook is unreachable or does not allow this origin.
     ///
     /// Source: the specification's §4, abuse protection.
-    async fn consent/*=>validate*/(&self, url: &str) -> Result<(), String> {
+    async fn validate(&self, url: &str) -> Result<(), String> {
         let Webhook { address, .. } = Webhook::read(url)?;
-        let request = request::consent(url, &self.origin).map_err(|error| error.to_string())?;
-        let answer = self.exchange(&address, request, Instant::now() + CONSENT_TIMEOUT).await;
+        let request = request::validation(url, &self.origin).map_err(|error| error.to_string())?;
+        let answer = self.exchange(&address, request, Instant::now() + VALIDATION_TIMEOUT).await;
         let answer = answer.map_err(|error| error.reason)?;
-        if response::agrees(&answer, &self.origin) {
+        if response::allows_origin(&answer, &self.origin) {
             return Ok(());
         }
         Err(format!(
@@ -95,11 +95,11 @@ impl WebhookClient {
     }
 
     /// Returns a validator that runs the handshake with this client.
-    pub fn asking/*=>validator*/(&self) -> WebhookValidator {
+    pub fn validator(&self) -> WebhookValidator {
         let webhooks = self.clone();
         Arc::new(move |url| {
             let webhooks = webhooks.clone();
-            Box::pin(async move { webhooks.consent(&url).await })
+            Box::pin(async move { webhooks.validate(&url).await })
         })
     }
 
@@ -122,12 +122,12 @@ impl WebhookClient {
             return Err(InvokeError { sent: false, reason });
         }
         // A body that is too long or times out is dropped. The status alone still decides the outcome.
-        let body = timeout_at(deadline, Limited::new(body, ANSWER_BYTES_MAX).collect()).await;
+        let body = timeout_at(deadline, Limited::new(body, RESPONSE_BYTES_MAX).collect()).await;
         let body = body.ok().and_then(Result::ok).map(|body| body.to_bytes()).unwrap_or_default();
         if head.status != StatusCode::GONE {
             return response::read(&address, &head, body, retry_after);
         }
-        let topic = request.events.first().and_then(|pushed| Token::read(&pushed.token).ok());
+        let topic = request.events.first().and_then(|pushed| DeliveryToken::parse(&pushed.token).ok());
         let topic = topic.map_or(0, |token| token.partition.topic.0);
         let group = request.group.clone();
         let bind = BindHandler { topic, group: request.group, handler: None, instead_of: Some(handler) };

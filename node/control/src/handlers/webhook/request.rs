@@ -7,12 +7,12 @@ use http_body_util::Full;
 use prost::Message;
 use serde::de::IgnoredAny;
 use weft_cluster_base::caller::Trace;
-use weft_formats::cloudevents::{self, Delivered, JSON};
+use weft_formats::cloudevents::{self, DeliveredEvent, JSON};
 use weft_proto::internal::v1::{HandlerRecord, PushRequest};
 use weft_proto::v1::Event;
 use weft_telemetry::{TRACEPARENT, TRACESTATE};
 
-use crate::handlers::token::Token;
+use crate::handlers::token::DeliveryToken;
 
 const AGENT: &str = "weft";
 const ORIGIN: HeaderName = HeaderName::from_static("webhook-request-origin");
@@ -20,7 +20,7 @@ const ORIGIN: HeaderName = HeaderName::from_static("webhook-request-origin");
 const TOKEN: HeaderName = HeaderName::from_static("weft-token");
 
 /// Builds the validation request for `origin`.
-pub(super) fn consent/*=>validation*/(url: &str, origin: &str) -> http::Result<Request<Full<Bytes>>> {
+pub(super) fn validation(url: &str, origin: &str) -> http::Result<Request<Full<Bytes>>> {
     Request::options(url).header(USER_AGENT, AGENT).header(ORIGIN, origin).body(Full::default())
 }
 
@@ -37,12 +37,12 @@ pub(super) fn post(
 ) -> Result<Request<Full<Bytes>>, String> {
     let one = pushed.events.first().ok_or("there is no event")?;
     let event = Event::decode(one.event.clone()).map_err(|error| format!("the event cannot be decoded: {error}"))?;
-    let delivered = Delivered {
+    let delivered = DeliveredEvent {
         namespace: &pushed.namespace,
         topic: &pushed.topic,
         partition: one.partition,
         offset: one.offset,
-        epoch: Token::read(&one.token).map_or(0, |token| token.epoch.0),
+        epoch: DeliveryToken::parse(&one.token).map_or(0, |token| token.epoch.0),
         attempt: Some(one.attempt),
         event: &event,
     };

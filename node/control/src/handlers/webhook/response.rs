@@ -8,7 +8,7 @@ use http::response::Parts;
 use http::{Response, StatusCode};
 use weft_cluster_registry::registry::limits::BACKOFF_MS_MAX;
 use weft_cluster_registry::registry::names::shown;
-use weft_common::address::shown_url;
+use weft_common::address::redact_url;
 use weft_formats::cloudevents;
 use weft_proto::v1::{Event, HandleResponse, Verdict};
 
@@ -19,8 +19,9 @@ use crate::handlers::call::InvokeError;
 const VERDICT: HeaderName = HeaderName::from_static("weft-verdict");
 
 /// Whether a validation response allows events from `origin`.
-pub(super) fn agrees/*=>allows_origin*/<B>(response: &Response<B>, origin: &str) -> bool {
-    let mut allowed = response.headers().get_all("webhook-allowed-origin").iter().filter_map(|value| value.to_str().ok());
+pub(super) fn allows_origin<B>(response: &Response<B>, origin: &str) -> bool {
+    let mut allowed =
+        response.headers().get_all("webhook-allowed-origin").iter().filter_map(|value| value.to_str().ok());
     response.status().is_success() && allowed.any(|allowed| allowed == "*" || allowed.eq_ignore_ascii_case(origin))
 }
 
@@ -66,7 +67,7 @@ fn result(headers: &HeaderMap, body: Bytes) -> Option<Event> {
 fn reason(address: &str, head: &Parts, body: &[u8]) -> String {
     let status = head.status;
     if status.is_redirection() {
-        let to = shown(&shown_url(text(&head.headers, LOCATION)));
+        let to = shown(&redact_url(text(&head.headers, LOCATION)));
         return format!(
             "{address} returned {status} to {to}, but redirects are not followed: bind the group to the final URL"
         );
@@ -98,7 +99,7 @@ fn text(headers: &HeaderMap, name: HeaderName) -> &str {
 mod tests {
     use super::*;
 
-    fn said/*=>interpret*/(status: u16, headers: &[(&str, &str)], body: &'static str) -> Result<HandleResponse, String> {
+    fn interpret(status: u16, headers: &[(&str, &str)], body: &'static str) -> Result<HandleResponse, String> {
         let mut answer = Response::builder().status(status);
         for (name, value) in headers {
             answer = answer.header(*name, *value);
@@ -113,22 +114,22 @@ mod tests {
 
     #[test]
     fn maps_status_to_verdict() {
-        let handled = said(200, &[("content-type", "text/plain")], "tea").expect("handled");
+        let handled = interpret(200, &[("content-type", "text/plain")], "tea").expect("handled");
         let result = handled.result.as_ref().map(|event| (&*event.data, &*event.datacontenttype));
         assert_eq!((handled.verdict(), result), (Verdict::Handled, Some((&b"tea"[..], "text/plain"))));
-        assert_eq!(said(204, &[], "").map(|it| (it.verdict(), it.result)), Ok((Verdict::Handled, None)));
+        assert_eq!(interpret(204, &[], "").map(|it| (it.verdict(), it.result)), Ok((Verdict::Handled, None)));
         let later = [("weft-verdict", "accepted")];
         for (status, headers, verdict) in [
             (202, &later[..], Verdict::Accepted),
             (202, &later[..0], Verdict::Handled),
             (200, &later, Verdict::Handled),
         ] {
-            assert_eq!(said(status, headers, "").map(|it| it.verdict()), Ok(verdict), "{status} {headers:?}");
+            assert_eq!(interpret(status, headers, "").map(|it| it.verdict()), Ok(verdict), "{status} {headers:?}");
         }
         let document = r#"{"specversion":"1.0","id":"7","source":"/shop","type":"paid","data":"tea"}"#;
         let headers = [("ce-specversion", "1.0"), ("ce-id", "7"), ("ce-source", "/shop"), ("ce-type", "paid")];
         for (headers, body) in [(&[("content-type", cloudevents::JSON)][..], document), (&headers, "\"tea\"")] {
-            let result = said(200, headers, body).expect("handled").result.expect("a CloudEvent");
+            let result = interpret(200, headers, body).expect("handled").result.expect("a CloudEvent");
             assert_eq!((&*result.id, &*result.r#type, &*result.data), ("7", "paid", &b"\"tea\""[..]));
         }
         for (status, headers, delay_ms) in [
@@ -144,7 +145,7 @@ mod tests {
                 60_000,
             ),
         ] {
-            let later = said(status, &headers, "").expect("a time");
+            let later = interpret(status, &headers, "").expect("a time");
             assert_eq!((later.verdict(), later.delay_ms), (Verdict::Retry, delay_ms), "{headers:?}");
         }
         for (status, headers, reason) in [
@@ -154,7 +155,7 @@ mod tests {
             (404, vec![], "404"),
             (302, vec![("location", "https://b/?key=5ec2e7")], "\"https://b/?(left out)\", but redirects"),
         ] {
-            let found = said(status, &headers, "no").expect_err(reason);
+            let found = interpret(status, &headers, "no").expect_err(reason);
             assert!(found.contains(reason), "{found}");
         }
     }
@@ -163,10 +164,10 @@ mod tests {
     fn validation_accepts_origin_or_wildcard() {
         let answer = |status: u16, allowed: &str| {
             let answer = Response::builder().status(status).header("WebHook-Allowed-Origin", allowed);
-            agrees(&answer.body(()).expect("an answer"), "weft")
+            allows_origin(&answer.body(()).expect("an answer"), "weft")
         };
         assert!(answer(200, "*") && answer(204, "Weft"));
         assert!(!answer(200, "other") && !answer(405, "*"));
-        assert!(!agrees(&Response::new(()), "weft"));
+        assert!(!allows_origin(&Response::new(()), "weft"));
     }
 }

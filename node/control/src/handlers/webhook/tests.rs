@@ -27,14 +27,14 @@ use crate::handlers::pauses::WebhookPauses;
 const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// The requests that the server has received.
-type Heard/*=>ReceivedRequests*/ = Arc<Mutex<Vec<(Method, String, HeaderMap, Bytes)>>>;
+type ReceivedRequests = Arc<Mutex<Vec<(Method, String, HeaderMap, Bytes)>>>;
 
 struct World {
     node: TestNode,
     webhooks: WebhookClient,
     topic: TopicId,
     address: SocketAddr,
-    heard/*=>received*/: Heard,
+    received: ReceivedRequests,
     pauses: Arc<WebhookPauses>,
 }
 
@@ -46,7 +46,7 @@ impl World {
         node.group(topic).await;
         let mut listener = node.host.listen(ANY_PORT).await.expect("a port");
         let address = listener.local_addr();
-        let received = Heard::default();
+        let received = ReceivedRequests::default();
         let recorded = received.clone();
         let serve = Router::new().fallback(move |request: Request| async move {
             let (head, body) = request.into_parts();
@@ -64,7 +64,7 @@ impl World {
         let host = node.host.clone();
         let registry = node.registry.clone();
         let webhooks = WebhookClient::new(host, registry, Caller::anonymous(), &HandlersConfig::default(), &node.tasks);
-        World { node, webhooks, topic, address, heard: received, pauses: Arc::default() }
+        World { node, webhooks, topic, address, received, pauses: Arc::default() }
     }
 
     fn handler(&self, structured: bool) -> HandlerRecord {
@@ -84,7 +84,7 @@ impl World {
 
     async fn push_event(&self, handler: HandlerRecord, event: Event) -> Result<HandleResponse, InvokeError> {
         let partition = PartitionId { topic: self.topic, index: 0 };
-        let token = Token { partition, group: GroupId(1), offset: 17, epoch: Epoch(3), dispatch: 1 }.write();
+        let token = DeliveryToken { partition, group: GroupId(1), offset: 17, epoch: Epoch(3), dispatch: 1 }.encode();
         let event =
             PushEvent { offset: 17, attempt: 2, event: event.encode_to_vec().into(), token, ..PushEvent::default() };
         let request =
@@ -108,9 +108,12 @@ async fn posts_events_and_returns_body_as_result() {
     let world = World::start(|_| "paid".into_response()).await;
     for structured in [false, true] {
         let response = world.push(world.handler(structured)).await.expect("an answer");
-        assert_eq!((response.verdict(), response.result.map(|event| event.data)), (Verdict::Handled, Some("paid".into())));
+        assert_eq!(
+            (response.verdict(), response.result.map(|event| event.data)),
+            (Verdict::Handled, Some("paid".into()))
+        );
     }
-    let received = world.heard.lock().clone();
+    let received = world.received.lock().clone();
     let (method, path, headers, body) = &received[0];
     assert_eq!((method.as_str(), path.as_str(), &body[..]), ("POST", "/events?key=1", &b"tea"[..]));
     for (name, value) in
@@ -121,7 +124,7 @@ async fn posts_events_and_returns_body_as_result() {
     let (_, _, headers, body) = &received[1];
     assert_eq!(headers["content-type"], "application/cloudevents+json");
     for (_, _, headers, _) in &received {
-        let token = Token::read(headers["weft-token"].to_str().expect("text")).expect("a token");
+        let token = DeliveryToken::parse(headers["weft-token"].to_str().expect("text")).expect("a token");
         assert_eq!(token.offset, 17, "the token identifies the event");
     }
     let document: Value = serde_json::from_slice(body).expect("JSON");
@@ -133,7 +136,7 @@ async fn posts_events_and_returns_body_as_result() {
 async fn an_event_without_data_has_a_length() {
     let world = World::start(|_| StatusCode::NO_CONTENT.into_response()).await;
     world.push_data(world.handler(false), "").await.expect("an answer");
-    assert_eq!(world.heard.lock()[0].2["content-length"], "0");
+    assert_eq!(world.received.lock()[0].2["content-length"], "0");
     world.node.stop().await;
 }
 
@@ -159,15 +162,15 @@ async fn validation_requires_allowed_origin() {
     })
     .await;
     let url = world.handler(false).service;
-    assert_eq!(world.webhooks.consent(&url).await, Ok(()));
-    let refused = world.webhooks.consent(&url).await.expect_err("the origin is not allowed");
+    assert_eq!(world.webhooks.validate(&url).await, Ok(()));
+    let refused = world.webhooks.validate(&url).await.expect_err("the origin is not allowed");
     assert!(refused.contains("WebHook-Allowed-Origin: weft"), "{refused}");
-    let (method, _, headers, _) = world.heard.lock()[0].clone();
+    let (method, _, headers, _) = world.received.lock()[0].clone();
     assert_eq!((method, &headers["webhook-request-origin"]), (Method::OPTIONS, &HeaderValue::from_static("weft")));
     // With a closed port, events wait and no failure is counted.
     let closed = world.node.host.listen(ANY_PORT).await.expect("a port").local_addr();
     let url = format!("http://{closed}/");
-    assert!(world.webhooks.consent(&url).await.is_err());
+    assert!(world.webhooks.validate(&url).await.is_err());
     let result = world.push(HandlerRecord { service: url, ..world.handler(false) }).await;
     assert!(result.is_err_and(|error| !error.sent));
     world.node.stop().await;
@@ -180,9 +183,9 @@ async fn rejects_local_webhook_if_disabled() {
     let config = HandlersConfig { webhook_local: false, ..HandlersConfig::default() };
     let webhooks =
         WebhookClient::new(node.host.clone(), node.registry.clone(), Caller::anonymous(), &config, &node.tasks);
-    let refused = webhooks.consent(&world.handler(false).service).await.expect_err("it is local");
+    let refused = webhooks.validate(&world.handler(false).service).await.expect_err("it is local");
     assert!(refused.contains("handlers.webhook_local"), "{refused}");
-    assert!(world.heard.lock().is_empty(), "no request is sent");
+    assert!(world.received.lock().is_empty(), "no request is sent");
     world.node.stop().await;
 }
 
@@ -197,7 +200,7 @@ async fn every_delivery_has_an_origin_and_a_content_type() {
     ] {
         let event = Event { data: data.into(), ..Event::default() };
         world.push_event(world.handler(structured), event).await.expect("a response");
-        let (_, _, headers, _) = world.heard.lock().pop().expect("a request");
+        let (_, _, headers, _) = world.received.lock().pop().expect("a request");
         assert_eq!(headers["content-type"], content_type);
         assert_eq!(headers["webhook-request-origin"], "weft");
     }

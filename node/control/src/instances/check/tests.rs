@@ -30,7 +30,7 @@ async fn checked<F: Future<Output = ()>>(kind: Kind, serve: impl FnOnce(DuplexSt
         std::future::pending().await
     };
     tokio::select! {
-        result = over(connecting, &record) => result,
+        result = check_over(connecting, &record) => result,
         () = serving => unreachable!("the server never ends"),
     }
 }
@@ -104,7 +104,7 @@ async fn preface_detects_http2_server() {
         let (here, mut there) = tokio::io::duplex(64 << 10);
         there.write_all(answer).await.expect("the pipe has capacity");
         there.shutdown().await.expect("a pipe");
-        assert_eq!(greets(Box::new(here)).await.map_err(drop), speaks, "{}", answer.escape_ascii());
+        assert_eq!(responds_to_preface(Box::new(here)).await.map_err(drop), speaks, "{}", answer.escape_ascii());
     }
 }
 
@@ -116,7 +116,7 @@ async fn suggests_prefix_for_non_grpc_instance() {
     let dialer = Dialer::new(host, std::path::Path::new("")).expect("no file is named");
     let hint_for = async |service: &str, kind: Kind| {
         let record = InstanceRecord { service: service.into(), address: address.clone(), ..record(kind) };
-        misnamed(&dialer, &record).await
+        protocol_mismatch_hint(&dialer, &record).await
     };
     let thrift = async {
         // Like a Thrift server, close the connection on unreadable input.
@@ -137,7 +137,7 @@ async fn suggests_prefix_for_non_grpc_instance() {
 async fn an_open_connection_is_enough_for_a_tcp_check() {
     assert_eq!(checked(Kind::Tcp(true), |_| std::future::ready(())).await, Ok(()));
     let refused = std::future::ready(Err("connect to 10.0.0.1:80: refused".to_owned()));
-    assert!(over(refused, &record(Kind::Tcp(true))).await.is_err_and(|reason| reason.contains("refused")));
+    assert!(check_over(refused, &record(Kind::Tcp(true))).await.is_err_and(|reason| reason.contains("refused")));
 }
 
 #[tokio::test]
@@ -147,7 +147,7 @@ async fn an_instance_that_never_answers_fails() {
         let connecting = std::future::ready(Ok(Box::new(here) as Box<dyn Io>));
         let mut record = record(kind);
         record.check.as_mut().expect("set").timeout_ms = 1;
-        assert_eq!(over(connecting, &record).await, Err("no response within 1 ms".to_owned()));
+        assert_eq!(check_over(connecting, &record).await, Err("no response within 1 ms".to_owned()));
     }
 }
 
@@ -168,7 +168,7 @@ async fn checked_over_tls<F: Future<Output = ()>>(
     let (here, there) = tokio::io::duplex(64 << 10);
     let dialer = Dialer::new(host, std::path::Path::new("")).expect("no file is named");
     let endpoint = InstanceEndpoint::of(&record);
-    let connecting = dialer.secure(Box::new(here), &endpoint, speaks(&record));
+    let connecting = dialer.secure(Box::new(here), &endpoint, app_protocol(&record));
     let serving = async {
         if let Ok(io) = acceptor.accept(there).await {
             serve(io).await;
@@ -176,7 +176,7 @@ async fn checked_over_tls<F: Future<Output = ()>>(
         std::future::pending().await
     };
     tokio::select! {
-        result = over(connecting, &record) => result,
+        result = check_over(connecting, &record) => result,
         () = serving => unreachable!("the server never ends"),
     }
 }

@@ -11,7 +11,7 @@ use weft_net::endpoint::thrift::Registration;
 use weft_proto::v1::HealthCheck;
 use weft_proto::v1::health_check::Kind;
 use weft_thrift_wire::{
-    Error, Exception, ExceptionType, Head, Limits, Message, MessageType, Messages, Protocol, Transport,
+    Error, Exception, ExceptionType, Limits, Message, MessageDecoder, MessageHeader, MessageType, Protocol, Transport,
 };
 
 use super::*;
@@ -22,12 +22,12 @@ fn serve(net: &MemoryNet, port: u16, transport: Transport, protocol: Protocol, m
     tokio::spawn(async move {
         while let Some(mut io) = accepted.recv().await {
             tokio::spawn(async move {
-                let mut messages = Messages::new(transport, Limits::default());
+                let mut messages = MessageDecoder::new(transport, Limits::default());
                 let mut buffer = BytesMut::new();
                 loop {
                     match messages.next(&mut buffer) {
                         Ok(Message { payload, envelope }) => {
-                            let Ok((head, _)) = Head::split(&payload) else { return };
+                            let Ok((head, _)) = MessageHeader::split(&payload) else { return };
                             if head.protocol != protocol || (multiplexed && !head.name.starts_with("Cart:")) {
                                 return;
                             }
@@ -35,8 +35,8 @@ fn serve(net: &MemoryNet, port: u16, transport: Transport, protocol: Protocol, m
                             let unknown = ExceptionType::UnknownMethod as i32;
                             let exception = Exception { kind: unknown, message: "unknown".into() }.write(protocol);
                             let answer = match name {
-                                "ping" => Head { kind: MessageType::Reply, name, ..head }.join(&[0]),
-                                _ => Head { kind: MessageType::Exception, name, ..head }.join(&exception),
+                                "ping" => MessageHeader { kind: MessageType::Reply, name, ..head }.join(&[0]),
+                                _ => MessageHeader { kind: MessageType::Exception, name, ..head }.join(&exception),
                             };
                             io.write_all(&envelope.wrap(answer)).await.expect("taken");
                         }

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::TopicId;
-use weft_cluster_registry::access::{self, On};
+use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::State;
 use weft_kafka_wire::consumer::{self, Subscription};
 use weft_proto::internal::v1::{KafkaDescribe, KafkaGroupDescription};
@@ -29,7 +29,7 @@ impl KafkaGroupAdmin {
     /// `UNAUTHENTICATED` or `PERMISSION_DENIED`.
     pub fn check_namespace(&self, caller: &Caller, group: KafkaGroupId<'_>) -> Result<(), v1::Error> {
         self.check_available()?;
-        self.store.check(caller, Permission::Subscribe, On::AnyTopic(group.namespace))
+        self.store.check(caller, Permission::Subscribe, Resource::AnyTopic(group.namespace))
     }
 
     /// Checks that a caller may subscribe to all of `topics`. A denial is audited as `action` on the group.
@@ -41,10 +41,11 @@ impl KafkaGroupAdmin {
         topics: &BTreeSet<String>,
     ) -> Result<(), v1::Error> {
         let view = self.store.view();
-        let check =
-            |topic: &String| access::check(&view, caller, Permission::Subscribe, On::Topic(group.namespace, topic));
+        let check = |topic: &String| {
+            access::check(&view, caller, Permission::Subscribe, Resource::Topic(group.namespace, topic))
+        };
         topics.iter().try_for_each(check).map_err(|denial| {
-            self.store.audit.note(caller, action, || group.to_string(), Some(&denial));
+            self.store.audit.record(caller, action, || group.to_string(), Some(&denial));
             v1::Error { message: format!("{group} uses a topic that is not permitted: {}", denial.message), ..denial }
         })
     }
@@ -102,8 +103,8 @@ impl KafkaGroupAdmin {
     /// Returns whether a list shows the caller a group that has offsets for `topics`.
     pub(super) fn may_list(&self, caller: &Caller, namespace: &str, topics: &[String]) -> bool {
         let view = self.store.view();
-        let permits = |on: On<'_>| access::permits(&view, caller, Permission::Subscribe, on);
-        permits(On::AnyTopic(namespace)) && topics.iter().all(|topic| permits(On::Topic(namespace, topic)))
+        let permits = |on: Resource<'_>| access::permits(&view, caller, Permission::Subscribe, on);
+        permits(Resource::AnyTopic(namespace)) && topics.iter().all(|topic| permits(Resource::Topic(namespace, topic)))
     }
 
     pub(super) fn is_enforced(&self) -> bool {

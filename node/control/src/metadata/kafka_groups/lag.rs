@@ -45,7 +45,7 @@ impl KafkaLagExporter {
     /// Creates an exporter for at most `label_sets_max` pairs of a group and a topic. `caller` is this node.
     pub fn new(forward: Forwarder, caller: Caller, label_sets_max: usize) -> KafkaLagExporter {
         let limiter = LabelLimiter::new(label_sets_max);
-        let over_limit = limiter.left_out();
+        let over_limit = limiter.overflow_gauge();
         KafkaLagExporter {
             forward,
             caller,
@@ -83,7 +83,7 @@ impl KafkaLagExporter {
         self.limiter.sweep(|labels| measured.contains_key(labels));
         let mut series = BTreeMap::<KafkaLagLabels, u64>::new();
         for (labels, lag) in measured {
-            let labels = self.limiter.place(labels);
+            let labels = self.limiter.admit(labels);
             if let Some(lag) = lag {
                 let total = series.entry(labels).or_default();
                 *total = total.saturating_add(lag);

@@ -75,7 +75,7 @@ impl KafkaGroupAdmin {
 
     fn check_available(&self) -> Result<(), v1::Error> {
         self.store.settled()?;
-        self.store.view().registry.knows(KAFKA)
+        self.store.view().registry.require_level(KAFKA)
     }
 
     /// Sends a request that the caller has already authorized.

@@ -6,7 +6,7 @@ use weft_api::error;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_events::kafka_group::OFFSET_METADATA_BYTES_MAX;
-use weft_cluster_registry::access::{self, On};
+use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::names;
 use weft_kafka_wire::consumer;
 use weft_proto::internal::v1::kafka_group_request::Request;
@@ -65,7 +65,7 @@ impl KafkaGroupAdmin {
         let registry =
             self.store.with(|registry| topics.iter().all(|name| registry.topic(namespace, name).is_some())).await?;
         let find = |name: &&str| {
-            self.store.check(caller, Permission::Subscribe, On::Topic(namespace, name))?;
+            self.store.check(caller, Permission::Subscribe, Resource::Topic(namespace, name))?;
             let unknown = || {
                 let topic = names::shown(&format!("{namespace}/{name}"));
                 error(ErrorCode::UnknownTopic, format!("there is no topic {topic}"))
@@ -119,7 +119,7 @@ impl KafkaGroupAdmin {
         let Some(topics) = topics else {
             let view = self.store.view();
             by_topic.retain(|name, _| {
-                access::permits(&view, caller, Permission::Subscribe, On::Topic(group.namespace, name))
+                access::permits(&view, caller, Permission::Subscribe, Resource::Topic(group.namespace, name))
             });
             // A token that expired during the read must not yield an empty result.
             self.check_namespace(caller, group)?;
@@ -127,7 +127,7 @@ impl KafkaGroupAdmin {
         };
         let topics: BTreeSet<&str> = topics.iter().copied().collect();
         let read = |name: &str| {
-            let permitted = self.store.check(caller, Permission::Subscribe, On::Topic(group.namespace, name));
+            let permitted = self.store.check(caller, Permission::Subscribe, Resource::Topic(group.namespace, name));
             (name.to_owned(), permitted.map(|()| by_topic.remove(name).unwrap_or_default()))
         };
         Ok(topics.into_iter().map(read).collect())

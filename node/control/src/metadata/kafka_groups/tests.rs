@@ -6,7 +6,7 @@ use prometheus_client::registry::Registry;
 use weft_auth::AuditLog;
 use weft_batch::{Limits, Packer};
 use weft_broker::forward::testing::{TestNode, guarded_node};
-use weft_cluster_base::caller::{Caller, Proof};
+use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_host::testing::MemoryDisk;
 use weft_kafka_wire::consumer::Subscription;
@@ -65,7 +65,7 @@ impl Fixture {
         for command in [Command::SetRole(SetRole { role: Some(role) }), Command::GrantRole(grant)] {
             self.groups.store.change(&self.admin, command).await.expect("a valid role");
         }
-        Caller::proven(&name, Proof::Certificate)
+        Caller::authenticated(&name, Credential::Certificate)
     }
 
     /// Appends events to partition 0 of `orders`.
@@ -77,7 +77,7 @@ impl Fixture {
         let packed = packer.finish(None, None).expect("it has events");
         let deadline = self.node.forward.publish_deadline();
         publisher.push(PartitionId { topic, index: 0 }, packed, v1::Ack::Committed, deadline, ());
-        assert_eq!(publisher.answers().await.len(), 1);
+        assert_eq!(publisher.next_results().await.len(), 1);
     }
 
     async fn set(&self, caller: &Caller, offsets: &[(&str, u32, i64)]) -> Result<(), ErrorCode> {

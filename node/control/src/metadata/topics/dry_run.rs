@@ -35,7 +35,7 @@ impl TopicAdmin {
     async fn dry_run(&self, caller: &Caller, command: Command) -> Result<(), v1::Error> {
         self.store.settled()?;
         let authorized = self.store.check_change(caller, &command).await;
-        authorized.inspect_err(|failure| self.store.noted(caller, "validate a topic", failure))?;
+        authorized.inspect_err(|failure| self.store.audit_denial(caller, "validate a topic", failure))?;
 
         let mut copy = State::clone(&*self.store.read().await?);
         let applied = copy.applied().unwrap_or(LogPosition { term: 0, index: 0 });

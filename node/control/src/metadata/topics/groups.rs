@@ -7,7 +7,7 @@ use weft_api::{checks, error};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{NodeId, PartitionId, TopicId};
 use weft_cluster_events::flow;
-use weft_cluster_registry::access::On;
+use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::{State, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_formats::convert::Accept;
@@ -176,7 +176,7 @@ impl TopicAdmin {
         check(namespace, topic, group)?;
         let registry = self.store.with(|registry| find(registry, namespace, topic, group).is_ok()).await?;
         let (topic, group) = find(&registry, namespace, topic, group)?;
-        self.store.check(caller, Permission::Subscribe, On::Topic(&topic.namespace, &topic.name))?;
+        self.store.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &topic.name))?;
         if request.settlement() == v1::Settlement::RetryParked {
             return self.retry_parked(caller, topic, group, &request).await;
         }
@@ -228,7 +228,7 @@ pub(super) fn find<'a>(
 pub fn check_accept(settings: Option<&v1::GroupSettings>) -> Result<(), v1::Error> {
     let accept = Accept::parse(settings.map_or("", v1::GroupSettings::accept));
     let accept = accept.map_err(|reason| error(ErrorCode::InvalidArgument, format!("accept: {reason}")))?;
-    let Some(unwritten) = accept.unwritten() else { return Ok(()) };
+    let Some(unwritten) = accept.first_unsupported() else { return Ok(()) };
     let formats = "application/json, application/msgpack, application/cbor, application/xml or application/protobuf";
     Err(error(
         ErrorCode::InvalidArgument,

@@ -14,7 +14,7 @@ use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_events::outbox::DEAD_LETTERS_LEVEL;
 use weft_cluster_events::rejections;
 use weft_cluster_events::shard::{REDRIVE_BYTES_MAX, redrive_bytes};
-use weft_cluster_registry::access::On;
+use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::dead_letter_topic;
 use weft_proto::internal::v1::{GroupRecord, Redrive, Settle, TopicRecord};
 use weft_proto::v1::{AckedRange, Error, ErrorCode, Event, Permission, SettleEventsRequest, Settlement};
@@ -85,7 +85,7 @@ impl TopicAdmin {
         request: &SettleEventsRequest,
     ) -> Result<u64, Error> {
         let name = dead_letter_topic(&topic.name, group);
-        self.store.check(caller, Permission::Subscribe, On::Topic(&topic.namespace, &name))?;
+        self.store.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &name))?;
         let registry = self.store.with(|registry| find(registry, &topic.namespace, &name, &group.name).is_ok()).await?;
         registry.require_release_2("redelivering events")?;
         let (dead_letters, list) = find(&registry, &topic.namespace, &name, &group.name)?;

@@ -3,7 +3,7 @@
 use weft_api::error;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
-use weft_cluster_registry::access::On;
+use weft_cluster_registry::access::Resource;
 use weft_proto::internal::v1::Settle;
 use weft_proto::v1::{self, ErrorCode, Permission, StartAt};
 
@@ -28,9 +28,9 @@ impl TopicAdmin {
         let v1::SeekGroupRequest { topic, namespace, group, .. } = &request;
         check(namespace, topic, group)?;
         let registry = self.store.with(|registry| find(registry, namespace, topic, group).is_ok()).await?;
-        registry.knows(SEEK_LEVEL)?;
+        registry.require_level(SEEK_LEVEL)?;
         let (topic, group) = find(&registry, namespace, topic, group)?;
-        self.store.check(caller, Permission::Subscribe, On::Topic(&topic.namespace, &topic.name))?;
+        self.store.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &topic.name))?;
         let (seek, seek_ms) = target(&request)?;
         if let Some(index) = request.partition.filter(|index| *index >= topic.partitions) {
             let message =

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use weft_api::from_status;
 use weft_broker::forward::testing::{TestNode, guarded_node};
 use weft_broker::sessions::{EventsConfig, ReplyInboxes, SessionManager};
-use weft_cluster_base::caller::{Caller, Proof};
+use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_registry::access::Token;
 use weft_control::metadata::MetadataStore;
 use weft_control::metadata::testing::connect;
@@ -22,7 +22,7 @@ use weft_proto::v1::{Ack, Error, ErrorCode, Event, Permission, SubscribeOpen, Su
 
 use super::*;
 
-struct House/*=>TestFrontend*/ {
+struct TestFrontend {
     node: TestNode,
     sessions: SessionManager,
     backend: backend::AccessAdmin,
@@ -30,7 +30,7 @@ struct House/*=>TestFrontend*/ {
 }
 
 /// Starts a node with the topic `t`.
-async fn open() -> House {
+async fn open() -> TestFrontend {
     let node = guarded_node(&MemoryDisk::default()).await;
     node.topic(1).await;
     let forward = node.forward.clone();
@@ -48,10 +48,10 @@ async fn open() -> House {
         weft_auth::AuditLog::default(),
     );
     let store = MetadataStore::new(Arc::new(registry.clone()), registry.view());
-    House { node, sessions, backend: backend::AccessAdmin::new(store, host), admin: Caller::node("n1") }
+    TestFrontend { node, sessions, backend: backend::AccessAdmin::new(store, host), admin: Caller::node("n1") }
 }
 
-impl House {
+impl TestFrontend {
     /// Grants principal `to` the permission `allows` on topics that match `topic`.
     async fn allow(&self, to: &str, allows: Permission, topic: &str) {
         let name = format!("{to}-{}", allows as i32);
@@ -75,12 +75,18 @@ async fn token_has_permissions_of_its_roles_until_revoked() {
     let request = v1::CreateTokenRequest { principal: "alice".into(), ..v1::CreateTokenRequest::default() };
     let created = frontend.backend.create_token(&frontend.admin, request).await.expect("a token");
     let registry = frontend.node.registry.view().borrow().registry.clone();
-    let alice = Token::read(&created.text).expect("the token is well-formed").holder(&registry).expect("the token is registered");
+    let alice = Token::read(&created.text)
+        .expect("the token is well-formed")
+        .authenticate(&registry)
+        .expect("the token is registered");
     let denied = frontend.publish(&alice).await.expect_err("alice has no role");
     assert_eq!(denied.code(), ErrorCode::PermissionDenied, "{}", denied.message);
     frontend.allow("alice", Permission::Publish, "t*").await;
     frontend.publish(&alice).await.expect("alice may publish");
-    assert_eq!(frontend.publish(&Caller::anonymous()).await.expect_err("the caller is anonymous").code(), ErrorCode::Unauthenticated);
+    assert_eq!(
+        frontend.publish(&Caller::anonymous()).await.expect_err("the caller is anonymous").code(),
+        ErrorCode::Unauthenticated
+    );
     let error = frontend.backend.tokens(&alice).await.expect_err("only administrators may list tokens");
     assert_eq!(error.code(), ErrorCode::PermissionDenied);
     let id = created.token.expect("the token exists").id;
@@ -92,7 +98,7 @@ async fn token_has_permissions_of_its_roles_until_revoked() {
 async fn subscription_ends_when_role_is_revoked() {
     let frontend = open().await;
     frontend.allow("bob", Permission::Subscribe, "t").await;
-    let bob = Caller::proven("bob", Proof::Certificate);
+    let bob = Caller::authenticated("bob", Credential::Certificate);
     let open = SubscribeOpen { topic: "t".into(), ..SubscribeOpen::default() };
     let open = SubscribeRequest { frame: Some(subscribe_request::Frame::Open(open)) };
     let requests = futures::stream::iter([Ok::<_, Error>(open)]).chain(futures::stream::pending());

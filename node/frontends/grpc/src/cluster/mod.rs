@@ -13,7 +13,7 @@ use weft_proto::v1;
 use weft_proto::v1::cluster_server::{self, ClusterServer};
 use weft_telemetry::VERSION;
 
-type Answer/*=>RpcResult*/<T> = Result<Response<T>, tonic::Status>;
+type RpcResult<T> = Result<Response<T>, tonic::Status>;
 
 /// Implements `weft.v1.Cluster`. Cheap to clone.
 #[derive(Clone)]
@@ -36,53 +36,53 @@ impl ClusterService {
 
 #[tonic::async_trait]
 impl cluster_server::Cluster for ClusterService {
-    async fn list_members(&self, _: Request<v1::ListMembersRequest>) -> Answer<v1::ListMembersResponse> {
+    async fn list_members(&self, _: Request<v1::ListMembersRequest>) -> RpcResult<v1::ListMembersResponse> {
         let view = self.cluster.view().map_err(status)?;
         Ok(Response::new(v1::ListMembersResponse { members: operate::members(&view) }))
     }
 
-    async fn get_status(&self, _: Request<v1::GetStatusRequest>) -> Answer<v1::ClusterStatus> {
+    async fn get_status(&self, _: Request<v1::GetStatusRequest>) -> RpcResult<v1::ClusterStatus> {
         self.cluster.status().map(Response::new).map_err(status)
     }
 
-    async fn list_shards(&self, _: Request<v1::ListShardsRequest>) -> Answer<v1::ListShardsResponse> {
+    async fn list_shards(&self, _: Request<v1::ListShardsRequest>) -> RpcResult<v1::ListShardsResponse> {
         let view = self.cluster.view().map_err(status)?;
         let shards = (0..view.registry.shards_total()).map(|shard| operate::shard(&view, ShardId(shard)));
         Ok(Response::new(v1::ListShardsResponse { shards: shards.collect() }))
     }
 
-    async fn list_decisions(&self, request: Request<v1::ListDecisionsRequest>) -> Answer<v1::ListDecisionsResponse> {
+    async fn list_decisions(&self, request: Request<v1::ListDecisionsRequest>) -> RpcResult<v1::ListDecisionsResponse> {
         self.cluster.explain(&caller(&request), request.get_ref()).await.map(Response::new).map_err(status)
     }
 
-    async fn transfer_shard(&self, request: Request<v1::TransferShardRequest>) -> Answer<v1::TransferShardResponse> {
+    async fn transfer_shard(&self, request: Request<v1::TransferShardRequest>) -> RpcResult<v1::TransferShardResponse> {
         let caller = caller(&request);
         let v1::TransferShardRequest { shard, node } = request.into_inner();
         let epoch = self.cluster.transfer(&caller, ShardId(shard), &node).await.map_err(status)?;
         Ok(Response::new(v1::TransferShardResponse { epoch: epoch.0 }))
     }
 
-    async fn drain_node(&self, request: Request<v1::DrainNodeRequest>) -> Answer<v1::DrainNodeResponse> {
+    async fn drain_node(&self, request: Request<v1::DrainNodeRequest>) -> RpcResult<v1::DrainNodeResponse> {
         let caller = caller(&request);
         let v1::DrainNodeRequest { node, undo, successor } = request.into_inner();
         let warnings = self.cluster.drain(&caller, &node, undo, successor).await.map_err(status)?;
         Ok(Response::new(v1::DrainNodeResponse { warnings }))
     }
 
-    async fn rebalance(&self, request: Request<v1::RebalanceRequest>) -> Answer<v1::RebalanceResponse> {
-        let moved = self.cluster.spread(&caller(&request)).await.map_err(status)?;
+    async fn rebalance(&self, request: Request<v1::RebalanceRequest>) -> RpcResult<v1::RebalanceResponse> {
+        let moved = self.cluster.balance_leaders(&caller(&request)).await.map_err(status)?;
         Ok(Response::new(v1::RebalanceResponse { leaders_moved: u32::try_from(moved).unwrap_or(u32::MAX) }))
     }
 
     async fn finalize_upgrade(
         &self,
         request: Request<v1::FinalizeUpgradeRequest>,
-    ) -> Answer<v1::FinalizeUpgradeResponse> {
+    ) -> RpcResult<v1::FinalizeUpgradeResponse> {
         let feature_level = self.cluster.finalize(&caller(&request)).await.map_err(status)?;
         Ok(Response::new(v1::FinalizeUpgradeResponse { feature_level }))
     }
 
-    async fn remove_node(&self, request: Request<v1::RemoveNodeRequest>) -> Answer<v1::RemoveNodeResponse> {
+    async fn remove_node(&self, request: Request<v1::RemoveNodeRequest>) -> RpcResult<v1::RemoveNodeResponse> {
         let caller = caller(&request);
         self.cluster.remove(&caller, &request.into_inner().node).await.map_err(status)?;
         Ok(Response::new(v1::RemoveNodeResponse {}))
@@ -90,7 +90,7 @@ impl cluster_server::Cluster for ClusterService {
 
     type WatchMembersStream = BoxStream<'static, Result<v1::WatchMembersResponse, tonic::Status>>;
 
-    async fn watch_members(&self, request: Request<v1::WatchMembersRequest>) -> Answer<Self::WatchMembersStream> {
+    async fn watch_members(&self, request: Request<v1::WatchMembersRequest>) -> RpcResult<Self::WatchMembersStream> {
         let heartbeat_ms = request.get_ref().heartbeat_ms;
         let timer = HeartbeatTimer::new(heartbeat_ms).map_err(status)?;
         let response = move |members| v1::WatchMembersResponse { members, heartbeat: false, heartbeat_ms };
@@ -111,8 +111,8 @@ impl cluster_server::Cluster for ClusterService {
         Ok(Response::new(responses.map_err(status).boxed()))
     }
 
-    async fn get_version(&self, _: Request<v1::GetVersionRequest>) -> Answer<v1::Version> {
-        let view = self.cluster.present();
+    async fn get_version(&self, _: Request<v1::GetVersionRequest>) -> RpcResult<v1::Version> {
+        let view = self.cluster.current_view();
         Ok(Response::new(v1::Version {
             version: VERSION.into(),
             feature_level: view.registry.level(),

@@ -108,7 +108,7 @@ struct TestFrontend {
 }
 
 async fn open() -> TestFrontend {
-    let registry = FakeRegistry::founded();
+    let registry = FakeRegistry::bootstrapped();
     let backend = Arc::new(Fake::default());
     let stop = CancellationToken::new();
     let topics = TopicAdmin::new(registry.store(), backend.clone());
@@ -189,7 +189,8 @@ async fn a_registry_with_one_voter_among_three_nodes_is_a_problem() {
     frontend.registry.run(Command::SeatsTaken(SeatsTaken { replica_ids: vec![1] }));
     let status = frontend.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
     assert_eq!((status.registry_voters, status.registry_failures_max), (1, 0));
-    let reported = |problem: &String| problem.contains("the registry cannot tolerate another failure: 1 of 3 nodes vote");
+    let reported =
+        |problem: &String| problem.contains("the registry cannot tolerate another failure: 1 of 3 nodes vote");
     assert!(status.problems.iter().any(reported), "{:?}", status.problems);
 }
 

@@ -16,7 +16,7 @@ pub(super) enum H2Client {
     /// Nothing has been sent.
     Waiting(SendResponse<Bytes>),
     /// The response headers have been sent.
-    Answering/*=>Responding*/(SendBody),
+    Responding(SendBody),
 }
 
 impl H2Client {
@@ -39,7 +39,7 @@ impl H2Client {
                 let _ = respond.send_response(response, true);
             }
             // Sending fails only if the client has disconnected.
-            H2Client::Answering(out) => drop(out.trailers(headers)),
+            H2Client::Responding(out) => drop(out.trailers(headers)),
         }
     }
 
@@ -47,7 +47,7 @@ impl H2Client {
     pub(super) fn reset(&mut self, reason: Reason) {
         match self {
             H2Client::Waiting(respond) => respond.send_reset(reason),
-            H2Client::Answering(out) => out.reset(reason),
+            H2Client::Responding(out) => out.reset(reason),
         }
     }
 }
@@ -56,7 +56,7 @@ impl BodySink<Http2Pool> for H2Client {
     async fn put(&mut self, part: BodyPart<Http2Pool>) -> Result<(), CallError> {
         match self {
             H2Client::Waiting(_) => unreachable!("response headers precede the body"),
-            H2Client::Answering(out) => out.put(part).await,
+            H2Client::Responding(out) => out.put(part).await,
         }
     }
 
@@ -66,7 +66,7 @@ impl BodySink<Http2Pool> for H2Client {
                 let _ = poll_fn(|context| respond.poll_reset(context)).await;
                 Err(CallError::Gone)
             }
-            H2Client::Answering(out) => out.due().await,
+            H2Client::Responding(out) => out.due().await,
         }
     }
 }
@@ -75,11 +75,11 @@ impl CallClient<Http2Pool> for H2Client {
     async fn head(&mut self, head: Response<()>, end: bool) -> Result<(), CallError> {
         let H2Client::Waiting(respond) = self else { unreachable!("response headers are sent once") };
         let stream = respond.send_response(head, end).map_err(|_| CallError::Gone)?;
-        *self = H2Client::Answering(if end { SendBody::ended(stream) } else { SendBody::new(stream, None) });
+        *self = H2Client::Responding(if end { SendBody::ended(stream) } else { SendBody::new(stream, None) });
         Ok(())
     }
 
     fn is_answered(&self) -> bool {
-        matches!(self, H2Client::Answering(_))
+        matches!(self, H2Client::Responding(_))
     }
 }

@@ -9,12 +9,12 @@ use weft_mesh::{BodyPart, BodySink, CallClient, CallError, Http2Pool, HttpBodySo
 use super::GrpcProxy;
 
 /// Starts the call and returns its response. Reading the response body drives the rest of the call.
-pub(super) async fn answer/*=>proxy_call*/(proxy: GrpcProxy, request: Request<Body>, caller: Caller) -> Response<Body> {
+pub(super) async fn proxy_call(proxy: GrpcProxy, request: Request<Body>, caller: Caller) -> Response<Body> {
     let (head, body) = request.into_parts();
     let work = |mut client: HttpResponseSink| async move {
         // An error in the request body means that the caller has abandoned the call.
         let body = HttpBodySource::new(body, |_| CallError::Gone);
-        match proxy.carry(Request::from_parts(head, ()), caller, body, &mut client).await {
+        match proxy.proxy(Request::from_parts(head, ()), caller, body, &mut client).await {
             Ok(()) | Err(CallError::Gone) => Ok(()),
             Err(CallError::Reset(code)) => {
                 fail(&mut client, &Status::from_error(Box::new(h2::Error::from(h2::Reason::from(code))))).await
@@ -22,7 +22,7 @@ pub(super) async fn answer/*=>proxy_call*/(proxy: GrpcProxy, request: Request<Bo
             Err(CallError::Failed(failed)) => fail(&mut client, &weft_api::status(failed.error)).await,
         }
     };
-    match weft_mesh::answer(work).await {
+    match weft_mesh::start_response(work).await {
         Ok(response) => response.map(Body::new),
         Err(_) => Status::internal("the call ended without a response").into_http(),
     }

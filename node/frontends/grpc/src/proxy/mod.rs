@@ -4,8 +4,8 @@
 
 mod client;
 mod in_process;
-mod read/*=>request*/;
 mod reflection;
+mod request;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +21,7 @@ use weft_cluster_base::caller::Caller;
 use weft_mesh::{BodySource, CallClient, CallError, CallProxy, Http2Pool};
 
 use client::H2Client;
-pub use reflection::{InstanceQuery, ask};
+pub use reflection::{InstanceQuery, query_instance};
 
 /// The gRPC proxy. Cheap to clone.
 #[derive(Clone)]
@@ -36,11 +36,11 @@ impl GrpcProxy {
     }
 
     /// Proxies one request, with exactly one outcome. Dropping the future resets the client's stream and cancels the call.
-    pub async fn serve/*=>handle*/(self, request: Request<RecvStream>, respond: SendResponse<Bytes>, caller: Caller) {
+    pub async fn handle(self, request: Request<RecvStream>, respond: SendResponse<Bytes>, caller: Caller) {
         let mut client = H2Client::new(respond);
         let (head, body) = request.into_parts();
         let source = self.calls.source(body);
-        match self.carry(Request::from_parts(head, ()), caller, source, &mut client).await {
+        match self.proxy(Request::from_parts(head, ()), caller, source, &mut client).await {
             Ok(()) | Err(CallError::Gone) => {}
             Err(CallError::Reset(code)) => client.reset(code.into()),
             Err(CallError::Failed(failed)) => client.fail(failed.error),
@@ -48,8 +48,8 @@ impl GrpcProxy {
     }
 
     /// Proxies an in-process request. Dropping the response cancels the call.
-    pub async fn answer/*=>handle_in_process*/(self, request: Request<Body>, caller: Caller) -> Response<Body> {
-        in_process::answer(self, request, caller).await
+    pub async fn handle_in_process(self, request: Request<Body>, caller: Caller) -> Response<Body> {
+        in_process::proxy_call(self, request, caller).await
     }
 
     /// Proxies a request to an instance and its response to `client`, enforces the deadline, and records the outcome in
@@ -57,19 +57,19 @@ impl GrpcProxy {
     ///
     /// # Errors
     /// Fails if the request is not valid gRPC, if the deadline passes, or if the mesh fails the call.
-    async fn carry/*=>proxy*/(
+    async fn proxy(
         &self,
         mut head: Request<()>,
         caller: Caller,
         source: impl BodySource<Http2Pool>,
         client: &mut impl CallClient<Http2Pool>,
     ) -> Result<(), CallError> {
-        let outcome = match read::call(&mut head, caller, Instant::now()) {
+        let outcome = match request::parse_call(&mut head, caller, Instant::now()) {
             Ok((mut call, head)) => {
                 let target =
                     weft_cluster_registry::policy::CallTarget { service: call.service, method: call.method, path: "" };
                 call.deadline = call.deadline.or_else(|| self.calls.default_deadline(call.namespace, &target));
-                until(call.deadline, pin!(self.calls.carry(&call, head, source, client))).await
+                with_deadline(call.deadline, pin!(self.calls.proxy(&call, head, source, client))).await
             }
             Err(error) => Err(error.into()),
         };
@@ -79,12 +79,14 @@ impl GrpcProxy {
 }
 
 /// Awaits `call`, and fails it if `deadline` passes first.
-async fn until/*=>with_deadline*/(
+async fn with_deadline(
     deadline: Option<Instant>,
     call: Pin<&mut impl Future<Output = Result<(), CallError>>>,
 ) -> Result<(), CallError> {
     match deadline {
-        Some(deadline) => tokio::time::timeout_at(deadline, call).await.unwrap_or_else(|_| Err(CallError::late())),
+        Some(deadline) => {
+            tokio::time::timeout_at(deadline, call).await.unwrap_or_else(|_| Err(CallError::deadline_exceeded()))
+        }
         None => call.await,
     }
 }

@@ -35,7 +35,7 @@ pub struct InstanceQuery {
 ///
 /// # Errors
 /// Fails if the call fails, or with `FAILED_PRECONDITION` if the instance does not support reflection.
-pub async fn ask/*=>query_instance*/(
+pub async fn query_instance(
     calls: &CallProxy<Http2Pool>,
     query: InstanceQuery,
     timeout: Duration,
@@ -60,7 +60,7 @@ pub async fn ask/*=>query_instance*/(
         match calls.unary(&call, &path, &request).await {
             Err(UnaryError::Refused(status)) if status.code() == Code::Unimplemented => {}
             Err(UnaryError::Refused(status)) => return Err(from_status(&status)),
-            Err(UnaryError::Failed(failure)) => return Err(said(failure, &call)),
+            Err(UnaryError::Failed(failure)) => return Err(to_api_error(failure, &call)),
             Ok(response) => {
                 let malformed =
                     |_| error(ErrorCode::OutcomeUnknown, "the instance's response is not a gRPC reflection response");
@@ -75,7 +75,7 @@ pub async fn ask/*=>query_instance*/(
     Err(error(ErrorCode::FailedPrecondition, message))
 }
 
-fn said/*=>to_api_error*/(failure: CallError, call: &CallSpec<'_>) -> Error {
+fn to_api_error(failure: CallError, call: &CallSpec<'_>) -> Error {
     match failure {
         CallError::Failed(failed) => failed.error,
         CallError::Reset(code) => {

@@ -23,16 +23,16 @@ use weft_proto::v1::ErrorCode;
 use fixture::{Instance, ProxyFixture, call, put, receive, request};
 
 /// Starts a node that is the home of one instance per port.
-async fn world/*=>node_with_instances*/(ports: &[u16], idempotent: &[&str]) -> (Arc<MemoryNet>, MeshTestNode) {
-    settled(CallsConfig::default(), ports, idempotent).await
+async fn node_with_instances(ports: &[u16], idempotent: &[&str]) -> (Arc<MemoryNet>, MeshTestNode) {
+    start_node(CallsConfig::default(), ports, idempotent).await
 }
 
 /// Starts a node with `config` that is the home of one instance.
-async fn configured/*=>node_with_config*/(config: CallsConfig) -> (Arc<MemoryNet>, MeshTestNode) {
-    settled(config, &[80], &[]).await
+async fn node_with_config(config: CallsConfig) -> (Arc<MemoryNet>, MeshTestNode) {
+    start_node(config, &[80], &[]).await
 }
 
-async fn settled/*=>start_node*/(config: CallsConfig, ports: &[u16], idempotent: &[&str]) -> (Arc<MemoryNet>, MeshTestNode) {
+async fn start_node(config: CallsConfig, ports: &[u16], idempotent: &[&str]) -> (Arc<MemoryNet>, MeshTestNode) {
     let net = MemoryNet::new();
     let node = MeshTestNode::start(&authority(), net.clone(), 1, config).await;
     let ids = 1..;
@@ -43,7 +43,7 @@ async fn settled/*=>start_node*/(config: CallsConfig, ports: &[u16], idempotent:
 
 #[tokio::test]
 async fn a_unary_call_passes_untouched() {
-    let (net, node) = world(&[80], &[]).await;
+    let (net, node) = node_with_instances(&[80], &[]).await;
     let instance = Instance::start(&net, 80);
     let client = node.client().await;
     let mut head = request("Unary");
@@ -52,7 +52,7 @@ async fn a_unary_call_passes_untouched() {
     assert_eq!((answer.http.as_u16(), &answer.data[..]), (200, &b"hello"[..]));
     assert_eq!(answer.headers["answer-bin"], "AAEC");
     assert_eq!(answer.trailers["grpc-status"], "0");
-    let seen = instance.seen.lock();
+    let seen = instance.log.lock();
     assert_eq!((seen.headers["token-bin"].as_bytes(), seen.headers["te"].as_bytes()), (&b"AAEC"[..], &b"trailers"[..]));
     assert_eq!(seen.uri, "http://shop.example/t.Echo/Unary");
     assert!(!seen.headers.contains_key("grpc-timeout"));
@@ -62,7 +62,7 @@ async fn a_unary_call_passes_untouched() {
 
 #[tokio::test]
 async fn large_messages_pass_both_ways() {
-    let (net, node) = world(&[80], &[]).await;
+    let (net, node) = node_with_instances(&[80], &[]).await;
     let _instance = Instance::start(&net, 80);
     let client = node.client().await;
     let body = Bytes::from((0..5_000_000u32).map(|byte| byte as u8).collect::<Vec<_>>());
@@ -81,7 +81,7 @@ async fn large_messages_pass_both_ways() {
 
 #[tokio::test]
 async fn a_bidirectional_stream_answers_before_its_request_ends() {
-    let (net, node) = world(&[80], &[]).await;
+    let (net, node) = node_with_instances(&[80], &[]).await;
     let _instance = Instance::start(&net, 80);
     let mut client = node.client().await.ready().await.expect("open");
     let (response, mut send) = client.send_request(request("Stream"), false).expect("sent");
@@ -97,7 +97,7 @@ async fn a_bidirectional_stream_answers_before_its_request_ends() {
 
 #[tokio::test]
 async fn an_instances_status_and_its_details_pass() {
-    let (net, node) = world(&[80], &[]).await;
+    let (net, node) = node_with_instances(&[80], &[]).await;
     let _instance = Instance::start(&net, 80);
     let answer = call(&node.client().await, request("Status"), "").await.expect("a response");
     assert_eq!(answer.headers["grpc-status"], "5");
@@ -106,25 +106,25 @@ async fn an_instances_status_and_its_details_pass() {
 
 #[tokio::test]
 async fn the_deadline_is_passed_on_and_kept() {
-    let (net, node) = world(&[80], &[]).await;
+    let (net, node) = node_with_instances(&[80], &[]).await;
     let instance = Instance::start(&net, 80);
     let client = node.client().await;
     let mut timed = request("Unary");
     timed.headers_mut().insert("grpc-timeout", HeaderValue::from_static("2S"));
     call(&client, timed, "").await.expect("a response");
-    let left = left_us(&instance);
+    let left = received_timeout_us(&instance);
     assert!(left > 0 && left <= 2_000_000, "{left}");
 
     let mut timed = request("Silent");
     timed.headers_mut().insert("grpc-timeout", HeaderValue::from_static("300m"));
     let answer = call(&client, timed, "").await.expect("a response");
     assert_eq!((answer.code(), answer.status().code()), (ErrorCode::Deadline, tonic::Code::DeadlineExceeded));
-    until(|| instance.cut() == 1).await;
+    until(|| instance.cancelled() == 1).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_without_a_deadline_has_the_timeout_of_its_service() {
-    let (net, node) = world(&[80], &[]).await;
+    let (net, node) = node_with_instances(&[80], &[]).await;
     node.configure(|service| service.timeout_ms = 2_000);
     let instance = Instance::start(&net, 80);
     let client = node.client().await;
@@ -135,14 +135,14 @@ async fn a_call_without_a_deadline_has_the_timeout_of_its_service() {
             head.headers_mut().insert("grpc-timeout", HeaderValue::from_static(named));
         }
         assert_eq!(call(&client, head, "").await.expect("a response").code(), ErrorCode::Deadline);
-        assert_eq!((began.elapsed().as_secs(), left_us(&instance).div_ceil(1_000_000)), (seconds, seconds));
+        assert_eq!((began.elapsed().as_secs(), received_timeout_us(&instance).div_ceil(1_000_000)), (seconds, seconds));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn calls_with_the_same_key_go_to_the_same_instance() {
     let ports = [80, 81, 82, 83];
-    let (net, node) = world(&ports, &[]).await;
+    let (net, node) = node_with_instances(&ports, &[]).await;
     node.configure(|service| service.balance = weft_proto::v1::Balance::Keyed.into());
     let instances = ports.map(|port| Instance::start(&net, port));
     let client = node.client().await;
@@ -153,28 +153,29 @@ async fn calls_with_the_same_key_go_to_the_same_instance() {
             head.headers_mut().insert("weft-key", key.into());
             call(&client, head, "").await.expect("a response");
         }
-        let counts = instances.each_ref().map(|instance| std::mem::take(&mut instance.seen.lock().calls));
-        chosen.insert(counts.iter().position(|count| *count == 5).expect("one instance received all calls with the key"));
+        let counts = instances.each_ref().map(|instance| std::mem::take(&mut instance.log.lock().calls));
+        chosen
+            .insert(counts.iter().position(|count| *count == 5).expect("one instance received all calls with the key"));
     }
     assert!(chosen.len() > 1);
 }
 
 #[tokio::test]
 async fn a_cancelled_call_is_cancelled_at_the_instance() {
-    let (net, node) = world(&[80], &[]).await;
+    let (net, node) = node_with_instances(&[80], &[]).await;
     let instance = Instance::start(&net, 80);
     let mut client = node.client().await.ready().await.expect("open");
     let (response, send) = client.send_request(request("Silent"), true).expect("sent");
     until(|| instance.calls() == 1).await;
     drop((response, send));
-    until(|| instance.cut() == 1).await;
+    until(|| instance.cancelled() == 1).await;
     until(|| node.calls.metrics().open.get() == 0).await;
     assert_eq!(node.calls.metrics().cancelled.get(), 1);
 }
 
 #[tokio::test]
 async fn invalid_requests_get_descriptive_status() {
-    let (_net, node) = world(&[80], &[]).await;
+    let (_net, node) = node_with_instances(&[80], &[]).await;
     let client = node.client().await;
     let with = |change: fn(&mut http::Request<()>)| {
         let mut request = request("Unary");
@@ -210,7 +211,7 @@ async fn invalid_requests_get_descriptive_status() {
 
 #[tokio::test]
 async fn retries_calls_that_did_not_run() {
-    let (net, node) = world(&[80, 81], &[]).await;
+    let (net, node) = node_with_instances(&[80, 81], &[]).await;
     let one = Instance::start(&net, 80);
     let client = node.client().await;
     // Port 81 has no listener, so about half of the calls fail their first attempt.
@@ -221,7 +222,7 @@ async fn retries_calls_that_did_not_run() {
     assert!(node.failed.lock().iter().all(|(id, _)| id.0 == 2));
 
     // A stream reset with `REFUSED_STREAM` did not run either.
-    let (net, node) = world(&[80], &[]).await;
+    let (net, node) = node_with_instances(&[80], &[]).await;
     let one = Instance::start(&net, 80);
     let client = node.client().await;
     assert_eq!(call(&client, request("Refuse"), "x").await.expect("a response").status().code(), tonic::Code::Ok);
@@ -230,7 +231,7 @@ async fn retries_calls_that_did_not_run() {
 
 #[tokio::test]
 async fn graceful_instance_shutdown_loses_no_calls() {
-    let (net, node) = world(&[80], &[]).await;
+    let (net, node) = node_with_instances(&[80], &[]).await;
     let one = Instance::start(&net, 80);
     let client = node.client().await;
     for _ in 0..20 {
@@ -247,7 +248,7 @@ async fn graceful_instance_shutdown_loses_no_calls() {
 
 #[tokio::test]
 async fn outcome_is_unknown_if_any_attempt_may_have_run() {
-    let (net, node) = world(&[80, 81], &["t.Echo/Vanish"]).await;
+    let (net, node) = node_with_instances(&[80, 81], &["t.Echo/Vanish"]).await;
     // Port 81 has no listener, so some first or last attempts fail to connect.
     let one = Instance::start(&net, 80);
     let client = node.client().await;
@@ -264,7 +265,7 @@ async fn outcome_is_unknown_if_any_attempt_may_have_run() {
 
 #[tokio::test]
 async fn only_idempotent_calls_run_twice() {
-    let (net, node) = world(&[80, 81], &["t.Echo/Vanish"]).await;
+    let (net, node) = node_with_instances(&[80, 81], &["t.Echo/Vanish"]).await;
     let one = Instance::start(&net, 80);
     let two = Instance::start(&net, 81);
     let client = node.client().await;
@@ -273,7 +274,7 @@ async fn only_idempotent_calls_run_twice() {
     assert_eq!((one.calls() + two.calls()), 3, "attempts are limited by the retry policy");
     assert!(one.calls() > 0 && two.calls() > 0);
 
-    let (net, node) = world(&[80, 81], &[]).await;
+    let (net, node) = node_with_instances(&[80, 81], &[]).await;
     let one = Instance::start(&net, 80);
     let two = Instance::start(&net, 81);
     let client = node.client().await;
@@ -287,7 +288,7 @@ async fn only_idempotent_calls_run_twice() {
 
 #[tokio::test]
 async fn client_that_does_not_read_applies_backpressure() {
-    let (net, node) = world(&[80], &[]).await;
+    let (net, node) = node_with_instances(&[80], &[]).await;
     let instance = Instance::start(&net, 80);
     let mut client = node.client().await.ready().await.expect("open");
     let (response, mut send) = client.send_request(request("Stream"), false).expect("sent");
@@ -302,12 +303,12 @@ async fn client_that_does_not_read_applies_backpressure() {
     let stuck = tokio::time::timeout(Duration::from_millis(500), sending).await;
     assert!(stuck.is_err() && sent < 4 << 20, "{sent} bytes were accepted although the response is not read");
     drop((body, send));
-    until(|| instance.cut() == 1 && node.calls.metrics().open.get() == 0).await;
+    until(|| instance.cancelled() == 1 && node.calls.metrics().open.get() == 0).await;
 }
 
 #[tokio::test]
 async fn expired_call_reaches_no_instance() {
-    let (net, node) = world(&[80], &[]).await;
+    let (net, node) = node_with_instances(&[80], &[]).await;
     let instance = Instance::start(&net, 80);
     let client = node.client().await;
     for timeout in ["0m", "0n", "1n"] {
@@ -319,8 +320,8 @@ async fn expired_call_reaches_no_instance() {
 }
 
 /// Returns the `grpc-timeout` of the instance's last call, in microseconds.
-fn left_us/*=>received_timeout_us*/(instance: &Instance) -> u64 {
-    let seen = instance.seen.lock();
+fn received_timeout_us(instance: &Instance) -> u64 {
+    let seen = instance.log.lock();
     seen.headers["grpc-timeout"].to_str().expect("text").trim_end_matches('u').parse().expect("microseconds")
 }
 

@@ -34,17 +34,17 @@ impl Descriptors {
         ] {
             pool.decode_file_descriptor_set(set)?;
         }
-        Ok(Descriptors::of(&pool))
+        Ok(Descriptors::from_pool(&pool))
     }
 
     /// Decodes a service's registered `google.protobuf.FileDescriptorSet`. Returns `None` if this version cannot decode
     /// it.
     pub(super) fn registered(set: &[u8]) -> Option<Descriptors> {
         let set = FileDescriptorSet::decode(set).ok()?;
-        weft_schemas::pool(set.file).ok().as_ref().map(Descriptors::of)
+        weft_schemas::pool(set.file).ok().as_ref().map(Descriptors::from_pool)
     }
 
-    fn of/*=>from_pool*/(pool: &DescriptorPool) -> Descriptors {
+    fn from_pool(pool: &DescriptorPool) -> Descriptors {
         let mut symbols = HashMap::new();
         let mut note = |symbol: &str, file: FileDescriptor| drop(symbols.insert(symbol.into(), file.name().into()));
         for service in pool.services() {

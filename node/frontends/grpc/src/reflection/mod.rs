@@ -23,7 +23,7 @@ use tonic_reflection::pb::v1alpha;
 use tonic_reflection::pb::v1alpha::server_reflection_server as alpha_server;
 use tonic_reflection::pb::v1alpha::server_reflection_server::ServerReflectionServer as AlphaServer;
 use weft_cluster_base::caller::Caller;
-use weft_cluster_registry::access::{self, On};
+use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::Service;
 use weft_cluster_registry::view::ClusterView;
 use weft_host::BoxFuture;
@@ -34,9 +34,9 @@ use self::descriptors::{BUILT_IN, Descriptors};
 use super::health;
 
 /// The maximum number of services queried for one name. Those with the closest names are chosen.
-const SERVICES_ASKED_MAX/*=>SERVICES_QUERIED_MAX*/: usize = 1_024;
+const SERVICES_QUERIED_MAX: usize = 1_024;
 /// The maximum number of concurrent queries for one name.
-const ASKED_AT_ONCE_MAX/*=>CONCURRENT_QUERIES_MAX*/: usize = 32;
+const CONCURRENT_QUERIES_MAX: usize = 32;
 
 /// A reflection request for an instance of a user's service.
 pub struct ReflectionQuery {
@@ -63,7 +63,7 @@ pub type ReflectionResolver = Arc<
 #[derive(Clone)]
 pub struct ReflectionService {
     view: watch::Receiver<Arc<ClusterView>>,
-    ask/*=>resolver*/: ReflectionResolver,
+    resolver: ReflectionResolver,
     stop: CancellationToken,
 }
 
@@ -74,7 +74,7 @@ impl ReflectionService {
         resolver: ReflectionResolver,
         stop: CancellationToken,
     ) -> ReflectionService {
-        ReflectionService { view, ask: resolver, stop }
+        ReflectionService { view, resolver, stop }
     }
 
     /// The gRPC services: v1 and v1alpha.
@@ -103,13 +103,13 @@ impl ReflectionService {
     fn registered(&self, caller: &Caller, namespace: &str, grpc_service: &str) -> Option<Descriptors> {
         let view = self.view.borrow().clone();
         let record = view.registry.service_of_grpc(namespace, grpc_service)?.record();
-        access::check(&view, caller, Permission::Call, On::Service(namespace, &record.name)).ok()?;
+        access::check(&view, caller, Permission::Call, Resource::Service(namespace, &record.name)).ok()?;
         if record.descriptors.is_empty() { None } else { Descriptors::registered(&record.descriptors) }
     }
 
     /// Returns candidates that may define `name`: one gRPC service per registered service, longest common package
     /// prefix first.
-    fn near/*=>candidates*/(&self, namespace: &str, name: &str) -> Vec<String> {
+    fn candidates(&self, namespace: &str, name: &str) -> Vec<String> {
         let view = self.view.borrow();
         let shared =
             |service: &str| service.split('.').zip(name.split('.')).take_while(|(one, other)| one == other).count();
@@ -123,7 +123,7 @@ impl ReflectionService {
 }
 
 /// The state of one client's reflection stream.
-struct Conversation/*=>ReflectionSession*/ {
+struct ReflectionSession {
     reflection: ReflectionService,
     caller: Caller,
     hops: u32,
@@ -134,10 +134,10 @@ struct Conversation/*=>ReflectionSession*/ {
     registered: Option<Descriptors>,
 }
 
-impl Conversation {
-    fn new<T>(reflection: &ReflectionService, request: &Request<T>) -> Result<Conversation, Status> {
+impl ReflectionSession {
+    fn new<T>(reflection: &ReflectionService, request: &Request<T>) -> Result<ReflectionSession, Status> {
         let invalid = |message| weft_api::status(weft_api::error(ErrorCode::InvalidArgument, message));
-        Ok(Conversation {
+        Ok(ReflectionSession {
             reflection: reflection.clone(),
             caller: weft_api::caller(request),
             hops: http2::hops::read(request.metadata().as_ref()).map_err(invalid)?,
@@ -147,10 +147,10 @@ impl Conversation {
         })
     }
 
-    async fn answer/*=>handle*/(&mut self, request: ServerReflectionRequest) -> ServerReflectionResponse {
+    async fn handle(&mut self, request: ServerReflectionRequest) -> ServerReflectionResponse {
         let response = self.find(&request).await.unwrap_or_else(|status| {
             let error_code = status.code() as i32;
-            let error_message = weft_api::told(&status);
+            let error_message = weft_api::to_reflection_message(&status);
             MessageResponse::ErrorResponse(ErrorResponse { error_code, error_message })
         });
         ServerReflectionResponse {
@@ -163,11 +163,11 @@ impl Conversation {
     /// Looks up the file that defines `symbol` in the descriptors that its service was registered with.
     fn registered_file(&mut self, symbol: &str) -> Option<MessageResponse> {
         if let Some(file) = self.registered.as_ref().and_then(|known| known.file_of(symbol)) {
-            return Some(found(file));
+            return Some(file_response(file));
         }
         let service = self.reflection.service_of(&self.namespace, symbol)?;
         self.registered = self.reflection.registered(&self.caller, &self.namespace, &service);
-        self.registered.as_ref()?.file_of(symbol).map(found)
+        self.registered.as_ref()?.file_of(symbol).map(file_response)
     }
 
     async fn find(&mut self, request: &ServerReflectionRequest) -> Result<MessageResponse, Status> {
@@ -180,22 +180,22 @@ impl Conversation {
             }
             MessageRequest::FileByFilename(name) => {
                 if let Some(file) = self.registered.as_ref().and_then(|known| known.file(name)) {
-                    return Ok(found(file));
+                    return Ok(file_response(file));
                 }
                 match own.file(name) {
                     // An instance may have a file with the same name. If the last response came from an instance,
                     // prefer its file.
-                    Some(file) if self.last.is_none() => Ok(found(file)),
+                    Some(file) if self.last.is_none() => Ok(file_response(file)),
                     own => match self.search(request, None, "file", name).await {
                         Ok(answer) => Ok(answer),
-                        Err(status) => own.map(found).ok_or(status),
+                        Err(status) => own.map(file_response).ok_or(status),
                     },
                 }
             }
             MessageRequest::FileContainingSymbol(symbol) => {
                 if let Some(file) = own.file_of(symbol) {
                     (self.last, self.registered) = (None, None);
-                    return Ok(found(file));
+                    return Ok(file_response(file));
                 }
                 if let Some(answer) = self.registered_file(symbol) {
                     return Ok(answer);
@@ -227,9 +227,9 @@ impl Conversation {
         name: &str,
     ) -> Result<MessageResponse, Status> {
         let mut known = BTreeSet::new();
-        let near = self.reflection.near(&self.namespace, name);
+        let near = self.reflection.candidates(&self.namespace, name);
         let likely = service.iter().cloned().chain(self.last.clone()).chain(near);
-        let mut likely = likely.filter(|other| known.insert(other.clone())).take(SERVICES_ASKED_MAX);
+        let mut likely = likely.filter(|other| known.insert(other.clone())).take(SERVICES_QUERIED_MAX);
         let mut first_error = None;
         let mut concurrency = 1;
         loop {
@@ -238,7 +238,7 @@ impl Conversation {
                 let unknown = || Status::not_found(format!("no registered service defines the {kind} {name:?}"));
                 return Err(first_error.unwrap_or_else(unknown));
             }
-            let responses = join_all(batch.iter().map(|other| self.ask(other, request))).await;
+            let responses = join_all(batch.iter().map(|other| self.query(other, request))).await;
             for (other, response) in batch.into_iter().zip(responses) {
                 match response {
                     Ok(response) => {
@@ -253,11 +253,11 @@ impl Conversation {
             }
             // The first candidate usually succeeds. Otherwise double the concurrency, to avoid waiting for each service
             // in turn.
-            concurrency = ASKED_AT_ONCE_MAX.min(concurrency * 2);
+            concurrency = CONCURRENT_QUERIES_MAX.min(concurrency * 2);
         }
     }
 
-    async fn ask/*=>query*/(&self, grpc_service: &str, request: &ServerReflectionRequest) -> Result<MessageResponse, Status> {
+    async fn query(&self, grpc_service: &str, request: &ServerReflectionRequest) -> Result<MessageResponse, Status> {
         let query = ReflectionQuery {
             caller: self.caller.clone(),
             hops: self.hops,
@@ -276,28 +276,28 @@ impl Conversation {
     }
 }
 
-fn found/*=>file_response*/(file: &[u8]) -> MessageResponse {
+fn file_response(file: &[u8]) -> MessageResponse {
     MessageResponse::FileDescriptorResponse(FileDescriptorResponse { file_descriptor_proto: vec![file.to_vec()] })
 }
 
-type Answers/*=>ResponseStream*/<T> = BoxStream<'static, Result<T, Status>>;
-type Answer/*=>RpcResult*/<T> = Result<Response<Answers<T>>, Status>;
+type ResponseStream<T> = BoxStream<'static, Result<T, Status>>;
+type RpcResult<T> = Result<Response<ResponseStream<T>>, Status>;
 
 /// Serves a reflection stream, one request at a time. `decode` and `encode` convert from and to the stream's protocol
 /// version.
-fn converse/*=>serve_stream*/<Q: Send + 'static, A: Send + 'static>(
+fn serve_stream<Q: Send + 'static, A: Send + 'static>(
     reflection: &ReflectionService,
     request: Request<Streaming<Q>>,
     decode: fn(Q) -> Result<ServerReflectionRequest, Status>,
     encode: fn(ServerReflectionResponse) -> Result<A, Status>,
-) -> Answer<A> {
-    let session = Conversation::new(reflection, &request)?;
-    let next = move |(mut session, mut requests): (Conversation, Streaming<Q>)| async move {
+) -> RpcResult<A> {
+    let session = ReflectionSession::new(reflection, &request)?;
+    let next = move |(mut session, mut requests): (ReflectionSession, Streaming<Q>)| async move {
         let query = match requests.message().await.transpose()?.and_then(decode) {
             Ok(query) => query,
             Err(status) => return Some((Err(status), (session, requests))),
         };
-        let response = session.answer(query).await;
+        let response = session.handle(query).await;
         Some((encode(response), (session, requests)))
     };
     let responses = stream::unfold((session, request.into_inner()), next);
@@ -306,25 +306,25 @@ fn converse/*=>serve_stream*/<Q: Send + 'static, A: Send + 'static>(
 
 #[tonic::async_trait]
 impl server_reflection_server::ServerReflection for ReflectionService {
-    type ServerReflectionInfoStream = Answers<ServerReflectionResponse>;
+    type ServerReflectionInfoStream = ResponseStream<ServerReflectionResponse>;
 
     async fn server_reflection_info(
         &self,
         request: Request<Streaming<ServerReflectionRequest>>,
     ) -> Result<Response<Self::ServerReflectionInfoStream>, Status> {
-        converse(self, request, Ok, Ok)
+        serve_stream(self, request, Ok, Ok)
     }
 }
 
 #[tonic::async_trait]
 impl alpha_server::ServerReflection for ReflectionService {
-    type ServerReflectionInfoStream = Answers<v1alpha::ServerReflectionResponse>;
+    type ServerReflectionInfoStream = ResponseStream<v1alpha::ServerReflectionResponse>;
 
     async fn server_reflection_info(
         &self,
         request: Request<Streaming<v1alpha::ServerReflectionRequest>>,
     ) -> Result<Response<Self::ServerReflectionInfoStream>, Status> {
-        converse(self, request, |query| recast(&query), |response| recast(&response))
+        serve_stream(self, request, |query| recast(&query), |response| recast(&response))
     }
 }
 

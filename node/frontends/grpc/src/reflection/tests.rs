@@ -9,24 +9,27 @@ use weft_proto::internal::v1::{RegistryState, ServiceRecord};
 
 use super::*;
 
-type Asked/*=>QueryLog*/ = Arc<Mutex<Vec<String>>>;
+type QueryLog = Arc<Mutex<Vec<String>>>;
 
 /// Creates a session in a cluster with one user's service, whose instance returns the file "theirs" for every query.
-fn conversation() -> (Conversation, Asked) {
-    let answer = ServerReflectionResponse { message_response: Some(found(b"theirs")), ..Default::default() };
+fn conversation() -> (ReflectionSession, QueryLog) {
+    let answer = ServerReflectionResponse { message_response: Some(file_response(b"theirs")), ..Default::default() };
     conversation_with(Ok(answer))
 }
 
-type Told/*=>QueryResult*/ = Result<ServerReflectionResponse, weft_proto::v1::Error>;
+type QueryResult = Result<ServerReflectionResponse, weft_proto::v1::Error>;
 
 /// Like `conversation`, but the instance returns `answer`.
-fn conversation_with(answer: Told) -> (Conversation, Asked) {
+fn conversation_with(answer: QueryResult) -> (ReflectionSession, QueryLog) {
     conversation_of(&["shop.Cart"], move |_| answer.clone())
 }
 
 /// Creates a session with these gRPC services, each registered under the first part of its name. `answer` returns each
 /// service's response.
-fn conversation_of(services: &[&str], answer: impl Fn(&str) -> Told + Send + Sync + 'static) -> (Conversation, Asked) {
+fn conversation_of(
+    services: &[&str],
+    answer: impl Fn(&str) -> QueryResult + Send + Sync + 'static,
+) -> (ReflectionSession, QueryLog) {
     conversation_about(services.iter().map(|name| record(name)).collect(), answer)
 }
 
@@ -42,8 +45,8 @@ fn record(name: &str) -> ServiceRecord {
 /// Creates a session with these service records.
 fn conversation_about(
     services: Vec<ServiceRecord>,
-    answer: impl Fn(&str) -> Told + Send + Sync + 'static,
-) -> (Conversation, Asked) {
+    answer: impl Fn(&str) -> QueryResult + Send + Sync + 'static,
+) -> (ReflectionSession, QueryLog) {
     let state = RegistryState { cluster_id: 1, shards_total: 1, services, ..Default::default() };
     let view = ClusterView {
         me: NodeId(1),
@@ -56,7 +59,7 @@ fn conversation_about(
         audit_topic: Default::default(),
         as_of: Default::default(),
     };
-    let queried = Asked::default();
+    let queried = QueryLog::default();
     let noted = queried.clone();
     let ask: ReflectionResolver = Arc::new(move |query: ReflectionQuery| {
         let answer = answer(&query.grpc_service);
@@ -65,19 +68,19 @@ fn conversation_about(
     });
     let (_, view) = watch::channel(Arc::new(view));
     let reflection = ReflectionService::new(view, ask, CancellationToken::new());
-    (Conversation::new(&reflection, &Request::new(())).expect("no bad metadata"), queried)
+    (ReflectionSession::new(&reflection, &Request::new(())).expect("no bad metadata"), queried)
 }
 
-async fn ask/*=>send_query*/(conversation: &mut Conversation, query: MessageRequest) -> MessageResponse {
+async fn send_query(conversation: &mut ReflectionSession, query: MessageRequest) -> MessageResponse {
     let request = ServerReflectionRequest { host: String::new(), message_request: Some(query) };
-    conversation.answer(request).await.message_response.expect("an answer")
+    conversation.handle(request).await.message_response.expect("an answer")
 }
 
 #[tokio::test]
 async fn own_and_users_services_are_listed_together() {
     let (mut conversation, _) = conversation();
     let MessageResponse::ListServicesResponse(list) =
-        ask(&mut conversation, MessageRequest::ListServices(String::new())).await
+        send_query(&mut conversation, MessageRequest::ListServices(String::new())).await
     else {
         panic!("not a list");
     };
@@ -98,7 +101,7 @@ async fn symbols_are_found_where_they_are() {
     let symbol = |name: &str| MessageRequest::FileContainingSymbol(name.into());
     let file = |name: &str| MessageRequest::FileByFilename(name.into());
     for own in ["weft.v1.Events", "weft.v1.Events.Publish", "weft.v1.Event", "weft.v1.Event.key", "weft.v1.Ack"] {
-        let MessageResponse::FileDescriptorResponse(found) = ask(&mut conversation, symbol(own)).await else {
+        let MessageResponse::FileDescriptorResponse(found) = send_query(&mut conversation, symbol(own)).await else {
             panic!("no file of {own}");
         };
         let file = prost_types::FileDescriptorProto::decode(&*found.file_descriptor_proto[0]).expect("a descriptor");
@@ -106,13 +109,13 @@ async fn symbols_are_found_where_they_are() {
     }
     assert!(queried.lock().is_empty());
 
-    let theirs = found(b"theirs");
-    assert_eq!(ask(&mut conversation, symbol("shop.Cart.Get")).await, theirs);
-    assert_eq!(ask(&mut conversation, file("shop.proto")).await, theirs);
-    assert_eq!(ask(&mut conversation, symbol("shop.Item")).await, theirs);
+    let theirs = file_response(b"theirs");
+    assert_eq!(send_query(&mut conversation, symbol("shop.Cart.Get")).await, theirs);
+    assert_eq!(send_query(&mut conversation, file("shop.proto")).await, theirs);
+    assert_eq!(send_query(&mut conversation, symbol("shop.Item")).await, theirs);
     assert_eq!(*queried.lock(), ["shop.Cart"; 3]);
-    ask(&mut conversation, symbol("weft.v1.Events")).await;
-    assert_ne!(ask(&mut conversation, file("weft/v1/errors.proto")).await, theirs, "own again");
+    send_query(&mut conversation, symbol("weft.v1.Events")).await;
+    assert_ne!(send_query(&mut conversation, file("weft/v1/errors.proto")).await, theirs, "own again");
 }
 
 /// One of many services defines the type, and their names give no hint which. Some do not support reflection.
@@ -123,7 +126,7 @@ async fn queries_every_service_before_reporting_unknown_type() {
     let (mut conversation, queried) = conversation_of(&names, |service| {
         let unknown = ErrorResponse { error_code: Code::NotFound as i32, error_message: "no such type".into() };
         let message_response = match service {
-            "s33.Some" => found(b"theirs"),
+            "s33.Some" => file_response(b"theirs"),
             even if even.as_bytes()[2] % 2 == 0 => {
                 return Err(weft_api::error(ErrorCode::Internal, "there is no reflection"));
             }
@@ -132,13 +135,13 @@ async fn queries_every_service_before_reporting_unknown_type() {
         Ok(ServerReflectionResponse { message_response: Some(message_response), ..Default::default() })
     });
     let of = |name: &str| MessageRequest::FileContainingSymbol(name.into());
-    assert_eq!(ask(&mut conversation, of("types.Item")).await, found(b"theirs"));
+    assert_eq!(send_query(&mut conversation, of("types.Item")).await, file_response(b"theirs"));
     // The service that defined the last type is queried first.
     queried.lock().clear();
-    assert_eq!(ask(&mut conversation, of("types.Other")).await, found(b"theirs"));
+    assert_eq!(send_query(&mut conversation, of("types.Other")).await, file_response(b"theirs"));
     assert_eq!(*queried.lock(), ["s33.Some"]);
     let (mut conversation, queried) = conversation_of(&names, |_| Err(weft_api::error(ErrorCode::Internal, "none")));
-    let MessageResponse::ErrorResponse(unknown) = ask(&mut conversation, of("types.Item")).await else {
+    let MessageResponse::ErrorResponse(unknown) = send_query(&mut conversation, of("types.Item")).await else {
         panic!("no service defines the type")
     };
     assert_eq!((unknown.error_code, queried.lock().len()), (Code::NotFound as i32, 40));
@@ -148,9 +151,9 @@ async fn queries_every_service_before_reporting_unknown_type() {
 async fn a_failure_of_wefts_own_keeps_its_code() {
     let missing = weft_api::error(ErrorCode::NoInstance, "service default/shop has no instance to call");
     let (mut conversation, _) = conversation_with(Err(missing.clone()));
-    let answer = ask(&mut conversation, MessageRequest::FileContainingSymbol("shop.Cart".into())).await;
+    let answer = send_query(&mut conversation, MessageRequest::FileContainingSymbol("shop.Cart".into())).await;
     let MessageResponse::ErrorResponse(answer) = answer else { panic!("{answer:?}") };
-    assert_eq!(weft_api::from_told(answer.error_code, &answer.error_message), Some(missing));
+    assert_eq!(weft_api::from_reflection_message(answer.error_code, &answer.error_message), Some(missing));
 }
 
 #[test]
@@ -165,7 +168,7 @@ fn both_versions_are_one_on_the_wire() {
 
 /// Creates a session with a service that has registered descriptors, but whose instances do not support reflection.
 /// Also returns the expected response.
-fn conversation_about_a_registered() -> (Conversation, Asked, MessageResponse) {
+fn conversation_about_a_registered() -> (ReflectionSession, QueryLog, MessageResponse) {
     let mut set = prost_types::FileDescriptorSet::default();
     let request = prost_types::DescriptorProto { name: Some("Item".into()), ..Default::default() };
     let service = prost_types::ServiceDescriptorProto { name: Some("Cart".into()), ..Default::default() };
@@ -178,18 +181,22 @@ fn conversation_about_a_registered() -> (Conversation, Asked, MessageResponse) {
         ..Default::default()
     });
     let registered = ServiceRecord { descriptors: set.encode_to_vec().into(), ..record("shop.Cart") };
-    let refused: Told = Err(weft_api::error(ErrorCode::FailedPrecondition, "no reflection"));
+    let refused: QueryResult = Err(weft_api::error(ErrorCode::FailedPrecondition, "no reflection"));
     let (conversation, queried) = conversation_about(vec![registered], move |_| refused.clone());
-    (conversation, queried, found(&set.file[0].encode_to_vec()))
+    (conversation, queried, file_response(&set.file[0].encode_to_vec()))
 }
 
 #[tokio::test]
 async fn registered_descriptors_avoid_querying_instances() {
     let (mut conversation, queried, file) = conversation_about_a_registered();
     for symbol in ["shop.Cart", "shop.Item"] {
-        assert_eq!(ask(&mut conversation, MessageRequest::FileContainingSymbol(symbol.into())).await, file, "{symbol}");
+        assert_eq!(
+            send_query(&mut conversation, MessageRequest::FileContainingSymbol(symbol.into())).await,
+            file,
+            "{symbol}"
+        );
     }
-    assert_eq!(ask(&mut conversation, MessageRequest::FileByFilename("shop.proto".into())).await, file);
+    assert_eq!(send_query(&mut conversation, MessageRequest::FileByFilename("shop.proto".into())).await, file);
     assert!(queried.lock().is_empty());
 }
 
@@ -199,7 +206,7 @@ async fn descriptors_require_call_permission() {
     let view = ClusterView { enforces_access: true, ..ClusterView::clone(&conversation.reflection.view.borrow()) };
     conversation.reflection.view = watch::channel(Arc::new(view)).1;
     for symbol in ["shop.Cart", "shop.Item"] {
-        let answer = ask(&mut conversation, MessageRequest::FileContainingSymbol(symbol.into())).await;
+        let answer = send_query(&mut conversation, MessageRequest::FileContainingSymbol(symbol.into())).await;
         assert_ne!(answer, file, "{symbol}");
     }
     assert_eq!(*queried.lock(), ["shop.Cart"; 2], "the query falls through to the mesh, which reports the denial");

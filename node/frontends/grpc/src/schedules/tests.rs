@@ -63,13 +63,13 @@ fn named(name: &str) -> v1::ScheduleRequest {
     v1::ScheduleRequest { name: name.into(), namespace: String::new() }
 }
 
-fn refusal/*=>rejection*/<T: std::fmt::Debug>(result: Answer<T>) -> (ErrorCode, String) {
+fn rejection<T: std::fmt::Debug>(result: RpcResult<T>) -> (ErrorCode, String) {
     let error = from_status(&result.expect_err("the request is rejected"));
     (error.code(), error.message)
 }
 
 impl TestFrontend {
-    async fn create(&mut self, schedule: Schedule) -> Answer<Schedule> {
+    async fn create(&mut self, schedule: Schedule) -> RpcResult<Schedule> {
         self.client.create_schedule(v1::CreateScheduleRequest { schedule: Some(schedule) }).await
     }
 
@@ -110,7 +110,7 @@ async fn rejects_invalid_schedules() {
         (Schedule { topic: "none".into(), ..schedule(every(HOUR_MS)) }, ErrorCode::UnknownTopic, "\"none\""),
     ];
     for (schedule, code, part) in cases {
-        let (actual, message) = refusal(frontend.create(schedule).await);
+        let (actual, message) = rejection(frontend.create(schedule).await);
         assert!(actual == code && message.contains(part), "{actual:?} {message:?} in place of {code:?} {part:?}");
     }
     let listed =
@@ -124,7 +124,7 @@ async fn a_schedule_is_described_fired_paused_and_deleted() {
     let mut frontend = open().await;
     let created = frontend.create(schedule(cron("0 2 * * *", "Europe/Zurich"))).await.expect("made").into_inner();
     assert!(created.created_ms > 0 && created.namespace == "default", "{created:?}");
-    let twice = refusal(frontend.create(schedule(cron("0 3 * * *", ""))).await);
+    let twice = rejection(frontend.create(schedule(cron("0 3 * * *", ""))).await);
     assert!(twice.0 == ErrorCode::FailedPrecondition && twice.1.contains("already"), "{twice:?}");
 
     let described = frontend.described().await;
@@ -145,9 +145,9 @@ async fn a_schedule_is_described_fired_paused_and_deleted() {
 
     frontend.client.delete_schedule(named("nightly")).await.expect("deleted");
     for gone in [
-        refusal(frontend.client.delete_schedule(named("nightly")).await),
-        refusal(frontend.client.describe_schedule(named("nightly")).await),
-        refusal(frontend.client.fire_schedule(named("nightly")).await),
+        rejection(frontend.client.delete_schedule(named("nightly")).await),
+        rejection(frontend.client.describe_schedule(named("nightly")).await),
+        rejection(frontend.client.fire_schedule(named("nightly")).await),
     ] {
         assert!(gone.0 == ErrorCode::NotFound && gone.1.contains("nightly"), "{gone:?}");
     }
@@ -165,14 +165,15 @@ async fn a_ticket_is_looked_up_and_cancelled_once() {
         panic!("{published:?}")
     };
     let ticket = receipt.ticket.expect("a ticket in place of an offset");
-    let request = |partition, ticket| v1::TicketRequest { topic: "t".into(), namespace: String::new(), partition, ticket };
+    let request =
+        |partition, ticket| v1::TicketRequest { topic: "t".into(), namespace: String::new(), partition, ticket };
     let waits = frontend.client.describe_ticket(request(0, ticket)).await.expect("it is there").into_inner();
     assert_eq!((waits.state(), waits.deliver_at_ms), (TicketState::Waiting, deliver_at_ms));
     for _ in 0..2 {
         let ended = frontend.client.cancel_ticket(request(0, ticket)).await.expect("it is there").into_inner();
         assert_eq!((ended.state(), ended.offset), (TicketState::Cancelled, None));
     }
-    assert_eq!(refusal(frontend.client.describe_ticket(request(0, ticket + 1)).await).0, ErrorCode::NotFound);
-    assert_eq!(refusal(frontend.client.cancel_ticket(request(7, ticket)).await).0, ErrorCode::UnknownPartition);
+    assert_eq!(rejection(frontend.client.describe_ticket(request(0, ticket + 1)).await).0, ErrorCode::NotFound);
+    assert_eq!(rejection(frontend.client.cancel_ticket(request(7, ticket)).await).0, ErrorCode::UnknownPartition);
     frontend.node.stop().await;
 }

@@ -64,13 +64,13 @@ fn event(data: &str) -> Event {
     Event { data: data.to_owned().into(), ..Event::default() }
 }
 
-fn refusal/*=>rejection*/<T: std::fmt::Debug>(result: Answer<T>) -> (ErrorCode, String) {
+fn rejection<T: std::fmt::Debug>(result: RpcResult<T>) -> (ErrorCode, String) {
     let error = from_status(&result.expect_err("the request is rejected"));
     (error.code(), error.message)
 }
 
 impl TestFrontend {
-    async fn set(&mut self, text: &str, compatibility: Compatibility) -> Answer<v1::Schema> {
+    async fn set(&mut self, text: &str, compatibility: Compatibility) -> RpcResult<v1::Schema> {
         let topic = "t".to_owned();
         let definition = Some(json(text));
         let request =
@@ -78,7 +78,7 @@ impl TestFrontend {
         self.client.set_schema(request).await
     }
 
-    async fn check(&mut self, what: What) -> Answer<v1::CheckSchemaResponse> {
+    async fn check(&mut self, what: What) -> RpcResult<v1::CheckSchemaResponse> {
         let request = v1::CheckSchemaRequest { topic: "t".into(), what: Some(what), ..Default::default() };
         self.client.check_schema(request).await
     }
@@ -124,7 +124,10 @@ impl TestFrontend {
 async fn rejects_events_that_violate_topic_schema() {
     let mut frontend = open().await;
     assert_eq!(frontend.publish(&["anything"]).await, [None]);
-    assert_eq!(frontend.check(What::Event(event("anything"))).await.expect("the request is accepted").into_inner().version, 0);
+    assert_eq!(
+        frontend.check(What::Event(event("anything"))).await.expect("the request is accepted").into_inner().version,
+        0
+    );
     let set = frontend.set(ORDER, Compatibility::Unspecified).await.expect("it is a schema").into_inner();
     assert_eq!((set.version, set.compatibility()), (1, Compatibility::Backward));
 
@@ -137,14 +140,14 @@ async fn rejects_events_that_violate_topic_schema() {
     refused("/total: ", &answers[1]);
     refused("not valid JSON", &answers[2]);
 
-    let (code, message) = refusal(frontend.check(What::Event(event("{}"))).await);
+    let (code, message) = rejection(frontend.check(What::Event(event("{}"))).await);
     assert!(code == ErrorCode::SchemaMismatch && message.contains("total"), "{message}");
     let fits = frontend.check(What::Event(event(r#"{"total": 7}"#))).await.expect("it fits").into_inner();
     assert_eq!(fits.version, 1);
 
     let named = v1::DeleteSchemaRequest { topic: "t".into(), namespace: String::new() };
     frontend.client.delete_schema(named.clone()).await.expect("it is there");
-    assert_eq!(refusal(frontend.client.delete_schema(named).await).0, ErrorCode::NotFound);
+    assert_eq!(rejection(frontend.client.delete_schema(named).await).0, ErrorCode::NotFound);
     assert_eq!(frontend.publish(&["anything"]).await, [None]);
     frontend.node.stop().await;
 }
@@ -202,20 +205,20 @@ async fn new_version_must_meet_compatibility_setting() {
     let mut frontend = open().await;
     frontend.set(ORDER, Compatibility::Backward).await.expect("it is a schema");
     let wider = ORDER.replace("integer", "number");
-    let same = |answer: Answer<v1::Schema>| answer.expect("it is compatible").into_inner().version;
+    let same = |answer: RpcResult<v1::Schema>| answer.expect("it is compatible").into_inner().version;
     assert_eq!(frontend.check(What::Definition(json(&wider))).await.expect("it may follow").into_inner().version, 1);
     assert_eq!(same(frontend.set(&wider, Compatibility::Unspecified).await), 2);
     assert_eq!(same(frontend.set(&wider, Compatibility::Unspecified).await), 2, "nothing has changed");
-    let (code, message) = refusal(frontend.set(ORDER, Compatibility::Unspecified).await);
+    let (code, message) = rejection(frontend.set(ORDER, Compatibility::Unspecified).await);
     assert!(code == ErrorCode::SchemaMismatch && message.contains("/properties/total"), "{message}");
-    let (code, message) = refusal(frontend.set(r#"{"type": "what"}"#, Compatibility::Unspecified).await);
+    let (code, message) = rejection(frontend.set(r#"{"type": "what"}"#, Compatibility::Unspecified).await);
     assert!(code == ErrorCode::InvalidArgument && message.contains("/type"), "{message}");
     assert_eq!(same(frontend.set(ORDER, Compatibility::Forward).await), 3);
 
     let version = |version| v1::DescribeSchemaRequest { topic: "t".into(), version, ..Default::default() };
     let second = frontend.client.describe_schema(version(2)).await.expect("it is known").into_inner();
     assert_eq!((second.definition, second.first_version), (Some(json(&wider)), 1));
-    assert_eq!(refusal(frontend.client.describe_schema(version(9)).await).0, ErrorCode::NotFound);
+    assert_eq!(rejection(frontend.client.describe_schema(version(9)).await).0, ErrorCode::NotFound);
     let list =
         frontend.client.list_schemas(v1::ListSchemasRequest::default()).await.expect("a list").into_inner().schemas;
     assert_eq!(list.iter().map(|it| (&it.topic[..], it.version)).collect::<Vec<_>>(), [("t", 3)]);
@@ -236,7 +239,7 @@ async fn a_restored_schema_may_exceed_the_limits_on_new_schemas() {
     let request = v1::SetSchemaRequest { topic: "t".into(), definition, ..Default::default() };
 
     let mut frontend = open().await;
-    let (_, reason) = refusal(frontend.client.set_schema(request.clone()).await);
+    let (_, reason) = rejection(frontend.client.set_schema(request.clone()).await);
     assert!(reason.contains("schema_name_bytes_max"), "{reason}");
     let restored = frontend.client.set_schema(v1::SetSchemaRequest { restored: true, ..request }).await;
     assert_eq!(restored.expect("it is exempt").into_inner().version, 1);

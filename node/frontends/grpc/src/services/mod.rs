@@ -7,7 +7,7 @@ use weft_control::metadata::services as backend;
 use weft_proto::v1;
 use weft_proto::v1::services_server::{self, ServicesServer};
 
-type Answer/*=>RpcResult*/<T> = Result<Response<T>, tonic::Status>;
+type RpcResult<T> = Result<Response<T>, tonic::Status>;
 
 /// Implements `weft.v1.Services`. Cheap to clone.
 #[derive(Clone)]
@@ -30,11 +30,11 @@ impl services_server::Services for DiscoveryService {
     async fn register_instance(
         &self,
         request: Request<v1::RegisterInstanceRequest>,
-    ) -> Answer<v1::RegisterInstanceResponse> {
+    ) -> RpcResult<v1::RegisterInstanceResponse> {
         self.0.register(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 
-    async fn renew_instance(&self, request: Request<v1::RenewInstanceRequest>) -> Answer<v1::RenewInstanceResponse> {
+    async fn renew_instance(&self, request: Request<v1::RenewInstanceRequest>) -> RpcResult<v1::RenewInstanceResponse> {
         let caller = caller(&request);
         let ttl_ms = self.0.renew(&caller, InstanceId(request.into_inner().instance)).await.map_err(status)?;
         Ok(Response::new(v1::RenewInstanceResponse { ttl_ms }))
@@ -43,23 +43,26 @@ impl services_server::Services for DiscoveryService {
     async fn deregister_instance(
         &self,
         request: Request<v1::DeregisterInstanceRequest>,
-    ) -> Answer<v1::DeregisterInstanceResponse> {
+    ) -> RpcResult<v1::DeregisterInstanceResponse> {
         self.0.deregister(&caller(&request), request.into_inner()).await.map_err(status)?;
         Ok(Response::new(v1::DeregisterInstanceResponse {}))
     }
 
-    async fn configure_service(&self, request: Request<v1::ConfigureServiceRequest>) -> Answer<v1::Service> {
+    async fn configure_service(&self, request: Request<v1::ConfigureServiceRequest>) -> RpcResult<v1::Service> {
         self.0.configure(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 
-    async fn list_services(&self, request: Request<v1::ListServicesRequest>) -> Answer<v1::ListServicesResponse> {
+    async fn list_services(&self, request: Request<v1::ListServicesRequest>) -> RpcResult<v1::ListServicesResponse> {
         let services = self.0.list(&request.get_ref().namespace).await.map_err(status)?;
         let page = request.get_ref();
         let (services, next_page_token) = paginate(services, page.page_size, &page.page_token).map_err(status)?;
         Ok(Response::new(v1::ListServicesResponse { services, next_page_token }))
     }
 
-    async fn describe_service(&self, request: Request<v1::DescribeServiceRequest>) -> Answer<v1::ServiceDescription> {
+    async fn describe_service(
+        &self,
+        request: Request<v1::DescribeServiceRequest>,
+    ) -> RpcResult<v1::ServiceDescription> {
         let caller = caller(&request);
         let v1::DescribeServiceRequest { service, namespace, with_descriptors } = request.into_inner();
         let mut described = self.0.describe(&namespace, &service).await.map_err(status)?;

@@ -203,7 +203,10 @@ async fn rejects_invalid_requests() {
     let nothing = v1::DeregisterInstanceRequest::default();
     let both = v1::DeregisterInstanceRequest { instance: 1, address: "h1:80".into(), ..Default::default() };
     for request in [nothing, both] {
-        let status = services.deregister_instance(Request::new(request)).await.expect_err("the instance is missing or ambiguous");
+        let status = services
+            .deregister_instance(Request::new(request))
+            .await
+            .expect_err("the instance is missing or ambiguous");
         assert_eq!(from_status(&status).code(), ErrorCode::InvalidArgument);
     }
     let balance = v1::ConfigureServiceRequest { service: "shop".into(), balance: 9, ..Default::default() };

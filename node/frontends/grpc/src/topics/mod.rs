@@ -6,7 +6,7 @@ use weft_control::metadata::topics as backend;
 use weft_proto::v1;
 use weft_proto::v1::topics_server::{self, TopicsServer};
 
-type Answer/*=>RpcResult*/<T> = Result<Response<T>, tonic::Status>;
+type RpcResult<T> = Result<Response<T>, tonic::Status>;
 
 /// Implements `weft.v1.Topics`. Cheap to clone.
 #[derive(Clone)]
@@ -26,65 +26,65 @@ impl TopicsService {
 
 #[tonic::async_trait]
 impl topics_server::Topics for TopicsService {
-    async fn create_topic(&self, request: Request<v1::CreateTopicRequest>) -> Answer<v1::Topic> {
+    async fn create_topic(&self, request: Request<v1::CreateTopicRequest>) -> RpcResult<v1::Topic> {
         self.0.create(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 
-    async fn describe_topic(&self, request: Request<v1::DescribeTopicRequest>) -> Answer<v1::TopicDescription> {
+    async fn describe_topic(&self, request: Request<v1::DescribeTopicRequest>) -> RpcResult<v1::TopicDescription> {
         self.0.describe(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 
-    async fn list_topics(&self, request: Request<v1::ListTopicsRequest>) -> Answer<v1::ListTopicsResponse> {
+    async fn list_topics(&self, request: Request<v1::ListTopicsRequest>) -> RpcResult<v1::ListTopicsResponse> {
         let topics = self.0.list(&request.get_ref().namespace).await.map_err(status)?;
         let page = request.get_ref();
         let (topics, next_page_token) = paginate(topics, page.page_size, &page.page_token).map_err(status)?;
         Ok(Response::new(v1::ListTopicsResponse { topics, next_page_token }))
     }
 
-    async fn configure_topic(&self, request: Request<v1::ConfigureTopicRequest>) -> Answer<v1::Topic> {
+    async fn configure_topic(&self, request: Request<v1::ConfigureTopicRequest>) -> RpcResult<v1::Topic> {
         self.0.configure(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 
-    async fn delete_topic(&self, request: Request<v1::DeleteTopicRequest>) -> Answer<v1::DeleteTopicResponse> {
+    async fn delete_topic(&self, request: Request<v1::DeleteTopicRequest>) -> RpcResult<v1::DeleteTopicResponse> {
         self.0.delete(&caller(&request), request.into_inner()).await.map_err(status)?;
         Ok(Response::new(v1::DeleteTopicResponse {}))
     }
 
-    async fn list_groups(&self, request: Request<v1::ListGroupsRequest>) -> Answer<v1::ListGroupsResponse> {
+    async fn list_groups(&self, request: Request<v1::ListGroupsRequest>) -> RpcResult<v1::ListGroupsResponse> {
         let groups = self.0.groups(request.get_ref().clone()).await.map_err(status)?;
         let page = request.get_ref();
         let (groups, next_page_token) = paginate(groups, page.page_size, &page.page_token).map_err(status)?;
         Ok(Response::new(v1::ListGroupsResponse { groups, next_page_token }))
     }
 
-    async fn create_group(&self, request: Request<v1::CreateGroupRequest>) -> Answer<v1::Group> {
+    async fn create_group(&self, request: Request<v1::CreateGroupRequest>) -> RpcResult<v1::Group> {
         self.0.create_group(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 
-    async fn describe_group(&self, request: Request<v1::DescribeGroupRequest>) -> Answer<v1::GroupDescription> {
+    async fn describe_group(&self, request: Request<v1::DescribeGroupRequest>) -> RpcResult<v1::GroupDescription> {
         self.0.describe_group(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 
-    async fn delete_group(&self, request: Request<v1::DeleteGroupRequest>) -> Answer<v1::DeleteGroupResponse> {
+    async fn delete_group(&self, request: Request<v1::DeleteGroupRequest>) -> RpcResult<v1::DeleteGroupResponse> {
         self.0.delete_group(&caller(&request), request.into_inner()).await.map_err(status)?;
         Ok(Response::new(v1::DeleteGroupResponse {}))
     }
 
-    async fn configure_group(&self, request: Request<v1::ConfigureGroupRequest>) -> Answer<v1::Group> {
+    async fn configure_group(&self, request: Request<v1::ConfigureGroupRequest>) -> RpcResult<v1::Group> {
         self.0.configure_group(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 
-    async fn describe_flow(&self, request: Request<v1::DescribeFlowRequest>) -> Answer<v1::DescribeFlowResponse> {
+    async fn describe_flow(&self, request: Request<v1::DescribeFlowRequest>) -> RpcResult<v1::DescribeFlowResponse> {
         let groups = self.0.flow(&caller(&request), request.into_inner()).await.map_err(status)?;
         Ok(Response::new(v1::DescribeFlowResponse { groups }))
     }
 
-    async fn seek_group(&self, request: Request<v1::SeekGroupRequest>) -> Answer<v1::SeekGroupResponse> {
+    async fn seek_group(&self, request: Request<v1::SeekGroupRequest>) -> RpcResult<v1::SeekGroupResponse> {
         let positions = self.0.seek_group(&caller(&request), request.into_inner()).await.map_err(status)?;
         Ok(Response::new(v1::SeekGroupResponse { positions }))
     }
 
-    async fn settle_events(&self, request: Request<v1::SettleEventsRequest>) -> Answer<v1::SettleEventsResponse> {
+    async fn settle_events(&self, request: Request<v1::SettleEventsRequest>) -> RpcResult<v1::SettleEventsResponse> {
         let events = self.0.settle(&caller(&request), request.into_inner()).await.map_err(status)?;
         Ok(Response::new(v1::SettleEventsResponse { events }))
     }

@@ -119,7 +119,7 @@ struct TestFrontend {
 
 async fn open() -> TestFrontend {
     let owners = Arc::new(FakeOwners { silent: Mutex::new(2), behind: Mutex::default() });
-    let registry = FakeRegistry::founded();
+    let registry = FakeRegistry::bootstrapped();
     let topics = TopicsService::new(backend::TopicAdmin::new(registry.store(), owners.clone()));
     TestFrontend { registry, owners, client: TopicsClient::new(connect(topics.service()).await) }
 }

@@ -15,9 +15,9 @@ use weft_net::http2::timeout;
 use weft_proto::v1::ErrorCode;
 use weft_transcode::{read, read_all};
 
-use super::errors::Refusal;
-use super::invoke::{Beside, invoke};
-use super::response::Form;
+use super::errors::JsonApiError;
+use super::invoke::{CallContext, invoke};
+use super::response::ResponseFormat;
 use super::{Node, check_json};
 
 /// The timeout for fetching a service's descriptors.
@@ -32,15 +32,15 @@ pub(crate) async fn call(
     Path((service, method)): Path<(String, String)>,
     request: Request,
 ) -> Response {
-    answer(&node, &service, &method, request).await.unwrap_or_else(Refusal::into_response)
+    call_method(&node, &service, &method, request).await.unwrap_or_else(JsonApiError::into_response)
 }
 
-async fn answer/*=>call_method*/(node: &Node, service: &str, method: &str, request: Request) -> Result<Response, Refusal> {
-    let mut call_context = Beside::of(&request);
-    let form = Form::of(request.headers());
+async fn call_method(node: &Node, service: &str, method: &str, request: Request) -> Result<Response, JsonApiError> {
+    let mut call_context = CallContext::from_request(&request);
+    let form = ResponseFormat::from_accept(request.headers());
     let (head, body) = request.into_parts();
-    parameters(head.uri.query().unwrap_or_default(), &mut call_context.headers)?;
-    let body = node.read(body).await?;
+    apply_parameters(head.uri.query().unwrap_or_default(), &mut call_context.headers)?;
+    let body = node.read_body(body).await?;
     check_json(&head.headers, &body.bytes)?;
     let method = find(&describe(node, service, &call_context).await?, method)?;
     let messages = match method.is_client_streaming() {
@@ -48,11 +48,11 @@ async fn answer/*=>call_method*/(node: &Node, service: &str, method: &str, reque
         false => vec![read(&method.input(), &body.bytes)?],
     };
     let responses = invoke(node, &method, messages, call_context).await?;
-    form.of_method(&method).write(node, responses).await
+    form.for_method(&method).write(node, responses).await
 }
 
 /// Copies the query parameters `timeout` and `namespace` to the equivalent headers. Rejects any other parameter.
-fn parameters/*=>apply_parameters*/(query: &str, headers: &mut HeaderMap) -> Result<(), Problem> {
+fn apply_parameters(query: &str, headers: &mut HeaderMap) -> Result<(), Problem> {
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
         let invalid = |why: &str| Problem::from(error(ErrorCode::InvalidArgument, format!("{name}: {value:?} {why}")));
         match &*name {
@@ -71,7 +71,7 @@ fn parameters/*=>apply_parameters*/(query: &str, headers: &mut HeaderMap) -> Res
     Ok(())
 }
 
-async fn describe(node: &Node, service: &str, call_context: &Beside) -> Result<ServiceDescriptor, Problem> {
+async fn describe(node: &Node, service: &str, call_context: &CallContext) -> Result<ServiceDescriptor, Problem> {
     let namespace = call_context.headers.get(NAMESPACE).and_then(|name| name.to_str().ok()).unwrap_or_default();
     let mut headers = call_context.headers.clone();
     // The call's timeout does not apply to fetching descriptors.
@@ -84,7 +84,7 @@ async fn describe(node: &Node, service: &str, call_context: &Beside) -> Result<S
         request.extensions_mut().insert(query_caller.clone());
         request
     }));
-    let described = node.described.service(&caller, grpc, namespace, service, &metadata);
+    let described = node.descriptors.service(&caller, grpc, namespace, service, &metadata);
     match tokio::time::timeout(DESCRIBE_TIMEOUT, described).await {
         Ok(described) => described.map_err(|why| why.error().into()),
         Err(_) => {

@@ -8,10 +8,10 @@ use tonic::{Code, Status};
 use tonic_types::StatusExt;
 use weft_api::{DOMAIN, Problem, error, from_status};
 use weft_proto::v1::ErrorCode;
-use weft_transcode::Fault;
+use weft_transcode::FieldError;
 
 /// The failure of a JSON request.
-pub(super) enum Refusal/*=>JsonApiError*/ {
+pub(super) enum JsonApiError {
     /// An error from Weft.
     Problem(Problem),
     /// A gRPC status from a user's service.
@@ -40,12 +40,12 @@ const CODES: [(Code, &str, u16); 16] = [
     (Code::Unauthenticated, "UNAUTHENTICATED", 401),
 ];
 
-impl Refusal {
+impl JsonApiError {
     /// Returns the problem details.
     pub(super) fn json(&self) -> Value {
         match self {
-            Refusal::Problem(problem) => problem.json(),
-            Refusal::Service(status) => {
+            JsonApiError::Problem(problem) => problem.json(),
+            JsonApiError::Service(status) => {
                 let row = CODES.iter().find(|(code, ..)| *code == status.code());
                 let (_, name, http) = row.copied().unwrap_or(CODES[1]);
                 json!({
@@ -60,9 +60,9 @@ impl Refusal {
     }
 }
 
-impl IntoResponse for Refusal {
+impl IntoResponse for JsonApiError {
     fn into_response(self) -> Response {
-        if let Refusal::Problem(problem) = self {
+        if let JsonApiError::Problem(problem) = self {
             return problem.into_response();
         }
         let body = self.json();
@@ -72,24 +72,24 @@ impl IntoResponse for Refusal {
     }
 }
 
-impl From<Status> for Refusal {
-    fn from(status: Status) -> Refusal {
+impl From<Status> for JsonApiError {
+    fn from(status: Status) -> JsonApiError {
         match status.get_details_error_info().filter(|info| info.domain == DOMAIN) {
-            Some(_) => Refusal::Problem(from_status(&status).into()),
-            None => Refusal::Service(status),
+            Some(_) => JsonApiError::Problem(from_status(&status).into()),
+            None => JsonApiError::Service(status),
         }
     }
 }
 
-impl From<Problem> for Refusal {
-    fn from(problem: Problem) -> Refusal {
-        Refusal::Problem(problem)
+impl From<Problem> for JsonApiError {
+    fn from(problem: Problem) -> JsonApiError {
+        JsonApiError::Problem(problem)
     }
 }
 
-impl From<Fault> for Refusal {
-    fn from(fault: Fault) -> Refusal {
-        Refusal::Problem(error(ErrorCode::InvalidArgument, fault.to_string()).into())
+impl From<FieldError> for JsonApiError {
+    fn from(fault: FieldError) -> JsonApiError {
+        JsonApiError::Problem(error(ErrorCode::InvalidArgument, fault.to_string()).into())
     }
 }
 
@@ -99,11 +99,11 @@ mod tests {
 
     #[test]
     fn distinguishes_service_status_from_weft_error() {
-        let from_service = Refusal::from(Status::not_found("no such cart"));
+        let from_service = JsonApiError::from(Status::not_found("no such cart"));
         let body = from_service.json();
         assert_eq!((&body["code"], &body["detail"]), (&json!("NOT_FOUND"), &json!("no such cart")));
         assert_eq!(from_service.into_response().status(), 404);
         let own = weft_api::status(error(ErrorCode::UnknownTopic, "there is no topic"));
-        assert_eq!(Refusal::from(own).json()["code"], "UNKNOWN_TOPIC");
+        assert_eq!(JsonApiError::from(own).json()["code"], "UNKNOWN_TOPIC");
     }
 }

@@ -10,12 +10,12 @@ use tonic::metadata::MetadataMap;
 use tonic::{Status, Streaming};
 use weft_api::reflection::DynamicCodec;
 use weft_cluster_base::caller::Caller;
-use weft_net::http2::headers::OF_CONNECTION;
+use weft_net::http2::headers::CONNECTION_HEADERS;
 
 use super::Node;
 
 /// Headers that apply to the HTTP request itself. All others, except hop-by-hop headers, become gRPC metadata.
-const OF_NODE/*=>HTTP_ONLY_HEADERS*/: [HeaderName; 9] = [
+const HTTP_ONLY_HEADERS: [HeaderName; 9] = [
     header::ACCEPT,
     header::ACCEPT_ENCODING,
     header::CONTENT_ENCODING,
@@ -28,23 +28,23 @@ const OF_NODE/*=>HTTP_ONLY_HEADERS*/: [HeaderName; 9] = [
 ];
 
 /// The metadata and caller that an HTTP request passes to its gRPC call.
-pub(super) struct Beside/*=>CallContext*/ {
+pub(super) struct CallContext {
     /// The request headers that become metadata.
     pub(super) headers: HeaderMap,
     /// Holds the `Caller`, if the request has one.
     extensions: Extensions,
 }
 
-impl Beside {
-    pub(super) fn of/*=>from_request*/(request: &Request) -> Beside {
-        let passes = |name: &HeaderName| !OF_NODE.contains(name) && !OF_CONNECTION.contains(name);
+impl CallContext {
+    pub(super) fn from_request(request: &Request) -> CallContext {
+        let passes = |name: &HeaderName| !HTTP_ONLY_HEADERS.contains(name) && !CONNECTION_HEADERS.contains(name);
         let headers = request.headers().iter().filter(|(name, _)| passes(name));
         let headers = headers.map(|(name, value)| (name.clone(), value.clone())).collect();
         let mut extensions = Extensions::new();
         if let Some(caller) = request.extensions().get::<Caller>() {
             extensions.insert(caller.clone());
         }
-        Beside { headers, extensions }
+        CallContext { headers, extensions }
     }
 
     /// Returns the caller, which is anonymous by default.
@@ -61,7 +61,7 @@ pub(super) async fn invoke(
     node: &Node,
     method: &MethodDescriptor,
     messages: Vec<DynamicMessage>,
-    context: Beside,
+    context: CallContext,
 ) -> Result<Streaming<DynamicMessage>, Status> {
     let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
     let path = PathAndQuery::try_from(path).map_err(|error| Status::internal(format!("invalid path: {error}")))?;

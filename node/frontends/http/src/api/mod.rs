@@ -20,11 +20,11 @@ use serde_json::Value;
 use weft_api::Problem;
 use weft_cluster_registry::registry::names::shown;
 use weft_telemetry::VERSION;
-use weft_transcode::{Api, Missing, document, weft};
+use weft_transcode::{Api, RouteError, document, weft};
 
 pub(super) use call::call;
 
-use self::errors::Refusal;
+use self::errors::JsonApiError;
 use super::{HttpState as Node, page};
 
 /// The parts of the OpenAPI document that the route table lacks: its header, the error schema, and this frontend's own routes.
@@ -49,21 +49,21 @@ pub(super) async fn openapi() -> Response {
 }
 
 /// The fallback handler: serves gRPC-Web and the paths of the route table, and otherwise returns 404 or 405.
-pub(super) async fn other/*=>fallback*/(State(node): State<Node>, request: Request) -> Response {
-    if grpc_web::is_for_it(request.headers()) {
-        return grpc_web::answer(&node, request).await;
+pub(super) async fn fallback(State(node): State<Node>, request: Request) -> Response {
+    if grpc_web::is_grpc_web(request.headers()) {
+        return grpc_web::handle(&node, request).await;
     }
     let head = request.method() == Method::HEAD;
     let method = if head { "GET" } else { request.method().as_str() };
     let found = TABLE.find(method, request.uri().path());
     let found = match found {
         Ok(found) => found,
-        Err(Missing::Path) => {
-            return page::nothing(request.uri().clone(), request.headers().clone()).await.into_response();
+        Err(RouteError::Path) => {
+            return page::not_found(request.uri().clone(), request.headers().clone()).await.into_response();
         }
-        Err(Missing::Method(allowed)) => return not_allowed(&request, &allowed),
+        Err(RouteError::Method(allowed)) => return not_allowed(&request, &allowed),
     };
-    let response = response::to(&node, &found, request).await.unwrap_or_else(Refusal::into_response);
+    let response = response::handle_route(&node, &found, request).await.unwrap_or_else(JsonApiError::into_response);
     if head { response.map(|_| axum::body::Body::empty()) } else { response }
 }
 
@@ -72,7 +72,7 @@ fn not_allowed(request: &Request, allowed: &[&str]) -> Response {
     let path = shown(request.uri().path());
     let allowed = allowed.join(", ");
     let message = format!("{path} does not support {method}: use {allowed}");
-    let mut response = Problem::of_http(StatusCode::METHOD_NOT_ALLOWED, message).into_response();
+    let mut response = Problem::from_http_status(StatusCode::METHOD_NOT_ALLOWED, message).into_response();
     response.headers_mut().insert(ALLOW, HeaderValue::try_from(allowed).expect("the table's methods are plain text"));
     response
 }
@@ -89,7 +89,7 @@ fn check_json(headers: &HeaderMap, body: &[u8]) -> Result<(), Problem> {
     }
     let kind = if kind.is_empty() { "missing".into() } else { shown(kind) };
     let message = format!("the content type is {kind}: send application/json (curl does so with --json)");
-    Err(Problem::of_http(StatusCode::UNSUPPORTED_MEDIA_TYPE, message))
+    Err(Problem::from_http_status(StatusCode::UNSUPPORTED_MEDIA_TYPE, message))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use http::header::ACCEPT;
 
-use super::response::Form;
+use super::response::ResponseFormat;
 use super::*;
 
 #[test]
@@ -34,10 +34,11 @@ fn body_requires_json_content_type() {
 
 #[test]
 fn stream_is_a_list_only_if_client_accepts_only_json() {
-    let form = |accept| Form::of(&HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(accept))]));
-    assert_eq!(form("application/json"), Form::List);
+    let form =
+        |accept| ResponseFormat::from_accept(&HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(accept))]));
+    assert_eq!(form("application/json"), ResponseFormat::List);
     for events in ["*/*", "text/event-stream", "application/json, text/event-stream", ""] {
-        assert_eq!(form(events), Form::Events, "{events}");
+        assert_eq!(form(events), ResponseFormat::Events, "{events}");
     }
 }
 

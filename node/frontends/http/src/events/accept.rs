@@ -8,16 +8,16 @@ use weft_formats::cloudevents::{JSON, JSON_BATCH};
 use weft_formats::convert::Accept;
 use weft_proto::v1::Event;
 
-use super::Events;
+use super::EventsState;
 use super::observe::SERVER_SENT;
 use crate::request::{RequestContext, invalid};
 
 /// Media types in `Accept` that describe the response itself, not the events' data.
-const ANSWERS/*=>RESPONSE_TYPES*/: [&str; 4] = [JSON, JSON_BATCH, SERVER_SENT, "application/problem+json"];
+const RESPONSE_TYPES: [&str; 4] = [JSON, JSON_BATCH, SERVER_SENT, "application/problem+json"];
 
 /// The format in which a client wants event data.
 #[derive(Default)]
-pub(super) struct Accepted/*=>DataFormat*/ {
+pub(super) struct DataFormat {
     /// `None` if the client did not specify a format.
     accept: Option<Accept>,
     /// `accept` as the client wrote it.
@@ -28,18 +28,18 @@ pub(super) struct Accepted/*=>DataFormat*/ {
     group: Option<String>,
 }
 
-impl Accepted {
+impl DataFormat {
     /// Reads the format from the `accept` parameter, or else from the `Accept` header.
-    pub(super) fn of/*=>from_request*/(node: &Events, context: &RequestContext) -> Result<Accepted, Problem> {
-        let wanted = context.get("accept").map_or_else(|| of_data(context.header(ACCEPT)), str::to_owned);
+    pub(super) fn from_request(node: &EventsState, context: &RequestContext) -> Result<DataFormat, Problem> {
+        let wanted = context.get("accept").map_or_else(|| data_types(context.header(ACCEPT)), str::to_owned);
         let accept = (!wanted.is_empty()).then(|| Accept::parse(&wanted)).transpose();
         let accept = accept.map_err(|error| invalid(format!("accept: {error}")))?;
-        Ok(Accepted { accept, text: wanted, topic: Some((node.sessions.clone(), context.topic())), group: None })
+        Ok(DataFormat { accept, text: wanted, topic: Some((node.sessions.clone(), context.topic())), group: None })
     }
 
     /// Like `from_request`, but falls back to the consumer group's setting.
-    pub(super) fn of_consumer/*=>for_consumer*/(node: &Events, context: &RequestContext) -> Result<Accepted, Problem> {
-        Ok(Accepted { group: Some(context.group().name), ..Accepted::of(node, context)? })
+    pub(super) fn for_consumer(node: &EventsState, context: &RequestContext) -> Result<DataFormat, Problem> {
+        Ok(DataFormat { group: Some(context.group().name), ..DataFormat::from_request(node, context)? })
     }
 
     /// Returns the accepted formats as the client wrote them, or an empty string.
@@ -48,7 +48,7 @@ impl Accepted {
     }
 
     /// Converts an event's data to this format. If that fails, the data is unchanged and the event records the reason.
-    pub(super) fn write/*=>convert*/(&self, event: Event) -> Event {
+    pub(super) fn convert(&self, event: Event) -> Event {
         let Some((sessions, topic)) = &self.topic else { return event };
         let of_group =
             self.group.as_ref().filter(|_| self.accept.is_none()).and_then(|group| sessions.accept_of(topic, group));
@@ -58,13 +58,13 @@ impl Accepted {
 
 /// Returns the media types of an `Accept` header that apply to event data. A header with a `*` is ignored, because
 /// browsers and libraries send those by default.
-fn of_data/*=>data_types*/(header: &str) -> String {
+fn data_types(header: &str) -> String {
     if header.contains('*') {
         return String::new();
     }
     let is_response_type = |part: &str| {
         let name = part.split(';').next().unwrap_or_default().trim();
-        ANSWERS.iter().any(|media_type| media_type.eq_ignore_ascii_case(name))
+        RESPONSE_TYPES.iter().any(|media_type| media_type.eq_ignore_ascii_case(name))
     };
     header.split(',').filter(|part| !is_response_type(part)).collect::<Vec<_>>().join(",")
 }
@@ -87,7 +87,7 @@ mod tests {
             ("application/cloudevents-batch+json,application/xml;q=0.5", "application/xml;q=0.5"),
         ];
         for (header, wanted) in cases {
-            assert_eq!(of_data(header), wanted, "{header}");
+            assert_eq!(data_types(header), wanted, "{header}");
         }
     }
 }

@@ -14,15 +14,15 @@ use serde::{Deserialize, Deserializer};
 use tokio::time::Instant;
 use weft_api::Problem;
 use weft_api::checks::{self, ACK_RANGES_MAX};
-use weft_broker::sessions::polled::{GroupName, QualifiedName, SettleAction, event, read_tokens, write_token};
+use weft_broker::sessions::polled::{GroupName, QualifiedName, SettleAction, decode_event, read_tokens, write_token};
 use weft_cluster_registry::registry::names::shown;
-use weft_formats::cloudevents::{self, Delivered};
+use weft_formats::cloudevents::{self, DeliveredEvent};
 use weft_proto::v1::subscribe_request::Frame;
 use weft_proto::v1::{Delivery, Error, ExtendFrame, NackFrame, OffsetRange, StartAt, SubscribeOpen};
 
-use super::accept::Accepted;
-use super::{Events, json_bytes};
-use crate::body::{counted, without_bom};
+use super::accept::DataFormat;
+use super::{EventsState, json_bytes};
+use crate::body::{with_reservation, without_bom};
 use crate::cors::check_get;
 use crate::request::{RequestContext, invalid};
 
@@ -36,12 +36,16 @@ const WAIT_MAX: Duration = Duration::from_secs(600);
 const REASON_BYTES_MAX: usize = 1_024;
 
 /// Returns the group's next events, each with its token. The list is empty if none arrive within `wait`.
-pub(super) async fn next(State(node): State<Events>, method: Method, context: RequestContext) -> Result<Response, Problem> {
+pub(super) async fn next(
+    State(node): State<EventsState>,
+    method: Method,
+    context: RequestContext,
+) -> Result<Response, Problem> {
     if method == Method::GET {
         check_get(&context.headers)?;
     }
-    context.takes(&["accept", "filter", "max", "namespace", "start", "wait"])?;
-    let accepted = Accepted::of_consumer(&node, &context)?;
+    context.check_parameters(&["accept", "filter", "max", "namespace", "start", "wait"])?;
+    let accepted = DataFormat::for_consumer(&node, &context)?;
     let max = context.number("max", 1..=EVENTS_MAX)?.unwrap_or(EVENTS_DEFAULT) as usize;
     let wait = context.duration("wait", WAIT_MAX)?.unwrap_or(WAIT_DEFAULT);
     let polled = node.consumers.poll(&context.caller, open(&context)?, max, Instant::now() + wait).await?;
@@ -53,7 +57,7 @@ pub(super) async fn next(State(node): State<Events>, method: Method, context: Re
         body.push(b'}');
     }
     body.extend_from_slice(b"]}");
-    Ok(json_bytes(counted(body, node.memory.grant())?))
+    Ok(json_bytes(with_reservation(body, node.memory.grant())?))
 }
 
 /// Builds the subscription that a request specifies, without credit.
@@ -74,13 +78,13 @@ pub(super) fn write(
     group: &GroupName,
     topic: u32,
     delivery: &Delivery,
-    accepted: &Accepted,
+    accepted: &DataFormat,
     out: &mut Vec<u8>,
 ) -> Result<(), Error> {
     // Names have no characters that JSON escapes.
     out.extend_from_slice(format!(r#""token":"{}","event":"#, write_token(group, topic, delivery)).as_bytes());
-    let event = accepted.write(event(delivery.event.clone())?);
-    let delivered = Delivered {
+    let event = accepted.convert(decode_event(delivery.event.clone())?);
+    let delivered = DeliveredEvent {
         namespace: &group.topic.namespace,
         topic: &group.topic.name,
         partition: delivery.partition,
@@ -104,7 +108,11 @@ pub(super) struct Ack {
 }
 
 /// Acks events, and responds once the acks are committed.
-pub(super) async fn ack(State(node): State<Events>, context: RequestContext, body: Body) -> Result<StatusCode, Problem> {
+pub(super) async fn ack(
+    State(node): State<EventsState>,
+    context: RequestContext,
+    body: Body,
+) -> Result<StatusCode, Problem> {
     let Ack { tokens, result } = read(&node, body, r#"{"tokens": ["..."], "result": "..."}"#).await?;
     checks::ack_result(result.as_bytes())?;
     let result = Bytes::from(result);
@@ -136,12 +144,16 @@ impl Nack {
 }
 
 /// Nacks events, so that they are redelivered or dead-lettered.
-pub(super) async fn nack(State(node): State<Events>, context: RequestContext, body: Body) -> Result<StatusCode, Problem> {
+pub(super) async fn nack(
+    State(node): State<EventsState>,
+    context: RequestContext,
+    body: Body,
+) -> Result<StatusCode, Problem> {
     let form = r#"{"tokens": ["..."], "delay": "5s", "reason": "...", "park": false}"#;
     let nack = Arc::new(read::<Nack>(&node, body, form).await?);
     let frame = || {
         let nack = nack.clone();
-        SettleAction::Tell(Box::new(move |ranges| Frame::Nack(nack.frame(ranges))))
+        SettleAction::Update(Box::new(move |ranges| Frame::Nack(nack.frame(ranges))))
     };
     settle(&node, &context, &nack.tokens, frame).await
 }
@@ -154,20 +166,24 @@ pub(super) struct Extend {
 }
 
 /// Restarts the ack deadline of events.
-pub(super) async fn extend(State(node): State<Events>, context: RequestContext, body: Body) -> Result<StatusCode, Problem> {
+pub(super) async fn extend(
+    State(node): State<EventsState>,
+    context: RequestContext,
+    body: Body,
+) -> Result<StatusCode, Problem> {
     let Extend { tokens } = read(&node, body, r#"{"tokens": ["..."]}"#).await?;
-    let frame = || SettleAction::Tell(Box::new(|ranges| Frame::Extend(ExtendFrame { ranges })));
+    let frame = || SettleAction::Update(Box::new(|ranges| Frame::Extend(ExtendFrame { ranges })));
     settle(&node, &context, &tokens, frame).await
 }
 
 /// Applies `action` to the events that `tokens` identify. Returns the first error, but still settles the other events.
 async fn settle(
-    node: &Events,
+    node: &EventsState,
     context: &RequestContext,
     tokens: &[String],
     action: impl Fn() -> SettleAction,
 ) -> Result<StatusCode, Problem> {
-    context.takes(&["namespace"])?;
+    context.check_parameters(&["namespace"])?;
     let target = context.group();
     let named = read_tokens(tokens)?;
     if named.is_empty() {
@@ -186,7 +202,7 @@ async fn settle(
     outcome
 }
 
-async fn read<T: DeserializeOwned>(node: &Events, body: Body, form: &str) -> Result<T, Problem> {
+async fn read<T: DeserializeOwned>(node: &EventsState, body: Body, form: &str) -> Result<T, Problem> {
     let body = node.read(body).await?;
     serde_json::from_slice(&without_bom(body.bytes.clone()))
         .map_err(|error| invalid(format!("the body is not {form}: {error}")))

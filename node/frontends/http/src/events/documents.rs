@@ -10,9 +10,9 @@ use weft_cluster_base::ids::TopicId;
 use weft_formats::cloudevents;
 use weft_proto::v1::Error;
 
-use super::Events;
-use super::accept::Accepted;
-use super::observe::Read;
+use super::EventsState;
+use super::accept::DataFormat;
+use super::observe::DecodedEvent;
 
 /// The size of all caches of a node together.
 const TOTAL_BYTES_MAX: usize = 32 << 20;
@@ -58,7 +58,7 @@ pub(super) struct DocumentEncoder {
     sessions: SessionManager,
     topic: QualifiedName,
     topic_id: TopicId,
-    accepted: Accepted,
+    accepted: DataFormat,
     cache: Arc<DocumentCache>,
 }
 
@@ -101,7 +101,12 @@ impl RecentDocuments {
 }
 
 impl DocumentEncoder {
-    pub(super) fn new(node: &Events, topic: QualifiedName, topic_id: TopicId, accepted: Accepted) -> DocumentEncoder {
+    pub(super) fn new(
+        node: &EventsState,
+        topic: QualifiedName,
+        topic_id: TopicId,
+        accepted: DataFormat,
+    ) -> DocumentEncoder {
         let cache = node.documents.cache(topic_id, accepted.text());
         DocumentEncoder { sessions: node.sessions.clone(), topic, topic_id, accepted, cache }
     }
@@ -126,7 +131,7 @@ impl DocumentEncoder {
 
     fn encode(&self, observed: ObservedEvent) -> Result<Arc<Document>, Error> {
         let mut json = Vec::new();
-        cloudevents::write_json(&Read::of(observed, &self.accepted)?.delivered(&self.topic), &mut json);
+        cloudevents::write_json(&DecodedEvent::decode(observed, &self.accepted)?.delivered(&self.topic), &mut json);
         let is_multiline = json.contains(&b'\n') || json.contains(&b'\r');
         Ok(Arc::new(Document { json: json.into(), is_multiline }))
     }

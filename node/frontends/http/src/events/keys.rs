@@ -8,18 +8,18 @@ use http::header::{
 use http::{HeaderMap, HeaderValue, StatusCode};
 use weft_api::{Problem, error};
 use weft_cluster_registry::registry::names::shown;
-use weft_formats::cloudevents::{Delivered, write_headers};
+use weft_formats::cloudevents::{DeliveredEvent, write_headers};
 use weft_proto::v1::condition::Expected;
 use weft_proto::v1::{Condition, ErrorCode, GetKeyRequest, StoredEvent};
 
-use super::Events;
+use super::EventsState;
 use crate::request::{RequestContext, invalid};
 
 /// Returns a key's latest event as a CloudEvent in binary mode.
-pub(super) async fn get(State(node): State<Events>, context: RequestContext) -> Result<Response, Problem> {
-    context.takes(&["namespace"])?;
+pub(super) async fn get(State(node): State<EventsState>, context: RequestContext) -> Result<Response, Problem> {
+    context.check_parameters(&["namespace"])?;
     let topic = context.topic();
-    let key = context.named("key");
+    let key = context.path_parameter("key");
     let request =
         GetKeyRequest { topic: topic.name.clone(), namespace: topic.namespace.clone(), key: key.clone().into() };
     let latest = node.sessions.get_key(&context.caller, request).await?.latest;
@@ -43,7 +43,7 @@ pub(super) async fn get(State(node): State<Events>, context: RequestContext) -> 
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     let namespace = &topic.namespace;
     let delivered =
-        Delivered { namespace, topic: &topic.name, partition, offset, epoch: 0, attempt: None, event: &event };
+        DeliveredEvent { namespace, topic: &topic.name, partition, offset, epoch: 0, attempt: None, event: &event };
     write_headers(&delivered, &mut headers);
     // A lookup does not report the epoch.
     headers.remove("ce-weftepoch");

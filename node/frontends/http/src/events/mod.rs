@@ -35,7 +35,7 @@ use super::page;
 
 /// The state of the event routes. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Events/*=>EventsState*/ {
+pub(super) struct EventsState {
     pub(super) sessions: SessionManager,
     pub(super) consumers: SharedConsumers,
     pub(super) documents: Arc<documents::DocumentCaches>,
@@ -45,16 +45,16 @@ pub(super) struct Events/*=>EventsState*/ {
     pub(super) stop: CancellationToken,
 }
 
-impl Events {
+impl EventsState {
     async fn read(&self, body: Body) -> Result<BufferedBody, Problem> {
         body::read(&self.memory, self.body_bytes_max, body).await
     }
 }
 
 /// Returns the routes for events.
-pub(super) fn routes<S: Clone + Send + Sync + 'static>(events: Events) -> Router<S> {
+pub(super) fn routes<S: Clone + Send + Sync + 'static>(events: EventsState) -> Router<S> {
     // axum would serve HEAD with the GET handler, which would consume events and discard them.
-    let next = get(consume::next).post(consume::next).head(page::other_method);
+    let next = get(consume::next).post(consume::next).head(page::method_not_allowed);
     Router::new()
         .route("/v1/topics/{topic}/events", post(publish::publish).get(observe::observe))
         .route("/v1/topics/{topic}/keys/{key}", get(keys::get))
@@ -64,7 +64,7 @@ pub(super) fn routes<S: Clone + Send + Sync + 'static>(events: Events) -> Router
         .route("/v1/topics/{topic}/groups/{group}/ack", post(consume::ack))
         .route("/v1/topics/{topic}/groups/{group}/nack", post(consume::nack))
         .route("/v1/topics/{topic}/groups/{group}/extend", post(consume::extend))
-        .method_not_allowed_fallback(page::other_method)
+        .method_not_allowed_fallback(page::method_not_allowed)
         .with_state(events)
 }
 

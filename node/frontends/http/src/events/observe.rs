@@ -13,17 +13,17 @@ use http::{HeaderMap, StatusCode};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use weft_api::Problem;
-use weft_broker::sessions::polled::{ANSWER_BYTES_MAX, ObservedEvent, PolledObserver, QualifiedName, event};
-use weft_formats::cloudevents::{self, Delivered, JSON_BATCH};
+use weft_broker::sessions::polled::{ObservedEvent, PolledObserver, QualifiedName, RESPONSE_BYTES_MAX, decode_event};
+use weft_formats::cloudevents::{self, DeliveredEvent, JSON_BATCH};
 use weft_net::budget::MemoryGrant;
 use weft_proto::v1::{Event, StartAt, SubscribeOpen};
 
-use super::Events;
-use super::accept::Accepted;
+use super::EventsState;
+use super::accept::DataFormat;
 use super::documents::DocumentEncoder;
 use super::event_ids::EventIds;
 use super::start::{self, LAST_EVENT_ID, PARAMETERS};
-use crate::body::{counted, reserve};
+use crate::body::{reserve, with_reservation};
 use crate::request::RequestContext;
 
 /// The default and maximum number of events per page.
@@ -46,7 +46,7 @@ const ENVELOPE_BYTES: usize = 384;
 pub(super) const SERVER_SENT: &str = "text/event-stream";
 
 /// Returns server-sent events or a page of events, depending on the `Accept` header.
-pub(super) async fn observe(State(node): State<Events>, context: RequestContext) -> Result<Response, Problem> {
+pub(super) async fn observe(State(node): State<EventsState>, context: RequestContext) -> Result<Response, Problem> {
     let accepted = context.header(ACCEPT).to_ascii_lowercase();
     let accepts = |kinds: &[&str]| {
         let mut named = accepted.split(',').map(|part| part.split(';').next().unwrap_or_default().trim());
@@ -63,13 +63,13 @@ pub(super) async fn observe(State(node): State<Events>, context: RequestContext)
     }
     let message =
         format!("events are available as {JSON_BATCH}, application/json or {SERVER_SENT}: accept one of these");
-    Err(Problem::of_http(StatusCode::NOT_ACCEPTABLE, message))
+    Err(Problem::from_http_status(StatusCode::NOT_ACCEPTABLE, message))
 }
 
 /// Returns up to `limit` stored events. If there are none, waits up to `wait` for new ones.
-async fn page(node: Events, context: &RequestContext, kind: &'static str) -> Result<Response, Problem> {
-    context.takes(&[&PARAMETERS[..], &["limit", "wait"]].concat())?;
-    let accepted = Accepted::of(&node, context)?;
+async fn page(node: EventsState, context: &RequestContext, kind: &'static str) -> Result<Response, Problem> {
+    context.check_parameters(&[&PARAMETERS[..], &["limit", "wait"]].concat())?;
+    let accepted = DataFormat::from_request(&node, context)?;
     let limit = context.number("limit", 1..=EVENTS_MAX)?.unwrap_or(EVENTS_DEFAULT) as usize;
     let wait = context.duration("wait", WAIT_MAX)?.unwrap_or_default();
     let open = start::open(context, StartAt::Earliest)?;
@@ -79,9 +79,10 @@ async fn page(node: Events, context: &RequestContext, kind: &'static str) -> Res
     let mut events = Vec::new();
     let mut bytes = 0;
     let mut grant = node.memory.grant();
-    let is_over = |observer: &PolledObserver| observer.is_over() || Instant::now() >= deadline || node.stop.is_cancelled();
-    while events.len() < limit && bytes < ANSWER_BYTES_MAX && !is_over(&observer) {
-        let more = observer.read(limit - events.len(), ANSWER_BYTES_MAX - bytes, deadline, &node.stop).await?;
+    let is_over =
+        |observer: &PolledObserver| observer.is_finished() || Instant::now() >= deadline || node.stop.is_cancelled();
+    while events.len() < limit && bytes < RESPONSE_BYTES_MAX && !is_over(&observer) {
+        let more = observer.read(limit - events.len(), RESPONSE_BYTES_MAX - bytes, deadline, &node.stop).await?;
         bytes += more.iter().map(|observed| observed.record.len()).sum::<usize>();
         reserve(&mut grant, bytes)?;
         events.extend(more);
@@ -90,11 +91,12 @@ async fn page(node: Events, context: &RequestContext, kind: &'static str) -> Res
         let offsets = observer.offsets().clone();
         let open = SubscribeOpen { start: StartAt::Offset.into(), offset: 0, partition: None, offsets, ..open };
         observer = PolledObserver::open(node.consumers.opener(), context.caller.clone(), open).await?;
-        events = observer.read(limit, ANSWER_BYTES_MAX, Instant::now() + wait, &node.stop).await?;
+        events = observer.read(limit, RESPONSE_BYTES_MAX, Instant::now() + wait, &node.stop).await?;
     }
     let topic = context.topic();
     let mut body = Vec::new();
-    let events = events.into_iter().map(|observed| Read::of(observed, &accepted)).collect::<Result<Vec<_>, _>>()?;
+    let events =
+        events.into_iter().map(|observed| DecodedEvent::decode(observed, &accepted)).collect::<Result<Vec<_>, _>>()?;
     cloudevents::write_batch(events.iter().map(|read| read.delivered(&topic)), &mut body);
     let mut headers = HeaderMap::from_iter([
         (CONTENT_TYPE, HeaderValue::from_static(kind)),
@@ -103,18 +105,18 @@ async fn page(node: Events, context: &RequestContext, kind: &'static str) -> Res
     if let Ok(token) = HeaderValue::from_str(&start::write(observer.offsets())) {
         headers.insert(LAST_EVENT_ID, token);
     }
-    Ok((headers, counted(body, grant)?).into_response())
+    Ok((headers, with_reservation(body, grant)?).into_response())
 }
 
 /// Streams server-sent events until the client disconnects, the subscription fails or the node shuts down.
-async fn stream(node: Events, context: &RequestContext) -> Result<Response, Problem> {
-    context.takes(&PARAMETERS)?;
-    let accepted = Accepted::of(&node, context)?;
+async fn stream(node: EventsState, context: &RequestContext) -> Result<Response, Problem> {
+    context.check_parameters(&PARAMETERS)?;
+    let accepted = DataFormat::from_request(&node, context)?;
     let open = start::open(context, StartAt::Now)?;
     let observer = PolledObserver::open(node.consumers.opener(), context.caller.clone(), open).await?;
     let grant = node.memory.grant();
     let encoder = DocumentEncoder::new(&node, context.topic(), observer.topic_id(), accepted);
-    let sent = Sent { encoder, observer, grant, stop: node.stop, phase: Phase::Opening };
+    let sent = SseStream { encoder, observer, grant, stop: node.stop, phase: Phase::Opening };
     // The client's reading drives the stream. Unread events wait in the session, under its limits.
     let body = futures::stream::unfold(sent, |mut sent| async move {
         let bytes = sent.next().await?;
@@ -145,7 +147,7 @@ fn event_stream(body: Body) -> Response {
 }
 
 /// A stream of server-sent events.
-struct Sent/*=>SseStream*/ {
+struct SseStream {
     encoder: DocumentEncoder,
     observer: PolledObserver,
     /// Memory reserved for data that the client has not yet read.
@@ -158,10 +160,10 @@ struct Sent/*=>SseStream*/ {
 enum Phase {
     Opening,
     Open,
-    Over/*=>Finished*/,
+    Finished,
 }
 
-impl Sent {
+impl SseStream {
     /// Returns the next chunk of the response, or `None` at its end.
     async fn next(&mut self) -> Option<Bytes> {
         match self.phase {
@@ -172,7 +174,7 @@ impl Sent {
                 let cursor = start::write(self.observer.offsets());
                 return Some(format!("retry: {}\nid: {cursor}\n\n", RECONNECT_TIME.as_millis()).into());
             }
-            Phase::Over => return None,
+            Phase::Finished => return None,
             Phase::Open => {}
         }
         // One event can wake many subscribers, so let other tasks run between them.
@@ -186,7 +188,7 @@ impl Sent {
             Ok(written) if written.is_empty() => Some(Bytes::from_static(b":\n\n")),
             Ok(written) => Some(written.into()),
             Err(problem) => {
-                self.phase = Phase::Over;
+                self.phase = Phase::Finished;
                 Some(format!("event: problem\ndata: {}\n\n", problem.json()).into())
             }
         }
@@ -222,21 +224,24 @@ fn write_field(out: &mut Vec<u8>, name: &str, value: &[u8]) {
 }
 
 /// A decoded event and its position.
-pub(super) struct Read/*=>DecodedEvent*/ {
+pub(super) struct DecodedEvent {
     partition: u32,
     offset: u64,
     epoch: u64,
     event: Event,
 }
 
-impl Read {
-    pub(super) fn of/*=>decode*/(observed: ObservedEvent, accepted: &Accepted) -> Result<Read, weft_proto::v1::Error> {
+impl DecodedEvent {
+    pub(super) fn decode(
+        observed: ObservedEvent,
+        accepted: &DataFormat,
+    ) -> Result<DecodedEvent, weft_proto::v1::Error> {
         let ObservedEvent { partition, offset, epoch, record, .. } = observed;
-        Ok(Read { partition, offset, epoch, event: accepted.write(event(record)?) })
+        Ok(DecodedEvent { partition, offset, epoch, event: accepted.convert(decode_event(record)?) })
     }
 
-    pub(super) fn delivered<'a>(&'a self, topic: &'a QualifiedName) -> Delivered<'a> {
-        Delivered {
+    pub(super) fn delivered<'a>(&'a self, topic: &'a QualifiedName) -> DeliveredEvent<'a> {
+        DeliveredEvent {
             namespace: &topic.namespace,
             topic: &topic.name,
             partition: self.partition,

@@ -15,10 +15,10 @@ use weft_api::checks::PUBLISH_EVENTS_MAX;
 use weft_api::{Problem, error, over};
 use weft_broker::sessions::polled::QualifiedName;
 use weft_cluster_registry::registry::names::shown;
-use weft_formats::cloudevents::{self, JSON_BATCH, Unreadable};
+use weft_formats::cloudevents::{self, CloudEventError, JSON_BATCH};
 use weft_proto::v1::{Ack, ErrorCode, Event, Handled, HandledAs, PublishRequest, Receipt, publish_result};
 
-use super::{Events, json_of, keys};
+use super::{EventsState, json_of, keys};
 use crate::body::without_bom;
 use crate::request::{RequestContext, invalid};
 
@@ -26,8 +26,12 @@ use crate::request::{RequestContext, invalid};
 pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 
 /// Publishes the events in the body, and responds with their receipts.
-pub(super) async fn publish(State(node): State<Events>, context: RequestContext, body: Body) -> Result<Response, Problem> {
-    context.takes(&["ack", "groups", "namespace", "timeout"])?;
+pub(super) async fn publish(
+    State(node): State<EventsState>,
+    context: RequestContext,
+    body: Body,
+) -> Result<Response, Problem> {
+    context.check_parameters(&["ack", "groups", "namespace", "timeout"])?;
     let ack = ack(context.get("ack"))?;
     let timeout = context.duration("timeout", TIMEOUT_MAX)?;
     let groups = context.get("groups").unwrap_or_default().split(',').filter(|name| !name.is_empty());
@@ -55,7 +59,7 @@ pub(super) async fn publish(State(node): State<Events>, context: RequestContext,
     let published = node.sessions.publish(context.caller, request, timeout).await?;
     let results: Vec<Result<Value, Problem>> = published.results.into_iter().map(|it| result(it.result)).collect();
     let new_offset = condition.and_then(|_| results.first()?.as_ref().ok()?["offset"].as_u64());
-    let mut response = answer(results, is_batch)?;
+    let mut response = build_response(results, is_batch)?;
     response.headers_mut().extend(new_offset.map(|offset| (ETAG, keys::entity_tag(offset))));
     Ok(response)
 }
@@ -90,7 +94,7 @@ fn single_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<&'a [u8], Pro
 
 /// Builds the response: the receipt or problem of a single event, or one result per event of a batch. A batch with any
 /// failure gets an error status, because many clients check nothing else.
-fn answer/*=>build_response*/(results: Vec<Result<Value, Problem>>, is_batch: bool) -> Result<Response, Problem> {
+fn build_response(results: Vec<Result<Value, Problem>>, is_batch: bool) -> Result<Response, Problem> {
     if !is_batch {
         let none = || Err(error(ErrorCode::Internal, "the publish has no outcome").into());
         return results.into_iter().next().unwrap_or_else(none).map(|receipt| json_of(&receipt));
@@ -118,11 +122,11 @@ pub(crate) fn ack(named: Option<&str>) -> Result<Ack, Problem> {
     }
 }
 
-fn unreadable(error: Unreadable) -> Problem {
+fn unreadable(error: CloudEventError) -> Problem {
     let message = error.to_string();
     match error {
-        Unreadable::MediaType(_) => Problem::of_http(StatusCode::UNSUPPORTED_MEDIA_TYPE, message),
-        Unreadable::TooMany => {
+        CloudEventError::MediaType(_) => Problem::from_http_status(StatusCode::UNSUPPORTED_MEDIA_TYPE, message),
+        CloudEventError::TooMany => {
             over(ErrorCode::TooLarge, "publish_events_max", PUBLISH_EVENTS_MAX as u64, message).into()
         }
         _ => invalid(message),

@@ -38,12 +38,12 @@ pub(super) fn open(context: &RequestContext, start: StartAt) -> Result<Subscribe
     };
     match (context.header(LAST_EVENT_ID), context.get("from")) {
         ("", None | Some("")) => Ok(open),
-        ("", Some(from)) => begin(open, from),
-        (last, _) => begin(open, last),
+        ("", Some(from)) => with_start(open, from),
+        (last, _) => with_start(open, last),
     }
 }
 
-fn begin/*=>with_start*/(open: SubscribeOpen, from: &str) -> Result<SubscribeOpen, Problem> {
+fn with_start(open: SubscribeOpen, from: &str) -> Result<SubscribeOpen, Problem> {
     let at = |start: StartAt, offset| SubscribeOpen { start: start.into(), offset, ..open.clone() };
     let last = from.strip_prefix('-').and_then(|count| count.parse().ok());
     if from == "earliest" {
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn parses_every_form_of_start_position() {
-        let parse = |from| begin(SubscribeOpen { partition: Some(1), ..SubscribeOpen::default() }, from);
+        let parse = |from| with_start(SubscribeOpen { partition: Some(1), ..SubscribeOpen::default() }, from);
         let cases = [
             ("earliest", StartAt::Earliest, 0, 0),
             ("latest", StartAt::Now, 0, 0),
@@ -144,7 +144,7 @@ mod tests {
             if let Some(offsets) = read(&text) {
                 assert_eq!(read(&write(&offsets)), Some(offsets));
             }
-            let _ = begin(SubscribeOpen::default(), &text);
+            let _ = with_start(SubscribeOpen::default(), &text);
         });
     }
 }

@@ -37,15 +37,15 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 const EVENTS: &str = "/v1/topics/t/events";
 const TRACE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
-pub(super) struct World/*=>TestFrontend*/ {
+pub(super) struct TestFrontend {
     pub(super) node: TestNode,
     pub(super) router: Router,
     pub(super) stop: CancellationToken,
 }
 
-impl World {
+impl TestFrontend {
     /// Starts a node with the topic `t`.
-    pub(super) async fn start(partitions: u32) -> World {
+    pub(super) async fn start(partitions: u32) -> TestFrontend {
         let node = node(&MemoryDisk::default()).await;
         node.topic(partitions).await;
         let stop = CancellationToken::new();
@@ -63,7 +63,7 @@ impl World {
             weft_auth::AuditLog::default(),
         );
         let opener = SubscriptionOpener { sessions: sessions.clone(), tasks: node.tasks.clone() };
-        let events = Events {
+        let events = EventsState {
             sessions,
             consumers: SharedConsumers::new(opener, stop.clone()),
             documents: Default::default(),
@@ -71,10 +71,10 @@ impl World {
             body_bytes_max: 64 << 10,
             stop: stop.clone(),
         };
-        World { node, router: routes(events).with_state(()), stop }
+        TestFrontend { node, router: routes(events).with_state(()), stop }
     }
 
-    async fn ask/*=>send*/(&self, request: &str, headers: &[(&str, &str)], body: &str) -> http::Response<Body> {
+    async fn send(&self, request: &str, headers: &[(&str, &str)], body: &str) -> http::Response<Body> {
         let (method, uri) = request.split_once(' ').expect("a method and a path");
         let mut request = Request::builder().method(method).uri(uri);
         for (name, value) in headers {
@@ -93,7 +93,7 @@ impl World {
         headers: &[(&str, &str)],
         body: &str,
     ) -> (StatusCode, HeaderMap, Value) {
-        let (head, body) = self.ask(request, headers, body).await.into_parts();
+        let (head, body) = self.send(request, headers, body).await.into_parts();
         let body = timeout(TIMEOUT, body.collect()).await.expect("in time").expect("it is whole").to_bytes();
         (head.status, head.headers, serde_json::from_slice(&body).unwrap_or_default())
     }
@@ -108,7 +108,8 @@ impl World {
 async fn next_sent(body: &mut Body) -> String {
     let mut sent = String::new();
     while !sent.contains("data: ") {
-        let frame = timeout(TIMEOUT, body.frame()).await.expect("in time").expect("the stream is open").expect("it is whole");
+        let frame =
+            timeout(TIMEOUT, body.frame()).await.expect("in time").expect("the stream is open").expect("it is whole");
         let data: Bytes = frame.into_data().expect("data");
         sent.push_str(std::str::from_utf8(&data).expect("text"));
     }
@@ -117,7 +118,7 @@ async fn next_sent(body: &mut Body) -> String {
 
 #[tokio::test]
 async fn events_are_published_in_every_mode_and_read_back() {
-    let frontend = World::start(1).await;
+    let frontend = TestFrontend::start(1).await;
     let post = format!("POST {EVENTS}?ack=committed&timeout=10s");
     let binary = [
         ("ce-specversion", "1.0"),
@@ -167,7 +168,11 @@ async fn events_are_published_in_every_mode_and_read_back() {
         "plain text cannot be converted to XML: {plain}"
     );
     let by_header = [("accept", "application/cloudevents-batch+json, application/xml")];
-    assert_eq!(frontend.json(&format!("GET {EVENTS}"), &by_header, "").await.2, xml, "the header selects the same format");
+    assert_eq!(
+        frontend.json(&format!("GET {EVENTS}"), &by_header, "").await.2,
+        xml,
+        "the header selects the same format"
+    );
     let (_, _, kept) = frontend.json(&format!("GET {EVENTS}?accept=*/*"), &by_header, "").await;
     assert_eq!(kept[0]["data"], json!({"total": 1}), "the parameter wins");
     let (_, _, none) = frontend.json(&format!("GET {EVENTS}?from=0:5"), &[], "").await;
@@ -177,10 +182,10 @@ async fn events_are_published_in_every_mode_and_read_back() {
 
 #[tokio::test]
 async fn server_sent_events_resume_from_last_event_id() {
-    let frontend = World::start(2).await;
+    let frontend = TestFrontend::start(2).await;
     let get = format!("GET {EVENTS}");
     let accept = ("accept", "text/event-stream");
-    let response = frontend.ask(&get, &[accept], "").await;
+    let response = frontend.send(&get, &[accept], "").await;
     assert_eq!(response.headers()["content-type"], "text/event-stream");
     let mut body = response.into_body();
     frontend.publish("one").await;
@@ -192,7 +197,7 @@ async fn server_sent_events_resume_from_last_event_id() {
     for data in ["two", "three"] {
         frontend.publish(data).await;
     }
-    let mut again = frontend.ask(&get, &[accept, ("last-event-id", &id)], "").await.into_body();
+    let mut again = frontend.send(&get, &[accept, ("last-event-id", &id)], "").await.into_body();
     let mut seen = next_sent(&mut again).await;
     while !(seen.contains("two") && seen.contains("three")) {
         seen.push_str(&next_sent(&mut again).await);
@@ -205,11 +210,12 @@ async fn server_sent_events_resume_from_last_event_id() {
 
 #[tokio::test]
 async fn observers_share_documents_only_with_those_of_their_format() {
-    let frontend = World::start(1).await;
+    let frontend = TestFrontend::start(1).await;
     let mut streams = Vec::new();
     for query in ["", "?accept=application/cbor", "", "?accept=application/cbor"] {
-        streams
-            .push(frontend.ask(&format!("GET {EVENTS}{query}"), &[("accept", "text/event-stream")], "").await.into_body());
+        streams.push(
+            frontend.send(&format!("GET {EVENTS}{query}"), &[("accept", "text/event-stream")], "").await.into_body(),
+        );
     }
     for total in [1, 2] {
         let data = format!("{{\"total\":\r\n{total}}}");
@@ -230,12 +236,13 @@ async fn observers_share_documents_only_with_those_of_their_format() {
 
 #[tokio::test]
 async fn a_group_is_polled_and_its_events_are_settled_by_token() {
-    let frontend = World::start(1).await;
+    let frontend = TestFrontend::start(1).await;
     let group = "/v1/topics/t/groups/g";
     frontend.publish("one").await;
     frontend.publish("two").await;
-    let next =
-        async |max: u32| frontend.json(&format!("GET {group}/next?max={max}&wait=20s"), &[], "").await.2["events"].clone();
+    let next = async |max: u32| {
+        frontend.json(&format!("GET {group}/next?max={max}&wait=20s"), &[], "").await.2["events"].clone()
+    };
     let tokens = |events: &Value| {
         let tokens: Vec<Value> =
             events.as_array().expect("events").iter().map(|event| event["token"].clone()).collect();
@@ -252,17 +259,20 @@ async fn a_group_is_polled_and_its_events_are_settled_by_token() {
     let again = next(5).await;
     assert_eq!((&again[0]["event"]["data"], &again[0]["event"]["weftattempt"]), (&json!("two"), &json!("2")));
     for action in ["extend", "ack"] {
-        assert_eq!(frontend.json(&format!("POST {group}/{action}"), &[], &tokens(&again)).await.0, StatusCode::NO_CONTENT);
+        assert_eq!(
+            frontend.json(&format!("POST {group}/{action}"), &[], &tokens(&again)).await.0,
+            StatusCode::NO_CONTENT
+        );
     }
     let (status, _, gone) = frontend.json(&format!("POST {group}/extend"), &[], &tokens(&again)).await;
     assert_eq!((status, &gone["code"]), (StatusCode::CONFLICT, &json!("FAILED_PRECONDITION")));
-    assert_eq!(frontend.ask(&format!("HEAD {group}/next"), &[], "").await.status(), StatusCode::METHOD_NOT_ALLOWED);
+    assert_eq!(frontend.send(&format!("HEAD {group}/next"), &[], "").await.status(), StatusCode::METHOD_NOT_ALLOWED);
     frontend.node.stop().await;
 }
 
 #[tokio::test]
 async fn invalid_requests_get_problem_details() {
-    let frontend = World::start(1).await;
+    let frontend = TestFrontend::start(1).await;
     let large = "x".repeat((64 << 10) + 1);
     let structured = ("content-type", "application/cloudevents+json");
     let cases: [(&str, &[(&str, &str)], &str, u16, &str); 12] = [
@@ -290,7 +300,7 @@ async fn invalid_requests_get_problem_details() {
         assert_eq!(headers["content-type"], "application/problem+json");
         assert_eq!(headers.contains_key("allow"), status == 405, "{request}");
     }
-    let options = frontend.ask("OPTIONS /v1/topics/t/events", &[], "").await;
+    let options = frontend.send("OPTIONS /v1/topics/t/events", &[], "").await;
     assert_eq!(options.status(), StatusCode::NO_CONTENT);
     let allow = options.headers()["allow"].to_str().expect("text");
     assert!(allow.contains("POST") && allow.contains("GET"), "{allow}");
@@ -299,18 +309,22 @@ async fn invalid_requests_get_problem_details() {
 
 #[tokio::test]
 async fn unread_responses_count_against_memory_budget() {
-    let frontend = World::start(1).await;
+    let frontend = TestFrontend::start(1).await;
     for _ in 0..20 {
         frontend.publish(&"x".repeat(60_000)).await;
     }
     let get = |limit: u32| format!("GET {EVENTS}?limit={limit}");
-    let unread = frontend.ask(&get(9), &[], "").await;
+    let unread = frontend.send(&get(9), &[], "").await;
     assert_eq!(unread.status(), StatusCode::OK);
     let (status, _, problem) = frontend.json(&get(9), &[], "").await;
     assert_eq!((status, &problem["limit"]), (StatusCode::TOO_MANY_REQUESTS, &json!("api.memory_max")), "{problem}");
     drop(unread);
     assert_eq!(frontend.json(&get(9), &[], "").await.0, StatusCode::OK);
-    assert_eq!(frontend.json(&get(20), &[], "").await.0, StatusCode::TOO_MANY_REQUESTS, "the page exceeds the whole budget");
+    assert_eq!(
+        frontend.json(&get(20), &[], "").await.0,
+        StatusCode::TOO_MANY_REQUESTS,
+        "the page exceeds the whole budget"
+    );
     frontend.node.stop().await;
 }
 
@@ -334,7 +348,7 @@ async fn set_message(node: &TestNode) {
 
 #[tokio::test]
 async fn topic_schema_determines_event_type() {
-    let frontend = World::start(1).await;
+    let frontend = TestFrontend::start(1).await;
     set_message(&frontend.node).await;
     let post = format!("POST {EVENTS}");
     for (kind, data) in [("application/protobuf", "\u{8}\u{5}"), ("application/json", r#"{"total": 6}"#)] {
@@ -360,7 +374,7 @@ async fn topic_schema_determines_event_type() {
 
 #[tokio::test]
 async fn a_consumer_gets_the_format_of_its_group_unless_it_names_one() {
-    let frontend = World::start(1).await;
+    let frontend = TestFrontend::start(1).await;
     let store = MetadataStore::new(Arc::new(frontend.node.registry.clone()), frontend.node.registry.view());
     let topic = frontend.node.registry.state().topic("default", "t").expect("it is there").id;
     let settings = Some(GroupSettings { accept: Some("application/cbor".into()), ..GroupSettings::default() });
@@ -381,7 +395,7 @@ async fn a_consumer_gets_the_format_of_its_group_unless_it_names_one() {
 
 #[tokio::test]
 async fn headers_give_a_plain_body_its_key_and_id() {
-    let frontend = World::start(1).await;
+    let frontend = TestFrontend::start(1).await;
     let post = format!("POST {EVENTS}");
     let headers = [("weft-key", "customer-7"), ("idempotency-key", "\"8e03\"")];
     frontend.json(&post, &headers, "plain").await;
@@ -399,7 +413,7 @@ async fn headers_give_a_plain_body_its_key_and_id() {
 
 #[tokio::test]
 async fn a_byte_order_mark_is_removed_from_json_only() {
-    let frontend = World::start(1).await;
+    let frontend = TestFrontend::start(1).await;
     for (content_type, body) in [
         ("application/json; charset=utf-8", r#"{"a":1}"#),
         ("application/cloudevents+json", r#"{"specversion":"1.0","id":"1","source":"s","type":"t","data":{"a":1}}"#),
@@ -417,11 +431,11 @@ async fn a_byte_order_mark_is_removed_from_json_only() {
 
 #[tokio::test]
 async fn a_transient_error_ends_a_stream_without_an_error_status() {
-    let frontend = World::start(1).await;
+    let frontend = TestFrontend::start(1).await;
     let accept = [("accept", "text/event-stream")];
-    assert_eq!(frontend.ask("GET /v1/topics/none/events", &accept, "").await.status(), StatusCode::NOT_FOUND);
+    assert_eq!(frontend.send("GET /v1/topics/none/events", &accept, "").await.status(), StatusCode::NOT_FOUND);
 
-    let World { node, router, .. } = frontend;
+    let TestFrontend { node, router, .. } = frontend;
     node.stop().await;
     tokio::time::pause();
     let request = Request::get(EVENTS).header(accept[0].0, accept[0].1).body(Body::empty()).expect("a valid request");

@@ -14,13 +14,13 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use weft_api::Problem;
 use weft_broker::files::StoredFile;
 
-use super::range::{Wanted, wanted};
-use super::{Transfers, disposition, id};
+use super::range::{RequestedRange, parse_range};
+use super::{FilesState, disposition, id};
 use crate::request::RequestContext;
 
 /// Streams a file. It is always an attachment, because a rendered file would run as a page of this origin.
 pub(super) async fn get(
-    State(frontend): State<Transfers>,
+    State(frontend): State<FilesState>,
     method: Method,
     context: RequestContext,
 ) -> Result<Response, Problem> {
@@ -34,16 +34,16 @@ pub(super) async fn get(
     let size = file.bytes();
     let if_range = context.header(IF_RANGE);
     let is_same = if_range.is_empty() || if_range == tag;
-    let range = match wanted(if is_same { context.header(RANGE) } else { "" }, size) {
-        Wanted::Whole => 0..size,
-        Wanted::Part(range) => {
+    let range = match parse_range(if is_same { context.header(RANGE) } else { "" }, size) {
+        RequestedRange::Whole => 0..size,
+        RequestedRange::Part(range) => {
             let Range { start, end } = range;
             headers.insert(CONTENT_RANGE, text(format!("bytes {start}-{}/{size}", end - 1)));
             range
         }
-        Wanted::Nothing => {
+        RequestedRange::Unsatisfiable => {
             let message = format!("the range is outside the file, which has {size} bytes");
-            let mut response = Problem::of_http(StatusCode::RANGE_NOT_SATISFIABLE, message).into_response();
+            let mut response = Problem::from_http_status(StatusCode::RANGE_NOT_SATISFIABLE, message).into_response();
             response.headers_mut().insert(CONTENT_RANGE, text(format!("bytes */{size}")));
             return Ok(response);
         }
@@ -55,12 +55,12 @@ pub(super) async fn get(
 }
 
 fn headers(file: &StoredFile, tag: &str) -> HeaderMap {
-    let kind = HeaderValue::from_str(&file.about().media_type);
+    let kind = HeaderValue::from_str(&file.metadata().media_type);
     HeaderMap::from_iter([
         (ACCEPT_RANGES, HeaderValue::from_static("bytes")),
         // Content never changes, but the file can be deleted, so caches must revalidate.
         (CACHE_CONTROL, HeaderValue::from_static("private, no-cache")),
-        (CONTENT_DISPOSITION, disposition::attachment(&file.about().name)),
+        (CONTENT_DISPOSITION, disposition::attachment(&file.metadata().name)),
         (CONTENT_TYPE, kind.unwrap_or(HeaderValue::from_static("application/octet-stream"))),
         (ETAG, text(tag.to_owned())),
         (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
@@ -73,7 +73,7 @@ fn text(value: String) -> HeaderValue {
 
 /// Returns a body that reads `range` as fast as the client consumes it.
 async fn body(
-    frontend: &Transfers,
+    frontend: &FilesState,
     context: &RequestContext,
     file: &StoredFile,
     range: Range<u64>,
@@ -81,7 +81,7 @@ async fn body(
     if range.is_empty() {
         return Ok(Body::empty());
     }
-    let grant = frontend.room()?;
+    let grant = frontend.reserve_chunks()?;
     let reading = frontend.files.read(&context.caller, file, range).await?;
     let parts = futures::stream::try_unfold((reading, grant), |(mut reading, grant)| async move {
         // An error aborts the body. The client detects the truncation from `Content-Length`.

@@ -25,24 +25,24 @@ use weft_broker::files::{FileUpload, HandledWait};
 use weft_cluster_registry::registry::names::shown;
 use weft_proto::v1::ErrorCode;
 
-use super::upload::{about, json_of, stored};
-use super::{Transfers, disposition};
-use crate::body::broken;
+use super::upload::{file_metadata, json_of, stored};
+use super::{FilesState, disposition};
+use crate::body::read_error;
 use crate::request::{RequestContext, invalid};
 
 /// The maximum number of bytes to scan for the next part of a form, or for the end of a part's headers.
 const HEAD_BYTES_MAX: usize = 1 << 20;
 
 /// Stores all files of a form.
-pub(super) async fn take/*=>receive*/(
-    frontend: &Transfers,
+pub(super) async fn receive(
+    frontend: &FilesState,
     context: &RequestContext,
     handling: &HandledWait,
     body: Body,
 ) -> Result<Response, Problem> {
     let boundary = multer::parse_boundary(context.header(CONTENT_TYPE)).map_err(unreadable)?;
     let unread = Arc::new(AtomicUsize::new(0));
-    let mut form = Multipart::new(by_turns(body, unread.clone()), boundary);
+    let mut form = Multipart::new(paced_stream(body, unread.clone()), boundary);
     let mut uploads = Vec::<FileUpload>::new();
     let mut fields = BTreeMap::new();
     while let Some(mut field) = form.next_field().await.map_err(unreadable)? {
@@ -63,7 +63,7 @@ pub(super) async fn take/*=>receive*/(
             return Err(over(ErrorCode::TooLarge, "form_files_max", FORM_FILES_MAX as u64, message).into());
         }
         let kind = field.headers().get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
-        let about = about(&name, kind);
+        let about = file_metadata(&name, kind);
         let mut upload = frontend.files.begin(&context.caller, &context.topic(), (about, None), handling).await?;
         let rest = field.map_err(unreadable).inspect(|_| unread.store(0, Ordering::Relaxed));
         upload.receive(stream::iter(first).map(Ok::<Bytes, Problem>).chain(rest)).await?;
@@ -74,7 +74,7 @@ pub(super) async fn take/*=>receive*/(
         return Err(invalid("the form has no file: send at least one field with a file name"));
     }
     let finishing = uploads.into_iter().map(|mut upload| {
-        upload.describe(&fields);
+        upload.set_fields(&fields);
         frontend.files.finish(upload, handling.clone())
     });
     let finished = join_all(finishing).await;
@@ -113,7 +113,7 @@ async fn add_text(
 
 /// Yields after each piece of the body, because multer buffers everything that is ready before it parses any of it.
 /// `unread` counts the bytes since the parser last made progress.
-fn by_turns/*=>paced_stream*/(body: Body, unread: Arc<AtomicUsize>) -> impl Stream<Item = Result<Bytes, BoxError>> + Send + 'static {
+fn paced_stream(body: Body, unread: Arc<AtomicUsize>) -> impl Stream<Item = Result<Bytes, BoxError>> + Send + 'static {
     let mut body = body.into_data_stream();
     let mut should_yield = false;
     stream::poll_fn(move |cx| {
@@ -136,7 +136,7 @@ fn by_turns/*=>paced_stream*/(body: Body, unread: Arc<AtomicUsize>) -> impl Stre
 fn unreadable(error: multer::Error) -> Problem {
     match error {
         multer::Error::StreamReadFailed(cause) => match cause.downcast::<axum::Error>() {
-            Ok(cause) => broken(&cause),
+            Ok(cause) => read_error(&cause),
             Err(cause) => invalid(format!("the form cannot be read: {cause}")),
         },
         error => invalid(format!("the form cannot be read: {error}")),

@@ -25,7 +25,7 @@ use super::request::RequestContext;
 use super::{cors, page};
 
 /// The response headers that CORS exposes to other origins.
-pub(super) const SHOWN/*=>EXPOSED_HEADERS*/: [HeaderName; 11] = [
+pub(super) const EXPOSED_HEADERS: [HeaderName; 11] = [
     CONTENT_DISPOSITION,
     LOCATION,
     tus::TUS_EXTENSION,
@@ -41,15 +41,15 @@ pub(super) const SHOWN/*=>EXPOSED_HEADERS*/: [HeaderName; 11] = [
 
 /// The state of the file routes. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Transfers/*=>FilesState*/ {
+pub(super) struct FilesState {
     pub(super) files: FileStore,
     /// The budget for chunks in transit from or to clients.
     pub(super) memory: MemoryBudget,
 }
 
-impl Transfers {
+impl FilesState {
     /// Reserves memory for one transfer: the current chunk, and the start of the next.
-    fn room/*=>reserve_chunks*/(&self) -> Result<MemoryGrant, Problem> {
+    fn reserve_chunks(&self) -> Result<MemoryGrant, Problem> {
         let mut grant = self.memory.grant();
         reserve(&mut grant, 2 * CHUNK_BYTES)?;
         Ok(grant)
@@ -57,9 +57,9 @@ impl Transfers {
 }
 
 /// Returns the routes for files, with their own CORS protection. `origins` is `api.cors_origins`.
-pub(super) fn routes(transfers: Transfers, origins: &[String]) -> Router {
-    let negotiated = |methods: MethodRouter<Transfers>| {
-        let methods: MethodRouter = methods.fallback(page::other_method).with_state(transfers.clone());
+pub(super) fn routes(transfers: FilesState, origins: &[String]) -> Router {
+    let negotiated = |methods: MethodRouter<FilesState>| {
+        let methods: MethodRouter = methods.fallback(page::method_not_allowed).with_state(transfers.clone());
         any_service(from_fn(tus::negotiate).layer(methods))
     };
     let uploads = Router::new()
@@ -69,14 +69,15 @@ pub(super) fn routes(transfers: Transfers, origins: &[String]) -> Router {
         cors::guard(uploads, origins).layer(from_fn_with_state(transfers.files.file_bytes_max(), tus::advertise));
     let downloads = Router::new()
         .route("/v1/files/{id}", get(download::get))
-        .method_not_allowed_fallback(page::other_method)
+        .method_not_allowed_fallback(page::method_not_allowed)
         .with_state(transfers);
     uploads.merge(cors::guard(downloads, origins))
 }
 
 /// Parses the file ID in the path. Returns 404 if it is malformed.
 fn id(context: &RequestContext) -> Result<FileId, Problem> {
-    let text = context.named("id");
-    let not_found = || Problem::of_http(http::StatusCode::NOT_FOUND, format!("there is no file {}", shown(&text)));
-    FileId::read(&text).ok_or_else(not_found)
+    let text = context.path_parameter("id");
+    let not_found =
+        || Problem::from_http_status(http::StatusCode::NOT_FOUND, format!("there is no file {}", shown(&text)));
+    FileId::parse(&text).ok_or_else(not_found)
 }

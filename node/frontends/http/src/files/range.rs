@@ -6,22 +6,22 @@ use std::ops::Range;
 
 /// The part of a file to serve.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Wanted/*=>RequestedRange*/ {
+pub(super) enum RequestedRange {
     /// The whole file: the header is absent, unsupported, or may be ignored.
     Whole,
     Part(Range<u64>),
     /// The range is outside the file.
-    Nothing/*=>Unsatisfiable*/,
+    Unsatisfiable,
 }
 
 /// Parses `header` for a file of `size` bytes. A header with several ranges is ignored, as the RFC allows.
-pub(super) fn wanted/*=>parse_range*/(header: &str, size: u64) -> Wanted {
+pub(super) fn parse_range(header: &str, size: u64) -> RequestedRange {
     let Some(range) = header.trim().strip_prefix("bytes=").and_then(|range| range.split_once('-')) else {
-        return Wanted::Whole;
+        return RequestedRange::Whole;
     };
     let number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().unwrap_or(u64::MAX));
     let range = match (range.0.trim(), range.1.trim()) {
-        ("", "") => return Wanted::Whole,
+        ("", "") => return RequestedRange::Whole,
         ("", last) => number(last).map(|last| size.saturating_sub(last)..size),
         (first, "") => number(first).map(|first| first..size),
         (first, last) => match (number(first), number(last)) {
@@ -30,9 +30,9 @@ pub(super) fn wanted/*=>parse_range*/(header: &str, size: u64) -> Wanted {
         },
     };
     match range {
-        None => Wanted::Whole,
-        Some(range) if range.start >= range.end => Wanted::Nothing,
-        Some(range) => Wanted::Part(range),
+        None => RequestedRange::Whole,
+        Some(range) if range.start >= range.end => RequestedRange::Unsatisfiable,
+        Some(range) => RequestedRange::Part(range),
     }
 }
 
@@ -43,24 +43,24 @@ mod tests {
     #[test]
     fn fuzz_ranges_are_within_the_file() {
         let cases = [
-            ("", Wanted::Whole),
-            ("bytes=0-0", Wanted::Part(0..1)),
-            ("bytes=5-", Wanted::Part(5..10)),
-            ("bytes=-3", Wanted::Part(7..10)),
-            ("bytes=-30", Wanted::Part(0..10)),
-            ("bytes=2-99999999999999999999999", Wanted::Part(2..10)),
-            ("bytes=10-", Wanted::Nothing),
-            ("bytes=-0", Wanted::Nothing),
-            ("bytes=5-2", Wanted::Whole),
-            ("bytes=0-1,4-5", Wanted::Whole),
-            ("pages=1-2", Wanted::Whole),
+            ("", RequestedRange::Whole),
+            ("bytes=0-0", RequestedRange::Part(0..1)),
+            ("bytes=5-", RequestedRange::Part(5..10)),
+            ("bytes=-3", RequestedRange::Part(7..10)),
+            ("bytes=-30", RequestedRange::Part(0..10)),
+            ("bytes=2-99999999999999999999999", RequestedRange::Part(2..10)),
+            ("bytes=10-", RequestedRange::Unsatisfiable),
+            ("bytes=-0", RequestedRange::Unsatisfiable),
+            ("bytes=5-2", RequestedRange::Whole),
+            ("bytes=0-1,4-5", RequestedRange::Whole),
+            ("pages=1-2", RequestedRange::Whole),
         ];
         for (header, expected) in cases {
-            assert_eq!(wanted(header, 10), expected, "{header}");
+            assert_eq!(parse_range(header, 10), expected, "{header}");
         }
-        assert_eq!(wanted("bytes=0-", 0), Wanted::Nothing);
+        assert_eq!(parse_range("bytes=0-", 0), RequestedRange::Unsatisfiable);
         weft_fuzz::run(&[b"bytes=1-2".to_vec(), b"bytes=-18446744073709551615".to_vec()], |input| {
-            if let Wanted::Part(range) = wanted(&String::from_utf8_lossy(input), 10) {
+            if let RequestedRange::Part(range) = parse_range(&String::from_utf8_lossy(input), 10) {
                 assert!(range.start < range.end && range.end <= 10, "{range:?}");
             }
         });

@@ -81,7 +81,7 @@ impl UploadHeaders {
         let content_type = request.header(CONTENT_TYPE).split(';').next().unwrap_or_default().trim();
         if headers.is_tus && !content_type.eq_ignore_ascii_case(TUS_CONTENT_TYPE) {
             let message = format!("the content type is {}: tus requires {TUS_CONTENT_TYPE}", shown(content_type));
-            return Err(Problem::of_http(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
+            return Err(Problem::from_http_status(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
         }
         Ok(headers)
     }

@@ -22,7 +22,7 @@ use weft_broker::sessions::{EventsConfig, ReplyInboxes, SessionManager};
 use weft_host::testing::MemoryDisk;
 
 use super::*;
-use crate::events::{self, Events};
+use crate::events::{self, EventsState};
 
 mod tus;
 
@@ -31,7 +31,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const FILES: &str = "/v1/topics/t/files";
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
-struct World/*=>TestFrontend*/ {
+struct TestFrontend {
     node: TestNode,
     router: Router,
 }
@@ -58,9 +58,9 @@ fn router_for(node: &TestNode, origins: &[String]) -> Router {
     );
     let opener = || SubscriptionOpener { sessions: sessions.clone(), tasks: node.tasks.clone() };
     let memory = MemoryBudget::new(64 << 20, Gauge::default());
-    let transfers = Transfers { files: FileStore::new(opener()), memory: memory.clone() };
+    let transfers = FilesState { files: FileStore::new(opener()), memory: memory.clone() };
     let consumers = SharedConsumers::new(opener(), stop.clone());
-    let events = Events {
+    let events = EventsState {
         sessions: sessions.clone(),
         consumers,
         documents: Default::default(),
@@ -71,15 +71,15 @@ fn router_for(node: &TestNode, origins: &[String]) -> Router {
     routes(transfers, origins).merge(events::routes(events))
 }
 
-impl World {
+impl TestFrontend {
     /// Starts a node with the topic `t`.
-    async fn start() -> World {
+    async fn start() -> TestFrontend {
         let node = node(&MemoryDisk::default()).await;
         node.topic(3).await;
-        World { router: router(&node), node }
+        TestFrontend { router: router(&node), node }
     }
 
-    async fn ask/*=>send*/(
+    async fn send(
         &self,
         request: &str,
         headers: &[(&str, &str)],
@@ -91,7 +91,8 @@ impl World {
             request = request.header(*name, *value);
         }
         let request = request.body(body.into()).expect("good");
-        let response = timeout(TIMEOUT, self.router.clone().oneshot(request)).await.expect("in time").expect("a response");
+        let response =
+            timeout(TIMEOUT, self.router.clone().oneshot(request)).await.expect("in time").expect("a response");
         let (head, body) = response.into_parts();
         let body = timeout(TIMEOUT, body.collect()).await.expect("in time").expect("it is whole").to_bytes();
         (head.status, head.headers, body)
@@ -103,12 +104,12 @@ impl World {
         headers: &[(&str, &str)],
         body: impl Into<Body>,
     ) -> (StatusCode, HeaderMap, Value) {
-        let (status, headers, body) = self.ask(request, headers, body).await;
+        let (status, headers, body) = self.send(request, headers, body).await;
         (status, headers, serde_json::from_slice(&body).unwrap_or_default())
     }
 
     /// Returns the files that have been announced to subscribers.
-    async fn told/*=>announced*/(&self) -> Vec<Value> {
+    async fn announced(&self) -> Vec<Value> {
         let request = "GET /v1/topics/t/events?filter=type%3Ddev.weft.file";
         let events = self.json(request, &[], "").await.2;
         events.as_array().expect("a page").iter().map(|event| event["data"].clone()).collect()
@@ -126,7 +127,7 @@ fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
 
 #[tokio::test]
 async fn a_file_comes_back_whole_and_in_parts() {
-    let frontend = World::start().await;
+    let frontend = TestFrontend::start().await;
     let sent = file(1_300_000);
     let headers =
         [("content-type", "text/html"), ("content-disposition", "attachment; filename*=UTF-8''%C3%BCber.html")];
@@ -136,48 +137,48 @@ async fn a_file_comes_back_whole_and_in_parts() {
         (&stored["size"], &stored["chunks"], &stored["name"]),
         (&json!(1_300_000), &json!(3), &json!("über.html"))
     );
-    let announced = frontend.told().await;
+    let announced = frontend.announced().await;
     assert_eq!((announced.len(), &announced[0]["id"], &announced[0]["sha256"]), (1, &stored["id"], &stored["sha256"]));
 
     let get = format!("GET {}", header(&headers, "location"));
-    let (status, headers, read) = frontend.ask(&get, &[], "").await;
+    let (status, headers, read) = frontend.send(&get, &[], "").await;
     assert!(status == StatusCode::OK && read == sent, "{} bytes came back", read.len());
     assert_eq!(header(&headers, "x-content-type-options"), "nosniff");
     assert!(header(&headers, "content-disposition").starts_with("attachment; "), "{headers:?}");
     assert_eq!(header(&headers, "content-type"), "text/html");
     let tag = header(&headers, "etag").to_owned();
     assert_eq!(tag.trim_matches('"'), stored["sha256"]);
-    assert_eq!(frontend.ask(&get, &[("if-none-match", &tag)], "").await.0, StatusCode::NOT_MODIFIED);
-    let head = frontend.ask(&get.replace("GET", "HEAD"), &[], "").await;
+    assert_eq!(frontend.send(&get, &[("if-none-match", &tag)], "").await.0, StatusCode::NOT_MODIFIED);
+    let head = frontend.send(&get.replace("GET", "HEAD"), &[], "").await;
     assert_eq!((header(&head.1, "content-length"), head.2.len()), ("1300000", 0));
 
     for (range, part) in
         [("bytes=0-9", 0..10), ("bytes=524280-524300", 524_280..524_301), ("bytes=-7", 1_299_993..1_300_000)]
     {
-        let (status, headers, read) = frontend.ask(&get, &[("range", range)], "").await;
+        let (status, headers, read) = frontend.send(&get, &[("range", range)], "").await;
         assert!(status == StatusCode::PARTIAL_CONTENT && read == sent[part.clone()], "{range}");
         assert_eq!(header(&headers, "content-range"), format!("bytes {}-{}/1300000", part.start, part.end - 1));
     }
-    let (status, headers, _) = frontend.ask(&get, &[("range", "bytes=1300000-")], "").await;
+    let (status, headers, _) = frontend.send(&get, &[("range", "bytes=1300000-")], "").await;
     assert_eq!((status.as_u16(), header(&headers, "content-range")), (416, "bytes */1300000"));
     let changed = [("range", "bytes=0-9"), ("if-range", "\"another\"")];
-    assert_eq!(frontend.ask(&get, &changed, "").await.0, StatusCode::OK);
+    assert_eq!(frontend.send(&get, &changed, "").await.0, StatusCode::OK);
 
     let (_, headers, empty) = frontend.json(&format!("POST {FILES}?name=none"), &[], "").await;
     assert_eq!((&empty["size"], &empty["media_type"]), (&json!(0), &json!("application/octet-stream")));
-    let (status, _, read) = frontend.ask(&format!("GET {}", header(&headers, "location")), &[], "").await;
+    let (status, _, read) = frontend.send(&format!("GET {}", header(&headers, "location")), &[], "").await;
     assert_eq!((status, read.len()), (StatusCode::OK, 0));
     frontend.node.stop().await;
 }
 
 #[tokio::test]
 async fn upload_resumes_on_another_node() {
-    let mut frontend = World::start().await;
+    let mut frontend = TestFrontend::start().await;
     let sent = file(2_000_000);
     // Create the upload with tus headers.
     let headers =
         [("upload-length", "2000000"), ("upload-metadata", "filename Li4vYS5iaW4="), ("tus-resumable", "1.0.0")];
-    let (status, headers, _) = frontend.ask(&format!("POST {FILES}"), &headers, "").await;
+    let (status, headers, _) = frontend.send(&format!("POST {FILES}"), &headers, "").await;
     assert_eq!((status, header(&headers, "upload-offset")), (StatusCode::CREATED, "0"));
     let upload = header(&headers, "location").to_owned();
     let (_, _, problem) = frontend.json(&format!("GET {}", upload.replace("uploads", "files")), &[], "").await;
@@ -188,65 +189,65 @@ async fn upload_resumes_on_another_node() {
         vec![Ok(sent[..700_001].to_vec().into()), Err(io::Error::other("it was cut"))];
     let patch = format!("PATCH {upload}");
     let body = Body::from_stream(futures::stream::iter(broken));
-    let (status, headers, _) = frontend.ask(&patch, &[("upload-offset", "0")], body).await;
+    let (status, headers, _) = frontend.send(&patch, &[("upload-offset", "0")], body).await;
     assert_eq!((status, header(&headers, "upload-offset")), (StatusCode::BAD_REQUEST, "700001"));
     frontend.router = router(&frontend.node);
-    let (status, headers, _) = frontend.ask(&format!("HEAD {upload}"), &[], "").await;
+    let (status, headers, _) = frontend.send(&format!("HEAD {upload}"), &[], "").await;
     let found = ["upload-offset", "upload-length", "upload-complete"].map(|name| header(&headers, name).to_owned());
     assert_eq!((status, found), (StatusCode::OK, ["700001", "2000000", "?0"].map(str::to_owned)));
     let (status, headers, problem) = frontend.json(&patch, &[("upload-offset", "700000")], "x").await;
     assert_eq!((status, header(&headers, "upload-offset")), (StatusCode::CONFLICT, "700001"), "{problem}");
 
     let piece = sent[700_001..1_500_000].to_vec();
-    let (status, headers, _) = frontend.ask(&patch, &[("upload-offset", "700001")], piece).await;
+    let (status, headers, _) = frontend.send(&patch, &[("upload-offset", "700001")], piece).await;
     assert_eq!((status, header(&headers, "upload-offset")), (StatusCode::NO_CONTENT, "1500000"));
-    assert_eq!(frontend.told().await.len(), 0, "an incomplete file is not announced");
+    assert_eq!(frontend.announced().await.len(), 0, "an incomplete file is not announced");
     let (status, _, stored) = frontend.json(&patch, &[("upload-offset", "1500000")], sent[1_500_000..].to_vec()).await;
     assert_eq!((status, &stored["name"]), (StatusCode::OK, &json!("a.bin")), "{stored}");
     for id in [&upload.replace("uploads", "files"), &format!("/v1/files/{}", stored["id"].as_str().expect("an id"))] {
-        let (_, headers, read) = frontend.ask(&format!("GET {id}"), &[], "").await;
+        let (_, headers, read) = frontend.send(&format!("GET {id}"), &[], "").await;
         assert!(read == sent, "{} bytes came back of {id}", read.len());
         assert_eq!(header(&headers, "etag").trim_matches('"'), stored["sha256"]);
     }
     // Retry the last request, as if its response had been lost.
     let (status, _, again) = frontend.json(&patch, &[("upload-offset", "2000000")], "").await;
     assert_eq!((status, &again["id"]), (StatusCode::OK, &stored["id"]));
-    assert_eq!(frontend.told().await.len(), 1);
+    assert_eq!(frontend.announced().await.len(), 1);
     frontend.node.stop().await;
 }
 
 #[tokio::test]
 async fn status_request_does_not_complete_upload() {
-    let frontend = World::start().await;
-    let (_, headers, _) = frontend.ask(&format!("POST {FILES}"), &[("upload-length", "5")], "").await;
+    let frontend = TestFrontend::start().await;
+    let (_, headers, _) = frontend.send(&format!("POST {FILES}"), &[("upload-length", "5")], "").await;
     let upload = header(&headers, "location").to_owned();
     // The connection breaks after the last byte.
     let broken: Vec<Result<Bytes, io::Error>> = vec![Ok("hello".into()), Err(io::Error::other("it was cut"))];
     let body = Body::from_stream(futures::stream::iter(broken));
     let patch = format!("PATCH {upload}");
-    assert_eq!(frontend.ask(&patch, &[("upload-offset", "0")], body).await.0, StatusCode::BAD_REQUEST);
+    assert_eq!(frontend.send(&patch, &[("upload-offset", "0")], body).await.0, StatusCode::BAD_REQUEST);
     for request in ["HEAD", "GET", "HEAD"] {
-        let (_, headers, _) = frontend.ask(&format!("{request} {upload}"), &[], "").await;
+        let (_, headers, _) = frontend.send(&format!("{request} {upload}"), &[], "").await;
         assert_eq!((header(&headers, "upload-offset"), header(&headers, "upload-complete")), ("5", "?0"), "{request}");
     }
-    assert_eq!(frontend.told().await.len(), 0, "the upload is not complete");
+    assert_eq!(frontend.announced().await.len(), 0, "the upload is not complete");
     for _ in 0..2 {
         let (status, _, stored) = frontend.json(&patch, &[("upload-offset", "5")], "").await;
         assert_eq!((status, &stored["size"]), (StatusCode::OK, &json!(5)), "{stored}");
-        let (_, headers, _) = frontend.ask(&format!("HEAD {upload}"), &[], "").await;
+        let (_, headers, _) = frontend.send(&format!("HEAD {upload}"), &[], "").await;
         assert_eq!(header(&headers, "upload-complete"), "?1");
     }
-    assert_eq!(frontend.told().await.len(), 1);
+    assert_eq!(frontend.announced().await.len(), 1);
     frontend.node.stop().await;
 }
 
 #[tokio::test]
 async fn resuming_an_upload_fences_the_earlier_writer() {
     const FIRST: usize = CHUNK_BYTES;
-    let frontend = World::start().await;
+    let frontend = TestFrontend::start().await;
     let bytes = FIRST + 1_000_000;
     let length = bytes.to_string();
-    let (_, headers, _) = frontend.ask(&format!("POST {FILES}"), &[("upload-length", &length)], "").await;
+    let (_, headers, _) = frontend.send(&format!("POST {FILES}"), &[("upload-length", &length)], "").await;
     let upload = header(&headers, "location").to_owned();
     let patch = format!("PATCH {upload}");
     let head = format!("HEAD {upload}");
@@ -258,7 +259,7 @@ async fn resuming_an_upload_fences_the_earlier_writer() {
     let slow = futures::stream::iter([Ok(Bytes::from(vec![b'a'; FIRST]))]).chain(rest);
     let first = frontend.json(&patch, &[("upload-offset", "0")], Body::from_stream(slow));
     let second = async {
-        let stored = async { while header(&frontend.ask(&head, &[], "").await.1, "upload-offset") == "0" {} };
+        let stored = async { while header(&frontend.send(&head, &[], "").await.1, "upload-offset") == "0" {} };
         timeout(TIMEOUT, stored).await.expect("its first chunk is stored");
         let from = FIRST.to_string();
         let response = frontend.json(&patch, &[("upload-offset", &from)], vec![b'b'; 1_000_000]).await;
@@ -269,19 +270,22 @@ async fn resuming_an_upload_fences_the_earlier_writer() {
     assert_eq!(status, StatusCode::OK, "{stored}");
     assert_eq!(first_status, StatusCode::CONFLICT, "{problem}");
     assert!(problem["detail"].as_str().is_some_and(|it| it.contains("another request has resumed")), "{problem}");
-    let (_, headers, read) = frontend.ask(&format!("GET {}", upload.replace("uploads", "files")), &[], "").await;
-    assert!(read[..FIRST].iter().all(|it| *it == b'a') && read[FIRST..].iter().all(|it| *it == b'b'), "the writers' data is interleaved");
+    let (_, headers, read) = frontend.send(&format!("GET {}", upload.replace("uploads", "files")), &[], "").await;
+    assert!(
+        read[..FIRST].iter().all(|it| *it == b'a') && read[FIRST..].iter().all(|it| *it == b'b'),
+        "the writers' data is interleaved"
+    );
     assert_eq!(
         (read.len(), header(&headers, "etag").trim_matches('"')),
         (bytes, stored["sha256"].as_str().expect("one"))
     );
-    assert_eq!(frontend.told().await.len(), 1);
+    assert_eq!(frontend.announced().await.len(), 1);
     frontend.node.stop().await;
 }
 
 #[tokio::test]
 async fn forged_progress_event_is_not_an_upload() {
-    let frontend = World::start().await;
+    let frontend = TestFrontend::start().await;
     let headers = [
         ("ce-specversion", "1.0"),
         ("ce-id", "1"),
@@ -301,7 +305,7 @@ async fn forged_progress_event_is_not_an_upload() {
 
 #[tokio::test]
 async fn form_stores_files_with_text_fields() {
-    let frontend = World::start().await;
+    let frontend = TestFrontend::start().await;
     let form = ("content-type", "multipart/form-data; boundary=x");
     let part = |head: &str, data: &str| format!("--x\r\ncontent-disposition: form-data; {head}\r\n\r\n{data}\r\n");
     let first = part("name=\"f\"; filename=\"..\\..\\a.txt\"\r\ncontent-type: text/plain", "one");
@@ -315,7 +319,7 @@ async fn form_stores_files_with_text_fields() {
         assert_eq!((status, header(&headers, "content-type")), (StatusCode::BAD_REQUEST, "application/problem+json"));
         assert!(problem["detail"].as_str().is_some_and(|detail| detail.starts_with("the form ")), "{problem}");
     }
-    assert_eq!(frontend.told().await.len(), 0, "an incomplete form announces no file");
+    assert_eq!(frontend.announced().await.len(), 0, "an incomplete form announces no file");
 
     let (status, _, stored) = frontend.json(&post, &[form], format!("{first}{second}{unchosen}{text}--x--\r\n")).await;
     assert_eq!(status, StatusCode::CREATED, "{stored}");
@@ -323,13 +327,13 @@ async fn form_stores_files_with_text_fields() {
     let shown: Vec<_> = files.iter().map(|file| (&file["name"], &file["size"], &file["fields"]["customer"])).collect();
     assert_eq!(shown, [(&json!("a.txt"), &json!(3), &json!("7")), (&json!("b.txt"), &json!(1_200_000), &json!("7"))]);
     let get = format!("GET /v1/files/{}", files[1]["id"].as_str().expect("an id"));
-    assert_eq!(frontend.ask(&get, &[], "").await.2, "two".repeat(400_000));
+    assert_eq!(frontend.send(&get, &[], "").await.2, "two".repeat(400_000));
     frontend.node.stop().await;
 }
 
 #[tokio::test]
 async fn uploader_receives_handler_result() {
-    let frontend = World::start().await;
+    let frontend = TestFrontend::start().await;
     let group = "/v1/topics/t/groups/scan";
     let next = format!("POST {group}/next?wait=20s&filter=type%3Ddev.weft.file");
     let post = format!("POST {FILES}?name=a.txt&ack=handled&groups=scan&timeout=20s");
@@ -340,7 +344,7 @@ async fn uploader_receives_handler_result() {
         let events = frontend.json(&next, &[], "").await.2["events"].clone();
         assert_eq!(events[0]["event"]["data"]["name"], "a.txt", "{events}");
         let ack = json!({"tokens": [events[0]["token"]], "result": "clean"}).to_string();
-        assert_eq!(frontend.ask(&format!("POST {group}/ack"), &[], ack).await.0, StatusCode::NO_CONTENT);
+        assert_eq!(frontend.send(&format!("POST {group}/ack"), &[], ack).await.0, StatusCode::NO_CONTENT);
     };
     let ((status, _, stored), ()) = tokio::join!(upload, handle);
     assert_eq!(
@@ -353,21 +357,21 @@ async fn uploader_receives_handler_result() {
 
 #[tokio::test]
 async fn rejects_data_if_awaited_group_is_unknown() {
-    let frontend = World::start().await;
+    let frontend = TestFrontend::start().await;
     let (_, begun, shown) = frontend.json(&format!("POST {FILES}"), &[("upload-length", "4")], "").await;
     assert_eq!((&shown["offset"], &shown["length"], &shown["complete"]), (&json!(0), &json!(4), &json!(false)));
     let upload = header(&begun, "location");
     let patch = format!("PATCH {upload}?ack=handled&groups=none");
     let (status, _, problem) = frontend.json(&patch, &[("upload-offset", "0")], "da").await;
     assert_eq!((status.as_u16(), &problem["code"]), (404, &json!("UNKNOWN_GROUP")), "{problem}");
-    let shown = frontend.ask(&format!("HEAD {upload}"), &[], "").await.1;
+    let shown = frontend.send(&format!("HEAD {upload}"), &[], "").await.1;
     assert_eq!(header(&shown, "upload-offset"), "0");
     frontend.node.stop().await;
 }
 
 #[tokio::test]
 async fn invalid_file_requests_get_problem_details() {
-    let frontend = World::start().await;
+    let frontend = TestFrontend::start().await;
     let large = vec![0; FILE_BYTES_MAX as usize + 1];
     let length = (FILE_BYTES_MAX + 1).to_string();
     let cases: [(&str, &[(&str, &str)], &[u8], u16, &str); 10] = [
@@ -391,13 +395,13 @@ async fn invalid_file_requests_get_problem_details() {
     let unannounced = futures::stream::iter(vec![Ok::<_, io::Error>(Bytes::from(large))]);
     let (status, _, problem) = frontend.json(&format!("POST {FILES}"), &[], Body::from_stream(unannounced)).await;
     assert_eq!((status.as_u16(), &problem["limit_max"]), (413, &json!(FILE_BYTES_MAX)), "{problem}");
-    assert_eq!(frontend.told().await.len(), 0);
+    assert_eq!(frontend.announced().await.len(), 0);
     frontend.node.stop().await;
 }
 
 #[tokio::test]
 async fn form_field_is_never_changed_silently() {
-    let frontend = World::start().await;
+    let frontend = TestFrontend::start().await;
     let part = |disposition: &str, value: &[u8]| {
         [format!("--b\r\ncontent-disposition: form-data; {disposition}\r\n\r\n").as_bytes(), value, b"\r\n"].concat()
     };

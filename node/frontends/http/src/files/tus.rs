@@ -70,7 +70,7 @@ fn check(method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
     if let Some(version) = headers.get(TUS_RESUMABLE).filter(|version| **version != VERSION) {
         let version = shown(&String::from_utf8_lossy(version.as_bytes()));
         let message = format!("tus version {version} is not supported: use 1.0.0");
-        return Err(Problem::of_http(StatusCode::PRECONDITION_FAILED, message));
+        return Err(Problem::from_http_status(StatusCode::PRECONDITION_FAILED, message));
     }
     if let Some((_, extension, remedy)) = UNSUPPORTED.iter().find(|(header, ..)| headers.contains_key(*header)) {
         return Err(invalid(format!("the tus extension {extension} is not supported: {remedy}")));

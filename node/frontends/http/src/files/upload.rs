@@ -9,13 +9,15 @@ use http::{Method, StatusCode};
 use http_body::Body as _;
 use serde_json::{Value, json};
 use weft_api::Problem;
-use weft_broker::files::{FileMetadata, FileUpload, HandledWait, ResumedUpload, StoredFile, UploadStatus, cleaned};
+use weft_broker::files::{
+    FileMetadata, FileUpload, HandledWait, ResumedUpload, StoredFile, UploadStatus, sanitize_file_name,
+};
 use weft_proto::v1::Receipt;
 
 use super::resumable::{UPLOAD_DEFER_LENGTH, UPLOAD_METADATA, UploadHeaders, write_progress};
 use super::tus::TUS_RESUMABLE;
-use super::{Transfers, disposition, form, id};
-use crate::body::broken;
+use super::{FilesState, disposition, form, id};
+use crate::body::read_error;
 use crate::events::publish::{TIMEOUT_MAX, ack, receipt};
 use crate::request::{RequestContext, invalid};
 
@@ -24,24 +26,25 @@ pub(super) const OCTETS: &str = "application/octet-stream";
 
 /// Receives a file or the files of a form, or creates a resumable upload.
 pub(super) async fn begin(
-    State(frontend): State<Transfers>,
+    State(frontend): State<FilesState>,
     request: RequestContext,
     body: Body,
 ) -> Result<Response, Problem> {
-    request.takes(&["ack", "groups", "name", "namespace", "timeout"])?;
+    request.check_parameters(&["ack", "groups", "name", "namespace", "timeout"])?;
     request.check_encoding()?;
     let handling = handling(&request)?;
     let mut headers = UploadHeaders::of_creation(&request)?;
-    let _memory = frontend.room()?;
+    let _memory = frontend.reserve_chunks()?;
     let content_type = request.header(CONTENT_TYPE).trim();
     if !headers.is_resumable && content_type.to_ascii_lowercase().starts_with("multipart/form-data") {
-        return form::take(&frontend, &request, &handling, body).await;
+        return form::receive(&frontend, &request, &handling, body).await;
     }
 
     let named = || request.headers.get(CONTENT_DISPOSITION).and_then(|header| disposition::read(header.as_bytes()));
     let name = request.get("name").map(str::to_owned).or(headers.name.clone()).or_else(named);
     let media_type = headers.media_type.as_deref().unwrap_or(if headers.is_resumable { OCTETS } else { content_type });
-    let about = FileMetadata { tus_metadata: headers.metadata.clone(), ..about(&name.unwrap_or_default(), media_type) };
+    let about =
+        FileMetadata { tus_metadata: headers.metadata.clone(), ..file_metadata(&name.unwrap_or_default(), media_type) };
     if !headers.is_resumable {
         headers.length = body.size_hint().exact();
         headers.complete = Some(true);
@@ -58,28 +61,28 @@ pub(super) async fn begin(
 
 /// Receives the next piece of a file.
 pub(super) async fn resume(
-    State(frontend): State<Transfers>,
+    State(frontend): State<FilesState>,
     request: RequestContext,
     body: Body,
 ) -> Result<Response, Problem> {
-    request.takes(&["ack", "groups", "timeout"])?;
+    request.check_parameters(&["ack", "groups", "timeout"])?;
     request.check_encoding()?;
     let handling = handling(&request)?;
     let headers = UploadHeaders::of_patch(&request)?;
     let offset = headers
         .offset
         .ok_or_else(|| invalid("the header Upload-Offset is missing: get its value with a HEAD request"))?;
-    let _memory = frontend.room()?;
+    let _memory = frontend.reserve_chunks()?;
     match frontend.files.resume(&request.caller, id(&request)?, offset, &handling).await? {
         ResumedUpload::File(file, _) if offset != file.bytes() => Ok(wrong_offset(offset, file.bytes(), true)),
         ResumedUpload::File(..) if body.size_hint().lower() > 0 => {
             Err(invalid(format!("the upload is already complete with {offset} bytes, and accepts no more data")))
         }
         ResumedUpload::File(file, receipt) => Ok(finished(completion_status(&headers), &file, receipt.as_ref())),
-        ResumedUpload::Elsewhere(bytes) => Ok(wrong_offset(offset, bytes, false)),
+        ResumedUpload::OffsetMismatch(bytes) => Ok(wrong_offset(offset, bytes, false)),
         ResumedUpload::Upload(mut upload) => {
             if let Some(length) = headers.length {
-                upload.announce(length).await?;
+                upload.declare_length(length).await?;
             }
             receive(&frontend, *upload, &headers, handling, body, StatusCode::NO_CONTENT).await
         }
@@ -88,19 +91,19 @@ pub(super) async fn resume(
 
 /// Returns an upload's progress.
 pub(super) async fn show(
-    State(frontend): State<Transfers>,
+    State(frontend): State<FilesState>,
     method: Method,
     request: RequestContext,
 ) -> Result<Response, Problem> {
     let id = id(&request)?;
     let status = if request.headers.contains_key(TUS_RESUMABLE) {
-        frontend.files.look_and_complete(&request.caller, id).await?
+        frontend.files.status_and_complete(&request.caller, id).await?
     } else {
-        frontend.files.look(&request.caller, id).await?
+        frontend.files.status(&request.caller, id).await?
     };
     let (bytes, length, metadata, file) = match &status {
         UploadStatus::Upload { bytes, length, metadata } => (*bytes, *length, metadata, None),
-        UploadStatus::File(file) => (file.bytes(), Some(file.bytes()), file.about(), Some(file.json())),
+        UploadStatus::File(file) => (file.bytes(), Some(file.bytes()), file.metadata(), Some(file.json())),
     };
     let is_complete = file.is_some();
     let body = if method == Method::HEAD { Body::empty() } else { progress(id, bytes, length, file) };
@@ -126,14 +129,14 @@ fn progress(id: impl std::fmt::Display, bytes: u64, length: Option<u64>, file: O
 
 /// Appends the body to the upload. `status` is the response's status if the file remains incomplete.
 async fn receive(
-    frontend: &Transfers,
+    frontend: &FilesState,
     mut upload: FileUpload,
     headers: &UploadHeaders,
     handling: HandledWait,
     body: Body,
     status: StatusCode,
 ) -> Result<Response, Problem> {
-    let received = upload.receive(body.into_data_stream().map_err(|error| broken(&error))).await;
+    let received = upload.receive(body.into_data_stream().map_err(|error| read_error(&error))).await;
     let is_end = headers.complete.unwrap_or_else(|| upload.length() == Some(upload.bytes()));
     if received.is_ok() && is_end {
         let (file, receipt) = frontend.files.finish(upload, handling).await?;
@@ -163,7 +166,7 @@ fn completion_status(headers: &UploadHeaders) -> StatusCode {
 /// Returns the response to a piece that does not start at the upload's offset.
 fn wrong_offset(offset: u64, bytes: u64, is_complete: bool) -> Response {
     let message = format!("the request starts at byte {offset}, but the upload is at {bytes}: resume from there");
-    let mut response = Problem::of_http(StatusCode::CONFLICT, message).into_response();
+    let mut response = Problem::from_http_status(StatusCode::CONFLICT, message).into_response();
     write_progress(response.headers_mut(), bytes, is_complete.then_some(bytes), is_complete);
     response
 }
@@ -202,10 +205,10 @@ fn location(collection: &str, id: impl std::fmt::Display) -> HeaderValue {
 }
 
 /// Builds sanitized metadata from the name and media type that a client sent.
-pub(super) fn about/*=>file_metadata*/(name: &str, media_type: &str) -> FileMetadata {
+pub(super) fn file_metadata(name: &str, media_type: &str) -> FileMetadata {
     let is_type = media_type.contains('/') && media_type.len() <= 255 && HeaderValue::from_str(media_type).is_ok();
     let media_type = if is_type { media_type } else { OCTETS };
-    FileMetadata { name: cleaned(name), media_type: media_type.to_owned(), ..FileMetadata::default() }
+    FileMetadata { name: sanitize_file_name(name), media_type: media_type.to_owned(), ..FileMetadata::default() }
 }
 
 /// Parses `ack`, `groups` and `timeout`, which work as for publishing events.

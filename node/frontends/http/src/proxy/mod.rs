@@ -30,7 +30,7 @@ use weft_proto::v1::{Error, ErrorCode};
 
 /// The client's self-reported name.
 const CALLER: HeaderName = HeaderName::from_static("weft-caller");
-use super::body::broken as broken_body;
+use super::body::read_error as broken_body;
 
 /// If `true`, the request may be retried even if it may have run, whatever its method.
 const IDEMPOTENT: HeaderName = HeaderName::from_static("weft-idempotent");
@@ -46,7 +46,7 @@ impl Proxy {
     /// Returns a router that proxies requests for users' services, and passes all others to `routes`.
     pub(super) fn in_front_of(self, routes: Router) -> Router {
         // A fallback service, because a route would add axum's own headers to the responses of users' services.
-        Router::new().fallback_service(Front { proxy: Arc::new(self), routes })
+        Router::new().fallback_service(ProxyService { proxy: Arc::new(self), routes })
     }
 
     /// Finds the service that a request is for. Returns `None` if it is for the node itself.
@@ -59,12 +59,12 @@ impl Proxy {
         }
     }
 
-    async fn serve/*=>forward*/(&self, found: HttpRoute, request: Request) -> Result<Response, Problem> {
+    async fn forward(&self, found: HttpRoute, request: Request) -> Result<Response, Problem> {
         let (mut head, mut body) = request.into_parts();
         head::check_host(head.version, &head.headers)?;
         let options = ProxyOptions::read(&head.headers, &head.method)?;
         let caller = head.extensions.get::<Caller>().cloned().unwrap_or_else(Caller::anonymous);
-        let pending_upgrade = upgrade::want(&mut head).map(|(client, upgraded_body)| {
+        let pending_upgrade = upgrade::intercept(&mut head).map(|(client, upgraded_body)| {
             body = upgraded_body;
             client
         });
@@ -98,20 +98,22 @@ impl Proxy {
                 hops: options.hops,
             };
             // Pinned, so that the branches below do not each hold a copy of it.
-            let proxied = pin!(calls.carry(&call, &head, HttpBodySource::new(body, |_| CallError::Gone), &mut client));
+            let proxied = pin!(calls.proxy(&call, &head, HttpBodySource::new(body, |_| CallError::Gone), &mut client));
             let outcome = match deadline {
-                Some(deadline) => timeout_at(deadline, proxied).await.unwrap_or_else(|_| Err(CallError::late())),
+                Some(deadline) => {
+                    timeout_at(deadline, proxied).await.unwrap_or_else(|_| Err(CallError::deadline_exceeded()))
+                }
                 None => proxied.await,
             };
             calls.metrics().ended(&outcome);
             outcome
         };
-        let response = weft_mesh::answer(work).await;
-        let mut response = response.map_err(|failure| broken.lock().take().unwrap_or_else(|| refusal(failure)))?;
+        let response = weft_mesh::start_response(work).await;
+        let mut response = response.map_err(|failure| broken.lock().take().unwrap_or_else(|| to_problem(failure)))?;
         let switches = response.status() == StatusCode::SWITCHING_PROTOCOLS;
         weft_mesh::strip_hop_by_hop(response.headers_mut(), switches);
         Ok(match pending_upgrade {
-            Some(client) => client.answer(response, &self.tasks),
+            Some(client) => client.respond(response, &self.tasks),
             None => response.map(Body::new),
         })
     }
@@ -119,13 +121,13 @@ impl Proxy {
 
 /// A service that tries the proxy first, then the node's own routes.
 #[derive(Clone)]
-struct Front/*=>ProxyService*/ {
+struct ProxyService {
     /// Shared, because the router clones its service for each request, and cloning `Tasks` takes locks.
     proxy: Arc<Proxy>,
     routes: Router,
 }
 
-impl Service<Request> for Front {
+impl Service<Request> for ProxyService {
     type Response = Response;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Response, Infallible>>;
@@ -135,10 +137,10 @@ impl Service<Request> for Front {
     }
 
     fn call(&mut self, request: Request) -> Self::Future {
-        let Front { proxy, routes } = self.clone();
+        let ProxyService { proxy, routes } = self.clone();
         Box::pin(async move {
             match proxy.find(request.method(), request.uri(), request.headers()).await {
-                Ok(Some(found)) => Ok(proxy.serve(found, request).await.unwrap_or_else(IntoResponse::into_response)),
+                Ok(Some(found)) => Ok(proxy.forward(found, request).await.unwrap_or_else(IntoResponse::into_response)),
                 Ok(None) => routes.oneshot(request).await,
                 Err(error) => Ok(Problem::from(error).into_response()),
             }
@@ -147,7 +149,7 @@ impl Service<Request> for Front {
 }
 
 /// Converts a call that failed without a response from the instance into problem details.
-fn refusal/*=>to_problem*/(failure: CallError) -> Problem {
+fn to_problem(failure: CallError) -> Problem {
     match failure {
         CallError::Failed(failed) if failed.error.code() == ErrorCode::OutcomeUnknown => {
             Problem::from(failed.error).with_status(StatusCode::BAD_GATEWAY)
@@ -160,7 +162,7 @@ fn refusal/*=>to_problem*/(failure: CallError) -> Problem {
         // A client that can still receive this has stopped sending its body.
         CallError::Gone => {
             let message = "the request body is incomplete";
-            Problem::of_http(StatusCode::REQUEST_TIMEOUT, message)
+            Problem::from_http_status(StatusCode::REQUEST_TIMEOUT, message)
         }
     }
 }

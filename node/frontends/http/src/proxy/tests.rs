@@ -22,7 +22,7 @@ fn routes(node: &MeshTestNode<Http1Pool>) -> Router {
     Proxy { calls: node.calls.clone(), tasks: node.tasks.clone() }.in_front_of(own)
 }
 
-async fn ask/*=>send*/(routes: &Router, request: http::request::Builder, body: &'static str) -> (StatusCode, String) {
+async fn send(routes: &Router, request: http::request::Builder, body: &'static str) -> (StatusCode, String) {
     let request = request.body(Body::from(body)).expect("a request");
     let Ok(response) = routes.clone().oneshot(request).await;
     let (head, body) = response.into_parts();
@@ -36,9 +36,9 @@ async fn requests_to_a_host_go_to_its_service() {
     let seen = serve(&net, 80);
     let routes = routes(&near);
     let to = |host: &str, path: &str| Request::post(path).header("host", host).header("weft-caller", "shop.Web");
-    assert_eq!(ask(&routes, to("shop.example", "/v1/x"), "hello").await, (StatusCode::OK, "hello".into()));
+    assert_eq!(send(&routes, to("shop.example", "/v1/x"), "hello").await, (StatusCode::OK, "hello".into()));
     for path in ["/v1/x", "/x"] {
-        assert_eq!(ask(&routes, to("other.example", path), "hello").await, (StatusCode::OK, "Weft's own".into()));
+        assert_eq!(send(&routes, to("other.example", path), "hello").await, (StatusCode::OK, "Weft's own".into()));
     }
     assert_eq!(*seen.requests.lock(), ["POST /v1/x"]);
     let callers: Vec<_> = near.calls.callers("").into_iter().map(|called| (called.caller, called.made)).collect();
@@ -49,7 +49,7 @@ async fn requests_to_a_host_go_to_its_service() {
         (to("shop.example", "/").header("host", "other.example"), 400, "has 2 hosts"),
         (to("shop.example", "/").header("weft-timeout", "soon"), 400, "INVALID_ARGUMENT"),
     ] {
-        let (actual, problem) = ask(&routes, request, "").await;
+        let (actual, problem) = send(&routes, request, "").await;
         assert_eq!(actual, status, "{problem}");
         assert!(problem.contains(code), "{problem}");
     }
@@ -60,7 +60,7 @@ async fn a_request_without_a_deadline_has_the_timeout_of_its_service() {
     let (net, _near, far) = pair::<Http1Pool>(2).await;
     let _silent = net.take(80);
     far.configure(|service| service.timeout_ms = 20);
-    let (status, problem) = ask(&routes(&far), Request::get("/").header("host", "shop.example"), "").await;
+    let (status, problem) = send(&routes(&far), Request::get("/").header("host", "shop.example"), "").await;
     assert!(status == StatusCode::GATEWAY_TIMEOUT && problem.contains("DEADLINE"), "{status}: {problem}");
 }
 

@@ -19,7 +19,7 @@ use weft_mesh::PendingResponse;
 const READ_BYTES: usize = 16 << 10;
 
 /// A client connection that has requested an upgrade and awaits the instance's response.
-pub(super) struct Wanted/*=>PendingUpgrade*/ {
+pub(super) struct PendingUpgrade {
     connection: OnUpgrade,
     opened: oneshot::Sender<ReadHalf<TokioIo<Upgraded>>>,
 }
@@ -28,7 +28,7 @@ pub(super) struct Wanted/*=>PendingUpgrade*/ {
 ///
 /// Upgrades to HTTP or TLS are excluded, because the client could then bypass this node's routing and reach any path of
 /// the instance. Requests with a body are excluded, because the body would be mistaken for data of the new protocol.
-fn is_asked/*=>is_upgrade*/(version: Version, headers: &HeaderMap) -> bool {
+fn is_upgrade(version: Version, headers: &HeaderMap) -> bool {
     let words = |name| {
         let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
         values.flat_map(|value| value.split(',')).map(|word| word.trim().to_ascii_lowercase())
@@ -45,30 +45,30 @@ fn is_asked/*=>is_upgrade*/(version: Version, headers: &HeaderMap) -> bool {
 
 /// If the request is an upgrade, returns its pending connection and the body for the call. That body yields the
 /// client's data once the upgrade completes.
-pub(super) fn want/*=>intercept*/(head: &mut request::Parts) -> Option<(Wanted, Body)> {
-    if !is_asked(head.version, &head.headers) {
+pub(super) fn intercept(head: &mut request::Parts) -> Option<(PendingUpgrade, Body)> {
+    if !is_upgrade(head.version, &head.headers) {
         return None;
     }
     let connection = head.extensions.remove::<OnUpgrade>()?;
     let (opened, read) = oneshot::channel();
     let data = stream::once(read).filter_map(|read| async { read.ok() });
     let data = data.flat_map(|read| ReaderStream::with_capacity(read, READ_BYTES));
-    Some((Wanted { connection, opened }, Body::from_stream(data)))
+    Some((PendingUpgrade { connection, opened }, Body::from_stream(data)))
 }
 
-impl Wanted {
+impl PendingUpgrade {
     /// Returns the instance's response. If it accepts the upgrade, spawns a task that relays data until either side
     /// closes.
-    pub(super) fn answer/*=>respond*/(self, response: http::Response<PendingResponse>, tasks: &Tasks) -> Response {
+    pub(super) fn respond(self, response: http::Response<PendingResponse>, tasks: &Tasks) -> Response {
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return response.map(Body::new);
         }
         let (head, body) = response.into_parts();
-        tasks.spawn("http upgrade", self.talk(body));
+        tasks.spawn("http upgrade", self.relay(body));
         Response::from_parts(head, Body::empty())
     }
 
-    async fn talk/*=>relay*/(self, mut body: PendingResponse) {
+    async fn relay(self, mut body: PendingResponse) {
         let Ok(connection) = self.connection.await else { return };
         let (read, mut write) = tokio::io::split(TokioIo::new(connection));
         // `body` owns the call, which reads the client's data from this half while it is polled.
@@ -94,7 +94,7 @@ mod tests {
     fn other_protocols_pass_and_http_does_not() {
         let upgrades = |headers: &[(HeaderName, &'static str)]| {
             let headers = headers.iter().map(|(name, value)| (name.clone(), HeaderValue::from_static(value)));
-            is_asked(Version::HTTP_11, &headers.collect())
+            is_upgrade(Version::HTTP_11, &headers.collect())
         };
         let connection = (CONNECTION, "keep-alive, Upgrade");
         assert!(upgrades(&[connection.clone(), (UPGRADE, "WebSocket")]));

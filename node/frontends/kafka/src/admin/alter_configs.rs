@@ -1,6 +1,6 @@
 //! The AlterConfigs and IncrementalAlterConfigs APIs.
 
-use weft_cluster_registry::access::On;
+use weft_cluster_registry::access::Resource;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::{alter_configs as full, incremental_alter_configs as incremental};
 use weft_proto::internal::v1::TopicRecord;
@@ -109,7 +109,7 @@ async fn alter(
     check_topic_name(name)?;
     let admin = &context.frontend.backends.topics;
     // Authorized first, because the errors below reveal the topic's settings.
-    admin.store().check(&context.caller, Permission::Admin, On::Topic(&context.namespace, name))?;
+    admin.store().check(&context.caller, Permission::Admin, Resource::Topic(&context.namespace, name))?;
 
     let registry = admin.store().read().await?;
     let topic = registry.topic(&context.namespace, name);

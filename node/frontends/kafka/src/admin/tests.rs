@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use weft_cluster_base::caller::{Caller, Proof};
+use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_registry::view::ClusterView;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
@@ -190,7 +190,7 @@ async fn roles_limit_describing_creating_and_altering() {
     }
     let node = &context_of(&server, Caller::node("n1")).await;
     create(node, vec![topic("readable", 1, &[]), topic("secret", 1, &[])], false).await;
-    let alice = &context_of(&server, Caller::proven("alice", Proof::Certificate)).await;
+    let alice = &context_of(&server, Caller::authenticated("alice", Credential::Certificate)).await;
 
     let unknown = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
     let denied = ErrorCode::TOPIC_AUTHORIZATION_FAILED;

@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::registry::KAFKA;
 use weft_host::{Connection, ConnectionPermit, Io, hang_up};
-use weft_tls::{Ahead, ServerTls, begins_tls};
+use weft_tls::{PrefixedIo, ServerTls, begins_tls};
 
 use crate::context::Frontend;
 use crate::produce::ProduceSession;
@@ -147,13 +147,13 @@ fn check_cluster(port: &PortState) -> Result<(), CloseReason> {
 /// Replaces `io` with a TLS stream if the client starts a handshake. Returns the name in the client's certificate.
 async fn negotiate_tls(tls: &ServerTls, io: &mut Box<dyn Io>) -> Result<Option<Arc<str>>, CloseReason> {
     let first_byte = io.read_u8().await?;
-    if !begins_tls(first_byte) && !tls.takes_plain() {
+    if !begins_tls(first_byte) && !tls.allows_plaintext() {
         return Err(CloseReason::TlsRequired);
     }
     let received = Bytes::from(vec![first_byte]);
     let socket = std::mem::replace(io, Box::new(tokio::io::empty()));
     if !begins_tls(first_byte) {
-        *io = Box::new(Ahead::new(received, socket));
+        *io = Box::new(PrefixedIo::new(received, socket));
         return Ok(None);
     }
     let (stream, certified) = tls.accept(received, socket).await.map_err(CloseReason::TlsFailed)?;

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 use weft_broker::forward::READ_BYTES_MAX;
-use weft_cluster_registry::access::On;
+use weft_cluster_registry::access::Resource;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::fetch::{FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse};
 use weft_net::budget::MemoryGrant;
@@ -102,7 +102,7 @@ async fn resolve(context: &RequestContext, requested: Vec<FetchTopic>) -> Vec<To
 /// Also counts the connection toward the namespace's quota.
 fn authorize(context: &RequestContext, topic: &str) -> Result<(), ErrorCode> {
     let sessions = &context.frontend.backends.sessions;
-    let checked = sessions.check(&context.caller, Permission::Subscribe, On::Topic(&context.namespace, topic));
+    let checked = sessions.check(&context.caller, Permission::Subscribe, Resource::Topic(&context.namespace, topic));
     checked.map_err(|error| read_error_code(&error))
 }
 

@@ -56,7 +56,7 @@ impl FetchFixture {
         let mut publisher = forward.publisher(Caller::anonymous());
         let partition = PartitionId { topic: self.topic, index };
         publisher.push(partition, packer.finish(None, None).unwrap(), Ack::Committed, forward.publish_deadline(), ());
-        let outcomes = timeout(TIMEOUT, publisher.answers()).await.expect("the batch gets a result");
+        let outcomes = timeout(TIMEOUT, publisher.next_results()).await.expect("the batch gets a result");
         assert!(outcomes[0].1.is_ok(), "{outcomes:?}");
     }
 
@@ -179,7 +179,7 @@ async fn skips_compacted_offsets_and_rejects_those_below_the_start() {
     };
     let batches = [7, 8, 20].map(batch_at).to_vec();
     let chunk = Some(RestoreChunk { source: 1, start_offset: 5, batches, ..RestoreChunk::default() });
-    let (shards, _) = fixture.server.node.rooms();
+    let (shards, _) = fixture.server.node.shards_and_links();
     shards.restore(RestoreCommand { topic: fixture.topic.0, chunk, ..RestoreCommand::default() }).await.unwrap();
 
     let partition = &fixture.fetch(request(&[(0, 5)])).await[0];

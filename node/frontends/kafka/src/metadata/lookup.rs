@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weft_cluster_base::ids::TopicId;
-use weft_cluster_registry::access::{self, On};
+use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::{State, names};
 use weft_kafka_wire::ErrorCode;
 use weft_proto::internal::v1::TopicRecord;
@@ -107,7 +107,7 @@ async fn create_missing(context: &RequestContext, lookups: &mut [TopicLookup]) {
     let view = context.view();
     let mut creations = Vec::new();
     for lookup in lookups {
-        let topic = On::Topic(&context.namespace, &lookup.name);
+        let topic = Resource::Topic(&context.namespace, &lookup.name);
         let may_create =
             || !is_kafka_internal(&lookup.name) && access::permits(&view, &context.caller, Permission::Admin, topic);
         if !lookup.is_missing() || !may_create() {

@@ -1,6 +1,6 @@
 //! Expresses a caller's permissions as Kafka's bit set of authorized operations.
 
-use weft_cluster_registry::access::{self, On};
+use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::v1::Permission;
 
@@ -19,7 +19,7 @@ const IDEMPOTENT_WRITE: i32 = 1 << 12;
 
 /// Returns the operations that the caller may perform on a topic that it may see.
 pub(super) fn on_topic(context: &RequestContext, view: &ClusterView, name: &str) -> i32 {
-    let topic = On::Topic(&context.namespace, name);
+    let topic = Resource::Topic(&context.namespace, name);
     let granted = |wants, bits| if access::permits(view, &context.caller, wants, topic) { bits } else { 0 };
     let write = if view.is_audit(&context.namespace, name) { 0 } else { WRITE };
     DESCRIBE
@@ -31,12 +31,12 @@ pub(super) fn on_topic(context: &RequestContext, view: &ClusterView, name: &str)
 
 /// Returns the operations that the caller may perform on the cluster. Kafka's API cannot alter the cluster.
 pub(super) fn on_cluster(context: &RequestContext, view: &ClusterView) -> i32 {
-    if access::check_known(view, &context.caller).is_err() {
+    if access::check_read_metadata(view, &context.caller).is_err() {
         return 0;
     }
     let granted = |wants, on, bits| if access::permits(view, &context.caller, wants, on) { bits } else { 0 };
     DESCRIBE
         | DESCRIBE_CONFIGS
-        | granted(Permission::Publish, On::Anything, IDEMPOTENT_WRITE)
-        | granted(Permission::Admin, On::Cluster, CREATE)
+        | granted(Permission::Publish, Resource::Anything, IDEMPOTENT_WRITE)
+        | granted(Permission::Admin, Resource::Cluster, CREATE)
 }

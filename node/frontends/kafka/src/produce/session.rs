@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use weft_api::checks;
 use weft_broker::sessions::{BatchPipeline, PendingReceipt, PipelinedBatch};
-use weft_cluster_registry::access::On;
+use weft_cluster_registry::access::Resource;
 use weft_host::BoxFuture;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::produce::{
@@ -186,7 +186,7 @@ async fn find_topic(context: &RequestContext, name: &str) -> Result<TopicRecord,
     let namespace = &*context.namespace;
     checks::topic(namespace, name)
         .map_err(|error| ProduceError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, error.message))?;
-    sessions.check(&context.caller, Permission::Publish, On::Topic(namespace, name))?;
+    sessions.check(&context.caller, Permission::Publish, Resource::Topic(namespace, name))?;
     Ok(sessions.topic(namespace, name).await?)
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use weft_broker::forward::testing::{guarded_node, node};
 use weft_host::testing::MemoryDisk;
 use weft_kafka_wire::messages::api_versions::ApiVersionsRequest;
-use weft_tls::testing::Port;
+use weft_tls::testing::TestPort;
 
 use super::{TIMEOUT, TestClient, TestServer, produce_request};
 use crate::KafkaConfig;
@@ -19,7 +19,7 @@ fn config() -> KafkaConfig {
 async fn plaintext_is_served_only_if_it_is_allowed() {
     for allows_plaintext in [false, true] {
         let node = node(&MemoryDisk::default()).await;
-        let mut port = Port::new(node.host.clone());
+        let mut port = TestPort::new(node.host.clone());
         port.files.plain = allows_plaintext;
         let server = TestServer::over(node, config(), Some(port.tls(&[])));
 
@@ -36,7 +36,7 @@ async fn plaintext_is_served_only_if_it_is_allowed() {
 #[tokio::test]
 async fn a_client_certificate_names_the_principal() {
     let node = guarded_node(&MemoryDisk::default()).await;
-    let mut port = Port::new(node.host.clone());
+    let mut port = TestPort::new(node.host.clone());
     port.files.client_ca = "/tls/clients.pem".into();
     port.store_authority(Path::new("/tls/clients.pem"));
     let server = TestServer::over(node, config(), Some(port.tls(&[])));
@@ -44,7 +44,9 @@ async fn a_client_certificate_names_the_principal() {
     server.grant_admin("alice").await;
     let connect = async |name: &str| {
         let connector = port.client(name, Duration::from_secs(24 * 3_600));
-        TestClient::over(connector.connect(Port::name(), server.connect().io).await.expect("the handshake succeeds"))
+        TestClient::over(
+            connector.connect(TestPort::name(), server.connect().io).await.expect("the handshake succeeds"),
+        )
     };
 
     assert_eq!(connect("alice").await.produce().await, Ok(0));

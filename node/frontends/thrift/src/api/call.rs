@@ -44,7 +44,7 @@ pub(super) fn request(names: &Names, method: &str, json: String, timeout_ms: u32
 ///
 /// # Errors
 /// Returns Weft's own errors.
-pub(super) async fn make/*=>send*/(json: Router, caller: Caller, mut request: Request<Body>) -> Result<CallResult, Error> {
+pub(super) async fn send(json: Router, caller: Caller, mut request: Request<Body>) -> Result<CallResult, Error> {
     request.extensions_mut().insert(caller);
     let Ok(response) = json.oneshot(request).await;
     let (head, body) = response.into_parts();

@@ -20,15 +20,15 @@ use weft_control::metadata::schedules::ScheduleAdmin;
 use weft_control::metadata::services::ServiceAdmin;
 use weft_control::metadata::topics::TopicAdmin;
 use weft_host::Tasks;
-use weft_mesh::{BodySink, CallError, ThriftAnswer};
+use weft_mesh::{BodySink, CallError, ThriftResponse};
 use weft_proto::v1::{Error, ErrorCode};
 use weft_thrift::{Failure, Form, serve, thrown};
-use weft_thrift_wire::{Head, Limits, MessageType, Tree};
+use weft_thrift_wire::{Limits, MessageHeader, MessageType, Tree};
 
-use super::client::Waiting;
-use super::connection::Served;
+use super::client::ResponseCollector;
+use super::connection::ThriftConnection;
 use super::route::RoutedCall;
-pub(super) use session::Client;
+pub(super) use session::ApiSession;
 
 /// The maximum number of values in a call's arguments. It allows for 1,000 events with every optional part.
 const VALUES_MAX: usize = 1 << 18;
@@ -55,34 +55,34 @@ impl ThriftApi {
     }
 }
 
-impl Served<'_> {
+impl ThriftConnection<'_> {
     /// Serves a call to Weft's own API. A method's failure is returned as the exception that `weft.thrift` declares.
     ///
     /// # Errors
     /// Fails if the client disconnects, the method is unknown, the arguments cannot be decoded, or the memory budget is
     /// exhausted.
-    pub(super) async fn own/*=>call_builtin*/(
+    pub(super) async fn call_builtin(
         &mut self,
         api: &ThriftApi,
         caller: Caller,
         call: &RoutedCall,
-        head: &Head<'_>,
+        head: &MessageHeader<'_>,
         arguments: &Bytes,
-    ) -> Result<(ThriftAnswer, Vec<u8>), CallError> {
+    ) -> Result<(ThriftResponse, Vec<u8>), CallError> {
         let form = Form::of(head.protocol);
         let limits = Limits { values_max: VALUES_MAX, ..self.frontend.limits() };
         let unreadable = |cause: weft_thrift_wire::Error| error(ErrorCode::InvalidArgument, cause.to_string());
         let tree = Form::read(head.protocol, arguments, limits).map_err(unreadable)?;
         // The arguments exist three times: in the message, in the tree, and in the request to the backend.
-        self.hold(2 * arguments.len() + tree.values() * size_of::<Tree>())?;
+        self.reserve(2 * arguments.len() + tree.values() * size_of::<Tree>())?;
         // A connection can carry calls from different callers. A new caller must not inherit the previous one's
         // subscriptions.
-        let existing = self.own.take().filter(|session| session.is_of(&caller));
-        let mut session = existing.unwrap_or_else(|| Client::new(api.clone(), caller, self.stop.clone()));
-        session.named_in(call.namespace());
+        let existing = self.api_session.take().filter(|session| session.belongs_to(&caller));
+        let mut session = existing.unwrap_or_else(|| ApiSession::new(api.clone(), caller, self.stop.clone()));
+        session.set_namespace(call.namespace());
         let bytes_max = limits.message_bytes_max;
         let io = (head.kind != MessageType::Oneway).then_some(&mut self.io);
-        let mut client = Waiting::new(io, &mut self.buffer, &mut self.grant, bytes_max);
+        let mut client = ResponseCollector::new(io, &mut self.buffer, &mut self.grant, bytes_max);
         let timed_out = || error(ErrorCode::Deadline, "the call's deadline (weft-timeout-ms) was exceeded");
         let outcome = tokio::select! {
             biased;
@@ -90,24 +90,24 @@ impl Served<'_> {
             // Returning drops the session, which leaves its consumer groups.
             gone = client.due() => return Err(gone.err().unwrap_or(CallError::Gone)),
             // If the client set no deadline, only the method's own timeouts apply.
-            () = due(call.named_deadline()) => Some(Err(Failure::Thrown(timed_out()))),
+            () = wait_for_deadline(call.client_deadline()) => Some(Err(Failure::Thrown(timed_out()))),
         };
-        self.own = Some(session);
+        self.api_session = Some(session);
         let result = match outcome {
             Some(Ok(result)) => result,
             Some(Err(Failure::Thrown(error))) => thrown(error, form),
             Some(Err(Failure::Arguments(mismatch))) => {
                 thrown(error(ErrorCode::InvalidArgument, format!("{}: {mismatch}", call.method())), form)
             }
-            None => return Err(unknown(call.method()).into()),
+            None => return Err(unknown_method(call.method()).into()),
         };
         let result = result.write(head.protocol);
-        self.hold(result.len())?;
-        Ok((ThriftAnswer { kind: MessageType::Reply, info: Vec::new() }, result))
+        self.reserve(result.len())?;
+        Ok((ThriftResponse { kind: MessageType::Reply, info: Vec::new() }, result))
     }
 
     /// Reserves `bytes` more of the memory budget for this call.
-    fn hold/*=>reserve*/(&mut self, bytes: usize) -> Result<(), Error> {
+    fn reserve(&mut self, bytes: usize) -> Result<(), Error> {
         if self.grant.resize(self.grant.bytes() + bytes as u64) {
             return Ok(());
         }
@@ -122,14 +122,14 @@ impl Served<'_> {
 }
 
 /// Resolves at the deadline, if there is one.
-async fn due/*=>wait_for_deadline*/(deadline: Option<Instant>) {
+async fn wait_for_deadline(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => sleep_until(deadline).await,
         None => std::future::pending().await,
     }
 }
 
-fn unknown/*=>unknown_method*/(method: &str) -> Error {
+fn unknown_method(method: &str) -> Error {
     let message = format!(
         "Weft's own API (weft.thrift) has no method {method:?}; to call another service, name it with \
          TMultiplexedProtocol, the THeader header `service`, an HTTP path, or a dedicated port \

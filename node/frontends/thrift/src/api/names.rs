@@ -13,7 +13,7 @@ pub(super) struct Names {
 }
 
 impl Names {
-    pub(super) fn of/*=>with_namespace*/(namespace: &str) -> Names {
+    pub(super) fn with_namespace(namespace: &str) -> Names {
         Names { namespace: namespace_or_default(namespace).to_owned() }
     }
 
@@ -50,12 +50,15 @@ mod tests {
         for (of, name, namespace) in
             [("", "orders", "default"), ("shop", "orders", "shop"), ("", "shop/orders", "shop")]
         {
-            let names = Names::of(of);
+            let names = Names::with_namespace(of);
             let read = names.read(name);
             assert_eq!((read.namespace.as_str(), read.name.as_str()), (namespace, "orders"));
             assert_eq!(names.write(&read.namespace, &read.name), name);
         }
-        assert_eq!(Names::of("shop").write("default", "orders"), "default/orders");
-        assert_eq!((Names::of("shop").namespace(""), Names::of("shop").namespace("a")), ("shop", "a"));
+        assert_eq!(Names::with_namespace("shop").write("default", "orders"), "default/orders");
+        assert_eq!(
+            (Names::with_namespace("shop").namespace(""), Names::with_namespace("shop").namespace("a")),
+            ("shop", "a")
+        );
     }
 }

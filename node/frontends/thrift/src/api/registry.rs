@@ -74,7 +74,7 @@ pub(super) fn to_schedule(names: &Names, schedule: Schedule) -> Result<v1::Sched
     })
 }
 
-pub(super) fn of_schedule/*=>from_schedule*/(names: &Names, schedule: v1::Schedule) -> Schedule {
+pub(super) fn from_schedule(names: &Names, schedule: v1::Schedule) -> Schedule {
     let mut cron = Cron::default();
     let mut every_ms = 0;
     let mut at_ms = 0;

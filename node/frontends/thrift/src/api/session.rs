@@ -21,28 +21,28 @@ use super::subscriptions::Subscriptions;
 use super::{ThriftApi, call, registry};
 
 /// The state of one caller's use of the API on a connection.
-pub(crate) struct Client/*=>ApiSession*/ {
+pub(crate) struct ApiSession {
     api: ThriftApi,
     caller: Caller,
     names: Names,
     subscriptions: Subscriptions,
 }
 
-impl Client {
+impl ApiSession {
     /// Creates a session without subscriptions. `stop` is cancelled when the node shuts down.
-    pub(crate) fn new(api: ThriftApi, caller: Caller, stop: CancellationToken) -> Client {
+    pub(crate) fn new(api: ThriftApi, caller: Caller, stop: CancellationToken) -> ApiSession {
         let subscriptions = Subscriptions::new(api.clone(), caller.clone(), stop);
-        Client { api, caller, names: Names::default(), subscriptions }
+        ApiSession { api, caller, names: Names::default(), subscriptions }
     }
 
     /// Whether the session was opened by the same principal, authenticated in the same way.
-    pub(crate) fn is_of/*=>belongs_to*/(&self, caller: &Caller) -> bool {
-        self.caller.principal == caller.principal && self.caller.proof == caller.proof
+    pub(crate) fn belongs_to(&self, caller: &Caller) -> bool {
+        self.caller.principal == caller.principal && self.caller.credential == caller.credential
     }
 
     /// Sets the namespace of unqualified names.
-    pub(crate) fn named_in/*=>set_namespace*/(&mut self, namespace: &str) {
-        self.names = Names::of(namespace);
+    pub(crate) fn set_namespace(&mut self, namespace: &str) {
+        self.names = Names::with_namespace(namespace);
     }
 
     /// Returns the size of the events that are buffered for the client.
@@ -51,8 +51,8 @@ impl Client {
     }
 
     /// Drives the session's consumers between calls. Cancel safe.
-    pub(crate) async fn tend/*=>drive*/(&mut self) -> Infallible {
-        self.subscriptions.tend().await
+    pub(crate) async fn drive(&mut self) -> Infallible {
+        self.subscriptions.drive().await
     }
 
     async fn settle(
@@ -79,7 +79,7 @@ impl Client {
     }
 }
 
-impl Weft for Client {
+impl Weft for ApiSession {
     async fn ping(&mut self) -> Result<(), Error> {
         Ok(())
     }
@@ -134,17 +134,17 @@ impl Weft for Client {
 
     async fn nack(&mut self, tokens: Vec<String>, delay_ms: u32, reason: String) -> Result<(), Error> {
         let nack = |ranges| Frame::Nack(NackFrame { ranges, delay_ms, reason: reason.clone(), ..NackFrame::default() });
-        self.subscriptions.tell(&tokens, nack).await
+        self.subscriptions.settle(&tokens, nack).await
     }
 
     async fn park(&mut self, tokens: Vec<String>, reason: String) -> Result<(), Error> {
         let park =
             |ranges| Frame::Nack(NackFrame { ranges, park: true, reason: reason.clone(), ..NackFrame::default() });
-        self.subscriptions.tell(&tokens, park).await
+        self.subscriptions.settle(&tokens, park).await
     }
 
     async fn extend(&mut self, tokens: Vec<String>) -> Result<(), Error> {
-        self.subscriptions.tell(&tokens, |ranges| Frame::Extend(ExtendFrame { ranges })).await
+        self.subscriptions.settle(&tokens, |ranges| Frame::Extend(ExtendFrame { ranges })).await
     }
 
     async fn leave(&mut self, topic: String, group: String) -> Result<(), Error> {
@@ -328,32 +328,32 @@ impl Weft for Client {
 
     async fn call_method(&mut self, method: String, json: String, timeout_ms: u32) -> Result<CallResult, Error> {
         let request = call::request(&self.names, &method, json, timeout_ms)?;
-        call::make(self.api.json.clone(), self.caller.clone(), request).await
+        call::send(self.api.json.clone(), self.caller.clone(), request).await
     }
 
     async fn create_schedule(&mut self, schedule: Schedule) -> Result<Schedule, Error> {
         let schedule = registry::to_schedule(&self.names, schedule)?;
         let created = self.api.schedules.create(&self.caller, schedule).await?;
-        Ok(registry::of_schedule(&self.names, created))
+        Ok(registry::from_schedule(&self.names, created))
     }
 
     async fn describe_schedule(&mut self, schedule: String) -> Result<ScheduleDescription, Error> {
         let described = self.api.schedules.describe(&self.caller, self.schedule(&schedule)).await?;
         let v1::ScheduleDescription { schedule, partition, next_ms, ticks, last_ms } = described;
-        let schedule = schedule.map(|schedule| registry::of_schedule(&self.names, schedule));
+        let schedule = schedule.map(|schedule| registry::from_schedule(&self.names, schedule));
         Ok(ScheduleDescription { schedule, partition, next_ms, ticks, last_ms })
     }
 
     async fn list_schedules(&mut self, name_space: String) -> Result<Vec<Schedule>, Error> {
         let schedules = self.api.schedules.list(&self.caller, self.names.namespace(&name_space)).await?;
-        Ok(schedules.into_iter().map(|schedule| registry::of_schedule(&self.names, schedule)).collect())
+        Ok(schedules.into_iter().map(|schedule| registry::from_schedule(&self.names, schedule)).collect())
     }
 
     async fn pause_schedule(&mut self, schedule: String, paused: bool) -> Result<Schedule, Error> {
         let QualifiedName { namespace, name } = self.names.read(&schedule);
         let request = v1::PauseScheduleRequest { name, namespace, paused };
         let schedule = self.api.schedules.pause(&self.caller, request).await?;
-        Ok(registry::of_schedule(&self.names, schedule))
+        Ok(registry::from_schedule(&self.names, schedule))
     }
 
     async fn delete_schedule(&mut self, schedule: String) -> Result<(), Error> {

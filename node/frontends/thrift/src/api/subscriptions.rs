@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use weft_api::checks::{self, SUBSCRIPTIONS_MAX};
 use weft_api::{error, over};
 use weft_broker::sessions::polled::{
-    ANSWER_BYTES_MAX, ObservedEvent, PolledConsumer, PolledObserver, event, read_tokens, write_token,
+    ObservedEvent, PolledConsumer, PolledObserver, RESPONSE_BYTES_MAX, decode_event, read_tokens, write_token,
 };
 use weft_cluster_base::caller::Caller;
 use weft_proto::v1::subscribe_request::Frame;
@@ -50,11 +50,11 @@ impl Subscriptions {
     }
 
     /// Drives the consumers between the client's calls. Cancel safe.
-    pub(super) async fn tend/*=>drive*/(&mut self) -> Infallible {
+    pub(super) async fn drive(&mut self) -> Infallible {
         if self.consumers.is_empty() {
             return std::future::pending().await;
         }
-        select_all(self.consumers.values_mut().map(|consumer| Box::pin(consumer.tend()))).await.0
+        select_all(self.consumers.values_mut().map(|consumer| Box::pin(consumer.buffer_between_polls()))).await.0
     }
 
     /// Returns a group's next events, joining the group first if necessary.
@@ -65,7 +65,7 @@ impl Subscriptions {
         let (events_max, until) = limits(poll.events_max, poll.wait_ms)?;
         checks::name("group", &group.name)?;
         if !self.consumers.contains_key(&group) {
-            self.check_room()?;
+            self.check_capacity()?;
             let open = SubscribeOpen {
                 topic: group.topic.name.clone(),
                 namespace: group.topic.namespace.clone(),
@@ -80,7 +80,7 @@ impl Subscriptions {
         let consumer = self.consumers.get_mut(&group).expect("it has joined");
         let topic = consumer.topic;
         match consumer.poll(events_max, until, &self.stop).await {
-            Ok(deliveries) => deliveries.into_iter().map(|delivery| delivered(&group, topic, delivery)).collect(),
+            Ok(deliveries) => deliveries.into_iter().map(|delivery| from_delivery(&group, topic, delivery)).collect(),
             Err(ended) => {
                 self.consumers.remove(&group);
                 Err(ended)
@@ -110,7 +110,7 @@ impl Subscriptions {
     /// # Errors
     /// Fails if a token is malformed, or if the client does not hold its event. In the second case the other deliveries
     /// are still processed.
-    pub(super) async fn tell/*=>settle*/(
+    pub(super) async fn settle(
         &mut self,
         tokens: &[String],
         frame: impl Fn(Vec<v1::OffsetRange>) -> Frame,
@@ -118,7 +118,7 @@ impl Subscriptions {
         let mut outcome = Ok(());
         for ((group, topic), positions) in read_tokens(tokens)? {
             let sent = match self.consumer(&group, Some(topic)) {
-                Ok(consumer) => consumer.tell(positions, &frame).await,
+                Ok(consumer) => consumer.update_deliveries(positions, &frame).await,
                 Err(failure) => Err(failure),
             };
             outcome = outcome.and(sent);
@@ -150,7 +150,7 @@ impl Subscriptions {
         let mut observer = match known.filter(continues) {
             Some(observer) => observer,
             None => {
-                self.check_room()?;
+                self.check_capacity()?;
                 let start = if offsets.is_empty() { observe.start } else { StartAt::Offset.into() };
                 let open = SubscribeOpen {
                     topic: topic.name.clone(),
@@ -165,10 +165,10 @@ impl Subscriptions {
                 PolledObserver::open(&self.api.opener(), self.caller.clone(), open).await?
             }
         };
-        let events = observer.read(events_max, ANSWER_BYTES_MAX, until, &self.stop).await?;
+        let events = observer.read(events_max, RESPONSE_BYTES_MAX, until, &self.stop).await?;
         let offsets = observer.offsets().clone();
         self.observers.insert(topic, observer);
-        Ok(Observed { events: events.into_iter().map(seen).collect::<Result<_, _>>()?, offsets })
+        Ok(Observed { events: events.into_iter().map(from_observed).collect::<Result<_, _>>()?, offsets })
     }
 
     /// Returns this connection's consumer for `group`. If `topic` is given, it must match the ID of the consumer's
@@ -186,7 +186,7 @@ impl Subscriptions {
     }
 
     /// Fails if the connection has reached its subscription limit.
-    fn check_room/*=>check_capacity*/(&self) -> Result<(), Error> {
+    fn check_capacity(&self) -> Result<(), Error> {
         if self.consumers.len() + self.observers.len() < SUBSCRIPTIONS_MAX {
             return Ok(());
         }
@@ -227,14 +227,14 @@ fn limits(events_max: u32, wait_ms: u32) -> Result<(usize, Instant), Error> {
 }
 
 /// Converts an observed event to its Thrift form.
-fn seen/*=>from_observed*/(observed: ObservedEvent) -> Result<Delivery, Error> {
+fn from_observed(observed: ObservedEvent) -> Result<Delivery, Error> {
     let ObservedEvent { partition, offset, record, .. } = observed;
-    Ok(Delivery { event: Some(event(record)?), partition, offset, ..Delivery::default() })
+    Ok(Delivery { event: Some(decode_event(record)?), partition, offset, ..Delivery::default() })
 }
 
 /// Converts a delivery to its Thrift form, with its token.
-fn delivered/*=>from_delivery*/(group: &GroupName, topic: u32, delivery: v1::Delivery) -> Result<Delivery, Error> {
+fn from_delivery(group: &GroupName, topic: u32, delivery: v1::Delivery) -> Result<Delivery, Error> {
     let token = write_token(group, topic, &delivery);
     let v1::Delivery { partition, offset, attempt, .. } = delivery;
-    Ok(Delivery { event: Some(event(delivery.event)?), partition, offset, attempt, token })
+    Ok(Delivery { event: Some(decode_event(delivery.event)?), partition, offset, attempt, token })
 }

@@ -32,7 +32,7 @@ use weft_proto::v1::{self, Error, ErrorCode, Event, GroupSettings, Receipt, Retr
 use weft_thrift::{
     CallResult, Delivery, Form, Instance, ObserveRequest, Observed, PollRequest, PublishResult, TopicDescription, Value,
 };
-use weft_thrift_wire::{Envelope, Head, Header, Http, Limits, MessageType, Protocol, Transport, Tree};
+use weft_thrift_wire::{Envelope, Header, Http, Limits, MessageHeader, MessageType, Protocol, Transport, Tree};
 
 use super::ThriftApi;
 use crate::tests::{Client, call, exception};
@@ -42,9 +42,9 @@ use crate::{ThriftConfig, ThriftListener};
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A stub for the instance and cluster backends.
-struct Nobody/*=>StubBackend*/;
+struct StubBackend;
 
-impl services::InstanceBackend for Nobody {
+impl services::InstanceBackend for StubBackend {
     fn register<'a>(&'a self, _: &'a Caller, put: PutInstance) -> BoxFuture<'a, Result<InstanceRecord, Error>> {
         let instance = put.instance.unwrap_or_default();
         Box::pin(async move { Ok(InstanceRecord { id: 7, healthy: true, ..instance }) })
@@ -59,7 +59,7 @@ impl services::InstanceBackend for Nobody {
     }
 }
 
-impl cluster::ClusterBackend for Nobody {
+impl cluster::ClusterBackend for StubBackend {
     fn missing_links(&self) -> Vec<(NodeId, String)> {
         Vec::new()
     }
@@ -81,7 +81,7 @@ impl cluster::ClusterBackend for Nobody {
 }
 
 /// A stub for the JSON API. `Lost` and `Large` fail, and other methods echo the URI and body.
-async fn called/*=>json_stub*/(_: axum::Extension<Caller>, uri: Uri, body: String) -> Response {
+async fn json_stub(_: axum::Extension<Caller>, uri: Uri, body: String) -> Response {
     match uri.path() {
         "/v1/call/shop.Cart/Lost" => {
             let theirs = r#"{"type": "urn:grpc:status:NOT_FOUND", "code": "NOT_FOUND", "detail": "no such cart"}"#;
@@ -96,14 +96,14 @@ fn too_large() -> Error {
     over(ErrorCode::TooLarge, "api.message_bytes_max", 7, "it is too large")
 }
 
-struct World/*=>TestCluster*/ {
+struct TestCluster {
     node: TestNode,
     frontend: ThriftListener,
     stop: CancellationToken,
 }
 
-impl World {
-    async fn start() -> World {
+impl TestCluster {
+    async fn start() -> TestCluster {
         let node = node(&MemoryDisk::default()).await;
         let stop = CancellationToken::new();
         let forward = node.forward.clone();
@@ -120,23 +120,23 @@ impl World {
             stop.clone(),
             weft_auth::AuditLog::default(),
         );
-        let handlers = HandlerDispatcher::new(node.rooms().1, registry.view());
+        let handlers = HandlerDispatcher::new(node.shards_and_links().1, registry.view());
         let store = MetadataStore::new(Arc::new(registry.clone()), registry.view());
         let topics = TopicAdmin::new(store.clone(), Arc::new(forward.clone()));
         let api = ThriftApi {
             topics: topics.clone(),
-            services: ServiceAdmin::new(store.clone(), Arc::new(Nobody)),
+            services: ServiceAdmin::new(store.clone(), Arc::new(StubBackend)),
             schedules: ScheduleAdmin::new(store.clone(), forward, sessions.clone(), host, interval_min),
             bindings: HandlerAdmin::new(store.clone(), handlers),
-            cluster: ClusterAdmin::new(store, Arc::new(Nobody), topics),
+            cluster: ClusterAdmin::new(store, Arc::new(StubBackend), topics),
             sessions,
-            json: axum::Router::new().fallback(called),
+            json: axum::Router::new().fallback(json_stub),
             tasks: node.tasks.clone(),
         };
         let mesh = MeshTestNode::<ThriftPool>::start(&authority(), MemoryNet::new(), 1, CallsConfig::default()).await;
         let config = ThriftConfig::default();
         let tasks = node.tasks.clone();
-        World {
+        TestCluster {
             frontend: ThriftListener::new(
                 "n1",
                 mesh.calls.clone(),
@@ -150,13 +150,13 @@ impl World {
         }
     }
 
-    fn connect(&self) -> User {
-        User { client: Client::connect_to(&self.frontend, Transport::Framed, "Weft", self.stop.clone()) }
+    fn connect(&self) -> ApiClient {
+        ApiClient { client: Client::connect_to(&self.frontend, Transport::Framed, "Weft", self.stop.clone()) }
     }
 }
 
 /// An API client that uses the framed transport and the binary protocol.
-struct User/*=>ApiClient*/ {
+struct ApiClient {
     client: Client,
 }
 
@@ -180,12 +180,12 @@ fn result<T: Value>(body: &[u8], protocol: Protocol) -> Result<T, Error> {
     }
 }
 
-impl User {
+impl ApiClient {
     async fn call<T: Value>(&mut self, method: &str, values: Vec<Option<Tree>>) -> Result<T, Error> {
         let body = arguments(values).write(Protocol::Binary);
         self.client.send(&Envelope::Framed.wrap(call(Protocol::Binary, method, 1, &body))).await;
         let response = timeout(TIMEOUT, self.client.next()).await.expect("in time").expect("a response");
-        let (head, body) = Head::split(&response.payload).expect("a message");
+        let (head, body) = MessageHeader::split(&response.payload).expect("a message");
         assert_eq!((head.kind, head.name), (MessageType::Reply, method));
         result(&body, Protocol::Binary)
     }
@@ -217,7 +217,7 @@ fn data(delivery: &Delivery) -> &[u8] {
 
 #[tokio::test]
 async fn serves_every_protocol_and_transport() {
-    let fixture = World::start().await;
+    let fixture = TestCluster::start().await;
     fixture.node.topic(1).await;
     for (round, protocol) in [Protocol::Binary, Protocol::Compact, Protocol::Json].into_iter().enumerate() {
         let body = arguments(vec![text("t"), event("ä").write(Form::of(protocol))]).write(protocol);
@@ -239,7 +239,7 @@ async fn serves_every_protocol_and_transport() {
             let mut client = Client::connect_to(&fixture.frontend, transport, port, CancellationToken::new());
             client.send(&bytes).await;
             let response = client.next().await.expect("a response");
-            let (head, body) = Head::split(&response.payload).expect("a message");
+            let (head, body) = MessageHeader::split(&response.payload).expect("a message");
             assert_eq!((head.kind, head.name, head.seqid), (MessageType::Reply, "publish", 7));
             let receipt: Receipt = result(&body, protocol).expect("published");
             assert_eq!(receipt.offset, Some((round * 5 + index) as u64), "{protocol:?} {transport:?}");
@@ -260,7 +260,7 @@ async fn serves_every_protocol_and_transport() {
 
 #[tokio::test]
 async fn unacked_events_are_redelivered_after_disconnect() {
-    let fixture = World::start().await;
+    let fixture = TestCluster::start().await;
     let topic = fixture.node.topic(1).await;
     let mut first = fixture.connect();
     let mut second = fixture.connect();
@@ -316,7 +316,7 @@ async fn unacked_events_are_redelivered_after_disconnect() {
 /// Each shard sends a consumer at least one event, however few it requested, so events queue on the node.
 #[tokio::test]
 async fn queued_events_do_not_expire_before_they_are_polled() {
-    let fixture = World::start().await;
+    let fixture = TestCluster::start().await;
     fixture.node.topic(8).await;
     let mut client = fixture.connect();
     let settings = GroupSettings { ack_deadline_ms: Some(4_000), max_deliveries: Some(1), ..GroupSettings::default() };
@@ -348,7 +348,7 @@ async fn queued_events_do_not_expire_before_they_are_polled() {
 /// All events are in one partition, whose leader holds only part of the credit.
 #[tokio::test]
 async fn smaller_polls_still_receive_all_events() {
-    let fixture = World::start().await;
+    let fixture = TestCluster::start().await;
     fixture.node.topic(8).await;
     let mut client = fixture.connect();
     for number in 0..20 {
@@ -367,7 +367,7 @@ async fn smaller_polls_still_receive_all_events() {
 
 #[tokio::test]
 async fn observer_resumes_on_any_connection() {
-    let fixture = World::start().await;
+    let fixture = TestCluster::start().await;
     let mut client = fixture.connect();
     let topic = v1::Topic { name: "shop/seen".into(), partitions: 2, ..v1::Topic::default() };
     let created: v1::Topic = client.call("createTopic", vec![topic.write(Form::Plain)]).await.expect("created");
@@ -402,7 +402,7 @@ async fn observer_resumes_on_any_connection() {
 
 #[tokio::test]
 async fn failures_are_the_declared_exception() {
-    let fixture = World::start().await;
+    let fixture = TestCluster::start().await;
     fixture.node.topic(1).await;
     let mut client = fixture.connect();
     let code = |failed: Result<(), Error>| {
@@ -452,7 +452,7 @@ async fn failures_are_the_declared_exception() {
 
 #[tokio::test]
 async fn grpc_services_are_called_by_name() {
-    let fixture = World::start().await;
+    let fixture = TestCluster::start().await;
     let mut user = fixture.connect();
     let mut call = async |method: &str, timeout_ms: u32| -> Result<CallResult, Error> {
         user.call("callMethod", vec![text(method), text("{}"), timeout_ms.write(Form::Plain)]).await

@@ -37,21 +37,22 @@ impl Server {
         let mut buffer = BytesMut::with_capacity(1 << 10);
         io.read_buf(&mut buffer).await.ok()?;
         let transport = *self.transports.iter().find(|known| detect(&buffer) == Ok(Opening::Thrift(**known)))?;
-        let mut messages = Messages::new(transport, ANY_SIZE);
+        let mut messages = MessageDecoder::new(transport, ANY_SIZE);
         loop {
             let Message { payload, envelope } = match messages.next(&mut buffer) {
                 Err(Error::Incomplete) if io.read_buf(&mut buffer).await.ok()? == 0 => return Some(()),
                 Err(Error::Incomplete) => continue,
                 message => message.ok()?,
             };
-            let (head, body) = Head::split(&payload).ok().filter(|(head, _)| head.protocol == self.protocol)?;
+            let (head, body) =
+                MessageHeader::split(&payload).ok().filter(|(head, _)| head.protocol == self.protocol)?;
             let (processor, name) = match (self.prefix, head.name.split_once(':')) {
                 (Some(prefix), Some((service, method))) => (service == prefix).then_some(("named", method))?,
                 _ => ("default", head.name),
             };
             let mut headers = envelope.headers();
             headers.push(("processor".into(), processor.into()));
-            let reply = Head { kind: MessageType::Reply, name, ..head }.join(&body);
+            let reply = MessageHeader { kind: MessageType::Reply, name, ..head }.join(&body);
             io.write_all(&envelope.into_response(headers).wrap(reply)).await.ok()?;
         }
     }
@@ -71,7 +72,7 @@ async fn exchange(frontend: &ThriftListener, transport: Transport, request: &[u8
     let mut client = Client::connect(frontend, transport);
     client.send(request).await;
     let response = client.next().await.expect("a response");
-    let (head, body) = Head::split(&response.payload).expect("a message");
+    let (head, body) = MessageHeader::split(&response.payload).expect("a message");
     assert_eq!(head.kind, MessageType::Reply, "{}", String::from_utf8_lossy(&body));
     response.envelope
 }

@@ -20,14 +20,14 @@ async fn calls_go_elsewhere_within_100_ms_when_an_instance_dies() {
     let other = serve(&net, 81, Transport::Framed);
     let mut client = Client::connect(&frontend(&node, ThriftConfig::default()), Transport::Framed);
     for _ in 0..4 {
-        assert_eq!(client.ask("echo", TEA).await, Ok(()));
+        assert_eq!(client.invoke("echo", TEA).await, Ok(()));
     }
     assert_eq!((dying.lock().len(), other.lock().len()), (2, 2));
     let died = Instant::now();
     drop(relay);
     for _ in 0..10 {
         sleep(Duration::from_millis(1)).await;
-        assert_eq!(client.ask("echo", TEA).await, Ok(()));
+        assert_eq!(client.invoke("echo", TEA).await, Ok(()));
     }
     assert!(other.lock().len() == 12 && died.elapsed() < Duration::from_millis(100), "{:?}", died.elapsed());
     assert_eq!(node.failed.lock().len(), 1, "the dead instance is tried once and reported at once");
@@ -40,11 +40,11 @@ async fn connections_that_have_gone_silent_cost_one_call() {
     let _called = serve(&net, 90, Transport::Framed);
     let frontend = frontend(&node, ThriftConfig { call_timeout: Duration::from_secs(1), ..ThriftConfig::default() });
     let mut clients = [(); 3].map(|()| Client::connect(&frontend, Transport::Framed));
-    futures::future::join_all(clients.iter_mut().map(|client| client.ask("echo", TEA))).await;
+    futures::future::join_all(clients.iter_mut().map(|client| client.invoke("echo", TEA))).await;
     assert_eq!(node.calls.metrics().connects.get(), 3);
     relay.send_replace(());
-    assert!(clients[0].ask("echo", TEA).await.is_err_and(|error| error.starts_with("DEADLINE: ")));
-    assert_eq!(clients[0].ask("echo", TEA).await, Ok(()));
+    assert!(clients[0].invoke("echo", TEA).await.is_err_and(|error| error.starts_with("DEADLINE: ")));
+    assert_eq!(clients[0].invoke("echo", TEA).await, Ok(()));
 }
 
 #[tokio::test(start_paused = true)]
@@ -55,7 +55,7 @@ async fn calls_follow_the_name_of_their_instance() {
     let mut client = Client::connect(&frontend(&node, ThriftConfig::default()), Transport::Framed);
     net.name("echo.example:1", &[80]);
     for _ in 0..4 {
-        assert_eq!(client.ask("echo", TEA).await, Ok(()));
+        assert_eq!(client.invoke("echo", TEA).await, Ok(()));
         net.name("echo.example:1", &[81]);
         sleep(CallsConfig::default().resolve_interval * 2 / 5).await;
     }
@@ -78,7 +78,8 @@ async fn calls_with_the_same_key_in_theader_go_to_the_same_instance() {
             assert_eq!(client.outcome().await, Ok(()));
         }
         let counts = called.each_ref().map(|called| std::mem::take(&mut *called.lock()).len());
-        chosen.insert(counts.iter().position(|count| *count == 5).expect("one instance received all calls with the key"));
+        chosen
+            .insert(counts.iter().position(|count| *count == 5).expect("one instance received all calls with the key"));
     }
     assert!(chosen.len() > 1);
 }
@@ -104,7 +105,7 @@ async fn an_instance_is_called_within_tls_if_its_certificate_is_good() {
         let tls_ca_pem = ca.issued().cert_pem.clone();
         let tls_name = name.to_owned();
         instances(&node, &[InstanceRecord { tls: true, tls_ca_pem, tls_name, ..record(1, node.id(), 80) }]);
-        match client.ask("echo", TEA).await {
+        match client.invoke("echo", TEA).await {
             Ok(()) => assert!(is_good, "{name}"),
             Err(error) => {
                 assert!(!is_good && error.starts_with("UNREACHABLE: ") && error.contains("certificate"), "{error}")

@@ -22,11 +22,11 @@ async fn a_connection_without_calls_is_closed() {
     let mut client = Client::connect(&frontend, Transport::Framed);
     for _ in 0..3 {
         sleep(9 * SECOND).await;
-        assert_eq!(client.ask("echo", TEA).await, Ok(()));
+        assert_eq!(client.invoke("echo", TEA).await, Ok(()));
     }
     let began = Instant::now();
     assert_eq!(client.next().await, None);
-    assert_eq!((began.elapsed().as_secs(), frontend.inner.metrics.ended_count(Ending::Idle)), (10, 1));
+    assert_eq!((began.elapsed().as_secs(), frontend.inner.metrics.ended_count(CloseReason::Idle)), (10, 1));
 }
 
 #[tokio::test(start_paused = true)]
@@ -36,9 +36,9 @@ async fn closes_connection_that_does_not_read_its_response() {
     client.send(&Envelope::Framed.wrap(call(Protocol::Binary, "echo", 1, &string(1 << 20)))).await;
     let metrics = &frontend.inner.metrics;
     sleep(9 * SECOND).await;
-    assert!(metrics.ended_count(Ending::Stalled) == 0 && metrics.memory_bytes.get() > 1 << 20);
+    assert!(metrics.ended_count(CloseReason::Stalled) == 0 && metrics.memory_bytes.get() > 1 << 20);
     sleep(2 * SECOND).await;
-    assert_eq!((metrics.ended_count(Ending::Stalled), metrics.memory_bytes.get()), (1, 0));
+    assert_eq!((metrics.ended_count(CloseReason::Stalled), metrics.memory_bytes.get()), (1, 0));
     assert_eq!(client.next().await, None);
 }
 
@@ -47,8 +47,8 @@ async fn message_over_memory_budget_closes_only_its_connection() {
     let (_node, frontend) = echoing(ThriftConfig { memory_max: ByteSize::mib(4), ..ThriftConfig::default() }).await;
     let [mut greedy, mut other] = [(); 2].map(|()| Client::connect(&frontend, Transport::Framed));
     greedy.send(&Envelope::Framed.wrap(call(Protocol::Binary, "echo", 1, &string(5 << 20)))).await;
-    assert_eq!((greedy.next().await, frontend.inner.metrics.ended_count(Ending::Memory)), (None, 1));
-    assert_eq!(other.ask("echo", &string(1 << 20)).await, Ok(()));
+    assert_eq!((greedy.next().await, frontend.inner.metrics.ended_count(CloseReason::Memory)), (None, 1));
+    assert_eq!(other.invoke("echo", &string(1 << 20)).await, Ok(()));
 }
 
 #[tokio::test(start_paused = true)]
@@ -58,8 +58,8 @@ async fn one_connection_too_many_waits_until_another_ends() {
     let (second, second_far) = duplex(1 << 10);
     frontend.serve(Box::new(Port(vec![second_far, first_far])), "Echo".into(), CancellationToken::new());
     let [mut first, mut second] = [first, second].map(|io| Client::over(io, Transport::Framed));
-    assert_eq!(first.ask("echo", TEA).await, Ok(()));
-    assert!(timeout(10 * SECOND, second.ask("echo", TEA)).await.is_err());
+    assert_eq!(first.invoke("echo", TEA).await, Ok(()));
+    assert!(timeout(10 * SECOND, second.invoke("echo", TEA)).await.is_err());
     drop(first);
     assert_eq!(second.outcome().await, Ok(()));
 }
@@ -101,10 +101,10 @@ async fn message_limit_applies_to_instance_connections() {
     let mut client = Client::connect(&frontend, Transport::Framed);
     serve(&net, 80, Transport::Framed);
     for (protocol, code) in [(ThriftProtocol::Binary, "OUTCOME_UNKNOWN: "), (ThriftProtocol::Compact, "TOO_LARGE: ")] {
-        let thrift = speaks(ThriftTransport::Framed, protocol);
+        let thrift = thrift_format(ThriftTransport::Framed, protocol);
         instances(&node, &[InstanceRecord { thrift, ..record(1, node.id(), 80) }]);
-        assert_eq!(client.ask("echo", &string(THRIFT_BYTES_MAX - 100)).await, Ok(()), "{protocol:?}");
-        let error = client.ask("echo", &string(THRIFT_BYTES_MAX + 1)).await.expect_err("too large");
+        assert_eq!(client.invoke("echo", &string(THRIFT_BYTES_MAX - 100)).await, Ok(()), "{protocol:?}");
+        let error = client.invoke("echo", &string(THRIFT_BYTES_MAX + 1)).await.expect_err("too large");
         assert!(error.starts_with(code) && error.contains("thrift.message_bytes_max"), "{error}");
     }
     assert_eq!(*node.failed.lock(), [], "the instance is not to blame");

@@ -23,14 +23,14 @@ fn serve_with_threads(net: &MemoryNet, port: u16, threads: usize, finished: &Fin
             let finished = finished.clone();
             tokio::spawn(async move {
                 let _thread = thread;
-                let mut messages = Messages::new(Transport::Framed, ANY_SIZE);
+                let mut messages = MessageDecoder::new(Transport::Framed, ANY_SIZE);
                 let mut buffer = BytesMut::new();
                 while let Some(message) = next(&mut io, &mut messages, &mut buffer).await {
-                    let (head, body) = Head::split(&message.payload).expect("a call");
+                    let (head, body) = MessageHeader::split(&message.payload).expect("a call");
                     sleep(if head.name == "note" { 3 * MILLISECOND } else { MILLISECOND }).await;
                     finished.lock().push(body.to_vec());
                     if head.name != "note" {
-                        let reply = Head { kind: MessageType::Reply, ..head }.join(&body);
+                        let reply = MessageHeader { kind: MessageType::Reply, ..head }.join(&body);
                         io.write_all(&message.envelope.wrap(reply)).await.expect("the node reads");
                     }
                 }
@@ -44,7 +44,8 @@ fn numbered(number: u32) -> Vec<u8> {
 }
 
 fn note(kind: MessageType, number: u32) -> Vec<u8> {
-    Envelope::Framed.wrap(Head { protocol: Protocol::Binary, kind, name: "note", seqid: 0 }.join(&numbered(number)))
+    Envelope::Framed
+        .wrap(MessageHeader { protocol: Protocol::Binary, kind, name: "note", seqid: 0 }.join(&numbered(number)))
 }
 
 /// Sends `oneways` oneway calls and then one other call, `rounds` times, and checks that they finish in that order.
@@ -54,7 +55,7 @@ async fn check_order(client: &mut Client, kind: MessageType, rounds: u32, oneway
         if number % (oneways + 1) < oneways {
             client.send(&note(kind, number)).await;
         } else {
-            assert_eq!(client.ask("echo", &numbered(number)).await, Ok(()));
+            assert_eq!(client.invoke("echo", &numbered(number)).await, Ok(()));
         }
     }
     assert!(*finished.lock() == Vec::from_iter((0..total).map(numbered)), "calls were lost or reordered");
@@ -68,7 +69,7 @@ async fn more_clients_than_threads_are_all_served_promptly() {
         let frontend = frontend(&node, ThriftConfig::default());
         let run = async |mut client: Client| {
             for _ in 0..calls {
-                let result = timeout(500 * MILLISECOND, client.ask("echo", TEA)).await;
+                let result = timeout(500 * MILLISECOND, client.invoke("echo", TEA)).await;
                 assert_eq!(result, Ok(Ok(())), "{threads} threads");
             }
         };
@@ -88,7 +89,7 @@ async fn a_health_check_gets_the_only_thread_while_the_pool_is_busy_or_idle() {
     };
     let load = async {
         for _ in 0..1_000 {
-            assert_eq!(client.ask("echo", TEA).await, Ok(()));
+            assert_eq!(client.invoke("echo", TEA).await, Ok(()));
         }
     };
     tokio::join!(load, check());
@@ -102,7 +103,7 @@ async fn connections_are_reused_if_the_server_has_enough_threads() {
     let frontend = frontend(&node, ThriftConfig::default());
     let run = async |mut client: Client| {
         for _ in 0..200 {
-            assert_eq!(client.ask("echo", TEA).await, Ok(()));
+            assert_eq!(client.invoke("echo", TEA).await, Ok(()));
         }
     };
     join_all((0..16).map(|_| run(Client::connect(&frontend, Transport::Framed)))).await;

@@ -53,7 +53,7 @@ async fn only_small_idempotent_calls_are_mirrored() {
     let mut client = Client::connect(&frontend(&node, ThriftConfig::default()), Transport::Framed);
     for (idempotent, bytes, expected) in [("other", 3, [1, 0]), ("echo", 3, [1, 1]), ("echo", 70_000, [1, 0])] {
         node.configure(|service| service.idempotent_methods = vec![format!("thrift:Echo/{idempotent}")]);
-        assert_eq!(client.ask("echo", &string(bytes)).await, Ok(()));
+        assert_eq!(client.invoke("echo", &string(bytes)).await, Ok(()));
         sleep(Duration::from_secs(1)).await;
         assert_eq!(counts(&calls), expected, "{idempotent} {bytes}");
     }
@@ -65,10 +65,10 @@ async fn an_injected_fault_reaches_no_instance_and_expires() {
     let (node, calls) = two_versions(Policy { fault: fault(i64::MAX), ..Policy::default() }).await;
     let mut client = Client::connect(&frontend(&node, ThriftConfig::default()), Transport::Framed);
     let began = Instant::now();
-    assert!(client.ask("echo", TEA).await.is_err_and(|message| message.contains("fault injection")));
+    assert!(client.invoke("echo", TEA).await.is_err_and(|message| message.contains("fault injection")));
     assert!(began.elapsed() >= Duration::from_millis(300));
     assert_eq!(counts(&calls), [0, 0]);
 
     node.configure(|service| service.policies[0].fault = fault(1));
-    assert_eq!(client.ask("echo", TEA).await, Ok(()));
+    assert_eq!(client.invoke("echo", TEA).await, Ok(()));
 }

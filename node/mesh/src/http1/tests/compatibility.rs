@@ -44,7 +44,7 @@ async fn statuses(node: &MeshTestNode<Http1Pool>, body: Bytes) -> Vec<u16> {
     let interim = InterimResponses::default();
     let queue = interim.clone();
     let calls = node.calls.clone();
-    let response = crate::answer(|mut client: HttpResponseSink| async move {
+    let response = crate::start_response(|mut client: HttpResponseSink| async move {
         client.forward_interim(queue);
         let call = CallSpec {
             caller: Caller::anonymous(),
@@ -60,7 +60,7 @@ async fn statuses(node: &MeshTestNode<Http1Pool>, body: Bytes) -> Vec<u16> {
         };
         let mut head = request(Method::GET, "/");
         head.0.headers_mut().insert(CONTENT_LENGTH, body.len().into());
-        calls.carry(&call, &head, Body(Some(body)), &mut client).await
+        calls.proxy(&call, &head, Body(Some(body)), &mut client).await
     });
     let last = response.await.expect("a response").status();
     std::iter::from_fn(|| interim.pop()).map(|it| it.status()).chain([last]).map(|status| status.as_u16()).collect()
@@ -109,9 +109,9 @@ async fn idle_connection_is_not_reused_near_the_instances_timeout() {
     {
         let (net, node) = home().await;
         let connections = serve_bytes(&net, response);
-        ask(&node, Method::POST, "/", "").await.expect("a response");
+        send(&node, Method::POST, "/", "").await.expect("a response");
         tokio::time::sleep(Duration::from_millis(idle_ms)).await;
-        ask(&node, Method::POST, "/", "").await.expect("a response");
+        send(&node, Method::POST, "/", "").await.expect("a response");
         assert_eq!(connections.load(Ordering::Relaxed), expected, "{response:?} after {idle_ms} ms");
     }
 }

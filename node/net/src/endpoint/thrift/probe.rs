@@ -5,7 +5,7 @@ use std::{fmt, io};
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use weft_proto::v1::ThriftInstance;
-use weft_thrift_wire::{Error, Exception, Head, Limits, MessageType, Messages, Protocol};
+use weft_thrift_wire::{Error, Exception, Limits, MessageDecoder, MessageHeader, MessageType, Protocol};
 
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
@@ -63,7 +63,7 @@ pub(super) fn request(format: &ThriftInstance, address: &str, service: &str, met
     let protocol = super::protocol(format);
     let name = super::method(format, service, method);
     let arguments: &[u8] = if protocol == Protocol::Json { b"{}" } else { &[0] };
-    let call = Head { protocol, kind: MessageType::Call, name: &name, seqid: 0 }.join(arguments);
+    let call = MessageHeader { protocol, kind: MessageType::Call, name: &name, seqid: 0 }.join(arguments);
     super::wrap(format, address, call, 0, &[])
 }
 
@@ -77,7 +77,7 @@ pub(super) async fn receive(
     format: &ThriftInstance,
 ) -> Result<ProbeResponse, ProbeError> {
     let limits = Limits { message_bytes_max: RESPONSE_BYTES_MAX, ..Limits::default() };
-    let mut messages = Messages::new(super::transport(format), limits);
+    let mut messages = MessageDecoder::new(super::transport(format), limits);
     let mut buffer = BytesMut::new();
     let response = loop {
         match messages.next(&mut buffer) {
@@ -89,7 +89,7 @@ pub(super) async fn receive(
         }
     };
 
-    let (head, result) = Head::split(&response.payload).map_err(ProbeError::Malformed)?;
+    let (head, result) = MessageHeader::split(&response.payload).map_err(ProbeError::Malformed)?;
     let exception = match head.kind {
         MessageType::Reply => None,
         MessageType::Exception => Some(Exception::read(head.protocol, &result).map_err(ProbeError::Malformed)?),

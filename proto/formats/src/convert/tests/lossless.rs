@@ -71,5 +71,5 @@ fn does_not_drop_unknown_protobuf_fields() {
     // One event, with a field of number 15.
     let data = Bytes::from_static(b"\x22\x02\x78\x01");
     let converted = convert(&data, "application/protobuf", &accept(JSON), Some(&message));
-    assert!(converted.kept.is_some_and(|why| why.contains("field number 15")));
+    assert!(converted.unconverted_reason.is_some_and(|why| why.contains("field number 15")));
 }

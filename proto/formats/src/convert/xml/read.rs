@@ -11,7 +11,7 @@ use super::super::Unconvertible;
 use super::super::number::fits_64_bits;
 use super::super::value::{Value, ValueBudget};
 use super::{NAME, NAMESPACE, TYPE};
-use crate::shown;
+use crate::excerpt;
 
 /// Maximum number of attributes per element. The parser's duplicate check is quadratic.
 const ATTRIBUTES_MAX: usize = 256;
@@ -45,7 +45,7 @@ pub(in super::super) fn read(data: &[u8]) -> Result<Value, Unconvertible> {
         }
     }
     match (open.last(), root) {
-        (Some(element), _) => Err(Unconvertible(format!("element {} is not closed", shown(&element.name)))),
+        (Some(element), _) => Err(Unconvertible(format!("element {} is not closed", excerpt(&element.name)))),
         (None, None) => Err(Unconvertible::new("it has no element")),
         (None, Some(root)) if root.is_ours => root.value(),
         (None, Some(root)) => Ok(Value::Map(vec![(Value::Text(root.name.clone()), root.value()?)])),
@@ -73,7 +73,7 @@ fn character(reference: &BytesRef) -> Result<char, Unconvertible> {
         "quot" => Ok('"'),
         "apos" => Ok('\''),
         other => {
-            Err(Unconvertible(format!("it has the entity {}, and custom entities are not supported", shown(other))))
+            Err(Unconvertible(format!("it has the entity {}, and custom entities are not supported", excerpt(other))))
         }
     }
 }
@@ -117,7 +117,7 @@ impl Element {
     }
 
     fn value(mut self) -> Result<Value, Unconvertible> {
-        let wrong = |kind: &str, text: &str| Unconvertible(format!("{} is not a valid {kind}", shown(text)));
+        let wrong = |kind: &str, text: &str| Unconvertible(format!("{} is not a valid {kind}", excerpt(text)));
         let is_plain = self.members.is_empty();
         let is_blank = self.text.trim_ascii().is_empty();
         Ok(match self.kind.as_deref() {
@@ -128,7 +128,7 @@ impl Element {
                 grouped(self.members)
             }
             None => {
-                let name = shown(&self.name);
+                let name = excerpt(&self.name);
                 return Err(Unconvertible(format!(
                     "element {name} has text between its elements, whose order would be lost"
                 )));
@@ -144,8 +144,8 @@ impl Element {
                 Value::Bytes(STANDARD.decode(&self.text).map_err(|_| wrong("base64", &self.text))?)
             }
             Some(kind) => {
-                let name = shown(&self.name);
-                let kind = shown(kind);
+                let name = excerpt(&self.name);
+                let kind = excerpt(kind);
                 return Err(Unconvertible(format!("element {name} has {TYPE} {kind}, which does not fit it")));
             }
         })

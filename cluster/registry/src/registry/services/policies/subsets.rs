@@ -6,7 +6,7 @@ use weft_proto::v1::{Error, Policy, Subset};
 
 use super::rules::field_name;
 use crate::policy::{selects, subset_name};
-use crate::registry::apply::not_now;
+use crate::registry::apply::failed_precondition;
 use crate::registry::names::shown;
 
 /// Maximum number of metadata entries that an error lists.
@@ -40,7 +40,7 @@ pub fn check_subsets(
             let field = field_name(policy, "mirror");
             require_instance(&field, subset, instances)?;
             if instances.iter().all(|metadata| selects(subset, metadata)) {
-                return Err(not_now(format!(
+                return Err(failed_precondition(format!(
                     "{field}: subset {} contains all instances, so none would serve real calls: use a smaller subset, \
                      {OVERRIDE}",
                     shown(&subset_name(subset))
@@ -60,7 +60,7 @@ fn require_instance(field: &str, subset: &Subset, instances: &[&BTreeMap<String,
     let similar: Vec<String> =
         similar.iter().take(SUGGESTIONS_MAX).map(|(name, value)| shown(&format!("{name}={value}"))).collect();
     let hint = if similar.is_empty() { String::new() } else { format!(" (instances have {})", similar.join(", ")) };
-    Err(not_now(format!(
+    Err(failed_precondition(format!(
         "{field}: subset {} has no instances{hint}: correct it, register an instance with that metadata, {OVERRIDE}",
         shown(&subset_name(subset))
     )))

@@ -14,7 +14,7 @@ const CART: &str = "shop.Cart";
 
 /// A registry with two versions of `shop.Cart`, whose method `Get` is idempotent, and an HTTP service.
 fn cart() -> Log {
-    let mut log = Log::founded_at(3);
+    let mut log = Log::bootstrapped_at(3);
     for (address, version) in [("a:1", "v1"), ("b:1", "v2")] {
         let Command::PutInstance(mut put) = put(CART, &[], address) else { unreachable!("it is a registration") };
         put.instance.get_or_insert_default().metadata.insert("version".into(), version.into());
@@ -226,7 +226,7 @@ fn policies_are_limited_and_need_feature_level_3() {
     log.refused(replace(vec![routes(&[("x", &"v".repeat(40_000))])]), ErrorCode::TooLarge, "bytes of policies");
     log.refused(replace(vec![timeout("Get"), timeout("shop.Cart/Get")]), ErrorCode::InvalidArgument, "two policies");
 
-    let mut old = Log::founded_at(2);
+    let mut old = Log::bootstrapped_at(2);
     old.put(CART, &[], "a:1");
     let owned = ConfigureService { balance: Balance::Owned.into(), ..settings(CART) };
     let create = ConfigureService { create: true, ..settings(CART) };

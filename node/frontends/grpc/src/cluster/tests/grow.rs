@@ -29,7 +29,7 @@ impl TestFrontend {
 }
 
 #[track_caller]
-fn refused/*=>assert_rejected*/<T>(result: Result<T, v1::Error>, code: ErrorCode, part: &str) {
+fn assert_rejected<T>(result: Result<T, v1::Error>, code: ErrorCode, part: &str) {
     let error = result.err().expect("the request is rejected");
     assert!(error.code() == code && error.message.contains(part), "{error:?}");
 }
@@ -38,10 +38,10 @@ fn refused/*=>assert_rejected*/<T>(result: Result<T, v1::Error>, code: ErrorCode
 async fn finalize_requires_all_nodes_to_support_the_level() {
     let mut frontend = open().await;
     assert_eq!(frontend.finalize().await, Ok(1), "there is nothing to finalize");
-    refused(frontend.drain("n3").await, ErrorCode::FeatureLevel, "weft cluster upgrade finalize");
+    assert_rejected(frontend.drain("n3").await, ErrorCode::FeatureLevel, "weft cluster upgrade finalize");
     frontend.upgrade(1);
     frontend.upgrade(2);
-    refused(frontend.finalize().await, ErrorCode::FeatureLevel, "\"n3\"");
+    assert_rejected(frontend.finalize().await, ErrorCode::FeatureLevel, "\"n3\"");
     frontend.upgrade(3);
     assert_eq!(frontend.finalize().await, Ok(2));
     assert_eq!(frontend.finalize().await, Ok(2), "finalizing is idempotent");
@@ -52,19 +52,19 @@ async fn live_node_is_removed_only_after_draining() {
     let mut frontend = open().await;
     (1..=3).for_each(|id| frontend.upgrade(id));
     frontend.finalize().await.expect("all nodes support the level");
-    refused(
+    assert_rejected(
         frontend.remove("n3").await,
         ErrorCode::FailedPrecondition,
         "holds 3 replicas, a vote in the registry: drain it",
     );
-    refused(frontend.drain("n9").await, ErrorCode::NotFound, "known nodes: n1, n2, n3");
+    assert_rejected(frontend.drain("n9").await, ErrorCode::NotFound, "known nodes: n1, n2, n3");
     let warnings = frontend.drain("n3").await.expect("drained");
     assert_eq!(
         warnings,
         ["the number of nodes drops to 2, and so does the number of replicas per shard (configured: 3): \
              if either node is down, nothing can be stored"]
     );
-    refused(frontend.remove("n3").await, ErrorCode::FailedPrecondition, "holds 3 replicas");
+    assert_rejected(frontend.remove("n3").await, ErrorCode::FailedPrecondition, "holds 3 replicas");
     let members = frontend.client.list_members(v1::ListMembersRequest {}).await.expect("members").into_inner().members;
     assert_eq!(members.iter().map(|member| member.draining).collect::<Vec<_>>(), [false, false, true]);
 
@@ -76,11 +76,11 @@ async fn live_node_is_removed_only_after_draining() {
         let replica_ids = target.iter().map(|replica| replica.replica_id).collect();
         frontend.registry.run(Command::ShardMoved(ShardMoved { shard, replica_ids }));
     }
-    refused(frontend.remove("n3").await, ErrorCode::FailedPrecondition, "holds a vote in the registry");
+    assert_rejected(frontend.remove("n3").await, ErrorCode::FailedPrecondition, "holds a vote in the registry");
     frontend.registry.run(Command::PlanSeats(PlanSeats { present: vec![1, 2, 3], nodes: vec![1, 2] }));
     frontend.registry.run(Command::SeatsTaken(SeatsTaken { replica_ids: vec![1, 2] }));
     frontend.remove("n3").await.expect("the node is drained");
-    refused(frontend.remove("n3").await, ErrorCode::NotFound, "there is no node \"n3\" any more");
+    assert_rejected(frontend.remove("n3").await, ErrorCode::NotFound, "there is no node \"n3\" any more");
 }
 
 #[tokio::test]
@@ -94,8 +94,8 @@ async fn dead_node_with_last_replica_cannot_be_drained_or_removed() {
         }
         view.me = NodeId(3);
     });
-    refused(frontend.drain("n1").await, ErrorCode::FailedPrecondition, "the last copy of shards 3:");
-    refused(frontend.remove("n1").await, ErrorCode::FailedPrecondition, "the last copy of shards 3:");
+    assert_rejected(frontend.drain("n1").await, ErrorCode::FailedPrecondition, "the last copy of shards 3:");
+    assert_rejected(frontend.remove("n1").await, ErrorCode::FailedPrecondition, "the last copy of shards 3:");
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ const NAME: &str = "shop.example:80";
 const SOON: Duration = Duration::from_millis(100);
 
 /// Starts a node with one instance, whose address is the DNS name `NAME`.
-async fn named/*=>node_with_dns_instance*/(net: &Arc<MemoryNet>, config: CallsConfig) -> MeshTestNode {
+async fn node_with_dns_instance(net: &Arc<MemoryNet>, config: CallsConfig) -> MeshTestNode {
     let node = MeshTestNode::start(&authority(), net.clone(), 1, config).await;
     let record = InstanceRecord { address: NAME.into(), ..record(1, node.id(), 80) };
     node.view.send_replace(Arc::new(view(node.id(), &[record], &[])));
@@ -21,7 +21,7 @@ async fn connects_to_first_reachable_address_of_name() {
     let net = MemoryNet::new();
     // Two addresses never respond, and one rejects the connection.
     net.name(NAME, &[SILENT, SILENT + 1, 81, 80]);
-    let node = named(&net, CallsConfig::default()).await;
+    let node = node_with_dns_instance(&net, CallsConfig::default()).await;
     let instance = Instance::start(&net, 80);
     let answer = call(&node.client().await, request("Unary"), "x").await.expect("a response");
     assert_eq!((answer.status().code(), instance.calls()), (tonic::Code::Ok, 1), "{:?}", answer.status());
@@ -32,7 +32,7 @@ async fn reconnects_when_dns_changes() {
     let net = MemoryNet::new();
     let config = CallsConfig { resolve_interval: SOON, ..CallsConfig::default() };
     net.name(NAME, &[80]);
-    let node = named(&net, config).await;
+    let node = node_with_dns_instance(&net, config).await;
     let one = Instance::start(&net, 80);
     let two = Instance::start(&net, 81);
     let client = node.client().await;
@@ -45,7 +45,7 @@ async fn reconnects_when_dns_changes() {
 
 #[tokio::test]
 async fn an_instance_that_fails_its_checks_gets_new_connections() {
-    let (net, node) = world(&[80], &[]).await;
+    let (net, node) = node_with_instances(&[80], &[]).await;
     let _instance = Instance::start(&net, 80);
     let client = node.client().await;
     call(&client, request("Unary"), "x").await.expect("a response");
@@ -57,7 +57,7 @@ async fn an_instance_that_fails_its_checks_gets_new_connections() {
 #[tokio::test]
 async fn keepalive_detects_silently_dead_connection() {
     let config = CallsConfig { keepalive_interval: SOON, keepalive_timeout: 20 * SOON, ..CallsConfig::default() };
-    let (net, node) = configured(config).await;
+    let (net, node) = node_with_config(config).await;
     let instance = Instance::start(&net, 80);
     let client = node.client().await;
     let mut ready = client.clone().ready().await.expect("open");

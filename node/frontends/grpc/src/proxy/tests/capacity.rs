@@ -8,8 +8,8 @@ fn config(connections_max: usize) -> CallsConfig {
 
 #[tokio::test]
 async fn opens_connections_up_to_limit_then_rejects_calls() {
-    let (net, node) = configured(config(3)).await;
-    let instance = Instance::with(&net, 80, |settings| _ = settings.max_concurrent_streams(2));
+    let (net, node) = node_with_config(config(3)).await;
+    let instance = Instance::with_settings(&net, 80, |settings| _ = settings.max_concurrent_streams(2));
     let mut held = Vec::new();
     let client = node.client().await;
     for _ in 0..6 {
@@ -28,13 +28,13 @@ async fn opens_connections_up_to_limit_then_rejects_calls() {
     assert!(message.contains("calls.connections_max") && message.contains("10.0.0.1:80"), "{message}");
     assert_eq!((metrics.overloaded.get(), metrics.queued.get()), (1, 0));
     drop(held.pop());
-    until(|| instance.cut() == 1).await;
+    until(|| instance.cancelled() == 1).await;
     assert_eq!(call(&client, request("Unary"), "x").await.expect("a response").status().code(), tonic::Code::Ok);
 }
 
 #[tokio::test]
 async fn requests_that_an_instance_does_not_read_stop_no_other_call() {
-    let (net, node) = configured(config(3)).await;
+    let (net, node) = node_with_config(config(3)).await;
     let instance = Instance::start(&net, 80);
     let client = node.client().await;
     let mut held = Vec::new();
@@ -57,7 +57,7 @@ async fn requests_that_an_instance_does_not_read_stop_no_other_call() {
 #[tokio::test]
 async fn a_burst_of_unread_uploads_leaves_the_reserve_to_small_calls_on_the_same_connection() {
     const UPLOADS: usize = 20;
-    let (net, node) = configured(config(1)).await;
+    let (net, node) = node_with_config(config(1)).await;
     let instance = Instance::start(&net, 80);
     let other = node.client().await;
     // All calls get the one connection before any of them has sent data.
@@ -85,7 +85,7 @@ async fn many_unread_requests_leave_capacity_for_other_calls() {
     const UNREAD: usize = 8;
     const STALLED_MAX: usize = 3;
     let config = CallsConfig { connections_max: 2, stalled_connections_max: STALLED_MAX, ..CallsConfig::default() };
-    let (net, node) = configured(config).await;
+    let (net, node) = node_with_config(config).await;
     let instance = Instance::start(&net, 80);
     let other = node.client().await;
     let metrics = node.calls.metrics();
@@ -113,8 +113,8 @@ async fn many_unread_requests_leave_capacity_for_other_calls() {
 #[tokio::test]
 async fn connections_to_all_instances_together_have_a_limit() {
     let config = CallsConfig { connections_total_max: 1, ..config(3) };
-    let (net, node) = configured(config).await;
-    let instance = Instance::with(&net, 80, |settings| _ = settings.max_concurrent_streams(1));
+    let (net, node) = node_with_config(config).await;
+    let instance = Instance::with_settings(&net, 80, |settings| _ = settings.max_concurrent_streams(1));
     let client = node.client().await;
     let mut ready = client.clone().ready().await.expect("open");
     let held = ready.send_request(request("Silent"), true).expect("sent");
@@ -124,13 +124,13 @@ async fn connections_to_all_instances_together_have_a_limit() {
     let message = rejected.status().message().to_owned();
     assert!(code == ErrorCode::Overloaded && message.contains("calls.connections_total_max"), "{code:?}: {message}");
     drop(held);
-    until(|| instance.cut() == 1).await;
+    until(|| instance.cancelled() == 1).await;
     assert_eq!(call(&client, request("Unary"), "x").await.expect("a response").status().code(), tonic::Code::Ok);
 }
 
 #[tokio::test]
 async fn cancelled_calls_do_not_affect_other_calls() {
-    let (net, node) = world(&[80], &[]).await;
+    let (net, node) = node_with_instances(&[80], &[]).await;
     let instance = Instance::start(&net, 80);
     let client = node.client().await;
     let other = node.client().await;
@@ -154,14 +154,14 @@ async fn cancelled_calls_do_not_affect_other_calls() {
     send.send_data("still here".into(), true).expect("sent");
     assert_eq!(body.data().await.expect("echoed").expect("whole"), "still here");
     // Every cancellation reaches the instance.
-    until(|| instance.cut() == 60).await;
+    until(|| instance.cancelled() == 60).await;
     assert_eq!(node.calls.metrics().connects.get(), 1);
 }
 
 #[tokio::test]
 async fn rejects_metadata_over_instance_limit() {
-    let (net, node) = world(&[80], &[]).await;
-    let instance = Instance::with(&net, 80, |settings| _ = settings.max_header_list_size(8 << 10));
+    let (net, node) = node_with_instances(&[80], &[]).await;
+    let instance = Instance::with_settings(&net, 80, |settings| _ = settings.max_header_list_size(8 << 10));
     let client = node.client().await;
     let with = |bytes: usize| {
         let mut request = request("Unary");
@@ -171,7 +171,10 @@ async fn rejects_metadata_over_instance_limit() {
     let rejected = call(&client, with(8_000), "x").await.expect("a response");
     let code = rejected.code();
     let message = rejected.status().message().to_owned();
-    assert!(code == ErrorCode::TooLarge && message.contains("8192") && message.contains("10.0.0.1:80"), "{code:?}: {message}");
+    assert!(
+        code == ErrorCode::TooLarge && message.contains("8192") && message.contains("10.0.0.1:80"),
+        "{code:?}: {message}"
+    );
     assert_eq!(instance.calls(), 0);
     assert_eq!(call(&client, with(7_500), "x").await.expect("a response").status().code(), tonic::Code::Ok);
 }

@@ -17,7 +17,7 @@ fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
 }
 
 /// Serves HTTP/2 until a call's headers arrive, then sends GOAWAY with `last` as the last processed stream.
-async fn leave/*=>send_goaway*/(mut io: DuplexStream, last: u32, code: u32) {
+async fn send_goaway(mut io: DuplexStream, last: u32, code: u32) {
     let mut preface = [0; PREFACE_BYTES];
     io.read_exact(&mut preface).await.expect("a preface");
     io.write_all(&frame(SETTINGS, 0, &[])).await.expect("it reads");
@@ -46,14 +46,14 @@ async fn retries_only_streams_that_goaway_reports_unprocessed() {
     let calm = 0xb;
     // The call is stream 1.
     for (last, code, runs) in [(0, no_error, true), (0, calm, true), (1, no_error, false), (1, calm, false)] {
-        let (net, node) = world(&[80], &[]).await;
+        let (net, node) = node_with_instances(&[80], &[]).await;
         let mut incoming = net.take(80);
         let client = node.client().await;
         let calling = tokio::spawn(async move { call(&client, request("Unary"), "x").await.expect("a response") });
         let first = incoming.recv().await.expect("a connection");
         // Later connections reach a working instance.
         let instance = Instance::start(&net, 80);
-        leave(first, last, code).await;
+        send_goaway(first, last, code).await;
         let answer = calling.await.expect("no panic");
         assert_eq!(instance.calls(), usize::from(runs), "last {last}, code {code}: {:?}", answer.status());
         match runs {

@@ -18,7 +18,7 @@ fn homeless(node: &MeshTestNode) -> ClusterView {
 
 #[tokio::test]
 async fn a_call_waits_while_its_instance_gets_another_home() {
-    let (net, node) = world(&[80], &[]).await;
+    let (net, node) = node_with_instances(&[80], &[]).await;
     let instance = Instance::start(&net, 80);
     let client = node.client().await;
     node.view.send_replace(Arc::new(homeless(&node)));
@@ -105,7 +105,7 @@ fn applied(node: &MeshTestNode, index: u64, registered: bool) -> Arc<ClusterView
 
 #[tokio::test]
 async fn a_service_that_was_registered_a_moment_ago_is_waited_for() {
-    let (net, node) = world(&[], &[]).await;
+    let (net, node) = node_with_instances(&[], &[]).await;
     let instance = Instance::start(&net, 80);
     let client = node.client().await;
     let answer = async || call(&client, request("Unary"), "x").await.expect("a response");

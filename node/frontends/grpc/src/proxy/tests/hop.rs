@@ -15,13 +15,13 @@ async fn all_kinds_of_calls_go_one_hop() {
     assert_eq!((&answer.data[..], answer.status().code()), (&b"hello"[..], tonic::Code::Ok));
     assert_eq!(answer.headers["answer-bin"], "AAEC");
     {
-        let seen = instance.seen.lock();
+        let seen = instance.log.lock();
         assert_eq!(
             (&seen.headers["token-bin"], &*seen.uri),
             (&HeaderValue::from_static("AAEC"), "http://shop.example/t.Echo/Unary")
         );
     }
-    assert!(left_us(&instance) < 20_000_000, "the timeout is reduced by the time spent");
+    assert!(received_timeout_us(&instance) < 20_000_000, "the timeout is reduced by the time spent");
     let answer = call(&client, request("Status"), "").await.expect("a response");
     assert_eq!(
         (&answer.headers["grpc-status"], answer.headers["grpc-status-details-bin"].as_bytes()),
@@ -74,13 +74,13 @@ async fn a_cancelled_call_is_cancelled_through_the_link() {
         let (response, send) = ready.send_request(request("Silent"), whole).expect("sent");
         until(|| instance.calls() == calls).await;
         drop((response, send));
-        until(|| instance.cut() == calls).await;
+        until(|| instance.cancelled() == calls).await;
     }
     until(|| far.calls.metrics().served_open.get() == 0 && near.calls.metrics().open.get() == 0).await;
     let mut timed = request("Silent");
     timed.headers_mut().insert("grpc-timeout", HeaderValue::from_static("2S"));
     assert_eq!(call(&client, timed, "").await.expect("a response").code(), ErrorCode::Deadline);
-    until(|| instance.cut() == 3).await;
+    until(|| instance.cancelled() == 3).await;
 }
 
 #[tokio::test]

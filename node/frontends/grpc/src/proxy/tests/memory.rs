@@ -6,12 +6,12 @@ use std::hint::black_box;
 use super::*;
 
 /// Warm-up rounds, in which connections, tables and lists grow to their final size.
-const ROUNDS_BEFORE/*=>WARM_UP_ROUNDS*/: usize = 30;
+const WARM_UP_ROUNDS: usize = 30;
 /// Rounds per measured batch. Each round makes `BAD.len() + 4` calls.
 const ROUNDS: usize = 60;
 /// The test passes if one of this many batches retains less than `RETAINED_BYTES_MAX`, about 20 bytes per call.
 const BATCHES_MAX: usize = 4;
-const LEFT_BYTES_MAX/*=>RETAINED_BYTES_MAX*/: i64 = 24 << 10;
+const RETAINED_BYTES_MAX: i64 = 24 << 10;
 /// QUIC keeps about 350 bytes for each of the first 4,096 streams that a peer opens, and reuses them from then on.
 const LINK_STREAMS: usize = 4_096;
 
@@ -59,12 +59,12 @@ async fn round(client: &h2::client::SendRequest<Bytes>, instance: &Instance) {
     // Cancel a call sent as one frame, then a call on its own stream.
     for whole in [true, false] {
         let calls = instance.calls();
-        let cut = instance.cut();
+        let cut = instance.cancelled();
         let mut ready = client.clone().ready().await.expect("open");
         let cancelled = ready.send_request(request("Silent"), whole).expect("sent");
         until(|| instance.calls() > calls).await;
         drop(cancelled);
-        until(|| instance.cut() > cut).await;
+        until(|| instance.cancelled() > cut).await;
     }
 }
 
@@ -89,10 +89,10 @@ fn calls_that_end_badly_leave_no_memory() {
             until(|| open(&near) + open(&far) == 0 && far.calls.metrics().connections_open.get() == 1).await;
         });
     };
-    rounds(ROUNDS_BEFORE);
+    rounds(WARM_UP_ROUNDS);
     // A leak shows in every batch, while a growing buffer shows in only one.
     let mut retained = Vec::new();
-    while retained.last().is_none_or(|bytes| *bytes >= LEFT_BYTES_MAX) {
+    while retained.last().is_none_or(|bytes| *bytes >= RETAINED_BYTES_MAX) {
         assert!(retained.len() < BATCHES_MAX, "bytes retained by each batch: {retained:?}");
         retained.push(allocation_counter::measure(|| rounds(ROUNDS)).bytes_current);
     }
@@ -100,7 +100,7 @@ fn calls_that_end_badly_leave_no_memory() {
     let mut leak = Vec::new();
     let retained = allocation_counter::measure(|| {
         rounds(1);
-        leak = black_box(vec![1; 8 * LEFT_BYTES_MAX as usize]);
+        leak = black_box(vec![1; 8 * RETAINED_BYTES_MAX as usize]);
     });
-    assert!(retained.bytes_current > LEFT_BYTES_MAX, "{retained:?}");
+    assert!(retained.bytes_current > RETAINED_BYTES_MAX, "{retained:?}");
 }

@@ -5,7 +5,7 @@ use weft_net::endpoint::testing;
 use super::*;
 
 /// Methods with responses that are not valid gRPC, each with part of the expected error message.
-const WRONG/*=>MALFORMED_RESPONSES*/: [(&str, &str); 6] = [
+const MALFORMED_RESPONSES: [(&str, &str); 6] = [
     ("WrongHead", "grpc-status \"99\""),
     ("EmptyHead", "without a grpc-status"),
     ("WrongStatus", "grpc-status \"fine, thanks\""),
@@ -16,11 +16,11 @@ const WRONG/*=>MALFORMED_RESPONSES*/: [(&str, &str); 6] = [
 
 #[tokio::test]
 async fn instances_that_misbehave_end_their_calls_in_time() {
-    let (net, node) = world(&[80], &[]).await;
+    let (net, node) = node_with_instances(&[80], &[]).await;
     let client = node.client().await;
     let garbage: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n                        ";
     for (greeting, part) in [(None, "within 1s"), (Some(garbage), "HTTP/2")] {
-        let _instance = Instance::other(&net, 80, greeting);
+        let _instance = Instance::non_http2(&net, 80, greeting);
         let answer = call(&client, request("Unary"), "x").await.expect("a response");
         assert_eq!(answer.code(), ErrorCode::Unreachable);
         assert!(answer.status().message().contains(part), "{:?}", answer.status());
@@ -37,20 +37,20 @@ async fn instances_that_misbehave_end_their_calls_in_time() {
 
 #[tokio::test]
 async fn a_body_that_lies_about_its_length_ends_the_call() {
-    let (net, node) = world(&[80], &[]).await;
+    let (net, node) = node_with_instances(&[80], &[]).await;
     let instance = Instance::start(&net, 80);
     let client = node.client().await;
     let mut lying = request("Stream");
     lying.headers_mut().insert("content-length", HeaderValue::from_static("3"));
     let error = call(&client, lying, "far too long").await.expect_err("refused");
     assert_eq!(error.reason(), Some(h2::Reason::PROTOCOL_ERROR));
-    until(|| node.calls.metrics().open.get() == 0 && instance.calls() == instance.cut()).await;
+    until(|| node.calls.metrics().open.get() == 0 && instance.calls() == instance.cancelled()).await;
 }
 
 #[tokio::test]
 async fn detects_call_loop() {
-    let (net, node) = world(&[80], &[]).await;
-    node.answer_at(&net, 80);
+    let (net, node) = node_with_instances(&[80], &[]).await;
+    node.listen_as_instance(&net, 80);
     let client = node.client().await;
     let answer = call(&client, request("Unary"), "x").await.expect("a response");
     assert_eq!((answer.code(), answer.status().code()), (ErrorCode::Loop, tonic::Code::FailedPrecondition));
@@ -60,13 +60,13 @@ async fn detects_call_loop() {
     assert_eq!(made, hops_max, "the call was not retried");
 
     // An application that propagates metadata also sends `weft-hops` back. Below the limit, the call proceeds.
-    let (net, node) = world(&[80], &[]).await;
+    let (net, node) = node_with_instances(&[80], &[]).await;
     let instance = Instance::start(&net, 80);
     let client = node.client().await;
     let mut passed_on = request("Unary");
     passed_on.headers_mut().insert("weft-hops", HeaderValue::from_static("7"));
     call(&client, passed_on, "x").await.expect("a response");
-    assert_eq!(instance.seen.lock().headers["weft-hops"], "8");
+    assert_eq!(instance.log.lock().headers["weft-hops"], "8");
     let mut wrong = request("Unary");
     wrong.headers_mut().insert("weft-hops", HeaderValue::from_static("many"));
     assert_eq!(call(&client, wrong, "x").await.expect("a response").code(), ErrorCode::InvalidArgument);
@@ -74,11 +74,11 @@ async fn detects_call_loop() {
 
 #[tokio::test]
 async fn malformed_response_becomes_outcome_unknown() {
-    let (net, node) = world(&[80], &[]).await;
+    let (net, node) = node_with_instances(&[80], &[]).await;
     let (near_net, near, _far) = pair(2).await;
     let _instances = [Instance::start(&net, 80), Instance::start(&near_net, 80)];
     for client in [node.client().await, near.client().await] {
-        for (method, part) in WRONG {
+        for (method, part) in MALFORMED_RESPONSES {
             let answer = call(&client, request(method), "x").await.expect("a response");
             assert_eq!((answer.code(), answer.status().code()), (ErrorCode::OutcomeUnknown, tonic::Code::Unknown));
             assert!(answer.status().message().contains(part), "{method}: {:?}", answer.status());
@@ -89,7 +89,7 @@ async fn malformed_response_becomes_outcome_unknown() {
 #[tokio::test]
 async fn partial_response_is_delivered_before_error() {
     use tonic::Code;
-    let (net, node) = world(&[80], &[]).await;
+    let (net, node) = node_with_instances(&[80], &[]).await;
     let (near_net, near, _far) = pair(2).await;
     let _instances = [Instance::start(&net, 80), Instance::start(&near_net, 80)];
     let resets = [("Half2", Code::Internal), ("Half7", Code::Unavailable), ("Half11", Code::ResourceExhausted)];
@@ -109,7 +109,7 @@ async fn partial_response_is_delivered_before_error() {
 
 #[tokio::test]
 async fn response_headers_pass_intact_or_fail_the_call() {
-    let (net, node) = world(&[80], &[]).await;
+    let (net, node) = node_with_instances(&[80], &[]).await;
     let (near_net, near, _far) = pair(2).await;
     let _instances = [Instance::start(&net, 80), Instance::start(&near_net, 80)];
     for client in [node.client().await, near.client().await] {
@@ -135,7 +135,7 @@ async fn response_headers_pass_intact_or_fail_the_call() {
 
 #[tokio::test]
 async fn an_instance_is_called_over_tls_if_its_certificate_is_good() {
-    let (net, node) = world(&[80], &[]).await;
+    let (net, node) = node_with_instances(&[80], &[]).await;
     let ca = authority();
     let acceptor = testing::acceptor(&ca, net.clone(), "echo.example");
     let instance = Instance::secure(&net, 80, acceptor);
@@ -160,12 +160,12 @@ async fn an_instance_is_called_over_tls_if_its_certificate_is_good() {
     let answer = call(&client, request("Unary"), "hello").await.expect("a response");
     assert_eq!((&answer.data[..], answer.status().code()), (&b"hello"[..], tonic::Code::Ok));
     {
-        let seen = instance.seen.lock();
+        let seen = instance.log.lock();
         assert_eq!((seen.calls, &*seen.uri), (1, "https://shop.example/t.Echo/Unary"));
     }
 
     // Instances that support only TLS 1.2 work too.
-    let acceptor = testing::old_acceptor(&ca, &*net, "echo.example");
+    let acceptor = testing::tls12_acceptor(&ca, &*net, "echo.example");
     let older = Instance::secure(&net, 81, acceptor);
     secure(81, ca_pem, "echo.example");
     let answer = call(&client, request("Unary"), "hello").await.expect("a response");

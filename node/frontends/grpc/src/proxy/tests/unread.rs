@@ -19,7 +19,7 @@ async fn unread(client: &SendRequest<Bytes>, method: &str, calls: usize) -> Vec<
 }
 
 /// Asserts that an unrelated call with a large request and response completes.
-async fn goes_on/*=>assert_large_call_succeeds*/(client: &SendRequest<Bytes>) {
+async fn assert_large_call_succeeds(client: &SendRequest<Bytes>) {
     let whole = Bytes::from(vec![7; MIB]);
     let answered = tokio::time::timeout(Duration::from_secs(60), call(client, request("Unary"), whole.clone())).await;
     let answer = answered.expect("it does not wait for others").expect("a response");
@@ -28,7 +28,7 @@ async fn goes_on/*=>assert_large_call_succeeds*/(client: &SendRequest<Bytes>) {
 
 #[tokio::test]
 async fn unread_responses_do_not_block_other_calls() {
-    let (net, node) = world(&[80], &[]).await;
+    let (net, node) = node_with_instances(&[80], &[]).await;
     let instance = Instance::start(&net, 80);
     let slow = node.client().await;
     let other = node.client().await;
@@ -37,7 +37,7 @@ async fn unread_responses_do_not_block_other_calls() {
     let metrics = node.calls.metrics();
     // Wait until the node has buffered the responses.
     until(|| metrics.unread_bytes.get() > (UNREAD * 100_000) as i64).await;
-    goes_on(&other).await;
+    assert_large_call_succeeds(&other).await;
     assert_eq!(metrics.connects.get(), 1, "all went over one connection");
     drop(held);
     until(|| metrics.open.get() == 0 && metrics.unread_bytes.get() == 0).await;
@@ -45,14 +45,14 @@ async fn unread_responses_do_not_block_other_calls() {
 
 #[tokio::test]
 async fn many_small_unread_messages_do_not_close_connection() {
-    let (net, node) = world(&[80], &[]).await;
+    let (net, node) = node_with_instances(&[80], &[]).await;
     let _instance = Instance::start(&net, 80);
     let slow = node.client().await;
     let other = node.client().await;
     let held = unread(&slow, "Drip", 3).await;
     let metrics = node.calls.metrics();
     until(|| metrics.unread_bytes.get() > 3 * 150_000).await;
-    goes_on(&other).await;
+    assert_large_call_succeeds(&other).await;
     assert_eq!((metrics.connects.get(), metrics.connections_open.get()), (1, 1));
     drop((slow, held));
 }
@@ -65,7 +65,7 @@ async fn unread_responses_do_not_block_other_calls_over_link() {
     let other = near.client().await;
     let held = unread(&slow, "Pour", UNREAD).await;
     until(|| instance.calls() == UNREAD).await;
-    goes_on(&other).await;
+    assert_large_call_succeeds(&other).await;
     drop(held);
     until(|| far.calls.metrics().served_open.get() == 0).await;
 }
@@ -73,7 +73,7 @@ async fn unread_responses_do_not_block_other_calls_over_link() {
 #[tokio::test]
 async fn aborts_calls_over_unread_bytes_limit() {
     let config = CallsConfig { unread_bytes_max: bytesize::ByteSize::kib(256), ..CallsConfig::default() };
-    let (net, node) = configured(config).await;
+    let (net, node) = node_with_config(config).await;
     let instance = Instance::start(&net, 80);
     let slow = node.client().await;
     let other = node.client().await;
@@ -92,5 +92,5 @@ async fn aborts_calls_over_unread_bytes_limit() {
         }
     }
     assert!(limits >= 5, "{limits}");
-    goes_on(&other).await;
+    assert_large_call_succeeds(&other).await;
 }

@@ -35,40 +35,40 @@ pub(super) type Upgrade = Result<WebSocketUpgrade, WebSocketUpgradeRejection>;
 ///
 /// # Errors
 /// Returns 400 if the request is not a WebSocket handshake.
-pub(super) fn wanted/*=>require_upgrade*/(upgrade: Upgrade) -> Result<WebSocketUpgrade, Problem> {
+pub(super) fn require_upgrade(upgrade: Upgrade) -> Result<WebSocketUpgrade, Problem> {
     let reject = |rejection: WebSocketUpgradeRejection| {
         let message = format!("this path requires WebSocket: {}", rejection.body_text());
-        Problem::of_http(StatusCode::BAD_REQUEST, message)
+        Problem::from_http_status(StatusCode::BAD_REQUEST, message)
     };
     Ok(upgrade.map_err(reject)?.max_message_size(2 * FRAME_BYTES_MAX).max_frame_size(2 * FRAME_BYTES_MAX))
 }
 
 /// The reason for closing a connection.
-pub(super) enum End/*=>CloseReason*/ {
+pub(super) enum CloseReason {
     /// The client sent a close frame that reports no error.
     Closed,
     /// The client is unreachable, vanished without a close frame, or reported an error in it.
     Gone,
     /// The node is shutting down.
-    Leaving/*=>ShuttingDown*/,
+    ShuttingDown,
     /// The client is sent this error.
-    Wrong/*=>Failed*/(Box<Problem>),
+    Failed(Box<Problem>),
 }
 
-impl From<Problem> for End {
-    fn from(problem: Problem) -> End {
-        End::Wrong(Box::new(problem))
+impl From<Problem> for CloseReason {
+    fn from(problem: Problem) -> CloseReason {
+        CloseReason::Failed(Box::new(problem))
     }
 }
 
-impl From<Error> for End {
-    fn from(error: Error) -> End {
+impl From<Error> for CloseReason {
+    fn from(error: Error) -> CloseReason {
         Problem::from(error).into()
     }
 }
 
 /// The sending half of a connection.
-pub(super) struct Out/*=>FrameWriter*/ {
+pub(super) struct FrameWriter {
     sink: SplitSink<WebSocket, Message>,
     /// Memory reserved for data that the client has not yet read.
     grant: MemoryGrant,
@@ -76,20 +76,20 @@ pub(super) struct Out/*=>FrameWriter*/ {
 }
 
 /// The receiving half of a connection.
-pub(super) struct In/*=>FrameReader*/(SplitStream<WebSocket>);
+pub(super) struct FrameReader(SplitStream<WebSocket>);
 
-pub(super) fn split(socket: WebSocket, grant: MemoryGrant) -> (Out, In) {
+pub(super) fn split(socket: WebSocket, grant: MemoryGrant) -> (FrameWriter, FrameReader) {
     let (sink, stream) = socket.split();
-    (Out { sink, grant, ping_at: Instant::now() + PING_INTERVAL }, In(stream))
+    (FrameWriter { sink, grant, ping_at: Instant::now() + PING_INTERVAL }, FrameReader(stream))
 }
 
-impl Out {
+impl FrameWriter {
     /// Returns when the next ping is due.
     pub(super) fn ping_at(&self) -> Instant {
         self.ping_at
     }
 
-    pub(super) async fn ping_if_due(&mut self) -> Result<(), End> {
+    pub(super) async fn ping_if_due(&mut self) -> Result<(), CloseReason> {
         if Instant::now() < self.ping_at {
             return Ok(());
         }
@@ -99,22 +99,24 @@ impl Out {
 
     /// Sends a JSON document and waits until it is written. `queued_bytes` is the other data waiting for this client,
     /// which is reserved too.
-    pub(super) async fn send(&mut self, document: Vec<u8>, queued_bytes: usize) -> Result<(), End> {
+    pub(super) async fn send(&mut self, document: Vec<u8>, queued_bytes: usize) -> Result<(), CloseReason> {
         reserve(&mut self.grant, document.len() + queued_bytes)?;
         let text = String::from_utf8(document).expect("JSON is written as UTF-8");
         self.write(Message::text(text)).await
     }
 
     /// Closes the connection, and sends the client the reason if it is still reachable.
-    pub(super) async fn close(mut self, end: End) {
+    pub(super) async fn close(mut self, end: CloseReason) {
         let (code, reason) = match end {
-            End::Closed | End::Gone => {
+            CloseReason::Closed | CloseReason::Gone => {
                 // Flushes the reply to the client's close frame, if it sent one.
                 let _ = timeout(CLOSE_TIMEOUT, self.sink.close()).await;
                 return;
             }
-            End::Leaving => (close_code::AWAY, "this node is stopping: reconnect to another node".to_owned()),
-            End::Wrong(problem) => {
+            CloseReason::ShuttingDown => {
+                (close_code::AWAY, "this node is stopping: reconnect to another node".to_owned())
+            }
+            CloseReason::Failed(problem) => {
                 let details = problem.json();
                 let frame = serde_json::json!({"type": "problem", "problem": details});
                 if timeout(CLOSE_TIMEOUT, self.send(frame.to_string().into(), 0)).await.is_err() {
@@ -128,9 +130,9 @@ impl Out {
         let _ = timeout(CLOSE_TIMEOUT, self.write(Message::Close(Some(CloseFrame { code, reason })))).await;
     }
 
-    async fn write(&mut self, message: Message) -> Result<(), End> {
+    async fn write(&mut self, message: Message) -> Result<(), CloseReason> {
         let written = timeout(WRITE_TIMEOUT, self.sink.send(message)).await;
-        written.map_err(|_| End::Gone)?.map_err(|_| End::Gone)
+        written.map_err(|_| CloseReason::Gone)?.map_err(|_| CloseReason::Gone)
     }
 }
 
@@ -150,26 +152,28 @@ fn reports_error(code: u16) -> bool {
     matches!(code, close_code::PROTOCOL..=close_code::ERROR)
 }
 
-impl In {
+impl FrameReader {
     /// Returns the payload of the next text or binary frame.
     ///
     /// # Errors
     /// Fails if the client has closed the connection or is unreachable, or if the frame is too large.
-    pub(super) async fn next(&mut self) -> Result<Bytes, End> {
+    pub(super) async fn next(&mut self) -> Result<Bytes, CloseReason> {
         loop {
             let data = match timeout(SILENCE_MAX, self.0.next()).await {
                 // The library replies to pings during the next read.
                 Ok(Some(Ok(Message::Ping(_) | Message::Pong(_)))) => continue,
-                Ok(Some(Ok(Message::Close(Some(frame))))) if reports_error(frame.code) => return Err(End::Gone),
-                Ok(Some(Ok(Message::Close(_)))) => return Err(End::Closed),
+                Ok(Some(Ok(Message::Close(Some(frame))))) if reports_error(frame.code) => {
+                    return Err(CloseReason::Gone);
+                }
+                Ok(Some(Ok(Message::Close(_)))) => return Err(CloseReason::Closed),
                 Ok(Some(Ok(message))) => message.into_data(),
-                _ => return Err(End::Gone),
+                _ => return Err(CloseReason::Gone),
             };
             if data.len() <= FRAME_BYTES_MAX {
                 return Ok(data);
             }
             let message = format!("the frame has {} bytes: send at most {FRAME_BYTES_MAX}", data.len());
-            return Err(Problem::of_http(StatusCode::PAYLOAD_TOO_LARGE, message).into());
+            return Err(Problem::from_http_status(StatusCode::PAYLOAD_TOO_LARGE, message).into());
         }
     }
 }

@@ -11,7 +11,8 @@ use serde_json::json;
 use tokio::time::{sleep, sleep_until, timeout};
 use weft_api::{Problem, checks, error};
 use weft_broker::sessions::polled::{
-    DeliveryPosition, GroupName, SessionFrames, SessionRequests, SessionResponses, abandon, place, ranges, read_tokens,
+    DeliveryPosition, GroupName, SessionFrames, SessionRequests, SessionResponses, abandon, delivery_position, ranges,
+    read_tokens,
 };
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame;
@@ -19,10 +20,10 @@ use weft_proto::v1::{
     AckAnswer, AckFrame, Delivery, ErrorCode, ExtendFrame, OffsetRange, SubscribeOpen, SubscribeRequest,
 };
 
-use super::connection::{self, CLOSE_TIMEOUT, End, In, Out, Upgrade};
-use super::unacked::Held;
-use crate::events::Events;
-use crate::events::accept::Accepted;
+use super::connection::{self, CLOSE_TIMEOUT, CloseReason, FrameReader, FrameWriter, Upgrade};
+use super::unacked::UnackedEvents;
+use crate::events::EventsState;
+use crate::events::accept::DataFormat;
 use crate::events::consume::{self, Ack, Extend, Nack};
 use crate::request::{RequestContext, invalid};
 
@@ -36,7 +37,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 /// A frame from the client.
 #[derive(Deserialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
-enum Told/*=>ClientFrame*/ {
+enum ClientFrame {
     Ack(Ack),
     Nack(Nack),
     Extend(Extend),
@@ -48,24 +49,24 @@ enum Told/*=>ClientFrame*/ {
 
 /// Opens the subscription and upgrades the connection. Errors before the upgrade are returned as HTTP statuses.
 pub(in crate::events) async fn consume(
-    State(node): State<Events>,
+    State(node): State<EventsState>,
     context: RequestContext,
     upgrade: Upgrade,
 ) -> Result<Response, Problem> {
-    let upgrade = connection::wanted(upgrade)?;
-    context.takes(&["accept", "credit", "filter", "namespace", "start"])?;
-    let accepted = Accepted::of_consumer(&node, &context)?;
+    let upgrade = connection::require_upgrade(upgrade)?;
+    context.check_parameters(&["accept", "credit", "filter", "namespace", "start"])?;
+    let accepted = DataFormat::for_consumer(&node, &context)?;
     let credit = context.number("credit", 1..=CREDIT_MAX)?.unwrap_or(CREDIT_DEFAULT);
     let open = SubscribeOpen { credit: credit.into(), ..consume::open(&context)? };
     let (frames, opened) = SessionFrames::open(node.consumers.opener(), context.caller.clone(), open).await?;
-    let held = Held::new(Duration::from_millis(opened.ack_deadline_ms.into()));
+    let held = UnackedEvents::new(Duration::from_millis(opened.ack_deadline_ms.into()));
     let topic = opened.topic.map_or(0, |topic| topic.id);
-    let consumer = Consumer { group: context.group(), topic, accepted, held };
+    let consumer = Consumer { group: context.group(), topic, accepted, unacked: held };
     let grant = node.memory.grant();
     Ok(upgrade.on_upgrade(move |socket| async move {
-        let (requests, mut responses) = frames.apart();
+        let (requests, mut responses) = frames.into_channels();
         let (mut out, reader) = connection::split(socket, grant);
-        let (end, has_crashed) = consumer.serve(&mut out, reader, &requests, &mut responses).await;
+        let (end, has_crashed) = consumer.relay(&mut out, reader, &requests, &mut responses).await;
         let leave = async move {
             if has_crashed {
                 abandon(requests).await;
@@ -80,35 +81,35 @@ struct Consumer {
     group: GroupName,
     /// The id of the group's topic.
     topic: u32,
-    accepted: Accepted,
-    held/*=>unacked*/: Held,
+    accepted: DataFormat,
+    unacked: UnackedEvents,
 }
 
 impl Consumer {
     /// Relays in both directions. Returns why that ended, and whether the client is at fault.
-    async fn serve/*=>relay*/(
+    async fn relay(
         &self,
-        out: &mut Out,
-        reader: In,
+        out: &mut FrameWriter,
+        reader: FrameReader,
         requests: &SessionRequests,
         responses: &mut SessionResponses,
-    ) -> (End, bool) {
+    ) -> (CloseReason, bool) {
         let mut listening = pin!(self.listen(reader, requests));
         let Err(end) = tokio::select! {
             ended = &mut listening => ended,
             Err(end) = self.send(out, responses) => match end {
                 // The client's last acks and its close frame may still be unread.
-                End::Gone => timeout(CLOSE_TIMEOUT, listening).await.unwrap_or(Err(End::Gone)),
+                CloseReason::Gone => timeout(CLOSE_TIMEOUT, listening).await.unwrap_or(Err(CloseReason::Gone)),
                 end => return (end, false),
             },
-            ended = self.renew(requests) => ended,
+            ended = self.reclaim_credit(requests) => ended,
         };
-        let has_crashed = !matches!(end, End::Closed);
+        let has_crashed = !matches!(end, CloseReason::Closed);
         (end, has_crashed)
     }
 
     /// Forwards the session's deliveries and ack results to the client, until either fails.
-    async fn send(&self, out: &mut Out, responses: &mut SessionResponses) -> Result<Infallible, End> {
+    async fn send(&self, out: &mut FrameWriter, responses: &mut SessionResponses) -> Result<Infallible, CloseReason> {
         loop {
             let response = tokio::select! {
                 biased;
@@ -132,14 +133,14 @@ impl Consumer {
         }
     }
 
-    async fn deliver(&self, out: &mut Out, deliveries: &[Delivery]) -> Result<(), End> {
+    async fn deliver(&self, out: &mut FrameWriter, deliveries: &[Delivery]) -> Result<(), CloseReason> {
         let mut waiting: usize = deliveries.iter().map(|delivery| delivery.event.len()).sum();
         for delivery in deliveries {
             waiting -= delivery.event.len();
             let mut frame = br#"{"type":"event","#.to_vec();
             consume::write(&self.group, self.topic, delivery, &self.accepted, &mut frame)?;
             frame.push(b'}');
-            self.held.give(place(delivery));
+            self.unacked.record_delivery(delivery_position(delivery));
             out.send(frame, waiting).await?;
         }
         Ok(())
@@ -147,20 +148,20 @@ impl Consumer {
 
     /// Periodically returns the credit of events whose ack deadline has passed, so that a client that never settles
     /// them does not stall.
-    async fn renew/*=>reclaim_credit*/(&self, requests: &SessionRequests) -> Result<Infallible, End> {
+    async fn reclaim_credit(&self, requests: &SessionRequests) -> Result<Infallible, CloseReason> {
         loop {
             sleep(EXPIRY_INTERVAL).await;
-            tell(requests, Request::Credit(self.held.expire())).await;
+            send_to_session(requests, Request::Credit(self.unacked.expire())).await;
         }
     }
 
     /// Forwards the client's frames to the session, until one is invalid or the connection closes. A full session queue
     /// applies backpressure.
-    async fn listen(&self, mut reader: In, requests: &SessionRequests) -> Result<Infallible, End> {
+    async fn listen(&self, mut reader: FrameReader, requests: &SessionRequests) -> Result<Infallible, CloseReason> {
         let mut acks = 0;
         loop {
             for request in self.read(&reader.next().await?, &mut acks)? {
-                tell(requests, request).await;
+                send_to_session(requests, request).await;
             }
         }
     }
@@ -171,7 +172,7 @@ impl Consumer {
             r#"{"type": "ack" or "nack" or "extend", "tokens": ["..."]} or {"type": "credit", "events": 10}"#;
         let frame = serde_json::from_slice(text).map_err(|error| invalid(format!("a frame is not {FORM}: {error}")))?;
         Ok(match frame {
-            Told::Ack(Ack { tokens, result }) => {
+            ClientFrame::Ack(Ack { tokens, result }) => {
                 checks::ack_result(result.as_bytes())?;
                 let (ranges, credit) = self.settle(&tokens)?;
                 *acks += 1;
@@ -180,26 +181,26 @@ impl Consumer {
                     Request::Credit(credit),
                 ]
             }
-            Told::Nack(nack) => {
+            ClientFrame::Nack(nack) => {
                 let (ranges, credit) = self.settle(&nack.tokens)?;
                 vec![Request::Nack(nack.frame(ranges)), Request::Credit(credit)]
             }
-            Told::Extend(Extend { tokens }) => {
-                let positions = self.places(&tokens)?;
-                self.held.extend(&positions);
+            ClientFrame::Extend(Extend { tokens }) => {
+                let positions = self.positions(&tokens)?;
+                self.unacked.extend(&positions);
                 vec![Request::Extend(ExtendFrame { ranges: ranges(positions) })]
             }
-            Told::Credit { events } => vec![Request::Credit(events.into())],
+            ClientFrame::Credit { events } => vec![Request::Credit(events.into())],
         })
     }
 
     fn settle(&self, tokens: &[String]) -> Result<(Vec<OffsetRange>, u64), Problem> {
-        let positions = self.places(tokens)?;
-        let credit = self.held.settle(&positions);
+        let positions = self.positions(tokens)?;
+        let credit = self.unacked.settle(&positions);
         Ok((ranges(positions), credit))
     }
 
-    fn places/*=>positions*/(&self, tokens: &[String]) -> Result<Vec<DeliveryPosition>, Problem> {
+    fn positions(&self, tokens: &[String]) -> Result<Vec<DeliveryPosition>, Problem> {
         let mut named = read_tokens(tokens)?;
         let positions = named.remove(&(self.group.clone(), self.topic)).filter(|_| named.is_empty());
         positions.ok_or_else(|| {
@@ -210,7 +211,7 @@ impl Consumer {
 
 /// Sends `frame` to the session, unless it grants no credit. Failure is ignored, because an ended session reports its
 /// error on the response channel.
-async fn tell/*=>send_to_session*/(requests: &SessionRequests, frame: Request) {
+async fn send_to_session(requests: &SessionRequests, frame: Request) {
     if frame != Request::Credit(0) {
         let _ = requests.send(Ok(SubscribeRequest { frame: Some(frame) })).await;
     }
@@ -224,7 +225,12 @@ mod tests {
     fn consumer(name: &str) -> Consumer {
         let topic = QualifiedName { namespace: "default".into(), name: "orders".into() };
         let group = GroupName { topic, name: name.into() };
-        Consumer { group, topic: 3, accepted: Accepted::default(), held: Held::new(Duration::from_secs(30)) }
+        Consumer {
+            group,
+            topic: 3,
+            accepted: DataFormat::default(),
+            unacked: UnackedEvents::new(Duration::from_secs(30)),
+        }
     }
 
     #[test]
@@ -235,7 +241,7 @@ mod tests {
         let ranges = vec![OffsetRange { partition: 1, epoch: 2, first: 7, last: 7, dispatch: 3 }];
         let mut acks = 0;
         let mut read = |text: String| consumer.read(text.as_bytes(), &mut acks);
-        consumer.held.give(place(&delivery));
+        consumer.unacked.record_delivery(delivery_position(&delivery));
         // A repeated ack returns no further credit.
         for (number, credit) in [(1, 1), (2, 0)] {
             let ack = AckFrame { request_id: number, ranges: ranges.clone(), result: "paid".into(), continued: false };

@@ -9,9 +9,9 @@ use weft_api::Problem;
 use weft_broker::sessions::polled::PolledObserver;
 use weft_proto::v1::StartAt;
 
-use super::connection::{self, End, In, Out, Upgrade};
-use crate::events::Events;
-use crate::events::accept::Accepted;
+use super::connection::{self, CloseReason, FrameReader, FrameWriter, Upgrade};
+use crate::events::EventsState;
+use crate::events::accept::DataFormat;
 use crate::events::documents::DocumentEncoder;
 use crate::events::event_ids::EventIds;
 use crate::events::observe::{SENT_BYTES_MAX, SENT_EVENTS_MAX};
@@ -20,17 +20,17 @@ use crate::request::RequestContext;
 
 /// Opens the subscription and upgrades the connection. Errors before the upgrade are returned as HTTP statuses.
 pub(in crate::events) async fn observe(
-    State(node): State<Events>,
+    State(node): State<EventsState>,
     context: RequestContext,
     upgrade: Upgrade,
 ) -> Result<Response, Problem> {
-    let upgrade = connection::wanted(upgrade)?;
-    context.takes(&PARAMETERS)?;
-    let accepted = Accepted::of(&node, &context)?;
+    let upgrade = connection::require_upgrade(upgrade)?;
+    context.check_parameters(&PARAMETERS)?;
+    let accepted = DataFormat::from_request(&node, &context)?;
     let open = start::open(&context, StartAt::Now)?;
     let observer = PolledObserver::open(node.consumers.opener(), context.caller.clone(), open).await?;
     let encoder = DocumentEncoder::new(&node, context.topic(), observer.topic_id(), accepted);
-    let sender = Sent { encoder, observer, stop: node.stop };
+    let sender = EventSender { encoder, observer, stop: node.stop };
     let grant = node.memory.grant();
     Ok(upgrade.on_upgrade(move |socket| async move {
         let (mut out, reader) = connection::split(socket, grant);
@@ -43,31 +43,32 @@ pub(in crate::events) async fn observe(
 }
 
 /// Discards the client's frames until the connection closes.
-async fn listen(mut reader: In) -> Result<Infallible, End> {
+async fn listen(mut reader: FrameReader) -> Result<Infallible, CloseReason> {
     loop {
         reader.next().await?;
     }
 }
 
 /// Sends an observer's events over WebSocket.
-struct Sent/*=>EventSender*/ {
+struct EventSender {
     encoder: DocumentEncoder,
     observer: PolledObserver,
     stop: CancellationToken,
 }
 
-impl Sent {
+impl EventSender {
     /// Sends events until the subscription ends or the node shuts down.
-    async fn run(mut self, out: &mut Out) -> Result<Infallible, End> {
+    async fn run(mut self, out: &mut FrameWriter) -> Result<Infallible, CloseReason> {
         loop {
             // Events for a slow client wait in the session, under its limits.
             let before = self.observer.offsets().clone();
             let read = self.observer.read(SENT_EVENTS_MAX, SENT_BYTES_MAX, out.ping_at(), &self.stop);
             let observed = read.await?;
             if observed.is_empty() && self.stop.is_cancelled() {
-                return Err(End::Leaving);
+                return Err(CloseReason::ShuttingDown);
             }
-            let mut waiting: usize = self.observer.bytes() + observed.iter().map(|observed| observed.record.len()).sum::<usize>();
+            let mut waiting: usize =
+                self.observer.bytes() + observed.iter().map(|observed| observed.record.len()).sum::<usize>();
             let encode = self.encoder.for_current_schema();
             let mut ids = EventIds::new(before, observed.len());
             for observed in observed {

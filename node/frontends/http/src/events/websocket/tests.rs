@@ -12,11 +12,11 @@ use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_tungstenite::{WebSocketStream, client_async};
 
-use crate::events::tests::{TIMEOUT, World};
+use crate::events::tests::{TIMEOUT, TestFrontend};
 
 type Socket = WebSocketStream<DuplexStream>;
 
-async fn connect(frontend: &World, path: &str) -> Result<Socket, Error> {
+async fn connect(frontend: &TestFrontend, path: &str) -> Result<Socket, Error> {
     let (client, server) = tokio::io::duplex(64 << 10);
     let service = TowerToHyperService::new(frontend.router.clone());
     tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(server), service).with_upgrades());
@@ -27,7 +27,7 @@ async fn next(socket: &mut Socket) -> Message {
     timeout(TIMEOUT, socket.next()).await.expect("in time").expect("the connection is open").expect("a frame")
 }
 
-async fn hear/*=>next_json*/(socket: &mut Socket) -> Value {
+async fn next_json(socket: &mut Socket) -> Value {
     serde_json::from_str(next(socket).await.to_text().expect("text")).expect("JSON")
 }
 
@@ -41,16 +41,16 @@ async fn ended(socket: &mut Socket) -> (u16, String) {
 
 #[tokio::test]
 async fn observer_gets_one_frame_per_event_and_resumes() {
-    let frontend = World::start(1).await;
+    let frontend = TestFrontend::start(1).await;
     frontend.publish("a").await;
     let mut socket = connect(&frontend, "/v1/topics/t/ws?from=earliest").await.expect("it is upgraded");
-    let first = hear(&mut socket).await;
+    let first = next_json(&mut socket).await;
     assert_eq!((&first["type"], &first["event"]["data"], &first["id"]), (&json!("event"), &json!("a"), &json!("0:1")));
     frontend.publish("b").await;
-    assert_eq!(hear(&mut socket).await["event"]["data"], "b");
+    assert_eq!(next_json(&mut socket).await["event"]["data"], "b");
     socket.close(None).await.expect("it is open");
     let mut again = connect(&frontend, "/v1/topics/t/ws?from=0:1").await.expect("it is upgraded");
-    assert_eq!(hear(&mut again).await["event"]["data"], "b");
+    assert_eq!(next_json(&mut again).await["event"]["data"], "b");
     frontend.stop.cancel();
     assert_eq!(ended(&mut again).await, (1001, "this node is stopping: reconnect to another node".into()));
     frontend.node.stop().await;
@@ -58,7 +58,7 @@ async fn observer_gets_one_frame_per_event_and_resumes() {
 
 #[tokio::test]
 async fn errors_before_upgrade_are_http_statuses() {
-    let frontend = World::start(1).await;
+    let frontend = TestFrontend::start(1).await;
     for (path, status) in
         [("/v1/topics/none/ws", 404), ("/v1/topics/t/ws?form=1", 400), ("/v1/topics/t/groups/g/ws?credit=0", 400)]
     {
@@ -73,28 +73,29 @@ async fn errors_before_upgrade_are_http_statuses() {
 
 #[tokio::test]
 async fn a_consumer_settles_events_and_gets_as_many_more() {
-    let frontend = World::start(1).await;
+    let frontend = TestFrontend::start(1).await;
     for data in ["a", "b", "c"] {
         frontend.publish(data).await;
     }
     let path = "/v1/topics/t/groups/g/ws?credit=1";
     let mut socket = connect(&frontend, path).await.expect("it is upgraded");
-    let first = hear(&mut socket).await;
+    let first = next_json(&mut socket).await;
     assert_eq!(first["event"]["data"], "a");
     let ack = json!({"type": "ack", "tokens": [first["token"]]});
     socket.send(Message::text(ack.to_string())).await.expect("it is sent");
-    let one = hear(&mut socket).await;
-    let other = hear(&mut socket).await;
+    let one = next_json(&mut socket).await;
+    let other = next_json(&mut socket).await;
     let (acked, second) = if one["type"] == "acked" { (one, other) } else { (other, one) };
     assert_eq!(acked, json!({"type": "acked", "ack": 1, "refused": []}));
     assert_eq!(second["event"]["data"], "b");
     socket.send(Message::text("{}")).await.expect("it is sent");
-    let problem = hear(&mut socket).await;
+    let problem = next_json(&mut socket).await;
     assert_eq!((&problem["type"], &problem["problem"]["code"]), (&json!("problem"), &json!("INVALID_ARGUMENT")));
     let (code, reason) = ended(&mut socket).await;
     assert!(code == 1008 && reason.starts_with("a frame is not"), "{code} {reason}");
     let mut next = connect(&frontend, "/v1/topics/t/groups/g/ws").await.expect("it is upgraded");
-    let mut rest = [hear(&mut next).await, hear(&mut next).await].map(|frame| frame["event"]["data"].to_string());
+    let mut rest =
+        [next_json(&mut next).await, next_json(&mut next).await].map(|frame| frame["event"]["data"].to_string());
     rest.sort();
     assert_eq!(rest, [r#""b""#, r#""c""#], "unsettled events are redelivered");
     frontend.node.stop().await;

@@ -9,31 +9,31 @@ use weft_broker::sessions::polled::DeliveryPosition;
 
 /// A client holds an event until it settles it or the ack deadline passes. Either way, the event's credit is returned
 /// exactly once.
-pub(super) struct Held/*=>UnackedEvents*/ {
+pub(super) struct UnackedEvents {
     ack_deadline: Duration,
-    events: Mutex<Events>,
+    events: Mutex<Deadlines>,
 }
 
 #[derive(Default)]
-struct Events/*=>Deadlines*/ {
+struct Deadlines {
     /// The ack deadline of each event.
     until: BTreeMap<DeliveryPosition, Instant>,
     /// The number of events that were redelivered before `expire` noticed their deadline. Their first credit has yet to
     /// be returned.
-    again/*=>redelivered*/: u64,
+    redelivered: u64,
 }
 
-impl Held {
-    pub(super) fn new(ack_deadline: Duration) -> Held {
-        Held { ack_deadline, events: Mutex::default() }
+impl UnackedEvents {
+    pub(super) fn new(ack_deadline: Duration) -> UnackedEvents {
+        UnackedEvents { ack_deadline, events: Mutex::default() }
     }
 
     /// Records a delivery to the client.
-    pub(super) fn give/*=>record_delivery*/(&self, position: DeliveryPosition) {
+    pub(super) fn record_delivery(&self, position: DeliveryPosition) {
         let mut events = self.events.lock();
         let until = Instant::now() + self.ack_deadline;
         if events.until.insert(position, until).is_some() {
-            events.again += 1;
+            events.redelivered += 1;
         }
     }
 
@@ -61,7 +61,7 @@ impl Held {
         let now = Instant::now();
         let before = events.until.len();
         events.until.retain(|_, until| *until > now);
-        (before - events.until.len()) as u64 + std::mem::take(&mut events.again)
+        (before - events.until.len()) as u64 + std::mem::take(&mut events.redelivered)
     }
 }
 
@@ -71,15 +71,19 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn each_event_returns_credit_once() {
-        let held = Held::new(Duration::from_secs(10));
+        let held = UnackedEvents::new(Duration::from_secs(10));
         let positions = [(0, 1, 5), (0, 1, 6), (0, 1, 7)];
-        positions.iter().for_each(|position| held.give(*position));
+        positions.iter().for_each(|position| held.record_delivery(*position));
         assert_eq!((held.settle(&positions[..1]), held.settle(&positions[..1])), (1, 0));
         tokio::time::advance(Duration::from_secs(8)).await;
         held.extend(&positions[..2]);
         tokio::time::advance(Duration::from_secs(3)).await;
         assert_eq!((held.expire(), held.expire()), (1, 0), "the second has more time, and the first is settled");
-        held.give(positions[1]);
-        assert_eq!((held.settle(&positions), held.expire()), (1, 1), "a redelivery returns the credit of the first delivery");
+        held.record_delivery(positions[1]);
+        assert_eq!(
+            (held.settle(&positions), held.expire()),
+            (1, 1),
+            "a redelivery returns the credit of the first delivery"
+        );
     }
 }

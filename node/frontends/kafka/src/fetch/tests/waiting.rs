@@ -41,7 +41,7 @@ async fn an_idle_poll_holds_no_memory_and_ends_at_shutdown() {
     let start = Instant::now();
     let fetch = fixture.spawn_fetch(long_poll(&[(0, 0)], 1));
     fixture.until_waiting(1).await;
-    assert_eq!(fixture.server.frontend.backends.memory.shown().get(), 0);
+    assert_eq!(fixture.server.frontend.backends.memory.gauge().get(), 0);
     fixture.server.frontend.stop.cancel();
     assert!(offsets(&finish(fetch).await[0]).is_empty());
     assert!(start.elapsed() < WAIT_MAX);

@@ -1,0 +1,235 @@
+//! A backup location: a directory, or a prefix in an S3 bucket.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::TryStreamExt;
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt};
+use weft_common::address::redact_url;
+
+use crate::create::is_id;
+use crate::error::Error;
+use crate::manifest::{BackupSummary, HEAD_BYTES_MAX, Manifest};
+use crate::object::Object;
+use crate::{directory, run_blocking, s3};
+
+/// The directory of the manifests.
+const BACKUPS: &str = "backups";
+/// The extension of a manifest.
+const MANIFEST: &str = ".json";
+
+/// A backup location. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct BackupLocation {
+    stores: Stores,
+    url: Arc<str>,
+}
+
+/// The object stores through which a location is accessed.
+#[derive(Clone, Debug)]
+pub(crate) struct Stores {
+    pub(crate) reader: Arc<dyn ObjectStore>,
+    pub(crate) writer: Arc<dyn ObjectStore>,
+    /// The percent-encoded prefix that release 2 used, if it differs. Only read.
+    pub(crate) encoded: Option<Arc<dyn ObjectStore>>,
+    /// The path of a local directory, which is listed directly.
+    pub(crate) directory: Option<PathBuf>,
+}
+
+/// The path of a file below the listed directory, with `/` as the separator, and its size in bytes.
+pub(crate) type ListedFile = (String, u64);
+
+impl BackupLocation {
+    /// Opens `s3://BUCKET/PREFIX`, `file:///DIRECTORY`, or the path of a directory. S3 is configured with the usual environment
+    /// variables, such as `AWS_ACCESS_KEY_ID`. Set `make` to write a backup; a missing directory is then created.
+    ///
+    /// # Errors
+    /// The directory does not exist, the URL has another scheme, or a variable is missing or invalid.
+    pub fn open(url: &str, make: bool) -> Result<BackupLocation, Error> {
+        let mut stores = match url.split_once("://") {
+            Some(("s3", location)) => s3::open(location)?,
+            Some(("file", path)) if path.starts_with('/') => directory::open(path.into(), make)?,
+            None if !url.is_empty() => directory::open(url.into(), make)?,
+            _ => {
+                let url = redact_url(url);
+                let message = format!("{url:?} is not a backup location: use a directory or s3://BUCKET/PREFIX");
+                return Err(Error::Refused(message));
+            }
+        };
+        if make {
+            // A new backup must not depend on objects under another prefix.
+            stores.encoded = None;
+        }
+        Ok(BackupLocation { stores, url: url.into() })
+    }
+
+    fn failed(&self, doing: &str, error: &dyn std::error::Error) -> Error {
+        Error::Location(format!("{}: {doing}: {}", self.url, explained(error)))
+    }
+
+    /// Returns the IDs of all backups, in order. Ignores files whose names are not those of manifests.
+    ///
+    /// # Errors
+    /// `Missing` if there are none.
+    pub(crate) async fn backups(&self) -> Result<Vec<String>, Error> {
+        let listed = self.list(BACKUPS).await?;
+        let names = listed.iter().filter_map(|(name, _)| name.strip_suffix(MANIFEST));
+        let mut ids: Vec<String> = names.filter(|name| is_id(name)).map(str::to_owned).collect();
+        if ids.is_empty() {
+            let message = format!("{} holds no backup: create one with `weft backup create --to`", self.url);
+            return Err(Error::Missing(message));
+        }
+        ids.sort();
+        ids.dedup();
+        Ok(ids)
+    }
+
+    /// Returns the summary of a backup.
+    pub(crate) async fn head(&self, id: &str) -> Result<BackupSummary, Error> {
+        let path = manifest(id);
+        match self.stores.reader.get_range(&path, 0..HEAD_BYTES_MAX).await {
+            Ok(begin) => BackupSummary::read(id, &begin),
+            // It may be under the encoded prefix.
+            Err(object_store::Error::NotFound { .. }) => self.manifest(id).await.map(|(head, _)| head),
+            // An empty file has no range.
+            Err(_) if self.stores.reader.head(&path).await.is_ok_and(|file| file.size == 0) => {
+                BackupSummary::read(id, b"")
+            }
+            Err(error) => Err(self.failed(&format!("read the manifest of backup {id}"), &error)),
+        }
+    }
+
+    /// Returns everything in a backup except its events.
+    ///
+    /// # Errors
+    /// `Missing`, `Damaged`, or `Refused` if a newer version created it.
+    pub(crate) async fn manifest(&self, id: &str) -> Result<(BackupSummary, Manifest), Error> {
+        let text = self.get(&manifest(id)).await?;
+        let none = || {
+            let message = format!("{} has no backup {id:?}: see `weft backup list`", self.url);
+            Error::Missing(message)
+        };
+        Manifest::read(id, &text.ok_or_else(none)?)
+    }
+
+    /// Completes a backup by writing its manifest.
+    pub(crate) async fn finish(&self, id: &str, text: Vec<u8>) -> Result<(), Error> {
+        self.put(&manifest(id), text.into()).await
+    }
+
+    /// Returns the objects in a topic's directory, by partition. Ignores all other files.
+    pub(crate) async fn list_objects(&self, topic: &str) -> Result<BTreeMap<u32, Vec<Object>>, Error> {
+        let mut held = BTreeMap::<u32, Vec<Object>>::new();
+        for (path, bytes) in self.list(topic).await? {
+            let Some((directory, name)) = path.split_once('/') else { continue };
+            let partition = directory.parse::<u32>().ok().filter(|partition| partition.to_string() == directory);
+            if let (Some(partition), Some(object)) = (partition, Object::parse(name, bytes)) {
+                held.entry(partition).or_default().push(object);
+            }
+        }
+        Ok(held)
+    }
+
+    async fn list(&self, prefix: &str) -> Result<Vec<ListedFile>, Error> {
+        let doing = format!("list {prefix}");
+        if let Some(root) = &self.stores.directory {
+            let path = root.join(prefix);
+            return run_blocking(move || directory::list(&path)).await.map_err(|error| self.failed(&doing, &error));
+        }
+        let mut files = list(&*self.stores.reader, prefix).await.map_err(|error| self.failed(&doing, &error))?;
+        if let Some(encoded) = &self.stores.encoded {
+            match list(&**encoded, prefix).await {
+                Ok(older) => files.extend(older),
+                // The credentials may be limited to the prefix as it is written.
+                Err(_) if !files.is_empty() => {}
+                Err(error) => return Err(self.failed(&doing, &error)),
+            }
+        }
+        Ok(files)
+    }
+
+    /// Returns an object's content, or `None` if it does not exist.
+    pub(crate) async fn get(&self, path: &Path) -> Result<Option<Bytes>, Error> {
+        let mut content = get(&*self.stores.reader, path).await;
+        if let (Ok(None), Some(encoded)) = (&content, &self.stores.encoded) {
+            content = get(&**encoded, path).await;
+        }
+        content.map_err(|error| self.failed(&format!("read {path}"), &error))
+    }
+
+    /// Writes an object atomically. On a disk, it is synced.
+    pub(crate) async fn put(&self, path: &Path, bytes: Bytes) -> Result<(), Error> {
+        let put = self.stores.writer.put(path, bytes.into()).await;
+        put.map(drop).map_err(|error| self.failed(&format!("write {path}"), &error))
+    }
+}
+
+async fn list(store: &dyn ObjectStore, prefix: &str) -> object_store::Result<Vec<ListedFile>> {
+    let objects: Vec<_> = store.list(Some(&Path::from(prefix))).try_collect().await?;
+    let files = objects.iter().filter_map(|object| {
+        let path: &str = object.location.as_ref();
+        Some((path.strip_prefix(prefix)?.strip_prefix('/')?.to_owned(), object.size))
+    });
+    Ok(files.collect())
+}
+
+async fn get(store: &dyn ObjectStore, path: &Path) -> object_store::Result<Option<Bytes>> {
+    match async { store.get(path).await?.bytes().await }.await {
+        Err(object_store::Error::NotFound { .. }) => Ok(None),
+        content => content.map(Some),
+    }
+}
+
+/// The directory of a topic's events. A cluster never reuses a topic's ID.
+pub(crate) fn topic(cluster: &str, topic: u32) -> String {
+    format!("events/{cluster}-{topic}")
+}
+
+/// The directory of a topic's delayed events, given that of its events.
+pub(crate) fn delayed(topic: &str) -> String {
+    topic.replacen("events/", "delayed/", 1)
+}
+
+/// The path of an object.
+pub(crate) fn object(topic: &str, partition: usize, object: &Object) -> Path {
+    Path::from(format!("{topic}/{partition}/{}", object.name()))
+}
+
+fn manifest(id: &str) -> Path {
+    Path::from(format!("{BACKUPS}/{id}{MANIFEST}"))
+}
+
+/// Formats an error with its causes, and removes secrets from the URLs in it.
+pub(crate) fn explained(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(error) = cause {
+        let more = error.to_string();
+        if !text.contains(&more) {
+            text = format!("{text}: {more}");
+        }
+        cause = error.source();
+    }
+    text.split(' ').map(redact_url).collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_redact_credentials() {
+        let refused = BackupLocation::open("https://me:5ec2e7@store/backups?key=5ec2e7", false)
+            .expect_err("the scheme is unsupported");
+        assert!(refused.to_string().contains("@store/backups") && !refused.to_string().contains("5ec2e7"), "{refused}");
+        let source = "no answer from http://me:5ec2e7@store/backups?list-type=2, after 3 tries".into();
+        let message = explained(&object_store::Error::Generic { store: "S3", source });
+        assert!(
+            message.contains("@store/backups?(left out) after 3 tries") && !message.contains("5ec2e7"),
+            "{message}"
+        );
+    }
+}
