@@ -9,7 +9,7 @@ use crate::facts::{Facts, require_all};
 use crate::node::{Node, Sandbox};
 use crate::release::{self, Release, repository};
 use crate::scenario::{self, Scenario};
-use crate::{block_on, configuration, descriptors, endpoints, flags, large_frames, observe, peer, sdk_programs};
+use crate::{block_on, configuration, descriptors, endpoints, flags, kafka, large_frames, observe, peer, sdk_programs};
 
 /// The name and the result of each part of the check.
 type Results = Vec<(&'static str, Result<()>)>;
@@ -87,7 +87,7 @@ fn check_stored_data(binary: &Path, release: Release) -> Result<Results> {
 fn check_running_node(binary: &Path, release: Release) -> Result<Results> {
     let scenario = Scenario::parse(&release.read(release::SCENARIO)?, release)?;
     let sandbox = Sandbox::new(binary)?;
-    let node = Node::start(&sandbox)?;
+    let node = Node::start(&sandbox, release)?;
     let server = &node.client_address;
     let sdk_program = async { sdk_programs::run(release.0, server).await.map_err(|error| anyhow!("{error}")) };
     let mut results = vec![
@@ -96,6 +96,9 @@ fn check_running_node(binary: &Path, release: Release) -> Result<Results> {
         ("metrics", compare(release, release::METRICS, endpoints::metrics(&node))),
         ("SDK program", block_on(sdk_program)),
     ];
+    if release.has_kafka() {
+        results.push(("Kafka API versions", compare(release, release::KAFKA_VERSIONS, kafka::api_versions(&node))));
+    }
     if release.0 == 1 {
         results.push(("large frames", block_on(large_frames::check(server))));
     }

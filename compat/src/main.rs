@@ -9,6 +9,7 @@ mod descriptors;
 mod endpoints;
 mod facts;
 mod flags;
+mod kafka;
 mod large_frames;
 mod node;
 mod observe;

@@ -9,6 +9,8 @@ use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
+use crate::release::Release;
+
 /// The time allowed for one command, start or shutdown.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Keeps the data directory small. Every release has these keys.
@@ -73,13 +75,14 @@ pub(crate) struct Node<'a> {
     pub(crate) client_address: String,
     pub(crate) peer_address: String,
     pub(crate) admin_address: String,
+    pub(crate) kafka_address: Option<String>,
     process: Child,
 }
 
 impl<'a> Node<'a> {
-    /// Starts `n1` as a cluster of one node, and waits until it is healthy.
-    pub(crate) fn start(sandbox: &'a Sandbox) -> Result<Node<'a>> {
-        let mut node = Node::spawn(sandbox, "n1", 1)?;
+    /// Starts `n1` as a cluster of one node with the listeners that `release` has, and waits until it is healthy.
+    pub(crate) fn start(sandbox: &'a Sandbox, release: Release) -> Result<Node<'a>> {
+        let mut node = Node::spawn_with(sandbox, "n1", 1, release.has_kafka())?;
         let deadline = Instant::now() + STEP_TIMEOUT;
         loop {
             let status =
@@ -96,16 +99,22 @@ impl<'a> Node<'a> {
 
     /// Starts a node that bootstraps a cluster once `bootstrap_expect` nodes have met.
     pub(crate) fn spawn(sandbox: &'a Sandbox, name: &str, bootstrap_expect: u32) -> Result<Node<'a>> {
-        let ports = weft_e2e::cluster::free_ports(3)?;
-        let [client_address, peer_address, admin_address] =
-            [0, 1, 2].map(|index| format!("127.0.0.1:{}", ports[index]));
+        Node::spawn_with(sandbox, name, bootstrap_expect, false)
+    }
+
+    fn spawn_with(sandbox: &'a Sandbox, name: &str, bootstrap_expect: u32, with_kafka: bool) -> Result<Node<'a>> {
+        let ports = weft_e2e::cluster::free_ports(4)?;
+        let [client_address, peer_address, admin_address, kafka_address] =
+            [0, 1, 2, 3].map(|index| format!("127.0.0.1:{}", ports[index]));
+        let kafka_address = with_kafka.then_some(kafka_address);
         let log = File::create(sandbox.path("log"))?;
         let mut command = sandbox.command();
         command.args(["start", "--name", name, "--dir", "data", "--bootstrap-expect", &bootstrap_expect.to_string()]);
         command.args(["--listen", &client_address, "--peer-listen", &peer_address, "--admin-listen", &admin_address]);
         command.args(certificate_flags(name)).args(SETTINGS.iter().flat_map(|setting| ["--set", setting]));
+        command.args(kafka_address.iter().map(|address| format!("--set=kafka.listen={address}")));
         let process = command.stdout(log.try_clone()?).stderr(log).spawn().context("start a node")?;
-        Ok(Node { sandbox, client_address, peer_address, admin_address, process })
+        Ok(Node { sandbox, client_address, peer_address, admin_address, kafka_address, process })
     }
 
     /// Runs `weft --json` against this node, and returns the JSON documents that it printed.

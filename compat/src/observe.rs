@@ -14,7 +14,7 @@ use crate::scenario::Scenario;
 pub(crate) fn opened_data(binary: &Path, release: Release, scenario: &Scenario) -> Result<Facts> {
     let sandbox = Sandbox::new(binary)?;
     archive::unpack(&release.path(release::DATA), &sandbox.path("data"))?;
-    let node = Node::start(&sandbox)?;
+    let node = Node::start(&sandbox, release)?;
     scenario.run(&["restored", "stored"], &node, json_values)
 }
 
@@ -22,12 +22,12 @@ pub(crate) fn opened_data(binary: &Path, release: Release, scenario: &Scenario) 
 pub(crate) fn restored_backup(binary: &Path, release: Release, scenario: &Scenario) -> Result<Facts> {
     let sandbox = Sandbox::new(binary)?;
     archive::unpack(&release.path(release::BACKUP), &sandbox.path("backup"))?;
-    let node = Node::start(&sandbox)?;
+    let node = Node::start(&sandbox, release)?;
     node.cli(&["backup", "restore", "--from", "backup"])?;
-    scenario.run(&["restored"], &node, json_values)
+    scenario.run(&["restored", "backup"], &node, json_values)
 }
 
 /// Runs all commands of the scenario against an empty node, and returns the fields of their output.
 pub(crate) fn scenario_fields(node: &Node, scenario: &Scenario) -> Result<Facts> {
-    scenario.run(&["checkpointed", "journaled", "restored", "stored", "fields"], node, json_fields)
+    scenario.run(&["checkpointed", "journaled", "restored", "stored", "backup", "fields"], node, json_fields)
 }

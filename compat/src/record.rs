@@ -9,7 +9,7 @@ use crate::facts::{Facts, json_fields};
 use crate::node::{Node, Sandbox};
 use crate::release::{self, Release};
 use crate::scenario::{self, Scenario};
-use crate::{archive, configuration, descriptors, endpoints, flags, observe, peer};
+use crate::{archive, configuration, descriptors, endpoints, flags, kafka, observe, peer};
 
 pub(crate) fn run(commit: &str, binary: &Path, source: &Path) -> Result<()> {
     let release = find_or_add(commit)?;
@@ -34,10 +34,13 @@ pub(crate) fn run(commit: &str, binary: &Path, source: &Path) -> Result<()> {
     }
     record_stable(release, [release::JSON_FIELDS, release::ROUTES, release::METRICS], || {
         let sandbox = Sandbox::new(binary)?;
-        let node = Node::start(&sandbox)?;
+        let node = Node::start(&sandbox, release)?;
         let facts =
             [observe::scenario_fields(&node, &scenario)?, endpoints::routes(&node)?, endpoints::metrics(&node)?];
         release.write_facts(release::PEER_MESSAGES, &peer::capture(&node)?)?;
+        if release.has_kafka() {
+            release.write_facts(release::KAFKA_VERSIONS, &kafka::api_versions(&node)?)?;
+        }
         Ok(facts)
     })?;
     println!("Recorded release {0}. Add the SDK's new functions to the Rust files in compat/releases/{0}.", release.0);
@@ -64,11 +67,11 @@ fn find_or_add(commit: &str) -> Result<Release> {
 
 fn record_data(binary: &Path, release: Release, scenario: &Scenario) -> Result<()> {
     let sandbox = Sandbox::new(binary)?;
-    let node = Node::start(&sandbox)?;
+    let node = Node::start(&sandbox, release)?;
     scenario.run(&["checkpointed"], &node, json_fields)?;
     node.stop()?;
 
-    let node = Node::start(&sandbox)?;
+    let node = Node::start(&sandbox, release)?;
     scenario.run(&["journaled"], &node, json_fields)?;
     if release.has_backup() {
         node.cli(&["backup", "create", "--to", "backup"])?;

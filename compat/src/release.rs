@@ -22,6 +22,7 @@ pub(crate) const JSON_FIELDS: &str = "json-fields.txt";
 pub(crate) const DESCRIPTORS: &str = "descriptors.binpb";
 pub(crate) const PEER_MESSAGES: &str = "peer-messages.txt";
 pub(crate) const GOLDEN_BYTES: &str = "golden-bytes.txt";
+pub(crate) const KAFKA_VERSIONS: &str = "kafka-versions.txt";
 pub(crate) const SDK_PROGRAM: &str = "sdk_program.rs";
 pub(crate) const SDK_SIGNATURES: &str = "sdk_signatures.rs";
 
@@ -68,5 +69,10 @@ impl Release {
     /// Release 1 has no `weft backup`.
     pub(crate) fn has_backup(self) -> bool {
         self.0 > 1
+    }
+
+    /// Releases 1 and 2 have no Kafka listener.
+    pub(crate) fn has_kafka(self) -> bool {
+        self.0 > 2
     }
 }

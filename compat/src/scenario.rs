@@ -11,7 +11,7 @@ use weft_sdk::Client;
 use crate::facts::Facts;
 use crate::node::Node;
 use crate::release::Release;
-use crate::{block_on, endpoints};
+use crate::{block_on, endpoints, kafka};
 
 /// The address of the mock instance. It is stored in the data directories, so it is fixed, on a loopback address that nothing else uses.
 const INSTANCE_ADDRESS: &str = "127.87.69.70:7499";
@@ -96,6 +96,9 @@ fn run_step(command: &str, node: &Node) -> Result<Vec<Value>> {
             }
             Ok(())
         })?,
+        ["@kafka-produce", topic] => kafka::produce(node, topic)?,
+        ["@kafka-fetch", topic] => return kafka::fetch(node, topic),
+        ["@kafka-commit", topic, group, offset] => kafka::commit(node, topic, group, offset.parse()?)?,
         [step, ..] if step.starts_with('@') => bail!("unknown built-in step"),
         _ => return node.cli(&words),
     }

@@ -1,0 +1,114 @@
+//! The API versions that a node's Kafka listener advertises, and the scenario's Kafka requests.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use anyhow::{Context, Result, ensure};
+use bytes::BytesMut;
+use serde_json::{Value, json};
+use weft_kafka_wire::messages::api_versions::ApiVersionsRequest;
+use weft_kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use weft_kafka_wire::messages::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use weft_kafka_wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use weft_kafka_wire::records::{BatchWriter, RecordBatch, RecordHeader};
+use weft_kafka_wire::{ErrorCode, Request, decode_response, encode_request};
+
+use crate::facts::Facts;
+use crate::node::{Node, STEP_TIMEOUT};
+
+const TIMESTAMP_MS: i64 = 1_700_000_000_000;
+const FETCH_BYTES_MAX: usize = 1 << 20;
+
+/// One line for each version of each API. APIs are identified by their keys, which Kafka never changes.
+pub(crate) fn api_versions(node: &Node) -> Result<Facts> {
+    let response = call(node, 0, &ApiVersionsRequest::default())?;
+    ensure_ok(response.error_code)?;
+    let mut facts = Facts::new();
+    for api in response.api_keys {
+        let versions = api.min_version..=api.max_version;
+        facts.extend(versions.map(|version| format!("API key {:02} version {version:02}", api.api_key)));
+    }
+    Ok(facts)
+}
+
+/// Appends records to partition 0 that need `raw_headers`, `empty_key` and `null_data`.
+pub(crate) fn produce(node: &Node, topic: &str) -> Result<()> {
+    let headers = [
+        RecordHeader { name: "hop", value: Some(b"first") },
+        RecordHeader { name: "hop", value: Some(b"\x00\xff") },
+        RecordHeader { name: "flag", value: None },
+    ];
+    let mut records = BytesMut::new();
+    let mut batch = BatchWriter::new(&mut records, 0);
+    batch.push(TIMESTAMP_MS, Some(b"alice"), Some(b"tea"), &headers);
+    batch.push(TIMESTAMP_MS + 1, Some(b""), Some(b""), &[]);
+    batch.push(TIMESTAMP_MS + 2, None, None, &[]);
+    batch.finish(None);
+
+    let partition_data = vec![PartitionProduceData { index: 0, records: Some(records.freeze()) }];
+    let topic_data = vec![TopicProduceData { name: topic.into(), partition_data }];
+    let request = ProduceRequest { acks: -1, timeout_ms: 30_000, topic_data, ..ProduceRequest::default() };
+    let response = call(node, 8, &request)?;
+    let partition = response.responses.first().and_then(|topic| topic.partition_responses.first());
+    ensure_ok(partition.context("the response has no partition")?.error_code)
+}
+
+/// Returns the records of partition 0.
+pub(crate) fn fetch(node: &Node, topic: &str) -> Result<Vec<Value>> {
+    let partition = FetchPartition { partition_max_bytes: FETCH_BYTES_MAX as i32, ..FetchPartition::default() };
+    let topics = vec![FetchTopic { topic: topic.into(), partitions: vec![partition] }];
+    let response = call(node, 11, &FetchRequest { max_wait_ms: 10_000, min_bytes: 1, topics, ..Default::default() })?;
+    let partition = response.responses.first().and_then(|topic| topic.partitions.first());
+    let partition = partition.context("the response has no partition")?;
+    ensure_ok(partition.error_code)?;
+
+    let escape = |bytes: Option<&[u8]>| bytes.map(|bytes| bytes.escape_ascii().to_string());
+    let mut documents = Vec::new();
+    let mut batches = partition.records.as_deref().unwrap_or_default();
+    while !batches.is_empty() {
+        let block = RecordBatch::read(&mut batches)?.decompress(FETCH_BYTES_MAX)?;
+        for record in block.records() {
+            let record = record?;
+            let headers: Vec<Value> = record.headers.map(|header| json!([header.name, escape(header.value)])).collect();
+            documents.push(json!({
+                "offset": record.offset,
+                "timestamp": record.timestamp,
+                "key": escape(record.key),
+                "value": escape(record.value),
+                "headers": headers,
+            }));
+        }
+    }
+    Ok(documents)
+}
+
+/// Commits an offset of partition 0, with metadata, for a group without members.
+pub(crate) fn commit(node: &Node, topic: &str, group: &str, committed_offset: i64) -> Result<()> {
+    let committed_metadata = Some("checkpoint".to_owned());
+    let partitions = vec![OffsetCommitRequestPartition { committed_offset, committed_metadata, ..Default::default() }];
+    let topics = vec![OffsetCommitRequestTopic { name: topic.into(), partitions }];
+    let response = call(node, 7, &OffsetCommitRequest { group_id: group.into(), topics, ..Default::default() })?;
+    let partition = response.topics.first().and_then(|topic| topic.partitions.first());
+    ensure_ok(partition.context("the response has no partition")?.error_code)
+}
+
+/// Sends one request. `version` must be one that release 3 supports.
+fn call<R: Request>(node: &Node, version: i16, request: &R) -> Result<R::Response> {
+    let address = node.kafka_address.as_ref().context("the release has no Kafka listener")?;
+    let mut stream = TcpStream::connect(address).with_context(|| format!("connect to {address}"))?;
+    stream.set_read_timeout(Some(STEP_TIMEOUT))?;
+    stream.write_all(&encode_request(1, "weft-compat", version, request).into_bytes())?;
+
+    let mut size = [0; 4];
+    stream.read_exact(&mut size).context("read the Kafka response")?;
+    let mut frame = Vec::new();
+    stream.take(u32::from_be_bytes(size).into()).read_to_end(&mut frame)?;
+    Ok(decode_response(frame.into(), version)?.1)
+}
+
+fn ensure_ok(code: ErrorCode) -> Result<()> {
+    ensure!(code == ErrorCode::NONE, "the Kafka listener returned {}", code.name());
+    Ok(())
+}
