@@ -18,6 +18,7 @@ mod peer_link;
 mod record;
 mod release;
 mod scenario;
+mod sdk_api;
 
 /// The programs in `releases/*/sdk_program.rs`. They use deprecated names on purpose.
 #[allow(deprecated)]

@@ -9,7 +9,7 @@ use crate::facts::{Facts, json_fields};
 use crate::node::{Node, Sandbox};
 use crate::release::{self, Release};
 use crate::scenario::{self, Scenario};
-use crate::{archive, configuration, descriptors, endpoints, flags, kafka, observe, peer};
+use crate::{archive, configuration, descriptors, endpoints, flags, kafka, observe, peer, sdk_api};
 
 pub(crate) fn run(commit: &str, binary: &Path, source: &Path) -> Result<()> {
     let release = find_or_add(commit)?;
@@ -24,6 +24,7 @@ pub(crate) fn run(commit: &str, binary: &Path, source: &Path) -> Result<()> {
     if source.join("fuzz/golden").exists() {
         release.write_facts(release::GOLDEN_BYTES, &peer::golden_bytes(source)?)?;
     }
+    sdk_api::record(release, source)?;
 
     record_data(binary, release, &scenario)?;
     record_stable(release, [release::DATA_EXPECTED], || Ok([observe::opened_data(binary, release, &scenario)?]))?;

@@ -1,8 +1,11 @@
 #!/usr/bin/env bash
-# Builds and checks the Go SDK. Usage: ci.sh prepare | lint | test | driver | bench weft|nats ADDRESS EVENTS
+# Builds and checks the Go SDK. Usage: ci.sh prepare | lint | test | api CHECKOUT | driver | bench weft|nats ADDRESS EVENTS
 set -euo pipefail
 if [[ ${WEFT_BIN:-} == */* ]]; then
     WEFT_BIN=$(realpath "$WEFT_BIN")
+fi
+if [[ ${1:-} == api ]]; then
+    checkout=$(realpath "$2")
 fi
 source "$(dirname "${BASH_SOURCE[0]}")/scripts/env.sh"
 export WEFT_BIN=${WEFT_BIN:-${CARGO_TARGET_DIR:-$repo/target}/debug/weft}
@@ -22,6 +25,13 @@ lint() {
     staticcheck=$(program staticcheck 2026.1 honnef.co/go/tools/cmd/staticcheck@v0.7.0)
     tool go vet ./...
     tool "$staticcheck" ./...
+    list_api "$repo" | "$repo/compat/check-api.sh" go
+}
+
+# Prints the public API of the SDK in the checkout $1.
+list_api() {
+    tool go build -o "$build/" ./internal/apilist
+    (cd "$1/sdk/go" && tool "$build/apilist")
 }
 
 case ${1:-} in
@@ -32,13 +42,14 @@ prepare)
     ;;
 lint) lint ;;
 test) tool go test -count=1 -vet=off -timeout=15m ./... ;;
+api) list_api "$checkout" ;;
 driver) exec "$build/conformance" ;;
 bench)
     tool go -C bench build -o "$build/bench" . >&2
     exec "$build/bench" "${@:2}"
     ;;
 *)
-    echo "usage: ci.sh prepare | lint | test | driver | bench weft|nats ADDRESS EVENTS" >&2
+    echo "usage: ci.sh prepare | lint | test | api CHECKOUT | driver | bench weft|nats ADDRESS EVENTS" >&2
     exit 2
     ;;
 esac

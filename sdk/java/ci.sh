@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds and checks the Java SDK. Usage: ci.sh prepare|lint|test|driver|bench weft|nats ADDRESS EVENTS
+# Builds and checks the Java SDK. Usage: ci.sh prepare|lint|test|api CHECKOUT|driver|bench weft|nats ADDRESS EVENTS
 set -euo pipefail
 
 sdk=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -75,7 +75,13 @@ compile_tests() {
 
 # `prepare` has linted the tests and the driver, and has generated weft.v1 from the current .proto files.
 lint() {
-  compile "$scratch/lint" "$(class_path)" "$sdk/src/main"
+  compile "$scratch/lint" "$(class_path)" "$sdk/src/main" "$sdk/api"
+  list_api "$build" | "$root/compat/check-api.sh" java
+}
+
+# Prints the public API of the SDK in the build directory $1.
+list_api() {
+  java "${quick[@]}" -cp "$1/weft-sdk.jar:$(<"$1/dependencies")" "$sdk/api/ListApi.java" "$1/weft-sdk.jar"
 }
 
 # Usage: code_block LANGUAGE FILE
@@ -123,10 +129,15 @@ case ${1:-} in
   prepare) prepare ;;
   lint) prepare; lint ;;
   test) prepare; run_tests ;;
+  api)
+    scratch=$(mktemp -d)
+    WEFT_SDK_BUILD=$scratch "$2/sdk/java/ci.sh" prepare
+    list_api "$scratch"
+    ;;
   driver) exec java "${quick[@]}" -cp "$build/classes:$(class_path)" weft.conformance.Driver ;;
   bench) prepare; bench "${@:2}" ;;
   *)
-    echo "usage: ci.sh prepare|lint|test|driver|bench weft|nats ADDRESS EVENTS" >&2
+    echo "usage: ci.sh prepare|lint|test|api CHECKOUT|driver|bench weft|nats ADDRESS EVENTS" >&2
     exit 2
     ;;
 esac

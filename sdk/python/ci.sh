@@ -39,12 +39,14 @@ generate() {
 lint() {
     cd "$sdk"
     "$python" -m ruff check --no-cache --config pyproject.toml . "$root/examples/events"
-    "$python" -m ruff format --no-cache --check --quiet src tests conformance bench
+    "$python" -m ruff format --no-cache --check --quiet src tests conformance bench scripts
 
     rm -rf "$build/lint" && mkdir -p "$build/lint"
     extract_samples "$root/docs/clients/python.md" "$build/lint/guide"
     extract_samples README.md "$build/lint/readme"
-    "$python" -m mypy --cache-dir "$build/mypy" src conformance bench "$root"/examples/events/*.py "$build"/lint/*.py
+    "$python" -m mypy --cache-dir "$build/mypy" src conformance bench scripts \
+        "$root"/examples/events/*.py "$build"/lint/*.py
+    "$python" scripts/list_api.py | "$root/compat/check-api.sh" python
 
     generate "$build/lint"
     for package in v1 demo; do
@@ -94,13 +96,19 @@ test)
     (cd "$sdk" && "$python" -m pytest --quiet -p no:cacheprovider)
     test_installs
     ;;
+api)
+    scratch=$(mktemp -d)
+    trap 'rm -rf "$scratch"' EXIT
+    WEFT_SDK_BUILD=$scratch "$2/sdk/python/ci.sh" prepare >&2
+    "$scratch/venv/bin/python" "$sdk/scripts/list_api.py"
+    ;;
 driver) exec "$python" "$sdk/conformance/driver.py" ;;
 bench)
     prepare >&2
     exec "$python" "$sdk/bench/throughput.py" "${@:2}"
     ;;
 *)
-    echo "usage: ci.sh prepare | generate | lint | test | driver | bench weft|nats ADDRESS EVENTS" >&2
+    echo "usage: ci.sh prepare | generate | lint | test | api CHECKOUT | driver | bench weft|nats ADDRESS EVENTS" >&2
     exit 2
     ;;
 esac

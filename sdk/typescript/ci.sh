@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Usage: ci.sh prepare | lint | test | driver | bench weft|nats ADDRESS EVENTS
+# Usage: ci.sh prepare | lint | test | api CHECKOUT | driver | bench weft|nats ADDRESS EVENTS
 # Builds in a copy of this directory below $WEFT_SDK_BUILD, so the checkout stays unchanged.
 set -euo pipefail
 
@@ -50,6 +50,14 @@ lint)
     prepare
     node "$sdk/scripts/generate.mjs" --check
     cd "$package" && node_modules/.bin/eslint --max-warnings 0 .
+    node scripts/list-api.mjs . | "$repository/compat/check-api.sh" typescript
+    ;;
+api)
+    prepare
+    scratch=$(mktemp -d)
+    trap 'rm -rf "$scratch"' EXIT
+    WEFT_SDK_BUILD=$scratch "$2/sdk/typescript/ci.sh" prepare
+    node "$package/scripts/list-api.mjs" "$scratch/package"
     ;;
 test)
     prepare
@@ -74,7 +82,7 @@ bench)
     NODE_PATH=$PWD/node_modules exec node ../build/bench/main.js "${@:2}"
     ;;
 *)
-    echo "usage: $0 prepare | lint | test | driver | bench weft|nats ADDRESS EVENTS" >&2
+    echo "usage: $0 prepare | lint | test | api CHECKOUT | driver | bench weft|nats ADDRESS EVENTS" >&2
     exit 2
     ;;
 esac
