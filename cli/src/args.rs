@@ -144,7 +144,8 @@ pub(crate) enum Command {
         topic: Option<String>,
         /// Consumer group name. Default: all groups of the topic.
         group: Option<String>,
-        /// Estimate how many consumers are needed to process 99% of events within this time, such as 200ms.
+        /// Estimate how many consumers are needed to process 99% of events within this time, such as 200ms. Default: no
+        /// estimate.
         #[arg(long, value_name = "TIME", value_parser = parse_time)]
         within: Option<Duration>,
     },

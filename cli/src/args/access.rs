@@ -13,7 +13,7 @@ use weft_sdk::Error;
 #[serde(default)]
 pub(crate) struct TokenFlags {
     /// Authentication token. Other users of this machine can see command-line arguments, so prefer --token-file or the
-    /// environment variable.
+    /// environment variable. Default: the context's token.
     #[arg(
         id = "node_token",
         long = "token",
@@ -24,7 +24,7 @@ pub(crate) struct TokenFlags {
     )]
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
-    /// File that contains the authentication token.
+    /// File that contains the authentication token. --token takes precedence.
     #[arg(id = "node_token_file", long = "token-file", global = true, value_name = "FILE", env = "WEFT_TOKEN_FILE")]
     #[serde(rename = "token_file", skip_serializing_if = "Option::is_none")]
     file: Option<PathBuf>,
@@ -92,10 +92,11 @@ pub(crate) enum Token {
     Create {
         /// Name of the user or program that the token identifies (the principal).
         name: String,
-        /// User group that the principal belongs to. Roles granted to group:NAME apply to it. Repeatable.
+        /// User group that the principal belongs to. Roles granted to group:NAME apply to it. Repeatable. Default:
+        /// none.
         #[arg(long = "group", value_name = "NAME")]
         groups: Vec<String>,
-        /// Role to grant to the principal. Repeatable.
+        /// Role to grant to the principal. Repeatable. Default: none.
         #[arg(long = "role", value_name = "ROLE")]
         roles: Vec<String>,
         /// Lifetime of the token, such as 30d. Open subscriptions and calls are terminated when it expires. Default:
@@ -148,14 +149,15 @@ pub(crate) enum Role {
         /// Namespace pattern that the role applies to. Repeatable. Default: the value of --namespace.
         #[arg(long = "in", value_name = "PATTERN")]
         namespaces: Vec<String>,
-        /// Topic pattern that the role applies to. Repeatable.
+        /// Topic pattern that the role applies to. Repeatable. Default: all topics, or none if --service is set.
         #[arg(long = "topic", value_name = "PATTERN")]
         topics: Vec<String>,
-        /// Pattern of registered service names that the role applies to. Repeatable.
+        /// Pattern of registered service names that the role applies to. Repeatable. Default: all services, or none if
+        /// --topic is set.
         #[arg(long = "service", value_name = "PATTERN")]
         services: Vec<String>,
         /// Limits the call permission to a method (Get, shop.Cart/Get) or an HTTP path prefix (/cart, 'GET /cart').
-        /// Repeatable.
+        /// Repeatable. Default: all methods.
         #[arg(long = "method", value_name = "METHOD")]
         methods: Vec<String>,
     },

@@ -69,14 +69,15 @@ Examples:
         /// Do not restore this topic, for example the audit topic. Repeatable.
         #[arg(long, value_name = "TOPIC", conflicts_with = "topics")]
         exclude: Vec<String>,
-        /// Restore the single --topic under this name, without its handlers and schedules.
+        /// Restore the single --topic under this name, without its handlers and schedules. Default: its original name.
         #[arg(long = "as", value_name = "NAME", requires = "topics", conflicts_with = "prefix")]
         name: Option<String>,
         /// Add this prefix, such as `monday.`, to the names of restored topics. Handlers and schedules are not
         /// restored.
         #[arg(long, value_name = "PREFIX")]
         prefix: Option<String>,
-        /// Restore the topics into this namespace, without their handlers and schedules.
+        /// Restore the topics into this namespace, without their handlers and schedules. Default: their original
+        /// namespaces.
         #[arg(long, value_name = "NAMESPACE")]
         into: Option<String>,
         /// Append the events to existing topics, with new offsets and times. Their settings and consumer groups are not changed.

@@ -25,7 +25,7 @@ pub(crate) struct Call {
     /// the service returned. If a value follows, it is also used as the request, like --data.
     #[arg(long, value_name = "JSON", num_args = 0..=1, default_missing_value = "")]
     pub(crate) json: Vec<String>,
-    /// The service's .proto file, for servers without gRPC reflection.
+    /// The service's .proto file, for servers without gRPC reflection. Default: use reflection.
     #[arg(long, value_name = "FILE")]
     pub(crate) proto: Option<PathBuf>,
     /// Directory to search for imports, in addition to the .proto file's own. Repeatable.

@@ -17,7 +17,7 @@ pub(crate) enum Cluster {
         /// Exit with status 1 if the cluster is not healthy.
         #[arg(long)]
         check: bool,
-        /// Wait up to this long for the cluster to become healthy, such as 60s. Implies --check.
+        /// Wait up to this long for the cluster to become healthy, such as 60s. Implies --check. Default: do not wait.
         #[arg(long, value_name = "TIME", value_parser = parse_time)]
         wait: Option<Duration>,
     },

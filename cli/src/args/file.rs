@@ -58,7 +58,7 @@ pub(crate) struct Upload {
     /// Media type of the file, such as application/pdf.
     #[arg(long = "type", value_name = "TYPE", default_value = "application/octet-stream")]
     pub(crate) media_type: String,
-    /// Resume the interrupted upload with this ID.
+    /// Resume the interrupted upload with this ID. Default: start a new upload.
     #[arg(long, value_name = "ID", conflicts_with_all = ["name", "media_type"])]
     pub(crate) resume: Option<String>,
     /// Acknowledgement level to wait for.

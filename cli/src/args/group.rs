@@ -173,7 +173,8 @@ pub(crate) struct GroupFlags {
     /// Topic that receives parked events. '' selects the default, TOPIC.GROUP.parked.
     #[arg(long, value_name = "TOPIC")]
     pub(crate) dead_letter_topic: Option<String>,
-    /// Skip events that do not match these conditions (syntax: `weft subscribe --help`). '' removes the filter.
+    /// Skip events that do not match these conditions (syntax: `weft subscribe --help`). '' removes the filter. Default
+    /// for a new group: no filter.
     #[arg(long, value_name = "CONDITIONS")]
     pub(crate) filter: Option<String>,
     /// Convert event data to this media type, such as application/json, for handlers, webhooks and HTTP consumers. ''
@@ -199,7 +200,7 @@ pub(crate) enum Parked {
         topic: String,
         /// Consumer group name.
         group: String,
-        /// List only events that match these conditions (syntax: `weft subscribe --help`).
+        /// List only events that match these conditions (syntax: `weft subscribe --help`). Default: all parked events.
         #[arg(long, value_name = "CONDITIONS")]
         filter: Option<String>,
     },

@@ -45,7 +45,8 @@ pub(crate) struct Bind {
     /// Start position if the group is new. Default: earliest.
     #[arg(long, value_name = "earliest|now", value_parser = parse_start)]
     pub(crate) from: Option<weft_sdk::StartAt>,
-    /// Push only events that match these conditions (syntax: `weft subscribe --help`).
+    /// Push only events that match these conditions (syntax: `weft subscribe --help`). Default for a new group: all
+    /// events.
     #[arg(long, value_name = "CONDITIONS", default_value = "", hide_default_value = true)]
     pub(crate) filter: String,
     /// Webhooks: use CloudEvents structured mode (application/cloudevents+json). Default: binary mode, with the

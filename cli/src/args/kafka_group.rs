@@ -40,7 +40,7 @@ pub(crate) struct SeekKafkaGroup {
     /// Move only this topic, and create the group if necessary. Default: all topics with committed offsets.
     #[arg(long)]
     pub(crate) topic: Option<String>,
-    /// Move only this partition of --topic.
+    /// Move only this partition of --topic. Default: all partitions.
     #[arg(long, requires = "topic")]
     pub(crate) partition: Option<u32>,
     /// Move to this offset, or to the nearest end of the partition.

@@ -26,20 +26,21 @@ pub(crate) enum Quota {
     Set {
         /// Namespace name.
         name: String,
-        /// Maximum number of topics. Existing topics are kept.
+        /// Maximum number of topics. Existing topics are kept. Default: unlimited.
         #[arg(long, value_name = "N", value_parser = parse_count)]
         topics: Option<u32>,
-        /// Maximum publish rate in bytes per second, such as 50MB/s.
+        /// Maximum publish rate in bytes per second, such as 50MB/s. Default: unlimited.
         #[arg(long, value_name = "SIZE/s", value_parser = parse_bytes)]
         publish_bytes: Option<u64>,
-        /// Maximum number of service calls per second, such as 1000/s.
+        /// Maximum number of service calls per second, such as 1000/s. Default: unlimited.
         #[arg(long, value_name = "N/s", value_parser = parse_rate)]
         calls: Option<u32>,
         /// Maximum number of client connections. A connection counts against the first namespace in which it publishes,
-        /// subscribes or calls. Existing connections are kept.
+        /// subscribes or calls. Existing connections are kept. Default: unlimited.
         #[arg(long, value_name = "N", value_parser = parse_count)]
         connections: Option<u32>,
-        /// Maximum size of all topics, counting one replica, such as 10GiB. Above it, publishes are rejected.
+        /// Maximum size of all topics, counting one replica, such as 10GiB. Above it, publishes are rejected. Default:
+        /// unlimited.
         #[arg(long, value_name = "SIZE", value_parser = parse_size)]
         stored_bytes: Option<u64>,
     },

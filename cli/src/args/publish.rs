@@ -39,10 +39,11 @@ Output with --json, one line per event in input order:
 pub(crate) struct Publish {
     /// Topic name.
     pub(crate) topic: String,
-    /// Event key. Events with the same key are delivered in order.
+    /// Event key. Events with the same key are delivered in order. Default: no key, so events are spread over the
+    /// partitions without order.
     #[arg(long, conflicts_with_all = ["csv", "json_lines"])]
     pub(crate) key: Option<String>,
-    /// Event ID. A topic with --dedup-window stores each ID once, so the command can be repeated safely.
+    /// Event ID. A topic with --dedup-window stores each ID once, so the command can be repeated safely. Default: none.
     #[arg(long, conflicts_with_all = ["csv", "json_lines", "lines"], value_parser = NonEmptyStringValueParser::new())]
     pub(crate) id: Option<String>,
     /// Publish only if the key's value has this offset (compare-and-set). Requires a compacted topic.
@@ -61,10 +62,10 @@ pub(crate) struct Publish {
     /// strings, or to the types in the topic's JSON Schema. Use - for stdin.
     #[arg(long, value_name = "FILE")]
     pub(crate) csv: Option<PathBuf>,
-    /// With --csv: the column that contains the event key.
+    /// With --csv: the column that contains the event key. Default: no key.
     #[arg(long, value_name = "COLUMN")]
     pub(crate) key_column: Option<String>,
-    /// With --csv: the column that contains the event ID.
+    /// With --csv: the column that contains the event ID. Default: no ID.
     #[arg(long, value_name = "COLUMN")]
     pub(crate) id_column: Option<String>,
     /// With --csv: the character between fields, or `tab`. Default: detect a comma, semicolon, tab or |.
@@ -76,7 +77,8 @@ pub(crate) struct Publish {
     /// With --csv: the decimal mark in the schema's number columns. Required for ambiguous numbers such as 1,234.
     #[arg(long, value_name = ".|,", value_parser = parse_decimal_mark)]
     pub(crate) decimal_mark: Option<char>,
-    /// Encoding of --csv, --json-lines or --lines, such as windows-1252. Default: UTF-8, or as the byte order mark says.
+    /// Encoding of --csv, --json-lines or --lines, such as windows-1252. Default: UTF-8, unless a byte order mark
+    /// specifies another.
     #[arg(long, value_name = "NAME", value_parser = parse_encoding, conflicts_with_all = ["data", "file"])]
     pub(crate) encoding: Option<&'static Encoding>,
     /// Publish one event per line of a JSON Lines file (format below). Use - for stdin.
@@ -85,19 +87,21 @@ pub(crate) struct Publish {
     /// Publish each non-blank line of a file as one event. Use - for stdin.
     #[arg(long, value_name = "FILE")]
     pub(crate) lines: Option<PathBuf>,
-    /// Event type, such as order.placed. Default with --csv: csv.row.
+    /// Event type, such as order.placed. Default: none, or csv.row with --csv.
     #[arg(long = "type", value_name = "TYPE")]
     pub(crate) event_type: Option<String>,
     /// Media type of the data (datacontenttype), such as application/json. A line of --json-lines can override it.
+    /// Default: none.
     #[arg(long, value_name = "TYPE", conflicts_with = "csv")]
     pub(crate) content_type: Option<String>,
     /// Header to add to every event. Repeatable.
     #[arg(long = "header", value_name = "NAME=VALUE")]
     pub(crate) headers: Vec<String>,
     /// Delay delivery by this long, such as 10m. Prints a ticket, the ID of the delayed event, for `weft event ticket`.
+    /// Default: no delay.
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "deliver_at")]
     pub(crate) delay: Option<Duration>,
-    /// Delay delivery until this time, such as 2035-03-01T08:00:00Z or 2035-03-01T10:00:00+02:00.
+    /// Delay delivery until this time, such as 2035-03-01T08:00:00Z or 2035-03-01T10:00:00+02:00. Default: no delay.
     #[arg(long, value_name = "DATE", value_parser = parse_date)]
     pub(crate) deliver_at: Option<i64>,
     /// Time to live, such as 1h, in whole seconds. Consumer groups skip older events. Default: no expiry.
@@ -188,7 +192,7 @@ pub(crate) struct Request {
     /// Data of the request event.
     #[arg(long)]
     pub(crate) data: String,
-    /// Key of the request event.
+    /// Key of the request event. Default: none.
     #[arg(long)]
     pub(crate) key: Option<String>,
     /// Maximum time to wait for replies, up to 10m.

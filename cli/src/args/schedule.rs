@@ -68,10 +68,10 @@ pub(crate) struct CreateSchedule {
     /// Event data. Default: empty.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(crate) data: String,
-    /// Event key.
+    /// Key of the published events, which selects their partition. Default: none.
     #[arg(long)]
     pub(crate) key: Option<String>,
-    /// Event type.
+    /// Type of the published events, such as report.due. Default: none.
     #[arg(long = "type", value_name = "TYPE")]
     pub(crate) event_type: Option<String>,
     /// Event header. Repeatable. Set weft-reply-to=topic/NAMESPACE/TOPIC to publish replies to a topic.

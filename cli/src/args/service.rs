@@ -78,7 +78,7 @@ pub(crate) struct RegisterService {
     /// Address at which the nodes can reach the instance.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) address: String,
-    /// Fully qualified name of a gRPC service that the instance serves. Repeatable.
+    /// Fully qualified name of a gRPC service that the instance serves. Repeatable. Default: the service name.
     #[arg(long = "grpc-service", value_name = "NAME")]
     pub(crate) grpc_services: Vec<String>,
     /// Relative share of calls, 1 to 10,000. The weighted policy follows it exactly, least-request follows it under
@@ -142,7 +142,8 @@ pub(crate) struct ConfigureService {
     #[arg(long, value_enum)]
     pub(crate) balance: Option<BalanceBy>,
     /// Method that is safe to retry after it has reached an instance, as SERVICE/METHOD or SERVICE/*. Repeatable;
-    /// replaces the list of idempotent methods. Prints a warning if gRPC reflection cannot confirm the method.
+    /// replaces the list of idempotent methods. Prints a warning if gRPC reflection cannot confirm the method. Default
+    /// for a new service: none.
     #[arg(long, value_name = "METHOD", conflicts_with_all = ["add_idempotent", "remove_idempotent"])]
     pub(crate) idempotent: Vec<String>,
     /// Add a method to the list of idempotent methods. Fails if gRPC reflection shows that the method does not
@@ -158,7 +159,8 @@ pub(crate) struct ConfigureService {
     pub(crate) oneway: Vec<String>,
     /// Location of the routing key for `--balance keyed` or `owned`. Thrift: thrift:SERVICE/METHOD=ID, where ID is the
     /// argument's field ID, or a path such as 2.1 for a nested field. HTTP: http:SERVICE=header:NAME, or
-    /// http:SERVICE=path:2 for the second path segment. Repeatable; replaces the list. '' clears it.
+    /// http:SERVICE=path:2 for the second path segment. Repeatable; replaces the list. '' clears it. Default for a new
+    /// service: the `weft-key` header.
     #[arg(long = "key", value_name = "METHOD=LOCATION")]
     pub(crate) call_keys: Vec<String>,
     /// HTTP services: host name to route to the service. Repeatable. --host and --path replace all existing routes;
@@ -173,7 +175,8 @@ pub(crate) struct ConfigureService {
     /// reflection.
     #[arg(long, value_name = "FILE")]
     pub(crate) descriptors: Option<String>,
-    /// Timeout for calls that have no client deadline, 1ms to 49d. 0s removes the service's timeout.
+    /// Timeout for calls that have no client deadline, 1ms to 49d. 0s removes the service's timeout. Default for a new
+    /// service: none.
     #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
     pub(crate) timeout: Option<u32>,
     /// Clear the list of idempotent methods.

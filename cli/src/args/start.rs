@@ -34,6 +34,7 @@ pub(crate) struct Dev {
     #[arg(long)]
     pub(crate) access: bool,
     /// Allow browser requests from this origin (CORS), such as http://localhost:5173, or * for any origin. Repeatable.
+    /// Default: none.
     #[arg(long = "cors-origin", value_name = "ORIGIN")]
     pub(crate) cors_origins: Vec<String>,
     /// Log filter, such as `info` or `weft_node=debug`.
@@ -70,7 +71,7 @@ pub(crate) struct Start {
     /// Listen address of the admin port (health probes, metrics and console). Default: 127.0.0.1:7403.
     #[arg(long, value_name = "ADDR")]
     pub(crate) admin_listen: Option<String>,
-    /// Peer addresses (host:port) of the nodes to join, separated by commas or spaces.
+    /// Peer addresses (host:port) of the nodes to join, separated by commas or spaces. Default: none.
     #[arg(long = "seed", value_name = "ADDR", num_args = 1.., value_delimiter = ',')]
     pub(crate) seeds: Vec<String>,
     /// Bootstrap a new cluster once this many empty nodes are connected. Default: 0, which only joins an existing
@@ -95,7 +96,7 @@ pub(crate) struct Start {
 /// The configuration file and its overrides.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ConfigSource {
-    /// Node configuration file (TOML).
+    /// Node configuration file (TOML). Default: no file, so only environment variables, flags and defaults apply.
     #[arg(long, value_name = "FILE", env = "WEFT_CONFIG")]
     pub(crate) config: Option<PathBuf>,
     /// Set a configuration key, such as link.mtu=1400. Repeatable.

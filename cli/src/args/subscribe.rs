@@ -28,7 +28,8 @@ Data with the content type application/json is embedded as JSON if it fits on on
 pub(crate) struct Subscribe {
     /// Topic name.
     pub(crate) topic: String,
-    /// Consume as a member of this consumer group, creating it if necessary.
+    /// Consume as a member of this consumer group, creating it if necessary. Default: read as an observer, without a
+    /// group.
     #[arg(long)]
     pub(crate) group: Option<String>,
     /// Start position. An offset requires --partition if the topic has several partitions. An existing group resumes
@@ -43,13 +44,13 @@ pub(crate) struct Subscribe {
     #[arg(long, value_name = "AGO|DATE", value_parser = parse_since, conflicts_with_all = ["from", "last", "group"])]
     pub(crate) since: Option<Since>,
     /// Receive only events that match these conditions (syntax below). With --group, the filter is set only if this
-    /// command creates the group.
+    /// command creates the group. Default: all events.
     #[arg(long, value_name = "CONDITIONS", default_value = "", hide_default_value = true)]
     pub(crate) filter: String,
-    /// Name of this observer. `weft topic observers` shows when it was last connected.
+    /// Name of this observer. `weft topic observers` shows when it was last connected. Default: unnamed.
     #[arg(long, conflicts_with = "group")]
     pub(crate) name: Option<String>,
-    /// Exit after this many events.
+    /// Exit after this many events. Default: no limit.
     #[arg(long, value_name = "N")]
     pub(crate) count: Option<u64>,
     /// Read only this partition. Default: all partitions.

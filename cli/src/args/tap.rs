@@ -9,13 +9,13 @@ use clap::Args;
 pub(crate) struct Tap {
     /// Service name.
     pub(crate) service: String,
-    /// Show only calls whose method or HTTP path contains this text.
+    /// Show only calls whose method or HTTP path contains this text. Default: all calls.
     #[arg(long, value_name = "TEXT")]
     pub(crate) method: Option<String>,
     /// Show only failed and rejected calls.
     #[arg(long)]
     pub(crate) errors: bool,
-    /// Exit after this many calls.
+    /// Exit after this many calls. Default: no limit.
     #[arg(long, short = 'n', value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) count: Option<u64>,
 }

@@ -104,11 +104,12 @@ pub(crate) struct RetentionFlags {
     /// not consumed yet. 0 means no limit, the default for a new topic.
     #[arg(long = "retention-bytes", value_name = "SIZE", value_parser = parse_bytes)]
     pub(crate) bytes: Option<u64>,
-    /// Delete events once all consumer groups have processed them. Disable with --retention-acked=false.
+    /// Delete events once all consumer groups have processed them. Disable with --retention-acked=false. Default for a
+    /// new topic: false.
     #[arg(long = "retention-acked", value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) acked: Option<bool>,
     /// Enable log compaction: keep only the newest event of each key, and reject events without a key. Disable with
-    /// --compacted=false.
+    /// --compacted=false. Default for a new topic: false.
     #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) compacted: Option<bool>,
     /// With --compacted: minimum age before an event is compacted, such as 1h. Default for a new topic: 0s.

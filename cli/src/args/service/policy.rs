@@ -12,15 +12,16 @@ const PLACEMENT: &str = "Zones and key ownership";
 
 #[derive(Debug, Default, Args)]
 pub(crate) struct PolicyFlags {
-    /// Apply the timeout, retry, overload and zone flags to a method (Get, shop.Cart/Get) or an HTTP path prefix (/cart,
-    /// 'POST /cart') only.
+    /// Apply the timeout, retry, overload and zone flags to a method (Get, shop.Cart/Get) or an HTTP path prefix
+    /// (/cart, 'POST /cart') only. Default: the whole service.
     #[arg(long)]
     pub(crate) method: Option<String>,
-    /// Reset these settings, of the whole service or of --method.
+    /// Reset these groups of settings to their defaults, for the whole service or for --method. Separate them with
+    /// commas.
     #[arg(long, value_enum, value_name = "SECTION", value_delimiter = ',')]
     pub(crate) clear: Vec<PolicySection>,
 
-    /// Maximum number of attempts, including the first: 1 to 10. Default: `calls.attempts_max`.
+    /// Maximum number of attempts, including the first: 1 to 10. Default: the nodes' `calls.attempts_max` (3).
     #[arg(long, value_name = "N", help_heading = RETRIES)]
     pub(crate) attempts: Option<u32>,
     /// Statuses to retry, such as UNAVAILABLE, 503, 5xx or INTERNAL_ERROR. Default: all server errors.
@@ -52,7 +53,7 @@ pub(crate) struct PolicyFlags {
     #[arg(long, value_name = "PERCENT", value_parser = parse_percent, help_heading = EJECTION)]
     pub(crate) ejected_percent_max: Option<u32>,
 
-    /// Maximum number of calls in flight, per node.
+    /// Maximum number of calls in flight, per node. Default: no limit.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = OVERLOAD)]
     pub(crate) max_concurrent: Option<u32>,
     /// Maximum number of calls that wait for --max-concurrent, per node. Default: 0.
@@ -70,8 +71,8 @@ pub(crate) struct PolicyFlags {
     /// Time until an open circuit admits a probe call. Default: 5s.
     #[arg(long, value_name = "TIME", value_parser = parse_millis, help_heading = OVERLOAD)]
     pub(crate) breaker_open: Option<u32>,
-    /// Calls per second in the whole cluster: N for all callers together, PRINCIPAL=N for one, '*=N' for each. Repeatable;
-    /// replaces the list.
+    /// Calls per second in the whole cluster: N for all callers together, PRINCIPAL=N for one, '*=N' for each.
+    /// Repeatable; replaces the list. Default: no limit.
     #[arg(long = "rate-limit", value_name = "[CALLER=]N", value_parser = parse_rate_limit, help_heading = OVERLOAD)]
     pub(crate) rate_limits: Vec<RateLimit>,
 
@@ -81,7 +82,7 @@ pub(crate) struct PolicyFlags {
     /// Spill over to other zones below this percentage of available instances. Implies --prefer-zone. Default: 70.
     #[arg(long, value_name = "PERCENT", value_parser = parse_percent, help_heading = PLACEMENT)]
     pub(crate) zone_available_percent: Option<u32>,
-    /// With --balance owned, run the calls of one key one at a time.
+    /// With --balance owned, run the calls of one key one at a time. Default: false.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(help_heading = PLACEMENT)]
     pub(crate) serial: Option<bool>,

@@ -11,7 +11,8 @@ use super::policy::{parse_millis, parse_percent, parse_share};
 pub(crate) struct PolicyScope {
     /// Service name.
     pub(crate) name: String,
-    /// Apply to a method (Get, shop.Cart/Get) or an HTTP path prefix (/cart, 'POST /cart') only.
+    /// Apply to a method (Get, shop.Cart/Get) or an HTTP path prefix (/cart, 'POST /cart') only. Default: the whole
+    /// service.
     #[arg(long)]
     pub(crate) method: Option<String>,
 }
@@ -85,13 +86,13 @@ pub(crate) struct MirrorService {
 pub(crate) struct FaultService {
     #[command(flatten)]
     pub(crate) scope: PolicyScope,
-    /// Delay calls by this time.
+    /// Delay calls by this time, such as 2s. Default: no delay.
     #[arg(long, value_name = "TIME", value_parser = parse_millis)]
     pub(crate) delay: Option<u32>,
     /// Percentage of calls to delay. Default: 100.
     #[arg(long, value_name = "PERCENT", value_parser = parse_percent, requires = "delay")]
     pub(crate) delay_percent: Option<u32>,
-    /// Percentage of calls to fail with UNREACHABLE (gRPC UNAVAILABLE, HTTP 503).
+    /// Percentage of calls to fail with UNREACHABLE (gRPC UNAVAILABLE, HTTP 503). Default: 0.
     #[arg(long, value_name = "PERCENT", value_parser = parse_percent)]
     pub(crate) abort_percent: Option<u32>,
     /// Time until the injection ends: 1s to 7d.
