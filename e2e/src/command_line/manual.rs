@@ -12,6 +12,7 @@ mod pages;
 mod rate_limits_page;
 mod retries_page;
 mod traffic_pages;
+mod tutorial_pages;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -31,7 +32,8 @@ const SELECTION: &str = "WEFT_MANUAL_PAGES";
 /// Number of pages run concurrently. They spend most of their time waiting.
 const AT_ONCE: usize = 3;
 /// Prefixes of the lines that may be run. Other commands could change the machine.
-const HARMLESS: [&str; 10] = ["weft ", "curl ", "cat ", "export ", "tail ", "upload=", "at=", "for ", "sleep ", "done"];
+const HARMLESS: [&str; 11] =
+    ["weft ", "curl ", "python3 ", "cat ", "export ", "tail ", "upload=", "at=", "for ", "sleep ", "done"];
 
 /// A page with commands.
 struct Page {
@@ -96,6 +98,7 @@ fn all_pages() -> impl Iterator<Item = &'static Page> {
         .chain(rate_limits_page::PAGES)
         .chain(retries_page::PAGES)
         .chain(traffic_pages::PAGES)
+        .chain(tutorial_pages::PAGES)
 }
 
 fn selected_pages(prefixes: &str) -> Result<Vec<&'static Page>> {
