@@ -4,7 +4,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// Metrics of Kubernetes service discovery. All are 0 on nodes that do not lead the registry. Cheap to clone.
+/// Metrics of Kubernetes service discovery. The gauges are 0 on nodes that do not lead the registry. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Metrics {
     pub(super) instances: Gauge,

@@ -2,24 +2,22 @@
 //!
 //! The API client needs the Cargo feature `kubernetes`. It bypasses `Host`, because simulated nodes do not use it.
 
-#[cfg(feature = "kubernetes")]
 mod metrics;
 #[cfg(feature = "kubernetes")]
 mod services;
 #[cfg(feature = "kubernetes")]
 mod set;
 
-#[cfg(feature = "kubernetes")]
-pub(crate) use {metrics::Metrics, services::run_discovery};
+#[cfg(not(feature = "kubernetes"))]
+mod stubs;
 
-// Also compiled with the tests, since a workspace build always has the feature.
-#[cfg(any(test, not(feature = "kubernetes")))]
-#[cfg_attr(feature = "kubernetes", allow(dead_code, unreachable_pub, reason = "only checked to compile"))]
-mod without;
+pub(crate) use metrics::Metrics;
+#[cfg(feature = "kubernetes")]
+pub(crate) use services::run_discovery;
 #[cfg(feature = "kubernetes")]
 pub use set::StatefulSetPod;
 #[cfg(not(feature = "kubernetes"))]
-pub use without::StatefulSetPod;
+pub use stubs::StatefulSetPod;
 
 /// Creates a client for the API of the Kubernetes cluster that this process runs in, authenticated as the pod's service
 /// account.

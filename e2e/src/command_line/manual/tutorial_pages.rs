@@ -8,7 +8,7 @@ pub(super) const PAGES: &[Page] = &[
         before: r#"sed -n '/^```python/,/^```$/{/^```/!p}' "$REPOSITORY/docs/tutorials/events.md" > billing.py
 await_parked() { until weft group parked list orders billing | grep -q 'no price'; do meanwhile; done; }
 exec > transcript"#,
-        stands_for: &[("weft group parked list", "await_parked; weft group parked list")],
+        placeholders: &[("weft group parked list", "await_parked; weft group parked list")],
         refused: &["--crash"],
         after: r#"exec >&2
 grep -x 'order-1 (alice), attempt 1: charged 3' transcript
@@ -30,7 +30,7 @@ await_healthy() { while unhealthy; do meanwhile; done; }
 await_unhealthy() { until unhealthy; do meanwhile; done; }
 exec > transcript"#,
         // The runner's server holds this port on 127.0.0.1, so it is free on the other loopback addresses.
-        stands_for: &[
+        placeholders: &[
             ("127.0.0.1:21881", "127.0.0.2:$port"),
             ("127.0.0.1:21882", "127.0.0.3:$port"),
             ("127.0.0.1:21883", "127.0.0.4:$port"),
