@@ -225,7 +225,7 @@ fn segment_bytes_max(cluster: &Cluster) -> Result<u64> {
 fn segment_bytes(directory: &Path) -> u64 {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let bytes = entries.map(|entry| match entry.metadata() {
-        Ok(data) if data.is_dir() => segments(&entry.path()),
+        Ok(data) if data.is_dir() => segment_bytes(&entry.path()),
         Ok(data) if entry.path().extension().is_some_and(|end| end == "seg") => data.len(),
         _ => 0,
     });

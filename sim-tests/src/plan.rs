@@ -318,8 +318,8 @@ impl Plan {
             let fault = match rng.random_range(0..3) {
                 0 => Fault::FailingDisk { node, lasts },
                 // Below the watermark, but with space for the writes in flight.
-                1 => Fault::FullDisk { node, room: rng.random_range(256 << 10..1 << 20), lasts },
-                _ => Fault::FullDisk { node, room: rng.random_range(0..64 << 10), lasts },
+                1 => Fault::FullDisk { node, free_bytes: rng.random_range(256 << 10..1 << 20), lasts },
+                _ => Fault::FullDisk { node, free_bytes: rng.random_range(0..64 << 10), lasts },
             };
             self.faults.push((at, fault));
         }

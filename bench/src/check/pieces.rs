@@ -102,7 +102,7 @@ fn group_dispatch() -> Result<Turn> {
     let mut effects = Vec::new();
     let open = Input::Open { partition, dispatch, cursor: Cursor::default(), failed: BTreeMap::new() };
     dispatcher.handle(now, open, &mut effects);
-    dispatcher.handle(now, Input::Join { consumer, credit: EVENTS, room: i64::MAX }, &mut effects);
+    dispatcher.handle(now, Input::Join { consumer, credit: EVENTS, byte_credit: i64::MAX }, &mut effects);
     let outline =
         |key_hash| EventSummary { gap_before: 0, key_hash, bytes: EVENT_BYTES as u32, expires: None, skipped: false };
     let events: Vec<EventSummary> = (1..=EVENTS).map(outline).collect();

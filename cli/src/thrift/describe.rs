@@ -87,8 +87,8 @@ impl<'a> DescriptionBuilder<'a> {
             ResolvedType::List(of) => Ok(("list", self.elements("list", of, depth)?)),
             ResolvedType::Set(of) => Ok(("set", self.elements("set", of, depth)?)),
             ResolvedType::Map(key, value) => {
-                let (key_id, key) = self.written(key, depth + 1)?;
-                let (value_id, value) = self.written(value, depth + 1)?;
+                let (key_id, key) = self.describe_type(key, depth + 1)?;
+                let (value_id, value) = self.describe_type(value, depth + 1)?;
                 let map = json!({
                     "typeId": "map", "keyTypeId": key_id, "keyType": key, "valueTypeId": value_id, "valueType": value,
                 });

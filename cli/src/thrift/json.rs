@@ -156,7 +156,7 @@ impl Idl {
 
 /// Converts a Thrift value to JSON without an IDL. Fields are keyed by ID, and bytes are shown as text where possible.
 pub(super) fn to_untyped_json(tree: &Tree) -> Value {
-    let all = |elements: &[Tree]| elements.iter().map(plain).collect::<Vec<_>>().into();
+    let all = |elements: &[Tree]| elements.iter().map(to_untyped_json).collect::<Vec<_>>().into();
     match tree {
         Tree::Bool(value) => (*value).into(),
         Tree::I8(value) => (*value).into(),
@@ -171,11 +171,11 @@ pub(super) fn to_untyped_json(tree: &Tree) -> Value {
             [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-").into()
         }
         Tree::Struct(fields) => {
-            fields.iter().map(|(id, value)| (id.to_string(), plain(value))).collect::<Map<_, _>>().into()
+            fields.iter().map(|(id, value)| (id.to_string(), to_untyped_json(value))).collect::<Map<_, _>>().into()
         }
         Tree::List(_, elements) | Tree::Set(_, elements) => all(elements),
         Tree::Map(_, _, entries) => {
-            map(&entries.iter().map(|(key, value)| (plain(key), plain(value))).collect::<Vec<_>>())
+            map(&entries.iter().map(|(key, value)| (to_untyped_json(key), to_untyped_json(value))).collect::<Vec<_>>())
         }
     }
 }

@@ -118,7 +118,7 @@ enum Group {
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// Runs only these checks.
-    #[arg(long = "only", value_name = "NAME", value_parser = named())]
+    #[arg(long = "only", value_name = "NAME", value_parser = check_names())]
     only: Vec<String>,
     /// Runs only this group of checks.
     #[arg(long, value_enum, conflicts_with = "only")]

@@ -73,7 +73,7 @@ pub(super) fn copy_directory(from: &Path, to: &Path) -> Result<()> {
         let entry = entry?;
         let target = to.join(entry.file_name());
         match entry.file_type()?.is_dir() {
-            true => copy_folder(&entry.path(), &target)?,
+            true => copy_directory(&entry.path(), &target)?,
             // A running node may delete a file during the copy.
             false => match fs::copy(entry.path(), target) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),

@@ -79,7 +79,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     frame: harness::Args<Break>,
     /// Runs only these checks.
-    #[arg(long = "only", value_name = "NAME", value_parser = named())]
+    #[arg(long = "only", value_name = "NAME", value_parser = check_names())]
     only: Vec<String>,
 }
 

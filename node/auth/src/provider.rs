@@ -232,7 +232,7 @@ impl IdentityProvider {
             Err(refused) => return Err(self.reject(refused, now)),
         };
         if let Credential::Claims(claims) = &caller.credential {
-            (self.ending)(claims.until);
+            (self.on_expiry)(claims.until);
         }
         let mut callers = known.callers.lock();
         if callers.len() >= CALLERS_MAX {

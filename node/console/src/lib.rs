@@ -179,8 +179,8 @@ impl Console {
         guard::origin(headers)?;
         let form = form::read(body).await;
         match sign_in::SessionAction::at(query) {
-            Some(sign_in::Asked::SignIn) => sign_in::handle_sign_in(self, headers, from, &form?),
-            Some(sign_in::Asked::SignOut) => Ok(sign_in::handle_sign_out(headers)),
+            Some(sign_in::SessionAction::SignIn) => sign_in::handle_sign_in(self, headers, from, &form?),
+            Some(sign_in::SessionAction::SignOut) => Ok(sign_in::handle_sign_out(headers)),
             None => self.change(query, form).await,
         }
     }

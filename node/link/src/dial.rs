@@ -320,7 +320,7 @@ async fn read_hello(receive: RecvStream) -> Result<Hello, Option<String>> {
     match reader.next().await {
         Ok(Some(frame)) => Hello::decode(frame).map_err(|_| Some("its Hello cannot be decoded".into())),
         Ok(None) => Err(Some("it sent no Hello".into())),
-        Err(super::frame::Broken::Protocol(reason)) => Err(Some(reason)),
+        Err(super::frame::StreamError::Protocol(reason)) => Err(Some(reason)),
         Err(super::frame::StreamError::Lost) => Err(None),
     }
 }

@@ -36,7 +36,7 @@ pub(super) fn dispatch(
         websocket::dispatch(listener, request, respond, peer.clone(), window);
         return true;
     }
-    if !grpc_checks::is_for_grpc(&request, |request| (listener.takes)(request.uri(), request.headers())) {
+    if !grpc_checks::is_for_grpc(&request, |request| (listener.http_matcher)(request.uri(), request.headers())) {
         http_requests::dispatch(listener, request, respond, peer.clone(), window);
         return true;
     }

@@ -141,7 +141,7 @@ impl Draft {
         for batch in batches {
             let damaged = |error: BatchError| invalid(format!("{}: {error}", segment.path.display()));
             let batch = Batch::parse(batch).map_err(damaged)?;
-            let runs = (self.stays)(&batch).map_err(damaged)?;
+            let runs = (self.retain)(&batch).map_err(damaged)?;
             if !self.writes && runs.first() != Some(&(0..batch.count())) {
                 // This is the first event to remove. Restart from the beginning, this time writing.
                 (self.writes, self.old_index, self.next) = (true, 0, self.old[0].base);

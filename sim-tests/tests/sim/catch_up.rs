@@ -36,7 +36,7 @@ fn catching_up_does_not_fill_the_disk_with_journal_files() {
         let lasts = ms(100_000);
         let faults = vec![
             (ms(0), Fault::Kill { node: 0, away: ms(OFFLINE_MS) }),
-            (ms(0), Fault::FullDisk { node: 0, room: (EVENTS * EVENT_BYTES * 3 / 2) as u64, lasts }),
+            (ms(0), Fault::FullDisk { node: 0, free_bytes: (EVENTS * EVENT_BYTES * 3 / 2) as u64, lasts }),
             // A checkpoint syncs many files, and a journal write only one.
             (ms(0), Fault::SlowSyncs { node: 0, by: ms(50), lasts }),
         ];

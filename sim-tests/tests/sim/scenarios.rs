@@ -227,7 +227,7 @@ fn failing_disk_aborts_its_node() {
 #[test]
 #[ignore = "for `cargo xtask proof`"]
 fn full_disks_refuse_publishes_and_lose_nothing() {
-    let full = |node| (ms(2_000), Fault::FullDisk { node, room: 768 << 10, lasts: ms(6_000) });
+    let full = |node| (ms(2_000), Fault::FullDisk { node, free_bytes: 768 << 10, lasts: ms(6_000) });
     let verdict = run_checked(plan(8, ms(10_000), vec![full(0), full(1), full(2)]));
     let when = |wanted: fn(&HistoryEvent) -> bool| {
         verdict.history.iter().rev().find(|entry| wanted(&entry.what)).map(|entry| Duration::from_micros(entry.at_us))
@@ -243,7 +243,7 @@ fn full_disks_refuse_publishes_and_lose_nothing() {
 /// later.
 #[test]
 fn suddenly_full_disk_does_not_stop_the_cluster() {
-    let full = Fault::FullDisk { node: 0, room: 0, lasts: ms(5_000) };
+    let full = Fault::FullDisk { node: 0, free_bytes: 0, lasts: ms(5_000) };
     let verdict = run_checked(plan(9, ms(9_000), vec![(ms(2_000), full)]));
     assert!(fault_time(&verdict, "ended").is_none(), "no node exits");
     let gap = longest_gap(&verdict, fault_time(&verdict, "FullDisk").expect("the disk fills"));
@@ -253,7 +253,7 @@ fn suddenly_full_disk_does_not_stop_the_cluster() {
 /// No node can store anything, but none exits. The cluster resumes once space is free.
 #[test]
 fn suddenly_full_disks_on_all_nodes_stall_but_lose_nothing() {
-    let full = |node| (ms(2_000), Fault::FullDisk { node, room: 0, lasts: ms(5_000) });
+    let full = |node| (ms(2_000), Fault::FullDisk { node, free_bytes: 0, lasts: ms(5_000) });
     let verdict = run_checked(plan(12, ms(9_000), vec![full(0), full(1), full(2)]));
     assert!(fault_time(&verdict, "ended").is_none(), "no node exits");
     let until = fault_time(&verdict, "FullDisk").expect("the disks fill") + ms(5_000);

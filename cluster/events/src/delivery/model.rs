@@ -299,7 +299,7 @@ impl Model {
                 let consumer = ConsumerId(self.next_stream);
                 self.next_stream += 1;
                 self.streams.insert(id, (consumer, credit));
-                self.input(Input::Join { consumer, credit, room: i64::MAX });
+                self.input(Input::Join { consumer, credit, byte_credit: i64::MAX });
             }
             Step::Leave(id, lost) => {
                 if let Some((consumer, _)) = self.streams.remove(&id) {

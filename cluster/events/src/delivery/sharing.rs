@@ -44,7 +44,7 @@ impl Shard {
 
     fn join(&mut self, consumer: ConsumerId, credit: u64) {
         self.given.insert(consumer, 0);
-        self.input(Input::Join { consumer, credit, room: i64::MAX });
+        self.input(Input::Join { consumer, credit, byte_credit: i64::MAX });
     }
 
     fn input(&mut self, input: Input) {

@@ -45,7 +45,7 @@ impl Group {
     }
 
     fn join(&mut self) {
-        self.input(Input::Join { consumer: CONSUMER, credit: 0, room: i64::MAX });
+        self.input(Input::Join { consumer: CONSUMER, credit: 0, byte_credit: i64::MAX });
         self.input(Input::Isolate { consumer: CONSUMER });
         self.input(Input::Credit { consumer: CONSUMER, events: 100 });
     }

@@ -32,8 +32,8 @@ impl Bench {
     /// Creates two consumers, and events with these keys from offset 0. Also returns the first deliveries.
     fn with(key_hashes: &[u64], credit_a: u64, credit_b: u64) -> (Bench, Vec<Effect>) {
         let mut bench = Bench::new(Config::default(), Cursor::default());
-        bench.input(Input::Join { consumer: A, credit: credit_a, room: i64::MAX });
-        bench.input(Input::Join { consumer: B, credit: credit_b, room: i64::MAX });
+        bench.input(Input::Join { consumer: A, credit: credit_a, byte_credit: i64::MAX });
+        bench.input(Input::Join { consumer: B, credit: credit_b, byte_credit: i64::MAX });
         let effects = bench.events(0, key_hashes);
         (bench, effects)
     }
@@ -102,7 +102,7 @@ fn want(from: u64) -> Effect {
 #[test]
 fn nothing_is_read_until_a_consumer_has_credit() {
     let mut bench = Bench::new(Config::default(), Cursor::at(40));
-    assert_eq!(bench.input(Input::Join { consumer: A, credit: 0, room: i64::MAX }), []);
+    assert_eq!(bench.input(Input::Join { consumer: A, credit: 0, byte_credit: i64::MAX }), []);
     assert_eq!(bench.input(Input::Credit { consumer: A, events: 2 }), [want(40)]);
     assert_eq!(bench.input(Input::Credit { consumer: A, events: 1 }), []);
     // The batch starts before the cursor, and holds more events than the credit covers.
@@ -130,7 +130,7 @@ fn a_received_ack_releases_the_next_event_of_its_key() {
 #[test]
 fn an_ack_from_an_earlier_epoch_succeeds_only_for_committed_offsets() {
     let mut bench = Bench::new(Config::default(), Cursor::at(3));
-    bench.input(Input::Join { consumer: A, credit: 9, room: i64::MAX });
+    bench.input(Input::Join { consumer: A, credit: 9, byte_credit: i64::MAX });
     bench.events(0, &[0; 6]);
     assert_eq!(bench.ack(A, 4, 4), [acked(&[(4, 4)], &[])]);
     bench.commit(4, 4);
@@ -298,7 +298,7 @@ fn backoff_grows_with_failures_and_not_with_leaves() {
         let (mut bench, _) = Bench::with(&[0], 9, 0);
         for lost in leaves {
             bench.input(Input::Leave { consumer: A, lost: *lost });
-            bench.input(Input::Join { consumer: A, credit: 9, room: i64::MAX });
+            bench.input(Input::Join { consumer: A, credit: 9, byte_credit: i64::MAX });
         }
         bench.input(Input::Nack {
             consumer: A,
@@ -319,7 +319,7 @@ fn skips_events_acked_in_earlier_epochs() {
     let mut cursor = Cursor::at(10);
     cursor.ack(12, 13);
     let mut bench = Bench::new(Config::default(), cursor);
-    assert_eq!(bench.input(Input::Join { consumer: A, credit: 10, room: i64::MAX }), [want(10)]);
+    assert_eq!(bench.input(Input::Join { consumer: A, credit: 10, byte_credit: i64::MAX }), [want(10)]);
     assert_eq!(bench.events(10, &[1, 0, 1, 2, 1]), [deliver(A, &[(10, 1), (11, 1)]), want(15)]);
     assert_eq!(bench.ack(A, 10, 13), [acked(&[(10, 11)], &[]), deliver(A, &[(14, 1)])]);
     bench.commit(10, 11);
@@ -329,7 +329,7 @@ fn skips_events_acked_in_earlier_epochs() {
 #[test]
 fn an_expired_event_is_skipped_and_releases_its_key() {
     let mut bench = Bench::new(Config::default(), Cursor::default());
-    bench.input(Input::Join { consumer: A, credit: 1, room: i64::MAX });
+    bench.input(Input::Join { consumer: A, credit: 1, byte_credit: i64::MAX });
     let over = Some(bench.now + Duration::from_secs(5));
     let event = |expires| EventSummary { gap_before: 0, key_hash: 1, bytes: 1, expires, skipped: false };
     let events = vec![event(over), event(over), event(None)];
@@ -355,7 +355,7 @@ fn one_stuck_key_stops_no_other() {
 fn with_a_stuck_key(aside_events: usize) -> (usize, usize, usize) {
     let config = Config { lookahead_events: 100, aside_events, ..Config::default() };
     let mut bench = Bench::new(config, Cursor::default());
-    bench.input(Input::Join { consumer: A, credit: 1_000, room: i64::MAX });
+    bench.input(Input::Join { consumer: A, credit: 1_000, byte_credit: i64::MAX });
     let mut delivered = 0;
     let key_hashes: Vec<u64> = (0..1_000).map(|i| if i % 10 == 0 { 1 } else { 1_000 + i }).collect();
     let mut effects = bench.events(0, &key_hashes);
@@ -411,14 +411,14 @@ fn timers_of_acked_events_take_no_memory() {
 #[test]
 fn a_consumer_without_byte_credit_gets_nothing() {
     let mut bench = Bench::new(Config::default(), Cursor::default());
-    bench.input(Input::Join { consumer: A, credit: 9, room: 150 });
+    bench.input(Input::Join { consumer: A, credit: 9, byte_credit: 150 });
     let events = vec![EventSummary { gap_before: 0, key_hash: 0, bytes: 100, expires: None, skipped: false }; 6];
     // The last event may overdraw the byte credit. No more events are requested while no consumer could take them.
     assert_eq!(bench.input(Input::Events { partition: 0, base: 0, events }), [deliver(A, &[(0, 1), (1, 1)])]);
     assert_eq!(bench.ack(A, 0, 1), [acked(&[(0, 1)], &[])], "an ack grants no byte credit");
     assert_eq!(bench.input(Input::ByteCredit { consumer: A, bytes: 50 }), []);
     assert_eq!(bench.input(Input::ByteCredit { consumer: A, bytes: 1 }), [deliver(A, &[(2, 1)])]);
-    assert_eq!(bench.input(Input::Join { consumer: B, credit: 1, room: 1 }), [deliver(B, &[(3, 1)])]);
+    assert_eq!(bench.input(Input::Join { consumer: B, credit: 1, byte_credit: 1 }), [deliver(B, &[(3, 1)])]);
     let effects = bench.input(Input::ByteCredit { consumer: A, bytes: u64::MAX });
     assert_eq!(effects, [deliver(A, &[(4, 1), (5, 1)]), want(6)]);
 }
@@ -426,7 +426,7 @@ fn a_consumer_without_byte_credit_gets_nothing() {
 #[test]
 fn the_response_to_an_ack_of_many_epochs_is_bounded() {
     let mut bench = Bench::new(Config::default(), Cursor::default());
-    bench.input(Input::Join { consumer: A, credit: 10_000, room: i64::MAX });
+    bench.input(Input::Join { consumer: A, credit: 10_000, byte_credit: i64::MAX });
     bench.events(0, &[0; 2_000]);
     for offset in (1..2_000).step_by(2) {
         bench.ack(A, offset, offset);
@@ -442,7 +442,7 @@ fn the_response_to_an_ack_of_many_epochs_is_bounded() {
 fn max_deliveries_parks_an_event_and_releases_its_key() {
     let config = Config { max_deliveries: Some(3), ..Config::default() };
     let mut bench = Bench::new(config, Cursor::default());
-    bench.input(Input::Join { consumer: A, credit: 9, room: i64::MAX });
+    bench.input(Input::Join { consumer: A, credit: 9, byte_credit: i64::MAX });
     assert_eq!(bench.events(0, &[5, 5]), [deliver(A, &[(0, 1)]), want(2)]);
     // A nack, a deadline and a lost consumer.
     let second = Duration::from_secs(1);
@@ -452,7 +452,7 @@ fn max_deliveries_parks_an_event_and_releases_its_key() {
     assert_eq!(bench.failed, [(0, 1, second), (0, 2, Duration::ZERO)]);
     let effects = bench.input(Input::Leave { consumer: A, lost: true });
     assert_eq!(effects, [parked(0, 3, "its consumer was lost")]);
-    assert_eq!(bench.input(Input::Join { consumer: A, credit: 9, room: i64::MAX }), [deliver(A, &[(1, 1)])]);
+    assert_eq!(bench.input(Input::Join { consumer: A, credit: 9, byte_credit: i64::MAX }), [deliver(A, &[(1, 1)])]);
     assert_eq!(bench.commit(0, 0), []);
     assert_eq!(bench.input(nack(1, Verdict::Park("no such order".into()))), [parked(1, 1, "no such order")]);
     bench.commit(1, 1);
@@ -466,7 +466,7 @@ fn failure_counts_and_backoffs_survive_a_new_epoch() {
     let second = Duration::from_secs(1);
     let failed = BTreeMap::from([(0, Failures { count: 2, due: bench.now + second })]);
     bench.input(Input::Open { partition: 0, dispatch: 0, cursor: Cursor::default(), failed });
-    bench.input(Input::Join { consumer: A, credit: 9, room: i64::MAX });
+    bench.input(Input::Join { consumer: A, credit: 9, byte_credit: i64::MAX });
     assert_eq!(bench.events(0, &[5, 5, 6]), [deliver(A, &[(2, 1)]), want(3)]);
     assert_eq!(bench.wait(second), [deliver(A, &[(0, 3)])]);
     let effects = bench.input(nack(0, Verdict::Retry(Duration::ZERO, "out of stock".into())));
@@ -476,7 +476,7 @@ fn failure_counts_and_backoffs_survive_a_new_epoch() {
 #[test]
 fn an_acked_event_is_redelivered_outside_its_key_order() {
     let mut bench = Bench::new(Config::default(), Cursor::at(4));
-    bench.input(Input::Join { consumer: A, credit: 9, room: i64::MAX });
+    bench.input(Input::Join { consumer: A, credit: 9, byte_credit: i64::MAX });
     bench.events(4, &[5, 5]);
     let failures = Failures { count: 0, due: bench.now };
     let again = |offset| Input::Redeliver { partition: 0, offset, bytes: 1, failures };
@@ -496,7 +496,7 @@ fn an_acked_event_is_redelivered_outside_its_key_order() {
 #[test]
 fn a_partition_respects_max_in_flight() {
     let mut bench = Bench::new(Config { max_in_flight: 2, ..Config::default() }, Cursor::default());
-    bench.input(Input::Join { consumer: A, credit: 9, room: i64::MAX });
+    bench.input(Input::Join { consumer: A, credit: 9, byte_credit: i64::MAX });
     assert_eq!(bench.events(0, &[0; 5]), [deliver(A, &[(0, 1), (1, 1)])]);
     assert_eq!(bench.ack(A, 1, 1), [acked(&[(1, 1)], &[]), deliver(A, &[(2, 1)])]);
     assert_eq!(bench.wait(ACK_DEADLINE), [deliver(A, &[(0, 2), (2, 2)])]);
@@ -515,7 +515,7 @@ fn a_paused_group_delivers_nothing_and_accepts_acks() {
 #[test]
 fn without_an_order_no_event_waits_for_another() {
     let mut bench = Bench::new(Config { keyed: false, ..Config::default() }, Cursor::default());
-    bench.input(Input::Join { consumer: A, credit: 9, room: i64::MAX });
+    bench.input(Input::Join { consumer: A, credit: 9, byte_credit: i64::MAX });
     assert_eq!(bench.events(0, &[5, 5]), [deliver(A, &[(0, 1), (1, 1)]), want(2)]);
 }
 

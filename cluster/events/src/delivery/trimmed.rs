@@ -42,7 +42,7 @@ impl Bench {
     }
 
     fn join(&mut self, credit: u64) -> Vec<Effect> {
-        self.input(Input::Join { consumer: A, credit, room: i64::MAX })
+        self.input(Input::Join { consumer: A, credit, byte_credit: i64::MAX })
     }
 
     fn trim(&mut self, start: u64) -> Vec<Effect> {

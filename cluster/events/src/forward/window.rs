@@ -118,7 +118,7 @@ impl<T> Window<T> {
     pub fn sent(&mut self, attempt: u64, node: Option<NodeId>, view_owner: Option<Owner>) {
         (self.tried, self.view_owner) = (node, view_owner);
         if let Some(slot) = self.slots.iter_mut().find(|slot| slot.is(attempt)) {
-            slot.state = State::Sent { attempt, to: node, believed: view_owner };
+            slot.state = State::Sent { attempt, to: node, view_owner };
         }
     }
 
@@ -168,7 +168,7 @@ impl<T> Window<T> {
         self.in_flight += 1;
         assert!(self.in_flight <= IN_FLIGHT_MAX, "an owner remembers no more of a producer's batches");
         let slot = &mut self.slots[index];
-        slot.state = State::Sent { attempt, to: None, believed: None };
+        slot.state = State::Sent { attempt, to: None, view_owner: None };
         slot.first = index == 0;
         slot.sent_at.get_or_insert(now);
         let Batch { packed, ack, deadline, .. } = &slot.batch;

@@ -168,7 +168,7 @@ impl DeliveryStreams {
         let cost = u32::try_from(ranges + REQUEST_RANGES).unwrap_or(u32::MAX);
         let Some(requests) = &self.legs[shard].requests else { return false };
         let Ok(permit) = self.ranges.clone().try_acquire_many_owned(cost) else { return false };
-        requests.send(Request::Frame { frame, _place: permit }).is_ok()
+        requests.send(Request::Frame { frame, _permit: permit }).is_ok()
     }
 
     /// Whether `request` has capacity for the largest ack, nack or extend that a client can send next.

@@ -50,7 +50,7 @@ impl WebhookValidations {
         if let Some(next) = state.next {
             sleep_until(next).await;
         }
-        let result = (self.ask)(url.to_owned()).await;
+        let result = (self.validator)(url.to_owned()).await;
         let now = Instant::now();
         *state = match &result {
             Ok(()) => ValidationState { validated_at: Some(now), ..ValidationState::default() },

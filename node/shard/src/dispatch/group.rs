@@ -320,7 +320,7 @@ impl DispatchTask {
             Message::Join { consumer, credit, byte_credit, isolates_suspects, frames } => {
                 self.consumers.insert(consumer, frames);
                 // The credit comes last, because it starts the deliveries.
-                self.input(Input::Join { consumer, credit: 0, room: byte_credit });
+                self.input(Input::Join { consumer, credit: 0, byte_credit });
                 if isolates_suspects {
                     self.input(Input::Isolate { consumer });
                 }

@@ -206,13 +206,8 @@ pub(super) async fn serve(
     let (frames_in, mut frames) = mpsc::unbounded_channel();
     let credit = open.credit;
     let byte_credit = open.room.unwrap_or(i64::MAX);
-    let join = Message::Join {
-        consumer,
-        credit,
-        room: byte_credit,
-        isolates_suspects: open.isolates_suspects,
-        frames: frames_in,
-    };
+    let join =
+        Message::Join { consumer, credit, byte_credit, isolates_suspects: open.isolates_suspects, frames: frames_in };
     let inputs = join_group(&replica, topic, group, epoch, join).await?;
     let member_key = (topic, group, consumer);
     let mut membership = Membership { replica: replica.clone(), member_key, inputs, left: false };

@@ -20,7 +20,7 @@ fn journal_frames_do_not_change() {
     let (frame, crc) = encoder.encode(99, 0x0102_0304, records.len(), || records.iter());
     assert_eq!(frame.len() as u64, frame::frame_bytes(3, 18));
     golden("journal-frame", frame);
-    let frame::Found::Complete(read) = frame::decode(frame, 0) else { panic!("it is whole") };
+    let frame::DecodeOutcome::Complete(read) = frame::decode(frame, 0) else { panic!("it is whole") };
     assert_eq!((read.lsn, read.prev_crc, read.crc, read.records.len()), (99, 0x0102_0304, crc, 3));
 }
 

@@ -140,10 +140,7 @@ impl SharedConsumers {
         };
         let requests = self.inner.groups.lock().get(group).cloned().ok_or_else(elsewhere)?;
         let (reply, replied) = oneshot::channel();
-        requests
-            .send(ConsumerRequest::Settle { topic, places: positions, how: action, reply })
-            .await
-            .map_err(|_| elsewhere())?;
+        requests.send(ConsumerRequest::Settle { topic, positions, action, reply }).await.map_err(|_| elsewhere())?;
         replied.await.unwrap_or_else(|_| Err(elsewhere()))
     }
 

@@ -265,7 +265,7 @@ impl ReflectionSession {
             grpc_service: grpc_service.to_owned(),
             request: request.clone(),
         };
-        let response = (self.reflection.ask)(query).await.map_err(weft_api::status)?;
+        let response = (self.reflection.resolver)(query).await.map_err(weft_api::status)?;
         match response.message_response {
             Some(MessageResponse::ErrorResponse(error)) => {
                 Err(Status::new(error.error_code.into(), error.error_message))
