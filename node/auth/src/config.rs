@@ -6,6 +6,7 @@ use std::time::Duration;
 use http::Uri;
 use serde::{Deserialize, Serialize};
 use weft_common::address::redact_url;
+use weft_host::InvalidSetting;
 
 /// The maximum of `leeway`.
 const LEEWAY_MAX: Duration = Duration::from_secs(300);
@@ -60,8 +61,8 @@ impl JwtConfig {
     /// Validates the settings.
     ///
     /// # Errors
-    /// Returns a message that names the first invalid key and how to fix it.
-    pub fn check(&self) -> Result<(), String> {
+    /// Returns the first invalid key and how to fix it.
+    pub fn check(&self) -> Result<(), InvalidSetting> {
         let is_on = !self.jwks.is_empty();
         for (key, value, remedy) in [
             ("issuer", &self.issuer, "the value of the tokens' `iss` claim"),
@@ -72,25 +73,35 @@ impl JwtConfig {
             ),
         ] {
             if is_on && value.is_empty() {
-                return Err(format!("access.jwt.{key} is empty, but access.jwt.jwks is set: set it to {remedy}"));
+                return Err(InvalidSetting::new(
+                    format!("access.jwt.{key}"),
+                    format!("is empty, but access.jwt.jwks is set: set it to {remedy}"),
+                ));
             }
             if !is_on && !value.is_empty() {
-                return Err(format!(
-                    "access.jwt.{key} is set, but access.jwt.jwks is empty: set it to the file or URL of the issuer's keys"
+                return Err(InvalidSetting::new(
+                    format!("access.jwt.{key}"),
+                    "is set, but access.jwt.jwks is empty: set it to the file or URL of the issuer's keys",
                 ));
             }
         }
         if self.jwks.contains("://") && !self.url().is_some_and(|url| is_safe(&url)) {
-            return Err(format!(
-                "access.jwt.jwks is {:?}: use a file or https://HOST/PATH; over plain HTTP an attacker could substitute the keys",
-                redact_url(&self.jwks)
+            return Err(InvalidSetting::new(
+                "access.jwt.jwks",
+                format!(
+                    "is {:?}: use a file or https://HOST/PATH; over plain HTTP an attacker could substitute the keys",
+                    redact_url(&self.jwks)
+                ),
             ));
         }
         if self.leeway > LEEWAY_MAX {
-            return Err(format!("access.jwt.leeway is {:?}; use at most 5m", self.leeway));
+            return Err(InvalidSetting::new("access.jwt.leeway", format!("is {:?}; use at most 5m", self.leeway)));
         }
         if self.keys_age_max < KEYS_AGE_MIN {
-            return Err(format!("access.jwt.keys_age_max is {:?}; use at least 10m", self.keys_age_max));
+            return Err(InvalidSetting::new(
+                "access.jwt.keys_age_max",
+                format!("is {:?}; use at least 10m", self.keys_age_max),
+            ));
         }
         Ok(())
     }
@@ -127,7 +138,7 @@ mod tests {
             (JwtConfig { leeway: Duration::from_secs(3_600), ..good.clone() }, "access.jwt.leeway"),
             (JwtConfig { keys_age_max: Duration::from_secs(1), ..good.clone() }, "access.jwt.keys_age_max"),
         ] {
-            let refused = wrong.check().expect_err(part);
+            let refused = wrong.check().expect_err(part).to_string();
             assert!(refused.contains(part) && !refused.contains("5ec2e7"), "{refused}");
         }
         let local = JwtConfig { jwks: "http://127.0.0.1:8080/keys".into(), ..good };

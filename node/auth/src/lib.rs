@@ -39,7 +39,7 @@ use weft_cluster_base::ids::Millis;
 use weft_cluster_registry::access::{self, Token, is_token};
 use weft_cluster_registry::registry::{ADMIN, check_principal, names};
 use weft_cluster_registry::view::ClusterView;
-use weft_host::{BoxFuture, Disk};
+use weft_host::{BoxFuture, Disk, InvalidSetting};
 use weft_proto::internal::v1::TokenRecord;
 use weft_proto::v1::{Error, ErrorCode};
 
@@ -75,14 +75,15 @@ impl AccessConfig {
     ///
     /// # Errors
     /// Returns a message that names the first invalid key and how to fix it.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), InvalidSetting> {
         if !self.audit_topic.is_empty() {
-            names::check("topic", &self.audit_topic).map_err(|reason| format!("access.audit_topic: {reason}"))?;
+            names::check("topic", &self.audit_topic)
+                .map_err(|reason| InvalidSetting::with_colon("access.audit_topic", reason))?;
             if self.audit_topic.ends_with(".parked") {
-                return Err(
-                    "access.audit_topic ends in .parked, which is reserved for dead-letter topics: use another name"
-                        .into(),
-                );
+                return Err(InvalidSetting::new(
+                    "access.audit_topic",
+                    "ends in .parked, which is reserved for dead-letter topics: use another name",
+                ));
             }
         }
         self.jwt.check()
@@ -324,7 +325,7 @@ mod tests {
     fn rejects_dead_letter_name_for_audit_topic() {
         let named = |name: &str| AccessConfig { audit_topic: name.into(), ..AccessConfig::default() }.check();
         assert_eq!((named(""), named("weft.audit")), (Ok(()), Ok(())));
-        assert!(named("orders.billing.parked").is_err_and(|why| why.contains("access.audit_topic")));
+        assert!(named("orders.billing.parked").is_err_and(|why| why.key == "access.audit_topic"));
     }
 
     #[test]

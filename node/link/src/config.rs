@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
+use weft_host::InvalidSetting;
 
 /// The smallest MTU that QUIC allows.
 pub const MTU_MIN: u16 = 1_200;
@@ -95,35 +96,50 @@ impl LinkConfig {
     }
 
     /// Validates the settings. The error names the key and its valid values.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), InvalidSetting> {
         if self.mtu != 0 && !(MTU_MIN..=MTU_MAX).contains(&self.mtu) {
-            return Err(format!(
-                "link.mtu is {}, but must be {MTU_MIN} to {MTU_MAX}, or 0 for automatic: one system call sends ten datagrams and at most 64 KiB, so larger \
+            return Err(InvalidSetting::new(
+                "link.mtu",
+                format!(
+                    "is {}, but must be {MTU_MIN} to {MTU_MAX}, or 0 for automatic: one system call sends ten datagrams and at most 64 KiB, so larger \
                  ones would be dropped silently",
-                self.mtu
+                    self.mtu
+                ),
             ));
         }
         if self.ping_after.is_zero() || self.suspect_after < self.ping_after * 2 {
-            return Err(format!(
-                "link.suspect_after is {:?}, but must be at least twice link.ping_after ({:?}), which must not be 0",
-                self.suspect_after, self.ping_after
+            return Err(InvalidSetting::new(
+                "link.suspect_after",
+                format!(
+                    "is {:?}, but must be at least twice link.ping_after ({:?}), which must not be 0",
+                    self.suspect_after, self.ping_after
+                ),
             ));
         }
         if self.idle_timeout <= self.suspect_after || self.idle_timeout > Duration::from_secs(600) {
-            return Err(format!(
-                "link.idle_timeout is {:?}, but must be above link.suspect_after ({:?}) and at most 10 minutes",
-                self.idle_timeout, self.suspect_after
+            return Err(InvalidSetting::new(
+                "link.idle_timeout",
+                format!(
+                    "is {:?}, but must be above link.suspect_after ({:?}) and at most 10 minutes",
+                    self.idle_timeout, self.suspect_after
+                ),
             ));
         }
         if self.backoff_min.is_zero() || self.backoff_max < self.backoff_min {
-            return Err(format!(
-                "link.backoff_max is {:?}, but must be at least link.backoff_min ({:?}), which must not be 0",
-                self.backoff_max, self.backoff_min
+            return Err(InvalidSetting::new(
+                "link.backoff_max",
+                format!(
+                    "is {:?}, but must be at least link.backoff_min ({:?}), which must not be 0",
+                    self.backoff_max, self.backoff_min
+                ),
             ));
         }
         for (key, value) in [("handshakes_max", self.handshakes_max), ("queue_requests_max", self.queue_requests_max)] {
             if !(1..=1_000_000).contains(&value) {
-                return Err(format!("link.{key} is {value}, but must be 1 to 1,000,000"));
+                return Err(InvalidSetting::new(
+                    format!("link.{key}"),
+                    format!("is {value}, but must be 1 to 1,000,000"),
+                ));
             }
         }
         for (key, value, least) in [
@@ -133,17 +149,26 @@ impl LinkConfig {
             ("connection_window", self.connection_window, self.stream_window),
         ] {
             if value < least || value > ByteSize::gib(1) {
-                return Err(format!("link.{key} is {value}, but must be {least} to 1 GiB"));
+                return Err(InvalidSetting::new(
+                    format!("link.{key}"),
+                    format!("is {value}, but must be {least} to 1 GiB"),
+                ));
             }
         }
         if self.initial_rtt.is_zero() || self.handshake_timeout.is_zero() {
-            return Err("link.initial_rtt and link.handshake_timeout must not be 0".into());
+            return Err(InvalidSetting::new("link.initial_rtt", "and link.handshake_timeout must not be 0"));
         }
         if self.clock_tolerance < Duration::from_secs(1) {
-            return Err(format!("link.clock_tolerance is {:?}, but must be at least 1s", self.clock_tolerance));
+            return Err(InvalidSetting::new(
+                "link.clock_tolerance",
+                format!("is {:?}, but must be at least 1s", self.clock_tolerance),
+            ));
         }
         if self.unused_after < Duration::from_secs(1) {
-            return Err(format!("link.unused_after is {:?}, but must be at least 1s", self.unused_after));
+            return Err(InvalidSetting::new(
+                "link.unused_after",
+                format!("is {:?}, but must be at least 1s", self.unused_after),
+            ));
         }
         Ok(())
     }

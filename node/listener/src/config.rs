@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
+use weft_host::InvalidSetting;
 use weft_tls::ServerTlsConfig;
 
 /// Settings of the client listener.
@@ -105,8 +106,8 @@ impl ApiConfig {
     /// Checks that all values are in range.
     ///
     /// # Errors
-    /// Returns a message that names the key and its valid values.
-    pub fn check(&self) -> Result<(), String> {
+    /// Returns the first invalid key and its valid values.
+    pub fn check(&self) -> Result<(), InvalidSetting> {
         self.tls.check("api.tls")?;
         self.check_sizes()?;
         let is_origin = |origin: &str| {
@@ -116,8 +117,9 @@ impl ApiConfig {
                     .is_some_and(|it| !it.is_empty() && it.bytes().all(|at| at.is_ascii_graphic() && at != b'/'))
         };
         if let Some(invalid) = self.cors_origins.iter().find(|origin| !is_origin(origin)) {
-            return Err(format!(
-                "api.cors_origins has `{invalid}`, but each entry must be * or an origin such as https://shop.example"
+            return Err(InvalidSetting::new(
+                "api.cors_origins",
+                format!("has `{invalid}`, but each entry must be * or an origin such as https://shop.example"),
             ));
         }
         for (key, value) in [
@@ -128,11 +130,14 @@ impl ApiConfig {
             ("resets_per_second", self.resets_per_second),
         ] {
             if value == 0 {
-                return Err(format!("api.{key} is 0, but must be at least 1"));
+                return Err(InvalidSetting::new(format!("api.{key}"), "is 0, but must be at least 1"));
             }
         }
         if self.connections_max > 1_000_000 {
-            return Err(format!("api.connections_max is {}, but must be at most 1,000,000", self.connections_max));
+            return Err(InvalidSetting::new(
+                "api.connections_max",
+                format!("is {}, but must be at most 1,000,000", self.connections_max),
+            ));
         }
         for (key, value) in [
             ("handshake_timeout", self.handshake_timeout),
@@ -144,13 +149,16 @@ impl ApiConfig {
             ("body_timeout", self.body_timeout),
         ] {
             if value < Duration::from_millis(10) {
-                return Err(format!("api.{key} is {value:?}, but must be at least 10 ms, for example 10s"));
+                return Err(InvalidSetting::new(
+                    format!("api.{key}"),
+                    format!("is {value:?}, but must be at least 10 ms, for example 10s"),
+                ));
             }
         }
         Ok(())
     }
 
-    fn check_sizes(&self) -> Result<(), String> {
+    fn check_sizes(&self) -> Result<(), InvalidSetting> {
         let window = 64 << 10..=1u64 << 30;
         for (key, value, range) in [
             ("memory_max", self.memory_max, 4 << 20..=1 << 50),
@@ -165,11 +173,14 @@ impl ApiConfig {
             if !range.contains(&value.as_u64()) {
                 let least = ByteSize(*range.start());
                 let most = ByteSize(*range.end());
-                return Err(format!("api.{key} is {value}, but must be {least} to {most}"));
+                return Err(InvalidSetting::new(
+                    format!("api.{key}"),
+                    format!("is {value}, but must be {least} to {most}"),
+                ));
             }
         }
         if self.connection_window < self.stream_window {
-            return Err("api.connection_window must be at least api.stream_window".into());
+            return Err(InvalidSetting::new("api.connection_window", "must be at least api.stream_window"));
         }
         Ok(())
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
+use weft_host::InvalidSetting;
 
 /// Upper bound for `hops_max`, because nodes encode the hop count with two digits.
 pub(super) const HOPS_MOST: u32 = 99;
@@ -129,8 +130,8 @@ impl CallsConfig {
     /// Validates the settings.
     ///
     /// # Errors
-    /// Returns a message that names the first invalid key and how to fix it.
-    pub fn check(&self) -> Result<(), String> {
+    /// Returns the first invalid key and how to fix it.
+    pub fn check(&self) -> Result<(), InvalidSetting> {
         for (key, value) in [
             ("connect_timeout", self.connect_timeout),
             ("room_timeout", self.room_timeout),
@@ -142,7 +143,10 @@ impl CallsConfig {
             ("instance_backoff", self.instance_backoff),
         ] {
             if value.is_zero() || value > Duration::from_secs(3_600) {
-                return Err(format!("calls.{key} is {value:?}, but must be above 0 and at most 1 hour"));
+                return Err(InvalidSetting::new(
+                    format!("calls.{key}"),
+                    format!("is {value:?}, but must be above 0 and at most 1 hour"),
+                ));
             }
         }
         for (key, value) in [
@@ -156,32 +160,53 @@ impl CallsConfig {
             ("attempts_max", self.attempts_max as usize),
         ] {
             if !(1..=1_000_000).contains(&value) {
-                return Err(format!("calls.{key} is {value}, but must be 1 to 1,000,000"));
+                return Err(InvalidSetting::new(
+                    format!("calls.{key}"),
+                    format!("is {value}, but must be 1 to 1,000,000"),
+                ));
             }
         }
         for (key, value) in [("retry_percent", self.retry_percent), ("retry_per_second_min", self.retry_per_second_min)]
         {
             if value > 10_000 {
-                return Err(format!("calls.{key} is {value}, but must be 0 to 10,000"));
+                return Err(InvalidSetting::new(
+                    format!("calls.{key}"),
+                    format!("is {value}, but must be 0 to 10,000"),
+                ));
             }
         }
         if self.tls_cert.as_os_str().is_empty() != self.tls_key.as_os_str().is_empty() {
-            return Err("only one of calls.tls_cert and calls.tls_key is set: set both, or neither".into());
+            return Err(InvalidSetting::verbatim(
+                "calls.tls_cert",
+                "only one of calls.tls_cert and calls.tls_key is set: set both, or neither",
+            ));
         }
         if !(1..=HOPS_MOST).contains(&self.hops_max) {
-            return Err(format!("calls.hops_max is {}, but must be 1 to {}", self.hops_max, HOPS_MOST));
+            return Err(InvalidSetting::new(
+                "calls.hops_max",
+                format!("is {}, but must be 1 to {}", self.hops_max, HOPS_MOST),
+            ));
         }
         if self.keepalive_timeout <= 2 * self.keepalive_interval {
-            return Err(format!(
-                "calls.keepalive_timeout is {:?}, but must be more than twice calls.keepalive_interval, {:?}",
-                self.keepalive_timeout, self.keepalive_interval
+            return Err(InvalidSetting::new(
+                "calls.keepalive_timeout",
+                format!(
+                    "is {:?}, but must be more than twice calls.keepalive_interval, {:?}",
+                    self.keepalive_timeout, self.keepalive_interval
+                ),
             ));
         }
         if !(ByteSize::kib(64)..=ByteSize::gib(1)).contains(&self.stream_window) {
-            return Err(format!("calls.stream_window is {}, but must be 64 KiB to 1 GiB", self.stream_window));
+            return Err(InvalidSetting::new(
+                "calls.stream_window",
+                format!("is {}, but must be 64 KiB to 1 GiB", self.stream_window),
+            ));
         }
         if !((8 << 10)..=HEADER_BYTES_MOST).contains(&self.header_bytes_max.as_u64()) {
-            return Err(format!("calls.header_bytes_max is {}, but must be 8 KiB to 128 KiB", self.header_bytes_max));
+            return Err(InvalidSetting::new(
+                "calls.header_bytes_max",
+                format!("is {}, but must be 8 KiB to 128 KiB", self.header_bytes_max),
+            ));
         }
         Ok(())
     }

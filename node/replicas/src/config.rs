@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use weft_cluster_base::ids::RaftGroup;
 use weft_cluster_registry::registry::limits::{REPLICATION_MAX, SHARDS_MAX};
+use weft_host::InvalidSetting;
 use weft_raft::RaftGroupConfig;
 
 /// Timeouts and limits of the Raft groups.
@@ -77,31 +78,45 @@ impl RaftConfig {
     ///
     /// # Errors
     ///
-    /// Returns a message that names the key and its valid values.
-    pub fn check(&self) -> Result<(), String> {
+    /// Returns the first invalid key and its valid values.
+    pub fn check(&self) -> Result<(), InvalidSetting> {
         if !self.shards.is_power_of_two() || self.shards > SHARDS_MAX {
-            return Err(format!("raft.shards must be a power of two, at most {SHARDS_MAX}"));
+            return Err(InvalidSetting::new("raft.shards", format!("must be a power of two, at most {SHARDS_MAX}")));
         }
         if !(1..=REPLICATION_MAX).contains(&self.replication) {
-            return Err(format!("raft.replication must be 1 to {REPLICATION_MAX}"));
+            return Err(InvalidSetting::new("raft.replication", format!("must be 1 to {REPLICATION_MAX}")));
         }
         if ![3, 5, 7].contains(&self.registry_voters_max) {
-            return Err(format!("raft.registry_voters_max is {}: use 3, 5 or 7", self.registry_voters_max));
+            return Err(InvalidSetting::new(
+                "raft.registry_voters_max",
+                format!("is {}: use 3, 5 or 7", self.registry_voters_max),
+            ));
         }
         if self.append_bytes.as_u64() < 64 << 10 || self.append_bytes.as_u64() > APPEND_BYTES_MAX {
-            return Err("raft.append_bytes must be 64 KiB to 12 MiB".into());
+            return Err(InvalidSetting::new("raft.append_bytes", "must be 64 KiB to 12 MiB"));
         }
         if !(1..=IN_FLIGHT_MAX).contains(&self.in_flight_max) {
-            return Err(format!("raft.in_flight_max is {}: use 1 to {IN_FLIGHT_MAX}", self.in_flight_max));
+            return Err(InvalidSetting::new(
+                "raft.in_flight_max",
+                format!("is {}: use 1 to {IN_FLIGHT_MAX}", self.in_flight_max),
+            ));
         }
         if self.accept_timeout < ACCEPT_TIMEOUT_MIN {
-            return Err(format!(
-                "raft.accept_timeout must be at least {ACCEPT_TIMEOUT_MIN:?}, so that peers can reject an old copy of a data directory"
+            return Err(InvalidSetting::new(
+                "raft.accept_timeout",
+                format!(
+                    "must be at least {ACCEPT_TIMEOUT_MIN:?}, so that peers can reject an old copy of a data directory"
+                ),
             ));
         }
         for (group, key) in [(RaftGroup::REGISTRY, "registry"), (RaftGroup(1), "shard")] {
             let fits = self.of_group(group).check();
-            fits.map_err(|error| format!("raft.{key}_heartbeat and raft.{key}_election are incompatible: {error}"))?;
+            fits.map_err(|error| {
+                InvalidSetting::new(
+                    format!("raft.{key}_heartbeat"),
+                    format!("and raft.{key}_election are incompatible: {error}"),
+                )
+            })?;
         }
         Ok(())
     }

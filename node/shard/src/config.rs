@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
+use weft_host::InvalidSetting;
 
 /// The minimum of `retention_interval`, because each check visits every partition.
 const RETENTION_INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -58,30 +59,45 @@ impl ShardConfig {
     ///
     /// # Errors
     ///
-    /// Returns a message that names the key and its valid values.
-    pub fn check(&self) -> Result<(), String> {
+    /// Returns the first invalid key and its valid values.
+    pub fn check(&self) -> Result<(), InvalidSetting> {
         let proposal = self.proposal_bytes_max;
         if proposal == ByteSize(0) || proposal > ByteSize::mib(8) {
-            return Err(format!("shards.proposal_bytes_max is {proposal}; use up to 8 MiB, so that it fits a frame"));
+            return Err(InvalidSetting::new(
+                "shards.proposal_bytes_max",
+                format!("is {proposal}; use up to 8 MiB, so that it fits a frame"),
+            ));
         }
         if self.queue_bytes_max < self.shard_queue_bytes_max {
             let all = self.queue_bytes_max;
             let one = self.shard_queue_bytes_max;
-            return Err(format!("shards.queue_bytes_max is {all}; use at least shards.shard_queue_bytes_max ({one})"));
+            return Err(InvalidSetting::new(
+                "shards.queue_bytes_max",
+                format!("is {all}; use at least shards.shard_queue_bytes_max ({one})"),
+            ));
         }
         if self.retention_interval < RETENTION_INTERVAL_MIN {
             let interval = self.retention_interval;
             let min = RETENTION_INTERVAL_MIN;
-            return Err(format!("shards.retention_interval is {interval:?}; use at least {min:?}"));
+            return Err(InvalidSetting::new(
+                "shards.retention_interval",
+                format!("is {interval:?}; use at least {min:?}"),
+            ));
         }
         if self.compaction_bytes_per_second < COMPACTION_BYTES_MIN {
             let bytes = self.compaction_bytes_per_second;
             let min = COMPACTION_BYTES_MIN;
-            return Err(format!("shards.compaction_bytes_per_second is {bytes}; use at least {min}"));
+            return Err(InvalidSetting::new(
+                "shards.compaction_bytes_per_second",
+                format!("is {bytes}; use at least {min}"),
+            ));
         }
         if self.key_index_bytes_max < KEY_INDEX_BYTES_MIN {
             let bytes = self.key_index_bytes_max;
-            return Err(format!("shards.key_index_bytes_max is {bytes}; use at least {KEY_INDEX_BYTES_MIN}"));
+            return Err(InvalidSetting::new(
+                "shards.key_index_bytes_max",
+                format!("is {bytes}; use at least {KEY_INDEX_BYTES_MIN}"),
+            ));
         }
         Ok(())
     }

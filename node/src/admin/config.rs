@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
+use weft_host::InvalidSetting;
 use weft_tls::ServerTlsConfig;
 
 /// Settings of the admin listener.
@@ -57,16 +58,19 @@ impl AdminConfig {
     ///
     /// # Errors
     /// Returns the first key that is out of range, with the valid range.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), InvalidSetting> {
         self.tls.check("admin.tls")?;
         for (key, value) in [("connections_max", self.connections_max), ("handshakes_max", self.handshakes_max)] {
             if value == 0 {
-                return Err(format!("admin.{key} is 0, but must be at least 1"));
+                return Err(InvalidSetting::new(format!("admin.{key}"), "is 0, but must be at least 1"));
             }
         }
         // The HTTP library reads into one buffer of at least 8 KiB.
         if !(8 << 10..=1 << 20).contains(&self.headers_bytes_max.as_u64()) {
-            return Err(format!("admin.headers_bytes_max is {}, but must be 8 KiB to 1 MiB", self.headers_bytes_max));
+            return Err(InvalidSetting::new(
+                "admin.headers_bytes_max",
+                format!("is {}, but must be 8 KiB to 1 MiB", self.headers_bytes_max),
+            ));
         }
         for (key, value) in [
             ("headers_timeout", self.headers_timeout),
@@ -74,13 +78,16 @@ impl AdminConfig {
             ("close_timeout", self.close_timeout),
         ] {
             if value.is_zero() {
-                return Err(format!("admin.{key} is 0, but must be longer, for example 5s"));
+                return Err(InvalidSetting::new(format!("admin.{key}"), "is 0, but must be longer, for example 5s"));
             }
         }
         match self.console_hosts.iter().find(|name| name.is_empty() || name.contains([':', '/'])) {
-            Some(name) => Err(format!(
-                "admin.console_hosts has {name:?}, but each entry must be a host name such as \
+            Some(name) => Err(InvalidSetting::new(
+                "admin.console_hosts",
+                format!(
+                    "has {name:?}, but each entry must be a host name such as \
                  \"weft.example.com\""
+                ),
             )),
             None => Ok(()),
         }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use weft_cluster_registry::registry::names;
+use weft_host::InvalidSetting;
 
 use super::Config;
 
@@ -38,31 +39,39 @@ impl std::fmt::Display for ConfigError {
 
 impl std::error::Error for ConfigError {}
 
+impl From<InvalidSetting> for ConfigError {
+    /// Leaves `key` empty, because the message of a section's check already names the key.
+    fn from(error: InvalidSetting) -> ConfigError {
+        ConfigError { origin: String::new(), key: String::new(), reason: error.to_string() }
+    }
+}
+
 impl Config {
     /// Checks the range of each key, and the constraints between keys.
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.check_node()?;
         self.check_ports()?;
         self.check_bootstrap()?;
-        self.link.check().map_err(section_error)?;
-        self.gossip.check().map_err(section_error)?;
-        self.shards.check().map_err(section_error)?;
-        self.forward.check().map_err(section_error)?;
-        self.instances.check().map_err(section_error)?;
-        self.kubernetes.check().map_err(section_error)?;
-        self.calls.check().map_err(section_error)?;
-        self.handlers.check().map_err(section_error)?;
-        self.events.check().map_err(section_error)?;
-        self.decisions.check().map_err(section_error)?;
-        self.admin.check().map_err(section_error)?;
-        self.raft.check().map_err(section_error)?;
-        self.api.check().map_err(section_error)?;
-        self.access.check().map_err(section_error)?;
-        self.thrift.check().map_err(section_error)?;
-        self.kafka.check().map_err(section_error)?;
-        weft_telemetry::check_filter(&self.log.filter).map_err(section_error)?;
-        self.log.check().map_err(section_error)?;
-        self.telemetry.check().map_err(section_error)?;
+        self.link.check()?;
+        self.gossip.check()?;
+        self.shards.check()?;
+        self.forward.check()?;
+        self.instances.check()?;
+        self.kubernetes.check()?;
+        self.calls.check()?;
+        self.handlers.check()?;
+        self.events.check()?;
+        self.decisions.check()?;
+        self.admin.check()?;
+        self.raft.check()?;
+        self.api.check()?;
+        self.access.check()?;
+        self.thrift.check()?;
+        self.kafka.check()?;
+        weft_telemetry::check_filter(&self.log.filter)
+            .map_err(|reason| InvalidSetting::verbatim("log.filter", reason))?;
+        self.log.check()?;
+        self.telemetry.check()?;
         self.check_storage()?;
         self.check_services()
     }
@@ -188,11 +197,6 @@ impl Config {
 
 fn invalid<T>(key: &str, reason: impl Into<String>) -> Result<T, ConfigError> {
     Err(ConfigError { origin: String::new(), key: key.into(), reason: reason.into() })
-}
-
-/// Wraps the error of a section's own check, which starts with its key.
-fn section_error(reason: String) -> ConfigError {
-    ConfigError { origin: String::new(), key: String::new(), reason }
 }
 
 /// Two listeners collide if they have the same port, and the same IP address or a wildcard address.

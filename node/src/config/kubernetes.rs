@@ -1,6 +1,7 @@
 //! The `[kubernetes]` section of the configuration.
 
 use serde::{Deserialize, Serialize};
+use weft_host::InvalidSetting;
 
 use super::sections::list_or_commas;
 
@@ -31,17 +32,19 @@ impl KubernetesConfig {
     /// Checks the namespace names, and that this binary supports Kubernetes if it is enabled.
     ///
     /// # Errors
-    /// Returns a message that names the key and its valid values.
-    pub fn check(&self) -> Result<(), String> {
+    /// Returns the first invalid key and its valid values.
+    pub fn check(&self) -> Result<(), InvalidSetting> {
         if self.services && !cfg!(feature = "kubernetes") {
-            return Err(
-                "kubernetes.services is true, but this binary was built without Kubernetes support; use a release binary, or build with --features kubernetes".into()
-            );
+            return Err(InvalidSetting::new(
+                "kubernetes.services",
+                "is true, but this binary was built without Kubernetes support; use a release binary, or build with --features kubernetes",
+            ));
         }
         if self.namespaces.len() > NAMESPACES_MAX {
             let count = self.namespaces.len();
-            return Err(format!(
-                "kubernetes.namespaces has {count} names; use at most {NAMESPACES_MAX}, or none for all"
+            return Err(InvalidSetting::new(
+                "kubernetes.namespaces",
+                format!("has {count} names; use at most {NAMESPACES_MAX}, or none for all"),
             ));
         }
         let plain = |name: &String| {
@@ -49,8 +52,9 @@ impl KubernetesConfig {
             (1..=63).contains(&name.len()) && name.bytes().all(letter)
         };
         match self.namespaces.iter().find(|name| !plain(name)) {
-            Some(name) => Err(format!(
-                "kubernetes.namespaces: `{name}` is not a valid namespace; use 1 to 63 characters from a-z 0-9 -"
+            Some(name) => Err(InvalidSetting::with_colon(
+                "kubernetes.namespaces",
+                format!("`{name}` is not a valid namespace; use 1 to 63 characters from a-z 0-9 -"),
             )),
             None => Ok(()),
         }

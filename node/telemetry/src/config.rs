@@ -4,6 +4,7 @@ use http::Uri;
 use serde::{Deserialize, Serialize};
 use tonic::transport::Endpoint;
 use weft_common::address::redact_url;
+use weft_host::InvalidSetting;
 
 /// The `[log]` section: logging to stderr.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,10 +42,13 @@ impl LogConfig {
     /// Validates the settings.
     ///
     /// # Errors
-    /// Returns a message that names the first invalid key and how to fix it.
-    pub fn check(&self) -> Result<(), String> {
+    /// Returns the first invalid key and how to fix it.
+    pub fn check(&self) -> Result<(), InvalidSetting> {
         match self.repeats_per_second {
-            0 => Err("log.repeats_per_second: is 0, but must be at least 1; 0 would suppress the log".to_owned()),
+            0 => Err(InvalidSetting::with_colon(
+                "log.repeats_per_second",
+                "is 0, but must be at least 1; 0 would suppress the log",
+            )),
             _ => Ok(()),
         }
     }
@@ -81,14 +85,20 @@ impl TelemetryConfig {
     /// Validates the settings.
     ///
     /// # Errors
-    /// Returns a message that names the first invalid key and how to fix it.
-    pub fn check(&self) -> Result<(), String> {
+    /// Returns the first invalid key and how to fix it.
+    pub fn check(&self) -> Result<(), InvalidSetting> {
         if self.label_sets_max > LABEL_SETS_MAX {
             let max = self.label_sets_max;
-            return Err(format!("telemetry.label_sets_max: is {max}, but must be at most {LABEL_SETS_MAX}"));
+            return Err(InvalidSetting::with_colon(
+                "telemetry.label_sets_max",
+                format!("is {max}, but must be at most {LABEL_SETS_MAX}"),
+            ));
         }
         if !(0.0..=1.0).contains(&self.trace_sample) {
-            return Err(format!("telemetry.trace_sample: is {}, but must be 0 to 1", self.trace_sample));
+            return Err(InvalidSetting::with_colon(
+                "telemetry.trace_sample",
+                format!("is {}, but must be 0 to 1", self.trace_sample),
+            ));
         }
         self.otlp().map(drop)
     }
@@ -96,18 +106,21 @@ impl TelemetryConfig {
     /// Returns the collector's endpoint, or `None` if export is disabled.
     ///
     /// # Errors
-    /// Returns a message that names the key if the URL is invalid.
-    pub(super) fn otlp(&self) -> Result<Option<Endpoint>, String> {
+    /// Fails if the URL is invalid.
+    pub(super) fn otlp(&self) -> Result<Option<Endpoint>, InvalidSetting> {
         if self.otlp_endpoint.is_empty() {
             return Ok(None);
         }
         let uri = self.otlp_endpoint.parse::<Uri>().ok();
         let uri = uri.filter(|uri| uri.scheme_str() == Some("http") && uri.host().is_some_and(|host| !host.is_empty()));
         uri.map(|uri| Some(Endpoint::from(uri))).ok_or_else(|| {
-            format!(
-                "telemetry.otlp_endpoint: `{}` is not of the form http://host:port; to encrypt spans in transit, run a \
+            InvalidSetting::with_colon(
+                "telemetry.otlp_endpoint",
+                format!(
+                    "`{}` is not of the form http://host:port; to encrypt spans in transit, run a \
                  local collector that forwards them",
-                redact_url(&self.otlp_endpoint)
+                    redact_url(&self.otlp_endpoint)
+                ),
             )
         })
     }
@@ -124,7 +137,7 @@ mod tests {
             assert_eq!(check(good), Ok(()));
         }
         for bad in ["localhost:4317", "https://me:5ec2e7@collector:4317", "http://", "grpc://collector"] {
-            let error = check(bad).expect_err(bad);
+            let error = check(bad).expect_err(bad).to_string();
             assert!(error.contains("telemetry.otlp_endpoint") && error.contains("http://host:port"), "{error}");
             assert!(!error.contains("5ec2e7"), "{error}");
         }

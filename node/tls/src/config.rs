@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use weft_host::InvalidSetting;
 
 use crate::ClientAuth;
 
@@ -49,24 +50,36 @@ impl ServerTlsConfig {
     /// Checks that the settings are consistent. `table` is the section's name in the configuration.
     ///
     /// # Errors
-    /// Returns a message that names the key and the remedy.
-    pub fn check(&self, table: &str) -> Result<(), String> {
+    /// Returns the first invalid key and the remedy.
+    pub fn check(&self, table: &str) -> Result<(), InvalidSetting> {
         let is_set = |file: &PathBuf| !file.as_os_str().is_empty();
         match (self.is_enabled(), is_set(&self.key)) {
-            (true, false) => return Err(format!("{table}.cert is set, but {table}.key is not: set both")),
-            (false, true) => return Err(format!("{table}.key is set, but {table}.cert is not: set both")),
+            (true, false) => {
+                return Err(InvalidSetting::new(
+                    format!("{table}.cert"),
+                    format!("is set, but {table}.key is not: set both"),
+                ));
+            }
+            (false, true) => {
+                return Err(InvalidSetting::new(
+                    format!("{table}.key"),
+                    format!("is set, but {table}.cert is not: set both"),
+                ));
+            }
             _ => {}
         }
         for (key, given) in [("plain", self.plain), ("client_ca", is_set(&self.client_ca))] {
             if given && !self.is_enabled() {
-                return Err(format!(
-                    "{table}.{key} is set, but the port has no TLS: set {table}.cert and {table}.key, or remove it"
+                return Err(InvalidSetting::new(
+                    format!("{table}.{key}"),
+                    format!("is set, but the port has no TLS: set {table}.cert and {table}.key, or remove it"),
                 ));
             }
         }
         if self.client_optional && !is_set(&self.client_ca) {
-            return Err(format!(
-                "{table}.client_optional is set, but {table}.client_ca is not: set it to request client certificates"
+            return Err(InvalidSetting::new(
+                format!("{table}.client_optional"),
+                format!("is set, but {table}.client_ca is not: set it to request client certificates"),
             ));
         }
         Ok(())

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use weft_host::InvalidSetting;
 
 /// Timeouts for forwarded requests.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -27,11 +28,11 @@ impl ForwardConfig {
     ///
     /// # Errors
     ///
-    /// Returns a message that names the key and its valid values.
-    pub fn check(&self) -> Result<(), String> {
+    /// Returns the first invalid key and its valid values.
+    pub fn check(&self) -> Result<(), InvalidSetting> {
         if self.attempt_timeout < Duration::from_millis(100) {
             let timeout = humantime_serde::re::humantime::format_duration(self.attempt_timeout);
-            return Err(format!("forward.attempt_timeout is {timeout}; use at least 100ms"));
+            return Err(InvalidSetting::new("forward.attempt_timeout", format!("is {timeout}; use at least 100ms")));
         }
         Ok(())
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
+use weft_host::InvalidSetting;
 
 /// Limits on publishing and subscribing at this node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -79,26 +80,38 @@ impl EventsConfig {
     ///
     /// # Errors
     ///
-    /// Returns a message that names the key and its valid values.
-    pub fn check(&self) -> Result<(), String> {
+    /// Returns the first invalid key and its valid values.
+    pub fn check(&self) -> Result<(), InvalidSetting> {
         let all = self.publish_bytes_max;
         let one = self.stream_bytes_max;
         if one > all {
-            return Err(format!("events.publish_bytes_max is {all}; use at least events.stream_bytes_max ({one})"));
+            return Err(InvalidSetting::new(
+                "events.publish_bytes_max",
+                format!("is {all}; use at least events.stream_bytes_max ({one})"),
+            ));
         }
         if all > ByteSize::gib(3) {
-            return Err(format!("events.publish_bytes_max is {all}; use at most 3 GiB"));
+            return Err(InvalidSetting::new("events.publish_bytes_max", format!("is {all}; use at most 3 GiB")));
         }
         if all < ByteSize::mib(16) {
-            return Err(format!("events.publish_bytes_max is {all}; use at least 16 MiB, to fit the largest batch"));
+            return Err(InvalidSetting::new(
+                "events.publish_bytes_max",
+                format!("is {all}; use at least 16 MiB, to fit the largest batch"),
+            ));
         }
         let all = self.observers_bytes_max;
         let one = self.observer_bytes_max;
         if one > all {
-            return Err(format!("events.observer_bytes_max is {one}; use at most events.observers_bytes_max ({all})"));
+            return Err(InvalidSetting::new(
+                "events.observer_bytes_max",
+                format!("is {one}; use at most events.observers_bytes_max ({all})"),
+            ));
         }
         if self.batch_bytes_max > ByteSize::mib(8) {
-            return Err(format!("events.batch_bytes_max is {}; use at most 8 MiB", self.batch_bytes_max));
+            return Err(InvalidSetting::new(
+                "events.batch_bytes_max",
+                format!("is {}; use at most 8 MiB", self.batch_bytes_max),
+            ));
         }
         Ok(())
     }

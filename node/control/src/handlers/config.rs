@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
+use weft_host::InvalidSetting;
 
 /// Settings of handlers (push subscriptions) and webhooks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,18 +39,24 @@ impl HandlersConfig {
     /// Validates the settings.
     ///
     /// # Errors
-    /// Returns a message that names the first invalid key and how to fix it.
-    pub fn check(&self) -> Result<(), String> {
+    /// Returns the first invalid key and how to fix it.
+    pub fn check(&self) -> Result<(), InvalidSetting> {
         let origin = &self.webhook_origin;
         let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-');
         if !(1..=253).contains(&origin.len()) || !origin.chars().all(plain) {
-            return Err(format!("handlers.webhook_origin is {origin:?}; use a host name such as events.shop.example"));
+            return Err(InvalidSetting::new(
+                "handlers.webhook_origin",
+                format!("is {origin:?}; use a host name such as events.shop.example"),
+            ));
         }
         if !(1..=65_536).contains(&self.calls_max) {
-            return Err(format!("handlers.calls_max is {}; use 1 to 65,536", self.calls_max));
+            return Err(InvalidSetting::new("handlers.calls_max", format!("is {}; use 1 to 65,536", self.calls_max)));
         }
         if !(ByteSize::kib(64)..=ByteSize::gib(1)).contains(&self.bytes_max) {
-            return Err(format!("handlers.bytes_max is {}; use 64 KiB to 1 GiB", self.bytes_max));
+            return Err(InvalidSetting::new(
+                "handlers.bytes_max",
+                format!("is {}; use 64 KiB to 1 GiB", self.bytes_max),
+            ));
         }
         Ok(())
     }

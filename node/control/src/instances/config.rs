@@ -1,6 +1,7 @@
 //! The `[instances]` section of the configuration.
 
 use serde::{Deserialize, Serialize};
+use weft_host::InvalidSetting;
 
 /// Limits of a home node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -22,11 +23,11 @@ impl InstancesConfig {
     /// Validates the settings.
     ///
     /// # Errors
-    /// Returns a message that names the first invalid key and how to fix it.
-    pub fn check(&self) -> Result<(), String> {
+    /// Returns the first invalid key and how to fix it.
+    pub fn check(&self) -> Result<(), InvalidSetting> {
         for (key, value) in [("checks_max", self.checks_max), ("registrations_max", self.registrations_max)] {
             if !(1..=65_536).contains(&value) {
-                return Err(format!("instances.{key} is {value}; use 1 to 65,536"));
+                return Err(InvalidSetting::new(format!("instances.{key}"), format!("is {value}; use 1 to 65,536")));
             }
         }
         Ok(())

@@ -7,6 +7,7 @@ use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 use weft_cluster_registry::registry::limits::{NAMESPACE_DEFAULT, PARTITIONS_MAX};
 use weft_cluster_registry::registry::names;
+use weft_host::InvalidSetting;
 use weft_tls::ServerTlsConfig;
 
 /// Settings of the Kafka listener.
@@ -110,23 +111,33 @@ impl KafkaConfig {
     /// Checks that all values are in range.
     ///
     /// # Errors
-    /// Returns a message that names the key and its valid values.
-    pub fn check(&self) -> Result<(), String> {
+    /// Returns the first invalid key and its valid values.
+    pub fn check(&self) -> Result<(), InvalidSetting> {
         self.check_addresses()?;
         self.tls.check("kafka.tls")?;
-        names::check("namespace", &self.namespace).map_err(|reason| format!("kafka.namespace: {reason}"))?;
+        names::check("namespace", &self.namespace)
+            .map_err(|reason| InvalidSetting::with_colon("kafka.namespace", reason))?;
         if self.default_partitions > PARTITIONS_MAX {
             let value = self.default_partitions;
-            return Err(format!("kafka.default_partitions is {value}, but must be 0 to {PARTITIONS_MAX}"));
+            return Err(InvalidSetting::new(
+                "kafka.default_partitions",
+                format!("is {value}, but must be 0 to {PARTITIONS_MAX}"),
+            ));
         }
         for (key, value) in [("connections_max", self.connections_max), ("handshakes_max", self.handshakes_max)] {
             if !(1..=1_000_000).contains(&value) {
-                return Err(format!("kafka.{key} is {value}, but must be 1 to 1,000,000"));
+                return Err(InvalidSetting::new(
+                    format!("kafka.{key}"),
+                    format!("is {value}, but must be 1 to 1,000,000"),
+                ));
             }
         }
         for (key, value) in [("request_bytes_max", self.request_bytes_max), ("fetch_bytes_max", self.fetch_bytes_max)] {
             if !(ByteSize::kib(64)..=ByteSize::gib(1)).contains(&value) {
-                return Err(format!("kafka.{key} is {value}, but must be 64 KiB to 1 GiB"));
+                return Err(InvalidSetting::new(
+                    format!("kafka.{key}"),
+                    format!("is {value}, but must be 64 KiB to 1 GiB"),
+                ));
             }
         }
         for (key, value) in [
@@ -138,32 +149,42 @@ impl KafkaConfig {
             ("write_timeout", self.write_timeout),
         ] {
             if !(Duration::from_millis(10)..=Duration::from_secs(7 * 24 * 3_600)).contains(&value) {
-                return Err(format!("kafka.{key} is {value:?}, but must be 10 ms to 7 days, for example 10s"));
+                return Err(InvalidSetting::new(
+                    format!("kafka.{key}"),
+                    format!("is {value:?}, but must be 10 ms to 7 days, for example 10s"),
+                ));
             }
         }
         Ok(())
     }
 
-    fn check_addresses(&self) -> Result<(), String> {
+    fn check_addresses(&self) -> Result<(), InvalidSetting> {
         for (key, address) in [("listen", &self.listen), ("load_balancer_listen", &self.load_balancer_listen)] {
             if !address.is_empty() && address.parse::<SocketAddr>().is_err() {
-                return Err(format!(
-                    "kafka.{key} is `{address}`, but must be an IP address and a port, for example 0.0.0.0:9092"
+                return Err(InvalidSetting::new(
+                    format!("kafka.{key}"),
+                    format!("is `{address}`, but must be an IP address and a port, for example 0.0.0.0:9092"),
                 ));
             }
         }
         for (key, address) in [("advertise", &self.advertise), ("load_balancer", &self.load_balancer)] {
             if !address.is_empty() && !is_connectable(address) {
-                return Err(format!(
-                    "kafka.{key} is `{address}`, but must be a host and a port that clients can connect to, for example \
+                return Err(InvalidSetting::new(
+                    format!("kafka.{key}"),
+                    format!(
+                        "is `{address}`, but must be a host and a port that clients can connect to, for example \
                      kafka.example.com:9092"
+                    ),
                 ));
             }
         }
         if !self.load_balancer_listen.is_empty() {
             for (key, value) in [("listen", &self.listen), ("load_balancer", &self.load_balancer)] {
                 if value.is_empty() {
-                    return Err(format!("kafka.load_balancer_listen is set, but kafka.{key} is not: set both"));
+                    return Err(InvalidSetting::new(
+                        "kafka.load_balancer_listen",
+                        format!("is set, but kafka.{key} is not: set both"),
+                    ));
                 }
             }
         }

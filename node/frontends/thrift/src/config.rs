@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 use weft_cluster_registry::registry::names;
+use weft_host::InvalidSetting;
 use weft_tls::ServerTlsConfig;
 
 /// Settings of the Thrift listeners.
@@ -87,14 +88,17 @@ impl ThriftConfig {
     /// Returns each listen address with its default service.
     ///
     /// # Errors
-    /// Returns a message that names the key with an invalid address.
-    pub fn listening(&self) -> Result<Vec<(SocketAddr, String)>, String> {
+    /// Returns the key with an invalid address.
+    pub fn listening(&self) -> Result<Vec<(SocketAddr, String)>, InvalidSetting> {
         let first = (!self.listen.is_empty()).then_some(("thrift.listen".to_owned(), &self.listen, &self.service));
         let ports = self.ports.iter().enumerate();
         let ports = ports.map(|(at, port)| (format!("thrift.ports[{at}].listen"), &port.listen, &port.service));
         let address = |(key, listen, service): (String, &String, &String)| match listen.parse() {
             Ok(address) => Ok((address, service.clone())),
-            Err(_) => Err(format!("{key} is `{listen}`, but must be an address and a port, for example 0.0.0.0:7402")),
+            Err(_) => Err(InvalidSetting::new(
+                key,
+                format!("is `{listen}`, but must be an address and a port, for example 0.0.0.0:7402"),
+            )),
         };
         first.into_iter().chain(ports).map(address).collect()
     }
@@ -102,30 +106,41 @@ impl ThriftConfig {
     /// Checks that all values are in range.
     ///
     /// # Errors
-    /// Returns a message that names the key and its valid values.
-    pub fn check(&self) -> Result<(), String> {
+    /// Returns the first invalid key and its valid values.
+    pub fn check(&self) -> Result<(), InvalidSetting> {
         self.listening()?;
         self.tls.check("thrift.tls")?;
         if !self.service.is_empty() {
-            names::check_service("thrift.service", &self.service)?;
+            names::check_service("thrift.service", &self.service)
+                .map_err(|reason| InvalidSetting::verbatim("thrift.service", reason))?;
         }
         for port in &self.ports {
-            names::check_service("thrift.ports service", &port.service)?;
+            names::check_service("thrift.ports service", &port.service)
+                .map_err(|reason| InvalidSetting::verbatim("thrift.ports", reason))?;
         }
         for (key, value) in [("connections_max", self.connections_max), ("handshakes_max", self.handshakes_max)] {
             if !(1..=1_000_000).contains(&value) {
-                return Err(format!("thrift.{key} is {value}, but must be 1 to 1,000,000"));
+                return Err(InvalidSetting::new(
+                    format!("thrift.{key}"),
+                    format!("is {value}, but must be 1 to 1,000,000"),
+                ));
             }
         }
         for (key, value, least) in
             [("memory_max", self.memory_max, 4 << 20), ("message_bytes_max", self.message_bytes_max, 64 << 10)]
         {
             if !(least..=1 << 40).contains(&value.as_u64()) {
-                return Err(format!("thrift.{key} is {value}, but must be {} to 1 TiB", ByteSize(least)));
+                return Err(InvalidSetting::new(
+                    format!("thrift.{key}"),
+                    format!("is {value}, but must be {} to 1 TiB", ByteSize(least)),
+                ));
             }
         }
         if self.message_bytes_max > ByteSize::gib(1) {
-            return Err(format!("thrift.message_bytes_max is {}, but must be at most 1 GiB", self.message_bytes_max));
+            return Err(InvalidSetting::new(
+                "thrift.message_bytes_max",
+                format!("is {}, but must be at most 1 GiB", self.message_bytes_max),
+            ));
         }
         for (key, value) in [
             ("call_timeout", self.call_timeout),
@@ -137,7 +152,10 @@ impl ThriftConfig {
             ("write_timeout", self.write_timeout),
         ] {
             if !(Duration::from_millis(10)..=Duration::from_secs(7 * 24 * 3_600)).contains(&value) {
-                return Err(format!("thrift.{key} is {value:?}, but must be 10 ms to 7 days, for example 10s"));
+                return Err(InvalidSetting::new(
+                    format!("thrift.{key}"),
+                    format!("is {value:?}, but must be 10 ms to 7 days, for example 10s"),
+                ));
             }
         }
         Ok(())

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use weft_cluster_membership::membership::Timing;
+use weft_host::InvalidSetting;
 
 /// Settings of the gossip between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,11 +69,14 @@ impl GossipConfig {
     }
 
     /// Validates the settings. The error names the key and its valid values.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), InvalidSetting> {
         if self.probe_timeout.is_zero() || self.probe_period < self.probe_timeout * 2 {
-            return Err(format!(
-                "gossip.probe_period is {:?}, but must be at least twice gossip.probe_timeout ({:?}), which must not be 0",
-                self.probe_period, self.probe_timeout
+            return Err(InvalidSetting::new(
+                "gossip.probe_period",
+                format!(
+                    "is {:?}, but must be at least twice gossip.probe_timeout ({:?}), which must not be 0",
+                    self.probe_period, self.probe_timeout
+                ),
             ));
         }
         for (key, value) in [
@@ -85,7 +89,10 @@ impl GossipConfig {
             ("forget_down_after", self.forget_down_after),
         ] {
             if value < Duration::from_millis(10) {
-                return Err(format!("gossip.{key} is {value:?}, but must be at least 10ms"));
+                return Err(InvalidSetting::new(
+                    format!("gossip.{key}"),
+                    format!("is {value:?}, but must be at least 10ms"),
+                ));
             }
         }
         Ok(())

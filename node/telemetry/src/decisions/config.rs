@@ -2,6 +2,7 @@
 
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
+use weft_host::InvalidSetting;
 
 /// Settings of the decision log behind `weft why`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,10 +22,13 @@ impl DecisionsConfig {
     /// Validates the settings.
     ///
     /// # Errors
-    /// Returns a message that names the first invalid key and how to fix it.
-    pub fn check(&self) -> Result<(), String> {
+    /// Returns the first invalid key and how to fix it.
+    pub fn check(&self) -> Result<(), InvalidSetting> {
         if !(ByteSize::kib(64)..=ByteSize::mib(64)).contains(&self.bytes_max) {
-            return Err(format!("decisions.bytes_max is {}; use 64 KiB to 64 MiB", self.bytes_max));
+            return Err(InvalidSetting::new(
+                "decisions.bytes_max",
+                format!("is {}; use 64 KiB to 64 MiB", self.bytes_max),
+            ));
         }
         Ok(())
     }
