@@ -46,7 +46,7 @@ mod yield_once;
 pub use accept::{AcceptMetrics, Acceptor, ConnectionLimits, ConnectionPermit};
 pub use bundle::Bundle;
 pub use hang_up::hang_up;
-pub use setting::InvalidSetting;
+pub use setting::{ConnectionSettings, InvalidSetting};
 pub use stage::Stage;
 pub use subtask::{Subtask, Unordered};
 pub use tasks::Tasks;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
-use weft_host::InvalidSetting;
+use weft_host::{ConnectionLimits, ConnectionSettings, InvalidSetting};
 use weft_tls::ServerTlsConfig;
 
 /// Settings of the client listener.
@@ -103,6 +103,17 @@ impl Default for ApiConfig {
 }
 
 impl ApiConfig {
+    pub(crate) fn connection_settings(&self) -> ConnectionSettings {
+        ConnectionSettings {
+            limits: ConnectionLimits { connections_max: self.connections_max, handshakes_max: self.handshakes_max },
+            handshake_timeout: self.handshake_timeout,
+            idle_timeout: self.idle_timeout,
+            keepalive_interval: self.keepalive_interval,
+            keepalive_timeout: self.keepalive_timeout,
+            write_timeout: self.write_timeout,
+        }
+    }
+
     /// Checks that all values are in range.
     ///
     /// # Errors
@@ -123,8 +134,6 @@ impl ApiConfig {
             ));
         }
         for (key, value) in [
-            ("connections_max", self.connections_max),
-            ("handshakes_max", self.handshakes_max),
             ("streams_max", self.streams_max),
             ("resets_burst", self.resets_burst),
             ("resets_per_second", self.resets_per_second),
@@ -139,23 +148,8 @@ impl ApiConfig {
                 format!("is {}, but must be at most 1,000,000", self.connections_max),
             ));
         }
-        for (key, value) in [
-            ("handshake_timeout", self.handshake_timeout),
-            ("idle_timeout", self.idle_timeout),
-            ("keepalive_interval", self.keepalive_interval),
-            ("keepalive_timeout", self.keepalive_timeout),
-            ("write_timeout", self.write_timeout),
-            ("stream_write_timeout", self.stream_write_timeout),
-            ("body_timeout", self.body_timeout),
-        ] {
-            if value < Duration::from_millis(10) {
-                return Err(InvalidSetting::new(
-                    format!("api.{key}"),
-                    format!("is {value:?}, but must be at least 10 ms, for example 10s"),
-                ));
-            }
-        }
-        Ok(())
+        let other_timeouts = [("stream_write_timeout", self.stream_write_timeout), ("body_timeout", self.body_timeout)];
+        self.connection_settings().check("api", &other_timeouts, false)
     }
 
     fn check_sizes(&self) -> Result<(), InvalidSetting> {

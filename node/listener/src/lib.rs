@@ -58,9 +58,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use weft_auth::Authenticator;
 use weft_cluster_base::caller::Caller;
-use weft_host::{
-    AcceptMetrics, Acceptor, BoxFuture, Connection, ConnectionLimits, ConnectionPermit, Listener, Tasks, hang_up,
-};
+use weft_host::{AcceptMetrics, Acceptor, BoxFuture, Connection, ConnectionPermit, Listener, Tasks, hang_up};
 use weft_net::budget::MemoryBudget;
 use weft_tls::ServerTls;
 
@@ -185,9 +183,8 @@ impl ClientListener {
     /// once its calls have finished.
     pub fn serve(&self, mut socket: Box<dyn Listener>, stop: CancellationToken) {
         let listener = self.clone();
-        let ApiConfig { connections_max, handshakes_max, .. } = self.inner.config;
-        socket.keep_alive(self.inner.config.keepalive_interval, self.inner.config.keepalive_timeout);
-        let limits = ConnectionLimits { connections_max: connections_max + REJECTIONS_MAX, handshakes_max };
+        let mut limits = self.inner.config.connection_settings().apply(&mut *socket);
+        limits.connections_max += REJECTIONS_MAX;
         let acceptor = Acceptor::new("api", socket, limits, self.inner.accept_metrics.clone(), stop);
         let tasks = &self.inner.tasks;
         let serving = acceptor.serve(tasks.clone(), "api connection", move |connection, permit, stop| {

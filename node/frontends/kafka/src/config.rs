@@ -7,7 +7,7 @@ use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 use weft_cluster_registry::registry::limits::{NAMESPACE_DEFAULT, PARTITIONS_MAX};
 use weft_cluster_registry::registry::names;
-use weft_host::InvalidSetting;
+use weft_host::{ConnectionLimits, ConnectionSettings, InvalidSetting};
 use weft_tls::ServerTlsConfig;
 
 /// Settings of the Kafka listener.
@@ -108,6 +108,17 @@ impl KafkaConfig {
         ports.into_iter().filter_map(parse).collect()
     }
 
+    pub(crate) fn connection_settings(&self) -> ConnectionSettings {
+        ConnectionSettings {
+            limits: ConnectionLimits { connections_max: self.connections_max, handshakes_max: self.handshakes_max },
+            handshake_timeout: self.handshake_timeout,
+            idle_timeout: self.idle_timeout,
+            keepalive_interval: self.keepalive_interval,
+            keepalive_timeout: self.keepalive_timeout,
+            write_timeout: self.write_timeout,
+        }
+    }
+
     /// Checks that all values are in range.
     ///
     /// # Errors
@@ -124,14 +135,6 @@ impl KafkaConfig {
                 format!("is {value}, but must be 0 to {PARTITIONS_MAX}"),
             ));
         }
-        for (key, value) in [("connections_max", self.connections_max), ("handshakes_max", self.handshakes_max)] {
-            if !(1..=1_000_000).contains(&value) {
-                return Err(InvalidSetting::new(
-                    format!("kafka.{key}"),
-                    format!("is {value}, but must be 1 to 1,000,000"),
-                ));
-            }
-        }
         for (key, value) in [("request_bytes_max", self.request_bytes_max), ("fetch_bytes_max", self.fetch_bytes_max)] {
             if !(ByteSize::kib(64)..=ByteSize::gib(1)).contains(&value) {
                 return Err(InvalidSetting::new(
@@ -140,22 +143,8 @@ impl KafkaConfig {
                 ));
             }
         }
-        for (key, value) in [
-            ("handshake_timeout", self.handshake_timeout),
-            ("idle_timeout", self.idle_timeout),
-            ("keepalive_interval", self.keepalive_interval),
-            ("keepalive_timeout", self.keepalive_timeout),
-            ("read_timeout", self.read_timeout),
-            ("write_timeout", self.write_timeout),
-        ] {
-            if !(Duration::from_millis(10)..=Duration::from_secs(7 * 24 * 3_600)).contains(&value) {
-                return Err(InvalidSetting::new(
-                    format!("kafka.{key}"),
-                    format!("is {value:?}, but must be 10 ms to 7 days, for example 10s"),
-                ));
-            }
-        }
-        Ok(())
+        let other_timeouts = [("read_timeout", self.read_timeout)];
+        self.connection_settings().check("kafka", &other_timeouts, true)
     }
 
     fn check_addresses(&self) -> Result<(), InvalidSetting> {

@@ -7,7 +7,7 @@ use prometheus_client::registry::Registry;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
-use weft_host::{Acceptor, ConnectionLimits, Listener};
+use weft_host::{Acceptor, Listener};
 use weft_tls::ServerTls;
 
 use crate::connection::{self, PortState};
@@ -61,9 +61,7 @@ impl KafkaListener {
             level_warning: Mutex::new(None),
         });
 
-        socket.keep_alive(config.keepalive_interval, config.keepalive_timeout);
-        let KafkaConfig { connections_max, handshakes_max, .. } = *config;
-        let limits = ConnectionLimits { connections_max, handshakes_max };
+        let limits = config.connection_settings().apply(&mut *socket);
         let acceptor = Acceptor::new("kafka", socket, limits, metrics.accept.clone(), stop.clone());
 
         let connections = self.connections.clone();

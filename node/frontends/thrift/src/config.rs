@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 use weft_cluster_registry::registry::names;
-use weft_host::InvalidSetting;
+use weft_host::{ConnectionLimits, ConnectionSettings, InvalidSetting};
 use weft_tls::ServerTlsConfig;
 
 /// Settings of the Thrift listeners.
@@ -103,6 +103,17 @@ impl ThriftConfig {
         first.into_iter().chain(ports).map(address).collect()
     }
 
+    pub(crate) fn connection_settings(&self) -> ConnectionSettings {
+        ConnectionSettings {
+            limits: ConnectionLimits { connections_max: self.connections_max, handshakes_max: self.handshakes_max },
+            handshake_timeout: self.handshake_timeout,
+            idle_timeout: self.idle_timeout,
+            keepalive_interval: self.keepalive_interval,
+            keepalive_timeout: self.keepalive_timeout,
+            write_timeout: self.write_timeout,
+        }
+    }
+
     /// Checks that all values are in range.
     ///
     /// # Errors
@@ -117,14 +128,6 @@ impl ThriftConfig {
         for port in &self.ports {
             names::check_service("thrift.ports service", &port.service)
                 .map_err(|reason| InvalidSetting::verbatim("thrift.ports", reason))?;
-        }
-        for (key, value) in [("connections_max", self.connections_max), ("handshakes_max", self.handshakes_max)] {
-            if !(1..=1_000_000).contains(&value) {
-                return Err(InvalidSetting::new(
-                    format!("thrift.{key}"),
-                    format!("is {value}, but must be 1 to 1,000,000"),
-                ));
-            }
         }
         for (key, value, least) in
             [("memory_max", self.memory_max, 4 << 20), ("message_bytes_max", self.message_bytes_max, 64 << 10)]
@@ -142,22 +145,7 @@ impl ThriftConfig {
                 format!("is {}, but must be at most 1 GiB", self.message_bytes_max),
             ));
         }
-        for (key, value) in [
-            ("call_timeout", self.call_timeout),
-            ("handshake_timeout", self.handshake_timeout),
-            ("idle_timeout", self.idle_timeout),
-            ("keepalive_interval", self.keepalive_interval),
-            ("keepalive_timeout", self.keepalive_timeout),
-            ("read_timeout", self.read_timeout),
-            ("write_timeout", self.write_timeout),
-        ] {
-            if !(Duration::from_millis(10)..=Duration::from_secs(7 * 24 * 3_600)).contains(&value) {
-                return Err(InvalidSetting::new(
-                    format!("thrift.{key}"),
-                    format!("is {value:?}, but must be 10 ms to 7 days, for example 10s"),
-                ));
-            }
-        }
-        Ok(())
+        let other_timeouts = [("call_timeout", self.call_timeout), ("read_timeout", self.read_timeout)];
+        self.connection_settings().check("thrift", &other_timeouts, true)
     }
 }

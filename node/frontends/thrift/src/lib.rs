@@ -32,7 +32,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use weft_auth::Authenticator;
-use weft_host::{AcceptMetrics, Acceptor, ConnectionLimits, Listener, Tasks};
+use weft_host::{AcceptMetrics, Acceptor, Listener, Tasks};
 use weft_mesh::{CallProxy, ThriftPool};
 use weft_net::budget::MemoryBudget;
 use weft_thrift_wire::Limits;
@@ -130,9 +130,7 @@ impl ThriftListener {
     pub fn serve(&self, mut listener: Box<dyn Listener>, service: String, stop: CancellationToken) {
         let frontend = self.inner.clone();
         let metrics = self.inner.accept_metrics.clone();
-        let ThriftConfig { connections_max, handshakes_max, .. } = frontend.config;
-        listener.keep_alive(frontend.config.keepalive_interval, frontend.config.keepalive_timeout);
-        let limits = ConnectionLimits { connections_max, handshakes_max };
+        let limits = frontend.config.connection_settings().apply(&mut *listener);
         let acceptor = Acceptor::new("thrift", listener, limits, metrics, stop);
         let service: Arc<str> = service.into();
         let tasks = &self.inner.tasks;
