@@ -121,31 +121,46 @@ pub fn changed(retention: Option<Retention>, change: Option<Retention>) -> Optio
     (all != Retention::default()).then_some(all)
 }
 
+/// An invalid retention setting. The message names the field and its allowed range.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct RetentionError(String);
+
+impl From<RetentionError> for String {
+    fn from(error: RetentionError) -> String {
+        error.to_string()
+    }
+}
+
 /// Checks a topic's retention.
 ///
 /// # Errors
 /// A sentence that names the invalid field and its allowed range.
-pub fn check(retention: &Retention) -> Result<(), String> {
+pub fn check(retention: &Retention) -> Result<(), RetentionError> {
     let age = retention.age_ms();
     let bytes = retention.partition_bytes();
     if age != 0 && !(AGE_MS_MIN..=AGE_MS_MAX).contains(&age) {
-        return Err(format!(
+        return Err(RetentionError(format!(
             "retention.age_ms is {age}: use {AGE_MS_MIN} (1 s) to {AGE_MS_MAX} (10 years), or 0 for no limit"
-        ));
+        )));
     }
     let after = retention.compact_after_ms();
     let tombstones = retention.tombstones_ms();
     if after > AGE_MS_MAX {
-        return Err(format!("retention.compact_after_ms is {after}: use at most {AGE_MS_MAX} (10 years)"));
+        return Err(RetentionError(format!(
+            "retention.compact_after_ms is {after}: use at most {AGE_MS_MAX} (10 years)"
+        )));
     }
     if tombstones != 0 && !(AGE_MS_MIN..=AGE_MS_MAX).contains(&tombstones) {
-        return Err(format!(
+        return Err(RetentionError(format!(
             "retention.tombstones_ms is {tombstones}: use {AGE_MS_MIN} (1 s) to {AGE_MS_MAX} (10 years), or 0 for a day"
-        ));
+        )));
     }
     if bytes != 0 && bytes < PARTITION_BYTES_MIN {
         let min = PARTITION_BYTES_MIN;
-        return Err(format!("retention.partition_bytes is {bytes}: use at least {min} (64 KiB), or 0 for no limit"));
+        return Err(RetentionError(format!(
+            "retention.partition_bytes is {bytes}: use at least {min} (64 KiB), or 0 for no limit"
+        )));
     }
     Ok(())
 }

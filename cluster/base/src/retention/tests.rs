@@ -118,17 +118,17 @@ fn limits_have_limits() {
     for right in [by_age(0), by_age(1_000), by_age(7 * DAY_MS), by_size(0), by_size(64 << 10), by_size(u64::MAX)] {
         assert_eq!(check(&right), Ok(()));
     }
-    assert!(check(&by_age(999)).unwrap_err().contains("use 1000 (1 s)"));
-    assert!(check(&by_age(u64::MAX)).unwrap_err().contains("10 years"));
-    assert!(check(&by_size(65_535)).unwrap_err().contains("at least 65536"));
+    assert!(check(&by_age(999)).unwrap_err().to_string().contains("use 1000 (1 s)"));
+    assert!(check(&by_age(u64::MAX)).unwrap_err().to_string().contains("10 years"));
+    assert!(check(&by_size(65_535)).unwrap_err().to_string().contains("at least 65536"));
     let compacted = |compact_after_ms, tombstones_ms| {
         let after = Some(compact_after_ms);
         let tombstones = Some(tombstones_ms);
         check(&Retention { compact_after_ms: after, tombstones_ms: tombstones, ..Retention::default() })
     };
     assert_eq!([compacted(0, 0), compacted(AGE_MS_MAX, 1_000)], [Ok(()), Ok(())]);
-    assert!(compacted(AGE_MS_MAX + 1, 0).unwrap_err().contains("retention.compact_after_ms"));
-    assert!(compacted(0, 999).unwrap_err().contains("or 0 for a day"));
+    assert!(compacted(AGE_MS_MAX + 1, 0).unwrap_err().to_string().contains("retention.compact_after_ms"));
+    assert!(compacted(0, 999).unwrap_err().to_string().contains("or 0 for a day"));
 }
 
 fn any_held() -> impl Strategy<Value = RetentionInput> {

@@ -9,7 +9,7 @@ use weft_proto::v1::{CircuitBreaker, KeyOwnership, OutlierDetection, Policy, Ret
 pub use pattern::{CallTarget, MethodPattern, PatternError};
 pub use status::{Outcome, ResponseStatus, RetryStatuses, UnknownStatus};
 pub(crate) use subset::selects;
-pub use subset::{in_subset, parse_subset, subset_name, subsets};
+pub use subset::{SubsetError, in_subset, parse_subset, subset_name, subsets};
 
 use crate::registry::Service;
 

@@ -7,6 +7,17 @@ use weft_proto::v1::{Policy, Subset};
 
 use crate::registry::names::shown;
 
+/// A malformed subset. The message includes the remedy.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct SubsetError(String);
+
+impl From<SubsetError> for String {
+    fn from(error: SubsetError) -> String {
+        error.to_string()
+    }
+}
+
 /// Formats a subset as `version=v2,track=stable`.
 pub fn subset_name(subset: &Subset) -> String {
     let entries: Vec<String> = subset.metadata.iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -17,14 +28,21 @@ pub fn subset_name(subset: &Subset) -> String {
 ///
 /// # Errors
 /// Returns a message with the remedy if an entry is malformed or a name is repeated.
-pub fn parse_subset(text: &str) -> Result<Subset, String> {
+pub fn parse_subset(text: &str) -> Result<Subset, SubsetError> {
     let mut metadata = BTreeMap::new();
     for entry in text.split(',') {
         let Some((name, value)) = entry.split_once('=').filter(|(name, _)| !name.is_empty()) else {
-            return Err(format!("{} is not a subset: use NAME=VALUE, with commas between entries", shown(text)));
+            return Err(SubsetError(format!(
+                "{} is not a subset: use NAME=VALUE, with commas between entries",
+                shown(text)
+            )));
         };
         if metadata.insert(name.to_owned(), value.to_owned()).is_some() {
-            return Err(format!("the subset {} has {} twice: give each name once", shown(text), shown(name)));
+            return Err(SubsetError(format!(
+                "the subset {} has {} twice: give each name once",
+                shown(text),
+                shown(name)
+            )));
         }
     }
     Ok(Subset { metadata })

@@ -16,6 +16,17 @@ pub const HANDLE: &str = "Handle";
 /// The method of `weft.v1.EventHandler` that takes a batch.
 pub const HANDLE_BATCH: &str = "HandleBatch";
 
+/// An invalid handler. The message names the problem and the remedy.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct HandlerError(String);
+
+impl From<HandlerError> for String {
+    fn from(error: HandlerError) -> String {
+        error.to_string()
+    }
+}
+
 impl State {
     /// Returns the groups that have a handler, by ID, without scanning the others.
     pub fn handled_groups(&self) -> impl Iterator<Item = (&GroupRecord, &HandlerRecord)> {
@@ -55,33 +66,33 @@ impl State {
 ///
 /// # Errors
 /// A sentence that names the problem and the remedy.
-pub fn check_handler(handler: &HandlerRecord) -> Result<(), String> {
+pub fn check_handler(handler: &HandlerRecord) -> Result<(), HandlerError> {
     if is_webhook(&handler.service) {
-        Webhook::read(&handler.service)?;
+        Webhook::read(&handler.service).map_err(|wrong| HandlerError(wrong.to_string()))?;
         return match handler.method == HANDLE {
             true => Ok(()),
-            false => Err(format!("a webhook has no method: omit {}", names::shown(&handler.method))),
+            false => Err(HandlerError(format!("a webhook has no method: omit {}", names::shown(&handler.method)))),
         };
     }
     if handler.structured {
         let service = names::shown(&handler.service);
-        return Err(format!("structured applies only to webhooks, and {service} is a service: omit it"));
+        return Err(HandlerError(format!("structured applies only to webhooks, and {service} is a service: omit it")));
     }
     names::check_service("service", &handler.service).map_err(|wrong| match handler.service.contains(':') {
-        true => format!("{wrong}; a webhook begins with http:// or https://"),
-        false => wrong,
+        true => HandlerError(format!("{wrong}; a webhook begins with http:// or https://")),
+        false => HandlerError(wrong.to_string()),
     })?;
     if handler.service.starts_with(names::HTTP) {
-        return Err(format!(
+        return Err(HandlerError(format!(
             "{:?} is an HTTP service: a handler must be a gRPC service, a Thrift service or a webhook",
             handler.service
-        ));
+        )));
     }
     match handler.method.as_str() {
         HANDLE | HANDLE_BATCH => Ok(()),
-        other => Err(format!(
+        other => Err(HandlerError(format!(
             "{} is not a method of weft.v1.EventHandler: use {HANDLE} or {HANDLE_BATCH}",
             names::shown(other)
-        )),
+        ))),
     }
 }

@@ -52,7 +52,7 @@ use weft_proto::v1::Role;
 pub use access::{ADMIN, check_principal};
 pub use codec::StateError;
 pub use groups::dead_letter_topic;
-pub use handlers::{HANDLE, HANDLE_BATCH, check_handler};
+pub use handlers::{HANDLE, HANDLE_BATCH, HandlerError, check_handler};
 pub use level::{BACKUPS, COMPRESSION, DECLARED_SERVICES, EXTENDED_EVENTS, IDS, KAFKA, THRIFT_CLIENT_INFO, command};
 pub use nodes::{gossips, holds_replicas, is_present, own_record, start_of};
 pub use release_1::{effective_ack_deadline_ms, migrate_group, stored_group_settings};
@@ -63,7 +63,7 @@ pub use services::{
 };
 pub(crate) use shards::rebuilding_node;
 pub use slots::SlotSettings;
-pub use webhook::Webhook;
+pub use webhook::{Webhook, WebhookError};
 
 use weft_cluster_base::ids::{
     GroupId, InstanceId, LogPosition, Millis, NodeId, PartitionId, RaftGroup, ScheduleId, ShardId, TopicId,

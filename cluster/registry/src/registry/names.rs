@@ -27,6 +27,17 @@ pub const THRIFT_OWN: &str = "thrift:Weft";
 /// Maximum number of characters of an invalid value that an error message quotes.
 const SHOWN_CHARS_MAX: usize = 64;
 
+/// An invalid name, route, address or topic setting. The message names the problem and the rule.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct CheckError(String);
+
+impl From<CheckError> for String {
+    fn from(error: CheckError) -> String {
+        error.to_string()
+    }
+}
+
 /// Returns "default" for an empty namespace, and any other unchanged.
 pub fn namespace_or_default(namespace: &str) -> &str {
     if namespace.is_empty() { NAMESPACE_DEFAULT } else { namespace }
@@ -43,21 +54,21 @@ pub fn shown(text: &str) -> String {
 ///
 /// # Errors
 /// A sentence that names the problem and the rule.
-pub fn check(kind: &str, name: &str) -> Result<(), String> {
+pub fn check(kind: &str, name: &str) -> Result<(), CheckError> {
     const RULE: &str = "use 1 to 128 characters of a-z A-Z 0-9 . _ - and begin with a letter or digit";
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     if name.is_empty() {
-        return Err(format!("the {kind} name is empty: {RULE}"));
+        return Err(CheckError(format!("the {kind} name is empty: {RULE}")));
     }
     let chars = name.chars().count();
     if chars > NAME_CHARS_MAX {
-        return Err(format!("the {kind} name has {chars} characters: {RULE}"));
+        return Err(CheckError(format!("the {kind} name has {chars} characters: {RULE}")));
     }
     if let Some(wrong) = name.chars().find(|c| !allowed(*c)) {
-        return Err(format!("the {kind} name {name:?} contains {wrong:?}: {RULE}"));
+        return Err(CheckError(format!("the {kind} name {name:?} contains {wrong:?}: {RULE}")));
     }
     if !name.starts_with(|c: char| c.is_ascii_alphanumeric()) {
-        return Err(format!("the {kind} name {name:?} does not begin with a letter or digit: {RULE}"));
+        return Err(CheckError(format!("the {kind} name {name:?} does not begin with a letter or digit: {RULE}")));
     }
     Ok(())
 }
@@ -67,21 +78,23 @@ pub fn check(kind: &str, name: &str) -> Result<(), String> {
 ///
 /// # Errors
 /// A sentence that names the problem and the rule.
-pub fn check_topic(kind: &str, name: &str) -> Result<(), String> {
+pub fn check_topic(kind: &str, name: &str) -> Result<(), CheckError> {
     const RULE: &str = "use 1 to 249 characters of a-z A-Z 0-9 . _ -";
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     if name.is_empty() {
-        return Err(format!("the {kind} name is empty: {RULE}"));
+        return Err(CheckError(format!("the {kind} name is empty: {RULE}")));
     }
     let chars = name.chars().count();
     if chars > TOPIC_NAME_CHARS_MAX {
-        return Err(format!("the {kind} name has {chars} characters: {RULE}"));
+        return Err(CheckError(format!("the {kind} name has {chars} characters: {RULE}")));
     }
     if let Some(wrong) = name.chars().find(|c| !allowed(*c)) {
-        return Err(format!("the {kind} name {name:?} contains {wrong:?}: {RULE}"));
+        return Err(CheckError(format!("the {kind} name {name:?} contains {wrong:?}: {RULE}")));
     }
     if matches!(name, "." | "..") {
-        return Err(format!("the {kind} name {name:?} is reserved, because it cannot be part of a URL: use another"));
+        return Err(CheckError(format!(
+            "the {kind} name {name:?} is reserved, because it cannot be part of a URL: use another"
+        )));
     }
     Ok(())
 }
@@ -97,18 +110,18 @@ pub fn is_extended_topic(name: &str) -> bool {
 ///
 /// # Errors
 /// A sentence that names the problem and the rule.
-pub fn check_service(kind: &str, name: &str) -> Result<(), String> {
+pub fn check_service(kind: &str, name: &str) -> Result<(), CheckError> {
     const RULE: &str = "use 1 to 255 characters of a-z A-Z 0-9 . _ - and begin with a letter or digit";
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     let plain = [THRIFT, HTTP].iter().find_map(|prefix| name.strip_prefix(*prefix)).unwrap_or(name);
     let begins = plain.starts_with(|c: char| c.is_ascii_alphanumeric());
     if !begins || name.len() > SERVICE_CHARS_MAX || !plain.chars().all(allowed) {
-        return Err(format!("the {kind} name {} is not allowed: {RULE}", shown(name)));
+        return Err(CheckError(format!("the {kind} name {} is not allowed: {RULE}", shown(name))));
     }
     match ["weft.v1.", "grpc.health.", "grpc.reflection."].iter().find(|own| name.starts_with(**own)) {
-        Some(own) => {
-            Err(format!("the {kind} name {name:?} is not allowed: names that begin with {own} are reserved for Weft"))
-        }
+        Some(own) => Err(CheckError(format!(
+            "the {kind} name {name:?} is not allowed: names that begin with {own} are reserved for Weft"
+        ))),
         None => Ok(()),
     }
 }
@@ -135,8 +148,8 @@ pub fn is_own_path(path: &str) -> bool {
 ///
 /// # Errors
 /// A sentence that names the problem and the rule.
-pub fn check_http_route(route: &str) -> Result<String, String> {
-    let reject = |rule: &str| Err(format!("the route {} is not allowed: {rule}", shown(route)));
+pub fn check_http_route(route: &str) -> Result<String, CheckError> {
+    let reject = |rule: &str| Err(CheckError(format!("the route {} is not allowed: {rule}", shown(route))));
     let Some(rest) = route.strip_prefix("http://").filter(|_| route.len() <= SERVICE_CHARS_MAX) else {
         return reject("write http://HOST/PATH with at most 255 characters, and * for any host");
     };
@@ -164,11 +177,11 @@ pub fn check_http_route(route: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// A sentence that names the problem and the rule.
-pub fn check_address(address: &str) -> Result<(), String> {
+pub fn check_address(address: &str) -> Result<(), CheckError> {
     const RULE: &str = "use a host:port that the home node can reach, such as 10.0.0.7:8080 or [fd00::7]:8080";
     match host_and_port(address).filter(|_| address.len() <= 255) {
         Some(_) => Ok(()),
-        None => Err(format!("the address {} is not allowed: {RULE}", shown(address))),
+        None => Err(CheckError(format!("the address {} is not allowed: {RULE}", shown(address)))),
     }
 }
 
@@ -176,12 +189,12 @@ pub fn check_address(address: &str) -> Result<(), String> {
 ///
 /// # Errors
 /// A sentence that names the allowed range.
-pub fn check_dedup_window(ms: u32) -> Result<(), String> {
+pub fn check_dedup_window(ms: u32) -> Result<(), CheckError> {
     match ms {
         0..=DEDUP_WINDOW_MS_MAX => Ok(()),
-        _ => Err(format!(
+        _ => Err(CheckError(format!(
             "dedup_window_ms is {ms}: use up to {DEDUP_WINDOW_MS_MAX} (one day), or 0 to disable deduplication"
-        )),
+        ))),
     }
 }
 
@@ -189,12 +202,12 @@ pub fn check_dedup_window(ms: u32) -> Result<(), String> {
 ///
 /// # Errors
 /// A sentence that names the allowed range.
-pub fn check_topic_sizes(partitions: u32, event_bytes_max: u32) -> Result<(), String> {
+pub fn check_topic_sizes(partitions: u32, event_bytes_max: u32) -> Result<(), CheckError> {
     if !(1..=PARTITIONS_MAX).contains(&partitions) {
-        return Err(format!("partitions is {partitions}: use 1 to {PARTITIONS_MAX}"));
+        return Err(CheckError(format!("partitions is {partitions}: use 1 to {PARTITIONS_MAX}")));
     }
     if !(1..=EVENT_BYTES_MAX).contains(&event_bytes_max) {
-        return Err(format!("event_bytes_max is {event_bytes_max}: use 1 to {EVENT_BYTES_MAX} (8 MiB)"));
+        return Err(CheckError(format!("event_bytes_max is {event_bytes_max}: use 1 to {EVENT_BYTES_MAX} (8 MiB)")));
     }
     Ok(())
 }

@@ -15,17 +15,31 @@ pub struct Webhook {
     pub address: String,
 }
 
+/// An invalid webhook URL. The message names the problem and the rule, and omits credentials.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct WebhookError(String);
+
+impl From<WebhookError> for String {
+    fn from(error: WebhookError) -> String {
+        error.to_string()
+    }
+}
+
 impl Webhook {
     /// Reads `https://host[:port][/path][?query]`, or the same with `http`.
     ///
     /// # Errors
     /// A sentence that names the problem and the rule.
-    pub fn read(url: &str) -> Result<Webhook, String> {
+    pub fn read(url: &str) -> Result<Webhook, WebhookError> {
         const RULE: &str =
             "use https://host/path without user, password or fragment, and percent-encode non-ASCII characters";
-        let wrong = || format!("the webhook {} is not allowed: {RULE}", shown(&redact_url(url)));
+        let wrong = || WebhookError(format!("the webhook {} is not allowed: {RULE}", shown(&redact_url(url))));
         if url.len() > WEBHOOK_BYTES_MAX {
-            return Err(format!("the webhook's URL has {} bytes: use at most {WEBHOOK_BYTES_MAX}", url.len()));
+            return Err(WebhookError(format!(
+                "the webhook's URL has {} bytes: use at most {WEBHOOK_BYTES_MAX}",
+                url.len()
+            )));
         }
         // The characters of RFC 3986 §2, without `#`.
         let allowed = |c: char| c.is_ascii_alphanumeric() || "-._~:/?[]@!$&'()*+,;=%".contains(c);
@@ -77,7 +91,7 @@ mod tests {
         ] {
             assert!(Webhook::read(wrong).is_err(), "{wrong}");
         }
-        let refused = Webhook::read("https://u:5ec2e7@h/x?key=5ec2e7").expect_err("it has a password");
+        let refused = Webhook::read("https://u:5ec2e7@h/x?key=5ec2e7").expect_err("it has a password").to_string();
         assert!(refused.contains("@h/x") && !refused.contains("5ec2e7"), "{refused}");
     }
 }

@@ -110,7 +110,7 @@ impl WebhookClient {
     pub(super) async fn handle(&self, invocation: Invocation, trace: &Trace) -> Result<HandleResponse, InvokeError> {
         let Invocation { handler, request, deadline, pauses, .. } = invocation;
         let failed = |reason: String| InvokeError { sent: true, reason };
-        let Webhook { address, .. } = Webhook::read(&handler.service).map_err(failed)?;
+        let Webhook { address, .. } = Webhook::read(&handler.service).map_err(|wrong| failed(wrong.to_string()))?;
         let post = request::post(&handler, &request, trace, &self.origin).map_err(failed)?;
         let (head, body) = self.exchange(&address, post, deadline).await?.into_parts();
         let now = UNIX_EPOCH + Duration::from_millis(u64::try_from(self.host.wall().0).unwrap_or_default());

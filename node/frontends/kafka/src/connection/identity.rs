@@ -70,7 +70,7 @@ impl<'a> Identity<'a> {
         let SaslCredentials { token, namespace } =
             mechanism.parse(message).map_err(|malformed| self.reject(malformed.to_string()))?;
         let namespace = namespace.unwrap_or(&self.frontend.config.namespace);
-        names::check("namespace", namespace).map_err(|reason| self.reject(reason))?;
+        names::check("namespace", namespace).map_err(|reason| self.reject(reason.to_string()))?;
 
         if let Some(refresh) = access.key_refresh(Some(token)) {
             refresh.await;
