@@ -107,7 +107,7 @@ async fn get(host: &Arc<dyn Host>, url: &Uri, config: &JwtConfig) -> Result<Byte
 async fn roots(host: &Arc<dyn Host>, tls_ca: PathBuf) -> Result<RootCertStore, String> {
     let disk = host.disk();
     host.run_blocking(move || match tls_ca.as_os_str().is_empty() {
-        true => weft_tls::system_roots(),
+        true => weft_tls::system_roots().map_err(|error| error.to_string()),
         false => weft_tls::roots(&*disk, &tls_ca).map_err(|error| format!("access.jwt.tls_ca: {error}")),
     })
     .await

@@ -56,7 +56,8 @@ impl ServerTls {
         alpn: &'static [&'static [u8]],
     ) -> Result<ServerTls, PkiError> {
         let credentials = load_server(&*host.disk(), &files)?;
-        let config = server(&host, &credentials, files.client_auth(), alpn).map_err(PkiError::Invalid)?;
+        let config = server(&host, &credentials, files.client_auth(), alpn)
+            .map_err(|error| PkiError::Invalid(error.to_string()))?;
         let initial = credentials.certificate();
         Ok(ServerTls { host, files, alpn, config: RwLock::new(Arc::new(config)), initial })
     }
@@ -108,7 +109,8 @@ impl ServerTls {
     }
 
     fn renew(&self, credentials: &Credentials) -> Result<(), String> {
-        *self.config.write() = Arc::new(server(&self.host, credentials, self.files.client_auth(), self.alpn)?);
+        let config = server(&self.host, credentials, self.files.client_auth(), self.alpn);
+        *self.config.write() = Arc::new(config.map_err(|error| error.to_string())?);
         Ok(())
     }
 }

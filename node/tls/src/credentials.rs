@@ -129,35 +129,40 @@ pub fn credentials(ca_pem: &str, issued: &IssuedCertificate) -> Result<Credentia
     build(ca_pem, &issued.cert_pem, &issued.key_pem).map_err(|(_, reason)| PkiError::Invalid(reason))
 }
 
+/// The reason why trust anchors cannot be loaded. For PEM text, it is a phrase that follows the name of the text's source.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct RootsError(String);
+
 /// Loads the trust anchors in a PEM file, which may be CAs or self-signed server certificates.
 ///
 /// # Errors
 /// Fails if the file is missing or invalid.
 pub fn roots(disk: &dyn Disk, file: &Path) -> Result<RootCertStore, PkiError> {
-    roots_in(&read_pem(disk, file, "")?).map_err(|reason| file_error(file, reason))
+    roots_in(&read_pem(disk, file, "")?).map_err(|reason| file_error(file, reason.to_string()))
 }
 
 /// Like [`roots`], from PEM text.
 ///
 /// # Errors
 /// Fails if the text has no certificate, or an invalid one.
-pub fn roots_in(pem: &str) -> Result<RootCertStore, String> {
-    trust_store(certificates(pem)?)
+pub fn roots_in(pem: &str) -> Result<RootCertStore, RootsError> {
+    certificates(pem).and_then(trust_store).map_err(RootsError)
 }
 
 /// Loads the system's trust store. This reads files, so it must not run on an async worker.
 ///
 /// # Errors
 /// Fails if the store has no usable certificate.
-pub fn system_roots() -> Result<RootCertStore, String> {
+pub fn system_roots() -> Result<RootCertStore, RootsError> {
     let found = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();
     // System stores often contain a few unparsable certificates, which are skipped.
     roots.add_parsable_certificates(found.certs);
     match (roots.is_empty(), found.errors.first()) {
         (false, _) => Ok(roots),
-        (true, None) => Err("the system trust store has no CA certificates".into()),
-        (true, Some(error)) => Err(format!("the system trust store cannot be read: {error}")),
+        (true, None) => Err(RootsError("the system trust store has no CA certificates".into())),
+        (true, Some(error)) => Err(RootsError(format!("the system trust store cannot be read: {error}"))),
     }
 }
 

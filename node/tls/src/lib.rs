@@ -33,13 +33,13 @@ pub use authority::{Authority, IssuedCertificate, KeyAlgorithm};
 pub use client_certificate::ClientCertificate;
 pub use config::{ServerTlsConfig, TlsConfig};
 pub use credentials::{
-    Certificate, Credentials, check, credentials, load, load_server, name_of, roots, roots_in, server_file_errors,
-    system_roots, unreadable_files, verify,
+    Certificate, Credentials, RootsError, check, credentials, load, load_server, name_of, roots, roots_in,
+    server_file_errors, system_roots, unreadable_files, verify,
 };
 pub use metrics::CertificateMetrics;
 pub use prefixed_io::PrefixedIo;
 pub use rollover::Rollover;
-pub use rustls_config::{ClientAuth, HTTP1, HTTP2, HostClock, client, provider, server};
+pub use rustls_config::{ClientAuth, HTTP1, HTTP2, HostClock, RustlsConfigError, client, provider, server};
 pub use watch::watch;
 
 /// The longest node name, as in DNS.

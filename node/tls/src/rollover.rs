@@ -155,7 +155,7 @@ impl<'a> Rollover<'a> {
     fn trusted_cas(&self) -> Result<Vec<String>, PkiError> {
         let file = self.at("ca.pem");
         let text = read_pem(&*self.host.disk(), &file, HINT)?;
-        roots_in(&text).map_err(|reason| file_error(&file, reason))?;
+        roots_in(&text).map_err(|reason| file_error(&file, reason.to_string()))?;
         Ok(blocks(&text))
     }
 
@@ -226,7 +226,7 @@ fn alternative_names(cert: &CertificateDer<'_>, name: &str) -> (Vec<String>, Vec
 }
 
 fn id_of(pem: &str) -> Result<String, PkiError> {
-    let roots = roots_in(pem).map_err(PkiError::Invalid)?;
+    let roots = roots_in(pem).map_err(|reason| PkiError::Invalid(reason.to_string()))?;
     Ok(roots.roots.first().map(authority_id).unwrap_or_default())
 }
 

@@ -35,6 +35,11 @@ pub enum ClientAuth {
     RequiredWithTls13,
 }
 
+/// The reason why rustls rejected a configuration.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct RustlsConfigError(String);
+
 /// Builds a server configuration that presents `credentials`. It selects the first protocol in `alpn` that the client
 /// offers.
 ///
@@ -45,25 +50,25 @@ pub fn server(
     credentials: &Credentials,
     clients: ClientAuth,
     alpn: &[&[u8]],
-) -> Result<ServerConfig, String> {
+) -> Result<ServerConfig, RustlsConfigError> {
     let builder = ServerConfig::builder_with_details(provider(), Arc::new(HostClock(host.clone())));
     let builder = match clients {
-        ClientAuth::Disabled => builder.with_protocol_versions(VERSIONS).map_err(text)?.with_no_client_auth(),
+        ClientAuth::Disabled => builder.with_protocol_versions(VERSIONS).map_err(rejected)?.with_no_client_auth(),
         ClientAuth::Requested { optional } => {
             let verifier = WebPkiClientVerifier::builder_with_provider(credentials.roots.clone(), provider());
             let verifier = if optional { verifier.allow_unauthenticated() } else { verifier };
-            let builder = builder.with_protocol_versions(VERSIONS).map_err(text)?;
-            builder.with_client_cert_verifier(verifier.build().map_err(text)?)
+            let builder = builder.with_protocol_versions(VERSIONS).map_err(rejected)?;
+            builder.with_client_cert_verifier(verifier.build().map_err(rejected)?)
         }
         ClientAuth::RequiredWithTls13 => {
             let verifier = WebPkiClientVerifier::builder_with_provider(credentials.roots.clone(), provider());
-            let builder = builder.with_protocol_versions(&[&TLS13]).map_err(text)?;
-            builder.with_client_cert_verifier(verifier.build().map_err(text)?)
+            let builder = builder.with_protocol_versions(&[&TLS13]).map_err(rejected)?;
+            builder.with_client_cert_verifier(verifier.build().map_err(rejected)?)
         }
     };
     let chain = credentials.chain.clone();
     let key = credentials.key.clone_key();
-    let mut config = builder.with_single_cert(chain, key).map_err(text)?;
+    let mut config = builder.with_single_cert(chain, key).map_err(rejected)?;
     config.alpn_protocols = owned(alpn);
     Ok(config)
 }
@@ -72,9 +77,13 @@ pub fn server(
 ///
 /// # Errors
 /// Fails if the crypto provider does not support the TLS versions.
-pub fn client(host: &Arc<dyn Host>, roots: Arc<RootCertStore>, alpn: &[&[u8]]) -> Result<ClientConfig, String> {
+pub fn client(
+    host: &Arc<dyn Host>,
+    roots: Arc<RootCertStore>,
+    alpn: &[&[u8]],
+) -> Result<ClientConfig, RustlsConfigError> {
     let builder = ClientConfig::builder_with_details(provider(), Arc::new(HostClock(host.clone())));
-    let builder = builder.with_protocol_versions(VERSIONS).map_err(text)?;
+    let builder = builder.with_protocol_versions(VERSIONS).map_err(rejected)?;
     let mut config = builder.with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols = owned(alpn);
     Ok(config)
@@ -111,6 +120,6 @@ fn owned(alpn: &[&[u8]]) -> Vec<Vec<u8>> {
     alpn.iter().map(|name| name.to_vec()).collect()
 }
 
-fn text(error: impl ToString) -> String {
-    error.to_string()
+fn rejected(error: impl ToString) -> RustlsConfigError {
+    RustlsConfigError(error.to_string())
 }

@@ -153,7 +153,8 @@ impl Dialer {
             AppProtocol::Http1 => &[weft_tls::HTTP1],
             AppProtocol::Other => &[],
         };
-        let mut config = weft_tls::client(&self.host, self.trusted_roots(endpoint)?, alpn)?;
+        let mut config =
+            weft_tls::client(&self.host, self.trusted_roots(endpoint)?, alpn).map_err(|error| error.to_string())?;
         if let Some(certificate) = &self.certificate {
             config.client_auth_cert_resolver = certificate.clone();
         }

@@ -69,7 +69,7 @@ impl Connector {
 /// Returns a message that names `handlers.webhook_tls_ca` if they cannot be loaded.
 pub fn roots(host: &dyn Host, tls_ca: &Path) -> Result<RootCertStore, String> {
     let roots = match tls_ca.as_os_str().is_empty() {
-        true => weft_tls::system_roots(),
+        true => weft_tls::system_roots().map_err(|error| error.to_string()),
         false => weft_tls::roots(&*host.disk(), tls_ca).map_err(|error| error.to_string()),
     };
     roots.map_err(|error| format!("handlers.webhook_tls_ca: {error}"))
