@@ -39,7 +39,7 @@ pub use config::{LogConfig, LogFormat, TelemetryConfig};
 pub use export::start as start_tracer;
 pub use labels::{LabelLimiter, OTHER};
 pub use log::check_filter;
-pub use log::{LogLevels, start as start_log};
+pub use log::{LogError, LogLevels, start as start_log};
 pub use process::ProcessMetrics;
 pub use trace::{SpanKind, TRACEPARENT, TRACESTATE, TraceSpan, Tracer, trace_of};
 

@@ -10,6 +10,17 @@ use super::log_escape::EscapedFields;
 use super::log_limit::LogRateLimiter;
 use super::log_targets::with_current_targets;
 
+/// The reason why the logger cannot be installed or a filter cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct LogError(String);
+
+impl From<LogError> for String {
+    fn from(error: LogError) -> String {
+        error.to_string()
+    }
+}
+
 /// Installs the process-wide logger, and returns a handle for changing its levels.
 ///
 /// Call it once, from `main`, inside the runtime.
@@ -17,7 +28,7 @@ use super::log_targets::with_current_targets;
 /// # Errors
 /// Returns a message if the filter is invalid or a logger is already installed.
 #[allow(clippy::disallowed_methods, reason = "the log is the process's, and no simulated node has one")]
-pub fn start(config: &LogConfig) -> Result<LogLevels, String> {
+pub fn start(config: &LogConfig) -> Result<LogLevels, LogError> {
     let (filter, levels) = reload::Layer::new(filter(&config.filter)?);
     let colours = std::io::stderr().is_terminal();
     let lines = tracing_subscriber::fmt::layer().with_ansi(colours).with_writer(std::io::stderr);
@@ -27,7 +38,7 @@ pub fn start(config: &LogConfig) -> Result<LogLevels, String> {
         LogFormat::Text => log.with(lines.fmt_fields(EscapedFields)).try_init(),
         LogFormat::Json => log.with(lines.json().flatten_event(true).with_ansi(false)).try_init(),
     };
-    started.map_err(|error| format!("cannot initialize logging: {error}"))?;
+    started.map_err(|error| LogError(format!("cannot initialize logging: {error}")))?;
     tokio::spawn(repeats.run());
     Ok(LogLevels(levels))
 }
@@ -41,8 +52,8 @@ impl LogLevels {
     ///
     /// # Errors
     /// Returns a message that names `log.filter` if the filter is invalid.
-    pub fn set(&self, text: &str) -> Result<(), String> {
-        self.0.reload(filter(text)?).map_err(|error| format!("log.filter: {error}"))
+    pub fn set(&self, text: &str) -> Result<(), LogError> {
+        self.0.reload(filter(text)?).map_err(|error| LogError(format!("log.filter: {error}")))
     }
 }
 
@@ -50,7 +61,7 @@ impl LogLevels {
 ///
 /// # Errors
 /// Returns a message that names `log.filter` if the filter is invalid.
-pub fn check_filter(text: &str) -> Result<(), String> {
+pub fn check_filter(text: &str) -> Result<(), LogError> {
     filter(text).map(drop)
 }
 
@@ -58,9 +69,9 @@ pub fn check_filter(text: &str) -> Result<(), String> {
 /// this target in the filter.
 const QUIET: &str = "h2::proto::ping_pong=error";
 
-fn filter(text: &str) -> Result<EnvFilter, String> {
+fn filter(text: &str) -> Result<EnvFilter, LogError> {
     EnvFilter::try_new(format!("{QUIET},{}", with_current_targets(text))).map_err(|error| {
-        format!("log.filter: `{text}` is invalid ({error}); use levels like `info` or `info,weft_raft=debug`")
+        LogError(format!("log.filter: `{text}` is invalid ({error}); use levels like `info` or `info,weft_raft=debug`"))
     })
 }
 
@@ -111,7 +122,7 @@ mod tests {
     #[test]
     fn a_filter_is_checked() {
         assert!(filter(&LogConfig::default().filter).is_ok());
-        let error = filter("weft=loud").expect_err("no such level");
+        let error = filter("weft=loud").expect_err("no such level").to_string();
         assert!(error.contains("log.filter: `weft=loud`"), "{error}");
     }
 
