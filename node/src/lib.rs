@@ -182,7 +182,8 @@ impl Node {
 /// unprotected client port.
 pub fn unusable_files(config: &Config, host: &Arc<dyn Host>) -> Vec<String> {
     let webhook_ca = &config.handlers.webhook_tls_ca;
-    let mut errors: Vec<String> = Dialer::new(host.clone(), &config.calls.tls_ca).err().into_iter().collect();
+    let mut errors: Vec<String> = Vec::new();
+    errors.extend(Dialer::new(host.clone(), &config.calls.tls_ca).err().map(|error| error.to_string()));
     if !webhook_ca.as_os_str().is_empty() {
         errors.extend(weft_control::handlers::roots(&**host, webhook_ca).err());
     }

@@ -195,7 +195,7 @@ async fn open_dialer(context: NodeContext<'_>) -> Result<Dialer> {
         metrics.register(|registry| certificate.register(registry));
         tasks.spawn("calls certificate", certificate.clone().watch(host.clone(), reload.clone()));
     }
-    Ok(dialer.map_err(anyhow::Error::msg)?.with_certificate(certificate))
+    Ok(dialer?.with_certificate(certificate))
 }
 
 /// Starts the instance manager, registers the instances in the configuration, and starts Kubernetes service discovery

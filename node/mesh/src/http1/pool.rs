@@ -100,6 +100,7 @@ impl Http1Pool {
         let config = &self.shared.config;
         let within = config.connect_timeout;
         let opened = timeout(within, self.shared.dialer.open(&self.endpoint, AppProtocol::Http1)).await;
+        let opened = opened.map(|dialed| dialed.map_err(String::from));
         match opened.unwrap_or_else(|_| Err(format!("no connection within {within:?}"))) {
             Ok(opened) => {
                 metrics.connects.inc();

@@ -111,6 +111,7 @@ impl ThriftPool {
         let shared = &self.shared;
         let within = shared.config.connect_timeout;
         let opened = timeout(within, shared.dialer.open(&self.endpoint, AppProtocol::Other)).await;
+        let opened = opened.map(|dialed| dialed.map_err(String::from));
         let opened = opened.unwrap_or_else(|_| Err(format!("no connection within {within:?}")));
         let io = opened.map_err(|reason| self.unreachable(&reason))?.io;
         shared.metrics.connects.inc();

@@ -55,6 +55,22 @@ pub struct Dialer {
     thrift_formats: thrift::DetectedFormats,
 }
 
+/// The reason why the file in `calls.tls_ca` cannot be loaded.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct CaFileError(String);
+
+/// The reason why a connection cannot be opened or secured. No request was sent, so a retry is safe.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct DialError(String);
+
+impl From<DialError> for String {
+    fn from(error: DialError) -> String {
+        error.to_string()
+    }
+}
+
 impl InstanceEndpoint {
     /// Returns the endpoint of an instance.
     pub fn of(instance: &InstanceRecord) -> InstanceEndpoint {
@@ -97,10 +113,12 @@ impl Dialer {
     ///
     /// # Errors
     /// Returns a message that names `calls.tls_ca` if the file cannot be loaded.
-    pub fn new(host: Arc<dyn Host>, tls_ca: &Path) -> Result<Dialer, String> {
+    pub fn new(host: Arc<dyn Host>, tls_ca: &Path) -> Result<Dialer, CaFileError> {
         let roots = match tls_ca.as_os_str().is_empty() {
             true => RootCertStore::empty(),
-            false => weft_tls::roots(&*host.disk(), tls_ca).map_err(|error| format!("calls.tls_ca: {error}"))?,
+            false => {
+                weft_tls::roots(&*host.disk(), tls_ca).map_err(|error| CaFileError(format!("calls.tls_ca: {error}")))?
+            }
         };
         Ok(Dialer::with_roots(host, roots))
     }
@@ -124,8 +142,8 @@ impl Dialer {
     ///
     /// # Errors
     /// Returns a message if the lookup, the connection or the TLS handshake fails.
-    pub async fn open(&self, endpoint: &InstanceEndpoint, protocol: AppProtocol) -> Result<Connection, String> {
-        let Connection { io, remote } = self.host.connect_to(&endpoint.address).await?;
+    pub async fn open(&self, endpoint: &InstanceEndpoint, protocol: AppProtocol) -> Result<Connection, DialError> {
+        let Connection { io, remote } = self.host.connect_to(&endpoint.address).await.map_err(DialError)?;
         let io = if endpoint.tls { self.secure(io, endpoint, protocol).await? } else { io };
         Ok(Connection { io, remote })
     }
@@ -147,19 +165,20 @@ impl Dialer {
         io: Box<dyn Io>,
         endpoint: &InstanceEndpoint,
         protocol: AppProtocol,
-    ) -> Result<Box<dyn Io>, String> {
+    ) -> Result<Box<dyn Io>, DialError> {
         let alpn: &[&[u8]] = match protocol {
             AppProtocol::Http2 => &[weft_tls::HTTP2],
             AppProtocol::Http1 => &[weft_tls::HTTP1],
             AppProtocol::Other => &[],
         };
-        let mut config =
-            weft_tls::client(&self.host, self.trusted_roots(endpoint)?, alpn).map_err(|error| error.to_string())?;
+        let roots = self.trusted_roots(endpoint).map_err(DialError)?;
+        let mut config = weft_tls::client(&self.host, roots, alpn).map_err(|error| DialError(error.to_string()))?;
         if let Some(certificate) = &self.certificate {
             config.client_auth_cert_resolver = certificate.clone();
         }
-        let connecting = TlsConnector::from(Arc::new(config)).connect(endpoint.server_name()?, io);
-        Ok(Box::new(connecting.await.map_err(|error| format!("TLS: {error}"))?))
+        let name = endpoint.server_name().map_err(DialError)?;
+        let connecting = TlsConnector::from(Arc::new(config)).connect(name, io);
+        Ok(Box::new(connecting.await.map_err(|error| DialError(format!("TLS: {error}")))?))
     }
 
     /// Returns the CAs trusted for an instance: those it was registered with, or else those of `calls.tls_ca`.

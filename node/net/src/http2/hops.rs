@@ -10,15 +10,27 @@ pub const NAME: HeaderName = HeaderName::from_static("weft-hops");
 /// The largest hop count that the header can hold.
 pub const HOPS_MAX: u32 = 99;
 
+/// An invalid `weft-hops` header. The message includes the remedy.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct HopsError(String);
+
+impl From<HopsError> for String {
+    fn from(error: HopsError) -> String {
+        error.to_string()
+    }
+}
+
 /// Returns a request's hop count, or 0 if the header is absent.
 ///
 /// # Errors
 /// Returns a message if the value is not a number of 1 or 2 digits.
-pub fn read(headers: &HeaderMap) -> Result<u32, String> {
+pub fn read(headers: &HeaderMap) -> Result<u32, HopsError> {
     let Some(value) = headers.get(NAME) else { return Ok(0) };
     let digits = value.to_str().ok().filter(|text| text.len() <= 2 && text.bytes().all(|byte| byte.is_ascii_digit()));
     let count = digits.and_then(|digits| digits.parse().ok());
-    count.ok_or_else(|| format!("{NAME} is not a number of 1 or 2 digits: nodes set this header, so omit it"))
+    count
+        .ok_or_else(|| HopsError(format!("{NAME} is not a number of 1 or 2 digits: nodes set this header, so omit it")))
 }
 
 /// Encodes a hop count as a header value.
@@ -38,7 +50,7 @@ mod tests {
         }
         for wrong in ["", "+1", "-1", "100", "x", " 1"] {
             let headers = HeaderMap::from_iter([(NAME, HeaderValue::from_static(wrong))]);
-            assert!(read(&headers).is_err_and(|error| error.contains("weft-hops")), "{wrong:?}");
+            assert!(read(&headers).is_err_and(|error| error.to_string().contains("weft-hops")), "{wrong:?}");
         }
     }
 }

@@ -13,6 +13,17 @@ pub const NAME: HeaderName = HeaderName::from_static("grpc-timeout");
 /// The largest value that fits in 8 digits.
 const VALUE_MAX: u64 = 99_999_999;
 
+/// An invalid `grpc-timeout` header. The message quotes the value and states the format.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct TimeoutError(String);
+
+impl From<TimeoutError> for String {
+    fn from(error: TimeoutError) -> String {
+        error.to_string()
+    }
+}
+
 /// Returns a request's timeout, or `None` if the header is absent or invalid.
 pub fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
     headers.get(NAME).and_then(|value| read(value).ok())
@@ -22,10 +33,11 @@ pub fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
 ///
 /// # Errors
 /// Returns a message if the value is not 1 to 8 digits followed by a unit.
-pub fn read(value: &HeaderValue) -> Result<Duration, String> {
+pub fn read(value: &HeaderValue) -> Result<Duration, TimeoutError> {
     let bytes = value.as_bytes();
     let shown = || names::shown(&String::from_utf8_lossy(bytes));
-    let invalid = || format!("grpc-timeout is {}: use 1 to 8 digits and one of H, M, S, m, u, n", shown());
+    let invalid =
+        || TimeoutError(format!("grpc-timeout is {}: use 1 to 8 digits and one of H, M, S, m, u, n", shown()));
     let (unit, digits) = bytes.split_last().ok_or_else(invalid)?;
     if digits.is_empty() || digits.len() > 8 || !digits.iter().all(u8::is_ascii_digit) {
         return Err(invalid());
@@ -77,7 +89,7 @@ mod tests {
             assert_eq!(write(timeout), written);
         }
         for text in ["", "S", "1", "123456789S", "-1S", "1 S", "1x", "0x1S"] {
-            let error = read(&HeaderValue::from_static(text)).expect_err("it is refused");
+            let error = read(&HeaderValue::from_static(text)).expect_err("it is refused").to_string();
             assert!(error.contains("digits"), "{error}");
         }
     }

@@ -168,7 +168,8 @@ async fn checked_over_tls<F: Future<Output = ()>>(
     let (here, there) = tokio::io::duplex(64 << 10);
     let dialer = Dialer::new(host, std::path::Path::new("")).expect("no file is named");
     let endpoint = InstanceEndpoint::of(&record);
-    let connecting = dialer.secure(Box::new(here), &endpoint, app_protocol(&record));
+    let connecting =
+        async { dialer.secure(Box::new(here), &endpoint, app_protocol(&record)).await.map_err(String::from) };
     let serving = async {
         if let Ok(io) = acceptor.accept(there).await {
             serve(io).await;

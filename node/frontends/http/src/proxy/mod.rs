@@ -190,7 +190,8 @@ impl ProxyOptions {
         let is_idempotent = [Method::GET, Method::HEAD, Method::OPTIONS, Method::PUT, Method::DELETE].contains(method);
         let idempotent = is_idempotent || text(headers, &IDEMPOTENT) == "true";
         let client = text(headers, &CALLER).to_owned();
-        Ok(ProxyOptions { deadline, idempotent, hops: hops::read(headers).map_err(invalid)?, client })
+        let hops = hops::read(headers).map_err(|wrong| invalid(wrong.to_string()))?;
+        Ok(ProxyOptions { deadline, idempotent, hops, client })
     }
 }
 

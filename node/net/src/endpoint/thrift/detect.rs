@@ -171,6 +171,7 @@ impl Detector<'_> {
     /// Sends `preamble` and one call on a new connection.
     async fn probe(&self, format: &ThriftInstance, preamble: &[u8]) -> Result<Outcome, DetectError> {
         let opened = timeout(PROBE_TIMEOUT, self.dialer.open(self.endpoint, AppProtocol::Other)).await;
+        let opened = opened.map(|dialed| dialed.map_err(String::from));
         let opened = opened.unwrap_or_else(|_| Err(format!("no connection within {PROBE_TIMEOUT:?}")));
         let (mut reader, mut writer) = tokio::io::split(opened.map_err(DetectError::Unreachable)?.io);
         let request = probe::request(format, &self.endpoint.address, self.service, UNKNOWN_METHOD);
