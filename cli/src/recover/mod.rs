@@ -103,10 +103,11 @@ async fn plan_and_apply(
         return Ok(false);
     }
     let surveys = load_surveys(local, command)?;
-    let plan = plan(&surveys).map_err(Failure::failed)?;
+    let plan = plan(&surveys).map_err(|error| Failure::failed(error.to_string()))?;
     // Only the node whose registry replica survives can list the partitions of the lost shards.
     let registry = registry.filter(|_| plan.registry.0 == local.node);
-    let after = registry.map(|state| plan.preview(state)).transpose().map_err(Failure::failed)?;
+    let after =
+        registry.map(|state| plan.preview(state)).transpose().map_err(|error| Failure::failed(error.to_string()))?;
     let lost = registry.map(|state| plan.empty(state)).unwrap_or_default();
     if plan.needless && lost.is_empty() {
         return Err(Failure::failed(

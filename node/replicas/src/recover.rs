@@ -124,31 +124,54 @@ pub struct Plan {
     pub needless: bool,
 }
 
+/// The reason why the surveys do not yield a plan.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PlanError {
+    /// The surveys are from different clusters. Holds the IDs of two of them.
+    #[error("these nodes belong to different clusters: {0:016x} and {1:016x}")]
+    DifferentClusters(u64, u64),
+    /// Two surveys are from one node.
+    #[error("two surveys are from the same node; pass only the newest survey of each node")]
+    DuplicateNode,
+    /// No surveyed node has a replica of the registry.
+    #[error(
+        "none of these nodes has a copy of the registry, which records what the shards contain; add a node that was a registry \
+         voter (see earlier output of `weft cluster members`), or inspect the data with `weft shard dump`"
+    )]
+    NoRegistry,
+    /// The chosen replica of the registry is in no survey.
+    #[error("the registry's replica is not among the surveys")]
+    MissingReplica,
+}
+
+/// The registry's reason for rejecting a recovery.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct PreviewError(String);
+
 /// Computes a plan from the surveys of all surviving nodes. The same surveys give the same plan on every node.
 ///
 /// # Errors
 ///
 /// Fails if the surveys are from different clusters, two are from one node, or none has the registry.
-pub fn plan(surveys: &[Survey]) -> Result<Plan, String> {
+pub fn plan(surveys: &[Survey]) -> Result<Plan, PlanError> {
     let nodes: BTreeSet<NodeId> = surveys.iter().map(|survey| survey.node).collect();
     let clusters: BTreeSet<u64> = surveys.iter().map(|survey| survey.cluster).collect();
     if let [one, other, ..] = clusters.iter().collect::<Vec<_>>()[..] {
-        return Err(format!("these nodes belong to different clusters: {one:016x} and {other:016x}"));
+        return Err(PlanError::DifferentClusters(*one, *other));
     }
     if nodes.len() < surveys.len() {
-        return Err("two surveys are from the same node; pass only the newest survey of each node".into());
+        return Err(PlanError::DuplicateNode);
     }
     let survivors: Vec<Survivor> = surveys.iter().flat_map(|survey| survey.survivors.clone()).collect();
     let fates = plan_groups(&survivors);
     let Some(GroupRecovery::Alone(replica, node)) = fates.get(&RaftGroup::REGISTRY) else {
-        return Err("none of these nodes has a copy of the registry, which records what the shards contain; add a node that was a registry \
-             voter (see earlier output of `weft cluster members`), or inspect the data with `weft shard dump`"
-            .into());
+        return Err(PlanError::NoRegistry);
     };
     let of_registry = survivors.iter().filter(|survivor| survivor.group == RaftGroup::REGISTRY);
     let left: BTreeSet<u64> = of_registry.clone().map(|survivor| survivor.replica).collect();
     let chosen = of_registry.clone().find(|survivor| survivor.replica == *replica);
-    let chosen = chosen.ok_or("the registry's replica is not among the surveys")?;
+    let chosen = chosen.ok_or(PlanError::MissingReplica)?;
     let whole = |(group, fate): (&RaftGroup, &GroupRecovery)| {
         *group == RaftGroup::REGISTRY || matches!(fate, GroupRecovery::Intact(_))
     };
@@ -184,12 +207,12 @@ impl Plan {
     /// # Errors
     ///
     /// Returns the reason if the registry rejects the recovery.
-    pub fn preview(&self, state: &State) -> Result<State, String> {
+    pub fn preview(&self, state: &State) -> Result<State, PreviewError> {
         let mut state = state.clone();
         let at = state.applied().unwrap_or_default();
         let outcome = state.apply(LogPosition { term: at.term, index: at.index + 1 }, &self.entry());
         match outcome.outcome {
-            Some(Outcome::Error(refusal)) => Err(refusal.message),
+            Some(Outcome::Error(refusal)) => Err(PreviewError(refusal.message)),
             _ => Ok(state),
         }
     }
