@@ -18,9 +18,9 @@ use weft_proto::v1::{
 
 pub use schedules::{plan, schedule};
 pub use schemas::{matches_schema, mismatch, next_schema, schema};
-pub use services::check_kind;
+pub use services::{CheckKindError, check_kind};
 pub use services::{configure_service, deregister_instance, register_instance, service};
-pub use thrift::{thrift, thrift_text};
+pub use thrift::{ThriftOptionError, thrift, thrift_text};
 pub use weft_schemas::Origin as SchemaOrigin;
 
 use super::{error, over};

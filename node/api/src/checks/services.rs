@@ -48,18 +48,31 @@ pub fn register_instance(request: RegisterInstanceRequest) -> Result<PutInstance
     })
 }
 
+/// An unknown health check. The message lists the valid forms.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct CheckKindError(String);
+
+impl From<CheckKindError> for String {
+    fn from(error: CheckKindError) -> String {
+        error.to_string()
+    }
+}
+
 /// Parses a health check: `tcp`, `grpc`, `grpc:NAME`, `http:/PATH` or `thrift:METHOD`.
 ///
 /// # Errors
 /// Returns a message that lists the valid forms.
-pub fn check_kind(text: &str) -> Result<Kind, String> {
+pub fn check_kind(text: &str) -> Result<Kind, CheckKindError> {
     match text.split_once(':') {
         None if text == "tcp" => Ok(Kind::Tcp(true)),
         None if text == "grpc" => Ok(Kind::GrpcService(String::new())),
         Some(("grpc", name)) => Ok(Kind::GrpcService(name.to_owned())),
         Some(("http", path)) if path.starts_with('/') => Ok(Kind::HttpPath(path.to_owned())),
         Some(("thrift", method)) if !method.is_empty() => Ok(Kind::ThriftMethod(method.to_owned())),
-        _ => Err(format!("the check {text:?} is unknown: use tcp, grpc, grpc:NAME, http:/PATH or thrift:METHOD")),
+        _ => Err(CheckKindError(format!(
+            "the check {text:?} is unknown: use tcp, grpc, grpc:NAME, http:/PATH or thrift:METHOD"
+        ))),
     }
 }
 

@@ -2,12 +2,23 @@
 
 use weft_proto::v1::{ThriftInstance, ThriftProtocol, ThriftTransport};
 
+/// An unknown Thrift protocol or transport. The message lists the valid options.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ThriftOptionError(String);
+
+impl From<ThriftOptionError> for String {
+    fn from(error: ThriftOptionError) -> String {
+        error.to_string()
+    }
+}
+
 /// Parses comma-separated options in any order, such as `compact,framed` or `binary,http:/calls,multiplexed`. Omitted options are
 /// detected on the first call. `header` together with `http` means THeader inside HTTP.
 ///
 /// # Errors
 /// Returns a message that lists the valid options.
-pub fn thrift(text: &str) -> Result<ThriftInstance, String> {
+pub fn thrift(text: &str) -> Result<ThriftInstance, ThriftOptionError> {
     let mut format = ThriftInstance::default();
     for word in text.split(',').map(str::trim) {
         let (word, path) = word.split_once(':').map_or((word, ""), |(word, path)| (word, path));
@@ -29,10 +40,10 @@ pub fn thrift(text: &str) -> Result<ThriftInstance, String> {
             "multiplexed" => format.multiplexed = true,
             "detect" | "" => {}
             _ => {
-                return Err(format!(
+                return Err(ThriftOptionError(format!(
                     "{word:?} is not a Thrift protocol or transport: use binary, compact or json; framed, \
                      unframed, header or http:/PATH; and optionally multiplexed, separated by commas"
-                ));
+                )));
             }
         }
     }
@@ -72,6 +83,6 @@ mod tests {
         }
         assert_eq!(thrift("http:/a,header"), thrift("header,http:/a"));
         assert_eq!(thrift("framed, compact"), thrift("compact,framed"));
-        assert!(thrift("zlib").is_err_and(|reason| reason.contains("unframed")));
+        assert!(thrift("zlib").is_err_and(|reason| reason.to_string().contains("unframed")));
     }
 }

@@ -26,10 +26,13 @@ pub(super) fn handler(names: &Names, topic: &QualifiedName, handler: v1::Handler
 /// Builds a registration request, parsing its fields as `weft service register` does.
 pub(super) fn registration(service: QualifiedName, instance: Instance) -> Result<v1::RegisterInstanceRequest, Error> {
     let invalid = |message: String| error(ErrorCode::InvalidArgument, message);
-    let kind =
-        (!instance.check.is_empty()).then(|| checks::check_kind(&instance.check)).transpose().map_err(invalid)?;
+    let kind = (!instance.check.is_empty())
+        .then(|| checks::check_kind(&instance.check))
+        .transpose()
+        .map_err(|wrong| invalid(wrong.to_string()))?;
     let is_thrift = service.name.starts_with(THRIFT) || !instance.speaks.is_empty();
-    let thrift = is_thrift.then(|| checks::thrift(&instance.speaks)).transpose().map_err(invalid)?;
+    let thrift =
+        is_thrift.then(|| checks::thrift(&instance.speaks)).transpose().map_err(|wrong| invalid(wrong.to_string()))?;
     Ok(v1::RegisterInstanceRequest {
         service: service.name,
         namespace: service.namespace,
