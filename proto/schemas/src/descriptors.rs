@@ -3,18 +3,23 @@
 use prost_reflect::prost_types::FileDescriptorProto;
 use prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
 
+/// The reason why descriptors cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct PoolError(String);
+
 /// Builds a descriptor pool whose messages are safe to decode.
 ///
 /// # Errors
 /// The files are inconsistent, have a malformed map entry, or use editions, which are not supported.
-pub fn pool(files: Vec<FileDescriptorProto>) -> Result<DescriptorPool, String> {
+pub fn pool(files: Vec<FileDescriptorProto>) -> Result<DescriptorPool, PoolError> {
     if let Some(file) = files.iter().find(|file| !matches!(file.syntax(), "" | "proto2" | "proto3")) {
-        return Err(format!("{} has the syntax {:?}: use proto2 or proto3", file.name(), file.syntax()));
+        return Err(PoolError(format!("{} has the syntax {:?}: use proto2 or proto3", file.name(), file.syntax())));
     }
     let mut pool = DescriptorPool::new();
-    pool.add_file_descriptor_protos(files).map_err(|error| error.to_string())?;
+    pool.add_file_descriptor_protos(files).map_err(|error| PoolError(error.to_string()))?;
     let wrong = pool.all_messages().find(|message| message.is_map_entry() && !is_entry(message));
-    wrong.map_or(Ok(()), |message| Err(format!("{} is not a valid map entry", message.full_name())))?;
+    wrong.map_or(Ok(()), |message| Err(PoolError(format!("{} is not a valid map entry", message.full_name()))))?;
     Ok(pool)
 }
 

@@ -14,7 +14,7 @@ mod protobuf;
 mod tests;
 mod thrift;
 
-pub use descriptors::pool;
+pub use descriptors::{PoolError, pool};
 pub use json::{ALTERNATIVES_MAX, PATTERNS_BYTES_MAX, STEPS_MIN, STEPS_PER_BYTE, json_schema_warnings};
 pub use prost_reflect::MessageDescriptor;
 pub use protobuf::NAME_BYTES_MAX;

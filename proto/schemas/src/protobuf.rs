@@ -39,7 +39,7 @@ impl Protobuf {
         if origin == Origin::New {
             names::check(&files.file)?;
         }
-        let pool = pool(files.file).map_err(unusable)?;
+        let pool = pool(files.file).map_err(|error| unusable(error.to_string()))?;
         let found = pool.get_message_by_name(message).ok_or_else(|| {
             let names: Vec<_> = pool.all_messages().map(|message| message.full_name().to_owned()).collect();
             let name = if message.is_empty() {

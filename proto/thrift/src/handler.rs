@@ -17,12 +17,17 @@ pub fn handle_arguments(event: Event, context: EventContext) -> Vec<u8> {
     Tree::Struct(arguments.collect()).write(Protocol::Binary)
 }
 
+/// An invalid response to `handle`. The message is a phrase for use in the caller's own message.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct HandleResultError(String);
+
 /// Decodes the result of `handle` from a message body in the binary protocol.
 ///
 /// # Errors
 /// A phrase that describes the invalid response, for use in the caller's error message.
-pub fn handle_result(body: &[u8], limits: Limits) -> Result<HandleResponse, String> {
-    let tree = Tree::read(Protocol::Binary, body, limits).map_err(|error| error.to_string())?;
+pub fn handle_result(body: &[u8], limits: Limits) -> Result<HandleResponse, HandleResultError> {
+    let tree = Tree::read(Protocol::Binary, body, limits).map_err(|error| HandleResultError(error.to_string()))?;
     let read = || {
         let mut fields = Fields::of(tree, Form::Plain)?;
         if let Some(TryAgain { reason, delay_ms }) = fields.take(THROWN, "again")? {
@@ -31,6 +36,6 @@ pub fn handle_result(body: &[u8], limits: Limits) -> Result<HandleResponse, Stri
         }
         fields.take::<Option<HandleResponse>>(RETURNED, "the result")
     };
-    let result = read().map_err(|mismatch: IdlMismatch| mismatch.to_string())?;
-    result.ok_or_else(|| "neither a result nor an exception of weft.thrift".to_owned())
+    let result = read().map_err(|mismatch: IdlMismatch| HandleResultError(mismatch.to_string()))?;
+    result.ok_or_else(|| HandleResultError("neither a result nor an exception of weft.thrift".to_owned()))
 }

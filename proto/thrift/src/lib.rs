@@ -13,7 +13,7 @@ mod records;
 mod service;
 mod value;
 
-pub use handler::{HANDLE, handle_arguments, handle_result};
+pub use handler::{HANDLE, HandleResultError, handle_arguments, handle_result};
 pub use records::{
     CallResult, Delivery, EventContext, Handler, Instance, ObserveRequest, Observed, PollRequest, PublishResult,
     Schedule, ScheduleDescription, TopicDescription, TryAgain,

@@ -157,8 +157,10 @@ fn decodes_handler_responses() {
     let again = Tree::Struct(vec![(1, Tree::Bytes("busy".into())), (2, Tree::I32(50))]);
     let wanted = v1::HandleResponse { verdict: 2, reason: "busy".into(), delay_ms: 50, result: None };
     assert_eq!(answer(1, again), Ok(wanted));
-    assert!(answer(0, Tree::I32(7)).is_err_and(|why| why.contains("the result is a value of the type I32")));
-    assert!(answer(5, Tree::I32(7)).is_err_and(|why| why.contains("neither a result")));
+    assert!(
+        answer(0, Tree::I32(7)).is_err_and(|why| why.to_string().contains("the result is a value of the type I32"))
+    );
+    assert!(answer(5, Tree::I32(7)).is_err_and(|why| why.to_string().contains("neither a result")));
 }
 
 #[test]

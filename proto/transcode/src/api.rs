@@ -139,12 +139,17 @@ pub enum RouteError {
     Method(Vec<&'static str>),
 }
 
+/// A route that refers to a method or field that the descriptors lack. The message begins with the route's path.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct RouteTableError(String);
+
 impl Api {
     /// Resolves `routes`, whose methods are in `package`.
     ///
     /// # Errors
     /// A route refers to a method or field that the descriptors lack.
-    pub fn new(pool: &DescriptorPool, package: &str, routes: &[Route]) -> Result<Api, String> {
+    pub fn new(pool: &DescriptorPool, package: &str, routes: &[Route]) -> Result<Api, RouteTableError> {
         let operations = routes.iter().map(|route| {
             let (service, method) = route.rpc.split_once('/').unwrap_or((route.rpc, ""));
             let service = pool.get_service_by_name(&format!("{package}.{service}"));
@@ -160,7 +165,7 @@ impl Api {
             }
             Ok(Operation { route: *route, rpc, template })
         });
-        let mut operations = operations.collect::<Result<Vec<_>, String>>()?;
+        let mut operations = operations.collect::<Result<Vec<_>, String>>().map_err(RouteTableError)?;
         // Routes with a verb go first. Otherwise a path field would capture `name:verb` as a name.
         operations.sort_by_key(|operation| !operation.template.has_verb());
         Ok(Api { operations })

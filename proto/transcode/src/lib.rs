@@ -12,7 +12,7 @@ mod template;
 mod text;
 pub mod weft;
 
-pub use api::{Api, Body, Operation, Route, RouteError, RouteMatch};
+pub use api::{Api, Body, Operation, Route, RouteError, RouteMatch, RouteTableError};
 pub use example::example;
 pub use message::{FieldError, read, read_all, write};
 pub use openapi::document;

@@ -57,7 +57,8 @@ pub(super) async fn handle(
         let sent = exception.kind != ExceptionType::UnknownMethod as i32;
         return Err(InvokeError { sent, ..invalid(exception.message) });
     }
-    handle_result(&response.data, Limits { values_max: VALUES_MAX, ..Limits::default() }).map_err(invalid)
+    handle_result(&response.data, Limits { values_max: VALUES_MAX, ..Limits::default() })
+        .map_err(|what| invalid(what.to_string()))
 }
 
 #[cfg(test)]
