@@ -22,7 +22,7 @@ const ATTEMPTS_MAX: u32 = 3;
 
 pub(super) async fn run(pod: &str, pause: Duration, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let balanced = Instant::now() + pause;
-    let set = StatefulSetPod::of(pod).map_err(Failure::failed)?;
+    let set = StatefulSetPod::of(pod).map_err(|error| Failure::failed(error.to_string()))?;
     let mut beyond = set.is_scaled_away().await;
     for _ in 1..ATTEMPTS_MAX {
         if beyond.is_err() {

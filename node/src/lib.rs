@@ -49,7 +49,7 @@ use weft_storage::Storage;
 use crate::config::Config;
 
 // Re-exports for the CLI.
-pub use crate::kubernetes::StatefulSetPod;
+pub use crate::kubernetes::{StatefulSetError, StatefulSetPod};
 pub use weft_auth::{TOKEN, read_admin_token};
 pub use weft_control::metadata::access::new_token;
 pub use weft_replicas::recover;

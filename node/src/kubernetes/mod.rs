@@ -19,6 +19,11 @@ pub use set::StatefulSetPod;
 #[cfg(not(feature = "kubernetes"))]
 pub use stubs::StatefulSetPod;
 
+/// The reason why a pod's StatefulSet cannot be identified or read. Nothing was changed, so a retry is safe.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct StatefulSetError(String);
+
 /// Creates a client for the API of the Kubernetes cluster that this process runs in, authenticated as the pod's service
 /// account.
 ///

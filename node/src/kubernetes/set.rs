@@ -5,6 +5,8 @@ use std::time::Duration;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use kube::Api;
 
+use super::StatefulSetError;
+
 /// Time limit for one request to the Kubernetes API.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -23,10 +25,15 @@ impl StatefulSetPod {
     ///
     /// # Errors
     /// Fails if the name is not that of a StatefulSet's pod, or if this process does not run in a pod.
-    pub fn of(pod: &str) -> Result<StatefulSetPod, String> {
-        let (name, ordinal) = split(pod)
-            .ok_or_else(|| format!("`{pod}` is not a StatefulSet pod: its name must have a form like weft-0"))?;
-        Ok(StatefulSetPod { api: Api::default_namespaced(super::client()?), name: name.to_owned(), ordinal })
+    pub fn of(pod: &str) -> Result<StatefulSetPod, StatefulSetError> {
+        let (name, ordinal) = split(pod).ok_or_else(|| {
+            StatefulSetError(format!("`{pod}` is not a StatefulSet pod: its name must have a form like weft-0"))
+        })?;
+        Ok(StatefulSetPod {
+            api: Api::default_namespaced(super::client().map_err(StatefulSetError)?),
+            name: name.to_owned(),
+            ordinal,
+        })
     }
 
     /// Whether the StatefulSet was scaled down so that this pod will not be recreated.
@@ -36,14 +43,15 @@ impl StatefulSetPod {
     ///
     /// # Errors
     /// Fails if the Kubernetes API does not respond, or denies the request.
-    pub async fn is_scaled_away(&self) -> Result<bool, String> {
+    pub async fn is_scaled_away(&self) -> Result<bool, StatefulSetError> {
         let response = tokio::time::timeout(REQUEST_TIMEOUT, self.api.get_opt(&self.name)).await;
-        let found = response.map_err(|_| format!("the Kubernetes API did not respond within {REQUEST_TIMEOUT:?}"))?;
+        let found = response
+            .map_err(|_| StatefulSetError(format!("the Kubernetes API did not respond within {REQUEST_TIMEOUT:?}")))?;
         // `helm uninstall` may delete the service account before the pods.
         if matches!(&found, Err(kube::Error::Api(status)) if status.code == UNAUTHORIZED) {
             return Ok(false);
         }
-        let set = found.map_err(|error| format!("the StatefulSet {}: {error}", self.name))?;
+        let set = found.map_err(|error| StatefulSetError(format!("the StatefulSet {}: {error}", self.name)))?;
         let stays = set.filter(|set| set.metadata.deletion_timestamp.is_none());
         let replicas = stays.and_then(|set| set.spec?.replicas).and_then(|replicas| u32::try_from(replicas).ok());
         Ok(replicas.is_some_and(|replicas| replicas > 0 && self.ordinal >= replicas))

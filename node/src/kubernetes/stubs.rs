@@ -1,20 +1,24 @@
 //! Stubs for builds without the `kubernetes` feature.
 
+use super::StatefulSetError;
+
 /// A pod's position in its StatefulSet. This build cannot create one.
 pub enum StatefulSetPod {}
 
 impl StatefulSetPod {
     /// # Errors
     /// Always fails, because this build has no Kubernetes client.
-    pub fn of(_pod: &str) -> Result<StatefulSetPod, String> {
-        Err("this weft is built without Kubernetes support: use a release binary, or build it with --features \
+    pub fn of(_pod: &str) -> Result<StatefulSetPod, StatefulSetError> {
+        Err(StatefulSetError(
+            "this weft is built without Kubernetes support: use a release binary, or build it with --features \
          kubernetes"
-            .into())
+                .into(),
+        ))
     }
 
     /// # Errors
     /// Never fails, because no `StatefulSetPod` exists.
-    pub async fn is_scaled_away(&self) -> Result<bool, String> {
+    pub async fn is_scaled_away(&self) -> Result<bool, StatefulSetError> {
         match *self {}
     }
 
