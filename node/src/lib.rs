@@ -50,10 +50,10 @@ use crate::config::Config;
 
 // Re-exports for the CLI.
 pub use crate::kubernetes::{StatefulSetError, StatefulSetPod};
-pub use weft_auth::{TOKEN, read_admin_token};
+pub use weft_auth::{AccessFileError, TOKEN, read_admin_token};
 pub use weft_control::metadata::access::new_token;
 pub use weft_replicas::recover;
-pub use weft_telemetry::{LogLevels, VERSION, start_log};
+pub use weft_telemetry::{LogError, LogLevels, VERSION, start_log};
 
 /// The gRPC reflection client of `weft-api`, under the names that earlier releases exported.
 pub mod reflection {
@@ -189,8 +189,9 @@ pub fn unusable_files(config: &Config, host: &Arc<dyn Host>) -> Vec<String> {
     }
     errors.extend(config.unprotected_port_errors());
     errors.extend(config.tls_errors(&**host));
-    errors.extend(read_admin_token(&*host.disk(), &config.access.admin_token_file).err());
-    errors.extend(weft_auth::check_keys(&*host.disk(), &config.access).err());
+    errors
+        .extend(read_admin_token(&*host.disk(), &config.access.admin_token_file).err().map(|error| error.to_string()));
+    errors.extend(weft_auth::check_keys(&*host.disk(), &config.access).err().map(|error| error.to_string()));
     errors
 }
 

@@ -101,15 +101,20 @@ pub enum AccessMode {
     Enforce,
 }
 
+/// The reason why a file that `[access]` names cannot be used. The message names the file.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct AccessFileError(String);
+
 /// Reads `access.admin_token_file` as a registry record. Returns `None` if the path is empty.
 ///
 /// # Errors
 /// Returns a message that names the file if it is unreadable or contains no token.
-pub fn read_admin_token(disk: &dyn Disk, file: &Path) -> Result<Option<TokenRecord>, String> {
+pub fn read_admin_token(disk: &dyn Disk, file: &Path) -> Result<Option<TokenRecord>, AccessFileError> {
     if file.as_os_str().is_empty() {
         return Ok(None);
     }
-    let file_error = |why: String| format!("access.admin_token_file: {}: {why}", file.display());
+    let file_error = |why: String| AccessFileError(format!("access.admin_token_file: {}: {why}", file.display()));
     let text = key_source::file_text(disk, file, FILE_BYTES_MAX).map_err(file_error)?;
     let text = weft_common::text::decode(&text).map_err(|error| file_error(error.to_string()))?;
     let token = Token::read(text.trim());
@@ -121,17 +126,17 @@ pub fn read_admin_token(disk: &dyn Disk, file: &Path) -> Result<Option<TokenReco
 ///
 /// # Errors
 /// Returns a message that names the file if it is unreadable or has no usable key or token.
-pub fn check_keys(disk: &dyn Disk, config: &AccessConfig) -> Result<(), String> {
+pub fn check_keys(disk: &dyn Disk, config: &AccessConfig) -> Result<(), AccessFileError> {
     let jwks = &config.jwt.jwks;
     if jwks.is_empty() || config.mode == AccessMode::Off {
         return Ok(());
     }
     if config.jwt.url().is_some() {
-        return key_source::authorization(disk, &config.jwt.jwks_token_file).map(drop);
+        return key_source::authorization(disk, &config.jwt.jwks_token_file).map(drop).map_err(AccessFileError);
     }
     let set = key_source::file_text(disk, Path::new(jwks), key_source::BYTES_MAX as u64);
     let checked = set.and_then(|set| jwks::check_usable(&jwks::read(&set)?));
-    checked.map_err(|why| format!("access.jwt.jwks: {jwks}: {why}"))
+    checked.map_err(|why| AccessFileError(format!("access.jwt.jwks: {jwks}: {why}")))
 }
 
 /// Returns the token of an `Authorization: Bearer` header.

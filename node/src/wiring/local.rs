@@ -62,8 +62,7 @@ impl LocalResources {
         }
         let disk = host.disk();
         let file = config.access.admin_token_file.clone();
-        let admin_token = host.run_blocking(move || read_admin_token(&*disk, &file)).await;
-        let admin_token = admin_token.map_err(anyhow::Error::msg)?;
+        let admin_token = host.run_blocking(move || read_admin_token(&*disk, &file)).await?;
         let addresses = Addresses::open(config, &**host).await?;
         let dir = &config.node.dir;
         let (storage, recovered) = Storage::open(host.clone(), dir.clone(), config.storage.clone(), tasks)
