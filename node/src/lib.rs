@@ -49,11 +49,11 @@ use weft_storage::Storage;
 use crate::config::Config;
 
 // Re-exports for the CLI.
-pub use crate::kubernetes::StatefulSetPod;
-pub use weft_auth::{TOKEN, read_admin_token};
+pub use crate::kubernetes::{StatefulSetError, StatefulSetPod};
+pub use weft_auth::{AccessFileError, TOKEN, read_admin_token};
 pub use weft_control::metadata::access::new_token;
 pub use weft_replicas::recover;
-pub use weft_telemetry::{LogLevels, VERSION, start_log};
+pub use weft_telemetry::{LogError, LogLevels, VERSION, start_log};
 
 /// The gRPC reflection client of `weft-api`, under the names that earlier releases exported.
 pub mod reflection {
@@ -182,14 +182,16 @@ impl Node {
 /// unprotected client port.
 pub fn unusable_files(config: &Config, host: &Arc<dyn Host>) -> Vec<String> {
     let webhook_ca = &config.handlers.webhook_tls_ca;
-    let mut errors: Vec<String> = Dialer::new(host.clone(), &config.calls.tls_ca).err().into_iter().collect();
+    let mut errors: Vec<String> = Vec::new();
+    errors.extend(Dialer::new(host.clone(), &config.calls.tls_ca).err().map(|error| error.to_string()));
     if !webhook_ca.as_os_str().is_empty() {
         errors.extend(weft_control::handlers::roots(&**host, webhook_ca).err());
     }
     errors.extend(config.unprotected_port_errors());
     errors.extend(config.tls_errors(&**host));
-    errors.extend(read_admin_token(&*host.disk(), &config.access.admin_token_file).err());
-    errors.extend(weft_auth::check_keys(&*host.disk(), &config.access).err());
+    errors
+        .extend(read_admin_token(&*host.disk(), &config.access.admin_token_file).err().map(|error| error.to_string()));
+    errors.extend(weft_auth::check_keys(&*host.disk(), &config.access).err().map(|error| error.to_string()));
     errors
 }
 
