@@ -15,7 +15,7 @@ use super::failure::Failure;
 use super::output::Output;
 use super::schedule::format_time;
 use super::server::Target;
-use weft_node::new_token;
+use weft_auth::new_token;
 
 pub(crate) async fn token(command: TokenCommand, target: &Target, output: &mut Output) -> Result<(), Failure> {
     if let TokenCommand::Generate = command {

@@ -24,7 +24,6 @@ mod addresses;
 mod admin;
 pub mod config;
 mod console;
-pub mod declarative;
 mod kubernetes;
 #[cfg(test)]
 mod metrics_tests;
@@ -50,16 +49,9 @@ use crate::config::Config;
 
 // Re-exports for the CLI.
 pub use crate::kubernetes::{StatefulSetError, StatefulSetPod};
-pub use weft_auth::{AccessFileError, TOKEN, read_admin_token};
-pub use weft_control::metadata::access::new_token;
+pub use weft_auth::{AccessFileError, read_admin_token};
 pub use weft_replicas::recover;
 pub use weft_telemetry::{LogError, LogLevels, VERSION, start_log};
-
-/// The gRPC reflection client of `weft-api`, under the names that earlier releases exported.
-pub mod reflection {
-    pub use weft_api::reflection::*;
-    pub use weft_api::reflection::{DescribeError as Undescribed, DynamicCodec as Dynamic, GrpcChannel as Grpc};
-}
 
 /// How long tasks may take to notice that they are cancelled.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);

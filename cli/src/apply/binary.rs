@@ -1,8 +1,8 @@
 //! The text forms of binary data.
 
 use bytes::Bytes;
-use weft_node::declarative::syntax::{Optional, Syntax, Text, expected};
-use weft_node::declarative::{Fields, Setting, SettingError, Value};
+use weft_declarative::syntax::{Optional, Syntax, Text, expected};
+use weft_declarative::{Fields, Setting, SettingError, Value};
 
 use crate::encode;
 

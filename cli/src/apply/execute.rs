@@ -3,7 +3,7 @@
 use weft_batch::handler_name;
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_registry::registry::State;
-use weft_node::declarative::handler_method;
+use weft_declarative::handler_method;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{ConfigureService, ConfigureTopic};
 use weft_proto::v1::{self, ConfigureServiceRequest, ConfigureTopicRequest};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use weft_cluster_registry::registry::limits::NAMESPACE_DEFAULT;
 use weft_cluster_registry::registry::{State, names};
-use weft_node::declarative::{Entries, Setting, Value, render_document, to_json};
+use weft_declarative::{Entries, Setting, Value, render_document, to_json};
 
 use super::resource::{KINDS, ROLES, kind_keys};
 use super::snapshot::{Scope, Snapshot};

@@ -3,8 +3,8 @@
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_events::delivery::Config;
 use weft_cluster_registry::registry::{State, dead_letter_topic};
-use weft_node::declarative::syntax::{Choice, Flag, Milliseconds, Number, Optional, Text};
-use weft_node::declarative::{Entries, Fields, Section, check_accept, write_section};
+use weft_declarative::syntax::{Choice, Flag, Milliseconds, Number, Optional, Text};
+use weft_declarative::{Entries, Fields, Section, check_accept, write_section};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{ConfigureGroup, CreateGroup, GroupRecord, TopicRecord};
 use weft_proto::v1::{Error, GroupOrder, GroupSettings, StartAt};

@@ -5,8 +5,8 @@
 use weft_batch::{handler_name, is_webhook, service_and_method};
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_registry::registry::State;
-use weft_node::declarative::syntax::{Flag, Text};
-use weft_node::declarative::{Entries, Fields, Section, handler_method, handler_record, write_section};
+use weft_declarative::syntax::{Flag, Text};
+use weft_declarative::{Entries, Fields, Section, handler_method, handler_record, write_section};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{BindHandler, CreateGroup, GroupRecord, HandlerRecord, TopicRecord};
 use weft_proto::v1::Error;

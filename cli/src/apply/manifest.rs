@@ -8,9 +8,8 @@ use std::path::{Path, PathBuf};
 
 use weft_cluster_registry::registry::limits::NAMESPACE_DEFAULT;
 use weft_cluster_registry::registry::names;
-use weft_node::config::nearest_key;
-use weft_node::declarative::syntax::{Syntax, Text};
-use weft_node::declarative::{Setting, SettingError, Value, flatten, parse_document};
+use weft_declarative::syntax::{Syntax, Text};
+use weft_declarative::{Setting, SettingError, Value, flatten, nearest_key, parse_document};
 
 use super::resource::{KINDS, Kind, Resource, kind_keys};
 use crate::failure::Failure;

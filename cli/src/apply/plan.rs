@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use weft_cluster_registry::registry::State;
-use weft_node::declarative::{Entries, Value, flatten, rehearse};
+use weft_declarative::{Entries, Value, flatten, rehearse};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::v1::Error;
 

@@ -1,7 +1,8 @@
 //! Prints the changes of `weft apply`.
 
 use serde_json::json;
-use weft_node::declarative::{self, Value};
+use weft_declarative;
+use weft_declarative::Value;
 
 use super::plan::{Change, FieldChange, Plan};
 
@@ -42,7 +43,7 @@ pub(super) fn summary(plan: &Plan<'_>, is_dry_run: bool) -> String {
 }
 
 pub(super) fn to_json(plan: &Plan<'_>, is_dry_run: bool) -> serde_json::Value {
-    let field = |FieldChange { path, from, to }: &FieldChange| json!({"field": path, "from": from.as_ref().map(declarative::to_json), "to": to.as_ref().map(declarative::to_json)});
+    let field = |FieldChange { path, from, to }: &FieldChange| json!({"field": path, "from": from.as_ref().map(weft_declarative::to_json), "to": to.as_ref().map(weft_declarative::to_json)});
     let change = |change: &Change<'_>| {
         let definition = change.definition;
         json!({

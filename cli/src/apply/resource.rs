@@ -4,8 +4,8 @@ use std::path::Path;
 
 use weft_cluster_base::ids::Millis;
 use weft_cluster_registry::registry::State;
-use weft_node::declarative::syntax::Text;
-use weft_node::declarative::{Entries, Fields, Section, Setting, SettingError, read_section};
+use weft_declarative::syntax::Text;
+use weft_declarative::{Entries, Fields, Section, Setting, SettingError, read_section};
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::v1::{Error, ErrorCode};
@@ -57,7 +57,7 @@ impl<'a> PlanContext<'a> {
     pub(super) fn topic(&self, name: &str) -> Result<&'a TopicRecord, Error> {
         self.registry.topic(self.namespace, name).ok_or_else(|| {
             let known: Vec<&str> = self.registry.topics(self.namespace).map(|topic| topic.name.as_str()).collect();
-            let remedy = match weft_node::config::nearest_key(name, &known) {
+            let remedy = match weft_declarative::nearest_key(name, &known) {
                 Some(nearest) => format!("did you mean `{nearest}`?"),
                 None => "define it under [[topics]]".to_owned(),
             };

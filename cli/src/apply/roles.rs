@@ -1,8 +1,8 @@
 //! The `[[roles]]` entries of a file, with their grants.
 
 use weft_cluster_registry::registry::{ADMIN, State};
-use weft_node::declarative::syntax::{Choice, List, Text};
-use weft_node::declarative::{Entries, Fields, Section, write_section};
+use weft_declarative::syntax::{Choice, List, Text};
+use weft_declarative::{Entries, Fields, Section, write_section};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{GrantRole, SetRole};
 use weft_proto::v1::{Error, Grant, Permission, Role};

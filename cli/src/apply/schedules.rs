@@ -3,10 +3,10 @@
 use weft_api::checks;
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_registry::registry::State;
-use weft_node::declarative::syntax::{
+use weft_declarative::syntax::{
     Choice, Flag, List, Map, Milliseconds, Number, Optional, Syntax, Table, Text, expected,
 };
-use weft_node::declarative::{Entries, Fields, Section, Setting, SettingError, Value, write_section};
+use weft_declarative::{Entries, Fields, Section, Setting, SettingError, Value, write_section};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{CreateSchedule, DeleteSchedule, PauseSchedule, TopicRecord};
 use weft_proto::v1::schedule::When;

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use weft_cluster_registry::registry::{DECLARED_SERVICES, Service, State, names};
-use weft_node::declarative::syntax::{List, Optional, Text};
-use weft_node::declarative::{Entries, Fields, Section, ServiceSettings, check_descriptors, write_section};
+use weft_declarative::syntax::{List, Optional, Text};
+use weft_declarative::{Entries, Fields, Section, ServiceSettings, check_descriptors, write_section};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{ConfigureService, ServiceRecord};
 use weft_proto::v1::Error;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use weft_cluster_registry::registry::{ADMIN, State, names};
-use weft_node::declarative::handler_record;
+use weft_declarative::handler_record;
 use weft_proto::internal::v1::{
     GroupRecord, InstanceRecord, QuotaRecord, RegistryState, ScheduleRecord, SchemaRecord, SchemaVersion,
     ServiceRecord, TopicRecord,

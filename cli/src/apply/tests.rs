@@ -4,7 +4,7 @@ use std::io::Read;
 
 use weft_cluster_registry::registry::State;
 use weft_common::rng::SeededRng;
-use weft_node::declarative::{Value, rehearse, render_document, to_json};
+use weft_declarative::{Value, rehearse, render_document, to_json};
 use weft_proto::internal::v1::ConfigureService;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::v1::{FaultInjection, Policy};

@@ -3,8 +3,8 @@
 use weft_cluster_base::retention;
 use weft_cluster_registry::registry::State;
 use weft_cluster_registry::registry::limits::{EVENT_BYTES_DEFAULT, PARTITIONS_DEFAULT};
-use weft_node::declarative::syntax::{Choice, Flag, Milliseconds, Number, Optional, Size, Table, Text};
-use weft_node::declarative::{Entries, Fields, Section, write_section};
+use weft_declarative::syntax::{Choice, Flag, Milliseconds, Number, Optional, Size, Table, Text};
+use weft_declarative::{Entries, Fields, Section, write_section};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{ConfigureTopic, CreateTopic, TopicRecord};
 use weft_proto::v1::{Error, Partitioner, Retention};

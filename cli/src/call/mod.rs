@@ -18,7 +18,7 @@ use super::args::Call;
 use super::failure::Failure;
 use super::output::Output;
 use super::server::Target;
-use weft_node::reflection::{self, Dynamic, Grpc, Undescribed};
+use weft_api::reflection::{self, DescribeError, DynamicCodec, GrpcChannel};
 
 /// The largest message sent or received.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
@@ -113,17 +113,17 @@ pub(super) async fn describe(
     service: &str,
     metadata: &MetadataMap,
 ) -> Result<ServiceDescriptor, Failure> {
-    let grpc = Grpc::new(channel.map_err(|error| Status::from_error(Box::new(error))));
+    let grpc = GrpcChannel::new(channel.map_err(|error| Status::from_error(Box::new(error))));
     let described = reflection::describe(grpc, service, metadata).await;
     described.map(|(service, _)| service).map_err(|why| match why {
-        Undescribed::CallFailed(status) => Failure::status(&status).context("reflection"),
-        Undescribed::ErrorResponse(code, message) => {
+        DescribeError::CallFailed(status) => Failure::status(&status).context("reflection"),
+        DescribeError::ErrorResponse(code, message) => {
             Failure::from_reflection_error(code, &message).context("reflection")
         }
-        Undescribed::Unknown(message) => Failure::unknown_service(message),
-        Undescribed::NotReported(message) => Failure::failed(message).and("or pass its .proto file with --proto"),
-        Undescribed::Misnamed(message) => Failure::invalid(message),
-        Undescribed::Unusable(message) => Failure::failed(message),
+        DescribeError::Unknown(message) => Failure::unknown_service(message),
+        DescribeError::NotReported(message) => Failure::failed(message).and("or pass its .proto file with --proto"),
+        DescribeError::Misnamed(message) => Failure::invalid(message),
+        DescribeError::Unusable(message) => Failure::failed(message),
     })
 }
 
@@ -178,7 +178,7 @@ async fn invoke(
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         client.ready().await.map_err(|error| Failure::unreachable(chain(error)))?;
         let response =
-            client.streaming(request, path, Dynamic::new(method)).await.map_err(|it| Failure::status(&it))?;
+            client.streaming(request, path, DynamicCodec::new(method)).await.map_err(|it| Failure::status(&it))?;
         let mut responses = response.into_inner();
         while let Some(message) = responses.message().await.map_err(|it| Failure::status(&it))? {
             let json = serde_json::to_value(&message);

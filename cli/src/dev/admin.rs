@@ -6,8 +6,8 @@ use weft_host::{Host, OpenMode};
 use weft_sdk::Token;
 
 use crate::failure::Failure;
+use weft_auth::new_token;
 use weft_node::config::{AccessMode, Config};
-use weft_node::new_token;
 
 /// The audit topic's name, as the manual uses it.
 const AUDIT_TOPIC: &str = "weft.audit";

@@ -28,7 +28,7 @@ use super::failure::Failure;
 use super::output::Output;
 use super::server::Target;
 use idl::{Idl, Method};
-use weft_node::TOKEN;
+use weft_auth::TOKEN;
 
 /// The field ID of the return value in a reply. Other IDs are declared exceptions.
 const RESULT_ID: i16 = 0;

@@ -1,5 +1,7 @@
 //! Validation of client requests. Each check returns an error that names the invalid field and its valid values.
 
+mod descriptors;
+mod groups;
 mod schedules;
 mod schemas;
 mod services;
@@ -16,6 +18,8 @@ use weft_proto::v1::{
     Ack, CreateTopicRequest, Error, ErrorCode, Event, RequestEvent, SettleEventsRequest, Settlement, StartAt,
 };
 
+pub use descriptors::check_descriptors;
+pub use groups::{check_accept, handler_record};
 pub use schedules::{plan, schedule};
 pub use schemas::{matches_schema, mismatch, next_schema, schema};
 pub use services::{CheckKindError, check_kind};

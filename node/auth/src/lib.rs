@@ -314,6 +314,13 @@ impl Authenticator {
     }
 }
 
+/// Generates the text of a new random token.
+pub fn new_token(host: &dyn Host) -> String {
+    let mut secret = [0; 32];
+    host.entropy(&mut secret);
+    weft_cluster_registry::access::Token::write(host.random_id(), &secret)
+}
+
 #[cfg(test)]
 mod tests {
     use http::HeaderValue;

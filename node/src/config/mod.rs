@@ -24,7 +24,6 @@ pub use layer::OTHER_VARIABLES;
 pub use load::{Sources, load, load_collecting_errors};
 pub use sections::{NodeConfig, Role};
 pub use services::ServiceConfig;
-pub use suggest::nearest_key;
 pub(crate) use tls::ListenersTls;
 pub use weft_auth::AccessMode;
 pub use weft_telemetry::{LogConfig, LogFormat, TelemetryConfig};

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use weft_auth::new_token;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access::{Resource, Token, without_secrets};
 use weft_cluster_registry::registry::ADMIN;
@@ -178,13 +179,6 @@ impl AccessAdmin {
         self.store.settled()?;
         self.store.check(caller, Permission::Admin, Resource::Cluster)
     }
-}
-
-/// Generates the text of a new random token.
-pub fn new_token(host: &dyn Host) -> String {
-    let mut secret = [0; 32];
-    host.entropy(&mut secret);
-    Token::write(host.random_id(), &secret)
 }
 
 /// Returns the expiry time of a token created now with `ttl_ms`. 0 means that it never expires.

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use weft_api::records::{fixed_handler_method, handler_method};
+use weft_api::records::handler_method;
 use weft_api::{checks, error};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{GroupId, TopicId};
 use weft_cluster_registry::access::{self, Resource};
-use weft_cluster_registry::registry::{HANDLE, HANDLE_BATCH, State, check_handler, names};
+use weft_cluster_registry::registry::{State, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_common::address::redact_url;
 use weft_proto::internal::v1::registry_command::Command;
@@ -48,7 +48,7 @@ impl HandlerAdmin {
         checks::name("group", &group)?;
         checks::filter(&filter)?;
         let start = checks::group_start(start)? as u32;
-        let handler = handler_record(service, method, structured)?;
+        let handler = checks::handler_record(service, method, structured)?;
         let record = self.topic(&namespace, &topic).await?;
         let settings = GroupSettings { filter: (!filter.is_empty()).then_some(filter), ..GroupSettings::default() };
         let create = CreateGroup {
@@ -140,22 +140,6 @@ impl HandlerAdmin {
 fn initial_stat(now_ms: i64) -> HandlerStat {
     let problem = "the handler was just bound and has not been called yet".to_owned();
     HandlerStat { state: v1::HandlerState::Waiting.into(), problem, since_ms: now_ms, ..HandlerStat::default() }
-}
-
-/// Validates a handler and returns its registry record, in which Thrift services and webhooks also have the method `Handle`.
-///
-/// # Errors
-/// `INVALID_ARGUMENT`.
-pub fn handler_record(service: String, method: String, structured: bool) -> Result<HandlerRecord, v1::Error> {
-    let method = if fixed_handler_method(&service) == Some(&*method) { HANDLE.to_owned() } else { method };
-    let handler = HandlerRecord { service, method, structured };
-    check_handler(&handler).map_err(|message| error(ErrorCode::InvalidArgument, message))?;
-    if handler.service.starts_with(names::THRIFT) && handler.method == HANDLE_BATCH {
-        let message =
-            format!("Thrift handlers receive one event at a time: bind {}/{}", handler.service, weft_thrift::HANDLE);
-        return Err(error(ErrorCode::InvalidArgument, message));
-    }
-    Ok(handler)
 }
 
 /// Redacts a webhook's URL, which may contain a secret, unless the caller may bind the topic's handlers.

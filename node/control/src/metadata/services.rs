@@ -1,7 +1,6 @@
 //! The admin API for services and their instances.
 
 mod describe;
-mod descriptors;
 
 use std::sync::Arc;
 
@@ -19,7 +18,6 @@ use weft_proto::v1::{self, ErrorCode, Permission};
 
 use super::{MetadataStore, unexpected};
 use crate::instances::InstanceManager;
-pub use descriptors::checked as check_descriptors;
 
 /// The instance operations that [`ServiceAdmin`] needs.
 pub trait InstanceBackend: Send + Sync + 'static {
@@ -127,7 +125,7 @@ impl ServiceAdmin {
         if command.set_descriptors {
             let registry = self.store.newest().await;
             let known = registry.service(&command.namespace, &command.service);
-            command.descriptors = descriptors::checked(&command.descriptors, &grpc_services(&command, known))?;
+            command.descriptors = checks::check_descriptors(&command.descriptors, &grpc_services(&command, known))?;
         }
         let Outcome::Service(record) = self.store.change(caller, Command::ConfigureService(command)).await? else {
             return Err(unexpected());

@@ -27,7 +27,6 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::{self, ErrorCode};
 
 use super::{CHANGE_TIMEOUT, MetadataStore, unexpected};
-pub use groups::check_accept;
 use groups::{described_group, subscriber};
 
 /// Timeout for partition leaders, after which a description omits their statistics.

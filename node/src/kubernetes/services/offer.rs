@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use weft_cluster_registry::registry::names;
+use weft_declarative::nearest_key;
 use weft_proto::internal::v1::PutInstance;
 
 use super::desired::{ORIGIN, text};
 use super::settings::{AnnotatedSettings, is_setting, setting_names};
-use crate::config::{ServiceConfig, nearest_key};
+use crate::config::ServiceConfig;
 
 /// The prefix of Weft's annotations.
 pub(super) const PREFIX: &str = "weft.dev/";

@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_cluster_registry::registry::{DECLARED_SERVICES, State};
+use weft_declarative::{
+    Entries, ServiceSettings, Setting, SettingError, Value, keys_of, parse_annotation, read_section, rehearse,
+    write_section,
+};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{ConfigureService, ServiceRecord};
 
 use super::offer::PREFIX;
-use crate::declarative::{
-    Entries, ServiceSettings, Setting, SettingError, Value, keys_of, parse_annotation, read_section, rehearse,
-    write_section,
-};
 
 /// The settings that annotations define for one service, by key. `None` is the setting's default.
 #[derive(Clone, Debug, Default)]

@@ -10,7 +10,6 @@ use weft_cluster_events::flow;
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::{State, names};
 use weft_cluster_registry::view::ClusterView;
-use weft_formats::convert::Accept;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{
@@ -127,7 +126,7 @@ impl TopicAdmin {
         let v1::CreateGroupRequest { topic, namespace, group: name, start, settings } = request;
         check(&namespace, &topic, &name)?;
         let start = checks::group_start(start)? as u32;
-        check_accept(settings.as_ref())?;
+        checks::check_accept(settings.as_ref())?;
         let registry = self.store.read().await?;
         let record = registry.topic(&namespace, &topic).ok_or_else(|| unknown_topic(&namespace, &topic))?;
         if registry.group(TopicId(record.id), &name).is_some() {
@@ -156,7 +155,7 @@ impl TopicAdmin {
         self.store.settled()?;
         let v1::ConfigureGroupRequest { topic, namespace, group: name, settings } = request;
         check(&namespace, &topic, &name)?;
-        check_accept(settings.as_ref())?;
+        checks::check_accept(settings.as_ref())?;
         let registry = self.store.with(|registry| find(registry, &namespace, &topic, &name).is_ok()).await?;
         let (record, _) = find(&registry, &namespace, &topic, &name)?;
         let command = ConfigureGroup { topic: record.id, name, settings };
@@ -219,21 +218,6 @@ pub(super) fn find<'a>(
     let record = registry.topic(namespace, topic).ok_or_else(|| unknown_topic(namespace, topic))?;
     let unknown = || error(ErrorCode::UnknownGroup, format!("topic {topic} has no group {group:?}"));
     Ok((record, registry.group(TopicId(record.id), group).ok_or_else(unknown)?))
-}
-
-/// Validates the `accept` setting, which the registry cannot parse.
-///
-/// # Errors
-/// `INVALID_ARGUMENT`.
-pub fn check_accept(settings: Option<&v1::GroupSettings>) -> Result<(), v1::Error> {
-    let accept = Accept::parse(settings.map_or("", v1::GroupSettings::accept));
-    let accept = accept.map_err(|reason| error(ErrorCode::InvalidArgument, format!("accept: {reason}")))?;
-    let Some(unwritten) = accept.first_unsupported() else { return Ok(()) };
-    let formats = "application/json, application/msgpack, application/cbor, application/xml or application/protobuf";
-    Err(error(
-        ErrorCode::InvalidArgument,
-        format!("accept: conversion to {unwritten:.64} is not supported; use {formats}"),
-    ))
 }
 
 /// Converts a connected subscriber to its API type.

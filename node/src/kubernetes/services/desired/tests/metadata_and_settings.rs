@@ -1,9 +1,9 @@
 //! Pod labels as instance metadata, and annotations as service settings.
 
 use weft_cluster_registry::registry::check_put;
+use weft_declarative::{ServiceSettings, rehearse, write_section};
 
 use super::*;
-use crate::declarative::{ServiceSettings, rehearse, write_section};
 use crate::kubernetes::services::labels::Labels;
 
 fn labels(pairs: &[(&str, &str)]) -> Labels {

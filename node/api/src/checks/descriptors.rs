@@ -3,14 +3,15 @@
 use bytes::Bytes;
 use prost::Message;
 use prost_types::FileDescriptorSet;
-use weft_api::error;
 use weft_proto::v1::{Error, ErrorCode};
+
+use crate::error;
 
 /// Validates a `google.protobuf.FileDescriptorSet` for a service with the names `called`, and removes its comments.
 ///
 /// # Errors
 /// `INVALID_ARGUMENT` if the set is malformed, lacks an import, or defines none of the names in `called`.
-pub fn checked(set: &Bytes, called: &[String]) -> Result<Bytes, Error> {
+pub fn check_descriptors(set: &Bytes, called: &[String]) -> Result<Bytes, Error> {
     let invalid = |message| error(ErrorCode::InvalidArgument, message);
     if set.is_empty() {
         return Ok(Bytes::new());
@@ -42,14 +43,14 @@ mod tests {
         let file = FileDescriptorProto { name: Some("shop.proto".into()), ..Default::default() };
         let checked = |file: FileDescriptorProto| {
             let set = FileDescriptorSet { file: vec![file] };
-            checked(&set.encode_to_vec().into(), &[]).map_err(|refusal| refusal.message)
+            check_descriptors(&set.encode_to_vec().into(), &[]).map_err(|refusal| refusal.message)
         };
-        let bare = checked(file.clone()).expect("it is good");
+        let bare = check_descriptors(file.clone()).expect("it is good");
         let commented = FileDescriptorProto { source_code_info: Some(SourceCodeInfo::default()), ..file.clone() };
-        assert_eq!(checked(commented), Ok(bare));
-        let cut = checked(FileDescriptorProto { dependency: vec!["none.proto".into()], ..file });
+        assert_eq!(check_descriptors(commented), Ok(bare));
+        let cut = check_descriptors(FileDescriptorProto { dependency: vec!["none.proto".into()], ..file });
         assert!(cut.as_ref().is_err_and(|why| why.contains("--include_imports")), "{cut:?}");
-        let text = super::checked(&Bytes::from_static(b"syntax"), &[]);
+        let text = super::check_descriptors(&Bytes::from_static(b"syntax"), &[]);
         assert!(text.is_err_and(|refusal| refusal.message.contains("FileDescriptorSet")));
     }
 }

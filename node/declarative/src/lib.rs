@@ -8,6 +8,7 @@ mod parse;
 mod policy;
 mod render;
 mod service;
+mod suggest;
 pub mod syntax;
 #[cfg(test)]
 mod tests;
@@ -25,11 +26,10 @@ pub use fields::{Fields, Section, keys_of, read_section, write_section};
 pub use parse::{parse_annotation, parse_document};
 pub use render::{flatten, render_document, to_json};
 pub use service::ServiceSettings;
+pub use suggest::nearest_key;
 // The checks that nodes make before they propose a command.
+pub use weft_api::checks::{check_accept, check_descriptors, handler_record};
 pub use weft_api::records::handler_method;
-pub use weft_control::metadata::handlers::handler_record;
-pub use weft_control::metadata::services::check_descriptors;
-pub use weft_control::metadata::topics::check_accept;
 
 /// A value with its position in the text.
 #[derive(Clone, Debug)]

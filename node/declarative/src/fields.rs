@@ -2,7 +2,7 @@
 
 use super::syntax::{Syntax, expected};
 use super::{Entries, Setting, SettingError, Value};
-use crate::config::nearest_key;
+use crate::nearest_key;
 
 /// A struct whose text form is a table.
 pub trait Section: Clone + Default + PartialEq {

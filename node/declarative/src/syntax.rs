@@ -6,7 +6,7 @@ use humantime_serde::re::humantime;
 use weft_cluster_registry::registry::names::shown;
 
 use super::{Section, Setting, SettingError, Value, read_section, write_section};
-use crate::config::nearest_key;
+use crate::nearest_key;
 
 /// One text form of the type `T`.
 pub trait Syntax<T> {
