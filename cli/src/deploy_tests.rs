@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Parser;
 use serde_yaml_ng::Value;
-
-use super::args::{Ca, Cli, Command};
+use weft_cli_base::args::{Ca, Cli, Command};
 use weft_node::config::{Config, DescriptorShares, Sources, load_collecting_errors};
 
 fn file(name: &str) -> String {

@@ -1,78 +1,30 @@
-//! The command line: a client of the cluster (through weft-sdk), and the way to start nodes.
+//! The `weft` binary: parses the command line, and dispatches to the commands in `weft-cli-client` and `weft-cli-node`.
 //!
-//! Results go to stdout, everything else to stderr. Exit code 0, or 1 with one line on stderr that says why, also where
-//! the command line itself is wrong; with `--json` that line is an object `{"code", "message", "retry"}`.
+//! Results go to stdout, and everything else to stderr. On failure, including a usage error, the exit status is 1 and stderr has one
+//! line with the reason. With `--json`, that line is an object `{"code", "message", "retry"}`.
 
-// First, so that its macros shadow the standard ones in all other modules.
+// These macros shadow the standard ones, and escape control characters.
 #[macro_use]
-mod terminal;
+extern crate weft_cli_base;
 
-mod access;
-mod admin_port;
-mod apply;
-mod args;
-mod backup;
-mod bundle;
-mod ca;
-mod call;
-mod call_stats;
-mod check;
-mod cluster;
 mod completion;
-mod config;
-mod context;
-mod demo;
-mod dev;
-mod encode;
-mod event;
-mod failure;
-mod file;
-mod flow;
-mod get;
-mod group;
-mod handler;
-mod health;
-mod help;
-mod input;
-mod login;
 mod man;
-mod namespace;
-mod output;
-mod owners;
-mod pre_stop;
-mod publish;
-mod recover;
-mod reload;
-mod request;
-mod retention;
-mod scaling;
-mod schedule;
-mod schema;
-mod server;
-mod service;
-mod shard;
-mod signals;
-mod slots;
-mod start;
-mod subscribe;
-mod supervisor;
-mod tap;
-mod template;
-mod thrift;
-mod top;
-mod topic;
-mod why;
 
 use std::process::ExitCode;
 
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches};
+use weft_cli_base::args::{Cli, Command};
+use weft_cli_base::failure::Failure;
+use weft_cli_base::output::{Output, wants_json};
+use weft_cli_base::server::Target;
+use weft_cli_base::{context, help};
+use weft_cli_client::{
+    access, apply, backup, call, check, cluster, event, file, flow, get, group, handler, health, login, namespace,
+    publish, request, schedule, schema, service, subscribe, tap, thrift, top, topic, why,
+};
+use weft_cli_node::{bundle, ca, config, dev, pre_stop, recover, shard, start};
 use weft_host::threads;
-
-use self::args::{Cli, Command};
-use self::failure::Failure;
-use self::output::Output;
-use self::server::Target;
 
 fn main() -> ExitCode {
     let cli = match command().try_get_matches().and_then(|matches| parse_matches(&matches)) {
@@ -109,11 +61,6 @@ fn parse_matches(matches: &clap::ArgMatches) -> Result<Cli, clap::Error> {
         return Err(clap::Error::raw(clap::error::ErrorKind::ArgumentConflict, message));
     }
     Ok(cli)
-}
-
-/// Whether `--json` is among the arguments. Used when the command line cannot be parsed.
-fn wants_json() -> bool {
-    std::env::args_os().any(|argument| argument == "--json")
 }
 
 /// The complete command tree. Commands that do not connect to a cluster accept the connection flags but hide them in

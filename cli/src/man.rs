@@ -3,9 +3,8 @@
 use std::path::Path;
 
 use serde_json::json;
-
-use super::failure::Failure;
-use super::output::Output;
+use weft_cli_base::failure::Failure;
+use weft_cli_base::output::Output;
 
 /// Writes `weft.1` and one page per command into `dir`, creating the directory if needed.
 pub(crate) fn run(dir: &Path, output: &mut Output) -> Result<(), Failure> {

@@ -245,7 +245,7 @@ fn usage_errors_are_one_line() {
 fn a_thrift_service_is_called_with_or_without_its_prefix() {
     for name in ["Cart", "thrift:Cart"] {
         let command = parse(&format!("weft thrift call {name} get --idl cart.thrift")).unwrap().command;
-        let Command::Thrift(crate::args::Thrift::Call(call)) = command else { panic!("a call") };
+        let Command::Thrift(weft_cli_base::args::Thrift::Call(call)) = command else { panic!("a call") };
         assert_eq!(call.service, "Cart");
     }
 }

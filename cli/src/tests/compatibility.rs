@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use weft_cli_base::args::{Command, TargetFlags};
+use weft_cli_base::server::Target;
+
 use super::parse;
-use crate::args::{Command, TargetFlags};
-use crate::server::Target;
 
 #[test]
 fn patience_is_an_alias_of_timeout() {
@@ -19,7 +20,7 @@ fn patience_is_an_alias_of_timeout() {
 async fn a_command_waits_for_a_node_that_is_still_starting() {
     // A socket that is bound but not listening refuses connections and keeps the port reserved.
     let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
-    socket.bind(crate::args::loopback(0)).expect("a free port");
+    socket.bind(weft_cli_base::args::loopback(0)).expect("a free port");
     let address = socket.local_addr().expect("it is bound");
     let target = Target::new(TargetFlags { server: vec![address.to_string()], ..TargetFlags::default() });
 

@@ -1,10 +1,10 @@
 //! The help is complete, and its examples are valid commands.
 
 use clap::{Command, Parser};
+use weft_cli_base::args::Cli;
+use weft_cli_base::help::{COMMAND_GROUPS, GLOBAL_HEADING};
 
-use crate::args::Cli;
 use crate::deploy_tests::weft_arguments;
-use crate::help::{COMMAND_GROUPS, GLOBAL_HEADING};
 
 /// A command and all commands below it.
 fn tree(command: &Command) -> Vec<&Command> {

@@ -2,8 +2,7 @@
 
 use clap::builder::PossibleValue;
 use clap::{Arg, Command};
-
-use crate::help::{COMMAND_GROUPS, GLOBAL_HEADING};
+use weft_cli_base::help::{COMMAND_GROUPS, GLOBAL_HEADING};
 
 const INTRODUCTION: &str = r#"# CLI reference
 

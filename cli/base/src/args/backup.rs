@@ -1,0 +1,94 @@
+//! `weft backup`.
+
+use clap::Subcommand;
+
+/// Explains backup locations in the help of each command.
+const LOCATIONS: &str = "A backup location is a directory or s3://BUCKET/PREFIX. S3 is configured with the environment \
+ variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL. Set \
+ AWS_EC2_METADATA_DISABLED=false to get credentials from the instance metadata service. AWS_TIMEOUT (such as 90s) limits each request, and \
+ HTTPS_PROXY, HTTP_PROXY and NO_PROXY select a proxy.";
+
+#[derive(Debug, Subcommand)]
+pub enum Backup {
+    /// Back up the cluster or selected topics.
+    ///
+    /// Backups are incremental: data that is already at the location is not written again.
+    #[command(after_help = format!("{LOCATIONS}
+
+Examples:
+  weft backup create --to /backup/weft
+  weft backup create --to s3://company-backups/weft
+  weft backup create --to /backup/orders --topic orders --topic payments"))]
+    Create {
+        /// Backup location. A directory is created if it does not exist.
+        #[arg(long, value_name = "LOCATION")]
+        to: String,
+        /// Back up only this topic, without roles, grants and services. Repeatable. Default: the whole cluster.
+        #[arg(long = "topic", value_name = "TOPIC")]
+        topics: Vec<String>,
+    },
+    /// List the backups at a location.
+    #[command(after_help = LOCATIONS)]
+    List {
+        /// Backup location.
+        #[arg(long, value_name = "LOCATION")]
+        from: String,
+    },
+    /// Check backups for corrupt or missing files.
+    ///
+    /// Reads every file, and exits with status 1 if any is corrupt or missing.
+    #[command(after_help = LOCATIONS)]
+    Verify {
+        /// Backup location.
+        #[arg(long, value_name = "LOCATION")]
+        from: String,
+        /// Verify only the backup with this ID. Default: all backups.
+        #[arg(long, value_name = "ID")]
+        backup: Option<String>,
+    },
+    /// Restore a backup into a new cluster or under new topic names.
+    ///
+    /// If a restore is interrupted, run the same command again to resume it.
+    #[command(after_help = format!("{LOCATIONS}
+
+Examples:
+  weft backup restore --from /backup/weft
+  weft backup restore --from /backup/weft --backup 20261220T020000Z-3f9a
+  weft backup restore --from /backup/weft --topic orders --as orders-monday
+  weft backup restore --from /backup/weft --prefix monday."))]
+    Restore {
+        /// Backup location.
+        #[arg(long, value_name = "LOCATION")]
+        from: String,
+        /// ID of the backup to restore. Default: the newest.
+        #[arg(long, value_name = "ID")]
+        backup: Option<String>,
+        /// Restore only this topic. Repeatable. Default: everything in the backup.
+        #[arg(long = "topic", value_name = "TOPIC")]
+        topics: Vec<String>,
+        /// Do not restore this topic, for example the audit topic. Repeatable.
+        #[arg(long, value_name = "TOPIC", conflicts_with = "topics")]
+        exclude: Vec<String>,
+        /// Restore the single --topic under this name, without its handlers and schedules. Default: its original name.
+        #[arg(long = "as", value_name = "NAME", requires = "topics", conflicts_with = "prefix")]
+        name: Option<String>,
+        /// Add this prefix, such as `monday.`, to the names of restored topics. Handlers and schedules are not
+        /// restored.
+        #[arg(long, value_name = "PREFIX")]
+        prefix: Option<String>,
+        /// Restore the topics into this namespace, without their handlers and schedules. Default: their original
+        /// namespaces.
+        #[arg(long, value_name = "NAMESPACE")]
+        into: Option<String>,
+        /// Append the events to existing topics, with new offsets and times. Their settings and consumer groups are not changed.
+        #[arg(long)]
+        append: bool,
+        /// Skip verifying the backup before restoring. A corrupt file then stops the restore partway.
+        #[arg(long)]
+        no_verify: bool,
+        /// Do not restore retention policies. Events keep their original times, so a policy would delete those that have
+        /// become too old since the backup.
+        #[arg(long, conflicts_with = "append")]
+        no_retention: bool,
+    },
+}

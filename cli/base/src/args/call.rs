@@ -1,0 +1,40 @@
+//! `weft call`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+
+use super::parse_time;
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  weft call shop.Cart   # list its methods
+  weft call shop.Cart/Get --data '{\"id\": \"c7\"}'
+  weft call shop.Cart/Import --data '{\"id\": 1}' --data '{\"id\": 2}'
+  cat lines.json | weft call shop.Cart/Import --data - --header tenant=blue")]
+pub struct Call {
+    /// Fully qualified gRPC service name and method. A service name alone lists its methods.
+    #[arg(value_name = "SERVICE/METHOD")]
+    pub method: String,
+    /// Request message as JSON. For a client-streaming method, repeat the flag or put several messages in one value.
+    /// Use - to read one message per line from stdin. Default: {}.
+    #[arg(long, value_name = "JSON")]
+    pub data: Vec<String>,
+    /// Print errors as {"code", "message", "retry"} on stderr. The code is a Weft error code or the gRPC status that
+    /// the service returned. If a value follows, it is also used as the request, like --data.
+    #[arg(long, value_name = "JSON", num_args = 0..=1, default_missing_value = "")]
+    pub json: Vec<String>,
+    /// The service's .proto file, for servers without gRPC reflection. Default: use reflection.
+    #[arg(long, value_name = "FILE")]
+    pub proto: Option<PathBuf>,
+    /// Directory to search for imports, in addition to the .proto file's own. Repeatable.
+    #[arg(long = "proto-path", value_name = "DIR", requires = "proto")]
+    pub proto_paths: Vec<PathBuf>,
+    /// gRPC metadata to send. If the name ends in -bin, the value must be base64. Repeatable.
+    #[arg(long = "header", value_name = "NAME=VALUE")]
+    pub headers: Vec<String>,
+    /// Deadline of the call.
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
+    pub timeout: Duration,
+}

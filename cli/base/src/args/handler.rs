@@ -1,0 +1,56 @@
+//! The commands of `weft handler`.
+
+use clap::{Args, Subcommand};
+
+use super::subscribe::parse_start;
+
+#[derive(Debug, Subcommand)]
+pub enum Handler {
+    /// Push a consumer group's events to a service or webhook.
+    ///
+    /// The group is created if it does not exist. A gRPC service must implement weft.v1.EventHandler, and a Thrift
+    /// service EventHandler from weft.thrift. Events wait while the service has no instance.
+    ///
+    /// A webhook must first pass the CloudEvents validation handshake (an OPTIONS request). It then receives each event
+    /// as a POST request and acknowledges it with a 2xx status.
+    Bind(Bind),
+    /// Stop pushing a consumer group's events. The group keeps its offsets.
+    Unbind {
+        /// Topic name.
+        topic: String,
+        /// Consumer group name.
+        group: String,
+    },
+    /// List handlers (push subscriptions) and their state.
+    List {
+        /// Topic name. Default: all topics.
+        topic: Option<String>,
+    },
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  weft handler bind orders billing shop.Billing/HandleBatch
+  weft handler bind orders billing thrift:Billing/handle
+  weft handler bind orders billing https://billing.example/events")]
+pub struct Bind {
+    /// Topic name.
+    pub topic: String,
+    /// Consumer group name.
+    pub group: String,
+    /// Destination: SERVICE/Handle (one event per call) or SERVICE/HandleBatch for gRPC, thrift:NAME/handle for Thrift,
+    /// or a webhook URL.
+    #[arg(value_name = "SERVICE/METHOD|URL")]
+    pub handler: String,
+    /// Start position if the group is new. Default: earliest.
+    #[arg(long, value_name = "earliest|now", value_parser = parse_start)]
+    pub from: Option<weft_sdk::StartAt>,
+    /// Push only events that match these conditions (syntax: `weft subscribe --help`). Default for a new group: all
+    /// events.
+    #[arg(long, value_name = "CONDITIONS", default_value = "", hide_default_value = true)]
+    pub filter: String,
+    /// Webhooks: use CloudEvents structured mode (application/cloudevents+json). Default: binary mode, with the
+    /// attributes in HTTP headers.
+    #[arg(long)]
+    pub structured: bool,
+}

@@ -1,0 +1,150 @@
+//! `weft topic`.
+
+use clap::{Args, Subcommand, ValueEnum};
+
+use super::{parse_ms, parse_size};
+
+#[derive(Debug, Subcommand)]
+pub enum Topic {
+    /// Create a topic.
+    #[command(after_help = "Examples:
+  weft topic create orders --partitions 8
+  weft topic create clicks --retention 7d --retention-bytes 10GiB
+  weft topic create prices --compacted")]
+    Create {
+        /// Topic name: 1 to 249 letters, digits, dots, underscores or hyphens.
+        name: String,
+        /// Number of partitions, 1 to 1,024. Cannot be changed later.
+        #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1024))]
+        partitions: u32,
+        /// Maximum event size, including key and headers, up to 8MiB.
+        #[arg(long, default_value = "1MiB", value_name = "SIZE", value_parser = parse_size)]
+        event_bytes_max: u32,
+        /// Succeed if the topic already exists. The topic is not changed, and differing settings are reported.
+        #[arg(long)]
+        if_not_exists: bool,
+        /// Deduplication window, up to 1d. An event is dropped if an event with the same ID was stored within this
+        /// time. 0s disables deduplication.
+        #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_ms)]
+        dedup_window: u32,
+        /// Function that maps keys to partitions; murmur2 is Kafka's. Cannot be changed later.
+        #[arg(long, value_enum, default_value_t = PartitionerName::Weft)]
+        partitioner: PartitionerName,
+        #[command(flatten)]
+        retention: RetentionFlags,
+    },
+    /// Change a topic's retention, size limit or deduplication window.
+    ///
+    /// Settings that you omit are not changed.
+    #[command(
+        visible_alias = "alter",
+        after_help = "Examples:
+  weft topic configure orders --dedup-window 10m
+  weft topic configure orders --retention 30d --event-bytes-max 4MiB",
+        group = clap::ArgGroup::new("settings").required(true).multiple(true).args([
+            "event_bytes_max", "dedup_window", "age", "bytes", "acked", "compacted", "compact_after", "tombstones",
+        ])
+    )]
+    Configure {
+        /// Topic name.
+        name: String,
+        /// Maximum event size, including key and headers, up to 8MiB. Can only be increased.
+        #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+        event_bytes_max: Option<u32>,
+        /// Deduplication window, up to 1d. An event is dropped if an event with the same ID was stored within this
+        /// time. 0s disables deduplication.
+        #[arg(long, value_name = "TIME", value_parser = parse_ms)]
+        dedup_window: Option<u32>,
+        #[command(flatten)]
+        retention: RetentionFlags,
+    },
+    /// List topics.
+    List,
+    /// Show a topic's partitions, replicas and consumer groups.
+    Describe {
+        /// Topic name.
+        name: String,
+    },
+    /// List a topic's observers (subscribers without a consumer group).
+    Observers {
+        /// Topic name.
+        name: String,
+    },
+    /// Print the offset, key and SHA-256 of every stored event.
+    #[command(after_help = "Output with --json, one line per event:
+  {\"partition\":0,\"offset\":0,\"epoch\":1,\"key\":\"N14228\",\"sha256\":\"…\"}
+A key that is not UTF-8 is printed as key_base64.")]
+    Dump {
+        /// Topic name.
+        name: String,
+        /// Read only this partition. Default: all partitions.
+        #[arg(long)]
+        partition: Option<u32>,
+    },
+    /// Delete a topic and its events.
+    ///
+    /// Prompts for confirmation when run on a terminal.
+    Delete {
+        /// Topic name.
+        name: String,
+        /// Do not prompt for confirmation.
+        #[arg(long, short)]
+        yes: bool,
+    },
+}
+
+/// Retention settings. An event is deleted as soon as any of them allows it.
+#[derive(Clone, Copy, Debug, Default, Args)]
+pub struct RetentionFlags {
+    /// Delete events older than this, such as 7d (1s to 10 years), even if they are not consumed yet. 0s means no
+    /// limit, the default for a new topic.
+    #[arg(long = "retention", value_name = "TIME", value_parser = parse_age)]
+    pub age: Option<u64>,
+    /// Delete a partition's oldest events when it exceeds this size, such as 10GiB (at least 64KiB), even if they are
+    /// not consumed yet. 0 means no limit, the default for a new topic.
+    #[arg(long = "retention-bytes", value_name = "SIZE", value_parser = parse_bytes)]
+    pub bytes: Option<u64>,
+    /// Delete events once all consumer groups have processed them. Disable with --retention-acked=false. Default for a
+    /// new topic: false.
+    #[arg(long = "retention-acked", value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub acked: Option<bool>,
+    /// Enable log compaction: keep only the newest event of each key, and reject events without a key. Disable with
+    /// --compacted=false. Default for a new topic: false.
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub compacted: Option<bool>,
+    /// With --compacted: minimum age before an event is compacted, such as 1h. Default for a new topic: 0s.
+    #[arg(long, value_name = "TIME", value_parser = parse_age)]
+    pub compact_after: Option<u64>,
+    /// With --compacted: how long to keep tombstones (deletion markers), 1s to 10 years. 0s selects the default, 1d.
+    #[arg(long, value_name = "TIME", value_parser = parse_age)]
+    pub tombstones: Option<u64>,
+}
+
+/// Parses a duration such as `7d` into milliseconds.
+fn parse_age(text: &str) -> Result<u64, String> {
+    let time = humantime::parse_duration(text)
+        .map_err(|error| format!("{error}; expected a duration such as 12h, 7d or 1year"))?;
+    u64::try_from(time.as_millis()).map_err(|_| "the duration is too long".to_owned())
+}
+
+/// Parses a size such as `10GiB` into bytes.
+fn parse_bytes(text: &str) -> Result<u64, String> {
+    let size = text.parse::<bytesize::ByteSize>();
+    size.map(|size| size.as_u64()).map_err(|_| "expected a size such as 65536 or 10GiB".to_owned())
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum PartitionerName {
+    Weft,
+    Murmur2,
+}
+
+impl PartitionerName {
+    /// Returns the value that the API reports for a topic with this partitioner.
+    pub fn value(self) -> weft_sdk::Partitioner {
+        match self {
+            PartitionerName::Weft => weft_sdk::Partitioner::Unspecified,
+            PartitionerName::Murmur2 => weft_sdk::Partitioner::Murmur2,
+        }
+    }
+}

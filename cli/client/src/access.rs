@@ -1,0 +1,197 @@
+//! `weft token`, `weft role` and `weft grant`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::ValueEnum;
+use serde_json::{Value, json};
+use weft_auth::new_token;
+use weft_cli_base::args::{Grant as GrantCommand, Permission, Role as RoleCommand, Token as TokenCommand};
+use weft_cli_base::failure::Failure;
+use weft_cli_base::output::Output;
+use weft_cli_base::server::Target;
+use weft_cluster_registry::registry::check_principal;
+use weft_host::disk::OsDisk;
+use weft_host::production::Production;
+use weft_sdk::Role;
+
+use super::schedule::format_time;
+
+pub async fn token(command: TokenCommand, target: &Target, output: &mut Output) -> Result<(), Failure> {
+    if let TokenCommand::Generate = command {
+        return output.line(new_token(&Production::new(Arc::new(OsDisk))));
+    }
+    let access = target.connect().await?.access();
+    match command {
+        TokenCommand::Create { name, groups, roles, expires } => {
+            let created = create_with_roles(&access, &name, groups, roles, expires).await?;
+            let weft_proto::v1::Token { id, expires_ms, .. } = created.token.unwrap_or_default();
+            // Only the token goes to stdout, so that it can be redirected to a file.
+            if !output.json {
+                let until =
+                    if expires_ms == 0 { String::new() } else { format!(", valid until {}", format_time(expires_ms)) };
+                eprintln!(
+                    "created a token for {name}{until}. It is shown only once; revoke it with `weft token \
+                 revoke {id}`."
+                );
+            }
+            output.print_result(
+                &json!({"id": id, "principal": name, "token": created.text, "expires_ms": expires_ms}),
+                &created.text,
+            )
+        }
+        TokenCommand::List => {
+            let tokens = access.tokens().await?;
+            if output.json {
+                let object = |token: &weft_proto::v1::Token| {
+                    json!({
+                        "id": token.id, "principal": token.principal, "groups": token.groups, "created_ms": token.created_ms,
+                        "expires_ms": token.expires_ms,
+                    })
+                };
+                return output.line(Value::from_iter(tokens.iter().map(object)));
+            }
+            let end = |ms: i64| if ms == 0 { "never".to_owned() } else { format_time(ms) };
+            let rows = tokens
+                .into_iter()
+                .map(|token| vec![token.id, token.principal, token.groups.join(", "), end(token.expires_ms)]);
+            output.table(&["id", "name", "groups", "expires"], rows.collect())
+        }
+        TokenCommand::Revoke { id, last } => {
+            let id = weft_cluster_registry::access::without_secrets(&id);
+            access.revoke_token(&id, last).await?;
+            output.print_result(&json!({"revoked": id}), format_args!("revoked token {id}"))
+        }
+        TokenCommand::Generate => Ok(()),
+    }
+}
+
+/// Grants roles to a principal, and then creates its token. In this order, any node that knows the token also knows its
+/// roles.
+async fn create_with_roles(
+    access: &weft_sdk::Access,
+    name: &str,
+    groups: Vec<String>,
+    mut roles: Vec<String>,
+    expires: Option<Duration>,
+) -> Result<weft_proto::v1::CreateTokenResponse, Failure> {
+    // Grants are not rolled back, so validate as much as possible first. A role can be granted to a name that no token
+    // may have, such as `anonymous`.
+    for name in std::iter::once(name).chain(groups.iter().map(String::as_str)) {
+        check_principal(name).map_err(|error| Failure::invalid(error.message))?;
+    }
+    if roles.len() > 1 {
+        // Sort unknown roles first, so that they are rejected before any other role is granted.
+        let known = access.roles().await?;
+        roles.sort_by_key(|role| known.iter().any(|known| known.name == *role));
+    }
+    let mut granted = 0;
+    let created = async {
+        for role in &roles {
+            access.grant(role, name).await?;
+            granted += 1;
+        }
+        access.create_token(name, groups, expires).await
+    };
+    let created = created.await;
+    if created.is_err() && granted > 0 {
+        eprintln!(
+            "weft: {name} was already granted {}; undo that with `weft grant remove`",
+            roles[..granted].join(", ")
+        );
+    }
+    Ok(created?)
+}
+
+pub async fn role(command: RoleCommand, target: &Target, output: &mut Output) -> Result<(), Failure> {
+    let access = target.connect().await?.access();
+    match command {
+        RoleCommand::Set { name, allow, mut namespaces, topics, services, methods } => {
+            if namespaces.is_empty() {
+                namespaces.push(target.namespace.clone());
+            }
+            let allows = allow.into_iter().map(|permission| to_sdk_permission(permission).into()).collect();
+            let role = access.set_role(Role { name, allows, namespaces, topics, services, methods }).await?;
+            let sentence = format!(
+                "role {} allows {} in namespaces {}, on {}",
+                role.name,
+                allowed(&role),
+                role.namespaces.join(", "),
+                about(&role)
+            );
+            output.print_result(&object(&role), sentence)
+        }
+        RoleCommand::List => {
+            let roles = access.roles().await?;
+            if output.json {
+                return output.line(Value::from_iter(roles.iter().map(object)));
+            }
+            let row = |role: &Role| vec![role.name.clone(), allowed(role), role.namespaces.join(", "), about(role)];
+            output.table(&["role", "allows", "namespaces", "resources"], roles.iter().map(row).collect())
+        }
+        RoleCommand::Delete { name } => {
+            access.delete_role(&name).await?;
+            output.print_result(&json!({"deleted": name}), format_args!("deleted role {name}"))
+        }
+    }
+}
+
+pub async fn grant(command: GrantCommand, target: &Target, output: &mut Output) -> Result<(), Failure> {
+    let access = target.connect().await?.access();
+    match command {
+        GrantCommand::Add { role, to } => {
+            access.grant(&role, &to).await?;
+            output.print_result(&json!({"role": role, "to": to}), format_args!("granted role {role} to {to}"))
+        }
+        GrantCommand::Remove { role, from } => {
+            access.revoke(&role, &from).await?;
+            output.print_result(&json!({"role": role, "from": from}), format_args!("revoked role {role} from {from}"))
+        }
+        GrantCommand::List => {
+            let grants = access.grants().await?;
+            if output.json {
+                let object = |grant: &weft_sdk::Grant| json!({"role": grant.role, "to": grant.to});
+                return output.line(Value::from_iter(grants.iter().map(object)));
+            }
+            output.table(&["grantee", "role"], grants.into_iter().map(|grant| vec![grant.to, grant.role]).collect())
+        }
+    }
+}
+
+fn to_sdk_permission(permission: Permission) -> weft_sdk::Permission {
+    match permission {
+        Permission::Publish => weft_sdk::Permission::Publish,
+        Permission::Subscribe => weft_sdk::Permission::Subscribe,
+        Permission::Call => weft_sdk::Permission::Call,
+        Permission::Register => weft_sdk::Permission::Register,
+        Permission::Admin => weft_sdk::Permission::Admin,
+        Permission::Tap => weft_sdk::Permission::Tap,
+    }
+}
+
+/// Returns the names of a role's permissions.
+fn names(role: &Role) -> Vec<String> {
+    let is_allowed = |permission: &&Permission| role.allows.contains(&to_sdk_permission(**permission).into());
+    let name = |permission: &Permission| permission.to_possible_value().map(|value| value.get_name().to_owned());
+    Permission::value_variants().iter().filter(is_allowed).filter_map(name).collect()
+}
+
+fn allowed(role: &Role) -> String {
+    names(role).join(", ")
+}
+
+/// Describes the topics, services and methods that a role applies to.
+fn about(role: &Role) -> String {
+    let some =
+        |kind: &str, patterns: &[String]| (!patterns.is_empty()).then(|| format!("{kind} {}", patterns.join(", ")));
+    let some: Vec<String> = some("topics", &role.topics).into_iter().chain(some("services", &role.services)).collect();
+    let resources = if some.is_empty() { "all topics and services".to_owned() } else { some.join("; ") };
+    if role.methods.is_empty() { resources } else { format!("{resources}; methods {}", role.methods.join(", ")) }
+}
+
+fn object(role: &Role) -> Value {
+    json!({
+        "name": role.name, "allows": names(role), "namespaces": role.namespaces, "topics": role.topics,
+        "services": role.services, "methods": role.methods,
+    })
+}

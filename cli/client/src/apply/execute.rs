@@ -1,0 +1,110 @@
+//! Sends the rehearsed commands of a change to the cluster, as requests of the public API.
+
+use weft_batch::handler_name;
+use weft_cli_base::failure::Failure;
+use weft_cluster_base::ids::TopicId;
+use weft_cluster_registry::registry::State;
+use weft_declarative::handler_method;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::{ConfigureService, ConfigureTopic};
+use weft_proto::v1::{self, ConfigureServiceRequest, ConfigureTopicRequest};
+use weft_sdk::handlers::Binding;
+use weft_sdk::{Client, StartAt};
+
+use super::plan::Change;
+
+/// Makes one change. `registry` is the copy on which its commands were rehearsed.
+pub(super) async fn change(client: &Client, registry: &State, change: &Change<'_>) -> Result<(), Failure> {
+    let client = client.in_namespace(&change.definition.namespace);
+    for command in &change.commands {
+        Box::pin(send(&client, registry, command.clone())).await?;
+    }
+    Ok(())
+}
+
+async fn send(client: &Client, registry: &State, command: Command) -> Result<(), Failure> {
+    // The IDs of new topics exist only in the copy.
+    let topic_name = |id: u32| registry.topic_by_id(TopicId(id)).map_or("", |topic| topic.name.as_str());
+    match command {
+        Command::CreateTopic(create) => {
+            let request = v1::CreateTopicRequest {
+                name: create.name,
+                namespace: create.namespace,
+                partitions: create.partitions,
+                event_bytes_max: create.event_bytes_max,
+                dedup_window_ms: create.dedup_window_ms,
+                retention: create.retention,
+                partitioner: create.partitioner,
+            };
+            client.topics().create_from(request).await?;
+        }
+        Command::ConfigureTopic(ConfigureTopic { namespace, name, dedup_window_ms, event_bytes_max, retention }) => {
+            let request = ConfigureTopicRequest { name, namespace, dedup_window_ms, event_bytes_max, retention };
+            client.topics().change(request).await?;
+        }
+        Command::SetSchema(set) => {
+            let compatibility = set.compatibility();
+            client.schemas().set(topic_name(set.topic), set.definition.unwrap_or_default(), compatibility).await?;
+        }
+        Command::CreateGroup(create) => {
+            let start = if create.start == v1::StartAt::Now as u32 { StartAt::Now } else { StartAt::Earliest };
+            let settings = create.settings.unwrap_or_default();
+            client.groups().create(topic_name(create.topic), &create.name, start, settings).await?;
+        }
+        Command::ConfigureGroup(configure) => {
+            let settings = configure.settings.unwrap_or_default();
+            client.groups().configure(topic_name(configure.topic), &configure.name, settings).await?;
+        }
+        Command::BindHandler(bind) => {
+            let handler = bind.handler.unwrap_or_default();
+            let target = handler_name(&handler.service, handler_method(&handler));
+            let binding = Binding { structured: handler.structured, ..Binding::default() };
+            client.handlers().bind(topic_name(bind.topic), &bind.group, &target, binding).await?;
+        }
+        Command::ConfigureService(configure) => {
+            client.services().update(service_request(configure)).await?;
+        }
+        Command::CreateSchedule(create) => {
+            client.schedules().create(create.schedule.unwrap_or_default()).await?;
+        }
+        Command::PauseSchedule(pause) => {
+            client.schedules().pause(&pause.name, pause.paused).await?;
+        }
+        Command::DeleteSchedule(delete) => client.schedules().delete(&delete.name).await?,
+        Command::SetRole(set) => {
+            client.access().set_role(set.role.unwrap_or_default()).await?;
+        }
+        Command::GrantRole(grant) => {
+            let grant = grant.grant.unwrap_or_default();
+            client.access().grant(&grant.role, &grant.to).await?;
+        }
+        _ => return Err(Failure::failed("the plan has a command without an equivalent in the API")),
+    }
+    Ok(())
+}
+
+fn service_request(command: ConfigureService) -> ConfigureServiceRequest {
+    ConfigureServiceRequest {
+        service: command.service,
+        namespace: command.namespace,
+        balance: command.balance,
+        idempotent_methods: command.idempotent_methods,
+        set_idempotent_methods: command.set_idempotent_methods,
+        oneway_methods: command.oneway_methods,
+        set_oneway_methods: command.set_oneway_methods,
+        call_keys: command.call_keys,
+        set_call_keys: command.set_call_keys,
+        routes: command.routes,
+        set_routes: command.set_routes,
+        descriptors: command.descriptors,
+        set_descriptors: command.set_descriptors,
+        timeout_ms: command.timeout_ms,
+        policies: command.policies,
+        set_policies: command.set_policies,
+        policy: command.policy,
+        policy_fields: command.policy_fields,
+        create: command.create,
+        allow_empty_subsets: command.allow_empty_subsets,
+        grpc_services: command.grpc_services,
+    }
+}

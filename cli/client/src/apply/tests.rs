@@ -1,0 +1,278 @@
+//! Applies files to registries in memory.
+
+use std::io::Read;
+
+use weft_cluster_registry::registry::State;
+use weft_common::rng::SeededRng;
+use weft_declarative::{Value, rehearse, render_document, to_json};
+use weft_proto::internal::v1::ConfigureService;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::v1::{FaultInjection, Policy};
+
+use super::manifest::{Manifest, read_text};
+use super::plan::Plan;
+use super::resource::kind_keys;
+use super::snapshot::{Snapshot, empty_registry};
+use super::{export, report};
+
+/// Every kind and setting, as `weft export` prints them.
+const ALL_KINDS: &str = include_str!("all_kinds.toml");
+
+struct Cluster {
+    registry: State,
+    /// The value of every environment variable.
+    variable: Option<&'static str>,
+}
+
+impl Cluster {
+    fn at_level(level: u32) -> Cluster {
+        Cluster { registry: State::from_proto(empty_registry(level)).unwrap(), variable: Some("key=5ec2e7") }
+    }
+
+    fn with(text: &str) -> Cluster {
+        let mut cluster = Cluster::at_level(3);
+        cluster.apply(text).unwrap();
+        cluster
+    }
+
+    /// Returns the printed changes and warnings, or the error message.
+    fn apply(&mut self, text: &str) -> Result<String, String> {
+        let manifest = Manifest::parse("f".into(), text.into(), "default").map_err(|failure| failure.message)?;
+        let snapshot =
+            Snapshot { registry: self.registry.clone(), schedule_interval_ms_min: 10_000, omissions: Vec::new() };
+        let plan = Plan::new(&manifest, snapshot, false, &|_| self.variable.map(str::to_owned))
+            .map_err(|failure| failure.message)?;
+        let lines: Vec<String> = plan.changes.iter().flat_map(report::change_lines).chain(plan.warnings).collect();
+        self.registry = plan.registry;
+        Ok(lines.join("\n"))
+    }
+
+    fn export(&self, namespace: &str) -> String {
+        render_document(&export::document(&self.registry, &kind_keys().into_iter().collect(), namespace))
+    }
+}
+
+#[test]
+fn an_export_reproduces_the_file_and_a_second_apply_changes_nothing() {
+    let mut cluster = Cluster::with(ALL_KINDS);
+    assert_eq!(cluster.export("default"), ALL_KINDS);
+    assert_eq!(cluster.apply(ALL_KINDS), Ok(String::new()));
+    assert_eq!(cluster.apply(""), Ok("the file defines no objects".to_owned()));
+
+    let document = export::document(&cluster.registry, &kind_keys().into_iter().collect(), "default");
+    assert_eq!(Cluster::with(&to_json(&Value::Table(document)).to_string()).export("default"), ALL_KINDS);
+}
+
+#[test]
+fn an_export_omits_a_schedule_whose_event_is_hidden() {
+    let mut state = Cluster::with(ALL_KINDS).registry.to_proto();
+    let mut schedules = state.schedules.iter_mut().filter_map(|record| record.schedule.as_mut());
+    schedules.find(|schedule| schedule.name == "nightly").unwrap().event = None;
+    let exported = Cluster { registry: State::from_proto(state).unwrap(), variable: None }.export("default");
+    assert!(exported.contains("name = \"close\"") && !exported.contains("nightly"), "{exported}");
+}
+
+#[test]
+fn namespaces_survive_an_export() {
+    let cluster =
+        Cluster::with("namespace = 'shop'\n[[topics]]\nname = 'a'\n[[topics]]\nname = 'a'\nnamespace = 'default'");
+    assert_eq!(cluster.export("shop"), "namespace = \"shop\"\n\n[[topics]]\nname = \"a\"\npartitions = 8\n");
+    let copy = Cluster::with(&cluster.export("*"));
+    assert_eq!(copy.export("*"), cluster.export("*"));
+    assert_eq!(copy.registry.topics_count(), 2);
+}
+
+#[test]
+fn omitted_settings_are_reset_and_omitted_objects_stay() {
+    let cases = [
+        ("[[topics]]\nname = 'orders'", "dedup_window: \"5m\" -> (default)", "event_bytes_max"),
+        ("[[groups]]\ntopic = 'orders'\nname = 'billing'", "max_deliveries: 5 -> (default)", "handler"),
+        ("[[groups]]\ntopic = 'orders'\nname = 'mail'\norder = 'none'", "order: (default) -> \"none\"", "paused"),
+        ("[[services]]\nname = 'http:site'", "circuit_breaker: true -> (default)", "routes"),
+        ("[[services]]\nname = 'shop.Cart'", "methods.Get.retry.attempts_max: 3 -> (default)", "name"),
+        ("[[services]]\nname = 'counter'", "balance: \"owned\" -> (default)", "grpc_services"),
+        ("[[schedules]]\nname = 'close'\ntopic = 'prices'\nevery = '1h'", "recreates the schedule", "paused"),
+        ("[[roles]]\nname = 'storefront'\nallows = 'call'", "grant to \"web\" is not in the file", "granted_to"),
+    ];
+    let full = Cluster::with(ALL_KINDS);
+    for (text, changed, kept) in cases {
+        let mut cluster = Cluster { registry: full.registry.clone(), variable: None };
+        let printed = cluster.apply(text).unwrap();
+        assert!(printed.contains(changed) && !printed.contains(kept), "{text}: {printed}");
+        assert!(!cluster.apply(text).unwrap().contains('~'), "{text}");
+        assert_eq!(cluster.export("default").matches("\n[[").count(), ALL_KINDS.matches("\n[[").count());
+    }
+}
+
+#[test]
+fn errors_name_the_line_the_field_and_the_remedy() {
+    let cases = [
+        ("[[topic]]\nname = 'a'", "f:1: topic: unknown key; did you mean `topics`?"),
+        ("[topics]\nname = 'a'", "f:1: topics: start each topic with [[topics]]"),
+        ("topics:\n  - name: a", "not YAML"),
+        ("[[topics]]\n\nnmae = 'a'", "f:3: topics.nmae: unknown key; did you mean `name`?"),
+        ("\n[[topics]]\npartitions = 2", "f:2: topics.name: this key is required"),
+        ("[[topics]]\nname = 'a'\ndedup_window = 5m", "in quotes"),
+        ("[[topics]]\nname = “a”", "straight quotes"),
+        ("[[topics]]\nname = 'a'\ndedup_window = 5", "f:3: topics.dedup_window: expected a duration"),
+        (
+            "[[topics]]\nname = 'a'\n[topics.retention]\nacked = true\nage = '1ms'",
+            "f:5: topic a: retention.age_ms is 1",
+        ),
+        ("[[topics]]\nname = 'a'\n[[topics]]\nname = 'a'", "f:3: topic a: it is also defined at f:1"),
+        ("[[topics]]\nname = 'orders'\npartitions = 3", "f:3: topic orders: partitions is 2 and cannot be changed"),
+        (
+            "[[topics]]\nname = 'orders'\nevent_bytes_max = 100",
+            "f:3: topic orders: event_bytes_max is 2097152 and cannot",
+        ),
+        (
+            "[[groups]]\nname = 'g'\ntopic = 'ordres'",
+            "f:3: group ordres/g: topic \"ordres\" does not exist; did you mean",
+        ),
+        ("[[groups]]\nname = 'g'\ntopic = 'orders'\naccept = 'image/png'", "f:4: group orders/g: accept:"),
+        ("[[services]]\nname = 'a'\nbalance = 'rond-robin'", "did you mean `round-robin`?"),
+        ("[[services]]\nname = 'a'\nsplit = 'v=1:80 v=2:10'", "f:3: service a: split"),
+        ("[[services]]\nname = 'a'\n[services.methods.Put]\nretry.hedge_after = '5ms'", "f:4: service a:"),
+        ("[[services]]\nname = 'http:b'\nroutes = 'http://shop.example/site'", "belongs to service \"http:site\""),
+        ("[[schemas]]\ntopic = 'orders'\ndefinition = '{\"type\": \"array\"}'", "not backward compatible"),
+        ("[[schedules]]\nname = 's'\ntopic = 'prices'\nevery = '1s'", "f:4: schedule s: every_ms"),
+        (
+            "[[schedules]]\nname = 's'\ntopic = 'orders'\nevery = '1h'\nevent.data = '{}'",
+            "does not match its topic's schema",
+        ),
+        (
+            "[[handlers]]\ntopic = 'orders'\ngroup = 'g'\ntarget = 'http://h/'\nquery_env = 'WEFT_TOKEN'",
+            "must begin with",
+        ),
+        ("[[roles]]\nname = 'r'\nallows = ['call',\n'pubish']", "f:4: roles.allows: expected one of"),
+        ("[[topics]]\nname = 1\n[[roles]]\nname = 2", "found 1 | f:4: roles.name"),
+    ];
+    let mut cluster = Cluster::with(ALL_KINDS);
+    for (text, expected) in cases {
+        let message = cluster.apply(text).expect_err(text);
+        assert!(message.contains(expected), "{text}: {message}");
+    }
+    let many = |count: usize| format!("topics = [{}]", "1,".repeat(count));
+    assert!(cluster.apply(&many(100)).unwrap_err().ends_with("found 1 | and more"));
+    assert!(cluster.apply(&many(500_000)).unwrap_err().contains("too many values"));
+}
+
+#[test]
+fn a_change_needs_only_its_own_feature_level() {
+    let mut cluster = Cluster::with("[[services]]\nname = 'shop.Cart'\ntimeout = '1s'");
+    let state = weft_proto::internal::v1::RegistryState { level: 2, ..cluster.registry.to_proto() };
+    cluster.registry = State::from_proto(state).unwrap();
+    assert!(cluster.apply("[[services]]\nname = 'shop.Cart'\ntimeout = '2s'\nidempotent_methods = 'Get'").is_ok());
+    let message = cluster.apply("[[services]]\nname = 'shop.Cart'\ncircuit_breaker = true").unwrap_err();
+    assert!(message.contains("feature level 3"), "{message}");
+
+    let mut oldest = Cluster::at_level(1);
+    let text = "[[topics]]\nname = 'a'\n[[groups]]\ntopic = 'a'\nname = 'g'";
+    assert!(oldest.apply(text).is_ok());
+    assert_eq!(oldest.apply(text), Ok(String::new()));
+    assert!(oldest.apply("[[topics]]\nname = 'a'\ndedup_window = '1m'").unwrap_err().contains("feature level 2"));
+}
+
+#[test]
+fn the_query_of_a_webhook_is_never_printed() {
+    let mut cluster = Cluster::at_level(3);
+    cluster.variable = None;
+    assert!(cluster.apply(ALL_KINDS).unwrap_err().contains("WEBHOOK_DEFAULT_ORDERS_MAIL is not set"));
+    cluster.variable = Some("key=5ec2e7");
+    assert!(!cluster.apply(ALL_KINDS).unwrap().contains("5ec2e7"));
+    cluster.variable = None;
+    assert_eq!(cluster.apply(ALL_KINDS), Ok(String::new()));
+    cluster.variable = Some("?key=0the2");
+    assert_eq!(cluster.apply(ALL_KINDS).unwrap(), "~ handler orders/mail\n    query: \"(hidden)\" -> \"(changed)\"");
+    assert!(cluster.registry.handled_groups().any(|(_, handler)| handler.service.ends_with("/mail?key=0the2")));
+}
+
+#[test]
+fn an_injected_fault_is_neither_exported_nor_removed() {
+    let mut cluster = Cluster::with(ALL_KINDS);
+    let expires_ms = cluster.registry.log_time().0 + 60_000;
+    let fault = Some(FaultInjection { abort_percent: 5, expires_ms, ..FaultInjection::default() });
+    let inject = ConfigureService {
+        service: "shop.Cart".into(),
+        policy: Some(Policy { fault, ..Policy::default() }),
+        policy_fields: vec!["fault".into()],
+        ..ConfigureService::default()
+    };
+    rehearse(&mut cluster.registry, Command::ConfigureService(inject)).unwrap();
+    assert_eq!(cluster.export("default"), ALL_KINDS);
+    cluster.apply("[[services]]\nname = 'shop.Cart'").unwrap();
+    assert_eq!(cluster.registry.service("default", "shop.Cart").unwrap().record().policies[0].fault, fault);
+}
+
+#[test]
+fn new_groups_exist_before_an_existing_topic_deletes_acked_events() {
+    let mut cluster = Cluster::with("[[topics]]\nname = 'a'");
+    let printed = cluster.apply("[[topics]]\nname = 'a'\nretention.acked = true\n[[groups]]\ntopic = 'a'\nname = 'g'");
+    assert!(printed.unwrap().starts_with("+ group a/g"));
+}
+
+#[test]
+fn encodings_and_line_endings_are_read_and_endless_input_is_rejected() {
+    let windows = format!("\u{feff}{}", ALL_KINDS.replace('\n', "\r\n"));
+    let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [windows.as_bytes(), &utf16] {
+        assert_eq!(read_text(bytes).unwrap(), ALL_KINDS);
+    }
+    assert!(read_text(&b"\n# caf\xe9"[..]).unwrap_err().to_string().contains("line 2"));
+    assert!(read_text(b"#".chain(std::io::repeat(b'a'))).unwrap_err().to_string().contains("larger than 16 MiB"));
+}
+
+/// Each file is the full one without some optional lines, and is applied on top of the previous ones.
+#[test]
+fn any_sequence_of_files_converges_and_round_trips() {
+    const KEPT: [&str; 10] = ["[", "name ", "topic ", "group ", "target", "allows", "cron", "at ", "event ", "grpc_"];
+    let mut rng = SeededRng::new(7);
+    let mut cluster = Cluster::with(ALL_KINDS);
+    let mut accepted = 0;
+    for _ in 0..40 {
+        let is_optional = |line: &str| {
+            line.contains(" = ") && !line.ends_with("'''") && !KEPT.iter().any(|prefix| line.starts_with(prefix))
+        };
+        let lines = ALL_KINDS.lines().filter(|line| !is_optional(line) || rng.below(5) > 0);
+        let text = lines.collect::<Vec<_>>().join("\n");
+        if cluster.apply(&text).is_err() {
+            continue;
+        }
+        accepted += 1;
+        let exported = cluster.export("default");
+        assert!(!cluster.apply(&text).unwrap().contains(" -> "), "{text}");
+        assert_eq!(Cluster::with(&exported).export("default"), exported);
+    }
+    assert!(accepted >= 10, "only {accepted} files were valid");
+}
+
+#[test]
+fn mutated_files_never_panic() {
+    let seeds: Vec<Vec<u8>> = ALL_KINDS.split("\n\n[[").skip(1).map(|entry| format!("[[{entry}").into()).collect();
+    let topics = Cluster::with("[[topics]]\nname = 'orders'\n[[topics]]\nname = 'prices'");
+    weft_fuzz::run(&seeds, |bytes| {
+        let mut cluster = Cluster { registry: topics.registry.clone(), variable: None };
+        if let Ok(text) = read_text(bytes) {
+            drop(cluster.apply(&text));
+        }
+    });
+}
+
+#[test]
+fn a_partitioner_and_raw_headers_survive_an_export() {
+    let cluster = Cluster::with(
+        "[[topics]]\nname = 'a'\npartitioner = 'murmur2'\n[[schedules]]\nname = 's'\ntopic = 'a'\nevery = '1h'\n\
+         event = { null_data = true, raw_headers = [{ name = 'n' }, { name = 'n', value_base64 = '' }] }",
+    );
+    let mut copy = Cluster::with(&cluster.export("default"));
+    assert_eq!(copy.registry.topic("", "a").unwrap().partitioner(), weft_sdk::Partitioner::Murmur2);
+    let event = copy.registry.schedule("", "s").unwrap().schedule.clone().unwrap().event.unwrap();
+    assert!(event.null_data);
+    assert_eq!(event.raw_headers.iter().map(|header| header.value.is_some()).collect::<Vec<_>>(), [false, true]);
+    assert!(copy.apply("[[topics]]\nname = 'a'\npartitioner = 'weft'").unwrap_err().contains("cannot be changed"));
+}
+
+#[test]
+fn export_accepts_every_kind() {
+    assert_eq!(kind_keys(), weft_cli_base::args::RESOURCE_KINDS);
+}

@@ -1,0 +1,170 @@
+//! `weft backup`: runs `weft-backup` and prints its results.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use weft_backup::{
+    BackupLocation, BackupReport, BackupSummary, CorruptObject, Progress, RestoreOptions, RestoreReport, VerifyReport,
+};
+use weft_cli_base::args::Backup as Command;
+use weft_cli_base::failure::Failure;
+use weft_cli_base::output::{Output, plural};
+use weft_cli_base::server::Target;
+
+use super::file::{progress, size};
+use super::schedule::format_time;
+
+pub async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
+    match command {
+        Command::Create { to, topics } => {
+            let client = target.connect().await?;
+            let location = BackupLocation::open(&to, true)?;
+            let work = async |on_progress| weft_backup::create(&client, &location, &topics, on_progress).await;
+            created(&with_progress(output, work).await?, output)
+        }
+        Command::List { from } => list(&weft_backup::list(&BackupLocation::open(&from, false)?).await?, output),
+        Command::Verify { from, backup } => {
+            let location = BackupLocation::open(&from, false)?;
+            let work = async |on_progress| weft_backup::verify(&location, backup.as_deref(), on_progress).await;
+            verified(&with_progress(output, work).await?, output)
+        }
+        Command::Restore { from, backup, topics, exclude, name, prefix, into, append, no_verify, no_retention } => {
+            if name.is_some() && topics.len() > 1 {
+                return Err(Failure::invalid("--as requires exactly one --topic"));
+            }
+            let location = BackupLocation::open(&from, false)?;
+            let client = target.connect().await?;
+            let options = RestoreOptions {
+                backup,
+                topics,
+                exclude,
+                name,
+                prefix: prefix.unwrap_or_default(),
+                into,
+                append,
+                no_verify,
+                no_retention,
+            };
+            let work = async |on_progress| weft_backup::restore(&client, &location, &options, on_progress).await;
+            restored(&with_progress(output, work).await?, output)
+        }
+    }
+}
+
+/// Runs `work` with a progress bar.
+async fn with_progress<T>(
+    output: &Output,
+    work: impl AsyncFnOnce(Progress) -> Result<T, weft_backup::Error>,
+) -> Result<T, Failure> {
+    let bar = progress(output.json, None);
+    let progress_bar = bar.clone();
+    let done = work(Arc::new(move |bytes| progress_bar.inc(bytes))).await;
+    bar.finish_and_clear();
+    Ok(done?)
+}
+
+/// Prints warnings on stderr. With `--json`, they are part of the result instead.
+fn warn(warnings: &[String], output: &Output) {
+    for warning in warnings.iter().filter(|_| !output.json) {
+        eprintln!("weft: warning: {warning}");
+    }
+}
+
+fn head_json(head: &BackupSummary) -> Value {
+    json!({
+        "id": head.id, "created_ms": head.created_ms, "version": head.version, "cluster": head.cluster,
+        "topics": head.topics, "events": head.events, "bytes": head.bytes,
+    })
+}
+
+fn created(created: &BackupReport, output: &mut Output) -> Result<(), Failure> {
+    let BackupReport { head, written, warnings } = created;
+    warn(warnings, output);
+    let mut object = head_json(head);
+    object["written"] = json!(written);
+    object["warnings"] = json!(warnings);
+    let sentence = format!(
+        "created backup {}: {}, {}, {} ({} newly written)",
+        head.id,
+        plural(head.topics, "topic"),
+        plural(head.events, "event"),
+        size(head.bytes),
+        size(*written)
+    );
+    output.print_result(&object, sentence)
+}
+
+fn list(heads: &[BackupSummary], output: &mut Output) -> Result<(), Failure> {
+    if output.json {
+        return output.line(Value::from_iter(heads.iter().map(head_json)));
+    }
+    let row = |head: &BackupSummary| {
+        let created = format_time(i64::try_from(head.created_ms).unwrap_or(i64::MAX));
+        let counts = [head.topics as u64, head.events].map(|count| count.to_string());
+        [vec![head.id.clone(), created], counts.to_vec(), vec![size(head.bytes), head.cluster.clone()]].concat()
+    };
+    output.table(&["backup", "created", "topics", "events", "size", "cluster"], heads.iter().map(row).collect())
+}
+
+fn verified(verified: &VerifyReport, output: &mut Output) -> Result<(), Failure> {
+    let VerifyReport { backups, objects, damaged } = verified;
+    let damage = |damage: &CorruptObject| {
+        let CorruptObject { path, why, events, backups } = damage;
+        json!({"path": path, "why": why, "events": events, "backups": backups})
+    };
+    if output.json {
+        let damaged = Value::from_iter(damaged.iter().map(damage));
+        output.line(json!({"backups": backups, "objects": objects, "damaged": damaged}))?;
+    } else {
+        for CorruptObject { path, why, events, backups } in damaged {
+            let lost = if events.is_empty() { String::new() } else { format!("; contains {events}") };
+            output.line(format_args!("{path}: {why}{lost}; needed by {}", backups.join(", ")))?;
+        }
+    }
+    if !damaged.is_empty() {
+        output.flush()?;
+        let message = format!(
+            "corrupt or missing files: {} (checked {} and {}); delete the corrupt files and run `weft \
+             backup create` to rewrite the data that the cluster still has",
+            damaged.len(),
+            plural(objects, "object"),
+            plural(backups, "manifest")
+        );
+        return Err(Failure::corrupt(message));
+    }
+    if output.json {
+        return Ok(());
+    }
+    output.line(format_args!("verified {} with {}: no errors", plural(backups, "backup"), plural(objects, "object")))
+}
+
+fn restored(restored: &RestoreReport, output: &mut Output) -> Result<(), Failure> {
+    let RestoreReport { backup, topics, events, before, moved, refused, warnings } = restored;
+    warn(warnings, output);
+    if output.json {
+        output.line(json!({
+            "backup": backup, "topics": topics, "events": events, "before": before, "moved": moved, "refused": refused,
+            "warnings": warnings,
+        }))?;
+    } else {
+        let there =
+            if *before > 0 { format!("; {before} already restored by an earlier attempt") } else { String::new() };
+        let topics = plural(topics, "topic");
+        let events = plural(events, "event");
+        output.line(format_args!("restored {topics} with {events} from backup {backup}{there}"))?;
+        for topic in moved {
+            output.line(format_args!(
+                "topic {topic} has new offsets, starting at 0, because its oldest events were deleted \
+                 before the backup; its consumer groups resume at the same events"
+            ))?;
+        }
+    }
+    if refused.is_empty() {
+        return Ok(());
+    }
+    output.flush()?;
+    Err(Failure::failed(format!(
+        "the events were restored, but some definitions were rejected: {}",
+        refused.join("; ")
+    )))
+}

@@ -1,0 +1,275 @@
+//! `weft schema`.
+
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use prost::Message;
+use prost_reflect::DescriptorPool;
+use protox::file::{ChainFileResolver, File, FileResolver, GoogleFileResolver, IncludeFileResolver};
+use serde_json::{Value, json};
+use weft_cli_base::args::{CompatibilityRule, Schema as Command, SchemaFile, SchemaType};
+use weft_cli_base::encode;
+use weft_cli_base::failure::Failure;
+use weft_cli_base::output::Output;
+use weft_cli_base::server::Target;
+use weft_sdk::schema_definition::Kind;
+use weft_sdk::{Compatibility, Event, ProtobufSchema, Schema, SchemaDefinition, ThriftSchema};
+
+use super::thrift;
+
+const BYTE_ORDER_MARK: char = '\u{FEFF}';
+
+pub async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
+    let client = target.connect().await?;
+    let schemas = client.schemas();
+    match command {
+        Command::Set { topic, schema } => {
+            let set = schemas.set(&topic, definition(&schema)?, rule(&schema)).await?;
+            let text = format!("topic {topic} now validates events against schema version {}", set.version);
+            output.print_result(&schema_json(&set), text)
+        }
+        Command::Show { topic, version } => show(&schemas.describe(&topic, version).await?, output),
+        Command::List => list(&schemas.list().await?, output),
+        Command::Delete { topic } => {
+            schemas.delete(&topic).await?;
+            output.print_result(&json!({"deleted": topic}), format_args!("deleted the schema of topic {topic}"))
+        }
+        Command::Check { topic, is_schema: true, file, .. } => {
+            let version = schemas.check_next(&topic, definition(&file)?, rule(&file)).await?;
+            let text = match version {
+                0 => format!("the schema is valid as the first schema of topic {topic}"),
+                version => format!("the schema is compatible with version {version} of topic {topic}"),
+            };
+            output.print_result(&json!({"fits": true, "version": version}), text)
+        }
+        Command::Check { topic, content_type, file, .. } => {
+            let datacontenttype = content_type.unwrap_or_default();
+            let event = Event { data: read(&file.file)?.into(), datacontenttype, ..Event::default() };
+            let version = schemas.check(&topic, event).await?;
+            let text = match version {
+                0 => format!("topic {topic} has no schema and accepts any event"),
+                version => format!("the data is valid for schema version {version} of topic {topic}"),
+            };
+            output.print_result(&json!({"fits": true, "version": version}), text)
+        }
+    }
+}
+
+fn rule(file: &SchemaFile) -> Compatibility {
+    match file.compatibility {
+        None => Compatibility::Unspecified,
+        Some(CompatibilityRule::None) => Compatibility::None,
+        Some(CompatibilityRule::Backward) => Compatibility::Backward,
+        Some(CompatibilityRule::Forward) => Compatibility::Forward,
+        Some(CompatibilityRule::Full) => Compatibility::Full,
+    }
+}
+
+fn read(file: &Path) -> Result<Vec<u8>, Failure> {
+    let mut bytes = Vec::new();
+    let read = match file.to_str() {
+        Some("-") => std::io::stdin().read_to_end(&mut bytes).map(drop),
+        _ => std::fs::read(file).map(|read| bytes = read),
+    };
+    read.map_err(|error| Failure::invalid(format!("cannot read {}: {error}", file.display())))?;
+    Ok(bytes)
+}
+
+fn read_text(file: &Path) -> Result<String, Failure> {
+    let text = String::from_utf8(read(file)?)
+        .map_err(|_| Failure::invalid(format!("{} is not valid UTF-8", file.display())))?;
+    Ok(text.trim_start_matches(BYTE_ORDER_MARK).to_owned())
+}
+
+/// Reads a schema from its file.
+pub(super) fn definition(schema: &SchemaFile) -> Result<SchemaDefinition, Failure> {
+    let file = &schema.file;
+    let name = schema.message.clone().unwrap_or_default();
+    let kind = match schema.kind {
+        SchemaType::JsonSchema => {
+            let text = read_text(file)?;
+            if is_proto(file, &text) {
+                let hint = "this looks like a .proto file: add --type protobuf --message NAME";
+                return Err(Failure::invalid(format!("{}: {hint}", file.display())));
+            }
+            for warning in weft_schemas::json_schema_warnings(text.as_bytes()) {
+                eprintln!("weft: warning: {warning}");
+            }
+            Kind::JsonSchema(text)
+        }
+        SchemaType::Protobuf => {
+            let descriptors = descriptors(file)?.into();
+            Kind::Protobuf(ProtobufSchema { descriptors, message: name })
+        }
+        SchemaType::Thrift => {
+            let is_source = file.extension().is_some_and(|extension| extension == "thrift");
+            let description = if is_source { thrift::description(file, &name)? } else { read_text(file)? };
+            Kind::Thrift(ThriftSchema { description, name })
+        }
+    };
+    Ok(SchemaDefinition { kind: Some(kind) })
+}
+
+/// Detects a .proto source file that was passed as a JSON Schema. `text` is the file's contents.
+fn is_proto(file: &Path, text: &str) -> bool {
+    let is_syntax_line = |line: &str| line.trim_start().starts_with("syntax") && line.contains("proto");
+    let is_json = text.trim_start().starts_with('{');
+    !is_json && (file.extension().is_some_and(|extension| extension == "proto") || text.lines().any(is_syntax_line))
+}
+
+/// Compiles a .proto file to descriptors. Any other file is read as an encoded descriptor set.
+pub(super) fn descriptors(file: &Path) -> Result<Vec<u8>, Failure> {
+    let is_source = file.extension().is_some_and(|extension| extension == "proto");
+    if is_source { compile(file) } else { read(file) }
+}
+
+/// Compiles a .proto file, resolving imports relative to its directory.
+fn compile(file: &Path) -> Result<Vec<u8>, Failure> {
+    let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let mut resolver = ChainFileResolver::new();
+    resolver.add(SourceDirectory(directory.to_owned()));
+    resolver.add(GoogleFileResolver::new());
+    let mut compiler = protox::Compiler::with_file_resolver(resolver);
+    compiler.include_imports(true).include_source_info(false);
+    let compiled = compiler.open_file(file).map(|compiler| compiler.file_descriptor_set());
+    let compiled = compiled.map_err(|error| Failure::invalid(format!("{}: {error}", file.display())))?;
+    Ok(compiled.encode_to_vec())
+}
+
+/// Resolves .proto files in a directory. Unlike protox, and like protoc, it accepts a byte order mark.
+struct SourceDirectory(PathBuf);
+
+impl FileResolver for SourceDirectory {
+    fn resolve_path(&self, path: &Path) -> Option<String> {
+        IncludeFileResolver::new(self.0.clone()).resolve_path(path)
+    }
+
+    fn open_file(&self, name: &str) -> Result<File, protox::Error> {
+        let path = self.0.join(name);
+        match std::fs::read_to_string(&path).unwrap_or_default().strip_prefix(BYTE_ORDER_MARK) {
+            Some(source) => File::from_source(name, source),
+            None => File::open(name, &path),
+        }
+    }
+}
+
+fn compatibility(schema: &Schema) -> &'static str {
+    match schema.compatibility() {
+        Compatibility::Backward => "backward",
+        Compatibility::Forward => "forward",
+        Compatibility::Full => "full",
+        Compatibility::None | Compatibility::Unspecified => "none",
+    }
+}
+
+fn kind(schema: &Schema) -> Option<&Kind> {
+    schema.definition.as_ref()?.kind.as_ref()
+}
+
+fn schema_json(schema: &Schema) -> Value {
+    let mut object = json!({
+        "topic": schema.topic, "version": schema.version, "first_version": schema.first_version,
+        "compatibility": compatibility(schema), "created_ms": schema.created_ms,
+    });
+    match kind(schema) {
+        Some(Kind::JsonSchema(text)) => {
+            object["type"] = json!("json-schema");
+            if !text.is_empty() {
+                object["schema"] =
+                    serde_json::from_str(text.trim_start_matches(BYTE_ORDER_MARK)).unwrap_or_else(|_| json!(text));
+            }
+        }
+        Some(Kind::Protobuf(schema)) => {
+            object["type"] = json!("protobuf");
+            object["message"] = json!(schema.message);
+            if !schema.descriptors.is_empty() {
+                object["descriptors"] = json!(encode::encode(&schema.descriptors));
+            }
+        }
+        Some(Kind::Thrift(schema)) => {
+            object["type"] = json!("thrift");
+            object["struct"] = json!(schema.name);
+            if !schema.description.is_empty() {
+                object["description"] =
+                    serde_json::from_str(schema.description.trim_start_matches(BYTE_ORDER_MARK)).unwrap_or_default();
+            }
+        }
+        None => {}
+    }
+    object
+}
+
+fn list(schemas: &[Schema], output: &mut Output) -> Result<(), Failure> {
+    if output.json {
+        return output.line(Value::from_iter(schemas.iter().map(schema_json)));
+    }
+    let row = |schema: &Schema| {
+        let kind = match kind(schema) {
+            Some(Kind::Protobuf(schema)) => format!("protobuf {}", schema.message),
+            Some(Kind::Thrift(schema)) => format!("thrift {}", schema.name),
+            _ => "json-schema".to_owned(),
+        };
+        vec![schema.topic.clone(), schema.version.to_string(), kind, compatibility(schema).to_owned()]
+    };
+    output.table(&["topic", "version", "type", "compatibility"], schemas.iter().map(row).collect())
+}
+
+/// Prints only the schema, so that stdout can be redirected to a file.
+fn show(schema: &Schema, output: &mut Output) -> Result<(), Failure> {
+    if output.json {
+        return output.line(schema_json(schema));
+    }
+    match kind(schema) {
+        Some(Kind::JsonSchema(text)) => output.document(text.trim_end()),
+        Some(Kind::Protobuf(schema)) => output.document(outline(schema)?.trim_end()),
+        Some(Kind::Thrift(schema)) => output.document(schema.description.trim_end()),
+        None => Ok(()),
+    }
+}
+
+/// Lists the messages and fields of the file that defines the schema's message.
+fn outline(schema: &ProtobufSchema) -> Result<String, Failure> {
+    let unreadable = |error: &dyn std::fmt::Display| {
+        Failure::failed(format!("cannot read the topic's protobuf descriptors: {error}"))
+    };
+    let pool = DescriptorPool::decode(&schema.descriptors[..]).map_err(|error| unreadable(&error))?;
+    let message = pool.get_message_by_name(&schema.message);
+    let file = message.ok_or_else(|| unreadable(&"the message is missing"))?.parent_file();
+    let mut text = String::new();
+    for message in file.messages() {
+        text += &format!("message {} {{\n", message.full_name());
+        for field in message.fields() {
+            let repeated = if field.is_list() { "repeated " } else { "" };
+            text += &format!("  {repeated}{:?} {} = {};\n", field.kind(), field.name(), field.number());
+        }
+        text += "}\n";
+    }
+    Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compiles_proto_files_with_a_byte_order_mark() {
+        let directory = tempfile::tempdir().unwrap();
+        let imports = "import \"item.proto\"; import \"google/protobuf/empty.proto\";";
+        for (name, body) in [("item.proto", "message Item {}"), ("order.proto", imports)] {
+            std::fs::write(directory.path().join(name), format!("\u{FEFF}syntax = \"proto3\"; {body}")).unwrap();
+        }
+        let Ok(descriptors) = compile(&directory.path().join("order.proto")) else { panic!("it does not compile") };
+        assert!(DescriptorPool::decode(&descriptors[..]).unwrap().get_message_by_name("Item").is_some());
+    }
+
+    #[test]
+    fn detects_proto_file_passed_as_json_schema() {
+        let source = "// Orders.\nsyntax = \"proto3\";\nmessage Order {}";
+        for (file, text) in [("shop.proto", "message Order {}"), ("-", source)] {
+            assert!(is_proto(Path::new(file), text), "{file}");
+        }
+        for text in [r#"{"title": "proto"}"#, "true", "{"] {
+            assert!(!is_proto(Path::new("order.json"), text), "{text}");
+        }
+    }
+}

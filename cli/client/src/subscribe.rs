@@ -1,0 +1,255 @@
+//! `weft subscribe`.
+
+use std::pin::pin;
+
+use serde_json::{Map, Value};
+use weft_cli_base::args::Subscribe;
+use weft_cli_base::encode;
+use weft_cli_base::failure::Failure;
+use weft_cli_base::output::{IDLE_FLUSH_DELAY, Output};
+use weft_cli_base::server::Target;
+use weft_cli_base::template::Template;
+use weft_sdk::{Consumer, Event, Observer, StartAt};
+
+use super::owners::OwnerMonitor;
+
+/// Maximum events in flight for a consumer group. `--count` lowers it, so that no more are delivered than are printed.
+const CREDIT: u64 = 256;
+
+/// The output format of an event.
+pub(super) enum EventFormat {
+    /// Partition, offset, key and data. With `--json`, all fields.
+    Full,
+    /// Only the data.
+    Raw,
+    Template(Template),
+}
+
+/// An event to print, with its position.
+pub(super) struct EventLine<'a> {
+    pub(super) partition: u32,
+    pub(super) offset: u64,
+    /// `None` for a key lookup, which does not report it.
+    pub(super) epoch: Option<u64>,
+    pub(super) attempt: Option<u32>,
+    pub(super) event: &'a Event,
+}
+
+pub async fn run(subscribe: Subscribe, target: &Target, output: &mut Output) -> Result<(), Failure> {
+    let client = target.connect().await?;
+    let mut subscriber = client.subscriber(&subscribe.topic);
+    if let Some(start) = start(&subscribe) {
+        subscriber = subscriber.start(start);
+    }
+    if let Some(partition) = subscribe.partition {
+        subscriber = subscriber.partition(partition);
+    }
+    if let Some(name) = &subscribe.name {
+        subscriber = subscriber.name(name);
+    }
+    if !subscribe.filter.is_empty() {
+        subscriber = subscriber.filter(&subscribe.filter);
+    }
+    if subscribe.until_end {
+        subscriber = subscriber.until_end();
+    }
+    let mut owners = OwnerMonitor::new(&client, &subscribe.topic, subscribe.partition, subscribe.until_end);
+    let form = match (&subscribe.format, subscribe.raw) {
+        (Some(template), _) => EventFormat::Template(template.clone()),
+        (None, true) => EventFormat::Raw,
+        (None, false) => EventFormat::Full,
+    };
+    let count = subscribe.count.unwrap_or(u64::MAX);
+    if count == 0 {
+        return Ok(());
+    }
+    match &subscribe.group {
+        None => {
+            let observer = owners.wait(subscriber.observe()).await??;
+            observe(observer, &mut owners, count, &form, output).await
+        }
+        Some(group) => {
+            let consumer = owners.wait(subscriber.credit(CREDIT.min(count)).group(group)).await??;
+            consume(consumer, &mut owners, count, &form, output).await
+        }
+    }
+}
+
+fn start(subscribe: &Subscribe) -> Option<StartAt> {
+    let since = subscribe.since.map(|since| StartAt::Time(since.ms()));
+    subscribe.from.or(subscribe.last.map(StartAt::Last)).or(since)
+}
+
+async fn observe(
+    mut observer: Observer,
+    owners: &mut OwnerMonitor,
+    count: u64,
+    form: &EventFormat,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let mut stop = pin!(stop_requested());
+    let mut printed = 0;
+    let mut skipped = 0;
+    while printed < count {
+        let observed = tokio::select! {
+            biased;
+            () = &mut stop => break,
+            observed = owners.wait(observer.next()) => observed??,
+            () = tokio::time::sleep(IDLE_FLUSH_DELAY), if output.is_dirty() => { output.flush()?; continue; }
+        };
+        if observer.skipped() > skipped {
+            eprintln!("weft: skipped stored records that are not valid events: {}", observer.skipped() - skipped);
+            skipped = observer.skipped();
+        }
+        let Some(observed) = observed else { break };
+        let event = observed.event()?;
+        let partition = observed.partition;
+        let offset = observed.offset;
+        let epoch = observed.epoch;
+        print(&EventLine { partition, offset, epoch: Some(epoch), attempt: None, event: &event }, form, output)?;
+        printed += 1;
+    }
+    Ok(())
+}
+
+/// Resolves on Ctrl-C or when stdout is closed.
+async fn stop_requested() {
+    tokio::select! { _ = tokio::signal::ctrl_c() => {}, () = Output::stdout_closed() => {} }
+}
+
+/// Prints a group's events, and acks each one only after it has been flushed to stdout.
+async fn consume(
+    mut consumer: Consumer,
+    owners: &mut OwnerMonitor,
+    count: u64,
+    form: &EventFormat,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let mut stop = pin!(stop_requested());
+    let mut printed = 0;
+    // Events that are printed but not yet flushed, and therefore not yet acked.
+    let mut handled = Vec::new();
+    while printed < count {
+        let delivery = tokio::select! {
+            biased;
+            () = &mut stop => break,
+            delivery = owners.wait(consumer.next()) => delivery??,
+            () = tokio::time::sleep(IDLE_FLUSH_DELAY), if output.is_dirty() => { ack(&mut handled, output)?; continue; }
+        };
+        let partition = delivery.partition;
+        let offset = delivery.offset;
+        let epoch = delivery.epoch;
+        let attempt = Some(delivery.attempt);
+        print(&EventLine { partition, offset, epoch: Some(epoch), attempt, event: &delivery.event }, form, output)?;
+        handled.push(delivery.handle);
+        // Ack after a quarter of the credit, so that the node does not run out of it.
+        if handled.len() as u64 >= CREDIT / 4 {
+            ack(&mut handled, output)?;
+        }
+        printed += 1;
+    }
+    ack(&mut handled, output)?;
+    Ok(consumer.close().await?)
+}
+
+fn ack(handled: &mut Vec<weft_sdk::Handle>, output: &mut Output) -> Result<(), Failure> {
+    output.flush()?;
+    handled.drain(..).for_each(|handle| handle.ack());
+    Ok(())
+}
+
+/// Returns the event's data if it can be embedded verbatim in a JSON line and read back unchanged. A JSON string
+/// cannot, because a string in `data` is read back as plain text.
+fn json_data(event: &Event) -> Option<&str> {
+    let text = std::str::from_utf8(&event.data).ok().filter(|_| event.datacontenttype == "application/json")?;
+    let is_embeddable = text.trim() == text && !text.starts_with('"') && !text.contains(['\n', '\r']);
+    (is_embeddable && serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok()).then_some(text)
+}
+
+fn raw_header_json(header: &weft_sdk::RawHeader) -> Value {
+    let mut object = Map::new();
+    object.insert("name".into(), header.name.clone().into());
+    match &header.value {
+        Some(value) => encode::put(&mut object, "value", value),
+        None => _ = object.insert("value".into(), Value::Null),
+    }
+    Value::Object(object)
+}
+
+pub(super) fn print(line: &EventLine<'_>, form: &EventFormat, output: &mut Output) -> Result<(), Failure> {
+    let EventLine { partition, offset, epoch, attempt, event } = line;
+    match form {
+        EventFormat::Raw => return output.bytes(&event.data),
+        EventFormat::Template(template) => {
+            return output.bytes(&template.render(*partition, *offset, epoch.unwrap_or_default(), event));
+        }
+        EventFormat::Full => {}
+    }
+    if !output.json {
+        let key = encode::show(&event.key);
+        let data = encode::show(&event.data);
+        return output.line(format_args!("{partition}/{offset}\t{key}\t{data}"));
+    }
+    let mut object = Map::new();
+    object.insert("partition".into(), (*partition).into());
+    object.insert("offset".into(), (*offset).into());
+    if let Some(epoch) = epoch {
+        object.insert("epoch".into(), (*epoch).into());
+    }
+    if let Some(attempt) = attempt {
+        object.insert("attempt".into(), (*attempt).into());
+    }
+    encode::put(&mut object, "key", &event.key);
+    for (name, value) in [
+        ("id", &event.id),
+        ("source", &event.source),
+        ("type", &event.r#type),
+        ("subject", &event.subject),
+        ("datacontenttype", &event.datacontenttype),
+    ] {
+        if !value.is_empty() {
+            object.insert(name.into(), value.clone().into());
+        }
+    }
+    object.insert("time_ms".into(), event.time_ms.into());
+    if !event.headers.is_empty() {
+        let headers = event.headers.iter().map(|(name, value)| (name.clone(), Value::from(value.clone())));
+        object.insert("headers".into(), Value::Object(headers.collect()));
+    }
+    for (name, is_set) in [("empty_key", event.empty_key), ("null_data", event.null_data)] {
+        if is_set {
+            object.insert(name.into(), true.into());
+        }
+    }
+    if !event.raw_headers.is_empty() {
+        object.insert("raw_headers".into(), event.raw_headers.iter().map(raw_header_json).collect());
+    }
+    // Splice the data in as text. Parsing it would change numbers and the order of keys.
+    if let Some(data) = json_data(event) {
+        let text = Value::Object(object).to_string();
+        return output.line(format_args!("{},\"data\":{data}}}", text.strip_suffix('}').unwrap_or(&text)));
+    }
+    encode::put(&mut object, "data", &event.data);
+    output.line(Value::Object(object))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn embeds_json_data_only_if_it_round_trips() {
+        let event = |kind: &str, data: &str| Event {
+            datacontenttype: kind.into(),
+            data: data.to_owned().into(),
+            ..Event::default()
+        };
+        for data in [r#"{"b":1e400,"a":1.10}"#, "[1]", "17", "null"] {
+            assert_eq!(json_data(&event("application/json", data)), Some(data));
+        }
+        for data in [r#""text""#, "{\n}", " 1", "{", ""] {
+            assert_eq!(json_data(&event("application/json", data)), None, "{data:?}");
+        }
+        assert_eq!(json_data(&event("text/plain", "17")), None);
+    }
+}

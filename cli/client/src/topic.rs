@@ -1,0 +1,334 @@
+//! `weft topic`.
+
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use serde_json::{Map, Value, json};
+use weft_cli_base::args::Topic as Command;
+use weft_cli_base::encode;
+use weft_cli_base::failure::Failure;
+use weft_cli_base::output::{Output, plural};
+use weft_cli_base::server::Target;
+use weft_proto::v1::{GroupMember, Observer};
+use weft_sdk::{Client, CreateTopicRequest, ErrorCode, Partitioner, Retention, StartAt, Topic, TopicDescription};
+
+use super::owners::OwnerMonitor;
+use super::retention;
+
+pub async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
+    let client = target.connect().await?;
+    match command {
+        Command::Create { name, partitions, event_bytes_max, if_not_exists, dedup_window, partitioner, retention } => {
+            let request = CreateTopicRequest {
+                name: name.clone(),
+                partitions,
+                event_bytes_max,
+                dedup_window_ms: dedup_window,
+                retention: Some(retention::from_flags(retention))
+                    .filter(|retention| *retention != Retention::default()),
+                partitioner: partitioner.value().into(),
+                ..CreateTopicRequest::default()
+            };
+            let topic = match client.topics().create_from(request.clone()).await {
+                Ok(topic) => topic,
+                Err(error) if if_not_exists && error.code() == ErrorCode::TopicExists => {
+                    let topic = client.topics().describe(&name).await?.topic.unwrap_or_default();
+                    let differs = differs(&topic, &request);
+                    let sentence =
+                        format!("topic {name} already exists with {}{differs}", plural(topic.partitions, "partition"));
+                    return output.print_result(&topic_json(&topic), sentence);
+                }
+                Err(error) => return Err(error.into()),
+            };
+            let sentence = format!("created topic {} with {}", topic.name, plural(topic.partitions, "partition"));
+            output.print_result(&topic_json(&topic), sentence)
+        }
+        Command::Configure { name, event_bytes_max, dedup_window, retention: flags } => {
+            let mut topic = Topic::default();
+            let mut changes = Vec::new();
+            if let Some(bytes) = event_bytes_max {
+                topic = client.topics().event_bytes_max(&name, bytes).await?;
+                changes.push(format!("accepts events of up to {}", size(&topic)));
+            }
+            if let Some(ms) = dedup_window {
+                topic = client.topics().dedup_window(&name, Duration::from_millis(u64::from(ms))).await?;
+                changes.push(match topic.dedup_window_ms {
+                    0 => "does not deduplicate events".to_owned(),
+                    _ => format!("deduplicates events by ID for {}", window(&topic)),
+                });
+            }
+            let requested = retention::from_flags(flags);
+            if requested != Retention::default() {
+                topic = client.topics().retention(&name, requested).await?;
+                changes.push(retention::text(&topic));
+                retention::warn(&client, &topic).await?;
+            }
+            output.print_result(&topic_json(&topic), format_args!("topic {name} {}", changes.join(", and ")))
+        }
+        Command::List => list(&client.topics().list().await?, output),
+        Command::Describe { name } => {
+            describe(&client.topics().describe(&name).await?, output)?;
+            super::group::kafka::append_table(&client, Some(&name), output).await
+        }
+        Command::Observers { name } => observers(&client.topics().describe(&name).await?.observers, output),
+        Command::Dump { name, partition } => dump(&client, &name, partition, output).await,
+        Command::Delete { name, yes } => {
+            if !yes {
+                confirm_delete(&client, &name, output).await?;
+            }
+            client.topics().delete(&name).await?;
+            output.print_result(&json!({"deleted": name}), format_args!("deleted topic {name}"))
+        }
+    }
+}
+
+/// Returns the topic's maximum event size.
+fn size(topic: &Topic) -> bytesize::ByteSize {
+    bytesize::ByteSize(u64::from(topic.event_bytes_max))
+}
+
+fn window(topic: &Topic) -> humantime::FormattedDuration {
+    humantime::format_duration(Duration::from_millis(u64::from(topic.dedup_window_ms)))
+}
+
+/// Describes how an existing topic differs from the requested one.
+fn differs(topic: &Topic, request: &CreateTopicRequest) -> String {
+    let CreateTopicRequest { partitions, event_bytes_max, dedup_window_ms, retention, partitioner, .. } = *request;
+    let mut requested = Vec::new();
+    if topic.partitions != partitions {
+        requested.push(plural(partitions, "partition"));
+    }
+    if topic.event_bytes_max != event_bytes_max {
+        requested.push(format!("--event-bytes-max {event_bytes_max} instead of {}", topic.event_bytes_max));
+    }
+    if topic.dedup_window_ms != dedup_window_ms {
+        requested.push("a different deduplication window".to_owned());
+    }
+    if topic.retention != weft_cluster_base::retention::changed(None, retention) {
+        requested.push("different retention settings".to_owned());
+    }
+    if topic.partitioner != partitioner {
+        requested.push("a different partitioner".to_owned());
+    }
+    if requested.is_empty() {
+        String::new()
+    } else {
+        format!("; it was not changed, although you requested {}", requested.join(" and "))
+    }
+}
+
+/// Asks for confirmation before deleting a topic. Skips the prompt with `--json` or without a terminal, so that scripts
+/// do not block.
+async fn confirm_delete(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
+    if output.json || !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
+        return Ok(());
+    }
+    let description = client.topics().describe(name).await?;
+    let events: u64 = description
+        .partitions
+        .iter()
+        .map(|partition| partition.end_offset.unwrap_or(0).saturating_sub(partition.start_offset.unwrap_or(0)))
+        .sum();
+    let groups = plural(description.groups.len(), "consumer group");
+    eprint!("delete topic {name} with {} and {groups}? [y/N] ", plural(events, "event"));
+    let answer = tokio::task::spawn_blocking(|| std::io::stdin().lines().next()).await;
+    match answer {
+        Ok(Some(Ok(line))) if is_yes(&line) => Ok(()),
+        _ => Err(Failure::failed(format!("topic {name} was not deleted; use --yes to skip the confirmation"))),
+    }
+}
+
+fn is_yes(line: &str) -> bool {
+    matches!(line.trim().to_ascii_lowercase().as_str(), "y" | "yes")
+}
+
+fn topic_json(topic: &Topic) -> Value {
+    let mut json = json!({
+        "id": topic.id, "name": topic.name, "namespace": topic.namespace, "partitions": topic.partitions,
+        "event_bytes_max": topic.event_bytes_max, "pool": topic.pool, "created_ms": topic.created_ms,
+        "dedup_window_ms": topic.dedup_window_ms, "retention": retention::json(topic),
+    });
+    if topic.partitioner() == Partitioner::Murmur2 {
+        json["partitioner"] = "murmur2".into();
+    }
+    json
+}
+
+fn list(topics: &[Topic], output: &mut Output) -> Result<(), Failure> {
+    if output.json {
+        return output.line(Value::from_iter(topics.iter().map(topic_json)));
+    }
+    let row = |topic: &Topic| {
+        vec![topic.name.clone(), topic.partitions.to_string(), size(topic).to_string(), topic.pool.clone()]
+    };
+    output.table(&["name", "partitions", "max event size", "pool"], topics.iter().map(row).collect())
+}
+
+fn observer_json(observer: &Observer) -> Value {
+    let subscriber = observer.subscriber.clone().unwrap_or_default();
+    json!({
+        "id": format!("{:016x}", subscriber.id), "node": subscriber.node, "address": subscriber.address,
+        "principal": subscriber.principal, "partitions": observer.partitions, "behind": observer.behind,
+        "since_ms": observer.since_ms, "name": observer.name, "seen_ms": observer.seen_ms,
+        "connected": observer.since_ms > 0,
+    })
+}
+
+fn observers(observers: &[Observer], output: &mut Output) -> Result<(), Failure> {
+    if output.json {
+        return output.line(Value::from_iter(observers.iter().map(observer_json)));
+    }
+    if observers.is_empty() {
+        return output.line("the topic has no observers");
+    }
+    let date = |ms: i64| {
+        let since = Duration::from_millis(u64::try_from(ms).unwrap_or(0));
+        humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + since).to_string()
+    };
+    let row = |observer: &Observer| {
+        let GroupMember { id, node, address, principal } = observer.subscriber.clone().unwrap_or_default();
+        let (id, since) = match observer.subscriber.is_some() {
+            true => (format!("{id:016x}"), date(observer.since_ms)),
+            false => ("disconnected".to_owned(), format!("last seen {}", date(observer.seen_ms))),
+        };
+        let name = observer.name.clone();
+        let partitions = observer.partitions;
+        let behind = observer.behind;
+        vec![id, name, address, node, principal, partitions.to_string(), behind.to_string(), since]
+    };
+    let columns = ["observer", "name", "address", "node", "principal", "partitions", "behind", "since"];
+    output.table(&columns, observers.iter().map(row).collect())
+}
+
+fn describe(description: &TopicDescription, output: &mut Output) -> Result<(), Failure> {
+    let topic = description.topic.clone().unwrap_or_default();
+    if output.json {
+        let partitions = description.partitions.iter().map(|partition| {
+            json!({
+                "partition": partition.partition, "shard": partition.shard, "owner": partition.owner, "epoch": partition.epoch,
+                "replicas": partition.replicas, "start_offset": partition.start_offset, "end_offset": partition.end_offset,
+                "bytes": partition.bytes,
+            })
+        });
+        let groups = description.groups.iter().map(|group| {
+            let cursors = group.cursors.iter().map(
+                |cursor| json!({"partition": cursor.partition, "acked_below": cursor.acked_below, "lag": cursor.lag}),
+            );
+            json!({"name": group.name, "cursors": Value::from_iter(cursors)})
+        });
+        let observers = Value::from_iter(description.observers.iter().map(observer_json));
+        let partitions = Value::from_iter(partitions);
+        let groups = Value::from_iter(groups);
+        return output.line(json!({
+            "topic": topic_json(&topic), "partitions": partitions, "groups": groups, "observers": observers,
+        }));
+    }
+    let name = &topic.name;
+    let partitions = plural(topic.partitions, "partition");
+    let retention_text = retention::text(&topic);
+    let partitioner = if topic.partitioner() == Partitioner::Murmur2 { " (murmur2)" } else { "" };
+    output.line(format_args!("{name}: {partitions}{partitioner}, pool {}; {retention_text}\n", topic.pool))?;
+    let known = |number: Option<u64>| number.map_or_else(|| "?".to_owned(), |number| number.to_string());
+    let rows = description.partitions.iter().map(|partition| {
+        let owner = if partition.owner.is_empty() { "none" } else { &partition.owner };
+        vec![
+            partition.partition.to_string(),
+            partition.shard.to_string(),
+            owner.to_owned(),
+            partition.epoch.to_string(),
+            partition.replicas.join(","),
+            known(partition.start_offset),
+            known(partition.end_offset),
+            partition.bytes.map_or_else(|| "?".to_owned(), |bytes| bytesize::ByteSize(bytes).to_string()),
+        ]
+    });
+    let columns = ["partition", "shard", "owner", "epoch", "replicas", "start", "end", "size"];
+    output.table(&columns, rows.collect())?;
+    let observers = description.observers.iter().filter(|observer| observer.subscriber.is_some()).count();
+    if observers > 0 {
+        output.line(format_args!("\n{}; see `weft topic observers {name}`", plural(observers, "observer")))?;
+    }
+    if description.groups.is_empty() {
+        return Ok(());
+    }
+    output.line("")?;
+    let rows = description
+        .groups
+        .iter()
+        .map(|group| vec![group.name.clone(), known(super::group::lag(&group.cursors, topic.partitions))]);
+    output.table(&["group", "lag"], rows.collect())
+}
+
+/// Prints every stored event, one partition after another.
+async fn dump(client: &Client, name: &str, partition: Option<u32>, output: &mut Output) -> Result<(), Failure> {
+    let description = client.topics().describe(name).await?;
+    let count = description.topic.map_or(0, |topic| topic.partitions);
+    let partitions = match partition {
+        None => 0..count,
+        Some(partition) if partition < count => partition..partition + 1,
+        Some(partition) => {
+            return Err(Failure::invalid(format!(
+                "topic {name} has no partition {partition}; its partitions are 0 to {}",
+                count.max(1) - 1
+            )));
+        }
+    };
+    for partition in partitions {
+        let subscriber = client.subscriber(name).partition(partition).start(StartAt::Earliest).until_end();
+        let mut owners = OwnerMonitor::new(client, name, Some(partition), true);
+        let mut observer = owners.wait(subscriber.observe()).await??;
+        while let Some(observed) = owners.wait(observer.next()).await?? {
+            let event = observed.event()?;
+            let sha256 = encode::sha256(&event.data);
+            let offset = observed.offset;
+            let epoch = observed.epoch;
+            if output.json {
+                let mut line = Map::new();
+                line.insert("partition".into(), partition.into());
+                line.insert("offset".into(), offset.into());
+                line.insert("epoch".into(), epoch.into());
+                encode::put(&mut line, "key", &event.key);
+                line.insert("sha256".into(), sha256.into());
+                output.line(Value::Object(line))?;
+            } else {
+                output.line(format_args!("{partition}\t{offset}\t{epoch}\t{sha256}\t{}", encode::show(&event.key)))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn describes_differences_from_existing_topic() {
+        let topic = Topic { partitions: 4, event_bytes_max: 1 << 20, ..Topic::default() };
+        let murmur2 = CreateTopicRequest { partitioner: Partitioner::Murmur2.into(), ..CreateTopicRequest::default() };
+        assert!(differs(&topic, &murmur2).ends_with("a different partitioner"));
+        let differs = |topic, partitions, event_bytes_max, dedup_window_ms, retention| {
+            let retention = Some(retention);
+            differs(
+                topic,
+                &CreateTopicRequest { partitions, event_bytes_max, dedup_window_ms, retention, ..Default::default() },
+            )
+        };
+        let all = Retention::default();
+        assert_eq!(differs(&topic, 4, 1 << 20, 0, all), "");
+        assert!(differs(&topic, 8, 1 << 20, 0, all).ends_with("you requested 8 partitions"));
+        assert!(differs(&topic, 4, 1 << 20, 5, all).contains("a different deduplication window"));
+        let week = Retention { age_ms: Some(7 * 86_400_000), ..all };
+        assert!(differs(&topic, 4, 1 << 20, 0, week).contains("different retention"));
+        assert!(
+            differs(&topic, 8, 1, 0, Retention::default())
+                .contains("8 partitions and --event-bytes-max 1 instead of 1048576")
+        );
+    }
+
+    #[test]
+    fn only_y_or_yes_confirms() {
+        assert!(is_yes("y\n") && is_yes(" YES "));
+        assert!(!is_yes("") && !is_yes("yep") && !is_yes("n"));
+    }
+}

@@ -1,0 +1,234 @@
+//! `weft recover`: restarts a cluster from its surviving nodes after a permanent loss of quorum.
+
+mod data_directory;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use data_directory::DataDirectory;
+use serde_json::{Value, json};
+use weft_cli_base::args::Recover;
+use weft_cli_base::failure::Failure;
+use weft_cli_base::output::{Output, plural};
+use weft_cluster_base::ids::{NodeId, PartitionId, RaftGroup, ShardId};
+use weft_cluster_membership::recovery::GroupRecovery;
+use weft_cluster_registry::registry::State;
+use weft_host::disk::OsDisk;
+use weft_host::production::Production;
+use weft_host::{Host, Tasks};
+use weft_node::recover::{Plan, Survey, plan, survey};
+use weft_storage::{Storage, StorageConfig};
+
+use super::shard;
+
+/// Time allowed for the storage tasks to stop.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of lost partitions to list by name. The rest are only counted.
+const LISTED_PARTITIONS_MAX: usize = 20;
+
+pub async fn run(command: Recover, output: &mut Output) -> Result<(), Failure> {
+    let dir = &command.dir;
+    let data_dir = DataDirectory::new(dir);
+    if !dir.join("FORMAT").exists() && !data_dir.is_unfinished() {
+        return Err(Failure::invalid(format!("{} is not a Weft data directory: it has no FORMAT file", dir.display())));
+    }
+    let _lock = shard::lock_data_dir(dir)?;
+    if data_dir.is_unfinished() {
+        data_dir.finish()?;
+        let text = format_args!("finished an interrupted recovery; start this node");
+        return output.print_result(&json!({"recovered": true, "kept": data_dir.backup_dir()}), text);
+    }
+    if command.yes && data_dir.backup_dir().exists() {
+        let kept = data_dir.backup_dir();
+        return Err(Failure::failed(format!(
+            "{} exists from an earlier recovery; move or delete it first",
+            kept.display()
+        )));
+    }
+    let draft = data_dir.create_draft()?;
+    let done = recover_copy(&draft, &command, output).await;
+    match done {
+        Ok(true) => {
+            data_dir.adopt()?;
+            let kept = data_dir.backup_dir();
+            let text = format_args!(
+                "recovery complete; start this node, then add new nodes with empty data directories. \
+                 The previous state is saved in {}",
+                kept.display()
+            );
+            output.print_result(&json!({"recovered": true, "kept": kept}), text)
+        }
+        outcome => {
+            data_dir.discard()?;
+            outcome.map(drop)
+        }
+    }
+}
+
+/// Opens the working copy, plans the recovery and applies it if `--yes` was given. Returns whether it was applied.
+async fn recover_copy(draft: &Path, command: &Recover, output: &mut Output) -> Result<bool, Failure> {
+    let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));
+    let tasks = Tasks::new(host.clone());
+    // Nothing is filled and nothing is scrubbed here.
+    let config = StorageConfig {
+        free_bytes_min: ByteSize::b(0),
+        ballast_bytes: ByteSize::b(0),
+        scrub_bytes_per_second: ByteSize::b(0),
+        ..StorageConfig::default()
+    };
+    let (storage, recovered) = Storage::open(host, draft.to_owned(), config, &tasks).await?;
+    let (local, registry) = survey(&storage, &recovered).await?;
+    let outcome = plan_and_apply(&storage, &local, registry.as_ref(), command, output).await;
+    storage.close().await;
+    tasks.stop(STOP_TIMEOUT).await;
+    outcome
+}
+
+async fn plan_and_apply(
+    storage: &Storage,
+    local: &Survey,
+    registry: Option<&State>,
+    command: &Recover,
+    output: &mut Output,
+) -> Result<bool, Failure> {
+    if let Some(file) = &command.survey {
+        let text = serde_json::to_vec(local).map_err(|error| Failure::failed(error.to_string()))?;
+        std::fs::write(file, text).map_err(|error| Failure::from(error).context(&file.display().to_string()))?;
+        let file = file.display().to_string();
+        let replicas = local.survivors.len();
+        let text = format!("wrote a survey of {} to {file}; nothing was changed", plural(replicas, "replica"));
+        output.print_result(&json!({"survey": file, "replicas": replicas}), text)?;
+        return Ok(false);
+    }
+    let surveys = load_surveys(local, command)?;
+    let plan = plan(&surveys).map_err(|error| Failure::failed(error.to_string()))?;
+    // Only the node whose registry replica survives can list the partitions of the lost shards.
+    let registry = registry.filter(|_| plan.registry.0 == local.node);
+    let after =
+        registry.map(|state| plan.preview(state)).transpose().map_err(|error| Failure::failed(error.to_string()))?;
+    let lost = registry.map(|state| plan.empty(state)).unwrap_or_default();
+    if plan.needless && lost.is_empty() {
+        return Err(Failure::failed(
+            "no recovery is needed because quorum was not lost; start these nodes, and remove the \
+             lost ones with `weft cluster remove`",
+        ));
+    }
+    print_plan(local, &surveys, &plan, (registry, after.as_ref(), &lost), output)?;
+    if !command.yes {
+        output.print_result(
+            &json!({"recovered": false}),
+            "nothing was changed; run again with --yes to apply this plan",
+        )?;
+        return Ok(false);
+    }
+    plan.apply(storage, local).await?;
+    Ok(true)
+}
+
+/// Loads the surveys of all surviving nodes, and checks that this node's survey is among them and up to date.
+fn load_surveys(local: &Survey, command: &Recover) -> Result<Vec<Survey>, Failure> {
+    if command.with.is_empty() {
+        return Ok(vec![local.clone()]);
+    }
+    let read = |file: &std::path::PathBuf| {
+        let name = file.display().to_string();
+        let text = weft_cli_base::input::read_text(file)?;
+        serde_json::from_str(&text).map_err(|error| Failure::invalid(format!("{name} is not a survey file: {error}")))
+    };
+    let surveys: Vec<Survey> = command.with.iter().map(read).collect::<Result<_, Failure>>()?;
+    match surveys.iter().find(|survey| survey.node == local.node) {
+        Some(survey) if survey == local => Ok(surveys),
+        Some(_) => Err(Failure::failed(
+            "this node has run since its survey was written; run --survey again and copy the new file \
+             to all surviving nodes",
+        )),
+        None => Err(Failure::invalid(
+            "none of the surveys is from this data directory; create one with --survey and pass it to \
+         --with on all surviving nodes",
+        )),
+    }
+}
+
+/// The registry before and after the recovery, if this node has it, and the shards without a surviving replica.
+type RegistryPreview<'a> = (Option<&'a State>, Option<&'a State>, &'a [ShardId]);
+
+/// Prints which nodes survive, which are excluded and which data may be lost.
+fn print_plan(
+    local: &Survey,
+    surveys: &[Survey],
+    plan: &Plan,
+    registry: RegistryPreview,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let (before, after, lost) = registry;
+    let known = |node: &NodeId| surveys.iter().find_map(|survey| survey.names.get(node).cloned());
+    let name = |node: &NodeId| known(node).unwrap_or_else(|| node.to_string());
+    let mut surviving: Vec<String> = plan.nodes.iter().map(name).collect();
+    let all = surveys.iter().flat_map(|survey| survey.names.keys()).collect::<std::collections::BTreeSet<_>>();
+    let mut excluded: Vec<String> = all.into_iter().filter(|node| !plan.nodes.contains(node)).map(name).collect();
+    surviving.sort();
+    excluded.sort();
+    let shards = || plan.fates.iter().filter(|(group, _)| **group != RaftGroup::REGISTRY);
+    let alone = shards().filter(|(_, fate)| matches!(fate, GroupRecovery::Alone(..))).count();
+    let whole = shards().count() - alone;
+    let partitions: Vec<String> = before.map(|state| partition_names(state, lost)).unwrap_or_default();
+    let cluster = format!("{:016x}", plan.cluster);
+    let registry_of = name(&plan.registry.0);
+    let damaged: Vec<&String> = surveys.iter().flat_map(|survey| &survey.damaged).collect();
+    if output.json {
+        return output.line(json!({
+            "node": name(&local.node), "cluster": format!("{:016x}", local.cluster), "new_cluster": cluster,
+            "nodes": surviving, "given_up": excluded, "registry": registry_of, "registry_at": plan.registry.1.to_string(),
+            "shards_whole": whole, "shards_alone": alone,
+            "shards_lost": before.map_or(Value::Null, |_| lost.iter().map(|shard| shard.0).collect()),
+            "partitions_lost": partitions, "damaged": damaged,
+        }));
+    }
+    output.line(format_args!("{:<12} {} (new cluster ID {cluster})", "surviving", surviving.join(", ")))?;
+    let none = || "none known".to_owned();
+    let excluded_names = if excluded.is_empty() { none() } else { excluded.join(", ") };
+    output.line(format_args!("{:<12} {excluded_names}: their data directories can no longer be used", "excluded"))?;
+    let nodes = after.map_or_else(String::new, |state| format!(", {}", plural(state.topics_count(), "topic")));
+    output.line(format_args!("{:<12} from {registry_of}, up to entry {}{nodes}", "registry", plan.registry.1))?;
+    output.line(format_args!("{:<12} {} with quorum and no data loss", "intact", plural(whole, "shard")))?;
+    output.line(format_args!(
+        "{:<12} {} without quorum: events and acks that only the excluded nodes stored are lost, even \
+         if they were acknowledged",
+        "may lose",
+        plural(alone, "shard")
+    ))?;
+    match before {
+        Some(_) if lost.is_empty() => {}
+        Some(_) => {
+            let shown = partitions.iter().take(LISTED_PARTITIONS_MAX).cloned().collect::<Vec<_>>().join(", ");
+            let more = partitions.len().saturating_sub(LISTED_PARTITIONS_MAX);
+            let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+            let events = if shown.is_empty() { "no partitions affected".to_owned() } else { shown + &more };
+            output.line(format_args!(
+                "{:<12} {} without a surviving replica will restart empty: {events}",
+                "lost",
+                plural(lost.len(), "shard")
+            ))?;
+        }
+        None => output.line(format_args!(
+            "{:<12} run `weft recover` on {registry_of} to list shards without a surviving replica",
+            "lost"
+        ))?,
+    }
+    for what in damaged {
+        output.line(format_args!("{:<12} {what}", "corrupt"))?;
+    }
+    Ok(())
+}
+
+/// Returns the partitions of `shards` as sorted `topic/index` names.
+fn partition_names(state: &State, shards: &[ShardId]) -> Vec<String> {
+    let partitions = shards.iter().flat_map(|shard| state.partitions_of_shard(*shard));
+    let mut named: Vec<String> = partitions
+        .filter_map(|PartitionId { topic, index }| Some(format!("{}/{index}", state.topic_by_id(topic)?.name)))
+        .collect();
+    named.sort();
+    named
+}
