@@ -27,8 +27,6 @@ mod console;
 mod kubernetes;
 #[cfg(test)]
 mod metrics_tests;
-mod peer;
-mod shared_limits;
 mod wiring;
 
 use std::sync::Arc;

@@ -16,6 +16,8 @@ use weft_control::handlers::{self, HandlerDispatcher, WebhookClient};
 use weft_control::instances::InstanceManager;
 use weft_mesh::{CallProxy, CallRouter};
 use weft_net::endpoint::Dialer;
+use weft_peer::shared_limits::ShareExchange;
+use weft_peer::{CallProxies, PeerDispatcher};
 use weft_registry::RegistryHandle;
 use weft_shard::ShardManager;
 use weft_storage::Storage;
@@ -24,8 +26,6 @@ use weft_tls::ClientCertificate;
 
 use super::NodeContext;
 use super::peers::Peers;
-use crate::peer::{CallProxies, PeerDispatcher};
-use crate::shared_limits::ShareExchange;
 
 /// The components of the two data planes: the broker for events, and the mesh for calls.
 pub(super) struct DataPlanes {

@@ -59,6 +59,7 @@ const NODE_LAYERS: &[(&str, &[&str])] = &[
     ("node/replicas", &["weft-registry", "weft-shard"]),
     // Only the broker's test fixture uses `weft-replicas`.
     ("node/broker", &["weft-auth", "weft-registry", "weft-replicas", "weft-shard"]),
+    ("node/peer", &["weft-broker", "weft-control", "weft-mesh", "weft-replicas", "weft-shard"]),
     ("node/control", &["weft-auth", "weft-broker", "weft-mesh", "weft-registry", "weft-replicas", "weft-shard"]),
 ];
 

@@ -141,6 +141,13 @@ pub(super) const AREAS: &[Area] = &[
     },
     Area { paths: &["node/auth", "cluster/registry/src/access"], scenarios: "access", checks: &["access"], ..NONE },
     Area { paths: &["node/tls"], scenarios: "host", checks: &["tls", "faults --only expired-certificate"], ..NONE },
+    Area {
+        paths: &["node/peer"],
+        scenarios: "calls feeds overload requests",
+        seeds: true,
+        checks: &["behaviour"],
+        ..NONE
+    },
     Area { paths: &["node/telemetry"], checks: &["observe", "faults --only why"], ..NONE },
     Area { paths: &["node/console"], checks: &["console"], ..NONE },
     Area { paths: &["node/src/kubernetes"], checks: &[KUBERNETES], ..NONE },

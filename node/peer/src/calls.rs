@@ -12,7 +12,7 @@ use super::unreadable;
 
 /// The call proxy of each protocol.
 #[derive(Clone)]
-pub(crate) struct CallProxies {
+pub struct CallProxies {
     pub grpc: CallProxy<Http2Pool>,
     pub thrift: CallProxy<ThriftPool>,
     pub http: CallProxy<Http1Pool>,

@@ -47,7 +47,7 @@ impl fmt::Display for ExchangeError {
 
 /// Keeps this node's shares up to date. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct ShareExchange {
+pub struct ShareExchange {
     limits: Arc<SharedLimits>,
     coordinator: Arc<Mutex<LimitCoordinator>>,
     links: Links,
@@ -64,12 +64,12 @@ struct ShareMetrics {
 }
 
 impl ShareExchange {
-    pub(crate) fn new(limits: Arc<SharedLimits>, links: Links) -> ShareExchange {
+    pub fn new(limits: Arc<SharedLimits>, links: Links) -> ShareExchange {
         ShareExchange { limits, coordinator: Arc::default(), links, metrics: ShareMetrics::default() }
     }
 
     /// Responds to a node's report.
-    pub(crate) fn allocate(&self, from: NodeId, report: &RateSharesRequest) -> RateSharesResponse {
+    pub fn allocate(&self, from: NodeId, report: &RateSharesRequest) -> RateSharesResponse {
         let mut coordinator = self.coordinator.lock().unwrap_or_else(PoisonError::into_inner);
         let response = coordinator.allocate(from, report, Instant::now().into_std());
         self.metrics.demands.set(coordinator.demands() as i64);
@@ -77,7 +77,7 @@ impl ShareExchange {
     }
 
     /// Reports the demand until the node stops. Sends nothing and sets no timer while no limit is in use.
-    pub(crate) async fn run(self, mut views: watch::Receiver<Arc<ClusterView>>, shards: ShardManager) {
+    pub async fn run(self, mut views: watch::Receiver<Arc<ClusterView>>, shards: ShardManager) {
         // `None` while no limit is in use.
         let mut next_report: Option<Instant> = None;
         loop {
@@ -149,7 +149,7 @@ impl ShareExchange {
         Err(ExchangeError::NoResponse { coordinator: view.name_of(node), reason })
     }
 
-    pub(crate) fn register(&self, registry: &mut Registry) {
+    pub fn register(&self, registry: &mut Registry) {
         self.metrics.register(registry);
     }
 }

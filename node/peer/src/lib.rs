@@ -1,9 +1,17 @@
 //! Dispatches requests and streams that arrive over links from other nodes.
+//!
+//! [`PeerDispatcher`] is the link's inbound handler. It decodes each request by its traffic class, and passes it to the crate that
+//! serves it: Raft messages, forwarded publishes, deliveries, reads, calls and control requests. [`shared_limits`] exchanges the
+//! shares of cluster-wide limits.
+//!
+//! Forwarded publishes and small calls start on the task that reads the link, so their handlers must not block. A request that cannot
+//! be decoded gets an error response, because it may come from a newer node.
 
 mod calls;
 mod control;
 mod deliver;
 mod reads;
+pub mod shared_limits;
 
 use std::net::SocketAddr;
 
@@ -27,11 +35,11 @@ use weft_shard::ShardManager;
 
 use crate::shared_limits::ShareExchange;
 
-pub(crate) use calls::CallProxies;
+pub use calls::CallProxies;
 
 /// The components that serve peers.
 #[derive(Clone)]
-pub(crate) struct PeerDispatcher {
+pub struct PeerDispatcher {
     /// The registry and the Raft groups.
     pub replicas: ReplicaManager,
     /// Partitions that this node owns.
