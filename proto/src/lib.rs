@@ -1,4 +1,4 @@
-//! The generated types of Weft's protocols. The crate has no logic.
+//! The generated types of Weft's protocols.
 //!
 //! `v1` is the public API. `internal` holds the messages that nodes exchange and write to their journals. The files
 //! under `proto/` document every field.
@@ -6,6 +6,8 @@
 //! `opentelemetry` is OTLP 1, for exporting traces. Its files are the published ones, unchanged.
 
 #![allow(clippy::all, clippy::unwrap_used, unreachable_pub, missing_docs)]
+
+mod large_messages;
 
 /// The public API, package `weft.v1`.
 pub mod v1 {
