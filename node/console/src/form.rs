@@ -5,6 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use http::StatusCode;
+use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Limited};
 use maud::{Markup, html};
 
@@ -91,12 +92,11 @@ pub(crate) fn parse_time(label: &str, text: &str) -> Result<Option<i64>, PageErr
     Ok(Some(i64::try_from(ms).unwrap_or(i64::MAX)))
 }
 
+/// The body of a request to the console.
+pub(crate) type FormBody = UnsyncBoxBody<Bytes, std::io::Error>;
+
 /// Reads a whole form.
-pub(crate) async fn read<B>(body: B) -> Result<Form, PageError>
-where
-    B: http_body::Body<Data = Bytes> + Send + Unpin,
-    B::Error: std::error::Error + Send + Sync + 'static,
-{
+pub(crate) async fn read(body: FormBody) -> Result<Form, PageError> {
     let collected = tokio::time::timeout(TIMEOUT, Limited::new(body, BYTES_MAX).collect()).await;
     let late = |_| PageError::new(StatusCode::REQUEST_TIMEOUT, format!("The form was not received within {TIMEOUT:?}"));
     let over = |_| {

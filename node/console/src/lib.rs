@@ -43,6 +43,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::{HeaderMap, Request, Response, StatusCode, header};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
@@ -124,36 +125,55 @@ impl Console {
     }
 
     /// Serves a request below `/console`. Live updates end when `closing` is cancelled, and browsers then reconnect.
-    pub async fn respond<B>(&self, request: Request<B>, from: SocketAddr, closing: CancellationToken) -> Response<Body>
+    pub fn respond<B>(
+        &self,
+        request: Request<B>,
+        from: SocketAddr,
+        closing: CancellationToken,
+    ) -> BoxFuture<'_, Response<Body>>
     where
-        B: http_body::Body<Data = Bytes> + Send + Unpin,
+        B: http_body::Body<Data = Bytes> + Send + 'static,
         B::Error: std::error::Error + Send + Sync + 'static,
     {
-        let (parts, body) = request.into_parts();
-        if let Err(rejection) = guard::host(&parts.headers, &self.inner.hosts) {
-            return secured(rejection.into_page().response(self, &Query::default()));
-        }
-        let query = Query::new(&parts.uri);
-        let reads = matches!(parts.method, http::Method::GET | http::Method::HEAD);
-        if let Some(asset) = assets::find(&query).filter(|_| reads) {
-            return asset;
-        }
-        let console = match self.authenticated(&parts.headers, from) {
-            Ok(console) => console,
-            // A viewer whose token has expired must be able to sign in again.
-            Err(_) if sign_in::SessionAction::at(&query).is_some() => self.clone(),
-            Err(refusal) => return secured(sign_in::page(&query, &refusal.message).response(self, &query)),
-        };
-        let result = match parts.method {
-            // Live streams are limited, so only authorized viewers get one.
-            _ if reads && live::is_requested(&parts.headers) && console.backend.authorize().is_ok() => {
-                Ok(console.inner.live.serve(console.clone(), query.clone(), closing))
+        self.route(request.map(|body| body.map_err(std::io::Error::other).boxed_unsync()), from, closing)
+    }
+
+    /// Not generic, so that the pages are compiled in this crate instead of the caller's.
+    fn route(
+        &self,
+        request: Request<form::FormBody>,
+        from: SocketAddr,
+        closing: CancellationToken,
+    ) -> BoxFuture<'_, Response<Body>> {
+        Box::pin(async move {
+            let (parts, body) = request.into_parts();
+            if let Err(rejection) = guard::host(&parts.headers, &self.inner.hosts) {
+                return secured(rejection.into_page().response(self, &Query::default()));
             }
-            _ if reads => Ok(console.page(&query).await.response(&console, &query)),
-            http::Method::POST => console.handle_post(&parts.headers, from, &query, body).await,
-            _ => Err(PageError::new(StatusCode::METHOD_NOT_ALLOWED, "Use GET, or submit one of the console's forms")),
-        };
-        secured(result.unwrap_or_else(|rejection| rejection.into_page().response(&console, &query)))
+            let query = Query::new(&parts.uri);
+            let reads = matches!(parts.method, http::Method::GET | http::Method::HEAD);
+            if let Some(asset) = assets::find(&query).filter(|_| reads) {
+                return asset;
+            }
+            let console = match self.authenticated(&parts.headers, from) {
+                Ok(console) => console,
+                // A viewer whose token has expired must be able to sign in again.
+                Err(_) if sign_in::SessionAction::at(&query).is_some() => self.clone(),
+                Err(refusal) => return secured(sign_in::page(&query, &refusal.message).response(self, &query)),
+            };
+            let result = match parts.method {
+                // Live streams are limited, so only authorized viewers get one.
+                _ if reads && live::is_requested(&parts.headers) && console.backend.authorize().is_ok() => {
+                    Ok(console.inner.live.serve(console.clone(), query.clone(), closing))
+                }
+                _ if reads => Ok(console.page(&query).await.response(&console, &query)),
+                http::Method::POST => console.handle_post(&parts.headers, from, &query, body).await,
+                _ => {
+                    Err(PageError::new(StatusCode::METHOD_NOT_ALLOWED, "Use GET, or submit one of the console's forms"))
+                }
+            };
+            secured(result.unwrap_or_else(|rejection| rejection.into_page().response(&console, &query)))
+        })
     }
 
     /// Returns the console with the permissions of the browser's token, if it has one.
@@ -165,17 +185,13 @@ impl Console {
     }
 
     /// Handles a posted form.
-    async fn handle_post<B>(
+    async fn handle_post(
         &self,
         headers: &HeaderMap,
         from: SocketAddr,
         query: &Query,
-        body: B,
-    ) -> Result<Response<Body>, PageError>
-    where
-        B: http_body::Body<Data = Bytes> + Send + Unpin,
-        B::Error: std::error::Error + Send + Sync + 'static,
-    {
+        body: form::FormBody,
+    ) -> Result<Response<Body>, PageError> {
         guard::origin(headers)?;
         let form = form::read(body).await;
         match sign_in::SessionAction::at(query) {

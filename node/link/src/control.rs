@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use prost::Message;
 use weft_cluster_base::ids::NodeId;
+use weft_host::BoxFuture;
 use weft_proto::internal::v1::{ControlRequest, ControlResponse, control_request, control_response};
 
 use super::{Lane, LinkError, Links};
@@ -14,14 +15,16 @@ impl Links {
     ///
     /// # Errors
     /// See `request`.
-    pub async fn control_request(
+    pub fn control_request(
         &self,
         to: NodeId,
         request: control_request::Request,
         timeout: Duration,
-    ) -> Result<Option<control_response::Response>, LinkError> {
-        let body = ControlRequest { request: Some(request) }.encode_to_vec();
-        let answer = self.request(to, Lane::Control, vec![body.into()], timeout).await?;
-        Ok(ControlResponse::decode(answer).ok().and_then(|answer| answer.response))
+    ) -> BoxFuture<'_, Result<Option<control_response::Response>, LinkError>> {
+        Box::pin(async move {
+            let body = ControlRequest { request: Some(request) }.encode_to_vec();
+            let answer = self.request(to, Lane::Control, vec![body.into()], timeout).await?;
+            Ok(ControlResponse::decode(answer).ok().and_then(|answer| answer.response))
+        })
     }
 }

@@ -441,64 +441,68 @@ impl Links {
     ///
     /// # Errors
     /// See `request`.
-    pub async fn request_by(
+    pub fn request_by(
         &self,
         to: NodeId,
         lane: Lane,
         body: FrameParts,
         mut sent_by: tokio::time::Instant,
         deadline: Option<tokio::time::Instant>,
-    ) -> Result<Bytes, LinkError> {
-        let bytes = body.iter().map(Bytes::len).sum();
-        if bytes > lane.frame_bytes_max() {
-            return Err(LinkError::TooLarge { bytes, bytes_max: lane.frame_bytes_max() });
-        }
-        let slot = self.inner.reach(to).ok_or(LinkError::NotSent(to))?;
-        let window = match (lane == Lane::Call).then(|| slot.calls.try_take(bytes)) {
-            Some(None) => {
-                let begun = tokio::time::Instant::now();
-                self.inner.metrics.calls_held.inc();
-                let window = lane::until(deadline, slot.calls.take(bytes)).await.ok_or(LinkError::Deadline(to))?;
-                sent_by += begun.elapsed();
-                Some(window)
+    ) -> BoxFuture<'_, Result<Bytes, LinkError>> {
+        Box::pin(async move {
+            let bytes = body.iter().map(Bytes::len).sum();
+            if bytes > lane.frame_bytes_max() {
+                return Err(LinkError::TooLarge { bytes, bytes_max: lane.frame_bytes_max() });
             }
-            window => window.flatten(),
-        };
-        let pushed = tokio::time::timeout_at(sent_by, slot.push(&self.inner, lane, &body, bytes)).await;
-        let (mut pending, link) = match pushed {
-            Ok(Ok(pushed)) => pushed,
-            Ok(Err(error)) => return Err(error),
-            Err(_) => return Err(LinkError::NotSent(to)),
-        };
-        drop(body);
-        pending.window = window;
-        let _activity = link.activity.clone();
-        link.requests.inc();
-        let result = pending.answer(deadline).await;
-        let metrics = &self.inner.metrics;
-        let failures = match &result {
-            Err(LinkError::NotSent(_)) => &metrics.requests_not_sent,
-            Err(LinkError::Lost(_)) => &metrics.requests_lost,
-            Err(LinkError::Deadline(_)) => &metrics.requests_late,
-            _ => return result,
-        };
-        failures.get_or_create(&link.label()).inc();
-        result
+            let slot = self.inner.reach(to).ok_or(LinkError::NotSent(to))?;
+            let window = match (lane == Lane::Call).then(|| slot.calls.try_take(bytes)) {
+                Some(None) => {
+                    let begun = tokio::time::Instant::now();
+                    self.inner.metrics.calls_held.inc();
+                    let window = lane::until(deadline, slot.calls.take(bytes)).await.ok_or(LinkError::Deadline(to))?;
+                    sent_by += begun.elapsed();
+                    Some(window)
+                }
+                window => window.flatten(),
+            };
+            let pushed = tokio::time::timeout_at(sent_by, slot.push(&self.inner, lane, &body, bytes)).await;
+            let (mut pending, link) = match pushed {
+                Ok(Ok(pushed)) => pushed,
+                Ok(Err(error)) => return Err(error),
+                Err(_) => return Err(LinkError::NotSent(to)),
+            };
+            drop(body);
+            pending.window = window;
+            let _activity = link.activity.clone();
+            link.requests.inc();
+            let result = pending.answer(deadline).await;
+            let metrics = &self.inner.metrics;
+            let failures = match &result {
+                Err(LinkError::NotSent(_)) => &metrics.requests_not_sent,
+                Err(LinkError::Lost(_)) => &metrics.requests_lost,
+                Err(LinkError::Deadline(_)) => &metrics.requests_late,
+                _ => return result,
+            };
+            failures.get_or_create(&link.label()).inc();
+            result
+        })
     }
 
     /// Opens a dedicated stream. Waits up to 2 s for a link, unless the peer is dead.
     ///
     /// # Errors
     /// `NotSent` if there is no link.
-    pub async fn open(&self, to: NodeId, lane: Lane) -> Result<LinkStream, LinkError> {
-        let slot = self.inner.reach(to).ok_or(LinkError::NotSent(to))?;
-        let opened = tokio::time::timeout(OPEN_TIMEOUT, async {
-            let link = slot.linked().await?;
-            let opened = open_stream(&link.connection, KIND_STREAM, lane).await;
-            let (send, receive) = opened.ok_or(LinkError::NotSent(to))?;
-            Ok(serve::dedicated_stream(&self.inner, &link, lane, send, receive))
-        });
-        opened.await.unwrap_or(Err(LinkError::NotSent(to)))
+    pub fn open(&self, to: NodeId, lane: Lane) -> BoxFuture<'_, Result<LinkStream, LinkError>> {
+        Box::pin(async move {
+            let slot = self.inner.reach(to).ok_or(LinkError::NotSent(to))?;
+            let opened = tokio::time::timeout(OPEN_TIMEOUT, async {
+                let link = slot.linked().await?;
+                let opened = open_stream(&link.connection, KIND_STREAM, lane).await;
+                let (send, receive) = opened.ok_or(LinkError::NotSent(to))?;
+                Ok(serve::dedicated_stream(&self.inner, &link, lane, send, receive))
+            });
+            opened.await.unwrap_or(Err(LinkError::NotSent(to)))
+        })
     }
 
     /// Sends a SWIM packet: a datagram, or a uni stream if it is larger. Dropped if the queue is full.

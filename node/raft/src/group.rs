@@ -27,7 +27,7 @@ use super::metrics::FencedGroups;
 use super::network::Network;
 use super::types::{Command, LogId, Raft, TypeConfig};
 use super::{AnyMachine, CommittedProposal, Leadership, Metrics, ProposeError, RaftGroupConfig};
-use weft_host::Tasks;
+use weft_host::{BoxFuture, Tasks};
 use weft_storage::GroupLog;
 
 /// How long to wait for a later leader to report which nodes have an entry.
@@ -225,18 +225,22 @@ impl RaftReplica {
 
     /// Performs a linearizable read barrier with ReadIndex, never with a lease. On return, all entries committed before
     /// the call are applied on this node.
-    pub async fn read_index(&self) -> Result<LogPosition, ProposeError> {
-        if self.inner.stopped.is_cancelled() {
-            return Err(ProposeError::Stopped("the replica has stopped".into()));
-        }
-        match self.inner.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
-            Ok(read) => Ok(position(read.log_id())),
-            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-                Err(self.not_leader(forward).await)
+    pub fn read_index(&self) -> BoxFuture<'_, Result<LogPosition, ProposeError>> {
+        Box::pin(async move {
+            if self.inner.stopped.is_cancelled() {
+                return Err(ProposeError::Stopped("the replica has stopped".into()));
             }
-            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(ProposeError::NotLeader(None)),
-            Err(RaftError::Fatal(error)) => Err(stopped(error)),
-        }
+            match self.inner.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
+                Ok(read) => Ok(position(read.log_id())),
+                Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
+                    Err(self.not_leader(forward).await)
+                }
+                Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
+                    Err(ProposeError::NotLeader(None))
+                }
+                Err(RaftError::Fatal(error)) => Err(stopped(error)),
+            }
+        })
     }
 
     /// Reports that a checkpoint covering `at` is durable, so the log may be purged up to it, except for a tail for

@@ -15,6 +15,7 @@ use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest};
 use tokio::time::timeout;
 use weft_cluster_base::ids::{Epoch, NodeId};
+use weft_host::BoxFuture;
 
 use super::group::stopped;
 use super::network::Client;
@@ -35,31 +36,33 @@ impl RaftReplica {
     /// # Errors
     /// `NotLeader` if this node is not the leader, if `to` has no voter, or if a third node won the election. `Unknown`
     /// if the successor did not take over before the timeout.
-    pub async fn transfer(&self, to: NodeId) -> Result<Epoch, ProposeError> {
-        let mut leadership = self.leadership();
-        let before = leadership.borrow_and_update().clone();
-        if before.leader != Some(self.inner.me) {
-            return Err(ProposeError::NotLeader(before.leader));
-        }
-        if to == self.inner.me {
-            return Ok(before.epoch);
-        }
-        let replica = self.voter_on(to).ok_or(ProposeError::NotLeader(before.leader))?;
-        let mut successor = self.inner.network.client(replica, to);
-        self.check_following(&mut successor).await?;
-        let deposed = tokio::select! {
-            biased;
-            deposed = timeout(GATE_TIMEOUT, self.depose(&successor, replica, before.epoch)) => deposed,
-            () = successor.lost() => return Err(ProposeError::Unknown),
-        };
-        deposed.unwrap_or(Err(ProposeError::Unknown))?;
-        let new_leader = leadership.wait_for(|now| now.epoch > before.epoch && now.leader.is_some());
-        match timeout(NEW_LEADER_TIMEOUT, new_leader).await {
-            Ok(Ok(now)) if now.leader == Some(to) => Ok(now.epoch),
-            Ok(Ok(now)) => Err(ProposeError::NotLeader(now.leader)),
-            Ok(Err(_)) => Err(ProposeError::Stopped("the replica has stopped".into())),
-            Err(_) => Err(ProposeError::Unknown),
-        }
+    pub fn transfer(&self, to: NodeId) -> BoxFuture<'_, Result<Epoch, ProposeError>> {
+        Box::pin(async move {
+            let mut leadership = self.leadership();
+            let before = leadership.borrow_and_update().clone();
+            if before.leader != Some(self.inner.me) {
+                return Err(ProposeError::NotLeader(before.leader));
+            }
+            if to == self.inner.me {
+                return Ok(before.epoch);
+            }
+            let replica = self.voter_on(to).ok_or(ProposeError::NotLeader(before.leader))?;
+            let mut successor = self.inner.network.client(replica, to);
+            self.check_following(&mut successor).await?;
+            let deposed = tokio::select! {
+                biased;
+                deposed = timeout(GATE_TIMEOUT, self.depose(&successor, replica, before.epoch)) => deposed,
+                () = successor.lost() => return Err(ProposeError::Unknown),
+            };
+            deposed.unwrap_or(Err(ProposeError::Unknown))?;
+            let new_leader = leadership.wait_for(|now| now.epoch > before.epoch && now.leader.is_some());
+            match timeout(NEW_LEADER_TIMEOUT, new_leader).await {
+                Ok(Ok(now)) if now.leader == Some(to) => Ok(now.epoch),
+                Ok(Ok(now)) => Err(ProposeError::NotLeader(now.leader)),
+                Ok(Err(_)) => Err(ProposeError::Stopped("the replica has stopped".into())),
+                Err(_) => Err(ProposeError::Unknown),
+            }
+        })
     }
 
     /// Checks that the successor follows this leader, by sending it an empty heartbeat.

@@ -11,6 +11,7 @@ use weft_cluster_base::ids::{LogPosition, NodeId};
 use weft_cluster_control::edge;
 use weft_cluster_registry::registry::State;
 use weft_cluster_registry::view::ClusterView;
+use weft_host::BoxFuture;
 use weft_link::{Lane, LinkError, LinkStream};
 use weft_proto::internal::v1::watch_response::Item;
 use weft_proto::internal::v1::{WatchRequest, WatchResponse};
@@ -25,21 +26,23 @@ const RETRY_AFTER: Duration = Duration::from_millis(200);
 const LEADERLESS_MAX: Duration = Duration::from_secs(2);
 
 /// Serves one follower until the stream ends, the node shuts down, or this node's copy stops advancing. `first` is the `WatchRequest`.
-pub async fn serve_watch(registry: &RegistryHandle, from: NodeId, first: Bytes, stream: LinkStream) {
-    let Ok(request) = WatchRequest::decode(first) else { return };
-    if registry.inner.links.me().edge {
-        // Two edge nodes could follow each other, and neither would receive updates.
-        return;
-    }
-    let is_edge = request.edge;
-    let _guard = is_edge.then(|| FollowerGuard::take(registry, from));
-    let silent =
-        async { if is_edge { wait_until_stale(registry).await } else { wait_until_leaderless(registry).await } };
-    tokio::select! {
-        biased;
-        () = silent => {}
-        () = serve(registry, request, stream) => {}
-    }
+pub fn serve_watch(registry: &RegistryHandle, from: NodeId, first: Bytes, stream: LinkStream) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        let Ok(request) = WatchRequest::decode(first) else { return };
+        if registry.inner.links.me().edge {
+            // Two edge nodes could follow each other, and neither would receive updates.
+            return;
+        }
+        let is_edge = request.edge;
+        let _guard = is_edge.then(|| FollowerGuard::take(registry, from));
+        let silent =
+            async { if is_edge { wait_until_stale(registry).await } else { wait_until_leaderless(registry).await } };
+        tokio::select! {
+            biased;
+            () = silent => {}
+            () = serve(registry, request, stream) => {}
+        }
+    })
 }
 
 /// Lists an edge node as a follower until it is dropped.

@@ -32,6 +32,7 @@ use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{Generation, Millis, NodeId};
 use weft_cluster_registry::registry::{State, is_present};
 use weft_cluster_registry::view::{ClusterView, Member};
+use weft_host::BoxFuture;
 use weft_link::Links;
 use weft_proto::internal::v1::{RegistryCommand, RegistryOutcome, WatchEntry};
 use weft_proto::v1;
@@ -165,15 +166,17 @@ impl RegistryHandle {
     /// # Errors
     ///
     /// `NO_OWNER` if no leader with a quorum responded before the timeout.
-    pub async fn read(&self, timeout: Duration) -> Result<Arc<State>, v1::Error> {
-        let deadline = Instant::now() + timeout;
-        let index = propose::read_index(self, deadline).await?;
-        let mut state = self.inner.state.subscribe();
-        let caught_up = state.wait_for(|state| state.applied().is_some_and(|at| at.index >= index));
-        match timeout_at(deadline, caught_up).await {
-            Ok(Ok(state)) => Ok(state.clone()),
-            _ => Err(error(ErrorCode::NoOwner, "this node's copy of the registry is too far behind")),
-        }
+    pub fn read(&self, timeout: Duration) -> BoxFuture<'_, Result<Arc<State>, v1::Error>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + timeout;
+            let index = propose::read_index(self, deadline).await?;
+            let mut state = self.inner.state.subscribe();
+            let caught_up = state.wait_for(|state| state.applied().is_some_and(|at| at.index >= index));
+            match timeout_at(deadline, caught_up).await {
+                Ok(Ok(state)) => Ok(state.clone()),
+                _ => Err(error(ErrorCode::NoOwner, "this node's copy of the registry is too far behind")),
+            }
+        })
     }
 
     /// The cluster as this node knows it, published on change.

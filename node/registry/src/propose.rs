@@ -7,6 +7,7 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::{error, not_owner};
 use weft_cluster_base::ids::NodeId;
 use weft_cluster_registry::registry::{IDS, migrate_group};
+use weft_host::BoxFuture;
 use weft_link::LinkError;
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;
@@ -113,17 +114,19 @@ pub(super) async fn propose(
 /// # Errors
 ///
 /// `NOT_OWNER` or `OUTCOME_UNKNOWN`.
-pub async fn serve(
-    registry: &RegistryHandle,
-    caller: &Caller,
+pub fn serve<'a>(
+    registry: &'a RegistryHandle,
+    caller: &'a Caller,
     command: RegistryCommand,
-) -> Result<RegistryOutcome, v1::Error> {
-    match propose_locally(registry, caller, &command).await {
-        Attempt::Done(outcome) => Ok(outcome),
-        Attempt::Rejected(rejection) => Err(rejection),
-        Attempt::NotApplied => Err(not_leader_error(registry)),
-        Attempt::Unknown => Err(error(ErrorCode::OutcomeUnknown, "leadership was lost before the commit")),
-    }
+) -> BoxFuture<'a, Result<RegistryOutcome, v1::Error>> {
+    Box::pin(async move {
+        match propose_locally(registry, caller, &command).await {
+            Attempt::Done(outcome) => Ok(outcome),
+            Attempt::Rejected(rejection) => Err(rejection),
+            Attempt::NotApplied => Err(not_leader_error(registry)),
+            Attempt::Unknown => Err(error(ErrorCode::OutcomeUnknown, "leadership was lost before the commit")),
+        }
+    })
 }
 
 /// Returns this node's read point for a peer.
@@ -131,8 +134,8 @@ pub async fn serve(
 /// # Errors
 ///
 /// `NOT_OWNER` if this node does not lead the registry or has no quorum.
-pub async fn serve_read_index(registry: &RegistryHandle) -> Result<u64, v1::Error> {
-    read_index_here(registry).await.ok_or_else(|| not_leader_error(registry))
+pub fn serve_read_index(registry: &RegistryHandle) -> BoxFuture<'_, Result<u64, v1::Error>> {
+    Box::pin(async move { read_index_here(registry).await.ok_or_else(|| not_leader_error(registry)) })
 }
 
 fn not_leader_error(registry: &RegistryHandle) -> v1::Error {

@@ -51,7 +51,7 @@ use weft_cluster_base::errors::{error, not_owner};
 use weft_cluster_base::ids::{Epoch, NodeId, RaftGroup, ShardId};
 use weft_cluster_registry::operate::Leader;
 use weft_cluster_registry::view::Member;
-use weft_host::{Host, Tasks};
+use weft_host::{BoxFuture, Host, Tasks};
 use weft_link::Links;
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;
@@ -142,21 +142,28 @@ impl ReplicaManager {
     }
 
     /// Returns the free disk bytes of all data nodes that respond.
-    pub async fn free_bytes_of_all(&self) -> BTreeMap<NodeId, u64> {
-        let view = self.context.registry.view().borrow().clone();
-        let me = view.me;
-        let query = |node: NodeId| async move {
-            if node == me {
-                return Some((node, self.free_bytes()));
-            }
-            match self.context.links.control_request(node, Request::DiskSpace(DiskSpace {}), DISK_SPACE_TIMEOUT).await {
-                Ok(Some(Response::DiskSpace(answer))) => Some((node, answer.free_bytes)),
-                _ => None,
-            }
-        };
-        let is_data_node = |node: &NodeId| view.usable(*node) && !view.registry.is_outside_gossip(*node);
-        let queries: Vec<_> = view.members.keys().copied().filter(is_data_node).map(query).collect();
-        futures::future::join_all(queries).await.into_iter().flatten().collect()
+    pub fn free_bytes_of_all(&self) -> BoxFuture<'_, BTreeMap<NodeId, u64>> {
+        Box::pin(async move {
+            let view = self.context.registry.view().borrow().clone();
+            let me = view.me;
+            let query = |node: NodeId| async move {
+                if node == me {
+                    return Some((node, self.free_bytes()));
+                }
+                match self
+                    .context
+                    .links
+                    .control_request(node, Request::DiskSpace(DiskSpace {}), DISK_SPACE_TIMEOUT)
+                    .await
+                {
+                    Ok(Some(Response::DiskSpace(answer))) => Some((node, answer.free_bytes)),
+                    _ => None,
+                }
+            };
+            let is_data_node = |node: &NodeId| view.usable(*node) && !view.registry.is_outside_gossip(*node);
+            let queries: Vec<_> = view.members.keys().copied().filter(is_data_node).map(query).collect();
+            futures::future::join_all(queries).await.into_iter().flatten().collect()
+        })
     }
 
     /// Returns this node's recorded decisions that match a query.
@@ -169,10 +176,15 @@ impl ReplicaManager {
     /// # Errors
     ///
     /// The errors of `decisions::explain`.
-    pub async fn explain(&self, request: &v1::ListDecisionsRequest) -> Result<v1::ListDecisionsResponse, v1::Error> {
-        let Context { decisions, links, registry, .. } = &*self.context;
-        let view = registry.view().borrow().clone();
-        decisions::explain(decisions, links, &view, request).await
+    pub fn explain<'a>(
+        &'a self,
+        request: &'a v1::ListDecisionsRequest,
+    ) -> BoxFuture<'a, Result<v1::ListDecisionsResponse, v1::Error>> {
+        Box::pin(async move {
+            let Context { decisions, links, registry, .. } = &*self.context;
+            let view = registry.view().borrow().clone();
+            decisions::explain(decisions, links, &view, request).await
+        })
     }
 
     /// Returns the reason if this node has not confirmed that it is in the intended cluster, or receives no updates from it.
@@ -212,25 +224,27 @@ impl ReplicaManager {
     ///
     /// # Errors
     /// Fails if it was called before.
-    pub async fn serve(&self, shards: ShardManager) -> io::Result<()> {
-        let context = &self.context;
-        context.machines.serve(shards)?;
-        let recovered = std::mem::take(&mut *self.recovered.lock());
-        for found in recovered {
-            context.groups.recover(found).await;
-        }
-        let tasks = &context.tasks;
-        tasks.spawn("owners", owners::announce(context.clone()));
-        if !context.links.me().edge {
-            // An edge node has no Raft groups and no followers.
-            tasks.spawn("failover", failover::run(context.clone()));
-            tasks.spawn("quiescence", context.groups.quiesce(context.config.shard_heartbeat));
-            tasks.spawn("edge nodes", edges::report_lost(context.clone()));
-        }
-        tasks.spawn("registry follow", weft_registry::follow(context.registry.clone(), context.owners.clone()));
-        tasks.spawn("bootstrap", bootstrap::run(context.clone()));
-        tasks.spawn_vital("reconcile", reconcile::run(context.clone()));
-        Ok(())
+    pub fn serve(&self, shards: ShardManager) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            let context = &self.context;
+            context.machines.serve(shards)?;
+            let recovered = std::mem::take(&mut *self.recovered.lock());
+            for found in recovered {
+                context.groups.recover(found).await;
+            }
+            let tasks = &context.tasks;
+            tasks.spawn("owners", owners::announce(context.clone()));
+            if !context.links.me().edge {
+                // An edge node has no Raft groups and no followers.
+                tasks.spawn("failover", failover::run(context.clone()));
+                tasks.spawn("quiescence", context.groups.quiesce(context.config.shard_heartbeat));
+                tasks.spawn("edge nodes", edges::report_lost(context.clone()));
+            }
+            tasks.spawn("registry follow", weft_registry::follow(context.registry.clone(), context.owners.clone()));
+            tasks.spawn("bootstrap", bootstrap::run(context.clone()));
+            tasks.spawn_vital("reconcile", reconcile::run(context.clone()));
+            Ok(())
+        })
     }
 
     /// A replica that runs on this node.
@@ -283,24 +297,31 @@ impl ReplicaManager {
     /// # Errors
     ///
     /// `NO_OWNER` if no leader is known, or `FAILED_PRECONDITION` if `to` has no voter or did not take over.
-    pub async fn transfer(&self, caller: &Caller, group: RaftGroup, to: NodeId) -> Result<Epoch, v1::Error> {
-        let deadline = Instant::now() + TRANSFER_RETRY_TIMEOUT;
-        loop {
-            let previous = transfer::known_owner(&self.context, group);
-            let failure = match self.request_transfer(caller, group, to).await {
-                Ok(epoch) => return Ok(epoch),
-                Err(failure) => failure,
-            };
-            // The leader also transfers shards to their preferred nodes. If such a transfer comes first, the request
-            // fails although `to` leads.
-            if let Some(epoch) = transfer::announced(&self.context, group, previous, to).await {
-                return Ok(epoch);
+    pub fn transfer<'a>(
+        &'a self,
+        caller: &'a Caller,
+        group: RaftGroup,
+        to: NodeId,
+    ) -> BoxFuture<'a, Result<Epoch, v1::Error>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + TRANSFER_RETRY_TIMEOUT;
+            loop {
+                let previous = transfer::known_owner(&self.context, group);
+                let failure = match self.request_transfer(caller, group, to).await {
+                    Ok(epoch) => return Ok(epoch),
+                    Err(failure) => failure,
+                };
+                // The leader also transfers shards to their preferred nodes. If such a transfer comes first, the request
+                // fails although `to` leads.
+                if let Some(epoch) = transfer::announced(&self.context, group, previous, to).await {
+                    return Ok(epoch);
+                }
+                let has_moved = matches!(failure.code(), ErrorCode::NotOwner | ErrorCode::NoOwner);
+                if !has_moved || Instant::now() >= deadline {
+                    return Err(failure);
+                }
             }
-            let has_moved = matches!(failure.code(), ErrorCode::NotOwner | ErrorCode::NoOwner);
-            if !has_moved || Instant::now() >= deadline {
-                return Err(failure);
-            }
-        }
+        })
     }
 
     /// Sends one transfer request to the last known leader.
@@ -325,37 +346,44 @@ impl ReplicaManager {
     /// # Errors
     ///
     /// The errors of [`ReplicaManager::transfer`], or `NOT_OWNER` if another node leads the group.
-    pub async fn transfer_here(&self, caller: &Caller, id: RaftGroup, to: NodeId) -> Result<Epoch, v1::Error> {
-        tracing::info!(%caller, group = %id, %to, "transferring leadership on request");
-        let group = self
-            .context
-            .groups
-            .get(id)
-            .ok_or_else(|| error(ErrorCode::NotFound, format!("{id} has no replica on this node")))?;
-        let name = self.context.name_of(to);
-        self.context
-            .decisions
-            .record_for_group(id, format!("transfers leadership to {name}: requested by {}", caller.principal));
-        let before = group.leadership().borrow().epoch;
-        let handed = group.transfer(to).await;
-        // This replica learns of its successor only once the new term is on its disk, and a slow disk may be the reason
-        // for the transfer. So also check the successor's announcement.
-        let announced = transfer::known_owner(&self.context, id);
-        let successor = announced.filter(|owner| owner.node == to && owner.epoch > before);
-        if let (Err(ProposeError::Unknown), Some(owner)) = (&handed, successor) {
-            return Ok(owner.epoch);
-        }
-        handed.map_err(|failed| match failed {
-            ProposeError::NotLeader(leader) if leader != Some(self.context.me) => {
-                not_owner(leader, format!("this node does not lead {id}"))
+    pub fn transfer_here<'a>(
+        &'a self,
+        caller: &'a Caller,
+        id: RaftGroup,
+        to: NodeId,
+    ) -> BoxFuture<'a, Result<Epoch, v1::Error>> {
+        Box::pin(async move {
+            tracing::info!(%caller, group = %id, %to, "transferring leadership on request");
+            let group = self
+                .context
+                .groups
+                .get(id)
+                .ok_or_else(|| error(ErrorCode::NotFound, format!("{id} has no replica on this node")))?;
+            let name = self.context.name_of(to);
+            self.context
+                .decisions
+                .record_for_group(id, format!("transfers leadership to {name}: requested by {}", caller.principal));
+            let before = group.leadership().borrow().epoch;
+            let handed = group.transfer(to).await;
+            // This replica learns of its successor only once the new term is on its disk, and a slow disk may be the reason
+            // for the transfer. So also check the successor's announcement.
+            let announced = transfer::known_owner(&self.context, id);
+            let successor = announced.filter(|owner| owner.node == to && owner.epoch > before);
+            if let (Err(ProposeError::Unknown), Some(owner)) = (&handed, successor) {
+                return Ok(owner.epoch);
             }
-            ProposeError::NotLeader(_) => {
-                error(ErrorCode::FailedPrecondition, format!("{name} has no voting replica of {id}"))
-            }
-            ProposeError::Unknown => {
-                error(ErrorCode::FailedPrecondition, format!("{name} did not take over {id} before the timeout"))
-            }
-            ProposeError::Stopped(reason) => error(ErrorCode::NotReady, reason),
+            handed.map_err(|failed| match failed {
+                ProposeError::NotLeader(leader) if leader != Some(self.context.me) => {
+                    not_owner(leader, format!("this node does not lead {id}"))
+                }
+                ProposeError::NotLeader(_) => {
+                    error(ErrorCode::FailedPrecondition, format!("{name} has no voting replica of {id}"))
+                }
+                ProposeError::Unknown => {
+                    error(ErrorCode::FailedPrecondition, format!("{name} did not take over {id} before the timeout"))
+                }
+                ProposeError::Stopped(reason) => error(ErrorCode::NotReady, reason),
+            })
         })
     }
 }

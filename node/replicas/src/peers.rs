@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{NodeId, RaftGroup};
+use weft_host::BoxFuture;
 use weft_link::{FrameParts as Frame, LinkStream};
 use weft_proto::internal::v1::{
     Found, LogEnds, LogEndsAnswer, OwnedNotice, ProbeAnswer, RegistryCommand, RegistryOutcome,
@@ -18,8 +19,8 @@ impl ReplicaManager {
     /// # Errors
     ///
     /// Fails if the frame is invalid.
-    pub async fn request(&self, from: NodeId, body: Bytes) -> Result<Frame, String> {
-        self.context.groups.request(from, body).await
+    pub fn request(&self, from: NodeId, body: Bytes) -> BoxFuture<'_, Result<Frame, String>> {
+        Box::pin(async move { self.context.groups.request(from, body).await })
     }
 
     /// Returns this node's identity and whether it belongs to a cluster.
@@ -51,16 +52,20 @@ impl ReplicaManager {
     /// # Errors
     ///
     /// `NOT_OWNER` if another node leads, or `OUTCOME_UNKNOWN` if this node lost leadership meanwhile.
-    pub async fn propose(&self, caller: &Caller, command: RegistryCommand) -> Result<RegistryOutcome, v1::Error> {
-        weft_registry::serve_propose(&self.context.registry, caller, command).await
+    pub fn propose<'a>(
+        &'a self,
+        caller: &'a Caller,
+        command: RegistryCommand,
+    ) -> BoxFuture<'a, Result<RegistryOutcome, v1::Error>> {
+        Box::pin(async move { weft_registry::serve_propose(&self.context.registry, caller, command).await })
     }
 
     /// The index up to which a linearizable read of the registry must have applied.
     ///
     /// # Errors
     /// `NOT_OWNER`: this node does not lead the registry, or has no majority.
-    pub async fn read_index(&self) -> Result<u64, v1::Error> {
-        weft_registry::serve_read_index(&self.context.registry).await
+    pub fn read_index(&self) -> BoxFuture<'_, Result<u64, v1::Error>> {
+        Box::pin(async move { weft_registry::serve_read_index(&self.context.registry).await })
     }
 
     /// Reports to `from`, which is looking for a new leader, where these groups' logs end and which of them have a leader.

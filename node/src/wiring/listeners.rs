@@ -24,7 +24,6 @@ use weft_frontend_grpc::{HealthService, ReflectionService};
 use weft_frontend_kafka::KafkaListener;
 use weft_mesh::{CallProxy, Http2Pool};
 use weft_net::budget::MemoryBudget;
-use weft_proto::v1::events_server::EventsServer;
 use weft_tls::ServerTls;
 
 use super::NodeContext;
@@ -75,15 +74,13 @@ pub(super) fn open(
 fn own_services(context: NodeContext<'_>, peers: &Peers, planes: &DataPlanes, api: &AdminApi) -> Routes {
     let NodeContext { config, tasks, stopping, .. } = context;
     let message_bytes_max = usize::try_from(config.api.message_bytes_max.as_u64()).unwrap_or(usize::MAX);
-    let events = EventsServer::new(EventsService::new(planes.sessions.clone(), tasks.for_clients()))
-        .max_decoding_message_size(message_bytes_max)
-        .max_encoding_message_size(message_bytes_max);
     let view = &peers.view;
     let stop = &stopping.listeners;
     let health = HealthService::new(view.clone(), stopping.draining.clone(), stop.clone());
     let reflection = ReflectionService::new(view.clone(), reflection_resolver(planes.calls.grpc.clone()), stop.clone());
     let (reflection, reflection_alpha) = reflection.services();
-    Routes::new(events)
+    EventsService::new(planes.sessions.clone(), tasks.for_clients())
+        .into_routes(message_bytes_max)
         .add_service(TopicsService::new(api.topics.clone()).service())
         .add_service(KafkaGroupsService::new(api.kafka_groups.clone()).service())
         .add_service(BackupsService::new(api.backups.clone()).service(message_bytes_max))

@@ -19,7 +19,7 @@ pub(super) fn parse_date(text: &str) -> Result<i64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use weft_cli_client::subscribe::{Since, parse_since};
+    use crate::args::subscribe::{Since, parse_since};
 
     #[test]
     fn offsets_name_the_same_instant() {

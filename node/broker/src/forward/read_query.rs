@@ -49,8 +49,11 @@ impl Forwarder {
 
     /// Returns each partition's start and end offsets, and the event that its `time_ms` selects. The results reflect all commits
     /// before the call. Does not retry.
-    pub async fn read_offsets(&self, partitions: &[PartitionQuery]) -> Vec<Result<PartitionRead, Error>> {
-        self.query_leaders(ReadMode::Offsets, partitions, 0).await
+    pub fn read_offsets<'a>(
+        &'a self,
+        partitions: &'a [PartitionQuery],
+    ) -> BoxFuture<'a, Vec<Result<PartitionRead, Error>>> {
+        Box::pin(async move { self.query_leaders(ReadMode::Offsets, partitions, 0).await })
     }
 
     /// Resolves when a partition has events from its offset on, is deleted, or changes its leader. It can also resolve early, but

@@ -47,7 +47,7 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::COMPRESSION;
 use weft_cluster_routing::shared_limits::SharedLimits;
-use weft_host::{Host, Stage};
+use weft_host::{BoxFuture, Host, Stage};
 use weft_proto::internal::v1::{self as internal, TopicRecord, registry_command, registry_outcome};
 use weft_proto::v1::{
     Error, ErrorCode, OpenProducerResponse, Permission, PublishRequest, PublishResponse, PublishStreamRequest,
@@ -231,14 +231,16 @@ impl SessionManager {
     /// # Errors
     ///
     /// An error means that no event of the request was accepted.
-    pub async fn publish(
+    pub fn publish(
         &self,
         caller: Caller,
         request: PublishRequest,
         timeout: Option<Duration>,
-    ) -> Result<PublishResponse, Error> {
-        self.inner.metrics.publishes.inc();
-        Stage::Session.of(publish::publish(self, caller, request, timeout)).await
+    ) -> BoxFuture<'_, Result<PublishResponse, Error>> {
+        Box::pin(async move {
+            self.inner.metrics.publishes.inc();
+            Stage::Session.of(publish::publish(self, caller, request, timeout)).await
+        })
     }
 
     /// Publishes a request event and waits for replies.
@@ -246,9 +248,11 @@ impl SessionManager {
     /// # Errors
     ///
     /// `NO_RESPONDER`, `DEADLINE` or a publish error.
-    pub async fn request(&self, caller: Caller, request: RequestEvent) -> Result<RequestReplies, Error> {
-        self.inner.metrics.requests.inc();
-        request::request(self, caller, request).await
+    pub fn request(&self, caller: Caller, request: RequestEvent) -> BoxFuture<'_, Result<RequestReplies, Error>> {
+        Box::pin(async move {
+            self.inner.metrics.requests.inc();
+            request::request(self, caller, request).await
+        })
     }
 
     /// Delivers a reply to its requester on any node.
@@ -256,8 +260,8 @@ impl SessionManager {
     /// # Errors
     ///
     /// `NOT_FOUND` if the requester no longer waits.
-    pub async fn reply(&self, caller: &Caller, reply: ReplyEvent) -> Result<(), Error> {
-        request::reply(self, caller, reply).await
+    pub fn reply<'a>(&'a self, caller: &'a Caller, reply: ReplyEvent) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move { request::reply(self, caller, reply).await })
     }
 
     /// Serves a publish stream until the client ends it and all results are sent, or until `responses` is closed.
@@ -295,20 +299,27 @@ impl SessionManager {
     /// # Errors
     ///
     /// Fails if the registry does not respond or the name is invalid.
-    pub async fn open_producer(&self, caller: &Caller, name: String) -> Result<OpenProducerResponse, Error> {
-        if !name.is_empty() {
-            checks::name("producer", &name)?;
-        }
-        self.inner.registry.check_caught_up()?;
-        self.check(caller, Permission::Publish, Resource::Anything)?;
-        let command = registry_command::Command::OpenProducer(internal::OpenProducer { name });
-        match self.propose(caller, command).await? {
-            registry_outcome::Outcome::Producer(producer) => {
-                let compressions = if self.may_compress() { COMPRESSIONS.map(i32::from).to_vec() } else { Vec::new() };
-                Ok(OpenProducerResponse { producer_id: producer.id, producer_epoch: producer.epoch, compressions })
+    pub fn open_producer<'a>(
+        &'a self,
+        caller: &'a Caller,
+        name: String,
+    ) -> BoxFuture<'a, Result<OpenProducerResponse, Error>> {
+        Box::pin(async move {
+            if !name.is_empty() {
+                checks::name("producer", &name)?;
             }
-            _ => Err(weft_api::error(ErrorCode::Internal, "the registry returned a result that is not a producer")),
-        }
+            self.inner.registry.check_caught_up()?;
+            self.check(caller, Permission::Publish, Resource::Anything)?;
+            let command = registry_command::Command::OpenProducer(internal::OpenProducer { name });
+            match self.propose(caller, command).await? {
+                registry_outcome::Outcome::Producer(producer) => {
+                    let compressions =
+                        if self.may_compress() { COMPRESSIONS.map(i32::from).to_vec() } else { Vec::new() };
+                    Ok(OpenProducerResponse { producer_id: producer.id, producer_epoch: producer.epoch, compressions })
+                }
+                _ => Err(weft_api::error(ErrorCode::Internal, "the registry returned a result that is not a producer")),
+            }
+        })
     }
 }
 

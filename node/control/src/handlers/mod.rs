@@ -286,22 +286,29 @@ impl HandlerDispatcher {
     ///
     /// # Errors
     /// As for `finish`, and `NOT_OWNER` if this node does not lead the shard.
-    pub async fn finish_here(&self, caller: &Caller, request: FinishEventRequest) -> Result<(), Error> {
-        let DeliveryToken { partition, group, offset, epoch, dispatch } = DeliveryToken::parse(&request.token)?;
-        let response = check(&request)?;
-        tracing::trace!(%caller, %partition, offset, "settling an accepted event");
-        let shard = self.view.borrow().shard_of(partition).ok_or_else(|| rejections::elsewhere(None))?;
-        let finishes = self.running.lock().get(&(group, shard)).map(|running| running.finishes.clone());
-        let finishes = finishes.ok_or_else(|| rejections::elsewhere(None))?;
-        let (reply, outcome) = oneshot::channel();
-        let range = OffsetRange { partition: partition.index, epoch: epoch.0, first: offset, last: offset, dispatch };
-        let finish = FinishRequest { range, response, reply };
-        finishes.send(finish).await.map_err(|_| rejections::elsewhere(None))?;
-        let lost = || error(ErrorCode::OutcomeUnknown, "the shard leader was lost before the commit was confirmed");
-        match tokio::time::timeout(FINISH_TIMEOUT, outcome).await {
-            Ok(Ok(outcome)) => outcome,
-            _ => Err(lost()),
-        }
+    pub fn finish_here<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: FinishEventRequest,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let DeliveryToken { partition, group, offset, epoch, dispatch } = DeliveryToken::parse(&request.token)?;
+            let response = check(&request)?;
+            tracing::trace!(%caller, %partition, offset, "settling an accepted event");
+            let shard = self.view.borrow().shard_of(partition).ok_or_else(|| rejections::elsewhere(None))?;
+            let finishes = self.running.lock().get(&(group, shard)).map(|running| running.finishes.clone());
+            let finishes = finishes.ok_or_else(|| rejections::elsewhere(None))?;
+            let (reply, outcome) = oneshot::channel();
+            let range =
+                OffsetRange { partition: partition.index, epoch: epoch.0, first: offset, last: offset, dispatch };
+            let finish = FinishRequest { range, response, reply };
+            finishes.send(finish).await.map_err(|_| rejections::elsewhere(None))?;
+            let lost = || error(ErrorCode::OutcomeUnknown, "the shard leader was lost before the commit was confirmed");
+            match tokio::time::timeout(FINISH_TIMEOUT, outcome).await {
+                Ok(Ok(outcome)) => outcome,
+                _ => Err(lost()),
+            }
+        })
     }
 
     async fn finish_at(&self, owner: NodeId, caller: &Caller, request: FinishEventRequest) -> Result<(), Error> {

@@ -25,7 +25,7 @@ use weft_cluster_registry::registry::names::THRIFT;
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::home;
 use weft_cluster_routing::ownership::DRAIN_TIMEOUT;
-use weft_host::{Host, Tasks};
+use weft_host::{BoxFuture, Host, Tasks};
 use weft_link::Links;
 use weft_net::endpoint::Dialer;
 use weft_proto::internal::v1::control_request::Request;
@@ -156,8 +156,12 @@ impl InstanceManager {
     /// # Errors
     /// `INVALID_ARGUMENT` if the address belongs to a node. `NOT_READY` if this node is shutting down. `NO_OWNER` or
     /// `OUTCOME_UNKNOWN` if the registry timed out; a retry is safe. Also returns the registry's rejections.
-    pub async fn register(&self, caller: &Caller, put: PutInstance) -> Result<InstanceRecord, v1::Error> {
-        self.put(caller, put, home::home_of).await
+    pub fn register<'a>(
+        &'a self,
+        caller: &'a Caller,
+        put: PutInstance,
+    ) -> BoxFuture<'a, Result<InstanceRecord, v1::Error>> {
+        Box::pin(async move { self.put(caller, put, home::home_of).await })
     }
 
     /// Registers an instance that is not tied to a node, such as one from Kubernetes. Its home is any live node, preferably in
@@ -256,53 +260,59 @@ impl InstanceManager {
     ///
     /// # Errors
     /// `NOT_FOUND` if the instance does not exist or its lease has expired. `NO_OWNER` if it has moved to another home node.
-    pub async fn renew_here(&self, caller: &Caller, id: InstanceId) -> Result<(), v1::Error> {
-        let inner = &self.inner;
-        tracing::trace!(%caller, instance = %id, "renewing a lease");
-        let moved = || error(ErrorCode::NoOwner, format!("instance {id} has moved to another home node"));
-        match inner.registry.state().instance(id) {
-            None => return Err(gone(id)),
-            Some(instance) if instance.home != inner.me.0 => return Err(moved()),
-            Some(_) => {}
-        }
-        let (reply, renewed) = oneshot::channel();
-        // The monitor task ends only at shutdown, and then the instance moves to another node.
-        inner.messages.send(MonitorMessage::Renew(id, reply)).await.map_err(|_| moved())?;
-        if renewed.await.map_err(|_| moved())? { Ok(()) } else { Err(gone(id)) }
+    pub fn renew_here<'a>(&'a self, caller: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(async move {
+            let inner = &self.inner;
+            tracing::trace!(%caller, instance = %id, "renewing a lease");
+            let moved = || error(ErrorCode::NoOwner, format!("instance {id} has moved to another home node"));
+            match inner.registry.state().instance(id) {
+                None => return Err(gone(id)),
+                Some(instance) if instance.home != inner.me.0 => return Err(moved()),
+                Some(_) => {}
+            }
+            let (reply, renewed) = oneshot::channel();
+            // The monitor task ends only at shutdown, and then the instance moves to another node.
+            inner.messages.send(MonitorMessage::Renew(id, reply)).await.map_err(|_| moved())?;
+            if renewed.await.map_err(|_| moved())? { Ok(()) } else { Err(gone(id)) }
+        })
     }
 
     /// Removes an instance from the registry.
     ///
     /// # Errors
     /// `NOT_FOUND` if the instance does not exist. `NO_OWNER` or `OUTCOME_UNKNOWN` if the registry timed out.
-    pub async fn deregister(&self, caller: &Caller, id: InstanceId) -> Result<(), v1::Error> {
-        let remove = RemoveInstance { id: id.0, reason: "deregistered".into(), ..Default::default() };
-        self.change(caller, Command::RemoveInstance(remove), CHANGE_TIMEOUT).await.map(drop)
+    pub fn deregister<'a>(&'a self, caller: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(async move {
+            let remove = RemoveInstance { id: id.0, reason: "deregistered".into(), ..Default::default() };
+            self.change(caller, Command::RemoveInstance(remove), CHANGE_TIMEOUT).await.map(drop)
+        })
     }
 
     /// Moves this node's instances to other nodes before shutdown, and rejects further registrations.
     ///
     /// Returns when all have moved with their slots, if there is no other node, or after a timeout.
-    pub async fn leave(&self) {
-        let inner = &self.inner;
-        inner.leaving.store(true, Ordering::Release);
-        let deadline = Instant::now() + REHOME_TIMEOUT;
-        loop {
-            let state = inner.registry.state();
-            let here = state.instances().filter(|instance| instance.home == inner.me.0);
-            let here: Vec<InstanceId> = here.map(|instance| InstanceId(instance.id)).take(REHOMED_MAX).collect();
-            if here.is_empty() {
-                return self.await_slot_handoff().await;
-            }
-            if Instant::now() >= deadline || !self.rehome(inner.me, &here).await {
-                tracing::warn!(
-                    left = here.len(),
-                    "cannot move instances to another home node; they will move when the cluster detects that this node has \
+    pub fn leave(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let inner = &self.inner;
+            inner.leaving.store(true, Ordering::Release);
+            let deadline = Instant::now() + REHOME_TIMEOUT;
+            loop {
+                let state = inner.registry.state();
+                let here = state.instances().filter(|instance| instance.home == inner.me.0);
+                let here: Vec<InstanceId> = here.map(|instance| InstanceId(instance.id)).take(REHOMED_MAX).collect();
+                if here.is_empty() {
+                    return self.await_slot_handoff().await;
+                }
+                if Instant::now() >= deadline || !self.rehome(inner.me, &here).await {
+                    tracing::warn!(
+                        left = here.len(),
+                        "cannot move instances to another home node; they will move when the cluster detects that this node has \
                      stopped"
-                );
-                return;
+                    );
+                    return;
+                }
             }
-        }
+        })
     }
 
     /// Waits until this node's slots have followed their instances. Slots that it takes along are unavailable until its lease has

@@ -9,7 +9,7 @@ use weft_auth::new_token;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access::{Resource, Token, without_secrets};
 use weft_cluster_registry::registry::ADMIN;
-use weft_host::Host;
+use weft_host::{BoxFuture, Host};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{DeleteRole, GrantRole, PutToken, RevokeToken, SetQuota, SetRole, TokenRecord};
 use weft_proto::v1::{self, ErrorCode, Permission};
@@ -38,141 +38,178 @@ impl AccessAdmin {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the role is invalid. `FAILED_PRECONDITION` if the cluster would have no administrator left.
-    pub async fn set_role(&self, caller: &Caller, role: v1::Role) -> Result<v1::Role, v1::Error> {
-        self.store.settled()?;
-        let name = role.name.clone();
-        self.store.change(caller, Command::SetRole(SetRole { role: Some(role) })).await?;
-        self.store.view().registry.role(&name).cloned().ok_or_else(unexpected)
+    pub fn set_role<'a>(&'a self, caller: &'a Caller, role: v1::Role) -> BoxFuture<'a, Result<v1::Role, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let name = role.name.clone();
+            self.store.change(caller, Command::SetRole(SetRole { role: Some(role) })).await?;
+            self.store.view().registry.role(&name).cloned().ok_or_else(unexpected)
+        })
     }
 
     /// Lists all roles.
     ///
     /// # Errors
     /// `PERMISSION_DENIED` unless the caller is a cluster administrator.
-    pub async fn roles(&self, caller: &Caller) -> Result<Vec<v1::Role>, v1::Error> {
-        self.check_admin(caller)?;
-        let mut roles: Vec<v1::Role> = self.store.newest().await.roles().cloned().collect();
-        // The built-in role permits everything, but lists only the permissions that released clients can decode.
-        for role in roles.iter_mut().filter(|role| role.name == ADMIN) {
-            role.allows.retain(|allowed| *allowed != i32::from(Permission::Tap));
-        }
-        Ok(roles)
+    pub fn roles<'a>(&'a self, caller: &'a Caller) -> BoxFuture<'a, Result<Vec<v1::Role>, v1::Error>> {
+        Box::pin(async move {
+            self.check_admin(caller)?;
+            let mut roles: Vec<v1::Role> = self.store.newest().await.roles().cloned().collect();
+            // The built-in role permits everything, but lists only the permissions that released clients can decode.
+            for role in roles.iter_mut().filter(|role| role.name == ADMIN) {
+                role.allows.retain(|allowed| *allowed != i32::from(Permission::Tap));
+            }
+            Ok(roles)
+        })
     }
 
     /// Deletes a role.
     ///
     /// # Errors
     /// `NOT_FOUND`, or as for `set_role`.
-    pub async fn delete_role(&self, caller: &Caller, name: String) -> Result<(), v1::Error> {
-        self.store.settled()?;
-        self.store.change(caller, Command::DeleteRole(DeleteRole { name })).await.map(drop)
+    pub fn delete_role<'a>(&'a self, caller: &'a Caller, name: String) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            self.store.change(caller, Command::DeleteRole(DeleteRole { name })).await.map(drop)
+        })
     }
 
     /// Grants a role, or revokes it if `undo` is set.
     ///
     /// # Errors
     /// `NOT_FOUND`, or as for `set_role`.
-    pub async fn grant(&self, caller: &Caller, grant: v1::Grant, undo: bool) -> Result<(), v1::Error> {
-        self.store.settled()?;
-        self.store.view().registry.check_principal_level(&grant.to)?;
-        self.store.change(caller, Command::GrantRole(GrantRole { grant: Some(grant), undo })).await.map(drop)
+    pub fn grant<'a>(
+        &'a self,
+        caller: &'a Caller,
+        grant: v1::Grant,
+        undo: bool,
+    ) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            self.store.view().registry.check_principal_level(&grant.to)?;
+            self.store.change(caller, Command::GrantRole(GrantRole { grant: Some(grant), undo })).await.map(drop)
+        })
     }
 
     /// Lists all grants.
     ///
     /// # Errors
     /// As for `roles`.
-    pub async fn grants(&self, caller: &Caller) -> Result<Vec<v1::Grant>, v1::Error> {
-        self.check_admin(caller)?;
-        Ok(self.store.newest().await.grants().collect())
+    pub fn grants<'a>(&'a self, caller: &'a Caller) -> BoxFuture<'a, Result<Vec<v1::Grant>, v1::Error>> {
+        Box::pin(async move {
+            self.check_admin(caller)?;
+            Ok(self.store.newest().await.grants().collect())
+        })
     }
 
     /// Creates a token. The response contains its secret, which cannot be retrieved later.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`.
-    pub async fn create_token(
-        &self,
-        caller: &Caller,
+    pub fn create_token<'a>(
+        &'a self,
+        caller: &'a Caller,
         request: v1::CreateTokenRequest,
-    ) -> Result<v1::CreateTokenResponse, v1::Error> {
-        self.store.settled()?;
-        let v1::CreateTokenRequest { principal, groups, ttl_ms } = request;
-        for name in std::iter::once(&principal).chain(&groups) {
-            self.store.view().registry.check_principal_level(name)?;
-        }
-        let text = new_token(&*self.host);
-        let record = Token::read(&text).ok_or_else(unexpected)?.record(principal, groups);
-        let record = TokenRecord { expires_ms: expiry_ms(&*self.host, ttl_ms), ..record };
-        let id = record.id.clone();
-        self.store.change(caller, Command::PutToken(PutToken { token: Some(record) })).await?;
-        let view = self.store.view();
-        let token = view.registry.token(&id).map(public_token).ok_or_else(unexpected)?;
-        Ok(v1::CreateTokenResponse { token: Some(token), text })
+    ) -> BoxFuture<'a, Result<v1::CreateTokenResponse, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let v1::CreateTokenRequest { principal, groups, ttl_ms } = request;
+            for name in std::iter::once(&principal).chain(&groups) {
+                self.store.view().registry.check_principal_level(name)?;
+            }
+            let text = new_token(&*self.host);
+            let record = Token::read(&text).ok_or_else(unexpected)?.record(principal, groups);
+            let record = TokenRecord { expires_ms: expiry_ms(&*self.host, ttl_ms), ..record };
+            let id = record.id.clone();
+            self.store.change(caller, Command::PutToken(PutToken { token: Some(record) })).await?;
+            let view = self.store.view();
+            let token = view.registry.token(&id).map(public_token).ok_or_else(unexpected)?;
+            Ok(v1::CreateTokenResponse { token: Some(token), text })
+        })
     }
 
     /// Lists all tokens, without their secrets.
     ///
     /// # Errors
     /// As for `roles`.
-    pub async fn tokens(&self, caller: &Caller) -> Result<Vec<v1::Token>, v1::Error> {
-        self.check_admin(caller)?;
-        Ok(self.store.newest().await.tokens().map(public_token).collect())
+    pub fn tokens<'a>(&'a self, caller: &'a Caller) -> BoxFuture<'a, Result<Vec<v1::Token>, v1::Error>> {
+        Box::pin(async move {
+            self.check_admin(caller)?;
+            Ok(self.store.newest().await.tokens().map(public_token).collect())
+        })
     }
 
     /// Revokes a token by its ID or full text. `last` allows revoking the last administrator token.
     ///
     /// # Errors
     /// `NOT_FOUND`, or `FAILED_PRECONDITION` if it is the last administrator token and `last` is false.
-    pub async fn revoke_token(&self, caller: &Caller, id: String, last: bool) -> Result<(), v1::Error> {
-        self.store.settled()?;
-        let id = without_secrets(&id);
-        self.store.change(caller, Command::RevokeToken(RevokeToken { id, last })).await.map(drop)
+    pub fn revoke_token<'a>(
+        &'a self,
+        caller: &'a Caller,
+        id: String,
+        last: bool,
+    ) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let id = without_secrets(&id);
+            self.store.change(caller, Command::RevokeToken(RevokeToken { id, last })).await.map(drop)
+        })
     }
 
     /// Replaces a namespace's quota.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, or `OVERLOADED` if too many namespaces have a quota.
-    pub async fn set_quota(&self, caller: &Caller, quota: v1::Quota) -> Result<(), v1::Error> {
-        self.store.settled()?;
-        self.store.change(caller, Command::SetQuota(SetQuota { quota: Some(quota) })).await.map(drop)
+    pub fn set_quota<'a>(&'a self, caller: &'a Caller, quota: v1::Quota) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            self.store.change(caller, Command::SetQuota(SetQuota { quota: Some(quota) })).await.map(drop)
+        })
     }
 
     /// Lists all quotas.
     ///
     /// # Errors
     /// As for `roles`.
-    pub async fn quotas(&self, caller: &Caller) -> Result<Vec<v1::Quota>, v1::Error> {
-        self.check_admin(caller)?;
-        Ok(self.store.newest().await.quotas().cloned().collect())
+    pub fn quotas<'a>(&'a self, caller: &'a Caller) -> BoxFuture<'a, Result<Vec<v1::Quota>, v1::Error>> {
+        Box::pin(async move {
+            self.check_admin(caller)?;
+            Ok(self.store.newest().await.quotas().cloned().collect())
+        })
     }
 
     /// Stores `token` and grants its principal the admin role, retrying until the registry accepts both.
     ///
     /// `node` is this node's identity. `settled` is cancelled on success or on a permanent rejection.
-    pub async fn install_admin_token(self, node: Caller, token: TokenRecord, settled: CancellationToken) {
-        let _ends = settled.clone().drop_guard();
-        let grant = v1::Grant { role: ADMIN.into(), to: token.principal.clone() };
-        loop {
-            let attempt = async {
-                self.grant(&node, grant.clone(), false).await?;
-                self.store.change(&node, Command::PutToken(PutToken { token: Some(token.clone()) })).await
-            };
-            match attempt.await {
-                Ok(_) => return,
-                Err(refusal) if refusal.code() == ErrorCode::FeatureLevel => {
-                    return tracing::warn!(reason = refusal.message, "access.admin_token_file has no effect");
-                }
-                Err(refusal) => {
-                    tracing::debug!(reason = refusal.message, "cannot store the administrator's token; will retry");
-                    if refusal.retry() == v1::Retry::Never {
-                        settled.cancel();
+    pub fn install_admin_token(
+        self,
+        node: Caller,
+        token: TokenRecord,
+        settled: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let _ends = settled.clone().drop_guard();
+            let grant = v1::Grant { role: ADMIN.into(), to: token.principal.clone() };
+            loop {
+                let attempt = async {
+                    self.grant(&node, grant.clone(), false).await?;
+                    self.store.change(&node, Command::PutToken(PutToken { token: Some(token.clone()) })).await
+                };
+                match attempt.await {
+                    Ok(_) => return,
+                    Err(refusal) if refusal.code() == ErrorCode::FeatureLevel => {
+                        return tracing::warn!(reason = refusal.message, "access.admin_token_file has no effect");
+                    }
+                    Err(refusal) => {
+                        tracing::debug!(reason = refusal.message, "cannot store the administrator's token; will retry");
+                        if refusal.retry() == v1::Retry::Never {
+                            settled.cancel();
+                        }
                     }
                 }
+                sleep(RETRY_AFTER).await;
             }
-            sleep(RETRY_AFTER).await;
-        }
+        })
     }
 
     fn check_admin(&self, caller: &Caller) -> Result<(), v1::Error> {

@@ -9,7 +9,7 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_events::rejections::bad_batch;
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::{BACKUPS, State, schedule_partition};
-use weft_host::Host;
+use weft_host::{BoxFuture, Host};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{CreateTopic, ExportQuery, RestoreCommand, ScheduleProgress, TopicRecord};
@@ -38,60 +38,74 @@ impl BackupAdmin {
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`, `PERMISSION_DENIED`, or the error of the partition's leader.
-    pub async fn export_partition(
-        &self,
-        caller: &Caller,
+    pub fn export_partition<'a>(
+        &'a self,
+        caller: &'a Caller,
         request: v1::ExportPartitionRequest,
-    ) -> Result<v1::PartitionExport, v1::Error> {
-        let v1::ExportPartitionRequest { topic, namespace, partition, from_ticket } = request;
-        let topic = self.topic(&namespace, &topic, partition).await?;
-        self.store.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &topic.name))?;
-        let query = ExportQuery { topic: topic.id, partition, from_ticket };
-        let export = self.forward.export(query, CHANGE_TIMEOUT).await?;
-        Ok(v1::PartitionExport { former_topic_ids: topic.former_ids, ..export })
+    ) -> BoxFuture<'a, Result<v1::PartitionExport, v1::Error>> {
+        Box::pin(async move {
+            let v1::ExportPartitionRequest { topic, namespace, partition, from_ticket } = request;
+            let topic = self.topic(&namespace, &topic, partition).await?;
+            self.store.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &topic.name))?;
+            let query = ExportQuery { topic: topic.id, partition, from_ticket };
+            let export = self.forward.export(query, CHANGE_TIMEOUT).await?;
+            Ok(v1::PartitionExport { former_topic_ids: topic.former_ids, ..export })
+        })
     }
 
     /// Creates a topic with its former ID, if the cluster has not used that ID.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, `PERMISSION_DENIED` or `TOPIC_EXISTS`.
-    pub async fn restore_topic(
-        &self,
-        caller: &Caller,
+    pub fn restore_topic<'a>(
+        &'a self,
+        caller: &'a Caller,
         request: v1::RestoreTopicRequest,
-    ) -> Result<v1::RestoreTopicResponse, v1::Error> {
-        self.store.settled()?;
-        self.store.check(caller, Permission::Admin, Resource::Cluster)?;
-        let v1::RestoreTopicRequest { name, namespace, partitions, event_bytes_max, former_ids, partitioner } = request;
-        let create =
-            CreateTopic { namespace, name, partitions, event_bytes_max, former_ids, partitioner, ..Default::default() };
-        match self.store.change(caller, Command::CreateTopic(create)).await? {
-            Outcome::Topic(topic) => Ok(v1::RestoreTopicResponse { id: topic.id }),
-            _ => Err(unexpected()),
-        }
+    ) -> BoxFuture<'a, Result<v1::RestoreTopicResponse, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            self.store.check(caller, Permission::Admin, Resource::Cluster)?;
+            let v1::RestoreTopicRequest { name, namespace, partitions, event_bytes_max, former_ids, partitioner } =
+                request;
+            let create = CreateTopic {
+                namespace,
+                name,
+                partitions,
+                event_bytes_max,
+                former_ids,
+                partitioner,
+                ..Default::default()
+            };
+            match self.store.change(caller, Command::CreateTopic(create)).await? {
+                Outcome::Topic(topic) => Ok(v1::RestoreTopicResponse { id: topic.id }),
+                _ => Err(unexpected()),
+            }
+        })
     }
 
     /// Stores a part of a backup in a partition. Idempotent.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`, `PERMISSION_DENIED`, or `FAILED_PRECONDITION` if the partition holds other events.
-    pub async fn restore_partition(
-        &self,
-        caller: &Caller,
+    pub fn restore_partition<'a>(
+        &'a self,
+        caller: &'a Caller,
         request: v1::RestorePartitionRequest,
-    ) -> Result<v1::RestoreProgress, v1::Error> {
-        let v1::RestorePartitionRequest { topic, namespace, partition, chunk, ticks } = request;
-        let topic = self.topic(&namespace, &topic, partition).await?;
-        self.store.check(caller, Permission::Admin, Resource::Cluster)?;
-        // This protects the audit topic, to which not even an administrator may write.
-        self.store.check(caller, Permission::Publish, Resource::Topic(&topic.namespace, &topic.name))?;
-        let chunk = self.host.run_blocking(move || check_records(chunk.unwrap_or_default())).await?;
-        let schedule = match ticks {
-            Some(ticks) => Some(self.schedule_progress(&topic, partition, &ticks).await?),
-            None => None,
-        };
-        let command = RestoreCommand { topic: topic.id, partition, chunk: Some(chunk), schedule };
-        self.forward.restore(command, CHANGE_TIMEOUT).await
+    ) -> BoxFuture<'a, Result<v1::RestoreProgress, v1::Error>> {
+        Box::pin(async move {
+            let v1::RestorePartitionRequest { topic, namespace, partition, chunk, ticks } = request;
+            let topic = self.topic(&namespace, &topic, partition).await?;
+            self.store.check(caller, Permission::Admin, Resource::Cluster)?;
+            // This protects the audit topic, to which not even an administrator may write.
+            self.store.check(caller, Permission::Publish, Resource::Topic(&topic.namespace, &topic.name))?;
+            let chunk = self.host.run_blocking(move || check_records(chunk.unwrap_or_default())).await?;
+            let schedule = match ticks {
+                Some(ticks) => Some(self.schedule_progress(&topic, partition, &ticks).await?),
+                None => None,
+            };
+            let command = RestoreCommand { topic: topic.id, partition, chunk: Some(chunk), schedule };
+            self.forward.restore(command, CHANGE_TIMEOUT).await
+        })
     }
 
     async fn schedule_progress(

@@ -118,30 +118,32 @@ impl ClusterAdmin {
     ///
     /// # Errors
     /// As for `view`. `INVALID_ARGUMENT`, `NOT_FOUND` or `UNKNOWN_TOPIC` if the subject is ambiguous or does not exist.
-    pub async fn explain(
-        &self,
-        caller: &Caller,
-        request: &v1::ListDecisionsRequest,
-    ) -> Result<v1::ListDecisionsResponse, v1::Error> {
-        let view = self.view()?;
-        let service_states = async {
-            match (&self.traffic, DecisionQuery::read(&view, &request.namespace, &request.about)) {
-                (Some(traffic), Ok(DecisionQuery::Service { namespace, name })) => {
-                    traffic.states(namespace, name).await
+    pub fn explain<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: &'a v1::ListDecisionsRequest,
+    ) -> BoxFuture<'a, Result<v1::ListDecisionsResponse, v1::Error>> {
+        Box::pin(async move {
+            let view = self.view()?;
+            let service_states = async {
+                match (&self.traffic, DecisionQuery::read(&view, &request.namespace, &request.about)) {
+                    (Some(traffic), Ok(DecisionQuery::Service { namespace, name })) => {
+                        traffic.states(namespace, name).await
+                    }
+                    _ => Vec::new(),
                 }
-                _ => Vec::new(),
+            };
+            let (response, service_states) = tokio::join!(self.backend.explain(request), service_states);
+            let mut response = response?;
+            response.now.extend(service_states);
+            if let Some(event) = EventAddress::read(&request.about) {
+                let name = event.topic.to_owned();
+                let namespace = request.namespace.clone();
+                let topic = self.topics.describe(caller, v1::DescribeTopicRequest { name, namespace }).await?;
+                response.now = [event.describe(&topic), response.now].concat();
             }
-        };
-        let (response, service_states) = tokio::join!(self.backend.explain(request), service_states);
-        let mut response = response?;
-        response.now.extend(service_states);
-        if let Some(event) = EventAddress::read(&request.about) {
-            let name = event.topic.to_owned();
-            let namespace = request.namespace.clone();
-            let topic = self.topics.describe(caller, v1::DescribeTopicRequest { name, namespace }).await?;
-            response.now = [event.describe(&topic), response.now].concat();
-        }
-        Ok(response)
+            Ok(response)
+        })
     }
 
     /// Streams the live members, initially and after each change, and ends with an error if the caller loses access.
@@ -162,74 +164,89 @@ impl ClusterAdmin {
     ///
     /// # Errors
     /// As for `operate::may_transfer` and `ReplicaManager::transfer`.
-    pub async fn transfer(&self, caller: &Caller, shard: ShardId, name: &str) -> Result<Epoch, v1::Error> {
-        let view = self.view()?;
-        let node = operate::may_transfer(&view, shard, name)?;
-        // Set the preference first, because the current leader would take the shard back from a node that is not
-        // preferred.
-        self.store.change(caller, Command::PreferLeader(PreferLeader { shard: shard.0, node: node.0 })).await?;
-        match self.store.view().owner_of_shard(shard).filter(|owner| owner.node == node) {
-            Some(owner) => Ok(owner.epoch),
-            None => self.backend.transfer(caller, shard, node).await,
-        }
+    pub fn transfer<'a>(
+        &'a self,
+        caller: &'a Caller,
+        shard: ShardId,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<Epoch, v1::Error>> {
+        Box::pin(async move {
+            let view = self.view()?;
+            let node = operate::may_transfer(&view, shard, name)?;
+            // Set the preference first, because the current leader would take the shard back from a node that is not
+            // preferred.
+            self.store.change(caller, Command::PreferLeader(PreferLeader { shard: shard.0, node: node.0 })).await?;
+            match self.store.view().owner_of_shard(shard).filter(|owner| owner.node == node) {
+                Some(owner) => Ok(owner.epoch),
+                None => self.backend.transfer(caller, shard, node).await,
+            }
+        })
     }
 
     /// Starts draining a node, or stops if `undo` is set. Returns warnings about the redundancy that the cluster loses.
     ///
     /// # Errors
     /// As for `operate::may_drain`.
-    pub async fn drain(
-        &self,
-        caller: &Caller,
-        name: &str,
+    pub fn drain<'a>(
+        &'a self,
+        caller: &'a Caller,
+        name: &'a str,
         undo: bool,
         successor: String,
-    ) -> Result<Vec<String>, v1::Error> {
-        let view = self.view()?;
-        let NodeId(id) = if undo { operate::named(&view, name)? } else { operate::may_drain(&view, name)? };
-        let is_replaced = !successor.is_empty();
-        self.store.change(caller, Command::DrainNode(DrainNode { id, undo, successor })).await?;
-        Ok(if undo || is_replaced { Vec::new() } else { operate::losses(&self.store.view()) })
+    ) -> BoxFuture<'a, Result<Vec<String>, v1::Error>> {
+        Box::pin(async move {
+            let view = self.view()?;
+            let NodeId(id) = if undo { operate::named(&view, name)? } else { operate::may_drain(&view, name)? };
+            let is_replaced = !successor.is_empty();
+            self.store.change(caller, Command::DrainNode(DrainNode { id, undo, successor })).await?;
+            Ok(if undo || is_replaced { Vec::new() } else { operate::losses(&self.store.view()) })
+        })
     }
 
     /// Removes a node from the cluster.
     ///
     /// # Errors
     /// As for `operate::may_remove`.
-    pub async fn remove(&self, caller: &Caller, name: &str) -> Result<(), v1::Error> {
-        let view = self.view()?;
-        let NodeId(id) = operate::may_remove(&view, name)?;
-        let reason = format!("asked for by {caller}");
-        self.store.change(caller, Command::RemoveNode(RemoveNode { id, reason })).await.map(drop)
+    pub fn remove<'a>(&'a self, caller: &'a Caller, name: &'a str) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(async move {
+            let view = self.view()?;
+            let NodeId(id) = operate::may_remove(&view, name)?;
+            let reason = format!("asked for by {caller}");
+            self.store.change(caller, Command::RemoveNode(RemoveNode { id, reason })).await.map(drop)
+        })
     }
 
     /// Balances shard leaders across the available nodes. Returns the number of shards that move.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the shard table changed during each of 5 attempts.
-    pub async fn balance_leaders(&self, caller: &Caller) -> Result<usize, v1::Error> {
-        let mut refused = None;
-        for _ in 0..PLANS_MAX {
-            let view = self.view()?;
-            let Some(plan) = operate::spread(&view) else { return Ok(0) };
-            let moved = plan.shards.len();
-            match self.store.change(caller, Command::PlanShards(plan)).await {
-                Ok(_) => return Ok(moved),
-                Err(error) if error.code() == ErrorCode::FailedPrecondition => refused = Some(error),
-                Err(error) => return Err(error),
+    pub fn balance_leaders<'a>(&'a self, caller: &'a Caller) -> BoxFuture<'a, Result<usize, v1::Error>> {
+        Box::pin(async move {
+            let mut refused = None;
+            for _ in 0..PLANS_MAX {
+                let view = self.view()?;
+                let Some(plan) = operate::spread(&view) else { return Ok(0) };
+                let moved = plan.shards.len();
+                match self.store.change(caller, Command::PlanShards(plan)).await {
+                    Ok(_) => return Ok(moved),
+                    Err(error) if error.code() == ErrorCode::FailedPrecondition => refused = Some(error),
+                    Err(error) => return Err(error),
+                }
             }
-        }
-        Err(refused.unwrap_or_else(unexpected))
+            Err(refused.unwrap_or_else(unexpected))
+        })
     }
 
     /// Finalizes an upgrade by raising the feature level to the highest that all nodes support. Returns that level.
     ///
     /// # Errors
     /// As for `operate::next_level`.
-    pub async fn finalize(&self, caller: &Caller) -> Result<u32, v1::Error> {
-        let registry = self.view()?.registry.clone();
-        let Some(level) = operate::next_level(&registry)? else { return Ok(registry.level()) };
-        self.store.change(caller, Command::SetFeatureLevel(SetFeatureLevel { level })).await?;
-        Ok(level)
+    pub fn finalize<'a>(&'a self, caller: &'a Caller) -> BoxFuture<'a, Result<u32, v1::Error>> {
+        Box::pin(async move {
+            let registry = self.view()?.registry.clone();
+            let Some(level) = operate::next_level(&registry)? else { return Ok(registry.level()) };
+            self.store.change(caller, Command::SetFeatureLevel(SetFeatureLevel { level })).await?;
+            Ok(level)
+        })
     }
 }

@@ -10,6 +10,7 @@ use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::{State, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_common::address::redact_url;
+use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{
@@ -41,93 +42,123 @@ impl HandlerAdmin {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
-    pub async fn bind(&self, caller: &Caller, request: v1::BindHandlerRequest) -> Result<v1::Handler, v1::Error> {
-        self.store.settled()?;
-        let v1::BindHandlerRequest { topic, namespace, group, service, method, start, filter, structured } = request;
-        checks::topic(&namespace, &topic)?;
-        checks::name("group", &group)?;
-        checks::filter(&filter)?;
-        let start = checks::group_start(start)? as u32;
-        let handler = checks::handler_record(service, method, structured)?;
-        let record = self.topic(&namespace, &topic).await?;
-        let settings = GroupSettings { filter: (!filter.is_empty()).then_some(filter), ..GroupSettings::default() };
-        let create = CreateGroup {
-            topic: record.id,
-            name: group.clone(),
-            start,
-            settings: Some(settings.clone()),
-            ack_deadline_ms: 0,
-        };
-        let Outcome::Group(known) = self.store.change(caller, Command::CreateGroup(create)).await? else {
-            return Err(unexpected());
-        };
-        if settings.filter.is_some() && known.settings.as_ref().is_none_or(|now| now.filter != settings.filter) {
-            let change = ConfigureGroup { topic: record.id, name: group.clone(), settings: Some(settings) };
-            self.store.change(caller, Command::ConfigureGroup(change)).await?;
-        }
-        let bind = BindHandler { topic: record.id, group, handler: Some(handler.clone()), instead_of: None };
-        let Outcome::Group(bound) = self.store.change(caller, Command::BindHandler(bind)).await? else {
-            return Err(unexpected());
-        };
-        let stat = match known.handler.as_ref() == Some(&handler) {
-            true => self.handlers.stats().await.remove(&GroupId(bound.id)),
-            false => None,
-        };
-        let stat = stat.unwrap_or_else(|| initial_stat(self.store.view().registry.log_time().0));
-        Ok(public_handler(&record, &bound, &handler, Some(&stat)))
+    pub fn bind<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::BindHandlerRequest,
+    ) -> BoxFuture<'a, Result<v1::Handler, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let v1::BindHandlerRequest { topic, namespace, group, service, method, start, filter, structured } =
+                request;
+            checks::topic(&namespace, &topic)?;
+            checks::name("group", &group)?;
+            checks::filter(&filter)?;
+            let start = checks::group_start(start)? as u32;
+            let handler = checks::handler_record(service, method, structured)?;
+            let record = self.topic(&namespace, &topic).await?;
+            let settings = GroupSettings { filter: (!filter.is_empty()).then_some(filter), ..GroupSettings::default() };
+            let create = CreateGroup {
+                topic: record.id,
+                name: group.clone(),
+                start,
+                settings: Some(settings.clone()),
+                ack_deadline_ms: 0,
+            };
+            let Outcome::Group(known) = self.store.change(caller, Command::CreateGroup(create)).await? else {
+                return Err(unexpected());
+            };
+            if settings.filter.is_some() && known.settings.as_ref().is_none_or(|now| now.filter != settings.filter) {
+                let change = ConfigureGroup { topic: record.id, name: group.clone(), settings: Some(settings) };
+                self.store.change(caller, Command::ConfigureGroup(change)).await?;
+            }
+            let bind = BindHandler { topic: record.id, group, handler: Some(handler.clone()), instead_of: None };
+            let Outcome::Group(bound) = self.store.change(caller, Command::BindHandler(bind)).await? else {
+                return Err(unexpected());
+            };
+            let stat = match known.handler.as_ref() == Some(&handler) {
+                true => self.handlers.stats().await.remove(&GroupId(bound.id)),
+                false => None,
+            };
+            let stat = stat.unwrap_or_else(|| initial_stat(self.store.view().registry.log_time().0));
+            Ok(public_handler(&record, &bound, &handler, Some(&stat)))
+        })
     }
 
     /// Unbinds a group from its handler.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, `UNKNOWN_TOPIC` or `UNKNOWN_GROUP`.
-    pub async fn unbind(&self, caller: &Caller, request: v1::UnbindHandlerRequest) -> Result<(), v1::Error> {
-        self.store.settled()?;
-        let v1::UnbindHandlerRequest { topic, namespace, group } = request;
-        checks::topic(&namespace, &topic)?;
-        checks::name("group", &group)?;
-        let record = self.topic(&namespace, &topic).await?;
-        let bind = BindHandler { topic: record.id, group, handler: None, instead_of: None };
-        self.store.change(caller, Command::BindHandler(bind)).await.map(drop)
+    pub fn unbind<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::UnbindHandlerRequest,
+    ) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let v1::UnbindHandlerRequest { topic, namespace, group } = request;
+            checks::topic(&namespace, &topic)?;
+            checks::name("group", &group)?;
+            let record = self.topic(&namespace, &topic).await?;
+            let bind = BindHandler { topic: record.id, group, handler: None, instead_of: None };
+            self.store.change(caller, Command::BindHandler(bind)).await.map(drop)
+        })
     }
 
     /// Lists the handlers of a topic or a namespace, with their status.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
-    pub async fn list(&self, caller: &Caller, request: v1::ListHandlersRequest) -> Result<Vec<v1::Handler>, v1::Error> {
-        self.store.settled()?;
-        let v1::ListHandlersRequest { namespace, topic, .. } = request;
-        checks::name("namespace", names::namespace_or_default(&namespace))?;
-        if !topic.is_empty() {
-            checks::topic(&namespace, &topic)?;
-        }
-        let registry = self.store.newest().await;
-        if !topic.is_empty() && registry.topic(&namespace, &topic).is_none() {
-            return Err(unknown_topic(&namespace, &topic));
-        }
-        let stats = self.handlers.stats().await;
-        let view = self.store.view();
-        let listed = registry.handled_groups().filter_map(|(group, handler)| {
-            let record = registry.topic_by_id(TopicId(group.topic))?;
-            let is_requested = record.namespace == names::namespace_or_default(&namespace)
-                && (topic.is_empty() || record.name == topic);
-            is_requested.then(|| {
-                redact_for(caller, &view, record, public_handler(record, group, handler, stats.get(&GroupId(group.id))))
-            })
-        });
-        let mut listed: Vec<v1::Handler> = listed.collect();
-        listed.sort_by(|one, other| (&one.topic, &one.group).cmp(&(&other.topic, &other.group)));
-        Ok(listed)
+    pub fn list<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::ListHandlersRequest,
+    ) -> BoxFuture<'a, Result<Vec<v1::Handler>, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let v1::ListHandlersRequest { namespace, topic, .. } = request;
+            checks::name("namespace", names::namespace_or_default(&namespace))?;
+            if !topic.is_empty() {
+                checks::topic(&namespace, &topic)?;
+            }
+            let registry = self.store.newest().await;
+            if !topic.is_empty() && registry.topic(&namespace, &topic).is_none() {
+                return Err(unknown_topic(&namespace, &topic));
+            }
+            let stats = self.handlers.stats().await;
+            let view = self.store.view();
+            let listed = registry.handled_groups().filter_map(|(group, handler)| {
+                let record = registry.topic_by_id(TopicId(group.topic))?;
+                let is_requested = record.namespace == names::namespace_or_default(&namespace)
+                    && (topic.is_empty() || record.name == topic);
+                is_requested.then(|| {
+                    redact_for(
+                        caller,
+                        &view,
+                        record,
+                        public_handler(record, group, handler, stats.get(&GroupId(group.id))),
+                    )
+                })
+            });
+            let mut listed: Vec<v1::Handler> = listed.collect();
+            listed.sort_by(|one, other| (&one.topic, &one.group).cmp(&(&other.topic, &other.group)));
+            Ok(listed)
+        })
     }
 
     /// Reports the result of an event that a handler accepted for asynchronous processing.
     ///
     /// # Errors
     /// `STALE_EPOCH` or `FAILED_PRECONDITION` if the event is no longer assigned to the handler.
-    pub async fn finish(&self, caller: &Caller, request: v1::FinishEventRequest) -> Result<(), v1::Error> {
-        let finished = self.handlers.finish(caller, request).await;
-        finished.inspect_err(|failure| self.store.audit_denial(caller, "finish event", failure))
+    pub fn finish<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::FinishEventRequest,
+    ) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(async move {
+            let finished = self.handlers.finish(caller, request).await;
+            finished.inspect_err(|failure| self.store.audit_denial(caller, "finish event", failure))
+        })
     }
 
     async fn topic(&self, namespace: &str, name: &str) -> Result<TopicRecord, v1::Error> {

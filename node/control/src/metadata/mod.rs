@@ -149,22 +149,24 @@ impl MetadataStore {
     ///
     /// # Errors
     /// Returns authorization errors and the registry's rejections and timeouts.
-    pub async fn change(&self, caller: &Caller, command: Command) -> Result<Outcome, v1::Error> {
-        if !self.audit.is_audited(caller) {
-            return self.run(caller, command).await;
-        }
-        // Describe the object first, because a deleted one has no name afterwards.
-        let registry = self.view().registry.clone();
-        let action = rules::audit_action(&command);
-        let on = rules::audit_object(&registry, &command);
-        let is_administration =
-            rules::required_permission(&registry, &command).is_none_or(|(wants, _)| wants == Permission::Admin);
-        let changed = self.run(caller, command).await;
-        let failure = changed.as_ref().err();
-        if is_administration || failure.is_some_and(is_refusal) {
-            self.audit.record(caller, action, || on, failure);
-        }
-        changed
+    pub fn change<'a>(&'a self, caller: &'a Caller, command: Command) -> BoxFuture<'a, Result<Outcome, v1::Error>> {
+        Box::pin(async move {
+            if !self.audit.is_audited(caller) {
+                return self.run(caller, command).await;
+            }
+            // Describe the object first, because a deleted one has no name afterwards.
+            let registry = self.view().registry.clone();
+            let action = rules::audit_action(&command);
+            let on = rules::audit_object(&registry, &command);
+            let is_administration =
+                rules::required_permission(&registry, &command).is_none_or(|(wants, _)| wants == Permission::Admin);
+            let changed = self.run(caller, command).await;
+            let failure = changed.as_ref().err();
+            if is_administration || failure.is_some_and(is_refusal) {
+                self.audit.record(caller, action, || on, failure);
+            }
+            changed
+        })
     }
 
     async fn run(&self, caller: &Caller, command: Command) -> Result<Outcome, v1::Error> {
@@ -188,8 +190,8 @@ impl MetadataStore {
     ///
     /// # Errors
     /// Fails if the registry's leader does not respond within 2 seconds.
-    pub async fn read(&self) -> Result<Arc<State>, v1::Error> {
-        self.registry.read(READ_TIMEOUT).await
+    pub fn read(&self) -> BoxFuture<'_, Result<Arc<State>, v1::Error>> {
+        Box::pin(async move { self.registry.read(READ_TIMEOUT).await })
     }
 
     /// Returns the latest state if the registry's leader responds, otherwise the local one.

@@ -14,6 +14,7 @@ use weft_cluster_registry::registry::{Service, State, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::ownership::{self, slot_of};
 use weft_cluster_routing::route::key_hash;
+use weft_host::BoxFuture;
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::{self, ErrorCode, Permission};
 
@@ -37,21 +38,27 @@ impl OwnershipAdmin {
     ///
     /// # Errors
     /// `UNKNOWN_SERVICE`, or `FAILED_PRECONDITION` if the service is not owned.
-    pub async fn describe(&self, request: &v1::DescribeSlotsRequest) -> Result<v1::DescribeSlotsResponse, v1::Error> {
-        self.store.settled()?;
-        checks::service(&request.namespace, &request.service)?;
-        let registry = self.store.newest().await;
-        let service = find_service(&registry, &request.namespace, &request.service)?;
-        let mut description = ownership::describe(&registry, service).ok_or_else(|| {
-            let name = &service.record().name;
-            let message = format!("service {name} has no slots; run `weft service configure {name} --balance owned`");
-            error(ErrorCode::FailedPrecondition, message)
-        })?;
-        if let Some(key) = &request.key {
-            let slot = slot_of(key_hash(key), description.slots_total);
-            description.slots.retain(|owner| owner.slot == slot);
-        }
-        Ok(description)
+    pub fn describe<'a>(
+        &'a self,
+        request: &'a v1::DescribeSlotsRequest,
+    ) -> BoxFuture<'a, Result<v1::DescribeSlotsResponse, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            checks::service(&request.namespace, &request.service)?;
+            let registry = self.store.newest().await;
+            let service = find_service(&registry, &request.namespace, &request.service)?;
+            let mut description = ownership::describe(&registry, service).ok_or_else(|| {
+                let name = &service.record().name;
+                let message =
+                    format!("service {name} has no slots; run `weft service configure {name} --balance owned`");
+                error(ErrorCode::FailedPrecondition, message)
+            })?;
+            if let Some(key) = &request.key {
+                let slot = slot_of(key_hash(key), description.slots_total);
+                description.slots.retain(|owner| owner.slot == slot);
+            }
+            Ok(description)
+        })
     }
 
     /// Streams an instance's slots and then their changes. A slow reader gets the net change since its last update.
@@ -59,20 +66,22 @@ impl OwnershipAdmin {
     /// # Errors
     /// `INVALID_ARGUMENT`, `UNKNOWN_SERVICE` or `NOT_FOUND`. Both the request and the stream fail if `caller` may not register
     /// instances of the service.
-    pub async fn watch(
-        &self,
+    pub fn watch<'a>(
+        &'a self,
         caller: Caller,
-        request: &v1::WatchSlotsRequest,
-    ) -> Result<BoxStream<'static, Result<v1::SlotsUpdate, v1::Error>>, v1::Error> {
-        self.store.settled()?;
-        // Read the latest state, so that a reconnecting client is not sent slots that it has already lost.
-        let registry = self.store.read().await?;
-        let instance = find_instance(&registry, request)?.clone();
-        let store = self.store.clone();
-        let watch = SlotWatch { views: store.views(), store, caller, instance, registry, reported: None };
-        watch.authorize()?;
-        let next = |mut watch: SlotWatch| async move { Ok(watch.next().await?.map(|update| (update, watch))) };
-        Ok(futures::stream::try_unfold(watch, next).boxed())
+        request: &'a v1::WatchSlotsRequest,
+    ) -> BoxFuture<'a, Result<BoxStream<'static, Result<v1::SlotsUpdate, v1::Error>>, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            // Read the latest state, so that a reconnecting client is not sent slots that it has already lost.
+            let registry = self.store.read().await?;
+            let instance = find_instance(&registry, request)?.clone();
+            let store = self.store.clone();
+            let watch = SlotWatch { views: store.views(), store, caller, instance, registry, reported: None };
+            watch.authorize()?;
+            let next = |mut watch: SlotWatch| async move { Ok(watch.next().await?.map(|update| (update, watch))) };
+            Ok(futures::stream::try_unfold(watch, next).boxed())
+        })
     }
 }
 

@@ -12,7 +12,7 @@ use weft_cluster_events::schedule;
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::{names, schedule_partition};
 use weft_cluster_registry::view::ClusterView;
-use weft_host::Host;
+use weft_host::{BoxFuture, Host};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{AskTicket, CreateSchedule, DeleteSchedule, PauseSchedule, ScheduleRecord};
@@ -57,81 +57,107 @@ impl ScheduleAdmin {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, `SCHEMA_MISMATCH` or `UNKNOWN_TOPIC`. `FAILED_PRECONDITION` if the name is in use.
-    pub async fn create(&self, caller: &Caller, schedule: v1::Schedule) -> Result<v1::Schedule, v1::Error> {
-        self.store.settled()?;
-        checks::name("schedule", &schedule.name)?;
-        let topic = self.topic(&schedule.namespace, &schedule.topic).await?;
-        let interval = i64::try_from(self.interval_ms_min()).unwrap_or(i64::MAX);
-        checks::schedule(&schedule, self.host.wall(), interval, topic.1)?;
-        self.sessions.validate_event(TopicId(topic.0), &schedule.event.clone().unwrap_or_default()).await?;
-        let command = CreateSchedule { topic: topic.0, schedule: Some(schedule) };
-        match self.store.change(caller, Command::CreateSchedule(command)).await? {
-            Outcome::Schedule(record) => Ok(record.schedule.unwrap_or_default()),
-            _ => Err(unexpected()),
-        }
+    pub fn create<'a>(
+        &'a self,
+        caller: &'a Caller,
+        schedule: v1::Schedule,
+    ) -> BoxFuture<'a, Result<v1::Schedule, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            checks::name("schedule", &schedule.name)?;
+            let topic = self.topic(&schedule.namespace, &schedule.topic).await?;
+            let interval = i64::try_from(self.interval_ms_min()).unwrap_or(i64::MAX);
+            checks::schedule(&schedule, self.host.wall(), interval, topic.1)?;
+            self.sessions.validate_event(TopicId(topic.0), &schedule.event.clone().unwrap_or_default()).await?;
+            let command = CreateSchedule { topic: topic.0, schedule: Some(schedule) };
+            match self.store.change(caller, Command::CreateSchedule(command)).await? {
+                Outcome::Schedule(record) => Ok(record.schedule.unwrap_or_default()),
+                _ => Err(unexpected()),
+            }
+        })
     }
 
     /// Lists a namespace's schedules, sorted by name.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the namespace name is invalid.
-    pub async fn list(&self, caller: &Caller, namespace: &str) -> Result<Vec<v1::Schedule>, v1::Error> {
-        self.store.settled()?;
-        checks::name("namespace", names::namespace_or_default(namespace))?;
-        let registry = self.store.newest().await;
-        let view = self.store.view();
-        let seen = |record: &ScheduleRecord| redact_for(caller, &view, record.schedule.clone().unwrap_or_default());
-        Ok(registry.schedules(namespace).map(seen).collect())
+    pub fn list<'a>(
+        &'a self,
+        caller: &'a Caller,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<v1::Schedule>, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            checks::name("namespace", names::namespace_or_default(namespace))?;
+            let registry = self.store.newest().await;
+            let view = self.store.view();
+            let seen = |record: &ScheduleRecord| redact_for(caller, &view, record.schedule.clone().unwrap_or_default());
+            Ok(registry.schedules(namespace).map(seen).collect())
+        })
     }
 
     /// Pauses or resumes a schedule.
     ///
     /// # Errors
     /// `NOT_FOUND`.
-    pub async fn pause(&self, caller: &Caller, request: v1::PauseScheduleRequest) -> Result<v1::Schedule, v1::Error> {
-        self.store.settled()?;
-        let v1::PauseScheduleRequest { name, namespace, paused } = request;
-        match self.store.change(caller, Command::PauseSchedule(PauseSchedule { namespace, name, paused })).await? {
-            Outcome::Schedule(record) => Ok(record.schedule.unwrap_or_default()),
-            _ => Err(unexpected()),
-        }
+    pub fn pause<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::PauseScheduleRequest,
+    ) -> BoxFuture<'a, Result<v1::Schedule, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let v1::PauseScheduleRequest { name, namespace, paused } = request;
+            match self.store.change(caller, Command::PauseSchedule(PauseSchedule { namespace, name, paused })).await? {
+                Outcome::Schedule(record) => Ok(record.schedule.unwrap_or_default()),
+                _ => Err(unexpected()),
+            }
+        })
     }
 
     /// Deletes a schedule. Events that it has published are kept.
     ///
     /// # Errors
     /// `NOT_FOUND`.
-    pub async fn delete(&self, caller: &Caller, request: v1::ScheduleRequest) -> Result<(), v1::Error> {
-        self.store.settled()?;
-        let v1::ScheduleRequest { name, namespace } = request;
-        self.store.change(caller, Command::DeleteSchedule(DeleteSchedule { namespace, name })).await.map(drop)
+    pub fn delete<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::ScheduleRequest,
+    ) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let v1::ScheduleRequest { name, namespace } = request;
+            self.store.change(caller, Command::DeleteSchedule(DeleteSchedule { namespace, name })).await.map(drop)
+        })
     }
 
     /// Returns a schedule with its progress and next firing time.
     ///
     /// # Errors
     /// `NOT_FOUND`.
-    pub async fn describe(
-        &self,
-        caller: &Caller,
+    pub fn describe<'a>(
+        &'a self,
+        caller: &'a Caller,
         request: v1::ScheduleRequest,
-    ) -> Result<v1::ScheduleDescription, v1::Error> {
-        self.store.settled()?;
-        let (record, partition) = self.find(&request).await?;
-        let stats = self.forward.stats(caller, &[partition], None, STATS_TIMEOUT).await;
-        // A shard that does not have the schedule yet has published none of its ticks.
-        let progress = stats.first().map(|stat| {
-            let found = stat.schedules.iter().find(|progress| progress.schedule == record.id);
-            found.map_or((0, 0), |progress| (progress.ticks, progress.last_ms))
-        });
-        let last_ms = progress.map_or(0, |(_, last_ms)| last_ms);
-        let next = checks::plan(&record)?.next(Millis(last_ms), self.host.wall());
-        Ok(v1::ScheduleDescription {
-            partition: partition.index,
-            next_ms: next.map(|next| next.0),
-            ticks: progress.map(|(ticks, _)| ticks),
-            last_ms,
-            schedule: record.schedule.map(|schedule| redact_for(caller, &self.store.view(), schedule)),
+    ) -> BoxFuture<'a, Result<v1::ScheduleDescription, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let (record, partition) = self.find(&request).await?;
+            let stats = self.forward.stats(caller, &[partition], None, STATS_TIMEOUT).await;
+            // A shard that does not have the schedule yet has published none of its ticks.
+            let progress = stats.first().map(|stat| {
+                let found = stat.schedules.iter().find(|progress| progress.schedule == record.id);
+                found.map_or((0, 0), |progress| (progress.ticks, progress.last_ms))
+            });
+            let last_ms = progress.map_or(0, |(_, last_ms)| last_ms);
+            let next = checks::plan(&record)?.next(Millis(last_ms), self.host.wall());
+            Ok(v1::ScheduleDescription {
+                partition: partition.index,
+                next_ms: next.map(|next| next.0),
+                ticks: progress.map(|(ticks, _)| ticks),
+                last_ms,
+                schedule: record.schedule.map(|schedule| redact_for(caller, &self.store.view(), schedule)),
+            })
         })
     }
 
@@ -139,46 +165,51 @@ impl ScheduleAdmin {
     ///
     /// # Errors
     /// `NOT_FOUND`, and the errors of a publish.
-    pub async fn fire(&self, caller: Caller, request: v1::ScheduleRequest) -> Result<v1::Receipt, v1::Error> {
-        self.store.settled()?;
-        let (record, _) = self.find(&request).await?;
-        let schedule = record.schedule.unwrap_or_default();
-        let mut event = schedule.event.unwrap_or_default();
-        event.headers.insert(schedule::SCHEDULE.to_owned(), schedule.name);
-        let topic = schedule.topic;
-        let namespace = schedule.namespace;
-        let events = vec![event];
-        let publish =
-            v1::PublishRequest { topic, namespace, ack: v1::Ack::Committed.into(), events, ..Default::default() };
-        let published = self.sessions.publish(caller, publish, None).await?;
-        match published.results.into_iter().next().and_then(|result| result.result) {
-            Some(publish_result::Result::Receipt(receipt)) => Ok(receipt),
-            Some(publish_result::Result::Error(error)) => Err(error),
-            None => Err(error(ErrorCode::Internal, "the publish returned no result")),
-        }
+    pub fn fire(&self, caller: Caller, request: v1::ScheduleRequest) -> BoxFuture<'_, Result<v1::Receipt, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let (record, _) = self.find(&request).await?;
+            let schedule = record.schedule.unwrap_or_default();
+            let mut event = schedule.event.unwrap_or_default();
+            event.headers.insert(schedule::SCHEDULE.to_owned(), schedule.name);
+            let topic = schedule.topic;
+            let namespace = schedule.namespace;
+            let events = vec![event];
+            let publish =
+                v1::PublishRequest { topic, namespace, ack: v1::Ack::Committed.into(), events, ..Default::default() };
+            let published = self.sessions.publish(caller, publish, None).await?;
+            match published.results.into_iter().next().and_then(|result| result.result) {
+                Some(publish_result::Result::Receipt(receipt)) => Ok(receipt),
+                Some(publish_result::Result::Error(error)) => Err(error),
+                None => Err(error(ErrorCode::Internal, "the publish returned no result")),
+            }
+        })
     }
 
     /// Returns the state of a delayed event. `cancel` cancels it, unless it has already been delivered.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`, or `NOT_FOUND`.
-    pub async fn ticket(
-        &self,
-        caller: &Caller,
+    pub fn ticket<'a>(
+        &'a self,
+        caller: &'a Caller,
         request: v1::TicketRequest,
         cancel: bool,
-    ) -> Result<v1::Ticket, v1::Error> {
-        let v1::TicketRequest { topic, namespace, partition, ticket } = request;
-        if cancel {
-            self.store.check(caller, Permission::Publish, Resource::Topic(&namespace, &topic))?;
-        }
-        let (topic, _, partitions) = self.topic(&namespace, &topic).await?;
-        if partition >= partitions {
-            let message = format!("partition {partition} does not exist: the topic's partition count is {partitions}");
-            return Err(error(ErrorCode::UnknownPartition, message));
-        }
-        let query = AskTicket { topic, partition, ticket, cancel, caller: None };
-        self.forward.ticket(caller, query, CHANGE_TIMEOUT).await
+    ) -> BoxFuture<'a, Result<v1::Ticket, v1::Error>> {
+        Box::pin(async move {
+            let v1::TicketRequest { topic, namespace, partition, ticket } = request;
+            if cancel {
+                self.store.check(caller, Permission::Publish, Resource::Topic(&namespace, &topic))?;
+            }
+            let (topic, _, partitions) = self.topic(&namespace, &topic).await?;
+            if partition >= partitions {
+                let message =
+                    format!("partition {partition} does not exist: the topic's partition count is {partitions}");
+                return Err(error(ErrorCode::UnknownPartition, message));
+            }
+            let query = AskTicket { topic, partition, ticket, cancel, caller: None };
+            self.forward.ticket(caller, query, CHANGE_TIMEOUT).await
+        })
     }
 
     /// Returns a schedule and the partition that it publishes to.

@@ -9,7 +9,7 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::names;
-use weft_host::Host;
+use weft_host::{BoxFuture, Host};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{DeleteSchema, SchemaRecord, SchemaVersion, SetSchema, TopicRecord};
@@ -42,58 +42,68 @@ impl SchemaAdmin {
     /// # Errors
     /// `INVALID_ARGUMENT` if the schema is invalid. `SCHEMA_MISMATCH` if it is incompatible with a stored version.
     /// `FAILED_PRECONDITION` if another version was added concurrently.
-    pub async fn set(&self, caller: &Caller, request: v1::SetSchemaRequest) -> Result<v1::Schema, v1::Error> {
-        let v1::SetSchemaRequest { topic, namespace, definition, compatibility, restored } = request;
-        let (topic, record) = self.find(&namespace, &topic).await?;
-        let definition = definition.unwrap_or_default();
-        let rule = rule(compatibility, record.as_ref())?;
-        let versions = record.unwrap_or_default().versions;
-        let after = versions.last().map_or(0, |newest| newest.id);
-        let is_exempt = restored && self.store.check(caller, Permission::Admin, Resource::Cluster).is_ok();
-        let origin = if is_exempt { SchemaOrigin::Registered } else { SchemaOrigin::New };
-        self.check_compatible(definition.clone(), versions, rule, origin).await?;
-        let set = SetSchema { topic: topic.id, after, definition: Some(definition), compatibility: rule.into() };
-        let Outcome::Schema(record) = self.store.change(caller, Command::SetSchema(set)).await? else {
-            return Err(unexpected());
-        };
-        record.versions.last().map(|newest| public_schema(&topic, &record, newest)).ok_or_else(unexpected)
+    pub fn set<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::SetSchemaRequest,
+    ) -> BoxFuture<'a, Result<v1::Schema, v1::Error>> {
+        Box::pin(async move {
+            let v1::SetSchemaRequest { topic, namespace, definition, compatibility, restored } = request;
+            let (topic, record) = self.find(&namespace, &topic).await?;
+            let definition = definition.unwrap_or_default();
+            let rule = rule(compatibility, record.as_ref())?;
+            let versions = record.unwrap_or_default().versions;
+            let after = versions.last().map_or(0, |newest| newest.id);
+            let is_exempt = restored && self.store.check(caller, Permission::Admin, Resource::Cluster).is_ok();
+            let origin = if is_exempt { SchemaOrigin::Registered } else { SchemaOrigin::New };
+            self.check_compatible(definition.clone(), versions, rule, origin).await?;
+            let set = SetSchema { topic: topic.id, after, definition: Some(definition), compatibility: rule.into() };
+            let Outcome::Schema(record) = self.store.change(caller, Command::SetSchema(set)).await? else {
+                return Err(unexpected());
+            };
+            record.versions.last().map(|newest| public_schema(&topic, &record, newest)).ok_or_else(unexpected)
+        })
     }
 
     /// Lists the latest schema of each topic in a namespace, without definitions.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the namespace name is invalid.
-    pub async fn list(&self, namespace: &str) -> Result<Vec<v1::Schema>, v1::Error> {
-        self.store.settled()?;
-        checks::name("namespace", names::namespace_or_default(namespace))?;
-        let registry = self.store.newest().await;
-        let schemas = registry.topics(namespace).filter_map(|topic| {
-            let record = registry.schema_of(TopicId(topic.id))?;
-            let schema = public_schema(topic, record, record.versions.last()?);
-            Some(v1::Schema { definition: schema.definition.map(summarize), ..schema })
-        });
-        Ok(schemas.collect())
+    pub fn list<'a>(&'a self, namespace: &'a str) -> BoxFuture<'a, Result<Vec<v1::Schema>, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            checks::name("namespace", names::namespace_or_default(namespace))?;
+            let registry = self.store.newest().await;
+            let schemas = registry.topics(namespace).filter_map(|topic| {
+                let record = registry.schema_of(TopicId(topic.id))?;
+                let schema = public_schema(topic, record, record.versions.last()?);
+                Some(v1::Schema { definition: schema.definition.map(summarize), ..schema })
+            });
+            Ok(schemas.collect())
+        })
     }
 
     /// Returns a version of a topic's schema. Version 0 means the latest.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC` or `NOT_FOUND`.
-    pub async fn describe(&self, request: v1::DescribeSchemaRequest) -> Result<v1::Schema, v1::Error> {
-        let v1::DescribeSchemaRequest { topic, namespace, version } = request;
-        let (topic, record) = self.find(&namespace, &topic).await?;
-        let record = record.ok_or_else(|| no_schema(&topic))?;
-        let is_it = |it: &&SchemaVersion| version == 0 || it.version == version;
-        let found = record.versions.iter().rev().find(is_it);
-        let found = found.map(|found| public_schema(&topic, &record, found));
-        found.ok_or_else(|| {
-            let known: Vec<String> = record.versions.iter().map(|it| it.version.to_string()).collect();
-            let message = format!(
-                "the schema of {} has no version {version}; available versions: {}",
-                topic.name,
-                known.join(", ")
-            );
-            error(ErrorCode::NotFound, message)
+    pub fn describe(&self, request: v1::DescribeSchemaRequest) -> BoxFuture<'_, Result<v1::Schema, v1::Error>> {
+        Box::pin(async move {
+            let v1::DescribeSchemaRequest { topic, namespace, version } = request;
+            let (topic, record) = self.find(&namespace, &topic).await?;
+            let record = record.ok_or_else(|| no_schema(&topic))?;
+            let is_it = |it: &&SchemaVersion| version == 0 || it.version == version;
+            let found = record.versions.iter().rev().find(is_it);
+            let found = found.map(|found| public_schema(&topic, &record, found));
+            found.ok_or_else(|| {
+                let known: Vec<String> = record.versions.iter().map(|it| it.version.to_string()).collect();
+                let message = format!(
+                    "the schema of {} has no version {version}; available versions: {}",
+                    topic.name,
+                    known.join(", ")
+                );
+                error(ErrorCode::NotFound, message)
+            })
         })
     }
 
@@ -101,10 +111,16 @@ impl SchemaAdmin {
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC` or `NOT_FOUND`.
-    pub async fn delete(&self, caller: &Caller, request: v1::DeleteSchemaRequest) -> Result<(), v1::Error> {
-        let (topic, record) = self.find(&request.namespace, &request.topic).await?;
-        record.ok_or_else(|| no_schema(&topic))?;
-        self.store.change(caller, Command::DeleteSchema(DeleteSchema { topic: topic.id })).await.map(drop)
+    pub fn delete<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::DeleteSchemaRequest,
+    ) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(async move {
+            let (topic, record) = self.find(&request.namespace, &request.topic).await?;
+            record.ok_or_else(|| no_schema(&topic))?;
+            self.store.change(caller, Command::DeleteSchema(DeleteSchema { topic: topic.id })).await.map(drop)
+        })
     }
 
     /// Validates an event or a new schema against a topic's latest schema. Returns that schema's version, or 0 if there is
@@ -112,35 +128,37 @@ impl SchemaAdmin {
     ///
     /// # Errors
     /// `SCHEMA_MISMATCH`, and the errors of `set`.
-    pub async fn check(&self, request: v1::CheckSchemaRequest) -> Result<u32, v1::Error> {
-        let v1::CheckSchemaRequest { topic, namespace, what, compatibility } = request;
-        let (_, record) = self.find(&namespace, &topic).await?;
-        let rule = rule(compatibility, record.as_ref())?;
-        let mut versions = record.unwrap_or_default().versions;
-        let version = versions.last().map_or(0, |newest| newest.version);
-        match what {
-            Some(What::Definition(definition)) => {
-                self.check_compatible(definition, versions, rule, SchemaOrigin::New).await?
+    pub fn check(&self, request: v1::CheckSchemaRequest) -> BoxFuture<'_, Result<u32, v1::Error>> {
+        Box::pin(async move {
+            let v1::CheckSchemaRequest { topic, namespace, what, compatibility } = request;
+            let (_, record) = self.find(&namespace, &topic).await?;
+            let rule = rule(compatibility, record.as_ref())?;
+            let mut versions = record.unwrap_or_default().versions;
+            let version = versions.last().map_or(0, |newest| newest.version);
+            match what {
+                Some(What::Definition(definition)) => {
+                    self.check_compatible(definition, versions, rule, SchemaOrigin::New).await?
+                }
+                Some(What::Event(event)) => {
+                    let Some(newest) = versions.pop() else { return Ok(0) };
+                    let guard = self.comparing.clone().lock_owned().await;
+                    let checked = move || {
+                        let _guard = guard;
+                        let schema = checks::schema(&newest.definition.unwrap_or_default());
+                        let schema = schema.map_err(|fault| error(ErrorCode::FailedPrecondition, fault.to_string()))?;
+                        checks::matches_schema(&schema, version, &event)
+                    };
+                    self.host.run_blocking(checked).await?;
+                }
+                None => {
+                    return Err(error(
+                        ErrorCode::InvalidArgument,
+                        "the request contains neither an event nor a schema to check",
+                    ));
+                }
             }
-            Some(What::Event(event)) => {
-                let Some(newest) = versions.pop() else { return Ok(0) };
-                let guard = self.comparing.clone().lock_owned().await;
-                let checked = move || {
-                    let _guard = guard;
-                    let schema = checks::schema(&newest.definition.unwrap_or_default());
-                    let schema = schema.map_err(|fault| error(ErrorCode::FailedPrecondition, fault.to_string()))?;
-                    checks::matches_schema(&schema, version, &event)
-                };
-                self.host.run_blocking(checked).await?;
-            }
-            None => {
-                return Err(error(
-                    ErrorCode::InvalidArgument,
-                    "the request contains neither an event nor a schema to check",
-                ));
-            }
-        }
-        Ok(version)
+            Ok(version)
+        })
     }
 
     /// Checks a new definition against the stored versions. The thread holds the lock, because it runs on if the client leaves.

@@ -67,89 +67,103 @@ impl ServiceAdmin {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, and the registry's rejections.
-    pub async fn register(
-        &self,
-        caller: &Caller,
+    pub fn register<'a>(
+        &'a self,
+        caller: &'a Caller,
         request: v1::RegisterInstanceRequest,
-    ) -> Result<v1::RegisterInstanceResponse, v1::Error> {
-        self.store.settled()?;
-        let put = checks::register_instance(request)?;
-        self.store.check(caller, Permission::Register, Resource::Service(&put.namespace, &put.service))?;
-        let record = self.instances.register(caller, put).await?;
-        let home = self.store.view().name_of(NodeId(record.home));
-        let InstanceRecord { id, ttl_ms, healthy, reason, .. } = record;
-        Ok(v1::RegisterInstanceResponse { instance: id, home, ttl_ms, healthy, reason })
+    ) -> BoxFuture<'a, Result<v1::RegisterInstanceResponse, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let put = checks::register_instance(request)?;
+            self.store.check(caller, Permission::Register, Resource::Service(&put.namespace, &put.service))?;
+            let record = self.instances.register(caller, put).await?;
+            let home = self.store.view().name_of(NodeId(record.home));
+            let InstanceRecord { id, ttl_ms, healthy, reason, .. } = record;
+            Ok(v1::RegisterInstanceResponse { instance: id, home, ttl_ms, healthy, reason })
+        })
     }
 
     /// Renews an instance's lease and returns its duration in milliseconds.
     ///
     /// # Errors
     /// `NOT_FOUND` if the instance is no longer registered.
-    pub async fn renew(&self, caller: &Caller, id: InstanceId) -> Result<u32, v1::Error> {
-        self.store.settled()?;
-        self.check_instance(caller, id).await?;
-        self.instances.renew(caller, id).await
+    pub fn renew<'a>(&'a self, caller: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<u32, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            self.check_instance(caller, id).await?;
+            self.instances.renew(caller, id).await
+        })
     }
 
     /// Deregisters an instance by ID or address.
     ///
     /// # Errors
     /// `NOT_FOUND` or `UNKNOWN_SERVICE` if it does not exist.
-    pub async fn deregister(&self, caller: &Caller, request: v1::DeregisterInstanceRequest) -> Result<(), v1::Error> {
-        self.store.settled()?;
-        checks::deregister_instance(&request)?;
-        let v1::DeregisterInstanceRequest { instance, service, namespace, address } = request;
-        if instance != 0 {
-            self.check_instance(caller, InstanceId(instance)).await?;
-            return self.instances.deregister(caller, InstanceId(instance)).await;
-        }
-        let registry = self.store.read().await?;
-        let known = registry.service(&namespace, &service).ok_or_else(|| unknown_service(&namespace, &service))?;
-        self.store.check(caller, Permission::Register, Resource::Service(&namespace, &known.record().name))?;
-        let missing = || error(ErrorCode::NotFound, format!("service {service:?} has no instance at {address}"));
-        self.instances.deregister(caller, known.instance_at(&address).ok_or_else(missing)?).await
+    pub fn deregister<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::DeregisterInstanceRequest,
+    ) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            checks::deregister_instance(&request)?;
+            let v1::DeregisterInstanceRequest { instance, service, namespace, address } = request;
+            if instance != 0 {
+                self.check_instance(caller, InstanceId(instance)).await?;
+                return self.instances.deregister(caller, InstanceId(instance)).await;
+            }
+            let registry = self.store.read().await?;
+            let known = registry.service(&namespace, &service).ok_or_else(|| unknown_service(&namespace, &service))?;
+            self.store.check(caller, Permission::Register, Resource::Service(&namespace, &known.record().name))?;
+            let missing = || error(ErrorCode::NotFound, format!("service {service:?} has no instance at {address}"));
+            self.instances.deregister(caller, known.instance_at(&address).ok_or_else(missing)?).await
+        })
     }
 
     /// Changes a service's load balancing, policies and other settings.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, and the registry's rejections.
-    pub async fn configure(
-        &self,
-        caller: &Caller,
+    pub fn configure<'a>(
+        &'a self,
+        caller: &'a Caller,
         request: v1::ConfigureServiceRequest,
-    ) -> Result<v1::Service, v1::Error> {
-        self.store.settled()?;
-        let request = checks::configure_service(request)?;
-        let mut command = configure_command(request);
-        if command.set_descriptors {
-            let registry = self.store.newest().await;
-            let known = registry.service(&command.namespace, &command.service);
-            command.descriptors = checks::check_descriptors(&command.descriptors, &grpc_services(&command, known))?;
-        }
-        let Outcome::Service(record) = self.store.change(caller, Command::ConfigureService(command)).await? else {
-            return Err(unexpected());
-        };
-        let view = self.store.view();
-        let known = view.registry.service(&record.namespace, &record.name);
-        Ok(describe::service(&view, &record, known))
+    ) -> BoxFuture<'a, Result<v1::Service, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let request = checks::configure_service(request)?;
+            let mut command = configure_command(request);
+            if command.set_descriptors {
+                let registry = self.store.newest().await;
+                let known = registry.service(&command.namespace, &command.service);
+                command.descriptors = checks::check_descriptors(&command.descriptors, &grpc_services(&command, known))?;
+            }
+            let Outcome::Service(record) = self.store.change(caller, Command::ConfigureService(command)).await? else {
+                return Err(unexpected());
+            };
+            let view = self.store.view();
+            let known = view.registry.service(&record.namespace, &record.name);
+            Ok(describe::service(&view, &record, known))
+        })
     }
 
     /// Lists a namespace's services, sorted by name. `*` means all namespaces.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the namespace name is invalid.
-    pub async fn list(&self, namespace: &str) -> Result<Vec<v1::Service>, v1::Error> {
-        self.store.settled()?;
-        let all = namespace == names::ALL_NAMESPACES;
-        if !all {
-            checks::name("namespace", names::namespace_or_default(namespace))?;
-        }
-        let view = self.newest().await;
-        let shown = |service: &Service| describe::service(&view, service.record(), Some(service));
-        Ok(match all {
-            true => view.registry.services_all().map(shown).collect(),
-            false => view.registry.services(namespace).map(shown).collect(),
+    pub fn list<'a>(&'a self, namespace: &'a str) -> BoxFuture<'a, Result<Vec<v1::Service>, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let all = namespace == names::ALL_NAMESPACES;
+            if !all {
+                checks::name("namespace", names::namespace_or_default(namespace))?;
+            }
+            let view = self.newest().await;
+            let shown = |service: &Service| describe::service(&view, service.record(), Some(service));
+            Ok(match all {
+                true => view.registry.services_all().map(shown).collect(),
+                false => view.registry.services(namespace).map(shown).collect(),
+            })
         })
     }
 
@@ -157,13 +171,19 @@ impl ServiceAdmin {
     ///
     /// # Errors
     /// `UNKNOWN_SERVICE`.
-    pub async fn describe(&self, namespace: &str, service: &str) -> Result<v1::ServiceDescription, v1::Error> {
-        self.store.settled()?;
-        checks::service(namespace, service)?;
-        let view = self.newest().await;
-        let registry = &view.registry;
-        let known = registry.service(namespace, service).or_else(|| registry.service_of_grpc(namespace, service));
-        Ok(describe::description(&view, known.ok_or_else(|| unknown_service(namespace, service))?))
+    pub fn describe<'a>(
+        &'a self,
+        namespace: &'a str,
+        service: &'a str,
+    ) -> BoxFuture<'a, Result<v1::ServiceDescription, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            checks::service(namespace, service)?;
+            let view = self.newest().await;
+            let registry = &view.registry;
+            let known = registry.service(namespace, service).or_else(|| registry.service_of_grpc(namespace, service));
+            Ok(describe::description(&view, known.ok_or_else(|| unknown_service(namespace, service))?))
+        })
     }
 
     /// Returns the protobuf descriptors registered for a service.

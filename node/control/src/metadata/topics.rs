@@ -155,52 +155,72 @@ impl TopicAdmin {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` or `TOPIC_EXISTS`.
-    pub async fn create(&self, caller: &Caller, request: v1::CreateTopicRequest) -> Result<v1::Topic, v1::Error> {
-        self.store.settled()?;
-        let command = create_command(request)?;
-        let Outcome::Topic(record) = self.store.change(caller, command).await? else { return Err(unexpected()) };
-        self.await_owners(caller, &record).await;
-        Ok(topic(&record))
+    pub fn create<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::CreateTopicRequest,
+    ) -> BoxFuture<'a, Result<v1::Topic, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let command = create_command(request)?;
+            let Outcome::Topic(record) = self.store.change(caller, command).await? else { return Err(unexpected()) };
+            self.await_owners(caller, &record).await;
+            Ok(topic(&record))
+        })
     }
 
     /// Changes a topic's settings.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
-    pub async fn configure(&self, caller: &Caller, request: v1::ConfigureTopicRequest) -> Result<v1::Topic, v1::Error> {
-        self.store.settled()?;
-        let changes_size_limit = request.event_bytes_max.is_some();
-        let command = configure_command(request)?;
-        let Outcome::Topic(record) = self.store.change(caller, command).await? else { return Err(unexpected()) };
-        if changes_size_limit {
-            // Clients do not retry an event that an owner has rejected as too large.
-            self.await_owners(caller, &record).await;
-        }
-        Ok(topic(&record))
+    pub fn configure<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::ConfigureTopicRequest,
+    ) -> BoxFuture<'a, Result<v1::Topic, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let changes_size_limit = request.event_bytes_max.is_some();
+            let command = configure_command(request)?;
+            let Outcome::Topic(record) = self.store.change(caller, command).await? else { return Err(unexpected()) };
+            if changes_size_limit {
+                // Clients do not retry an event that an owner has rejected as too large.
+                self.await_owners(caller, &record).await;
+            }
+            Ok(topic(&record))
+        })
     }
 
     /// Deletes a topic and its events.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
-    pub async fn delete(&self, caller: &Caller, request: v1::DeleteTopicRequest) -> Result<(), v1::Error> {
-        self.store.settled()?;
-        let v1::DeleteTopicRequest { name, namespace } = request;
-        checks::topic(&namespace, &name)?;
-        self.store.change(caller, Command::DeleteTopic(DeleteTopic { namespace, name })).await.map(drop)
+    pub fn delete<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::DeleteTopicRequest,
+    ) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let v1::DeleteTopicRequest { name, namespace } = request;
+            checks::topic(&namespace, &name)?;
+            self.store.change(caller, Command::DeleteTopic(DeleteTopic { namespace, name })).await.map(drop)
+        })
     }
 
     /// Lists a namespace's topics, sorted by name. `*` lists those of all namespaces, sorted by ID.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the namespace name is invalid.
-    pub async fn list(&self, namespace: &str) -> Result<Vec<v1::Topic>, v1::Error> {
-        self.store.settled()?;
-        if namespace == names::ALL_NAMESPACES {
-            return Ok(self.store.newest().await.topics_all().map(topic).collect());
-        }
-        checks::name("namespace", names::namespace_or_default(namespace))?;
-        Ok(self.store.newest().await.topics(namespace).map(topic).collect())
+    pub fn list<'a>(&'a self, namespace: &'a str) -> BoxFuture<'a, Result<Vec<v1::Topic>, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            if namespace == names::ALL_NAMESPACES {
+                return Ok(self.store.newest().await.topics_all().map(topic).collect());
+            }
+            checks::name("namespace", names::namespace_or_default(namespace))?;
+            Ok(self.store.newest().await.topics(namespace).map(topic).collect())
+        })
     }
 
     /// Waits until the leaders serve the topic's partitions with its current size limit, so that a subsequent publish
@@ -228,38 +248,42 @@ impl TopicAdmin {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
-    pub async fn describe(
-        &self,
-        caller: &Caller,
+    pub fn describe<'a>(
+        &'a self,
+        caller: &'a Caller,
         request: v1::DescribeTopicRequest,
-    ) -> Result<v1::TopicDescription, v1::Error> {
-        self.store.settled()?;
-        let v1::DescribeTopicRequest { name, namespace } = request;
-        checks::topic(&namespace, &name)?;
-        let view = self.store.view();
-        let registry = self.store.with(|registry| registry.topic(&namespace, &name).is_some()).await?;
-        let record = registry.topic(&namespace, &name).ok_or_else(|| unknown_topic(&namespace, &name))?;
-        let stats = self.stats(caller, record).await;
-        let described = partitions(record).into_iter().map(|id| partition(&view, id, stats.get(&id.index)));
-        Ok(v1::TopicDescription {
-            topic: Some(topic(record)),
-            partitions: described.collect(),
-            groups: registry
-                .groups_of(TopicId(record.id))
-                .map(|group| described_group(&view, group, record, &stats))
-                .collect(),
-            observers: observers(&view, &registry, TopicId(record.id), &stats),
+    ) -> BoxFuture<'a, Result<v1::TopicDescription, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let v1::DescribeTopicRequest { name, namespace } = request;
+            checks::topic(&namespace, &name)?;
+            let view = self.store.view();
+            let registry = self.store.with(|registry| registry.topic(&namespace, &name).is_some()).await?;
+            let record = registry.topic(&namespace, &name).ok_or_else(|| unknown_topic(&namespace, &name))?;
+            let stats = self.stats(caller, record).await;
+            let described = partitions(record).into_iter().map(|id| partition(&view, id, stats.get(&id.index)));
+            Ok(v1::TopicDescription {
+                topic: Some(topic(record)),
+                partitions: described.collect(),
+                groups: registry
+                    .groups_of(TopicId(record.id))
+                    .map(|group| described_group(&view, group, record, &stats))
+                    .collect(),
+                observers: observers(&view, &registry, TopicId(record.id), &stats),
+            })
         })
     }
 
     /// Returns statistics of the topics' partitions from the leaders that respond. Only the first 4,096 partitions are queried.
-    pub async fn totals(&self, caller: &Caller, topics: &[v1::Topic]) -> Vec<PartitionStat> {
-        let of_topic = |topic: &v1::Topic| {
-            let id = TopicId(topic.id);
-            (0..topic.partitions).map(move |index| PartitionId { topic: id, index })
-        };
-        let partitions: Vec<PartitionId> = topics.iter().flat_map(of_topic).take(TOTALS_OF_MAX).collect();
-        self.owners.stats(caller, &partitions, STATS_TIMEOUT).await
+    pub fn totals<'a>(&'a self, caller: &'a Caller, topics: &'a [v1::Topic]) -> BoxFuture<'a, Vec<PartitionStat>> {
+        Box::pin(async move {
+            let of_topic = |topic: &v1::Topic| {
+                let id = TopicId(topic.id);
+                (0..topic.partitions).map(move |index| PartitionId { topic: id, index })
+            };
+            let partitions: Vec<PartitionId> = topics.iter().flat_map(of_topic).take(TOTALS_OF_MAX).collect();
+            self.owners.stats(caller, &partitions, STATS_TIMEOUT).await
+        })
     }
 
     /// Returns the leaders' statistics of a topic's partitions, by partition.

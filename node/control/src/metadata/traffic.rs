@@ -10,6 +10,7 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::{State, names};
 use weft_cluster_routing::call_stats::{self, TAP_LEASE_MS, WINDOW_MS_DEFAULT, WINDOW_MS_MAX};
+use weft_host::BoxFuture;
 use weft_mesh::{CallStats, TapSession};
 use weft_proto::internal::v1::StatsQuery;
 use weft_proto::v1::{self, ErrorCode, Permission};
@@ -38,28 +39,33 @@ impl TrafficAdmin {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, `UNKNOWN_SERVICE`, or `NOT_READY` if this node has not caught up with its cluster.
-    pub async fn report(&self, request: &v1::GetTrafficRequest) -> Result<v1::TrafficReport, v1::Error> {
-        self.store.settled()?;
-        check_length("subset_key", &request.subset_key)?;
-        if request.window_ms > WINDOW_MS_MAX {
-            let message = format!("window_ms is {}: use at most {WINDOW_MS_MAX}", request.window_ms);
-            return Err(error(ErrorCode::InvalidArgument, message));
-        }
-        let namespace = names::namespace_or_default(&request.namespace);
-        let mut query = StatsQuery {
-            namespace: namespace.to_owned(),
-            service: String::new(),
-            window_ms: if request.window_ms == 0 { WINDOW_MS_DEFAULT } else { request.window_ms },
-            details: request.details,
-        };
-        if !request.service.is_empty() {
-            query.service = self.registered_name(namespace, &request.service).await?;
-            query.details = true;
-        } else if namespace != names::ALL_NAMESPACES {
-            checks::name("namespace", namespace)?;
-        }
-        let merged = self.stats.gather(query.clone()).await;
-        Ok(call_stats::report(&self.store.view().registry, &query, &request.subset_key, merged))
+    pub fn report<'a>(
+        &'a self,
+        request: &'a v1::GetTrafficRequest,
+    ) -> BoxFuture<'a, Result<v1::TrafficReport, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            check_length("subset_key", &request.subset_key)?;
+            if request.window_ms > WINDOW_MS_MAX {
+                let message = format!("window_ms is {}: use at most {WINDOW_MS_MAX}", request.window_ms);
+                return Err(error(ErrorCode::InvalidArgument, message));
+            }
+            let namespace = names::namespace_or_default(&request.namespace);
+            let mut query = StatsQuery {
+                namespace: namespace.to_owned(),
+                service: String::new(),
+                window_ms: if request.window_ms == 0 { WINDOW_MS_DEFAULT } else { request.window_ms },
+                details: request.details,
+            };
+            if !request.service.is_empty() {
+                query.service = self.registered_name(namespace, &request.service).await?;
+                query.details = true;
+            } else if namespace != names::ALL_NAMESPACES {
+                checks::name("namespace", namespace)?;
+            }
+            let merged = self.stats.gather(query.clone()).await;
+            Ok(call_stats::report(&self.store.view().registry, &query, &request.subset_key, merged))
+        })
     }
 
     /// Describes the problems of a service's calls and of each of its instances.
@@ -76,27 +82,30 @@ impl TrafficAdmin {
     ///
     /// # Errors
     /// As for `report`, an authorization error, or `FAILED_PRECONDITION` if too many taps are active.
-    pub async fn tap(
+    pub fn tap(
         &self,
         caller: Caller,
         mut filter: v1::TapServiceRequest,
-    ) -> Result<BoxStream<'static, Result<v1::TapBatch, v1::Error>>, v1::Error> {
-        self.store.settled()?;
-        check_length("method", &filter.method)?;
-        filter.namespace = names::namespace_or_default(&filter.namespace).to_owned();
-        filter.service = self.registered_name(&filter.namespace, &filter.service).await?;
-        let target = Resource::Service(&filter.namespace, &filter.service);
-        self.store.check(&caller, Permission::Tap, target)?;
+    ) -> BoxFuture<'_, Result<BoxStream<'static, Result<v1::TapBatch, v1::Error>>, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            check_length("method", &filter.method)?;
+            filter.namespace = names::namespace_or_default(&filter.namespace).to_owned();
+            filter.service = self.registered_name(&filter.namespace, &filter.service).await?;
+            let target = Resource::Service(&filter.namespace, &filter.service);
+            self.store.check(&caller, Permission::Tap, target)?;
 
-        let session = self.stats.tap(filter.clone());
-        let first = session.poll().await?;
-        self.store.audit.record(&caller, "tap", || target.to_string(), None);
-        let missing_nodes = first.missing_nodes;
-        let batch = v1::TapBatch { calls: first.calls, dropped: first.dropped, missing_nodes: missing_nodes.clone() };
-        let tap =
-            ActiveTap { store: self.store.clone(), caller, filter, session, missing_nodes, polled: Instant::now() };
-        let later = stream::try_unfold(tap, |mut tap| async move { Ok(Some((tap.next_batch().await?, tap))) });
-        Ok(stream::iter([Ok(batch)]).chain(later).boxed())
+            let session = self.stats.tap(filter.clone());
+            let first = session.poll().await?;
+            self.store.audit.record(&caller, "tap", || target.to_string(), None);
+            let missing_nodes = first.missing_nodes;
+            let batch =
+                v1::TapBatch { calls: first.calls, dropped: first.dropped, missing_nodes: missing_nodes.clone() };
+            let tap =
+                ActiveTap { store: self.store.clone(), caller, filter, session, missing_nodes, polled: Instant::now() };
+            let later = stream::try_unfold(tap, |mut tap| async move { Ok(Some((tap.next_batch().await?, tap))) });
+            Ok(stream::iter([Ok(batch)]).chain(later).boxed())
+        })
     }
 
     /// Resolves a service's name or one of its gRPC service names.

@@ -7,6 +7,7 @@ use futures::{Stream, TryStreamExt};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 use weft_api::WriteTimeoutWaiver;
 use weft_broker::sessions::{RESPONSES_WAITING_MAX, SessionManager};
@@ -19,7 +20,7 @@ use weft_proto::v1::{
     SubscribeRequest, SubscribeResponse, events_server,
 };
 
-/// Implements `weft.v1.Events`. Wrap it in an `EventsServer`.
+/// Implements `weft.v1.Events`.
 #[derive(Clone)]
 pub struct EventsService {
     sessions: SessionManager,
@@ -30,6 +31,12 @@ impl EventsService {
     /// Creates the service. Its streams run in `tasks`.
     pub fn new(sessions: SessionManager, tasks: Tasks) -> EventsService {
         EventsService { sessions, tasks }
+    }
+
+    /// Returns a router with this service. Adding it here compiles tonic's code for the service with this crate's optimisation level.
+    pub fn into_routes(self, message_bytes_max: usize) -> Routes {
+        let server = events_server::EventsServer::new(self);
+        Routes::new(server.max_decoding_message_size(message_bytes_max).max_encoding_message_size(message_bytes_max))
     }
 }
 

@@ -16,7 +16,7 @@ use rustls::RootCertStore;
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 use weft_cluster_registry::registry::names;
-use weft_host::{Connection, Host, Io};
+use weft_host::{BoxFuture, Connection, Host, Io};
 use weft_proto::internal::v1::InstanceRecord;
 use weft_tls::ClientCertificate;
 
@@ -142,10 +142,16 @@ impl Dialer {
     ///
     /// # Errors
     /// Returns a message if the lookup, the connection or the TLS handshake fails.
-    pub async fn open(&self, endpoint: &InstanceEndpoint, protocol: AppProtocol) -> Result<Connection, DialError> {
-        let Connection { io, remote } = self.host.connect_to(&endpoint.address).await.map_err(DialError)?;
-        let io = if endpoint.tls { self.secure(io, endpoint, protocol).await? } else { io };
-        Ok(Connection { io, remote })
+    pub fn open<'a>(
+        &'a self,
+        endpoint: &'a InstanceEndpoint,
+        protocol: AppProtocol,
+    ) -> BoxFuture<'a, Result<Connection, DialError>> {
+        Box::pin(async move {
+            let Connection { io, remote } = self.host.connect_to(&endpoint.address).await.map_err(DialError)?;
+            let io = if endpoint.tls { self.secure(io, endpoint, protocol).await? } else { io };
+            Ok(Connection { io, remote })
+        })
     }
 
     /// Resolves an endpoint's host name. Returns nothing if it is an IP address or the lookup fails.

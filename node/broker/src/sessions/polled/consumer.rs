@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use weft_api::error;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
+use weft_host::BoxFuture;
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame as Response;
 use weft_proto::v1::{
@@ -60,32 +61,34 @@ impl PolledConsumer {
     /// # Errors
     ///
     /// Fails if the subscription cannot be opened.
-    pub async fn join(
+    pub fn join(
         opener: &SubscriptionOpener,
         caller: Caller,
         open: SubscribeOpen,
         events_max: usize,
-    ) -> Result<PolledConsumer, Error> {
-        let topic = opener.sessions.topic(&open.namespace, &open.topic).await?;
-        let view = opener.sessions.inner.forward.view();
-        let shard_of = |index| view.shard_of(PartitionId { topic: TopicId(topic.id), index });
-        let shards: BTreeSet<_> = (0..topic.partitions).filter_map(shard_of).collect();
-        let credit = events_max.max(shards.len()) as u64;
-        let is_release_free = view.registry.level() >= FREE_RELEASE_SINCE;
+    ) -> BoxFuture<'_, Result<PolledConsumer, Error>> {
+        Box::pin(async move {
+            let topic = opener.sessions.topic(&open.namespace, &open.topic).await?;
+            let view = opener.sessions.inner.forward.view();
+            let shard_of = |index| view.shard_of(PartitionId { topic: TopicId(topic.id), index });
+            let shards: BTreeSet<_> = (0..topic.partitions).filter_map(shard_of).collect();
+            let credit = events_max.max(shards.len()) as u64;
+            let is_release_free = view.registry.level() >= FREE_RELEASE_SINCE;
 
-        let (frames, opened) = SessionFrames::open(opener, caller, SubscribeOpen { credit, ..open }).await?;
-        let ack_deadline = Duration::from_millis(opened.ack_deadline_ms.into());
-        Ok(PolledConsumer {
-            topic: opened.topic.map_or(0, |topic| topic.id),
-            frames,
-            waiting: Prefetched::default(),
-            hold_time: if is_release_free { HOLD_TIME.min(ack_deadline / 2) } else { ack_deadline / 2 },
-            polled_at: Instant::now(),
-            credit,
-            prefetch_limit: credit,
-            ack_deadline,
-            fetched: BTreeMap::new(),
-            acks: 0,
+            let (frames, opened) = SessionFrames::open(opener, caller, SubscribeOpen { credit, ..open }).await?;
+            let ack_deadline = Duration::from_millis(opened.ack_deadline_ms.into());
+            Ok(PolledConsumer {
+                topic: opened.topic.map_or(0, |topic| topic.id),
+                frames,
+                waiting: Prefetched::default(),
+                hold_time: if is_release_free { HOLD_TIME.min(ack_deadline / 2) } else { ack_deadline / 2 },
+                polled_at: Instant::now(),
+                credit,
+                prefetch_limit: credit,
+                ack_deadline,
+                fetched: BTreeMap::new(),
+                acks: 0,
+            })
         })
     }
 
@@ -154,14 +157,16 @@ impl PolledConsumer {
     /// # Errors
     ///
     /// Fails if the subscription has ended.
-    pub async fn poll(
-        &mut self,
+    pub fn poll<'a>(
+        &'a mut self,
         events_max: usize,
         until: Instant,
-        stop: &CancellationToken,
-    ) -> Result<Vec<Delivery>, Error> {
-        self.wait(events_max, until, stop).await?;
-        Ok(self.fetch(events_max).await)
+        stop: &'a CancellationToken,
+    ) -> BoxFuture<'a, Result<Vec<Delivery>, Error>> {
+        Box::pin(async move {
+            self.wait(events_max, until, stop).await?;
+            Ok(self.fetch(events_max).await)
+        })
     }
 
     /// Waits for an event, until `until` or shutdown. Cancel-safe.
@@ -169,75 +174,84 @@ impl PolledConsumer {
     /// # Errors
     ///
     /// Fails if the subscription has ended.
-    pub async fn wait(&mut self, events_max: usize, until: Instant, stop: &CancellationToken) -> Result<(), Error> {
-        // Drop deliveries that were buffered past their ack deadline, because the leader has taken them back.
-        let now = Instant::now();
-        self.waiting.retain(|arrived, _| now.duration_since(arrived) < self.ack_deadline);
-        self.fetched.retain(|_, until| *until > now);
-        self.prefetch_limit = self.prefetch_limit.max(events_max as u64);
-        let more = self.prefetch_limit.saturating_sub(self.credit + self.waiting.len() as u64);
-        if more > 0 {
-            self.frames.send(Request::Credit(more)).await;
-            self.credit += more;
-        }
-        while self.waiting.is_empty() {
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => return Ok(()),
-                frame = self.frames.next() => self.handle_frame(frame?),
-                () = sleep_until(until) => return Ok(()),
+    pub fn wait<'a>(
+        &'a mut self,
+        events_max: usize,
+        until: Instant,
+        stop: &'a CancellationToken,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            // Drop deliveries that were buffered past their ack deadline, because the leader has taken them back.
+            let now = Instant::now();
+            self.waiting.retain(|arrived, _| now.duration_since(arrived) < self.ack_deadline);
+            self.fetched.retain(|_, until| *until > now);
+            self.prefetch_limit = self.prefetch_limit.max(events_max as u64);
+            let more = self.prefetch_limit.saturating_sub(self.credit + self.waiting.len() as u64);
+            if more > 0 {
+                self.frames.send(Request::Credit(more)).await;
+                self.credit += more;
             }
-        }
-        Ok(())
+            while self.waiting.is_empty() {
+                tokio::select! {
+                    biased;
+                    () = stop.cancelled() => return Ok(()),
+                    frame = self.frames.next() => self.handle_frame(frame?),
+                    () = sleep_until(until) => return Ok(()),
+                }
+            }
+            Ok(())
+        })
     }
 
     /// Returns at most `events_max` events, waiting briefly for more because each shard leader responds separately. Call it once an
     /// event is available.
-    pub async fn fetch(&mut self, events_max: usize) -> Vec<Delivery> {
-        let began = Instant::now();
-        while self.bytes() < RESPONSE_BYTES_MAX {
-            let until = match self.waiting.expects_return() {
-                true => began + RETURN_TIME,
-                false if self.waiting.len() < events_max => began + GATHER_TIME,
-                false => break,
-            };
-            let frame = match self.frames.ready() {
-                Some(frame) => frame,
-                None if self.waiting.is_empty() => break,
-                None => tokio::select! {
-                    biased;
-                    frame = self.frames.next_if_open() => match frame {
-                        Some(frame) => frame,
-                        None => break,
+    pub fn fetch(&mut self, events_max: usize) -> BoxFuture<'_, Vec<Delivery>> {
+        Box::pin(async move {
+            let began = Instant::now();
+            while self.bytes() < RESPONSE_BYTES_MAX {
+                let until = match self.waiting.expects_return() {
+                    true => began + RETURN_TIME,
+                    false if self.waiting.len() < events_max => began + GATHER_TIME,
+                    false => break,
+                };
+                let frame = match self.frames.ready() {
+                    Some(frame) => frame,
+                    None if self.waiting.is_empty() => break,
+                    None => tokio::select! {
+                        biased;
+                        frame = self.frames.next_if_open() => match frame {
+                            Some(frame) => frame,
+                            None => break,
+                        },
+                        () = sleep_until(until) => break,
                     },
-                    () = sleep_until(until) => break,
-                },
-            };
-            self.handle_frame(frame);
-        }
-        self.waiting.restore_order();
-
-        let now = Instant::now();
-        self.polled_at = now;
-        let mut events = Vec::new();
-        let mut bytes = 0;
-        let mut waited = Vec::new();
-        while events.len() < events_max
-            && bytes < RESPONSE_BYTES_MAX
-            && let Some((arrived, delivery)) = self.waiting.pop()
-        {
-            bytes += delivery.event.len();
-            if now.duration_since(arrived) > self.ack_deadline / 10 {
-                waited.push(delivery_position(&delivery));
+                };
+                self.handle_frame(frame);
             }
-            self.fetched.insert(delivery_position(&delivery), now + self.ack_deadline);
-            events.push(delivery);
-        }
-        // Extend deliveries that were buffered for long, so that the client gets the full ack deadline.
-        if !waited.is_empty() {
-            self.frames.send(Request::Extend(ExtendFrame { ranges: tokens::ranges(waited) })).await;
-        }
-        events
+            self.waiting.restore_order();
+
+            let now = Instant::now();
+            self.polled_at = now;
+            let mut events = Vec::new();
+            let mut bytes = 0;
+            let mut waited = Vec::new();
+            while events.len() < events_max
+                && bytes < RESPONSE_BYTES_MAX
+                && let Some((arrived, delivery)) = self.waiting.pop()
+            {
+                bytes += delivery.event.len();
+                if now.duration_since(arrived) > self.ack_deadline / 10 {
+                    waited.push(delivery_position(&delivery));
+                }
+                self.fetched.insert(delivery_position(&delivery), now + self.ack_deadline);
+                events.push(delivery);
+            }
+            // Extend deliveries that were buffered for long, so that the client gets the full ack deadline.
+            if !waited.is_empty() {
+                self.frames.send(Request::Extend(ExtendFrame { ranges: tokens::ranges(waited) })).await;
+            }
+            events
+        })
     }
 
     /// Releases fetched events that never reached a client. Other consumers get them, and no failure is counted.
@@ -272,25 +286,29 @@ impl PolledConsumer {
     /// # Errors
     ///
     /// Returns the first rejection. All other events are acked.
-    pub async fn ack(&mut self, positions: Vec<DeliveryPosition>, result: Bytes) -> Result<(), Error> {
-        for position in &positions {
-            self.fetched.remove(position);
-        }
-        let ranges = tokens::ranges(positions);
-        self.acks += 1;
-        let request_id = self.acks;
-        self.frames.send(Request::Ack(AckFrame { request_id, ranges, result, continued: false })).await;
-        let confirmed = async {
-            loop {
-                match self.frames.next().await? {
-                    Response::Ack(answer) if answer.request_id == request_id => return Ok::<_, Error>(answer.refused),
-                    frame => self.handle_frame(frame),
-                }
+    pub fn ack(&mut self, positions: Vec<DeliveryPosition>, result: Bytes) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            for position in &positions {
+                self.fetched.remove(position);
             }
-        };
-        let timed_out = |_| error(ErrorCode::Deadline, "the ack is not committed yet; it is safe to retry");
-        let refused: Vec<_> = timeout(ACK_TIMEOUT, confirmed).await.map_err(timed_out)??;
-        refused.into_iter().next().map_or(Ok(()), |refusal| Err(refusal.error.unwrap_or_default()))
+            let ranges = tokens::ranges(positions);
+            self.acks += 1;
+            let request_id = self.acks;
+            self.frames.send(Request::Ack(AckFrame { request_id, ranges, result, continued: false })).await;
+            let confirmed = async {
+                loop {
+                    match self.frames.next().await? {
+                        Response::Ack(answer) if answer.request_id == request_id => {
+                            return Ok::<_, Error>(answer.refused);
+                        }
+                        frame => self.handle_frame(frame),
+                    }
+                }
+            };
+            let timed_out = |_| error(ErrorCode::Deadline, "the ack is not committed yet; it is safe to retry");
+            let refused: Vec<_> = timeout(ACK_TIMEOUT, confirmed).await.map_err(timed_out)??;
+            refused.into_iter().next().map_or(Ok(()), |refusal| Err(refusal.error.unwrap_or_default()))
+        })
     }
 
     /// Nacks, dead-letters or extends in-flight events, and notifies the shard leader immediately.

@@ -10,6 +10,7 @@ use weft_api::error;
 use weft_batch::{Batch, COMPRESSIONS, is_event};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::TopicId;
+use weft_host::BoxFuture;
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame as Response;
 use weft_proto::v1::{Error, ErrorCode, PackedFrame, SubscribeOpen};
@@ -53,28 +54,30 @@ impl PolledObserver {
     /// # Errors
     ///
     /// Fails if the subscription cannot be opened.
-    pub async fn open(
+    pub fn open(
         opener: &SubscriptionOpener,
         caller: Caller,
         open: SubscribeOpen,
-    ) -> Result<PolledObserver, Error> {
-        let topic = open.topic.clone();
-        let unreadable = opener.sessions.metrics().unreadable.clone();
-        let filter = open.filter.clone();
-        // Accept compressed batches, so that buffered ones use less memory and are shared by all observers.
-        let open = SubscribeOpen { compressions: COMPRESSIONS.map(i32::from).to_vec(), ..open };
-        let (frames, opened) = SessionFrames::open(opener, caller, open).await?;
-        Ok(PolledObserver {
-            frames,
-            topic,
-            topic_id: TopicId(opened.topic.map_or(0, |topic| topic.id)),
-            unreadable,
-            filter,
-            offsets: opened.offsets,
-            waiting: VecDeque::new(),
-            waiting_bytes: 0,
-            owed_credit: 0,
-            reached_end: false,
+    ) -> BoxFuture<'_, Result<PolledObserver, Error>> {
+        Box::pin(async move {
+            let topic = open.topic.clone();
+            let unreadable = opener.sessions.metrics().unreadable.clone();
+            let filter = open.filter.clone();
+            // Accept compressed batches, so that buffered ones use less memory and are shared by all observers.
+            let open = SubscribeOpen { compressions: COMPRESSIONS.map(i32::from).to_vec(), ..open };
+            let (frames, opened) = SessionFrames::open(opener, caller, open).await?;
+            Ok(PolledObserver {
+                frames,
+                topic,
+                topic_id: TopicId(opened.topic.map_or(0, |topic| topic.id)),
+                unreadable,
+                filter,
+                offsets: opened.offsets,
+                waiting: VecDeque::new(),
+                waiting_bytes: 0,
+                owed_credit: 0,
+                reached_end: false,
+            })
         })
     }
 
@@ -98,42 +101,44 @@ impl PolledObserver {
     /// # Errors
     ///
     /// Fails if the subscription has ended.
-    pub async fn read(
-        &mut self,
+    pub fn read<'a>(
+        &'a mut self,
         events_max: usize,
         bytes_max: usize,
         until: Instant,
-        stop: &CancellationToken,
-    ) -> Result<Vec<ObservedEvent>, Error> {
-        while self.waiting.is_empty() && !self.reached_end {
+        stop: &'a CancellationToken,
+    ) -> BoxFuture<'a, Result<Vec<ObservedEvent>, Error>> {
+        Box::pin(async move {
+            while self.waiting.is_empty() && !self.reached_end {
+                self.return_credit().await;
+                let frame = tokio::select! {
+                    biased;
+                    () = stop.cancelled() => break,
+                    frame = self.frames.next() => frame?,
+                    () = sleep_until(until) => break,
+                };
+                self.handle_frame(frame)?;
+            }
+            while self.waiting.len() < events_max
+                && self.bytes() < bytes_max
+                && let Some(frame) = self.frames.ready()
+            {
+                self.handle_frame(frame)?;
+            }
             self.return_credit().await;
-            let frame = tokio::select! {
-                biased;
-                () = stop.cancelled() => break,
-                frame = self.frames.next() => frame?,
-                () = sleep_until(until) => break,
-            };
-            self.handle_frame(frame)?;
-        }
-        while self.waiting.len() < events_max
-            && self.bytes() < bytes_max
-            && let Some(frame) = self.frames.ready()
-        {
-            self.handle_frame(frame)?;
-        }
-        self.return_credit().await;
-        let mut events = Vec::new();
-        let mut bytes = 0;
-        while events.len() < events_max
-            && bytes < bytes_max
-            && let Some(observed) = self.waiting.pop_front()
-        {
-            bytes += observed.record.len();
-            self.offsets.insert(observed.partition, observed.next);
-            events.push(observed);
-        }
-        self.waiting_bytes -= bytes;
-        Ok(events)
+            let mut events = Vec::new();
+            let mut bytes = 0;
+            while events.len() < events_max
+                && bytes < bytes_max
+                && let Some(observed) = self.waiting.pop_front()
+            {
+                bytes += observed.record.len();
+                self.offsets.insert(observed.partition, observed.next);
+                events.push(observed);
+            }
+            self.waiting_bytes -= bytes;
+            Ok(events)
+        })
     }
 
     /// Returns the client's position in each partition.

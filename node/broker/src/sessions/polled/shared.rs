@@ -14,6 +14,7 @@ use weft_api::checks::SHARED_CONSUMERS_MAX;
 use weft_api::{error, over};
 use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_registry::access::Resource;
+use weft_host::BoxFuture;
 use weft_proto::v1::subscribe_request::Frame;
 use weft_proto::v1::{Delivery, Error, ErrorCode, OffsetRange, Permission, SubscribeOpen};
 
@@ -90,30 +91,32 @@ impl SharedConsumers {
     /// # Errors
     ///
     /// A subscription error, or `OVERLOADED` if this node consumes from too many groups.
-    pub async fn poll(
-        &self,
-        caller: &Caller,
+    pub fn poll<'a>(
+        &'a self,
+        caller: &'a Caller,
         open: SubscribeOpen,
         events_max: usize,
         until: Instant,
-    ) -> Result<PolledEvents, Error> {
-        let sessions = &self.inner.opener.sessions;
-        let namespace = open.namespace.clone();
-        let topic = open.topic.clone();
-        let on = Resource::Topic(&namespace, &topic);
-        sessions.check(caller, Permission::Subscribe, on)?;
-        // The consumer joins under the first caller's name, but with the node's authority, so that it keeps serving the
-        // others if that caller loses access.
-        let first = Caller { credential: Credential::Node, ..caller.clone() };
-        let (reply, replied) = oneshot::channel();
-        let poll = ConsumerRequest::Poll(Poll { events_max, until, reply });
-        let requests = self.consumer(&first, open, events_max)?;
-        requests.send(poll).await.map_err(|_| consumer_left())?;
-        tokio::select! {
-            biased;
-            refusal = sessions.access_revoked(caller, Permission::Subscribe, on) => Err(refusal),
-            replied = replied => replied.unwrap_or_else(|_| Err(consumer_left())),
-        }
+    ) -> BoxFuture<'a, Result<PolledEvents, Error>> {
+        Box::pin(async move {
+            let sessions = &self.inner.opener.sessions;
+            let namespace = open.namespace.clone();
+            let topic = open.topic.clone();
+            let on = Resource::Topic(&namespace, &topic);
+            sessions.check(caller, Permission::Subscribe, on)?;
+            // The consumer joins under the first caller's name, but with the node's authority, so that it keeps serving the
+            // others if that caller loses access.
+            let first = Caller { credential: Credential::Node, ..caller.clone() };
+            let (reply, replied) = oneshot::channel();
+            let poll = ConsumerRequest::Poll(Poll { events_max, until, reply });
+            let requests = self.consumer(&first, open, events_max)?;
+            requests.send(poll).await.map_err(|_| consumer_left())?;
+            tokio::select! {
+                biased;
+                refusal = sessions.access_revoked(caller, Permission::Subscribe, on) => Err(refusal),
+                replied = replied => replied.unwrap_or_else(|_| Err(consumer_left())),
+            }
+        })
     }
 
     /// Settles deliveries held by clients of this node.
@@ -121,27 +124,32 @@ impl SharedConsumers {
     /// # Errors
     ///
     /// `FAILED_PRECONDITION` if they are not in flight on this node. Returns the first rejection and settles the rest.
-    pub async fn settle(
-        &self,
-        caller: &Caller,
-        group: &GroupName,
+    pub fn settle<'a>(
+        &'a self,
+        caller: &'a Caller,
+        group: &'a GroupName,
         (topic, positions): (u32, Vec<DeliveryPosition>),
         action: SettleAction,
-    ) -> Result<(), Error> {
-        let on = Resource::Topic(&group.topic.namespace, &group.topic.name);
-        self.inner.opener.sessions.check(caller, Permission::Subscribe, on)?;
-        let elsewhere = || {
-            let message = format!(
-                "no client of this node consumes from group {:?}; settle an event at the node that delivered it, within the group's \
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let on = Resource::Topic(&group.topic.namespace, &group.topic.name);
+            self.inner.opener.sessions.check(caller, Permission::Subscribe, on)?;
+            let elsewhere = || {
+                let message = format!(
+                    "no client of this node consumes from group {:?}; settle an event at the node that delivered it, within the group's \
                  ack deadline",
-                group.name
-            );
-            error(ErrorCode::FailedPrecondition, message)
-        };
-        let requests = self.inner.groups.lock().get(group).cloned().ok_or_else(elsewhere)?;
-        let (reply, replied) = oneshot::channel();
-        requests.send(ConsumerRequest::Settle { topic, positions, action, reply }).await.map_err(|_| elsewhere())?;
-        replied.await.unwrap_or_else(|_| Err(elsewhere()))
+                    group.name
+                );
+                error(ErrorCode::FailedPrecondition, message)
+            };
+            let requests = self.inner.groups.lock().get(group).cloned().ok_or_else(elsewhere)?;
+            let (reply, replied) = oneshot::channel();
+            requests
+                .send(ConsumerRequest::Settle { topic, positions, action, reply })
+                .await
+                .map_err(|_| elsewhere())?;
+            replied.await.unwrap_or_else(|_| Err(elsewhere()))
+        })
     }
 
     /// Returns the request channel of a group's consumer, and starts the consumer if there is none.

@@ -8,6 +8,7 @@ use weft_broker::forward::Forwarder;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_registry::registry::names;
+use weft_host::BoxFuture;
 use weft_kafka_wire::consumer::{self, Assignment};
 use weft_proto::internal::v1::kafka_group_request::Request;
 use weft_proto::internal::v1::{
@@ -27,76 +28,89 @@ impl KafkaGroupAdmin {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`. Fails if any coordinator does not respond.
-    pub async fn list(&self, caller: &Caller, namespace: &str) -> Result<Vec<v1::KafkaGroupSummary>, v1::Error> {
-        self.check_available()?;
-        let namespace = (namespace != names::ALL_NAMESPACES).then(|| names::namespace_or_default(namespace));
-        if let Some(namespace) = namespace {
-            checks::name("namespace", namespace)?;
-            if !self.may_list(caller, namespace, &[]) {
-                return Ok(Vec::new());
+    pub fn list<'a>(
+        &'a self,
+        caller: &'a Caller,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<v1::KafkaGroupSummary>, v1::Error>> {
+        Box::pin(async move {
+            self.check_available()?;
+            let namespace = (namespace != names::ALL_NAMESPACES).then(|| names::namespace_or_default(namespace));
+            if let Some(namespace) = namespace {
+                checks::name("namespace", namespace)?;
+                if !self.may_list(caller, namespace, &[]) {
+                    return Ok(Vec::new());
+                }
             }
-        }
-        let listings = Box::pin(self.forward.kafka_groups(namespace, COORDINATOR_TIMEOUT)).await?;
-        let ids = || listings.iter().flat_map(|listing| listing.topics.iter().copied());
-        let registry = self.store.with(|registry| knows_topics(registry, ids())).await?;
+            let listings = Box::pin(self.forward.kafka_groups(namespace, COORDINATOR_TIMEOUT)).await?;
+            let ids = || listings.iter().flat_map(|listing| listing.topics.iter().copied());
+            let registry = self.store.with(|registry| knows_topics(registry, ids())).await?;
 
-        let summaries = listings.into_iter().map(|listing| v1::KafkaGroupSummary {
-            topics: topic_names(&registry, listing.topics.into_iter()).into_iter().collect(),
-            name: listing.group,
-            namespace: listing.namespace,
-            state: listing.state,
-            protocol_type: listing.protocol_type,
-            members: listing.members,
-        });
-        let mut groups: Vec<_> = summaries.filter(|it| self.may_list(caller, &it.namespace, &it.topics)).collect();
-        groups.sort_by(|one, other| (&one.namespace, &one.name).cmp(&(&other.namespace, &other.name)));
-        Ok(groups)
+            let summaries = listings.into_iter().map(|listing| v1::KafkaGroupSummary {
+                topics: topic_names(&registry, listing.topics.into_iter()).into_iter().collect(),
+                name: listing.group,
+                namespace: listing.namespace,
+                state: listing.state,
+                protocol_type: listing.protocol_type,
+                members: listing.members,
+            });
+            let mut groups: Vec<_> = summaries.filter(|it| self.may_list(caller, &it.namespace, &it.topics)).collect();
+            groups.sort_by(|one, other| (&one.namespace, &one.name).cmp(&(&other.namespace, &other.name)));
+            Ok(groups)
+        })
     }
 
     /// Returns a group as its coordinator holds it, or `None` if it does not exist.
     ///
     /// # Errors
     /// `PERMISSION_DENIED` for a topic of the group.
-    pub async fn describe_raw(
-        &self,
-        caller: &Caller,
-        group: KafkaGroupId<'_>,
-    ) -> Result<Option<KafkaGroupDescription>, v1::Error> {
-        self.read_authorized(caller, "describe Kafka group", group).await
+    pub fn describe_raw<'a>(
+        &'a self,
+        caller: &'a Caller,
+        group: KafkaGroupId<'a>,
+    ) -> BoxFuture<'a, Result<Option<KafkaGroupDescription>, v1::Error>> {
+        Box::pin(async move { self.read_authorized(caller, "describe Kafka group", group).await })
     }
 
     /// Returns a group with its members' assignments, its offsets and their lag.
     ///
     /// # Errors
     /// `UNKNOWN_GROUP`, or `PERMISSION_DENIED` for a topic of the group.
-    pub async fn describe(&self, caller: &Caller, group: KafkaGroupId<'_>) -> Result<v1::KafkaGroup, v1::Error> {
-        let description = self.describe_raw(caller, group).await?.ok_or_else(|| unknown_group(group))?;
-        let KafkaGroupDescription { state, protocol_type, protocol, generation, members, offsets } = description;
-        let registry = self.store.with(|registry| knows_topics(registry, offsets.iter().map(|it| it.topic))).await?;
-        let ends = end_offsets(&self.forward, caller, offsets.iter().map(partition_of).collect()).await;
+    pub fn describe<'a>(
+        &'a self,
+        caller: &'a Caller,
+        group: KafkaGroupId<'a>,
+    ) -> BoxFuture<'a, Result<v1::KafkaGroup, v1::Error>> {
+        Box::pin(async move {
+            let description = self.describe_raw(caller, group).await?.ok_or_else(|| unknown_group(group))?;
+            let KafkaGroupDescription { state, protocol_type, protocol, generation, members, offsets } = description;
+            let registry =
+                self.store.with(|registry| knows_topics(registry, offsets.iter().map(|it| it.topic))).await?;
+            let ends = end_offsets(&self.forward, caller, offsets.iter().map(partition_of).collect()).await;
 
-        let with_lag = |offset: KafkaOffset| {
-            let end_offset = ends.get(&partition_of(&offset)).copied();
-            Some(v1::KafkaGroupOffset {
-                topic: registry.topic_by_id(TopicId(offset.topic))?.name.clone(),
-                partition: offset.partition,
-                offset: offset.offset,
-                metadata: offset.metadata,
-                end_offset,
-                lag: end_offset.and_then(|end| lag(offset.offset, end)),
+            let with_lag = |offset: KafkaOffset| {
+                let end_offset = ends.get(&partition_of(&offset)).copied();
+                Some(v1::KafkaGroupOffset {
+                    topic: registry.topic_by_id(TopicId(offset.topic))?.name.clone(),
+                    partition: offset.partition,
+                    offset: offset.offset,
+                    metadata: offset.metadata,
+                    end_offset,
+                    lag: end_offset.and_then(|end| lag(offset.offset, end)),
+                })
+            };
+            let mut offsets: Vec<_> = offsets.into_iter().filter_map(with_lag).collect();
+            offsets.sort_by(|one, other| (&one.topic, one.partition).cmp(&(&other.topic, other.partition)));
+            Ok(v1::KafkaGroup {
+                name: group.name.to_owned(),
+                namespace: group.namespace.to_owned(),
+                state,
+                members: members.into_iter().map(|member| public_member(&protocol_type, member)).collect(),
+                protocol_type,
+                protocol,
+                generation,
+                offsets,
             })
-        };
-        let mut offsets: Vec<_> = offsets.into_iter().filter_map(with_lag).collect();
-        offsets.sort_by(|one, other| (&one.topic, one.partition).cmp(&(&other.topic, other.partition)));
-        Ok(v1::KafkaGroup {
-            name: group.name.to_owned(),
-            namespace: group.namespace.to_owned(),
-            state,
-            members: members.into_iter().map(|member| public_member(&protocol_type, member)).collect(),
-            protocol_type,
-            protocol,
-            generation,
-            offsets,
         })
     }
 
@@ -105,56 +119,60 @@ impl KafkaGroupAdmin {
     /// # Errors
     /// `INVALID_ARGUMENT`, `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`, `TOO_LARGE` or `PERMISSION_DENIED`. `FAILED_PRECONDITION` if the
     /// group has members. No offset has changed after these errors.
-    pub async fn set_offsets(
-        &self,
-        caller: &Caller,
-        group: KafkaGroupId<'_>,
+    pub fn set_offsets<'a>(
+        &'a self,
+        caller: &'a Caller,
+        group: KafkaGroupId<'a>,
         offsets: Vec<v1::KafkaGroupOffset>,
-    ) -> Result<(), v1::Error> {
-        let names: Vec<&str> = offsets.iter().map(|offset| offset.topic.as_str()).collect();
-        let topics = self.consumable_topics(caller, group, &names).await?;
-        if offsets.is_empty() {
-            return Err(error(ErrorCode::InvalidArgument, "offsets is empty: specify at least one partition"));
-        }
-        let mut validated = Vec::with_capacity(offsets.len());
-        for (topic, offset) in topics.into_iter().zip(offsets) {
-            if offset.offset < 0 {
-                let message = format!("offset is {}: use 0 or more", offset.offset);
-                return Err(error(ErrorCode::InvalidArgument, message));
+    ) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(async move {
+            let names: Vec<&str> = offsets.iter().map(|offset| offset.topic.as_str()).collect();
+            let topics = self.consumable_topics(caller, group, &names).await?;
+            if offsets.is_empty() {
+                return Err(error(ErrorCode::InvalidArgument, "offsets is empty: specify at least one partition"));
             }
-            validated.push(topic?.offset(offset.partition, offset.offset, offset.metadata)?);
-        }
+            let mut validated = Vec::with_capacity(offsets.len());
+            for (topic, offset) in topics.into_iter().zip(offsets) {
+                if offset.offset < 0 {
+                    let message = format!("offset is {}: use 0 or more", offset.offset);
+                    return Err(error(ErrorCode::InvalidArgument, message));
+                }
+                validated.push(topic?.offset(offset.partition, offset.offset, offset.metadata)?);
+            }
 
-        let non_member = KafkaMemberRef { generation: -1, ..KafkaMemberRef::default() };
-        match self.commit(caller, group, non_member, validated).await? {
-            KafkaGroupError::None => Ok(()),
-            KafkaGroupError::UnknownMemberId
-            | KafkaGroupError::IllegalGeneration
-            | KafkaGroupError::RebalanceInProgress
-            | KafkaGroupError::NonEmptyGroup => Err(has_members(group)),
-            KafkaGroupError::InvalidCommitOffsetSize | KafkaGroupError::GroupMaxSizeReached => {
-                let message = format!(
-                    "the offsets of {group} exceed its coordinator's limits: commit fewer offsets or less metadata, or delete \
+            let non_member = KafkaMemberRef { generation: -1, ..KafkaMemberRef::default() };
+            match self.commit(caller, group, non_member, validated).await? {
+                KafkaGroupError::None => Ok(()),
+                KafkaGroupError::UnknownMemberId
+                | KafkaGroupError::IllegalGeneration
+                | KafkaGroupError::RebalanceInProgress
+                | KafkaGroupError::NonEmptyGroup => Err(has_members(group)),
+                KafkaGroupError::InvalidCommitOffsetSize | KafkaGroupError::GroupMaxSizeReached => {
+                    let message = format!(
+                        "the offsets of {group} exceed its coordinator's limits: commit fewer offsets or less metadata, or delete \
                      unused Kafka groups"
-                );
-                Err(error(ErrorCode::TooLarge, message))
+                    );
+                    Err(error(ErrorCode::TooLarge, message))
+                }
+                other => Err(unexpected_response(group, other)),
             }
-            other => Err(unexpected_response(group, other)),
-        }
+        })
     }
 
     /// Deletes a group and its offsets.
     ///
     /// # Errors
     /// `UNKNOWN_GROUP`, `PERMISSION_DENIED` for a topic of the group, or `FAILED_PRECONDITION` if the group has members.
-    pub async fn delete(&self, caller: &Caller, group: KafkaGroupId<'_>) -> Result<(), v1::Error> {
-        self.check_group(caller, "delete Kafka group", group).await?;
-        match self.send(group, Request::Delete(KafkaDeleteGroup {}), COORDINATOR_TIMEOUT).await?.error() {
-            KafkaGroupError::None => Ok(()),
-            KafkaGroupError::NonEmptyGroup => Err(has_members(group)),
-            KafkaGroupError::GroupIdNotFound => Err(unknown_group(group)),
-            other => Err(unexpected_response(group, other)),
-        }
+    pub fn delete<'a>(&'a self, caller: &'a Caller, group: KafkaGroupId<'a>) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(async move {
+            self.check_group(caller, "delete Kafka group", group).await?;
+            match self.send(group, Request::Delete(KafkaDeleteGroup {}), COORDINATOR_TIMEOUT).await?.error() {
+                KafkaGroupError::None => Ok(()),
+                KafkaGroupError::NonEmptyGroup => Err(has_members(group)),
+                KafkaGroupError::GroupIdNotFound => Err(unknown_group(group)),
+                other => Err(unexpected_response(group, other)),
+            }
+        })
     }
 }
 

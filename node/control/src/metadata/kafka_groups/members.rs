@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use weft_cluster_base::caller::Caller;
+use weft_host::BoxFuture;
 use weft_proto::internal::v1::kafka_group_request::Request;
 use weft_proto::internal::v1::{KafkaGroupError, KafkaGroupResponse, KafkaJoin, KafkaLeave, KafkaMemberRef, KafkaSync};
 use weft_proto::v1;
@@ -18,71 +19,80 @@ impl KafkaGroupAdmin {
     ///
     /// # Errors
     /// `PERMISSION_DENIED` for a topic of the subscription or of the group.
-    pub async fn join(
-        &self,
-        caller: &Caller,
-        group: KafkaGroupId<'_>,
+    pub fn join<'a>(
+        &'a self,
+        caller: &'a Caller,
+        group: KafkaGroupId<'a>,
         join: KafkaJoin,
-    ) -> Result<KafkaGroupResponse, v1::Error> {
-        const ACTION: &str = "join Kafka group";
-        let member_id = join.member.as_ref().map_or("", |member| &member.member_id);
-        self.check_member(caller, ACTION, group, member_id).await?;
-        if self.is_enforced() {
-            let protocols = join.protocols.iter();
-            let topics = protocols.flat_map(|protocol| subscription_topics(&join.protocol_type, &protocol.metadata));
-            self.check_topics(caller, ACTION, group, &topics.collect())?;
-        }
+    ) -> BoxFuture<'a, Result<KafkaGroupResponse, v1::Error>> {
+        Box::pin(async move {
+            const ACTION: &str = "join Kafka group";
+            let member_id = join.member.as_ref().map_or("", |member| &member.member_id);
+            self.check_member(caller, ACTION, group, member_id).await?;
+            if self.is_enforced() {
+                let protocols = join.protocols.iter();
+                let topics =
+                    protocols.flat_map(|protocol| subscription_topics(&join.protocol_type, &protocol.metadata));
+                self.check_topics(caller, ACTION, group, &topics.collect())?;
+            }
 
-        let wait_ms = join.rebalance_timeout_ms.max(join.session_timeout_ms).max(0);
-        let timeout = Duration::from_millis(wait_ms.unsigned_abs().into()) + COORDINATOR_TIMEOUT;
-        self.send(group, Request::Join(join), timeout).await
+            let wait_ms = join.rebalance_timeout_ms.max(join.session_timeout_ms).max(0);
+            let timeout = Duration::from_millis(wait_ms.unsigned_abs().into()) + COORDINATOR_TIMEOUT;
+            self.send(group, Request::Join(join), timeout).await
+        })
     }
 
     /// Waits for a member's assignment. The group leader's request carries those of all members.
     ///
     /// # Errors
     /// `PERMISSION_DENIED`.
-    pub async fn sync(
-        &self,
-        caller: &Caller,
-        group: KafkaGroupId<'_>,
+    pub fn sync<'a>(
+        &'a self,
+        caller: &'a Caller,
+        group: KafkaGroupId<'a>,
         sync: KafkaSync,
-    ) -> Result<KafkaGroupResponse, v1::Error> {
-        let member_id = sync.member.as_ref().map_or("", |member| &member.member_id);
-        self.check_member(caller, "sync Kafka group", group, member_id).await?;
-        self.send(group, Request::Sync(sync), SYNC_TIMEOUT).await
+    ) -> BoxFuture<'a, Result<KafkaGroupResponse, v1::Error>> {
+        Box::pin(async move {
+            let member_id = sync.member.as_ref().map_or("", |member| &member.member_id);
+            self.check_member(caller, "sync Kafka group", group, member_id).await?;
+            self.send(group, Request::Sync(sync), SYNC_TIMEOUT).await
+        })
     }
 
     /// Extends a member's session.
     ///
     /// # Errors
     /// `PERMISSION_DENIED`.
-    pub async fn heartbeat(
-        &self,
-        caller: &Caller,
-        group: KafkaGroupId<'_>,
+    pub fn heartbeat<'a>(
+        &'a self,
+        caller: &'a Caller,
+        group: KafkaGroupId<'a>,
         member: KafkaMemberRef,
-    ) -> Result<KafkaGroupError, v1::Error> {
-        self.check_member(caller, "send heartbeat to Kafka group", group, &member.member_id).await?;
-        Ok(self.send(group, Request::Heartbeat(member), COORDINATOR_TIMEOUT).await?.error())
+    ) -> BoxFuture<'a, Result<KafkaGroupError, v1::Error>> {
+        Box::pin(async move {
+            self.check_member(caller, "send heartbeat to Kafka group", group, &member.member_id).await?;
+            Ok(self.send(group, Request::Heartbeat(member), COORDINATOR_TIMEOUT).await?.error())
+        })
     }
 
     /// Removes members, each identified by its member ID or its instance ID.
     ///
     /// # Errors
     /// `PERMISSION_DENIED`.
-    pub async fn leave(
-        &self,
-        caller: &Caller,
-        group: KafkaGroupId<'_>,
+    pub fn leave<'a>(
+        &'a self,
+        caller: &'a Caller,
+        group: KafkaGroupId<'a>,
         members: Vec<KafkaMemberRef>,
-    ) -> Result<KafkaGroupResponse, v1::Error> {
-        // An instance ID is easy to guess, so it proves nothing.
-        if members.iter().any(|member| member.member_id.is_empty()) {
-            self.check_group(caller, "remove members of Kafka group", group).await?;
-        } else {
-            self.check_namespace(caller, group)?;
-        }
-        self.send(group, Request::Leave(KafkaLeave { members }), COORDINATOR_TIMEOUT).await
+    ) -> BoxFuture<'a, Result<KafkaGroupResponse, v1::Error>> {
+        Box::pin(async move {
+            // An instance ID is easy to guess, so it proves nothing.
+            if members.iter().any(|member| member.member_id.is_empty()) {
+                self.check_group(caller, "remove members of Kafka group", group).await?;
+            } else {
+                self.check_namespace(caller, group)?;
+            }
+            self.send(group, Request::Leave(KafkaLeave { members }), COORDINATOR_TIMEOUT).await
+        })
     }
 }

@@ -8,6 +8,7 @@ use weft_cluster_base::ids::TopicId;
 use weft_cluster_events::kafka_group::OFFSET_METADATA_BYTES_MAX;
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::names;
+use weft_host::BoxFuture;
 use weft_kafka_wire::consumer;
 use weft_proto::internal::v1::kafka_group_request::Request;
 use weft_proto::internal::v1::{
@@ -54,83 +55,90 @@ impl KafkaGroupAdmin {
     ///
     /// # Errors
     /// `PERMISSION_DENIED` for the namespace. Also fails if a topic is unknown here and the registry's leader does not respond.
-    pub async fn consumable_topics(
-        &self,
-        caller: &Caller,
-        group: KafkaGroupId<'_>,
-        topics: &[&str],
-    ) -> Result<Vec<Result<ConsumableTopic, v1::Error>>, v1::Error> {
-        self.check_namespace(caller, group)?;
-        let namespace = group.namespace;
-        let registry =
-            self.store.with(|registry| topics.iter().all(|name| registry.topic(namespace, name).is_some())).await?;
-        let find = |name: &&str| {
-            self.store.check(caller, Permission::Subscribe, Resource::Topic(namespace, name))?;
-            let unknown = || {
-                let topic = names::shown(&format!("{namespace}/{name}"));
-                error(ErrorCode::UnknownTopic, format!("there is no topic {topic}"))
+    pub fn consumable_topics<'a>(
+        &'a self,
+        caller: &'a Caller,
+        group: KafkaGroupId<'a>,
+        topics: &'a [&'a str],
+    ) -> BoxFuture<'a, Result<Vec<Result<ConsumableTopic, v1::Error>>, v1::Error>> {
+        Box::pin(async move {
+            self.check_namespace(caller, group)?;
+            let namespace = group.namespace;
+            let registry =
+                self.store.with(|registry| topics.iter().all(|name| registry.topic(namespace, name).is_some())).await?;
+            let find = |name: &&str| {
+                self.store.check(caller, Permission::Subscribe, Resource::Topic(namespace, name))?;
+                let unknown = || {
+                    let topic = names::shown(&format!("{namespace}/{name}"));
+                    error(ErrorCode::UnknownTopic, format!("there is no topic {topic}"))
+                };
+                let record = registry.topic(namespace, name).ok_or_else(unknown)?;
+                Ok(ConsumableTopic { id: record.id, partitions: record.partitions })
             };
-            let record = registry.topic(namespace, name).ok_or_else(unknown)?;
-            Ok(ConsumableTopic { id: record.id, partitions: record.partitions })
-        };
-        Ok(topics.iter().map(find).collect())
+            Ok(topics.iter().map(find).collect())
+        })
     }
 
     /// Commits all offsets or none. They must come from [`ConsumableTopic::offset`].
     ///
     /// # Errors
     /// `PERMISSION_DENIED` for a topic of the group, unless the caller is a member.
-    pub async fn commit(
-        &self,
-        caller: &Caller,
-        group: KafkaGroupId<'_>,
+    pub fn commit<'a>(
+        &'a self,
+        caller: &'a Caller,
+        group: KafkaGroupId<'a>,
         member: KafkaMemberRef,
         offsets: Vec<KafkaOffset>,
-    ) -> Result<KafkaGroupError, v1::Error> {
-        // An outsider's offset would add a topic to the group, and lock out the members that may not subscribe to it.
-        let member_id = if member.generation < 0 { "" } else { &member.member_id };
-        self.check_member(caller, "commit offsets of Kafka group", group, member_id).await?;
-        let commit = KafkaCommit { member: Some(member), offsets };
-        Ok(self.send(group, Request::Commit(commit), COORDINATOR_TIMEOUT).await?.error())
+    ) -> BoxFuture<'a, Result<KafkaGroupError, v1::Error>> {
+        Box::pin(async move {
+            // An outsider's offset would add a topic to the group, and lock out the members that may not subscribe to it.
+            let member_id = if member.generation < 0 { "" } else { &member.member_id };
+            self.check_member(caller, "commit offsets of Kafka group", group, member_id).await?;
+            let commit = KafkaCommit { member: Some(member), offsets };
+            Ok(self.send(group, Request::Commit(commit), COORDINATOR_TIMEOUT).await?.error())
+        })
     }
 
     /// Returns the committed offsets of each of `topics`, or with `None`, of all topics that the caller may subscribe to.
     ///
     /// # Errors
     /// Fails if any offset is uncertain. An offset that is missing from the result was never committed, or was deleted.
-    pub async fn committed(
-        &self,
-        caller: &Caller,
-        group: KafkaGroupId<'_>,
-        topics: Option<&[&str]>,
-    ) -> Result<CommittedOffsets, v1::Error> {
-        self.check_namespace(caller, group)?;
-        let description = self.read(group, KafkaDescribe { members: false, offsets: true }).await?;
-        let offsets = description.map(|description| description.offsets).unwrap_or_default();
-        // A topic that is newer than this node's registry replica must not be mistaken for a deleted one.
-        let registry = self.store.with(|registry| knows_topics(registry, offsets.iter().map(|it| it.topic))).await?;
-        let mut by_topic = BTreeMap::<&str, BTreeMap<u32, KafkaOffset>>::new();
-        for offset in offsets {
-            if let Some(topic) = registry.topic_by_id(TopicId(offset.topic)) {
-                by_topic.entry(&topic.name).or_default().insert(offset.partition, offset);
-            }
-        }
-
-        let Some(topics) = topics else {
-            let view = self.store.view();
-            by_topic.retain(|name, _| {
-                access::permits(&view, caller, Permission::Subscribe, Resource::Topic(group.namespace, name))
-            });
-            // A token that expired during the read must not yield an empty result.
+    pub fn committed<'a>(
+        &'a self,
+        caller: &'a Caller,
+        group: KafkaGroupId<'a>,
+        topics: Option<&'a [&'a str]>,
+    ) -> BoxFuture<'a, Result<CommittedOffsets, v1::Error>> {
+        Box::pin(async move {
             self.check_namespace(caller, group)?;
-            return Ok(by_topic.into_iter().map(|(name, offsets)| (name.to_owned(), Ok(offsets))).collect());
-        };
-        let topics: BTreeSet<&str> = topics.iter().copied().collect();
-        let read = |name: &str| {
-            let permitted = self.store.check(caller, Permission::Subscribe, Resource::Topic(group.namespace, name));
-            (name.to_owned(), permitted.map(|()| by_topic.remove(name).unwrap_or_default()))
-        };
-        Ok(topics.into_iter().map(read).collect())
+            let description = self.read(group, KafkaDescribe { members: false, offsets: true }).await?;
+            let offsets = description.map(|description| description.offsets).unwrap_or_default();
+            // A topic that is newer than this node's registry replica must not be mistaken for a deleted one.
+            let registry =
+                self.store.with(|registry| knows_topics(registry, offsets.iter().map(|it| it.topic))).await?;
+            let mut by_topic = BTreeMap::<&str, BTreeMap<u32, KafkaOffset>>::new();
+            for offset in offsets {
+                if let Some(topic) = registry.topic_by_id(TopicId(offset.topic)) {
+                    by_topic.entry(&topic.name).or_default().insert(offset.partition, offset);
+                }
+            }
+
+            let Some(topics) = topics else {
+                let view = self.store.view();
+                by_topic.retain(|name, _| {
+                    access::permits(&view, caller, Permission::Subscribe, Resource::Topic(group.namespace, name))
+                });
+                // A token that expired during the read must not yield an empty result.
+                self.check_namespace(caller, group)?;
+                return Ok(by_topic.into_iter().map(|(name, offsets)| (name.to_owned(), Ok(offsets))).collect());
+            };
+            let topics: BTreeSet<&str> = topics.iter().copied().collect();
+            let read = |name: &str| {
+                let permitted = self.store.check(caller, Permission::Subscribe, Resource::Topic(group.namespace, name));
+                (name.to_owned(), permitted.map(|()| by_topic.remove(name).unwrap_or_default()))
+            };
+            Ok(topics.into_iter().map(read).collect())
+        })
     }
 
     /// Deletes offsets from [`ConsumableTopic::offset`], except those of topics that members subscribe to. Returns the IDs of
@@ -138,32 +146,35 @@ impl KafkaGroupAdmin {
     ///
     /// # Errors
     /// `PERMISSION_DENIED` for the namespace.
-    pub async fn delete_offsets(
-        &self,
-        caller: &Caller,
-        group: KafkaGroupId<'_>,
+    pub fn delete_offsets<'a>(
+        &'a self,
+        caller: &'a Caller,
+        group: KafkaGroupId<'a>,
         mut offsets: Vec<KafkaOffset>,
-    ) -> Result<Result<BTreeSet<u32>, KafkaGroupError>, v1::Error> {
-        self.check_namespace(caller, group)?;
-        let Some(description) = self.read(group, KafkaDescribe { members: true, offsets: false }).await? else {
-            return Ok(Err(KafkaGroupError::GroupIdNotFound));
-        };
-        if !description.members.is_empty() && description.protocol_type != consumer::PROTOCOL_TYPE {
-            return Ok(Err(KafkaGroupError::NonEmptyGroup));
-        }
-        let registry = self.store.with(|registry| knows_topics(registry, offsets.iter().map(|it| it.topic))).await?;
-        let subscribed = subscribed_topics(&description);
-        let subscribed: BTreeSet<u32> =
-            subscribed.iter().filter_map(|name| Some(registry.topic(group.namespace, name)?.id)).collect();
-        offsets.retain(|offset| !subscribed.contains(&offset.topic));
-        if offsets.is_empty() {
-            return Ok(Ok(subscribed));
-        }
+    ) -> BoxFuture<'a, Result<Result<BTreeSet<u32>, KafkaGroupError>, v1::Error>> {
+        Box::pin(async move {
+            self.check_namespace(caller, group)?;
+            let Some(description) = self.read(group, KafkaDescribe { members: true, offsets: false }).await? else {
+                return Ok(Err(KafkaGroupError::GroupIdNotFound));
+            };
+            if !description.members.is_empty() && description.protocol_type != consumer::PROTOCOL_TYPE {
+                return Ok(Err(KafkaGroupError::NonEmptyGroup));
+            }
+            let registry =
+                self.store.with(|registry| knows_topics(registry, offsets.iter().map(|it| it.topic))).await?;
+            let subscribed = subscribed_topics(&description);
+            let subscribed: BTreeSet<u32> =
+                subscribed.iter().filter_map(|name| Some(registry.topic(group.namespace, name)?.id)).collect();
+            offsets.retain(|offset| !subscribed.contains(&offset.topic));
+            if offsets.is_empty() {
+                return Ok(Ok(subscribed));
+            }
 
-        let request = Request::DeleteOffsets(KafkaDeleteOffsets { offsets });
-        Ok(match self.send(group, request, COORDINATOR_TIMEOUT).await?.error() {
-            KafkaGroupError::None => Ok(subscribed),
-            rejection => Err(rejection),
+            let request = Request::DeleteOffsets(KafkaDeleteOffsets { offsets });
+            Ok(match self.send(group, request, COORDINATOR_TIMEOUT).await?.error() {
+                KafkaGroupError::None => Ok(subscribed),
+                rejection => Err(rejection),
+            })
         })
     }
 }

@@ -3,6 +3,7 @@
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::LogPosition;
 use weft_cluster_registry::registry::{self, State};
+use weft_host::BoxFuture;
 use weft_proto::internal::v1::RegistryEntry;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
@@ -15,20 +16,24 @@ impl TopicAdmin {
     ///
     /// # Errors
     /// Returns the error that the creation would return.
-    pub async fn validate_create(&self, caller: &Caller, request: v1::CreateTopicRequest) -> Result<(), v1::Error> {
-        self.dry_run(caller, create_command(request)?).await
+    pub fn validate_create<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::CreateTopicRequest,
+    ) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(async move { self.dry_run(caller, create_command(request)?).await })
     }
 
     /// Checks that [`TopicAdmin::configure`] would succeed now.
     ///
     /// # Errors
     /// Returns the error that the change would return.
-    pub async fn validate_configure(
-        &self,
-        caller: &Caller,
+    pub fn validate_configure<'a>(
+        &'a self,
+        caller: &'a Caller,
         request: v1::ConfigureTopicRequest,
-    ) -> Result<(), v1::Error> {
-        self.dry_run(caller, configure_command(request)?).await
+    ) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(async move { self.dry_run(caller, configure_command(request)?).await })
     }
 
     /// Applies a command to a copy of the registry, which shares its tables with the original.

@@ -10,6 +10,7 @@ use weft_cluster_events::flow;
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::{State, names};
 use weft_cluster_registry::view::ClusterView;
+use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{
@@ -24,183 +25,209 @@ impl TopicAdmin {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
-    pub async fn groups(&self, request: v1::ListGroupsRequest) -> Result<Vec<v1::Group>, v1::Error> {
-        self.store.settled()?;
-        let v1::ListGroupsRequest { namespace, topic, .. } = request;
-        checks::name("namespace", names::namespace_or_default(&namespace))?;
-        if !topic.is_empty() {
-            checks::topic(&namespace, &topic)?;
-        }
-        let registry = self.store.newest().await;
-        let topics: Vec<&TopicRecord> = if topic.is_empty() {
-            registry.topics(&namespace).collect()
-        } else {
-            vec![registry.topic(&namespace, &topic).ok_or_else(|| unknown_topic(&namespace, &topic))?]
-        };
-        let of = |topic: &&TopicRecord| {
-            registry.groups_of(TopicId(topic.id)).map(|record| group(record, topic)).collect::<Vec<_>>()
-        };
-        Ok(topics.iter().flat_map(of).collect())
+    pub fn groups(&self, request: v1::ListGroupsRequest) -> BoxFuture<'_, Result<Vec<v1::Group>, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let v1::ListGroupsRequest { namespace, topic, .. } = request;
+            checks::name("namespace", names::namespace_or_default(&namespace))?;
+            if !topic.is_empty() {
+                checks::topic(&namespace, &topic)?;
+            }
+            let registry = self.store.newest().await;
+            let topics: Vec<&TopicRecord> = if topic.is_empty() {
+                registry.topics(&namespace).collect()
+            } else {
+                vec![registry.topic(&namespace, &topic).ok_or_else(|| unknown_topic(&namespace, &topic))?]
+            };
+            let of = |topic: &&TopicRecord| {
+                registry.groups_of(TopicId(topic.id)).map(|record| group(record, topic)).collect::<Vec<_>>()
+            };
+            Ok(topics.iter().flat_map(of).collect())
+        })
     }
 
     /// Returns a group with its cursors and members.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, `UNKNOWN_TOPIC` or `UNKNOWN_GROUP`.
-    pub async fn describe_group(
-        &self,
-        caller: &Caller,
+    pub fn describe_group<'a>(
+        &'a self,
+        caller: &'a Caller,
         request: v1::DescribeGroupRequest,
-    ) -> Result<v1::GroupDescription, v1::Error> {
-        self.store.settled()?;
-        let v1::DescribeGroupRequest { topic, namespace, group } = request;
-        check(&namespace, &topic, &group)?;
-        let registry = self.store.with(|registry| find(registry, &namespace, &topic, &group).is_ok()).await?;
-        let (record, group) = find(&registry, &namespace, &topic, &group)?;
-        let stats = self.stats(caller, record).await;
-        Ok(described_group(&self.store.view(), group, record, &stats))
+    ) -> BoxFuture<'a, Result<v1::GroupDescription, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let v1::DescribeGroupRequest { topic, namespace, group } = request;
+            check(&namespace, &topic, &group)?;
+            let registry = self.store.with(|registry| find(registry, &namespace, &topic, &group).is_ok()).await?;
+            let (record, group) = find(&registry, &namespace, &topic, &group)?;
+            let stats = self.stats(caller, record).await;
+            Ok(described_group(&self.store.view(), group, record, &stats))
+        })
     }
 
     /// Returns flow statistics for one group or all groups of a topic.
     ///
     /// # Errors
     /// As for `describe_group`.
-    pub async fn flow(
-        &self,
-        caller: &Caller,
+    pub fn flow<'a>(
+        &'a self,
+        caller: &'a Caller,
         request: v1::DescribeFlowRequest,
-    ) -> Result<Vec<v1::GroupFlow>, v1::Error> {
-        self.store.settled()?;
-        let v1::DescribeFlowRequest { topic, namespace, group, response_ms } = request;
-        checks::topic(&namespace, &topic)?;
-        let one = (!group.is_empty()).then_some(group);
-        one.iter().try_for_each(|group| checks::name("group", group))?;
-        let is_there = |registry: &State| match &one {
-            Some(group) => find(registry, &namespace, &topic, group).is_ok(),
-            None => registry.topic(&namespace, &topic).is_some(),
-        };
-        let registry = self.store.with(is_there).await?;
-        let record = registry.topic(&namespace, &topic).ok_or_else(|| unknown_topic(&namespace, &topic))?;
-        let groups: Vec<&GroupRecord> = match &one {
-            Some(group) => vec![find(&registry, &namespace, &topic, group)?.1],
-            None => registry.groups_of(TopicId(record.id)).collect(),
-        };
-        let view = self.store.view();
-        let stats = self.stats(caller, record).await;
-        let flow = |group: &GroupRecord| {
-            let described = described_group(&view, group, record, &stats);
-            let lag = described.cursors.iter().map(|cursor| cursor.lag).sum();
-            let consumers = u32::try_from(described.members.len()).unwrap_or(u32::MAX);
-            let mut shards = BTreeMap::<_, Vec<FlowCounts>>::new();
-            for stat in stats.values() {
-                let partition = PartitionId { topic: TopicId(record.id), index: stat.partition };
-                let measured = stat.groups.iter().find(|stat| stat.group == group.id).and_then(|stat| stat.flow);
-                shards.entry(view.shard_of(partition)).or_default().extend(measured);
-            }
-            let shards: Vec<_> = shards.into_values().collect();
-            flow::report(&group.name, &shards, lag, consumers, response_ms)
-        };
-        Ok(groups.into_iter().map(flow).collect())
+    ) -> BoxFuture<'a, Result<Vec<v1::GroupFlow>, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let v1::DescribeFlowRequest { topic, namespace, group, response_ms } = request;
+            checks::topic(&namespace, &topic)?;
+            let one = (!group.is_empty()).then_some(group);
+            one.iter().try_for_each(|group| checks::name("group", group))?;
+            let is_there = |registry: &State| match &one {
+                Some(group) => find(registry, &namespace, &topic, group).is_ok(),
+                None => registry.topic(&namespace, &topic).is_some(),
+            };
+            let registry = self.store.with(is_there).await?;
+            let record = registry.topic(&namespace, &topic).ok_or_else(|| unknown_topic(&namespace, &topic))?;
+            let groups: Vec<&GroupRecord> = match &one {
+                Some(group) => vec![find(&registry, &namespace, &topic, group)?.1],
+                None => registry.groups_of(TopicId(record.id)).collect(),
+            };
+            let view = self.store.view();
+            let stats = self.stats(caller, record).await;
+            let flow = |group: &GroupRecord| {
+                let described = described_group(&view, group, record, &stats);
+                let lag = described.cursors.iter().map(|cursor| cursor.lag).sum();
+                let consumers = u32::try_from(described.members.len()).unwrap_or(u32::MAX);
+                let mut shards = BTreeMap::<_, Vec<FlowCounts>>::new();
+                for stat in stats.values() {
+                    let partition = PartitionId { topic: TopicId(record.id), index: stat.partition };
+                    let measured = stat.groups.iter().find(|stat| stat.group == group.id).and_then(|stat| stat.flow);
+                    shards.entry(view.shard_of(partition)).or_default().extend(measured);
+                }
+                let shards: Vec<_> = shards.into_values().collect();
+                flow::report(&group.name, &shards, lag, consumers, response_ms)
+            };
+            Ok(groups.into_iter().map(flow).collect())
+        })
     }
 
     /// Deletes a group and its cursors.
     ///
     /// # Errors
     /// As for `describe_group`.
-    pub async fn delete_group(&self, caller: &Caller, request: v1::DeleteGroupRequest) -> Result<(), v1::Error> {
-        self.store.settled()?;
-        let v1::DeleteGroupRequest { topic, namespace, group } = request;
-        check(&namespace, &topic, &group)?;
-        let registry = self.store.with(|registry| find(registry, &namespace, &topic, &group).is_ok()).await?;
-        let (record, _) = find(&registry, &namespace, &topic, &group)?;
-        let delete = DeleteGroup { topic: record.id, name: group };
-        self.store.change(caller, Command::DeleteGroup(delete)).await.map(drop)
+    pub fn delete_group<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::DeleteGroupRequest,
+    ) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let v1::DeleteGroupRequest { topic, namespace, group } = request;
+            check(&namespace, &topic, &group)?;
+            let registry = self.store.with(|registry| find(registry, &namespace, &topic, &group).is_ok()).await?;
+            let (record, _) = find(&registry, &namespace, &topic, &group)?;
+            let delete = DeleteGroup { topic: record.id, name: group };
+            self.store.change(caller, Command::DeleteGroup(delete)).await.map(drop)
+        })
     }
 
     /// Creates a group without consumers.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`. `FAILED_PRECONDITION` if the group exists.
-    pub async fn create_group(&self, caller: &Caller, request: v1::CreateGroupRequest) -> Result<v1::Group, v1::Error> {
-        self.store.settled()?;
-        let v1::CreateGroupRequest { topic, namespace, group: name, start, settings } = request;
-        check(&namespace, &topic, &name)?;
-        let start = checks::group_start(start)? as u32;
-        checks::check_accept(settings.as_ref())?;
-        let registry = self.store.read().await?;
-        let record = registry.topic(&namespace, &topic).ok_or_else(|| unknown_topic(&namespace, &topic))?;
-        if registry.group(TopicId(record.id), &name).is_some() {
-            let message = format!(
-                "topic {topic} already has a group {name:?}: configure the group to change its settings; \
+    pub fn create_group<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::CreateGroupRequest,
+    ) -> BoxFuture<'a, Result<v1::Group, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let v1::CreateGroupRequest { topic, namespace, group: name, start, settings } = request;
+            check(&namespace, &topic, &name)?;
+            let start = checks::group_start(start)? as u32;
+            checks::check_accept(settings.as_ref())?;
+            let registry = self.store.read().await?;
+            let record = registry.topic(&namespace, &topic).ok_or_else(|| unknown_topic(&namespace, &topic))?;
+            if registry.group(TopicId(record.id), &name).is_some() {
+                let message = format!(
+                    "topic {topic} already has a group {name:?}: configure the group to change its settings; \
              its start position is unchanged"
-            );
-            return Err(error(ErrorCode::FailedPrecondition, message));
-        }
-        let command = CreateGroup { topic: record.id, name, start, settings, ack_deadline_ms: 0 };
-        match self.store.change(caller, Command::CreateGroup(command)).await? {
-            Outcome::Group(made) => Ok(group(&made, record)),
-            _ => Err(unexpected()),
-        }
+                );
+                return Err(error(ErrorCode::FailedPrecondition, message));
+            }
+            let command = CreateGroup { topic: record.id, name, start, settings, ack_deadline_ms: 0 };
+            match self.store.change(caller, Command::CreateGroup(command)).await? {
+                Outcome::Group(made) => Ok(group(&made, record)),
+                _ => Err(unexpected()),
+            }
+        })
     }
 
     /// Changes a group's settings.
     ///
     /// # Errors
     /// As for `describe_group`.
-    pub async fn configure_group(
-        &self,
-        caller: &Caller,
+    pub fn configure_group<'a>(
+        &'a self,
+        caller: &'a Caller,
         request: v1::ConfigureGroupRequest,
-    ) -> Result<v1::Group, v1::Error> {
-        self.store.settled()?;
-        let v1::ConfigureGroupRequest { topic, namespace, group: name, settings } = request;
-        check(&namespace, &topic, &name)?;
-        checks::check_accept(settings.as_ref())?;
-        let registry = self.store.with(|registry| find(registry, &namespace, &topic, &name).is_ok()).await?;
-        let (record, _) = find(&registry, &namespace, &topic, &name)?;
-        let command = ConfigureGroup { topic: record.id, name, settings };
-        match self.store.change(caller, Command::ConfigureGroup(command)).await? {
-            Outcome::Group(changed) => Ok(group(&changed, record)),
-            _ => Err(unexpected()),
-        }
+    ) -> BoxFuture<'a, Result<v1::Group, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let v1::ConfigureGroupRequest { topic, namespace, group: name, settings } = request;
+            check(&namespace, &topic, &name)?;
+            checks::check_accept(settings.as_ref())?;
+            let registry = self.store.with(|registry| find(registry, &namespace, &topic, &name).is_ok()).await?;
+            let (record, _) = find(&registry, &namespace, &topic, &name)?;
+            let command = ConfigureGroup { topic: record.id, name, settings };
+            match self.store.change(caller, Command::ConfigureGroup(command)).await? {
+                Outcome::Group(changed) => Ok(group(&changed, record)),
+                _ => Err(unexpected()),
+            }
+        })
     }
 
     /// Skips or redelivers events for a group, or retries its dead letters. Returns the number of events affected.
     ///
     /// # Errors
     /// As for `describe_group`, and errors from the partition leaders.
-    pub async fn settle(&self, caller: &Caller, request: v1::SettleEventsRequest) -> Result<u64, v1::Error> {
-        self.store.settled()?;
-        let v1::SettleEventsRequest { topic, namespace, group, .. } = &request;
-        check(namespace, topic, group)?;
-        let registry = self.store.with(|registry| find(registry, namespace, topic, group).is_ok()).await?;
-        let (topic, group) = find(&registry, namespace, topic, group)?;
-        self.store.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &topic.name))?;
-        if request.settlement() == v1::Settlement::RetryParked {
-            return self.retry_parked(caller, topic, group, &request).await;
-        }
-        let settlement = checks::settle_events(&request, topic.partitions)?;
-        if settlement == v1::Settlement::Redeliver {
-            registry.require_release_2("redelivering events")?;
-        }
-        let mut partitions = BTreeMap::<u32, Vec<v1::AckedRange>>::new();
-        for v1::OffsetRange { partition, first, last, .. } in request.ranges {
-            partitions.entry(partition).or_default().push(v1::AckedRange { first, last });
-        }
-        let mut events = 0;
-        for (index, ranges) in partitions {
-            let settle = Settle {
-                topic: topic.id,
-                partition: index,
-                group: group.id,
-                ranges,
-                settlement: settlement.into(),
-                ..Settle::default()
-            };
-            let partition = PartitionId { topic: TopicId(topic.id), index };
-            events += self.owners.settle(caller, partition, settle, CHANGE_TIMEOUT).await?;
-        }
-        Ok(events)
+    pub fn settle<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::SettleEventsRequest,
+    ) -> BoxFuture<'a, Result<u64, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let v1::SettleEventsRequest { topic, namespace, group, .. } = &request;
+            check(namespace, topic, group)?;
+            let registry = self.store.with(|registry| find(registry, namespace, topic, group).is_ok()).await?;
+            let (topic, group) = find(&registry, namespace, topic, group)?;
+            self.store.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &topic.name))?;
+            if request.settlement() == v1::Settlement::RetryParked {
+                return self.retry_parked(caller, topic, group, &request).await;
+            }
+            let settlement = checks::settle_events(&request, topic.partitions)?;
+            if settlement == v1::Settlement::Redeliver {
+                registry.require_release_2("redelivering events")?;
+            }
+            let mut partitions = BTreeMap::<u32, Vec<v1::AckedRange>>::new();
+            for v1::OffsetRange { partition, first, last, .. } in request.ranges {
+                partitions.entry(partition).or_default().push(v1::AckedRange { first, last });
+            }
+            let mut events = 0;
+            for (index, ranges) in partitions {
+                let settle = Settle {
+                    topic: topic.id,
+                    partition: index,
+                    group: group.id,
+                    ranges,
+                    settlement: settlement.into(),
+                    ..Settle::default()
+                };
+                let partition = PartitionId { topic: TopicId(topic.id), index };
+                events += self.owners.settle(caller, partition, settle, CHANGE_TIMEOUT).await?;
+            }
+            Ok(events)
+        })
     }
 }
 

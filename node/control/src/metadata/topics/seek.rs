@@ -4,6 +4,7 @@ use weft_api::error;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_registry::access::Resource;
+use weft_host::BoxFuture;
 use weft_proto::internal::v1::Settle;
 use weft_proto::v1::{self, ErrorCode, Permission, StartAt};
 
@@ -19,33 +20,35 @@ impl TopicAdmin {
     /// # Errors
     /// As for `describe_group`, and `UNKNOWN_PARTITION`. After an error from a partition leader, other partitions may have
     /// moved.
-    pub async fn seek_group(
-        &self,
-        caller: &Caller,
+    pub fn seek_group<'a>(
+        &'a self,
+        caller: &'a Caller,
         request: v1::SeekGroupRequest,
-    ) -> Result<Vec<v1::GroupPosition>, v1::Error> {
-        self.store.settled()?;
-        let v1::SeekGroupRequest { topic, namespace, group, .. } = &request;
-        check(namespace, topic, group)?;
-        let registry = self.store.with(|registry| find(registry, namespace, topic, group).is_ok()).await?;
-        registry.require_level(SEEK_LEVEL)?;
-        let (topic, group) = find(&registry, namespace, topic, group)?;
-        self.store.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &topic.name))?;
-        let (seek, seek_ms) = target(&request)?;
-        if let Some(index) = request.partition.filter(|index| *index >= topic.partitions) {
-            let message =
-                format!("partition {index} does not exist: the topic's partition count is {}", topic.partitions);
-            return Err(error(ErrorCode::UnknownPartition, message));
-        }
-        let partitions = request.partition.map_or(0..topic.partitions, |index| index..index + 1);
-        let one = |index: u32| async move {
-            let settle =
-                Settle { topic: topic.id, partition: index, group: group.id, seek, seek_ms, ..Settle::default() };
-            let partition = PartitionId { topic: TopicId(topic.id), index };
-            let offset = self.owners.settle(caller, partition, settle, CHANGE_TIMEOUT).await?;
-            Ok::<_, v1::Error>(v1::GroupPosition { partition: index, offset })
-        };
-        futures::future::join_all(partitions.map(one)).await.into_iter().collect()
+    ) -> BoxFuture<'a, Result<Vec<v1::GroupPosition>, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let v1::SeekGroupRequest { topic, namespace, group, .. } = &request;
+            check(namespace, topic, group)?;
+            let registry = self.store.with(|registry| find(registry, namespace, topic, group).is_ok()).await?;
+            registry.require_level(SEEK_LEVEL)?;
+            let (topic, group) = find(&registry, namespace, topic, group)?;
+            self.store.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &topic.name))?;
+            let (seek, seek_ms) = target(&request)?;
+            if let Some(index) = request.partition.filter(|index| *index >= topic.partitions) {
+                let message =
+                    format!("partition {index} does not exist: the topic's partition count is {}", topic.partitions);
+                return Err(error(ErrorCode::UnknownPartition, message));
+            }
+            let partitions = request.partition.map_or(0..topic.partitions, |index| index..index + 1);
+            let one = |index: u32| async move {
+                let settle =
+                    Settle { topic: topic.id, partition: index, group: group.id, seek, seek_ms, ..Settle::default() };
+                let partition = PartitionId { topic: TopicId(topic.id), index };
+                let offset = self.owners.settle(caller, partition, settle, CHANGE_TIMEOUT).await?;
+                Ok::<_, v1::Error>(v1::GroupPosition { partition: index, offset })
+            };
+            futures::future::join_all(partitions.map(one)).await.into_iter().collect()
+        })
     }
 }
 
