@@ -19,6 +19,10 @@ pub const RESULT_BYTES_MAX: usize = 4 << 10;
 /// Maximum total size of the results and reasons that a shard keeps for publishers. Beyond it, a result is replaced by
 /// a short notice.
 pub const RESULTS_BYTES_MAX: usize = 2 << 20;
+/// The reason that replaces a result beyond [`RESULTS_BYTES_MAX`].
+const RESULT_DROPPED: &str = "the result was not stored: results_bytes_max is reached";
+// The reason's length counts towards the limit, so replicas of all versions must agree on it.
+const _: () = assert!(RESULT_DROPPED.len() == 55);
 
 /// How long an outcome that its publisher has not fetched is protected from eviction, in log time.
 pub const OUTCOME_KEPT_MS: i64 = 5 * 60_000;
@@ -175,10 +179,7 @@ impl AwaitedEvents {
             };
             let mut outcome = outcome(*offset);
             if self.bytes + outcome.bytes() > RESULTS_BYTES_MAX {
-                // This text is replicated state, and its length counts towards the limit, so all versions must agree on
-                // it.
-                let reason = "what was said has no room: results_bytes_max is reached".to_owned();
-                outcome = GroupOutcome { result: Bytes::new(), reason, ..outcome };
+                outcome = GroupOutcome { result: Bytes::new(), reason: RESULT_DROPPED.to_owned(), ..outcome };
             }
             self.bytes += outcome.bytes();
             *known = outcome;
