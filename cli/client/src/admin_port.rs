@@ -131,9 +131,9 @@ fn host(server: &str) -> Option<ServerName<'static>> {
 pub(crate) mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
+    use weft_cli_base::args::TargetFlags;
 
     use super::*;
-    use weft_cli_base::args::TargetFlags;
 
     /// Starts a server that returns `response` to every request.
     pub(crate) async fn stub_server(response: &'static str) -> SocketAddr {

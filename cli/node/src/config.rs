@@ -195,9 +195,9 @@ fn check_tilde(config: &Config) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use weft_cli_base::args::{self, Cli};
 
     use super::*;
-    use weft_cli_base::args::{self, Cli};
 
     #[test]
     fn json_keeps_the_old_names_of_renamed_keys() {

@@ -47,6 +47,8 @@ pub fn step(registry: &State, record: &OutboxRecord) -> Step {
 
 #[cfg(test)]
 mod tests {
+    use weft_cluster_base::ids::LogPosition;
+    use weft_cluster_registry::registry;
     use weft_proto::internal::v1::registry_command::Command;
     use weft_proto::internal::v1::registry_outcome::Outcome;
     use weft_proto::internal::v1::{
@@ -54,8 +56,6 @@ mod tests {
     };
 
     use super::*;
-    use weft_cluster_base::ids::LogPosition;
-    use weft_cluster_registry::registry;
 
     /// A registry after some commands, in a cluster of one node.
     fn after(commands: &[Command]) -> State {

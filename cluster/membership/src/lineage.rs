@@ -92,9 +92,9 @@ impl From<wire::Lineage> for Lineage {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use weft_cluster_base::ids::Generation;
 
     use super::*;
-    use weft_cluster_base::ids::Generation;
 
     fn start(generation: u64, branch: u64) -> Start {
         Start { generation: Generation(generation), id: generation * 10 + branch }

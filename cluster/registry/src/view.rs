@@ -204,11 +204,11 @@ impl ClusterView {
 
 #[cfg(test)]
 mod tests {
+    use weft_cluster_base::ids::TopicId;
     use weft_proto::internal::v1::{RegistryState, ReplicaRecord, ShardRecord};
 
     use super::*;
     use crate::operate::{Leader, may_remove, summary};
-    use weft_cluster_base::ids::TopicId;
 
     fn view() -> ClusterView {
         let node = |id, name: &str, registry_replica_id| NodeRecord {

@@ -157,13 +157,13 @@ fn exceeded(namespace: &str, limit: &str, (max, unit): (u64, &str), wait: Durati
 mod tests {
     use std::sync::Arc;
 
-    use weft_proto::internal::v1::RegistryState;
-
-    use super::*;
     use weft_cluster_base::connections::Connections;
     use weft_cluster_base::ids::NodeId;
     use weft_cluster_base::testing::origin;
     use weft_cluster_registry::registry::State;
+    use weft_proto::internal::v1::RegistryState;
+
+    use super::*;
 
     /// Returns the view of a single node whose namespace `shop` has this quota and usage.
     fn view(quota: Quota, stored_bytes: u64) -> ClusterView {

@@ -14,7 +14,7 @@ use crate::report::Report;
 
 /// Runs a probe until it is served or rejected. If it is served, returns a future of its final outcome.
 pub(super) async fn start_probe(operation: Operation, probe: Probe) -> Result<BoxFuture<'static, Outcome>, Outcome> {
-    let mut inside = (operation.probe)(probe.clone()).map(Outcome::of).boxed();
+    let mut inside = (operation.run)(probe.clone()).map(Outcome::of).boxed();
     tokio::select! {
         biased;
         () = probe.served() => Ok(inside),

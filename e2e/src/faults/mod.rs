@@ -125,7 +125,7 @@ pub(crate) struct Args {
     group: Option<Group>,
 }
 
-fn named() -> clap::builder::PossibleValuesParser {
+fn check_names() -> clap::builder::PossibleValuesParser {
     [CONCURRENT, EXCLUSIVE, LONG].concat().into_iter().map(|(name, _)| name).collect::<Vec<_>>().into()
 }
 

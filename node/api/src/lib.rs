@@ -25,13 +25,14 @@ pub mod reflection;
 mod status;
 mod write_timeout;
 
+use weft_cluster_base::caller::Caller;
+
 pub use heartbeat::{HEARTBEAT_MS_MAX, HEARTBEAT_MS_MIN, HeartbeatTimer, WithHeartbeats};
 pub use pagination::{Listed, paginate};
 pub use problem::Problem;
 pub use protocol_error::ProtocolError;
 pub use status::{DOMAIN, from_reflection_message, from_status};
 pub use status::{status, to_reflection_message};
-use weft_cluster_base::caller::Caller;
 pub use weft_cluster_base::errors::over;
 pub use weft_cluster_base::errors::{code_of, error, reason, retry_name, row_of};
 pub use write_timeout::WriteTimeoutWaiver;

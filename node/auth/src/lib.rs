@@ -39,7 +39,7 @@ use weft_cluster_base::ids::Millis;
 use weft_cluster_registry::access::{self, Token, is_token};
 use weft_cluster_registry::registry::{ADMIN, check_principal, names};
 use weft_cluster_registry::view::ClusterView;
-use weft_host::{BoxFuture, Disk, InvalidSetting};
+use weft_host::{BoxFuture, Disk, Host, InvalidSetting};
 use weft_proto::internal::v1::TokenRecord;
 use weft_proto::v1::{Error, ErrorCode};
 
@@ -318,7 +318,7 @@ impl Authenticator {
 pub fn new_token(host: &dyn Host) -> String {
     let mut secret = [0; 32];
     host.entropy(&mut secret);
-    weft_cluster_registry::access::Token::write(host.random_id(), &secret)
+    Token::write(host.random_id(), &secret)
 }
 
 #[cfg(test)]

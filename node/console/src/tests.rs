@@ -282,7 +282,7 @@ async fn rejects_cross_site_posts() {
 #[tokio::test]
 async fn sign_in_grants_permissions_of_token() {
     let mut fake = FakeBackend::new(false);
-    fake.visitor = Visitor::Anonymous;
+    fake.visitor = Viewer::Anonymous;
     let fake = Arc::new(fake);
     let shut = get(&fake, "/topics?namespace=eu").await;
     assert_eq!(shut.status, StatusCode::UNAUTHORIZED);
@@ -368,7 +368,7 @@ async fn live_page_streams_changes_up_to_stream_limit() {
 #[tokio::test]
 async fn live_updates_require_authorization() {
     let mut fake = FakeBackend::new(false);
-    fake.visitor = Visitor::Anonymous;
+    fake.visitor = Viewer::Anonymous;
     let request = Request::get("/console/topics").header("accept", "text/event-stream").header("host", "127.0.0.1");
     let request = request.body(Full::<Bytes>::default()).unwrap();
     let response = Console::new(Arc::new(fake), Vec::new()).respond(request, FROM, CancellationToken::new()).await;

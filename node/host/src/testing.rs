@@ -9,9 +9,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
 use weft_cluster_base::ids::Millis;
-
 use weft_common::rng::SeededRng;
 
 use super::blocking::assert_may_block;

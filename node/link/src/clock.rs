@@ -4,10 +4,10 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-
-use tokio::time::{Instant, sleep};
 use weft_cluster_base::ids::{Millis, NodeId};
 use weft_cluster_membership::clock::{ClockCheck, Clocks};
+
+use tokio::time::{Instant, sleep};
 
 use super::peers::Link;
 use super::{Inner, Links};

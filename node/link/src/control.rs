@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use prost::Message;
 use weft_cluster_base::ids::NodeId;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::{ControlRequest, ControlResponse, control_request, control_response};

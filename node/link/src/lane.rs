@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use weft_cluster_base::ids::NodeId;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prometheus_client::metrics::gauge::Gauge;
@@ -18,7 +19,6 @@ use quinn::Connection;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use weft_cluster_base::ids::NodeId;
 use weft_host::Stage;
 
 use super::frame::{COPIED_BYTES_MAX, FrameReader, StreamError};

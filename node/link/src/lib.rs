@@ -31,13 +31,13 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use weft_cluster_base::ids::{Generation, NodeId, Start};
+use weft_cluster_membership::lineage::Lineage;
+use weft_common::rng::SeededRng;
 
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use weft_cluster_base::ids::{Generation, NodeId, Start};
-use weft_cluster_membership::lineage::Lineage;
-use weft_common::rng::SeededRng;
 
 use weft_host::{BoxFuture, Host, Tasks, Workers};
 use weft_tls::{Certificate, Credentials};

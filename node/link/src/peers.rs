@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use weft_cluster_base::ids::NodeId;
 
 use prometheus_client::metrics::counter::Counter;
 use quinn::{Connection, VarInt};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use weft_cluster_base::ids::NodeId;
 
 use super::lane::LaneClient;
 use super::metrics::PeerLabel;

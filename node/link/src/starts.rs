@@ -4,10 +4,10 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-
-use tokio::sync::{SetOnce, watch};
 use weft_cluster_base::ids::{NodeId, Start};
 use weft_cluster_membership::lineage::Lineage;
+
+use tokio::sync::{SetOnce, watch};
 
 use super::peers::{Refusal, code};
 use super::{Inner, Peer};

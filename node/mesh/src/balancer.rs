@@ -4,12 +4,12 @@ use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-
-use prometheus_client::metrics::counter::Counter;
 use weft_cluster_base::ids::{InstanceId, NodeId};
 use weft_cluster_registry::registry::Service;
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route::{self, Budget, Subsets};
+
+use prometheus_client::metrics::counter::Counter;
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::Error;
 

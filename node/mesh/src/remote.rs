@@ -3,13 +3,13 @@
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::pin::pin;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::{InstanceId, NodeId};
 
 use bytes::Bytes;
 use prost::Message;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use weft_cluster_base::caller::Caller;
-use weft_cluster_base::ids::{InstanceId, NodeId};
 use weft_link::{Lane, LinkError, LinkStream};
 use weft_proto::internal::v1::{CallAnswer, CallWhole, InstanceRecord, SlotRoute, call_answer};
 use weft_proto::v1::ErrorCode;

@@ -1,7 +1,6 @@
 //! Dispatches each kind of control request to the component that handles it.
 
 use bytes::Bytes;
-use prost::Message;
 use weft_api::error;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{InstanceId, Millis, NodeId, PartitionId, RaftGroup, TopicId};

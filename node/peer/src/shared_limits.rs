@@ -186,7 +186,6 @@ impl ShareMetrics {
 
 #[cfg(test)]
 mod tests {
-    use prost::Message;
     use weft_proto::internal::v1::{ControlRequest, ControlResponse, LimitDemand};
 
     use super::*;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use weft_cluster_base::ids::{LogPosition, NodeId};
 use weft_host::BoxFuture;
 
-use super::{PinnedSnapshot, SnapshotManifest, StateMachine};
+use super::{EncodedManifest, PinnedSnapshot, StateMachine};
 
 /// A value returned by a state machine. An enum would have to name the registry's and the shards' types, which depend
 /// on this crate, and a type parameter would compile openraft once per kind of state machine.
@@ -28,7 +28,7 @@ pub trait AnyMachine: Send {
         from: NodeId,
         at: LogPosition,
         membership: Bytes,
-        manifest: SnapshotManifest,
+        manifest: EncodedManifest,
     ) -> BoxFuture<'static, io::Result<ErasedValue>>;
     fn install(&mut self, at: LogPosition, staged: ErasedValue) -> BoxFuture<'_, io::Result<()>>;
 }
@@ -67,7 +67,7 @@ impl<M: StateMachine> AnyMachine for M {
         from: NodeId,
         at: LogPosition,
         membership: Bytes,
-        manifest: SnapshotManifest,
+        manifest: EncodedManifest,
     ) -> BoxFuture<'static, io::Result<ErasedValue>> {
         let staging = StateMachine::stage(self, from, at, membership, manifest);
         Box::pin(async move { Ok(Box::new(staging.await?) as ErasedValue) })

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use weft_cluster_base::ids::{LogPosition, NodeId, RaftGroup};
 
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use weft_cluster_base::ids::{LogPosition, NodeId, RaftGroup};
 use weft_host::{BoxFuture, Host, Stage, Tasks, Workers};
 use weft_link::{FrameParts as Frame, Links};
 use weft_storage::{GroupLog, RecoveredGroup, Storage};

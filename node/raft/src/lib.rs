@@ -73,13 +73,13 @@ pub use types::Command;
 /// The small part of a snapshot that is sent in the Raft message. The files that it lists are fetched over bulk
 /// streams.
 #[derive(Clone, Debug)]
-pub struct SnapshotManifest {
+pub struct EncodedManifest {
     /// Opaque bytes, defined by the state machine.
     pub bytes: Bytes,
 }
 
 /// A snapshot on the sending node: its position, its manifest, and a guard that pins its files.
-pub type PinnedSnapshot = (LogPosition, SnapshotManifest, Box<dyn Send + Sync>);
+pub type PinnedSnapshot = (LogPosition, EncodedManifest, Box<dyn Send + Sync>);
 
 /// The state of one group, driven by its log. Calls are never concurrent. No method may touch the disk directly: disk
 /// work belongs in the returned futures.
@@ -116,7 +116,7 @@ pub trait StateMachine: Send + 'static {
         from: NodeId,
         at: LogPosition,
         membership: Bytes,
-        manifest: SnapshotManifest,
+        manifest: EncodedManifest,
     ) -> BoxFuture<'static, io::Result<Self::Staged>>;
     /// Replaces the state, which is older than `at`, with the staged snapshot. Durable on return.
     fn install(&mut self, at: LogPosition, staged: Self::Staged) -> BoxFuture<'_, io::Result<()>>;

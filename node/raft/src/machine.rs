@@ -14,13 +14,13 @@ use weft_cluster_base::ids::NodeId;
 use super::any::{AnyMachine, ErasedValue as Staged};
 use super::convert::{log_id, position, stored_from_bytes, stored_to_bytes};
 use super::types::{LogId, Response, SnapshotMeta, StoredMembership, TypeConfig};
-use super::{Metrics, SnapshotManifest};
+use super::{EncodedManifest, Metrics};
 use weft_host::{BoxFuture, Host, Stage, Tasks};
 
 /// The snapshot data that is passed through openraft.
 pub(super) struct Snapshot {
     /// The manifest, on the sending node.
-    pub(super) manifest: SnapshotManifest,
+    pub(super) manifest: EncodedManifest,
     /// Pins the files on the sending node.
     pin: Option<Box<dyn Send + Sync>>,
     /// The received snapshot, on the receiving node. `None` if the state machine already has this state.
@@ -30,7 +30,7 @@ pub(super) struct Snapshot {
 impl Snapshot {
     /// An empty snapshot that only marks a position which the state machine has already reached.
     fn marker() -> Snapshot {
-        Snapshot { manifest: SnapshotManifest { bytes: bytes::Bytes::new() }, pin: None, staged: None }
+        Snapshot { manifest: EncodedManifest { bytes: bytes::Bytes::new() }, pin: None, staged: None }
     }
 
     /// Whether there is nothing to send.
@@ -125,7 +125,7 @@ impl Machine {
         &self,
         from: NodeId,
         meta: &SnapshotMeta,
-        manifest: SnapshotManifest,
+        manifest: EncodedManifest,
     ) -> io::Result<Snapshot> {
         let Some(at) = meta.last_log_id.as_ref().map(position) else { return Ok(Snapshot::marker()) };
         let staged = {
@@ -346,13 +346,7 @@ mod tests {
         fn snapshot(&self) -> BoxFuture<'static, io::Result<PinnedSnapshot>> {
             Box::pin(async { Err(io::ErrorKind::StorageFull.into()) })
         }
-        fn stage(
-            &self,
-            _: NodeId,
-            _: LogPosition,
-            _: Bytes,
-            _: SnapshotManifest,
-        ) -> BoxFuture<'static, io::Result<()>> {
+        fn stage(&self, _: NodeId, _: LogPosition, _: Bytes, _: EncodedManifest) -> BoxFuture<'static, io::Result<()>> {
             unreachable!("the tests send no snapshot")
         }
         fn install(&mut self, _: LogPosition, (): ()) -> BoxFuture<'_, io::Result<()>> {

@@ -13,7 +13,7 @@ use weft_proto::internal::v1::raft_request::Request;
 use weft_proto::internal::v1::raft_response::Response;
 
 use super::types::{Append, LogId, TypeConfig, command_bytes};
-use super::{RaftGroups, RaftReplica, SnapshotManifest, convert, quiescence};
+use super::{EncodedManifest, RaftGroups, RaftReplica, convert, quiescence};
 use weft_link::FrameParts;
 use weft_storage::LogState;
 
@@ -233,7 +233,7 @@ async fn install(
     let meta = convert::meta_from_wire(meta)?;
     check_leader_consistency(groups, group, group.applied(), vote.leader_id.term, meta.last_log_id.iter())
         .map_err(io::Error::other)?;
-    let snapshot = group.inner.machine.stage(from, &meta, SnapshotManifest { bytes: request.manifest }).await?;
+    let snapshot = group.inner.machine.stage(from, &meta, EncodedManifest { bytes: request.manifest }).await?;
     let snapshot = openraft::Snapshot { meta, snapshot };
     let response = group.inner.raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
     if response.vote == vote {

@@ -6,6 +6,7 @@ use std::fmt;
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use weft_cluster_base::ids::NodeId;
 
 use bytes::{Buf, Bytes};
 use openraft::{AsyncRuntime, EntryPayload, OptionalSend};
@@ -13,7 +14,6 @@ use openraft_rt_tokio::TokioRuntime;
 use prost::Message;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use weft_cluster_base::ids::NodeId;
 
 use super::any::ErasedValue;
 use super::ticks;

@@ -3,16 +3,16 @@
 use parking_lot::Mutex;
 use std::io;
 use std::sync::{Arc, OnceLock};
+use weft_cluster_base::ids::{LogPosition, NodeId};
+use weft_cluster_registry::registry::State;
 
 use bytes::Bytes;
 use prost::Message;
-use weft_cluster_base::ids::{LogPosition, NodeId};
-use weft_cluster_registry::registry::State;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::{
     RegistryCheckpoint, RegistryEntry, RegistryOutcome, RegistryState, StoredMembership, WatchEntry,
 };
-use weft_raft::{PinnedSnapshot, RaftReplica, SnapshotManifest, StateMachine};
+use weft_raft::{EncodedManifest, PinnedSnapshot, RaftReplica, StateMachine};
 use weft_storage::{Checkpointed, Extents, FULL_PAUSE, FrozenReplica, Storage, is_full};
 
 use super::RegistryHandle;
@@ -148,7 +148,7 @@ impl StateMachine for RegistryReplica {
         let state = self.context.with(|inner| inner.state.clone());
         Box::pin(async move {
             let at = state.applied().ok_or_else(|| invalid("there is no state to snapshot"))?;
-            let manifest = SnapshotManifest { bytes: state.to_proto().encode_to_vec().into() };
+            let manifest = EncodedManifest { bytes: state.to_proto().encode_to_vec().into() };
             Ok((at, manifest, Box::new(()) as Box<dyn Send + Sync>))
         })
     }
@@ -158,7 +158,7 @@ impl StateMachine for RegistryReplica {
         _from: NodeId,
         at: LogPosition,
         membership: Bytes,
-        manifest: SnapshotManifest,
+        manifest: EncodedManifest,
     ) -> BoxFuture<'static, io::Result<ReceivedSnapshot>> {
         Box::pin(async move {
             let state = RegistryState::decode(manifest.bytes).map_err(invalid)?;

@@ -4,12 +4,12 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-
-use tokio::sync::{Semaphore, watch};
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{Generation, NodeId};
 use weft_cluster_registry::registry::{State, start_of};
 use weft_cluster_registry::view::{ClusterView, Member};
+
+use tokio::sync::{Semaphore, watch};
 use weft_host::{Host, Tasks};
 use weft_link::Links;
 use weft_proto::internal::v1::NodeRecord;

@@ -6,8 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-
-use tokio::time::Instant;
 use weft_cluster_base::ids::{NodeId, RaftGroup, ShardId};
 use weft_cluster_control::reconcile::{
     Absences, GroupBootstrap, RegistryMembership, Repair, Repairs, Successions, has_quorum_without, is_left_over,
@@ -16,6 +14,8 @@ use weft_cluster_control::reconcile::{
 use weft_cluster_registry::placement::{Membership, Move, next_move};
 use weft_cluster_registry::registry::{self, State};
 use weft_cluster_registry::view::ClusterView;
+
+use tokio::time::Instant;
 use weft_host::instants::interval;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{PlannedShard, ReplaceReplica, SeatsTaken, ShardMoved};

@@ -13,7 +13,7 @@ use weft_proto::internal::v1::{
     GroupStat, PartitionStat, SegmentFile, ShardEntry, ShardState, SnapshotManifest, StoredMembership,
 };
 use weft_proto::v1::AckedRange;
-use weft_raft::{PinnedSnapshot, SnapshotManifest, StateMachine};
+use weft_raft::{EncodedManifest, PinnedSnapshot, StateMachine};
 use weft_storage::{Checkpointed, FrozenReplica, SegmentInfo, Segments, Staging};
 
 use super::fetch::fetch_file;
@@ -109,7 +109,7 @@ impl ReceivedSnapshot {
         replica: Arc<ShardReplica>,
         from: NodeId,
         at: LogPosition,
-        manifest: SnapshotManifest,
+        manifest: EncodedManifest,
     ) -> io::Result<ReceivedSnapshot> {
         let shard = replica.shard;
         let group = RaftGroup::of(replica.shard);
@@ -203,7 +203,7 @@ impl StateMachine for Machine {
             let (files, pin) = segments.manifest(extents).await?;
             let segments = files.iter().map(file).collect();
             let bytes = SnapshotManifest { state: state.encode_to_vec().into(), segments }.encode_to_vec().into();
-            Ok((at, SnapshotManifest { bytes }, pin))
+            Ok((at, EncodedManifest { bytes }, pin))
         })
     }
 
@@ -212,7 +212,7 @@ impl StateMachine for Machine {
         from: NodeId,
         at: LogPosition,
         membership: Bytes,
-        manifest: SnapshotManifest,
+        manifest: EncodedManifest,
     ) -> BoxFuture<'static, io::Result<ReceivedSnapshot>> {
         let replica = self.replica.clone();
         Box::pin(async move {

@@ -6,11 +6,11 @@
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
+use weft_cluster_base::ids::PartitionId;
+use weft_cluster_events::shard::{Appended, Refusal};
 
 use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
-use weft_cluster_base::ids::PartitionId;
-use weft_cluster_events::shard::{Appended, Refusal};
 use weft_proto::internal::v1::{
     AckCommand, Awaited, KafkaGroupCommand, KafkaGroupError, OutboxRoute, OutboxSent, RestoreCommand, Skipped,
     TimedCommands, TrimPartition,

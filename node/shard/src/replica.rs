@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use weft_cluster_base::ids::{Epoch, LogPosition, Millis, Offset, PartitionId, ShardId};
+use weft_cluster_events::rejections;
+use weft_cluster_events::shard::State;
 
 use bytes::Bytes;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use weft_batch::Header;
-use weft_cluster_base::ids::{Epoch, LogPosition, Millis, Offset, PartitionId, ShardId};
-use weft_cluster_events::rejections;
-use weft_cluster_events::shard::State;
 use weft_proto::internal::v1::HandledTold;
 use weft_raft::{Leadership, RaftReplica};
 use weft_storage::Segments;

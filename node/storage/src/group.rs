@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use weft_cluster_base::ids::{LogPosition, RaftGroup};
 
 use bytes::Bytes;
-use weft_cluster_base::ids::{LogPosition, RaftGroup};
 
 use super::envelope::invalid;
 use super::frame::{JournalPosition, Kind, Record, SOME, VOTE_COMMITTED, VOTED_FOR};

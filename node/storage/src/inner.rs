@@ -6,11 +6,11 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use weft_cluster_base::ids::{NodeId, RaftGroup, Start};
+use weft_cluster_membership::lineage::Lineage;
 
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
-use weft_cluster_base::ids::{NodeId, RaftGroup, Start};
-use weft_cluster_membership::lineage::Lineage;
 
 use super::checkpoint::{self, Checkpoints};
 use super::files::Files;

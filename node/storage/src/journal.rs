@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use weft_cluster_base::ids::LogPosition;
 
 use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use weft_cluster_base::ids::LogPosition;
 use weft_host::Stage;
 
 use super::frame::{Encoder, JournalPosition, Kind, Record, frame_bytes, payload_start};

@@ -5,10 +5,10 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use weft_cluster_base::ids::{Offset, PartitionId};
 
 use bytes::Bytes;
 use weft_batch::{HEADER_BYTES, Header};
-use weft_cluster_base::ids::{Offset, PartitionId};
 
 use super::SegmentInfo;
 use super::envelope::invalid;

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use weft_cluster_base::ids::{Offset, PartitionId};
+use weft_cluster_base::retention;
 
 use bytes::Bytes;
 use weft_batch::{HEADER_BYTES, Header};
-use weft_cluster_base::ids::{Offset, PartitionId};
-use weft_cluster_base::retention;
 
 use super::envelope::invalid;
 use super::files::Files;

@@ -156,7 +156,7 @@ fn stalled_consumer_delays_only_its_own_events() {
     for entry in &verdict.history {
         match entry.what {
             HistoryEvent::PublishOk { partition, offset, .. } => {
-                drop(stored.entry((partition, offset)).or_insert(at(entry)))
+                stored.entry((partition, offset)).or_insert(at(entry));
             }
             HistoryEvent::Delivered { partition, offset, .. } => {
                 waits.extend(stored.get(&(partition, offset)).map(|stored| at(entry).saturating_sub(*stored)));

@@ -7,14 +7,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Arg, Args, Subcommand, ValueEnum};
-use weft_sdk::ThriftInstance;
+use weft_api::checks::{check_kind, thrift};
 use weft_sdk::health_check::Kind;
+use weft_sdk::{Balance, ThriftInstance};
 
 pub use policy::{PolicyFlags, PolicySection, Switch};
 pub use traffic::{FaultService, MirrorService, PolicyScope, RouteService, SplitService};
 
 use super::parse_time;
-use weft_api::checks::{check_kind, thrift};
 
 #[derive(Debug, Subcommand)]
 pub enum Service {
@@ -214,6 +214,19 @@ pub enum BalanceBy {
     Keyed,
     /// Give each key exactly one owning instance at a time. Every call needs a key.
     Owned,
+}
+
+impl From<BalanceBy> for Balance {
+    fn from(by: BalanceBy) -> Balance {
+        match by {
+            BalanceBy::LeastRequest => Balance::LeastRequest,
+            BalanceBy::RoundRobin => Balance::RoundRobin,
+            BalanceBy::Random => Balance::Random,
+            BalanceBy::Weighted => Balance::Weighted,
+            BalanceBy::Keyed => Balance::Keyed,
+            BalanceBy::Owned => Balance::Owned,
+        }
+    }
 }
 
 fn parse_pair(text: &str) -> Result<(String, String), String> {

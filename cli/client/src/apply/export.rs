@@ -13,7 +13,7 @@ use weft_declarative::{Entries, Setting, Value, render_document, to_json};
 use super::resource::{KINDS, ROLES, kind_keys};
 use super::snapshot::{Scope, Snapshot};
 
-pub(crate) async fn run(args: Export, target: &Target, output: &mut Output) -> Result<(), Failure> {
+pub async fn run(args: Export, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let is_selected = |key: &&str| args.kinds.is_empty() || args.kinds.iter().any(|kind| kind == key);
     let kinds: BTreeSet<&str> = kind_keys().into_iter().filter(is_selected).collect();
     let namespace = if args.all_namespaces { names::ALL_NAMESPACES } else { &target.namespace };

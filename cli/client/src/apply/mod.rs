@@ -21,11 +21,12 @@ mod snapshot;
 mod tests;
 mod topics;
 
-pub use self::export::run as export;
 use weft_cli_base::args::Apply;
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::Output;
 use weft_cli_base::server::Target;
+
+pub use self::export::run as export;
 
 use self::manifest::Manifest;
 use self::plan::Plan;

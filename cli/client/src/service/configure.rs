@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use weft_cli_base::args::{BalanceBy, ConfigureService};
+use weft_cli_base::args::ConfigureService;
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::Output;
 use weft_cli_base::server::Target;
@@ -97,19 +97,6 @@ fn changed(present: Vec<String>, add: &[String], remove: &[String]) -> Result<Ve
         }
     }
     Ok(methods)
-}
-
-impl From<BalanceBy> for Balance {
-    fn from(by: BalanceBy) -> Balance {
-        match by {
-            BalanceBy::LeastRequest => Balance::LeastRequest,
-            BalanceBy::RoundRobin => Balance::RoundRobin,
-            BalanceBy::Random => Balance::Random,
-            BalanceBy::Weighted => Balance::Weighted,
-            BalanceBy::Keyed => Balance::Keyed,
-            BalanceBy::Owned => Balance::Owned,
-        }
-    }
 }
 
 /// Summarises the settings other than policies in one line.

@@ -71,9 +71,10 @@ async fn confirm(target: &Target, entry: &str) -> Result<(), Unconfirmed> {
 
 #[cfg(test)]
 mod tests {
+    use weft_cli_base::args::TargetFlags;
+
     use super::*;
     use crate::demo;
-    use weft_cli_base::args::TargetFlags;
 
     fn target(address: std::net::SocketAddr) -> Target {
         Target::new(TargetFlags { server: vec![address.to_string()], ..TargetFlags::default() })

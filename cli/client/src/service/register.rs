@@ -138,10 +138,10 @@ fn builder(client: &Client, register: &RegisterService) -> Result<InstanceBuilde
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use weft_cli_base::args::{self, Cli};
     use weft_sdk::health_check::Kind;
 
     use super::*;
-    use weft_cli_base::args::{self, Cli};
 
     #[test]
     fn reports_instance_health() {

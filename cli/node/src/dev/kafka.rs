@@ -53,9 +53,9 @@ fn is_free(port: u16) -> bool {
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use weft_cli_base::args::{Cli, Command};
 
     use super::*;
-    use weft_cli_base::args::{Cli, Command};
 
     fn ports_of(flag: &str, port: u16) -> Result<Vec<u16>, Failure> {
         let cli = Cli::parse_from(["weft", "dev", "--nodes", "1", flag, &port.to_string()]);

@@ -52,11 +52,12 @@ mod window;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use weft_cluster_base::ids::Epoch;
+
 pub use dispatcher::Dispatcher;
 pub use weft_cluster_registry::group_config::{ASIDE_EVENTS_MAX, Config, LOOKAHEAD_EVENTS_MAX};
 
 use crate::shard::Cursor;
-use weft_cluster_base::ids::Epoch;
 
 /// Maximum unused credit of one consumer, in events. Credit beyond it is discarded.
 pub const CREDIT_MAX: u64 = 1_000_000;

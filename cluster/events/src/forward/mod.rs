@@ -13,14 +13,14 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use weft_batch::Producer;
+use weft_cluster_base::ids::NodeId;
+use weft_cluster_registry::view::Owner;
+use weft_common::Backoff;
 use weft_proto::v1::{Ack, Error, Receipt};
 
 pub use window::Window;
 
 use crate::shard::PRODUCER_BATCHES_KEPT;
-use weft_cluster_base::ids::NodeId;
-use weft_cluster_registry::view::Owner;
-use weft_common::Backoff;
 
 /// Maximum span from the oldest batch without a result to the newest one sent, including completed batches in between.
 /// A shard remembers this many batches per producer, so it recognizes any retry.

@@ -15,6 +15,9 @@ mod membership;
 mod offsets;
 mod store;
 
+use weft_cluster_base::hashing::shard_of_hash;
+use weft_cluster_base::ids::ShardId;
+use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::{KafkaGroupError, KafkaGroupResponse};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -23,10 +26,6 @@ pub use limits::{
     GROUP_ID_BYTES_MAX, GROUPS_MAX, MEMBERS_BYTES_MAX, MEMBERS_MAX, OFFSET_METADATA_BYTES_MAX, OFFSETS_BYTES_MAX,
 };
 pub use store::GroupStore;
-
-use weft_cluster_base::hashing::shard_of_hash;
-use weft_cluster_base::ids::ShardId;
-use weft_cluster_registry::view::ClusterView;
 
 /// Identifies a group in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -9,12 +9,11 @@ mod tests;
 use std::collections::BTreeMap;
 
 use weft_batch::{Batch, BatchError};
+use weft_cluster_base::ids::Offset;
+use weft_cluster_base::retention::compaction::Keyed;
 use xxhash_rust::xxh3::xxh3_128;
 
 pub use condition::{CONDITION_FAILED_MESSAGE, check_conditional, check_keyed_topic, holds};
-
-use weft_cluster_base::ids::Offset;
-use weft_cluster_base::retention::compaction::Keyed;
 
 /// The memory that one key is accounted with, in bytes: its hash, its offset and its share of a tree node.
 pub const KEY_BYTES: usize = 48;

@@ -5,12 +5,11 @@
 
 mod when;
 
+use weft_cluster_base::ids::Millis;
 use weft_proto::internal::v1::ScheduleRecord;
 use weft_proto::v1::{CatchUp, Event, Schedule};
 
 pub use when::{When, WhenError};
-
-use weft_cluster_base::ids::Millis;
 
 /// A tick that is this late counts as missed, and `CatchUp` applies. Longer than any failover.
 pub const MISSED_AFTER_MS: i64 = 10_000;

@@ -59,6 +59,7 @@ mod trim;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weft_cluster_base::ids::{Epoch, GroupId, LogPosition, Millis, PartitionId, TopicId};
 use weft_proto::internal::v1::{
     AckCommand, DropGroup, OutboxRecord, PutGroup, PutPartition, RestoreState, ShardEntry, StoredMembership,
 };
@@ -86,7 +87,6 @@ pub use snapshot::StateError;
 
 use crate::kafka_group::GroupStore;
 use seen::SeenIds;
-use weft_cluster_base::ids::{Epoch, GroupId, LogPosition, Millis, PartitionId, TopicId};
 
 /// Maximum number of remembered deleted topics, which a late `PutPartition` must not recreate. The lowest IDs are
 /// evicted first.

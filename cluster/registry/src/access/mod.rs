@@ -9,6 +9,10 @@ mod token;
 
 use std::fmt;
 
+use weft_cluster_base::caller::{ANONYMOUS, Caller, Credential};
+use weft_cluster_base::errors::error;
+use weft_cluster_base::filter::glob;
+use weft_cluster_base::ids::Millis;
 use weft_proto::internal::v1::TokenRecord;
 use weft_proto::v1::{Error, ErrorCode, Permission, Role};
 
@@ -19,10 +23,6 @@ pub use token::{Token, is_token, without_secrets};
 use crate::registry::names::{namespace_or_default, shown};
 use crate::registry::{ADMIN, State};
 use crate::view::ClusterView;
-use weft_cluster_base::caller::{ANONYMOUS, Caller, Credential};
-use weft_cluster_base::errors::error;
-use weft_cluster_base::filter::glob;
-use weft_cluster_base::ids::Millis;
 
 /// The prefix of a group's name in a grant.
 pub const GROUP: &str = "group:";

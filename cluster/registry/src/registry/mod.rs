@@ -43,6 +43,9 @@ mod webhook;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet, Vector};
+use weft_cluster_base::ids::{
+    GroupId, InstanceId, LogPosition, Millis, NodeId, PartitionId, RaftGroup, ScheduleId, ShardId, TopicId,
+};
 use weft_proto::internal::v1::{
     GroupRecord, InstanceRecord, KafkaBrokerRecord, NodeRecord, ObserverRecord, ProducerRecord, QuotaRecord,
     ScheduleRecord, SchemaRecord, ShardRecord, SlotTable, TokenRecord, TopicRecord,
@@ -64,10 +67,6 @@ pub use services::{
 pub(crate) use shards::rebuilding_node;
 pub use slots::SlotSettings;
 pub use webhook::{Webhook, WebhookError};
-
-use weft_cluster_base::ids::{
-    GroupId, InstanceId, LogPosition, Millis, NodeId, PartitionId, RaftGroup, ScheduleId, ShardId, TopicId,
-};
 
 /// The registry's whole state.
 ///

@@ -9,6 +9,8 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
+use weft_cluster_base::errors::error;
+use weft_cluster_base::ids::{InstanceId, NodeId};
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{
     InstanceHealth, InstanceRecord, PutInstance, RehomeInstances, RemoveInstance, ServiceRecord,
@@ -22,8 +24,6 @@ pub use policies::{POLICIES_BYTES_MAX, SUBSETS_MAX, check_subsets, is_same_metho
 use super::apply::{CommandResult, DONE, failed_precondition, full};
 use super::limits::{GRPC_SERVICES_MAX, INSTANCES_MAX, INSTANCES_PER_SERVICE_MAX, SERVICES_MAX};
 use super::{State, names};
-use weft_cluster_base::errors::error;
-use weft_cluster_base::ids::{InstanceId, NodeId};
 
 /// A service with the ids of its instances.
 #[derive(Clone, Debug, PartialEq)]

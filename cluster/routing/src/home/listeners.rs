@@ -46,9 +46,10 @@ mod tests {
     use std::collections::BTreeMap;
     use std::sync::Arc;
 
-    use super::*;
     use weft_cluster_base::ids::{Generation, NodeId};
     use weft_cluster_registry::view::Member;
+
+    use super::*;
 
     fn view() -> ClusterView {
         let member = |id, client: &str, state| Member {

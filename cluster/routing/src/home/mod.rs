@@ -12,15 +12,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use weft_cluster_base::ids::{InstanceId, Millis};
+use weft_common::Backoff;
 use weft_proto::internal::v1::{InstanceFlip, InstanceRecord};
 use xxhash_rust::xxh3::xxh3_64;
 
 use leases::Leases;
 pub use listeners::node_listener_at;
 pub use rehoming::{Homes, home_anywhere, home_of, rehome};
-
-use weft_cluster_base::ids::{InstanceId, Millis};
-use weft_common::Backoff;
 
 /// Maximum number of health changes in one registry command.
 pub const HEALTH_CHANGES_MAX: usize = 1_000;

@@ -100,14 +100,14 @@ fn elsewhere(view: &ClusterView, not_at: NodeId, instance: &InstanceRecord) -> N
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
-    use weft_cluster_base::testing;
 
+    use weft_cluster_base::ids::Generation;
+    use weft_cluster_base::testing;
+    use weft_cluster_registry::registry::State;
+    use weft_cluster_registry::view::Member;
     use weft_proto::internal::v1::{NodeRecord, RegistryState};
 
     use super::*;
-    use weft_cluster_base::ids::Generation;
-    use weft_cluster_registry::registry::State;
-    use weft_cluster_registry::view::Member;
 
     fn view(nodes: &[(u64, &str, MemberState)]) -> ClusterView {
         let record = |(id, zone, _): &(u64, &str, MemberState)| NodeRecord {

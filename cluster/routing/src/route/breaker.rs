@@ -154,8 +154,9 @@ fn or_default(value: u32, default: u32) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use weft_common::rng;
+
+    use super::*;
 
     const SECOND: u64 = 1_000_000;
     const DEFAULTS: CircuitBreaker = CircuitBreaker { failure_percent: 0, calls_min: 0, open_ms: 0 };

@@ -18,6 +18,10 @@ mod traffic;
 
 use std::sync::Arc;
 
+use weft_cluster_base::errors::error;
+use weft_cluster_base::ids::{InstanceId, NodeId};
+use weft_cluster_registry::registry::{Service, names};
+use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::{Error, ErrorCode};
 
@@ -36,11 +40,6 @@ pub use rate_limits::{policy_subject, take_rate_limits};
 pub use retry::{Failed, RetryPlan, may_retry};
 pub use share::Fault;
 pub use traffic::{Availability, RoutedCall, Subsets};
-
-use weft_cluster_base::errors::error;
-use weft_cluster_base::ids::{InstanceId, NodeId};
-use weft_cluster_registry::registry::{Service, names};
-use weft_cluster_registry::view::ClusterView;
 
 /// The service that calls of a gRPC service go to. An empty namespace stands for "default".
 ///

@@ -129,8 +129,9 @@ fn fault(fault: &FaultInjection, now_ms: i64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use weft_cluster_registry::policy::parse_subset;
+
+    use super::*;
 
     #[test]
     fn describes_only_the_sections_that_are_set() {

@@ -79,10 +79,11 @@ fn exceeded(service: &ServiceRecord, policy: &Policy, limit: &RateLimit, princip
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use weft_cluster_base::ids::NodeId;
     use weft_cluster_base::testing::origin;
     use weft_cluster_registry::policy::CallTarget;
+
+    use super::*;
 
     fn policy(method: &str, limits: &[(&str, u32)]) -> Policy {
         let limit = |&(caller, calls_per_second): &(&str, u32)| RateLimit { calls_per_second, caller: caller.into() };

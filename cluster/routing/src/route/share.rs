@@ -62,10 +62,10 @@ impl Fault {
 
 #[cfg(test)]
 mod tests {
+    use weft_cluster_registry::policy::CallTarget;
     use weft_proto::v1::Policy;
 
     use super::*;
-    use weft_cluster_registry::policy::CallTarget;
 
     #[test]
     fn faults_hit_their_shares_independently_until_they_expire() {

@@ -45,10 +45,10 @@ mod tests {
             let set = FileDescriptorSet { file: vec![file] };
             check_descriptors(&set.encode_to_vec().into(), &[]).map_err(|refusal| refusal.message)
         };
-        let bare = check_descriptors(file.clone()).expect("it is good");
+        let bare = checked(file.clone()).expect("it is good");
         let commented = FileDescriptorProto { source_code_info: Some(SourceCodeInfo::default()), ..file.clone() };
-        assert_eq!(check_descriptors(commented), Ok(bare));
-        let cut = check_descriptors(FileDescriptorProto { dependency: vec!["none.proto".into()], ..file });
+        assert_eq!(checked(commented), Ok(bare));
+        let cut = checked(FileDescriptorProto { dependency: vec!["none.proto".into()], ..file });
         assert!(cut.as_ref().is_err_and(|why| why.contains("--include_imports")), "{cut:?}");
         let text = super::check_descriptors(&Bytes::from_static(b"syntax"), &[]);
         assert!(text.is_err_and(|refusal| refusal.message.contains("FileDescriptorSet")));

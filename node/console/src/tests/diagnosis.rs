@@ -41,7 +41,7 @@ async fn records_history_without_open_pages() {
 
 #[tokio::test]
 async fn history_and_problems_require_a_role() {
-    let fake = Arc::new(FakeBackend { visitor: Visitor::Anonymous, ..FakeBackend::new(false) });
+    let fake = Arc::new(FakeBackend { visitor: Viewer::Anonymous, ..FakeBackend::new(false) });
     let got = get(&fake, "").await;
     assert_eq!(got.status, StatusCode::UNAUTHORIZED);
     assert!(!got.body.contains("shop.Cart") && !got.body.contains("<figure"), "{}", got.body);

@@ -68,7 +68,7 @@ async fn a_rejected_query_keeps_its_input() {
 
 #[tokio::test]
 async fn a_wrong_token_does_not_lose_the_requested_page() {
-    let fake = Arc::new(FakeBackend { visitor: Visitor::Anonymous, ..FakeBackend::new(false) });
+    let fake = Arc::new(FakeBackend { visitor: Viewer::Anonymous, ..FakeBackend::new(false) });
     let got = post(&fake, "/sign-in", "token=wrong-token&next=%2Fconsole%2Fgroups").await;
     assert_rejected(&got, "not known", "value=\"/console/groups\"");
     assert!(!got.body.contains("wrong-token"));

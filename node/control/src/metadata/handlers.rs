@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use weft_api::checks;
 use weft_api::records::handler_method;
-use weft_api::{checks, error};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{GroupId, TopicId};
 use weft_cluster_registry::access::{self, Resource};
@@ -16,7 +16,7 @@ use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{
     BindHandler, ConfigureGroup, CreateGroup, GroupRecord, HandlerRecord, HandlerStat, TopicRecord,
 };
-use weft_proto::v1::{self, ErrorCode, GroupSettings, Permission};
+use weft_proto::v1::{self, GroupSettings, Permission};
 
 use super::topics::unknown_topic;
 use super::{MetadataStore, unexpected};

@@ -13,14 +13,14 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use weft_cluster_base::ids::NodeId;
+use weft_cluster_registry::registry::{State, THRIFT_CLIENT_INFO};
 
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex};
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 use weft_auth::Authenticator;
-use weft_cluster_base::ids::NodeId;
-use weft_cluster_registry::registry::{State, THRIFT_CLIENT_INFO};
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
 use weft_host::{BoxFuture, Connection, Host, Listener};

@@ -2,10 +2,10 @@
 
 use parking_lot::Mutex;
 use std::sync::Arc;
+use weft_cluster_base::ids::InstanceId;
 
 use http::{HeaderMap, Response};
 use tokio::time::{Instant, timeout};
-use weft_cluster_base::ids::InstanceId;
 use weft_net::endpoint::{AppProtocol, InstanceEndpoint, OpenConnection};
 use weft_proto::internal::v1::InstanceRecord;
 use weft_telemetry::GaugeGuard;

@@ -5,15 +5,15 @@ use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use weft_cluster_base::ids::NodeId;
+use weft_cluster_membership::membership::{self, GossipStatus, Identity, PACKET_BYTES_MAX};
+use weft_cluster_registry::view::{Member, MemberState};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use foca::{AccumulatingRuntime, BroadcastHandler, Foca, Invalidates, OwnedNotification, PostcardCodec, Timer};
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
-use weft_cluster_base::ids::NodeId;
-use weft_cluster_membership::membership::{self, GossipStatus, Identity, PACKET_BYTES_MAX};
-use weft_cluster_registry::view::{Member, MemberState};
 use weft_host::instants::{SHARED_EVERY, interval, shared};
 use weft_link::{Links, LocalNode};
 

@@ -12,6 +12,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::errors::{error, over};
+use weft_cluster_base::ids::{Epoch, GroupId, NodeId, PartitionId, TopicId};
+use weft_cluster_events::delivery::{ConsumerId, OffsetRange, REDELIVERED_MAX, Verdict};
+use weft_cluster_events::rejections;
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -20,11 +25,6 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::mpsc::{Receiver, Sender};
 use tokio::sync::{mpsc, oneshot};
 use weft_batch::parked::REASON_BYTES_MAX;
-use weft_cluster_base::caller::Caller;
-use weft_cluster_base::errors::{error, over};
-use weft_cluster_base::ids::{Epoch, GroupId, NodeId, PartitionId, TopicId};
-use weft_cluster_events::delivery::{ConsumerId, OffsetRange, REDELIVERED_MAX, Verdict};
-use weft_cluster_events::rejections;
 use weft_proto::internal::v1::{
     DeliverOpen, DeliverRequest, DeliverResponse, FlowCounts, GroupMember, Settle, deliver_request, deliver_response,
 };

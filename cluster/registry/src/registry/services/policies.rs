@@ -5,6 +5,8 @@ mod rules;
 mod subsets;
 
 use prost::Message;
+use weft_cluster_base::errors::over;
+use weft_cluster_base::ids::Millis;
 use weft_proto::internal::v1::{ConfigureService, ServiceRecord};
 use weft_proto::v1::{Balance, Error, ErrorCode, Policy};
 
@@ -14,8 +16,6 @@ use crate::policy;
 use crate::policy::{MethodPattern, POLICIES_MAX};
 use crate::registry::apply::invalid;
 use crate::registry::names::{self, shown};
-use weft_cluster_base::errors::over;
-use weft_cluster_base::ids::Millis;
 
 /// Maximum encoded size of the policies of one service.
 pub const POLICIES_BYTES_MAX: usize = 32 << 10;

@@ -2,9 +2,9 @@
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-
 use weft_cluster_base::ids::NodeId;
 use weft_cluster_registry::registry::State;
+
 use weft_proto::internal::v1::{RegistryState, ServiceRecord};
 
 use super::*;
