@@ -11,7 +11,7 @@ use sources::{Metric, files, registered};
 
 const INTRODUCTION: &str = "# Metrics
 
-<!-- Generated from the source. To update: WEFT_BLESS=1 cargo test -p weft-node metrics_tests -->
+<!-- Generated from the source. To update: WEFT_BLESS=1 cargo xtask unit node metrics_tests -->
 
 Each node serves these metrics at `/metrics` on its admin port. A histogram is exposed as `_bucket`, `_sum` and `_count` series.
 Metrics of a disabled feature are absent, and a metric with labels has no series until its first use.
@@ -73,7 +73,7 @@ fn the_reference_lists_every_metric() {
         std::fs::write(&file, page(&metrics)).expect("the page is writable");
     }
     let current = std::fs::read_to_string(&file).expect("the page exists");
-    assert!(current == page(&metrics), "the page is stale: run WEFT_BLESS=1 cargo test -p weft-node metrics_tests");
+    assert!(current == page(&metrics), "the page is stale: run WEFT_BLESS=1 cargo xtask unit node metrics_tests");
 }
 
 #[test]

@@ -128,5 +128,5 @@ fn values_schema_covers_every_config_key() {
         std::fs::write(&path, &expected).expect("write the schema");
         return;
     }
-    assert!(text == expected, "regenerate values.schema.json with: WEFT_BLESS=1 cargo test -p weft-cli chart");
+    assert!(text == expected, "regenerate values.schema.json with: WEFT_BLESS=1 cargo xtask unit cli chart");
 }

@@ -6,7 +6,7 @@ use weft_cli_base::help::{COMMAND_GROUPS, GLOBAL_HEADING};
 
 const INTRODUCTION: &str = r#"# CLI reference
 
-<!-- Generated from cli/src/args. To update: WEFT_BLESS=1 cargo test -p weft-cli reference -->
+<!-- Generated from cli/base/src/args. To update: WEFT_BLESS=1 cargo xtask unit cli reference -->
 
 This page lists every `weft` command, with the meaning and default of each option. Add `--help` to a command to read the
 same text in a terminal. [Command line](../clients/cli.md) explains contexts and scripting.
@@ -184,5 +184,5 @@ fn the_reference_page_is_current() {
         std::fs::write(path, &generated).expect("write docs/reference/cli.md");
     }
     let committed = std::fs::read_to_string(path).expect("read docs/reference/cli.md");
-    assert_eq!(committed, generated, "regenerate the page with: WEFT_BLESS=1 cargo test -p weft-cli reference");
+    assert_eq!(committed, generated, "regenerate the page with: WEFT_BLESS=1 cargo xtask unit cli reference");
 }

@@ -6,7 +6,7 @@ use weft_cluster_base::errors::{TABLE, reason, retry_name, thrift_of};
 
 use super::limits::{CLUSTER_LIMITS, LIMITS};
 
-const BLESS: &str = "WEFT_BLESS=1 cargo test -p weft-api reference";
+const BLESS: &str = "WEFT_BLESS=1 cargo xtask unit api reference";
 
 const RETRIES: &str = "Weft reports every failure with one of these codes, in every protocol. The retry class shows whether a retry is safe.
 

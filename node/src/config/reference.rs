@@ -68,7 +68,7 @@ fn the_reference_page_is_current() {
     if std::env::var_os("WEFT_BLESS").is_some() {
         return std::fs::write(PAGE, expected).expect("write the page");
     }
-    assert!(page == expected, "the page is outdated; run WEFT_BLESS=1 cargo test -p weft-node config::");
+    assert!(page == expected, "the page is outdated; run WEFT_BLESS=1 cargo xtask unit node config::");
 }
 
 #[test]

@@ -155,7 +155,7 @@ mod tests {
             std::fs::write(path, &wanted).expect("write docs/reference/json-api.md");
         }
         let page = std::fs::read_to_string(path).expect("docs/reference/json-api.md");
-        assert_eq!(page, wanted, "WEFT_BLESS=1 cargo test -p weft-transcode regenerates it");
+        assert_eq!(page, wanted, "WEFT_BLESS=1 cargo xtask unit transcode regenerates it");
     }
 
     #[test]
