@@ -1,7 +1,7 @@
-//! What `cluster/clippy.toml` and `node/clippy.toml` must ban. Clippy enforces the bans; this list keeps a ban
-//! from being dropped unseen.
+//! The items that `cluster/clippy.toml` and `node/clippy.toml` must ban. Clippy enforces the bans, and this list keeps
+//! one from being removed unnoticed.
 
-/// Functions that go around the Host: clocks, random numbers, files, tasks and threads.
+/// Functions that bypass the `Host`: clocks, random numbers, files, tasks and threads.
 pub(crate) const METHODS: &[&str] = &[
     "std::time::Instant::now",
     "std::time::SystemTime::now",
@@ -21,7 +21,7 @@ pub(crate) const METHODS: &[&str] = &[
     "rand::random",
 ];
 
-/// Types that go around the Host: files and sockets.
+/// Types that bypass the `Host`: files and sockets.
 pub(crate) const TYPES: &[&str] = &[
     "std::fs::File",
     "std::fs::OpenOptions",

@@ -1,4 +1,4 @@
-//! The binary: really static, without symbols; these lie beside it.
+//! Builds the statically linked, stripped binary, and a separate file with its debug information.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,18 +9,18 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::commands::{cargo, output, root, run, target_directory};
 
-/// The binary may have so many bytes.
+/// The size limit of the stripped binary.
 const BYTES_MAX: u64 = 60_000_000;
 
 /// The Cargo profile. It is not called `dist`, because Cargo would then build into the output directory `target/dist`.
 pub(super) const PROFILE: &str = "distribution";
 
-/// The platform that is built for: this machine's, with glibc.
+/// The target triple: this machine's architecture, with glibc.
 pub(super) fn target() -> String {
     format!("{}-unknown-linux-gnu", std::env::consts::ARCH)
 }
 
-/// Builds `weft` and `weft.debug` into `dist`; returns where the binary is.
+/// Builds `weft` and `weft.debug` into `dist`, and returns the path of `weft`.
 pub(super) fn build(dist: &Path) -> Result<PathBuf> {
     let target = target();
     let flags = format!("build.rustflags={}", serde_json::to_string(&rust_flags()?)?);
@@ -37,7 +37,7 @@ pub(super) fn build(dist: &Path) -> Result<PathBuf> {
         "weft",
         "--features",
         "kubernetes",
-        // Named, so that the flags are not for what runs while building.
+        // With an explicit target, the flags do not apply to build scripts and procedural macros.
         "--target",
         &target,
         "--config",
@@ -45,7 +45,7 @@ pub(super) fn build(dist: &Path) -> Result<PathBuf> {
         "--",
         &resolver,
     ];
-    // Rust links with lld there; GNU ld, which it takes elsewhere, cannot fold identical code.
+    // Rust links with lld on x86-64. Elsewhere it uses GNU ld, which cannot fold identical code.
     if cfg!(target_arch = "x86_64") {
         arguments.push("-Clink-arg=-Wl,--icf=all");
     }
@@ -53,19 +53,19 @@ pub(super) fn build(dist: &Path) -> Result<PathBuf> {
     if supports_packed_relocations(&output("getconf", &["GNU_LIBC_VERSION"])?) {
         arguments.push("-Clink-arg=-Wl,-z,pack-relative-relocs");
     }
-    let began = Instant::now();
+    let start = Instant::now();
     cargo(&arguments)?;
-    super::timings::print(began.elapsed());
+    super::timings::print(start.elapsed());
     let built = target_directory().join(&target).join(PROFILE).join("weft");
     let binary = dist.join("weft");
     let symbols = dist.join("weft.debug");
-    // Whoever sees an address in a trace finds its line with the second file; debuggers find that by themselves.
+    // `weft.debug` maps the addresses in a backtrace to source lines. Debuggers find it through the debug link.
     run(Command::new("objcopy").arg("--only-keep-debug").arg(&built).arg(&symbols))?;
     let link = format!("--add-gnu-debuglink={}", symbols.display());
     run(Command::new("objcopy").args(["--strip-all", &link]).arg(&built).arg(&binary))?;
     let bytes = fs::read(&binary).context("read the binary")?;
-    ensure!(is_static(&bytes)?, "{} needs libraries of the machine that it runs on", binary.display());
-    ensure!(bytes.len() as u64 <= BYTES_MAX, "the binary has {} bytes, and may have {BYTES_MAX}", bytes.len());
+    ensure!(is_static(&bytes)?, "{} is not statically linked", binary.display());
+    ensure!(bytes.len() as u64 <= BYTES_MAX, "the binary has {} bytes; the limit is {BYTES_MAX}", bytes.len());
     Ok(binary)
 }
 
@@ -76,7 +76,7 @@ fn supports_packed_relocations(libc: &str) -> bool {
     version.ge([2, 36])
 }
 
-/// Compiles what keeps glibc from loading libraries after all.
+/// Compiles `resolver.c`, which keeps the static glibc from loading shared libraries for name resolution.
 fn resolver(dist: &Path) -> Result<PathBuf> {
     let object = dist.with_file_name("resolver.o");
     let compiler = std::env::var_os("CC").unwrap_or_else(|| "cc".into());
@@ -85,11 +85,11 @@ fn resolver(dist: &Path) -> Result<PathBuf> {
     Ok(object)
 }
 
-/// Those of the workspace come with them. Paths of the machine that builds are left out of the binary.
+/// The compiler flags for a static binary that contains no paths of the build machine.
 fn rust_flags() -> Result<Vec<String>> {
     let home = match std::env::var_os("CARGO_HOME") {
         Some(home) => PathBuf::from(home),
-        None => std::env::home_dir().context("a home folder")?.join(".cargo"),
+        None => std::env::home_dir().context("find the home directory")?.join(".cargo"),
     };
     let mut flags = vec!["-Ctarget-feature=+crt-static".to_owned()];
     for registry in fs::read_dir(home.join("registry/src")).into_iter().flatten() {
@@ -99,15 +99,15 @@ fn rust_flags() -> Result<Vec<String>> {
     Ok(flags)
 }
 
-/// Whether a 64-bit ELF file asks for no dynamic loader.
+/// Whether a 64-bit ELF file runs without a dynamic loader.
 fn is_static(elf: &[u8]) -> Result<bool> {
     const PT_INTERP: u32 = 3;
     let number = |at: usize, size: usize| -> Result<usize> {
-        let bytes = elf.get(at..at + size).context("the ELF file is cut off")?;
+        let bytes = elf.get(at..at + size).context("the ELF file is truncated")?;
         Ok(bytes.iter().rev().fold(0, |number, byte| number << 8 | usize::from(*byte)))
     };
     if !elf.starts_with(b"\x7fELF\x02\x01") {
-        bail!("this is no little-endian 64-bit ELF file");
+        bail!("the file is not a little-endian 64-bit ELF file");
     }
     let table = number(32, 8)?;
     let size = number(54, 2)?;
@@ -120,21 +120,21 @@ fn is_static(elf: &[u8]) -> Result<bool> {
     Ok(true)
 }
 
-/// What the binary says of itself.
+/// The man pages and shell completions that the binary generates.
 pub(super) struct Pages {
-    /// File names and contents of the manual.
+    /// The file name and contents of each man page.
     pub(super) manual: Vec<(String, Vec<u8>)>,
     /// Shells and their completion scripts.
     pub(super) completions: Vec<(&'static str, Vec<u8>)>,
 }
 
 impl Pages {
-    /// Asks a binary; the manual is left in `man` of `dist`, the completions in `completions`.
+    /// Runs the binary to generate the pages, and also writes them to `man` and `completions` in `dist`.
     pub(super) fn of(weft: &Path, dist: &Path) -> Result<Pages> {
         let man = dist.join("man");
         let completions = dist.join("completions");
-        let weft = weft.to_str().context("a plain path")?;
-        output(weft, &["man", man.to_str().context("a plain path")?])?;
+        let weft = weft.to_str().context("the path is not UTF-8")?;
+        output(weft, &["man", man.to_str().context("the path is not UTF-8")?])?;
         let mut manual = Vec::new();
         for name in super::files(&man)? {
             let page = fs::read(man.join(&name))?;
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_binary_that_needs_a_loader_is_found() {
+    fn detects_dynamically_linked_binary() {
         let this = std::env::current_exe().and_then(fs::read).expect("this test's binary");
         assert!(!is_static(&this).expect("it is an ELF file"));
         // A header whose table has one entry, of the type PT_LOAD.

@@ -1,4 +1,4 @@
-//! The package for Debian and its kin: an `ar` archive of two `tar` archives (deb(5)).
+//! The Debian package: an `ar` archive of two `tar` archives. See deb(5).
 
 use std::fs;
 use std::io::Write;
@@ -12,7 +12,7 @@ use super::binary::Pages;
 use super::{VERSION, empty_directory};
 use crate::commands::{run, target_directory};
 
-/// How Debian calls this machine's processor.
+/// Debian's name for this machine's architecture.
 fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -21,14 +21,14 @@ fn architecture() -> &'static str {
     }
 }
 
-/// As `apt` expects it.
+/// The package's file name, in the form that `apt` expects.
 pub(super) fn file_name() -> String {
     format!("weft_{VERSION}_{}.deb", architecture())
 }
 
-/// A file of an archive, which belongs to root.
+/// A file in an archive, owned by root.
 struct File {
-    /// From the root folder, without it.
+    /// The absolute path, without the leading slash.
     path: String,
     mode: u32,
     bytes: Vec<u8>,
@@ -40,7 +40,7 @@ impl File {
     }
 }
 
-/// The package. `root`: the repository; `time`: of all its files.
+/// Builds the package. `root` is the repository root, and `time` the modification time of every file.
 pub(super) fn package(weft: &[u8], pages: &Pages, root: &Path, time: u64) -> Result<Vec<u8>> {
     let files = files(weft, pages, root)?;
     let control = control(&files, root)?;
@@ -58,23 +58,24 @@ pub(super) fn package(weft: &[u8], pages: &Pages, root: &Path, time: u64) -> Res
     Ok(archive.into_inner()?)
 }
 
-/// Unpacks the package of the last release with dpkg-deb, runs its program, and has systemd judge its unit.
+/// Unpacks the package in `target/dist` with dpkg-deb, runs its binary, and checks its unit with `systemd-analyze`.
 pub(crate) fn verify() -> Result<()> {
-    let folder = empty_directory("unpacked")?;
-    run(Command::new("dpkg-deb").arg("--extract").arg(target_directory().join("dist").join(file_name())).arg(&folder))?;
-    let (weft, unit) = (folder.join("usr/bin/weft"), folder.join("usr/lib/systemd/system/weft.service"));
+    let directory = empty_directory("unpacked")?;
+    run(Command::new("dpkg-deb").arg("--extract").arg(target_directory().join("dist").join(file_name())).arg(&directory))?;
+    let weft = directory.join("usr/bin/weft");
+    let unit = directory.join("usr/lib/systemd/system/weft.service");
     run(Command::new(&weft).arg("--version"))?;
-    // systemd looks for the unit's program, which is not installed.
+    // systemd checks that the unit's executable exists, so the unit must point to the unpacked one.
     let text = fs::read_to_string(&unit).context("read the package's unit")?;
     fs::write(&unit, text.replace("=/usr/bin/weft ", &format!("={} ", weft.display())))?;
     let verified = Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&unit).output()?;
-    // Of a key that it does not know it only warns.
-    let said = String::from_utf8_lossy(&verified.stderr);
-    ensure!(verified.status.success() && !said.contains("weft.service"), "systemd-analyze verify: {said}");
+    // An unknown key causes only a warning, not a failure status.
+    let warnings = String::from_utf8_lossy(&verified.stderr);
+    ensure!(verified.status.success() && !warnings.contains("weft.service"), "systemd-analyze verify: {warnings}");
     Ok(())
 }
 
-/// What is installed.
+/// The files that the package installs.
 fn files(weft: &[u8], pages: &Pages, root: &Path) -> Result<Vec<File>> {
     let read = |path: &str| fs::read(root.join(path)).with_context(|| format!("read {path}"));
     let mut files = vec![
@@ -101,7 +102,7 @@ fn files(weft: &[u8], pages: &Pages, root: &Path) -> Result<Vec<File>> {
     Ok(files)
 }
 
-/// What the package manager reads and runs.
+/// The control files: metadata, the list of configuration files, and the maintainer scripts.
 fn control(files: &[File], root: &Path) -> Result<Vec<File>> {
     let kib: usize = files.iter().map(|file| file.bytes.len().div_ceil(1024)).sum();
     let fields = format!(
@@ -114,8 +115,8 @@ Depends: systemd | systemd-standalone-sysusers | systemd-sysusers
 Section: net
 Priority: optional
 Description: service mesh and event bus in one binary
- A few machines with Weft are a cluster that forwards calls to live instances
- of services, and keeps and delivers events, with nothing to run beside it.
+ A Weft cluster routes calls to healthy service instances, and stores and
+ delivers events. It needs no external database or coordinator.
 ",
         architecture = architecture(),
     );
@@ -129,7 +130,7 @@ Description: service mesh and event bus in one binary
     Ok(control)
 }
 
-/// An archive of files and the folders that they are in.
+/// Builds a tar archive of the files and their parent directories.
 fn tar(files: &[File], time: u64) -> Result<Vec<u8>> {
     let mut archive = tar::Builder::new(Vec::new());
     let mut append = |path: &str, kind: tar::EntryType, mode: u32, bytes: &[u8]| {
@@ -144,13 +145,13 @@ fn tar(files: &[File], time: u64) -> Result<Vec<u8>> {
         header.set_size(bytes.len() as u64);
         archive.append_data(&mut header, path, bytes)
     };
-    let mut folders = vec![String::new()];
+    let mut directories = vec![String::new()];
     for file in files {
         for (at, _) in file.path.match_indices('/') {
-            let folder = &file.path[..=at];
-            if !folders.iter().any(|known| known == folder) {
-                append(folder, tar::EntryType::Directory, 0o755, &[])?;
-                folders.push(folder.to_owned());
+            let directory = &file.path[..=at];
+            if !directories.iter().any(|known| known == directory) {
+                append(directory, tar::EntryType::Directory, 0o755, &[])?;
+                directories.push(directory.to_owned());
             }
         }
         append(&file.path, tar::EntryType::Regular, file.mode, &file.bytes).with_context(|| file.path.clone())?;
@@ -158,7 +159,7 @@ fn tar(files: &[File], time: u64) -> Result<Vec<u8>> {
     Ok(archive.into_inner()?)
 }
 
-/// As `gzip -n` has it: no name, no time.
+/// Compresses like `gzip -n`, without a file name or timestamp.
 fn compressed(bytes: &[u8]) -> Result<Vec<u8>> {
     let mut writer = GzBuilder::new().write(Vec::new(), Compression::best());
     writer.write_all(bytes)?;
@@ -191,14 +192,14 @@ mod tests {
     }
 
     #[test]
-    fn the_package_holds_what_a_machine_needs() {
+    fn package_is_reproducible_and_complete() {
         let pages =
             Pages { manual: vec![("weft.1".into(), b"page".to_vec())], completions: vec![("bash", b"b".to_vec())] };
         let package = package(b"the binary", &pages, root(), 7).expect("a package");
         assert_eq!(
             package,
             super::package(b"the binary", &pages, root(), 7).expect("another"),
-            "both are the same bytes"
+            "the package is reproducible"
         );
         let mut parts = BTreeMap::new();
         let mut archive = ar::Archive::new(&*package);
@@ -222,7 +223,7 @@ mod tests {
         }
         let fields = String::from_utf8(control["control"].1.clone()).expect("text");
         assert!(fields.contains(&format!("\nVersion: {VERSION}\n")) && fields.ends_with('\n'), "{fields}");
-        // The unit runs what the package installs, as the user that it makes.
+        // The unit runs the installed binary as the user that the package creates.
         let text = |path: &str| String::from_utf8(data[path].1.clone()).expect("text");
         let unit = text("usr/lib/systemd/system/weft.service");
         assert!(unit.contains("\nExecStart=/usr/bin/weft start --config /etc/weft/weft.toml\n"), "{unit}");

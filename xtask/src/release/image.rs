@@ -1,4 +1,4 @@
-//! The container image: the folder that `deploy/Dockerfile` copies, and the call of a builder.
+//! The container image: prepares the build context of `deploy/Dockerfile`, and runs an image builder.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -13,12 +13,12 @@ use sha2::{Digest, Sha256};
 use super::{binary, build_time, empty_directory, hex};
 use crate::commands::{cargo, output, root, run};
 
-/// All files of the image may have so many bytes.
+/// The limit on the total size of the image's files.
 const BYTES_MAX: u64 = 65_000_000;
-/// They take the same arguments; buildah needs least of the machine.
+/// Both accept the same arguments. buildah is preferred because it has fewer system requirements.
 const BUILDERS: [&str; 2] = ["buildah", "podman"];
 
-/// Builds the image and tags it; returns its id.
+/// Builds and tags the image, and returns its ID.
 pub(crate) fn build(tag: &str) -> Result<String> {
     let context = prepare()?;
     let builder = BUILDERS.into_iter().find(|name| is_installed(name));
@@ -31,7 +31,7 @@ pub(crate) fn build(tag: &str) -> Result<String> {
     let file = root().join("deploy/Dockerfile");
     let time = build_time()?.to_string();
     let mut command = Command::new(builder);
-    // Of what is built nothing runs while building: it needs no container, and so no rights to start one.
+    // The Dockerfile runs no commands, so the build needs neither a container nor the privileges to start one.
     command.args(["build", "--isolation", "chroot", "--no-cache", "--timestamp", &time, "--tag", tag, "--file"]);
     run(command.arg(file).arg(&context).stdout(Stdio::null()))?;
     let id = output(builder, &["images", "--no-trunc", "--quiet", tag])?.trim().to_owned();
@@ -39,8 +39,8 @@ pub(crate) fn build(tag: &str) -> Result<String> {
     Ok(id)
 }
 
-/// Builds the image, the binary in it anew, and the image once more: both must be the same, to the last byte. Where nothing
-/// builds images the binaries are compared.
+/// Checks reproducibility: builds the image twice, recompiling `weft-cli` in between, and compares the IDs. Without an
+/// image builder, it compares the binaries.
 pub(crate) fn build_twice() -> Result<()> {
     let can_build = BUILDERS.into_iter().any(is_installed);
     let once = || -> Result<String> { if can_build { build("weft:twice") } else { digest(&prepare()?) } };
@@ -51,7 +51,7 @@ pub(crate) fn build_twice() -> Result<()> {
     Ok(())
 }
 
-/// Of the binary in the folder that is prepared.
+/// The SHA-256 digest of the binary in a build context.
 fn digest(context: &Path) -> Result<String> {
     Ok(hex(&Sha256::digest(fs::read(context.join("root/usr/bin/weft")).context("read the binary")?)))
 }
@@ -62,32 +62,32 @@ pub(crate) fn is_installed(program: &str) -> bool {
     status.is_ok_and(|status| status.success())
 }
 
-/// Makes the folder that the Dockerfile is for.
+/// Creates the Dockerfile's build context, and returns its path.
 fn prepare() -> Result<PathBuf> {
     let weft = binary::build(&empty_directory("image-binary")?)?;
     let context = empty_directory("image")?;
     fill(&context, &fs::read(weft).context("read the binary")?)?;
     let bytes = bytes_in(&context)?;
-    ensure!(bytes <= BYTES_MAX, "the image has {bytes} bytes, and may have {BYTES_MAX}");
+    ensure!(bytes <= BYTES_MAX, "the image has {bytes} bytes; the limit is {BYTES_MAX}");
     println!("the image has {:.1} MB", bytes as f64 / 1e6);
     Ok(context)
 }
 
-/// Bytes of all files in a folder.
-fn bytes_in(folder: &Path) -> Result<u64> {
+/// The total size of the files in a directory and its subdirectories.
+fn bytes_in(directory: &Path) -> Result<u64> {
     let mut bytes = 0;
-    for entry in fs::read_dir(folder).with_context(|| format!("list {}", folder.display()))? {
+    for entry in fs::read_dir(directory).with_context(|| format!("list {}", directory.display()))? {
         let (path, metadata) = entry.and_then(|entry| Ok((entry.path(), entry.metadata()?)))?;
         bytes += if metadata.is_dir() { bytes_in(&path)? } else { metadata.len() };
     }
     Ok(bytes)
 }
 
-/// Modes are set one by one: they are part of the image, and the builder's umask must not be.
+/// Writes the image's files. Modes are set explicitly, so that the image does not depend on the umask.
 fn fill(context: &Path, weft: &[u8]) -> Result<()> {
-    let folder = |path: &str| -> Result<()> {
+    let directory = |path: &str| -> Result<()> {
         let path = context.join(path);
-        fs::create_dir(&path).with_context(|| format!("make {}", path.display()))?;
+        fs::create_dir(&path).with_context(|| format!("create {}", path.display()))?;
         Ok(fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?)
     };
     let file = |path: &str, mode: u32, bytes: &[u8]| -> Result<()> {
@@ -96,13 +96,13 @@ fn fill(context: &Path, weft: &[u8]) -> Result<()> {
         Ok(fs::set_permissions(&path, fs::Permissions::from_mode(mode))?)
     };
     for path in ["own", "root", "root/etc", "root/etc/ssl", "root/etc/ssl/certs", "root/usr", "root/usr/bin"] {
-        folder(path)?;
+        directory(path)?;
     }
     file("root/usr/bin/weft", 0o755, weft)?;
     file("root/etc/ssl/certs/ca-certificates.crt", 0o644, authorities().as_bytes())
 }
 
-/// Mozilla's list, in PEM, where programs look for it.
+/// Mozilla's root CA certificates as a PEM bundle.
 fn authorities() -> String {
     let mut pem = String::new();
     for certificate in webpki_root_certs::TLS_SERVER_ROOT_CERTS {

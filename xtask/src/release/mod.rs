@@ -1,6 +1,6 @@
-//! `cargo xtask release` and `cargo xtask image`: all that users are given, from Rust and a C compiler alone.
+//! `cargo xtask release` and `cargo xtask image`: the release artifacts, built with only Rust and a C compiler.
 //!
-//! Nothing in them depends on the moment or the folder of the build: two builds of one commit are the same bytes.
+//! The builds are reproducible: no artifact depends on the time or the directory of the build.
 
 mod binary;
 mod deb;
@@ -24,7 +24,7 @@ use crate::commands::{output, root, target_directory};
 /// The version of everything in this workspace.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Builds everything into `dist` of the target folder, and says what it is.
+/// Builds all artifacts into `target/dist`, and prints their sizes.
 pub(crate) fn release() -> Result<()> {
     let dist = empty_directory("dist")?;
     let time = build_time()?;
@@ -41,17 +41,17 @@ pub(crate) fn release() -> Result<()> {
     Ok(())
 }
 
-/// A folder of the target folder, with nothing in it.
+/// Creates a subdirectory of the target directory, and deletes any previous contents.
 fn empty_directory(name: &str) -> Result<PathBuf> {
-    let folder = target_directory().join(name);
-    if folder.exists() {
-        fs::remove_dir_all(&folder).with_context(|| format!("remove {}", folder.display()))?;
+    let directory = target_directory().join(name);
+    if directory.exists() {
+        fs::remove_dir_all(&directory).with_context(|| format!("remove {}", directory.display()))?;
     }
-    fs::create_dir_all(&folder).with_context(|| format!("make {}", folder.display()))?;
-    Ok(folder)
+    fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
+    Ok(directory)
 }
 
-/// Seconds since 1970 that stand for the time of the build: `SOURCE_DATE_EPOCH`, or the time of the last commit.
+/// The timestamp of all artifacts, in Unix seconds: `SOURCE_DATE_EPOCH`, or the time of the last commit.
 fn build_time() -> Result<u64> {
     let text = match std::env::var("SOURCE_DATE_EPOCH") {
         Ok(text) => text,
@@ -60,7 +60,7 @@ fn build_time() -> Result<u64> {
     text.trim().parse().with_context(|| format!("SOURCE_DATE_EPOCH or the time of the last commit is {text:?}"))
 }
 
-/// `SHA256SUMS`, as `sha256sum --check` reads it.
+/// Writes `SHA256SUMS` in the format of `sha256sum --check`.
 fn write_sums(dist: &Path) -> Result<()> {
     let mut sums = String::new();
     for name in files(dist)? {
@@ -75,9 +75,9 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The names of the files in a folder, sorted.
-fn files(folder: &Path) -> Result<Vec<String>> {
-    let entries = fs::read_dir(folder).with_context(|| format!("list {}", folder.display()))?;
+/// The sorted names of the files in a directory.
+fn files(directory: &Path) -> Result<Vec<String>> {
+    let entries = fs::read_dir(directory).with_context(|| format!("list {}", directory.display()))?;
     let mut names = Vec::new();
     for entry in entries {
         let entry = entry?;

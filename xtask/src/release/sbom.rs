@@ -1,4 +1,4 @@
-//! The list of all that is in the binary, in the CycloneDX format.
+//! The software bill of materials (SBOM) of the binary, in the CycloneDX format.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -14,7 +14,7 @@ use crate::commands::{output, root};
 /// The package of the binary.
 const TOP: &str = "weft-cli";
 
-/// Writes the list of what a build for this machine's platform takes.
+/// Writes the SBOM of a build for this machine's platform.
 pub(super) fn write(path: &Path, time: u64) -> Result<()> {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".into());
     let metadata =
@@ -26,7 +26,7 @@ pub(super) fn write(path: &Path, time: u64) -> Result<()> {
     fs::write(path, serde_json::to_string_pretty(&list)?).context("write the SBOM")
 }
 
-/// SHA-256 by name and version, as Cargo.lock has them.
+/// The SHA-256 checksums in `Cargo.lock`, by package name and version.
 fn checksums(lock: &toml::Table) -> BTreeMap<(&str, &str), &str> {
     fn sum(package: &toml::Value) -> Option<((&str, &str), &str)> {
         let text = |key: &str| package.get(key)?.as_str();
@@ -75,7 +75,7 @@ fn list(metadata: &Value, sums: &BTreeMap<(&str, &str), &str>, time: u64) -> Res
     }))
 }
 
-/// What a package is linked with: not what builds or tests it.
+/// The IDs of a package's normal dependencies, without build and dev dependencies.
 fn linked(node: &Value) -> BTreeSet<String> {
     let normal = |dependency: &&Value| {
         let kinds = dependency["dep_kinds"].as_array();
@@ -85,7 +85,7 @@ fn linked(node: &Value) -> BTreeSet<String> {
     all.filter(normal).filter_map(|dependency| Some(dependency["pkg"].as_str()?.to_owned())).collect()
 }
 
-/// A package URL, which also names it within the list.
+/// The package URL (purl), which is also the package's reference within the SBOM.
 fn reference(package: &Value) -> String {
     let text = |key: &str| package[key].as_str().unwrap_or_default().replace('+', "%2B");
     format!("pkg:cargo/{}@{}", text("name"), text("version"))
@@ -97,7 +97,7 @@ fn component(package: &Value, kind: &str, sums: &BTreeMap<(&str, &str), &str>) -
     let mut component = json!({
         "type": kind, "bom-ref": reference, "name": text("name"), "version": text("version"), "purl": reference,
     });
-    // Some old packages write the alternatives with a slash, which SPDX does not know.
+    // Some old packages separate alternative licences with a slash, which is not valid SPDX.
     let licence = text("license").replace('/', " OR ");
     if !licence.is_empty() {
         component["licenses"] = json!([{"expression": licence}]);
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_has_what_is_linked_and_nothing_else() {
+    fn lists_only_linked_packages() {
         let package =
             |name: &str, licence: &str| json!({"id": name, "name": name, "version": "1.0.0+x", "license": licence});
         let needs = |name: &str, kind: Value| json!({"pkg": name, "dep_kinds": [{"kind": kind}]});

@@ -1,4 +1,4 @@
-//! Where the time of a build went, from the report that `cargo --timings` leaves.
+//! Build time per crate, from the report of `cargo --timings`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,15 +7,16 @@ use serde_json::Value;
 
 use crate::commands::target_directory;
 
-/// How many crates are named.
+/// The number of crates to print.
 const SLOWEST: usize = 10;
 
-/// Says how long the last build `took`, and which crates took longest. It was a cold one if it compiled all of them.
+/// Prints the duration of the last build and its slowest crates. The number of compiled crates shows whether the build
+/// was cold.
 pub(super) fn print(took: Duration) {
     let path = target_directory().join("cargo-timings/cargo-timing.html");
-    // Cargo promises nothing of that page, and a release does not depend on it.
+    // The report's format is not stable, so a parse failure must not fail the release.
     let Some(crates) = std::fs::read_to_string(&path).ok().and_then(|page| compiled(&page)) else {
-        return println!("the build took {} s; {} says what for", took.as_secs(), path.display());
+        return println!("the build took {} s; see {} for details", took.as_secs(), path.display());
     };
     println!("the build took {} s and compiled {} crates", took.as_secs(), crates.len());
     for (name, seconds) in crates.iter().take(SLOWEST) {
@@ -23,7 +24,7 @@ pub(super) fn print(took: Duration) {
     }
 }
 
-/// The crates that were compiled, each with its seconds and those of its build script; the slowest first.
+/// The compiled crates, slowest first, each with its time in seconds including its build script.
 fn compiled(page: &str) -> Option<Vec<(String, f64)>> {
     let (_, rest) = page.split_once("const UNIT_DATA = ")?;
     let units: Vec<Value> = serde_json::Deserializer::from_str(rest).into_iter().next()?.ok()?;
@@ -41,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slowest_crate_comes_first_with_its_build_script() {
+    fn sorts_crates_by_time_including_build_scripts() {
         let page = r#"<script>const UNIT_DATA = [{"name": "h2", "duration": 3.0}, {"name": "ring", "duration": 2.5},
             {"name": "fresh", "duration": 0.0}, {"name": "ring", "duration": 1.0}];
             const CONCURRENCY_DATA = [];</script>"#;

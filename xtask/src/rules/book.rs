@@ -1,4 +1,4 @@
-//! The docs as a book: every page has its place in it, and every link leads somewhere.
+//! Rules for the manual: `docs/SUMMARY.md` lists every page, and every link resolves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -8,65 +8,65 @@ use anyhow::Result;
 use super::output;
 use crate::commands::root;
 
-/// The book's pages, and where their order is.
+/// The directory of the manual.
 const BOOK: &str = "docs/";
 const SUMMARY: &str = "docs/SUMMARY.md";
 
-/// Texts of pages, by their path from the root.
+/// The text of each Markdown file, by its path from the repository root.
 pub(super) type Pages = BTreeMap<String, String>;
 
-pub(super) fn check(broken: &mut Vec<String>) -> Result<()> {
+pub(super) fn check(violations: &mut Vec<String>) -> Result<()> {
     let mut pages = Pages::new();
     for path in output("git", &["ls-files", "--cached", "--others", "--exclude-standard", "*.md"])?.lines() {
-        // One that was just deleted is still listed.
+        // Git still lists a file that was just deleted.
         if let Ok(text) = fs::read_to_string(root().join(path)) {
             pages.insert(path.to_owned(), text);
         }
     }
-    every_page_has_its_place(&pages, broken);
-    links_lead_somewhere(&pages, |path| root().join(path).exists(), broken);
+    every_page_has_its_place(&pages, violations);
+    links_lead_somewhere(&pages, |path| root().join(path).exists(), violations);
     Ok(())
 }
 
-pub(super) fn every_page_has_its_place(pages: &Pages, broken: &mut Vec<String>) {
+pub(super) fn every_page_has_its_place(pages: &Pages, violations: &mut Vec<String>) {
     let summary = pages.get(SUMMARY).map_or("", String::as_str);
     let mut listed = BTreeSet::new();
     for (line, target) in links(summary) {
         if !listed.insert(resolved(SUMMARY, &target)) {
-            broken.push(format!("{SUMMARY}:{line}: {target} is there twice"));
+            violations.push(format!("{SUMMARY}:{line}: {target} is listed twice"));
         }
     }
     for page in pages.keys().filter(|page| page.starts_with(BOOK) && *page != SUMMARY && !listed.contains(*page)) {
-        broken.push(format!("{page}: {SUMMARY} does not list it"));
+        violations.push(format!("{page}: {SUMMARY} does not list it"));
     }
 }
 
-/// Links to other sites are not looked at.
-pub(super) fn links_lead_somewhere(pages: &Pages, is_installed: impl Fn(&str) -> bool, broken: &mut Vec<String>) {
+/// Checks the file and anchor of every relative link. External links are not checked.
+pub(super) fn links_lead_somewhere(pages: &Pages, exists: impl Fn(&str) -> bool, violations: &mut Vec<String>) {
     for (page, text) in pages {
         for (line, target) in links(text).into_iter().filter(|(_, target)| !target.contains(':')) {
             let (file, anchor) = target.split_once('#').unwrap_or((&target, ""));
             let path = if file.is_empty() { page.clone() } else { resolved(page, file) };
             let has_anchor = || pages.get(&path).is_some_and(|text| anchors(text).contains(anchor));
-            let why = if !is_installed(&path) {
-                "is not there"
+            let problem = if !exists(&path) {
+                "does not exist"
             } else if page.starts_with(BOOK) && !path.starts_with(BOOK) {
-                "is outside of the book: name the file without a link"
+                "is outside the manual; name the file without a link"
             } else if !anchor.is_empty() && !has_anchor() {
                 "has no such heading"
             } else {
                 continue;
             };
-            broken.push(format!("{page}:{line}: {target} {why}"));
+            violations.push(format!("{page}:{line}: {target} {problem}"));
         }
     }
 }
 
-/// Where the links of a page lead, with their lines.
+/// The line number and target of each link in a page.
 fn links(text: &str) -> Vec<(usize, String)> {
     let mut found = Vec::new();
     let mut line = 1;
-    // What stands between backticks is code.
+    // Text between backticks is code, and has no links.
     for (number, part) in prose(text).split('`').enumerate() {
         for (at, opens) in part.match_indices("](").filter(|_| number % 2 == 0) {
             let target = part[at + opens.len()..].split([')', ' ']).next().unwrap_or_default();
@@ -88,7 +88,7 @@ fn prose(text: &str) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// What the headings of a page are called in links: mdBook and GitHub agree on it.
+/// The anchors of a page's headings, as both mdBook and GitHub generate them.
 fn anchors(text: &str) -> BTreeSet<String> {
     let letter = |letter: char| match letter {
         ' ' => Some('-'),
@@ -102,7 +102,7 @@ fn anchors(text: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// The path from the root of what a page calls `target`.
+/// Resolves a link in `page` to a path from the repository root.
 fn resolved(page: &str, target: &str) -> String {
     let mut parts: Vec<&str> = page.split('/').collect();
     parts.pop();

@@ -96,28 +96,28 @@ fn allowed_dependencies(directory: &str, crates: &[String]) -> Option<Vec<String
     Some(foundation.chain(owned(layers)).collect())
 }
 
-pub(super) fn check(crates: &[String], broken: &mut Vec<String>) -> Result<()> {
+pub(super) fn check(crates: &[String], violations: &mut Vec<String>) -> Result<()> {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".into());
     let tree = output(&cargo, &["tree", "-p", "weft-cluster-*", "-e", "normal", "--prefix", "none"])?;
-    core_is_free_of_tokio(&tree, broken);
+    core_is_free_of_tokio(&tree, violations);
     for directory in crates {
         let manifest = fs::read_to_string(root().join(directory).join("Cargo.toml"));
         let manifest = manifest.with_context(|| format!("read {directory}/Cargo.toml"))?;
-        dependencies_are_allowed(directory, &manifest, crates, broken)?;
+        dependencies_are_allowed(directory, &manifest, crates, violations)?;
     }
     let metadata = output(&cargo, &["metadata", "--format-version", "1", "--locked", "--filter-platform", PLATFORM])?;
     let metadata: Value = serde_json::from_str(&metadata).context("cargo metadata prints JSON")?;
     let packages = packages(&metadata)?;
     let deny = fs::read_to_string(root().join("deny.toml")).context("read deny.toml")?;
     let deny: toml::Table = deny.parse().context("deny.toml is TOML")?;
-    licences_are_allowed(&packages, &deny, broken);
-    duplicates_have_reasons(&packages, &deny, broken);
+    licences_are_allowed(&packages, &deny, violations);
+    duplicates_have_reasons(&packages, &deny, violations);
     Ok(())
 }
 
-pub(super) fn core_is_free_of_tokio(tree: &str, broken: &mut Vec<String>) {
+pub(super) fn core_is_free_of_tokio(tree: &str, violations: &mut Vec<String>) {
     if let Some(line) = tree.lines().find(|line| line.starts_with("tokio")) {
-        broken.push(format!("a crate in cluster/ depends on {line}"));
+        violations.push(format!("a crate in cluster/ depends on {line}"));
     }
 }
 
@@ -126,7 +126,7 @@ pub(super) fn dependencies_are_allowed(
     directory: &str,
     manifest: &str,
     crates: &[String],
-    broken: &mut Vec<String>,
+    violations: &mut Vec<String>,
 ) -> Result<()> {
     let manifest: toml::Table = manifest.parse().with_context(|| format!("parse {directory}/Cargo.toml"))?;
     let allowed = allowed_dependencies(directory, crates);
@@ -136,12 +136,12 @@ pub(super) fn dependencies_are_allowed(
     };
     let dependencies = manifest.get("dependencies").and_then(toml::Value::as_table);
     for name in dependencies.into_iter().flat_map(toml::Table::keys).filter(|name| is_forbidden(name)) {
-        broken.push(format!("{directory}/Cargo.toml: must not depend on {name}"));
+        violations.push(format!("{directory}/Cargo.toml: must not depend on {name}"));
     }
     Ok(())
 }
 
-/// A package that a build on this platform takes.
+/// A package in the dependency graph for [`PLATFORM`].
 pub(super) struct Package {
     pub(super) name: String,
     pub(super) version: String,
@@ -150,10 +150,10 @@ pub(super) struct Package {
 
 fn packages(metadata: &Value) -> Result<Vec<Package>> {
     let nodes = metadata["resolve"]["nodes"].as_array().context("a graph of packages")?;
-    let taken: BTreeSet<&str> = nodes.iter().filter_map(|node| node["id"].as_str()).collect();
+    let resolved: BTreeSet<&str> = nodes.iter().filter_map(|node| node["id"].as_str()).collect();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let packages = metadata["packages"].as_array().context("a list of packages")?.iter();
-    let packages = packages.filter(|package| package["id"].as_str().is_some_and(|id| taken.contains(id)));
+    let packages = packages.filter(|package| package["id"].as_str().is_some_and(|id| resolved.contains(id)));
     Ok(packages
         .map(|it| Package { name: text(&it["name"]), version: text(&it["version"]), licence: text(&it["license"]) })
         .collect())
@@ -164,24 +164,24 @@ fn strings(value: Option<&toml::Value>) -> Vec<&str> {
 }
 
 /// Every package has a licence that deny.toml allows.
-pub(super) fn licences_are_allowed(packages: &[Package], deny: &toml::Table, broken: &mut Vec<String>) {
+pub(super) fn licences_are_allowed(packages: &[Package], deny: &toml::Table, violations: &mut Vec<String>) {
     let allowed = strings(deny.get("licenses").and_then(|section| section.get("allow")));
     for Package { name, licence, .. } in packages {
         if !is_allowed(licence, &allowed) {
-            broken.push(format!("{name} has the licence {licence:?}, which deny.toml does not allow"));
+            violations.push(format!("{name} has the licence {licence:?}, which deny.toml does not allow"));
         }
     }
 }
 
-/// Whether all parts of an SPDX expression that are joined by AND have an alternative that is allowed.
+/// Whether each AND operand of an SPDX expression has an allowed alternative.
 pub(super) fn is_allowed(licence: &str, allowed: &[&str]) -> bool {
     let plain = licence.replace(['(', ')'], "").replace('/', " OR ").replace(" WITH LLVM-exception", "");
     let good = |name: &str| allowed.contains(&name.trim().trim_end_matches('+'));
     !licence.is_empty() && plain.split(" AND ").all(|part| part.split(" OR ").any(good))
 }
 
-/// All versions of a package but one are listed in deny.toml, each with the reason why it is there, and nothing else is listed.
-pub(super) fn duplicates_have_reasons(packages: &[Package], deny: &toml::Table, broken: &mut Vec<String>) {
+/// `deny.toml` gives a reason for every version of a package but one, and lists no package that is not duplicated.
+pub(super) fn duplicates_have_reasons(packages: &[Package], deny: &toml::Table, violations: &mut Vec<String>) {
     let skipped = deny.get("bans").and_then(|bans| bans.get("skip")).and_then(toml::Value::as_array);
     let field =
         |entry: &toml::Value, name: &str| entry.get(name).and_then(toml::Value::as_str).unwrap_or_default().to_owned();
@@ -190,23 +190,23 @@ pub(super) fn duplicates_have_reasons(packages: &[Package], deny: &toml::Table, 
     let mut versions: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     packages.iter().for_each(|package| versions.entry(&package.name).or_default().push(&package.version));
     for (name, versions) in versions.into_iter().filter(|(_, versions)| versions.len() > 1) {
-        let mut untold = versions;
-        untold.retain(|version| {
+        let mut unexplained = versions;
+        unexplained.retain(|version| {
             let is_this =
                 |it: &&String| it.split_once('@').is_some_and(|(of, from)| of == name && is_of(version, from));
             let listed = reasons.keys().find(is_this).cloned();
             listed.and_then(|listed| reasons.remove(&listed)).is_none_or(|reason| reason.is_empty())
         });
-        if untold.len() > 1 {
-            broken.push(format!("{name} comes as {}: deny.toml gives no reason", untold.join(" and ")));
+        if unexplained.len() > 1 {
+            violations.push(format!("{name} has versions {}; give a reason in deny.toml", unexplained.join(" and ")));
         }
     }
     for listed in reasons.into_keys() {
-        broken.push(format!("deny.toml has {listed} among the duplicates, and it is none"));
+        violations.push(format!("deny.toml lists {listed}, which is not a duplicate; remove it"));
     }
 }
 
-/// Whether a version is the one that begins so: 0.22.1 is of 0.22, and 0.2.1 is not.
-fn is_of(version: &str, from: &str) -> bool {
-    version.strip_prefix(from).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+/// Whether `version` starts with the components of `prefix`: 0.22.1 matches 0.22, but not 0.2.
+fn is_of(version: &str, prefix: &str) -> bool {
+    version.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }

@@ -8,26 +8,26 @@ use super::output;
 use crate::bans;
 use crate::commands::root;
 
-pub(super) fn check(crates: &[String], broken: &mut Vec<String>) -> Result<()> {
-    for folder in ["cluster", "node"] {
-        let path = root().join(folder).join("clippy.toml");
+pub(super) fn check(crates: &[String], violations: &mut Vec<String>) -> Result<()> {
+    for directory in ["cluster", "node"] {
+        let path = root().join(directory).join("clippy.toml");
         let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
-        bans_are_in_place(folder, &text, broken);
+        bans_are_in_place(directory, &text, violations);
     }
-    let map = fs::read_to_string(root().join("docs/ARCHITECTURE.md")).context("read docs/ARCHITECTURE.md")?;
-    architecture_is_true(&map, |path| root().join(path).is_dir(), crates, broken);
+    let architecture = fs::read_to_string(root().join("docs/ARCHITECTURE.md")).context("read docs/ARCHITECTURE.md")?;
+    architecture_is_true(&architecture, |path| root().join(path).is_dir(), crates, violations);
     for path in output("git", &["ls-files"])?.lines() {
         if let Ok(text) = fs::read_to_string(root().join(path)) {
-            nothing_of_this_machine(path, &text, broken);
+            nothing_of_this_machine(path, &text, violations);
         }
     }
     Ok(())
 }
 
-pub(super) fn bans_are_in_place(folder: &str, text: &str, broken: &mut Vec<String>) {
+pub(super) fn bans_are_in_place(directory: &str, text: &str, violations: &mut Vec<String>) {
     for ban in bans::METHODS.iter().chain(bans::TYPES) {
         if !text.contains(&format!("path = \"{ban}\"")) {
-            broken.push(format!("{folder}/clippy.toml does not ban {ban}"));
+            violations.push(format!("{directory}/clippy.toml does not ban {ban}"));
         }
     }
 }
@@ -37,36 +37,37 @@ pub(super) fn architecture_is_true(
     text: &str,
     exists: impl Fn(&str) -> bool,
     crates: &[String],
-    broken: &mut Vec<String>,
+    violations: &mut Vec<String>,
 ) {
     let quoted: Vec<&str> = text.split('`').skip(1).step_by(2).collect();
     for path in quoted.iter().filter(|word| word.ends_with('/') && !word.starts_with('/') && !exists(word)) {
-        broken.push(format!("docs/ARCHITECTURE.md names the directory {path}, which does not exist"));
+        violations.push(format!("docs/ARCHITECTURE.md names the directory {path}, which does not exist"));
     }
     for directory in crates {
         // Examples and patched dependencies are listed as a whole.
         let group = ["examples/", "stand-ins/"].into_iter().find(|group| directory.starts_with(group));
         let name = group.map_or(format!("{directory}/"), str::to_owned);
         if !quoted.contains(&name.as_str()) {
-            broken.push(format!("docs/ARCHITECTURE.md does not list the crate `{name}`"));
+            violations.push(format!("docs/ARCHITECTURE.md does not list the crate `{name}`"));
         }
     }
 }
 
-/// Nothing that is committed may name folders of a developer's machine, or packages from more than the one registry.
-pub(super) fn nothing_of_this_machine(path: &str, text: &str, broken: &mut Vec<String>) {
-    let folders = [concat!("/wo", "rk/"), concat!("/ro", "ot/"), concat!("/tm", "p/wt/"), concat!("/tm", "p/weft-")];
+/// Committed files must not name a directory of a developer's machine, configure a registry, or lock packages from
+/// several sources.
+pub(super) fn nothing_of_this_machine(path: &str, text: &str, violations: &mut Vec<String>) {
+    let directories = [concat!("/wo", "rk/"), concat!("/ro", "ot/"), concat!("/tm", "p/wt/"), concat!("/tm", "p/weft-")];
     let is_lock = path.ends_with("Cargo.lock");
     let mut registry: Option<&str> = None;
     for (number, line) in text.lines().enumerate() {
-        if folders.iter().any(|folder| line.contains(folder)) {
-            broken.push(format!("{path}:{}: names a folder of a machine", number + 1));
+        if directories.iter().any(|directory| line.contains(directory)) {
+            violations.push(format!("{path}:{}: names a directory of a developer's machine", number + 1));
         }
         if is_lock && line.starts_with("source = ") && *registry.get_or_insert(line) != line {
-            broken.push(format!("{path}:{}: a package from another source than the others", number + 1));
+            violations.push(format!("{path}:{}: the package's source differs from that of the other packages", number + 1));
         }
     }
     if path.starts_with(".cargo/") && (text.contains("[source") || text.contains("[registries")) {
-        broken.push(format!("{path}: names a registry"));
+        violations.push(format!("{path}: names a registry"));
     }
 }

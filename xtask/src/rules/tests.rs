@@ -56,9 +56,9 @@ fn reports_long_files_and_large_crates() {
 
 #[test]
 fn reports_forbidden_dependencies() {
-    assert_eq!(found(|broken| packages::core_is_free_of_tokio("weft-cluster v0.1.0\nbytes v1.0.0", broken)), [""; 0]);
-    let broken = found(|broken| packages::core_is_free_of_tokio("weft-cluster v0.1.0\ntokio v1.0.0", broken));
-    assert_eq!(broken, ["weft-cluster depends on tokio v1.0.0"]);
+    assert_eq!(found(|violations| packages::core_is_free_of_tokio("weft-cluster-base v0.1.0\nbytes v1.0.0", violations)), [""; 0]);
+    let violations = found(|violations| packages::core_is_free_of_tokio("weft-cluster-base v0.1.0\ntokio v1.0.0", violations));
+    assert_eq!(violations, ["a crate in cluster/ depends on tokio v1.0.0"]);
 
     let crates = packages::workspace_members().expect("the workspace has a manifest");
     for (directory, dependency, is_allowed) in [
@@ -76,14 +76,14 @@ fn reports_forbidden_dependencies() {
         ("node", "weft-frontend-grpc", true),
     ] {
         let manifest = format!("[dependencies]\n{dependency}.workspace = true\n[dev-dependencies]\nweft-sim = \"1\"");
-        let broken =
-            found(|broken| packages::dependencies_are_allowed(directory, &manifest, &crates, broken).expect("TOML"));
-        assert_eq!(broken.is_empty(), is_allowed, "{directory} on {dependency}: {broken:?}");
+        let violations =
+            found(|violations| packages::dependencies_are_allowed(directory, &manifest, &crates, violations).expect("TOML"));
+        assert_eq!(violations.is_empty(), is_allowed, "{directory} on {dependency}: {violations:?}");
     }
 }
 
 #[test]
-fn a_package_without_licence_or_reason_is_noticed() {
+fn reports_forbidden_licences_and_unexplained_duplicates() {
     let package = |name: &str, version: &str, licence: &str| Package {
         name: name.into(),
         version: version.into(),
@@ -91,34 +91,34 @@ fn a_package_without_licence_or_reason_is_noticed() {
     };
     let packages = [package("a", "1.2.0", "MIT"), package("a", "0.9.1", "MIT"), package("b", "1.0.0", "GPL-3.0")];
     let deny = |skip: &str| format!("[licenses]\nallow = [\"MIT\"]\n[bans]\nskip = [{skip}]").parse().expect("TOML");
-    let broken = found(|broken| packages::licences_are_allowed(&packages, &deny(""), broken));
-    assert_eq!(broken, ["b has the licence \"GPL-3.0\", which deny.toml does not allow"]);
-    // (listed, how many lines are broken)
+    let violations = found(|violations| packages::licences_are_allowed(&packages, &deny(""), violations));
+    assert_eq!(violations, ["b has the licence \"GPL-3.0\", which deny.toml does not allow"]);
+    // (skip entries in deny.toml, number of violations)
     for (skip, count) in [
         ("", 1),
         ("{ crate = \"a@0.9\", reason = \"b wants it\" }", 0),
         ("{ crate = \"a@0.9\", reason = \"\" }", 1),
         ("{ crate = \"a@0.9\", reason = \"b wants it\" }, { crate = \"b@1\", reason = \"it was two\" }", 1),
     ] {
-        let broken = found(|broken| packages::duplicates_have_reasons(&packages, &deny(skip), broken));
-        assert_eq!(broken.len(), count, "{skip}: {broken:?}");
+        let violations = found(|violations| packages::duplicates_have_reasons(&packages, &deny(skip), violations));
+        assert_eq!(violations.len(), count, "{skip}: {violations:?}");
     }
 }
 
 #[test]
-fn a_page_that_is_not_true_is_noticed() {
+fn reports_missing_bans_stale_architecture_and_local_paths() {
     let bans: String =
         crate::bans::METHODS.iter().chain(crate::bans::TYPES).map(|ban| format!("path = \"{ban}\"\n")).collect();
-    assert_eq!(found(|broken| pages::bans_are_in_place("node", &bans, broken)), [""; 0]);
+    assert_eq!(found(|violations| pages::bans_are_in_place("node", &bans, violations)), [""; 0]);
     let fewer = bans.replace("path = \"tokio::spawn\"", "");
     assert_eq!(
-        found(|broken| pages::bans_are_in_place("node", &fewer, broken)),
+        found(|violations| pages::bans_are_in_place("node", &fewer, violations)),
         ["node/clippy.toml does not ban tokio::spawn"]
     );
 
     let map = |text: &str| {
         let crates = ["node".to_owned(), "node/shard".to_owned()];
-        found(|broken| pages::architecture_is_true(text, |path| path != "gone/", &crates, broken))
+        found(|violations| pages::architecture_is_true(text, |path| path != "gone/", &crates, violations))
     };
     assert_eq!(map("`node/` has `node/shard/`"), [""; 0]);
     assert_eq!(
@@ -127,7 +127,7 @@ fn a_page_that_is_not_true_is_noticed() {
     );
     assert_eq!(map("`node/`"), ["docs/ARCHITECTURE.md does not list the crate `node/shard/`"]);
 
-    let machine = |path: &str, text: &str| found(|broken| pages::nothing_of_this_machine(path, text, broken)).len();
+    let machine = |path: &str, text: &str| found(|violations| pages::nothing_of_this_machine(path, text, violations)).len();
     assert_eq!(machine("README.md", "see /usr/share/weft"), 0);
     assert_eq!(machine("README.md", concat!("see /wo", "rk/weft")), 1);
     assert_eq!(machine("Cargo.lock", "source = \"a\"\nsource = \"b\"\nsource = \"a\""), 1);
@@ -135,8 +135,8 @@ fn a_page_that_is_not_true_is_noticed() {
 }
 
 #[test]
-fn a_page_outside_the_book_and_a_link_to_nowhere_are_noticed() {
-    let told = |events: &str, summary: &str| {
+fn reports_unlisted_pages_and_broken_links() {
+    let check = |events: &str, summary: &str| {
         let pages = [
             ("README.md", "[events](docs/events.md#what-to-do-on-an-error)"),
             ("docs/SUMMARY.md", summary),
@@ -144,30 +144,30 @@ fn a_page_outside_the_book_and_a_link_to_nowhere_are_noticed() {
             ("docs/events.md", events),
         ];
         let pages: book::Pages = pages.map(|(path, text)| (path.to_owned(), text.to_owned())).into();
-        found(|broken| {
-            book::every_page_has_its_place(&pages, broken);
-            book::links_lead_somewhere(&pages, |path| pages.contains_key(path) || path == "deploy/weft.toml", broken);
+        found(|violations| {
+            book::every_page_has_its_place(&pages, violations);
+            book::links_lead_somewhere(&pages, |path| pages.contains_key(path) || path == "deploy/weft.toml", violations);
         })
     };
     let summary = "- [Events](events.md)\n  - [Shards](adr/001-shards.md)";
     let good = "# Events\n## What to do on an `error`?\n```\n[a](none.md)\n```\n`[b](none.md)` [c](#events) [d](https://x.y/z.md)";
-    assert_eq!(told(good, summary), [""; 0]);
-    assert_eq!(told(good, "- [Events](events.md)"), ["docs/adr/001-shards.md: docs/SUMMARY.md does not list it"]);
+    assert_eq!(check(good, summary), [""; 0]);
+    assert_eq!(check(good, "- [Events](events.md)"), ["docs/adr/001-shards.md: docs/SUMMARY.md does not list it"]);
     assert_eq!(
-        told(good, &format!("{summary}\n- [Again](events.md)")),
-        ["docs/SUMMARY.md:3: events.md is there twice"]
+        check(good, &format!("{summary}\n- [Again](events.md)")),
+        ["docs/SUMMARY.md:3: events.md is listed twice"]
     );
-    assert_eq!(told("# Events", summary), ["README.md:1: docs/events.md#what-to-do-on-an-error has no such heading"]);
-    for (link, why) in
-        [("none.md", "is not there"), ("#none", "has no such heading"), ("../deploy/weft.toml", "is outside")]
+    assert_eq!(check("# Events", summary), ["README.md:1: docs/events.md#what-to-do-on-an-error has no such heading"]);
+    for (link, problem) in
+        [("none.md", "does not exist"), ("#none", "has no such heading"), ("../deploy/weft.toml", "is outside")]
     {
-        let broken = told(&format!("{good}\n[x]({link})"), summary);
-        assert!(broken.len() == 1 && broken[0].starts_with(&format!("docs/events.md:7: {link} {why}")), "{broken:?}");
+        let violations = check(&format!("{good}\n[x]({link})"), summary);
+        assert!(violations.len() == 1 && violations[0].starts_with(&format!("docs/events.md:7: {link} {problem}")), "{violations:?}");
     }
 }
 
 #[test]
-fn a_licence_is_allowed_if_one_alternative_of_each_part_is() {
+fn allows_licence_if_each_operand_has_an_allowed_alternative() {
     let allowed = ["MIT", "ISC", "MPL-2.0"];
     for good in ["MIT", "GPL-3.0 OR MIT", "(GPL-3.0/MIT) AND ISC", "MPL-2.0+"] {
         assert!(is_allowed(good, &allowed), "{good}");
