@@ -1,4 +1,4 @@
-//! The Weft node: configuration, startup and shutdown, the admin listener, and dispatch of peer requests.
+//! The Weft node: configuration, startup and shutdown, the admin listener, and Kubernetes integration.
 //!
 //! This crate connects the node's other crates and has little logic of its own. Production, `weft dev` and the
 //! simulator all call [`run`] with a [`config::Config`], each with its own `Host`. All I/O goes through that `Host`,
@@ -6,11 +6,11 @@
 //!
 //! - `wiring` starts the components in dependency order: local resources, links and the registry, authentication, the
 //!   broker and the mesh, the admin API, and last the listeners.
-//! - `peer` dispatches requests and streams from other nodes to those components, and `shared_limits` exchanges this
-//!   node's shares of cluster-wide limits with their coordinator.
+//! - `weft-peer` dispatches requests and streams from other nodes to those components. `wiring` installs it on the
+//!   links.
 //! - `admin` serves health checks, metrics and the web console, whose backend is `console`.
-//! - [`config`] loads the node's settings. [`declarative`] is the text form of cluster settings, for `weft apply` and
-//!   Kubernetes annotations.
+//! - [`config`] loads the node's settings. `kubernetes` reads service settings from annotations, with
+//!   `weft-declarative`.
 //!
 //! Links, gossip, storage, replicas and the admin listener run on the Raft threads. Client connections, admin TLS
 //! handshakes and console pages run on the client workers (`Tasks::for_clients`), so that clients cannot delay

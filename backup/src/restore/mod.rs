@@ -135,7 +135,8 @@ pub async fn restore(
         restored.refused.extend(definitions::topic(target).await?);
         kafka_groups::restore(target, options.is_copy(), &mut restored).await;
     }
-    // Everything that publishes comes after all events, because it can publish to another topic.
+    // Delayed events, schedules and handlers are restored after the events of all topics, because they start
+    // publishing, possibly to another topic.
     for target in &plan.targets {
         match target.method {
             Method::Exact => exact::copy_delayed(target, location, &progress).await?,

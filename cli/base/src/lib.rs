@@ -6,7 +6,7 @@
 //! - [`output`] writes results to stdout, as tables or JSON. [`failure`] is the error of every command.
 //! - [`terminal`] escapes control characters, because names and payloads come from other users.
 //!
-//! Results go to stdout and everything else to stderr. The crate starts no threads.
+//! Results go to stdout and everything else to stderr. Only [`input`] starts a thread, which reads ahead.
 
 // First, so that its macros shadow the standard ones in all other modules.
 #[macro_use]

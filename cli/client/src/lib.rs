@@ -1,8 +1,9 @@
 //! The commands of `weft` that act on a running cluster, one module per command.
 //!
-//! Each module's `run` takes its arguments, the `Target` to connect to and the `Output` for results, and calls the cluster through
-//! `weft-sdk`, or a node's admin port through [`admin_port`]. The commands run on one thread. The crate does not link the node, so
-//! a change to the mesh or the broker does not rebuild it.
+//! Each module's `run` takes its arguments, the `Target` to connect to and the `Output` for results, and calls the
+//! cluster through `weft-sdk`, or a node's admin port through [`admin_port`]. The commands run on one thread, apart
+//! from blocking reads of input. The crate does not link the node, so a change to the mesh or the broker does not
+//! rebuild it.
 
 // These macros shadow the standard ones, and escape control characters.
 #[macro_use]

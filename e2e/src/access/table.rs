@@ -45,7 +45,8 @@ impl OutcomeTable {
         start_probe(operation, Probe::new(&self.ports, credential, &self.served)).boxed()
     }
 
-    /// Adds a column of new connections. `of` returns each operation's credential and expected outcome.
+    /// Runs every operation on a new connection, and records the outcomes as a new column. `of` returns each
+    /// operation's credential and expected outcome.
     pub(super) async fn check_initial(
         &mut self,
         heading: &'static str,
@@ -56,8 +57,8 @@ impl OutcomeTable {
         self.add(heading, outcomes.collect(), |operation| of(operation).1);
     }
 
-    /// Adds a column of clients that are being served when `change` happens, and that it must cut off. Returns the time
-    /// from the change until the last one was cut off.
+    /// Starts every operation with `credential`, then applies `change`, which must revoke their access. Records how
+    /// each operation ends as a new column, and returns the time from the change until the last one ended.
     pub(super) async fn check_after_change(
         &mut self,
         heading: &'static str,

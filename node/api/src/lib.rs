@@ -3,7 +3,7 @@
 //!
 //! - [`checks`] validates client requests, and defines their fixed limits.
 //! - [`status()`] and [`Problem`] encode a `weft.v1.Error` for gRPC and HTTP. Both take the status and the retry class
-//!   from the table in `cluster::errors`.
+//!   from the table in `weft_cluster_base::errors`.
 //! - [`reflection`] fetches and caches the descriptors of users' gRPC services.
 //! - [`paginate`] and [`HeartbeatTimer`] implement list calls and stream heartbeats.
 //! - [`records`] converts registry records to the messages that clients see.

@@ -79,7 +79,7 @@ impl AuditLog {
     /// Authorizes a request, and records it if it is denied.
     ///
     /// # Errors
-    /// Returns the errors of `cluster::access::check`.
+    /// Returns the errors of `weft_cluster_registry::access::check`.
     pub fn check(&self, view: &ClusterView, caller: &Caller, wants: Permission, on: Resource<'_>) -> Result<(), Error> {
         access::check(view, caller, wants, on).inspect_err(|denial| {
             let action = wants.as_str_name().trim_start_matches("PERMISSION_").to_lowercase();

@@ -2,7 +2,7 @@
 //!
 //! Frontends pass a request's credentials to [`Authenticator`], which returns the `Caller`. Weft tokens are looked up
 //! in the `ClusterView`, and JSON Web Tokens are delegated to [`IdentityProvider`]. [`AuditLog`] records denials and
-//! administrative changes. Authorization is in `cluster::access`.
+//! administrative changes. Authorization is in `weft_cluster_registry::access`.
 //!
 //! Authentication is synchronous and does no I/O, so it runs on the request's thread. One task refreshes the identity
 //! provider's keys. A frontend awaits [`Authenticator::key_refresh`] first, in case a token is signed with a new key.

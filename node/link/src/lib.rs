@@ -11,7 +11,7 @@
 //! copy of its data directory (`starts`). Links are redialled until the peer is forgotten, except those with edge
 //! nodes, which exist only on demand.
 //!
-//! Each peer has a status ([`Verdict`]): up, suspect or dead. `weft_cluster::link` derives it from traffic and pings. A
+//! Each peer has a status ([`Verdict`]): up, suspect or dead. `weft_cluster_membership::link` derives it from traffic and pings. A
 //! TCP liveness connection (`tripwire`) triggers a probe as soon as the peer's process exits.
 //!
 //! # Invariants
@@ -97,7 +97,7 @@ pub struct LocalNode {
     pub generation: Generation,
     /// A random ID of this start, or 0 if there is none.
     pub start: u64,
-    /// `storage::Identity::secret`, for stable QUIC reset keys.
+    /// `weft_storage::Identity::secret`, for stable QUIC reset keys.
     pub secret: [u8; 32],
     /// The cluster ID, or 0 until the node has joined one. `Links::join` sets it later.
     pub cluster: u64,

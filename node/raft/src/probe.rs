@@ -32,8 +32,9 @@ impl Probes {
         Probes { first_missing: AtomicU64::new(u64::MAX) }
     }
 
-    /// Has `send` deliver an append, without the entries of earlier terms that the follower turns out to have. If it has entries
-    /// beyond the append, the response is a `PartialSuccess` with the last one found. `term_at` looks up the leader's log.
+    /// Sends an append through `send`, omitting entries of earlier terms that probes show the follower to have. If the
+    /// follower has entries beyond the append, the response is a `PartialSuccess` with the last one found. `term_at`
+    /// returns the term of an index in the leader's log.
     pub(super) async fn append<F: Future<Output = Result<AppendEntriesResponse<TypeConfig>, Failure>>>(
         &self,
         mut append: Append,
@@ -97,9 +98,10 @@ mod tests {
     use super::*;
     use crate::types::{Command, Entry, Vote};
 
-    /// The leader of term 2 sends the entries after `prev` up to `last`, each of `bytes` bytes. Its entries up to index 20 are of term 1.
-    /// The follower has all up to `has`. Returns the messages, as the previous index and the number of entries, and the index that is
-    /// acknowledged.
+    /// Simulates a leader of term 2 that appends the entries after `prev` up to `last`, each of `bytes` bytes, to a
+    /// follower whose log ends at index `has`. Entries up to index 20 are of term 1.
+    ///
+    /// Returns the previous index and entry count of each message sent, and the acknowledged index.
     fn sent(probes: &Probes, (prev, last): (u64, u64), bytes: usize, has: u64) -> (Vec<(u64, usize)>, Option<u64>) {
         let term = |index| 1 + u64::from(index > 20);
         let at = |index| log_id(LogPosition { term: term(index), index });

@@ -1,5 +1,5 @@
 //! Quiescence of idle groups: one message between two nodes replaces the heartbeats of all their idle groups.
-//! `cluster::quiescence` makes the decisions.
+//! `weft_cluster_membership::quiescence` makes the decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,5 +1,6 @@
-//! Edge nodes in the registry. Each records which node it follows, and that node reports its loss. `cluster::edge` decides.
-//! `links.me().edge` is not set while an edge node still holds replicas from an earlier role; it then behaves like any other node.
+//! Edge nodes in the registry. Each records which node it follows, and that node reports its loss.
+//! `weft_cluster_control::edge` decides. `links.me().edge` is not set while an edge node still holds replicas from an
+//! earlier role; it then behaves like any other node.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

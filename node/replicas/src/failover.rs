@@ -1,6 +1,6 @@
 //! Fast failover: a leaderless group immediately elects the survivor with the longest log, without waiting for Raft's timeout. A group
 //! is leaderless if its leader is declared dead or steps down, or if no replica has seen a leader since it started, as after a
-//! cluster-wide power loss. `cluster::failover` and `cluster::election` decide.
+//! cluster-wide power loss. `weft_cluster_membership::failover` and `weft_cluster_membership::election` decide.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -10,7 +10,7 @@
 //! - `owners` announces the shards that this node leads, and `edges` tracks edge nodes.
 //!
 //! [`gossip`] tracks membership with SWIM, and [`recover`] handles quorum loss offline. The decisions are made by the
-//! state machines in `weft_cluster`. This crate does their I/O.
+//! state machines in `weft-cluster-membership` and `weft-cluster-control`. This crate does their I/O.
 //!
 //! # Invariants
 //!

@@ -1,5 +1,5 @@
 //! Reconciles this node's replicas with the shard table, moves replicas of the groups that it leads, and plans the table if it leads
-//! the registry. `cluster::reconcile` decides.
+//! the registry. `weft_cluster_control::reconcile` decides.
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,5 @@
 //! Offline recovery from permanent quorum loss: surveys the data directories of stopped nodes, plans the new cluster and writes the
-//! result. `cluster::recovery` decides.
+//! result. `weft_cluster_membership::recovery` decides.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

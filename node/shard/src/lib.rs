@@ -2,7 +2,7 @@
 //!
 //! [`ShardManager`] runs this node's replicas. Each has a state machine (`machine`) and tasks for leadership (`owner`),
 //! timers, retention and compaction, all on the shard's Raft thread. The leader also feeds observers (`feed`) and runs
-//! one dispatch task per consumer group (`dispatch`). The replicated state is `weft_cluster::shard::State`.
+//! one dispatch task per consumer group (`dispatch`). The replicated state is `weft_cluster_events::shard::State`.
 //!
 //! # Protocol
 //!

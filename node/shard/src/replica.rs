@@ -114,7 +114,7 @@ impl ShardReplica {
         let _ = self.group.set((group, leadership));
     }
 
-    /// A durable checkpoint covers `at`.
+    /// Records that a durable checkpoint covers the log up to `at`.
     pub(super) fn checkpointed(&self, at: LogPosition) {
         match self.group.get() {
             Some((group, _)) => group.checkpointed(at),
@@ -122,7 +122,7 @@ impl ShardReplica {
         }
     }
 
-    /// The group, once it runs.
+    /// Returns the Raft group, once it has started.
     pub(super) fn group(&self) -> Option<&RaftReplica> {
         self.group.get().map(|(group, _)| group)
     }
@@ -184,7 +184,8 @@ impl ShardReplica {
         }
     }
 
-    /// Publishes the ends of all partitions and drops their caches, after a start or a snapshot.
+    /// Makes every partition's end offset visible to readers, and drops its cached batches and key index. Called after
+    /// the replica starts or installs a snapshot.
     pub(super) fn reload(&self) {
         let ends: Vec<_> = {
             let state = self.state();

@@ -5,9 +5,9 @@
 //! `base_offset` and `term` when it stores the batch. The body is a table of envelopes, which lets nodes dispatch and filter without
 //! decoding, followed by the records, which may be compressed. See "Packed batches" in docs/reference/client-protocol.md.
 //!
-//! The format code does no I/O, and malformed input returns an error instead of panicking. The crate also holds other logic that
-//! clients and nodes share: retry delays ([`Backoff`]), random numbers ([`rng`]), error codes ([`codes`]), addresses, handler names,
-//! [`text`] decoding and escaping, and the headers of replies and [`parked`] events.
+//! The crate does no I/O, and malformed input returns an error instead of panicking. It also holds other protocol rules
+//! that clients and nodes share: the key hash ([`hashing`]), error codes ([`codes`]), handler names, and the headers of
+//! replies and [`parked`] events.
 
 mod bare;
 mod batch;

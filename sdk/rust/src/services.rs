@@ -122,7 +122,9 @@ impl Services {
         let has_policies = known.as_ref().is_some_and(|known| !known.policies.is_empty());
         let name = known.map_or_else(|| service.to_owned(), |known| known.name);
         let gone = |error: &Error| matches!(error.code(), ErrorCode::NotFound | ErrorCode::UnknownService);
-        // A service without settings exists only while it has an instance. Some fields require feature level 3.
+        // A service without settings disappears with its last instance, so reset all settings. One-way methods and
+        // policies are reset only if the service has any, because older clusters (below feature level 3) may reject
+        // those fields.
         let reset = ConfigureServiceRequest {
             service: name,
             namespace: self.client.namespace().to_owned(),

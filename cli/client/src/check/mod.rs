@@ -1,4 +1,4 @@
-//! `weft check`: reports the problems of a deployment, with their remedies. The rules are in `weft_cluster::operate`.
+//! `weft check`: reports the problems of a deployment, with their remedies. The rules are in `weft_cluster_registry::operate`.
 
 pub mod machine;
 mod warnings;

@@ -1,8 +1,8 @@
 //! Reconciles a node's replicas with the shard table: which it should have, which must be rebuilt, and who should lead
 //! them.
 //!
-//! It also contains the registry leader's planning. [`crate::placement`] computes where replicas belong; this module
-//! decides a node's next action.
+//! It also contains the registry leader's planning. [`weft_cluster_registry::placement`] computes where replicas
+//! belong; this module decides a node's next action.
 
 mod absence;
 mod bootstrap;

@@ -145,7 +145,8 @@ fn parse_cron(expression: &str) -> Result<Cron, CronError> {
     if is_interval { Ok(cron) } else { parser(FixedTimeRule::All).build().parse(expression) }
 }
 
-/// The start of the second that contains `time`. In a repeated hour, a search from within a second can end on the wrong side.
+/// Converts `time` to `zone`, rounded down to a whole second. When daylight saving time repeats an hour, a search for a
+/// cron tick that starts from a fraction of a second can end in the wrong one of the two hours.
 fn zoned(time: Millis, zone: &TimeZone) -> Option<ZonedDateTime> {
     Some(Timestamp::from_second(time.0.div_euclid(1_000)).ok()?.to_zoned_datetime(zone.clone()))
 }

@@ -1,7 +1,7 @@
 //! The replicated state machine of a shard: partition offsets, producer sessions, group cursors and timers.
 //!
 //! The leader (the owner) collects commands into a [`ShardEntry`] and commits it through Raft. Every replica passes it
-//! to [`State::apply`], and writes the batches in the resulting [`GroupOutcome`] to its segments. [`State`] holds metadata;
+//! to [`State::apply`], and writes the batches in the resulting [`Outcome`] to its segments. [`State`] holds metadata;
 //! the only events in it are [`Redrives`].
 //!
 //! # Protocol

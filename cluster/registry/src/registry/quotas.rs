@@ -1,4 +1,4 @@
-//! Stores namespace quotas. [`weft_cluster_routing::quota`] enforces the rates.
+//! Stores namespace quotas. `weft_cluster_routing::quota` enforces the rates.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The slot tables of owned services. See [`weft_cluster_routing::ownership`] for the protocol.
+//! The slot tables of owned services. See `weft_cluster_routing::ownership` for the protocol.
 
 use std::sync::Arc;
 

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use super::hash::Hash;
 use super::progress::Mark;
 
-/// Maximum number of events in flight. A partition remembers no more batches per producer, and leaders accept no more
-/// at once.
+/// Maximum number of events in flight. Each event is its own batch, and a partition remembers only this many batches
+/// per producer to recognize retries.
 const EVENTS_MAX: usize = weft_cluster_events::forward::IN_FLIGHT_MAX;
 
 /// The prefix of a file that is known to be stored.

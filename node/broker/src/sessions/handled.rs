@@ -19,7 +19,8 @@ pub struct HandledSpec {
     /// Group IDs. Empty means all groups.
     pub(crate) groups: Vec<u32>,
     timeout: Duration,
-    /// Shortly before the client's deadline, so that the client still learns that its events are stored.
+    /// When to stop waiting for the groups. It is shortly before the client's deadline, so that the client still learns
+    /// that its events are stored.
     deadline: Option<Instant>,
     caller: Caller,
     topic: TopicId,

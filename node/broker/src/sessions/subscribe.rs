@@ -79,7 +79,8 @@ pub(super) async fn serve<E: ProtocolError>(
     let (mut subscription, opened) = open_boxed(sessions, caller.clone(), open).await.map_err(E::from_api_error)?;
     subscription.announces_settings = watch_settings;
     let outcome = relay(sessions, caller, &mut subscription, opened, heartbeat, requests, responses).await;
-    // Earlier releases would take this for a clean leave. They see a crash when the streams are dropped.
+    // Leaders of earlier releases would treat `abandon` as a clean leave. They detect the crash when the streams are
+    // dropped.
     if sessions.inner.forward.view().registry.level() >= DEAD_LETTERS_LEVEL {
         let _ = tokio::time::timeout(ABANDON_TIMEOUT, subscription.abandon()).await;
     }
@@ -101,11 +102,12 @@ async fn relay<E: ProtocolError>(
     let opened_by = Instant::now() + GROUP_TIMEOUT;
     let mut reading = true;
     let mut leaving: Option<Leaving> = None;
-    // These are created once, because starting to wait takes a lock, which all streams share for `stop`.
+    // Both futures are created outside the loop, because registering a waiter takes a lock, and all streams share the
+    // lock of `stop`.
     let mut gone = pin!(responses.closed());
     let mut stopped = pin!(sessions.inner.stop.cancelled());
     loop {
-        // Outside the `select!`, whose last branches get no turn on a busy stream.
+        // Settings are checked outside the `select!`, because a busy stream starves its last branches.
         if let Some(settings) = watch.check().map_err(E::from_api_error)? {
             subscription.settings_changed(settings);
         }

@@ -150,8 +150,8 @@ impl InstanceManager {
 
     /// Registers an instance or updates its settings. This node becomes its home, unless it is drained.
     ///
-    /// `put` is the result of `registry::check_put`, without home and health. The instance is health-checked first. If it is
-    /// unreachable, it is registered as unhealthy with the reason.
+    /// `put` is the result of `weft_cluster_registry::registry::check_put`, without home and health. The instance is
+    /// health-checked first. If it is unreachable, it is registered as unhealthy with the reason.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the address belongs to a node. `NOT_READY` if this node is shutting down. `NO_OWNER` or

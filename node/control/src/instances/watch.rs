@@ -1,4 +1,4 @@
-//! The task that drives the `cluster::home` state machine and performs its effects.
+//! The task that drives the `weft_cluster_routing::home` state machine and performs its effects.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The admin API for cluster operations. `cluster::operate` makes the decisions.
+//! The admin API for cluster operations. `weft_cluster_registry::operate` makes the decisions.
 
 use std::sync::Arc;
 

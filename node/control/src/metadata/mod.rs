@@ -114,7 +114,7 @@ impl MetadataStore {
     /// Authorizes a request, and audits it if it is denied.
     ///
     /// # Errors
-    /// As for `cluster::access::check`.
+    /// As for `weft_cluster_registry::access::check`.
     pub fn check(&self, caller: &Caller, wants: Permission, on: Resource<'_>) -> Result<(), v1::Error> {
         self.audit.check(&self.view.borrow(), caller, wants, on)
     }

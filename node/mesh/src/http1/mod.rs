@@ -60,7 +60,7 @@ impl CallProxy<Http1Pool> {
         }
     }
 
-    /// Returns the service whose route matches a request. See `route::http_service`.
+    /// Returns the service whose route matches a request. See `weft_cluster_routing::route::http_service`.
     pub fn find(&self, uri: &Uri, headers: &HeaderMap) -> Option<HttpRoute> {
         let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
         let namespace = text(NAMESPACE).unwrap_or_default();

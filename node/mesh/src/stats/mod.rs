@@ -1,7 +1,7 @@
 //! Call statistics and taps: recording on this node, and queries to all nodes.
 //!
 //! A call increments two counters of its service's meter, and two of its instance's. Once per second a task drains the counters
-//! into windows and Prometheus metrics. `cluster::call_stats` defines the windows and merges the responses of nodes.
+//! into windows and Prometheus metrics. `weft_cluster_routing::call_stats` defines the windows and merges the responses of nodes.
 
 mod counters;
 mod gather;

@@ -53,7 +53,7 @@ impl Round {
         self.parts.is_empty() && self.replies.is_empty()
     }
 
-    /// Adds an accepted ack. With nothing to propose it is answered at once.
+    /// Adds an accepted ack. If it has nothing to propose, the consumer gets its response immediately.
     pub(super) fn add(
         &mut self,
         propose: Vec<ProposedRange>,
@@ -141,7 +141,8 @@ impl Round {
         self.parts.entry(partition).or_default()
     }
 
-    /// Proposes the round until it is committed or the epoch is over.
+    /// Proposes the collected acks and failures as one command per partition, and retries each until it is committed or
+    /// rejected, or the leader's epoch ends.
     pub(super) async fn run(
         self,
         replica: Arc<ShardReplica>,
@@ -226,7 +227,7 @@ impl RoundOutcome {
         self.failed.as_ref().map(|error| error.message.clone())
     }
 
-    /// Answers the consumers.
+    /// Sends each consumer the response to its ack request.
     pub(super) fn answer(self) {
         for (reply, mut refused) in self.replies {
             if let Some(error) = &self.failed {

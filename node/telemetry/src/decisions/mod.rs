@@ -1,7 +1,7 @@
 //! The decision log behind `weft why`.
 //!
-//! Each node keeps its recent decisions in memory, and [`explain`] merges those of all nodes. `cluster::decisions` selects the
-//! records that are relevant to a query.
+//! Each node keeps its recent decisions in memory, and [`explain`] merges those of all nodes.
+//! `weft_cluster_control::decisions` selects the records that are relevant to a query.
 
 mod config;
 mod query;

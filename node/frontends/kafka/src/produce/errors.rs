@@ -43,7 +43,8 @@ impl ProduceError {
             (WeftCode::SequenceGap, _) if error.limit == NEW_PRODUCER_LIMIT => {
                 ProduceError::new(RETRY_LATER, error.message)
             }
-            // librdkafka starts a new epoch. Java resends the batch once it is the oldest, since `log_start_offset` is -1.
+            // The shard has evicted the producer's state. On UNKNOWN_PRODUCER_ID, librdkafka starts a new epoch. The
+            // Java client resends the batch once it is its oldest, because the response's `log_start_offset` is -1.
             (WeftCode::SequenceGap, _) if error.limit == EVICTED_PRODUCER_LIMIT => {
                 ProduceError::new(ErrorCode::UNKNOWN_PRODUCER_ID, error.message)
             }
