@@ -8,12 +8,6 @@ on:
 permissions:
   contents: read
 
-env:
-  # The settings of .ci/run, which the instruction counts in bench/instructions.json depend on.
-  CARGO_INCREMENTAL: "0"
-  CARGO_PROFILE_DEV_CODEGEN_UNITS: "1"
-  CARGO_PROFILE_DEV_DEBUG: "false"
-
 jobs:
   proof:
     name: ${{ matrix.name }}
@@ -29,7 +23,7 @@ jobs:
         include:
           # The first job runs every stage that no other job selects, so a new stage cannot be left out.
           - name: artifacts
-            stages: --exclude sim e2e sdk system previous
+            stages: --exclude sim e2e sdk system previous kubernetes
           - name: simulation
             stages: --only sim
           - name: end-to-end
@@ -58,8 +52,8 @@ jobs:
         with:
           go-version: stable
           cache: false
-      - name: Run the proof, with 500 seeds that no earlier run has used
-        run: cargo xtask proof --first-seed "$((GITHUB_RUN_NUMBER * 500))" ${{ matrix.stages }}
+      - name: Run the proof, with seeds that no earlier run has used
+        run: cargo xtask proof --first-seed "$((GITHUB_RUN_NUMBER * 100000))" --seed-minutes 120 ${{ matrix.stages }}
       - if: failure()
         uses: actions/upload-artifact@v4
         with:

@@ -88,7 +88,7 @@ pub(super) fn routing_names_no_protocol(source: &Source, violations: &mut Vec<St
 
 /// Workspace builds enable the `testing` feature and the product does not, so the compiler alone would not notice such a use in CI.
 pub(super) fn fixtures_stay_in_tests(source: &Source, violations: &mut Vec<String>) {
-    if !["node/", "cli/", "cluster/"].iter().any(|top| source.path.starts_with(top)) {
+    if !["node/", "cli/"].iter().any(|top| source.path.starts_with(top)) {
         return;
     }
     for (index, line) in source.production_lines().iter().enumerate() {

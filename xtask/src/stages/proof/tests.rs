@@ -29,14 +29,14 @@ fn the_plan_is_well_formed() -> Result<()> {
 #[test]
 fn a_change_invalidates_only_the_stages_that_depend_on_it() -> Result<()> {
     let workspace = Workspace::load()?;
-    let names = ["e2e work", "e2e work break tick", "e2e command-line", "sim seeds", "release", "book"];
+    let names = ["e2e mesh", "e2e mesh break split", "e2e command-line", "sim seeds", "release", "book"];
     for (file, expected) in [
-        ("node/shard/src/lib.rs", &["e2e work", "e2e command-line", "sim seeds", "release"][..]),
-        ("Cargo.lock", &["e2e work", "e2e command-line", "sim seeds", "release"]),
-        ("cli/src/main.rs", &["e2e work", "e2e command-line", "release"]),
-        ("e2e/src/work/timers.rs", &["e2e work", "e2e work break tick", "e2e command-line"]),
-        ("e2e/src/report.rs", &["e2e work", "e2e work break tick", "e2e command-line"]),
-        ("e2e/src/tls.rs", &["e2e work", "e2e command-line"]),
+        ("node/shard/src/lib.rs", &["e2e mesh", "e2e command-line", "sim seeds", "release"][..]),
+        ("Cargo.lock", &["e2e mesh", "e2e command-line", "sim seeds", "release"]),
+        ("cli/src/main.rs", &["e2e mesh", "e2e command-line", "release"]),
+        ("e2e/src/mesh/traffic.rs", &["e2e mesh", "e2e mesh break split", "e2e command-line"]),
+        ("e2e/src/report.rs", &["e2e mesh", "e2e mesh break split", "e2e command-line"]),
+        ("e2e/src/tls.rs", &["e2e mesh", "e2e command-line"]),
         ("docs/start/overview.md", &["e2e command-line", "book"]),
         ("sim-tests/tests/sim/work.rs", &[]),
         ("CHANGELOG.md", &[]),
