@@ -4,6 +4,7 @@
 //! line with the reason. With `--json`, that line is an object `{"code", "message", "retry"}`.
 
 // These macros shadow the standard ones, and escape control characters.
+#[allow(unused_imports, reason = "any later print in this crate must be escaped too")]
 #[macro_use]
 extern crate weft_cli_base;
 

@@ -47,11 +47,7 @@ impl AdminPort {
     ///
     /// # Errors
     /// Fails as [`AdminPort::page`] does, or if the node belongs to another cluster.
-    pub(super) async fn open(
-        listen: SocketAddr,
-        target: &Target,
-        cluster_id: Option<u64>,
-    ) -> Result<AdminPort, String> {
+    pub async fn open(listen: SocketAddr, target: &Target, cluster_id: Option<u64>) -> Result<AdminPort, String> {
         let mut port = AdminPort::plain(listen);
         let view = match port.page(VIEW).await {
             Err(why) if why.contains(WANTS_TLS) => port.secure(target).await?,
@@ -89,7 +85,7 @@ impl AdminPort {
     ///
     /// # Errors
     /// Returns the node's error message, or the reason why it did not respond.
-    pub(super) async fn page(&self, path: &str) -> Result<String, String> {
+    pub async fn page(&self, path: &str) -> Result<String, String> {
         let address = self.address;
         match tokio::time::timeout(REQUEST_TIMEOUT, self.get(path)).await {
             Ok(Ok((StatusCode::OK, page))) => Ok(page),

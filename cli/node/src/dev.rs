@@ -204,7 +204,9 @@ fn prepare(dev: &Dev, dir: &Path, host: &dyn Host, ports_tls: Option<&PortFiles>
         config.storage.ballast_bytes = ByteSize::mib(4);
         config.storage.free_bytes_min = ByteSize::mib(128);
         config.validate().map_err(|error| Failure::invalid(error.to_string()))?;
-        DescriptorShares::of(&config, descriptors)?.apply_to(&mut config);
+        DescriptorShares::of(&config, descriptors)
+            .map_err(|error| Failure::invalid(error.to_string()))?
+            .apply_to(&mut config);
         configs.push(config);
     }
     configs.iter().try_for_each(|config| check_ports(config, dev.port))?;

@@ -7,7 +7,7 @@ use weft_console::measures::{MetricSample, read, value};
 use weft_sdk::Member;
 
 /// Returns the node's name from its metrics.
-pub(crate) fn name(page: &str) -> String {
+pub fn name(page: &str) -> String {
     let build = read(page).find(|measure| measure.name == "weft_build_info");
     build.map(|measure| measure.label("node").to_owned()).unwrap_or_default()
 }

@@ -26,7 +26,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBES_AT_ONCE: usize = 64;
 
 /// A finding and the node that it concerns. `node` is empty for a finding about the whole cluster.
-pub(super) struct NodeFinding {
+pub struct NodeFinding {
     node: String,
     finding: Finding,
 }
