@@ -64,6 +64,51 @@ fn drops_torn_tail_and_continues_journal() {
     });
 }
 
+/// Creates two groups whose only entry is in group 2, alone in a journal file. Returns the payload's file and position.
+fn write_lone_frame(disk: &MemoryDisk) -> (PathBuf, u64) {
+    run_process(disk, &small(), async |storage, _, _| {
+        storage.create_group(RaftGroup(1), 11).await.unwrap();
+        storage.create_group(RaftGroup(2), 22).await.unwrap();
+    });
+    // Each process starts a new journal file.
+    run_process(disk, &small(), async |storage, _, _| {
+        append(&storage.log(RaftGroup(2)).unwrap(), vec![entry(1, 0, &[b'l'; 5000])]).await.unwrap();
+    });
+    let (path, position) = find(disk, &[b'l'; 400]);
+    assert!(position < 512, "the frame is the first of its file");
+    (path, position)
+}
+
+/// Takes a checkpoint while all logs are empty, so that the newest journal file becomes the floor. Then appends to group 1.
+fn checkpoint_then_append(disk: &MemoryDisk) {
+    run_process(disk, &small(), async |storage, _, _| {
+        assert_eq!(storage.log(RaftGroup(2)).unwrap().state().last, None);
+        storage.checkpoint().await.unwrap();
+        append(&storage.log(RaftGroup(1)).unwrap(), vec![entry(1, 0, b"next")]).await.unwrap();
+    });
+}
+
+#[test]
+fn torn_frame_at_the_floor_fences_no_group() {
+    let disk = MemoryDisk::default();
+    let (path, _) = write_lone_frame(&disk);
+    // The frame's third sector never reached the disk.
+    disk.corrupt(&path, |bytes| bytes[1024..1536].fill(0));
+    checkpoint_then_append(&disk);
+    assert_eq!(fenced(&disk), [(1, None), (2, None)]);
+}
+
+#[test]
+fn corrupt_frame_at_the_floor_fences_its_group_only() {
+    let disk = MemoryDisk::default();
+    let (path, position) = write_lone_frame(&disk);
+    disk.flip_bit(&path, position, 0);
+    checkpoint_then_append(&disk);
+    let found = fenced(&disk);
+    assert_eq!(found[0], (1, None));
+    assert!(found[1].1.as_ref().unwrap().contains("does not match its CRC"), "{found:?}");
+}
+
 #[test]
 fn a_flipped_payload_bit_fences_its_group_only() {
     for needle in ["two 1", "two 2"] {
