@@ -60,7 +60,7 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<LoadedDirectory> {
     let metas = manifests.iter().flat_map(|manifest| &manifest.groups);
     let metas = metas.filter_map(|group| group.checkpoint.as_ref().map(|meta| meta.number)).collect();
     let manifest = manifests.into_iter().next().unwrap_or_default();
-    let scan = scan::scan(disk, &dir.join("journal"), manifest.floor_lsn)?;
+    let scan = scan::scan(disk, &dir.join("journal"), manifest.floor_lsn, manifest.floor_prev_crc)?;
     let groups = manifest.groups.iter().map(|record| (record.group, LoadedGroup::of(record))).collect();
     let last = (manifest.floor_lsn.saturating_sub(1), manifest.floor_prev_crc);
     let mut loaded = LoadedDirectory { manifest, metas, groups, scan, last, lost: false, problems };

@@ -34,8 +34,27 @@ pub(super) struct Scan {
     pub(super) torn: usize,
 }
 
+impl Scan {
+    /// Sets `first_prev_crc` of each file that starts with a torn or corrupt frame.
+    ///
+    /// A checkpoint can choose such a file as its floor. Recovery skips that frame, so the CRC chain continues from
+    /// the last complete frame before it.
+    fn chain_skipped_frames(&mut self, floor_prev_crc: u32) {
+        for used in self.slots.values_mut().filter_map(|slot| slot.used.as_mut()) {
+            if matches!(self.events.get(&used.first_lsn), Some(ScannedFrame::Frame(..))) {
+                continue;
+            }
+            let prev_crc = self.events.range(..used.first_lsn).rev().find_map(|(_, event)| match event {
+                ScannedFrame::Frame(_, frame) => Some(frame.crc),
+                ScannedFrame::Corrupt(_) => None,
+            });
+            used.first_prev_crc = prev_crc.unwrap_or(floor_prev_crc);
+        }
+    }
+}
+
 /// Reads all journal files; frames before `floor` are left over from an earlier use of their file.
-pub(super) fn scan(disk: &dyn Disk, dir: &Path, floor: u64) -> io::Result<Scan> {
+pub(super) fn scan(disk: &dyn Disk, dir: &Path, floor: u64, floor_prev_crc: u32) -> io::Result<Scan> {
     let mut scan = Scan::default();
     if !disk.exists(dir) {
         return Ok(scan);
@@ -82,6 +101,7 @@ pub(super) fn scan(disk: &dyn Disk, dir: &Path, floor: u64) -> io::Result<Scan> 
         }
         scan.slots.insert(slot, SlotScan { bytes, used });
     }
+    scan.chain_skipped_frames(floor_prev_crc);
     let whole =
         scan.events.iter().rev().find(|(_, event)| matches!(event, ScannedFrame::Frame(..))).map_or(0, |(lsn, _)| *lsn);
     scan.torn = torn.iter().filter(|lsn| **lsn > whole).count();
