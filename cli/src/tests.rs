@@ -258,7 +258,10 @@ fn server_flag_accepts_lists_and_repeats() {
 
 #[test]
 fn only_a_count_of_one_is_singular() {
-    assert_eq!([0, 1, 11].map(|count| output::plural(count, "replica")), ["0 replicas", "1 replica", "11 replicas"]);
+    assert_eq!(
+        [0, 1, 11].map(|count| weft_cli_base::output::plural(count, "replica")),
+        ["0 replicas", "1 replica", "11 replicas"]
+    );
 }
 
 #[test]

@@ -35,7 +35,7 @@ pub(super) async fn round_trip() -> Result<()> {
     let node = &cluster.addresses()[0];
     let run = |words: &[&str]| weft(&[&["--server", node], words].concat());
     let mut file = String::new();
-    repository_file("cli/src/apply/all_kinds.toml")?.read_to_string(&mut file)?;
+    repository_file("cli/client/src/apply/all_kinds.toml")?.read_to_string(&mut file)?;
     let objects = file.lines().filter(|line| line.starts_with("[[")).count();
 
     ensure!(change_count(&apply(node, &file, &["--dry-run"])?)? == objects, "a dry run does not list every object");

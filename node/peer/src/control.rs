@@ -103,6 +103,7 @@ async fn dispatch(dispatcher: &PeerDispatcher, from: NodeId, request: Request) -
 
 #[cfg(test)]
 mod tests {
+    use prost::Message;
     use weft_proto::internal::v1::{
         AskDecisions, AskTicket, Caller, DeadNotice, DecisionRecord, FeedMembers, FinishEvent, Found, HandlerStats,
         Leaving, LogEnds, NodeRecord, Owned, OwnedNotice, PartitionStats, Probe, ReadIndex, RegistryCommand,
