@@ -21,8 +21,7 @@ const BASELINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/instructions.json")
 /// The baseline's two sets of counts.
 const TOTAL: &str = "instructions";
 const OWN: &str = "instructions_without_system_libraries";
-const HOW_TO_BLESS: &str =
-    "record a new baseline with `cargo xtask bench check --bless`";
+const HOW_TO_BLESS: &str = "record a new baseline with `cargo xtask bench check --bless`";
 /// How far a piece may exceed its baseline.
 const TOLERANCE_PERCENT: u64 = 5;
 /// The exit code of a check that could not run on this machine.

@@ -61,7 +61,10 @@ pub(super) fn package(weft: &[u8], pages: &Pages, root: &Path, time: u64) -> Res
 /// Unpacks the package in `target/dist` with dpkg-deb, runs its binary, and checks its unit with `systemd-analyze`.
 pub(crate) fn verify() -> Result<()> {
     let directory = empty_directory("unpacked")?;
-    run(Command::new("dpkg-deb").arg("--extract").arg(target_directory().join("dist").join(file_name())).arg(&directory))?;
+    run(Command::new("dpkg-deb")
+        .arg("--extract")
+        .arg(target_directory().join("dist").join(file_name()))
+        .arg(&directory))?;
     let weft = directory.join("usr/bin/weft");
     let unit = directory.join("usr/lib/systemd/system/weft.service");
     run(Command::new(&weft).arg("--version"))?;

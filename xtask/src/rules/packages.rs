@@ -105,7 +105,10 @@ pub(super) fn check(crates: &[String], violations: &mut Vec<String>) -> Result<(
         let manifest = manifest.with_context(|| format!("read {directory}/Cargo.toml"))?;
         dependencies_are_allowed(directory, &manifest, crates, violations)?;
     }
-    let metadata = output(&cargo, &["metadata", "--format-version", "1", "--locked", "--all-features", "--filter-platform", PLATFORM])?;
+    let metadata = output(
+        &cargo,
+        &["metadata", "--format-version", "1", "--locked", "--all-features", "--filter-platform", PLATFORM],
+    )?;
     let metadata: Value = serde_json::from_str(&metadata).context("cargo metadata prints JSON")?;
     let packages = packages(&metadata)?;
     let deny = fs::read_to_string(root().join("deny.toml")).context("read deny.toml")?;

@@ -56,7 +56,8 @@ pub(super) fn architecture_is_true(
 /// Committed files must not name a directory of a developer's machine, configure a registry, or lock packages from
 /// several sources.
 pub(super) fn nothing_of_this_machine(path: &str, text: &str, violations: &mut Vec<String>) {
-    let directories = [concat!("/wo", "rk/"), concat!("/ro", "ot/"), concat!("/tm", "p/wt/"), concat!("/tm", "p/weft-")];
+    let directories =
+        [concat!("/wo", "rk/"), concat!("/ro", "ot/"), concat!("/tm", "p/wt/"), concat!("/tm", "p/weft-")];
     let is_lock = path.ends_with("Cargo.lock");
     let mut registry: Option<&str> = None;
     for (number, line) in text.lines().enumerate() {
@@ -64,7 +65,8 @@ pub(super) fn nothing_of_this_machine(path: &str, text: &str, violations: &mut V
             violations.push(format!("{path}:{}: names a directory of a developer's machine", number + 1));
         }
         if is_lock && line.starts_with("source = ") && *registry.get_or_insert(line) != line {
-            violations.push(format!("{path}:{}: the package's source differs from that of the other packages", number + 1));
+            violations
+                .push(format!("{path}:{}: the package's source differs from that of the other packages", number + 1));
         }
     }
     if path.starts_with(".cargo/") && (text.contains("[source") || text.contains("[registries")) {

@@ -56,8 +56,12 @@ fn reports_long_files_and_large_crates() {
 
 #[test]
 fn reports_forbidden_dependencies() {
-    assert_eq!(found(|violations| packages::core_is_free_of_tokio("weft-cluster-base v0.1.0\nbytes v1.0.0", violations)), [""; 0]);
-    let violations = found(|violations| packages::core_is_free_of_tokio("weft-cluster-base v0.1.0\ntokio v1.0.0", violations));
+    assert_eq!(
+        found(|violations| packages::core_is_free_of_tokio("weft-cluster-base v0.1.0\nbytes v1.0.0", violations)),
+        [""; 0]
+    );
+    let violations =
+        found(|violations| packages::core_is_free_of_tokio("weft-cluster-base v0.1.0\ntokio v1.0.0", violations));
     assert_eq!(violations, ["a crate in cluster/ depends on tokio v1.0.0"]);
 
     let crates = packages::workspace_members().expect("the workspace has a manifest");
@@ -76,8 +80,9 @@ fn reports_forbidden_dependencies() {
         ("node", "weft-frontend-grpc", true),
     ] {
         let manifest = format!("[dependencies]\n{dependency}.workspace = true\n[dev-dependencies]\nweft-sim = \"1\"");
-        let violations =
-            found(|violations| packages::dependencies_are_allowed(directory, &manifest, &crates, violations).expect("TOML"));
+        let violations = found(|violations| {
+            packages::dependencies_are_allowed(directory, &manifest, &crates, violations).expect("TOML")
+        });
         assert_eq!(violations.is_empty(), is_allowed, "{directory} on {dependency}: {violations:?}");
     }
 }
@@ -127,7 +132,8 @@ fn reports_missing_bans_stale_architecture_and_local_paths() {
     );
     assert_eq!(map("`node/`"), ["docs/ARCHITECTURE.md does not list the crate `node/shard/`"]);
 
-    let machine = |path: &str, text: &str| found(|violations| pages::nothing_of_this_machine(path, text, violations)).len();
+    let machine =
+        |path: &str, text: &str| found(|violations| pages::nothing_of_this_machine(path, text, violations)).len();
     assert_eq!(machine("README.md", "see /usr/share/weft"), 0);
     assert_eq!(machine("README.md", concat!("see /wo", "rk/weft")), 1);
     assert_eq!(machine("Cargo.lock", "source = \"a\"\nsource = \"b\"\nsource = \"a\""), 1);
@@ -146,7 +152,11 @@ fn reports_unlisted_pages_and_broken_links() {
         let pages: book::Pages = pages.map(|(path, text)| (path.to_owned(), text.to_owned())).into();
         found(|violations| {
             book::every_page_has_its_place(&pages, violations);
-            book::links_lead_somewhere(&pages, |path| pages.contains_key(path) || path == "deploy/weft.toml", violations);
+            book::links_lead_somewhere(
+                &pages,
+                |path| pages.contains_key(path) || path == "deploy/weft.toml",
+                violations,
+            );
         })
     };
     let summary = "- [Events](events.md)\n  - [Shards](adr/001-shards.md)";
@@ -162,7 +172,10 @@ fn reports_unlisted_pages_and_broken_links() {
         [("none.md", "does not exist"), ("#none", "has no such heading"), ("../deploy/weft.toml", "is outside")]
     {
         let violations = check(&format!("{good}\n[x]({link})"), summary);
-        assert!(violations.len() == 1 && violations[0].starts_with(&format!("docs/events.md:7: {link} {problem}")), "{violations:?}");
+        assert!(
+            violations.len() == 1 && violations[0].starts_with(&format!("docs/events.md:7: {link} {problem}")),
+            "{violations:?}"
+        );
     }
 }
 

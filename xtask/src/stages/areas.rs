@@ -35,7 +35,11 @@ pub(super) const KUBERNETES: &str = "kubernetes-services";
 
 /// What `cargo xtask test` runs: a sample of the simulation, and one short check with a real client for each protocol and SDK.
 pub(super) const SAMPLE: Area = Area {
-    scenarios: ALL,
+    // The omitted modules take two thirds of the time.
+    scenarios: "access call_stats catch_up combinations commands compaction dead_letters drain edges event_batches \
+                failing_instances feeds filters host http instances kafka key_value loops observers old_disks overload \
+                owned_serial prefetch probing proposals quotas requests restores retention schemas services slot_watch slow \
+                sockets splits timers upgrades",
     seeds: true,
     checks: &["command-line", "kafka --only clients", "thrift", "http", "web", "grpc", "sdk --only interop,kill"],
     sdks: ALL_SDKS,
