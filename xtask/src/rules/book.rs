@@ -23,12 +23,12 @@ pub(super) fn check(violations: &mut Vec<String>) -> Result<()> {
             pages.insert(path.to_owned(), text);
         }
     }
-    every_page_has_its_place(&pages, violations);
-    links_lead_somewhere(&pages, |path| root().join(path).exists(), violations);
+    summary_lists_every_page(&pages, violations);
+    links_resolve(&pages, |path| root().join(path).exists(), violations);
     Ok(())
 }
 
-pub(super) fn every_page_has_its_place(pages: &Pages, violations: &mut Vec<String>) {
+pub(super) fn summary_lists_every_page(pages: &Pages, violations: &mut Vec<String>) {
     let summary = pages.get(SUMMARY).map_or("", String::as_str);
     let mut listed = BTreeSet::new();
     for (line, target) in links(summary) {
@@ -42,7 +42,7 @@ pub(super) fn every_page_has_its_place(pages: &Pages, violations: &mut Vec<Strin
 }
 
 /// Checks the file and anchor of every relative link. External links are not checked.
-pub(super) fn links_lead_somewhere(pages: &Pages, exists: impl Fn(&str) -> bool, violations: &mut Vec<String>) {
+pub(super) fn links_resolve(pages: &Pages, exists: impl Fn(&str) -> bool, violations: &mut Vec<String>) {
     for (page, text) in pages {
         for (line, target) in links(text).into_iter().filter(|(_, target)| !target.contains(':')) {
             let (file, anchor) = target.split_once('#').unwrap_or((&target, ""));

@@ -99,7 +99,7 @@ fn allowed_dependencies(directory: &str, crates: &[String]) -> Option<Vec<String
 pub(super) fn check(crates: &[String], violations: &mut Vec<String>) -> Result<()> {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".into());
     let tree = output(&cargo, &["tree", "-p", "weft-cluster-*", "-e", "normal", "--prefix", "none"])?;
-    core_is_free_of_tokio(&tree, violations);
+    state_machines_avoid_tokio(&tree, violations);
     for directory in crates {
         let manifest = fs::read_to_string(root().join(directory).join("Cargo.toml"));
         let manifest = manifest.with_context(|| format!("read {directory}/Cargo.toml"))?;
@@ -118,7 +118,7 @@ pub(super) fn check(crates: &[String], violations: &mut Vec<String>) -> Result<(
     Ok(())
 }
 
-pub(super) fn core_is_free_of_tokio(tree: &str, violations: &mut Vec<String>) {
+pub(super) fn state_machines_avoid_tokio(tree: &str, violations: &mut Vec<String>) {
     if let Some(line) = tree.lines().find(|line| line.starts_with("tokio")) {
         violations.push(format!("a crate in cluster/ depends on {line}"));
     }

@@ -15,10 +15,10 @@ pub(super) fn check(crates: &[String], violations: &mut Vec<String>) -> Result<(
         bans_are_in_place(directory, &text, violations);
     }
     let architecture = fs::read_to_string(root().join("docs/ARCHITECTURE.md")).context("read docs/ARCHITECTURE.md")?;
-    architecture_is_true(&architecture, |path| root().join(path).is_dir(), crates, violations);
+    architecture_lists_crates(&architecture, |path| root().join(path).is_dir(), crates, violations);
     for path in output("git", &["ls-files"])?.lines() {
         if let Ok(text) = fs::read_to_string(root().join(path)) {
-            nothing_of_this_machine(path, &text, violations);
+            names_no_local_path(path, &text, violations);
         }
     }
     Ok(())
@@ -33,7 +33,7 @@ pub(super) fn bans_are_in_place(directory: &str, text: &str, violations: &mut Ve
 }
 
 /// `docs/ARCHITECTURE.md` lists every crate, and names no directory that does not exist.
-pub(super) fn architecture_is_true(
+pub(super) fn architecture_lists_crates(
     text: &str,
     exists: impl Fn(&str) -> bool,
     crates: &[String],
@@ -55,7 +55,7 @@ pub(super) fn architecture_is_true(
 
 /// Committed files must not name a directory of a developer's machine, configure a registry, or lock packages from
 /// several sources.
-pub(super) fn nothing_of_this_machine(path: &str, text: &str, violations: &mut Vec<String>) {
+pub(super) fn names_no_local_path(path: &str, text: &str, violations: &mut Vec<String>) {
     let directories =
         [concat!("/wo", "rk/"), concat!("/ro", "ot/"), concat!("/tm", "p/wt/"), concat!("/tm", "p/weft-")];
     let is_lock = path.ends_with("Cargo.lock");

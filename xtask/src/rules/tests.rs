@@ -57,11 +57,11 @@ fn reports_long_files_and_large_crates() {
 #[test]
 fn reports_forbidden_dependencies() {
     assert_eq!(
-        found(|violations| packages::core_is_free_of_tokio("weft-cluster-base v0.1.0\nbytes v1.0.0", violations)),
+        found(|violations| packages::state_machines_avoid_tokio("weft-cluster-base v0.1.0\nbytes v1.0.0", violations)),
         [""; 0]
     );
     let violations =
-        found(|violations| packages::core_is_free_of_tokio("weft-cluster-base v0.1.0\ntokio v1.0.0", violations));
+        found(|violations| packages::state_machines_avoid_tokio("weft-cluster-base v0.1.0\ntokio v1.0.0", violations));
     assert_eq!(violations, ["a crate in cluster/ depends on tokio v1.0.0"]);
 
     let crates = packages::workspace_members().expect("the workspace has a manifest");
@@ -123,7 +123,7 @@ fn reports_missing_bans_stale_architecture_and_local_paths() {
 
     let map = |text: &str| {
         let crates = ["node".to_owned(), "node/shard".to_owned()];
-        found(|violations| pages::architecture_is_true(text, |path| path != "gone/", &crates, violations))
+        found(|violations| pages::architecture_lists_crates(text, |path| path != "gone/", &crates, violations))
     };
     assert_eq!(map("`node/` has `node/shard/`"), [""; 0]);
     assert_eq!(
@@ -132,8 +132,7 @@ fn reports_missing_bans_stale_architecture_and_local_paths() {
     );
     assert_eq!(map("`node/`"), ["docs/ARCHITECTURE.md does not list the crate `node/shard/`"]);
 
-    let machine =
-        |path: &str, text: &str| found(|violations| pages::nothing_of_this_machine(path, text, violations)).len();
+    let machine = |path: &str, text: &str| found(|violations| pages::names_no_local_path(path, text, violations)).len();
     assert_eq!(machine("README.md", "see /usr/share/weft"), 0);
     assert_eq!(machine("README.md", concat!("see /wo", "rk/weft")), 1);
     assert_eq!(machine("Cargo.lock", "source = \"a\"\nsource = \"b\"\nsource = \"a\""), 1);
@@ -151,12 +150,8 @@ fn reports_unlisted_pages_and_broken_links() {
         ];
         let pages: book::Pages = pages.map(|(path, text)| (path.to_owned(), text.to_owned())).into();
         found(|violations| {
-            book::every_page_has_its_place(&pages, violations);
-            book::links_lead_somewhere(
-                &pages,
-                |path| pages.contains_key(path) || path == "deploy/weft.toml",
-                violations,
-            );
+            book::summary_lists_every_page(&pages, violations);
+            book::links_resolve(&pages, |path| pages.contains_key(path) || path == "deploy/weft.toml", violations);
         })
     };
     let summary = "- [Events](events.md)\n  - [Shards](adr/001-shards.md)";

@@ -179,7 +179,9 @@ pub(super) const AREAS: &[Area] = &[
     Area { paths: &["sim-tests"], scenarios: ALL, seeds: true, ..NONE },
     Area { paths: &["e2e"], checks: &[ALL], ..NONE },
     Area { paths: &["e2e/kafka"], checks: &["kafka"], ..NONE },
-    Area { paths: &["bench", "compat", "fuzz", "xtask"], ..NONE },
+    // The SDKs' linters compare their interfaces with those of the releases.
+    Area { paths: &["compat"], sdks: ALL_SDKS, ..NONE },
+    Area { paths: &["bench", "fuzz", "xtask"], ..NONE },
     // Files that are not code. A page of the manual also selects its own commands.
     Area { paths: &["docs"], readers: &["weft-cli", "weft-node"], ..NONE },
     Area { paths: &["docs/reference"], readers: &["weft-api", "weft-cli", "weft-node", "weft-transcode"], ..NONE },
