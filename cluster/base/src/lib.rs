@@ -22,3 +22,6 @@ pub mod ids;
 pub mod retention;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+
+/// The highest feature level that this binary supports. `docs/operations/upgrades.md` lists the features of each level.
+pub const FEATURE_LEVEL: u32 = 4;

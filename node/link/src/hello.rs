@@ -117,5 +117,6 @@ pub(super) fn check(
         peer_address,
         edge: hello.edge,
         protocol: hello.protocol_max.min(PROTOCOL_MAX),
+        level_max: hello.level_max,
     })
 }

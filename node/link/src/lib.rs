@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use weft_cluster_base::ids::{Generation, NodeId, Start};
@@ -155,6 +155,8 @@ pub struct Peer {
     pub edge: bool,
     /// The newest link protocol version that both nodes support.
     pub protocol: u32,
+    /// The highest feature level that the peer supports.
+    pub level_max: u32,
 }
 
 impl Peer {
@@ -267,6 +269,8 @@ struct Inner {
     config: LinkConfig,
     me: LocalNode,
     cluster: AtomicU64,
+    /// The cluster's feature level, as far as this node knows it.
+    level: AtomicU32,
     endpoint: quinn::Endpoint,
     client: Mutex<quinn::ClientConfig>,
     certificate: Mutex<Certificate>,
@@ -336,6 +340,7 @@ impl Links {
         let rng = Mutex::new(SeededRng::new(host.random_id()));
         let inner = Arc::new(Inner {
             cluster: AtomicU64::new(me.cluster),
+            level: AtomicU32::new(0),
             host,
             config,
             me,
@@ -516,6 +521,20 @@ impl Links {
         slots.iter().filter_map(|slot| slot.current()).map(|link| link.peer.clone()).collect()
     }
 
+    /// Records the cluster's feature level. A peer that does not support it gets no more Raft requests, because it would store entries
+    /// that it cannot apply. Such a peer was down while the upgrade was finalized, and exits when the registry rejects it.
+    pub fn raise_level(&self, level: u32) {
+        // Called for every Raft request, so the usual case must not write to shared memory.
+        if level > self.level() {
+            self.inner.level.fetch_max(level, Ordering::AcqRel);
+        }
+    }
+
+    /// Returns the highest level that was passed to [`Links::raise_level`].
+    pub fn level(&self) -> u32 {
+        self.inner.level()
+    }
+
     /// The newest link protocol version that both this node and a peer support, or `None` if there is no link.
     pub fn protocol_with(&self, node: NodeId) -> Option<u32> {
         Some(self.inner.slot(node)?.current()?.peer.protocol)
@@ -584,6 +603,10 @@ impl Links {
 impl Inner {
     fn cluster(&self) -> u64 {
         self.cluster.load(Ordering::Acquire)
+    }
+
+    fn level(&self) -> u32 {
+        self.level.load(Ordering::Acquire)
     }
 
     /// Waits until the handler is set, and returns it.

@@ -64,6 +64,10 @@ impl RaftLane {
         self.opened.wait().await;
     }
 
+    pub(super) fn raise_level(&self, level: u32) {
+        self.links.raise_level(level);
+    }
+
     pub(super) fn verdicts(&self) -> watch::Receiver<Arc<Verdicts>> {
         self.links.verdicts()
     }
@@ -130,7 +134,7 @@ pub(super) fn unexpected(problem: &str) -> Failure {
 impl Client {
     fn envelope(&self) -> wire::RaftRequest {
         let Network { group, from, .. } = self.network;
-        wire::RaftRequest { group, from, to: self.to, request: None, acked: None }
+        wire::RaftRequest { group, from, to: self.to, request: None, acked: None, level: self.network.lane.links.level() }
     }
 
     async fn call(&self, request: Request, timeout: Duration) -> Result<Response, Failure> {

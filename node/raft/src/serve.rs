@@ -32,6 +32,8 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
     if let Some(Request::Quiesce(quiet)) = &request.request {
         return Ok(Response::Quiesced(quiescence::serve(groups, from, quiet)));
     }
+    groups.0.storage.require_level(request.level);
+    groups.0.lane.raise_level(request.level);
     let id = RaftGroup(request.group);
     let group = groups.get(id).ok_or_else(|| format!("{id} has no replica on this node"))?;
     if group.replica().0 != request.to {

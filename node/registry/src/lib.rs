@@ -38,6 +38,7 @@ use weft_proto::internal::v1::{RegistryCommand, RegistryOutcome, WatchEntry};
 use weft_proto::v1;
 use weft_proto::v1::ErrorCode;
 use weft_raft::RaftReplica;
+use weft_storage::Storage;
 
 mod follow;
 mod machine;
@@ -69,6 +70,7 @@ pub struct RegistryHandle {
 
 struct HandleState {
     links: Links,
+    storage: Storage,
     me: NodeId,
     generation: Generation,
     /// The newest state that this node has: a prefix of the log.
@@ -97,21 +99,23 @@ struct HandleState {
 }
 
 impl RegistryHandle {
-    /// Creates the handle. `placed` is true if this node has no cluster yet, and so cannot be in the wrong one. `enforces_access` and
-    /// `audit_topic` come from `access.mode` and `access.audit_topic`.
+    /// Creates the handle. `enforces_access` and `audit_topic` come from `access.mode` and `access.audit_topic`.
     pub fn new(
         links: Links,
+        storage: Storage,
         me: NodeId,
         generation: Generation,
-        placed: bool,
         enforces_access: bool,
         audit_topic: Arc<str>,
     ) -> RegistryHandle {
         let view = ClusterView { enforces_access, audit_topic, ..ClusterView::empty(me) };
+        let identity = storage.identity();
+        links.raise_level(identity.level);
         let command_ids = AtomicU64::new(links.me().start);
         RegistryHandle {
             inner: Arc::new(HandleState {
                 links,
+                storage,
                 me,
                 generation,
                 state: watch::Sender::default(),
@@ -123,7 +127,8 @@ impl RegistryHandle {
                 leader: watch::Sender::default(),
                 view: watch::Sender::new(Arc::new(view)),
                 not_ready_reason: watch::Sender::new(Some("this node has just started".into())),
-                cluster_verified: watch::Sender::new(placed),
+                // A node without a cluster cannot be in the wrong one.
+                cluster_verified: watch::Sender::new(identity.cluster.is_none()),
                 turn: AtomicUsize::new(0),
                 command_ids,
                 credential_expiries: watch::Sender::default(),
@@ -287,6 +292,9 @@ impl RegistryHandle {
 
     /// Publishes a state if it is newer than the current one. `entries` are the entries since the last state, if complete.
     pub fn publish(&self, state: &State, entries: Vec<WatchEntry>) {
+        // Before the state is visible, so that nothing on this node uses a level that storage and links do not know.
+        self.inner.storage.require_level(state.level());
+        self.inner.links.raise_level(state.level());
         self.inner.state.send_if_modified(|known| {
             if state.applied() <= known.applied() {
                 return false;

@@ -61,10 +61,9 @@ impl Context {
     pub(super) fn new(parts: ReplicaParts) -> Context {
         let me = NodeId(parts.me.id);
         let generation = Generation(parts.me.generation);
-        let is_new = parts.storage.identity().cluster.is_none();
         let enforces = parts.enforces_access;
         let audit_topic = parts.audit_topic;
-        let registry = RegistryHandle::new(parts.links.clone(), me, generation, is_new, enforces, audit_topic);
+        let registry = RegistryHandle::new(parts.links.clone(), parts.storage.clone(), me, generation, enforces, audit_topic);
         let machines = NodeMachines::new(registry.clone(), parts.storage.clone(), parts.config.clone());
         let machines = Arc::new(machines);
         let groups = RaftGroups::new(weft_raft::RaftDependencies {

@@ -548,7 +548,7 @@ fn only_a_leader_that_a_replica_can_name_keeps_it_from_voting() {
         let to = group.replica().0;
         let group = group.id().0;
         let request = Some(request);
-        let request = wire::RaftRequest { group, from: other, to, request, acked: None };
+        let request = wire::RaftRequest { group, from: other, to, request, ..Default::default() };
         let answer = block(node.replicas.request(other_node, request.encode_to_vec().into())).unwrap().concat();
         wire::RaftResponse::decode(answer.as_slice()).unwrap().response.unwrap()
     };
@@ -592,7 +592,7 @@ fn a_snapshot_that_raft_refuses_leaves_the_state_as_it_was() {
         manifest: state.to_proto().encode_to_vec().into(),
     };
     let request = wire::raft_request::Request::Snapshot(snapshot);
-    let request = wire::RaftRequest { group: 0, from: 7, to: group.replica().0, request: Some(request), acked: None };
+    let request = wire::RaftRequest { group: 0, from: 7, to: group.replica().0, request: Some(request), ..Default::default() };
     let answer = block(node.replicas.request(NodeId(7), request.encode_to_vec().into())).unwrap().concat();
     match wire::RaftResponse::decode(answer.as_slice()).unwrap().response {
         Some(wire::raft_response::Response::Snapshot(refusal)) => assert!(refusal.vote.unwrap().term > 0),

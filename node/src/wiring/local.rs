@@ -72,6 +72,8 @@ impl LocalResources {
         if let Some(reason) = identity.lineage.rejection() {
             bail!(weft_replicas::old_copy_error(&name, reason));
         }
+        let level_max = config.node.feature_level_max;
+        ensure!(identity.level <= level_max, weft_registry::unsupported_level_message(identity.level, level_max));
         let record = record(config, &name, &identity, &addresses);
         tracing::info!(node = %identity.node, name, version = VERSION, clients = addresses.client_address, "starting");
         // An edge node that still holds replicas from its time as a core node keeps links to all nodes, until it

@@ -28,6 +28,11 @@ pub(super) fn seal(magic: &Magic, version: u32, content: &impl Serialize) -> io:
     Ok(bytes)
 }
 
+/// Returns the version in an envelope's header, or `None` if the header is invalid.
+pub(super) fn version(magic: &Magic, bytes: &[u8]) -> Option<u32> {
+    (bytes.len() >= HEADER_BYTES && bytes[..8] == magic[..]).then(|| u32_at(bytes, 8))
+}
+
 /// Verifies an envelope and deserializes its content.
 ///
 /// # Errors
@@ -35,10 +40,9 @@ pub(super) fn seal(magic: &Magic, version: u32, content: &impl Serialize) -> io:
 /// not match.
 pub(super) fn unseal<T: DeserializeOwned>(path: &Path, magic: &Magic, version: u32, bytes: &[u8]) -> io::Result<T> {
     let name = path.display();
-    if bytes.len() < HEADER_BYTES || bytes[..8] != magic[..] {
+    let Some(found) = self::version(magic, bytes) else {
         return Err(invalid(format!("{name} is corrupt: its header is invalid")));
-    }
-    let found = u32_at(bytes, 8);
+    };
     if found != version {
         return Err(invalid(format!(
             "{name} has format version {found}, but this binary supports only version {version}; start the version that wrote it"

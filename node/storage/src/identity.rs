@@ -2,11 +2,15 @@
 //!
 //! The lineage follows the identity as a length-prefixed protobuf message. Releases before feature level 3 ignore it and drop it when
 //! they rewrite the file, so a lineage never omits a start of such a release.
+//!
+//! From feature level 4, the version in the files' header is the directory's level. Every release rejects an unknown version here before
+//! its first write.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use weft_cluster_base::FEATURE_LEVEL;
 use weft_cluster_base::ids::{Generation, NodeId, Start};
 use weft_cluster_membership::lineage::Lineage;
 
@@ -14,8 +18,10 @@ use super::envelope::{self, Magic};
 use weft_host::{Disk, Host};
 
 const MAGIC: &Magic = b"WEFTNODE";
-/// The format version of the data directory as a whole.
-const VERSION: u32 = 1;
+/// The version of a directory below `RECORDED_LEVEL_MIN`, which all releases can open.
+const UNRECORDED_VERSION: u32 = 1;
+/// The lowest feature level that a directory records.
+pub(super) const RECORDED_LEVEL_MIN: u32 = 4;
 const FILE: &str = "FORMAT";
 /// The subdirectory in which `weft recover` builds the replacement data. While it exists, the recovery is unfinished.
 pub const RECOVERING: &str = "recovering";
@@ -41,6 +47,9 @@ pub struct Identity {
     /// The starts so far, including the current one.
     #[serde(skip)]
     pub lineage: Lineage,
+    /// The feature level that a binary needs to open the directory, or 0 if any release can.
+    #[serde(skip)]
+    pub level: u32,
 }
 
 impl std::fmt::Debug for Identity {
@@ -81,8 +90,8 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Identity>> 
             nodes.0, nodes.1
         )));
     }
-    let progress = |Identity { generation, cluster, lineage, .. }: &Identity| {
-        (*generation, cluster.is_some(), lineage.is_announced(), lineage.rejection().is_some())
+    let progress = |Identity { generation, cluster, lineage, level, .. }: &Identity| {
+        (*generation, *level, cluster.is_some(), lineage.is_announced(), lineage.rejection().is_some())
     };
     if let Some(newest) = found.into_iter().max_by_key(progress) {
         if let Some(error) = failed {
@@ -106,11 +115,20 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Identity>> 
 }
 
 fn decode(path: &Path, bytes: &[u8]) -> io::Result<Identity> {
-    let Ok((identity, lineage)) = envelope::unseal::<(Identity, Vec<u8>)>(path, MAGIC, VERSION, bytes) else {
-        return envelope::unseal(path, MAGIC, VERSION, bytes);
+    let level = envelope::version(MAGIC, bytes).filter(|version| *version >= RECORDED_LEVEL_MIN).unwrap_or(0);
+    if level > FEATURE_LEVEL {
+        return Err(envelope::invalid(format!(
+            "{} belongs to a cluster at feature level {level}, but this version of weft supports levels up to {FEATURE_LEVEL}; start \
+             a newer version",
+            path.display()
+        )));
+    }
+    let version = level.max(UNRECORDED_VERSION);
+    let Ok((identity, lineage)) = envelope::unseal::<(Identity, Vec<u8>)>(path, MAGIC, version, bytes) else {
+        return Ok(Identity { level, ..envelope::unseal(path, MAGIC, version, bytes)? });
     };
     let unreadable = |error| envelope::invalid(format!("{} cannot be read: {error}", path.display()));
-    Ok(Identity { lineage: Lineage::decode(&lineage).map_err(unreadable)?, ..identity })
+    Ok(Identity { lineage: Lineage::decode(&lineage).map_err(unreadable)?, level, ..identity })
 }
 
 /// Loads or creates the directory's identity and increments its generation. Durable on return.
@@ -127,7 +145,8 @@ pub(super) fn open(host: &dyn Host, disk: &dyn Disk, dir: &Path) -> io::Result<I
             let mut secret = [0; 32];
             host.entropy(&mut secret);
             let node = NodeId(host.random_id());
-            Identity { node, cluster: None, generation: Generation(0), secret, start: 0, lineage: Lineage::default() }
+            let lineage = Lineage::default();
+            Identity { node, cluster: None, generation: Generation(0), secret, start: 0, lineage, level: 0 }
         }
     };
     identity.generation.0 += 1;
@@ -153,9 +172,10 @@ pub(super) fn erase(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 /// Writes FORMAT and its copy; durable on return.
 pub(super) fn write(disk: &dyn Disk, dir: &Path, identity: &Identity) -> io::Result<()> {
     let lineage = identity.lineage.encode();
+    let version = identity.level.max(UNRECORDED_VERSION);
     let bytes = match lineage.is_empty() {
-        true => envelope::seal(MAGIC, VERSION, identity)?,
-        false => envelope::seal(MAGIC, VERSION, &(identity, lineage))?,
+        true => envelope::seal(MAGIC, version, identity)?,
+        false => envelope::seal(MAGIC, version, &(identity, lineage))?,
     };
     envelope::replace(disk, &dir.join(FILE), &bytes)?;
     envelope::replace(disk, &dir.join(COPY), &bytes)

@@ -9,7 +9,7 @@ use std::time::Duration;
 use weft_cluster_base::ids::{NodeId, RaftGroup, Start};
 use weft_cluster_membership::lineage::Lineage;
 
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::checkpoint::{self, Checkpoints};
@@ -22,7 +22,7 @@ use super::meta::group_dir;
 use super::open::{self, OpenedDirectory};
 use super::segments::ShardFiles;
 use super::space::{self, Space};
-use super::{Checkpointed, Metrics, RecoveredGroup, StorageConfig, scrub, starts};
+use super::{Checkpointed, Metrics, RecoveredGroup, StorageConfig, level, scrub, starts};
 use weft_host::{Disk, Host, Tasks};
 
 /// The log cache is trimmed at least once per this many journal bytes.
@@ -41,6 +41,8 @@ pub(super) struct Inner {
     pub(super) prev_crc: u32,
     pub(super) files: Arc<Files>,
     pub(super) identity: Mutex<Identity>,
+    /// The feature level that `identity` must have before the next journal write.
+    pub(super) required_level: watch::Sender<u32>,
     pub(super) groups: Mutex<BTreeMap<u64, Arc<StoredReplica>>>,
     pub(super) registered: Mutex<BTreeMap<u64, Arc<dyn Checkpointed>>>,
     pub(super) checkpoints: Mutex<Checkpoints>,
@@ -103,6 +105,7 @@ impl Inner {
             journal,
             prev_crc: opened.prev_crc,
             files,
+            required_level: watch::Sender::new(identity.level),
             identity: Mutex::new(identity),
             groups: Mutex::new(groups),
             registered: Mutex::default(),
@@ -124,6 +127,7 @@ impl Inner {
             weft_host::Stage::Journal.of(journal::run(Arc::clone(&inner), inner.prev_crc, lock)),
         );
         tasks.spawn_vital("storage checkpoints", checkpoint::run(Arc::clone(&inner), requests));
+        tasks.spawn("storage feature level", level::run(Arc::clone(&inner)));
         tasks.spawn("storage space", space::watch(Arc::clone(&inner)));
         tasks.spawn("storage scrub", scrub::run(Arc::clone(&inner)));
         tasks.spawn("storage journal files", space::spares(Arc::clone(&inner)));

@@ -15,7 +15,7 @@ use weft_host::Stage;
 use super::frame::{Encoder, JournalPosition, Kind, Record, frame_bytes, payload_start};
 use super::group::StoredReplica;
 use super::slots::{Slots, Target};
-use super::{Inner, WriteCallback, space};
+use super::{Inner, WriteCallback, level, space};
 
 /// The size up to which items are added to a frame, further limited to half a journal file. One item may exceed it.
 const FRAME_BYTES_TARGET: usize = 4 << 20;
@@ -220,6 +220,9 @@ pub(super) async fn run(inner: Arc<Inner>, prev_crc: u32, lock: Arc<dyn Send + S
             finish(batch.items);
             continue;
         }
+        if level::is_due(&inner) {
+            record_level(&inner).await;
+        }
         let started = Instant::now();
         let (back, batch, (target, bytes)) = write(&inner, writer, batch).await;
         writer = back;
@@ -242,6 +245,18 @@ pub(super) async fn run(inner: Arc<Inner>, prev_crc: u32, lock: Arc<dyn Send + S
     drop((writer, lock));
     inner.closed.notify_one();
     std::future::pending::<()>().await;
+}
+
+/// Records the required feature level, with the same handling of failures as [`write`].
+async fn record_level(inner: &Arc<Inner>) {
+    while let Err(error) = abort_if_hung(inner, level::record(inner)).await {
+        if !space::is_full(&error) {
+            inner.host.abort(&format!("the feature level cannot be recorded in the data directory: {error}"));
+        }
+        if inner.wait_for_space().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
 }
 
 /// Writes a frame, retrying for as long as the disk is full. Nothing is acknowledged meanwhile. Any other failure

@@ -42,6 +42,7 @@ mod group;
 mod identity;
 mod inner;
 mod journal;
+mod level;
 mod meta;
 mod metrics;
 mod open;
@@ -216,6 +217,24 @@ impl Storage {
     /// `AlreadyExists` if the directory belongs to another cluster, or a disk error.
     pub async fn join_cluster(&self, cluster: u64) -> io::Result<()> {
         self.inner.join_cluster(cluster).await
+    }
+
+    /// Removes the cluster ID from FORMAT after the cluster has rejected this node's join, so that the directory counts as empty again.
+    /// Does nothing if the directory has a replica.
+    ///
+    /// # Errors
+    /// A disk error.
+    pub async fn abandon_join(&self) -> io::Result<()> {
+        if !self.inner.groups.lock().is_empty() {
+            return Ok(());
+        }
+        self.inner.change_identity(|identity| (identity.cluster, identity.level) = (None, 0)).await
+    }
+
+    /// Reports that the cluster runs at this feature level. The directory records it before the next journal write, and binaries that
+    /// do not support it can then no longer open the directory. Levels below 4 are not recorded.
+    pub fn require_level(&self, level: u32) {
+        level::require(&self.inner, level);
     }
 
     /// Replaces the cluster ID in FORMAT. Used by recovery from quorum loss, which continues under a new cluster ID.

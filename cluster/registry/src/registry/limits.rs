@@ -1,7 +1,7 @@
 //! The registry's limits and defaults. Every table that clients can grow has a limit.
 
-/// The highest feature level that this binary supports. See `registry::level` for the features of each level.
-pub const FEATURE_LEVEL: u32 = 4;
+pub use weft_cluster_base::FEATURE_LEVEL;
+
 /// How long a command's outcome is kept for retries: one minute of log time, in milliseconds.
 pub const ANSWERED_MS_MAX: i64 = 60_000;
 /// Total size of the outcomes that are kept for retries: 4 MiB. The oldest are evicted first.

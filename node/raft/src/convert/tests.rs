@@ -33,7 +33,7 @@ fn request() -> AppendEntriesRequest<TypeConfig> {
 }
 
 fn envelope(acked: Option<u64>) -> wire::RaftRequest {
-    wire::RaftRequest { group: 5, from: 3, to: 4, request: None, acked }
+    wire::RaftRequest { group: 5, from: 3, to: 4, request: None, acked, level: 0 }
 }
 
 fn concat(parts: &FrameParts) -> Bytes {

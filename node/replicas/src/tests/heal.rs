@@ -157,7 +157,7 @@ fn acked_index_is_checked_only_for_current_leader() {
         let vote = Some(wire::Vote { term, voted_for: Some(77), committed: true });
         let append = wire::AppendRequest { vote, ..wire::AppendRequest::default() };
         let request = Some(wire::raft_request::Request::Append(append));
-        let request = wire::RaftRequest { group: 0, from: 77, to: old, request, acked: Some(1 << 40) };
+        let request = wire::RaftRequest { group: 0, from: 77, to: old, request, acked: Some(1 << 40), level: 0 };
         let answer = block(node.replicas.request(NodeId(7), request.encode_to_vec().into())).unwrap().concat();
         wire::RaftResponse::decode(answer.as_slice()).unwrap().response.unwrap()
     };

@@ -59,6 +59,7 @@ fn identity_files_do_not_change() {
         secret: [9; 32],
         start: 1,
         lineage: Lineage::default(),
+        level: 0,
     };
     let disk = MemoryDisk::default();
     may_block(|| {
@@ -85,6 +86,7 @@ fn a_lineage_keeps_its_bytes_and_is_ignored_by_earlier_releases() {
         secret: [9; 32],
         start: 0,
         lineage,
+        level: 0,
     };
     let disk = MemoryDisk::default();
     let read = may_block(|| {
@@ -97,6 +99,63 @@ fn a_lineage_keeps_its_bytes_and_is_ignored_by_earlier_releases() {
     golden("folder-format-lineage", &bytes);
     let earlier: Identity = envelope::unseal(Path::new("FORMAT"), b"WEFTNODE", 1, &bytes).unwrap();
     assert_eq!(earlier, Identity { lineage: Lineage::default(), ..identity });
+}
+
+#[test]
+fn identity_with_a_level_keeps_its_bytes() {
+    let identity = Identity {
+        node: NodeId(0xabc),
+        cluster: Some(77),
+        generation: Generation(4),
+        secret: [9; 32],
+        start: 0,
+        lineage: Lineage::default(),
+        level: 4,
+    };
+    let disk = MemoryDisk::default();
+    let read = may_block(|| {
+        disk.create_dir_all(Path::new(DIR)).unwrap();
+        identity::write(&disk, Path::new(DIR), &identity).unwrap();
+        identity::read(&disk, Path::new(DIR)).unwrap()
+    });
+    assert_eq!(read, Some(identity));
+    golden("folder-format-level", &disk.bytes(&Path::new(DIR).join("FORMAT")).unwrap());
+}
+
+/// Returns for FORMAT and its copy whether releases 1 to 3, which accept only version 1, can read it.
+fn opens_in_release_3(disk: &MemoryDisk) -> [bool; 2] {
+    ["FORMAT", "FORMAT.copy"].map(|name| {
+        let path = Path::new(DIR).join(name);
+        envelope::unseal::<Identity>(&path, b"WEFTNODE", 1, &disk.bytes(&path).unwrap()).is_ok()
+    })
+}
+
+#[test]
+fn level_4_is_durable_before_the_next_journal_write() {
+    for (level, opens) in [(3, true), (4, false)] {
+        let disk = MemoryDisk::default();
+        run_process(&disk, &small(), async |storage, _, _| {
+            let log = storage.create_group(GROUP, 1).await.unwrap();
+            storage.require_level(level);
+            append(&log, vec![entry(1, 0, b"a")]).await.unwrap();
+        });
+        disk.crash(Crash::LoseAll);
+        assert_eq!(opens_in_release_3(&disk), [opens; 2], "level {level}");
+        run_process(&disk, &small(), async |storage, _, _| storage.require_level(1));
+        assert_eq!(opens_in_release_3(&disk), [opens; 2], "level {level} after a restart");
+    }
+}
+
+#[test]
+fn directory_of_a_later_level_is_rejected_unchanged() {
+    let disk = MemoryDisk::default();
+    let identity = run_process(&disk, &small(), async |storage, _, _| storage.identity());
+    let later = Identity { level: weft_cluster_base::FEATURE_LEVEL + 1, ..identity };
+    may_block(|| identity::write(&disk, Path::new(DIR), &later)).unwrap();
+    let before = disk.bytes(&Path::new(DIR).join("FORMAT"));
+    let error = open_error(&disk).to_string();
+    assert!(error.contains(&format!("feature level {}", later.level)), "{error}");
+    assert_eq!(disk.bytes(&Path::new(DIR).join("FORMAT")), before);
 }
 
 /// Journal files and manifests are decoded at startup, before anything has been verified.
