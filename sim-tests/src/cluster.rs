@@ -329,6 +329,13 @@ impl<'a> Cluster<'a> {
                     self.schedule(away, ScheduledAction::Start(node));
                 }
             }
+            Fault::Replace { node, away } => {
+                if !self.down[node] {
+                    self.stop(node);
+                    self.controls[node].disk.clear(DATA.as_ref());
+                    self.schedule(away, ScheduledAction::Start(node));
+                }
+            }
             // The node exits once it has drained, and is then restarted.
             Fault::Stop { node } => self.controls[node].stop(),
             Fault::Instance { instance, away } => {

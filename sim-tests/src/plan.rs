@@ -110,6 +110,8 @@ pub enum Fault {
     PowerLoss { nodes: Vec<usize>, away: Duration },
     /// A process is killed; the page cache survives.
     Kill { node: usize, away: Duration },
+    /// A process is killed, and restarts with an empty data directory.
+    Replace { node: usize, away: Duration },
     /// A process shuts down gracefully and is restarted.
     Stop { node: usize },
     /// An instance of the called service crashes, and restarts after `away`.
@@ -168,6 +170,7 @@ impl Fault {
         match self {
             Fault::PowerLoss { away, .. }
             | Fault::Kill { away, .. }
+            | Fault::Replace { away, .. }
             | Fault::DeadSuccessor { away, .. }
             | Fault::Instance { away, .. } => *away,
             Fault::Pause { lasts, .. }

@@ -3,6 +3,9 @@
 //! The bootstrapping node writes the registry's first membership to its journal before it stores a cluster ID, and
 //! stores the ID before it contacts other nodes. After a crash at any point, it either abandons a cluster that no other
 //! node knows of, or resumes the bootstrap. `Found` is resent until the registry is initialized, and is idempotent.
+//!
+//! A joining node stores the cluster ID before it asks to be registered, because a request that times out can still succeed. So only a
+//! bootstrapping node ever has a registry replica but no cluster ID.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -91,7 +94,15 @@ async fn participate_when_accepted(context: &Context) -> Infallible {
         let _ = context.links.verdicts().wait_for(|verdicts| !verdicts.is_empty()).await;
         sleep(context.config.accept_timeout).await;
     };
-    let all_accept = async { futures::future::join_all(context.groups.peers().await.into_iter().map(accepts)).await };
+    let accepts_or_is_replaced = |peer: NodeId| async move {
+        tokio::select! {
+            biased;
+            () = accepts(peer) => {}
+            () = wait_until_replaced(context, peer) => {}
+        }
+    };
+    let all_accept =
+        async { futures::future::join_all(context.groups.peers().await.into_iter().map(accepts_or_is_replaced)).await };
     tokio::select! {
         biased;
         _ = all_accept => {}
@@ -102,6 +113,18 @@ async fn participate_when_accepted(context: &Context) -> Infallible {
     }
     context.groups.start_participating();
     std::future::pending().await
+}
+
+/// Resolves when a node with another data directory has taken a peer's name. The peer will then never respond.
+async fn wait_until_replaced(context: &Context, peer: NodeId) {
+    loop {
+        let state = context.registry.state();
+        let name = state.node(peer).map(|node| node.name.as_str());
+        if context.links.peers().iter().any(|other| other.id != peer && Some(other.name.as_str()) == name) {
+            return;
+        }
+        sleep(PROBE_INTERVAL).await;
+    }
 }
 
 /// Resolves if this node's data directory belongs to one cluster and its seeds to another. If the directory held a
@@ -150,6 +173,7 @@ async fn become_member(context: &Arc<Context>) -> v1::Error {
         // Peers learn of the start from the registry's log.
         context.links.announce_start().await;
     }
+    let is_new = context.storage.identity().cluster.is_none();
     let mut since = None;
     while let Err(problem) = begin(context).await {
         log_delay(
@@ -161,6 +185,9 @@ async fn become_member(context: &Arc<Context>) -> v1::Error {
         sleep(PROBE_INTERVAL * 4).await;
     }
     if let Err(refused) = register(context).await {
+        if is_new && let Err(error) = context.storage.abandon_join().await {
+            tracing::warn!(%error, "cannot remove the cluster ID from the data directory");
+        }
         return refused;
     }
     let cluster = format!("{:016x}", context.registry.state().cluster_id());
@@ -490,12 +517,6 @@ pub(super) async fn found(context: &Arc<Context>, from: NodeId, found: &Found) -
 async fn join(context: &Arc<Context>, through: NodeId, cluster: u64) -> io::Result<()> {
     tracing::info!(%through, cluster = format!("{cluster:016x}"), "joining the cluster");
     context.registry.hint(Some(through));
-    if let Err(refused) = register_once(context).await {
-        if is_final(&refused) {
-            context.tasks.fail(exit_message(&refused));
-        }
-        return Err(io::Error::other(refused.message));
-    }
     context.storage.join_cluster(cluster).await?;
     context.links.join(cluster);
     Ok(())

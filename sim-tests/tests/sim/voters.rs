@@ -58,6 +58,31 @@ fn voter_that_is_down_for_too_long_is_replaced() {
     }
 }
 
+/// n3 restarts with an empty data directory. Its request to join reaches the registry, but the responses are lost until the request has
+/// timed out, so the cluster gives it a registry replica before it learns that it has joined.
+#[test]
+fn node_whose_join_times_out_does_not_bootstrap_another_cluster() {
+    for (seed, cut) in seeds([(89, 1_030), (89, 1_020), (89, 1_040)]) {
+        let faults = vec![
+            (ms(500), Fault::Replace { node: 2, away: ms(500) }),
+            (ms(cut), Fault::Partition { side: vec![2], clients: true, lasts: ms(5_100) }),
+        ];
+        run_checked(Plan { producers: 1, ..plan(seed, ms(10_000), faults) });
+    }
+}
+
+/// n1 and n2 restart after n3 has been replaced. They must not wait for the previous n3 to accept them.
+#[test]
+fn restarted_nodes_do_not_wait_for_a_replaced_peer() {
+    let faults = vec![
+        (ms(500), Fault::PowerLoss { nodes: vec![0, 1], away: ms(1_000) }),
+        (ms(510), Fault::Replace { node: 2, away: ms(500) }),
+    ];
+    let verdict = run_checked(Plan { producers: 1, accept_timeout: Some(ms(60_000)), ..plan(90, ms(8_000), faults) });
+    let gap = longest_gap(&verdict, fault_time(&verdict, "PowerLoss").expect("both lose power"));
+    assert!(gap < ms(6_000), "{gap:?}");
+}
+
 /// n3 rejoins under a new ID, and its replicas are rebuilt. A shard leader is partitioned just before it promotes them
 /// to voters, so only it has that entry. Then all nodes lose power. Only that leader can win: the other bootstrap node
 /// lacks the entry, and the new replica does not know that it is a voter.
