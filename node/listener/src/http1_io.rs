@@ -4,6 +4,9 @@
 //! A client that has closed its socket looks the same as one that has only shut down its sending side, until a write fails. So
 //! after the end of the input, the first bytes of the status line are sent ahead of the response, one at a time. A client that
 //! still reads gets its response, and the request of one that has left is cancelled about one round trip later.
+//!
+//! If the input ends directly behind the request, the client has most likely half-closed. Such simple clients often expect the status
+//! line in one read, so the first byte is held back for a while.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -14,7 +17,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use http::{Response, StatusCode};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep};
 use weft_net::http2::MeteredIo;
 
 use super::http1::{Http1State, RequestPhase};
@@ -23,6 +26,10 @@ use super::http1::{Http1State, RequestPhase};
 const STATUS_LINE_PREFIX: &[u8; 7] = b"HTTP/1.";
 /// The delay after each of those bytes if it is sent ahead.
 const PROBE_DELAYS_MS: [u64; 7] = [1, 5, 25, 150, 1_000, 5_000, 0];
+/// Input that ends within this time of the request is probably a half-close.
+const HALF_CLOSE_WINDOW: Duration = Duration::from_millis(100);
+/// How long such a request may run before the first byte is sent ahead.
+const HALF_CLOSE_PROBE_DELAY: Duration = Duration::from_secs(1);
 /// How long a response may be silent if the input ended only after the response began. Such a client has most likely left.
 const LATE_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Size of a read that only looks for the end of the input.
@@ -41,6 +48,8 @@ pub(super) struct ClientIo {
     /// Bytes of the next status line that the client already has.
     prefix_bytes_sent: usize,
     next_probe: Option<Pin<Box<Sleep>>>,
+    /// When the current request began to wait for its response.
+    waiting_since: Option<Instant>,
     /// How long the response to a client that has shut down its sending side may be silent.
     half_close_timeout: Duration,
     /// Whether the input ended before a response began.
@@ -58,6 +67,7 @@ impl ClientIo {
             interim: Bytes::new(),
             prefix_bytes_sent: 0,
             next_probe: None,
+            waiting_since: None,
             half_close_timeout,
             is_half_closed: false,
             silence: None,
@@ -204,6 +214,9 @@ impl AsyncWrite for ClientIo {
         if phase != RequestPhase::Idle {
             self.read_ahead(cx)?;
         }
+        if phase != RequestPhase::Waiting {
+            self.waiting_since = None;
+        }
         match phase {
             RequestPhase::Waiting => {
                 while let Some(response) = self.state.next_interim() {
@@ -213,7 +226,11 @@ impl AsyncWrite for ClientIo {
                         ready!(self.poll_write_interim(cx))?;
                     }
                 }
+                let waiting_since = *self.waiting_since.get_or_insert_with(Instant::now);
                 if self.input_ended && !self.is_truncated {
+                    if !self.is_half_closed && waiting_since.elapsed() < HALF_CLOSE_WINDOW {
+                        self.next_probe = Some(Box::pin(sleep(HALF_CLOSE_PROBE_DELAY)));
+                    }
                     self.is_half_closed = true;
                     ready!(self.poll_probe(cx))?;
                 }

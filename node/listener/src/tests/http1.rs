@@ -45,6 +45,18 @@ async fn half_closed_client_receives_all_pipelined_responses() {
 }
 
 #[tokio::test]
+async fn half_closed_client_receives_the_status_line_in_one_read() {
+    let server = TestServer::open(ApiConfig::default());
+    let mut stream = server.connect().await;
+    stream.write_all(b"GET /slow HTTP/1.1\r\nhost: n\r\n\r\n").await.expect("a write");
+    stream.shutdown().await.expect("a shutdown");
+    let mut start = [0; 17];
+    let read = stream.read(&mut start).await.expect("a response");
+    assert_eq!(String::from_utf8_lossy(&start[..read]), "HTTP/1.1 200 OK\r\n");
+    server.assert_released().await;
+}
+
+#[tokio::test]
 async fn closing_the_socket_cancels_a_waiting_request() {
     for half_closes_first in [false, true] {
         let server = TestServer::open(ApiConfig::default());
