@@ -202,18 +202,6 @@ pub fn write_json(delivered: &DeliveredEvent, document: &mut Vec<u8>) {
     document.push(b'}');
 }
 
-/// Writes delivered events as one JSON array, of content type [`super::JSON_BATCH`].
-pub fn write_batch<'a>(events: impl IntoIterator<Item = DeliveredEvent<'a>>, document: &mut Vec<u8>) {
-    document.push(b'[');
-    for (index, delivered) in events.into_iter().enumerate() {
-        if index > 0 {
-            document.push(b',');
-        }
-        write_json(&delivered, document);
-    }
-    document.push(b']');
-}
-
 fn string_into(text: &str, document: &mut Vec<u8>) {
     serde_json::to_writer(document, text).expect("a string can be written to memory");
 }

@@ -1,7 +1,7 @@
 //! [CloudEvents 1.0](https://github.com/cloudevents/spec) over HTTP, to and from [`Event`].
 //!
-//! To publish, [`read`] parses a request into events. To deliver, [`write_json`] and [`write_batch`] write a document
-//! (structured and batched mode), and [`write_headers`] writes the headers of a request whose body is the data (binary
+//! To publish, [`read`] parses a request into events. To deliver, [`write_json`] writes a document
+//! (structured mode, or an element of a batch), and [`write_headers`] writes the headers of a request whose body is the data (binary
 //! mode).
 //!
 //! `Event` has no fields for `dataschema` and extensions, so they are stored as event headers and delivered under their
@@ -21,7 +21,7 @@ use weft_proto::v1::Event;
 
 pub use attributes::{DELIVER_AT, HEADERS, KEY_BASE64, OPAQUE_DATA, TTL, is_extension, time_attribute};
 pub use binary::write_headers;
-pub use json::{write_batch, write_json};
+pub use json::write_json;
 
 use crate::{excerpt, media};
 

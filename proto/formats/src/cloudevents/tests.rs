@@ -27,6 +27,17 @@ fn read_text(text: &str) -> Result<Vec<Event>, CloudEventError> {
     read(&headers, body)
 }
 
+fn write_batch<'a>(events: impl IntoIterator<Item = DeliveredEvent<'a>>, document: &mut Vec<u8>) {
+    document.push(b'[');
+    for (index, delivered) in events.into_iter().enumerate() {
+        if index > 0 {
+            document.push(b',');
+        }
+        write_json(&delivered, document);
+    }
+    document.push(b']');
+}
+
 fn delivered(event: &Event) -> DeliveredEvent<'_> {
     DeliveredEvent {
         namespace: "default",

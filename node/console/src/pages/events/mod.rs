@@ -59,6 +59,15 @@ fn formatted(console: &Console, query: &Query, topic: &str, stored: StoredEvent)
     }
 }
 
+/// Like [`formatted`], but keeps only as much text as a row shows, because a conversion can multiply an event's size.
+fn previewed(console: &Console, query: &Query, topic: &str, stored: StoredEvent) -> Result<StoredEvent, PageError> {
+    let mut stored = formatted(console, query, topic, stored)?;
+    if let Ok(text) = std::str::from_utf8(&stored.event.data) {
+        stored.event.data = text.chars().take(PREVIEW + 1).collect::<String>().into();
+    }
+    Ok(stored)
+}
+
 /// Renders the last fields of a filter form: the namespace, the format selector and the submit button.
 fn choice(query: &Query) -> Markup {
     html! {
@@ -112,7 +121,7 @@ pub(super) async fn page(console: &Console, query: &Query, topic: &str) -> Resul
     }
     found.truncate(ROWS_MAX);
     let found =
-        found.into_iter().map(|stored| formatted(console, query, topic, stored)).collect::<Result<Vec<_>, _>>()?;
+        found.into_iter().map(|stored| previewed(console, query, topic, stored)).collect::<Result<Vec<_>, _>>()?;
     let now = console.backend().now_ms();
     let ends = found.first().zip(found.last()).map(|(first, last)| (first.offset, last.offset));
     let body = html! {

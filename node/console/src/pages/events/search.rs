@@ -8,7 +8,7 @@ use weft_cluster_base::filter::Filter;
 use weft_cluster_base::hashing::partition_with;
 use weft_proto::v1::{Event, PartitionDescription};
 
-use super::{events, formatted};
+use super::{events, previewed};
 use crate::backend::BrowseStart;
 use crate::query::Query;
 use crate::search::{PartitionSearch, Search};
@@ -51,7 +51,7 @@ pub(super) async fn results(
     let mut search = Search { namespace: query.namespace(), topic, predicate: &predicate, since_ms, partitions };
     let matches = search.run(console.backend()).await?;
     let matches: Vec<_> =
-        matches.into_iter().map(|it| formatted(console, query, topic, it)).collect::<Result<_, _>>()?;
+        matches.into_iter().map(|it| previewed(console, query, topic, it)).collect::<Result<_, _>>()?;
     Ok(html! {
         (summary(query, matches.len(), &search.partitions, only))
         @if !matches.is_empty() { (events(query, topic, matches, console.backend().now_ms())) }

@@ -1,8 +1,10 @@
 //! Polling consumers: `GET .../groups/{group}/next`, and `POST .../ack`, `nack` and `extend` with the events' tokens.
 
 use std::fmt;
+use std::iter::Enumerate;
 use std::sync::Arc;
 use std::time::Duration;
+use std::vec::IntoIter;
 
 use axum::body::Body;
 use axum::extract::State;
@@ -17,11 +19,13 @@ use weft_api::checks::{self, ACK_RANGES_MAX};
 use weft_broker::sessions::polled::{GroupName, QualifiedName, SettleAction, decode_event, read_tokens, write_token};
 use weft_cluster_registry::registry::names::shown;
 use weft_formats::cloudevents::{self, DeliveredEvent};
+use weft_net::budget::MemoryBudget;
 use weft_proto::v1::subscribe_request::Frame;
 use weft_proto::v1::{Delivery, Error, ExtendFrame, NackFrame, OffsetRange, StartAt, SubscribeOpen};
 
 use super::accept::DataFormat;
-use super::{EventsState, json_bytes};
+use super::observe::ENCODED_BYTES_MAX;
+use super::{EventsState, json_body};
 use crate::body::{with_reservation, without_bom};
 use crate::cors::check_get;
 use crate::request::{RequestContext, invalid};
@@ -49,15 +53,51 @@ pub(super) async fn next(
     let max = context.number("max", 1..=EVENTS_MAX)?.unwrap_or(EVENTS_DEFAULT) as usize;
     let wait = context.duration("wait", WAIT_MAX)?.unwrap_or(WAIT_DEFAULT);
     let polled = node.consumers.poll(&context.caller, open(&context)?, max, Instant::now() + wait).await?;
-    let group = context.group();
-    let mut body = br#"{"events":["#.to_vec();
-    for (index, delivery) in polled.events.iter().enumerate() {
-        body.extend_from_slice(if index == 0 { b"{" } else { b",{" });
-        write(&group, polled.topic, delivery, &accepted, &mut body)?;
-        body.push(b'}');
+    let mut body = DeliveriesBody {
+        group: context.group(),
+        topic: polled.topic,
+        accepted,
+        deliveries: polled.events.into_iter().enumerate(),
+        memory: node.memory.clone(),
+    };
+    let first = body.next_chunk(br#"{"events":["#)?;
+    if body.is_complete() {
+        return Ok(json_body(first));
     }
-    body.extend_from_slice(b"]}");
-    Ok(json_bytes(with_reservation(body, node.memory.grant())?))
+    // These events are already assigned to the client, so all must be sent. Encode the rest as the client reads.
+    let rest = std::iter::from_fn(move || (!body.is_complete()).then(|| body.next_chunk(b"")));
+    let chunks = std::iter::once(Ok(first)).chain(rest).map(|chunk| chunk.map_err(|problem| problem.json().to_string()));
+    Ok(json_body(Body::from_stream(futures::stream::iter(chunks))))
+}
+
+/// Encodes the response of [`next`] in chunks of bounded size.
+struct DeliveriesBody {
+    group: GroupName,
+    topic: u32,
+    accepted: DataFormat,
+    deliveries: Enumerate<IntoIter<Delivery>>,
+    memory: MemoryBudget,
+}
+
+impl DeliveriesBody {
+    fn is_complete(&self) -> bool {
+        self.deliveries.len() == 0
+    }
+
+    fn next_chunk(&mut self, prefix: &[u8]) -> Result<Bytes, Problem> {
+        let mut chunk = prefix.to_vec();
+        while chunk.len() < ENCODED_BYTES_MAX
+            && let Some((index, delivery)) = self.deliveries.next()
+        {
+            chunk.extend_from_slice(if index == 0 { b"{" } else { b",{" });
+            write(&self.group, self.topic, &delivery, &self.accepted, &mut chunk)?;
+            chunk.push(b'}');
+        }
+        if self.is_complete() {
+            chunk.extend_from_slice(b"]}");
+        }
+        with_reservation(chunk, self.memory.grant())
+    }
 }
 
 /// Builds the subscription that a request specifies, without credit.

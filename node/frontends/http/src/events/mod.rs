@@ -69,10 +69,10 @@ pub(super) fn routes<S: Clone + Send + Sync + 'static>(events: EventsState) -> R
 }
 
 fn json_of(value: &Value) -> Response {
-    json_bytes(value.to_string().into())
+    json_body(value.to_string().into())
 }
 
-fn json_bytes(document: Bytes) -> Response {
+fn json_body(document: impl IntoResponse) -> Response {
     let headers = [
         (CONTENT_TYPE, HeaderValue::from_static("application/json")),
         (CACHE_CONTROL, HeaderValue::from_static("no-store")),

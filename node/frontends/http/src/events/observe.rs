@@ -29,6 +29,9 @@ use crate::request::RequestContext;
 /// The default and maximum number of events per page.
 const EVENTS_DEFAULT: u32 = 100;
 const EVENTS_MAX: u32 = 1_000;
+/// A response body ends, or continues as a stream, once it has this many bytes. Format conversion and JSON escapes can make events
+/// many times larger than they are stored.
+pub(super) const ENCODED_BYTES_MAX: usize = 8 << 20;
 /// The longest that a client may wait for a page.
 const WAIT_MAX: Duration = Duration::from_secs(600);
 /// The time limit for reading already stored events into a page.
@@ -76,6 +79,7 @@ async fn page(node: EventsState, context: &RequestContext, kind: &'static str) -
     let until_end = SubscribeOpen { until_end: true, ..open.clone() };
     let mut observer = PolledObserver::open(node.consumers.opener(), context.caller.clone(), until_end).await?;
     let deadline = Instant::now() + PAGE_TIMEOUT;
+    let mut cursor = observer.offsets().clone();
     let mut events = Vec::new();
     let mut bytes = 0;
     let mut grant = node.memory.grant();
@@ -94,15 +98,23 @@ async fn page(node: EventsState, context: &RequestContext, kind: &'static str) -
         events = observer.read(limit, RESPONSE_BYTES_MAX, Instant::now() + wait, &node.stop).await?;
     }
     let topic = context.topic();
-    let mut body = Vec::new();
-    let events =
-        events.into_iter().map(|observed| DecodedEvent::decode(observed, &accepted)).collect::<Result<Vec<_>, _>>()?;
-    cloudevents::write_batch(events.iter().map(|read| read.delivered(&topic)), &mut body);
+    let mut body = b"[".to_vec();
+    for observed in events {
+        if body.len() >= ENCODED_BYTES_MAX {
+            break;
+        }
+        if body.len() > 1 {
+            body.push(b',');
+        }
+        cursor.insert(observed.partition, observed.next);
+        cloudevents::write_json(&DecodedEvent::decode(observed, &accepted)?.delivered(&topic), &mut body);
+    }
+    body.push(b']');
     let mut headers = HeaderMap::from_iter([
         (CONTENT_TYPE, HeaderValue::from_static(kind)),
         (CACHE_CONTROL, HeaderValue::from_static("no-store")),
     ]);
-    if let Ok(token) = HeaderValue::from_str(&start::write(observer.offsets())) {
+    if let Ok(token) = HeaderValue::from_str(&start::write(&cursor)) {
         headers.insert(LAST_EVENT_ID, token);
     }
     Ok((headers, with_reservation(body, grant)?).into_response())
