@@ -244,6 +244,7 @@ def load(servers, workers, rate, prefix):
             request_id = f"{prefix}-{worker}-{number}"
             number += 1
             sent = due
+            started = time.monotonic()
             status, detail = "OK", ""
             try:
                 call = schema.Call(id=request_id, data=b"d" * 100)
@@ -253,7 +254,7 @@ def load(servers, workers, rate, prefix):
                 status, detail = error.code().name, found.reason if found else error.details()
             ended = time.monotonic()
             line = {"id": request_id, "status": status, "detail": detail}
-            line |= {"at_ms": int(time.time() * 1000), "took_ms": (ended - sent) * 1000}
+            line |= {"at_ms": int(time.time() * 1000), "took_ms": (ended - sent) * 1000, "own_ms": (ended - started) * 1000}
             with lock:
                 print(json.dumps(line), flush=True)
 

@@ -222,7 +222,11 @@ pub(crate) struct Call {
     pub(crate) detail: String,
     /// The completion time, in milliseconds since the Unix epoch.
     pub(crate) at_ms: u64,
+    /// The duration from the time at which the call was due, which includes the client's backlog.
     pub(crate) took_ms: f64,
+    /// The duration from the call's actual start. Only clients that call at a fixed rate report it.
+    #[serde(default)]
+    pub(crate) own_ms: f64,
 }
 
 impl Client {

@@ -122,11 +122,16 @@ fn check_calls(calls: &[Call], report: &mut Report) {
     let failed = calls.iter().filter(|call| call.status != "OK").count();
     report.check(failed == 0, || format!("{failed} calls failed: {:?}", outcomes(calls)));
     report.check(calls.len() > 1_000, || format!("only {} calls were made", calls.len()));
-    let mut times: Vec<u64> = calls.iter().map(|call| call.took_ms as u64).collect();
+    report.figure("calls", calls.len());
+    report.figure("call_ms", percentiles(calls.iter().map(|call| call.own_ms)));
+    report.figure("call_with_backlog_ms", percentiles(calls.iter().map(|call| call.took_ms)));
+}
+
+fn percentiles(durations_ms: impl Iterator<Item = f64>) -> serde_json::Value {
+    let mut times: Vec<u64> = durations_ms.map(|duration| duration as u64).collect();
     times.sort_unstable();
     let at = |share: f64| times.get((times.len() as f64 * share) as usize).copied();
-    report.figure("calls", calls.len());
-    report.figure("call_ms", json!({"p50": at(0.5), "p99": at(0.99), "longest": times.last()}));
+    json!({"p50": at(0.5), "p99": at(0.99), "longest": times.last()})
 }
 
 /// Publishes at a fixed rate until `running` is cleared, and returns the counts.
