@@ -31,5 +31,6 @@ mod ondisk;
 mod operator;
 pub mod plan;
 pub mod run;
+pub mod settings;
 pub mod trace;
 pub mod workload;

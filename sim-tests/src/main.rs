@@ -96,6 +96,9 @@ fn run_seed(seed: u64, args: &RunArgs) -> Result<ExitCode> {
     }
     let plan = if args.calm { Plan::calm(seed) } else { Plan::of(seed) };
     let verdict = run(&plan, &Outputs { history: args.history.clone(), trace: args.trace.clone() })?;
+    if !verdict.broken.is_empty() {
+        plan.settings.iter().for_each(|(key, value)| eprintln!("setting: {key} = {value}"));
+    }
     println!("{}", serde_json::to_string(&verdict)?);
     Ok(exit_code(&verdict))
 }

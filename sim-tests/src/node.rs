@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use bytesize::ByteSize;
 use weft_node::config::{AccessMode, Config, Role};
 use weft_tls::Authority;
 
@@ -70,9 +69,9 @@ pub(crate) fn make_certificates(controls: &[Arc<NodeControl>], addresses: &[IpAd
     Ok(())
 }
 
-/// The same configuration as in production, with small files and short times.
+/// Returns a node's configuration.
 pub(crate) fn config(plan: &Plan, node: usize, addresses: &[IpAddr]) -> Config {
-    let mut config = Config::default();
+    let mut config = crate::settings::load(&plan.settings).expect("the plan's settings are valid");
     config.node.name = format!("n{}", node + 1);
     config.node.zone = format!("z{}", node % 3);
     config.api.insecure = true;
@@ -86,7 +85,6 @@ pub(crate) fn config(plan: &Plan, node: usize, addresses: &[IpAddr]) -> Config {
     config.node.peer_advertise = format!("{}:{}", addresses[node], port + PEER);
     let seeds = addresses[..plan.nodes - plan.edges].iter().filter(|ip| **ip != addresses[node]);
     config.node.seeds = seeds.map(|ip| format!("{ip}:{}", PORT + PEER)).collect();
-    config.link.unused_after = Duration::from_secs(2);
     if plan.gauges {
         config.node.admin_listen.set_ip(Ipv4Addr::UNSPECIFIED.into());
     }
@@ -110,15 +108,6 @@ pub(crate) fn config(plan: &Plan, node: usize, addresses: &[IpAddr]) -> Config {
     config.raft.in_flight_max = plan.in_flight_max;
     config.raft.forget_after = plan.forget_after;
     config.raft.accept_timeout = plan.accept_timeout.unwrap_or(config.raft.accept_timeout);
-    config.shards.retention_interval = Duration::from_millis(500);
-    config.storage.journal_slot_bytes = ByteSize::kib(256);
-    config.storage.journal_slots = 3;
-    config.storage.checkpoint_bytes = ByteSize::kib(512);
-    config.storage.checkpoint_interval = Duration::from_secs(3);
-    config.storage.log_cache_bytes = ByteSize::kib(256);
-    config.storage.segment_bytes = ByteSize::kib(64);
-    config.storage.free_bytes_min = ByteSize::mib(1);
-    config.storage.ballast_bytes = ByteSize::b(0);
     if plan.heals {
         config.storage.scrub_interval = Duration::from_secs(2);
     }

@@ -6,6 +6,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng};
 use weft_cluster_registry::registry::limits::FEATURE_LEVEL;
 
+use crate::settings::{self, Setting};
+
 /// The minimum duration of the fault phase.
 const STORM: Duration = Duration::from_secs(15);
 
@@ -71,6 +73,8 @@ pub struct Plan {
     pub in_flight_max: usize,
     /// Overrides `raft.accept_timeout`.
     pub accept_timeout: Option<Duration>,
+    /// Further configuration of all nodes.
+    pub settings: Vec<Setting>,
 }
 
 /// How consumers of the group behave while the storm lasts.
@@ -232,8 +236,9 @@ impl Plan {
             forget_after: FORGET_AFTER,
             counter_callers: 0,
             enforces_access: false,
-            in_flight_max: if seed % 3 == 1 { 4 } else { 1 },
+            in_flight_max: if seed % 3 == 1 { [4, 2, 8][(seed / 3 % 3) as usize] } else { 1 },
             accept_timeout: None,
+            settings: Vec::new(),
         };
         plan.draw_faults(&mut rng);
         // Each of these has its own generator, so that adding one does not change the other faults of a seed.
@@ -255,6 +260,10 @@ impl Plan {
         plan.thrift = seed.is_multiple_of(4);
         if seed.is_multiple_of(2) {
             plan.draw_instance_faults(&mut StdRng::seed_from_u64(seed ^ 0xCA11));
+        }
+        // The remaining seeds keep the settings that most clusters have.
+        if !seed.is_multiple_of(7) {
+            plan.settings = settings::draw(&mut StdRng::seed_from_u64(seed ^ 0x5E77));
         }
         plan
     }
@@ -288,6 +297,7 @@ impl Plan {
             enforces_access: false,
             in_flight_max: 1,
             accept_timeout: None,
+            settings: Vec::new(),
         }
     }
 

@@ -242,7 +242,8 @@ async fn begin(context: &Arc<Context>) -> io::Result<()> {
         if let Some(cluster) = context.storage.identity().cluster {
             context.links.join(cluster);
         }
-        return resume(context).await;
+        resume(context).await;
+        return Ok(());
     }
     if let Some(group) = context.groups.get(RaftGroup::REGISTRY).filter(|group| !group.replicas().is_empty()) {
         // The bootstrap was interrupted before any other node was contacted.
@@ -411,14 +412,15 @@ async fn start_bootstrap(context: &Arc<Context>, mut nodes: Vec<NodeRecord>) -> 
 async fn finish_bootstrap(context: &Arc<Context>, cluster: u64) -> io::Result<()> {
     context.storage.join_cluster(cluster).await?;
     context.links.join(cluster);
-    resume(context).await
+    resume(context).await;
+    Ok(())
 }
 
 /// Completes the bootstrap if this node has a registry replica and the registry is not yet initialized. Otherwise does
 /// nothing.
-async fn resume(context: &Arc<Context>) -> io::Result<()> {
-    let Some(cluster) = context.storage.identity().cluster else { return Ok(()) };
-    let Some(group) = context.groups.get(RaftGroup::REGISTRY) else { return Ok(()) };
+async fn resume(context: &Arc<Context>) {
+    let Some(cluster) = context.storage.identity().cluster else { return };
+    let Some(group) = context.groups.get(RaftGroup::REGISTRY) else { return };
     let since = Instant::now();
     while context.registry.state().cluster_id() == 0 {
         let voters = group.replicas();
@@ -463,7 +465,6 @@ async fn resume(context: &Arc<Context>) -> io::Result<()> {
         }
         sleep(PROBE_INTERVAL / 5).await;
     }
-    Ok(())
 }
 
 fn replication(context: &Context, nodes: usize) -> u32 {
@@ -562,6 +563,8 @@ async fn register(context: &Arc<Context>) -> Result<(), v1::Error> {
             drop(probe(context).await);
             log_delay(since, "this node is not registered yet", &refused.message);
             context.registry.set_not_ready_reason(registration_status(context, &refused.message));
+            // If the bootstrapping node has failed, this node may have become the leader that must complete the bootstrap.
+            resume(context).await;
             sleep(PROBE_INTERVAL * 4).await;
         } else {
             // Wait until the local copy of the registry has the record.

@@ -213,7 +213,7 @@ fn check_address(key: &str, address: &str) -> Result<(), ConfigError> {
 }
 
 /// All keys with their defaults as TOML text.
-fn defaults() -> BTreeMap<String, String> {
+pub fn defaults() -> BTreeMap<String, String> {
     let defaults = toml::Value::try_from(Config::default()).expect("every section serializes to TOML");
     let mut keys = BTreeMap::new();
     collect("", &defaults, &mut keys);

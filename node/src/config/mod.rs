@@ -17,7 +17,7 @@ mod value;
 
 use serde::{Deserialize, Serialize};
 
-pub use check::{ConfigError, default_of, keys};
+pub use check::{ConfigError, default_of, defaults, keys};
 pub use descriptors::DescriptorShares;
 pub use kubernetes::KubernetesConfig;
 pub use layer::OTHER_VARIABLES;

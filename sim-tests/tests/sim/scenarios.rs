@@ -360,7 +360,7 @@ fn events_buffered_while_disconnected_are_stored_once_in_order() {
 fn surviving_link_keeps_its_peer_alive() {
     // Regression: one of two links to a peer was declared dead during a one-way partition, and nothing was sent to that
     // peer again.
-    run_checked(Plan::of(22));
+    run_checked(Plan { in_flight_max: 4, settings: Vec::new(), ..Plan::of(22) });
 }
 
 /// Returns the longest wait for a receipt among the producers' publishes that began before the fault ended.
