@@ -47,6 +47,8 @@ pub struct LinkConfig {
     pub queue_requests_max: usize,
     /// Maximum bytes of requests queued per peer and traffic class.
     pub queue_bytes_max: ByteSize,
+    /// Upper limit on a frame of state, such as a snapshot or statistics, 256 bytes to 16 MiB. Larger messages are sent in pieces.
+    pub frame_bytes_max: ByteSize,
     /// Bytes a peer may send on one stream before this node has read them.
     pub stream_window: ByteSize,
     /// Bytes a peer may send on all streams before this node has read them.
@@ -76,6 +78,7 @@ impl Default for LinkConfig {
             backoff_max: Duration::from_secs(2),
             queue_requests_max: 4_096,
             queue_bytes_max: ByteSize::mib(32),
+            frame_bytes_max: ByteSize::mib(16),
             stream_window: ByteSize::mib(16),
             connection_window: ByteSize::mib(512),
             clock_tolerance: Duration::from_secs(60),
@@ -154,6 +157,12 @@ impl LinkConfig {
                     format!("is {value}, but must be {least} to 1 GiB"),
                 ));
             }
+        }
+        if !(ByteSize(256)..=ByteSize::mib(16)).contains(&self.frame_bytes_max) {
+            return Err(InvalidSetting::new(
+                "link.frame_bytes_max",
+                format!("is {}, but must be 256 bytes to 16 MiB", self.frame_bytes_max),
+            ));
         }
         if self.initial_rtt.is_zero() || self.handshake_timeout.is_zero() {
             return Err(InvalidSetting::new("link.initial_rtt", "and link.handshake_timeout must not be 0"));

@@ -1,5 +1,7 @@
 //! Frames: u32 length, big endian, then that many bytes. The decoder is pure; it allocates nothing for a
 //! length before the bytes are there.
+//!
+//! On a stream with pieces, the highest bit of the length marks a frame that the next one continues.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,10 +10,13 @@ use bytes::{Buf, Bytes, BytesMut};
 use quinn::VarInt;
 use weft_cluster_base::ids::NodeId;
 
+use super::pieces::{self, MESSAGE_BYTES_MAX, PartialMessage};
 use super::{FrameParts, Inner, Lane, LinkError};
 
 /// Bytes of a frame's length.
 const LENGTH_BYTES: usize = 4;
+/// The bit of a length that marks a piece which is not the last of its message.
+const CONTINUED: u32 = 1 << 31;
 /// Chunks read from quinn at a time.
 const CHUNKS: usize = 32;
 /// Payloads up to this size are copied next to their header and passed to quinn as one chunk. Larger ones are not
@@ -31,11 +36,13 @@ pub(super) struct Decoder {
     frame_bytes_max: usize,
     chunks: VecDeque<Bytes>,
     bytes: usize,
+    /// `None` unless the stream has pieces.
+    partial: Option<PartialMessage>,
 }
 
 impl Decoder {
     pub(super) fn new(frame_bytes_max: usize) -> Self {
-        Decoder { frame_bytes_max, chunks: VecDeque::new(), bytes: 0 }
+        Decoder { frame_bytes_max, chunks: VecDeque::new(), bytes: 0, partial: None }
     }
 
     pub(super) fn push(&mut self, chunk: Bytes) {
@@ -47,11 +54,23 @@ impl Decoder {
 
     /// Whether the decoder holds an incomplete frame.
     pub(super) fn has_partial_frame(&self) -> bool {
-        self.bytes > 0
+        self.bytes > 0 || self.partial.as_ref().is_some_and(|partial| !partial.is_empty())
     }
 
-    /// The next whole frame, if it is there. A frame inside one chunk is not copied.
+    /// The next whole message, if it is there. A single frame inside one chunk is not copied.
     pub(super) fn next(&mut self) -> Result<Option<Bytes>, Oversized> {
+        while let Some((frame, has_more)) = self.next_frame()? {
+            let Some(partial) = &mut self.partial else { return Ok(Some(frame)) };
+            if let Some(message) = partial.push(frame, has_more).map_err(Oversized)? {
+                return Ok(Some(message));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the next whole frame, and whether the one after it continues it.
+    #[inline]
+    fn next_frame(&mut self) -> Result<Option<(Bytes, bool)>, Oversized> {
         if self.bytes < LENGTH_BYTES {
             return Ok(None);
         }
@@ -59,7 +78,9 @@ impl Decoder {
         for (target, byte) in length.iter_mut().zip(self.chunks.iter().flat_map(|chunk| chunk.iter())) {
             *target = *byte;
         }
-        let length = u32::from_be_bytes(length) as usize;
+        let length = u32::from_be_bytes(length);
+        let has_more = self.partial.is_some() && length & CONTINUED != 0;
+        let length = if has_more { length & !CONTINUED } else { length } as usize;
         if length > self.frame_bytes_max {
             return Err(Oversized(length));
         }
@@ -67,7 +88,7 @@ impl Decoder {
             return Ok(None);
         }
         self.skip(LENGTH_BYTES);
-        Ok(Some(self.take(length)))
+        Ok(Some((self.take(length), has_more)))
     }
 
     fn skip(&mut self, mut bytes: usize) {
@@ -134,6 +155,12 @@ impl FrameReader {
         FrameReader { stream, decoder: Decoder::new(frame_bytes_max), chunks: Box::default() }
     }
 
+    /// Sets whether frames can be pieces of a larger message, which `next` then returns whole.
+    pub(super) fn joining_pieces(mut self, has_pieces: bool) -> Self {
+        self.decoder.partial = has_pieces.then(PartialMessage::default);
+        self
+    }
+
     /// Returns the next frame, or `None` at a clean end of the stream. Cancel-safe, because partial data stays in the
     /// decoder.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, StreamError> {
@@ -167,6 +194,8 @@ impl FrameReader {
 pub struct FrameSender {
     pub(super) to: NodeId,
     pub(super) frame_bytes_max: usize,
+    /// The size above which a message is split. `None` unless the stream has pieces.
+    pub(super) piece_bytes: Option<usize>,
     pub(super) stream: quinn::SendStream,
     pub(super) finished: bool,
     // Keeps a retired link open while the stream lives.
@@ -174,25 +203,51 @@ pub struct FrameSender {
 }
 
 impl FrameSender {
-    /// Sends one frame; waits for the peer's flow control.
+    /// Sends one message, in pieces if necessary; waits for the peer's flow control.
     ///
     /// # Errors
-    /// `TooLarge` if the frame is over the limit, in which case nothing was sent. `Lost` if the link is lost or the
+    /// `TooLarge` if the message is over the limit, in which case nothing was sent. `Lost` if the link is lost or the
     /// peer stopped reading.
     pub async fn send(&mut self, parts: FrameParts) -> Result<(), LinkError> {
         let bytes: usize = parts.iter().map(Bytes::len).sum();
-        if bytes > self.frame_bytes_max {
-            return Err(LinkError::TooLarge { bytes, bytes_max: self.frame_bytes_max });
+        let bytes_max = if self.piece_bytes.is_some() { MESSAGE_BYTES_MAX } else { self.frame_bytes_max };
+        if bytes > bytes_max {
+            return Err(LinkError::TooLarge { bytes, bytes_max });
         }
-        let length = u32::try_from(bytes).expect("limits of frames are below 4 GiB");
+        match self.piece_bytes.filter(|piece_bytes| bytes > *piece_bytes) {
+            // Boxed, so that this rare path does not enlarge the future of every send.
+            Some(piece_bytes) => Box::pin(self.send_pieces(parts, piece_bytes)).await,
+            None => self.send_frame(parts, bytes, false).await,
+        }
+    }
+
+    /// Sends a large message at the lowest priority, because at its lane's it would hold up all lower lanes.
+    async fn send_pieces(&mut self, message: FrameParts, piece_bytes: usize) -> Result<(), LinkError> {
+        let priority = self.stream.priority().map_err(|_| LinkError::Lost(self.to))?;
+        self.set_priority(Lane::Bulk);
+        for piece in pieces::split(message, piece_bytes) {
+            self.send_frame(piece.parts, piece.bytes, piece.has_more).await?;
+        }
+        let _ = self.stream.set_priority(priority);
+        Ok(())
+    }
+
+    /// Gives the stream the priority of another lane.
+    pub(super) fn set_priority(&mut self, lane: Lane) {
+        // If the stream is closed, the next send fails.
+        let _ = self.stream.set_priority(lane.priority());
+    }
+
+    async fn send_frame(&mut self, parts: FrameParts, bytes: usize, has_more: bool) -> Result<(), LinkError> {
+        let length = encode_length(bytes, has_more);
         if bytes <= COPIED_BYTES_MAX {
             let mut frame = Vec::with_capacity(LENGTH_BYTES + bytes);
-            frame.extend_from_slice(&length.to_be_bytes());
+            frame.extend_from_slice(&length);
             parts.iter().for_each(|part| frame.extend_from_slice(part));
             return self.stream.write_chunk(frame.into()).await.map_err(|_| LinkError::Lost(self.to));
         }
         let mut chunks = Vec::with_capacity(parts.len() + 1);
-        chunks.push(Bytes::copy_from_slice(&length.to_be_bytes()));
+        chunks.push(Bytes::copy_from_slice(&length));
         chunks.extend(parts);
         self.stream.write_all_chunks(&mut chunks).await.map_err(|_| LinkError::Lost(self.to))
     }
@@ -202,6 +257,11 @@ impl FrameSender {
         self.finished = true;
         let _ = self.stream.finish();
     }
+}
+
+fn encode_length(bytes: usize, has_more: bool) -> [u8; LENGTH_BYTES] {
+    let length = u32::try_from(bytes).expect("limits of frames are below 2 GiB");
+    (if has_more { length | CONTINUED } else { length }).to_be_bytes()
 }
 
 impl Drop for FrameSender {
@@ -287,6 +347,25 @@ mod tests {
     }
 
     #[test]
+    fn pieces_are_joined_and_their_encoding_does_not_change() {
+        let pieces = pieces::split(vec![Bytes::from_static(b"a message in pieces")], 8);
+        let frames =
+            pieces.map(|piece| [&encode_length(piece.bytes, piece.has_more)[..], &piece.parts.concat()].concat());
+        let bytes = Bytes::from(frames.collect::<Vec<_>>().concat());
+        weft_fuzz::golden("link-pieces", &bytes);
+
+        let mut decoder = Decoder { partial: Some(PartialMessage::default()), ..Decoder::new(8) };
+        decoder.push(bytes.slice(..LENGTH_BYTES + 8));
+        assert_eq!((decoder.next(), decoder.has_partial_frame()), (Ok(None), true));
+        decoder.push(bytes.slice(LENGTH_BYTES + 8..));
+        assert_eq!(decoder.next(), Ok(Some(Bytes::from_static(b"a message in pieces"))));
+
+        let mut without_pieces = Decoder::new(8);
+        without_pieces.push(bytes);
+        assert!(without_pieces.next().is_err());
+    }
+
+    #[test]
     fn a_frame_in_one_chunk_is_not_copied() {
         let chunk = Bytes::from(encode(&[vec![7; 9]]));
         let mut decoder = Decoder::new(10);
@@ -298,11 +377,13 @@ mod tests {
     #[test]
     fn fuzz_link_frames() {
         weft_fuzz::run(&[encode(&[vec![7; 9], Vec::new(), vec![1; 900]])], |input| {
-            let mut decoder = Decoder::new(1_000);
-            for chunk in input.chunks(7) {
-                decoder.push(Bytes::copy_from_slice(chunk));
-                while let Ok(Some(frame)) = decoder.next() {
-                    assert!(frame.len() <= 1_000);
+            for (partial, bytes_max) in [(None, 1_000), (Some(PartialMessage::default()), input.len())] {
+                let mut decoder = Decoder { partial, ..Decoder::new(1_000) };
+                for chunk in input.chunks(7) {
+                    decoder.push(Bytes::copy_from_slice(chunk));
+                    while let Ok(Some(message)) = decoder.next() {
+                        assert!(message.len() <= bytes_max);
+                    }
                 }
             }
         });

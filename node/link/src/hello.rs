@@ -8,17 +8,24 @@ use rustls::pki_types::CertificateDer;
 use weft_cluster_base::ids::{Generation, NodeId};
 use weft_proto::internal::v1::Hello;
 
+use super::pieces::PIECES_PROTOCOL;
 use super::{LocalNode, Peer};
 
 /// The oldest link protocol version that this node supports.
 pub(super) const PROTOCOL_MIN: u32 = 1;
-/// The newest link protocol version that this node supports. Version 2 allows several batches per frame on the publish
-/// lane.
-pub(super) const PROTOCOL_MAX: u32 = 2;
+/// The feature level of the first version that sends messages in pieces.
+const PIECES_LEVEL: u32 = 4;
 /// The largest Hello.
 pub(super) const HELLO_BYTES_MAX: usize = 4_096;
 /// The longest text in a Hello.
 const TEXT_BYTES_MAX: usize = 256;
+
+/// Returns the newest link protocol version that this node supports. Version 2 allows several batches per frame on the
+/// publish lane, and version 3 messages in pieces. A node that is limited to an earlier feature level uses the protocol of
+/// that level.
+fn protocol_max(me: &LocalNode) -> u32 {
+    if me.level_max >= PIECES_LEVEL { PIECES_PROTOCOL } else { 2 }
+}
 
 /// Returns this node's Hello, without its clock and lineage.
 pub(super) fn local_hello(me: &LocalNode, cluster: u64) -> Hello {
@@ -30,7 +37,7 @@ pub(super) fn local_hello(me: &LocalNode, cluster: u64) -> Hello {
         generation: me.generation.0,
         version: me.version.clone(),
         protocol_min: PROTOCOL_MIN,
-        protocol_max: PROTOCOL_MAX,
+        protocol_max: protocol_max(me),
         level_max: me.level_max,
         client_address: me.client_address.clone(),
         peer_address: me.peer_address.to_string(),
@@ -68,9 +75,10 @@ pub(super) fn check(
     from: SocketAddr,
     hello: &Hello,
 ) -> Result<Peer, String> {
-    if hello.protocol_max < PROTOCOL_MIN || hello.protocol_min > PROTOCOL_MAX {
+    let protocol_max = protocol_max(me);
+    if hello.protocol_max < PROTOCOL_MIN || hello.protocol_min > protocol_max {
         return Err(format!(
-            "it supports link protocols {} to {}, but this node supports {PROTOCOL_MIN} to {PROTOCOL_MAX}",
+            "it supports link protocols {} to {}, but this node supports {PROTOCOL_MIN} to {protocol_max}",
             hello.protocol_min, hello.protocol_max
         ));
     }
@@ -116,7 +124,7 @@ pub(super) fn check(
         client_address: hello.client_address.clone(),
         peer_address,
         edge: hello.edge,
-        protocol: hello.protocol_max.min(PROTOCOL_MAX),
+        protocol: hello.protocol_max.min(protocol_max),
         level_max: hello.level_max,
     })
 }

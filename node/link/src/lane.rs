@@ -1,7 +1,7 @@
 //! Multiplexes a lane's small requests on one ordered stream per direction.
 //!
 //! A frame is a big-endian u64 request number, a u8 of flags, and the body. Frames queued at one wake-up leave in one
-//! write.
+//! write. A response that exceeds a frame is sent in pieces, which repeat its number.
 //!
 //! On the call lane, a request that is dropped before its response is cancelled at the peer, as are all calls when the
 //! link ends. No more calls are sent than the peer serves at a time, because the excess would block the stream ahead of
@@ -23,6 +23,7 @@ use weft_host::Stage;
 
 use super::frame::{COPIED_BYTES_MAX, FrameReader, StreamError};
 use super::peers::Link;
+use super::pieces::{self, MESSAGE_BYTES_MAX, PartialMessage};
 use super::{FrameParts, Inner, KIND_REQUESTS, Lane, LinkError};
 
 mod inline;
@@ -36,9 +37,11 @@ pub(super) const ANSWERING_MAX: usize = 4_096;
 /// The maximum bytes of requests in progress per peer and lane. Must be at least the largest frame.
 pub(super) const ANSWERING_BYTES_MAX: usize = 64 << 20;
 /// The response is a rejection, and its body is the reason.
-const FLAG_REFUSED: u8 = 1;
+pub(super) const FLAG_REFUSED: u8 = 1;
 /// The sender has cancelled the request with this number.
 pub(super) const FLAG_CANCEL: u8 = 2;
+/// The frame is a piece of a response, and another piece follows.
+const FLAG_CONTINUED: u8 = 4;
 
 const QUEUED: u8 = 0;
 const WRITTEN: u8 = 1;
@@ -272,6 +275,7 @@ async fn run(
 
 async fn read_answers(inner: Arc<Inner>, client: Arc<LaneClient>, receive: quinn::RecvStream, lane: Lane) {
     let mut reader = FrameReader::new(receive, lane.frame_bytes_max() + HEAD_BYTES);
+    let mut partial = BTreeMap::<u64, PartialMessage>::new();
     let reason = loop {
         let mut frame = match reader.next().await {
             Ok(Some(frame)) if frame.len() >= HEAD_BYTES => frame,
@@ -281,6 +285,22 @@ async fn read_answers(inner: Arc<Inner>, client: Arc<LaneClient>, receive: quinn
         };
         let number = frame.get_u64();
         let flags = frame.get_u8();
+        let has_more = flags & FLAG_CONTINUED != 0;
+        if has_more || partial.contains_key(&number) {
+            let mut message = partial.remove(&number).unwrap_or_default();
+            // The pieces of a response that nobody waits for are dropped.
+            if !client.waiting().answers.contains_key(&number) {
+                continue;
+            }
+            match message.push(frame, has_more) {
+                Ok(Some(whole)) => frame = whole,
+                Ok(None) => {
+                    partial.insert(number, message);
+                    continue;
+                }
+                Err(bytes) => break Some(format!("a response has over {bytes} bytes")),
+            }
+        }
         let answered = client.waiting().answers.remove(&number);
         if let Some(answered) = answered {
             let refused = flags & FLAG_REFUSED != 0;
@@ -360,6 +380,7 @@ pub(super) async fn serve(
     let (answers, queue) = mpsc::channel(ANSWERING_MAX);
     inner.tasks.spawn_on(lane.workers(), "link answering", Stage::LinkOut.of(write_frames(send, queue)));
     let from = link.peer.id;
+    let piece_bytes = inner.piece_bytes(&link, lane);
     let capacity = Arc::new(Semaphore::new(ANSWERING_BYTES_MAX));
     let mut reader = FrameReader::new(receive, lane.frame_bytes_max() + HEAD_BYTES);
     let reason = loop {
@@ -381,14 +402,35 @@ pub(super) async fn serve(
         let answers = answers.clone();
         let activity = link.activity.clone();
         let answering = async move {
-            let answered = answer.await;
-            // If the link is lost, the response is discarded.
-            let _ = answers.send(outgoing(number, answered, lane, Some(permit))).await;
+            match (answer.await, piece_bytes) {
+                (Ok(parts), Some(piece_bytes)) if (piece_bytes + 1..=MESSAGE_BYTES_MAX).contains(&bytes_of(&parts)) => {
+                    respond_in_pieces(&answers, number, parts, piece_bytes).await;
+                }
+                // If the link is lost, the response is discarded.
+                (answered, _) => drop(answers.send(outgoing(number, answered, lane, Some(permit))).await),
+            }
             drop(activity);
         };
         inner.tasks.spawn_on(lane.workers(), "link request", answering);
     };
     inner.broken_stream(from, lane, &reason);
+}
+
+/// Queues each piece of a response once the previous one is written, so that other responses can pass in between.
+async fn respond_in_pieces(answers: &mpsc::Sender<Outgoing>, number: u64, response: FrameParts, piece_bytes: usize) {
+    let unwritten = Arc::new(Semaphore::new(1));
+    for pieces::Piece { parts, bytes, has_more } in pieces::split(response, piece_bytes) {
+        let permit = unwritten.clone().acquire_owned().await.ok();
+        let flags = if has_more { FLAG_CONTINUED } else { 0 };
+        let piece = Outgoing { number, flags, parts, bytes, claim: None, _permit: permit, _queued: None };
+        if answers.send(piece).await.is_err() {
+            return;
+        }
+    }
+}
+
+fn bytes_of(parts: &[Bytes]) -> usize {
+    parts.iter().map(Bytes::len).sum()
 }
 
 fn outgoing(
@@ -401,7 +443,7 @@ fn outgoing(
         Ok(parts) => (0, parts),
         Err(reason) => (FLAG_REFUSED, vec![reason.into()]),
     };
-    let bytes = parts.iter().map(Bytes::len).sum();
+    let bytes = bytes_of(&parts);
     if bytes > lane.frame_bytes_max() {
         let reason = format!("the response of {bytes} bytes is over the limit of {}", lane.frame_bytes_max());
         return outgoing(number, Err(reason), lane, permit);

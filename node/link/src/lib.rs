@@ -4,7 +4,8 @@
 //! [`Links`] dials and accepts connections and sends requests. An [`InboundHandler`] serves the peers' requests. A link
 //! carries several traffic classes ([`Lane`]). Small requests of a class share one long-lived ordered stream per
 //! direction, and all that are queued at one wake-up leave in one write. Bulk transfers and deliveries open their own
-//! streams. Deliveries and calls run on the client workers, and everything else on the first Raft thread.
+//! streams. Deliveries and calls run on the client workers, and everything else on the first Raft thread. Messages whose
+//! size grows with the cluster's contents can exceed a frame, and then travel in `pieces`.
 //!
 //! A connection starts with a Hello in each direction. A peer is rejected if its name differs from its certificate, if
 //! it belongs to another cluster, if a running node has the same name or ID (`duplicates`), or if it runs on an old
@@ -18,7 +19,7 @@
 //!
 //! - At most one link per peer is used for new requests. If both nodes dial, both keep the link that the lower node ID
 //!   dialled.
-//! - On one link, the requests of a lane reach the handler in the order in which they were first polled.
+//! - On one link, the requests of a lane that fit a frame reach the handler in the order in which they were first polled.
 //! - [`LinkError::NotSent`] guarantees that no byte of the request left this node. After `Lost` or `Deadline` it may
 //!   have run.
 //! - Frames, queues and requests in progress are bounded per peer and lane. A protocol violation closes only its
@@ -56,6 +57,7 @@ mod lane;
 mod metrics;
 mod mtu;
 mod peers;
+mod pieces;
 mod serve;
 mod starts;
 #[cfg(test)]
@@ -77,6 +79,8 @@ const KIND_HELLO: u8 = 0;
 const KIND_REQUESTS: u8 = 1;
 /// Stream kind: a dedicated [`LinkStream`].
 const KIND_STREAM: u8 = 2;
+/// Stream kind: one request and its response, both in pieces.
+const KIND_SINGLE_REQUEST: u8 = 3;
 /// The largest SWIM packet.
 const GOSSIP_BYTES_MAX: usize = 64 * 1024;
 /// How long `open` and `gossip` wait for a link that is not up.
@@ -180,7 +184,7 @@ pub enum LinkError {
     /// The peer rejected the request without executing it.
     #[error("{0} rejected the request: {1}")]
     Refused(NodeId, String),
-    /// A frame over the lane's limit.
+    /// A message over the lane's limit, which cannot be sent in pieces.
     #[error("a frame of {bytes} bytes is over the limit of {bytes_max}")]
     TooLarge {
         /// Bytes of the frame.
@@ -206,7 +210,7 @@ pub type FrameParts = Vec<Bytes>;
 
 /// A dedicated bidirectional stream of length-delimited frames.
 pub struct LinkStream {
-    /// Sends frames of at most `Lane::frame_bytes_max` bytes.
+    /// Sends frames. Those over `Lane::frame_bytes_max` need a lane and a peer that support pieces.
     pub send: FrameSender,
     /// Receives frames.
     pub receive: FrameReceiver,
@@ -250,6 +254,11 @@ impl Lane {
             Lane::Deliver | Lane::Call => Workers::Clients,
             Lane::Control | Lane::Raft | Lane::Gossip | Lane::Publish | Lane::Bulk => Workers::Core,
         }
+    }
+
+    /// Whether the lane's messages can exceed a frame. The other lanes carry data that has its own limits or chunks.
+    fn has_pieces(self) -> bool {
+        matches!(self, Lane::Control | Lane::Raft | Lane::Deliver)
     }
 
     /// The largest frame of the lane, requests and answers, in bytes.
@@ -456,6 +465,15 @@ impl Links {
     ) -> BoxFuture<'_, Result<Bytes, LinkError>> {
         Box::pin(async move {
             let bytes = body.iter().map(Bytes::len).sum();
+            if lane.has_pieces() && bytes > self.inner.shared_request_bytes_max(lane) {
+                let slot = self.inner.reach(to).ok_or(LinkError::NotSent(to))?;
+                let link = lane::until(Some(sent_by), slot.linked()).await.ok_or(LinkError::NotSent(to))??;
+                if self.inner.piece_bytes(&link, lane).is_some() {
+                    // Boxed, so that this rare path does not enlarge the future of every request.
+                    let response = Box::pin(pieces::request(&self.inner, &link, lane, body));
+                    return lane::until(deadline, response).await.ok_or(LinkError::Deadline(to))?;
+                }
+            }
             if bytes > lane.frame_bytes_max() {
                 return Err(LinkError::TooLarge { bytes, bytes_max: lane.frame_bytes_max() });
             }

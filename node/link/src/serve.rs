@@ -16,7 +16,9 @@ use super::clock::CLOCK_SEND_INTERVAL;
 use super::frame::{FrameReader, FrameReceiver, FrameSender};
 use super::mtu::MtuWatch;
 use super::peers::{Link, PeerSlot, code, log_dead};
-use super::{GOSSIP_BYTES_MAX, Inner, KIND_REQUESTS, KIND_STREAM, Lane, LinkStream, Verdict, lane};
+use super::{
+    GOSSIP_BYTES_MAX, Inner, KIND_REQUESTS, KIND_SINGLE_REQUEST, KIND_STREAM, Lane, LinkStream, Verdict, lane, pieces,
+};
 
 /// A ping that QUIC's own acknowledgement answers.
 const DATAGRAM_PING: u8 = 1;
@@ -298,6 +300,10 @@ async fn serve_stream(inner: Arc<Inner>, link: Arc<Link>, send: SendStream, mut 
                 let stream = dedicated_stream(&inner, &link, lane, send, receive);
                 handler.stream(from, lane, stream).await;
             }
+            KIND_SINGLE_REQUEST if inner.piece_bytes(&link, lane).is_some() => {
+                let stream = dedicated_stream(&inner, &link, lane, send, receive);
+                pieces::serve_request(&inner, from, lane, stream).await;
+            }
             kind => inner.broken_stream(from, lane, &format!("it opened a stream of unknown kind {kind}")),
         }
     });
@@ -312,10 +318,12 @@ pub(super) fn dedicated_stream(
 ) -> LinkStream {
     let node = link.peer.id;
     let frame_bytes_max = lane.frame_bytes_max();
+    let piece_bytes = inner.piece_bytes(link, lane);
     LinkStream {
         send: FrameSender {
             to: node,
             frame_bytes_max,
+            piece_bytes,
             stream: send,
             finished: false,
             _activity: link.stream_token(lane),
@@ -323,7 +331,7 @@ pub(super) fn dedicated_stream(
         receive: FrameReceiver {
             from: node,
             lane,
-            reader: FrameReader::new(receive, frame_bytes_max),
+            reader: FrameReader::new(receive, frame_bytes_max).joining_pieces(piece_bytes.is_some()),
             inner: inner.clone(),
             _activity: link.stream_token(lane),
         },

@@ -6,6 +6,7 @@ mod bad_input;
 mod calls;
 mod on_demand;
 mod pause;
+mod pieces;
 mod starts;
 
 use std::time::Instant;
@@ -31,6 +32,9 @@ fn authority() -> Authority {
     Authority::create(&*host(), "test").expect("a CA")
 }
 
+/// How often `Echo` repeats the rest of a request that starts with "repeat ".
+const REPEATS: usize = 2_000;
+
 /// Echoes requests and streams. Rejects the request "no", and never responds to "never".
 struct Echo {
     gossip: mpsc::UnboundedSender<Bytes>,
@@ -42,6 +46,7 @@ impl InboundHandler for Echo {
             match &body[..] {
                 b"no" => Err("rejected on request".into()),
                 b"never" => std::future::pending().await,
+                _ if body.starts_with(b"repeat ") => Ok(vec![body[7..].repeat(REPEATS).into()]),
                 _ => Ok(vec![body]),
             }
         })

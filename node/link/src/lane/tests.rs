@@ -22,3 +22,18 @@ fn frames_do_not_change() {
     encode_frames(&batch, &mut chunks);
     golden("link-frames", &chunks.concat());
 }
+
+#[tokio::test]
+async fn response_pieces_do_not_change() {
+    let (answers, mut queue) = mpsc::channel(4);
+    let respond = async move { respond_in_pieces(&answers, 7, vec![Bytes::from_static(b"a response")], 4).await };
+    let mut chunks = Vec::new();
+    let write = async {
+        while let Some(piece) = queue.recv().await {
+            assert!(queue.is_empty(), "the next piece waits until this one is written");
+            encode_frames(&[piece], &mut chunks);
+        }
+    };
+    tokio::join!(respond, write);
+    golden("link-response-pieces", &chunks.concat());
+}
