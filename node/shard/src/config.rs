@@ -9,6 +9,9 @@ use weft_host::InvalidSetting;
 /// The minimum of `retention_interval`, because each check visits every partition.
 const RETENTION_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
+/// The minimum of `producer_expiry`, because each check visits every session.
+const PRODUCER_EXPIRY_MIN: Duration = Duration::from_secs(1);
+
 /// At a lower rate, compaction would never catch up.
 const COMPACTION_BYTES_MIN: ByteSize = ByteSize::mib(1);
 
@@ -33,6 +36,12 @@ pub struct ShardConfig {
     /// How often retention checks for events to delete.
     #[serde(with = "humantime_serde")]
     pub retention_interval: Duration,
+    /// How long a partition remembers an idle producer, at least 1 s. It must be longer than any client retries a batch, or the batch can
+    /// be stored twice.
+    #[serde(with = "humantime_serde")]
+    pub producer_expiry: Duration,
+    /// Number of its most recent producers that a partition remembers even after `shards.producer_expiry`.
+    pub producers_kept: u32,
     /// Maximum bytes per second that log compaction reads.
     pub compaction_bytes_per_second: ByteSize,
     /// Maximum memory of the key indexes that serve key lookups and conditional publishes, across all partitions.
@@ -48,6 +57,8 @@ impl Default for ShardConfig {
             proposal_bytes_max: ByteSize::mib(1),
             tail_bytes_max: ByteSize::mib(64),
             retention_interval: Duration::from_secs(5),
+            producer_expiry: Duration::from_secs(7 * 24 * 3_600),
+            producers_kept: 8,
             compaction_bytes_per_second: ByteSize::mib(16),
             key_index_bytes_max: ByteSize::mib(256),
         }
@@ -82,6 +93,13 @@ impl ShardConfig {
             return Err(InvalidSetting::new(
                 "shards.retention_interval",
                 format!("is {interval:?}; use at least {min:?}"),
+            ));
+        }
+        if self.producer_expiry < PRODUCER_EXPIRY_MIN {
+            let expiry = self.producer_expiry;
+            return Err(InvalidSetting::new(
+                "shards.producer_expiry",
+                format!("is {expiry:?}; use at least {PRODUCER_EXPIRY_MIN:?}"),
             ));
         }
         if self.compaction_bytes_per_second < COMPACTION_BYTES_MIN {

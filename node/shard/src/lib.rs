@@ -46,6 +46,7 @@ mod compaction;
 mod conditions;
 mod keys;
 mod owner;
+mod producer_expiry;
 mod progress;
 mod retention;
 mod settings;
@@ -245,6 +246,7 @@ impl ShardManager {
         };
         spawn_until_stopped("shard timer", Box::pin(timer::run(replica.clone())));
         spawn_until_stopped("shard retention", Box::pin(retention::run(replica.clone())));
+        spawn_until_stopped("producer expiry", Box::pin(producer_expiry::run(replica.clone())));
         spawn_until_stopped("shard compaction", Box::pin(compaction::run(replica.clone())));
         tasks.spawn("shard owner", async move {
             replica.gone.run_until_cancelled(Stage::Owner.of(owner::run(replica.clone()))).await;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
+use prost::encoding::message;
 use weft_cluster_base::ids::{LogPosition, NodeId, Offset, PartitionId, RaftGroup, ShardId, TopicId};
 use weft_cluster_events::shard::{AppendResult, Outcome, State};
 use weft_host::BoxFuture;
@@ -202,8 +203,7 @@ impl StateMachine for Machine {
             let at = applied.ok_or_else(|| invalid("an empty state has no snapshot".to_owned()))?;
             let (files, pin) = segments.manifest(extents).await?;
             let segments = files.iter().map(file).collect();
-            let bytes = SnapshotManifest { state: state.encode_to_vec().into(), segments }.encode_to_vec().into();
-            Ok((at, EncodedManifest { bytes }, pin))
+            Ok((at, EncodedManifest { bytes: encode_manifest(&state, segments) }, pin))
         })
     }
 
@@ -246,6 +246,17 @@ impl StateMachine for Machine {
             Ok(())
         })
     }
+}
+
+/// Encodes a `SnapshotManifest` without a second copy of the state.
+fn encode_manifest(state: &ShardState, segments: Vec<SegmentFile>) -> Bytes {
+    /// The number of the field `SnapshotManifest.state`.
+    const STATE_FIELD: u32 = 1;
+    let files = SnapshotManifest { state: Bytes::new(), segments };
+    let mut bytes = Vec::with_capacity(message::encoded_len(STATE_FIELD, state) + files.encoded_len());
+    message::encode(STATE_FIELD, state, &mut bytes);
+    files.encode(&mut bytes).expect("a Vec grows");
+    bytes.into()
 }
 
 fn info(file: &SegmentFile) -> SegmentInfo {

@@ -66,6 +66,8 @@ pub struct ShardMetrics {
     pub expired: Counter,
     /// Events skipped by group filters.
     pub skipped: Counter,
+    /// Producer sessions that expired.
+    pub(super) expired_producers: Counter,
     /// Events deleted by retention.
     trimmed: Counter,
     /// Events deleted by retention before a group processed them, counted per group.
@@ -114,6 +116,7 @@ impl ShardMetrics {
             schedule_ticks: Counter::default(),
             expired: Counter::default(),
             skipped: Counter::default(),
+            expired_producers: Counter::default(),
             trimmed: Counter::default(),
             missed: Counter::default(),
             response_seconds: times(),
@@ -142,6 +145,11 @@ impl ShardMetrics {
             registry.register(name, help, counter.clone());
         };
         add("weft_shard_committed_batches", "Number of batches committed by this node as shard leader", &self.batches);
+        add(
+            "weft_shard_expired_producers",
+            "Number of idle producer sessions that this node expired as shard leader",
+            &self.expired_producers,
+        );
         add("weft_shard_committed_events", "Number of events committed by this node as shard leader", &self.events);
         add("weft_shard_committed_bytes", "Bytes committed by this node as shard leader", &self.bytes);
         add(

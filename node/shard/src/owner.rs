@@ -224,7 +224,10 @@ impl Owner {
                     entry.outbox_sent.push(outbox.sent.clone());
                 }
                 Work::Timed(timed) => timed.add_to(&mut entry),
-                Work::Trim(trim) => entry.trims.extend(&trim.trims),
+                Work::Trim(trim) => {
+                    entry.trims.extend(&trim.trims);
+                    entry.expire_producers = trim.expire_producers.or(entry.expire_producers);
+                }
                 Work::Restore(restore) => entry.restores.push(restore.command.clone()),
                 Work::KafkaGroups(write) => entry.kafka_groups.extend_from_slice(&write.commands),
             }
@@ -336,6 +339,7 @@ impl Round {
         let mut kafka_groups = outcome.kafka_groups.into_iter();
         let metrics = &replica.shared.metrics;
         outcome.trimmed.iter().for_each(|trimmed| metrics.trimmed(trimmed));
+        metrics.expired_producers.inc_by(outcome.expired_producers);
         for work in self.works {
             match work {
                 Work::Append(mut append) => {

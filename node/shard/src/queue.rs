@@ -12,8 +12,8 @@ use weft_cluster_events::shard::{Appended, Refusal};
 use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 use weft_proto::internal::v1::{
-    AckCommand, Awaited, KafkaGroupCommand, KafkaGroupError, OutboxRoute, OutboxSent, RestoreCommand, Skipped,
-    TimedCommands, TrimPartition,
+    AckCommand, Awaited, ExpireProducers, KafkaGroupCommand, KafkaGroupError, OutboxRoute, OutboxSent, RestoreCommand,
+    Skipped, TimedCommands, TrimPartition,
 };
 use weft_proto::v1::{Error, RestoreProgress};
 
@@ -102,9 +102,10 @@ pub(super) struct TimerWork {
     pub(super) permit: Option<Permit>,
 }
 
-/// New start offsets and compaction targets from retention.
+/// New start offsets and compaction targets from retention, or the expiry of producer sessions.
 pub(super) struct Trim {
     pub(super) trims: Vec<TrimPartition>,
+    pub(super) expire_producers: Option<ExpireProducers>,
     /// Receives the result once the command is committed.
     pub(super) reply: oneshot::Sender<Result<(), Error>>,
     /// `None` until the queue has capacity.

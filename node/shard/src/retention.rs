@@ -14,7 +14,7 @@ use weft_cluster_base::ids::{Millis, Offset, PartitionId};
 use weft_cluster_base::retention::{self, Segment, compaction};
 use weft_cluster_events::rejections;
 use weft_host::instants::interval;
-use weft_proto::internal::v1::TrimPartition;
+use weft_proto::internal::v1::{ExpireProducers, TrimPartition};
 use weft_proto::v1::{Error, Retention};
 
 use super::kafka_groups;
@@ -37,7 +37,7 @@ pub(super) async fn run(replica: Arc<ShardReplica>) {
         kafka_groups::resume(&replica);
         let trims = due_trims(&replica, &mut ages).await;
         if !trims.is_empty()
-            && let Err(error) = commit(&replica, trims).await
+            && let Err(error) = commit(&replica, trims, None).await
         {
             tracing::debug!(shard = %replica.shard, reason = error.message, "cannot commit retention; retrying at the next interval");
         }
@@ -111,13 +111,17 @@ async fn fill_in_ages(
     Ok(())
 }
 
-/// Commits new start offsets and compaction targets. Their effects must be read from the shard's state.
+/// Commits new start offsets and compaction targets, and the expiry of producer sessions. Their effects must be read from the shard's state.
 ///
 /// # Errors
 /// `NOT_OWNER`; `OUTCOME_UNKNOWN`.
-async fn commit(replica: &ShardReplica, trims: Vec<TrimPartition>) -> Result<(), Error> {
+pub(super) async fn commit(
+    replica: &ShardReplica,
+    trims: Vec<TrimPartition>,
+    expire_producers: Option<ExpireProducers>,
+) -> Result<(), Error> {
     let (reply, outcome) = oneshot::channel();
     // Dropping the slot would remove the command from the queue.
-    let _slot = replica.queue.enter(Work::Trim(Trim { trims, reply, permit: None }));
+    let _slot = replica.queue.enter(Work::Trim(Trim { trims, expire_producers, reply, permit: None }));
     outcome.await.unwrap_or_else(|_| Err(rejections::outcome_unknown("the shard leader is shutting down")))
 }

@@ -20,6 +20,7 @@
 //! to read the event ID on a deduplicating topic. The checks run in this order: producer sequence, event size, event
 //! ID, publish condition, delay. The sequence comes first so that a resend gets its original result, even if settings
 //! have changed. A session remembers its last [`PRODUCER_BATCHES_KEPT`] batches, and a higher producer epoch fences it.
+//! The leader proposes the expiry of idle sessions.
 //!
 //! **Acks.** An ack command carries the epoch of its deliveries, and is rejected unless that equals the entry's term.
 //! It applies completely or not at all. It also carries failure counts, parked and expired events, redeliveries and
@@ -75,8 +76,9 @@ pub use outbox::{OUTBOX_RECORDS_MAX, Outbox, is_shard, producer};
 pub use outcome::{AppendResult, Outcome, Refusal, StoredBatch, TrimmedPartition};
 pub use partition::{Compaction, EVENT_BYTES_MAX_DEFAULT, Group, Partition, PendingRetry};
 pub use producers::{
-    EVICTED_PRODUCER_LIMIT, NEW_PRODUCER_LIMIT, PRODUCER_BATCHES_KEPT, PRODUCERS_PER_PARTITION_MAX,
-    WRAPPING_SEQUENCES_LEVEL, compare_wrapping_sequences, wrapping_sequence_after,
+    EVICTED_PRODUCER_LIMIT, NEW_PRODUCER_LIMIT, PRODUCER_BATCHES_KEPT, PRODUCER_EXPIRY_LEVEL,
+    PRODUCERS_PER_PARTITION_MAX, ProducerExpiryClock, WRAPPING_SEQUENCES_LEVEL, compare_wrapping_sequences,
+    wrapping_sequence_after,
 };
 pub use redrive::{REDRIVE_BYTES_MAX, Redrives, redrive_bytes};
 pub use restore::RestoreOutcome;
@@ -153,6 +155,9 @@ impl State {
         }
         for trim in &entry.trims {
             self.trim(trim, out);
+        }
+        if let Some(expiry) = entry.expire_producers {
+            out.expired_producers += self.expire_producers(expiry);
         }
         for reported in entry.handled_told {
             let id = PartitionId { topic: TopicId(reported.topic), index: reported.partition };

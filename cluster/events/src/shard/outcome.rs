@@ -26,6 +26,8 @@ pub struct Outcome {
     pub dropped: Vec<PartitionId>,
     /// Partitions whose start offset advanced.
     pub trimmed: Vec<TrimmedPartition>,
+    /// The number of producer sessions that expired.
+    pub expired_producers: u64,
 }
 
 /// A partition whose oldest events were deleted.

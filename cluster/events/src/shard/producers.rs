@@ -1,33 +1,40 @@
 //! The sessions of producers, so that each batch is stored once.
+//!
+//! A session ends when it is evicted from a full partition, or when the leader expires it. A producer that continues without
+//! its session gets `SEQUENCE_GAP`, and that batch is not stored. Only a resend of a batch from before the expiry can be stored twice,
+//! so the expiry time must be far longer than any client retries.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use weft_batch::Producer;
 use weft_cluster_base::ids::{Epoch, Millis, Offset, ProducerId};
-use weft_proto::internal::v1::{Sequencing, Skipped};
+use weft_proto::internal::v1::{ExpireProducers, Sequencing, Skipped};
 use weft_proto::v1::ErrorCode;
 
-use super::Refusal;
+use super::outbox::is_shard;
+use super::{Refusal, State};
 
 /// The number of recent batches per producer and partition for which a resend gets the original receipt. A client must
 /// not have more batches in flight.
 pub const PRODUCER_BATCHES_KEPT: usize = 16;
 
 /// Maximum number of producer sessions per partition. The least recently written one is evicted first.
-///
-/// Sessions never expire by time: a clock jump would evict producers that are retrying, and their batches would be
-/// stored twice.
 pub const PRODUCERS_PER_PARTITION_MAX: usize = 10_000;
 
 /// The limit that a `SEQUENCE_GAP` error names if sequences wrap and the partition may have evicted the producer's session.
 pub const EVICTED_PRODUCER_LIMIT: &str = "producers_per_partition_max";
 
-/// The limit that a `SEQUENCE_GAP` error names if sequences wrap and the producer has never written to the partition.
+/// The limit that a `SEQUENCE_GAP` error names if sequences wrap and the producer has never written to the partition, or its session has
+/// expired.
 pub const NEW_PRODUCER_LIMIT: &str = "first_sequence_max";
 
 /// The feature level at which replicas understand sequences that wrap.
 pub const WRAPPING_SEQUENCES_LEVEL: u32 = 3;
+
+/// The feature level at which replicas understand `ExpireProducers`.
+pub const PRODUCER_EXPIRY_LEVEL: u32 = 4;
 
 /// The number at which wrapping sequences return to 0.
 const SEQUENCE_MODULUS: u64 = 1 << 31;
@@ -128,6 +135,13 @@ impl Producers {
             return Ok(None);
         }
         let kept = session.and_then(|session| session.batches.iter().find(|kept| kept.first_sequence == first));
+        if position.is_gt() && !self.knows(id) {
+            let message = format!(
+                "the partition has no session of producer {id}, which continues at sequence {first}; if the session has \
+                 expired (shards.producer_expiry), open a new one"
+            );
+            return Err(Refusal::new(ErrorCode::SequenceGap, message));
+        }
         if position.is_gt() {
             let message = format!("sequence of producer {id}: {first} is not the next, {next}");
             return Err(Refusal::new(ErrorCode::SequenceGap, message));
@@ -150,7 +164,7 @@ impl Producers {
     fn unknown_producer(&self, id: ProducerId, first_sequence: u64) -> Refusal {
         let message =
             format!("the partition has no session of producer {id}, which continues at sequence {first_sequence}");
-        // Only eviction removes sessions, and it leaves the table full.
+        // Eviction leaves the table full. A producer whose session has expired has no batch in flight, like a new one.
         if self.sessions.len() < PRODUCERS_PER_PARTITION_MAX {
             return Refusal::over(ErrorCode::SequenceGap, NEW_PRODUCER_LIMIT, 0, message);
         }
@@ -174,6 +188,16 @@ impl Producers {
             self.put(id, Session { epoch: batch.epoch, batches: [kept].into(), last: now });
         }
         assert_eq!(self.sessions.len(), self.by_age.len(), "each session has one age");
+    }
+
+    /// Returns the sessions that `expiry` deletes.
+    fn idle(&self, expiry: ExpireProducers) -> impl Iterator<Item = ProducerId> {
+        let older = self.by_age.iter().take(self.by_age.len().saturating_sub(expiry.kept as usize));
+        older.map(|(_, id)| *id).filter(move |id| {
+            // A shard retries its dead letters for as long as it takes.
+            let retries_for_ever = is_shard(Producer { id: id.0, epoch: 0, first_sequence: 0 });
+            !retries_for_ever && self.sessions[id].last.0 < expiry.before_ms
+        })
     }
 
     pub(super) fn knows(&self, id: ProducerId) -> bool {
@@ -202,5 +226,43 @@ impl Producers {
         {
             self.take(id);
         }
+    }
+}
+
+impl State {
+    /// Whether `expiry` would delete any session.
+    pub fn has_idle_producers(&self, expiry: ExpireProducers) -> bool {
+        self.partitions.values().any(|partition| partition.producers.idle(expiry).next().is_some())
+    }
+
+    /// Deletes idle sessions, and returns their number.
+    pub(super) fn expire_producers(&mut self, expiry: ExpireProducers) -> u64 {
+        let mut expired = 0;
+        for partition in self.partitions.values_mut() {
+            let idle: Vec<ProducerId> = partition.producers.idle(expiry).collect();
+            expired += idle.len() as u64;
+            for id in idle {
+                partition.producers.take(id);
+            }
+        }
+        expired
+    }
+}
+
+/// Chooses the log time before which sessions are idle.
+///
+/// Log time follows wall clocks, and a jump must not expire the session of a producer that is retrying. So a session must
+/// also be older than the previous check, and the caller spaces the checks by a monotonic clock.
+#[derive(Debug, Default)]
+pub struct ProducerExpiryClock {
+    /// The log time of the last applied entry at the previous check.
+    previous: Option<Millis>,
+}
+
+impl ProducerExpiryClock {
+    /// Records a check at log time `now`, when the last applied entry has log time `applied`. Returns `None` at the first.
+    pub fn idle_before(&mut self, now: Millis, applied: Millis, expiry: Duration) -> Option<Millis> {
+        let expiry_ms = i64::try_from(expiry.as_millis()).unwrap_or(i64::MAX);
+        Some(self.previous.replace(applied)?.min(Millis(now.0.saturating_sub(expiry_ms))))
     }
 }
