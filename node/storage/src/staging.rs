@@ -1,6 +1,6 @@
 //! Receives a snapshot into files with new names, and switches to them with one journal record.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ const CHECK_BYTES: usize = 1 << 20;
 
 /// A snapshot that is being received. If it is dropped before `commit`, its files are scheduled for deletion.
 pub struct Staging {
-    /// The files that must be received in full.
+    /// The files that must be received in full, by partition and base offset.
     pub missing: Vec<SegmentInfo>,
     inner: Arc<Inner>,
     group: Arc<StoredReplica>,
@@ -51,6 +51,7 @@ impl Staging {
                 None => missing.push(info.clone()),
             }
         }
+        missing.sort_by_key(|info| (info.partition, info.base));
         Staging {
             missing,
             inner: Arc::clone(inner),
@@ -68,11 +69,12 @@ impl Staging {
     /// # Errors
     /// `InvalidInput` if the file is not in `missing` or the data extends past its end, or a disk error.
     pub async fn write(&mut self, file: &SegmentInfo, at: u64, data: Bytes) -> io::Result<()> {
-        if !self.missing.contains(file) || at.saturating_add(data.len() as u64) > file.bytes {
+        let key = (file.partition, file.base);
+        let found = self.missing.binary_search_by_key(&key, |info| (info.partition, info.base));
+        if !found.is_ok_and(|index| self.missing[index] == *file) || at.saturating_add(data.len() as u64) > file.bytes {
             let message = format!("{} bytes at {at} are not part of a missing file", data.len());
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
-        let key = (file.partition, file.base);
         let path = segment_path(&self.group.files.dir, file.partition, file.base, self.number);
         // Record the file before creating it, so that it is deleted even if this future is dropped.
         let is_new = self.begun.insert(key, path.clone()).is_none();
@@ -164,6 +166,7 @@ impl Staging {
     fn prepare(&self, at: LogPosition, state: Bytes) -> io::Result<(Vec<Arc<Segment>>, Switch)> {
         let files = &self.group.files;
         let mut segments = self.kept.clone();
+        let mut dirs = BTreeSet::new();
         for info in &self.missing {
             if !self.checked {
                 self.check_file(info)?;
@@ -172,12 +175,12 @@ impl Staging {
             let mut end = info.base;
             scan(&*file, path, 0..info.bytes, |header, _| end = Offset(header.base_offset + u64::from(header.count)))?;
             file.sync_data().map_err(sync_error(path))?;
-            for dir in path.ancestors().skip(1).take(4) {
-                files.files.disk.sync_dir(dir)?;
-            }
+            dirs.extend(path.ancestors().skip(1).take(4));
             let extent = Extent { bytes: info.bytes, crc: info.crc, end };
             segments.push(Segment::new(&files.dir, info.partition, info.base, self.number, extent));
         }
+        // In reverse, each directory is synced before its parent.
+        dirs.into_iter().rev().try_for_each(|dir| files.files.disk.sync_dir(dir))?;
         files.sync()?;
         files.files.disk.create_dir_all(&files.dir)?;
         let meta = Meta {
