@@ -4,9 +4,6 @@ use std::time::Duration;
 
 use weft_cluster_base::ids::RaftGroup;
 
-/// The timeout for transferring a snapshot, including its files.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
-
 /// The timeouts and limits of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftGroupConfig {
@@ -48,7 +45,6 @@ impl RaftGroupConfig {
             heartbeat_min_interval: Some(ms(self.heartbeat)),
             election_timeout_min: ms(self.election),
             election_timeout_max: 2 * ms(self.election),
-            install_snapshot_timeout: ms(SNAPSHOT_TIMEOUT),
             max_payload_entries: 256,
             // Send entries rather than a snapshot for as long as the log has them.
             replication_lag_threshold: 1 << 40,

@@ -192,6 +192,29 @@ pub(super) fn append_to_parts(envelope: &wire::RaftRequest, request: &AppendEntr
     parts
 }
 
+/// Encodes a `RaftRequest` with a snapshot, without copying its manifest.
+pub(super) fn snapshot_to_parts(
+    envelope: &wire::RaftRequest,
+    vote: &Vote,
+    meta: &SnapshotMeta,
+    manifest: Bytes,
+) -> FrameParts {
+    let request = wire::SnapshotRequest {
+        vote: Some(vote_to_wire(vote)),
+        meta: Some(meta_to_wire(meta)),
+        manifest: Bytes::new(),
+    };
+    let mut fields = request.encode_to_vec();
+    encode_key(3, WireType::LengthDelimited, &mut fields);
+    encode_varint(manifest.len() as u64, &mut fields);
+
+    let mut head = envelope.encode_to_vec();
+    encode_key(8, WireType::LengthDelimited, &mut head);
+    encode_varint((fields.len() + manifest.len()) as u64, &mut head);
+    head.extend(fields);
+    vec![head.into(), manifest]
+}
+
 pub(super) fn append_from_wire(request: wire::AppendRequest) -> io::Result<AppendEntriesRequest<TypeConfig>> {
     let prev = request.prev.as_ref().map(log_id_from_wire);
     let first = prev.as_ref().map_or(0, |id| id.index.saturating_add(1));

@@ -3,7 +3,7 @@
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
@@ -17,14 +17,17 @@ use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use weft_cluster_base::ids::{Epoch, LogPosition, NodeId, RaftGroup, ReplicaId};
 use weft_cluster_membership::quiescence::Quiescence;
+use weft_cluster_membership::quorum::is_quorum;
 
 use super::acked::AckedIndexes;
+use super::confirmations::Confirmations;
 use super::convert::position;
 use super::groups;
 use super::log::{Log, UnsyncedBytes};
 use super::machine::Machine;
 use super::metrics::FencedGroups;
 use super::network::Network;
+use super::snapshots::ResumeIndexes;
 use super::types::{Command, LogId, Raft, TypeConfig};
 use super::{AnyMachine, CommittedProposal, Leadership, Metrics, ProposeError, RaftGroupConfig};
 use weft_host::{BoxFuture, Tasks};
@@ -59,8 +62,8 @@ pub(super) struct Inner {
     pub(super) quiescence: Mutex<Quiescence>,
     /// Index of the newest durable checkpoint.
     checkpointed: watch::Sender<Option<u64>>,
-    /// Set while a snapshot is being received. A second one is rejected.
-    pub(super) receiving: AtomicBool,
+    /// Held while a snapshot is being received.
+    pub(super) receiving: tokio::sync::Mutex<()>,
     /// Each proposal holds the read lock until its outcome is known. A leadership transfer takes the write lock.
     pub(super) gate: RwLock<()>,
     /// Held by the first proposal that waits for `gate`, so that waiting proposals continue in arrival order.
@@ -102,6 +105,10 @@ impl RaftReplica {
             from: replica.0,
             log: log.clone(),
             acked: AckedIndexes::default(),
+            confirmations: Confirmations::default(),
+            machine: machine.clone(),
+            snapshots: groups.snapshots.clone(),
+            resume_indexes: ResumeIndexes::default(),
             kept_from: Arc::default(),
             commit_linger: config.commit_linger,
             in_flight_max: config.in_flight_max,
@@ -110,7 +117,6 @@ impl RaftReplica {
         let unwritten = entries.unwritten.clone();
         let built = Raft::build(replica.0, openraft_config, network.clone(), entries, machine.clone()).await;
         let raft = built.map_err(io::Error::other)?;
-        machine.started();
         let group = RaftReplica {
             inner: Arc::new(Inner {
                 id,
@@ -125,7 +131,7 @@ impl RaftReplica {
                 // The same duration as openraft's lease after a heartbeat.
                 quiescence: Mutex::new(Quiescence::new(2 * config.election)),
                 config,
-                receiving: AtomicBool::new(false),
+                receiving: tokio::sync::Mutex::default(),
                 gate: RwLock::default(),
                 gate_queue: tokio::sync::Mutex::default(),
                 network,
@@ -230,8 +236,13 @@ impl RaftReplica {
             if self.inner.stopped.is_cancelled() {
                 return Err(ProposeError::Stopped("the replica has stopped".into()));
             }
+            let began = self.inner.network.confirmations.next_number();
             match self.inner.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
-                Ok(read) => Ok(position(read.log_id())),
+                Ok(read) => {
+                    // A read position is never before the leader's first entry, so it has the leader's term.
+                    let at = position(read.log_id());
+                    self.confirm_leadership(at.term, began).await.map(|()| at)
+                }
                 Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                     Err(self.not_leader(forward).await)
                 }
@@ -241,6 +252,25 @@ impl RaftReplica {
                 Err(RaftError::Fatal(error)) => Err(stopped(error)),
             }
         })
+    }
+
+    /// Waits until a quorum has accepted appends of `term` that were sent after the number `began` was taken. Usually it
+    /// already has, through the heartbeats that openraft sends for each read.
+    async fn confirm_leadership(&self, term: u64, began: u64) -> Result<(), ProposeError> {
+        let confirmations = &self.inner.network.confirmations;
+        let confirmed = confirmations.wait_until(|| {
+            let members = self.inner.raft.server_metrics().borrow_watched().membership_config.clone();
+            let confirms =
+                |replica| replica == self.inner.replica.0 || confirmations.has_confirmed(replica, term, began);
+            is_quorum(members.get_joint_config(), confirms)
+        });
+        let mut leadership = self.leadership();
+        tokio::select! {
+            biased;
+            () = confirmed => Ok(()),
+            _ = leadership.wait_for(|now| now.epoch.0 > term) => Err(ProposeError::NotLeader(None)),
+            () = tokio::time::sleep(self.inner.config.election) => Err(ProposeError::NotLeader(None)),
+        }
     }
 
     /// Reports that a checkpoint covering `at` is durable, so the log may be purged up to it, except for a tail for
@@ -503,6 +533,11 @@ impl RaftReplica {
             let Some(covered) = *checkpointed.borrow_and_update() else { continue };
             let purged = raft.data_metrics().borrow_watched().purged.as_ref().map_or(0, |id| id.index);
             let unneeded = covered.min(self.slowest_match_index(covered, self.tail(covered, LAG_FACTOR_MAX)));
+            // If the log moved on during each transfer, the receiver would need one snapshot after another.
+            let affordable =
+                self.inner.log.count_within(covered, self.inner.config.bytes_kept.saturating_mul(LAG_FACTOR_MAX));
+            let resumed = self.inner.network.resume_indexes.lowest_from(covered.saturating_sub(affordable));
+            let unneeded = resumed.map_or(unneeded, |index| index.min(unneeded));
             let upto = unneeded.saturating_sub(self.tail(unneeded, 1));
             if upto <= purged {
                 continue;

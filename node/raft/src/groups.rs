@@ -16,6 +16,7 @@ use weft_storage::{GroupLog, RecoveredGroup, Storage};
 
 use super::metrics::FencedGroups;
 use super::network::RaftLane;
+use super::snapshots::{FailingSnapshots, SnapshotTransfers};
 use super::{AnyMachine, Metrics, RaftGroupConfig, RaftReplica, quiescence, serve, types};
 
 /// How long all replicas together may take to stop.
@@ -71,6 +72,7 @@ pub(super) struct Inner {
     /// Replicas that lack acknowledged entries or contradict their leader. They serve nothing until they are fenced.
     diverged: Mutex<BTreeMap<RaftGroup, String>>,
     pub(super) fenced: FencedGroups,
+    pub(super) snapshots: SnapshotTransfers,
     pub(super) metrics: Metrics,
 }
 
@@ -90,6 +92,7 @@ impl RaftGroups {
             running: Mutex::default(),
             diverged: Mutex::default(),
             fenced: FencedGroups::new(metrics.fenced_groups.clone()),
+            snapshots: SnapshotTransfers::default(),
             metrics,
         }))
     }
@@ -145,6 +148,11 @@ impl RaftGroups {
 
     pub fn metrics(&self) -> &Metrics {
         &self.0.metrics
+    }
+
+    /// Watches the snapshots that this node keeps failing to send.
+    pub fn failing_snapshots(&self) -> watch::Receiver<FailingSnapshots> {
+        self.0.snapshots.failing.subscribe()
     }
 
     /// Why this node's replica of a group is fenced, if it is.

@@ -21,8 +21,9 @@
 //!   its whole log, and has it campaign. If that fails, the leader continues in the same term (`transfer`).
 //! - **Quiescence.** An idle, fully replicated group stops its timers. One message per pair of nodes replaces the
 //!   heartbeats of all such groups (`quiescence`).
-//! - **Snapshots.** A snapshot is a manifest, and the receiver fetches its files before openraft sees it. Checkpoints,
-//!   not snapshots, determine how far the log is purged.
+//! - **Reads.** A quorum must accept an append that was sent after the read began (`confirmations`).
+//! - **Snapshots.** A snapshot is a manifest of any size, sent in pieces on a stream of its own (`snapshots`). The receiver
+//!   fetches its files before openraft sees it. Checkpoints, not snapshots, determine how far the log is purged.
 //!
 //! # Invariants
 //!
@@ -44,6 +45,7 @@ mod acked;
 mod any;
 mod commits;
 mod config;
+mod confirmations;
 mod convert;
 mod group;
 mod groups;
@@ -57,6 +59,7 @@ mod pipeline;
 mod probe;
 mod quiescence;
 mod serve;
+mod snapshots;
 pub mod testing;
 mod ticks;
 mod transfer;
@@ -68,10 +71,11 @@ pub use config::RaftGroupConfig;
 pub use group::RaftReplica;
 pub use groups::{MachineFactory, RaftDependencies, RaftGroups, StartedCallback};
 pub use metrics::Metrics;
+pub use snapshots::FailingSnapshots;
 pub use types::Command;
 
-/// The small part of a snapshot that is sent in the Raft message. The files that it lists are fetched over bulk
-/// streams.
+/// The part of a snapshot that is sent in the Raft message: the state, and a list of files that the receiver fetches
+/// over bulk streams.
 #[derive(Clone, Debug)]
 pub struct EncodedManifest {
     /// Opaque bytes, defined by the state machine.

@@ -2,40 +2,30 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use weft_cluster_base::ids::NodeId;
 
 use super::any::{AnyMachine, ErasedValue as Staged};
 use super::convert::{log_id, position, stored_from_bytes, stored_to_bytes};
 use super::types::{LogId, Response, SnapshotMeta, StoredMembership, TypeConfig};
-use super::{EncodedManifest, Metrics};
+use super::{EncodedManifest, Metrics, PinnedSnapshot};
 use weft_host::{BoxFuture, Host, Stage, Tasks};
 
 /// The snapshot data that is passed through openraft.
 pub(super) struct Snapshot {
-    /// The manifest, on the sending node.
-    pub(super) manifest: EncodedManifest,
-    /// Pins the files on the sending node.
-    pin: Option<Box<dyn Send + Sync>>,
-    /// The received snapshot, on the receiving node. `None` if the state machine already has this state.
+    /// The received snapshot. `None` if the state machine already has this state.
     staged: Option<Staged>,
 }
 
 impl Snapshot {
     /// An empty snapshot that only marks a position which the state machine has already reached.
     fn marker() -> Snapshot {
-        Snapshot { manifest: EncodedManifest { bytes: bytes::Bytes::new() }, pin: None, staged: None }
-    }
-
-    /// Whether there is nothing to send.
-    pub(super) fn is_marker(&self) -> bool {
-        self.pin.is_none() && self.staged.is_none()
+        Snapshot { staged: None }
     }
 }
 
@@ -53,7 +43,6 @@ struct Shared {
     writing: Arc<Mutex<()>>,
     /// The term of the last entry applied.
     term: watch::Sender<u64>,
-    started: AtomicBool,
     /// Whether applying is paused because the disk is full.
     paused: watch::Sender<bool>,
     /// Cancelled when the replica stops.
@@ -80,7 +69,6 @@ impl Machine {
             machine: Mutex::new(machine),
             writing: Arc::default(),
             term: watch::Sender::new(term),
-            started: AtomicBool::new(false),
             paused: watch::Sender::new(false),
             stopped,
         }))
@@ -110,9 +98,23 @@ impl Machine {
         std::future::pending().await
     }
 
-    /// Marks the end of startup. From then on, openraft requests a snapshot only to send it to a lagging replica.
-    pub(super) fn started(&self) {
-        self.0.started.store(true, Ordering::Release);
+    /// Captures the current state for a replica that is too far behind.
+    ///
+    /// # Errors
+    /// Buffered data cannot be written, for example because the disk is full.
+    pub(super) async fn take_snapshot(&self) -> io::Result<(SnapshotMeta, PinnedSnapshot)> {
+        let exclusive = self.0.writing.clone().lock_owned().await;
+        let (meta, taking) = {
+            let machine = self.0.machine.lock().await;
+            (meta_of(machine.as_ref())?, machine.snapshot())
+        };
+        // In a task, so that the lock covers the whole write even if this future is dropped.
+        let (done, taken) = oneshot::channel();
+        self.0.tasks.spawn("raft snapshot", async move {
+            drop(done.send(taking.await));
+            drop(exclusive);
+        });
+        Ok((meta, taken.await.map_err(io::Error::other)??))
     }
 
     /// Watches the term of the last applied entry.
@@ -135,7 +137,7 @@ impl Machine {
             }
             machine.stage(from, at, stored_to_bytes(&meta.last_membership), manifest)
         };
-        Ok(Snapshot { staged: Some(staged.await?), ..Snapshot::marker() })
+        Ok(Snapshot { staged: Some(staged.await?) })
     }
 }
 
@@ -284,39 +286,22 @@ impl RaftStateMachine<TypeConfig> for Machine {
         Ok(())
     }
 
+    /// Returns a marker. openraft calls this on the task that applies entries, so `snapshots` takes the real snapshot.
     async fn get_current_snapshot(&mut self) -> io::Result<Option<OpenraftSnapshot>> {
-        let (mut meta, taking) = {
-            let machine = self.0.machine.lock().await;
-            if machine.applied().is_none() {
-                return Ok(None);
-            }
-            let started = self.0.started.load(Ordering::Acquire);
-            (meta_of(machine.as_ref())?, started.then(|| machine.snapshot()))
-        };
-        let taken = match taking {
-            Some(taking) => taking.await,
-            None => return Ok(Some(OpenraftSnapshot { meta, snapshot: Snapshot::marker() })),
-        };
-        let (at, manifest, pin) = match taken {
-            // Any error would stop the replica. Return a marker instead, which `full_snapshot` does not send, so
-            // openraft retries.
-            Err(error) if weft_storage::is_full(&error) => {
-                return Ok(Some(OpenraftSnapshot { meta, snapshot: Snapshot::marker() }));
-            }
-            taken => taken?,
-        };
-        meta.last_log_id = Some(log_id(at));
-        Ok(Some(OpenraftSnapshot { meta, snapshot: Snapshot { manifest, pin: Some(pin), staged: None } }))
+        let marker = self.build_snapshot().await?;
+        Ok(marker.meta.last_log_id.is_some().then_some(marker))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
     use bytes::Bytes;
     use weft_cluster_base::ids::LogPosition;
 
     use super::*;
-    use crate::{PinnedSnapshot, StateMachine};
+    use crate::StateMachine;
     use weft_host::testing::{MemoryDisk, TestHost};
 
     /// A state machine that always has a write due, which fails with a full disk while the flag is set.
@@ -383,11 +368,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn snapshot_on_full_disk_returns_marker() {
+    async fn a_full_disk_fails_the_snapshot_but_not_the_replica() {
         let (mut machine, _stopped) = machine(&Arc::default());
-        machine.started();
-        let made = machine.get_current_snapshot().await.expect("no error").expect("a marker");
-        assert!(made.snapshot.is_marker());
+        machine.get_current_snapshot().await.expect("an error would stop the replica").expect("a marker");
+        assert!(machine.take_snapshot().await.is_err_and(|error| weft_storage::is_full(&error)));
     }
 
     #[tokio::test]

@@ -23,6 +23,8 @@ pub struct Metrics {
     pub propose_seconds: Histogram,
     /// Snapshots sent to peers.
     pub snapshots_sent: Counter,
+    /// Failed attempts to transfer a snapshot or the registry's state.
+    pub transfer_failures: Counter,
     /// Snapshots installed on this node.
     pub snapshots_installed: Counter,
     /// Groups whose replica on this node is corrupt or has failed.
@@ -45,6 +47,7 @@ impl Default for Metrics {
             proposals: Counter::default(),
             propose_seconds: Histogram::new(exponential_buckets(0.0005, 2.0, 16)),
             snapshots_sent: Counter::default(),
+            transfer_failures: Counter::default(),
             snapshots_installed: Counter::default(),
             fenced_groups: Gauge::default(),
             paused_groups: Gauge::default(),
@@ -76,6 +79,11 @@ impl Metrics {
             ),
             ("weft_raft_proposals", "Number of Raft commands proposed on this node", &self.proposals),
             ("weft_raft_snapshots_sent", "Number of Raft snapshots sent to peers", &self.snapshots_sent),
+            (
+                "weft_raft_snapshot_failures",
+                "Number of failed attempts to send a Raft snapshot, or to send or receive a copy of the registry",
+                &self.transfer_failures,
+            ),
             (
                 "weft_raft_snapshots_installed",
                 "Number of Raft snapshots installed on this node",

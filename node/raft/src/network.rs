@@ -17,7 +17,7 @@ use openraft::raft::{
 };
 use prost::Message;
 use tokio::sync::{SetOnce, watch};
-use weft_cluster_base::ids::NodeId;
+use weft_cluster_base::ids::{NodeId, RaftGroup};
 use weft_proto::internal::v1 as wire;
 use weft_proto::internal::v1::raft_request::Request;
 use weft_proto::internal::v1::raft_response::Response;
@@ -25,10 +25,12 @@ use weft_proto::internal::v1::raft_response::Response;
 use super::Metrics;
 use super::acked::AckedIndexes;
 use super::commits::CommitCoalescer;
+use super::confirmations::Confirmations;
 use super::convert;
-use super::machine::Snapshot;
+use super::machine::{Machine, Snapshot};
 use super::pipeline::pipeline;
 use super::probe::Probes;
+use super::snapshots::{ResumeIndexes, SnapshotSender, SnapshotTransfers};
 use super::types::{Append, Committed, LogId, ReplicaAddress, TypeConfig, Vote};
 use weft_link::{FrameParts, Lane, LinkError, Links, Verdict, Verdicts};
 use weft_storage::GroupLog;
@@ -36,6 +38,8 @@ use weft_storage::GroupLog;
 /// The timeout for an append with entries. It is long because a link is reliable and reports its own failure. A resend
 /// on the same link would only queue behind the original, and on a slow link every later append would time out too.
 const ENTRIES_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout for a snapshot, including its files, if the receiver accepts no pieces.
+const SINGLE_FRAME_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long replication waits for a dead node before it reports a failure, after which openraft can purge the log.
 const DEAD_PEER_WAIT: Duration = Duration::from_millis(500);
 
@@ -72,6 +76,20 @@ impl RaftLane {
         self.links.verdicts()
     }
 
+    /// Sends an encoded `RaftRequest` with a snapshot. Errors are texts for operators.
+    async fn request_snapshot(&self, to: NodeId, body: FrameParts) -> Result<Response, String> {
+        self.opened().await;
+        let answer = match self.links.accepts_pieces(to) {
+            true => self.links.request_on_own_stream(to, Lane::Raft, body).await,
+            false => self.links.request(to, Lane::Raft, body, SINGLE_FRAME_SNAPSHOT_TIMEOUT).await,
+        };
+        let answer = answer.map_err(|error| error.describe_for_transfer())?;
+        match decode(answer).map_err(|error| error.to_string())? {
+            Response::Refused(reason) => Err(reason),
+            response => Ok(response),
+        }
+    }
+
     /// Sends an encoded `RaftRequest`. A `Refused` response is returned as an error.
     pub(super) async fn request(&self, to: NodeId, body: FrameParts, timeout: Duration) -> Result<Response, Failure> {
         if !self.is_open() && tokio::time::timeout(timeout, self.opened()).await.is_err() {
@@ -97,6 +115,10 @@ pub(super) struct Network {
     pub(super) from: u64,
     pub(super) log: GroupLog,
     pub(super) acked: AckedIndexes,
+    pub(super) confirmations: Confirmations,
+    pub(super) machine: Machine,
+    pub(super) snapshots: SnapshotTransfers,
+    pub(super) resume_indexes: ResumeIndexes,
     /// The first index that the log must keep. Earlier entries are due to be purged.
     pub(super) kept_from: Arc<AtomicU64>,
     pub(super) commit_linger: Duration,
@@ -109,11 +131,13 @@ pub(super) struct Client {
     to: u64,
     node: NodeId,
     probes: Probes,
+    /// Set once this client has tried to send a snapshot.
+    snapshot_sender: Option<SnapshotSender>,
 }
 
 impl Network {
     pub(super) fn client(&self, to: u64, node: NodeId) -> Client {
-        Client { network: self.clone(), to, node, probes: Probes::new() }
+        Client { network: self.clone(), to, node, probes: Probes::new(), snapshot_sender: None }
     }
 }
 
@@ -155,10 +179,14 @@ impl Client {
         let term = request.vote.leader_id.term;
         let envelope = wire::RaftRequest { acked: self.network.acked.of(self.to, term), ..self.envelope() };
         let parts = convert::append_to_parts(&envelope, &request);
+        let number = self.network.confirmations.next_number();
         let response = match self.network.lane.request(self.node, parts, timeout).await? {
             Response::Append(response) => convert::appended_from_wire(response).map_err(invalid)?,
             _ => return Err(unexpected("unexpected response to an append request")),
         };
+        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+            self.network.confirmations.record(self.to, term, number);
+        }
         let sent = request.entries.last().map(|entry| &entry.log_id).or(request.prev_log_id.as_ref());
         let matched = match &response {
             AppendEntriesResponse::Success => sent,
@@ -184,6 +212,22 @@ impl Client {
         }
     }
 
+    pub(super) fn network(&self) -> &Network {
+        &self.network
+    }
+
+    /// Takes a snapshot and sends it. Returns the receiver's vote, or a text for operators.
+    pub(super) async fn send_snapshot(&self, vote: Vote) -> Result<Vote, String> {
+        // Keep the pin until the response arrives, because the receiver fetches the files meanwhile.
+        let (meta, (_, manifest, _pin)) =
+            self.network.machine.take_snapshot().await.map_err(|error| format!("cannot take a snapshot: {error}"))?;
+        let parts = convert::snapshot_to_parts(&self.envelope(), &vote, &meta, manifest.bytes);
+        match self.network.lane.request_snapshot(self.node, parts).await? {
+            Response::Snapshot(response) => convert::vote_from_wire(response.vote).map_err(|error| error.to_string()),
+            _ => Err("unexpected response to a snapshot request".into()),
+        }
+    }
+
     /// Queries a leader for the nodes that have fsynced a committed entry.
     pub(super) async fn fsynced(&self, entry: &LogId, timeout: Duration) -> Result<Vec<NodeId>, Failure> {
         match self.call(Request::Fsynced(convert::log_id_to_wire(entry)), timeout).await? {
@@ -203,10 +247,23 @@ impl Client {
 
     /// Waits until the link to the replica's node is suspect or lost.
     pub(super) async fn lost(&self) {
-        let mut verdicts = self.network.lane.verdicts();
-        let up = |verdicts: &Verdicts| matches!(verdicts.get(&self.node), Some((_, Verdict::Up)));
         // An error means that this node is stopping.
-        let _ = verdicts.wait_for(|verdicts| !up(verdicts)).await;
+        let _ = self.network.lane.verdicts().wait_for(|verdicts| !self.is_up_in(verdicts)).await;
+    }
+
+    /// Waits until the link to the replica's node is up.
+    pub(super) async fn up(&self) {
+        // An error means that this node is stopping.
+        let _ = self.network.lane.verdicts().wait_for(|verdicts| self.is_up_in(verdicts)).await;
+    }
+
+    /// Whether the link to the replica's node is up.
+    pub(super) fn is_up(&self) -> bool {
+        self.is_up_in(&self.network.lane.verdicts().borrow())
+    }
+
+    fn is_up_in(&self, verdicts: &Verdicts) -> bool {
+        matches!(verdicts.get(&self.node), Some((_, Verdict::Up)))
     }
 }
 
@@ -283,29 +340,18 @@ impl RaftNetworkV2<TypeConfig> for Client {
         vote: Vote,
         snapshot: openraft::Snapshot<Committed, u64, ReplicaAddress, Snapshot>,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        if snapshot.snapshot.is_marker() {
-            let full = std::io::Error::other("this node's disk is full; the snapshot is waiting for free space");
-            return Err(StreamingError::Unreachable(Unreachable::new(&full)));
-        }
-        let request = wire::SnapshotRequest {
-            vote: Some(convert::vote_to_wire(&vote)),
-            meta: Some(convert::meta_to_wire(&snapshot.meta)),
-            manifest: snapshot.snapshot.manifest.bytes.clone(),
-        };
-        // Keep `snapshot` until the response arrives, because it pins the files that the receiver fetches.
-        let answer = tokio::select! {
+        let new_sender =
+            || SnapshotSender::new(self.network.snapshots.clone(), RaftGroup(self.network.group), self.node);
+        let mut sender = self.snapshot_sender.take().unwrap_or_else(new_sender);
+        let marker_index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
+        let sent = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
-            answer = self.call(Request::Snapshot(request), option.hard_ttl()) => answer?,
+            sent = sender.send(self, vote, marker_index) => sent,
         };
-        match answer {
-            Response::Snapshot(response) => {
-                self.network.metrics.snapshots_sent.inc();
-                Ok(SnapshotResponse::new(convert::vote_from_wire(response.vote).map_err(invalid)?))
-            }
-            _ => Err(unexpected("unexpected response to a snapshot request").into()),
-        }
+        self.snapshot_sender = Some(sender);
+        sent.map(SnapshotResponse::new).map_err(|reason| StreamingError::Unreachable(Unreachable::from_string(reason)))
     }
 }

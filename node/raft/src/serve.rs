@@ -1,7 +1,6 @@
 //! Serves peers' requests on `Lane::Raft`.
 
 use std::io;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use openraft::errors::{Fatal, RaftError};
@@ -99,13 +98,12 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
             Ok(Response::Fsynced(wire::Fsynced { nodes: nodes.into_iter().map(|node| node.0).collect() }))
         }
         Request::Snapshot(snapshot) => {
-            if group.inner.receiving.swap(true, Ordering::AcqRel) {
-                return Err("a snapshot is being received already".into());
-            }
-            let _receiving = ReceivingGuard(&group);
             // Boxed, so that this rare path does not enlarge the future of every append.
-            let response = Box::pin(install(groups, &group, from, snapshot)).await.map_err(|e| text(&e))?;
-            Ok(Response::Snapshot(response))
+            let installed = Box::pin(install(groups, &group, from, snapshot));
+            // The sender has no timeout, and a stopped replica might never respond.
+            let response = group.inner.stopped.run_until_cancelled(installed).await;
+            let response = response.ok_or_else(|| format!("{id} is stopping on this node"))?;
+            Ok(Response::Snapshot(response.map_err(|e| text(&e))?))
         }
         Request::Quiesce(_) => unreachable!("quiesce requests were handled above"),
     }
@@ -212,15 +210,6 @@ async fn accept_transfer(
     raft.handle_transfer_leader(transfer).await
 }
 
-/// Clears the replica's `receiving` flag when dropped, which admits the next snapshot.
-struct ReceivingGuard<'a>(&'a RaftReplica);
-
-impl Drop for ReceivingGuard<'_> {
-    fn drop(&mut self) {
-        self.0.inner.receiving.store(false, Ordering::Release);
-    }
-}
-
 /// Receives a snapshot completely before passing it to openraft, because a transfer can fail and be retried, whereas an
 /// error inside openraft stops the replica. Votes and appends continue meanwhile. openraft decides on the state at the
 /// end of the transfer, and a snapshot that it rejects has changed nothing.
@@ -230,6 +219,8 @@ async fn install(
     from: NodeId,
     request: wire::SnapshotRequest,
 ) -> io::Result<wire::SnapshotResponse> {
+    // A previous leader's snapshot may still be arriving. This one can then reuse its files.
+    let _receiving = group.inner.receiving.lock().await;
     let vote = convert::vote_from_wire(request.vote)?;
     let meta = request.meta.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "no snapshot metadata"))?;
     let meta = convert::meta_from_wire(meta)?;

@@ -56,6 +56,20 @@ fn append_request_round_trips_and_matches_prost_encoding() {
 }
 
 #[test]
+fn snapshot_request_matches_prost_encoding_and_shares_its_manifest() {
+    let meta =
+        SnapshotMeta { last_log_id: Some(at(7, 9)), last_membership: StoredMembership::new(Some(at(6, 2)), joint()) };
+    let manifest = Bytes::from(vec![5; 300]);
+    let parts = snapshot_to_parts(&envelope(None), &vote(), &meta, manifest.clone());
+    assert_eq!(parts[1].as_ptr(), manifest.as_ptr());
+    let snapshot =
+        wire::SnapshotRequest { vote: Some(vote_to_wire(&vote())), meta: Some(meta_to_wire(&meta)), manifest };
+    let expected =
+        wire::RaftRequest { request: Some(wire::raft_request::Request::Snapshot(snapshot)), ..envelope(None) };
+    assert_eq!(wire::RaftRequest::decode(concat(&parts)), Ok(expected));
+}
+
+#[test]
 fn a_first_append_has_neither_prev_nor_commit() {
     let sent = AppendEntriesRequest { prev_log_id: None, leader_commit: None, entries: vec![], vote: vote() };
     let decoded = wire::RaftRequest::decode(concat(&append_to_parts(&envelope(Some(41)), &sent))).unwrap();
