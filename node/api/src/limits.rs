@@ -5,7 +5,9 @@ use weft_batch::{
     KEY_BYTES_MAX,
 };
 use weft_cluster_events::delivery::ASIDE_EVENTS_MAX;
-use weft_cluster_events::shard::{AWAITED_MAX, DELAYED_EVENTS_MAX, REDRIVE_BYTES_MAX, RESULT_BYTES_MAX};
+use weft_cluster_events::shard::{
+    AWAITED_MAX, DELAYED_EVENTS_MAX, PRODUCERS_PER_PARTITION_MAX, REDRIVE_BYTES_MAX, RESULT_BYTES_MAX,
+};
 use weft_cluster_registry::registry::limits::SLOTS_MAX;
 use weft_cluster_registry::registry::limits::{
     self as registry, DESCRIPTORS_BYTES_MAX, GROUPS_PER_TOPIC_MAX, SCHEMA_BYTES_MAX,
@@ -137,4 +139,9 @@ pub(super) const CLUSTER_LIMITS: &[(&str, u64)] = &[
     ("Bytes of all schemas", registry::SCHEMAS_BYTES_MAX as u64),
     ("Roles", registry::ROLES_MAX as u64),
     ("Tokens", registry::TOKENS_MAX as u64),
+    (
+        "Bytes of the registry. From its next checkpoint on, instances, schedules and service settings over 1 KiB are rejected",
+        registry::REGISTRY_BYTES_MAX as u64,
+    ),
+    ("Producer sessions of a partition. The least recently used one is evicted", PRODUCERS_PER_PARTITION_MAX as u64),
 ];

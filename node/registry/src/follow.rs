@@ -21,17 +21,28 @@ use crate::owners::ShardOwners;
 
 /// The delay between attempts to follow a node.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// The longest delay between attempts that fail to get a first copy of the registry.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(3);
 /// How long this node's replica may be without a leader before the node follows a member instead. An election takes
 /// less time.
 const LEADERLESS_MAX: Duration = Duration::from_secs(2);
 
 /// Serves one follower until the stream ends, the node shuts down, or this node's copy stops advancing. `first` is the `WatchRequest`.
-pub fn serve_watch(registry: &RegistryHandle, from: NodeId, first: Bytes, stream: LinkStream) -> BoxFuture<'_, ()> {
+///
+/// # Errors
+///
+/// `TooLarge` if the follower's version cannot receive the state.
+pub fn serve_watch(
+    registry: &RegistryHandle,
+    from: NodeId,
+    first: Bytes,
+    stream: LinkStream,
+) -> BoxFuture<'_, Result<(), LinkError>> {
     Box::pin(async move {
-        let Ok(request) = WatchRequest::decode(first) else { return };
+        let Ok(request) = WatchRequest::decode(first) else { return Ok(()) };
         if registry.inner.links.me().edge {
             // Two edge nodes could follow each other, and neither would receive updates.
-            return;
+            return Ok(());
         }
         let is_edge = request.edge;
         let _guard = is_edge.then(|| FollowerGuard::take(registry, from));
@@ -39,8 +50,8 @@ pub fn serve_watch(registry: &RegistryHandle, from: NodeId, first: Bytes, stream
             async { if is_edge { wait_until_stale(registry).await } else { wait_until_leaderless(registry).await } };
         tokio::select! {
             biased;
-            () = silent => {}
-            () = serve(registry, request, stream) => {}
+            () = silent => Ok(()),
+            served = serve(registry, request, stream) => served,
         }
     })
 }
@@ -67,7 +78,7 @@ impl Drop for FollowerGuard<'_> {
     }
 }
 
-async fn serve(registry: &RegistryHandle, request: WatchRequest, mut stream: LinkStream) {
+async fn serve(registry: &RegistryHandle, request: WatchRequest, mut stream: LinkStream) -> Result<(), LinkError> {
     let mut states = registry.states();
     let mut view = registry.view();
     let mut next = request.from_index;
@@ -86,8 +97,10 @@ async fn serve(registry: &RegistryHandle, request: WatchRequest, mut stream: Lin
         }
         if !frames.is_empty() {
             for frame in frames {
-                if stream.send.send(vec![frame]).await.is_err() {
-                    return;
+                match stream.send.send(vec![frame]).await {
+                    Ok(()) => {}
+                    Err(error @ LinkError::TooLarge { .. }) => return Err(error),
+                    Err(_) => return Ok(()),
                 }
             }
             // More entries may have been published during the send.
@@ -96,19 +109,22 @@ async fn serve(registry: &RegistryHandle, request: WatchRequest, mut stream: Lin
         tokio::select! {
             biased;
             // The follower sends nothing after its request, so any event here ends the stream.
-            _ = stream.receive.next() => return,
-            changed = states.changed() => if changed.is_err() { return },
-            changed = view.changed(), if request.edge => if changed.is_err() { return },
+            _ = stream.receive.next() => return Ok(()),
+            changed = states.changed() => if changed.is_err() { return Ok(()) },
+            changed = view.changed(), if request.edge => if changed.is_err() { return Ok(()) },
         }
     }
 }
 
 /// Follows a member while this node has no replica, or one without a leader. This is the only way for a replica to learn that it was
 /// removed while its node was down. On an edge node, it also updates `owners`.
-pub async fn follow(registry: RegistryHandle, owners: ShardOwners) {
+///
+/// Calls `on_failure` with the reason whenever this node has no copy of a registry that has a leader, and fails to get one.
+pub async fn follow(registry: RegistryHandle, owners: ShardOwners, on_failure: impl Fn(&str)) {
     let is_edge = registry.inner.links.me().edge;
     let mut failed = false;
     let mut turn = 0;
+    let mut failed_copies = 0;
     loop {
         wait_until_leaderless(&registry).await;
         let chosen = if is_edge { edge::source(&registry.view().borrow(), turn) } else { None };
@@ -131,6 +147,10 @@ pub async fn follow(registry: RegistryHandle, owners: ShardOwners) {
                     if let Err(error) = ended {
                         failed = true;
                         tracing::debug!(%source, %error, "the registry watch ended");
+                        if registry.state().applied().is_none() && registry.leader().is_some() {
+                            failed_copies += 1;
+                            on_failure(&format!("{error}; if the other nodes run an older version, upgrade them first"));
+                        }
                     }
                 }
             }
@@ -142,7 +162,10 @@ pub async fn follow(registry: RegistryHandle, owners: ShardOwners) {
                 followed
             });
         }
-        sleep(RETRY_AFTER).await;
+        if registry.state().applied().is_some() {
+            failed_copies = 0;
+        }
+        sleep(RETRY_AFTER.saturating_mul(failed_copies).clamp(RETRY_AFTER, RETRY_AFTER_MAX)).await;
     }
 }
 

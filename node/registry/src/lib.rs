@@ -77,6 +77,8 @@ struct HandleState {
     state: watch::Sender<Arc<State>>,
     /// Encoded responses, shared by all followers.
     responses: Mutex<ResponseCache>,
+    /// The size of the state in the latest checkpoint of this node's replica.
+    encoded_bytes: Arc<AtomicUsize>,
     /// The node that this node follows, if any, and when that last changed.
     source: watch::Sender<(Option<NodeId>, Instant)>,
     /// The edge nodes that follow this node, with one entry per open watch.
@@ -120,6 +122,7 @@ impl RegistryHandle {
                 generation,
                 state: watch::Sender::default(),
                 responses: Mutex::default(),
+                encoded_bytes: Arc::default(),
                 source: watch::Sender::new((None, Instant::now())),
                 followers: Mutex::default(),
                 reported_members: watch::Sender::default(),

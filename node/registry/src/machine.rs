@@ -2,6 +2,7 @@
 
 use parking_lot::Mutex;
 use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use weft_cluster_base::ids::{LogPosition, NodeId};
 use weft_cluster_registry::registry::State;
@@ -25,6 +26,7 @@ fn invalid(error: impl std::fmt::Display) -> io::Error {
 pub struct CheckpointContext {
     inner: Mutex<Inner>,
     group: OnceLock<RaftReplica>,
+    encoded_bytes: Arc<AtomicUsize>,
 }
 
 #[derive(Default)]
@@ -53,7 +55,8 @@ impl Checkpointed for CheckpointContext {
             Some((at, inner.state.clone(), inner.membership.clone()))
         })?;
         let membership = StoredMembership::decode(membership).expect("encoded by weft-raft");
-        let state = state.to_proto().encode_to_vec().into();
+        let state = Bytes::from(state.to_proto().encode_to_vec());
+        self.encoded_bytes.store(state.len(), Ordering::Relaxed);
         let state = RegistryCheckpoint { state, membership: Some(membership) }.encode_to_vec().into();
         Some(FrozenReplica { at, state, extents: Extents::default() })
     }
@@ -82,8 +85,10 @@ impl RegistryReplica {
         checkpoint: Option<(LogPosition, Bytes)>,
     ) -> io::Result<(RegistryReplica, Arc<CheckpointContext>)> {
         let mut inner = Inner::default();
+        let encoded_bytes = registry.inner.encoded_bytes.clone();
         if let Some((at, bytes)) = checkpoint {
             let checkpoint = RegistryCheckpoint::decode(bytes).map_err(invalid)?;
+            encoded_bytes.store(checkpoint.state.len(), Ordering::Relaxed);
             let state = RegistryState::decode(checkpoint.state).map_err(invalid)?;
             inner.state = State::from_proto(state).map_err(invalid)?;
             inner.membership = checkpoint.membership.unwrap_or_default().encode_to_vec().into();
@@ -93,7 +98,7 @@ impl RegistryReplica {
             }
             registry.publish(&inner.state, Vec::new());
         }
-        let context = Arc::new(CheckpointContext { inner: Mutex::new(inner), group: OnceLock::new() });
+        let context = Arc::new(CheckpointContext { inner: Mutex::new(inner), group: OnceLock::new(), encoded_bytes });
         Ok((RegistryReplica { context: context.clone(), registry, storage, entries: Vec::new() }, context))
     }
 }

@@ -1,5 +1,6 @@
 //! Routes commands and linearizable reads to the registry leader, through failovers.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -173,6 +174,11 @@ async fn propose_locally(
     let state = registry.state();
     if state.cluster_id() != 0
         && let Err(rejection) = state.require_level(command.level)
+    {
+        return Attempt::Rejected(rejection);
+    }
+    if let Some(command) = &command.command
+        && let Err(rejection) = state.check_size(command, registry.inner.encoded_bytes.load(Ordering::Relaxed))
     {
         return Attempt::Rejected(rejection);
     }

@@ -34,6 +34,7 @@ mod owners;
 mod peers;
 mod reconcile;
 pub mod recover;
+mod state_transfers;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -238,9 +239,17 @@ impl ReplicaManager {
                 // An edge node has no Raft groups and no followers.
                 tasks.spawn("failover", failover::run(context.clone()));
                 tasks.spawn("quiescence", context.groups.quiesce(context.config.shard_heartbeat));
+                tasks.spawn("snapshot failures", state_transfers::report_snapshots(context.clone()));
                 tasks.spawn("edge nodes", edges::report_lost(context.clone()));
             }
-            tasks.spawn("registry follow", weft_registry::follow(context.registry.clone(), context.owners.clone()));
+            let on_failure = {
+                let context = context.clone();
+                move |reason: &str| state_transfers::registry_failed(&context, context.me, reason)
+            };
+            tasks.spawn(
+                "registry follow",
+                weft_registry::follow(context.registry.clone(), context.owners.clone(), on_failure),
+            );
             tasks.spawn("bootstrap", bootstrap::run(context.clone()));
             tasks.spawn_vital("reconcile", reconcile::run(context.clone()));
             Ok(())

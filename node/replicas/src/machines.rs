@@ -7,7 +7,7 @@ use bytes::Bytes;
 use weft_cluster_base::ids::{LogPosition, RaftGroup};
 use weft_raft::{AnyMachine, MachineFactory, RaftGroupConfig, StartedCallback};
 use weft_registry::{RegistryHandle, RegistryReplica};
-use weft_shard::ShardManager;
+use weft_shard::{ShardManager, StallTracker};
 use weft_storage::Storage;
 
 use super::RaftConfig;
@@ -23,6 +23,11 @@ pub(super) struct NodeMachines {
 impl NodeMachines {
     pub(super) fn new(registry: RegistryHandle, storage: Storage, config: RaftConfig) -> NodeMachines {
         NodeMachines { registry, storage, config, shards: OnceLock::new() }
+    }
+
+    /// Returns the tracker of failing background work, once the shards are served.
+    pub(super) fn stalls(&self) -> Option<&StallTracker> {
+        self.shards.get().map(ShardManager::stalls)
     }
 
     /// Enables the creation of shard state machines.

@@ -11,7 +11,7 @@ use weft_proto::internal::v1::{
 use weft_proto::v1;
 use weft_shard::fetch;
 
-use super::{ReplicaManager, bootstrap, failover};
+use super::{ReplicaManager, bootstrap, failover, state_transfers};
 
 impl ReplicaManager {
     /// Handles an encoded `RaftRequest` on `Lane::Raft` and returns an encoded `RaftResponse`.
@@ -86,7 +86,9 @@ impl ReplicaManager {
 
     /// Serves a registry watch of `from`. `first` is the stream's first frame, a `WatchRequest`.
     pub async fn watch(&self, from: NodeId, first: Bytes, stream: LinkStream) {
-        weft_registry::serve_watch(&self.context.registry, from, first, stream).await;
+        if let Err(error) = weft_registry::serve_watch(&self.context.registry, from, first, stream).await {
+            state_transfers::registry_failed(&self.context, from, &error.describe_for_transfer());
+        }
     }
 
     /// Sends a segment file to a peer. `first` is the stream's first frame, a `FetchRequest`.

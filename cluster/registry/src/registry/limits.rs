@@ -6,6 +6,10 @@ pub use weft_cluster_base::FEATURE_LEVEL;
 pub const ANSWERED_MS_MAX: i64 = 60_000;
 /// Total size of the outcomes that are kept for retries: 4 MiB. The oldest are evicted first.
 pub const ANSWERED_BYTES_MAX: usize = 4 << 20;
+/// The encoded size of the registry from which it accepts only small records: 256 MiB. Every node holds all of it in memory.
+pub const REGISTRY_BYTES_MAX: usize = 256 << 20;
+/// The size of an instance, a schedule or a change to a service that is accepted even then: 1 KiB.
+pub const SMALL_RECORD_BYTES: usize = 1 << 10;
 /// The number of slots of a service that sets none.
 pub const SLOTS_DEFAULT: u32 = 256;
 /// The maximum number of slots of one service.

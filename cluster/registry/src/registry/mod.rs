@@ -36,6 +36,7 @@ mod schedules;
 mod schemas;
 mod services;
 mod shards;
+mod size;
 mod slots;
 mod topics;
 mod webhook;
