@@ -3,11 +3,15 @@
 //! A token holds the sort key of the last result of its page. It works on every node, and inserts and deletes never make a later
 //! page repeat or skip a result.
 
+use prost::Message;
 use weft_cluster_base::errors::error;
 use weft_proto::v1::{self, Error, ErrorCode};
 
+/// A page ends before it exceeds this size, so that it fits the 4 MiB that gRPC clients accept by default.
+const PAGE_BYTES_MAX: usize = 3 << 20;
+
 /// A result of a list call.
-pub trait Listed {
+pub trait Listed: Message {
     /// The plural name of the results. It keeps one call from accepting another call's tokens.
     const KIND: &'static str;
 
@@ -45,6 +49,7 @@ listed! {
 /// Returns one page of `results` and the token of the next page, which is empty on the last page.
 ///
 /// `results` must be everything that the caller may see. With neither a size nor a token, they are returned unchanged.
+/// Otherwise a page of large results can be shorter than `page_size`.
 ///
 /// # Errors
 /// `INVALID_ARGUMENT` if `page_token` did not come from the same list call.
@@ -53,14 +58,21 @@ pub fn paginate<T: Listed>(mut results: Vec<T>, page_size: u32, page_token: &str
         return Ok((results, String::new()));
     }
     let keys: Vec<(&str, &str)> = results.iter().map(T::sort_key).collect();
-    let (indexes, next_page_token) = select_page(T::KIND, &keys, page_size, page_token)?;
+    let (indexes, next_page_token) =
+        select_page(T::KIND, &keys, &|index| results[index].encoded_len(), page_size, page_token)?;
     let mut slots: Vec<Option<T>> = results.drain(..).map(Some).collect();
     results.extend(indexes.into_iter().filter_map(|index| slots[index].take()));
     Ok((results, next_page_token))
 }
 
 /// Returns the indexes of a page's keys in sort order, and the next token.
-fn select_page(kind: &str, keys: &[(&str, &str)], size: u32, token: &str) -> Result<(Vec<usize>, String), Error> {
+fn select_page(
+    kind: &str,
+    keys: &[(&str, &str)],
+    bytes_of: &dyn Fn(usize) -> usize,
+    size: u32,
+    token: &str,
+) -> Result<(Vec<usize>, String), Error> {
     let mut indexes: Vec<usize> = (0..keys.len()).collect();
     if !token.is_empty() {
         let (first, second) = decode_token(kind, token).ok_or_else(|| {
@@ -73,8 +85,13 @@ fn select_page(kind: &str, keys: &[(&str, &str)], size: u32, token: &str) -> Res
         indexes.retain(|index| keys[*index] > (first.as_str(), second.as_str()));
     }
     indexes.sort_unstable_by_key(|index| keys[*index]);
-    let size = size as usize;
-    if size == 0 || indexes.len() <= size {
+    let mut bytes = 0;
+    let fitting = indexes.iter().take(if size == 0 { usize::MAX } else { size as usize }).take_while(|index| {
+        bytes += bytes_of(**index);
+        bytes <= PAGE_BYTES_MAX
+    });
+    let size = fitting.count().max(1);
+    if indexes.len() <= size {
         return Ok((indexes, String::new()));
     }
     indexes.truncate(size);
@@ -116,6 +133,17 @@ mod tests {
         assert_eq!(first, topics([1, 2]));
         assert_eq!(paginate(all.clone(), 2, &token)?, (topics([3, 4]), String::new()));
         assert_eq!(paginate(all, 0, &token)?, (topics([3, 4]), String::new()));
+        Ok(())
+    }
+
+    #[test]
+    fn a_page_of_large_results_ends_early_but_is_never_empty() -> Result<(), Error> {
+        let sized = |(name, bytes): (&str, usize)| v1::Topic { name: name.repeat(bytes), ..v1::Topic::default() };
+        let all: Vec<_> =
+            [("a", PAGE_BYTES_MAX / 2), ("b", 10), ("c", PAGE_BYTES_MAX + 1), ("d", 10)].map(sized).into();
+        let (first, token) = paginate(all.clone(), 100, "")?;
+        assert!(first == all[..2] && !token.is_empty());
+        assert!(paginate(all[2..].to_vec(), 100, "")?.0 == all[2..3]);
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use weft_proto::v1::{
     ListRolesRequest, ListTokensRequest, Quota, RevokeTokenRequest, Role,
 };
 
-use crate::client::Client;
+use crate::client::{Client, LIST_BYTES_MAX};
 use crate::error::Error;
 
 /// The feature level from which nodes enforce [`Role::methods`].
@@ -73,7 +73,9 @@ impl Access {
     ///
     /// Only the [common errors](crate#common-errors).
     pub async fn roles(&self) -> Result<Vec<Role>, Error> {
-        let list = |channel, request| async move { AccessClient::new(channel).list_roles(request).await };
+        let list = |channel, request| async move {
+            AccessClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).list_roles(request).await
+        };
         Ok(self.client.rpc("list roles", ListRolesRequest::default(), list).await?.roles)
     }
 
@@ -117,7 +119,9 @@ impl Access {
     ///
     /// Only the [common errors](crate#common-errors).
     pub async fn grants(&self) -> Result<Vec<Grant>, Error> {
-        let list = |channel, request| async move { AccessClient::new(channel).list_grants(request).await };
+        let list = |channel, request| async move {
+            AccessClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).list_grants(request).await
+        };
         Ok(self.client.rpc("list grants", ListGrantsRequest::default(), list).await?.grants)
     }
 
@@ -146,7 +150,9 @@ impl Access {
     ///
     /// Only the [common errors](crate#common-errors).
     pub async fn tokens(&self) -> Result<Vec<weft_proto::v1::Token>, Error> {
-        let list = |channel, request| async move { AccessClient::new(channel).list_tokens(request).await };
+        let list = |channel, request| async move {
+            AccessClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).list_tokens(request).await
+        };
         Ok(self.client.rpc("list tokens", ListTokensRequest::default(), list).await?.tokens)
     }
 
@@ -178,7 +184,9 @@ impl Access {
     ///
     /// Only the [common errors](crate#common-errors).
     pub async fn quotas(&self) -> Result<Vec<Quota>, Error> {
-        let list = |channel, request| async move { AccessClient::new(channel).list_quotas(request).await };
+        let list = |channel, request| async move {
+            AccessClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).list_quotas(request).await
+        };
         Ok(self.client.rpc("list quotas", ListQuotasRequest::default(), list).await?.quotas)
     }
 }

@@ -9,7 +9,7 @@ use weft_proto::v1::{
     RestoreTopicRequest, RestoredTicks,
 };
 
-use crate::client::{Client, MESSAGE_BYTES_MAX};
+use crate::client::{Client, LIST_BYTES_MAX};
 use crate::error::Error;
 use crate::token::Channel;
 
@@ -56,7 +56,7 @@ impl Backups {
         let namespace = self.client.namespace().to_owned();
         let request = ExportPartitionRequest { topic: topic.to_owned(), namespace, partition, from_ticket };
         let call = |channel: Channel, request: ExportPartitionRequest| async move {
-            BackupsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).export_partition(request).await
+            BackupsClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).export_partition(request).await
         };
         self.client.run("export a partition", request, call, true, Instant::now() + PARTITION_TIMEOUT).await
     }

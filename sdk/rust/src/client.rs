@@ -32,6 +32,8 @@ use crate::topics::Topics;
 
 /// Maximum size of a message from a node. It must exceed the largest batch.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
+/// The limit for responses that grow with the cluster's contents. It is above what the cluster's own limits allow.
+pub(crate) const LIST_BYTES_MAX: usize = 1 << 30;
 /// The delay between attempts of one request.
 const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(20), Duration::from_secs(1));
 

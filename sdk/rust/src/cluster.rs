@@ -7,7 +7,7 @@ use weft_proto::v1::{
     TransferShardRequest, Version,
 };
 
-use crate::client::Client;
+use crate::client::{Client, LIST_BYTES_MAX};
 use crate::error::Error;
 
 /// Inspects and manages the cluster. Created by [`Client::cluster`].
@@ -43,7 +43,7 @@ impl Cluster {
         let response = self
             .client
             .rpc("list members", ListMembersRequest {}, |channel, request| async move {
-                ClusterClient::new(channel).list_members(request).await
+                ClusterClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).list_members(request).await
             })
             .await?;
         Ok(response.members)
@@ -57,7 +57,7 @@ impl Cluster {
     pub async fn status(&self) -> Result<ClusterStatus, Error> {
         self.client
             .rpc("get the status", GetStatusRequest {}, |channel, request| async move {
-                ClusterClient::new(channel).get_status(request).await
+                ClusterClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).get_status(request).await
             })
             .await
     }
@@ -71,7 +71,7 @@ impl Cluster {
         let response = self
             .client
             .rpc("list shards", ListShardsRequest {}, |channel, request| async move {
-                ClusterClient::new(channel).list_shards(request).await
+                ClusterClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).list_shards(request).await
             })
             .await?;
         Ok(response.shards)
@@ -92,7 +92,7 @@ impl Cluster {
         let request = ListDecisionsRequest { about: about.to_owned(), namespace, since_ms };
         self.client
             .rpc("list decisions", request, |channel, request| async move {
-                ClusterClient::new(channel).list_decisions(request).await
+                ClusterClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).list_decisions(request).await
             })
             .await
     }

@@ -11,7 +11,7 @@ use weft_proto::v1::{
     OffsetRange, SeekGroupRequest, SettleEventsRequest, Settlement,
 };
 
-use crate::client::Client;
+use crate::client::{Client, LIST_BYTES_MAX};
 use crate::error::Error;
 use crate::parked::Parked;
 use crate::subscriber::StartAt;
@@ -55,7 +55,7 @@ impl Groups {
         let response = self
             .client
             .rpc("list groups", request, |channel, request| async move {
-                TopicsClient::new(channel).list_groups(request).await
+                TopicsClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).list_groups(request).await
             })
             .await?;
         Ok(response.groups)
@@ -73,7 +73,7 @@ impl Groups {
         let request = DescribeGroupRequest { topic, namespace, group };
         self.client
             .rpc("describe a group", request, |channel, request| async move {
-                TopicsClient::new(channel).describe_group(request).await
+                TopicsClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).describe_group(request).await
             })
             .await
     }
@@ -101,7 +101,7 @@ impl Groups {
         let response = self
             .client
             .rpc("describe the flow", request, |channel, request| async move {
-                TopicsClient::new(channel).describe_flow(request).await
+                TopicsClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).describe_flow(request).await
             })
             .await?;
         Ok(response.groups)

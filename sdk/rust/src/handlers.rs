@@ -43,7 +43,7 @@ pub use weft_proto::v1::{
     HandleBatchRequest, HandleBatchResponse, HandleRequest, HandleResponse, Handler, HandlerState, PushedEvent, Verdict,
 };
 
-use crate::client::Client;
+use crate::client::{Client, LIST_BYTES_MAX};
 use crate::error::Error;
 use crate::subscriber::StartAt;
 
@@ -139,7 +139,9 @@ impl Handlers {
             .rpc(
                 "list handlers",
                 ListHandlersRequest { namespace, topic, ..Default::default() },
-                |channel, request| async move { HandlersClient::new(channel).list_handlers(request).await },
+                |channel, request| async move {
+                    HandlersClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).list_handlers(request).await
+                },
             )
             .await?;
         Ok(response.handlers)

@@ -8,7 +8,7 @@ pub use weft_proto::v1::{
     KafkaAssignment, KafkaGroup, KafkaGroupMember, KafkaGroupOffset, KafkaGroupState, KafkaGroupSummary,
 };
 
-use crate::client::{Client, MESSAGE_BYTES_MAX};
+use crate::client::{Client, LIST_BYTES_MAX};
 use crate::error::Error;
 use crate::token::Channel;
 
@@ -95,5 +95,5 @@ impl KafkaGroups {
 }
 
 fn stub(channel: Channel) -> KafkaGroupsClient<Channel> {
-    KafkaGroupsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    KafkaGroupsClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX)
 }

@@ -14,6 +14,7 @@ pub use fence::{EpochFence, FenceError};
 pub use watch::{SlotChange, SlotWatch};
 pub use weft_proto::v1::{DescribeSlotsResponse, SlotEpoch, SlotOwner, SlotState};
 
+use crate::client::LIST_BYTES_MAX;
 use crate::error::Error;
 use crate::services::Services;
 
@@ -43,7 +44,7 @@ impl Services {
         };
         self.client
             .rpc("describe slots", request, |channel, request| async move {
-                OwnershipClient::new(channel).describe_slots(request).await
+                OwnershipClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).describe_slots(request).await
             })
             .await
     }

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::{Ack, Event, RequestEvent};
 
-use crate::client::Client;
+use crate::client::{Client, MESSAGE_BYTES_MAX};
 use crate::error::Error;
 
 /// The maximum reply timeout.
@@ -88,7 +88,9 @@ impl Client {
         };
         // The node enforces the timeout. The local deadline only covers a node that does not respond.
         let deadline = Instant::now() + timeout + RESPONSE_GRACE;
-        let call = |channel, request| async move { EventsClient::new(channel).request(request).await };
+        let call = |channel, request| async move {
+            EventsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).request(request).await
+        };
         let answer = self.run("request", request, call, false, deadline).await?;
         Ok(answer.replies)
     }

@@ -8,7 +8,7 @@ use weft_proto::v1::{
     ScheduleDescription, ScheduleRequest, Ticket, TicketRequest,
 };
 
-use crate::client::Client;
+use crate::client::{Client, LIST_BYTES_MAX};
 use crate::error::Error;
 
 /// Manages the schedules and delayed events in the client's namespace. Created by [`Client::schedules`].
@@ -80,7 +80,7 @@ impl Schedules {
         let request = ListSchedulesRequest { namespace: self.client.namespace().to_owned(), ..Default::default() };
         self.client
             .rpc("list schedules", request, |channel, request| async move {
-                SchedulesClient::new(channel).list_schedules(request).await
+                SchedulesClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).list_schedules(request).await
             })
             .await
     }

@@ -7,7 +7,7 @@ use weft_proto::v1::{
     SchemaDefinition, SetSchemaRequest,
 };
 
-use crate::client::Client;
+use crate::client::{Client, LIST_BYTES_MAX};
 use crate::error::Error;
 
 /// Manages the topic schemas in the client's namespace. Created by [`Client::schemas`].
@@ -93,7 +93,7 @@ impl Schemas {
         let response = self
             .client
             .rpc("list schemas", request, |channel, request| async move {
-                SchemasClient::new(channel).list_schemas(request).await
+                SchemasClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).list_schemas(request).await
             })
             .await?;
         Ok(response.schemas)

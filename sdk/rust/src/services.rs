@@ -16,7 +16,7 @@ use weft_proto::v1::{
     ServiceDescription, ThriftInstance,
 };
 
-use crate::client::Client;
+use crate::client::{Client, LIST_BYTES_MAX};
 use crate::error::Error;
 
 /// The default lease duration of an instance.
@@ -74,7 +74,7 @@ impl Services {
         let response = self
             .client
             .rpc("list services", request, |channel, request| async move {
-                ServicesClient::new(channel).list_services(request).await
+                ServicesClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).list_services(request).await
             })
             .await?;
         Ok(response.services)
@@ -105,7 +105,7 @@ impl Services {
         let request = DescribeServiceRequest { service, namespace, with_descriptors };
         self.client
             .rpc("describe a service", request, |channel, request| async move {
-                ServicesClient::new(channel).describe_service(request).await
+                ServicesClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).describe_service(request).await
             })
             .await
     }

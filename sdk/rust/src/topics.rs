@@ -8,7 +8,7 @@ use weft_proto::v1::{
     Partitioner, Retention, Topic, TopicDescription,
 };
 
-use crate::client::Client;
+use crate::client::{Client, LIST_BYTES_MAX};
 use crate::error::{Error, ErrorCode};
 
 /// Manages the topics in the client's namespace. Created by [`Client::topics`].
@@ -197,7 +197,7 @@ impl Topics {
         let request = DescribeTopicRequest { name: name.into(), namespace: self.client.namespace().to_owned() };
         self.client
             .rpc("describe a topic", request, |channel, request| async move {
-                TopicsClient::new(channel).describe_topic(request).await
+                TopicsClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).describe_topic(request).await
             })
             .await
     }
@@ -212,7 +212,7 @@ impl Topics {
         let response = self
             .client
             .rpc("list topics", request, |channel, request| async move {
-                TopicsClient::new(channel).list_topics(request).await
+                TopicsClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).list_topics(request).await
             })
             .await?;
         Ok(response.topics)

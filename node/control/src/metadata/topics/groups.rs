@@ -264,8 +264,12 @@ pub(super) fn described_group(
     topic: &TopicRecord,
     stats: &Stats,
 ) -> v1::GroupDescription {
-    let cursors = stats.values().filter_map(|stat| {
-        let cursor = stat.groups.iter().find(|cursor| cursor.group == record.id)?;
+    // A partition lists its groups by ID. A scan for each of 1,000 groups in 1,024 partitions would take seconds.
+    let of_group = stats.values().filter_map(|stat| {
+        let index = stat.groups.binary_search_by_key(&record.id, |cursor| cursor.group).ok()?;
+        Some((stat, &stat.groups[index]))
+    });
+    let cursors = of_group.clone().map(|(stat, cursor)| {
         let lag = stat.end_offset.saturating_sub(cursor.acked_below).saturating_sub(cursor.acked_above);
         let partition = stat.partition;
         let acked_below = cursor.acked_below;
@@ -275,9 +279,9 @@ pub(super) fn described_group(
         let expired = cursor.expired;
         let missed = cursor.missed;
         let in_flight = cursor.flow.map_or(0, |flow| flow.in_flight);
-        Some(v1::GroupCursor { partition, acked_below, lag, end_offset, acked, retrying, expired, missed, in_flight })
+        v1::GroupCursor { partition, acked_below, lag, end_offset, acked, retrying, expired, missed, in_flight }
     });
-    let groups = stats.values().flat_map(|stat| &stat.groups).filter(|group| group.group == record.id);
+    let groups = of_group.map(|(_, group)| group);
     // A consumer is connected to every shard leader, so deduplicate by ID.
     let members: BTreeMap<u64, &GroupMember> =
         groups.flat_map(|group| &group.members).map(|member| (member.consumer, member)).collect();
