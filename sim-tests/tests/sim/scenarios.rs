@@ -20,6 +20,11 @@ pub(crate) fn plan(seed: u64, storm: Duration, faults: Vec<(Duration, Fault)>) -
     Plan { storm, faults, ..Plan::calm(seed) }
 }
 
+/// Converts configuration keys and their values to a plan's settings.
+pub(crate) fn settings(values: &[(&str, &str)]) -> Vec<(String, String)> {
+    values.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+}
+
 /// Returns a seed's cluster and random faults without the clock jumps, for scenarios that depend on wall time.
 pub(crate) fn random(seed: u64) -> Plan {
     let Plan { nodes, shards, partitions, mut faults, storm, .. } = Plan::of(seed);

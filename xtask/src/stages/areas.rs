@@ -39,7 +39,7 @@ pub(super) const SAMPLE: Area = Area {
     scenarios: "access call_stats catch_up combinations commands compaction dead_letters drain edges event_batches \
                 failing_instances feeds filters host http instances kafka key_value loops observers old_disks overload \
                 owned_serial prefetch probing proposals quotas requests restores retention schemas services slot_watch slow \
-                sockets splits timers upgrades",
+                sockets splits stale_reads timers transfers upgrades",
     seeds: true,
     checks: &["command-line", "kafka --only clients", "thrift", "http", "web", "grpc", "sdk --only interop,kill"],
     sdks: ALL_SDKS,
@@ -58,21 +58,22 @@ pub(super) const AREAS: &[Area] = &[
     },
     Area {
         paths: &["node/raft", "node/replicas", "cluster/membership", "cluster/control"],
-        scenarios: "catch_up commands drain edges lagging old_disks probing proposals scenarios successors upgrades voters",
+        scenarios: "catch_up commands drain edges lagging old_disks probing proposals scenarios stale_reads successors transfers \
+                    upgrades voters",
         seeds: true,
         checks: &[FAULTS, "drain", "grow", FLIGHTS],
         ..NONE
     },
     Area {
         paths: &["node/link", "node/host"],
-        scenarios: "edges host lagging scenarios slow",
+        scenarios: "edges host lagging scenarios slow transfers",
         seeds: true,
         checks: &[FAULTS, FLIGHTS],
         ..NONE
     },
     Area {
         paths: &["node/registry", "cluster/registry"],
-        scenarios: "access commands drain edges instances upgrades voters",
+        scenarios: "access commands drain edges instances transfers upgrades voters",
         seeds: true,
         checks: &["command-line", "grow", ROUND_TRIP],
         ..NONE
@@ -81,7 +82,7 @@ pub(super) const AREAS: &[Area] = &[
     Area {
         paths: &["node/shard", "cluster/events"],
         scenarios: "combinations compaction dead_letters event_batches feeds filters groups kafka key_value observers prefetch \
-                    restores retention proposals timers work",
+                    restores retention proposals timers transfers work",
         seeds: true,
         checks: &["behaviour", "work", "retention", FLIGHTS],
         ..NONE
