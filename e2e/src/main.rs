@@ -36,6 +36,7 @@ mod interop;
 mod json;
 mod kafka;
 mod kubernetes;
+mod limits;
 mod mesh;
 mod observe;
 mod python;
@@ -115,6 +116,8 @@ enum Check {
     Containers(containers::Args),
     /// Nodes join and are drained, removed and replaced under load, without client errors.
     Grow(grow::Args),
+    /// A cluster is filled to one family of its limits. Then nodes join, are rebuilt and restart, and a backup is restored.
+    Limits(limits::Args),
     /// A rolling upgrade of three nodes from the previous version, a rollback and a second upgrade, under load.
     Upgrade(upgrade::Args),
     /// Unusual faults, such as old or corrupt data directories and exhausted file descriptors.
@@ -174,6 +177,7 @@ async fn main() -> ExitCode {
         Check::Drain(args) => drain::run(args).await.print(),
         Check::Containers(args) => containers::run(args).await.print(),
         Check::Grow(args) => grow::run(args).await.print(),
+        Check::Limits(args) => limits::run(args).await.print(),
         Check::Upgrade(args) => upgrade::run(args).await.print(),
         Check::Faults(args) => faults::run(args).await.print(),
         Check::Full(args) => full::run(args).await.print(),

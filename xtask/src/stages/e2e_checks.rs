@@ -33,7 +33,9 @@ impl Check {
 /// Returns the load of an invocation of `weft-e2e`, which may run only a part of a check.
 pub(super) fn load_of(args: &str) -> Option<Load> {
     let exact = CHECKS.iter().find(|check| check.args == args);
-    exact.or_else(|| CHECKS.iter().find(|check| subcommand(check.args) == subcommand(args))).map(|check| check.load)
+    exact
+        .or_else(|| CHECKS.iter().chain([&LIMITS]).find(|check| subcommand(check.args) == subcommand(args)))
+        .map(|check| check.load)
 }
 
 /// Returns the first word of the arguments for `weft-e2e`.
@@ -173,6 +175,16 @@ pub(super) const LONG_CHECKS: [Check; 4] = [
     Check::new("containers", Exclusive, &[("abrupt", CALLS_FAILED)]).reading(&["deploy"]),
     Check::new("upgrade", Exclusive, &[("abrupt", CALLS_FAILED)]).reading(&["compat/releases"]),
 ];
+
+/// The cheapest family of `weft-e2e limits`, which also runs with a fault.
+pub(super) const LIMITS: Check =
+    Check::new("limits --only roles", Exclusive, &[("early", "after the restore, n1 reports 0")])
+        .in_module("limits")
+        .reading(&["docs/reference/limits.md"]);
+
+/// The other families of `weft-e2e limits`, separated by spaces.
+pub(super) const LIMIT_FAMILIES: &str = "tokens schemas schedules services slots handlers groups cursors topics partitions instances \
+                                         registry-bytes delayed producers shards replicas";
 
 /// The long parts of `weft-e2e faults`, which belong to no group.
 pub(super) const LONG_FAULTS: [&str; 4] =

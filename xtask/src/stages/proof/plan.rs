@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use crate::stages::e2e_checks::{CHECKS, Check, LONG_CHECKS, LONG_FAULTS};
+use crate::stages::e2e_checks::{CHECKS, Check, LIMIT_FAMILIES, LIMITS, LONG_CHECKS, LONG_FAULTS};
 use crate::stages::inputs::Inputs;
 use crate::stages::plan::{self, BUILD_BINARIES, TOOLS, xtask};
 use crate::stages::stage::Load::{Exclusive, Heavy, Light};
@@ -61,6 +61,11 @@ fn end_to_end() -> Vec<Stage> {
     ]);
     let long_fault = |name| variant(name, &format!("faults --only {name}"), Exclusive).timeout_minutes(LONG_MINUTES);
     stages.extend(LONG_FAULTS.map(long_fault));
+    stages.extend(with_faults(plan::e2e(LIMITS.args), &LIMITS));
+    stages.extend(LIMIT_FAMILIES.split_whitespace().map(|family| {
+        let stage = plan::e2e(&format!("limits --only {family}"));
+        stage.timeout_minutes(LONG_MINUTES).inputs(product_and_checks(LIMITS.reads))
+    }));
 
     let [build, check] = plan::kubernetes();
     stages.extend([build.inputs(Inputs::new(&["weft-cli"], &[])), check.inputs(product_and_checks(&[]))]);
@@ -107,7 +112,7 @@ fn product_and_checks(reads: &[&str]) -> Inputs {
 
 /// An injected fault tests the check, not the product. It depends only on the check, the shared harness and the client programs.
 fn check_alone(check: &Check) -> Inputs {
-    let others = CHECKS.iter().chain(&LONG_CHECKS).filter(|other| other.module != check.module);
+    let others = CHECKS.iter().chain(&LONG_CHECKS).chain([&LIMITS]).filter(|other| other.module != check.module);
     let excluded =
         others.flat_map(|other| [format!("e2e/src/{}", other.module), format!("e2e/src/{}.rs", other.module)]);
     Inputs { excluded: excluded.collect(), ..Inputs::new(&[], &[&["e2e"], check.reads].concat()) }
