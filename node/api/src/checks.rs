@@ -21,7 +21,7 @@ use weft_proto::v1::{
 pub use descriptors::check_descriptors;
 pub use groups::{check_accept, handler_record};
 pub use schedules::{plan, schedule};
-pub use schemas::{matches_schema, mismatch, next_schema, schema};
+pub use schemas::{matches_schema, mismatch, next_schema, schedules_match, schema};
 pub use services::{CheckKindError, check_kind};
 pub use services::{configure_service, deregister_instance, register_instance, service};
 pub use thrift::{ThriftOptionError, thrift, thrift_text};

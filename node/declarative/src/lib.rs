@@ -112,6 +112,8 @@ impl std::error::Error for SettingError {}
 /// # Errors
 /// The error with which the cluster would reject the command, including `FEATURE_LEVEL`.
 pub fn rehearse(registry: &mut State, change: Command) -> Result<(), Error> {
+    // Below feature level 4, nodes check these rules before they propose a command.
+    registry.check_feature_rules(&change)?;
     let applied = registry.applied().unwrap_or(LogPosition { term: 1, index: 0 });
     let entry = RegistryEntry { log_time_ms: 0, command: Some(command(change)) };
     match registry.apply(LogPosition { index: applied.index + 1, ..applied }, &entry).outcome {

@@ -38,8 +38,10 @@ async fn send(client: &Client, registry: &State, command: Command) -> Result<(),
             };
             client.topics().create_from(request).await?;
         }
-        Command::ConfigureTopic(ConfigureTopic { namespace, name, dedup_window_ms, event_bytes_max, retention }) => {
-            let request = ConfigureTopicRequest { name, namespace, dedup_window_ms, event_bytes_max, retention };
+        Command::ConfigureTopic(change) => {
+            let ConfigureTopic { namespace, name, dedup_window_ms, event_bytes_max, retention, restored } = change;
+            let request =
+                ConfigureTopicRequest { name, namespace, dedup_window_ms, event_bytes_max, retention, restored };
             client.topics().change(request).await?;
         }
         Command::SetSchema(set) => {

@@ -160,6 +160,7 @@ impl Resource for SchemaEntry {
             after,
             definition: Some(definition),
             compatibility: rule.into(),
+            restored: false,
         })])
     }
 }

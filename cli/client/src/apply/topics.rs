@@ -130,6 +130,7 @@ impl Resource for TopicEntry {
             dedup_window_ms: Some(self.dedup_window_ms).filter(|window_ms| *window_ms != current.dedup_window_ms),
             event_bytes_max: self.event_bytes_max.filter(|bytes| *bytes != current.event_bytes_max),
             retention: (self.retention != TopicEntry::of(current).retention).then(|| self.retention()),
+            restored: false,
         };
         let has_changes =
             command.dedup_window_ms.is_some() || command.event_bytes_max.is_some() || command.retention.is_some();

@@ -19,6 +19,14 @@ use crate::ids::{Millis, Offset};
 /// The default time for which tombstones outlive the events that they supersede, in milliseconds.
 pub const TOMBSTONES_MS_DEFAULT: u64 = 24 * 3_600_000;
 
+/// The type of the events that hold a file's content.
+pub const FILE_CHUNK_TYPE: &str = "dev.weft.file.chunk";
+/// The type of the events that record an upload's progress.
+pub const FILE_PROGRESS_TYPE: &str = "dev.weft.file.progress";
+/// The event types that make up a file. Compaction keeps them, because the registry does not know of the files that were
+/// stored below feature level 4.
+pub const FILE_PART_TYPES: [&str; 2] = [FILE_CHUNK_TYPE, FILE_PROGRESS_TYPE];
+
 /// Maximum number of keys in one step, which take about 20 MiB.
 const KEYS_MAX: usize = 500_000;
 
@@ -101,6 +109,11 @@ impl Keyed {
     pub fn is_tombstone(&self) -> bool {
         self.data.is_empty() && self.kind == TOMBSTONE.as_bytes()
     }
+
+    /// All events of a file have one key, and the file needs each of them.
+    fn is_part_of_file(&self) -> bool {
+        FILE_PART_TYPES.iter().any(|kind| self.kind == kind.as_bytes())
+    }
 }
 
 /// The newest offset of each key in a range of a partition. It determines which events below the end of that range are
@@ -160,7 +173,7 @@ impl NewestOffsets {
         if offset + 1 >= self.end.0 {
             return true;
         }
-        let Some(event) = Keyed::read(record) else { return true };
+        let Some(event) = Keyed::read(record).filter(|event| !event.is_part_of_file()) else { return true };
         let is_newest = self.offsets.get(&event.hash()).is_none_or(|newest| *newest <= offset);
         is_newest && !(event.is_tombstone() && offset < self.tombstones_below.0)
     }

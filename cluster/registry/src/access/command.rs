@@ -51,6 +51,7 @@ pub fn required_permission<'a>(registry: &'a State, command: &'a Command) -> Opt
         | Command::InstanceHealth(_)
         | Command::RehomeInstances(_)
         | Command::ObserversSeen(_)
+        | Command::MarkTopic(_)
         | Command::BytesStored(_)
         | Command::SetRole(_)
         | Command::DeleteRole(_)
@@ -134,6 +135,7 @@ pub fn audit_action(command: &Command) -> &'static str {
         | Command::InstanceHealth(_)
         | Command::RehomeInstances(_)
         | Command::ObserversSeen(_)
+        | Command::MarkTopic(_)
         | Command::BytesStored(_) => "keep the registry",
     }
 }

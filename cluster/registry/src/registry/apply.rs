@@ -7,9 +7,9 @@ use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{Done, RegistryCommand, RegistryEntry, RegistryOutcome};
 use weft_proto::v1::{Error, ErrorCode};
 
-use super::State;
 use super::level::level_of;
 use super::limits::FEATURE_LEVEL;
+use super::{FEATURE_RULES_LEVEL, State};
 
 /// A command's outcome, or the reason for its rejection. A rejected command has changed nothing.
 pub(super) type CommandResult = Result<Outcome, Error>;
@@ -102,6 +102,9 @@ impl State {
             return Err(failed_precondition("the cluster is not bootstrapped yet"));
         }
         self.require_level(level.max(level_of(command)))?;
+        if self.level >= FEATURE_RULES_LEVEL {
+            self.check_feature_rules(command)?;
+        }
         match command {
             Command::Bootstrap(_) => Err(failed_precondition("the cluster is already bootstrapped")),
             Command::Recover(command) => self.recover(command),
@@ -112,6 +115,7 @@ impl State {
             Command::AnnounceKafkaBroker(command) => self.announce_kafka_broker(command),
             Command::CreateTopic(command) => self.create_topic(command),
             Command::ConfigureTopic(command) => self.configure_topic(command),
+            Command::MarkTopic(command) => self.mark_topic(command),
             Command::DeleteTopic(command) => self.delete_topic(command),
             Command::OpenProducer(command) => self.open_producer(command),
             Command::CreateGroup(command) => self.create_group(command),

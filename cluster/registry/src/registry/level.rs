@@ -110,6 +110,7 @@ pub(super) fn level_of(command: &Command) -> u32 {
         Command::CreateGroup(CreateGroup { settings, .. })
         | Command::ConfigureGroup(ConfigureGroup { settings, .. }) => settings.as_ref().map_or(1, level_of_settings),
         Command::AnnounceKafkaBroker(_) => KAFKA,
+        Command::MarkTopic(_) => super::FEATURE_RULES_LEVEL,
         Command::DeclareService(_) => DECLARED_SERVICES,
         Command::MoveSlots(_) | Command::ReleaseSlots(_) => 3,
         Command::DrainNode(_)

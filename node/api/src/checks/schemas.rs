@@ -1,6 +1,7 @@
 //! Validation of schemas, and of events against them.
 
-use weft_proto::internal::v1::SchemaVersion;
+use weft_cluster_base::retention::compaction::is_tombstone;
+use weft_proto::internal::v1::{ScheduleRecord, SchemaVersion};
 use weft_proto::v1::schema_definition::Kind;
 use weft_proto::v1::{Compatibility, Error, ErrorCode, Event, ProtobufSchema, SchemaDefinition, ThriftSchema};
 use weft_schemas::{FieldError, Origin, Schema};
@@ -27,6 +28,26 @@ fn compile(definition: &SchemaDefinition, origin: Origin) -> Result<Schema, Fiel
 /// Validates an event against its topic's schema.
 pub fn matches_schema(schema: &Schema, version: u32, event: &Event) -> Result<(), Error> {
     schema.check(&event.datacontenttype, &event.data).map_err(|fault| mismatch(version, &fault))
+}
+
+/// Checks that the events of a topic's schedules match a new schema.
+pub fn schedules_match<'a>(
+    definition: &SchemaDefinition,
+    schedules: impl Iterator<Item = &'a ScheduleRecord>,
+) -> Result<(), Error> {
+    let schema = schema(definition).map_err(|fault| invalid(format!("the schema cannot be used: {fault}")))?;
+    for schedule in schedules.filter_map(|record| record.schedule.as_ref()) {
+        let event = schedule.event.clone().unwrap_or_default();
+        if !is_tombstone(&event)
+            && let Err(fault) = schema.check(&event.datacontenttype, &event.data)
+        {
+            let name = &schedule.name;
+            let message =
+                format!("the event of schedule {name} does not match the schema: {fault}; delete the schedule first");
+            return Err(error(ErrorCode::SchemaMismatch, message));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the error for an event that violates its topic's schema.

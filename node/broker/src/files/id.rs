@@ -33,7 +33,7 @@ pub(super) fn is_key(key: &str) -> bool {
     key.len() == 32 && key.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Marks the producer IDs of uploads. IDs from the registry count up from 1, and those of shards have the highest bit
+/// Marks the producer IDs of uploads. IDs from the registry are lower, and those of shards have the highest bit
 /// set.
 const UPLOAD_PRODUCER_BIT: u64 = 1 << 62;
 

@@ -8,14 +8,15 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use weft_api::error;
 use weft_cluster_base::caller::Caller;
+use weft_cluster_base::retention::compaction::{FILE_CHUNK_TYPE, FILE_PROGRESS_TYPE};
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, ErrorCode, Event, StartAt, SubscribeOpen};
 
 use crate::sessions::polled::{PolledObserver, SubscriptionOpener, decode_event};
 
 /// The event types of an upload.
-pub(super) const PROGRESS: &str = "dev.weft.file.progress";
-pub(super) const CHUNK: &str = "dev.weft.file.chunk";
+pub(super) const PROGRESS: &str = FILE_PROGRESS_TYPE;
+pub(super) const CHUNK: &str = FILE_CHUNK_TYPE;
 pub(super) const FILE: &str = "dev.weft.file";
 /// The header that holds a chunk's position in the file, in bytes.
 pub(super) const FILE_OFFSET_HEADER: &str = "weftfileoffset";

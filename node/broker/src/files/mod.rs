@@ -30,8 +30,6 @@ use tokio::sync::oneshot;
 use weft_api::error;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::hashing::key_partition;
-use weft_cluster_base::ids::TopicId;
-use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Ack, Error, ErrorCode, Receipt};
 
 pub use file::{FileReader, StoredFile};
@@ -88,7 +86,7 @@ impl FileStore {
     ///
     /// # Errors
     ///
-    /// `UNKNOWN_TOPIC`, `UNKNOWN_GROUP`, `TOO_LARGE` or a publish error. Also fails if the topic's event size limit is too low.
+    /// `UNKNOWN_TOPIC`, `UNKNOWN_GROUP`, `TOO_LARGE` or a publish error. `FAILED_PRECONDITION` if the topic cannot store files.
     pub async fn begin(
         &self,
         caller: &Caller,
@@ -100,9 +98,9 @@ impl FileStore {
         check_size(sessions, length.unwrap_or_default())?;
         let topic = sessions.topic(&topic.namespace, &topic.name).await?;
         may_publish(sessions, caller, &topic)?;
-        let chunk_bytes = self.chunk_bytes(&topic)?;
         // Validate the groups to wait for before the client sends the file, not after.
         sessions.handled_spec(caller, &topic, handling.ack, (&handling.groups, handling.timeout_ms)).await?;
+        let chunk_bytes = topic::prepare(sessions, &topic).await?;
         if sessions.inner.forward.view().registry.level() < TUS_METADATA_LEVEL {
             about.tus_metadata.clear();
         }
@@ -180,7 +178,7 @@ impl FileStore {
             // Validate the groups to wait for before the client sends more data, not after the last byte.
             let groups = (handling.groups.as_slice(), handling.timeout_ms);
             self.opener.sessions.handled_spec(caller, &found.topic, handling.ack, groups).await?;
-            let chunk_bytes = self.chunk_bytes(&found.topic)?;
+            let chunk_bytes = topic::prepare(&self.opener.sessions, &found.topic).await?;
             let mut stored = found.stored(&self.opener, caller).await?;
             // A request with the wrong offset must not fence the current writer.
             if stored.mark.bytes != offset {
@@ -256,13 +254,5 @@ impl FileStore {
     /// Fails if the subscription cannot be opened.
     pub async fn read(&self, caller: &Caller, file: &StoredFile, range: Range<u64>) -> Result<FileReader, Error> {
         file.read(&self.opener, caller, range).await
-    }
-
-    /// Returns the chunk size for `topic`, in bytes.
-    ///
-    /// # Errors
-    /// `FAILED_PRECONDITION` if the topic cannot store files.
-    fn chunk_bytes(&self, topic: &TopicRecord) -> Result<usize, Error> {
-        topic::chunk_bytes(topic, self.opener.sessions.schema_of(TopicId(topic.id)).is_some())
     }
 }

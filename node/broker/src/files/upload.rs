@@ -34,7 +34,7 @@ pub struct FileUpload {
 }
 
 impl FileUpload {
-    /// Continues after the writer's stored prefix. For `chunk_bytes`, see [`super::topic::chunk_bytes`].
+    /// Continues after the writer's stored prefix. For `chunk_bytes`, see [`super::topic::prepare`].
     pub(super) fn new(id: FileId, progress: Progress, writer: UploadWriter, chunk_bytes: usize) -> FileUpload {
         let uploads = writer.sessions.inner.metrics.uploads.clone();
         let hash = writer.stored().hash.clone();

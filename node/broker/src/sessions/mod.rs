@@ -202,7 +202,7 @@ impl SessionManager {
     }
 
     /// Runs a registry command of `caller` and returns its outcome.
-    async fn propose(
+    pub(crate) async fn propose(
         &self,
         caller: &Caller,
         command: registry_command::Command,

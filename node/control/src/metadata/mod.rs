@@ -144,6 +144,21 @@ impl MetadataStore {
         parks_in.into_iter().try_for_each(|on| rules::check(&view, caller, Permission::Publish, on))
     }
 
+    /// Checks the rules between topic features, if the registry does not enforce them yet.
+    async fn check_feature_rules(&self, command: &Command) -> Result<(), v1::Error> {
+        let local = self.view().registry.clone();
+        if local.level() >= registry::FEATURE_RULES_LEVEL || local.check_feature_rules(command).is_ok() {
+            return Ok(());
+        }
+        // Another node may have just resolved the conflict.
+        self.newest().await.check_feature_rules(command)
+    }
+
+    /// Whether a request that claims to restore a backup is exempt from the checks of new settings.
+    fn may_restore(&self, caller: &Caller) -> bool {
+        self.check(caller, Permission::Admin, Resource::Cluster).is_ok()
+    }
+
     /// Authorizes and commits a command, then waits until this node has applied it, so that the next request here sees the
     /// change.
     ///
@@ -171,6 +186,7 @@ impl MetadataStore {
 
     async fn run(&self, caller: &Caller, command: Command) -> Result<Outcome, v1::Error> {
         self.check_change(caller, &command).await?;
+        self.check_feature_rules(&command).await?;
         let command = registry::command(command);
         let RegistryOutcome { index, outcome } = self.registry.propose(caller, command, CHANGE_TIMEOUT).await?;
         let seen = |view: &Arc<ClusterView>| view.registry.applied().is_some_and(|applied| applied.index >= index);

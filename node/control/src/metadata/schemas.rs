@@ -40,8 +40,8 @@ impl SchemaAdmin {
     /// Sets a topic's schema, or adds a version.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` if the schema is invalid. `SCHEMA_MISMATCH` if it is incompatible with a stored version.
-    /// `FAILED_PRECONDITION` if another version was added concurrently.
+    /// `INVALID_ARGUMENT` if the schema is invalid. `SCHEMA_MISMATCH` if it is incompatible with a stored version or
+    /// with a schedule's event. `FAILED_PRECONDITION` if another version was added concurrently, or the topic stores files.
     pub fn set<'a>(
         &'a self,
         caller: &'a Caller,
@@ -54,10 +54,14 @@ impl SchemaAdmin {
             let rule = rule(compatibility, record.as_ref())?;
             let versions = record.unwrap_or_default().versions;
             let after = versions.last().map_or(0, |newest| newest.id);
-            let is_exempt = restored && self.store.check(caller, Permission::Admin, Resource::Cluster).is_ok();
-            let origin = if is_exempt { SchemaOrigin::Registered } else { SchemaOrigin::New };
+            let restored = restored && self.store.may_restore(caller);
+            let origin = if restored { SchemaOrigin::Registered } else { SchemaOrigin::New };
             self.check_compatible(definition.clone(), versions, rule, origin).await?;
-            let set = SetSchema { topic: topic.id, after, definition: Some(definition), compatibility: rule.into() };
+            if !restored {
+                self.check_schedules(caller, &topic, &definition).await?;
+            }
+            let definition = Some(definition);
+            let set = SetSchema { topic: topic.id, after, definition, compatibility: rule.into(), restored };
             let Outcome::Schema(record) = self.store.change(caller, Command::SetSchema(set)).await? else {
                 return Err(unexpected());
             };
@@ -173,6 +177,30 @@ impl SchemaAdmin {
         let check = move || {
             let _guard = guard;
             checks::next_schema(&definition, &versions, rule, origin)
+        };
+        self.host.run_blocking(check).await
+    }
+
+    /// Checks the events of a topic's schedules against a new definition, because ticks are not validated.
+    async fn check_schedules(
+        &self,
+        caller: &Caller,
+        topic: &TopicRecord,
+        definition: &SchemaDefinition,
+    ) -> Result<(), v1::Error> {
+        let registry = self.store.view().registry.clone();
+        let id = TopicId(topic.id);
+        let latest = registry.schema_of(id).and_then(|record| record.versions.last()?.definition.as_ref());
+        if latest == Some(definition) || registry.schedules_of(id).next().is_none() {
+            return Ok(());
+        }
+        // The error can quote an event.
+        self.store.check(caller, Permission::Admin, Resource::Topic(&topic.namespace, &topic.name))?;
+        let definition = definition.clone();
+        let guard = self.comparing.clone().lock_owned().await;
+        let check = move || {
+            let _guard = guard;
+            checks::schedules_match(&definition, registry.schedules_of(id))
         };
         self.host.run_blocking(check).await
     }

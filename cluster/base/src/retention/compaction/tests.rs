@@ -163,3 +163,15 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn keeps_the_parts_of_files() {
+    let mut packer = Packer::new(Limits::default());
+    for kind in [FILE_PROGRESS_TYPE, FILE_CHUNK_TYPE, "", FILE_CHUNK_TYPE, FILE_PROGRESS_TYPE, "dev.weft.file"] {
+        packer.push(&Event { r#type: kind.into(), ..event(&("upload", Some(1))) }, 1).unwrap();
+    }
+    let upload = Batch::parse(packer.finish(None, None).unwrap()).unwrap();
+    let mut newest = NewestOffsets::new(Offset(0));
+    newest.add(&upload).unwrap();
+    assert_eq!(newest.retained(&upload).unwrap(), [0..2, 3..6]);
+}

@@ -15,7 +15,7 @@ fn json(text: &str) -> SchemaDefinition {
 
 fn set(topic: u32, after: u64, definition: SchemaDefinition) -> Command {
     let compatibility = Compatibility::Full.into();
-    Command::SetSchema(SetSchema { topic, after, definition: Some(definition), compatibility })
+    Command::SetSchema(SetSchema { topic, after, definition: Some(definition), compatibility, restored: false })
 }
 
 fn delete_schema(topic: u32) -> Command {

@@ -154,7 +154,8 @@ async fn slow_validation_leaves_the_task_and_keeps_results_in_order() {
     let kind = schema_definition::Kind::JsonSchema(r#"{"items": {"type": "integer"}}"#.into());
     let definition = Some(SchemaDefinition { kind: Some(kind) });
     let compatibility = Compatibility::Backward.into();
-    node.propose(Command::SetSchema(SetSchema { topic: topic.0, after: 0, definition, compatibility })).await;
+    node.propose(Command::SetSchema(SetSchema { topic: topic.0, definition, compatibility, ..SetSchema::default() }))
+        .await;
     let mut view = node.registry.view();
     drop(view.wait_for(|view| view.registry.schema_of(topic).is_some()).await.expect("the node runs"));
     let large = |last: &str| with_data(format!("[{}{last}]", "1,".repeat(100_000)));

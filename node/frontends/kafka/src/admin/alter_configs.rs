@@ -156,5 +156,6 @@ fn configure_request(topic: &TopicRecord, wanted: TopicConfig) -> Result<Configu
         dedup_window_ms: None,
         event_bytes_max: Some(wanted.event_bytes_max).filter(|bytes| *bytes != current.event_bytes_max),
         retention: Some(retention),
+        restored: false,
     })
 }

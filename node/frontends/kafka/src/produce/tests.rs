@@ -58,8 +58,12 @@ impl Fixture {
     async fn require_integers(&self) {
         let definition =
             Some(SchemaDefinition { kind: Some(schema_definition::Kind::JsonSchema(r#"{"type": "integer"}"#.into())) });
-        let schema =
-            SetSchema { topic: self.topic.0, after: 0, definition, compatibility: Compatibility::Backward.into() };
+        let schema = SetSchema {
+            topic: self.topic.0,
+            definition,
+            compatibility: Compatibility::Backward.into(),
+            ..SetSchema::default()
+        };
         self.apply(Command::SetSchema(schema), |registry| registry.schema_of(self.topic).is_some()).await;
     }
 }
