@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::export::Pending;
 use crate::manifest::{BackupSummary, Manifest, Partition};
 use crate::partition::PartitionBackup;
-use crate::{BACKUPS_LEVEL, BackupLocation, CONCURRENT_PARTITIONS_MAX, Progress, location};
+use crate::{BACKUPS_LEVEL, BackupLocation, CONCURRENT_PARTITIONS_MAX, Progress, SPARSE_OBJECTS_LEVEL, location};
 
 /// The result of [`create`].
 #[derive(Clone, Debug)]
@@ -48,12 +48,12 @@ pub async fn create(
     let mut warnings = Vec::new();
     let described = definitions::topics(client, topics, exports, &mut warnings).await?;
     let mut copies = Vec::new();
-    for (number, TopicSnapshot { topic, offset_ranges, pending, compacted }) in described.iter().enumerate() {
+    for (number, TopicSnapshot { topic, partitions, pending, compacted }) in described.iter().enumerate() {
         let directory = location::topic(&cluster, topic.id);
         // A compacted topic is always copied in full. Earlier objects may hold keys whose tombstones have since been
         // compacted away, so reusing them could resurrect deleted keys.
         let mut there = if *compacted { BTreeMap::new() } else { location.list_objects(&directory).await? };
-        for (partition, (start, end)) in offset_ranges.iter().enumerate() {
+        for (partition, offsets) in partitions.iter().enumerate() {
             let index = u32::try_from(partition).expect("a topic has at most 1,024");
             let copy = PartitionBackup {
                 client: client.in_namespace(&topic.namespace),
@@ -61,9 +61,11 @@ pub async fn create(
                 directory: directory.clone(),
                 topic: topic.name.clone(),
                 partition,
-                start: *start,
-                end: *end,
+                start: offsets.start_offset(),
+                end: offsets.end_offset(),
+                gaps: offsets.gaps.clone(),
                 compacted: *compacted,
+                allows_gaps: status.feature_level >= SPARSE_OBJECTS_LEVEL,
                 pending: if exports { pending[partition] } else { Pending::default() },
                 existing: there.remove(&index).unwrap_or_default(),
                 progress: progress.clone(),
@@ -77,8 +79,8 @@ pub async fn create(
         format!("delayed events that are not yet due were omitted ({delayed}): backing them up requires feature level {BACKUPS_LEVEL}")
     }));
     let mut manifest = Manifest { topics: Vec::new(), cluster: rest };
-    for TopicSnapshot { mut topic, offset_ranges, .. } in described {
-        topic.partitions = vec![Partition::default(); offset_ranges.len()];
+    for TopicSnapshot { mut topic, partitions, .. } in described {
+        topic.partitions = vec![Partition::default(); partitions.len()];
         manifest.topics.push(topic);
     }
     let written = copy_all(copies, &mut manifest).await?;

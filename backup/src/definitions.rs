@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weft_proto::v1::{ConfigureServiceRequest, Handler, Schedule, Schema, Topic, TopicDescription};
+use weft_proto::v1::{
+    ConfigureServiceRequest, Handler, PartitionDescription, Schedule, Schema, Topic, TopicDescription,
+};
 use weft_sdk::{Client, ErrorCode};
 
 use crate::error::Error;
@@ -24,8 +26,8 @@ const OWNERS_PAUSE: Duration = Duration::from_millis(200);
 /// A topic's definitions and the current state of its partitions.
 pub(crate) struct TopicSnapshot {
     pub(crate) topic: manifest::Topic,
-    /// The start and end offset of each partition.
-    pub(crate) offset_ranges: Vec<(u64, u64)>,
+    /// The offsets of each partition.
+    pub(crate) partitions: Vec<PartitionDescription>,
     /// Each partition's delayed events and redeliveries, which only an export returns.
     pub(crate) pending: Vec<Pending>,
     /// Whether the topic is compacted.
@@ -154,11 +156,8 @@ async fn describe(
         true => client.backups().export_partition(&topic.name, 0, u64::MAX).await?.former_topic_ids,
         false => Vec::new(),
     };
-    let held = |partition: &weft_sdk::PartitionDescription| {
-        (partition.start_offset.unwrap_or_default(), partition.end_offset.unwrap_or_default())
-    };
     Ok(TopicSnapshot {
-        offset_ranges: answered.partitions.iter().map(held).collect(),
+        partitions: answered.partitions.clone(),
         pending: answered.partitions.iter().map(|partition| Pending::of(&answered, partition)).collect(),
         compacted: topic.retention.is_some_and(|retention| retention.compacted()),
         topic: manifest::Topic {

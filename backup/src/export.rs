@@ -46,7 +46,7 @@ impl PartitionBackup {
                 let batch = numbered(packed, count).map_err(|error| {
                     Error::Refused(format!("a node returned a corrupt delayed event of topic {}: {error}", self.topic))
                 })?;
-                if !writer.takes(&batch) {
+                if !writer.takes(&batch, false) {
                     exported.delayed.extend(self.write(&mut writer, directory.clone()).await?);
                 }
                 writer.push(&batch);

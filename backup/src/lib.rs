@@ -48,6 +48,9 @@ const CONCURRENT_PARTITIONS_MAX: usize = 8;
 
 /// The feature level from which a cluster can export partitions and restore their offsets.
 const BACKUPS_LEVEL: u32 = 3;
+/// The feature level from which an object can have gaps. Until then, the cluster can be rolled back to a release that cannot
+/// read such objects.
+const SPARSE_OBJECTS_LEVEL: u32 = 4;
 
 /// Runs slow work, such as hashing an object, on a blocking thread so that it does not stall connections.
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {

@@ -9,8 +9,10 @@ use weft_proto::v1::Retention;
 use crate::error::Error;
 use crate::object::{Object, sha256};
 
-/// The newest format that this version reads. It is only written for backups with settings that release 2 would drop unnoticed.
-const FORMAT: u32 = 2;
+/// The newest format that this version reads. It is only written for backups with objects that have gaps.
+const FORMAT: u32 = 3;
+/// The format of backups with settings that release 2 would drop unnoticed.
+const RELEASE_3_FORMAT: u32 = 2;
 /// The format of all other backups. Fields with a serde default were added after release 2, which ignores them.
 const RELEASE_2_FORMAT: u32 = 1;
 
@@ -136,12 +138,6 @@ pub(crate) struct Ticks {
 }
 
 impl Partition {
-    /// Whether the backup has a retained event at this offset.
-    pub(crate) fn holds(&self, offset: u64) -> bool {
-        let object = self.objects.get(self.objects.partition_point(|object| object.end <= offset));
-        offset >= self.start.unwrap_or(0) && object.is_some_and(|object| object.first <= offset)
-    }
-
     /// Returns the first retained offset.
     ///
     /// Release 2 did not record it. If compaction is the topic's only retention rule, the partition starts at 0. Otherwise it starts at
@@ -186,7 +182,7 @@ impl Manifest {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             cluster: cluster.to_owned(),
             topics: self.topics.len(),
-            events: objects().map(|object| object.end - object.first).sum(),
+            events: objects().map(Object::events).sum(),
             bytes: objects().map(|object| object.bytes).sum(),
             sha256: sha256(body.as_bytes()),
         };
@@ -198,7 +194,10 @@ impl Manifest {
     fn format(&self) -> u32 {
         let any_has = |messages: &[Value], field: &str| messages.iter().any(|message| message.get(field).is_some());
         let is_newer = |cluster: &Cluster| any_has(&cluster.roles, "methods") || any_has(&cluster.services, "policies");
-        if self.cluster.as_ref().is_some_and(is_newer) { FORMAT } else { RELEASE_2_FORMAT }
+        if self.topics.iter().flat_map(Topic::objects).any(|(_, object)| object.missing > 0) {
+            return FORMAT;
+        }
+        if self.cluster.as_ref().is_some_and(is_newer) { RELEASE_3_FORMAT } else { RELEASE_2_FORMAT }
     }
 
     /// Parses a manifest and checks its hash.
@@ -251,7 +250,8 @@ mod tests {
     use super::*;
 
     fn manifest() -> Manifest {
-        let object = |first, end| Object { first, end, term: 1, index: end, bytes: 100, sha256: "ab".into() };
+        let object =
+            |first, end| Object { first, end, missing: 0, term: 1, index: end, bytes: 100, sha256: "ab".into() };
         let partitions = vec![
             Partition { end: 20, objects: vec![object(0, 10), object(10, 20)], ..Partition::default() },
             Partition { end: 5, objects: vec![object(3, 5)], ..Partition::default() },
@@ -307,6 +307,15 @@ mod tests {
     }
 
     #[test]
+    fn an_object_with_gaps_raises_the_format() {
+        let mut manifest = manifest();
+        manifest.topics[0].partitions[0].objects[0].missing = 4;
+        let (head, text) = manifest.write("b1", 5, "c0ffee");
+        assert_eq!((head.format, head.events), (3, 18));
+        assert_eq!(String::from_utf8_lossy(&text).matches(r#""missing":"#).count(), 1);
+    }
+
+    #[test]
     fn kafka_groups_are_optional_and_have_a_fixed_form() {
         let mut topic = serde_json::to_value(&manifest().topics[0]).expect("it has a JSON form");
         assert_eq!(topic.get("kafka_groups"), None);
@@ -318,7 +327,7 @@ mod tests {
 
     #[test]
     fn newer_format_is_not_reported_as_corruption() {
-        let newer = br#"{"format":3,"version":"9.1.0","what":"else"}"#;
+        let newer = br#"{"format":4,"version":"9.1.0","what":"else"}"#;
         let refused = Manifest::read("b1", newer).expect_err("it is newer");
         assert!(matches!(&refused, Error::Refused(why) if why.contains("Weft 9.1.0")), "{refused}");
     }

@@ -3,15 +3,19 @@
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use weft_batch::{Batch, Header};
+use weft_proto::v1::OffsetGap;
 
 /// Maximum size of an object, unless a single batch is larger.
 pub(crate) const OBJECT_BYTES: usize = 16 << 20;
 
-/// Events `first..end` of a partition, without gaps.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The events of a partition from offset `first` to below `end`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Object {
     pub(crate) first: u64,
     pub(crate) end: u64,
+    /// The number of offsets in `first..end` that have no event.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) missing: u64,
     /// The term and index of the Raft entry that stored the last batch. By Raft's log matching property, logs that
     /// agree there also agree before it.
     pub(crate) term: u64,
@@ -20,12 +24,22 @@ pub(crate) struct Object {
     pub(crate) sha256: String,
 }
 
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
 impl Object {
+    pub(crate) fn events(&self) -> u64 {
+        (self.end - self.first).saturating_sub(self.missing)
+    }
+
     /// Returns the object's name in its partition's directory. It depends only on the content, so concurrent backups
     /// agree on it.
     pub(crate) fn name(&self) -> String {
-        let Object { first, end, term, index, bytes, sha256 } = self;
-        format!("{first:020}-{end:020}-{term}-{index}-{bytes}-{sha256}")
+        let Object { first, end, missing, term, index, bytes, sha256 } = self;
+        // Earlier releases ignore a name with this number, so they never take the object for one without gaps.
+        let missing = if *missing > 0 { format!("-{missing}") } else { String::new() };
+        format!("{first:020}-{end:020}-{term}-{index}-{bytes}{missing}-{sha256}")
     }
 
     /// Parses a file's name. Returns `None` if it is not an object's name, or if the file's size, `bytes`, does not
@@ -33,8 +47,10 @@ impl Object {
     pub(crate) fn parse(name: &str, bytes: u64) -> Option<Object> {
         let (numbers, sha256) = name.rsplit_once('-')?;
         let numbers: Result<Vec<u64>, _> = numbers.split('-').map(str::parse).collect();
-        let [first, end, term, index, _] = numbers.ok()?[..] else { return None };
-        let object = Object { first, end, term, index, bytes, sha256: sha256.to_owned() };
+        let numbers = numbers.ok()?;
+        let [first, end, term, index, ..] = numbers[..] else { return None };
+        let missing = numbers.get(5).copied().unwrap_or(0);
+        let object = Object { first, end, missing, term, index, bytes, sha256: sha256.to_owned() };
         // An editor's copy of an object, such as `NAME~`, has the same size.
         let is_hash = sha256.len() == 64 && sha256.bytes().all(|byte| byte.is_ascii_hexdigit());
         (is_hash && first < end && object.name() == name).then_some(object)
@@ -64,14 +80,16 @@ pub(crate) fn sha256(bytes: &[u8]) -> String {
 pub(crate) struct ObjectWriter {
     bytes: BytesMut,
     first: u64,
+    events: u64,
     last: Option<Header>,
 }
 
 impl ObjectWriter {
-    /// Returns whether a batch continues this object without a gap, and fits in it.
-    pub(crate) fn takes(&self, batch: &Batch) -> bool {
+    /// Returns whether a batch fits in this object, and continues it without a gap unless `allows_gaps` is set.
+    pub(crate) fn takes(&self, batch: &Batch, allows_gaps: bool) -> bool {
         self.last.is_none_or(|last| {
-            last.end_offset() == batch.header().base_offset && self.bytes.len() + batch.bytes().len() <= OBJECT_BYTES
+            let follows = allows_gaps || last.end_offset() == batch.header().base_offset;
+            follows && self.bytes.len() + batch.bytes().len() <= OBJECT_BYTES
         })
     }
 
@@ -79,6 +97,7 @@ impl ObjectWriter {
         if self.last.is_none() {
             self.first = batch.header().base_offset;
         }
+        self.events += u64::from(batch.count());
         self.bytes.extend_from_slice(batch.bytes());
         self.last = Some(*batch.header());
     }
@@ -93,7 +112,8 @@ impl ObjectWriter {
         let first = self.first;
         let end = last.end_offset();
         let len = bytes.len() as u64;
-        Some((Object { first, end, term, index, bytes: len, sha256 }, bytes))
+        let missing = end - first - std::mem::take(&mut self.events);
+        Some((Object { first, end, missing, term, index, bytes: len, sha256 }, bytes))
     }
 }
 
@@ -114,12 +134,13 @@ pub(crate) fn batches(mut bytes: Bytes) -> Result<Vec<Batch>, String> {
     Ok(batches)
 }
 
-/// Selects from the existing objects, `held`, a gapless run that starts at `start` and does not pass `end`. The first
-/// object may begin before `start`.
-pub(crate) fn chain(held: &[Object], start: u64, end: u64) -> Vec<Object> {
+/// Selects from the existing objects, `held`, a run that starts at `start` and does not pass `end`. The first object may begin
+/// before `start`. The topic must not be compacted, so only a gap between histories can separate two objects.
+pub(crate) fn chain(held: &[Object], start: u64, end: u64, gaps: &[OffsetGap]) -> Vec<Object> {
     let mut chain: Vec<Object> = Vec::new();
     let mut at = start;
     loop {
+        at = gaps.iter().find(|gap| gap.start == at).map_or(at, |gap| gap.end);
         let follows = |object: &&Object| {
             let begins = if chain.is_empty() { object.first <= at } else { object.first == at };
             begins && at < object.end && object.end <= end
@@ -139,7 +160,7 @@ mod tests {
     use super::*;
 
     fn object(first: u64, end: u64, term: u64) -> Object {
-        Object { first, end, term, index: end, bytes: 9, sha256: sha256(&first.to_le_bytes()) }
+        Object { first, end, missing: 0, term, index: end, bytes: 9, sha256: sha256(&first.to_le_bytes()) }
     }
 
     fn batch(base_offset: u64, events: usize) -> Batch {
@@ -161,14 +182,29 @@ mod tests {
     }
 
     #[test]
+    fn gaps_do_not_split_an_object() {
+        let mut writer = ObjectWriter::default();
+        for base_offset in (0..1_000).map(|index| 5 + index * 3) {
+            let batch = batch(base_offset, 2);
+            assert!(writer.takes(&batch, true));
+            writer.push(&batch);
+        }
+        let (object, bytes) = writer.finish().expect("it has batches");
+        assert_eq!((object.first, object.end, object.events()), (5, 3_004, 2_000));
+        assert!(object.name().contains(&format!("-{}-999-", bytes.len())), "{}", object.name());
+        assert_eq!(Object::parse(&object.name(), object.bytes), Some(object));
+    }
+
+    #[test]
     fn chains_existing_objects() {
         let held = [object(0, 10, 1), object(10, 20, 1), object(10, 30, 1), object(40, 50, 1), object(30, 99, 2)];
-        let ends = |start, end| chain(&held, start, end).iter().map(|object| object.end).collect::<Vec<_>>();
+        let ends = |start, end| chain(&held, start, end, &[]).iter().map(|object| object.end).collect::<Vec<_>>();
         assert_eq!(ends(0, 35), [10, 30], "the longest of those that begin there");
         assert_eq!(ends(0, 20), [10, 20], "objects past the end are not used");
         assert_eq!(ends(5, 30), [10, 30], "events before the start were deleted meanwhile");
         assert_eq!(ends(35, 99), [99]);
         assert!(ends(99, 120).is_empty() && ends(0, 5).is_empty());
+        assert_eq!(chain(&held, 0, 60, &[OffsetGap { start: 30, end: 40 }]).len(), 3, "a gap does not end the chain");
     }
 
     #[test]
@@ -179,10 +215,10 @@ mod tests {
         let mut writer = ObjectWriter::default();
         assert!(writer.finish().is_none());
         for batch in [&one, &two] {
-            assert!(writer.takes(batch));
+            assert!(writer.takes(batch, false));
             writer.push(batch);
         }
-        assert!(!writer.takes(&late), "an object has no gaps");
+        assert!(!writer.takes(&late, false), "gaps are not allowed");
         let (object, bytes) = writer.finish().expect("it has batches");
         assert_eq!((object.first, object.end, object.term, object.index), (7, 12, 3, 10));
         assert_eq!(object.check(&bytes), Ok(()));

@@ -1,5 +1,6 @@
 //! Copies one partition's events to the backup location, reusing the objects that are already there.
 
+use weft_proto::v1::OffsetGap;
 use weft_sdk::{Client, ErrorCode, StartAt};
 
 use crate::definitions::describe_fully;
@@ -20,8 +21,12 @@ pub(crate) struct PartitionBackup {
     /// The offsets to copy are `start..end`.
     pub(crate) start: u64,
     pub(crate) end: u64,
+    /// The gaps between histories in that range.
+    pub(crate) gaps: Vec<OffsetGap>,
     /// Whether the topic is compacted, so that events can disappear during the copy.
     pub(crate) compacted: bool,
+    /// Whether an object can have gaps.
+    pub(crate) allows_gaps: bool,
     /// The delayed events and redeliveries to export in addition to the events.
     pub(crate) pending: Pending,
     /// The partition's objects that are already in the location.
@@ -41,7 +46,7 @@ impl PartitionBackup {
 
     async fn events(&mut self) -> Result<Vec<Object>, Error> {
         while self.start < self.end {
-            let before = chain(&self.existing, self.start, self.end);
+            let before = chain(&self.existing, self.start, self.end, &self.gaps);
             match self.copy_after(before).await {
                 Ok(Some(objects)) => return Ok(objects),
                 Ok(None) => {}
@@ -84,7 +89,7 @@ impl PartitionBackup {
                 }
                 continue;
             }
-            if !writer.takes(&stored.batch) {
+            if !writer.takes(&stored.batch, self.allows_gaps) {
                 objects.extend(self.write(&mut writer, self.directory.clone()).await?);
             }
             gaps |= at < header.base_offset;

@@ -55,7 +55,7 @@ const CREATION_TIME: &str = "the restore creates a new object";
 /// Messages, their fields that a restore does not set, and the reason.
 const EXCLUDED: &[(&str, &str, &str)] = &[
     ("RegistryState", "cluster_id level shards_total replication shards_version log_time_ms", OF_THE_CLUSTER),
-    ("RegistryState", "nodes shards applied superseded answered kafka_brokers", OF_THE_CLUSTER),
+    ("RegistryState", "nodes shards applied superseded answered kafka_brokers history", OF_THE_CLUSTER),
     ("RegistryState", "next_replica_id next_topic_id next_group_id next_producer_id", INTERNAL_ID),
     ("RegistryState", "next_instance_id next_schedule_id", INTERNAL_ID),
     ("RegistryState", "producers", "producers open new sessions when they connect"),
@@ -65,6 +65,8 @@ const EXCLUDED: &[(&str, &str, &str)] = &[
     ("RegistryState", "tokens", "a backup must not hold credentials"),
     ("TopicRecord", "pool", "there is only the default pool"),
     ("TopicRecord", "created_ms", CREATION_TIME),
+    ("TopicRecord", "offset_floor", "a restore begins a new history"),
+    ("TopicRecord", "holds_files", "follows from the restored events"),
     ("GroupRecord", "id", INTERNAL_ID),
     ("GroupRecord", "start", "only sets the first position, and the restore sets the position"),
     ("GroupRecord", "created_ms", CREATION_TIME),

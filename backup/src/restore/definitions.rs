@@ -5,10 +5,10 @@ use weft_proto::v1;
 use weft_sdk::handlers::Binding;
 use weft_sdk::{Client, Error as Refusal, ErrorCode, GroupSettings, StartAt};
 
-use super::plan::{Method, TopicRestore};
+use super::plan::TopicRestore;
+use super::positions::Positions;
 use super::retry_unknown_outcome;
 use super::services::set_service;
-use crate::cursors::{acked, renumbered_acks};
 use crate::error::Error;
 use crate::manifest::{Cluster, Group};
 use crate::message::{Named, read};
@@ -27,31 +27,39 @@ fn message<M: Named>(json: &Value) -> Result<M, Error> {
     read(json).map_err(Error::Damaged)
 }
 
-/// Restores a topic's settings, schemas and groups. This follows the events, because schemas and deduplication could reject some.
-pub(super) async fn topic(target: &TopicRestore) -> Result<Vec<String>, Error> {
+/// Restores a topic's groups, and returns the rejections.
+pub(super) async fn groups(target: &TopicRestore, positions: &[Positions]) -> Result<Vec<String>, Error> {
+    let mut refused = Vec::new();
+    for group in &target.source.groups {
+        let known: v1::Group = message(&group.settings)?;
+        let restored = set_group(target, positions, group, &known).await?;
+        refused.extend(refusal(format!("group {} of topic {}", known.name, target.full_name()), restored));
+    }
+    Ok(refused)
+}
+
+/// Restores a topic's schemas and settings, and returns the rejections.
+///
+/// They follow the events, groups and schedules, some of which they could reject: older releases did not check the rules between
+/// topic features.
+pub(super) async fn settings(target: &TopicRestore, has_all_groups: bool) -> Result<Vec<String>, Error> {
     let topics = target.client.topics();
     let name = target.full_name();
     let schemas: Result<Vec<v1::Schema>, Error> = target.source.schemas.iter().map(message).collect();
     let mut refused: Vec<String> =
         refusal(format!("schema of topic {name}"), set_schemas(target, schemas?).await).into_iter().collect();
-    let without_groups = refused.len();
-    for group in &target.source.groups {
-        let known: v1::Group = message(&group.settings)?;
-        let restored = set_group(target, group, &known).await?;
-        refused.extend(refusal(format!("group {} of topic {name}", known.name), restored));
-    }
     let mut settings: v1::ConfigureTopicRequest = message(&target.source.settings)?;
     settings.retention = target.settings.retention;
-    // Retention is set after the groups. If a group is missing, retention of acked events stays off, or it would delete
-    // events that this group has not consumed.
-    if refused.len() > without_groups
+    // If a group is missing, retention of acked events stays off, or it would delete events that this group has not consumed.
+    if !has_all_groups
         && let Some(retention) = &mut settings.retention
         && retention.acked.take() == Some(true)
     {
         refused.push(format!("retention of acked events in topic {name}: one of its groups is missing"));
     }
     // An existing topic may have a higher event size limit than the backup, and the limit cannot be lowered.
-    let change = v1::ConfigureTopicRequest { name: target.name.clone(), event_bytes_max: None, ..settings };
+    let change =
+        v1::ConfigureTopicRequest { name: target.name.clone(), event_bytes_max: None, restored: true, ..settings };
     refused.extend(refusal(format!("settings of topic {name}"), topics.change(change).await));
     Ok(refused)
 }
@@ -87,28 +95,22 @@ fn with_fillers(versions: &[v1::Schema]) -> impl Iterator<Item = &v1::Schema> {
 /// Offset ranges of a topic: partition, first offset and last offset.
 type Ranges = Vec<(u32, u64, u64)>;
 
-async fn set_group(target: &TopicRestore, group: &Group, known: &v1::Group) -> Result<Result<(), Refusal>, Error> {
+async fn set_group(
+    target: &TopicRestore,
+    positions: &[Positions],
+    group: &Group,
+    known: &v1::Group,
+) -> Result<Result<(), Refusal>, Error> {
     let mut done = Ranges::new();
     let mut redeliveries = Ranges::new();
     for cursor in &group.cursors {
         let cursor: v1::GroupCursor = message(cursor)?;
-        let Some(partition) = target.source.partitions.get(cursor.partition as usize) else { continue };
-        let restored = |cursor: &v1::GroupCursor| {
-            let ranges = match target.method {
-                Method::Exact => acked(cursor).collect(),
-                Method::Republish => renumbered_acks(&partition.objects, cursor),
-            };
-            ranges.into_iter().map(|(first, last)| (cursor.partition, first, last)).collect::<Ranges>()
-        };
-        done.extend(restored(&cursor));
+        let Some(partition) = positions.get(cursor.partition as usize) else { continue };
+        done.extend(
+            partition.numbering.acked(&cursor).into_iter().map(|(first, last)| (cursor.partition, first, last)),
+        );
         let pending = partition.redeliveries.get(&known.id).into_iter().flatten();
-        let retained = pending.filter(|offset| partition.holds(**offset));
-        let ranges = retained.map(|offset| v1::AckedRange { first: *offset, last: *offset }).collect();
-        redeliveries.extend(restored(&v1::GroupCursor {
-            partition: cursor.partition,
-            acked: ranges,
-            ..Default::default()
-        }));
+        redeliveries.extend(pending.map(|offset| (cursor.partition, *offset, *offset)));
     }
     let mut settings = known.settings.clone().unwrap_or_default();
     if target.name != target.source.name {

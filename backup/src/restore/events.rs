@@ -97,16 +97,17 @@ pub(super) async fn copy(
 async fn check_not_interleaved(target: &TopicRestore, counts: &BTreeMap<u32, u64>, id: u64) -> Result<(), Error> {
     for partition in describe_fully(&target.client, &target.name).await?.partitions {
         let count = counts.get(&partition.partition).copied().unwrap_or(0);
-        if count == 0 || partition.end_offset == Some(count) {
+        let end = first_republished_offset(partition.start_offset(), count) + count;
+        if count == 0 || partition.end_offset == Some(end) {
             continue;
         }
         let subscriber = target.client.subscriber(&target.name).partition(partition.partition);
-        let mut observer = subscriber.start(StartAt::Offset(count - 1)).until_end().observe().await?;
+        let mut observer = subscriber.start(StartAt::Offset(end - 1)).until_end().observe().await?;
         let last = observer.next_batch().await?.map(|found| *found.batch.header());
         let is_last = |header: weft_batch::Header| {
             let producer = header.producer.filter(|producer| producer.id == id);
             producer
-                .is_some_and(|it| it.first_sequence + u64::from(header.count) == count && header.end_offset() == count)
+                .is_some_and(|it| it.first_sequence + u64::from(header.count) == count && header.end_offset() == end)
         };
         if !last.is_some_and(is_last) {
             let message = format!(
@@ -118,6 +119,12 @@ async fn check_not_interleaved(target: &TopicRestore, counts: &BTreeMap<u32, u64
         }
     }
     Ok(())
+}
+
+/// Returns the offset of the first of `count` events in a partition that starts at `start`. Retention cannot move the start past
+/// those events, so a higher one is the end of a gap.
+pub(super) fn first_republished_offset(start: u64, count: u64) -> u64 {
+    if start > count { start } else { 0 }
 }
 
 /// Republishes one partition.
@@ -138,7 +145,7 @@ impl PartitionRepublish {
         let mut number = 0;
         let mut replaced = 0;
         for object in objects {
-            let count = object.end - object.first;
+            let count = object.events();
             if number + count > self.stored {
                 replaced += self.object(&object, number).await?;
             }
@@ -219,5 +226,5 @@ async fn stored_in(
         let producer = found.batch.header().producer.filter(|producer| producer.id == id);
         count = producer.map_or(count, |producer| producer.first_sequence + u64::from(found.batch.count()));
     }
-    Ok((append || count >= end).then_some(count))
+    Ok((append || first_republished_offset(start, count) + count >= end).then_some(count))
 }

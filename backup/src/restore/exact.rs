@@ -134,17 +134,23 @@ impl PartitionRestore<'_> {
     /// `start` is the first retained offset. `resumes`: the partition is not empty.
     async fn events(&self, start: u64, resumes: bool) -> Result<CopyStats, Error> {
         let stored = if resumes { self.send(RestoreChunk::default()).await?.end_offset } else { 0 };
-        let mut copied = CopyStats {
-            events: self.count(start, u64::MAX),
-            before: self.count(start, stored),
-            ..CopyStats::default()
-        };
-
+        let mut copied = CopyStats::default();
         let from = start.max(stored);
         let mut chunker = Chunker::default();
-        for object in self.saved.objects.iter().filter(|object| object.end > from) {
-            let batches = read_object(self.location, &self.target.directory, self.index, object).await?;
-            for batch in batches.iter().filter(|batch| batch.header().end_offset() > from) {
+        for object in self.saved.objects.iter().filter(|object| object.end > start) {
+            if start <= object.first && object.end <= stored {
+                copied.events += object.events();
+                copied.before += object.events();
+                continue;
+            }
+            for batch in &read_object(self.location, &self.target.directory, self.index, object).await? {
+                let first = batch.header().base_offset.max(start);
+                let end = batch.header().end_offset();
+                copied.events += end.saturating_sub(first);
+                if end <= from {
+                    copied.before += end.saturating_sub(first);
+                    continue;
+                }
                 copied.oldest_ms.get_or_insert(batch.header().log_time_ms);
                 if let Some(full) = chunker.push(batch) {
                     self.send_events(start, full).await?;
@@ -153,8 +159,9 @@ impl PartitionRestore<'_> {
             }
         }
         let rest = chunker.take();
-        // A partition whose events were all deleted still has to start at its end offset.
-        if rest.is_some() || stored < start {
+        // A partition without events still has to start at its end offset, and to skip the offsets that were assigned after the
+        // backup.
+        if rest.is_some() || stored < start || !resumes {
             self.send_events(start, rest.unwrap_or_default()).await?;
         }
         Ok(copied)
@@ -176,11 +183,6 @@ impl PartitionRestore<'_> {
             send(rest).await?;
         }
         Ok(())
-    }
-
-    /// The number of the backup's events with offsets from `first` to below `end`.
-    fn count(&self, first: u64, end: u64) -> u64 {
-        self.saved.objects.iter().map(|object| object.end.min(end).saturating_sub(object.first.max(first))).sum()
     }
 
     async fn send_events(&self, start_offset: u64, batches: Vec<Bytes>) -> Result<RestoreProgress, Error> {

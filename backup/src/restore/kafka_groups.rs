@@ -4,18 +4,23 @@ use weft_sdk::ErrorCode;
 use weft_sdk::kafka_groups::KafkaGroupOffset;
 
 use super::RestoreReport;
-use super::plan::{Method, TopicRestore};
-use crate::cursors::renumbered_offset;
-use crate::manifest::{KafkaOffset, Partition};
+use super::plan::TopicRestore;
+use super::positions::Positions;
+use crate::manifest::KafkaOffset;
 
 /// Offsets in one request. Each can have 4 KiB of metadata, and a request is limited to 1 MiB.
 const OFFSETS_PER_REQUEST: usize = 128;
 
 /// Restores a topic's Kafka groups, and records failures in `restored`. `is_copy`: the topic has a new name or namespace.
-pub(super) async fn restore(target: &TopicRestore, is_copy: bool, restored: &mut RestoreReport) {
+pub(super) async fn restore(
+    target: &TopicRestore,
+    positions: &[Positions],
+    is_copy: bool,
+    restored: &mut RestoreReport,
+) {
     let topic = target.full_name();
     for (group, saved) in &target.source.kafka_groups {
-        let Err(error) = restore_group(target, group, saved).await else { continue };
+        let Err(error) = restore_group(target, positions, group, saved).await else { continue };
         match error.code() {
             ErrorCode::FeatureLevel => {
                 let remedy = "they require feature level 3; upgrade the cluster and repeat the restore";
@@ -33,13 +38,18 @@ pub(super) async fn restore(target: &TopicRestore, is_copy: bool, restored: &mut
     }
 }
 
-async fn restore_group(target: &TopicRestore, group: &str, saved: &[KafkaOffset]) -> Result<(), weft_sdk::Error> {
+async fn restore_group(
+    target: &TopicRestore,
+    positions: &[Positions],
+    group: &str,
+    saved: &[KafkaOffset],
+) -> Result<(), weft_sdk::Error> {
     let groups = target.client.kafka_groups();
     let current = match groups.describe(group).await {
         Err(error) if error.code() == ErrorCode::UnknownGroup => Vec::new(),
         description => description?.offsets,
     };
-    let offsets = offsets_to_commit(&target.name, target.method, &target.source.partitions, saved, &current);
+    let offsets = offsets_to_commit(&target.name, positions, saved, &current);
     for chunk in offsets.chunks(OFFSETS_PER_REQUEST) {
         groups.set_offsets(group, chunk.to_vec()).await?;
     }
@@ -50,17 +60,12 @@ async fn restore_group(target: &TopicRestore, group: &str, saved: &[KafkaOffset]
 /// least as far are kept. `current` is ordered by topic and partition.
 fn offsets_to_commit(
     topic: &str,
-    method: Method,
-    partitions: &[Partition],
+    positions: &[Positions],
     saved: &[KafkaOffset],
     current: &[KafkaGroupOffset],
 ) -> Vec<KafkaGroupOffset> {
     let translate = |saved: &KafkaOffset| {
-        let objects = &partitions.get(saved.partition as usize)?.objects;
-        let offset = match method {
-            Method::Exact => saved.offset,
-            Method::Republish => renumbered_offset(objects, saved.offset),
-        };
+        let offset = positions.get(saved.partition as usize)?.numbering.offset(saved.offset);
         let offset = i64::try_from(offset).ok()?;
         let existing = current.binary_search_by(|it| (&*it.topic, it.partition).cmp(&(topic, saved.partition)));
         (!existing.is_ok_and(|index| current[index].offset >= offset)).then(|| KafkaGroupOffset {
@@ -77,32 +82,32 @@ fn offsets_to_commit(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::object::Object;
+    use crate::cursors::Numbering;
+    use crate::cursors::tests::consecutive;
 
     fn committed(topic: &str, offset: i64) -> KafkaGroupOffset {
         KafkaGroupOffset { topic: topic.into(), offset, metadata: "m".into(), ..KafkaGroupOffset::default() }
     }
 
-    /// Restores offset 104 of a partition that holds offsets 100 to 109, under the name `copy`.
-    fn restored(method: Method, current: &[KafkaGroupOffset]) -> Vec<KafkaGroupOffset> {
-        let object = Object { first: 100, end: 110, term: 1, index: 1, bytes: 1, sha256: String::new() };
-        let partitions = [Partition { end: 110, objects: vec![object], ..Partition::default() }];
+    /// Restores offset 104 under the name `copy`.
+    fn restored(numbering: Numbering, current: &[KafkaGroupOffset]) -> Vec<KafkaGroupOffset> {
+        let positions = [Positions { numbering, redeliveries: Default::default() }];
         let saved = [KafkaOffset { partition: 0, offset: 104, metadata: "m".into() }];
-        offsets_to_commit("copy", method, &partitions, &saved, current)
+        offsets_to_commit("copy", &positions, &saved, current)
     }
 
     #[test]
     fn offsets_follow_their_events() {
-        assert_eq!(restored(Method::Exact, &[]), [committed("copy", 104)]);
-        assert_eq!(restored(Method::Republish, &[]), [committed("copy", 4)]);
+        assert_eq!(restored(Numbering::Kept, &[]), [committed("copy", 104)]);
+        assert_eq!(restored(consecutive(0, &[(100, 110)]), &[]), [committed("copy", 4)]);
     }
 
     #[test]
     fn never_rewinds_a_group() {
-        assert_eq!(restored(Method::Exact, &[committed("copy", 104)]), []);
-        assert_eq!(restored(Method::Exact, &[committed("a", 0), committed("copy", 109)]), []);
+        assert_eq!(restored(Numbering::Kept, &[committed("copy", 104)]), []);
+        assert_eq!(restored(Numbering::Kept, &[committed("a", 0), committed("copy", 109)]), []);
         assert_eq!(
-            restored(Method::Exact, &[committed("copy", 0), committed("orders", 109)]),
+            restored(Numbering::Kept, &[committed("copy", 0), committed("orders", 109)]),
             [committed("copy", 104)]
         );
     }

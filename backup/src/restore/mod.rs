@@ -7,6 +7,7 @@ mod exact;
 mod illegal;
 mod kafka_groups;
 mod plan;
+mod positions;
 mod schedules;
 mod services;
 
@@ -128,14 +129,10 @@ pub async fn restore(
         }
     }
 
-    for target in plan.targets.iter().filter(|_| !options.append) {
-        if target.method == Method::Republish && target.source.partitions.iter().any(has_gaps) {
-            restored.moved.push(target.full_name());
-        }
-        restored.refused.extend(definitions::topic(target).await?);
-        kafka_groups::restore(target, options.is_copy(), &mut restored).await;
+    if !options.append {
+        restore_definitions(&plan.targets, location, options, &mut restored).await?;
     }
-    // Delayed events, schedules and handlers are restored after the events of all topics, because they start
+    // Delayed events, schedules and handlers are started after the events of all topics, because they start
     // publishing, possibly to another topic.
     for target in &plan.targets {
         match target.method {
@@ -148,7 +145,7 @@ pub async fn restore(
     }
     if !options.append && !options.is_copy() {
         for target in &plan.targets {
-            schedules::restore(target, now_ms(), &mut restored).await?;
+            schedules::resume(target, now_ms(), &mut restored).await?;
         }
         for target in &plan.targets {
             restored.refused.extend(definitions::handlers(target).await?);
@@ -158,6 +155,33 @@ pub async fn restore(
         restored.refused.extend(definitions::cluster(client, cluster).await?);
     }
     Ok(restored)
+}
+
+/// Restores the groups and paused schedules of all topics, and then their settings.
+async fn restore_definitions(
+    targets: &[TopicRestore],
+    location: &BackupLocation,
+    options: &RestoreOptions,
+    restored: &mut RestoreReport,
+) -> Result<(), Error> {
+    let mut have_all_groups = Vec::new();
+    for target in targets {
+        if target.method == Method::Republish && target.source.partitions.iter().any(has_gaps) {
+            restored.moved.push(target.full_name());
+        }
+        let positions = positions::of_topic(target, location).await?;
+        let refused = definitions::groups(target, &positions).await?;
+        have_all_groups.push(refused.is_empty());
+        restored.refused.extend(refused);
+        kafka_groups::restore(target, &positions, options.is_copy(), restored).await;
+        if !options.is_copy() {
+            schedules::create_paused(target, now_ms(), restored).await?;
+        }
+    }
+    for (target, has_all_groups) in targets.iter().zip(have_all_groups) {
+        restored.refused.extend(definitions::settings(target, has_all_groups).await?);
+    }
+    Ok(())
 }
 
 /// The result of restoring a topic's events.
@@ -175,7 +199,10 @@ struct CopyStats {
 /// Whether retention or compaction had removed events from a partition.
 fn has_gaps(partition: &Partition) -> bool {
     let mut next = 0;
-    let dense = partition.objects.iter().all(|object| std::mem::replace(&mut next, object.end) == object.first);
+    let dense = partition
+        .objects
+        .iter()
+        .all(|object| std::mem::replace(&mut next, object.end) == object.first && object.missing == 0);
     !dense || partition.objects.is_empty() && partition.end > 0
 }
 

@@ -17,22 +17,16 @@ pub(super) async fn set_service(
     service: &v1::Service,
     descriptors: Option<Bytes>,
 ) -> Result<(), Refusal> {
-    let needs_level_3 = !service.policies.is_empty() || service.retained || service.balance() == v1::Balance::Owned;
-    let has_settings = needs_level_3
-        || !matches!(service.balance(), v1::Balance::Unspecified | v1::Balance::LeastRequest)
-        || !service.idempotent_methods.is_empty()
-        || !service.oneway_methods.is_empty()
-        || service.timeout_ms > 0
-        || !service.call_keys.is_empty()
-        || descriptors.is_some();
-    if !has_settings {
+    if without_settings(service) == *service && has_default_names(service) {
         // Its instances create it again.
         return Ok(());
     }
     let services = client.services();
     let request = request(service, descriptors);
-    if needs_level_3 {
-        return create(&services, service, request).await;
+    match create(&services, service, request.clone()).await {
+        // Older clusters can store all other settings.
+        Err(error) if error.code() == ErrorCode::FeatureLevel && service.policies.is_empty() && !service.retained => {}
+        created => return created,
     }
     match services.update(request.clone()).await {
         Err(error) if error.code() == ErrorCode::UnknownService => {}
@@ -50,6 +44,25 @@ pub(super) async fn set_service(
     let configured = services.update(request).await;
     services.deregister(&service.name, PLACEHOLDER).await?;
     configured.map(drop)
+}
+
+/// Returns a service as it is if it was only registered. Any field that is not named here counts as a setting.
+fn without_settings(service: &v1::Service) -> v1::Service {
+    v1::Service {
+        name: service.name.clone(),
+        namespace: service.namespace.clone(),
+        grpc_services: service.grpc_services.clone(),
+        instances: service.instances,
+        instances_healthy: service.instances_healthy,
+        balance: if service.balance() == v1::Balance::LeastRequest { service.balance } else { 0 },
+        ..v1::Service::default()
+    }
+}
+
+/// Whether a service has the route or the gRPC name that follows from its name.
+fn has_default_names(service: &v1::Service) -> bool {
+    let default = service.name.strip_prefix("http:").map_or(service.name.clone(), |name| format!("http://*/{name}"));
+    service.grpc_services.iter().all(|name| *name == default)
 }
 
 /// Returns the request for all settings but the policies.
@@ -87,8 +100,9 @@ async fn create(
         grpc_services: if request.set_routes { Vec::new() } else { service.grpc_services.clone() },
         ..request
     };
-    let restored = services.update(request).await?;
-    if restored.retained != service.retained {
+    services.update(request).await?;
+    // Routes and aliases alone do not keep a service without instances, so such a service stays retained.
+    if !service.retained && without_settings(service) != *service {
         // A change without `create` resets the flag.
         services.update(v1::ConfigureServiceRequest { service: service.name.clone(), ..Default::default() }).await?;
     }

@@ -6,6 +6,7 @@ mod definitions;
 mod kafka_groups;
 mod observe;
 mod policies;
+mod settings;
 mod topics;
 
 use std::collections::BTreeSet;
@@ -56,6 +57,12 @@ pub(crate) struct Args {
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
     let mut report = harness::report("backup-round-trip", args.frame.how);
+    if args.source.is_none()
+        && args.frame.how.is_none()
+        && let Err(error) = Box::pin(settings::check(args.frame.keep, &mut report)).await
+    {
+        report.fail(format!("{error:#}"));
+    }
     for seed in args.first_seed..args.first_seed + args.seeds {
         report.figure("seed", seed);
         if let Err(error) = Box::pin(round_trip(seed, &args, &mut report)).await {
@@ -120,6 +127,11 @@ impl Site {
             String::from_utf8_lossy(&output.stderr).trim()
         );
         Ok(output.stdout)
+    }
+
+    /// Returns the output of `weft export` for all namespaces.
+    fn export(&self, arguments: &[&str]) -> Result<String> {
+        Ok(String::from_utf8(self.weft(&[&["export", "--all-namespaces"], arguments].concat())?)?)
     }
 
     fn json(&self, arguments: &[&str]) -> Result<Value> {
@@ -222,8 +234,9 @@ async fn check_deliveries(site: &Site, scope: Scope) -> Result<()> {
     if scope == Scope::All {
         let timer = async || Ok::<_, anyhow::Error>(site.client.topics().describe(TIMER).await?.partitions.remove(0));
         until("the delayed event is due", async || Ok(timer().await?.delayed == Some(0))).await?;
-        let end = timer().await?.end_offset;
-        ensure!(end == Some(1), "one delayed event became {end:?} events");
+        let batches = observe::batches(&site.client, TIMER).await?;
+        let events: u32 = batches.iter().map(|stored| stored.batch.count()).sum();
+        ensure!(events == 1, "one delayed event became {events} events");
     }
     for topic in site.client.in_namespace("*").topics().list().await? {
         let client = site.client.in_namespace(&topic.namespace);

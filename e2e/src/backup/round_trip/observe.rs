@@ -38,6 +38,7 @@ pub(super) async fn facts(site: &Site, scope: Scope) -> Result<Facts> {
     }
     if scope == Scope::All {
         super::kafka_groups::observe(site, &mut facts).await?;
+        facts.insert("services in the export".into(), site.export(&["services"])?);
     }
     let access = site.client.access();
     facts.insert("roles".into(), format!("{:?}", access.roles().await?));
