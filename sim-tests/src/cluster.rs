@@ -226,6 +226,21 @@ impl<'a> Cluster<'a> {
         }
     }
 
+    /// Destroys the data directories of all nodes except `survivor`, on which `weft recover` runs. Then all nodes start again.
+    pub fn destroy(&mut self, survivor: Option<usize>) {
+        self.note(&format!("the cluster is destroyed; survivor: {survivor:?}"));
+        for node in 0..self.controls.len() {
+            if !self.down[node] {
+                self.stop(node);
+            }
+            match survivor == Some(node) {
+                true => self.controls[node].recovers.store(true, Ordering::Relaxed),
+                false => self.controls[node].disk.clear(DATA.as_ref()),
+            }
+            self.schedule(RESTART, ScheduledAction::Start(node));
+        }
+    }
+
     /// Returns whether a node has exited too often to be restarted.
     pub fn is_broken(&self, node: usize) -> bool {
         self.restarts[node] > RESTARTS_MAX

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, resume_unwind};
-use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -35,6 +35,8 @@ pub struct NodeControl {
     pub double_per_mille: AtomicU32,
     /// The highest feature level that the node supports from its next start.
     pub feature_level: AtomicU32,
+    /// Whether the operator runs `weft recover` on the node before its next start.
+    pub recovers: AtomicBool,
     aborted: Mutex<Option<String>>,
     stop: Mutex<CancellationToken>,
     rng: Mutex<StdRng>,
@@ -51,6 +53,7 @@ impl NodeControl {
             loss_per_mille: AtomicU32::new(0),
             double_per_mille: AtomicU32::new(0),
             feature_level: AtomicU32::new(FEATURE_LEVEL),
+            recovers: AtomicBool::new(false),
             aborted: Mutex::new(None),
             stop: Mutex::default(),
             rng: Mutex::new(StdRng::seed_from_u64(seed)),

@@ -6,7 +6,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use weft_host::{Host, Tasks};
 use weft_node::config::{AccessMode, Config, Role};
+use weft_node::recover;
+use weft_storage::Storage;
 use weft_tls::Authority;
 
 use crate::cluster::DATA;
@@ -45,7 +48,11 @@ pub(crate) async fn run_process(
     let stop = control.begin();
     let mut config = config;
     config.node.feature_level_max = control.feature_level.load(Ordering::Relaxed);
+    let recovers = control.recovers.swap(false, Ordering::Relaxed);
     let host = SimHost::new(control);
+    if recovers {
+        recover_alone(&config, host.clone()).await?;
+    }
     let outcome = until_abort(weft_node::run(config, host, stop)).await;
     let reason = match outcome {
         Ok(()) => "stopped".to_owned(),
@@ -53,6 +60,17 @@ pub(crate) async fn run_process(
     };
     ended.lock().unwrap_or_else(PoisonError::into_inner).push((node, reason));
     std::future::pending().await
+}
+
+/// Does what `weft recover --yes` does on a cluster's only surviving node.
+async fn recover_alone(config: &Config, host: Arc<dyn Host>) -> Result<()> {
+    let tasks = Tasks::new(host.clone());
+    let (storage, groups) = Storage::open(host.clone(), DATA.into(), config.storage.clone(), &tasks).await?;
+    let (survey, _) = recover::survey(&storage, &groups).await?;
+    recover::plan(std::slice::from_ref(&survey), host.wall())?.apply(&storage, &survey).await?;
+    storage.close().await;
+    tasks.stop(config.node.stop_timeout).await;
+    Ok(())
 }
 
 pub(crate) fn make_certificates(controls: &[Arc<NodeControl>], addresses: &[IpAddr]) -> Result<()> {

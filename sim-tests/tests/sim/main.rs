@@ -43,6 +43,7 @@ mod sockets;
 mod splits;
 mod stale_reads;
 mod successors;
+mod survivors;
 mod thrift;
 mod timers;
 mod transfers;

@@ -39,7 +39,7 @@ pub(super) const SAMPLE: Area = Area {
     scenarios: "access call_stats catch_up combinations commands compaction dead_letters drain edges event_batches \
                 failing_instances feeds filters host http instances kafka key_value loops observers old_disks overload \
                 owned_serial prefetch probing proposals quotas requests restores retention schemas services slot_watch slow \
-                sockets splits stale_reads timers transfers upgrades",
+                sockets splits stale_reads survivors timers transfers upgrades",
     seeds: true,
     checks: &["command-line", "kafka --only clients", "thrift", "http", "web", "grpc", "sdk --only interop,kill"],
     sdks: ALL_SDKS,
@@ -82,7 +82,7 @@ pub(super) const AREAS: &[Area] = &[
     Area {
         paths: &["node/shard", "cluster/events"],
         scenarios: "combinations compaction dead_letters event_batches feeds filters groups kafka key_value observers prefetch \
-                    restores retention proposals timers transfers work",
+                    restores retention proposals survivors timers transfers work",
         seeds: true,
         checks: &["behaviour", "work", "retention", FLIGHTS],
         ..NONE

@@ -29,13 +29,13 @@ pub(super) enum Route {
     Coordinator,
 }
 
-struct Connection {
+pub(crate) struct Connection {
     io: Box<dyn Io>,
     correlation_id: i32,
 }
 
 impl Connection {
-    async fn open(address: String) -> Result<Self> {
+    pub(crate) async fn open(address: String) -> Result<Self> {
         Ok(Self { io: Box::new(dial(address).await?), correlation_id: 0 })
     }
 
@@ -57,7 +57,7 @@ impl Connection {
         Ok(())
     }
 
-    async fn call<R: Request>(&mut self, request: R) -> Result<R::Response> {
+    pub(crate) async fn call<R: Request>(&mut self, request: R) -> Result<R::Response> {
         let mut responses = Vec::new();
         self.exchange(&[request], &mut responses).await?;
         Ok(responses.remove(0))

@@ -1,7 +1,7 @@
 //! Idempotent Kafka producers and a consumer group under faults. Every scenario applies all of [`checks`].
 
 mod checks;
-mod client;
+pub(crate) mod client;
 mod consumer;
 mod harness;
 mod history;
