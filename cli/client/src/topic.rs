@@ -9,6 +9,7 @@ use weft_cli_base::encode;
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::{Output, plural};
 use weft_cli_base::server::Target;
+use weft_cluster_base::history;
 use weft_proto::v1::{GroupMember, Observer};
 use weft_sdk::{Client, CreateTopicRequest, ErrorCode, Partitioner, Retention, StartAt, Topic, TopicDescription};
 
@@ -127,7 +128,7 @@ async fn confirm_delete(client: &Client, name: &str, output: &Output) -> Result<
     let events: u64 = description
         .partitions
         .iter()
-        .map(|partition| partition.end_offset.unwrap_or(0).saturating_sub(partition.start_offset.unwrap_or(0)))
+        .map(|partition| history::count(partition.start_offset()..partition.end_offset(), &partition.gaps))
         .sum();
     let groups = plural(description.groups.len(), "consumer group");
     eprint!("delete topic {name} with {} and {groups}? [y/N] ", plural(events, "event"));

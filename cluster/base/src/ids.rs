@@ -45,15 +45,15 @@ id!(
     ScheduleId(u32), "h{}"
 );
 id!(
-    /// An idempotent producer. Allocated by the registry from 1; 0 in a batch means "none".
+    /// An idempotent producer. Allocated by the registry; 0 in a batch means "none".
     ProducerId(u64), "p{}"
 );
 id!(
-    /// A running copy of a service. Allocated by the registry from 1, never reused.
+    /// A running copy of a service. Allocated by the registry, never reused.
     InstanceId(u64), "i{}"
 );
 id!(
-    /// The position of an event in its partition, assigned consecutively from 0.
+    /// The position of an event in its partition. Offsets are consecutive within a history; see [`crate::history`].
     Offset(u64), "{}"
 );
 id!(

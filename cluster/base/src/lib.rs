@@ -8,6 +8,7 @@
 //! - [`errors`] builds the errors that every protocol reports.
 //! - [`caller`] is the identity and trace context that travel with a request, and [`connections`] tracks where requests arrive.
 //! - [`hashing`] maps keys to partitions and partitions to shards. Clients compute the same hashes, so they never change.
+//! - [`history`] separates the offsets before a restore, a recovery or the re-creation of a topic from those after it.
 //! - [`filter`] selects events by their attributes.
 //! - [`retention`] decides which events a partition deletes, by age, size, acks or compaction.
 //!
@@ -18,6 +19,7 @@ pub mod connections;
 pub mod errors;
 pub mod filter;
 pub mod hashing;
+pub mod history;
 pub mod ids;
 pub mod retention;
 #[cfg(any(test, feature = "testing"))]

@@ -123,6 +123,7 @@ pub(super) const CLUSTER_LIMITS: &[(&str, u64)] = &[
     ("Shards", registry::SHARDS_MAX as u64),
     ("Replicas of a shard", registry::REPLICATION_MAX as u64),
     ("Topics", registry::TOPICS_MAX as u64),
+    ("Names of deleted topics whose offsets are not reused", registry::DELETED_TOPICS_MAX as u64),
     ("Partitions of a topic", registry::PARTITIONS_MAX as u64),
     ("Partitions of all topics", registry::PARTITIONS_TOTAL_MAX),
     ("Consumer groups", registry::GROUPS_MAX as u64),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use weft_cluster_base::history::GAP_OFFSETS_MIN;
 
 /// Maximum number of tracked counters. At the limit, all samples are discarded.
 const COUNTERS_MAX: usize = 4_096;
@@ -37,8 +38,8 @@ impl Rates {
             *newer = sample;
         }
         let span = now - older.0;
-        // A counter can fall after a change of leader, or when its topic is recreated.
-        let grows = value >= older.1 && (SPAN_MIN..=SPAN_MAX).contains(&span);
+        // A counter can fall after a change of leader, or when its topic is recreated. It jumps at a gap in the offsets.
+        let grows = (0.0..GAP_OFFSETS_MIN as f64).contains(&(value - older.1)) && (SPAN_MIN..=SPAN_MAX).contains(&span);
         grows.then(|| (value - older.1) / span.as_secs_f64())
     }
 }

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::Instant;
-use weft_proto::v1::{Error, Event};
+use weft_cluster_base::history;
+use weft_proto::v1::{Error, Event, OffsetGap};
 
 use crate::table::ROWS_MAX;
 use crate::{Backend, StoredEvent};
@@ -60,21 +61,34 @@ pub(crate) struct PartitionSearch {
     /// When the oldest event that was read was stored.
     reached_ms: i64,
     chunk: u64,
+    gaps: Vec<OffsetGap>,
 }
 
 impl PartitionSearch {
-    pub(crate) fn new(partition: u32, offsets: Range<u64>) -> PartitionSearch {
+    pub(crate) fn new(partition: u32, offsets: Range<u64>, gaps: Vec<OffsetGap>) -> PartitionSearch {
         let remaining = offsets.start.min(offsets.end)..offsets.end;
-        PartitionSearch { partition, began_below: offsets.end, remaining, reached_ms: i64::MAX, chunk: CHUNK_FIRST }
+        PartitionSearch {
+            partition,
+            began_below: offsets.end,
+            remaining,
+            reached_ms: i64::MAX,
+            chunk: CHUNK_FIRST,
+            gaps,
+        }
     }
 
     /// Returns the number of offsets that have been searched.
     pub(crate) fn searched(&self) -> u64 {
-        self.began_below - self.remaining.end
+        history::count(self.remaining.end..self.began_below, &self.gaps)
+    }
+
+    /// Returns the number of offsets that have not been searched.
+    pub(crate) fn unsearched(&self) -> u64 {
+        history::count(self.remaining.clone(), &self.gaps)
     }
 
     fn next_chunk(&self) -> Range<u64> {
-        self.remaining.end.saturating_sub(self.chunk).max(self.remaining.start)..self.remaining.end
+        history::step_back(self.remaining.end, self.chunk, &self.gaps).max(self.remaining.start)..self.remaining.end
     }
 
     /// Moves past the chunk that was read, or shrinks it if it was too large.

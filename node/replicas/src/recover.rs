@@ -7,14 +7,15 @@ use std::io;
 use bytes::Bytes;
 use prost::Message;
 use serde::{Deserialize, Serialize};
-use weft_cluster_base::ids::{Generation, LogPosition, NodeId, RaftGroup, ShardId};
+use weft_cluster_base::history::{HISTORY_LEVEL, next_floor};
+use weft_cluster_base::ids::{Generation, LogPosition, Millis, NodeId, RaftGroup, ShardId};
 use weft_cluster_membership::quorum::{Members, is_quorum};
 use weft_cluster_membership::recovery::{GroupRecovery, Survivor, next_cluster, plan_groups};
 use weft_cluster_registry::registry::{self, State};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{
-    Recover, RegistryCheckpoint, RegistryEntry, RegistryState, ReplicaRecord, ShardRecord, ShardState,
+    Recover, RegistryCheckpoint, RegistryEntry, RegistryState, ReplicaRecord, ShardEntry, ShardRecord, ShardState,
 };
 use weft_raft::offline::{self, LoggedEntry};
 use weft_storage::{RecoveredGroup, Storage};
@@ -38,6 +39,9 @@ pub struct Survey {
     pub damaged: Vec<String>,
     /// Node names from this node's copy of the registry.
     pub names: BTreeMap<NodeId, String>,
+    /// The feature level in this node's copy of the registry. 0 without a copy, and from earlier releases.
+    #[serde(default)]
+    pub level: u32,
 }
 
 /// Surveys a data directory. Also returns its copy of the registry, if any, with the whole log applied.
@@ -89,7 +93,8 @@ pub async fn survey(storage: &Storage, recovered: &[RecoveredGroup]) -> io::Resu
     let names = registry.iter().flat_map(State::nodes).map(|node| (NodeId(node.id), node.name.clone())).collect();
     let node = identity.node;
     let generation = identity.generation;
-    Ok((Survey { cluster, node, generation, survivors, damaged, names }, registry))
+    let level = registry.as_ref().map_or(0, State::level);
+    Ok((Survey { cluster, node, generation, survivors, damaged, names, level }, registry))
 }
 
 fn registry_of(checkpoint: &Bytes) -> io::Result<State> {
@@ -122,6 +127,8 @@ pub struct Plan {
     pub registry: (NodeId, LogPosition),
     /// Whether no group has lost quorum, as far as these nodes can determine.
     pub needless: bool,
+    /// The lowest offset of new events in shards that may have lost some. 0 below feature level 4, where offsets are reused.
+    pub offset_floor: u64,
 }
 
 /// The reason why the surveys do not yield a plan.
@@ -149,12 +156,13 @@ pub enum PlanError {
 #[error("{0}")]
 pub struct PreviewError(String);
 
-/// Computes a plan from the surveys of all surviving nodes. The same surveys give the same plan on every node.
+/// Computes a plan from the surveys of all surviving nodes. The same surveys give the same plan on every node, except
+/// for the offset floor, which follows `now`.
 ///
 /// # Errors
 ///
 /// Fails if the surveys are from different clusters, two are from one node, or none has the registry.
-pub fn plan(surveys: &[Survey]) -> Result<Plan, PlanError> {
+pub fn plan(surveys: &[Survey], now: Millis) -> Result<Plan, PlanError> {
     let nodes: BTreeSet<NodeId> = surveys.iter().map(|survey| survey.node).collect();
     let clusters: BTreeSet<u64> = surveys.iter().map(|survey| survey.cluster).collect();
     if let [one, other, ..] = clusters.iter().collect::<Vec<_>>()[..] {
@@ -178,7 +186,9 @@ pub fn plan(surveys: &[Survey]) -> Result<Plan, PlanError> {
     let needless = is_quorum(&chosen.members.voters, |replica| left.contains(&replica)) && fates.iter().all(whole);
     let starts = surveys.iter().map(|survey| (survey.node, survey.generation));
     let cluster = next_cluster(clusters.into_iter().next().unwrap_or(0), starts);
-    Ok(Plan { cluster, nodes, registry: (*node, chosen.last), fates, needless })
+    let has_floors = surveys.iter().any(|survey| survey.node == *node && survey.level >= HISTORY_LEVEL);
+    let offset_floor = if has_floors { next_floor(0, now) } else { 0 };
+    Ok(Plan { cluster, nodes, registry: (*node, chosen.last), fates, needless, offset_floor })
 }
 
 impl Plan {
@@ -195,11 +205,22 @@ impl Plan {
             registry: self.registry.0.0,
             registry_replica_id: registry.into_keys().next().unwrap_or(0),
             shards: self.fates.iter().filter_map(shard).collect(),
+            offset_floor: self.offset_floor,
         }
     }
 
     fn entry(&self) -> RegistryEntry {
         RegistryEntry { log_time_ms: 0, command: Some(registry::command(Command::Recover(self.command()))) }
+    }
+
+    /// Returns the entries for the log of a group that continues with one replica. A shard gets its floor here and not from the
+    /// registry, so that no event can be stored before it.
+    fn commands(&self, group: RaftGroup) -> Vec<Bytes> {
+        if group == RaftGroup::REGISTRY {
+            return vec![self.entry().encode_to_vec().into()];
+        }
+        let entry = ShardEntry { recovered_offset_floor: self.offset_floor, ..ShardEntry::default() };
+        (self.offset_floor > 0).then(|| entry.encode_to_vec().into()).into_iter().collect()
     }
 
     /// Returns the registry's state after the recovery.
@@ -235,8 +256,7 @@ impl Plan {
             let Some(log) = storage.log(group) else { continue };
             match self.fates.get(&group) {
                 Some(GroupRecovery::Alone(replica, _)) if *replica == survivor.replica => {
-                    let entry = (group == RaftGroup::REGISTRY).then(|| self.entry().encode_to_vec().into());
-                    offline::force_single_voter(&log, here.node, entry.into_iter().collect()).await?;
+                    offline::force_single_voter(&log, here.node, self.commands(group)).await?;
                 }
                 Some(fate) if fate.keeps(survivor.replica) => {}
                 _ => storage.delete_group(group).await?,

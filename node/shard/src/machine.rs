@@ -77,15 +77,24 @@ impl Machine {
             let partition = stored.partition;
             let base = stored.base_offset;
             let end = base.0 + u64::from(stored.count);
-            let append = if stored.begins_segment { Segments::append_to_new_segment } else { Segments::append };
-            append(&self.replica.segments, partition, base, stored.header.clone(), stored.body.clone())?;
+            let segments = &self.replica.segments;
+            let header = stored.header.clone();
+            let body = stored.body.clone();
+            match (stored.follows_gap, stored.begins_segment) {
+                (true, begins) => segments.append_sparse(partition, base, (header, body), begins)?,
+                (false, true) => segments.append_to_new_segment(partition, base, header, body)?,
+                (false, false) => segments.append(partition, base, header, body)?,
+            }
             if self.replica.has_readers(partition) {
                 let header = stored.header.clone();
                 let body = stored.body.clone();
                 self.replica.shared.cache.push(partition, base.0, end, header, body);
             }
             let before = self.ends.insert(partition, Offset(end));
-            assert!(before.is_none_or(|end| end == base), "a partition's batches must be consecutive");
+            assert!(
+                stored.follows_gap || before.is_none_or(|end| end == base),
+                "a partition's batches must be consecutive"
+            );
         }
         for trimmed in &outcome.trimmed {
             self.replica.segments.trim(trimmed.partition, trimmed.start)?;
@@ -339,8 +348,9 @@ pub(super) fn stat(replica: &ShardReplica, id: PartitionId) -> Option<PartitionS
     Some(PartitionStat {
         topic: id.topic.0,
         partition: id.index,
-        start_offset: partition.start().0,
+        start_offset: partition.first_offset().0,
         end_offset: partition.end().0,
+        gaps: partition.gaps(),
         bytes,
         epoch: 0,
         groups: partition.groups().map(group).collect(),

@@ -29,6 +29,7 @@ impl ShardManager {
                 partition: id.index,
                 epoch,
                 end_offset: partition.end().0,
+                gaps: partition.gaps(),
                 groups: groups.collect(),
                 ..PartitionStat::default()
             })

@@ -64,7 +64,7 @@ fn add_topic(entry: &mut ShardEntry, registry: &registry::State, shard: ShardId,
     let ours: Vec<PartitionId> = registry.partitions_of_topic(shard, id).collect();
     for partition in &ours {
         let known = state.partition(*partition);
-        let TopicRecord { event_bytes_max, dedup_window_ms, retention, .. } = *record;
+        let TopicRecord { event_bytes_max, dedup_window_ms, retention, offset_floor, .. } = *record;
         let differs = |known: &Partition| {
             event_bytes_max != 0 && known.event_bytes_max() != event_bytes_max
                 || known.dedup_window_ms() != dedup_window_ms
@@ -72,7 +72,7 @@ fn add_topic(entry: &mut ShardEntry, registry: &registry::State, shard: ShardId,
         };
         if known.is_none_or(differs) {
             let partition = partition.index;
-            let put = PutPartition { topic, partition, event_bytes_max, dedup_window_ms, retention };
+            let put = PutPartition { topic, partition, event_bytes_max, dedup_window_ms, retention, offset_floor };
             entry.put_partitions.push(put);
         }
     }

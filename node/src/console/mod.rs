@@ -23,6 +23,7 @@ use weft_broker::forward::Forwarder;
 use weft_broker::sessions::SessionManager;
 use weft_broker::sessions::polled::{QualifiedName, SubscriptionOpener};
 use weft_cluster_base::caller::{Caller, Credential};
+use weft_cluster_base::history;
 use weft_cluster_registry::operate;
 use weft_cluster_registry::registry::names::{ALL_NAMESPACES, namespace_or_default};
 use weft_cluster_routing::ownership;
@@ -159,7 +160,7 @@ impl Backend for ConsoleBackend {
             for stat in self.topics.totals(&self.caller, topics).await {
                 let of_topic = totals.entry(stat.topic).or_default();
                 of_topic.stored += stat.end_offset;
-                of_topic.events += stat.end_offset.saturating_sub(stat.start_offset);
+                of_topic.events += history::count(stat.start_offset..stat.end_offset, &stat.gaps);
                 of_topic.bytes += stat.bytes;
                 *responses.entry(stat.topic).or_default() += 1;
             }

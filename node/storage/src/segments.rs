@@ -70,11 +70,17 @@ enum Gaps {
 }
 
 impl Segments {
-    /// Appends a batch from a backup, in a new segment if `begins`. Unlike with `append`, compaction may have left a gap before it.
+    /// Appends a batch, in a new segment if `begins`. Unlike with `append`, a gap may precede it.
     ///
     /// # Errors
     /// `InvalidData` if header, body and `base` do not match, or if `base` is below the partition's end.
-    pub fn restore(&self, partition: PartitionId, base: Offset, batch: (Bytes, Bytes), begins: bool) -> io::Result<()> {
+    pub fn append_sparse(
+        &self,
+        partition: PartitionId,
+        base: Offset,
+        batch: (Bytes, Bytes),
+        begins: bool,
+    ) -> io::Result<()> {
         self.files()?.store(partition, base, batch, begins, Gaps::Allowed)
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use tokio::time::Instant;
+use weft_cluster_base::history::GAP_OFFSETS_MIN;
 use weft_sdk::TopicDescription;
 
 use super::node_calls::NodeCalls;
@@ -34,14 +35,14 @@ pub(super) struct Counts {
 }
 
 impl Counts {
-    /// Returns a topic's events per second since `before`, or `None` if either sample lacks the topic or no time has
-    /// passed.
+    /// Returns a topic's events per second since `before`, or `None` if either sample lacks the topic, no time has
+    /// passed, or the offsets have skipped a gap.
     pub(super) fn events_per_s(&self, before: &Counts, topic: &str) -> Option<f64> {
         let now = self.topics.get(topic)?;
         let then = before.topics.get(topic)?;
-        let more = now.events.saturating_sub(then.events) as f64;
+        let more = now.events.saturating_sub(then.events);
         let seconds = self.at.saturating_duration_since(before.at).as_secs_f64();
-        (seconds > 0.0).then(|| more / seconds)
+        (seconds > 0.0 && more < GAP_OFFSETS_MIN).then(|| more as f64 / seconds)
     }
 }
 

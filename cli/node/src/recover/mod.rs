@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use weft_cli_base::args::Recover;
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::{Output, plural};
-use weft_cluster_base::ids::{NodeId, PartitionId, RaftGroup, ShardId};
+use weft_cluster_base::ids::{Millis, NodeId, PartitionId, RaftGroup, ShardId};
 use weft_cluster_membership::recovery::GroupRecovery;
 use weft_cluster_registry::registry::State;
 use weft_host::disk::OsDisk;
@@ -78,9 +78,9 @@ async fn recover_copy(draft: &Path, command: &Recover, output: &mut Output) -> R
         scrub_bytes_per_second: ByteSize::b(0),
         ..StorageConfig::default()
     };
-    let (storage, recovered) = Storage::open(host, draft.to_owned(), config, &tasks).await?;
+    let (storage, recovered) = Storage::open(host.clone(), draft.to_owned(), config, &tasks).await?;
     let (local, registry) = survey(&storage, &recovered).await?;
-    let outcome = plan_and_apply(&storage, &local, registry.as_ref(), command, output).await;
+    let outcome = plan_and_apply(&storage, &local, registry.as_ref(), host.wall(), command, output).await;
     storage.close().await;
     tasks.stop(STOP_TIMEOUT).await;
     outcome
@@ -90,6 +90,7 @@ async fn plan_and_apply(
     storage: &Storage,
     local: &Survey,
     registry: Option<&State>,
+    now: Millis,
     command: &Recover,
     output: &mut Output,
 ) -> Result<bool, Failure> {
@@ -103,7 +104,7 @@ async fn plan_and_apply(
         return Ok(false);
     }
     let surveys = load_surveys(local, command)?;
-    let plan = plan(&surveys).map_err(|error| Failure::failed(error.to_string()))?;
+    let plan = plan(&surveys, now).map_err(|error| Failure::failed(error.to_string()))?;
     // Only the node whose registry replica survives can list the partitions of the lost shards.
     let registry = registry.filter(|_| plan.registry.0 == local.node);
     let after =
@@ -216,6 +217,10 @@ fn print_plan(
             "{:<12} run `weft recover` on {registry_of} to list shards without a surviving replica",
             "lost"
         ))?,
+    }
+    if plan.offset_floor == 0 {
+        let remedy = "below feature level 4, the offsets of lost events are assigned again; restart all clients";
+        output.line(format_args!("{:<12} {remedy}", "warning"))?;
     }
     for what in damaged {
         output.line(format_args!("{:<12} {what}", "corrupt"))?;

@@ -34,6 +34,9 @@ impl<'a> EventAddress<'a> {
         if offset >= end {
             return vec![format!("there is no event {name} yet: the next offset is {end}")];
         }
+        if held.is_some_and(|held| held.gaps.iter().any(|gap| (gap.start..gap.end).contains(&offset))) {
+            return vec![format!("there is no event {name}: its offset was skipped after a restore or a recovery")];
+        }
         let there = match offset < start {
             true => format!("{name} was deleted: the first retained offset is {start}"),
             false => format!("{name} is stored"),

@@ -45,6 +45,7 @@
 
 mod consumers;
 mod dispatcher;
+mod epochs;
 mod ranges;
 mod timers;
 mod window;
@@ -55,6 +56,7 @@ use std::time::{Duration, Instant};
 use weft_cluster_base::ids::Epoch;
 
 pub use dispatcher::Dispatcher;
+pub use epochs::ClientEpochs;
 pub use weft_cluster_registry::group_config::{ASIDE_EVENTS_MAX, Config, LOOKAHEAD_EVENTS_MAX};
 
 use crate::shard::Cursor;

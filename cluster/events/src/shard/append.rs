@@ -95,7 +95,7 @@ impl State {
             let message = format!("an event of {bytes} bytes, the topic allows {max}");
             return Err(Refusal::over(ErrorCode::TooLarge, "event_bytes_max", u64::from(max), message));
         }
-        if partition.end().0.checked_add(u64::from(batch.count())).is_none_or(|end| end == u64::MAX) {
+        if partition.next_offset().0.checked_add(u64::from(batch.count())).is_none_or(|end| end == u64::MAX) {
             return Err(Refusal::new(ErrorCode::FailedPrecondition, format!("partition {id} has no offsets left")));
         }
         Ok(())
@@ -108,7 +108,7 @@ impl State {
     fn try_append(&mut self, at: LogPosition, append: &CheckedAppend) -> Result<AppendResult, Refusal> {
         let id = append.partition;
         let partition = self.partitions.get(&id).ok_or_else(|| Refusal::unknown_partition(id))?;
-        let end = partition.end();
+        let next_offset = partition.next_offset();
         let epoch = Epoch(at.term);
         if let Some((producer, span)) = append.span()
             && let Some(original) = partition.producers.find(producer, span, append.accepted, append.sequencing)?
@@ -167,7 +167,7 @@ impl State {
         if let Some(groups) = &awaited {
             self.awaited.ensure_capacity(log_time, batch.count(), groups.len())?;
         }
-        self.use_sequences(append, end, epoch, None);
+        self.use_sequences(append, next_offset, epoch, None);
         let stored = self.store(at, id, batch).expect("`admit` accepted the batch");
         if let Some(key) = key {
             self.seen.remember_stored(id, key, stored.base_offset, stored.epoch, log_time);
@@ -209,18 +209,19 @@ impl State {
         let log_time = self.log_time;
         let count = batch.count();
         let partition = self.partitions.get_mut(&id)?;
-        let base_offset = partition.end();
+        let base_offset = partition.next_offset();
         base_offset.0.checked_add(u64::from(count)).filter(|end| *end < u64::MAX)?;
         let bytes = u64::from(batch.header().len);
         let retention = *partition.retention();
         let begins_segment = partition.filling.add(&retention, log_time, bytes);
         let was_limited = partition.is_subject_to_retention();
+        let follows_gap = partition.skip_to_floor();
         partition.extend(count);
         assert_eq!(partition.end().0, base_offset.0 + u64::from(count), "offsets are dense");
         if partition.is_subject_to_retention() && !was_limited {
             self.update_retention_index(id);
         }
-        Some(StoredBatch { begins_segment, ..stored(at, id, base_offset, log_time, batch) })
+        Some(StoredBatch { begins_segment, follows_gap, ..stored(at, id, base_offset, log_time, batch) })
     }
 
     /// Holds a batch until it is due. For its producer, and for the ID that `key` stands for, it counts as stored.
@@ -276,7 +277,7 @@ pub(super) fn stored(
     let count = batch.count();
     let epoch = Epoch(at.term);
     let body = batch.body();
-    StoredBatch { partition: id, base_offset, count, epoch, begins_segment: false, header, body }
+    StoredBatch { partition: id, base_offset, count, epoch, begins_segment: false, follows_gap: false, header, body }
 }
 
 fn stamp(id: PartitionId, at: LogPosition, base_offset: Offset, log_time: Millis) -> Stamp {

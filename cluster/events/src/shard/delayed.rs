@@ -165,6 +165,18 @@ impl DelayedEvents {
         (first, PartitionId { topic: BUCKETS, index: bucket.index })
     }
 
+    /// Makes `first` the lowest number of a new ticket.
+    pub(super) fn skip_tickets_below(&mut self, first: u64) {
+        if first <= self.next_ticket {
+            return;
+        }
+        self.next_ticket = first;
+        // Tickets are offsets in a bucket, which cannot have gaps.
+        if let Some(mut newest) = self.buckets.last_entry() {
+            newest.get_mut().bytes = BUCKET_BYTES;
+        }
+    }
+
     /// Whether the tickets of a command are distinct, and all wait for `partition`.
     pub(super) fn may_fire(&self, fire: &Fire, partition: PartitionId) -> bool {
         let waits = |ticket: &u64| self.waiting.get(ticket).is_some_and(|waiting| waiting.partition == partition);

@@ -44,6 +44,7 @@ mod append;
 mod awaited;
 mod cursor;
 mod delayed;
+mod gaps;
 mod outbox;
 mod outcome;
 pub mod parked;
@@ -58,6 +59,7 @@ mod snapshot;
 mod timed;
 mod trim;
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_cluster_base::ids::{Epoch, GroupId, LogPosition, Millis, PartitionId, TopicId};
@@ -132,6 +134,9 @@ impl State {
         let timed = entry.timed.map(timed::check).transpose()?;
         self.advance(at);
         self.log_time = self.log_time.max(Millis(entry.log_time_ms));
+        if entry.recovered_offset_floor > 0 {
+            self.begin_recovered_history(entry.recovered_offset_floor);
+        }
         for put in entry.put_partitions {
             self.put_partition(&put, out);
         }
@@ -268,10 +273,12 @@ impl State {
         if self.dropped_topics.contains(&id.topic) {
             return;
         }
-        let partition = self.partitions.entry(id).or_insert_with(|| {
+        if let Entry::Vacant(new) = self.partitions.entry(id) {
+            new.insert(Box::default());
             out.created.push(id);
-            Box::default()
-        });
+            self.begin_history(id, put.offset_floor);
+        }
+        let partition = self.partition_mut(id);
         partition.set_event_bytes_max(put.event_bytes_max);
         partition.dedup_window_ms = put.dedup_window_ms;
         partition.retention = partition::boxed(put.retention);

@@ -17,7 +17,7 @@ pub const OUTBOX_RECORDS_MAX: usize = 100_000;
 /// The records that each group may have in a full outbox.
 const GROUP_RESERVE: usize = 256;
 
-/// The first producer ID that is reserved for shards. The registry assigns the lower ones, from 1.
+/// The first producer ID that is reserved for shards. The registry assigns lower ones.
 const SHARD_PRODUCERS: u64 = 1 << 63;
 
 /// The records of a shard, by id.
@@ -26,6 +26,9 @@ pub struct Outbox {
     next_id: u64,
     records: BTreeMap<u64, OutboxRecord>,
     targets: BTreeMap<PartitionId, Target>,
+    /// The producer epoch of a new target. It is above the epochs that the shard may have used in a lost history, under which
+    /// the target would take new records for duplicates.
+    first_epoch: u32,
 }
 
 /// The shard's producer session at a destination partition.
@@ -65,9 +68,9 @@ impl Outbox {
     /// meanwhile.
     pub(super) fn route(&mut self, route: &OutboxRoute) {
         let id = PartitionId { topic: TopicId(route.topic), index: route.partition };
-        let target = self.targets.entry(id).or_default();
+        let target = self.targets.entry(id).or_insert(Target { epoch: self.first_epoch, next_sequence: 0 });
         if route.restart {
-            *target = Target { epoch: target.epoch + 1, next_sequence: 0 };
+            *target = Target { epoch: target.epoch.saturating_add(1), next_sequence: 0 };
         }
         for record in &route.ids {
             if let Some(record) = self.records.get_mut(record) {
@@ -76,6 +79,17 @@ impl Outbox {
                 record.place = Some(OutboxPlace { topic: id.topic.0, partition: id.index, epoch, sequence });
                 target.next_sequence += 1;
             }
+        }
+    }
+
+    pub(super) fn raise_first_epoch(&mut self, epoch: u32) {
+        self.first_epoch = self.first_epoch.max(epoch);
+    }
+
+    /// Begins a new session at every target, because their sequence numbers may be outdated.
+    pub(super) fn restart_targets(&mut self) {
+        for target in self.targets.values_mut() {
+            *target = Target { epoch: target.epoch.saturating_add(1).max(self.first_epoch), next_sequence: 0 };
         }
     }
 
@@ -102,6 +116,7 @@ impl Outbox {
             next_id: self.next_id,
             records: self.records.values().cloned().collect(),
             targets: self.targets.iter().map(target).collect(),
+            first_epoch: self.first_epoch,
         }
     }
 
@@ -114,6 +129,7 @@ impl Outbox {
             next_id: state.next_id,
             records: state.records.into_iter().map(|record| (record.id, record)).collect(),
             targets: state.targets.into_iter().map(target).collect(),
+            first_epoch: state.first_epoch,
         }
     }
 }

@@ -95,6 +95,8 @@ pub struct StoredBatch {
     pub epoch: Epoch,
     /// Whether the batch starts a new segment, however small the current one is.
     pub begins_segment: bool,
+    /// Whether the batch starts above the end of the previous one.
+    pub follows_gap: bool,
     /// The stamped header: with `body`, the batch as segments hold it.
     pub header: Bytes,
     /// Envelope table and records, as packed.

@@ -6,10 +6,11 @@ use weft_cluster_base::ids::{GroupId, Millis, Offset};
 use weft_cluster_base::retention::SegmentFill;
 use weft_cluster_registry::registry::stored_group_settings;
 use weft_proto::internal::v1::{AckCommand, PutGroup, Range};
-use weft_proto::v1::{ErrorCode, GroupSettings, Retention, StartAt};
+use weft_proto::v1::{ErrorCode, GroupSettings, OffsetGap, Retention, StartAt};
 
 use super::Refusal;
 use super::cursor::{CURSOR_RANGES_MAX, Cursor};
+use super::gaps::cursor_at;
 use super::producers::Producers;
 use crate::delivery::{ASIDE_EVENTS_MAX, LOOKAHEAD_EVENTS_MAX, REDELIVERED_MAX};
 
@@ -21,6 +22,10 @@ pub const EVENT_BYTES_MAX_DEFAULT: u32 = 1 << 20;
 pub struct Partition {
     pub(super) start: Offset,
     pub(super) end: Offset,
+    /// If not 0, a gap precedes the next event, and ends at this offset or later.
+    pub(super) offset_floor: u64,
+    /// The gaps in `start..end`, in order. None is empty.
+    pub(super) gaps: Vec<OffsetGap>,
     pub(super) event_bytes_max: u32,
     /// How long event IDs are remembered. 0 disables deduplication.
     pub(super) dedup_window_ms: u32,
@@ -102,6 +107,8 @@ impl Default for Partition {
         Partition {
             start: Offset(0),
             end: Offset(0),
+            offset_floor: 0,
+            gaps: Vec::new(),
             event_bytes_max: EVENT_BYTES_MAX_DEFAULT,
             dedup_window_ms: 0,
             retention: None,
@@ -119,7 +126,7 @@ impl Partition {
         self.start
     }
 
-    /// The next offset to be assigned.
+    /// The offset after the last event.
     pub fn end(&self) -> Offset {
         self.end
     }
@@ -149,7 +156,7 @@ impl Partition {
 
     /// Returns the offset from which the log has no gaps.
     pub fn contiguous_from(&self) -> Offset {
-        self.start.max(self.compaction.below)
+        self.start.max(self.compaction.below).max(Offset(self.gaps.last().map_or(0, |gap| gap.end)))
     }
 
     /// Returns the offset below which all groups have finished, or `None` if there is no group.
@@ -197,7 +204,7 @@ impl Partition {
     pub(super) fn put_group(&mut self, put: &PutGroup) {
         let now = put.start == StartAt::Now as u32;
         let start = if now { self.end } else { self.start };
-        let new = || Group { cursor: Cursor::at(start.0), ..Group::default() };
+        let new = || Group { cursor: cursor_at(start.0, &self.gaps), ..Group::default() };
         let group = self.groups.entry(GroupId(put.group)).or_insert_with(new);
         group.settings = stored_group_settings(put.settings.clone(), put.ack_deadline_ms);
     }
@@ -213,6 +220,7 @@ impl Partition {
         let before = self.groups.values().map(|group| group.missed).sum::<u64>();
         self.groups.values_mut().for_each(|group| group.trim(start));
         self.start = start;
+        self.gaps.retain(|gap| gap.end > start.0);
         if start == self.end {
             self.filling = SegmentFill::default();
         }
@@ -273,7 +281,7 @@ impl Partition {
             }
         }
         if let Some(offset) = command.seek {
-            state.cursor = Cursor::at(offset.clamp(self.start.0, self.end.0));
+            state.cursor = cursor_at(offset.clamp(self.start.0, self.end.0), &self.gaps);
             state.failed.clear();
         }
         Ok(())

@@ -5,17 +5,18 @@
 
 use bytes::Bytes;
 use weft_batch::{Batch, Header};
+use weft_cluster_base::history::GAP_OFFSETS_MIN;
 use weft_cluster_base::ids::{Epoch, LogPosition, Millis, Offset, PartitionId, TopicId};
 use weft_proto::internal::v1::{RestoreCommand, RestoreState, ScheduleProgress};
-use weft_proto::v1::{ErrorCode, RestoreChunk, RestoreProgress, Retention};
+use weft_proto::v1::{ErrorCode, OffsetGap, RestoreChunk, RestoreProgress, Retention};
 
 use super::append::{read, stored};
 use super::outbox::is_shard;
 use super::{ApplyError, Refusal, State, StoredBatch, seen};
 use crate::delivery::REDRIVE_OFFSETS_FROM;
 
-/// The highest offset that a restore may reach. New events then cannot reach the offsets of redrives.
-const OFFSET_MAX: u64 = REDRIVE_OFFSETS_FROM / 2;
+/// The highest offset that a restore or an offset floor may reach. New events then cannot reach the offsets of redrives.
+pub(super) const OFFSET_MAX: u64 = REDRIVE_OFFSETS_FROM / 2;
 
 /// The effect of one restore command.
 #[derive(Clone, Debug, PartialEq)]
@@ -39,6 +40,8 @@ pub(super) struct CheckedRestore {
     batches: Vec<Batch>,
     delayed: Vec<Batch>,
     schedule: Option<ScheduleProgress>,
+    /// 0 below feature level 4.
+    offset_floor: u64,
 }
 
 pub(super) fn check_all(commands: Vec<RestoreCommand>) -> Result<Vec<CheckedRestore>, ApplyError> {
@@ -54,7 +57,14 @@ pub(super) fn check_all(commands: Vec<RestoreCommand>) -> Result<Vec<CheckedRest
         };
         let batches = parse(&chunk.batches)?;
         let delayed = parse(&chunk.delayed)?;
-        Ok(CheckedRestore { partition, chunk, batches, delayed, schedule: command.schedule })
+        Ok(CheckedRestore {
+            partition,
+            chunk,
+            batches,
+            delayed,
+            schedule: command.schedule,
+            offset_floor: command.offset_floor,
+        })
     };
     commands.into_iter().enumerate().map(check).collect()
 }
@@ -80,11 +90,14 @@ impl State {
         self.check_restored(id, start, batches)?;
         self.check_restored_delayed(id, before.delayed, delayed)?;
 
+        if partition.end == Offset(0) {
+            self.begin_history(id, command.offset_floor);
+        }
         let mut state = RestoreState { end_offset: start, ..before };
         if start > before.end_offset {
             self.start_at(id, Offset(start));
         }
-        let stored = batches.iter().map(|batch| self.store_restored(at, id, batch, chunk, &mut state)).collect();
+        let stored = batches.iter().map(|batch| self.store_restored(at, id, batch, command, &mut state)).collect();
         let delayed = delayed.iter().map(|batch| self.delay_restored(at, id, batch, &mut state)).collect();
         if let Some(schedule) = &command.schedule {
             self.schedules.restore(id, schedule, self.log_time);
@@ -139,9 +152,10 @@ impl State {
         at: LogPosition,
         id: PartitionId,
         batch: &Batch,
-        chunk: &RestoreChunk,
+        command: &CheckedRestore,
         state: &mut RestoreState,
     ) -> StoredBatch {
+        let chunk = &command.chunk;
         let original = batch.header();
         let base_offset = Offset(original.base_offset);
         let epoch = Epoch(original.term);
@@ -161,7 +175,10 @@ impl State {
         }
 
         let partition = self.partition_mut(id);
-        if base_offset > partition.end {
+        let follows_gap = base_offset > partition.end;
+        if command.offset_floor > 0 && base_offset.0 - partition.end.0 >= GAP_OFFSETS_MIN {
+            partition.add_gap(OffsetGap { start: partition.end.0, end: base_offset.0 });
+        } else if follows_gap {
             // Readers accept gaps only below this offset.
             partition.compaction.below = Offset(state.end_offset);
         }
@@ -186,6 +203,7 @@ impl State {
             count: batch.count(),
             epoch,
             begins_segment,
+            follows_gap,
             header,
             body: batch.body(),
         }

@@ -104,6 +104,8 @@ fn partition_to_proto(id: PartitionId, partition: &Partition, restore: Option<&R
         partition: id.index,
         start_offset: partition.start.0,
         end_offset: partition.end.0,
+        offset_floor: partition.offset_floor,
+        gaps: partition.gaps.clone(),
         event_bytes_max: partition.event_bytes_max,
         dedup_window_ms: partition.dedup_window_ms,
         retention: partition.retention.as_deref().copied(),
@@ -139,6 +141,9 @@ fn partition_from_proto(state: PartitionState) -> Result<Partition, &'static str
     if state.start_offset > state.end_offset || state.end_offset == u64::MAX {
         return Err("offsets");
     }
+    if state.gaps.iter().any(|gap| gap.start >= gap.end || gap.end > state.end_offset) {
+        return Err("a gap");
+    }
     let mut producers = Producers::default();
     for producer in state.producers {
         let (id, session) = session_from_proto(producer)?;
@@ -155,6 +160,8 @@ fn partition_from_proto(state: PartitionState) -> Result<Partition, &'static str
     Ok(Partition {
         start: Offset(state.start_offset),
         end: Offset(state.end_offset),
+        offset_floor: state.offset_floor,
+        gaps: state.gaps,
         event_bytes_max: state.event_bytes_max,
         dedup_window_ms: state.dedup_window_ms,
         retention: boxed(state.retention),

@@ -17,6 +17,7 @@ use weft_proto::v1::{Event, GroupSettings, StartAt};
 use super::*;
 
 mod delayed_ids;
+mod gaps;
 mod producer_expiry;
 mod producers;
 mod redrive;

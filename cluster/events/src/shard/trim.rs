@@ -1,5 +1,6 @@
 //! Retention: applies the start offset and the compaction boundary that the leader has proposed.
 
+use weft_cluster_base::history;
 use weft_cluster_base::ids::{GroupId, Offset, PartitionId, TopicId};
 use weft_cluster_base::retention::compaction::tombstones_expired;
 use weft_cluster_base::retention::{RetentionInput, Segment};
@@ -48,7 +49,7 @@ impl State {
         if start <= partition.start() || start > partition.end() || is_needed || !partition.allows_trim(start) {
             return;
         }
-        let events = start.0 - partition.start().0;
+        let events = history::count(partition.start().0..start.0, &partition.gaps);
         let missed = partition.trim(start);
         let groups: Vec<GroupId> = partition.groups().map(|(group, _)| group).collect();
         for group in groups {

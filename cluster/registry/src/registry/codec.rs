@@ -6,6 +6,7 @@ use imbl::OrdMap;
 use weft_cluster_base::ids::{GroupId, InstanceId, LogPosition, Millis, NodeId, ScheduleId, ShardId, TopicId};
 use weft_proto::internal::v1::{LogId, RegistryState};
 
+use super::history::History;
 use super::limits::{PARTITIONS_MAX, SHARDS_MAX};
 use super::{State, names};
 
@@ -41,6 +42,7 @@ impl State {
             slot_epoch: self.slot_epoch,
             schedules: records(&self.schedules),
             next_schedule_id: self.next_schedule_id,
+            history: self.history.to_proto(),
             observers: records(&self.observers),
             schemas: records(&self.schemas),
             roles: records(&self.roles),
@@ -78,6 +80,7 @@ impl State {
             // Older versions do not write this field.
             next_instance_id: state.next_instance_id.max(1),
             next_schedule_id: state.next_schedule_id,
+            history: History::from_proto(state.history.unwrap_or_default()),
             slot_epoch: state.slot_epoch,
             shards_version: state.shards_version,
             log_time: Millis(state.log_time_ms),

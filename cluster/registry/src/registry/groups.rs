@@ -133,11 +133,6 @@ impl State {
         Ok(Outcome::Producer(record))
     }
 
-    fn allocate_producer_id(&mut self) -> u64 {
-        self.next_producer_id += 1;
-        self.next_producer_id - 1
-    }
-
     /// Stores a group, and returns its record as stored.
     pub(super) fn put_group(&mut self, mut group: GroupRecord) -> GroupRecord {
         migrate_group(&mut group);

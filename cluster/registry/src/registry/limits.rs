@@ -18,6 +18,9 @@ pub const SLOTS_MAX: u32 = 4_096;
 pub const CATCH_UP_MAX: u32 = 1_000;
 /// Topics of a cluster, over all namespaces.
 pub const TOPICS_MAX: usize = 100_000;
+/// Names of deleted topics that are remembered, so that a new topic of that name does not reuse their offsets. The oldest
+/// is evicted.
+pub const DELETED_TOPICS_MAX: usize = 10_000;
 /// Partitions of one topic.
 pub const PARTITIONS_MAX: u32 = 1_024;
 /// Default number of partitions of a topic.
@@ -28,6 +31,8 @@ pub const PARTITIONS_TOTAL_MAX: u64 = 1_000_000;
 pub const EVENT_BYTES_MAX: u32 = 8 << 20;
 /// Default `event_bytes_max` of a topic: 1 MiB.
 pub const EVENT_BYTES_DEFAULT: u32 = 1 << 20;
+/// The lowest `event_bytes_max` of a topic that stores files: 64 KiB.
+pub const FILE_EVENT_BYTES_MIN: u32 = 64 << 10;
 /// The longest deduplication window of a topic: one day, in milliseconds.
 pub const DEDUP_WINDOW_MS_MAX: u32 = 24 * 3_600_000;
 /// Groups of one topic.

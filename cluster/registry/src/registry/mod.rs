@@ -20,8 +20,10 @@ mod access;
 mod apply;
 mod codec;
 mod drain;
+mod features;
 mod groups;
 mod handlers;
+mod history;
 mod kafka_brokers;
 mod level;
 pub mod limits;
@@ -55,6 +57,7 @@ use weft_proto::v1::Role;
 
 pub use access::{ADMIN, check_principal};
 pub use codec::StateError;
+pub use features::{FEATURE_RULES_LEVEL, TopicFeature};
 pub use groups::dead_letter_topic;
 pub use handlers::{HANDLE, HANDLE_BATCH, HandlerError, check_handler};
 pub use level::{BACKUPS, COMPRESSION, DECLARED_SERVICES, EXTENDED_EVENTS, IDS, KAFKA, THRIFT_CLIENT_INFO, command};
@@ -115,6 +118,7 @@ pub struct State {
     // By node name.
     kafka_brokers: OrdMap<String, Arc<KafkaBrokerRecord>>,
     recent_outcomes: recent_outcomes::RecentOutcomes,
+    history: history::History,
     // Derived from the tables above, and rebuilt with them.
     node_names: OrdMap<String, NodeId>,
     topic_names: OrdMap<String, OrdMap<String, TopicId>>,

@@ -11,7 +11,7 @@ use super::apply::{CommandResult, DONE, invalid};
 
 /// The surviving registry may lack its newest entries. IDs that those entries assigned must not be reused, because
 /// shards may still hold their data.
-const IDS_SKIPPED: u32 = 1 << 20;
+pub(super) const IDS_SKIPPED: u32 = 1 << 20;
 /// Replica IDs are assigned sequentially, so no real cluster reaches this value.
 const REPLICA_ID_MAX: u64 = 1 << 62;
 
@@ -52,6 +52,9 @@ impl State {
         self.next_group_id = self.next_group_id.saturating_add(IDS_SKIPPED);
         self.next_producer_id += u64::from(IDS_SKIPPED) << 16;
         self.next_instance_id += u64::from(IDS_SKIPPED);
+        if command.offset_floor > 0 {
+            self.begin_recovered_history(command.offset_floor);
+        }
         self.shards_version += 1;
         self.cluster_id = command.cluster_id;
         DONE

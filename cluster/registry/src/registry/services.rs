@@ -189,10 +189,7 @@ impl State {
             None if known.is_none() && self.services_total >= SERVICES_MAX => {
                 return Err(full("services", SERVICES_MAX));
             }
-            None => {
-                instance.id = self.next_instance_id;
-                self.next_instance_id += 1;
-            }
+            None => instance.id = self.allocate_instance_id(),
         }
         let mut record = known.map_or_else(
             || ServiceRecord { namespace: namespace.clone(), name: name.clone(), ..Default::default() },

@@ -2,9 +2,11 @@
 
 mod access;
 mod answered;
+mod features;
 mod formats;
 mod grow;
 mod handlers;
+mod history;
 mod kafka;
 mod release_1;
 mod schedules;

@@ -9,15 +9,13 @@ use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{GroupId, PartitionId, TopicId};
 use weft_cluster_base::{hashing, retention};
 use weft_proto::internal::v1::registry_outcome::Outcome;
-use weft_proto::internal::v1::{ConfigureTopic, CreateTopic, DeleteTopic, TopicRecord};
+use weft_proto::internal::v1::{ConfigureTopic, CreateTopic, DeleteTopic, MarkTopic, TopicRecord};
 use weft_proto::v1::{ErrorCode, Partitioner};
 
 use super::apply::{CommandResult, DONE, full, invalid};
 use super::limits::{PARTITIONS_TOTAL_MAX, POOL_DEFAULT, TOPICS_MAX};
 use super::{State, names};
 
-/// The highest ID that a restored topic may take, so that a restore cannot use up the IDs.
-const RESTORED_ID_MAX: u32 = u32::MAX / 2;
 /// The number of former IDs that a topic keeps.
 const FORMER_IDS_MAX: usize = 16;
 
@@ -71,10 +69,8 @@ impl State {
         if self.partitions_total + u64::from(command.partitions) > PARTITIONS_TOTAL_MAX {
             return Err(full("partitions", PARTITIONS_TOTAL_MAX));
         }
-        // File IDs start with the topic's ID, so a restored topic takes its former one if that was never assigned here.
-        let unused = command.former_ids.first().filter(|id| (self.next_topic_id..=RESTORED_ID_MAX).contains(id));
-        let id = unused.copied().unwrap_or(self.next_topic_id);
-        self.next_topic_id = id.checked_add(1).ok_or_else(|| full("topic ids", u32::MAX))?;
+        let id = self.allocate_topic_id(command.former_ids.first().copied())?;
+        let offset_floor = self.floor_of_new_topic(namespace, command);
         let record = TopicRecord {
             id,
             namespace: namespace.into(),
@@ -87,6 +83,8 @@ impl State {
             retention: retention::changed(None, command.retention),
             former_ids: command.former_ids.iter().copied().filter(|it| *it != id).take(FORMER_IDS_MAX).collect(),
             partitioner: command.partitioner,
+            offset_floor,
+            holds_files: false,
         };
         self.put_topic(record.clone());
         Ok(Outcome::Topic(record))
@@ -113,6 +111,19 @@ impl State {
         Ok(Outcome::Topic(record))
     }
 
+    pub(super) fn mark_topic(&mut self, command: &MarkTopic) -> CommandResult {
+        let id = TopicId(command.topic);
+        let Some(mut record) = self.topic_by_id(id).cloned() else {
+            return Err(error(ErrorCode::UnknownTopic, format!("there is no topic with ID {id}")));
+        };
+        record.holds_files |= command.holds_files;
+        if command.restored && record.offset_floor == 0 {
+            record.offset_floor = self.begin_restored_history();
+        }
+        self.topics.insert(id, Arc::new(record.clone()));
+        Ok(Outcome::Topic(record))
+    }
+
     pub(super) fn delete_topic(&mut self, command: &DeleteTopic) -> CommandResult {
         let namespace = names::namespace_or_default(&command.namespace);
         let Some(topic) = self.topic(namespace, &command.name).cloned() else {
@@ -120,6 +131,7 @@ impl State {
         };
         let id = TopicId(topic.id);
         self.topics.remove(&id);
+        self.remember_deleted_topic(&topic);
         if let Some(names) = self.topic_names.get_mut(namespace) {
             names.remove(&command.name);
             if names.is_empty() {

@@ -12,7 +12,8 @@ use tokio::time::Instant;
 use weft_api::{HeartbeatTimer, ProtocolError, checks, records};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{GroupId, Millis, PartitionId, TopicId};
-use weft_cluster_events::delivery::Config;
+use weft_cluster_events::delivery::{ClientEpochs, Config};
+use weft_cluster_events::observer_start::start_offset;
 use weft_cluster_events::outbox::DEAD_LETTERS_LEVEL;
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::State;
@@ -290,6 +291,7 @@ async fn open_subscription(
     let ack_deadline_ms = ack_deadline_ms(&group);
     let ack_deadline = Duration::from_millis(ack_deadline_ms.into());
     let mut subscription = Subscription::new(deliveries, &spec, credit, ack_deadline, metrics);
+    subscription.client_epochs = ClientEpochs::of(&topic);
     subscription.window = (open.prefetch > 0).then(|| PrefetchWindow::new(open.prefetch, open.prefetch_bytes));
     if group.start == StartAt::Now as u32 && is_new(&group, &sessions.inner.forward.view().registry) {
         // A group that starts at "now" starts once every shard has it. An event published before then could be missed.
@@ -395,29 +397,8 @@ async fn observe(
         .map_err(|_| weft_api::error(ErrorCode::InvalidArgument, format!("start is {}; use 0 to 5", open.start)))?;
     let since = (start == StartAt::Time).then_some(Millis(open.time_ms));
     let stats = stats(sessions, &caller, &partitions, since).await?;
-    let begin = |stat: &PartitionStat| match start {
-        StartAt::Unspecified | StartAt::Now => stat.end_offset,
-        StartAt::Earliest => stat.start_offset,
-        StartAt::Offset => open.offsets.get(&stat.partition).copied().unwrap_or(open.offset),
-        StartAt::Last => stat.end_offset.saturating_sub(open.offset).max(stat.start_offset),
-        StartAt::Time => stat.since_offset,
-    };
-    let offsets: BTreeMap<u32, u64> = stats.iter().map(|stat| (stat.partition, begin(stat))).collect();
-    if let Some(stat) = stats.iter().find(|stat| offsets[&stat.partition] < stat.start_offset) {
-        let PartitionStat { partition, start_offset, .. } = stat;
-        let message =
-            format!("offset {} was deleted by retention; the earliest offset is {start_offset}", offsets[partition]);
-        return Err(weft_api::error(ErrorCode::OffsetTrimmed, message));
-    }
-    if let Some(stat) = stats.iter().find(|stat| offsets[&stat.partition] > stat.end_offset) {
-        let PartitionStat { partition, end_offset, .. } = stat;
-        let message = format!(
-            "offset {} is past the end of partition {partition}, whose next offset is {end_offset}; the topic may have been \
-             recreated, so start from earliest or latest",
-            offsets[partition]
-        );
-        return Err(weft_api::error(ErrorCode::InvalidArgument, message));
-    }
+    let begin = |stat: &PartitionStat| Ok((stat.partition, start_offset(&open, stat)?));
+    let offsets: BTreeMap<u32, u64> = stats.iter().map(begin).collect::<Result<_, Error>>()?;
     let credit = if open.credit == 0 { OBSERVER_CREDIT_DEFAULT } else { open.credit.min(OBSERVER_CREDIT_MAX) };
     let begins = offsets.clone();
     // Retention may advance the start offset before the leader opens the stream, so send 0, which means the earliest

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use weft_api::checks::{self, SUBSCRIPTION_RANGES_MAX};
 use weft_cluster_base::ids::GroupId;
-use weft_cluster_events::delivery::Config;
+use weft_cluster_events::delivery::{ClientEpochs, Config};
 use weft_cluster_events::rejections;
 use weft_proto::internal::v1::{deliver_request, deliver_response};
 use weft_proto::v1::{
@@ -68,6 +68,8 @@ pub(super) struct Subscription {
     /// For each shard, the number of released deliveries. Their credit is granted back once the client accepts more.
     released: Vec<u64>,
     epochs: BTreeMap<u32, u64>,
+    /// Everything else in this struct holds Raft terms.
+    pub(super) client_epochs: ClientEpochs,
     /// After `await_epochs`, the partitions that have not reported their epoch yet.
     awaited_epochs: BTreeSet<u32>,
     /// With `until_end`, the end offsets of the partitions that have not reached them yet.
@@ -143,6 +145,7 @@ impl Subscription {
             announces_settings: false,
             held: VecDeque::new(),
             epochs: spec.partitions.keys().map(|index| (*index, 0)).collect(),
+            client_epochs: ClientEpochs::default(),
             awaited_epochs: BTreeSet::new(),
             ends: None,
             finished: false,
@@ -191,7 +194,7 @@ impl Subscription {
 
     /// Removes and returns the next response for the client.
     pub(super) fn next_response(&mut self) -> Option<SubscribeResponse> {
-        let response = self.outbox.pop_front()?;
+        let mut response = self.outbox.pop_front()?;
         // An observer without credit still takes heartbeats, which must not keep its feed from pausing.
         if let Some(feed) = &mut self.feed
             && !matches!(response.frame, Some(subscribe_response::Frame::Heartbeat(_)))
@@ -203,6 +206,7 @@ impl Subscription {
             Some(subscribe_response::Frame::Ack(answer)) => self.ack_bytes -= bytes_of(answer),
             _ => {}
         }
+        self.client_epochs.encode(&mut response);
         Some(response)
     }
 
@@ -402,7 +406,8 @@ impl Subscription {
     }
 
     /// Handles a frame from the client.
-    pub(super) fn on_client_frame(&mut self, request: SubscribeRequest) -> Result<(), Error> {
+    pub(super) fn on_client_frame(&mut self, mut request: SubscribeRequest) -> Result<(), Error> {
+        self.client_epochs.decode(&mut request);
         let invalid = |message: &str| Err(weft_api::error(ErrorCode::InvalidArgument, message));
         let whole = self.continued.add(&request)?;
         match request.frame {

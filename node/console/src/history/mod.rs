@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use tokio::time::Instant;
+use weft_cluster_base::history::GAP_OFFSETS_MIN;
 use weft_proto::v1::{TrafficReport, TrafficStats};
 
 pub(crate) use recorder::Recorder;
@@ -207,9 +208,12 @@ impl History {
         let mut rate = |key: &SeriesKey, value: Option<u64>| {
             let before = previous.get(key).copied().flatten();
             self.counters.insert(key.clone(), value.map(|value| (now, value)).or(before));
-            // A group's counter falls when the group seeks backwards.
+            // A group's counter falls when the group seeks backwards. Counters jump at a gap in the offsets.
             let growth = |((then, before), value): ((Instant, u64), u64)| {
-                Some(value.checked_sub(before)? as f32 / (now - then).as_secs_f32())
+                Some(
+                    value.checked_sub(before).filter(|more| *more < GAP_OFFSETS_MIN)? as f32
+                        / (now - then).as_secs_f32(),
+                )
             };
             before.zip(value).and_then(growth).unwrap_or(f32::NAN)
         };

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use maud::{Markup, html};
+use weft_cluster_base::history;
 use weft_proto::v1::{Event, GroupDescription, PartitionDescription, Retention, TopicDescription};
 
 use super::events::{event_url, events};
@@ -41,7 +42,7 @@ pub(super) async fn page(console: &Console, query: &Query, name: &str) -> Result
     let groups = groups.into_iter().map(|group| (GroupStatus::new(console, &group, partitions.len()), group)).collect();
     let body = html! {
         (facts(&[
-            ("Events", known(sum(|it| Some(it.end_offset?.saturating_sub(it.start_offset?))), show::count)),
+            ("Events", known(sum(|it| Some(history::count(it.start_offset?..it.end_offset?, &it.gaps))), show::count)),
             ("Size", known(sum(|it| it.bytes), show::bytes)),
             ("Events/s", plain(show::rate(rate))),
             ("Delayed", known(sum(|it| it.delayed), show::count)),

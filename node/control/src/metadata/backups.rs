@@ -3,16 +3,18 @@
 use std::sync::Arc;
 
 use weft_api::{checks, error};
-use weft_batch::Batch;
+use weft_batch::{Batch, type_hash};
 use weft_broker::forward::Forwarder;
 use weft_cluster_base::caller::Caller;
+use weft_cluster_base::history::HISTORY_LEVEL;
+use weft_cluster_base::retention::compaction::FILE_PART_TYPES;
 use weft_cluster_events::rejections::bad_batch;
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::{BACKUPS, State, schedule_partition};
 use weft_host::{BoxFuture, Host};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
-use weft_proto::internal::v1::{CreateTopic, ExportQuery, RestoreCommand, ScheduleProgress, TopicRecord};
+use weft_proto::internal::v1::{CreateTopic, ExportQuery, MarkTopic, RestoreCommand, ScheduleProgress, TopicRecord};
 use weft_proto::v1::{self, ErrorCode, Permission};
 
 use super::{CHANGE_TIMEOUT, MetadataStore, unexpected};
@@ -98,14 +100,28 @@ impl BackupAdmin {
             self.store.check(caller, Permission::Admin, Resource::Cluster)?;
             // This protects the audit topic, to which not even an administrator may write.
             self.store.check(caller, Permission::Publish, Resource::Topic(&topic.namespace, &topic.name))?;
-            let chunk = self.host.run_blocking(move || check_records(chunk.unwrap_or_default())).await?;
+            let (chunk, holds_files) = self.host.run_blocking(move || inspect(chunk.unwrap_or_default())).await?;
+            let offset_floor = self.mark_restored(caller, &topic, holds_files).await?;
             let schedule = match ticks {
                 Some(ticks) => Some(self.schedule_progress(&topic, partition, &ticks).await?),
                 None => None,
             };
-            let command = RestoreCommand { topic: topic.id, partition, chunk: Some(chunk), schedule };
+            let command = RestoreCommand { topic: topic.id, partition, chunk: Some(chunk), schedule, offset_floor };
             self.forward.restore(command, CHANGE_TIMEOUT).await
         })
+    }
+
+    /// Records in the registry what a restore reveals about a topic. Returns its offset floor, which is 0 below feature level 4.
+    async fn mark_restored(&self, caller: &Caller, topic: &TopicRecord, holds_files: bool) -> Result<u64, v1::Error> {
+        let is_known = topic.offset_floor > 0 && (topic.holds_files || !holds_files);
+        if is_known || self.store.view().registry.level() < HISTORY_LEVEL {
+            return Ok(topic.offset_floor);
+        }
+        let mark = MarkTopic { topic: topic.id, holds_files, restored: true };
+        match self.store.run(caller, Command::MarkTopic(mark)).await? {
+            Outcome::Topic(topic) => Ok(topic.offset_floor),
+            _ => Err(unexpected()),
+        }
     }
 
     async fn schedule_progress(
@@ -144,11 +160,15 @@ impl BackupAdmin {
     }
 }
 
-/// Rejects a chunk with a batch that cannot be decompressed, which would block the partition's readers.
-fn check_records(chunk: v1::RestoreChunk) -> Result<v1::RestoreChunk, v1::Error> {
+/// Returns a chunk, and whether it holds a part of a file. Rejects a batch that cannot be decompressed, which would block the
+/// partition's readers.
+fn inspect(chunk: v1::RestoreChunk) -> Result<(v1::RestoreChunk, bool), v1::Error> {
+    let file_types = FILE_PART_TYPES.map(type_hash);
+    let mut holds_files = false;
     for packed in chunk.batches.iter().chain(&chunk.delayed) {
         let batch = Batch::parse(packed.clone()).map_err(bad_batch)?;
         batch.check_body().and_then(|()| batch.plain()).map_err(bad_batch)?;
+        holds_files |= batch.envelopes().any(|envelope| file_types.contains(&envelope.type_hash));
     }
-    Ok(chunk)
+    Ok((chunk, holds_files))
 }

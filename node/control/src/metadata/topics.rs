@@ -14,6 +14,7 @@ use weft_api::{checks, error};
 use weft_batch::Batch;
 use weft_broker::forward::Forwarder;
 use weft_cluster_base::caller::Caller;
+use weft_cluster_base::history;
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::{State, names};
@@ -172,7 +173,7 @@ impl TopicAdmin {
     /// Changes a topic's settings.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
+    /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`. `FAILED_PRECONDITION` if a setting conflicts with the topic's other features.
     pub fn configure<'a>(
         &'a self,
         caller: &'a Caller,
@@ -181,7 +182,8 @@ impl TopicAdmin {
         Box::pin(async move {
             self.store.settled()?;
             let changes_size_limit = request.event_bytes_max.is_some();
-            let command = configure_command(request)?;
+            let restored = request.restored && self.store.may_restore(caller);
+            let command = configure_command(v1::ConfigureTopicRequest { restored, ..request })?;
             let Outcome::Topic(record) = self.store.change(caller, command).await? else { return Err(unexpected()) };
             if changes_size_limit {
                 // Clients do not retry an event that an owner has rejected as too large.
@@ -308,9 +310,16 @@ fn create_command(request: v1::CreateTopicRequest) -> Result<Command, v1::Error>
 }
 
 fn configure_command(request: v1::ConfigureTopicRequest) -> Result<Command, v1::Error> {
-    let v1::ConfigureTopicRequest { name, namespace, dedup_window_ms, event_bytes_max, retention } = request;
+    let v1::ConfigureTopicRequest { name, namespace, dedup_window_ms, event_bytes_max, retention, restored } = request;
     checks::topic(&namespace, &name)?;
-    Ok(Command::ConfigureTopic(ConfigureTopic { namespace, name, dedup_window_ms, event_bytes_max, retention }))
+    Ok(Command::ConfigureTopic(ConfigureTopic {
+        namespace,
+        name,
+        dedup_window_ms,
+        event_bytes_max,
+        retention,
+        restored,
+    }))
 }
 
 pub(super) fn unknown_topic(namespace: &str, name: &str) -> v1::Error {
@@ -332,7 +341,7 @@ fn observers(view: &ClusterView, registry: &State, topic: TopicId, stats: &Stats
                 ..v1::Observer::default()
             });
             observer.partitions += 1;
-            observer.behind += stat.end_offset.saturating_sub(*next);
+            observer.behind += history::count(*next..stat.end_offset, &stat.gaps);
             observer.since_ms = observer.since_ms.min(*since_ms);
         }
     }
@@ -365,5 +374,11 @@ fn partition(view: &ClusterView, id: PartitionId, stat: Option<&PartitionStat>) 
         end_offset: stat.map(|stat| stat.end_offset),
         bytes: stat.map(|stat| stat.bytes),
         delayed: stat.map(|stat| stat.delayed),
+        gaps: stat.map(inner_gaps).unwrap_or_default(),
     }
+}
+
+/// Returns the gaps that have events on both sides.
+fn inner_gaps(stat: &PartitionStat) -> Vec<v1::OffsetGap> {
+    stat.gaps.iter().filter(|gap| stat.start_offset < gap.end && gap.start < stat.end_offset).copied().collect()
 }

@@ -62,7 +62,7 @@ fn check(command: &RestoreCommand) -> Result<usize, Error> {
 pub(crate) fn store(segments: &Segments, restored: &RestoreOutcome) -> io::Result<()> {
     for stored in &restored.stored {
         let batch = (stored.header.clone(), stored.body.clone());
-        segments.restore(stored.partition, stored.base_offset, batch, stored.begins_segment)?;
+        segments.append_sparse(stored.partition, stored.base_offset, batch, stored.begins_segment)?;
     }
     for stored in &restored.delayed {
         segments.append(stored.partition, stored.base_offset, stored.header.clone(), stored.body.clone())?;

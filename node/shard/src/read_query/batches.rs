@@ -51,7 +51,7 @@ impl ShardManager {
 
 impl OffsetBounds {
     fn contains(&self, offset: u64) -> bool {
-        (self.start..=self.end).contains(&offset)
+        (self.start..=self.next).contains(&offset)
     }
 }
 

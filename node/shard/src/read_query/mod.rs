@@ -28,7 +28,11 @@ pub const READ_PARTITIONS_MAX: usize = 4_096;
 #[derive(Clone, Copy)]
 struct OffsetBounds {
     start: u64,
+    /// The first offset that is not in a gap.
+    first: u64,
     end: u64,
+    /// The offset that the next event gets. A reader from an earlier history can be between `end` and this offset.
+    next: u64,
     /// No event is missing from this offset on.
     whole_from: u64,
 }
@@ -111,7 +115,9 @@ impl LedPartition {
         match state.shard.partition(id) {
             Some(partition) => Ok(OffsetBounds {
                 start: partition.start().0,
+                first: partition.first_offset().0,
                 end: partition.end().0,
+                next: partition.next_offset().0,
                 whole_from: partition.contiguous_from().0,
             }),
             None if state.shard.dropped(id.topic) => {

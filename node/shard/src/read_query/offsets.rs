@@ -44,7 +44,7 @@ impl ShardManager {
 impl LedPartition {
     async fn offsets(&self, time_ms: Option<i64>, deadline: Instant) -> Result<PartitionRead, Error> {
         let bounds = self.bounds()?;
-        let mut read = PartitionRead { start_offset: bounds.start, end_offset: bounds.end, ..PartitionRead::default() };
+        let mut read = PartitionRead { start_offset: bounds.first, end_offset: bounds.end, ..PartitionRead::default() };
         if let Some(time_ms) = time_ms {
             let timed_out = || error(ErrorCode::NotReady, format!("partition {} is still being indexed", self.id));
             if Instant::now() >= deadline {

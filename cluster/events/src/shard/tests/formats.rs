@@ -114,7 +114,7 @@ fn snapshot_manifests_do_not_change() {
         log_time_ms: 5_000,
         partitions: vec![partition],
         dropped_topics: vec![5, 6],
-        outbox: Some(OutboxState { next_id: 6, records: vec![record], targets: vec![target] }),
+        outbox: Some(OutboxState { next_id: 6, records: vec![record], targets: vec![target], first_epoch: 0 }),
         ..ShardState::default()
     };
     golden("shard-snapshot", &SnapshotManifest { state: state.encode_to_vec().into(), ..manifest() }.encode_to_vec());

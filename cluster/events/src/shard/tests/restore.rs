@@ -17,13 +17,13 @@ fn saved(packed: Bytes, base_offset: u64, log_time_ms: i64) -> Bytes {
 }
 
 /// A chunk of batches, each given as its first offset, its event count and its log time.
-fn chunk(start_offset: u64, batches: &[(u64, usize, i64)]) -> RestoreChunk {
+pub(super) fn chunk(start_offset: u64, batches: &[(u64, usize, i64)]) -> RestoreChunk {
     let batches = batches.iter().map(|&(base, count, time)| saved(from(3, 1, base, count), base, time)).collect();
     RestoreChunk { source: SOURCE, start_offset, batches, ..RestoreChunk::default() }
 }
 
-fn command(chunk: RestoreChunk) -> RestoreCommand {
-    RestoreCommand { topic: 1, partition: 0, chunk: Some(chunk), schedule: None }
+pub(super) fn command(chunk: RestoreChunk) -> RestoreCommand {
+    RestoreCommand { topic: 1, partition: 0, chunk: Some(chunk), ..RestoreCommand::default() }
 }
 
 fn run(bench: &mut Bench, command: RestoreCommand) -> Result<RestoreOutcome, ErrorCode> {

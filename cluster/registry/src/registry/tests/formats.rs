@@ -134,6 +134,7 @@ fn of_growth() -> Vec<Command> {
         Command::DrainNode(DrainNode { id: 9, undo: true, successor: "n10".into() }),
         Command::Recover(Recover {
             cluster_id: 78,
+            offset_floor: 0,
             nodes: vec![1, 9],
             registry: 1,
             registry_replica_id: 4,

@@ -103,6 +103,7 @@ fn recovery_keeps_only_the_surviving_nodes_and_replicas() {
     };
     let recover = Recover {
         cluster_id: 99,
+        offset_floor: 0,
         nodes: vec![1, 4],
         registry: 1,
         registry_replica_id: 1,

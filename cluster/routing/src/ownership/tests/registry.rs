@@ -108,7 +108,7 @@ fn epochs_grow_after_a_recovery_that_loses_entries_and_in_a_new_cluster() {
     let log_time_ms = lost.log_time_ms + 1;
 
     let mut recovered = TestRegistry { state: survivor, log_time_ms };
-    let recover = Recover { cluster_id: 8, nodes: vec![1], registry: 1, registry_replica_id: 1, shards: Vec::new() };
+    let recover = Recover { cluster_id: 8, nodes: vec![1], registry: 1, registry_replica_id: 1, ..Recover::default() };
     for proposed in [Command::Recover(recover), restart(1, 2), release(recovered.slots()[0].epoch)] {
         recovered.commit(proposed);
     }

@@ -76,7 +76,7 @@ fn unsearched(
     };
     let first = if let BrowseStart::Offsets(offsets) = from { offsets.get(&partition).copied() } else { None };
     let below = cursor.get(&partition).map_or(end, |below| end.min(*below));
-    Ok(PartitionSearch::new(partition, start.max(first.unwrap_or(0))..below))
+    Ok(PartitionSearch::new(partition, start.max(first.unwrap_or(0))..below, described.gaps.clone()))
 }
 
 /// Parses `PARTITION-OFFSET_PARTITION-OFFSET`: the offsets below which a search continues.
@@ -91,7 +91,7 @@ fn parse_cursor(text: &str) -> Result<BTreeMap<u32, u64>, PageError> {
 
 fn summary(query: &Query, matches: usize, partitions: &[PartitionSearch], only: Option<u32>) -> Markup {
     let searched = partitions.iter().map(PartitionSearch::searched).sum();
-    let remaining: u64 = partitions.iter().map(|it| it.remaining.end - it.remaining.start).sum();
+    let remaining: u64 = partitions.iter().map(PartitionSearch::unsearched).sum();
     let unfinished = partitions.iter().filter(|it| !it.remaining.is_empty());
     let cursor: Vec<String> = unfinished.map(|it| format!("{}-{}", it.partition, it.remaining.end)).collect();
     html! {
@@ -116,6 +116,6 @@ fn ranges(query: &Query, partitions: Vec<PartitionSearch>) -> Markup {
     Table::new("Offsets searched")
         .plain("partition", |it: &PartitionSearch| html! { (it.partition) })
         .plain("offsets", searched)
-        .count("not searched", |it| Some(it.remaining.end - it.remaining.start))
+        .count("not searched", |it| Some(it.unsearched()))
         .render_all(query, partitions)
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use weft_api::{checks, error};
 use weft_broker::forward::Forwarder;
 use weft_cluster_base::caller::Caller;
+use weft_cluster_base::history;
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_registry::registry::names;
 use weft_host::BoxFuture;
@@ -13,6 +14,7 @@ use weft_kafka_wire::consumer::{self, Assignment};
 use weft_proto::internal::v1::kafka_group_request::Request;
 use weft_proto::internal::v1::{
     KafkaDeleteGroup, KafkaGroupDescription, KafkaGroupError, KafkaMemberDescription, KafkaMemberRef, KafkaOffset,
+    PartitionStat,
 };
 use weft_proto::v1::{self, ErrorCode};
 
@@ -89,14 +91,14 @@ impl KafkaGroupAdmin {
             let ends = end_offsets(&self.forward, caller, offsets.iter().map(partition_of).collect()).await;
 
             let with_lag = |offset: KafkaOffset| {
-                let end_offset = ends.get(&partition_of(&offset)).copied();
+                let stat = ends.get(&partition_of(&offset));
                 Some(v1::KafkaGroupOffset {
                     topic: registry.topic_by_id(TopicId(offset.topic))?.name.clone(),
                     partition: offset.partition,
                     offset: offset.offset,
                     metadata: offset.metadata,
-                    end_offset,
-                    lag: end_offset.and_then(|end| lag(offset.offset, end)),
+                    end_offset: stat.map(|stat| stat.end_offset),
+                    lag: stat.and_then(|stat| lag(offset.offset, stat)),
                 })
             };
             let mut offsets: Vec<_> = offsets.into_iter().filter_map(with_lag).collect();
@@ -189,20 +191,20 @@ pub(super) fn partition_of(offset: &KafkaOffset) -> PartitionId {
 }
 
 /// Returns the lag of a committed offset. A negative offset means that the group has no position.
-pub(super) fn lag(committed: i64, end_offset: u64) -> Option<u64> {
-    u64::try_from(committed).ok().map(|committed| end_offset.saturating_sub(committed))
+pub(super) fn lag(committed: i64, stat: &PartitionStat) -> Option<u64> {
+    u64::try_from(committed).ok().map(|committed| history::count(committed..stat.end_offset, &stat.gaps))
 }
 
-/// Returns the end offsets of the partitions whose leaders respond, without waking quiescent shards.
+/// Returns the end offsets and gaps of the partitions whose leaders respond, without waking quiescent shards.
 pub(super) async fn end_offsets(
     forward: &Forwarder,
     caller: &Caller,
     mut partitions: Vec<PartitionId>,
-) -> BTreeMap<PartitionId, u64> {
+) -> BTreeMap<PartitionId, PartitionStat> {
     partitions.sort_unstable();
     partitions.dedup();
     let stats = forward.progress(caller, &partitions, END_OFFSETS_TIMEOUT).await;
-    stats.iter().map(|it| (PartitionId { topic: TopicId(it.topic), index: it.partition }, it.end_offset)).collect()
+    stats.into_iter().map(|it| (PartitionId { topic: TopicId(it.topic), index: it.partition }, it)).collect()
 }
 
 fn public_member(protocol_type: &str, member: KafkaMemberDescription) -> v1::KafkaGroupMember {

@@ -111,7 +111,7 @@ impl KafkaLagExporter {
         for (listing, offsets) in groups {
             let mut by_topic = BTreeMap::<u32, Option<u64>>::new();
             for offset in offsets.iter().filter(|offset| offset.offset >= 0) {
-                let lag = ends.get(&partition_of(offset)).and_then(|end| lag(offset.offset, *end));
+                let lag = ends.get(&partition_of(offset)).and_then(|stat| lag(offset.offset, stat));
                 let total = by_topic.entry(offset.topic).or_insert(Some(0));
                 *total = total.zip(lag).map(|(total, lag)| total.saturating_add(lag));
             }

@@ -1,0 +1,59 @@
+//! Resolves the position at which an observer starts in a partition.
+
+use weft_cluster_base::errors::error;
+use weft_cluster_base::history;
+use weft_proto::internal::v1::PartitionStat;
+use weft_proto::v1::{Error, ErrorCode, StartAt, SubscribeOpen};
+
+/// Returns the first offset that an observer reads. From an offset in a gap, it continues with the first event after the gap.
+///
+/// # Errors
+/// `OFFSET_TRIMMED` if the offset was deleted, or `INVALID_ARGUMENT` if it is past the end.
+pub fn start_offset(open: &SubscribeOpen, stat: &PartitionStat) -> Result<u64, Error> {
+    let PartitionStat { partition, start_offset, end_offset, gaps, .. } = stat;
+    let offset = match open.start() {
+        StartAt::Unspecified | StartAt::Now => *end_offset,
+        StartAt::Earliest => *start_offset,
+        StartAt::Offset => open.offsets.get(partition).copied().unwrap_or(open.offset),
+        StartAt::Last => history::step_back(*end_offset, open.offset, gaps).max(*start_offset),
+        StartAt::Time => stat.since_offset,
+    };
+    if (*start_offset..=*end_offset).contains(&offset) || history::is_in_gap(offset, gaps) {
+        return Ok(offset);
+    }
+    if offset < *start_offset {
+        let message = format!("offset {offset} was deleted by retention; the earliest offset is {start_offset}");
+        return Err(error(ErrorCode::OffsetTrimmed, message));
+    }
+    let message = format!(
+        "offset {offset} is past the end of partition {partition}, whose next offset is {end_offset}; the topic may have been \
+         recreated, so start from earliest or latest"
+    );
+    Err(error(ErrorCode::InvalidArgument, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_proto::v1::OffsetGap;
+
+    use super::*;
+
+    #[test]
+    fn accepts_offsets_in_gaps_and_rejects_others_outside_the_partition() {
+        let gaps = [(5, 100), (103, 200), (202, 300)].map(|(start, end)| OffsetGap { start, end }).to_vec();
+        let stat = PartitionStat { start_offset: 100, end_offset: 202, gaps, ..PartitionStat::default() };
+        let cases = [
+            (StartAt::Offset, 4, Err(ErrorCode::OffsetTrimmed)),
+            (StartAt::Offset, 5, Ok(5)),
+            (StartAt::Offset, 150, Ok(150)),
+            (StartAt::Offset, 250, Ok(250)),
+            (StartAt::Offset, 301, Err(ErrorCode::InvalidArgument)),
+            (StartAt::Last, 3, Ok(102)),
+            (StartAt::Last, 9, Ok(100)),
+        ];
+        for (start, offset, expected) in cases {
+            let open = SubscribeOpen { start: start.into(), offset, ..SubscribeOpen::default() };
+            assert_eq!(start_offset(&open, &stat).map_err(|error| error.code()), expected, "{start:?} {offset}");
+        }
+    }
+}

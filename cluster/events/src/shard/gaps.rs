@@ -1,0 +1,88 @@
+//! The gaps between a partition's histories. See [`weft_cluster_base::history`].
+//!
+//! A new history only records its floor. The partition skips to it with the next event, so the offset before a partition's end
+//! always has an event, and a restore can store its events below the floor.
+
+use weft_cluster_base::history::{self, GAP_OFFSETS_MIN};
+use weft_cluster_base::ids::{Offset, PartitionId};
+use weft_proto::v1::OffsetGap;
+
+use super::restore::OFFSET_MAX;
+use super::{Cursor, Partition, State};
+
+/// The number of gaps that a partition remembers. Older ones are counted like events that compaction removed.
+const GAPS_MAX: usize = 64;
+
+impl State {
+    /// Begins a new history in a partition that is empty.
+    pub(super) fn begin_history(&mut self, id: PartitionId, floor: u64) {
+        if floor == 0 {
+            return;
+        }
+        let floor = floor.min(OFFSET_MAX);
+        let partition = self.partition_mut(id);
+        partition.offset_floor = partition.offset_floor.max(floor);
+        self.delayed.skip_tickets_below(floor);
+        self.outbox.raise_first_epoch(history::first_epoch(floor));
+    }
+
+    /// Begins a new history in all partitions, after the shard has lost an unknown number of entries.
+    pub(super) fn begin_recovered_history(&mut self, floor: u64) {
+        let floor = floor.min(OFFSET_MAX);
+        for partition in self.partitions.values_mut() {
+            partition.offset_floor = floor.max(partition.offset_floor.saturating_add(GAP_OFFSETS_MIN));
+        }
+        self.delayed.skip_tickets_below(floor);
+        self.outbox.raise_first_epoch(history::first_epoch(floor));
+        self.outbox.restart_targets();
+    }
+}
+
+impl Partition {
+    /// Returns the offset that the next event gets.
+    pub fn next_offset(&self) -> Offset {
+        match self.offset_floor {
+            0 => self.end,
+            floor => Offset(floor.max(self.end.0.saturating_add(GAP_OFFSETS_MIN))),
+        }
+    }
+
+    /// Returns the first retained offset that is not in a gap, or the end if there is none.
+    pub fn first_offset(&self) -> Offset {
+        self.gaps.first().filter(|gap| gap.start <= self.start.0).map_or(self.start, |gap| Offset(gap.end))
+    }
+
+    /// Returns the gaps in order, including the one that the next event will leave.
+    pub fn gaps(&self) -> Vec<OffsetGap> {
+        self.gaps.iter().copied().chain(self.next_gap()).collect()
+    }
+
+    fn next_gap(&self) -> Option<OffsetGap> {
+        (self.offset_floor > 0).then(|| OffsetGap { start: self.end.0, end: self.next_offset().0 })
+    }
+
+    /// Moves the end to the next event's offset. Returns whether that left a gap.
+    pub(super) fn skip_to_floor(&mut self) -> bool {
+        let Some(gap) = self.next_gap() else { return false };
+        self.offset_floor = 0;
+        self.end = Offset(gap.end);
+        self.add_gap(gap);
+        true
+    }
+
+    /// Records a gap. Groups have nothing to process in it, so it does not count as lag.
+    pub(super) fn add_gap(&mut self, gap: OffsetGap) {
+        if self.gaps.len() == GAPS_MAX {
+            self.gaps.remove(0);
+        }
+        self.gaps.push(gap);
+        self.groups.values_mut().for_each(|group| group.cursor.ack(gap.start, gap.end - 1));
+    }
+}
+
+/// Returns the cursor of a group that starts at `offset`.
+pub(super) fn cursor_at(offset: u64, gaps: &[OffsetGap]) -> Cursor {
+    let mut cursor = Cursor::at(offset);
+    gaps.iter().for_each(|gap| cursor.ack(gap.start, gap.end - 1));
+    cursor
+}

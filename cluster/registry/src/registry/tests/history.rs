@@ -1,0 +1,133 @@
+//! IDs and offset floors after a restore, a recovery and the re-creation of a topic.
+
+use weft_cluster_base::history::{GAP_OFFSETS_MIN, HISTORY_LEVEL};
+use weft_fuzz::golden;
+use weft_proto::internal::v1::{ConfigureTopic, MarkTopic, PutInstance, Recover, RegistryState, SetSchema};
+
+use super::*;
+use crate::registry::limits::DELETED_TOPICS_MAX;
+
+/// Returns the registry of a cluster with one node.
+pub(super) fn cluster(cluster_id: u64, level: u32) -> Log {
+    let nodes = vec![NodeRecord { registry_replica_id: 1, level_max: HISTORY_LEVEL, ..node(1, "n1", "a") }];
+    let mut log = Log::new();
+    log.ok(Command::Bootstrap(Bootstrap { cluster_id, shards: 1, replication: 1, nodes, level }));
+    log
+}
+
+fn topic(log: &mut Log, command: Command) -> TopicRecord {
+    let Some(Outcome::Topic(record)) = log.ok(command) else { panic!("a topic") };
+    assert_eq!(State::from_proto(log.state.to_proto()).as_ref(), Ok(&log.state));
+    record
+}
+
+fn session(log: &mut Log, name: &str) -> ProducerRecord {
+    let Some(Outcome::Producer(record)) = log.ok(producer(name)) else { panic!("a producer") };
+    record
+}
+
+fn restore(name: &str, former_id: u32) -> Command {
+    let Command::CreateTopic(create) = create(name, 1) else { unreachable!() };
+    Command::CreateTopic(CreateTopic { former_ids: vec![former_id], ..create })
+}
+
+fn recover(offset_floor: u64) -> Command {
+    let nodes = vec![1];
+    Command::Recover(Recover {
+        cluster_id: 9,
+        nodes,
+        registry: 1,
+        registry_replica_id: 1,
+        shards: vec![],
+        offset_floor,
+    })
+}
+
+#[test]
+fn clusters_assign_different_producer_and_instance_ids() {
+    let first_ids = |cluster_id, level| {
+        let mut log = cluster(cluster_id, level);
+        let instance = Some(InstanceRecord { home: 1, address: "h:80".into(), ..Default::default() });
+        let put = PutInstance { service: "shop".into(), instance, ..Default::default() };
+        let Some(Outcome::Instance(instance)) = log.ok(Command::PutInstance(put)) else { panic!("an instance") };
+        (session(&mut log, "").id, instance.id)
+    };
+    assert_eq!(first_ids(u64::MAX, HISTORY_LEVEL), ((1 << 51) - 1, (1 << 30) - 1));
+    assert_eq!(first_ids(1 << 63, HISTORY_LEVEL), (1 << 50, 1 << 29));
+    assert_eq!(first_ids(u64::MAX, HISTORY_LEVEL - 1), (1, 1), "older nodes count from 1");
+}
+
+#[test]
+fn only_a_recreated_topic_gets_a_floor() {
+    let mut log = cluster(7, HISTORY_LEVEL);
+    for generation in 0..3 {
+        assert_eq!(topic(&mut log, create("a", 1)).offset_floor, generation * GAP_OFFSETS_MIN);
+        log.ok(delete("a"));
+    }
+    assert_eq!(topic(&mut log, create("b", 1)).offset_floor, 0);
+
+    for index in 0..DELETED_TOPICS_MAX {
+        log.state.remember_deleted_topic(&TopicRecord { name: index.to_string(), ..TopicRecord::default() });
+    }
+    assert_eq!(topic(&mut log, create("a", 1)).offset_floor, 0, "the oldest name was evicted");
+}
+
+#[test]
+fn a_restored_cluster_avoids_the_topic_ids_and_offsets_that_follow_the_backup() {
+    let mut log = cluster(7, HISTORY_LEVEL);
+    let restored = [topic(&mut log, restore("a", 3)), topic(&mut log, restore("b", 4))];
+    assert_eq!(restored.map(|it| (it.id, it.offset_floor)), [(3, GAP_OFFSETS_MIN), (4, GAP_OFFSETS_MIN)]);
+    let new = topic(&mut log, create("c", 1));
+    assert!(new.id > 1_000_000 && new.offset_floor > 0, "{new:?}");
+    assert_eq!(topic(&mut log, create("d", 1)).id, new.id + 1);
+}
+
+#[test]
+fn a_copy_in_the_same_cluster_affects_no_other_topic() {
+    let mut log = cluster(7, HISTORY_LEVEL);
+    log.ok(create("a", 1));
+    assert_eq!(topic(&mut log, restore("copy", 1)).offset_floor, GAP_OFFSETS_MIN);
+    let new = topic(&mut log, create("b", 1));
+    assert_eq!((new.id, new.offset_floor), (3, 0));
+}
+
+#[test]
+fn a_recovery_raises_floors_and_the_epochs_of_named_producers() {
+    let mut log = cluster(7, HISTORY_LEVEL);
+    log.ok(create("a", 1));
+    session(&mut log, "p");
+    log.ok(recover(5 * GAP_OFFSETS_MIN));
+    assert_eq!(log.state.topic("", "a").map(|it| it.offset_floor), Some(5 * GAP_OFFSETS_MIN));
+    assert_eq!(topic(&mut log, create("b", 1)).offset_floor, 5 * GAP_OFFSETS_MIN);
+    assert!(session(&mut log, "p").epoch > 1_000_000, "the lost entries may have opened later sessions");
+}
+
+#[test]
+fn nothing_is_recorded_below_the_feature_level() {
+    let mut log = cluster(u64::MAX, HISTORY_LEVEL - 1);
+    for command in [restore("a", 3), delete("a"), recover(0)] {
+        log.ok(command);
+    }
+    assert_eq!(topic(&mut log, create("a", 1)).offset_floor, 0);
+    assert_eq!(log.state.to_proto().history, None);
+    log.refused_with(Command::MarkTopic(MarkTopic::default()), ErrorCode::FeatureLevel, "level 4");
+}
+
+#[test]
+fn formats_do_not_change() {
+    let mark = Command::MarkTopic(MarkTopic { topic: 3, holds_files: true, restored: true });
+    let mut log = cluster(7, HISTORY_LEVEL);
+    for command in [create("b", 1), delete("b"), restore("a", 3), mark.clone()] {
+        log.ok(command);
+    }
+    let RegistryState { topics, history, .. } = log.state.to_proto();
+    let state = RegistryState { topics, history, ..RegistryState::default() };
+    let commands = [
+        mark,
+        recover(5),
+        Command::ConfigureTopic(ConfigureTopic { restored: true, ..Default::default() }),
+        Command::SetSchema(SetSchema { restored: true, ..Default::default() }),
+    ];
+    let commands = commands.map(|it| command(it).encode_to_vec());
+    golden("registry-history", &[commands.concat(), state.encode_to_vec()].concat());
+}
