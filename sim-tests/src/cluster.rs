@@ -17,7 +17,7 @@ use crate::host::{NodeControl, step};
 use crate::network::Network;
 use crate::node::{self, ExitedNodes};
 use crate::operator;
-use crate::plan::{Fault, Plan};
+use crate::plan::{CHALLENGE_DOWNTIME, Fault, Plan};
 use crate::workload::counter::{CounterServer, CounterStore};
 use crate::workload::{calls, thrift};
 
@@ -81,7 +81,7 @@ enum ScheduledAction {
         away: Duration,
         forged: bool,
     },
-    /// Injects `fault` with the delay `after`, once an operator has begun to transfer leadership.
+    /// Injects `fault` with the delay `after`, once an operator has set `begun`.
     Strike {
         begun: Arc<AtomicBool>,
         after: Duration,
@@ -427,6 +427,15 @@ impl<'a> Cluster<'a> {
                 };
                 self.strike_successor(node, after, fault);
             }
+            Fault::Challenge { node, patience } => {
+                let begun = Arc::new(AtomicBool::new(false));
+                let challenge =
+                    operator::Challenge { node, patience, begun: begun.clone(), history: self.history.clone() };
+                self.operate(|servers, seed| challenge.run(servers, seed));
+                let fault = Fault::Kill { node, away: CHALLENGE_DOWNTIME };
+                self.schedule(POLL_INTERVAL, ScheduledAction::Strike { begun, after: Duration::ZERO, fault });
+            }
+            Fault::Burst { bytes } => self.operate(|servers, seed| operator::publish_burst(servers, bytes, seed)),
             Fault::Drain { node } => {
                 let name = self.controls[node].name.clone();
                 let history = self.history.clone();

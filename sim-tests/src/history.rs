@@ -90,6 +90,10 @@ pub enum HistoryEvent {
     KeyBegan { run: u64, call: u64, key: String, slot: u32, epoch: u64 },
     /// The run ended. `written` is the key's new count, or `None` if the store rejected a stale epoch.
     KeyEnded { run: u64, key: String, written: Option<u64> },
+    /// A node reported that the cluster tolerates a failure, so the harness kills `victim`.
+    Challenged { claimed_by: String, victim: String },
+    /// The registry committed a write that was sent after the challenge.
+    RegistryResumed,
     /// The number of members that a node reports.
     Members { node: String, known: u32 },
     /// A shard's leader and epoch, as one node reports them.

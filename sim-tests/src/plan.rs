@@ -11,6 +11,9 @@ use crate::settings::{self, Setting};
 /// The minimum duration of the fault phase.
 const STORM: Duration = Duration::from_secs(15);
 
+/// How long the node that a `Fault::Challenge` kills stays down. Writes must resume without it.
+pub const CHALLENGE_DOWNTIME: Duration = Duration::from_secs(5);
+
 /// Long enough that no node is replaced in a normal run.
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 
@@ -158,6 +161,11 @@ pub enum Fault {
     /// All shards are transferred to a node. At `after` into the transfer, the node is killed (or, with `paused`,
     /// paused) for `away`.
     DeadSuccessor { node: usize, after: Duration, paused: bool, away: Duration },
+    /// An operator polls the status of all nodes for up to `patience`. As soon as one claims that the cluster tolerates a
+    /// failure, `node` is killed for [`CHALLENGE_DOWNTIME`]. `guarantees::tolerance` checks that writes resume.
+    Challenge { node: usize, patience: Duration },
+    /// A client publishes this many bytes to a topic of its own, so that a node that is down has a backlog.
+    Burst { bytes: usize },
     /// An operator drains a node. The history records when the drain is complete.
     Drain { node: usize },
     /// A node is restarted as a version that supports this feature level.
@@ -196,8 +204,10 @@ impl Fault {
             | Fault::Drain { .. }
             | Fault::Version { .. }
             | Fault::Finalize
+            | Fault::Burst { .. }
             | Fault::Stop { .. } => Duration::from_secs(1),
             Fault::OldDisk { later, away, .. } => *later + *away,
+            Fault::Challenge { patience, .. } => *patience + CHALLENGE_DOWNTIME,
             Fault::Clock { .. } => Duration::ZERO,
         }
     }
@@ -260,6 +270,8 @@ impl Plan {
         plan.thrift = seed.is_multiple_of(4);
         if seed.is_multiple_of(2) {
             plan.draw_instance_faults(&mut StdRng::seed_from_u64(seed ^ 0xCA11));
+        } else {
+            plan.draw_challenge(&mut StdRng::seed_from_u64(seed ^ 0xC1A1));
         }
         // The remaining seeds keep the settings that most clusters have.
         if !seed.is_multiple_of(7) {
@@ -379,6 +391,14 @@ impl Plan {
             self.faults.push((at, Fault::DeadSuccessor { node, after, paused: rng.random_bool(0.5), away }));
         }
         self.faults.sort_by_key(|(at, _)| *at);
+    }
+
+    /// Challenges the health report at the moment that the last fault ends, when replicas are most likely to be behind.
+    fn draw_challenge(&mut self, rng: &mut StdRng) {
+        let at = self.faults.iter().map(|(at, fault)| *at + fault.lasts()).max().unwrap_or_default();
+        let challenge = Fault::Challenge { node: rng.random_range(0..self.nodes), patience: Duration::from_secs(4) };
+        self.storm = self.storm.max(at + challenge.lasts());
+        self.faults.push((at, challenge));
     }
 
     /// Adds instance crashes, which may overlap other faults.

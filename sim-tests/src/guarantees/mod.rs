@@ -11,13 +11,14 @@ pub mod p6_one_owner;
 pub mod p7_registry;
 pub mod p8_call_outcomes;
 pub mod p9_no_silent_corruption;
+pub mod tolerance;
 
 use crate::history::Entry;
 
 /// Runs all checkers. Each returned line names a guarantee and describes a violation.
 pub fn check(entries: &[Entry]) -> Vec<String> {
     type Checker = fn(&[Entry]) -> Vec<String>;
-    let checkers: [(&str, Checker); 11] = [
+    let checkers: [(&str, Checker); 12] = [
         ("P1", p1_durable::check),
         ("P2", p2_identical::check),
         ("P3", p3_once_in::check),
@@ -29,6 +30,7 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
         ("P8", p8_call_outcomes::check),
         ("P9", p9_no_silent_corruption::check),
         ("P11", p11_owned_keys::check),
+        ("health", tolerance::check),
     ];
     let broken = checkers.iter().flat_map(|(guarantee, checker)| {
         checker(entries).into_iter().map(move |violation| format!("{guarantee}: {violation}"))

@@ -1,4 +1,4 @@
-//! Watchers, one per node, which sample its queue and link metrics from the admin port.
+//! Watchers, one per node, which sample its queue, link and readiness metrics from the admin port.
 
 use std::time::Duration;
 
@@ -12,14 +12,15 @@ use crate::node::ADMIN;
 /// The sampling interval.
 const PERIOD: Duration = Duration::from_millis(100);
 /// The sampled metrics, each summed over its labels: bytes queued for links, the journal and shard proposals;
-/// suspicions and deaths of peers; and round-trip times, in microseconds.
-const NAMES: [&str; 6] = [
+/// suspicions and deaths of peers; round-trip times, in microseconds; and readiness.
+const NAMES: [&str; 7] = [
     "weft_link_queue_bytes",
     "weft_storage_queue_bytes",
     "weft_shard_queued_bytes",
     "weft_link_suspicions_total",
     "weft_link_deaths_total",
     "weft_link_rtt_seconds",
+    "weft_node_ready",
 ];
 
 /// Samples one node's metrics until the task is cancelled.

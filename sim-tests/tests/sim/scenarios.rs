@@ -25,10 +25,11 @@ pub(crate) fn settings(values: &[(&str, &str)]) -> Vec<(String, String)> {
     values.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
-/// Returns a seed's cluster and random faults without the clock jumps, for scenarios that depend on wall time.
+/// Returns a seed's cluster and random faults without the clock jumps and the challenge, for scenarios that depend on
+/// wall time or have their own workload.
 pub(crate) fn random(seed: u64) -> Plan {
     let Plan { nodes, shards, partitions, mut faults, storm, .. } = Plan::of(seed);
-    faults.retain(|(_, fault)| !matches!(fault, Fault::Clock { .. }));
+    faults.retain(|(_, fault)| !matches!(fault, Fault::Clock { .. } | Fault::Challenge { .. }));
     Plan { nodes, shards, partitions, ..plan(seed, storm, faults) }
 }
 

@@ -15,13 +15,13 @@ use weft_sim::workload::{Phase, WorkloadContext};
 
 use super::scenarios::{ms, plan, run_scenario, seeds};
 
-const TOPIC: &str = "live";
+pub(crate) const TOPIC: &str = "live";
 const EVENTS: u64 = 300;
 /// The longest allowed silence. Events pause during elections, but a dead node is detected sooner than this.
 const SILENCE_MS: u64 = 8_000;
 
 /// Opens an observer's socket at a node, resuming after event ID `last`.
-async fn open(server: &str, last: &str) -> anyhow::Result<WebSocketStream<TcpStream>> {
+pub(crate) async fn open(server: &str, last: &str) -> anyhow::Result<WebSocketStream<TcpStream>> {
     let address: SocketAddr = server.parse()?;
     let stream = timeout(ms(1_000), TcpStream::connect(address)).await??;
     let handshake = client_async(format!("ws://{server}/v1/topics/{TOPIC}/ws?from={last}"), stream);

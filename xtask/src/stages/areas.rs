@@ -37,7 +37,7 @@ pub(super) const KUBERNETES: &str = "kubernetes-services";
 pub(super) const SAMPLE: Area = Area {
     // The omitted modules take two thirds of the time.
     scenarios: "access call_stats catch_up combinations commands compaction dead_letters drain edges event_batches \
-                failing_instances feeds filters host http instances kafka key_value loops observers old_disks overload \
+                failing_instances feeds filters host http instances isolation kafka key_value loops observers old_disks overload \
                 owned_serial prefetch probing proposals quotas requests restores retention schemas services slot_watch slow \
                 sockets splits stale_reads survivors timers transfers upgrades",
     seeds: true,
@@ -58,7 +58,8 @@ pub(super) const AREAS: &[Area] = &[
     },
     Area {
         paths: &["node/raft", "node/replicas", "cluster/membership", "cluster/control"],
-        scenarios: "catch_up commands drain edges lagging old_disks probing proposals scenarios stale_reads successors transfers \
+        scenarios: "catch_up commands drain edges health isolation lagging old_disks probing proposals scenarios \
+                    stale_reads successors transfers \
                     upgrades voters",
         seeds: true,
         checks: &[FAULTS, "drain", "grow", FLIGHTS],
