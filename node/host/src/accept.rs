@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::{Connection, Listener, Tasks};
+use super::{Connection, Listener, Tasks, capacity};
 
 /// The pause after `accept` fails, for example with too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -218,12 +218,28 @@ impl Acceptor {
         }
     }
 
+    /// Reports the limit, if any, that keeps a new connection waiting.
+    fn report_limits(&self) {
+        let ConnectionLimits { connections_max, handshakes_max } = self.permits.limits;
+        let taken = self.permits.taken.lock();
+        let (key, effect) = if taken.connections >= connections_max {
+            ("connections_max", "new connections wait until another one closes")
+        } else if taken.handshakes.len() >= handshakes_max as usize {
+            ("handshakes_max", "new connections displace the oldest unfinished handshakes")
+        } else {
+            return;
+        };
+        drop(taken);
+        capacity::reached(&format!("{}.{key}", self.name), effect);
+    }
+
     async fn accept(&mut self) -> (Connection, ConnectionPermit) {
         let mut refused = 0u32;
         loop {
             match self.listener.accept().await {
                 Ok(connection) => {
                     self.permits.metrics.accepted.inc();
+                    self.report_limits();
                     return (connection, self.permits.next().await);
                 }
                 Err(error) => {

@@ -7,7 +7,7 @@
 //! [`Tasks`] spawns named tasks that are cancelled when the node stops. [`Workers`] selects their threads: Raft threads
 //! for work that other nodes wait for, and client workers for work that clients cause (`threads`). [`Acceptor`] is the
 //! accept loop of the client listeners, and [`Stage`] attributes CPU time. [`Subtask`], [`Bundle`] and `instants`
-//! reduce wake-ups.
+//! reduce wake-ups. Any task can report to [`capacity`] that it has reached a limit.
 //!
 //! # Invariants
 //!
@@ -28,6 +28,7 @@ use std::time::Duration;
 pub mod accept;
 pub mod blocking;
 mod bundle;
+pub mod capacity;
 mod connect;
 pub mod descriptors;
 pub mod disk;

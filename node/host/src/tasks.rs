@@ -11,6 +11,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 
+use super::capacity::CapacityMonitor;
 use super::{Host, Workers};
 
 /// Spawns tasks and knows when all have ended. Cheap to clone.
@@ -26,6 +27,7 @@ pub struct Tasks {
     retired: CancellationToken,
     /// The reason given to the first call of `fail`.
     reason: Arc<OnceLock<String>>,
+    capacity: CapacityMonitor,
 }
 
 impl Tasks {
@@ -42,6 +44,7 @@ impl Tasks {
             failed: CancellationToken::new(),
             retired: CancellationToken::new(),
             reason: Arc::default(),
+            capacity: CapacityMonitor::default(),
         }
     }
 
@@ -76,6 +79,7 @@ impl Tasks {
     pub fn spawn_on(&self, workers: Workers, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         let stopped = self.stop.clone().cancelled_owned();
         let stops = self.is_stopping.clone();
+        let task = self.capacity.scope(task);
         let task = UntilStop { task, stopped, stops, waits: false }.instrument(tracing::debug_span!("task", name));
         self.host.spawn(workers, Box::pin(self.tracker.track_future(task)));
     }
@@ -120,6 +124,11 @@ impl Tasks {
     /// Cancelled when `stop` is called.
     pub fn stopping(&self) -> &CancellationToken {
         &self.stop
+    }
+
+    /// The capacity limits that these tasks have reached.
+    pub fn capacity(&self) -> &CapacityMonitor {
+        &self.capacity
     }
 
     /// Tasks that have not ended.

@@ -234,6 +234,7 @@ pub(super) async fn accept(inner: Arc<Inner>) {
     while let Some(incoming) = inner.endpoint.accept().await {
         let Ok(permit) = permits.clone().try_acquire_owned() else {
             inner.metrics.handshakes_over_limit.inc();
+            weft_host::capacity::reached("link.handshakes_max", "new peer connections are rejected");
             incoming.refuse();
             continue;
         };

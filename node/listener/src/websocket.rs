@@ -22,11 +22,10 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncWriteExt, WriteHalf};
 use tokio_util::io::ReaderStream;
-use weft_api::{Problem, over};
+use weft_api::Problem;
 use weft_net::http1::{InterimResponses, RESPONSE_HEADERS_MAX};
 use weft_net::http2::BodySendError;
 use weft_net::http2::headers::CONNECTION_HEADERS;
-use weft_proto::v1::ErrorCode;
 
 use super::body::{self, H2RequestBody};
 use super::handshake::Peer;
@@ -86,7 +85,7 @@ fn connection_limit_error(listener: &ListenerState) -> Problem {
     listener.metrics.refused(RejectReason::Connections);
     let max = listener.config.connections_max;
     let message = format!("this node has {max} connections already, including WebSockets over HTTP/2 ({LIMIT})");
-    over(ErrorCode::Overloaded, LIMIT, max.into(), message).into()
+    weft_host::capacity::overloaded(LIMIT, max.into(), message).into()
 }
 
 /// Sends the request to the router over an in-memory HTTP/1.1 connection, then relays data in both directions.

@@ -41,7 +41,7 @@ impl CallRouter {
         let now = now.into_std();
         let connected = quota::connect(&self.limits, &view, caller, call.namespace, now);
         let charged = connected.and_then(|()| quota::call(&self.limits, &view, call.namespace, now));
-        charged.inspect_err(|_| {
+        charged.inspect_err(weft_host::capacity::record).inspect_err(|_| {
             self.shared.metrics.over_quota.inc();
         })
     }

@@ -5,9 +5,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
-use weft_cluster_base::errors::over;
+use weft_host::capacity;
 use weft_net::endpoint::InstanceEndpoint;
-use weft_proto::v1::ErrorCode;
 use weft_telemetry::GaugeGuard;
 
 use super::PoolContext;
@@ -43,7 +42,7 @@ impl ConcurrencyLimit {
         let config = &shared.config;
         let overloaded = |limit: &str, max: usize, message: String| {
             shared.metrics.overloaded.inc();
-            CallError::from(over(ErrorCode::Overloaded, limit, max as u64, message))
+            CallError::from(capacity::overloaded(limit, max as u64, message))
         };
         let _waiting = Waiting::enter(self, shared);
         if self.waiting.load(Ordering::Relaxed) > config.waiting_max {

@@ -4,9 +4,10 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use tokio::time::{Instant, timeout_at};
-use weft_cluster_base::errors::{error, over};
+use weft_cluster_base::errors::error;
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route;
+use weft_host::capacity;
 use weft_proto::v1::{Error, ErrorCode, Retry};
 
 use super::body::CallClient;
@@ -85,7 +86,7 @@ impl CallRouter {
         let Some(_waiting) = self.enter_wait_queue() else {
             let max = config.waiting_max;
             let message = format!("the queue of calls waiting for an instance is full (calls.waiting_max is {max})");
-            return Err(over(ErrorCode::Overloaded, "calls.waiting_max", max as u64, message));
+            return Err(capacity::overloaded("calls.waiting_max", max as u64, message));
         };
         let until = Instant::now() + config.instance_wait;
         let mut views = self.view.clone();

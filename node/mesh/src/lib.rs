@@ -230,7 +230,8 @@ impl CallRouter {
         let metrics = MeshMetrics::new(telemetry.label_sets_max);
         let rng = AtomicU64::new(host.random_id());
         let balancer_pools = BalancerPools::new(config.clone(), metrics.clone(), stats.clone());
-        let unread = MemoryBudget::new(config.unread_bytes_max.as_u64(), metrics.unread_bytes.clone());
+        let unread = MemoryBudget::new(config.unread_bytes_max.as_u64(), metrics.unread_bytes.clone())
+            .named("calls.unread_bytes_max");
         let connection_permits = Arc::new(Semaphore::new(config.connections_total_max as usize));
         let shared = Arc::new(PoolContext {
             dialer,

@@ -12,6 +12,8 @@ pub struct MemoryBudget {
     used: Arc<AtomicI64>,
     /// Reports the reserved bytes as a metric. Decisions use `used` instead.
     gauge: Gauge,
+    /// The configuration key under which a full budget is reported.
+    limit: Option<&'static str>,
 }
 
 /// Bytes reserved from a budget, which are released on drop.
@@ -23,7 +25,17 @@ pub struct MemoryGrant {
 impl MemoryBudget {
     /// Creates a budget of `bytes_max` bytes. The gauge `gauge` reports the reserved bytes.
     pub fn new(bytes_max: u64, gauge: Gauge) -> MemoryBudget {
-        MemoryBudget { bytes_max: i64::try_from(bytes_max).unwrap_or(i64::MAX), used: Arc::default(), gauge }
+        MemoryBudget {
+            bytes_max: i64::try_from(bytes_max).unwrap_or(i64::MAX),
+            used: Arc::default(),
+            gauge,
+            limit: None,
+        }
+    }
+
+    /// Reports the limit with this configuration key as reached whenever a reservation fails.
+    pub fn named(self, limit: &'static str) -> MemoryBudget {
+        MemoryBudget { limit: Some(limit), ..self }
     }
 
     /// Returns an empty grant.
@@ -64,6 +76,9 @@ impl MemoryGrant {
         assert!(used >= 0, "more bytes were released than reserved");
         if more > 0 && used > self.budget.bytes_max {
             self.budget.used.fetch_sub(more, Ordering::Relaxed);
+            if let Some(limit) = self.budget.limit {
+                weft_host::capacity::reached(limit, "work that needs more memory is rejected or delayed");
+            }
             return false;
         }
         assert!((0..=self.budget.bytes_max).contains(&bytes), "a grant is a part of its budget");

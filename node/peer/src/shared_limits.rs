@@ -97,7 +97,11 @@ impl ShareExchange {
             let scope = if next_report.is_some_and(|at| now < at) { ReportScope::New } else { ReportScope::All };
             let report = self.limits.report(&view, scope, now.into_std());
             self.metrics.shares.set(self.limits.shares() as i64);
-            self.metrics.caller_overflows.inc_by(self.limits.take_overflows());
+            let overflows = self.limits.take_overflows();
+            self.metrics.caller_overflows.inc_by(overflows);
+            if overflows > 0 {
+                weft_host::capacity::reached("limited_callers_max", "further callers share one per-caller rate limit");
+            }
             if scope == ReportScope::All {
                 next_report = (!report.demands.is_empty()).then(|| now + REPORT_INTERVAL);
             }

@@ -83,6 +83,7 @@ pub(super) async fn propose(
     loop {
         match attempt(registry, caller, &command, deadline).await {
             Attempt::Done(RegistryOutcome { index, outcome: Some(Outcome::Error(rejection)) }) => {
+                weft_host::capacity::record(&rejection);
                 return match unknown && is_done(&command, &rejection) {
                     true => Ok(RegistryOutcome { index, outcome: Some(Outcome::Done(Done {})) }),
                     false => Err(rejection),

@@ -95,7 +95,7 @@ pub(super) fn append(
             true => ("shards.shard_queue_bytes_max", config.shard_queue_bytes_max),
             false => ("shards.queue_bytes_max", config.queue_bytes_max),
         };
-        Err(overloaded(limit, max.as_u64()))
+        Err(overloaded(limit, max.as_u64())).inspect_err(weft_host::capacity::record)
     }))
 }
 

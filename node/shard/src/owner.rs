@@ -434,10 +434,10 @@ fn explained(rejection: Error, failure: Option<Error>) -> Error {
 }
 
 fn to_error(refusal: Refusal) -> Error {
-    match refusal.limit {
-        Some((limit, max)) => errors::over(refusal.code, limit, max, refusal.message),
-        None => errors::error(refusal.code, refusal.message),
-    }
+    let Some((limit, max)) = refusal.limit else { return errors::error(refusal.code, refusal.message) };
+    let error = errors::over(refusal.code, limit, max, refusal.message);
+    weft_host::capacity::record(&error);
+    error
 }
 
 fn reject_queued(replica: &ShardReplica, hint: Option<NodeId>) {

@@ -58,6 +58,10 @@ impl ShardGaugeShare {
         let counts =
             [shard.delayed().len(), shard.awaited().count(), shard.known_ids(), shard.outbox().records().len()];
         self.set(counts.map(|count| i64::try_from(count).unwrap_or(i64::MAX)));
+        if shard.forgets_ids_early() {
+            let detail = "a shard forgets event IDs before their deduplication window ends, so it can store duplicates";
+            weft_host::capacity::reached("dedup_ids_max", detail);
+        }
     }
 
     /// Removes the contribution, because this node does not lead the shard.

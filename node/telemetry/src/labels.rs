@@ -49,7 +49,9 @@ impl<L: Clone + Default + Ord> LabelLimiter<L> {
             sets.admitted.insert(labels.clone());
             return labels;
         }
-        sets.overflow.insert(labels);
+        if sets.overflow.insert(labels) {
+            weft_host::capacity::reached("telemetry.label_sets_max", "further names share the metric label `other`");
+        }
         self.overflow_gauge.set(i64::try_from(sets.overflow.len()).unwrap_or(i64::MAX));
         L::default()
     }

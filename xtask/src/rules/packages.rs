@@ -32,7 +32,7 @@ const LOW_LEVEL: &[(&str, &[&str])] = &[
     ("cluster/events", &["weft-batch", BASE, REGISTRY, COMMON, "weft-proto"]),
     ("cluster/routing", &["weft-batch", BASE, REGISTRY, COMMON, "weft-proto"]),
     ("cluster/control", &[BASE, MEMBERSHIP, REGISTRY, ROUTING, COMMON, "weft-proto"]),
-    ("node/host", &[BASE, COMMON]),
+    ("node/host", &[BASE, COMMON, "weft-proto"]),
     ("node/storage", &["weft-batch", BASE, MEMBERSHIP, COMMON, "weft-host", "weft-proto"]),
     ("node/tls", &[BASE, COMMON, "weft-host"]),
     ("node/link", &[BASE, MEMBERSHIP, COMMON, "weft-host", "weft-proto", "weft-tls"]),

@@ -253,6 +253,14 @@ impl State {
         &self.kafka_groups
     }
 
+    /// Whether the shard remembers so many event IDs that it forgets them before their deduplication window ends.
+    pub fn forgets_ids_early(&self) -> bool {
+        self.seen.next_evicted().is_some_and(|(id, at)| {
+            let window_ms = self.partition(id).map_or(0, |partition| partition.dedup_window_ms);
+            at.0.saturating_add(i64::from(window_ms)) > self.log_time.0
+        })
+    }
+
     /// Returns the number of event IDs that are remembered for deduplication.
     pub fn known_ids(&self) -> usize {
         self.seen.len()

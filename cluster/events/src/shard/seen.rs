@@ -60,6 +60,12 @@ impl SeenIds {
         seen.filter(|seen| seen.at.0.saturating_add(i64::from(window_ms)) > now.0)
     }
 
+    /// If the table is full, returns the partition and time of the ID that is evicted next.
+    pub(super) fn next_evicted(&self) -> Option<(PartitionId, Millis)> {
+        let ((at, id, ..), _) = self.by_age.first_key_value().filter(|_| self.first.len() >= SEEN_IDS_MAX)?;
+        Some((*id, *at))
+    }
+
     pub(super) fn remember_stored(&mut self, id: PartitionId, key: u128, offset: Offset, epoch: Epoch, at: Millis) {
         self.remember(id, key, FirstAppend { offset, epoch, ticket: None, at });
     }

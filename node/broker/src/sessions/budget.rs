@@ -39,6 +39,9 @@ impl ByteBudget {
     /// Waits for `bytes`, in FIFO order. A request larger than the whole budget is capped to the budget.
     pub(crate) async fn wait(self, bytes: usize) -> OwnedSemaphorePermit {
         let permits = u32::try_from(bytes.min(self.bytes_max)).expect("bytes_max fits");
+        if self.bytes.available_permits() < permits as usize {
+            weft_host::capacity::reached("events.publish_bytes_max", "publishes wait for earlier ones to be committed");
+        }
         self.bytes.acquire_many_owned(permits).await.expect("the semaphore is never closed")
     }
 }

@@ -148,6 +148,7 @@ impl BatchPipeline {
             && let Err(error) = quota::store(&self.sessions.inner.forward.view(), &topic.namespace)
             && !batch_frees_space(topic, packed)
         {
+            weft_host::capacity::record(&error);
             self.sessions.inner.metrics.refused_by_quota();
             return Err(error);
         }

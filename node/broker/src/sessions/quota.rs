@@ -10,6 +10,7 @@ use weft_batch::Batch;
 use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_base::retention::compaction::is_tombstone;
 use weft_cluster_routing::quota;
+use weft_host::capacity;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, Event};
 
@@ -42,7 +43,8 @@ impl SessionManager {
     /// `OVERLOADED` if the namespace has reached its connection quota.
     pub(super) fn connect(&self, caller: &Caller, namespace: &str) -> Result<(), Error> {
         let view = self.inner.forward.view();
-        quota::connect(&self.inner.limits, &view, caller, namespace, Instant::now().into_std()).inspect_err(|_| {
+        quota::connect(&self.inner.limits, &view, caller, namespace, Instant::now().into_std()).inspect_err(|error| {
+            capacity::record(error);
             self.inner.metrics.over_quota.inc();
         })
     }
@@ -78,9 +80,15 @@ impl SessionManager {
         if let Err(refusal) = quota::store(&view, namespace)
             && !frees_space()
         {
+            capacity::record(&refusal);
             return Err(refusal);
         }
-        quota::publish(&self.inner.limits, &view, namespace, bytes, wait_max, Instant::now().into_std())
+        let pause = quota::publish(&self.inner.limits, &view, namespace, bytes, wait_max, Instant::now().into_std());
+        if pause != Ok(Duration::ZERO) {
+            let detail = format_args!("publishes to namespace {namespace} are delayed or rejected");
+            capacity::reached("quota.publish_bytes_per_second", detail);
+        }
+        pause
     }
 
     /// Waits at most `wait_max` for a namespace's quota to admit a publish. See `quota` for `frees_space`.

@@ -80,7 +80,7 @@ impl ReplyInboxes {
         let grants = budget.take(bytes).and_then(|ours| Some([ours, self.budget.take(bytes)?]));
         let _grants = grants.ok_or_else(|| {
             let message = "the reply buffer is full; retry this reply";
-            weft_api::over(ErrorCode::Overloaded, "replies_bytes_max", REPLIES_BYTES_MAX, message)
+            weft_host::capacity::overloaded("replies_bytes_max", REPLIES_BYTES_MAX, message)
         })?;
         replies.send(Reply { event, _grants }).map_err(|_| gone())
     }

@@ -497,6 +497,7 @@ impl Subscription {
                 waiting.parts.insert(shard, ranges);
             } else {
                 let error = rejections::overloaded("subscription_ranges_max", SUBSCRIPTION_RANGES_MAX as u64);
+                weft_host::capacity::record(&error);
                 waiting.refused.extend(ranges.into_iter().map(|range| rejection(range, error.clone())));
             }
         }

@@ -419,6 +419,7 @@ impl<'a> PushSession<'a> {
                 self.is_full = true;
                 if !was_full {
                     shared.metrics.full.inc();
+                    weft_host::capacity::reached("handlers.calls_max", "events wait for it, or for handlers.bytes_max");
                 }
                 if !self.callee.serves(spec.group) {
                     let reason =

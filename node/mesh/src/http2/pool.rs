@@ -197,7 +197,7 @@ impl Http2Pool {
 
     fn overloaded(&self, limit: &str, max: usize, message: String) -> CallError {
         self.shared.metrics.overloaded.inc();
-        over(ErrorCode::Overloaded, limit, max as u64, message).into()
+        weft_host::capacity::overloaded(limit, max as u64, message).into()
     }
 
     /// Opens a connection on its own task, because the calls that wait for it can be cancelled.

@@ -114,6 +114,7 @@ impl CallRouter {
 
         let now = Instant::now().into_std();
         route::take_rate_limits(&self.limits, &rotation.view, service, policies, &call.caller.principal, now)
+            .inspect_err(weft_host::capacity::record)
             .inspect_err(|_| metrics.rejected("rate"))?;
 
         // All calls take their slots in the same order, so they cannot deadlock. The whole service's policy is the first one

@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
-use weft_cluster_base::errors::over;
-use weft_proto::v1::{ConcurrencyLimit, Error, ErrorCode};
+use weft_host::capacity;
+use weft_proto::v1::{ConcurrencyLimit, Error};
 use weft_telemetry::GaugeGuard;
 
 /// Hands out slots in the order of arrival.
@@ -111,7 +111,7 @@ impl NoSlot {
             "{subject} is at its limit of {concurrent_max} concurrent calls per node{detail}; retry later or raise the \
              limit (`weft service configure --max-concurrent`)"
         );
-        over(ErrorCode::Overloaded, "concurrency.concurrent_max", concurrent_max.into(), message)
+        capacity::overloaded("concurrency.concurrent_max", concurrent_max.into(), message)
     }
 }
 

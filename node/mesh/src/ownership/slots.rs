@@ -10,11 +10,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
-use weft_cluster_base::errors::over;
 use weft_cluster_base::ids::NodeId;
 use weft_cluster_routing::ownership::{Admission, CallEnd, CallId, GateEffect, KEY_QUEUE_MAX, SlotGate};
+use weft_host::capacity;
 use weft_proto::internal::v1::SlotRoute;
-use weft_proto::v1::ErrorCode;
 use weft_telemetry::GaugeGuard;
 
 use super::{OwnershipMetrics, redirect};
@@ -165,7 +164,7 @@ impl CallRouter {
     pub(super) fn too_many_waiting(&self) -> CallError {
         let max = self.shared.config.waiting_max;
         let message = format!("too many calls are waiting for their keys (calls.waiting_max is {max})");
-        over(ErrorCode::Overloaded, "calls.waiting_max", max as u64, message).into()
+        capacity::overloaded("calls.waiting_max", max as u64, message).into()
     }
 }
 
@@ -175,7 +174,7 @@ fn rejection(admission: Admission) -> CallError {
             let message = format!(
                 "{KEY_QUEUE_MAX} calls are already waiting for this key, whose calls run one at a time; retry later"
             );
-            over(ErrorCode::Overloaded, "key_queue_max", KEY_QUEUE_MAX as u64, message).into()
+            capacity::overloaded("key_queue_max", KEY_QUEUE_MAX as u64, message).into()
         }
         Admission::NoLease | Admission::Behind => {
             redirect("its owner's home node cannot renew its lease with the registry")

@@ -128,6 +128,7 @@ impl MeterTable {
         }
         if !meter.with_taps(|taps| taps.contains(poll.id)) && self.tap_count() >= TAPS_MAX {
             let message = format!("{TAPS_MAX} taps are already active, which is the maximum: stop one of them");
+            weft_host::capacity::reached("taps_max", &message);
             return Err(error(ErrorCode::FailedPrecondition, message));
         }
         let now_ms = self.elapsed_ms(now);

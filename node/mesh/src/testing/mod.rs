@@ -221,5 +221,6 @@ pub fn view(me: NodeId, instances: &[InstanceRecord], idempotent: &[&str]) -> Cl
         enforces_access: false,
         audit_topic: Default::default(),
         as_of: Default::default(),
+        health: Default::default(),
     }
 }

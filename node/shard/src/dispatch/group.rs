@@ -66,6 +66,10 @@ pub(super) async fn run(
         task.park();
         task.flow.sample(&replica, topic, &task.core);
         stalled.resize_with(task.core.stalled(), || GaugeGuard::new(replica.shared.metrics.stalled.clone()));
+        if !stalled.is_empty() {
+            let detail = "a consumer group receives no further events of a partition until it finishes earlier ones";
+            weft_host::capacity::reached("aside_events_max", detail);
+        }
         if !acks_run && !task.round.is_empty() {
             let round = std::mem::take(&mut task.round);
             task.redelivering = round.redelivering();

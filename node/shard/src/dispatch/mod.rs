@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 use weft_cluster_base::caller::Caller;
-use weft_cluster_base::errors::{error, over};
+use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{Epoch, GroupId, NodeId, PartitionId, TopicId};
 use weft_cluster_events::delivery::{ConsumerId, OffsetRange, REDELIVERED_MAX, Verdict};
 use weft_cluster_events::rejections;
@@ -364,7 +364,7 @@ pub(super) async fn settle(replica: &Arc<ShardReplica>, id: PartitionId, settle:
     }
     if !skips && requested > REDELIVERED_MAX as u64 {
         let message = format!("cannot redeliver {requested} events; at most {REDELIVERED_MAX} may wait for redelivery");
-        return Err(over(ErrorCode::Overloaded, "redelivered_max", REDELIVERED_MAX as u64, message));
+        return Err(weft_host::capacity::overloaded("redelivered_max", REDELIVERED_MAX as u64, message));
     }
     if !skips {
         redrive::check_retained(replica, id, &ranges).await?;

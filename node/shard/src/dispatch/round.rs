@@ -94,6 +94,7 @@ impl Round {
         let waiting = waiting + self.parts.get(&partition).map_or(0, |part| events(&part.redeliver));
         if waiting + events(&ranges) > REDELIVERED_MAX as u64 {
             let error = rejections::overloaded("redelivered_max", REDELIVERED_MAX as u64);
+            weft_host::capacity::record(&error);
             let _ = reply.send(vec![AckRefusal { range: None, error: Some(error) }]);
             return;
         }

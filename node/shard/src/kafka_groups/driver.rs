@@ -191,13 +191,28 @@ impl<'a> Driver<'a> {
     }
 
     fn respond(&mut self, id: RequestId, response: Result<KafkaGroupResponse, Error>) {
-        let limits = [KafkaGroupError::GroupMaxSizeReached, KafkaGroupError::InvalidCommitOffsetSize];
-        if response.as_ref().is_ok_and(|response| limits.contains(&response.error())) {
+        if let Some((limit, detail)) = response.as_ref().ok().and_then(|response| reached_limit(response.error())) {
             self.replica.shared.metrics.kafka_groups.limit_errors.inc();
+            weft_host::capacity::reached(limit, detail);
         }
         if let Some(reply) = self.replies.remove(&id) {
             // The sender may have stopped waiting. It then repeats the request.
             let _ = reply.send(response);
         }
+    }
+}
+
+/// Returns the name and effect of the limit behind an error. Kafka has one error code for each of two sets of limits.
+fn reached_limit(error: KafkaGroupError) -> Option<(&'static str, &'static str)> {
+    match error {
+        KafkaGroupError::GroupMaxSizeReached => Some((
+            "kafka_group_members_max",
+            "a Kafka consumer cannot join, because its group or the group's shard has too many members or groups",
+        )),
+        KafkaGroupError::InvalidCommitOffsetSize => Some((
+            "kafka_group_offsets_max",
+            "a Kafka consumer cannot commit, because its group or the group's shard has too many offsets or groups",
+        )),
+        _ => None,
     }
 }

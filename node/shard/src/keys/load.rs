@@ -196,6 +196,7 @@ impl ShardReplica {
              the limit, or use a topic with more partitions",
             partition.index
         );
+        weft_host::capacity::reached("shards.key_index_bytes_max", &message);
         over(ErrorCode::TooLarge, "shards.key_index_bytes_max", max.as_u64(), message)
     }
 }

@@ -122,6 +122,8 @@ impl IndexTable {
     /// evict each other for ever.
     fn evict_idle(&mut self) -> bool {
         while self.bytes > self.bytes_max {
+            let detail = "key indexes evict each other, so lookups must read their partitions again";
+            weft_host::capacity::reached("shards.key_index_bytes_max", detail);
             let idle = self.slots.iter().filter(|(_, slot)| slot.load.is_none());
             let Some((&oldest, _)) = idle.min_by_key(|(_, slot)| slot.last_use) else { return false };
             self.remove(oldest);

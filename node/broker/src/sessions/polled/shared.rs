@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use weft_api::checks::SHARED_CONSUMERS_MAX;
-use weft_api::{error, over};
+use weft_api::error;
 use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_registry::access::Resource;
 use weft_host::BoxFuture;
@@ -170,7 +170,7 @@ impl SharedConsumers {
             const LIMIT: &str = "shared_consumers_max";
             let message =
                 format!("HTTP clients of this node already consume from {SHARED_CONSUMERS_MAX} groups ({LIMIT})");
-            return Err(over(ErrorCode::Overloaded, LIMIT, SHARED_CONSUMERS_MAX as u64, message));
+            return Err(weft_host::capacity::overloaded(LIMIT, SHARED_CONSUMERS_MAX as u64, message));
         }
         let (requests, inbox) = mpsc::channel(REQUESTS_WAITING_MAX);
         let opener = self.inner.opener.clone();

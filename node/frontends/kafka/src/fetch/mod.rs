@@ -135,13 +135,8 @@ impl PendingFetch<'_> {
             partitions.iter_mut().for_each(|partition| partition.status = PartitionStatus::OutOfMemory);
         }
         if partitions.iter().any(|partition| partition.status == PartitionStatus::OutOfMemory) {
-            let shortages = frontend.metrics.fetch_memory_shortages.inc() + 1;
-            if shortages.is_power_of_two() {
-                tracing::warn!(
-                    shortages,
-                    "Kafka fetches are waiting for memory; raise api.memory_max if this continues"
-                );
-            }
+            frontend.metrics.fetch_memory_shortages.inc();
+            weft_host::capacity::reached("api.memory_max", "Kafka fetches are waiting for memory");
         }
     }
 
