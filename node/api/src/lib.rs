@@ -29,7 +29,7 @@ use weft_cluster_base::caller::Caller;
 
 pub use heartbeat::{HEARTBEAT_MS_MAX, HEARTBEAT_MS_MIN, HeartbeatTimer, WithHeartbeats};
 pub use pagination::{Listed, paginate};
-pub use problem::Problem;
+pub use problem::{CloseConnection, Problem};
 pub use protocol_error::ProtocolError;
 pub use status::{DOMAIN, from_reflection_message, from_status};
 pub use status::{status, to_reflection_message};

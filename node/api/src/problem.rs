@@ -18,6 +18,11 @@ const PROBLEM: HeaderValue = HeaderValue::from_static("application/problem+json"
 /// The prefix of the `type` of Weft's own problems.
 const TYPE: &str = "urn:weft:error:";
 
+/// A response extension that makes the listener close the connection gracefully. Behind a load balancer, a retry on the same
+/// connection would reach the same node.
+#[derive(Clone, Copy, Debug)]
+pub struct CloseConnection;
+
 /// An HTTP error response with problem details.
 #[derive(Clone, Debug)]
 pub struct Problem {
@@ -52,6 +57,13 @@ impl Problem {
     /// The HTTP status.
     pub fn status(&self) -> StatusCode {
         self.status
+    }
+
+    /// Marks a response that reports this problem, if its client should retry on another node.
+    pub fn mark_response(&self, response: &mut Response) {
+        if self.error.code() == ErrorCode::NotReady {
+            response.extensions_mut().insert(CloseConnection);
+        }
     }
 
     /// Parses a body that [`Problem::json`] produced. Returns `None` for any other body.
@@ -115,6 +127,7 @@ impl IntoResponse for Problem {
         let mut response = Response::new(Body::from(self.json().to_string()));
         *response.status_mut() = self.status;
         response.headers_mut().insert(CONTENT_TYPE, PROBLEM);
+        self.mark_response(&mut response);
         if self.status == StatusCode::UNAUTHORIZED {
             // RFC 9110 §15.5.2.
             response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));

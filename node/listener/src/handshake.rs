@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::uri::Scheme;
+use tokio_util::sync::CancellationToken;
 use weft_cluster_base::connections::ConnectionHandle;
 use weft_host::{Connection, Io};
 use weft_tls::ServerTls;
@@ -31,6 +32,8 @@ pub(super) struct Peer {
     pub(super) certified: Option<Arc<str>>,
     /// The connection's handle, which is attached to the caller of each request.
     pub(super) via: ConnectionHandle,
+    /// With HTTP/2, cancelling this closes the connection gracefully.
+    pub(super) closing: Option<Arc<CancellationToken>>,
 }
 
 impl Peer {
@@ -58,7 +61,8 @@ pub(super) async fn detect_protocol(
     let Connection { mut io, remote } = connection;
     let (protocol, first) = sniff(&mut io).await.map_err(HandshakeError::Gone)?;
     let (Protocol::Tls, Some(tls)) = (protocol, tls) else {
-        let peer = Peer { remote, is_encrypted: false, certified: None, via: ConnectionHandle::default() };
+        let peer =
+            Peer { remote, is_encrypted: false, certified: None, via: ConnectionHandle::default(), closing: None };
         return Ok(DetectedConnection { io, peer, protocol, first });
     };
     let (mut io, certified) =
@@ -69,7 +73,7 @@ pub(super) async fn detect_protocol(
     };
     Ok(DetectedConnection {
         io,
-        peer: Peer { remote, is_encrypted: true, certified, via: ConnectionHandle::default() },
+        peer: Peer { remote, is_encrypted: true, certified, via: ConnectionHandle::default(), closing: None },
         protocol,
         first,
     })

@@ -12,11 +12,12 @@ use axum::response::IntoResponse;
 use bytes::Bytes;
 use h2::RecvStream;
 use h2::server::SendResponse;
+use http::header::{CONNECTION, HeaderValue};
 use http::{Request, Response, StatusCode, Version};
 use http_body::{Frame, SizeHint};
 use tokio::time::{Sleep, sleep};
 use tower::ServiceExt;
-use weft_api::{Problem, over};
+use weft_api::{CloseConnection, Problem, over};
 use weft_net::http1::InterimResponses;
 use weft_net::http2::BodySendError;
 use weft_net::http2::headers::request_bytes;
@@ -90,7 +91,13 @@ where
     let mut request = request.map(|body| Body::new(TimeoutBody { body, within, timer: None }));
     request.extensions_mut().insert(caller);
     request.extensions_mut().insert(peer.scheme());
-    let Ok(response) = listener.http.clone().oneshot(request).await;
+    let Ok(mut response) = listener.http.clone().oneshot(request).await;
+    if response.extensions().get::<CloseConnection>().is_some() {
+        match &peer.closing {
+            Some(closing) => closing.cancel(),
+            None => drop(response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"))),
+        }
+    }
     response
 }
 

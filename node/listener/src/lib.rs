@@ -262,6 +262,7 @@ impl ClientListener {
         let listener = &self.inner;
         let Some(_open) = ConnectionSlot::take(listener) else {
             let message = format!("this node has {} connections already (api.connections_max)", self.connections());
+            weft_host::capacity::reached("api.connections_max", &message);
             return self.reject_over_limit(client, RejectReason::Connections, &message).await;
         };
         let Some(share) = ConnectionBudget::new(&listener.budget, &listener.config) else {
@@ -271,7 +272,9 @@ impl ClientListener {
         let connected = listener.access.connected();
         client.peer.via = connected.via();
         if client.protocol == Protocol::Http2 {
-            return connection::serve(listener, client, share, stop).await;
+            let closing = stop.child_token();
+            client.peer.closing = Some(Arc::new(closing.clone()));
+            return connection::serve(listener, client, share, closing).await;
         }
         listener.metrics.http1_connections.inc();
         http1::serve(listener, client, share, stop).await;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use weft_cluster_base::ids::{NodeId, ShardId};
+use weft_cluster_base::ids::{NodeId, RaftGroup, ShardId};
 use weft_cluster_registry::view::{ClusterView, MemberState};
 use weft_proto::internal::v1::NodeRecord;
 
@@ -23,7 +23,7 @@ pub struct KafkaReplicas {
     pub leader: u32,
     /// The preferred leader comes first. Includes `leader` even if that only forwards, because tools expect it.
     pub all: Vec<u32>,
-    /// The replicas that are up and are not being rebuilt. Includes `leader`.
+    /// The replicas that are up and keep up with their leader. Includes `leader`.
     pub in_sync: Vec<u32>,
     /// The replicas that are down.
     pub offline: Vec<u32>,
@@ -41,10 +41,13 @@ pub struct KafkaBrokers<'a> {
 impl<'a> KafkaBrokers<'a> {
     /// Lists the nodes that are up and have a Kafka listener. Edge nodes lead no shard and can be numerous, so they are
     /// listed only if no other node qualifies.
+    ///
+    /// A node without a majority also lists the nodes that seem down. Clients may still reach them, and would otherwise forget them.
     pub fn of(view: &'a ClusterView) -> KafkaBrokers<'a> {
+        let lists_all = !view.has_majority();
         let broker_of = |node: &'a NodeRecord| {
             let id = NodeId(node.id);
-            let record = view.registry.kafka_broker(id).filter(|_| is_up(view, id))?;
+            let record = view.registry.kafka_broker(id).filter(|_| lists_all || is_up(view, id))?;
             Some((id, KafkaBroker { id: record.id, address: &record.address, node }))
         };
         let mut listed: BTreeMap<NodeId, KafkaBroker<'a>> = view.registry.nodes().filter_map(broker_of).collect();
@@ -97,7 +100,7 @@ impl<'a> KafkaBrokers<'a> {
             replicas.all.push(id);
             if !is_up(self.view, node) {
                 replicas.offline.push(id);
-            } else if id == leader || rebuilt != Some(node) {
+            } else if id == leader || (rebuilt != Some(node) && self.view.is_in_sync(RaftGroup::of(shard), node)) {
                 replicas.in_sync.push(id);
             }
         }

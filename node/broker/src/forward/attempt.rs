@@ -61,6 +61,9 @@ impl Forwarder {
         let redirect = redirect.filter(|redirect| redirect.view_owner == owner && view.usable(redirect.to));
         let node = redirect.map(|redirect| redirect.to).or(owner.map(|owner| owner.node));
         let shard = view.shard_of(partition);
+        if let Err(error) = view.check_not_isolated() {
+            return Attempt { node: None, owner, response: Box::pin(std::future::ready(Err(error))) };
+        }
         if let Some(shard) = shard.filter(|shard| !view.majority_has_disk_space(*shard)) {
             // Reject locally, because a leader that stalled while its disk filled may not respond, or may have lost its
             // leadership.

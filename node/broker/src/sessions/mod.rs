@@ -45,6 +45,7 @@ use weft_auth::AuditLog;
 use weft_batch::{COMPRESSIONS, Compression};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access::Resource;
+use weft_cluster_registry::health::isolation_error;
 use weft_cluster_registry::registry::COMPRESSION;
 use weft_cluster_routing::shared_limits::SharedLimits;
 use weft_host::{BoxFuture, Host, Stage};
@@ -161,6 +162,16 @@ impl SessionManager {
         weft_api::error(ErrorCode::NotReady, "this node is shutting down; reconnect to another node")
     }
 
+    /// Resolves with the error for a publish stream once the node shuts down or is isolated.
+    async fn unavailable(&self) -> Error {
+        let mut views = self.inner.registry.view();
+        tokio::select! {
+            biased;
+            () = self.inner.stop.cancelled() => self.shutdown_error(),
+            Ok(_) = views.wait_for(|view| view.health.is_isolated) => isolation_error(),
+        }
+    }
+
     /// Authorizes a caller for a topic. On success, counts its connection against the topic's namespace, unless it is already counted.
     ///
     /// # Errors
@@ -190,9 +201,13 @@ impl SessionManager {
     }
 
     /// Looks up a topic by name. Queries the registry if this node does not know it, because it may be new.
+    ///
+    /// Every publish, subscription and lookup begins here, so this is where an isolated node returns `NOT_READY`.
     pub async fn topic(&self, namespace: &str, name: &str) -> Result<TopicRecord, Error> {
         checks::topic(namespace, name)?;
-        if let Some(topic) = self.inner.forward.view().registry.topic(namespace, name) {
+        let view = self.inner.forward.view();
+        view.check_not_isolated()?;
+        if let Some(topic) = view.registry.topic(namespace, name) {
             return Ok(topic.clone());
         }
         self.inner.registry.check_caught_up()?;
@@ -309,6 +324,7 @@ impl SessionManager {
                 checks::name("producer", &name)?;
             }
             self.inner.registry.check_caught_up()?;
+            self.inner.forward.view().check_not_isolated()?;
             self.check(caller, Permission::Publish, Resource::Anything)?;
             let command = registry_command::Command::OpenProducer(internal::OpenProducer { name });
             match self.propose(caller, command).await? {

@@ -61,13 +61,13 @@ pub(super) async fn serve<E: ProtocolError>(
     };
     let mut stream = PublishStream::open(sessions, caller, open).await.map_err(E::from_api_error)?;
     let mut reading = true;
-    let mut leaving = false;
+    let mut leaving = None;
     let mut waiting: Option<(Frame, PendingPermit)> = None;
     // A response without answers: the settings or a heartbeat.
     let mut notice = stream.changed_settings().map_err(E::from_api_error)?;
     // These are created once, because starting to wait takes locks that all streams share.
     let mut gone = pin!(responses.closed());
-    let mut stopped = pin!(sessions.inner.stop.cancelled());
+    let mut stopped = pin!(sessions.unavailable());
     loop {
         if stream.turn_events >= EVENTS_PER_TURN {
             stream.turn_events = 0;
@@ -84,7 +84,7 @@ pub(super) async fn serve<E: ProtocolError>(
             return Ok(());
         }
         if !reading && waiting.is_none() && stream.is_idle() {
-            return if leaving { Err(E::from_api_error(sessions.shutdown_error())) } else { Ok(()) };
+            return leaving.map_or(Ok(()), |error| Err(E::from_api_error(error)));
         }
         let may_read = reading && waiting.is_none() && stream.has_capacity();
         tokio::select! {
@@ -123,7 +123,7 @@ pub(super) async fn serve<E: ProtocolError>(
             }
             () = &mut gone => return Ok(()),
             // Frames that were read are still answered. The client sends the rest to another node.
-            () = &mut stopped, if reading => (reading, leaving) = (false, true),
+            error = &mut stopped, if reading => (reading, leaving) = (false, Some(error)),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Follows the registry for one subscription: changed settings, a deleted topic or group, and revoked access.
+//! Follows the registry for one subscription: changed settings, a deleted topic or group, revoked access, and isolation.
 
 use std::sync::Arc;
 
@@ -37,12 +37,13 @@ impl SubscriptionWatch {
     /// Returns the settings if they have changed since the last call.
     ///
     /// # Errors
-    /// The error that ends the subscription: its topic or group was deleted, or its caller lost access.
+    /// The error that ends the subscription: its topic or group was deleted, its caller lost access, or the node is isolated.
     pub(super) fn check(&mut self) -> Result<Option<SubscribeSettings>, Error> {
         if !std::mem::take(&mut self.is_due) && !self.views.has_changed().unwrap_or(false) {
             return Ok(None);
         }
         let view = self.views.borrow_and_update().clone();
+        view.check_not_isolated()?;
         let registry = &view.registry;
         let topic_id = TopicId(self.topic.id);
         let group_id = self.group.as_ref().map(|group| GroupId(group.id));

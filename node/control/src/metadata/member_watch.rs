@@ -1,21 +1,17 @@
 //! The member lists of `WatchMembers`, which also move clients away from a node that is cut off from its cluster.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::{Stream, stream};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
-use weft_api::error;
 use weft_cluster_base::caller::Caller;
+use weft_cluster_registry::health::{ISOLATED_AFTER, isolation_error};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_registry::{access, operate};
-use weft_proto::v1::{Error, ErrorCode, Member, MemberState};
+use weft_proto::v1::{Error, Member, MemberState};
 
 use super::MetadataStore;
-
-/// How long a node without a quorum keeps a client that can fail over.
-const QUORUM_LOSS_GRACE: Duration = Duration::from_secs(5);
 
 /// The state of one stream of member lists.
 pub(super) struct MemberWatch {
@@ -24,7 +20,7 @@ pub(super) struct MemberWatch {
     caller: Caller,
     fails_over: bool,
     reported: Option<Vec<Member>>,
-    /// When the stream ends unless the quorum returns.
+    /// When the stream ends unless the majority returns.
     deadline: Option<Instant>,
 }
 
@@ -45,7 +41,7 @@ impl MemberWatch {
     async fn next(&mut self) -> Result<Option<Vec<Member>>, Error> {
         loop {
             let changed = match self.deadline {
-                Some(deadline) => timeout_at(deadline, self.views.changed()).await.map_err(|_| no_quorum())?,
+                Some(deadline) => timeout_at(deadline, self.views.changed()).await.map_err(|_| isolation_error())?,
                 None => self.views.changed().await,
             };
             if changed.is_err() {
@@ -56,13 +52,17 @@ impl MemberWatch {
             if self.store.settled().is_err() {
                 continue;
             }
-            let members = if self.fails_over && !reaches_quorum(&view) {
-                self.deadline.get_or_insert_with(|| Instant::now() + QUORUM_LOSS_GRACE);
-                // The client may reach the members that this node cannot.
-                operate::members(&view).into_iter().filter(|member| member.state() != MemberState::Left).collect()
-            } else {
+            let members = if view.has_majority() {
                 self.deadline = None;
                 operate::live(&view)
+            } else {
+                self.deadline.get_or_insert_with(|| Instant::now() + ISOLATED_AFTER);
+                // Clients of releases 1 and 2 forget every member that is not listed as alive.
+                if !self.fails_over {
+                    continue;
+                }
+                // The client may reach the members that this node cannot.
+                operate::members(&view).into_iter().filter(|member| member.state() != MemberState::Left).collect()
             };
             if self.reported.as_ref() != Some(&members) {
                 self.reported = Some(members.clone());
@@ -70,14 +70,4 @@ impl MemberWatch {
             }
         }
     }
-}
-
-/// Returns whether most voters of the registry are alive in this node's view.
-fn reaches_quorum(view: &ClusterView) -> bool {
-    let voters = view.registry_voters().count();
-    voters == 0 || view.registry_voters().filter(|voter| view.usable(*voter)).count() * 2 > voters
-}
-
-fn no_quorum() -> Error {
-    error(ErrorCode::NotReady, "this node cannot reach a quorum of its cluster; reconnect to another node")
 }

@@ -42,12 +42,12 @@ impl HealthService {
         HealthServer::new(self.clone())
     }
 
-    /// Returns the status of `service`. The empty name means this node. A user's service is serving if it has a healthy
-    /// instance whose home node is usable.
+    /// Returns the status of `service`. The empty name means this node, which is serving once it has caught up, unless it is
+    /// isolated. A user's service is serving if it has a healthy instance whose home node is usable.
     fn status(&self, namespace: &str, service: &str) -> ServingStatus {
         let view = self.view.borrow();
         let serves = if service.is_empty() || builtin::is_service(service) {
-            true
+            !view.is_starting() && !view.health.is_isolated
         } else {
             let Some(known) = view.registry.service_of_grpc(namespace, service) else {
                 return ServingStatus::ServiceUnknown;
@@ -167,6 +167,7 @@ mod tests {
             enforces_access: false,
             audit_topic: Default::default(),
             as_of: Default::default(),
+            health: Default::default(),
         })
     }
 
@@ -187,6 +188,9 @@ mod tests {
             "one instance is unhealthy, the other's home is gone"
         );
         assert_eq!(health.status("other", "shop.Cart"), ServingStatus::ServiceUnknown);
+
+        sender.send_modify(|view| Arc::make_mut(view).health.is_isolated = true);
+        assert_eq!([status(""), status("weft.v1.Events")], [ServingStatus::NotServing; 2]);
 
         let mut watched = health.clone().watch(String::new(), "shop.Cart".into());
         let mut next = || watched.next().now_or_never().map(|next| next.map(|next| next.expect("a status").status()));

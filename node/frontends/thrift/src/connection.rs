@@ -67,6 +67,7 @@ pub(super) async fn serve(
                 api_session,
                 stop: shutdown,
                 fault: None,
+                is_closing: false,
             };
             let outcome = state.run(permit, &stop).await;
             (io, fault) = (state.io, state.fault);
@@ -111,6 +112,8 @@ pub(super) struct ThriftConnection<'a> {
     pub(super) stop: CancellationToken,
     /// The client's error that closes the connection, for the log.
     pub(super) fault: Option<String>,
+    /// Whether the connection closes after the current response.
+    pub(super) is_closing: bool,
 }
 
 /// The next step of a connection's loop.
@@ -403,7 +406,7 @@ impl ThriftConnection<'_> {
         if head.kind != MessageType::Oneway {
             payload = MessageHeader { kind: answer.kind, name, ..*head }.join(result);
         }
-        let keep_alive = !matches!(&envelope, Envelope::Http(http) if !http.keep_alive);
+        let keep_alive = !self.is_closing && !matches!(&envelope, Envelope::Http(http) if !http.keep_alive);
         let envelope = envelope.into_response(answer.info);
         // Over HTTP, even a oneway call gets a response, with an empty body.
         if !payload.is_empty() || matches!(envelope, Envelope::Http(_)) {

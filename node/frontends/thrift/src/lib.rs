@@ -85,7 +85,8 @@ impl ThriftListener {
         tasks: Tasks,
     ) -> ThriftListener {
         let metrics = Metrics::default();
-        let budget = MemoryBudget::new(config.memory_max.as_u64(), metrics.memory_bytes.clone());
+        let budget =
+            MemoryBudget::new(config.memory_max.as_u64(), metrics.memory_bytes.clone()).named("thrift.memory_max");
         let node = name.to_owned();
         let accept_metrics = AcceptMetrics::default();
         let open = watch::Sender::new(());

@@ -90,6 +90,28 @@ fn names_the_owner_or_a_live_substitute() {
     }
 }
 
+#[test]
+fn a_node_without_a_majority_lists_every_broker() {
+    let mut view = view([Alive, Down, Left, Down, Alive], ALL, 3);
+    let mut registry = view.registry.to_proto();
+    for node in &mut registry.nodes[..3] {
+        (node.registry_replica_id, node.registry_votes) = (node.id, true);
+    }
+    view.registry = Arc::new(State::from_proto(registry).expect("the state is valid"));
+    assert_eq!(KafkaBrokers::of(&view).iter().map(|broker| broker.id).collect::<Vec<_>>(), [1, 2, 3, 4]);
+}
+
+#[test]
+fn a_lagging_replica_is_not_in_sync() {
+    use weft_proto::internal::v1::{LaggingReplica, NodeHealth};
+
+    let mut view = view([Alive; 5], ALL, 3);
+    let lagging = vec![LaggingReplica { group: 1, ..LaggingReplica::default() }];
+    let report = NodeHealth { node: 1, generation: 1, lagging, ..NodeHealth::default() };
+    view.health.reports = Arc::new([(NodeId(1), Arc::new(report))].into());
+    assert_eq!(KafkaBrokers::of(&view).replicas(SHARD).expect("a broker is up").in_sync, [2, 3]);
+}
+
 proptest! {
     #[test]
     fn there_is_a_listed_leader_while_any_broker_is_up(

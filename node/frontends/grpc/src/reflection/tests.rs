@@ -58,6 +58,7 @@ fn conversation_about(
         enforces_access: false,
         audit_topic: Default::default(),
         as_of: Default::default(),
+        health: Default::default(),
     };
     let queried = QueryLog::default();
     let noted = queried.clone();

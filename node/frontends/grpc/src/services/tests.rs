@@ -75,6 +75,7 @@ fn open() -> (Arc<Fake>, DiscoveryService) {
         enforces_access: false,
         audit_topic: Default::default(),
         as_of: Default::default(),
+        health: Default::default(),
     });
     let nodes = [1, 2].map(record).to_vec();
     registry.run(Command::Bootstrap(Bootstrap { cluster_id: 9, shards: 1, replication: 1, nodes, level: 1 }));

@@ -145,7 +145,9 @@ fn retry_later(problem: Problem) -> Result<Response, Problem> {
     }
     let retry_after = Duration::from_secs_f64(details["retry_after"].as_f64().unwrap_or_default());
     let retry_ms = retry_after.max(RECONNECT_TIME).as_millis();
-    Ok(event_stream(format!("retry: {retry_ms}\nevent: problem\ndata: {details}\n\n").into()))
+    let mut response = event_stream(format!("retry: {retry_ms}\nevent: problem\ndata: {details}\n\n").into());
+    problem.mark_response(&mut response);
+    Ok(response)
 }
 
 fn event_stream(body: Body) -> Response {

@@ -13,6 +13,8 @@ pub(super) enum CloseReason {
     Shutdown,
     #[error("the node has not caught up with its cluster yet")]
     NotReady,
+    #[error("the node cannot reach a majority of its cluster")]
+    Isolated,
     #[error("the cluster's feature level is too low for Kafka clients")]
     FeatureLevel,
     #[error("the client sent no request for kafka.idle_timeout")]
@@ -58,7 +60,7 @@ impl CloseReason {
     pub(super) fn label(&self) -> Option<&'static str> {
         Some(match self {
             CloseReason::Disconnected | CloseReason::Shutdown => return None,
-            CloseReason::NotReady | CloseReason::TokenUnverifiable(_) => "not_ready",
+            CloseReason::NotReady | CloseReason::Isolated | CloseReason::TokenUnverifiable(_) => "not_ready",
             CloseReason::FeatureLevel => "feature_level",
             CloseReason::Idle => "idle",
             CloseReason::HandshakeTimeout => "handshake_timeout",

@@ -1,7 +1,8 @@
 //! Serves one client connection.
 //!
 //! Three futures share the connection's task: `requests` reads and queues requests, `responses` answers them in order, and
-//! `identity::supervise` closes the connection if its client does not authenticate or loses its access.
+//! `identity::supervise` closes the connection if its client does not authenticate or loses its access. An isolated node closes
+//! all its connections.
 
 mod close;
 mod dispatch;
@@ -60,8 +61,11 @@ pub(crate) async fn serve(
     let Connection { mut io, remote } = connection;
     let (admitted, admission) = watch::channel(None);
     let closing = stop.child_token();
+    let mut views = port.frontend.backends.view.clone();
     let reason = tokio::select! {
         biased;
+        // A client that loses its connection requests metadata from another broker.
+        Ok(_) = views.wait_for(|view| view.health.is_isolated) => CloseReason::Isolated,
         reason = identity::supervise(&port.frontend, permit, admission) => reason,
         Err(reason) = Box::pin(run(port, &mut io, remote, &admitted, &closing)) => reason,
     };
@@ -69,7 +73,7 @@ pub(crate) async fn serve(
     if let Some(label) = reason.label() {
         port.frontend.metrics.closed_connections(label).inc();
         match reason {
-            CloseReason::Idle | CloseReason::NotReady | CloseReason::FeatureLevel => {
+            CloseReason::Idle | CloseReason::NotReady | CloseReason::Isolated | CloseReason::FeatureLevel => {
                 tracing::debug!(%remote, %reason, "closing a Kafka client's connection");
             }
             _ => tracing::info!(%remote, %reason, "closing a Kafka client's connection"),

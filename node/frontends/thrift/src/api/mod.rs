@@ -95,7 +95,11 @@ impl ThriftConnection<'_> {
         self.api_session = Some(session);
         let result = match outcome {
             Some(Ok(result)) => result,
-            Some(Err(Failure::Thrown(error))) => thrown(error, form),
+            Some(Err(Failure::Thrown(error))) => {
+                // Thrift libraries choose a server only when they connect.
+                self.is_closing = error.code() == ErrorCode::NotReady && api.cluster.current_view().health.is_isolated;
+                thrown(error, form)
+            }
             Some(Err(Failure::Arguments(mismatch))) => {
                 thrown(error(ErrorCode::InvalidArgument, format!("{}: {mismatch}", call.method())), form)
             }

@@ -9,7 +9,7 @@ use futures::future::select_all;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use weft_api::checks::{self, SUBSCRIPTIONS_MAX};
-use weft_api::{error, over};
+use weft_api::error;
 use weft_broker::sessions::polled::{
     ObservedEvent, PolledConsumer, PolledObserver, RESPONSE_BYTES_MAX, decode_event, read_tokens, write_token,
 };
@@ -193,7 +193,7 @@ impl Subscriptions {
         let message = format!(
             "the connection has {SUBSCRIPTIONS_MAX} subscriptions already: leave one, or open another connection"
         );
-        Err(over(ErrorCode::Overloaded, "connection_subscriptions_max", SUBSCRIPTIONS_MAX as u64, message))
+        Err(weft_host::capacity::overloaded("connection_subscriptions_max", SUBSCRIPTIONS_MAX as u64, message))
     }
 }
 
