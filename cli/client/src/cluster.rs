@@ -9,6 +9,7 @@ use weft_cli_base::failure::Failure;
 use weft_cli_base::output::{Output, plural};
 use weft_cli_base::server::Target;
 use weft_cluster_registry::operate::absence;
+use weft_proto::v1::ReachedLimit;
 use weft_sdk::{Cluster, ClusterStatus, Member, Shard};
 
 use super::scaling;
@@ -138,6 +139,7 @@ fn members(members: &[Member], output: &mut Output) -> Result<(), Failure> {
 }
 
 pub fn status_json(status: &ClusterStatus) -> Value {
+    let limit = |it: &ReachedLimit| json!({"limit": it.limit, "detail": it.detail, "nodes": it.nodes});
     json!({
         "cluster_id": format!("{:016x}", status.cluster_id), "node": status.node, "healthy": status.healthy,
         "members_alive": status.members_alive, "members_total": status.members_total,
@@ -146,7 +148,8 @@ pub fn status_json(status: &ClusterStatus) -> Value {
         "shards_underreplicated": status.shards_underreplicated, "topics": status.topics,
         "feature_level": status.feature_level, "problems": status.problems,
         "registry_voters": status.registry_voters, "registry_failures_max": status.registry_failures_max,
-        "shards_failures_max": status.shards_failures_max,
+        "shards_failures_max": status.shards_failures_max, "replicas_behind": status.replicas_behind,
+        "limits_reached": Value::from_iter(status.limits_reached.iter().map(limit)),
     })
 }
 
@@ -182,6 +185,9 @@ fn status(status: &ClusterStatus, absent: &[Member], output: &mut Output) -> Res
     }
     for problem in &status.problems {
         output.line(format_args!("{:<16} {problem}", "problem"))?;
+    }
+    for ReachedLimit { limit, nodes, .. } in &status.limits_reached {
+        output.line(format_args!("{:<16} {limit} on {}", "limit reached", nodes.join(", ")))?;
     }
     Ok(())
 }

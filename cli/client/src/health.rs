@@ -13,10 +13,14 @@ use super::admin_port::AdminPort;
 
 /// Polling interval while the command waits.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval at which a waiting command prints the node's progress, if that has changed.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 pub async fn run(health: Health, output: &mut Output) -> Result<(), Failure> {
     let kind = if health.live { ProbeKind::Live } else { ProbeKind::Ready };
     let deadline = Instant::now() + health.wait;
+    let mut print_at = Instant::now() + PROGRESS_INTERVAL;
+    let mut printed = String::new();
     loop {
         match probe(health.admin_listen, kind).await {
             Ok(()) => {
@@ -24,8 +28,14 @@ pub async fn run(health: Health, output: &mut Output) -> Result<(), Failure> {
                 return output.print_result(&json!({word: true}), word);
             }
             Err(why) if Instant::now() + POLL_INTERVAL > deadline => return Err(Failure::not_ready(why)),
-            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+            Err(why) if Instant::now() >= print_at && why != printed && !output.json => {
+                eprintln!("weft: waiting: {why}");
+                print_at = Instant::now() + PROGRESS_INTERVAL;
+                printed = why;
+            }
+            Err(_) => {}
         }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

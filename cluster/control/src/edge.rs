@@ -14,6 +14,8 @@ use weft_cluster_registry::registry::{State, gossips, is_present};
 use weft_cluster_registry::view::{ClusterView, Member, MemberState, Owner};
 use weft_proto::internal::v1::{EdgesLost, NodeNews, NodeRecord, Owned, WatchNews};
 
+use crate::health;
+
 /// How long an edge node has to find another node to follow before it is reported as lost.
 const MISSED_MAX: Duration = Duration::from_secs(3);
 
@@ -84,7 +86,8 @@ pub fn news(view: &ClusterView) -> WatchNews {
     let owned =
         view.owners.iter().map(|(shard, owner)| Owned { shard: shard.0, epoch: owner.epoch.0, owner: owner.node.0 });
     let registry_leader = view.registry_leader.map_or(0, |leader| leader.0);
-    WatchNews { nodes: others.map(node).collect(), owned: owned.collect(), registry_leader }
+    let health = health::relayed(&view.health.reports);
+    WatchNews { nodes: others.map(node).collect(), owned: owned.collect(), registry_leader, health }
 }
 
 /// Extracts the members and the shard leaders from a `WatchNews`.

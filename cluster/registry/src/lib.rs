@@ -2,6 +2,7 @@
 //!
 //! - [`registry`] is the Raft state machine of nodes, topics, groups, services, tokens and the shard table.
 //! - [`view`] combines an immutable snapshot of it with gossip. All other crates read the cluster through this `ClusterView`.
+//! - [`health`] adds the replicas' progress to a view, and decides whether a node has a majority.
 //! - [`access`] authorizes a caller against a view.
 //! - [`policy`] and [`group_config`] interpret the settings that the registry stores for services and consumer groups.
 //! - [`placement`] assigns replicas and leaders to nodes, and [`operate`] reports health and validates operators' requests.
@@ -11,6 +12,7 @@
 
 pub mod access;
 pub mod group_config;
+pub mod health;
 pub mod operate;
 pub mod placement;
 pub mod policy;

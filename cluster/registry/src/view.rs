@@ -10,6 +10,7 @@ use weft_cluster_base::hashing;
 use weft_cluster_base::ids::{Epoch, Generation, Millis, NodeId, PartitionId, ShardId};
 use weft_proto::internal::v1::NodeRecord;
 
+use crate::health::ClusterHealth;
 use crate::registry::limits::NAMESPACE_DEFAULT;
 use crate::registry::names::namespace_or_default;
 use crate::registry::{State, is_present};
@@ -83,6 +84,8 @@ pub struct ClusterView {
     /// The node's wall clock when the view was created. If access is enforced, a new view is published whenever a token
     /// expires.
     pub as_of: Millis,
+    /// What the nodes report about themselves, and whether this one is isolated.
+    pub health: ClusterHealth,
 }
 
 impl ClusterView {
@@ -98,6 +101,7 @@ impl ClusterView {
             enforces_access: false,
             audit_topic: Default::default(),
             as_of: Millis::default(),
+            health: ClusterHealth::default(),
         }
     }
 
@@ -248,6 +252,7 @@ mod tests {
             enforces_access: false,
             audit_topic: Default::default(),
             as_of: Default::default(),
+            health: Default::default(),
         }
     }
 
@@ -323,6 +328,8 @@ mod tests {
                 RegistryState { cluster_id: 1, shards_total: 1, nodes, shards: vec![row], ..Default::default() };
             let mut view =
                 ClusterView { registry: Arc::new(State::from_proto(record).expect("a good state")), ..view() };
+            view.owners.insert(ShardId(0), Owner { node: NodeId(1), epoch: Epoch(1) });
+            view.members.values_mut().for_each(|it| it.disk_full = false);
             view.members.values_mut().for_each(|it| it.state = if it.id.0 == 2 { n2 } else { MemberState::Alive });
             view
         };

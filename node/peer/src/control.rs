@@ -95,6 +95,10 @@ async fn dispatch(dispatcher: &PeerDispatcher, from: NodeId, request: Request) -
             shards.stalls().announced(from, &notice);
             done
         }
+        Request::Health(notice) => {
+            replicas.health_reported(from, notice);
+            done
+        }
         Request::Traffic(request) => Response::Traffic(dispatcher.calls.grpc.stats().serve(request).await?),
         Request::RateShares(report) => Response::RateShares(dispatcher.shares.allocate(from, &report)),
         Request::HandlerStats(_) => Response::HandlerStats(HandlerStatsAnswer { stats: handlers.local_stats() }),
@@ -168,6 +172,26 @@ mod tests {
         let request = ControlRequest { request: Some(Request::DiskSpace(weft_proto::internal::v1::DiskSpace {})) };
         let response = ControlResponse { response: Some(Response::DiskSpace(DiskSpaceAnswer { free_bytes: 7 })) };
         weft_fuzz::golden("control-disk-space", &[request.encode_to_vec(), response.encode_to_vec()].concat());
+    }
+
+    #[test]
+    fn health_reports_do_not_change() {
+        use weft_proto::internal::v1::{HealthNotice, LagCause, LaggingReplica, LimitReport, NodeHealth, WatchNews};
+
+        let health = NodeHealth {
+            node: 9,
+            generation: 3,
+            is_starting: true,
+            is_disk_stalled: true,
+            lagging: vec![LaggingReplica { group: 2, cause: LagCause::Behind.into(), entries: 950 }],
+            fetched_bytes: 7,
+            unreachable: vec![8],
+            limits: vec![LimitReport { limit: "topics_max".into(), detail: "full".into() }],
+        };
+        let news = WatchNews { health: vec![health.clone()], ..WatchNews::default() };
+        let request =
+            ControlRequest { request: Some(Request::Health(HealthNotice { sequence: 5, health: Some(health) })) };
+        weft_fuzz::golden("control-health", &[request.encode_to_vec(), news.encode_to_vec()].concat());
     }
 
     #[test]

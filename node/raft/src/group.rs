@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use weft_cluster_base::ids::{Epoch, LogPosition, NodeId, RaftGroup, ReplicaId};
+use weft_cluster_membership::catch_up::LeaderContact;
 use weft_cluster_membership::quiescence::Quiescence;
 use weft_cluster_membership::quorum::is_quorum;
 
@@ -72,6 +73,8 @@ pub(super) struct Inner {
     /// The newest term whose leader has contacted this process. A leader known only from the stored vote may be long
     /// gone.
     leader_contact_term: watch::Sender<u64>,
+    /// The highest commit index that a leader has sent to this process, and the time of its last message.
+    pub(super) leader_commit: Mutex<Option<LeaderContact>>,
     pub(super) metrics: Metrics,
     fenced: FencedGroups,
     /// The term whose leader is known to be dead, so that its lease does not bind this voter. 0 if there is none.
@@ -136,6 +139,7 @@ impl RaftReplica {
                 gate_queue: tokio::sync::Mutex::default(),
                 network,
                 leader_contact_term: watch::Sender::default(),
+                leader_commit: Mutex::default(),
                 metrics,
                 fenced: groups.fenced.clone(),
                 waived_term: AtomicU64::new(0),

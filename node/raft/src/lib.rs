@@ -57,6 +57,7 @@ mod network;
 pub mod offline;
 mod pipeline;
 mod probe;
+mod progress;
 mod quiescence;
 mod serve;
 mod snapshots;

@@ -103,7 +103,10 @@ pub(super) fn serve(groups: &RaftGroups, from: NodeId, request: &wire::Quiesce) 
         let end = LogPosition { term: quiet.term, index: quiet.index };
         let group = groups.get(RaftGroup(quiet.group));
         match group.filter(|group| group.replica().0 == quiet.to && group.can_quiesce_with(from, end)) {
-            Some(group) => group.quiescence(|it| it.quiesce(now, end)),
+            Some(group) => {
+                group.record_leader_commit(end.term, end);
+                group.quiescence(|it| it.quiesce(now, end));
+            }
             None => awake.push(quiet.group),
         }
     }

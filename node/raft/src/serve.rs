@@ -48,8 +48,11 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
     match request.request.ok_or("an empty raft request")? {
         Request::Append(append) => {
             let append = convert::append_from_wire(append).map_err(|e| text(&e))?;
-            check_disk_space(groups, &group, &append)?;
             let term = append.vote.leader_id.term;
+            if let Some(commit) = &append.leader_commit {
+                group.record_leader_commit(term, convert::position(commit));
+            }
+            check_disk_space(groups, &group, &append)?;
             if let Some(acked) = request.acked {
                 check_acked_entries(groups, &group, term, acked)?;
             }

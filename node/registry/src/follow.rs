@@ -276,7 +276,9 @@ async fn follow_stream(
                 }
                 registry.publish(&state, vec![entry]);
             }
-            Item::News(news) => {
+            Item::News(mut news) => {
+                let reports = std::mem::take(&mut news.health).into_iter();
+                registry.inner.relayed_health.send_replace(reports.map(|it| (NodeId(it.node), Arc::new(it))).collect());
                 if news.registry_leader != 0 {
                     registry.hint(Some(NodeId(news.registry_leader)));
                 }

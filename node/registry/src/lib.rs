@@ -6,7 +6,7 @@
 //! - It runs [`follow()`], which streams a state and the following entries from another node. Edge nodes also receive
 //!   members and shard leaders this way.
 //!
-//! [`compose`] combines the state with membership, peer statuses and shard leaders into the `ClusterView` that all
+//! [`compose`] combines the state with membership, peer statuses, shard leaders and health reports into the `ClusterView` that all
 //! other crates read. Both are immutable snapshots, published through `watch` channels, so any thread can read them.
 //!
 //! Invariants:
@@ -30,6 +30,7 @@ use tokio::time::{Instant, timeout_at};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{Generation, Millis, NodeId};
+use weft_cluster_registry::health::HealthReports;
 use weft_cluster_registry::registry::{State, is_present};
 use weft_cluster_registry::view::{ClusterView, Member};
 use weft_host::BoxFuture;
@@ -85,6 +86,10 @@ struct HandleState {
     followers: Mutex<Vec<NodeId>>,
     /// On an edge node: the members, as reported by the node that it follows.
     reported_members: watch::Sender<Arc<BTreeMap<NodeId, Member>>>,
+    /// The health reports that this node has built or received.
+    health: watch::Sender<Arc<HealthReports>>,
+    /// On an edge node: the health reports that the followed node has relayed.
+    relayed_health: watch::Sender<HealthReports>,
     /// This node's replica, if it has one.
     group: watch::Sender<Option<RaftReplica>>,
     leader: watch::Sender<Option<NodeId>>,
@@ -126,6 +131,8 @@ impl RegistryHandle {
                 source: watch::Sender::new((None, Instant::now())),
                 followers: Mutex::default(),
                 reported_members: watch::Sender::default(),
+                health: watch::Sender::default(),
+                relayed_health: watch::Sender::default(),
                 group: watch::Sender::default(),
                 leader: watch::Sender::default(),
                 view: watch::Sender::new(Arc::new(view)),
@@ -244,6 +251,11 @@ impl RegistryHandle {
                 true
             })
         });
+    }
+
+    /// Replaces the health reports in the view.
+    pub fn publish_health(&self, reports: HealthReports) {
+        self.inner.health.send_replace(Arc::new(reports));
     }
 
     /// The newest state that this node has.

@@ -1,13 +1,14 @@
-//! Builds the `ClusterView` from the registry, members, peer statuses, shard leaders and token expiry.
+//! Builds the `ClusterView` from the registry, members, peer statuses, shard leaders, health reports and token expiry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use weft_cluster_base::ids::{Millis, NodeId, ShardId};
 use weft_cluster_control::edge;
+use weft_cluster_registry::health::{ClusterHealth, HealthReports, ISOLATED_AFTER};
 use weft_cluster_registry::view::{ClusterView, Member, MemberState, Owner};
 use weft_host::Host;
 use weft_link::{Verdict, Verdicts};
@@ -20,7 +21,7 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 type Members = Arc<BTreeMap<NodeId, Member>>;
 type OwnerMap = Arc<BTreeMap<ShardId, Owner>>;
 
-/// Rebuilds and publishes the view whenever one of its inputs changes or a credential expires.
+/// Rebuilds and publishes the view whenever one of its inputs changes, a credential expires, or the node becomes isolated.
 pub async fn compose(
     registry: RegistryHandle,
     host: Arc<dyn Host>,
@@ -39,6 +40,9 @@ pub async fn compose(
     let mut placed = inner.cluster_verified.subscribe();
     let mut ends = inner.credential_expiries.subscribe();
     let mut reported = inner.reported_members.subscribe();
+    let mut health = inner.health.subscribe();
+    let mut relayed = inner.relayed_health.subscribe();
+    let mut isolation = Isolation::default();
     loop {
         let mut leadership = group.borrow_and_update().as_ref().map(weft_raft::RaftReplica::leadership);
         hint.borrow_and_update();
@@ -46,7 +50,8 @@ pub async fn compose(
         let state = states.borrow_and_update().clone();
         let all = edge::members(&members.borrow_and_update(), &reported.borrow_and_update(), &state);
         let (judged, cut_off) = apply_peer_statuses(all, &verdicts.borrow_and_update(), inner.me);
-        let view = ClusterView {
+        let reports = merge_reports(&health.borrow_and_update(), &relayed.borrow_and_update());
+        let mut view = ClusterView {
             me: inner.me,
             registry: state,
             registry_leader: led.or(*inner.leader.borrow()),
@@ -56,7 +61,9 @@ pub async fn compose(
             enforces_access,
             audit_topic: audit_topic.clone(),
             as_of: host.wall(),
+            health: ClusterHealth { reports, is_isolated: false },
         };
+        let isolated_in = isolation.update(&mut view);
         inner.credential_expiries.send_if_modified(|ends| {
             *ends = ends.split_off(&view.as_of);
             false
@@ -73,7 +80,7 @@ pub async fn compose(
             }
         };
         let ended = async {
-            match ending {
+            match ending.into_iter().chain(isolated_in).min() {
                 Some(left) => sleep(left).await,
                 None => std::future::pending().await,
             }
@@ -85,6 +92,8 @@ pub async fn compose(
             changed = members.changed() => changed,
             changed = reported.changed() => changed,
             changed = owners.changed() => changed,
+            changed = health.changed() => changed,
+            changed = relayed.changed() => changed,
             changed = group.changed() => changed,
             changed = hint.changed() => changed,
             changed = placed.changed() => changed,
@@ -96,6 +105,39 @@ pub async fn compose(
             return;
         }
     }
+}
+
+/// Tracks how long this node has been without a majority.
+#[derive(Default)]
+struct Isolation {
+    majority_lost_at: Option<Instant>,
+    is_isolated: bool,
+}
+
+impl Isolation {
+    /// Marks `view` if the node is isolated. Otherwise returns the time until it will be, unless it has a majority.
+    fn update(&mut self, view: &mut ClusterView) -> Option<Duration> {
+        let now = Instant::now();
+        self.majority_lost_at = (!view.has_majority()).then(|| self.majority_lost_at.unwrap_or(now));
+        let left = self.majority_lost_at.map(|lost_at| (lost_at + ISOLATED_AFTER).saturating_duration_since(now));
+        view.health.is_isolated = left == Some(Duration::ZERO);
+        match (std::mem::replace(&mut self.is_isolated, view.health.is_isolated), view.health.is_isolated) {
+            (false, true) => {
+                tracing::warn!("this node cannot reach a majority of its cluster; rejecting event clients")
+            }
+            (true, false) => tracing::info!("this node reaches a majority of its cluster again"),
+            _ => {}
+        }
+        left.filter(|left| !left.is_zero())
+    }
+}
+
+/// Adds the reports that were relayed to an edge node to its own.
+fn merge_reports(own: &Arc<HealthReports>, relayed: &HealthReports) -> Arc<HealthReports> {
+    if relayed.is_empty() {
+        return own.clone();
+    }
+    Arc::new(relayed.iter().chain(own.iter()).map(|(node, report)| (*node, report.clone())).collect())
 }
 
 /// Returns the time until the next token or other credential expires, capped at `CLOCK_CHECK_INTERVAL`.

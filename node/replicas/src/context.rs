@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{Generation, NodeId};
+use weft_cluster_control::health::HealthInbox;
 use weft_cluster_registry::registry::{State, start_of};
 use weft_cluster_registry::view::{ClusterView, Member};
 
@@ -46,6 +47,8 @@ pub(super) struct Context {
     pub(super) config: RaftConfig,
     pub(super) registry: RegistryHandle,
     pub(super) owners: ShardOwners,
+    /// The nodes' health reports, including this node's.
+    pub(super) health: Mutex<HealthInbox>,
     /// The log of decisions that `weft why` reads.
     pub(super) decisions: DecisionLog,
     /// Set during a graceful shutdown. Stops balancing, because this node is transferring its leaderships away.
@@ -88,6 +91,7 @@ impl Context {
             config: parts.config,
             registry,
             owners: ShardOwners::default(),
+            health: Mutex::default(),
             decisions: parts.decisions,
             draining: watch::Sender::default(),
             transfers: Semaphore::new(TRANSFERS_MAX),

@@ -7,6 +7,7 @@
 //! - `failover` starts elections as soon as a leader's node is declared dead.
 //! - `reconcile` creates, moves, rebuilds and deletes replicas to match the shard table, and balances leadership
 //!   (`transfer`). On the registry's leader it also plans the table.
+//! - `health` reports which replicas are not in sync, and when a starting node has caught up.
 //! - `owners` announces the shards that this node leads, and `edges` tracks edge nodes.
 //!
 //! [`gossip`] tracks membership with SWIM, and [`recover`] handles quorum loss offline. The decisions are made by the
@@ -28,6 +29,7 @@ mod context;
 mod edges;
 mod failover;
 pub mod gossip;
+mod health;
 mod machines;
 mod old_copy;
 mod owners;
@@ -235,6 +237,7 @@ impl ReplicaManager {
             }
             let tasks = &context.tasks;
             tasks.spawn("owners", owners::announce(context.clone()));
+            tasks.spawn("health", health::HealthTask::new(context.clone()).run());
             if !context.links.me().edge {
                 // An edge node has no Raft groups and no followers.
                 tasks.spawn("failover", failover::run(context.clone()));

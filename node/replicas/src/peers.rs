@@ -6,12 +6,12 @@ use weft_cluster_base::ids::{NodeId, RaftGroup};
 use weft_host::BoxFuture;
 use weft_link::{FrameParts as Frame, LinkStream};
 use weft_proto::internal::v1::{
-    Found, LogEnds, LogEndsAnswer, OwnedNotice, ProbeAnswer, RegistryCommand, RegistryOutcome,
+    Found, HealthNotice, LogEnds, LogEndsAnswer, OwnedNotice, ProbeAnswer, RegistryCommand, RegistryOutcome,
 };
 use weft_proto::v1;
 use weft_shard::fetch;
 
-use super::{ReplicaManager, bootstrap, failover, state_transfers};
+use super::{ReplicaManager, bootstrap, failover, health, state_transfers};
 
 impl ReplicaManager {
     /// Handles an encoded `RaftRequest` on `Lane::Raft` and returns an encoded `RaftResponse`.
@@ -76,6 +76,11 @@ impl ReplicaManager {
     /// Records the shards that `from` announces it leads.
     pub fn owned(&self, from: NodeId, notice: &OwnedNotice) {
         self.context.owners.notice(from, notice);
+    }
+
+    /// Records the health that `from` reports.
+    pub fn health_reported(&self, from: NodeId, notice: HealthNotice) {
+        health::receive(&self.context, from, notice);
     }
 
     /// Records that `from` is shutting down, so that no leadership is transferred to it.

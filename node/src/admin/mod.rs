@@ -17,10 +17,10 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use weft_cluster_base::ids::{NodeId, ShardId};
-use weft_cluster_registry::operate::{self, Leader};
+use weft_cluster_base::ids::NodeId;
 use weft_cluster_registry::view::ClusterView;
 use weft_console::{Body, Console};
 use weft_host::{AcceptMetrics, Acceptor, Connection, ConnectionLimits, ConnectionPermit, Host, Listener, Tasks};
@@ -30,11 +30,8 @@ use weft_telemetry::{MetricsRegistry, ProcessMetrics};
 pub(crate) use config::AdminConfig;
 use tls::AdminTls;
 
-/// The replicas that run on this node.
-pub(crate) trait LocalReplicas: Send + Sync + 'static {
-    /// Returns the shard's leader as this node's replica knows it.
-    fn leader(&self, shard: ShardId) -> Leader;
-
+/// The state of this node's links to its cluster.
+pub(crate) trait PeerLinks: Send + Sync + 'static {
     /// Returns the reason, if one is known, why this node cannot open new links or may be in the wrong cluster.
     fn isolation_reason(&self) -> Option<String>;
 
@@ -42,11 +39,7 @@ pub(crate) trait LocalReplicas: Send + Sync + 'static {
     fn missing_links(&self) -> Vec<(NodeId, String)>;
 }
 
-impl LocalReplicas for ReplicaManager {
-    fn leader(&self, shard: ShardId) -> Leader {
-        self.leader_of(shard)
-    }
-
+impl PeerLinks for ReplicaManager {
     fn isolation_reason(&self) -> Option<String> {
         self.certificate_expired().or_else(|| self.isolation_reason())
     }
@@ -62,9 +55,10 @@ pub(crate) struct AdminListener {
     host: Arc<dyn Host>,
     metrics: MetricsRegistry,
     process: ProcessMetrics,
-    cluster: weft_telemetry::ClusterMetrics,
+    /// Set when the metrics are read.
+    is_ready: Gauge,
     view: watch::Receiver<Arc<ClusterView>>,
-    replicas: Arc<dyn LocalReplicas>,
+    replicas: Arc<dyn PeerLinks>,
     draining: CancellationToken,
     /// Cancelled once the registry has the token from `access.admin_token_file`.
     admin_token_registered: Option<CancellationToken>,
@@ -75,14 +69,14 @@ pub(crate) struct AdminListener {
 }
 
 impl AdminListener {
-    /// Creates the listener, and registers the process, cluster and admin port metrics.
+    /// Creates the listener, and registers the process, readiness and admin port metrics.
     ///
     /// `/readyz` fails once `draining` is cancelled. Requests below `/console` go to `console`.
     pub(crate) fn new(
         host: Arc<dyn Host>,
         metrics: MetricsRegistry,
         view: watch::Receiver<Arc<ClusterView>>,
-        replicas: Arc<dyn LocalReplicas>,
+        replicas: Arc<dyn PeerLinks>,
         draining: CancellationToken,
         console: Option<Console>,
         config: AdminConfig,
@@ -90,10 +84,14 @@ impl AdminListener {
         let process = ProcessMetrics::default();
         let accept_metrics = AcceptMetrics::default();
         let secure = AdminTls::default();
-        let cluster = weft_telemetry::ClusterMetrics::default();
+        let is_ready = Gauge::default();
         metrics.register(|registry| {
             process.register(registry);
-            cluster.register(registry);
+            registry.register(
+                "weft_node_ready",
+                "1 if this node passes its readiness probe, otherwise 0",
+                is_ready.clone(),
+            );
             accept_metrics.register(registry, "admin");
             secure.register(registry);
         });
@@ -102,7 +100,7 @@ impl AdminListener {
             host,
             metrics,
             process,
-            cluster,
+            is_ready,
             view,
             replicas,
             draining,
@@ -206,9 +204,7 @@ impl AdminListener {
             "/metrics" => {
                 self.process.sample(&*self.host).await;
                 self.metrics.sample().await;
-                let view = self.view.borrow().clone();
-                let leader_of = |shard| self.replicas.leader(shard);
-                self.cluster.update(&operate::summary(&view, &self.replicas.missing_links(), &leader_of));
+                self.is_ready.set(self.readyz().status().is_success().into());
                 page(StatusCode::OK, weft_telemetry::CONTENT_TYPE, self.metrics.encode())
             }
             "/debug/view" => {

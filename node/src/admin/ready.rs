@@ -1,21 +1,20 @@
 //! The readiness check behind `/readyz`.
 
-use weft_cluster_base::ids::{NodeId, ShardId};
-use weft_cluster_registry::operate::Leader;
+use weft_cluster_base::ids::NodeId;
+use weft_cluster_registry::operate::catch_up_progress;
 use weft_cluster_registry::view::ClusterView;
-use weft_proto::internal::v1::ShardRecord;
 
-use super::LocalReplicas;
+use super::PeerLinks;
 
 /// Checks whether the node is ready. On success, returns one line for each lost link.
 ///
-/// The node is ready if it has the registry, is registered in it, and every replica that the shard table places on it
-/// is running and knows a leader (or is being rebuilt by one). It is not ready if its certificate has expired, or if it
-/// has lost its links with most of the nodes that other nodes can reach.
+/// A starting node is ready once it is registered and its replicas have caught up. Elections and lag do not affect it after that, so
+/// load cannot take nodes out of service. It is not ready if its certificate has expired, if it has no majority, or if it has lost its
+/// links with most of the nodes that other nodes can reach.
 ///
 /// # Errors
 /// Returns a one-line reason why the node is not ready.
-pub(super) fn check(view: &ClusterView, replicas: &dyn LocalReplicas) -> Result<String, String> {
+pub(super) fn check(view: &ClusterView, replicas: &dyn PeerLinks) -> Result<String, String> {
     // Checked first, because it is the root cause of the failures below, at the latest after the next lost link.
     if let Some(reason) = replicas.isolation_reason() {
         return Err(reason);
@@ -33,20 +32,30 @@ pub(super) fn check(view: &ClusterView, replicas: &dyn LocalReplicas) -> Result<
     if view.registry.shards().count() < view.registry.shards_total() as usize {
         return Err("the shards are not placed yet".into());
     }
-    for row in view.registry.shards().filter(|row| is_local_voter(view, row)) {
-        let shard = ShardId(row.shard);
-        match replicas.leader(shard) {
-            Leader::Known(_) => {}
-            Leader::Unknown => return Err(format!("shard {} has no known leader", shard.0)),
-            Leader::NotHere => return Err(format!("the replica of shard {} has not started on this node", shard.0)),
-        }
+    let lost_links = links(view, replicas)?;
+    let report = view.report_of(view.me).filter(|report| !report.is_starting);
+    if view.health.is_isolated || (report.is_none() && !view.has_majority()) {
+        return Err(without_majority(view));
     }
-    links(view, replicas)
+    if report.is_some() {
+        return Ok(lost_links);
+    }
+    let progress = view.report_of(view.me).map(catch_up_progress).filter(|progress| !progress.is_empty());
+    Err(format!(
+        "this node is catching up: {}",
+        progress.as_deref().unwrap_or("waiting for the cluster to confirm its replicas")
+    ))
+}
+
+fn without_majority(view: &ClusterView) -> String {
+    let voters = view.registry.registry_voters().filter(|node| !view.usable(*node));
+    let voters: Vec<String> = voters.map(|node| view.name_of(node)).collect();
+    format!("this node cannot reach a majority of its cluster; voters not responding: {}", voters.join(", "))
 }
 
 /// Fails if this node has lost its links with more than half of the live nodes. A single lost link is not a reason to
 /// send clients elsewhere, because the node at its other end has lost it too.
-fn links(view: &ClusterView, replicas: &dyn LocalReplicas) -> Result<String, String> {
+fn links(view: &ClusterView, replicas: &dyn PeerLinks) -> Result<String, String> {
     // Edge nodes do not count: links with them are opened on demand, and many of them would mask lost links with the
     // other nodes.
     let counts = |node: NodeId| node != view.me && view.present(node) && !view.registry.is_outside_gossip(node);
@@ -59,11 +68,4 @@ fn links(view: &ClusterView, replicas: &dyn LocalReplicas) -> Result<String, Str
         return Err(format!("this node has no link with {lost} of {others} other nodes that are alive: {why}"));
     }
     Ok(missing.iter().map(|missing| format!("without a link with {missing}\n")).collect())
-}
-
-/// Whether this node is a voter of the shard and remains one. A replica that is still catching up to become a voter
-/// does not affect readiness.
-fn is_local_voter(view: &ClusterView, row: &ShardRecord) -> bool {
-    let stays = row.target.is_empty() || row.target.iter().any(|replica| replica.node == view.me.0);
-    stays && row.replicas.iter().any(|replica| replica.node == view.me.0)
 }

@@ -9,11 +9,14 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
 use weft_cluster_base::ids::{Generation, NodeId};
+use weft_cluster_registry::health::ClusterHealth;
 use weft_cluster_registry::registry::State;
 use weft_cluster_registry::view::{Member, MemberState};
 use weft_host::BoxFuture;
 use weft_host::testing::{MemoryDisk, TestHost};
-use weft_proto::internal::v1::{NodeRecord, RegistryState, ReplicaRecord, ShardRecord};
+use weft_proto::internal::v1::{
+    LagCause, LaggingReplica, NodeHealth, NodeRecord, RegistryState, ReplicaRecord, ShardRecord,
+};
 use weft_tls::testing::TestPort;
 use weft_tls::{HTTP1, ServerTls};
 
@@ -21,21 +24,11 @@ use super::*;
 
 #[derive(Default)]
 struct FakeReplicas {
-    /// The leader of each shard. A shard that is absent has no replica on this node.
-    leaders: BTreeMap<u32, Option<NodeId>>,
     cut_off: Mutex<Option<String>>,
     missing: Mutex<Vec<(NodeId, String)>>,
 }
 
-impl LocalReplicas for FakeReplicas {
-    fn leader(&self, shard: ShardId) -> Leader {
-        match self.leaders.get(&shard.0) {
-            None => Leader::NotHere,
-            Some(None) => Leader::Unknown,
-            Some(Some(leader)) => Leader::Known(*leader),
-        }
-    }
-
+impl PeerLinks for FakeReplicas {
     fn isolation_reason(&self) -> Option<String> {
         self.cut_off.lock().clone()
     }
@@ -72,18 +65,17 @@ struct TestListener {
 }
 
 impl TestListener {
-    fn open(state: RegistryState, leaders: &[(u32, Option<u64>)]) -> TestListener {
-        TestListener::with_tls(None, state, leaders)
+    fn open(state: RegistryState) -> TestListener {
+        TestListener::with_tls(None, state)
     }
 
-    fn with_tls(tls: Option<Arc<ServerTls>>, state: RegistryState, leaders: &[(u32, Option<u64>)]) -> TestListener {
+    fn with_tls(tls: Option<Arc<ServerTls>>, state: RegistryState) -> TestListener {
         let host: Arc<dyn Host> = TestHost::new(MemoryDisk::default(), 1);
         let tasks = Tasks::new(host.clone());
         let (view, receiver) = watch::channel(Arc::new(view(state)));
-        let leaders = leaders.iter().map(|(shard, leader)| (*shard, leader.map(NodeId))).collect();
         let draining = CancellationToken::new();
         let config = AdminConfig { headers_timeout: Duration::from_secs(1), ..Default::default() };
-        let replicas = Arc::new(FakeReplicas { leaders, ..FakeReplicas::default() });
+        let replicas = Arc::new(FakeReplicas::default());
         let admin = AdminListener::new(
             host,
             MetricsRegistry::new("n1"),
@@ -145,7 +137,13 @@ fn view(state: RegistryState) -> ClusterView {
         enforces_access: false,
         audit_topic: Default::default(),
         as_of: Default::default(),
+        health: health(NodeHealth::default()),
     }
+}
+
+/// Returns the health of a view in which this node has made `report`.
+fn health(report: NodeHealth) -> ClusterHealth {
+    ClusterHealth { reports: Arc::new([(NodeId(1), Arc::new(report))].into()), is_isolated: false }
 }
 
 /// Two nodes and two shards; node 1 is in both.
@@ -165,7 +163,7 @@ fn bootstrapped() -> RegistryState {
 
 #[tokio::test]
 async fn pages_are_served() {
-    let listener = TestListener::open(bootstrapped(), &[(0, Some(2)), (1, Some(1))]);
+    let listener = TestListener::open(bootstrapped());
     assert_eq!(listener.get("/livez").await, (200, "ok\n".into()));
     assert_eq!(listener.get("/readyz").await, (200, "ready\n".into()));
     let (status, page) = listener.get("/metrics").await;
@@ -186,7 +184,7 @@ async fn pages_are_served() {
 #[tokio::test]
 async fn tls_port_serves_only_probes_in_plaintext() {
     let port = TestPort::new(TestHost::new(MemoryDisk::default(), 2));
-    let listener = TestListener::with_tls(Some(port.tls(&[HTTP1])), bootstrapped(), &[(0, Some(2)), (1, Some(1))]);
+    let listener = TestListener::with_tls(Some(port.tls(&[HTTP1])), bootstrapped());
     assert_eq!(listener.get("/livez").await.0, 200);
     assert_eq!(listener.get("/readyz").await.0, 200);
     let (status, body) = listener.get("/metrics").await;
@@ -202,7 +200,7 @@ async fn tls_port_serves_only_probes_in_plaintext() {
 
 #[tokio::test]
 async fn readiness_reports_why_node_is_not_ready() {
-    let listener = TestListener::open(RegistryState::default(), &[(0, Some(2)), (1, None)]);
+    let listener = TestListener::open(RegistryState::default());
     let becomes = async |state, status, part: &str| {
         listener.view.send_replace(Arc::new(view(state)));
         let (got, reason) = listener.get("/readyz").await;
@@ -212,23 +210,35 @@ async fn readiness_reports_why_node_is_not_ready() {
     becomes(RegistryState::default(), 503, "registry is not known").await;
     becomes(RegistryState { nodes: vec![], ..bootstrapped() }, 503, "not registered").await;
     becomes(RegistryState { shards: vec![], ..bootstrapped() }, 503, "not placed").await;
-    becomes(bootstrapped(), 503, "shard 1 has no known leader").await;
-    let mut moving = bootstrapped();
-    moving.shards[1].target = vec![ReplicaRecord { replica_id: 2, node: 2 }];
-    becomes(moving, 200, "ready").await;
-    let mut elsewhere = bootstrapped();
-    elsewhere.shards[1].replicas.remove(0);
-    becomes(elsewhere, 200, "ready").await;
+    becomes(bootstrapped(), 200, "ready").await;
     listener.draining.cancel();
     becomes(bootstrapped(), 503, "stopping").await;
+}
 
-    let listener = TestListener::open(bootstrapped(), &[(0, Some(2))]);
-    assert!(listener.get("/readyz").await.1.contains("replica of shard 1 has not started"));
+#[tokio::test]
+async fn lag_affects_only_a_starting_node_and_isolation_any() {
+    let listener = TestListener::open(bootstrapped());
+    let lagging = vec![LaggingReplica { group: 1, cause: LagCause::Behind.into(), entries: 950 }];
+    let behind = NodeHealth { lagging, fetched_bytes: 310 << 20, ..NodeHealth::default() };
+    let starting = health(NodeHealth { is_starting: true, ..behind.clone() });
+    let isolated = ClusterHealth { is_isolated: true, ..health(NodeHealth::default()) };
+    for (health, status, start) in [
+        (ClusterHealth::default(), 503, "this node is catching up"),
+        (starting, 503, "this node is catching up: 1 replica behind by 950 log entries, 310 MiB fetched\n"),
+        (health(behind), 200, "ready\n"),
+        (isolated, 503, "this node cannot reach a majority of its cluster"),
+    ] {
+        listener.view.send_replace(Arc::new(ClusterView { health, ..view(bootstrapped()) }));
+        let (got, reason) = listener.get("/readyz").await;
+        assert!(got == status && reason.starts_with(start), "{got} {reason:?} is not {start:?}");
+        let gauge = format!("\nweft_node_ready {}\n", u8::from(status == 200));
+        assert!(listener.get("/metrics").await.1.contains(&gauge));
+    }
 }
 
 #[tokio::test]
 async fn readiness_reports_lost_links_with_reasons() {
-    let listener = TestListener::open(bootstrapped(), &[(0, Some(1)), (1, Some(1))]);
+    let listener = TestListener::open(bootstrapped());
     let lost = |node, why: &str| (NodeId(node), why.to_owned());
     let mut of_three = view(bootstrapped());
     let third = Member { id: NodeId(3), name: "n3".into(), ..of_three.members[&NodeId(2)].clone() };
@@ -265,7 +275,7 @@ async fn readiness_reports_lost_links_with_reasons() {
 
 #[tokio::test]
 async fn slow_and_hostile_clients_are_cut_off() {
-    let listener = TestListener::open(bootstrapped(), &[]);
+    let listener = TestListener::open(bootstrapped());
     let mut silent = Vec::new();
     for _ in 0..AdminConfig::default().connections_max {
         let mut stream = listener.connect().await;

@@ -81,6 +81,8 @@ impl AdminApi {
             config.events.schedule_interval_min,
         );
         let traffic = TrafficAdmin::new(store.clone(), planes.calls.grpc.stats().clone());
+        let cluster = ClusterAdmin::new(store.clone(), Arc::new(peers.replicas.clone()), topics.clone());
+        export_status(context, cluster.clone());
         AdminApi {
             access,
             access_admin,
@@ -91,13 +93,22 @@ impl AdminApi {
             schedules,
             handlers: HandlerAdmin::new(store.clone(), handlers.clone()),
             ownership: OwnershipAdmin::new(store.clone()),
-            services: ServiceAdmin::new(store.clone(), Arc::new(instances.clone())),
-            cluster: ClusterAdmin::new(store, Arc::new(peers.replicas.clone()), topics.clone())
-                .with_traffic(traffic.clone()),
+            services: ServiceAdmin::new(store, Arc::new(instances.clone())),
+            cluster: cluster.with_traffic(traffic.clone()),
             traffic,
             topics,
         }
     }
+}
+
+/// Exports the status that `weft cluster status` shows as metrics.
+fn export_status(context: NodeContext<'_>, cluster: ClusterAdmin) {
+    let metrics = weft_telemetry::ClusterMetrics::default();
+    context.metrics.register(|registry| metrics.register(registry));
+    context.metrics.sample_with(Arc::new(move || {
+        metrics.update(&cluster.current_status());
+        Box::pin(std::future::ready(()))
+    }));
 }
 
 /// Spawns the task that publishes audit records to the audit topic.

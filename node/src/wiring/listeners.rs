@@ -128,7 +128,7 @@ fn http_state(
         descriptors,
         calls: planes.calls.http.clone(),
         tasks: tasks.for_clients(),
-        memory: MemoryBudget::new(config.api.memory_max.as_u64(), Gauge::default()),
+        memory: MemoryBudget::new(config.api.memory_max.as_u64(), Gauge::default()).named("api.memory_max"),
         body_bytes_max: config.api.message_bytes_max.as_u64(),
         stop: stopping.listeners.clone(),
     }

@@ -50,6 +50,7 @@ pub(crate) async fn start(config: &Config, host: &Arc<dyn Host>, tasks: &Tasks, 
     let stopping = ShutdownSignals::default();
     let metrics = MetricsRegistry::new(&name);
     metrics.register(|registry| storage.metrics().register(registry));
+    metrics.register(|registry| tasks.capacity().register(registry));
     let context = NodeContext { config, host, tasks, reload, stopping: &stopping, name: &name, metrics: &metrics };
 
     let listening = ports.addresses.listening(config.node.peer_listen);

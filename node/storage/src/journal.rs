@@ -40,6 +40,8 @@ pub(super) struct Journal {
     queue: Mutex<Queue>,
     wake: Notify,
     target_bytes: usize,
+    /// When the write in progress began, including its retries on a full disk.
+    pub(super) writing_since: Mutex<Option<Instant>>,
 }
 
 struct Queue {
@@ -77,7 +79,7 @@ impl Journal {
         let committed = BTreeMap::new();
         let queue = Queue { items, committed, bytes: 0, lsn_next, durable_lsn, closed: false };
         let target_bytes = FRAME_BYTES_TARGET.min(slot_bytes as usize / 2);
-        Journal { slots, queue: Mutex::new(queue), wake: Notify::new(), target_bytes }
+        Journal { slots, queue: Mutex::new(queue), wake: Notify::new(), target_bytes, writing_since: Mutex::default() }
     }
 
     /// Queues an item, whose callback runs once it is durable. If the journal is closed, returns the callback, which
@@ -263,6 +265,7 @@ async fn record_level(inner: &Arc<Inner>) {
 /// aborts the process.
 async fn write(inner: &Arc<Inner>, mut writer: Writer, mut batch: Batch) -> (Writer, Batch, (Target, u64)) {
     let mut blocked = false;
+    *inner.journal.writing_since.lock() = Some(Instant::now());
     loop {
         let work = {
             let inner = Arc::clone(inner);
@@ -277,6 +280,7 @@ async fn write(inner: &Arc<Inner>, mut writer: Writer, mut batch: Batch) -> (Wri
                 if blocked {
                     tracing::info!("journal writes have resumed");
                 }
+                *inner.journal.writing_since.lock() = None;
                 return (back, same, written);
             }
             Err(error) if space::is_full(&error) => {

@@ -305,6 +305,11 @@ impl Storage {
         self.inner.space.full()
     }
 
+    /// How long the journal has been waiting for its current write. Zero if it is idle.
+    pub fn write_duration(&self) -> std::time::Duration {
+        self.inner.journal.writing_since.lock().map(|since| since.elapsed()).unwrap_or_default()
+    }
+
     /// Watches the value of `full` as of the last free space check, which runs every second.
     pub fn full_watch(&self) -> watch::Receiver<bool> {
         self.inner.space.watch()

@@ -34,6 +34,8 @@ pub struct Metrics {
     pub segments_damaged: Counter,
     /// Bytes of segments that the scrub has checked.
     pub scrubbed_bytes: Counter,
+    /// Bytes of segment files received from other nodes.
+    pub fetched_bytes: Counter,
     /// Bytes by which compaction has made segments smaller.
     pub compacted_bytes: Counter,
     /// Log entries written again so that they do not pin the journal.
@@ -59,6 +61,7 @@ impl Default for Metrics {
             groups_fenced: Gauge::default(),
             segments_damaged: Counter::default(),
             scrubbed_bytes: Counter::default(),
+            fetched_bytes: Counter::default(),
             compacted_bytes: Counter::default(),
             entries_moved: Counter::default(),
             entries_read: Counter::default(),
@@ -69,6 +72,11 @@ impl Default for Metrics {
 impl Metrics {
     pub fn register(&self, registry: &mut Registry) {
         registry.register("weft_storage_frames", "Number of journal (WAL) frames written", self.frames.clone());
+        registry.register(
+            "weft_storage_fetched_bytes",
+            "Bytes of segment files received from other nodes, to catch up or to build a replica",
+            self.fetched_bytes.clone(),
+        );
         registry.register(
             "weft_storage_frame_bytes",
             "Bytes written to the journal, including stamps and padding",

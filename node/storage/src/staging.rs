@@ -78,6 +78,7 @@ impl Staging {
         let path = segment_path(&self.group.files.dir, file.partition, file.base, self.number);
         // Record the file before creating it, so that it is deleted even if this future is dropped.
         let is_new = self.begun.insert(key, path.clone()).is_none();
+        self.inner.metrics.fetched_bytes.inc_by(data.len() as u64);
         let files = Arc::clone(&self.group.files.files);
         let write = move || {
             let file = if is_new { files.create(&path) } else { files.open(&path) };

@@ -17,6 +17,8 @@ pub struct ClusterMetrics {
     shards_owned: Gauge,
     shards_underreplicated: Gauge,
     shards_failures_max: Gauge,
+    replicas_behind: Gauge,
+    reached_limits: Gauge,
 }
 
 impl ClusterMetrics {
@@ -34,7 +36,7 @@ impl ClusterMetrics {
         gauge("weft_cluster_registry_voters", "Number of voters in the registry's Raft group", &self.registry_voters);
         gauge(
             "weft_cluster_registry_failures_max",
-            "Number of additional node failures the registry can tolerate without losing quorum",
+            "Number of additional node failures the registry can tolerate, counting only replicas that are in sync",
             &self.registry_failures_max,
         );
         gauge("weft_cluster_shards", "Number of shards in the cluster", &self.shards);
@@ -46,8 +48,18 @@ impl ClusterMetrics {
         );
         gauge(
             "weft_cluster_shards_failures_max",
-            "Number of additional node failures that every shard can tolerate without losing quorum",
+            "Number of additional node failures that every shard can tolerate, counting only replicas that are in sync",
             &self.shards_failures_max,
+        );
+        gauge(
+            "weft_cluster_replicas_behind",
+            "Number of replicas on live nodes that are not in sync with their leader",
+            &self.replicas_behind,
+        );
+        gauge(
+            "weft_cluster_limits_reached",
+            "Number of capacity limits that any node has reached in the last 10 minutes",
+            &self.reached_limits,
         );
     }
 
@@ -63,5 +75,7 @@ impl ClusterMetrics {
         self.shards_owned.set(status.shards_owned.into());
         self.shards_underreplicated.set(status.shards_underreplicated.into());
         self.shards_failures_max.set(status.shards_failures_max.into());
+        self.replicas_behind.set(status.replicas_behind.into());
+        self.reached_limits.set(i64::try_from(status.limits_reached.len()).unwrap_or(i64::MAX));
     }
 }

@@ -73,6 +73,7 @@ fn view(healthy: bool, owner: Owner) -> ClusterView {
         enforces_access: false,
         audit_topic: Default::default(),
         as_of: Default::default(),
+        health: Default::default(),
     }
 }
 

@@ -69,6 +69,7 @@ fn view(state: &State, down: &[u64]) -> ClusterView {
         enforces_access: false,
         audit_topic: Default::default(),
         as_of: Default::default(),
+        health: Default::default(),
     }
 }
 

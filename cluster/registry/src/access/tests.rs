@@ -51,6 +51,7 @@ pub(super) fn view(roles: Vec<Role>, grants: &[(&str, &str)]) -> ClusterView {
         enforces_access: true,
         audit_topic: Default::default(),
         as_of: Default::default(),
+        health: Default::default(),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_proto::v1::{ClusterStatus, Member, MemberState};
+use weft_proto::v1::{ClusterStatus, Member, MemberState, ReachedLimit};
 
 use crate::placement::VOTERS_MIN;
 
@@ -63,7 +63,7 @@ fn worst(bad: bool, warn: bool) -> Verdict {
 
 /// Checks the cluster as the node that answered sees it.
 pub fn cluster(status: &ClusterStatus, members: &[Member]) -> Vec<Finding> {
-    vec![
+    let mut findings = vec![
         health(status),
         nodes(members),
         registry(status, members),
@@ -71,7 +71,22 @@ pub fn cluster(status: &ClusterStatus, members: &[Member]) -> Vec<Finding> {
         disks(members),
         zones(members),
         versions(status, members),
-    ]
+    ];
+    findings.extend(status.limits_reached.iter().map(limit));
+    findings
+}
+
+fn limit(ReachedLimit { limit, detail, nodes }: &ReachedLimit) -> Finding {
+    let message = format!("{limit} was reached on {} in the last 10 minutes: {detail}", nodes.join(", "));
+    let remedy = match limit.split_once('.') {
+        Some(("quota", _)) => "reduce the namespace's use, or raise its quota: weft namespace quota set".to_owned(),
+        Some(("rate_limits" | "concurrency", _)) => {
+            "reduce the calls, or raise the limit in the service's policy".to_owned()
+        }
+        Some(_) => format!("reduce the load, add nodes, or raise {limit} in the configuration"),
+        None => "this limit is fixed: delete what is unused, or spread the load (see Limits in the manual)".to_owned(),
+    };
+    finding("limits", Verdict::Warn, message, remedy)
 }
 
 fn health(status: &ClusterStatus) -> Finding {
@@ -328,12 +343,13 @@ mod tests {
     #[test]
     fn each_fault_of_a_cluster_is_found() {
         type Change = fn(&mut ClusterStatus, &mut Vec<Member>);
-        let cases: [(Change, &[(&str, Verdict)]); 9] = [
+        let cases: [(Change, &[(&str, Verdict)]); 10] = [
             (|_, _| {}, &[]),
             (|status, _| (status.healthy, status.problems) = (false, vec!["p".into()]), &[("cluster", Verdict::Bad)]),
             (|_, members| members[1].state = MemberState::Down.into(), &[("nodes", Verdict::Bad)]),
             (|status, _| status.registry_leader.clear(), &[("registry", Verdict::Bad)]),
             (|status, _| status.registry_failures_max = 0, &[("registry", Verdict::Warn)]),
+            (|status, _| status.limits_reached.push(ReachedLimit::default()), &[("limits", Verdict::Warn)]),
             (|status, _| status.shards_owned = 7, &[("shards", Verdict::Bad)]),
             (|status, _| status.shards_underreplicated = 1, &[("shards", Verdict::Warn)]),
             (

@@ -2,7 +2,12 @@
 
 pub mod check;
 mod nodes;
+mod reports;
 mod status;
+#[cfg(test)]
+mod tests;
+mod tolerance;
 
 pub use nodes::{homes, losses, may_drain, may_remove, may_transfer, named, next_level, spread};
+pub use reports::catch_up_progress;
 pub use status::{Leader, absence, live, members, shard, summary};

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_cluster_base::ids::{NodeId, ShardId};
+use weft_cluster_base::ids::{NodeId, RaftGroup, ShardId};
 use weft_proto::internal::v1::ShardRecord;
 use weft_proto::v1;
 
-use super::homes;
+use super::tolerance::Redundancy;
+use super::{homes, reports};
 use crate::placement::VOTERS_MIN;
 use crate::registry::holds_replicas;
 use crate::view::{ClusterView, MemberState};
@@ -113,6 +114,7 @@ pub fn summary(
     leader_of: &dyn Fn(ShardId) -> Leader,
 ) -> v1::ClusterStatus {
     let members = members(view);
+    let nodes = view.registry.nodes().filter(|node| holds_replicas(node)).count();
     let shards_total = view.registry.shards_total();
     let shards = || (0..shards_total).map(ShardId);
     // A leader without a quorum may still consider itself the leader, but cannot commit. The last announced leader may
@@ -126,12 +128,18 @@ pub fn summary(
         view.owner_of_shard(*shard).is_some() && has_majority(replicas_alive(view, *shard)) && is_led(*shard)
     };
     let owned = count(shards().filter(is_owned).count());
-    let underreplicated = count(shards().filter(|shard| underreplicated(view, *shard)).count());
+    let wanted = (view.registry.replication() as usize).min(nodes);
+    let redundancies: Vec<_> = shards().map(|shard| (shard, Redundancy::of_shard(view, shard))).collect();
+    let is_moving = |shard: ShardId| view.registry.shard(shard).is_some_and(|row| !row.target.is_empty());
+    let underreplicated = redundancies.iter().filter(|(shard, it)| is_moving(*shard) || it.effective < wanted);
+    let underreplicated = count(underreplicated.count());
     let voters: Vec<NodeId> = view.registry.registry_voters().collect();
     let leads = |leader: &NodeId| view.usable(*leader) && has_majority(alive(view, voters.iter().copied()));
     let leader = view.registry_leader.filter(leads);
-    let registry_tolerates = failures_tolerated(alive(view, voters.iter().copied()));
-    let shards_tolerate = shards().map(|shard| failures_tolerated(replicas_alive(view, shard))).min().unwrap_or(0);
+    // A group that accepts no writes now tolerates nothing.
+    let registry_tolerates = leader.map_or(0, |_| Redundancy::of_registry(view).failures_tolerated());
+    let shards_tolerate = redundancies.iter().map(|(_, it)| it.failures_tolerated()).min();
+    let shards_tolerate = shards_tolerate.filter(|_| owned == shards_total).unwrap_or(0);
 
     let mut problems = Vec::new();
     let mut problem = |holds: bool, describe: &dyn Fn() -> String| {
@@ -151,11 +159,11 @@ pub fn summary(
         format!("{} {verb} underreplicated", counted(underreplicated, "shard"))
     });
     // Three nodes should tolerate a failure, even if fewer of them vote yet.
-    let nodes = view.registry.nodes().filter(|node| holds_replicas(node)).count();
     let assigned = || view.registry.registry_members().map(|(node, _)| node);
     problem(nodes.max(assigned().count()) >= VOTERS_MIN && registry_tolerates == 0, &|| {
         let away = names(assigned().filter(|node| !view.usable(*node)).map(|node| view.name_of(node)));
-        let filled = assigned().filter(|node| view.usable(*node) && !voters.contains(node));
+        let has_caught_up = |node: &NodeId| voters.contains(node) && view.is_in_sync(RaftGroup::REGISTRY, *node);
+        let filled = assigned().filter(|node| view.usable(*node) && !has_caught_up(node));
         let filled = names(filled.map(|node| view.name_of(node)));
         format!(
             "the registry cannot tolerate another failure: {} of {} {}; voters not responding: {away}; \
@@ -179,6 +187,7 @@ pub fn summary(
         let node = view.name_of(*node);
         problem(true, &|| format!("{me} has no link with {node}, although other nodes do: {reason}"));
     }
+    problems.extend(reports::problems(view));
     // A node that is down explains other problems. Once its replicas have moved, it does not make the cluster unhealthy.
     if !problems.is_empty() {
         let absent = members.iter().filter(|member| !member.edge && !view.present(NodeId(member.id)));
@@ -203,6 +212,8 @@ pub fn summary(
         registry_voters: count(voters.len()),
         registry_failures_max: registry_tolerates,
         shards_failures_max: shards_tolerate,
+        replicas_behind: reports::replicas_behind(view),
+        limits_reached: reports::limits_reached(view),
     }
 }
 
@@ -231,11 +242,6 @@ fn names(names: impl Iterator<Item = String>) -> String {
     if names.is_empty() { "none".into() } else { names.join(", ") }
 }
 
-/// Returns how many more of these voters can fail without losing the quorum.
-fn failures_tolerated((all, alive): (usize, usize)) -> u32 {
-    count(alive.saturating_sub(all / 2 + 1))
-}
-
 /// Whether a majority of these voters is alive. True if no voters are known.
 fn has_majority((all, alive): (usize, usize)) -> bool {
     all == 0 || alive > all / 2
@@ -250,15 +256,6 @@ fn alive(view: &ClusterView, voters: impl Iterator<Item = NodeId>) -> (usize, us
 fn replicas_alive(view: &ClusterView, shard: ShardId) -> (usize, usize) {
     let (all, alive) = alive(view, view.replicas_of(shard));
     (all, alive - usize::from(view.rebuilding_node(shard).is_some_and(|node| view.usable(node))))
-}
-
-/// Whether a shard has a move in progress, or too few replicas on nodes that respond and have disk space.
-fn underreplicated(view: &ClusterView, shard: ShardId) -> bool {
-    let nodes = view.registry.nodes().filter(|node| holds_replicas(node)).count();
-    let wanted = (view.registry.replication() as usize).min(nodes);
-    let moving = view.registry.shard(shard).is_some_and(|row| !row.target.is_empty());
-    let takes = |node: &NodeId| view.usable(*node) && view.has_disk_space(*node);
-    moving || view.replicas_of(shard).filter(takes).count() < wanted
 }
 
 /// Describes a shard's replicas, leader and move.

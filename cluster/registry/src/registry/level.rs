@@ -35,6 +35,9 @@ pub const EXTENDED_EVENTS: u32 = 3;
 /// The level from which nodes can serve Kafka clients, and topics can have any name that Kafka allows.
 pub const KAFKA: u32 = 3;
 
+/// Nodes that support this level exchange health reports, whatever level their cluster runs at. The reports are not stored.
+pub const HEALTH_REPORTS: u32 = 4;
+
 /// Prepares a command for proposal, and tags it with the feature level that it needs.
 pub fn command(mut command: Command) -> RegistryCommand {
     if let Command::CreateGroup(CreateGroup { settings: Some(settings), ack_deadline_ms, .. }) = &mut command {

@@ -79,6 +79,7 @@ mod tests {
             enforces_access: false,
             audit_topic: Default::default(),
             as_of: Default::default(),
+            health: Default::default(),
         }
     }
 

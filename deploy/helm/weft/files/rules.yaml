@@ -25,6 +25,20 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations: {summary: "{{ $value }} shards have too few healthy replicas."}
+      - alert: WeftReplicasBehind
+        expr: max(weft_cluster_replicas_behind{job="weft"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $value }} replicas are not in sync with their leaders. Run `weft cluster status`."}
+      - alert: WeftNodeNotReady
+        expr: weft_node_ready{job="weft"} == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} is running but not ready. Run `weft health` on it."}
+      - alert: WeftLimitReached
+        expr: max(weft_cluster_limits_reached{job="weft"}) > 0
+        labels: {severity: warning}
+        annotations: {summary: "{{ $value }} capacity limits were reached in the last 10 minutes. Run `weft check`."}
       - alert: WeftNodeAway
         expr: max by (peer) (weft_link_verdict{job="weft"}) > 0
         for: 5m

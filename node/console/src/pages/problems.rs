@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use weft_cluster_registry::registry::names::namespace_or_default;
 use weft_cluster_routing::call_stats;
-use weft_proto::v1::{ClusterStatus, Service, ServiceTraffic, TrafficReport};
+use weft_proto::v1::{ClusterStatus, ReachedLimit, Service, ServiceTraffic, TrafficReport};
 
 use crate::health::{self, GroupState, TREND_SAMPLES};
 use crate::history::{History, SeriesKey};
@@ -43,7 +43,11 @@ pub(super) fn of_cluster(status: &ClusterStatus) -> Vec<Problem> {
         link: String::new(),
         text: show::sentence(text),
     };
-    status.problems.iter().map(problem).collect()
+    let limit = |ReachedLimit { limit, detail, nodes }: &ReachedLimit| Problem {
+        state: State::Warning,
+        ..problem(&format!("the limit {limit} was reached on {}: {detail}", nodes.join(", ")))
+    };
+    status.problems.iter().map(problem).chain(status.limits_reached.iter().map(limit)).collect()
 }
 
 pub(super) fn of_services(services: &[Service], report: &TrafficReport) -> Vec<Problem> {

@@ -107,11 +107,17 @@ impl ClusterAdmin {
     /// # Errors
     /// As for `view`.
     pub fn status(&self) -> Result<v1::ClusterStatus, v1::Error> {
-        let view = self.view()?;
+        self.store.settled()?;
+        Ok(self.current_status())
+    }
+
+    /// Returns the cluster's status, even if this node has not caught up.
+    pub fn current_status(&self) -> v1::ClusterStatus {
+        let view = self.store.view();
         let mut status = operate::summary(&view, &self.backend.missing_links(), &|shard| self.backend.leader_of(shard));
         status.problems.extend(self.topics.stalls());
         status.healthy = status.problems.is_empty();
-        Ok(status)
+        status
     }
 
     /// Returns the live nodes' decisions about a subject. For an event, also returns its state in each consumer group.
@@ -150,8 +156,9 @@ impl ClusterAdmin {
     ///
     /// Nothing is sent until the node has caught up, because a list of only this node would make clients forget the others.
     ///
-    /// With `fails_over`, a node that cannot reach a quorum also lists the unreachable members, and ends the stream with `NOT_READY`
-    /// after a grace period. It still accepts new streams, because no other node may be available, and service calls need no quorum.
+    /// A node without a majority ends the stream with `NOT_READY` after a grace period. Until then it lists the unreachable members too,
+    /// or, without `fails_over`, sends nothing. It still accepts new streams, because no other node may be available, and service calls
+    /// need no quorum.
     pub fn live_members(
         &self,
         caller: Caller,

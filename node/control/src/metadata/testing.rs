@@ -51,6 +51,7 @@ impl FakeRegistry {
             enforces_access: false,
             audit_topic: Default::default(),
             as_of: Default::default(),
+            health: Default::default(),
         });
         let nodes = (1..=3).map(record).collect();
         fake.run(Command::Bootstrap(Bootstrap { cluster_id: 9, shards: 4, replication: 3, nodes, level: 1 }));

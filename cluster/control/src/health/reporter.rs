@@ -1,0 +1,190 @@
+//! Builds a node's report from samples of its replicas, and decides when a starting node has caught up.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use weft_cluster_base::ids::{Generation, NodeId, RaftGroup, ShardId};
+use weft_cluster_membership::catch_up::{CatchUp, ReplicaProgress, SyncState};
+use weft_cluster_registry::registry::HEALTH_REPORTS;
+use weft_cluster_registry::view::ClusterView;
+use weft_proto::internal::v1::{
+    HealthNotice, LagCause, LaggingReplica, LimitReport, NodeHealth, ReplicaRecord, ShardRecord,
+};
+
+use super::REPEAT_INTERVAL;
+use crate::reconcile::replica_on;
+
+/// A longer time between two samples means that the process was paused.
+const SAMPLE_GAP_MAX: Duration = Duration::from_secs(2);
+/// A disk is stalled while one journal write takes longer than this.
+const WRITE_DURATION_MAX: Duration = Duration::from_secs(1);
+
+/// The state of a node at one moment.
+#[derive(Clone, Debug, Default)]
+pub struct NodeSample {
+    /// The replicas that are running.
+    pub replicas: BTreeMap<RaftGroup, ReplicaSample>,
+    /// Whether the node's copy of the registry includes the record of this start.
+    pub knows_cluster: bool,
+    /// How long the journal has been waiting for its current write.
+    pub write_duration: Duration,
+    /// Bytes of segment files that the node has fetched since it started.
+    pub fetched_bytes: u64,
+    pub limits: Vec<LimitReport>,
+}
+
+/// The state of one running replica.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplicaSample {
+    pub replica_id: u64,
+    pub leader: Option<NodeId>,
+    pub progress: ReplicaProgress,
+}
+
+/// Builds the reports of one start of a node.
+#[derive(Debug)]
+pub struct HealthReporter {
+    generation: Generation,
+    /// The progress of each running replica, by group and replica ID.
+    replicas: BTreeMap<(RaftGroup, u64), CatchUp>,
+    /// While the node is starting: the groups whose replica has been in sync. They need not all be in sync at the same moment, which
+    /// might never come on a busy node with thousands of them.
+    starting: Option<BTreeSet<RaftGroup>>,
+    /// The fetched bytes when no replica was lagging.
+    fetched_before: u64,
+    sampled_at: Option<Instant>,
+    /// The last notice, and when it was built.
+    notice: Option<(Instant, HealthNotice)>,
+}
+
+impl HealthReporter {
+    /// Creates the reporter of a node that has just started.
+    pub fn new(generation: Generation) -> HealthReporter {
+        HealthReporter {
+            generation,
+            replicas: BTreeMap::new(),
+            starting: Some(BTreeSet::new()),
+            fetched_before: 0,
+            sampled_at: None,
+            notice: None,
+        }
+    }
+
+    /// Takes a sample, and returns the current notice. Its sequence number increases if anything but a count has changed, and every
+    /// [`REPEAT_INTERVAL`].
+    pub fn observe(&mut self, now: Instant, view: &ClusterView, sample: NodeSample) -> &HealthNotice {
+        let lagging = self.lagging(now, view, &sample);
+        self.update_starting(view, &sample, &lagging);
+        if lagging.is_empty() {
+            self.fetched_before = sample.fetched_bytes;
+        }
+        let unreachable = view.cut_off.iter().filter(|node| !view.registry.is_outside_gossip(**node));
+        let health = NodeHealth {
+            node: view.me.0,
+            generation: self.generation.0,
+            is_starting: self.starting.is_some(),
+            is_disk_stalled: sample.write_duration > WRITE_DURATION_MAX,
+            lagging,
+            fetched_bytes: sample.fetched_bytes.saturating_sub(self.fetched_before),
+            unreachable: unreachable.map(|node| node.0).collect(),
+            limits: sample.limits,
+        };
+
+        let sequence = self.notice.as_ref().map_or(0, |(_, notice)| notice.sequence) + 1;
+        self.notice.take_if(|(at, notice)| {
+            now >= *at + REPEAT_INTERVAL || notice.health.as_ref().map(without_counts) != Some(without_counts(&health))
+        });
+        &self.notice.get_or_insert((now, HealthNotice { sequence, health: Some(health) })).1
+    }
+
+    /// Returns the replicas that the registry assigns to this node and that are not in sync, in the order of their groups.
+    fn lagging(&mut self, now: Instant, view: &ClusterView, sample: &NodeSample) -> Vec<LaggingReplica> {
+        let was_paused = self.sampled_at.replace(now).is_some_and(|last| now > last + SAMPLE_GAP_MAX);
+        let is_interrupted = was_paused || !view.has_majority();
+        self.replicas.retain(|(group, id), _| sample.replicas.get(group).is_some_and(|it| it.replica_id == *id));
+
+        let shards = view.registry.shards().map(|row| RaftGroup::of(ShardId(row.shard)));
+        let mut lagging = Vec::new();
+        for group in std::iter::once(RaftGroup::REGISTRY).chain(shards) {
+            let Some(assigned) = replica_on(&view.registry, group, view.me) else { continue };
+            let state = sample.replicas.get(&group).filter(|replica| replica.replica_id == assigned).map(|replica| {
+                let catch_up = self.replicas.entry((group, assigned)).or_default();
+                if is_interrupted || replica.leader.is_some_and(|leader| !view.usable(leader)) {
+                    catch_up.interrupt(now);
+                }
+                catch_up.observe(now, replica.progress)
+            });
+            let (cause, entries) = match state {
+                Some(SyncState::InSync) => continue,
+                Some(SyncState::Behind(entries)) => (LagCause::Behind, entries),
+                Some(SyncState::NoLeader) => (LagCause::NoLeader, 0),
+                None => (LagCause::NotRunning, 0),
+            };
+            lagging.push(LaggingReplica { group: group.0, cause: cause.into(), entries });
+        }
+        lagging
+    }
+
+    fn update_starting(&mut self, view: &ClusterView, sample: &NodeSample, lagging: &[LaggingReplica]) {
+        if view.health.is_isolated {
+            self.starting = Some(BTreeSet::new());
+            return;
+        }
+        let Some(caught_up) = &mut self.starting else { return };
+        let is_in_sync = |group: &RaftGroup| lagging.binary_search_by_key(&group.0, |it| it.group).is_err();
+        caught_up.extend(self.replicas.keys().map(|(group, _)| *group).filter(is_in_sync));
+
+        let has_registry = replica_on(&view.registry, RaftGroup::REGISTRY, view.me).is_none()
+            || caught_up.contains(&RaftGroup::REGISTRY);
+        let is_placed = view.registry.shards().count() >= view.registry.shards_total() as usize;
+        let has_shard = |row: &ShardRecord| {
+            let is_awaited = is_staying_voter(view, row) && !caught_up.contains(&RaftGroup::of(ShardId(row.shard)));
+            !is_awaited && !is_restored_here(view, row)
+        };
+        if sample.knows_cluster && has_registry && is_placed && view.registry.shards().all(has_shard) {
+            self.starting = None;
+        }
+    }
+}
+
+/// Whether this node is a voter of the shard and remains one. A node that only adds capacity need not wait for its new replicas.
+fn is_staying_voter(view: &ClusterView, row: &ShardRecord) -> bool {
+    let is_here = |replica: &ReplicaRecord| replica.node == view.me.0;
+    row.replicas.iter().any(is_here) && (row.target.is_empty() || row.target.iter().any(is_here))
+}
+
+/// Whether a shard has lost a replica that is being rebuilt on this node, or may be once the move is planned. Until the new replica
+/// votes, the shard would not survive the restart of the next node.
+fn is_restored_here(view: &ClusterView, row: &ShardRecord) -> bool {
+    let voters = || row.replicas.iter().map(|replica| NodeId(replica.node));
+    let holds_replicas = view.registry.node(view.me).is_some_and(weft_cluster_registry::registry::holds_replicas);
+    let is_target =
+        if row.target.is_empty() { holds_replicas } else { row.target.iter().any(|it| it.node == view.me.0) };
+    let replaces_lost_disk = is_target
+        && voters().all(|node| node != view.me)
+        && voters().any(|node| view.registry.node(node).is_none())
+        // A shard without a quorum cannot be repaired by waiting.
+        && voters().filter(|node| view.usable(*node)).count() * 2 > row.replicas.len();
+    replaces_lost_disk || view.rebuilding_node(ShardId(row.shard)) == Some(view.me)
+}
+
+fn without_counts(health: &NodeHealth) -> NodeHealth {
+    let lagging = health.lagging.iter().map(|replica| LaggingReplica { entries: 0, ..*replica }).collect();
+    NodeHealth { lagging, fetched_bytes: 0, ..health.clone() }
+}
+
+/// Returns the nodes that this node sends its report to, each with its current start.
+///
+/// Edge nodes get the reports from the node that they follow. They send their own only while it lists a limit, because links to them
+/// are opened on demand.
+pub fn recipients(view: &ClusterView, health: &NodeHealth) -> Vec<(NodeId, Generation)> {
+    let supports_reports = |node: NodeId| view.registry.node(node).is_some_and(|it| it.level_max >= HEALTH_REPORTS);
+    if !supports_reports(view.me) || (view.registry.is_outside_gossip(view.me) && health.limits.is_empty()) {
+        return Vec::new();
+    }
+    let peers = view.members.values().map(|member| (member.id, member.generation));
+    peers
+        .filter(|(node, _)| *node != view.me && view.usable(*node))
+        .filter(|(node, _)| supports_reports(*node) && !view.registry.is_outside_gossip(*node))
+        .collect()
+}

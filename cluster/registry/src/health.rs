@@ -1,0 +1,94 @@
+//! The health in a [`ClusterView`]: which replicas are in sync, and whether this node is isolated.
+//!
+//! Each node measures its own replicas and reports those that are not in sync. `weft_cluster_control::health` builds and collects
+//! the reports, and [`crate::operate`] derives the cluster's status from them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use weft_cluster_base::errors::error;
+use weft_cluster_base::ids::{NodeId, RaftGroup};
+use weft_proto::internal::v1::NodeHealth;
+use weft_proto::v1::{Error, ErrorCode};
+
+use crate::registry::HEALTH_REPORTS;
+use crate::view::ClusterView;
+
+/// A node that has had no majority for this long is isolated. Pauses and restarts of its peers are usually shorter.
+pub const ISOLATED_AFTER: Duration = Duration::from_secs(5);
+
+/// The latest report of each node.
+pub type HealthReports = BTreeMap<NodeId, Arc<NodeHealth>>;
+
+/// The part of a view that describes health.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterHealth {
+    /// Includes this node's own report.
+    pub reports: Arc<HealthReports>,
+    /// This node has had no majority for [`ISOLATED_AFTER`]. It is not ready, and sends event clients to other nodes.
+    pub is_isolated: bool,
+}
+
+/// Returns the error with which an isolated node sends a client to another node.
+pub fn isolation_error() -> Error {
+    error(ErrorCode::NotReady, "this node cannot reach a majority of its cluster; reconnect to another node")
+}
+
+impl ClusterView {
+    /// Whether this node reaches most of the registry's voters, or most of the core nodes. The latter matters in a large cluster,
+    /// which serves events even without its few voters. True until the cluster is known.
+    pub fn has_majority(&self) -> bool {
+        let is_majority = |nodes: &mut dyn Iterator<Item = NodeId>| {
+            let (all, usable) =
+                nodes.fold((0, 0), |(all, usable), node| (all + 1, usable + u32::from(self.usable(node))));
+            all == 0 || usable * 2 > all
+        };
+        is_majority(&mut self.registry.registry_voters())
+            || is_majority(&mut self.registry.nodes().filter(|node| !node.edge).map(|node| NodeId(node.id)))
+    }
+
+    /// Checks that this node may serve event clients.
+    ///
+    /// # Errors
+    /// `NOT_READY` if it is isolated.
+    pub fn check_not_isolated(&self) -> Result<(), Error> {
+        if self.health.is_isolated { Err(isolation_error()) } else { Ok(()) }
+    }
+
+    /// Whether this node has yet to catch up after its start or its isolation.
+    pub fn is_starting(&self) -> bool {
+        self.health.reports.get(&self.me).is_some_and(|report| report.is_starting)
+    }
+
+    /// Returns a node's report, unless it describes an earlier start of the node.
+    pub fn report_of(&self, node: NodeId) -> Option<&NodeHealth> {
+        let generation = self.members.get(&node).map_or(0, |member| member.generation.0);
+        self.health.reports.get(&node).map(Arc::as_ref).filter(|report| report.generation >= generation)
+    }
+
+    /// Whether a node should have reported its health and has not.
+    ///
+    /// No report is expected from a node of an earlier release, or by an edge node that follows one.
+    pub fn lacks_report(&self, node: NodeId) -> bool {
+        let generation = self.members.get(&node).map_or(0, |member| member.generation.0);
+        // The record of an earlier start does not show which version runs now.
+        let is_older_release = self
+            .registry
+            .node(node)
+            .is_some_and(|record| record.level_max < HEALTH_REPORTS && record.generation >= generation);
+        let receives_reports = || self.health.reports.keys().any(|node| !self.registry.is_outside_gossip(*node));
+        self.report_of(node).is_none() && !is_older_release && receives_reports()
+    }
+
+    /// Whether a node's replica of a group keeps up with its leader. The replicas of a node that sends no reports are assumed to,
+    /// unless gossip shows that some are fenced.
+    pub fn is_in_sync(&self, group: RaftGroup, node: NodeId) -> bool {
+        match self.report_of(node) {
+            Some(report) => {
+                !report.is_disk_stalled && report.lagging.binary_search_by_key(&group.0, |it| it.group).is_err()
+            }
+            None => !self.lacks_report(node) && self.members.get(&node).is_none_or(|it| it.replicas_fenced == 0),
+        }
+    }
+}

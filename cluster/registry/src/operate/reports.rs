@@ -1,0 +1,87 @@
+//! Describes the nodes' health reports for operators.
+
+use std::collections::BTreeMap;
+
+use weft_cluster_base::ids::NodeId;
+use weft_proto::internal::v1::{LagCause, NodeHealth};
+use weft_proto::v1::ReachedLimit;
+
+use super::status::{count, counted};
+use crate::view::ClusterView;
+
+/// The number of nodes whose problems are described. The status must stay small in a large cluster.
+const NODES_LISTED_MAX: usize = 16;
+
+/// Returns the reports of the live nodes.
+fn live_reports(view: &ClusterView) -> impl Iterator<Item = (NodeId, &NodeHealth)> {
+    let live = view.health.reports.keys().copied().filter(|node| view.usable(*node));
+    live.filter_map(|node| Some((node, view.report_of(node)?)))
+}
+
+/// Counts the replicas on live nodes that are not in sync.
+pub(super) fn replicas_behind(view: &ClusterView) -> u32 {
+    count(live_reports(view).map(|(_, report)| report.lagging.len()).sum())
+}
+
+/// Describes why replicas on live nodes do not count towards the tolerated failures.
+pub(super) fn problems(view: &ClusterView) -> Vec<String> {
+    let nodes = view.registry.nodes().map(|node| NodeId(node.id));
+    let live = nodes.filter(|node| view.usable(*node) && !view.registry.is_outside_gossip(*node));
+    let affected = live.map(|node| problems_of(view, node)).filter(|problems| !problems.is_empty());
+    affected.take(NODES_LISTED_MAX).flatten().collect()
+}
+
+fn problems_of(view: &ClusterView, node: NodeId) -> Vec<String> {
+    let name = view.name_of(node);
+    let mut problems = Vec::new();
+    if view.lacks_report(node) {
+        problems.push(format!("{name} has not reported the progress of its replicas yet"));
+    }
+    let Some(report) = view.report_of(node) else { return problems };
+    if report.is_disk_stalled {
+        problems.push(format!("the disk of {name} is not completing writes"));
+    }
+    if !report.lagging.is_empty() {
+        problems.push(format!("{name} is not in sync: {}", catch_up_progress(report)));
+    }
+    let unreachable = report.unreachable.iter().copied().map(NodeId).filter(|other| view.usable(*other));
+    let unreachable: Vec<String> = unreachable.take(NODES_LISTED_MAX).map(|other| view.name_of(other)).collect();
+    if !unreachable.is_empty() {
+        problems.push(format!("{name} cannot reach {}", unreachable.join(", ")));
+    }
+    problems
+}
+
+/// Describes a node's lagging replicas, such as "2 replicas behind by 950 log entries, 310 MiB fetched". Empty if there are none.
+pub fn catch_up_progress(report: &NodeHealth) -> String {
+    let with = |cause: LagCause| report.lagging.iter().filter(move |replica| replica.cause() == cause);
+    let entries = with(LagCause::Behind).fold(0, |sum: u64, replica| sum.saturating_add(replica.entries));
+    let behind = format!("behind by {entries} log {}", if entries == 1 { "entry" } else { "entries" });
+    let causes = [
+        (LagCause::Behind, behind.as_str()),
+        (LagCause::NoLeader, "waiting for a leader"),
+        (LagCause::NotRunning, "waiting to be started or rebuilt"),
+    ];
+    let mut parts = Vec::new();
+    for (cause, text) in causes {
+        let replicas = count(with(cause).count());
+        parts.extend((replicas > 0).then(|| format!("{} {text}", counted(replicas, "replica"))));
+    }
+    let fetched_mib = report.fetched_bytes >> 20;
+    parts.extend((fetched_mib > 0).then(|| format!("{fetched_mib} MiB fetched")));
+    parts.join(", ")
+}
+
+/// Lists the capacity limits that live nodes have reached recently, by name.
+pub(super) fn limits_reached(view: &ClusterView) -> Vec<ReachedLimit> {
+    let mut limits = BTreeMap::<&str, ReachedLimit>::new();
+    for (node, report) in live_reports(view) {
+        for reached in &report.limits {
+            let first =
+                || ReachedLimit { limit: reached.limit.clone(), detail: reached.detail.clone(), nodes: Vec::new() };
+            limits.entry(&reached.limit).or_insert_with(first).nodes.push(view.name_of(node));
+        }
+    }
+    limits.values_mut().for_each(|limit| limit.nodes.sort());
+    limits.into_values().collect()
+}

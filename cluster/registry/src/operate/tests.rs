@@ -1,0 +1,159 @@
+//! Tests of the status that a view's health reports produce.
+
+use std::sync::Arc;
+
+use weft_cluster_base::ids::{Epoch, Generation, NodeId, ShardId};
+use weft_proto::internal::v1::{
+    LagCause, LaggingReplica, LimitReport, NodeHealth, NodeRecord, RegistryState, ReplicaRecord, ShardRecord,
+};
+use weft_proto::v1::ClusterStatus;
+
+use super::{Leader, summary};
+use crate::registry::State;
+use crate::view::{ClusterView, Member, MemberState, Owner};
+
+/// A healthy cluster with two shards, as node 1 sees it. Nodes 1 to 3 hold all replicas.
+struct Cluster {
+    registry: RegistryState,
+    view: ClusterView,
+}
+
+impl Cluster {
+    fn new(nodes: u64) -> Cluster {
+        let record = |id| NodeRecord {
+            id,
+            name: format!("n{id}"),
+            generation: 1,
+            level_max: 4,
+            registry_replica_id: if id <= 3 { id } else { 0 },
+            registry_votes: id <= 3,
+            ..NodeRecord::default()
+        };
+        let replicas: Vec<_> = (1..=3).map(|node| ReplicaRecord { replica_id: node, node }).collect();
+        let registry = RegistryState {
+            cluster_id: 1,
+            level: 3,
+            shards_total: 2,
+            replication: 3,
+            nodes: (1..=nodes).map(record).collect(),
+            shards: (0..2)
+                .map(|shard| ShardRecord { shard, replicas: replicas.clone(), ..Default::default() })
+                .collect(),
+            ..RegistryState::default()
+        };
+        let member = |id| Member {
+            id: NodeId(id),
+            name: format!("n{id}"),
+            zone: String::new(),
+            generation: Generation(1),
+            client_address: String::new(),
+            peer_address: String::new(),
+            version: String::new(),
+            disk_full: false,
+            replicas_fenced: 0,
+            state: MemberState::Alive,
+        };
+        let mut view = ClusterView::empty(NodeId(1));
+        view.registry_leader = Some(NodeId(1));
+        view.members = (1..=nodes).map(|id| (NodeId(id), member(id))).collect();
+        view.owners = (0..2).map(|shard| (ShardId(shard), Owner { node: NodeId(1), epoch: Epoch(1) })).collect();
+        let report = |node| (NodeId(node), Arc::new(NodeHealth { node, generation: 1, ..NodeHealth::default() }));
+        view.health.reports = Arc::new((1..=nodes).map(report).collect());
+        Cluster { registry, view }
+    }
+
+    fn member(&mut self, node: u64) -> &mut Member {
+        self.view.members.get_mut(&NodeId(node)).expect("a member")
+    }
+
+    fn report(&mut self, node: u64) -> &mut NodeHealth {
+        Arc::make_mut(Arc::make_mut(&mut self.view.health.reports).get_mut(&NodeId(node)).expect("a report"))
+    }
+
+    fn lag(&mut self, node: u64, group: u64, cause: LagCause) {
+        self.report(node).lagging.push(LaggingReplica { group, cause: cause.into(), entries: 950 });
+    }
+
+    fn downgrade(&mut self, node: u64) {
+        self.registry.nodes[node as usize - 1].level_max = 3;
+        Arc::make_mut(&mut self.view.health.reports).remove(&NodeId(node));
+    }
+
+    fn view(&self) -> ClusterView {
+        let registry = Arc::new(State::from_proto(self.registry.clone()).expect("a valid state"));
+        ClusterView { registry, ..self.view.clone() }
+    }
+
+    fn status(&self) -> ClusterStatus {
+        summary(&self.view(), &[], &|_| Leader::NotHere)
+    }
+}
+
+#[test]
+fn only_replicas_that_could_join_a_quorum_count() {
+    type Change = fn(&mut Cluster);
+    // The failures that the registry and the shards tolerate, the underreplicated shards, and a part of a problem.
+    let cases: [(Change, [u32; 3], &str); 12] = [
+        (|_| {}, [1, 1, 0], ""),
+        (|it| it.lag(3, 2, LagCause::Behind), [1, 0, 1], "n3 is not in sync: 1 replica behind by 950 log entries"),
+        (|it| it.lag(3, 0, LagCause::Behind), [0, 1, 0], "voters catching up: n3"),
+        (|it| it.lag(2, 1, LagCause::NoLeader), [1, 0, 1], "1 replica waiting for a leader"),
+        (|it| it.lag(1, 1, LagCause::NotRunning), [1, 0, 1], "1 replica waiting to be started or rebuilt"),
+        (|it| it.report(1).is_disk_stalled = true, [0, 0, 2], "the disk of n1 is not completing writes"),
+        (|it| it.member(3).disk_full = true, [1, 0, 2], "the disk of n3 is full"),
+        (|it| it.report(2).unreachable = vec![3], [0, 0, 2], "n2 cannot reach n3"),
+        (|it| it.member(3).generation = Generation(2), [0, 0, 2], "n3 has not reported"),
+        (|it| it.view.owners.clear(), [1, 0, 0], "2 of 2 shards have no owner"),
+        (|it| it.view.registry_leader = None, [0, 1, 0], "the registry has no leader"),
+        (
+            |it| it.registry.shards[0].target = it.registry.shards[0].replicas[..2].to_vec(),
+            [1, 0, 1],
+            "1 shard is underreplicated",
+        ),
+    ];
+    for (change, expected, problem) in cases {
+        let mut cluster = Cluster::new(3);
+        change(&mut cluster);
+        let status = cluster.status();
+        let found = [status.registry_failures_max, status.shards_failures_max, status.shards_underreplicated];
+        assert_eq!((found, status.healthy), (expected, problem.is_empty()), "{status:?}");
+        assert!(status.problems.join("; ").contains(problem), "{status:?} lacks {problem:?}");
+    }
+}
+
+#[test]
+fn nodes_of_an_earlier_release_count_while_they_are_alive_and_not_fenced() {
+    let mut cluster = Cluster::new(3);
+    cluster.downgrade(2);
+    cluster.downgrade(3);
+    assert!(cluster.status().healthy && cluster.status().shards_failures_max == 1);
+    cluster.member(2).replicas_fenced = 1;
+    assert_eq!(cluster.status().shards_failures_max, 0);
+    cluster.member(2).replicas_fenced = 0;
+    // The node has restarted, perhaps as a version that is behind and would report it.
+    cluster.member(3).generation = Generation(2);
+    assert_eq!(cluster.status().shards_failures_max, 0);
+}
+
+#[test]
+fn limits_are_listed_by_name_and_leave_the_cluster_healthy() {
+    let mut cluster = Cluster::new(3);
+    for node in [3, 2] {
+        cluster.report(node).limits = vec![LimitReport { limit: "topics_max".into(), detail: "full".into() }];
+    }
+    let status = cluster.status();
+    let limits: Vec<_> = status.limits_reached.iter().map(|it| (it.limit.as_str(), it.nodes.join(","))).collect();
+    assert_eq!((limits, status.healthy), (vec![("topics_max", "n2,n3".to_owned())], true));
+}
+
+#[test]
+fn a_majority_is_most_voters_or_most_core_nodes() {
+    let cases: [(u64, &[u64], bool); 5] =
+        [(3, &[3], true), (3, &[2, 3], false), (4, &[2, 3], false), (5, &[2, 3], true), (7, &[3, 4, 5, 6, 7], true)];
+    for (nodes, down, expected) in cases {
+        let mut cluster = Cluster::new(nodes);
+        down.iter().for_each(|node| cluster.member(*node).state = MemberState::Down);
+        assert_eq!(cluster.view().has_majority(), expected, "{down:?} of {nodes} are down");
+    }
+    assert!(ClusterView::empty(NodeId(1)).has_majority());
+}

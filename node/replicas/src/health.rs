@@ -1,0 +1,141 @@
+//! Samples this node's replicas, and exchanges health reports with the other nodes. `weft_cluster_control::health` decides.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use weft_cluster_base::ids::{Generation, NodeId};
+use weft_cluster_control::health::{HealthReporter, NodeSample, REPEAT_INTERVAL, ReplicaSample, recipients};
+use weft_cluster_registry::operate::catch_up_progress;
+use weft_cluster_registry::view::ClusterView;
+use weft_host::instants::interval;
+use weft_proto::internal::v1::control_request::Request;
+use weft_proto::internal::v1::{HealthNotice, NodeHealth};
+use weft_raft::RaftReplica;
+
+use super::Context;
+
+/// The time between samples while the node is starting or a replica lags, and the minimum otherwise.
+const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// The time between samples while the view does not change.
+const SAMPLE_INTERVAL_MAX: Duration = Duration::from_millis(500);
+/// The time between two log lines about lagging replicas.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Reports this node's health.
+pub(super) struct HealthTask {
+    context: Arc<Context>,
+    reporter: HealthReporter,
+    /// The sequence number of the current notice.
+    sequence: u64,
+    /// The peers to which the current notice was sent, unless that failed.
+    notified: Arc<Mutex<BTreeSet<(NodeId, Generation)>>>,
+    /// While replicas lag: when that is logged next.
+    log_at: Option<Instant>,
+}
+
+impl HealthTask {
+    /// Creates the task and publishes the first report, so that the node is known to be starting before it serves a probe.
+    pub(super) fn new(context: Arc<Context>) -> HealthTask {
+        let reporter = HealthReporter::new(Generation(context.record.generation));
+        let mut task = HealthTask { context, reporter, sequence: 0, notified: Arc::default(), log_at: None };
+        task.round();
+        task
+    }
+
+    /// Runs for as long as the node does.
+    pub(super) async fn run(mut self) {
+        let mut views = self.context.registry.view();
+        let mut fast = interval(SAMPLE_INTERVAL_MIN);
+        let mut slow = interval(SAMPLE_INTERVAL_MAX);
+        loop {
+            fast.tick().await;
+            views.mark_unchanged();
+            if self.round() {
+                tokio::select! {
+                    biased;
+                    _ = slow.tick() => {}
+                    changed = views.changed() => if changed.is_err() { return },
+                }
+            }
+        }
+    }
+
+    /// Takes a sample, and publishes the report if it is new. Returns whether the node has caught up.
+    fn round(&mut self) -> bool {
+        let context = self.context.clone();
+        let now = Instant::now();
+        let view = context.registry.view().borrow().clone();
+        let sample = sample(&context, now);
+        let knows_cluster = sample.knows_cluster;
+        let notice = self.reporter.observe(now.into_std(), &view, sample).clone();
+        let Some(health) = &notice.health else { return false };
+
+        if std::mem::replace(&mut self.sequence, notice.sequence) != notice.sequence {
+            self.notified.lock().clear();
+            receive(&context, context.me, notice.clone());
+        }
+        {
+            let mut inbox = context.health.lock();
+            if inbox.expire(now.into_std(), &view) {
+                context.registry.publish_health(inbox.reports());
+            }
+        }
+        // Until then the report may omit replicas that the node does not know it should have.
+        if knows_cluster {
+            self.send(&view, health, &notice);
+        }
+        self.log(now, health);
+        !health.is_starting && health.lagging.is_empty()
+    }
+
+    fn send(&self, view: &ClusterView, health: &NodeHealth, notice: &HealthNotice) {
+        let recipients: BTreeSet<_> = recipients(view, health).into_iter().collect();
+        // A peer drops the report when it loses contact with this node, so it needs it again when it is back.
+        let notified = std::mem::replace(&mut *self.notified.lock(), recipients.clone());
+        for &(peer, generation) in recipients.difference(&notified) {
+            let context = self.context.clone();
+            let notified = self.notified.clone();
+            let request = Request::Health(notice.clone());
+            self.context.tasks.spawn("health notice", async move {
+                if let Err(error) = context.request(peer, request, REPEAT_INTERVAL).await {
+                    tracing::debug!(%peer, error = error.message, "cannot send the health report to a peer");
+                    notified.lock().remove(&(peer, generation));
+                }
+            });
+        }
+    }
+
+    fn log(&mut self, now: Instant, health: &NodeHealth) {
+        if health.lagging.is_empty() {
+            self.log_at = None;
+        } else if now >= *self.log_at.get_or_insert(now + LOG_INTERVAL) {
+            self.log_at = Some(now + LOG_INTERVAL);
+            tracing::warn!("this node is not in sync: {}", catch_up_progress(health));
+        }
+    }
+}
+
+fn sample(context: &Context, now: Instant) -> NodeSample {
+    let replica = |group: RaftReplica| {
+        let leader = group.leadership().borrow().leader;
+        (group.id(), ReplicaSample { replica_id: group.replica().0, leader, progress: group.progress() })
+    };
+    NodeSample {
+        replicas: context.groups.all().into_iter().filter(|group| !group.is_stopped()).map(replica).collect(),
+        knows_cluster: context.registry.check_caught_up().is_ok(),
+        write_duration: context.storage.write_duration(),
+        fetched_bytes: context.storage.metrics().fetched_bytes.get(),
+        limits: context.tasks.capacity().recent(now),
+    }
+}
+
+/// Records a node's notice, and puts its report into the view.
+pub(super) fn receive(context: &Context, from: NodeId, notice: HealthNotice) {
+    let mut inbox = context.health.lock();
+    if inbox.receive(Instant::now().into_std(), from, notice) {
+        context.registry.publish_health(inbox.reports());
+    }
+}
