@@ -56,7 +56,6 @@ mod response_gate;
 mod retry;
 mod sampling;
 mod selection;
-mod stats;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
@@ -74,6 +73,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use weft_auth::AuditLog;
+use weft_call_stats::StatsParts;
 use weft_cluster_base::ids::{InstanceId, NodeId};
 use weft_cluster_registry::policy::CallTarget;
 use weft_cluster_registry::registry::names;
@@ -108,13 +108,13 @@ pub use http1::{Http1Pool, HttpRequest, HttpRoute, TIMEOUT as HTTP_TIMEOUT, stri
 pub use http2::pool::Http2Pool;
 pub use http2::unary::UnaryError;
 pub use metrics::MeshMetrics;
-#[cfg(any(test, feature = "testing"))]
-pub use metrics::ServiceLabel;
 pub use ownership::{HeldSlots, OwnershipMetrics};
 pub use protocol::Protocol;
-pub use stats::{CallStats, TapSession};
 pub use thrift::{ThriftClientInfo, ThriftPool, ThriftRequest, ThriftResponse};
 pub use trusted::{Fence, TrustedHeaders, is_trusted_header};
+#[cfg(any(test, feature = "testing"))]
+pub use weft_call_stats::ServiceLabel;
+pub use weft_call_stats::{CallStats, TapSession};
 
 use balancer::BalancerPools;
 use commit_index::CommitIndexFetcher;
@@ -211,7 +211,14 @@ pub struct PoolContext {
 impl CallRouter {
     /// Creates a router without statistics.
     pub fn new(parts: MeshParts) -> Arc<CallRouter> {
-        let stats = CallStats::start(&parts);
+        let stats = CallStats::start(StatsParts {
+            host: parts.host.clone(),
+            tasks: parts.tasks.clone(),
+            links: parts.links.clone(),
+            view: parts.view.clone(),
+            decisions: parts.decisions.clone(),
+            label_sets_max: parts.telemetry.label_sets_max,
+        });
         let MeshParts {
             host,
             tasks,

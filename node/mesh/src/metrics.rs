@@ -10,9 +10,10 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
+use weft_call_stats::ServiceLabel;
 use weft_cluster_base::errors::reason;
 use weft_proto::v1::ErrorCode;
-use weft_telemetry::{LabelLimiter, OTHER};
+use weft_telemetry::LabelLimiter;
 
 use super::failure::CallError;
 use super::outcome::OK;
@@ -20,21 +21,6 @@ use super::overload::OverloadMetrics;
 
 /// The histogram buckets for call durations, in seconds.
 const SECONDS: [f64; 14] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0];
-
-/// The metric labels of a service.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
-pub struct ServiceLabel {
-    /// The service's namespace.
-    pub namespace: String,
-    /// The service's registered name.
-    pub service: String,
-}
-
-impl Default for ServiceLabel {
-    fn default() -> Self {
-        ServiceLabel { namespace: String::new(), service: OTHER.into() }
-    }
-}
 
 /// The labels of a service and a result code. The `outcome` module assigns the codes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]

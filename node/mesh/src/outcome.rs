@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tokio::time::Instant;
+use weft_call_stats::TappedCall;
 use weft_cluster_base::errors::reason;
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::policy::{Outcome, ResponseStatus};
@@ -17,7 +18,6 @@ use super::balancer::{BalancerPool, ServiceState};
 use super::call::CallSpec;
 use super::failure::CallError;
 use super::overload::Admission;
-use super::stats::TappedCall;
 use super::verdict::{Verdict, is_at_deadline};
 
 /// The code of a successful call.
@@ -129,7 +129,18 @@ impl<'a> CallRecord<'a> {
             if tally.meter.is_tapped() {
                 let path = if self.call.service.starts_with(names::HTTP) { self.path } else { "" };
                 let attempts = self.history.attempts;
-                tally.meter.tap(TappedCall { call: self.call, path, instance, attempts, result, code, latency });
+                let CallSpec { ref caller, service, method, .. } = *self.call;
+                tally.meter.tap(TappedCall {
+                    caller,
+                    service,
+                    method,
+                    path,
+                    instance,
+                    attempts,
+                    result,
+                    code,
+                    latency,
+                });
             }
         }
         if let Some(span) = self.span.as_mut().filter(|_| code != OK) {

@@ -4,13 +4,12 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use weft_call_stats::ServiceMeter;
 use weft_cluster_base::errors::{error, with_retry_after};
 use weft_cluster_registry::policy::Outcome;
 use weft_cluster_routing::route::{self, Circuit, CircuitChange, CircuitPass};
 use weft_proto::internal::v1::ServiceRecord;
 use weft_proto::v1::{CircuitBreaker, Error, ErrorCode};
-
-use crate::stats::ServiceMeter;
 
 pub(super) struct Breaker {
     /// The `method` of the policy.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use weft_call_stats::ServiceMeter;
 use weft_cluster_registry::policy::Outcome;
 use weft_cluster_registry::registry::Service;
 use weft_cluster_routing::route;
@@ -20,7 +21,6 @@ use super::CallRouter;
 use super::authorization::is_reflection;
 use super::balancer::BalancerPool;
 use super::call::CallSpec;
-use super::stats::ServiceMeter;
 use breaker::{Breaker, BreakerPass};
 pub(crate) use metrics::OverloadMetrics;
 use slots::{CallSlot, CallSlots};

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::registry::Service;
 use weft_cluster_routing::call_stats::{Taps, tapped_method};
@@ -16,7 +17,6 @@ use weft_proto::v1::{CallResult, CallSummary};
 
 use super::StatsContext;
 use super::counters::CallCounters;
-use crate::call::CallSpec;
 use crate::metrics::ServiceLabel;
 
 /// Only a call can readmit an instance or close a circuit. If none comes for this long after it could, the state is no longer
@@ -24,20 +24,29 @@ use crate::metrics::ServiceLabel;
 const PROBE_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// A finished call, for the taps on its service.
-pub(crate) struct TappedCall<'a> {
-    pub(crate) call: &'a CallSpec<'a>,
+pub struct TappedCall<'a> {
+    /// The caller's identity and trace.
+    pub caller: &'a Caller,
+    /// The service name that the client called.
+    pub service: &'a str,
+    /// The method name.
+    pub method: &'a str,
     /// The path of an HTTP call.
-    pub(crate) path: &'a str,
+    pub path: &'a str,
     /// The last instance that was tried.
-    pub(crate) instance: Option<InstanceId>,
-    pub(crate) attempts: u32,
-    pub(crate) result: CallResult,
-    pub(crate) code: &'static str,
-    pub(crate) latency: Duration,
+    pub instance: Option<InstanceId>,
+    /// The number of attempts.
+    pub attempts: u32,
+    /// How the call ended.
+    pub result: CallResult,
+    /// The status or error code.
+    pub code: &'static str,
+    /// The time until the response began.
+    pub latency: Duration,
 }
 
 /// Records the calls of this node's clients to one service.
-pub(crate) struct ServiceMeter {
+pub struct ServiceMeter {
     context: Arc<StatsContext>,
     name: ServiceLabel,
     pub(super) counters: CallCounters,
@@ -60,25 +69,25 @@ impl ServiceMeter {
     }
 
     /// Counts a call once, however many attempts it took.
-    pub(crate) fn record(&self, result: CallResult, latency: Duration) {
+    pub fn record(&self, result: CallResult, latency: Duration) {
         self.counters.record(result, latency);
     }
 
     /// Returns whether finished calls must be passed to [`ServiceMeter::tap`].
-    pub(crate) fn is_tapped(&self) -> bool {
+    #[inline]
+    pub fn is_tapped(&self) -> bool {
         self.is_tapped.load(Ordering::Relaxed)
     }
 
     /// Passes a finished call to the taps.
-    pub(crate) fn tap(&self, tapped: TappedCall<'_>) {
+    pub fn tap(&self, tapped: TappedCall<'_>) {
         let context = &self.context;
-        let call = tapped.call;
         let view = context.view();
-        let method = tapped_method(call.service, call.method, tapped.path);
+        let method = tapped_method(tapped.service, tapped.method, tapped.path);
         let summary = || CallSummary {
             at_ms: context.host.wall().0,
             node: view.name_of(view.me),
-            caller: call.caller.principal.to_string(),
+            caller: tapped.caller.principal.to_string(),
             method: method.clone(),
             instance: tapped
                 .instance
@@ -89,7 +98,7 @@ impl ServiceMeter {
             result: tapped.result.into(),
             code: tapped.code.to_owned(),
             latency_us: tapped.latency.as_micros() as u64,
-            trace: call.caller.trace.id().unwrap_or_default().to_owned(),
+            trace: tapped.caller.trace.id().unwrap_or_default().to_owned(),
         };
         let dropped = self.taps.lock().record(&method, tapped.result, &summary);
         context.metrics.tap_dropped.inc_by(dropped);
@@ -104,7 +113,7 @@ impl ServiceMeter {
     }
 
     /// Records that the circuit of the policy for `method` has opened, or stays open after a failed probe.
-    pub(crate) fn circuit_opened(&self, method: &str, open_for: Duration, reason: &str) {
+    pub fn circuit_opened(&self, method: &str, open_for: Duration, reason: &str) {
         let reported_until = Instant::now() + open_for + PROBE_WAIT_MAX;
         let was_open = self.open_circuits.lock().insert(method.to_owned(), reported_until).is_some();
         if !was_open {
@@ -116,7 +125,7 @@ impl ServiceMeter {
     }
 
     /// Records that the circuit of the policy for `method` has closed.
-    pub(crate) fn circuit_closed(&self, method: &str) {
+    pub fn circuit_closed(&self, method: &str) {
         self.open_circuits.lock().remove(method);
         let ServiceLabel { namespace, service } = &self.name;
         tracing::info!(namespace, service, method, "closed a circuit");
@@ -143,7 +152,7 @@ struct Ejection {
 }
 
 /// Records the attempts of this node's clients at one instance.
-pub(crate) struct InstanceMeter {
+pub struct InstanceMeter {
     context: Arc<StatsContext>,
     pub(super) service: ServiceLabel,
     address: String,
@@ -163,12 +172,12 @@ impl InstanceMeter {
     }
 
     /// Counts an attempt.
-    pub(crate) fn record(&self, result: CallResult, latency: Duration) {
+    pub fn record(&self, result: CallResult, latency: Duration) {
         self.counters.record(result, latency);
     }
 
     /// Records that the instance is ejected, or stays ejected after a failed probe.
-    pub(crate) fn ejected(&self, duration: Duration, reason: &str) {
+    pub fn ejected(&self, duration: Duration, reason: &str) {
         let ejection =
             Ejection { reason: reason.to_owned(), reported_until: Instant::now() + duration + PROBE_WAIT_MAX };
         let was_ejected = self.ejection.lock().replace(ejection).is_some();
@@ -182,7 +191,7 @@ impl InstanceMeter {
     }
 
     /// Records that the instance receives calls again.
-    pub(crate) fn readmitted(&self, reason: &str) {
+    pub fn readmitted(&self, reason: &str) {
         *self.ejection.lock() = None;
         let address = &self.address;
         let ServiceLabel { namespace, service } = &self.service;

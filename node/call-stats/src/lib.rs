@@ -24,13 +24,29 @@ use weft_proto::internal::v1::{InstanceRecord, ServiceRecord};
 use weft_telemetry::decisions::DecisionLog;
 
 pub use gather::TapSession;
-pub(crate) use meters::{InstanceMeter, ServiceMeter, TappedCall};
+pub use meters::{InstanceMeter, ServiceMeter, TappedCall};
+pub use metrics::ServiceLabel;
 
-use crate::metrics::ServiceLabel;
 use metrics::StatsMetrics;
 use table::MeterTable;
 
 const DRAIN_EVERY: Duration = Duration::from_secs(1);
+
+/// The dependencies of [`CallStats::start`].
+pub struct StatsParts {
+    /// The I/O abstraction.
+    pub host: Arc<dyn Host>,
+    /// Spawns the task that drains the counters.
+    pub tasks: Tasks,
+    /// Connections to other nodes.
+    pub links: Links,
+    /// The current members, services and instances.
+    pub view: watch::Receiver<Arc<ClusterView>>,
+    /// Records ejections and circuit changes for `weft why`.
+    pub decisions: DecisionLog,
+    /// `telemetry.label_sets_max`.
+    pub label_sets_max: usize,
+}
 
 /// The dependencies that all meters share.
 struct StatsContext {
@@ -61,14 +77,14 @@ pub struct CallStats {
 
 impl CallStats {
     /// Creates empty statistics, and starts the task that drains the counters until the node stops.
-    pub(crate) fn start(parts: &crate::MeshParts) -> CallStats {
+    pub fn start(parts: StatsParts) -> CallStats {
         let context = Arc::new(StatsContext {
-            host: parts.host.clone(),
+            host: parts.host,
             tasks: parts.tasks.clone(),
-            links: parts.links.clone(),
-            view: parts.view.clone(),
-            decisions: parts.decisions.clone(),
-            metrics: StatsMetrics::new(parts.telemetry.label_sets_max),
+            links: parts.links,
+            view: parts.view,
+            decisions: parts.decisions,
+            metrics: StatsMetrics::new(parts.label_sets_max),
         });
         let table = Arc::new(Mutex::new(MeterTable::new(context.clone())));
         let stats = CallStats { context, table };
@@ -88,12 +104,12 @@ impl CallStats {
     }
 
     /// Returns the meter of a service. This takes a lock, so keep the result.
-    pub(crate) fn service(&self, service: &ServiceRecord) -> Arc<ServiceMeter> {
+    pub fn service(&self, service: &ServiceRecord) -> Arc<ServiceMeter> {
         self.table.lock().service(&service.namespace, &service.name)
     }
 
     /// Returns the meter of an instance. This takes a lock, so keep the result.
-    pub(crate) fn instance(&self, instance: &InstanceRecord) -> Arc<InstanceMeter> {
+    pub fn instance(&self, instance: &InstanceRecord) -> Arc<InstanceMeter> {
         self.table.lock().instance(instance)
     }
 

@@ -13,13 +13,26 @@ use prometheus_client::registry::Registry;
 use weft_cluster_routing::call_stats::{CallSample, bucket_bounds};
 use weft_telemetry::{LabelLimiter, OTHER};
 
-use crate::metrics::ServiceLabel;
-
 const RESULTS: [&str; 4] = ["success", "failure", "rejected", "cancelled"];
 /// The first bound of the exported histograms. Each further one is twice as large, so all are bounds of the finer buckets too.
 const FIRST_BOUND_US: u64 = 512;
 /// Up to 17 seconds.
 const BOUNDS: usize = 16;
+
+/// The metric labels of a service.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
+pub struct ServiceLabel {
+    /// The service's namespace.
+    pub namespace: String,
+    /// The service's registered name.
+    pub service: String,
+}
+
+impl Default for ServiceLabel {
+    fn default() -> Self {
+        ServiceLabel { namespace: String::new(), service: OTHER.into() }
+    }
+}
 
 /// The metric labels of an instance.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
