@@ -84,6 +84,15 @@ pub fn call(limits: &SharedLimits, view: &ClusterView, namespace: &str, now: Ins
     taken.map_err(|((), wait)| exceeded(namespace, "calls_per_second", (rate, "calls"), wait))
 }
 
+/// Undoes [`call`] for a call that a limit of its service has rejected, so that one caller's excess does not use up the quota of all.
+pub fn return_call(limits: &SharedLimits, view: &ClusterView, namespace: &str) {
+    let namespace = namespace_or_default(namespace);
+    let rate = quota_of(view, namespace).map_or(0, |quota| quota.calls_per_second.into());
+    if let Some(limit) = SharedLimit::new(LimitId::of(&["calls", namespace]), rate) {
+        limits.return_call(limit);
+    }
+}
+
 /// Whether `stored` bytes reach the namespace's storage quota.
 fn is_full(record: &QuotaRecord, stored: u64) -> bool {
     let max = record.quota.as_ref().map_or(0, |quota| quota.stored_bytes_max);

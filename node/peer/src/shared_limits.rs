@@ -196,10 +196,18 @@ mod tests {
 
     #[test]
     fn rate_share_messages_do_not_change() {
-        let report = RateSharesRequest { demands: vec![LimitDemand { id: 7, limit: 1_000, demand: 1_250.5 }] };
+        let report =
+            RateSharesRequest { demands: vec![LimitDemand { id: 7, limit: 1_000, demand: 1_250.5, taken: None }] };
         let request = ControlRequest { request: Some(Request::RateShares(report)) };
-        let shares = RateSharesResponse { shares: vec![333.25] };
+        let shares = RateSharesResponse { shares: vec![333.25], spare: Vec::new() };
         let response = ControlResponse { response: Some(Response::RateShares(shares)) };
         weft_fuzz::golden("control-rate-shares", &[request.encode_to_vec(), response.encode_to_vec()].concat());
+    }
+
+    #[test]
+    fn spare_call_fields_do_not_change() {
+        let demand = LimitDemand { taken: Some(0), ..LimitDemand::default() };
+        let shares = RateSharesResponse { shares: Vec::new(), spare: vec![2.5] };
+        weft_fuzz::golden("control-rate-shares-level-4", &[demand.encode_to_vec(), shares.encode_to_vec()].concat());
     }
 }

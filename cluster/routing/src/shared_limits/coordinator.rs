@@ -14,6 +14,10 @@ const COORDINATED_LEVEL: u32 = 3;
 const REPORT_LIFETIME: Duration = Duration::from_secs(1);
 /// The number of demands that a coordinator stores, over all limits and nodes.
 pub(super) const DEMANDS_MAX: usize = 100_000;
+/// The coordinator saves up unused calls for this many seconds of a limit, or up to [`SPARE_CALLS`] if that is more. A large reserve
+/// would hide an overload for seconds.
+const SPARE_SECONDS: f64 = 0.2;
+const SPARE_CALLS: f64 = 10.0;
 
 /// Returns whether the cluster's feature level allows nodes to exchange their demand.
 pub fn is_coordinated(view: &ClusterView) -> bool {
@@ -46,7 +50,16 @@ pub(super) fn sharing_nodes(view: &ClusterView) -> usize {
 #[derive(Debug, Default)]
 pub struct LimitCoordinator {
     demands: BTreeMap<(u64, NodeId), ReportedDemand>,
+    /// By limit.
+    balances: BTreeMap<u64, CallBalance>,
     next_sweep: Option<Instant>,
+}
+
+/// A token bucket for all nodes' calls under one limit. It is negative if they have admitted too many.
+#[derive(Clone, Copy, Debug)]
+struct CallBalance {
+    calls: f64,
+    updated: Instant,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -60,10 +73,30 @@ impl LimitCoordinator {
     pub fn allocate(&mut self, from: NodeId, report: &RateSharesRequest, now: Instant) -> RateSharesResponse {
         if self.next_sweep.is_none_or(|at| at <= now) {
             self.demands.retain(|_, reported| now < reported.expires);
+            self.balances.retain(|_, balance| now < balance.updated + REPORT_LIFETIME);
             self.next_sweep = Some(now + REPORT_LIFETIME);
         }
         let shares = report.demands.iter().map_while(|demand| self.allocate_one(from, demand, now));
-        RateSharesResponse { shares: shares.collect() }
+        let shares: Vec<f64> = shares.collect();
+        let mut spare = Vec::new();
+        if report.demands.iter().any(|demand| demand.taken.is_some()) {
+            spare.extend(report.demands[..shares.len()].iter().map(|demand| self.spare_calls(demand, now)));
+        }
+        RateSharesResponse { shares, spare }
+    }
+
+    /// Charges a node's calls to the whole limit, and returns its part of what is left.
+    fn spare_calls(&mut self, demand: &LimitDemand, now: Instant) -> f64 {
+        let Some(taken) = demand.taken else { return 0.0 };
+        let nodes = self.demands.range((demand.id, NodeId(0))..=(demand.id, NodeId(u64::MAX))).count();
+        let limit = demand.limit as f64;
+        let capacity = (limit * SPARE_SECONDS).max(SPARE_CALLS.min(limit));
+        let balance = self.balances.entry(demand.id).or_insert(CallBalance { calls: capacity, updated: now });
+        let earned = limit * now.saturating_duration_since(balance.updated).as_secs_f64();
+        *balance =
+            CallBalance { calls: (balance.calls + earned - taken as f64).clamp(-capacity, capacity), updated: now };
+        // A fraction of a call would be of no use to any node.
+        (balance.calls / nodes as f64).max(balance.calls.min(1.0)).max(0.0)
     }
 
     /// Returns the number of stored demands.

@@ -3,6 +3,9 @@
 //! A node enforces its own share of each limit, so no request waits for another node. While its clients use a limit, it
 //! reports its demand to the [`coordinator`] and receives a new share. A node that cannot reach the coordinator falls back
 //! to an equal share. Shares are advisory and are not stored: a new coordinator learns them from one round of reports.
+//!
+//! Calls that reach nodes at random overrun small shares although their total is below the limit. The coordinator therefore also
+//! counts all admitted calls against the whole limit, and lends out what is left of it.
 
 mod bucket;
 mod coordinator;
@@ -16,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use weft_cluster_base::connections::Connections;
+use weft_cluster_registry::registry::CALL_ISOLATION;
 use weft_cluster_registry::registry::names::namespace_or_default;
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::{LimitDemand, RateSharesRequest, RateSharesResponse};
@@ -123,6 +127,13 @@ impl SharedLimits {
         Ok(())
     }
 
+    /// Undoes the charge for one call.
+    pub fn return_call(&self, limit: SharedLimit) {
+        if let Some(share) = self.state.lock().shares.get_mut(&limit.id) {
+            share.return_call();
+        }
+    }
+
     /// Charges bytes to a limit, and returns how long they must wait for earlier ones.
     ///
     /// # Errors
@@ -173,7 +184,8 @@ impl SharedLimits {
                 return true;
             }
             let Some(demand) = share.report(nodes, now) else { return share.has_deficit() };
-            demands.push(LimitDemand { id: id.0, limit: share.limit(), demand });
+            let taken = share.report_calls().filter(|_| view.registry.level() >= CALL_ISOLATION);
+            demands.push(LimitDemand { id: id.0, limit: share.limit(), demand, taken });
             true
         });
         RateSharesRequest { demands }
@@ -190,6 +202,7 @@ impl SharedLimits {
                 Some(granted) => share.grant((granted / demand.limit as f64).min(1.0), now),
                 None => share.fall_back(now),
             }
+            share.set_spare(response.and_then(|response| response.spare.get(index)).copied().unwrap_or(0.0));
         }
     }
 

@@ -40,6 +40,10 @@ pub(super) struct LimitShare {
     is_reported: bool,
     /// Whether a request was rejected or delayed since the last report.
     is_throttled: bool,
+    /// For a limit on calls, the number admitted since the last report.
+    calls: Option<u64>,
+    /// Calls that may be admitted although the bucket is empty. Every call counts against them, so they do not add to its burst.
+    spare: f64,
 }
 
 impl LimitShare {
@@ -58,6 +62,8 @@ impl LimitShare {
             used: now,
             is_reported: false,
             is_throttled: false,
+            calls: None,
+            spare: 0.0,
         }
     }
 
@@ -82,6 +88,7 @@ impl LimitShare {
         if limit != self.limit {
             self.bucket.scale(limit as f64 / self.limit as f64);
             self.limit = limit;
+            self.spare = 0.0;
         }
     }
 
@@ -90,7 +97,8 @@ impl LimitShare {
     /// # Errors
     /// Returns the time until a call can be taken.
     pub(super) fn check_call(&mut self) -> Result<(), Duration> {
-        if self.bucket.tokens() >= 1.0 {
+        self.calls.get_or_insert(0);
+        if self.bucket.tokens() >= 1.0 || self.spare >= 1.0 {
             return Ok(());
         }
         self.bucket.request(1.0);
@@ -100,7 +108,27 @@ impl LimitShare {
 
     pub(super) fn take_call(&mut self) {
         self.bucket.request(1.0);
-        self.bucket.take(1.0);
+        self.bucket.take(self.bucket.tokens().clamp(0.0, 1.0));
+        self.spare -= 1.0;
+        *self.calls.get_or_insert(0) += 1;
+    }
+
+    pub(super) fn return_call(&mut self) {
+        self.bucket.request(-1.0);
+        self.bucket.take(-1.0);
+        self.spare += 1.0;
+        self.calls = self.calls.map(|calls| calls.saturating_sub(1));
+    }
+
+    /// Returns and resets the number of admitted calls, if the limit is on calls.
+    pub(super) fn report_calls(&mut self) -> Option<u64> {
+        self.calls.as_mut().map(std::mem::take)
+    }
+
+    /// Sets the spare calls as of the last report.
+    pub(super) fn set_spare(&mut self, spare: f64) {
+        let spare = if spare > 0.0 { spare.min(self.limit as f64) } else { 0.0 };
+        self.spare = spare - self.calls.unwrap_or(0) as f64;
     }
 
     /// Takes bytes on credit, so that a publish larger than the bucket can pass. Returns the time until earlier debt is paid.
@@ -143,6 +171,9 @@ impl LimitShare {
         self.nodes = nodes;
         self.bucket.advance(now);
         self.is_reported = now < self.used + IDLE_AFTER;
+        if !self.is_reported {
+            self.spare = 0.0;
+        }
         let is_throttled = std::mem::take(&mut self.is_throttled) || self.bucket.tokens() < 0.0;
 
         let mut demand = self.bucket.demand().max(self.connections as f64);

@@ -128,7 +128,7 @@ fn assert_near(actual: [f64; NODES], expected: [u64; NODES]) {
 
 #[test]
 fn shares_follow_the_demand_within_two_seconds() {
-    let mut cluster = TestCluster::new(3, 1_000);
+    let mut cluster = TestCluster::new(4, 1_000);
     for (offered, expected) in [
         ([1_200, 0, 0], [1_000, 0, 0]),
         ([5_000, 5_000, 5_000], [333, 333, 333]),
@@ -143,16 +143,55 @@ fn shares_follow_the_demand_within_two_seconds() {
 
 #[test]
 fn traffic_under_the_limit_is_never_rejected() {
-    let mut cluster = TestCluster::new(3, 1_000);
+    let mut cluster = TestCluster::new(4, 1_000);
     assert_eq!((0..900).filter(|_| cluster.call(0)).count(), 900, "a first burst at one node");
     cluster.offer([0; NODES], seconds(2));
     assert_eq!(cluster.offer([10, 10, 10], seconds(2)), [10.0, 10.0, 10.0]);
     assert_eq!(cluster.offer([10, 900, 10], seconds(3)), [10.0, 900.0, 10.0], "a quiet node becomes busy");
 }
 
+/// Sends evenly spaced calls to random nodes for a minute, and returns how many were admitted.
+fn admitted_at_random_nodes(limit: u64, calls_per_minute: u64, seed: u64) -> u64 {
+    let mut cluster = TestCluster::new(4, limit);
+    let mut rng = weft_common::rng::SeededRng::new(seed);
+    let mut admitted = 0;
+    for ms in 0..60_000 {
+        for _ in calls_per_minute * ms / 60_000..calls_per_minute * (ms + 1) / 60_000 {
+            admitted += u64::from(cluster.call(rng.below(NODES as u64) as usize));
+        }
+        cluster.step();
+    }
+    admitted
+}
+
+#[test]
+fn a_client_below_the_limit_can_pick_nodes_at_random() {
+    for (limit, calls) in [(2, 60), (5, 240), (10, 480), (10, 540), (30, 1_500), (100, 5_400)] {
+        assert_eq!(admitted_at_random_nodes(limit, calls, limit), calls, "limit {limit}");
+    }
+}
+
+#[test]
+fn a_client_above_the_limit_gains_nothing_by_picking_nodes_at_random() {
+    for (limit, calls) in [(1, 180), (10, 720), (10, 3_000), (100, 7_200)] {
+        let admitted = admitted_at_random_nodes(limit, calls, limit);
+        assert!((limit * 55..=limit * 63 + 3).contains(&admitted), "limit {limit}: {admitted} of {calls}");
+    }
+}
+
+#[test]
+fn a_returned_call_does_not_count() {
+    let cluster = TestCluster::new(4, 2);
+    for _ in 0..10 {
+        assert!(cluster.call(0));
+        cluster.nodes[0].return_call(cluster.limit);
+    }
+    assert_eq!((0..10).filter(|_| cluster.call(0)).count(), 2);
+}
+
 #[test]
 fn a_limit_below_the_number_of_nodes_holds() {
-    let mut cluster = TestCluster::new(3, 1);
+    let mut cluster = TestCluster::new(4, 1);
     cluster.offer([20; NODES], seconds(2));
     let total: f64 = cluster.offer([20; NODES], seconds(30)).iter().sum();
     assert!((0.9..=1.1).contains(&total), "{total}");
@@ -160,7 +199,7 @@ fn a_limit_below_the_number_of_nodes_holds() {
 
 #[test]
 fn an_isolated_node_falls_back_to_an_equal_share_and_recovers() {
-    let mut cluster = TestCluster::new(3, 900);
+    let mut cluster = TestCluster::new(4, 900);
     cluster.offer([3_000, 0, 0], seconds(2));
     cluster.is_connected[0] = false;
     assert_near(cluster.offer([3_000, 0, 0], GRANT_LIFETIME - seconds(1)), [900, 0, 0]);
@@ -180,7 +219,7 @@ fn below_level_three_each_node_has_an_equal_share() {
 
 #[test]
 fn an_unused_limit_is_neither_reported_nor_kept() {
-    let mut cluster = TestCluster::new(3, 100);
+    let mut cluster = TestCluster::new(4, 100);
     cluster.offer([500; NODES], seconds(1));
     cluster.offer([0; NODES], IDLE_AFTER);
     let reports = cluster.reports;
@@ -191,7 +230,7 @@ fn an_unused_limit_is_neither_reported_nor_kept() {
 
 #[test]
 fn waiting_publishers_get_equal_shares_regardless_of_start_order() {
-    let mut cluster = TestCluster::new(3, 90_000);
+    let mut cluster = TestCluster::new(4, 90_000);
     let mut next_publish = [0, 3, 3].map(|delay| cluster.start + seconds(delay));
     let mut published = [0.0; NODES];
     while cluster.elapsed_ms < 10_000 {
@@ -208,7 +247,7 @@ fn waiting_publishers_get_equal_shares_regardless_of_start_order() {
 
 #[test]
 fn the_clients_of_one_node_can_use_the_whole_connection_quota() {
-    let mut cluster = TestCluster::new(3, 1);
+    let mut cluster = TestCluster::new(4, 1);
     let connections: [Connections; NODES] = Default::default();
     let fill = |cluster: &mut TestCluster, node: usize, wanted: usize| {
         let mut opened = Vec::new();
@@ -234,7 +273,7 @@ fn the_clients_of_one_node_can_use_the_whole_connection_quota() {
 
 #[test]
 fn callers_beyond_the_table_size_share_one_limit() {
-    let cluster = TestCluster::new(3, 2);
+    let cluster = TestCluster::new(4, 2);
     let node = &cluster.nodes[0];
     let call = |caller: usize| {
         let limit = cluster.limit.for_caller(&caller.to_string());
@@ -274,7 +313,7 @@ fn the_coordinator_changes_before_gossip_confirms_a_failure() {
 fn the_coordinator_tolerates_invalid_and_excessive_reports() {
     let mut coordinator = LimitCoordinator::default();
     let now = origin();
-    let demand = |id, demand| LimitDemand { id, limit: 10, demand };
+    let demand = |id, demand| LimitDemand { id, limit: 10, demand, taken: Some(1) };
     for (node, invalid) in [(1, f64::NAN), (2, -5.0), (3, f64::INFINITY)] {
         let report = RateSharesRequest { demands: vec![demand(0, invalid)] };
         let shares = coordinator.allocate(NodeId(node), &report, now).shares;
