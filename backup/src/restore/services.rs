@@ -10,6 +10,8 @@ use weft_sdk::{Client, Error as Refusal, ErrorCode, Services};
 const PLACEHOLDER: &str = "127.0.0.1:1";
 /// The placeholder's lease, which removes it if the restore is interrupted.
 const PLACEHOLDER_TTL: Duration = Duration::from_secs(5);
+/// The feature level from which splits can have a fallback.
+const FALLBACK_LEVEL: u32 = 4;
 
 /// Sets a service to its state in the backup, and creates it if necessary.
 pub(super) async fn set_service(
@@ -22,6 +24,7 @@ pub(super) async fn set_service(
         return Ok(());
     }
     let services = client.services();
+    let service = &with_explicit_fallback(client, service).await?;
     let request = request(service, descriptors);
     match create(&services, service, request.clone()).await {
         // Older clusters can store all other settings.
@@ -107,6 +110,15 @@ async fn create(
         services.update(v1::ConfigureServiceRequest { service: service.name.clone(), ..Default::default() }).await?;
     }
     Ok(())
+}
+
+/// A split that was stored before `split_fallback` existed has no fallback, but a new cluster would give it one.
+async fn with_explicit_fallback(client: &Client, service: &v1::Service) -> Result<v1::Service, Refusal> {
+    let mut service = service.clone();
+    for policy in service.policies.iter_mut().filter(|it| !it.split.is_empty() && it.split_fallback.is_none()) {
+        policy.split_fallback = (client.cluster().status().await?.feature_level >= FALLBACK_LEVEL).then_some(false);
+    }
+    Ok(service)
 }
 
 /// Returns the format of a Thrift placeholder. Without one, a node would try to detect it, and nothing responds.

@@ -19,6 +19,7 @@ impl Section for Policy {
         fields.field("circuit_breaker", &mut self.circuit_breaker, &Switch);
         fields.field("rate_limits", &mut self.rate_limits, &List(Rate));
         fields.field("split", &mut self.split, &Split);
+        fields.field("split_fallback", &mut self.split_fallback, &Optional(Flag));
         fields.field("header_routes", &mut self.header_routes, &List(Table));
         fields.field("mirror", &mut self.mirror, &Optional(Table));
         fields.field("zone_preference", &mut self.zone_preference, &Switch);
@@ -101,6 +102,7 @@ impl Section for KeyOwnership {
     fn visit(&mut self, fields: &mut Fields<'_>) {
         fields.field("serial", &mut self.serial, &Flag);
         fields.field("slots", &mut self.slots, &Number);
+        fields.field("drain_timeout", &mut self.drain_timeout_ms, &Milliseconds);
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use weft_common::rng::SeededRng;
-use weft_proto::v1::{Policy, SplitTarget, Subset};
+use weft_proto::v1::{KeyOwnership, Policy, SplitTarget, Subset};
 
 use super::syntax::{Milliseconds, Size, Syntax, Table, Text};
 use super::*;
@@ -33,8 +33,12 @@ fn values_survive_a_round_trip() {
         assert_round_trip(&Milliseconds, &(rng.below(100_000) * [1, 1_000, 3_600_000][rng.below(3) as usize]));
 
         let subset = Some(Subset { metadata: [(awkward_text(&mut rng), awkward_text(&mut rng))].into() });
-        let policy =
-            Policy { split: vec![SplitTarget { subset, percent: rng.below(101) as u32 }], ..Policy::default() };
+        let policy = Policy {
+            split: vec![SplitTarget { subset, percent: rng.below(101) as u32 }],
+            split_fallback: [None, Some(false), Some(true)][rng.below(3) as usize],
+            ownership: Some(KeyOwnership { drain_timeout_ms: rng.below(9_000) as u32, ..KeyOwnership::default() }),
+            ..Policy::default()
+        };
         assert_round_trip(&Table, &policy);
     }
 }

@@ -1,15 +1,17 @@
 //! Resolves which of a service's policies apply to a call.
 
+mod header_match;
 mod pattern;
 mod status;
 mod subset;
 
 use weft_proto::v1::{CircuitBreaker, KeyOwnership, OutlierDetection, Policy, RetryPolicy};
 
+pub use header_match::{COOKIE, route_matches};
 pub use pattern::{CallTarget, MethodPattern, PatternError};
 pub use status::{Outcome, ResponseStatus, RetryStatuses, UnknownStatus};
 pub(crate) use subset::selects;
-pub use subset::{SubsetError, in_subset, parse_subset, subset_name, subsets};
+pub use subset::{SubsetError, in_subset, parse_subset, released_mirror_warning, subset_name, subsets};
 
 use crate::registry::Service;
 

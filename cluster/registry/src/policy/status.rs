@@ -25,6 +25,7 @@ const GRPC_NAMES: [&str; 17] = [
 const GRPC_CANCELLED: u8 = 1;
 const GRPC_UNKNOWN: u8 = 2;
 const GRPC_DEADLINE_EXCEEDED: u8 = 4;
+const GRPC_RESOURCE_EXHAUSTED: u8 = 8;
 const GRPC_INTERNAL: u8 = 13;
 const GRPC_UNAVAILABLE: u8 = 14;
 const GRPC_DATA_LOSS: u8 = 15;
@@ -75,6 +76,16 @@ impl ResponseStatus {
             Self::ThriftReply => false,
             Self::ThriftException(kind) => matches!(kind, THRIFT_UNKNOWN | THRIFT_INTERNAL_ERROR),
         }
+    }
+
+    /// Returns whether the instance declined the call because it, or the caller, is over a limit.
+    pub fn is_throttled(self) -> bool {
+        matches!(self, Self::Grpc(GRPC_RESOURCE_EXHAUSTED) | Self::Http(429))
+    }
+
+    /// Returns whether the status is an error of any kind, including the client's own.
+    pub fn is_error(self) -> bool {
+        !matches!(self, Self::Grpc(0) | Self::Http(..400) | Self::ThriftReply)
     }
 
     /// Returns whether servers use this status when they abandon a call at its deadline.

@@ -5,8 +5,10 @@
 //! of each level.
 
 use weft_proto::internal::v1::registry_command::Command;
-use weft_proto::internal::v1::{ConfigureGroup, CreateGroup, CreateSchedule, GrantRole, PutInstance, RegistryCommand};
-use weft_proto::v1::{Balance, GroupSettings, Partitioner, ThriftTransport};
+use weft_proto::internal::v1::{
+    ConfigureGroup, ConfigureService, CreateGroup, CreateSchedule, GrantRole, PutInstance, RegistryCommand,
+};
+use weft_proto::v1::{Balance, GroupSettings, Partitioner, Policy, ThriftTransport};
 
 use super::names;
 
@@ -38,6 +40,10 @@ pub const KAFKA: u32 = 3;
 /// Nodes that support this level exchange health reports, whatever level their cluster runs at. The reports are not stored.
 pub const HEALTH_REPORTS: u32 = 4;
 
+/// The level from which splits can fall back, slots keep serving while they move or get a new epoch, keys in paths are decoded, and
+/// nodes can use each other's spare rate.
+pub const CALL_ISOLATION: u32 = 4;
+
 /// Prepares a command for proposal, and tags it with the feature level that it needs.
 pub fn command(mut command: Command) -> RegistryCommand {
     if let Command::CreateGroup(CreateGroup { settings: Some(settings), ack_deadline_ms, .. }) = &mut command {
@@ -68,6 +74,8 @@ pub(super) fn level_of(command: &Command) -> u32 {
         Command::CreateTopic(create) if create.dedup_window_ms > 0 || create.retention.is_some() => 2,
         Command::RegisterNode(register) if register.node.as_ref().is_some_and(|node| node.edge) => 2,
         Command::PutInstance(put) if thrift_transport(put) == Some(ThriftTransport::HeaderHttp) => 3,
+        Command::ConfigureService(service) if has_isolation_settings(service) => CALL_ISOLATION,
+        Command::ReleaseSlots(release) if !release.renewed.is_empty() => CALL_ISOLATION,
         Command::ConfigureService(service)
             if service.set_oneway_methods
                 || service.set_policies
@@ -133,6 +141,14 @@ pub(super) fn level_of(command: &Command) -> u32 {
         | Command::SetQuota(_)
         | Command::BytesStored(_) => 2,
     }
+}
+
+fn has_isolation_settings(command: &ConfigureService) -> bool {
+    let has_value = |policy: &Policy| {
+        policy.split_fallback.is_some() || policy.ownership.is_some_and(|ownership| ownership.drain_timeout_ms > 0)
+    };
+    let is_new_field = |field: &String| field == "split_fallback" || field == "ownership.drain_timeout_ms";
+    command.policies.iter().chain(&command.policy).any(has_value) || command.policy_fields.iter().any(is_new_field)
 }
 
 fn has_extended_event(create: &CreateSchedule) -> bool {

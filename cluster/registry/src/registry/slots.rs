@@ -1,6 +1,7 @@
 //! The slot tables of owned services. See `weft_cluster_routing::ownership` for the protocol.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use imbl::OrdMap;
 use weft_cluster_base::ids::{InstanceId, NodeId};
@@ -9,8 +10,16 @@ use weft_proto::v1::{Balance, Error};
 
 use super::apply::{CommandResult, DONE, full};
 use super::limits::SLOTS_TOTAL_MAX;
-use super::{Service, State, StateError, names};
+use super::{CALL_ISOLATION, Service, State, StateError, names};
 use crate::registry::limits::{SLOTS_DEFAULT, SLOTS_MAX};
+
+/// The default of `KeyOwnership::drain_timeout_ms`.
+pub const DRAIN_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
+
+/// Returns the epoch that a slot's calls carry.
+pub fn current_epoch(record: &SlotRecord) -> u64 {
+    record.epoch.max(record.renewed_epoch)
+}
 
 /// The settings that a slot table is made for. Changing them replaces the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +59,24 @@ impl Service {
 }
 
 impl State {
+    /// Returns how long a call of a service may keep running while its slot is moving.
+    pub fn drain_timeout(&self, namespace: &str, service: &str) -> Duration {
+        let ownership = self.service(namespace, service).and_then(Service::key_ownership);
+        match ownership.map_or(0, |ownership| ownership.drain_timeout_ms) {
+            0 => DRAIN_TIMEOUT_DEFAULT,
+            timeout_ms => Duration::from_millis(timeout_ms.into()),
+        }
+    }
+
+    /// Returns whether a slot of `table` that is being released still takes new calls, which those in flight may depend on.
+    pub fn serves_while_releasing(&self, table: &SlotTable, record: &SlotRecord) -> bool {
+        self.level >= CALL_ISOLATION
+            && record.phase() == SlotPhase::Releasing
+            && record.successor != 0
+            && self.is_current(table)
+            && self.instance(InstanceId(record.instance)).is_none_or(|owner| owner.healthy)
+    }
+
     /// Returns a service's slot table, which may have been made for earlier settings.
     pub fn slot_table(&self, namespace: &str, service: &str) -> Option<&SlotTable> {
         self.slot_tables.get(names::namespace_or_default(namespace))?.get(service).map(Arc::as_ref)
@@ -143,6 +170,12 @@ impl State {
                 table.slots[index] = self.assignment(&table, record.successor, epoch);
             }
         }
+        for renewed in &command.renewed {
+            let record = table.slots.get_mut(renewed.slot as usize);
+            if let Some(record) = record.filter(|record| record.epoch != 0 && record.epoch == renewed.epoch) {
+                record.renewed_epoch = epoch;
+            }
+        }
         self.store_slot_table(table);
         DONE
     }
@@ -163,7 +196,15 @@ impl State {
         });
         let Some(home) = owner.and_then(|owner| self.node(NodeId(owner.home))) else { return SlotRecord::default() };
         let phase = SlotPhase::Active.into();
-        SlotRecord { instance, epoch, home: home.id, home_start: home.start, phase, successor: instance }
+        SlotRecord {
+            instance,
+            epoch,
+            home: home.id,
+            home_start: home.start,
+            phase,
+            successor: instance,
+            renewed_epoch: 0,
+        }
     }
 
     /// Returns whether a table was made for earlier settings and has no assignment left.
@@ -175,7 +216,7 @@ impl State {
         if self.is_obsolete(&table) {
             return self.remove_slot_table(&table.namespace, &table.service);
         }
-        self.slot_epoch = table.slots.iter().map(|record| record.epoch).fold(self.slot_epoch, u64::max);
+        self.slot_epoch = table.slots.iter().map(current_epoch).fold(self.slot_epoch, u64::max);
         self.insert_slot_table(table);
     }
 
@@ -194,7 +235,7 @@ impl State {
     /// Adds a table from a snapshot.
     pub(super) fn load_slot_table(&mut self, table: SlotTable) -> Result<(), StateError> {
         let is_valid = (1..=SLOTS_MAX as usize).contains(&table.slots.len())
-            && table.slots.iter().all(|record| record.epoch <= self.slot_epoch)
+            && table.slots.iter().all(|record| current_epoch(record) <= self.slot_epoch)
             && !table.namespace.is_empty()
             && self.slot_table(&table.namespace, &table.service).is_none();
         if !is_valid {

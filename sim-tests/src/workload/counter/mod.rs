@@ -52,7 +52,7 @@ async fn until_done<T, F: Future<Output = Result<T, weft_sdk::Error>>>(attempt: 
 
 async fn create(shared: &WorkloadContext) {
     let client = shared.connect_with_retry(0).await;
-    let ownership = Some(KeyOwnership { serial: true, slots: SLOTS });
+    let ownership = Some(KeyOwnership { serial: true, slots: SLOTS, ..KeyOwnership::default() });
     let request = ConfigureServiceRequest {
         service: SERVICE.into(),
         create: true,

@@ -10,7 +10,7 @@ use weft_proto::v1::{self, Balance, ConfigureServiceRequest, Error, ErrorCode, P
 use super::{check, policies};
 use crate::registry::apply::{CommandResult, full, invalid};
 use crate::registry::limits::{DESCRIPTORS_BYTES_MAX, DESCRIPTORS_TOTAL_BYTES_MAX, GRPC_SERVICES_MAX, SERVICES_MAX};
-use crate::registry::{Service, State, names};
+use crate::registry::{CALL_ISOLATION, Service, State, names};
 
 /// Maximum encoded size of the policies of all services.
 const POLICIES_TOTAL_BYTES_MAX: usize = 16 << 20;
@@ -70,7 +70,7 @@ pub fn check_service_settings(
             }
         }
     };
-    Ok(configured(record, &command, None)?.policies)
+    Ok(configured(record, &command, None, CALL_ISOLATION)?.policies)
 }
 
 impl State {
@@ -86,7 +86,7 @@ impl State {
             None if self.services_total >= SERVICES_MAX => return Err(full("services", SERVICES_MAX)),
             None => new_record(command)?,
         };
-        let record = configured(previous.clone(), command, Some(self.log_time))?;
+        let record = configured(previous.clone(), command, Some(self.log_time), self.level)?;
         self.check_total_sizes(&previous, &record)?;
         self.check_subset_instances(known, &record, command)?;
         self.check_slots_total(&record)?;
@@ -155,6 +155,7 @@ fn configured(
     mut record: ServiceRecord,
     command: &ConfigureService,
     now: Option<Millis>,
+    level: u32,
 ) -> Result<ServiceRecord, Error> {
     if Balance::try_from(command.balance).is_err() {
         return Err(invalid(format!("balance {} is unknown to this version", command.balance)));
@@ -184,7 +185,7 @@ fn configured(
         record.grpc_services = check::routes(&record.name, &command.routes)?;
     }
     record.retained = command.create;
-    record.policies = policies::updated(&record, command, now)?;
+    record.policies = policies::updated(&record, command, now, level)?;
     Ok(record)
 }
 

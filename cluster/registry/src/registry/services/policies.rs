@@ -14,6 +14,7 @@ pub use subsets::check_subsets;
 
 use crate::policy;
 use crate::policy::{MethodPattern, POLICIES_MAX};
+use crate::registry::CALL_ISOLATION;
 use crate::registry::apply::invalid;
 use crate::registry::names::{self, shown};
 
@@ -27,6 +28,7 @@ pub(super) fn updated(
     record: &ServiceRecord,
     command: &ConfigureService,
     now: Option<Millis>,
+    level: u32,
 ) -> Result<Vec<Policy>, Error> {
     let mut policies = if command.set_policies { command.policies.clone() } else { record.policies.clone() };
     for policy in &mut policies {
@@ -54,6 +56,7 @@ pub(super) fn updated(
         if is_same_method(names, &policy.method, "") {
             policy.method.clear();
         }
+        policy.split_fallback = split_fallback(record, policy, level);
     }
     policies.retain_mut(drop_defaults);
     policies.sort_by(|first, second| first.method.cmp(&second.method));
@@ -66,6 +69,19 @@ pub(super) fn updated(
         }
     }
     Ok(policies)
+}
+
+/// Returns the value to store. A split from before the setting existed stays without it until it is changed.
+fn split_fallback(record: &ServiceRecord, policy: &Policy, level: u32) -> Option<bool> {
+    if policy.split.is_empty() || level < CALL_ISOLATION {
+        return None;
+    }
+    let is_unchanged = |stored: &Policy| {
+        is_same_method(&record.grpc_services, &stored.method, &policy.method)
+            && stored.split == policy.split
+            && stored.split_fallback.is_none()
+    };
+    policy.split_fallback.or((!record.policies.iter().any(is_unchanged)).then_some(true))
 }
 
 /// Returns whether two values of `Policy::method` select the same calls of a service with these gRPC service names.

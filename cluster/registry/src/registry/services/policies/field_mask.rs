@@ -43,9 +43,10 @@ policy_fields! {
     circuit_breaker { failure_percent calls_min open_ms }
     rate_limits {}
     split {}
+    split_fallback {}
     header_routes {}
     mirror { subset percent }
     fault { delay_ms delay_percent abort_percent expires_ms }
     zone_preference { available_percent_min }
-    ownership { serial slots }
+    ownership { serial slots drain_timeout_ms }
 }

@@ -130,7 +130,9 @@ impl PolicyRules<'_> {
         self.within("circuit_breaker.open_ms", breaker.open_ms, 0..=HOUR_MS)?;
         let zone = policy.zone_preference.unwrap_or_default();
         self.within("zone_preference.available_percent_min", zone.available_percent_min, 0..=100)?;
-        self.within("ownership.slots", policy.ownership.unwrap_or_default().slots, 0..=SLOTS_MAX)
+        let ownership = policy.ownership.unwrap_or_default();
+        self.within("ownership.drain_timeout_ms", ownership.drain_timeout_ms, 0..=HOUR_MS)?;
+        self.within("ownership.slots", ownership.slots, 0..=SLOTS_MAX)
     }
 
     fn check_retry(&self, retry: &RetryPolicy) -> Result<(), Error> {

@@ -129,7 +129,11 @@ fn bad_policies_are_rejected_with_the_field_and_the_remedy() {
         (CART, Policy { rate_limits: vec![limit.clone(), limit], ..on("") }, "two limits"),
         (CART, Policy { circuit_breaker: Some(breaker), ..on("") }, "circuit_breaker.failure_percent"),
         (CART, Policy { concurrency: Some(ConcurrencyLimit { concurrent_max: 0, pending_max: 1 }), ..on("") }, "use 1"),
-        (CART, Policy { ownership: Some(KeyOwnership { serial: true, slots: 0 }), ..on("") }, "--balance owned"),
+        (
+            CART,
+            Policy { ownership: Some(KeyOwnership { serial: true, ..KeyOwnership::default() }), ..on("") },
+            "--balance owned",
+        ),
     ] {
         log.refused(edit(service, policy, &["*"]), ErrorCode::InvalidArgument, message);
     }
@@ -201,7 +205,11 @@ fn ownership_excludes_other_ways_to_select_an_instance() {
     log.refused(balance(Balance::Owned), ErrorCode::InvalidArgument, "zone_preference: with owned");
     log.ok(edit(CART, on(""), &["*"]));
     log.ok(balance(Balance::Owned));
-    log.ok(edit(CART, Policy { ownership: Some(KeyOwnership { serial: true, slots: 8 }), ..on("") }, &["ownership"]));
+    log.ok(edit(
+        CART,
+        Policy { ownership: Some(KeyOwnership { serial: true, slots: 8, drain_timeout_ms: 0 }), ..on("") },
+        &["ownership"],
+    ));
     log.ok(balance(Balance::Keyed));
     assert_eq!(stored(&log), []);
 }
@@ -271,6 +279,40 @@ proptest! {
 }
 
 #[test]
+fn only_new_and_changed_splits_get_the_fallback() {
+    let mut log = cart();
+    let canary = |percent| split(&[("version=v1", 100 - percent), ("version=v2", percent)]);
+    let strict = Policy { split_fallback: Some(false), ..canary(30) };
+    let drain = Policy { ownership: Some(KeyOwnership { drain_timeout_ms: 1, ..KeyOwnership::default() }), ..on("") };
+    log.ok(edit(CART, canary(10), &["split"]));
+    for command in [replace(vec![strict.clone()]), replace(vec![drain]), edit(CART, on(""), &["split_fallback"])] {
+        log.refused(command, ErrorCode::FeatureLevel, "needs feature level 4");
+    }
+
+    log.state.level = 4;
+    for (command, expected) in [
+        (idempotent(&["shop.Cart/*"]), None),
+        (replace(vec![canary(10)]), None),
+        (edit(CART, canary(20), &["split"]), Some(true)),
+        (edit(CART, strict, &["split", "split_fallback"]), Some(false)),
+        (edit(CART, canary(40), &["split"]), Some(false)),
+        (replace(vec![canary(40)]), Some(true)),
+    ] {
+        log.ok(command);
+        assert_eq!(stored(&log)[0].split_fallback, expected);
+    }
+    log.ok(edit(CART, on(""), &["split"]));
+    assert_eq!(stored(&log), []);
+}
+
+#[test]
+fn fallback_and_drain_timeout_keep_their_bytes() {
+    let ownership = Some(KeyOwnership { drain_timeout_ms: 7, ..KeyOwnership::default() });
+    let policy = Policy { split_fallback: Some(false), ownership, ..Policy::default() };
+    weft_fuzz::golden("registry-policies-level-4", &policy.encode_to_vec());
+}
+
+#[test]
 fn policies_keep_their_bytes() {
     let policy = Policy {
         method: "Get".into(),
@@ -297,7 +339,8 @@ fn policies_keep_their_bytes() {
         mirror: mirror("", "c=d", 17).mirror,
         fault: Some(FaultInjection { delay_ms: 18, delay_percent: 19, abort_percent: 20, expires_ms: 21 }),
         zone_preference: Some(ZonePreference { available_percent_min: 22 }),
-        ownership: Some(KeyOwnership { serial: true, slots: 23 }),
+        ownership: Some(KeyOwnership { serial: true, slots: 23, drain_timeout_ms: 0 }),
+        split_fallback: None,
     };
     let command = ConfigureService {
         balance: Balance::Owned.into(),
