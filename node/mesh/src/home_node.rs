@@ -116,7 +116,8 @@ impl<P: Protocol> CallProxy<P> {
             let registry = &self.router.view.borrow().registry;
             (registry.instance(id).cloned(), registry.has_slot_tables())
         };
-        let instance = match known {
+        // A slot that is draining can still need its deregistered owner.
+        let instance = match known.or_else(|| self.router.slots.owner(head.route?)) {
             Some(instance) => instance,
             // Boxed, so that it does not enlarge the future of calls that do not wait.
             None => Box::pin(self.router.await_instance(id, now, deadline)).await.ok_or_else(|| {
@@ -177,9 +178,9 @@ impl<P: Protocol> CallProxy<P> {
         request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
         client: &mut impl PeerClient<P>,
     ) -> Result<(), CallError> {
-        let ticket = ownership::wait(request, client, self.router.admit_to_slot(route)).await?;
+        let admitted = ownership::wait(request, client, self.router.admit_to_slot(route)).await?;
         client.admitted().await?;
-        self.dispatch(ticket, &call.instance, &call.caller, request, client).await
+        self.dispatch(admitted, &call.caller, request, client).await
     }
 }
 

@@ -113,7 +113,9 @@ impl<P: Protocol> CallProxy<P> {
         request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
         client: &mut impl CallClient<P>,
     ) -> Result<(), CallError> {
-        match request.take_whole() {
+        // Only a stream reports when the call's turn has come, which is when its attempt timeout starts.
+        let needs_stream = to.route.is_some() && client.times_attempt();
+        match if needs_stream { None } else { request.take_whole() } {
             Some(body) => self.remote_whole(to, caller, request, body, client).await,
             // Streams are boxed here and below, so that they do not enlarge the future of a small call.
             None => Box::pin(self.remote_stream(to, caller, request, client)).await,
@@ -185,6 +187,7 @@ impl<P: Protocol> CallProxy<P> {
         target.send_frame(head).await.map_err(lost)?;
         if to.route.is_some() {
             Box::pin(ownership::wait(request, client, source.admitted())).await?;
+            client.set_waiting(false);
         }
         source.relay_to(pin!(send_request_body(request, &mut target, false)), client).await
     }

@@ -43,6 +43,39 @@ pub fn field<'a>(
     }
 }
 
+/// Returns whether the field at `path`, or a struct on the way to it, occurs more than once. Servers use the last occurrence that has
+/// the right type, and [`field`] the first.
+///
+/// # Errors
+/// The struct is malformed or truncated.
+pub fn is_field_repeated(protocol: Protocol, body: &[u8], path: &[i16], limits: Limits) -> Result<bool, Error> {
+    let Some(encoding) = protocol.encoding() else { return Ok(false) };
+    let mut walk = Walk::new(encoding, 0, limits);
+    // The number of IDs of the path that have been seen, and of open structs on and beside it.
+    let mut seen = 0;
+    let mut depth = 0;
+    let mut beside = 0;
+    loop {
+        match walk.next(body)? {
+            Step::Value(id, value) => {
+                let is_on_path = beside == 0 && id.is_some() && id.as_ref() == path.get(depth);
+                if is_on_path && seen > depth {
+                    return Ok(true);
+                }
+                seen += usize::from(is_on_path);
+                match value {
+                    Value::Struct if is_on_path => depth += 1,
+                    Value::Struct => beside += 1,
+                    _ => {}
+                }
+            }
+            Step::End(_) if beside > 0 => beside -= 1,
+            Step::End(_) if depth > 0 => depth -= 1,
+            Step::End(_) => return Ok(false),
+        }
+    }
+}
+
 fn bytes(value: Value<'_>) -> Option<Cow<'_, [u8]>> {
     let number = |value: i64| Some(Cow::Owned(value.to_be_bytes().to_vec()));
     match value {
@@ -72,6 +105,15 @@ mod tests {
         10, 0, 3, 255, 255, 255, 255, 255, 255, 255, 251, // 3
         2, 0, 4, 1, 0, // 4
     ];
+
+    #[test]
+    fn finds_a_repeated_field_only_on_its_path() {
+        let twice = [&BINARY[..BINARY.len() - 1], &[12, 0, 2, 0, 2, 0, 4, 0, 0]].concat();
+        for (path, expected) in [(&[2, 1][..], true), (&[4], true), (&[3], false), (&[1], false), (&[9], false)] {
+            assert_eq!(is_field_repeated(Protocol::Binary, BINARY, path, Limits::default()), Ok(false), "{path:?}");
+            assert_eq!(is_field_repeated(Protocol::Binary, &twice, path, Limits::default()), Ok(expected), "{path:?}");
+        }
+    }
 
     #[test]
     fn a_field_is_found_and_has_the_same_bytes_in_both_protocols() {

@@ -37,7 +37,7 @@ mod walk;
 pub use detect::{Opening, Transport, detect};
 pub use error::Error;
 pub use exception::{Exception, ExceptionType};
-pub use field::field;
+pub use field::{field, is_field_repeated};
 pub use head::{MessageHeader, MessageType, NAME_BYTES_MAX, Protocol};
 pub use http::{HTTP_HEAD_BYTES_MAX, Http};
 pub use messages::{Envelope, Message, MessageDecoder};

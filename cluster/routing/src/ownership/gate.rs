@@ -1,15 +1,21 @@
 //! A home node's enforcement of ownership: which calls may reach an instance, and when a slot can be released.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use weft_cluster_base::ids::NodeId;
-use weft_cluster_registry::registry::{Service, State};
-use weft_proto::internal::v1::{ReleaseSlots, ReleasedSlot, SlotPhase, SlotRoute, SlotTable};
+use weft_cluster_base::ids::{InstanceId, NodeId};
+use weft_cluster_registry::registry::{CALL_ISOLATION, Service, State, current_epoch};
+use weft_proto::internal::v1::{
+    InstanceRecord, ReleaseSlots, ReleasedSlot, SlotPhase, SlotRecord, SlotRoute, SlotTable,
+};
 
-use super::{DRAIN_TIMEOUT, KEY_QUEUE_MAX, LEASE, LEASE_GRACE};
+use super::held_slot::{HeldSlot, ServiceName};
+use super::{LEASE, LEASE_GRACE, SETTLE_TIME};
+
+/// An instance that is deregistered after it has had calls for this long without finishing one has probably frozen and lost its
+/// lease. Its slots send it no more calls while they drain.
+const FROZEN_AFTER: Duration = Duration::from_secs(3);
 
 /// Identifies a call at its home node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,13 +25,10 @@ pub struct CallId(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
     /// The call may be sent now. It must be reported to [`SlotGate::leave`].
-    Running {
-        /// Whether the call excludes the other calls of its key.
-        serial: bool,
-    },
+    Running,
     /// The call waits for its key until a [`GateEffect`] names it. It must be reported to [`SlotGate::leave`].
     Queued,
-    /// The key's queue holds [`KEY_QUEUE_MAX`] calls.
+    /// The key's queue holds [`KEY_QUEUE_MAX`](super::KEY_QUEUE_MAX) calls.
     QueueFull,
     /// This node's copy of the registry is older than the route.
     Behind,
@@ -33,6 +36,17 @@ pub enum Admission {
     NoLease,
     /// The route's assignment is ending or has ended, or belongs to another process.
     Outdated,
+}
+
+/// The terms under which a running call reaches its instance.
+#[derive(Clone, Debug, PartialEq)]
+pub struct CallGrant {
+    /// The fencing token. It is higher than the route's epoch if the assignment has been renewed.
+    pub epoch: u64,
+    /// Whether the call excludes the other calls of its key.
+    pub serial: bool,
+    /// The instance.
+    pub owner: Arc<InstanceRecord>,
 }
 
 /// How a call ended when it leaves the gate.
@@ -62,33 +76,25 @@ pub struct SlotGate {
     registry: Arc<State>,
     lease_until: Option<Instant>,
     needs_lease: bool,
-    /// By epoch and slot. A command assigns slots of one service under an epoch of its own, so the pair is unique.
+    /// By first epoch and slot. A command assigns slots of one service under an epoch of its own, so the pair is unique.
     held: BTreeMap<(u64, u32), HeldSlot>,
-}
-
-struct HeldSlot {
-    service: Arc<ServiceName>,
-    serial: bool,
-    /// Whether the slot has stopped admitting calls. This is final.
-    is_closed: bool,
-    /// When the calls in flight of a closed slot are cancelled.
-    stop_at: Option<Instant>,
-    running: BTreeSet<CallId>,
-    /// For a serial service, the keys with a running call, and the calls that wait for each.
-    queues: BTreeMap<u64, VecDeque<CallId>>,
-}
-
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct ServiceName {
-    namespace: String,
-    name: String,
+    /// By instance, the arrival of its first call since it last finished one.
+    unanswered_since: BTreeMap<u64, Instant>,
 }
 
 impl SlotGate {
     /// Creates the gate of the process whose `NodeRecord.start` is `start`. It holds no slots of earlier processes, because it
     /// does not know their calls.
     pub fn new(me: NodeId, start: u64) -> SlotGate {
-        SlotGate { me, start, registry: Arc::default(), lease_until: None, needs_lease: false, held: BTreeMap::new() }
+        SlotGate {
+            me,
+            start,
+            registry: Arc::default(),
+            lease_until: None,
+            needs_lease: false,
+            held: BTreeMap::new(),
+            unanswered_since: BTreeMap::new(),
+        }
     }
 
     /// Adopts a committed registry state, unless the gate has a newer one.
@@ -105,8 +111,9 @@ impl SlotGate {
             self.hold(now, table, &mut former, effects);
         }
         for slot in former.values_mut() {
-            slot.stop_calls(registry, effects);
+            stop_calls(slot, registry, effects);
         }
+        self.unanswered_since.retain(|id, _| registry.instance(InstanceId(*id)).is_some());
         // The lease is taken before the first slot arrives, so that a handoff does not wait for it.
         let services = registry.slot_tables().filter_map(|table| registry.service(&table.namespace, &table.service));
         let mut instances = services.flat_map(|service| registry.instances_of(service));
@@ -128,15 +135,46 @@ impl SlotGate {
                 continue;
             }
             let id = (record.epoch, index);
-            let mut slot = former.remove(&id).unwrap_or_else(|| HeldSlot::new(service.clone(), table.serial));
-            match record.phase() {
-                SlotPhase::Active => {}
-                SlotPhase::Releasing => slot.close(now + DRAIN_TIMEOUT, effects),
-                // Later leases come from reads that include the revocation, so they do not cover this slot.
-                SlotPhase::Revoked => slot.close(self.lease_until.map_or(now, |until| until + LEASE_GRACE), effects),
-            }
+            let settles_at = (table.serial && self.registry.level() >= CALL_ISOLATION).then(|| now + SETTLE_TIME);
+            let new_slot = || HeldSlot::new(now, service.clone(), table.serial, settles_at);
+            let mut slot = former.remove(&id).unwrap_or_else(new_slot);
+            self.update(now, &mut slot, table, record, effects);
             self.held.insert(id, slot);
         }
+    }
+
+    fn update(
+        &self,
+        now: Instant,
+        slot: &mut HeldSlot,
+        table: &SlotTable,
+        record: &SlotRecord,
+        effects: &mut Vec<GateEffect>,
+    ) {
+        let registry = &self.registry;
+        let owner = registry.instance(InstanceId(record.instance));
+        slot.epoch = current_epoch(record);
+        if owner.is_some() {
+            slot.owner = owner.cloned();
+        }
+        match record.phase() {
+            SlotPhase::Active => {}
+            SlotPhase::Releasing => {
+                slot.begin_drain(now, registry.drain_timeout(&table.namespace, &table.service));
+                if !registry.serves_while_releasing(table, record) {
+                    slot.close(effects);
+                }
+            }
+            // Later leases come from reads that include the revocation, so they do not cover this slot.
+            SlotPhase::Revoked => slot.revoke(self.lease_until.map_or(now, |until| until + LEASE_GRACE), effects),
+        }
+        let is_silent =
+            || self.unanswered_since.get(&record.instance).is_some_and(|since| now >= *since + FROZEN_AFTER);
+        if owner.is_none() && (slot.owner.is_none() || is_silent()) {
+            slot.begin_drain(now, registry.drain_timeout(&table.namespace, &table.service));
+            slot.close(effects);
+        }
+        slot.advance(now, self.has_lease(now), effects);
     }
 
     /// Renews the lease. `registry` is the result of a linearizable read that began at `began` or later.
@@ -149,97 +187,104 @@ impl SlotGate {
     /// Decides about a new call.
     pub fn enter(&mut self, now: Instant, call: CallId, route: SlotRoute) -> Admission {
         let has_lease = self.has_lease(now);
-        let Some(slot) = self.held.get_mut(&(route.epoch, route.slot)).filter(|slot| !slot.is_closed) else {
+        let Some(slot) = self.held.get_mut(&(route.epoch, route.slot)).filter(|slot| !slot.is_closed()) else {
             return if route.epoch > self.registry.slot_epoch() { Admission::Behind } else { Admission::Outdated };
         };
         if !has_lease {
             return Admission::NoLease;
         }
-        if slot.serial {
-            match slot.queues.entry(route.key) {
-                Entry::Occupied(queue) if queue.get().len() >= KEY_QUEUE_MAX => return Admission::QueueFull,
-                Entry::Occupied(queue) => {
-                    queue.into_mut().push_back(call);
-                    return Admission::Queued;
-                }
-                Entry::Vacant(idle) => drop(idle.insert(VecDeque::new())),
-            }
+        if let Some(owner) = &slot.owner {
+            self.unanswered_since.entry(owner.id).or_insert(now);
         }
-        slot.running.insert(call);
-        Admission::Running { serial: slot.serial }
+        slot.enter(now, call, route)
+    }
+
+    /// Returns the terms of a running call.
+    pub fn grant(&self, call: CallId, route: SlotRoute) -> Option<CallGrant> {
+        self.held.get(&(route.epoch, route.slot))?.grant(call)
+    }
+
+    /// Returns the owner of the route's slot, even if it has been deregistered.
+    pub fn owner(&self, route: SlotRoute) -> Option<Arc<InstanceRecord>> {
+        self.held.get(&(route.epoch, route.slot))?.owner.clone()
     }
 
     /// Returns how many calls are waiting for the route's key.
     pub fn queued(&self, route: SlotRoute) -> usize {
-        self.held.get(&(route.epoch, route.slot)).and_then(|slot| slot.queues.get(&route.key)).map_or(0, VecDeque::len)
+        self.held.get(&(route.epoch, route.slot)).map_or(0, |slot| slot.queued(route.key))
     }
 
     /// Removes a running or queued call, and starts the next call of its key.
     ///
-    /// If a serial call may still be running, the slot is closed instead. The key's next call then has a higher epoch, so two
-    /// calls of one key never overlap within an epoch.
+    /// If a serial call may still be running, the slot first needs a higher epoch, so that two calls of one key never overlap within
+    /// an epoch. Below feature level 4, only a release provides one.
     pub fn leave(&mut self, now: Instant, call: CallId, route: SlotRoute, end: CallEnd, effects: &mut Vec<GateEffect>) {
         let has_lease = self.has_lease(now);
         let Some(slot) = self.held.get_mut(&(route.epoch, route.slot)) else { return };
-        if !slot.running.remove(&call) {
-            if let Some(queue) = slot.queues.get_mut(&route.key) {
-                queue.retain(|queued| *queued != call);
+        let Some(epoch) = slot.remove(call, route.key) else { return };
+        match (end, &slot.owner) {
+            (CallEnd::Finished, Some(owner)) => drop(self.unanswered_since.remove(&owner.id)),
+            (CallEnd::Unknown, _) if slot.serial && self.registry.level() >= CALL_ISOLATION => {
+                slot.break_epoch(epoch);
+                effects.push(GateEffect::Changed);
             }
-            return;
+            (CallEnd::Unknown, _) if slot.serial => {
+                slot.begin_drain(now, self.registry.drain_timeout(&slot.service.namespace, &slot.service.name));
+                slot.close(effects);
+            }
+            _ => {}
         }
-        if slot.serial && end == CallEnd::Unknown {
-            slot.close(now + DRAIN_TIMEOUT, effects);
-        }
-        if slot.is_closed {
-            return effects.push(GateEffect::Changed);
-        }
-        let Some(mut queue) = slot.queues.remove(&route.key) else { return };
-        if !has_lease {
-            effects.extend(queue.into_iter().map(GateEffect::Stop));
-        } else if let Some(next) = queue.pop_front() {
-            slot.queues.insert(route.key, queue);
-            slot.running.insert(next);
-            effects.push(GateEffect::Start(next));
+        if slot.is_releasable() {
+            effects.push(GateEffect::Changed);
+        } else if slot.is_draining() {
+            slot.advance(now, has_lease, effects);
+        } else {
+            slot.start_key(now, route.key, has_lease, effects);
         }
     }
 
     /// Stops all calls if the lease and its grace period have ended. Takes constant time otherwise.
     pub fn enforce_lease(&mut self, now: Instant, effects: &mut Vec<GateEffect>) {
         if self.lease_until.take_if(|until| now >= *until + LEASE_GRACE).is_some() {
-            self.held.values_mut().for_each(|slot| slot.stop_calls(&self.registry, effects));
+            self.held.values_mut().for_each(|slot| stop_calls(slot, &self.registry, effects));
             effects.push(GateEffect::Changed);
         }
     }
 
-    /// Stops the calls whose time is up.
+    /// Stops the calls whose time is up, and starts those that have been held back long enough.
     pub fn tick(&mut self, now: Instant, effects: &mut Vec<GateEffect>) {
         self.enforce_lease(now, effects);
-        for slot in self.held.values_mut() {
-            if slot.stop_at.take_if(|at| now >= *at).is_some() {
-                slot.stop_calls(&self.registry, effects);
-                effects.push(GateEffect::Changed);
+        let has_lease = self.has_lease(now);
+        for slot in self.held.values_mut().filter(|slot| slot.next_deadline().is_some_and(|at| now >= at)) {
+            let overdue = slot.overdue(now);
+            if !overdue.is_empty() {
+                let is_owned = is_owned(slot, &self.registry);
+                slot.cancel(overdue, is_owned, effects);
             }
+            slot.advance(now, has_lease, effects);
         }
     }
 
     /// Returns when [`SlotGate::tick`] is due.
     pub fn next_deadline(&self) -> Option<Instant> {
         let lease = self.lease_until.map(|until| until + LEASE_GRACE);
-        self.held.values().filter_map(|slot| slot.stop_at).chain(lease).min()
+        self.held.values().filter_map(HeldSlot::next_deadline).chain(lease).min()
     }
 
-    /// Returns the commands that release the closed slots without calls, until the gate observes that they are released.
+    /// Returns the commands that release the closed slots without calls, and renew those that need a new epoch, until the gate
+    /// observes the result.
     pub fn releasable(&self) -> Vec<ReleaseSlots> {
-        let mut by_service: BTreeMap<&ServiceName, Vec<ReleasedSlot>> = BTreeMap::new();
-        for (&(epoch, slot), held) in self.held.iter().filter(|(_, held)| held.is_closed && held.running.is_empty()) {
-            by_service.entry(&held.service).or_default().push(ReleasedSlot { slot, epoch });
+        let mut by_service: BTreeMap<&ServiceName, ReleaseSlots> = BTreeMap::new();
+        for (&(epoch, slot), held) in self.held.iter().filter(|(_, it)| it.is_releasable() || it.needs_new_epoch()) {
+            let command = by_service.entry(&held.service).or_insert_with(|| ReleaseSlots {
+                namespace: held.service.namespace.clone(),
+                service: held.service.name.clone(),
+                ..ReleaseSlots::default()
+            });
+            let list = if held.is_releasable() { &mut command.slots } else { &mut command.renewed };
+            list.push(ReleasedSlot { slot, epoch });
         }
-        let command = |(service, slots): (&ServiceName, _)| ReleaseSlots {
-            namespace: service.namespace.clone(),
-            service: service.name.clone(),
-            slots,
-        };
-        by_service.into_iter().map(command).collect()
+        by_service.into_values().collect()
     }
 
     /// Returns whether this node holds slots or may be given some.
@@ -258,30 +303,11 @@ impl SlotGate {
     }
 }
 
-impl HeldSlot {
-    fn new(service: Arc<ServiceName>, serial: bool) -> HeldSlot {
-        HeldSlot { service, serial, is_closed: false, stop_at: None, running: BTreeSet::new(), queues: BTreeMap::new() }
-    }
+fn is_owned(slot: &HeldSlot, registry: &State) -> bool {
+    registry.service(&slot.service.namespace, &slot.service.name).is_some_and(Service::is_owned)
+}
 
-    /// Admits no more calls, and lets those in flight run until `stop_at` at the latest.
-    fn close(&mut self, stop_at: Instant, effects: &mut Vec<GateEffect>) {
-        let was_closed = std::mem::replace(&mut self.is_closed, true);
-        self.stop_at = if was_closed { self.stop_at.map(|earlier| earlier.min(stop_at)) } else { Some(stop_at) };
-        self.stop_queued(effects);
-    }
-
-    fn stop_queued(&mut self, effects: &mut Vec<GateEffect>) {
-        effects.extend(self.queues.values_mut().flat_map(|queue| queue.drain(..)).map(GateEffect::Stop));
-    }
-
-    fn stop_calls(&mut self, registry: &State, effects: &mut Vec<GateEffect>) {
-        self.stop_queued(effects);
-        if registry.service(&self.service.namespace, &self.service.name).is_some_and(Service::is_owned) {
-            effects.extend(self.running.iter().copied().map(GateEffect::Stop));
-        } else {
-            // The service is not owned any more, so these are ordinary calls that the slot cannot track.
-            self.running.clear();
-            self.is_closed = true;
-        }
-    }
+fn stop_calls(slot: &mut HeldSlot, registry: &State, effects: &mut Vec<GateEffect>) {
+    slot.stop_queued(effects);
+    slot.cancel(slot.running(), is_owned(slot, registry), effects);
 }

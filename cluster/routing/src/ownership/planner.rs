@@ -13,11 +13,11 @@ use weft_proto::internal::v1::{
 };
 
 use super::assignment::targets;
-use super::{DRAIN_TIMEOUT, LEASE, LEASE_MARGIN};
+use super::{LEASE, LEASE_MARGIN, handoff_time_max};
 use crate::home::rehome;
 
-/// How long a home node may take to release a slot before it is revoked.
-const RELEASE_TIMEOUT: Duration = DRAIN_TIMEOUT.saturating_add(Duration::from_secs(2));
+/// How long a home node may take to release a slot whose calls have ended, before it is revoked.
+const RELEASE_MARGIN: Duration = Duration::from_secs(2);
 
 /// A command to propose, with its explanation for `weft why`.
 #[derive(Clone, Debug, PartialEq)]
@@ -40,7 +40,7 @@ impl PlannedChange {
             let record = records.get(released.slot as usize);
             record.is_some_and(|record| record.epoch == released.epoch && record.phase() == SlotPhase::Active)
         };
-        let notes = match release.slots.iter().filter(is_active).count() {
+        let notes = match release.slots.iter().filter(is_active).count() + release.renewed.len() {
             0 => Vec::new(),
             count => vec![format!(
                 "starts a new epoch for {}: a call ended without a response and may still be running",
@@ -153,11 +153,12 @@ impl Round<'_> {
         let unassigned = || vec![SlotRecord::default(); settings.map_or(0, |settings| settings.slots as usize)];
         let slots = table.map_or_else(unassigned, |table| table.slots.clone());
 
+        let release_timeout = handoff_time_max(registry, namespace, name) + RELEASE_MARGIN;
         let mut moves = Vec::new();
         let mut expired = Vec::new();
         let mut counts: BTreeMap<(&'static str, String), usize> = BTreeMap::new();
         for ((slot, record), target) in (0..).zip(&slots).zip(targets(&slots, &weights)) {
-            if let Some((change, verb, detail)) = self.plan_slot(slot, record, target, is_current) {
+            if let Some((change, verb, detail)) = self.plan_slot(slot, record, target, is_current, release_timeout) {
                 moves.push(change);
                 *counts.entry((verb, detail)).or_default() += 1;
             }
@@ -175,7 +176,12 @@ impl Round<'_> {
         }
         if !expired.is_empty() {
             let note = format!("reassigns {}: the former home node's lease has expired", counted(expired.len()));
-            let command = ReleaseSlots { namespace: namespace.to_owned(), service: name.to_owned(), slots: expired };
+            let command = ReleaseSlots {
+                namespace: namespace.to_owned(),
+                service: name.to_owned(),
+                slots: expired,
+                renewed: Vec::new(),
+            };
             changes.push((Command::ReleaseSlots(command), vec![note]));
         }
         changes
@@ -188,6 +194,7 @@ impl Round<'_> {
         record: &SlotRecord,
         target: u64,
         is_current: bool,
+        release_timeout: Duration,
     ) -> Option<(SlotMove, &'static str, String)> {
         let view = self.view;
         let change = SlotMove { slot, epoch: record.epoch, successor: target, revoke: false };
@@ -200,7 +207,7 @@ impl Round<'_> {
             let owner = view.registry.instance(InstanceId(target)).filter(|owner| is_ready(NodeId(owner.home)))?;
             return Some((change, "assigns", format!("to {}", owner.address)));
         }
-        if let Some(reason) = self.revocation(slot, record) {
+        if let Some(reason) = self.revocation(slot, record, release_timeout) {
             let home = view.name_of(NodeId(record.home));
             let detail = format!("of {}: its home node {home} {reason}", address(record.instance));
             return Some((SlotMove { revoke: true, ..change }, "revokes", detail));
@@ -227,7 +234,7 @@ impl Round<'_> {
     }
 
     /// Returns why an assignment must be revoked now, as a phrase about its home node.
-    fn revocation(&mut self, slot: u32, record: &SlotRecord) -> Option<&'static str> {
+    fn revocation(&mut self, slot: u32, record: &SlotRecord, release_timeout: Duration) -> Option<&'static str> {
         let home = NodeId(record.home);
         let view = self.view;
         let releasing = Condition::Phase(record.epoch, slot, SlotPhase::Releasing);
@@ -236,7 +243,7 @@ impl Round<'_> {
             (_, None) => Some("was removed"),
             (_, Some(node)) if node.start != record.home_start => Some("has restarted"),
             _ if self.is_lost(home) => Some("is not responding"),
-            (SlotPhase::Releasing, _) if self.has_lasted(releasing, RELEASE_TIMEOUT) => {
+            (SlotPhase::Releasing, _) if self.has_lasted(releasing, release_timeout) => {
                 Some("has not completed the handoff in time")
             }
             _ => None,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use weft_cluster_base::ids::InstanceId;
-use weft_cluster_registry::registry::{Service, SlotSettings, State};
+use weft_cluster_registry::registry::{Service, SlotSettings, State, current_epoch};
 use weft_proto::internal::v1::{SlotPhase, SlotRecord, SlotTable};
 use weft_proto::v1::{DescribeSlotsResponse, SlotEpoch, SlotOwner, SlotState, SlotsUpdate};
 
@@ -54,7 +54,7 @@ pub fn describe(registry: &State, service: &Service) -> Option<DescribeSlotsResp
             SlotPhase::Revoked => SlotState::Revoked,
         };
         let address = registry.instance(InstanceId(record.instance)).map(|it| it.address.clone()).unwrap_or_default();
-        SlotOwner { slot, state: state.into(), instance: record.instance, address, epoch: record.epoch }
+        SlotOwner { slot, state: state.into(), instance: record.instance, address, epoch: current_epoch(&record) }
     };
     let slots = (0..settings.slots).map(owner).collect();
     Some(DescribeSlotsResponse { slots_total: settings.slots, serial: settings.serial, slots })
@@ -84,7 +84,10 @@ pub fn summarize(description: &DescribeSlotsResponse) -> SlotSummary {
 /// Returns the epochs of an instance's slots, by slot.
 pub fn slots_of(table: Option<&SlotTable>, instance: InstanceId) -> BTreeMap<u32, u64> {
     let records = (0..).zip(table.into_iter().flat_map(|table| &table.slots));
-    records.filter(|(_, record)| record.instance == instance.0).map(|(slot, record)| (slot, record.epoch)).collect()
+    records
+        .filter(|(_, record)| record.instance == instance.0)
+        .map(|(slot, record)| (slot, current_epoch(record)))
+        .collect()
 }
 
 /// Returns the difference between two results of [`slots_of`].

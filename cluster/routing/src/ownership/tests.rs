@@ -1,6 +1,7 @@
 //! A registry with one owned service, shared by the ownership tests.
 
 mod gate;
+mod handoff;
 mod model;
 mod planner;
 mod registry;
@@ -10,7 +11,7 @@ use std::time::Instant;
 
 use weft_cluster_base::ids::{Generation, LogPosition, NodeId};
 use weft_cluster_base::testing;
-use weft_cluster_registry::registry::{State, command};
+use weft_cluster_registry::registry::{DRAIN_TIMEOUT_DEFAULT as DRAIN_TIMEOUT, State, command};
 use weft_cluster_registry::view::{ClusterView, Member, MemberState};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
@@ -41,7 +42,11 @@ impl TestRegistry {
 
     /// Returns a registry whose serial service has these slots, all assigned to instance 1 at node 1.
     fn owned(slots: u32) -> TestRegistry {
-        let mut registry = TestRegistry::at_level(3);
+        TestRegistry::owned_at_level(3, slots)
+    }
+
+    fn owned_at_level(level: u32, slots: u32) -> TestRegistry {
+        let mut registry = TestRegistry::at_level(level);
         registry.commit(register(1, 1, 100));
         registry.commit(configure(slots, true));
         registry.plan(&mut SlotPlanner::default(), testing::origin(), &[]);
@@ -78,12 +83,12 @@ impl TestRegistry {
     fn route(&self, key: u64) -> SlotRoute {
         let slots = self.slots();
         let slot = slot_of(key, slots.len() as u32);
-        SlotRoute { slot, epoch: slots[slot as usize].epoch, key }
+        SlotRoute { slot, epoch: slots[slot as usize].epoch, key, arrival: None }
     }
 }
 
 fn node(id: u64, start: u64) -> NodeRecord {
-    NodeRecord { id, name: format!("n{id}"), level_max: 3, generation: start, start, ..NodeRecord::default() }
+    NodeRecord { id, name: format!("n{id}"), level_max: 4, generation: start, start, ..NodeRecord::default() }
 }
 
 fn restart(id: u64, start: u64) -> Command {
@@ -101,7 +106,7 @@ fn deregister(id: u64) -> Command {
 }
 
 fn configure(slots: u32, serial: bool) -> Command {
-    let policy = Policy { ownership: Some(KeyOwnership { slots, serial }), ..Policy::default() };
+    let policy = Policy { ownership: Some(KeyOwnership { slots, serial, drain_timeout_ms: 0 }), ..Policy::default() };
     set_balance(Balance::Owned, vec![policy])
 }
 

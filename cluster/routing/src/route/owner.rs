@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{InstanceId, NodeId};
-use weft_cluster_registry::registry::{Service, names};
+use weft_cluster_registry::registry::{CALL_ISOLATION, Service, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::{InstanceRecord, SlotPhase, SlotRoute};
 use weft_proto::v1::{Error, ErrorCode};
@@ -13,9 +13,9 @@ use crate::ownership::slot_of;
 
 /// Where a call of an owned service goes.
 #[derive(Clone, Debug, PartialEq)]
-pub struct KeyOwner<'a> {
-    /// The owning instance.
-    pub instance: &'a Arc<InstanceRecord>,
+pub struct KeyOwner {
+    /// The owning instance. If it has been deregistered, only its ID is known.
+    pub instance: Arc<InstanceRecord>,
     /// The node that holds the slot. It can differ from the instance's home node until the slot has followed the instance.
     pub home: NodeId,
     /// The assignment, which that node checks.
@@ -37,7 +37,7 @@ pub enum NoKeyOwner {
 ///
 /// # Errors
 /// Returns why the key has no owner that can be called now.
-pub fn key_owner<'a>(view: &'a ClusterView, service: &Service, key: u64) -> Result<KeyOwner<'a>, NoKeyOwner> {
+pub fn key_owner(view: &ClusterView, service: &Service, key: u64) -> Result<KeyOwner, NoKeyOwner> {
     if !service.is_owned() {
         return Err(NoKeyOwner::NotOwned);
     }
@@ -52,15 +52,33 @@ pub fn key_owner<'a>(view: &'a ClusterView, service: &Service, key: u64) -> Resu
     let slot = slot_of(key, table.slots.len() as u32);
     let record = &table.slots[slot as usize];
     let home = NodeId(record.home);
+    let owner =
+        |instance| KeyOwner { instance, home, route: SlotRoute { slot, epoch: record.epoch, key, arrival: None } };
+    let deregistered = || {
+        let address = format!("instance {}", record.instance);
+        Arc::new(InstanceRecord { id: record.instance, address, ..InstanceRecord::default() })
+    };
     match (record.phase(), registry.instance(InstanceId(record.instance))) {
         _ if record.epoch == 0 => Err(pending("its slot is not assigned yet")),
         (SlotPhase::Revoked, _) => Err(pending("the lease of its former home node has not expired yet")),
         (SlotPhase::Active, Some(_)) if !view.usable(home) => Err(pending("its owner's home node is not responding")),
-        (SlotPhase::Active, Some(instance)) if instance.healthy => {
-            Ok(KeyOwner { instance, home, route: SlotRoute { slot, epoch: record.epoch, key } })
+        (SlotPhase::Active, Some(instance)) if instance.healthy => Ok(owner(instance.clone())),
+        (_, instance) if view.usable(home) && registry.serves_while_releasing(table, record) => {
+            Ok(owner(instance.cloned().unwrap_or_else(deregistered)))
         }
         _ => Err(pending("its slot is moving to another instance")),
     }
+}
+
+/// Returns whether a call's key must be read exactly as the service's server reads it: from its configured source rather than from
+/// `weft-key`, and only if it is unambiguous. Older nodes do not, and all nodes must find the same key.
+pub fn has_strict_keys(view: &ClusterView, service: &Service) -> bool {
+    service.is_owned() && view.registry.level() >= CALL_ISOLATION
+}
+
+/// Returns the error for a call to an owned service from which servers could read different keys.
+pub fn ambiguous_key(problem: &str, remedy: &str) -> Error {
+    error(ErrorCode::InvalidArgument, format!("the call's key is ambiguous, because {problem}: {remedy}"))
 }
 
 /// Returns the error for a call without a key to an owned service. `service` is the name that the call used.

@@ -24,7 +24,6 @@ use weft_cluster_registry::registry;
 use weft_cluster_registry::registry::names::THRIFT;
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::home;
-use weft_cluster_routing::ownership::DRAIN_TIMEOUT;
 use weft_host::{BoxFuture, Host, Tasks};
 use weft_link::Links;
 use weft_net::endpoint::Dialer;
@@ -323,7 +322,10 @@ impl InstanceManager {
             state.slot_tables().flat_map(|table| &table.slots).all(|record| record.home != me)
         };
         let mut states = self.inner.registry.states();
-        if tokio::time::timeout(DRAIN_TIMEOUT, states.wait_for(is_done)).await.is_err() {
+        let state = self.inner.registry.state();
+        let held = state.slot_tables().filter(|table| table.slots.iter().any(|record| record.home == me));
+        let drain_timeout = held.map(|table| state.drain_timeout(&table.namespace, &table.service)).max();
+        if tokio::time::timeout(drain_timeout.unwrap_or_default(), states.wait_for(is_done)).await.is_err() {
             tracing::warn!("this node still holds slots; they will move when its lease has expired");
         }
     }

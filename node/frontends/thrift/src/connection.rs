@@ -315,12 +315,17 @@ impl ThriftConnection<'_> {
         calls.accepts_client_info().then(|| ThriftClientInfo::new(id, transport))
     }
 
-    /// Returns the hash of the call's key argument, if its service is configured with one.
-    fn key(&self, call: &CallSpec<'_>, protocol: Protocol, arguments: &Bytes) -> Option<u64> {
-        let fields = self.frontend.calls.key_fields(call)?;
+    /// Returns the hash of the call's key. For an owned service, the key argument overrides `weft-key`, because the server uses it.
+    fn key(&self, call: &CallSpec<'_>, protocol: Protocol, arguments: &Bytes) -> Result<Option<u64>, Error> {
+        let source = self.frontend.calls.key_fields(call).filter(|(_, is_strict)| *is_strict || call.key.is_none());
+        let Some((fields, is_strict)) = source else { return Ok(call.key) };
+        let limits = self.frontend.limits();
         // Malformed arguments are left for the instance to reject.
-        let key = wire::field(protocol, arguments, &fields, self.frontend.limits()).ok()??;
-        Some(route::key_hash(&key))
+        if is_strict && wire::is_field_repeated(protocol, arguments, &fields, limits).unwrap_or(false) {
+            return Err(route::ambiguous_key("its argument is repeated", "send each field once"));
+        }
+        let key = wire::field(protocol, arguments, &fields, limits).ok().flatten();
+        Ok(key.map(|key| route::key_hash(&key)).or(call.key))
     }
 
     /// Authenticates a call's caller.
@@ -350,7 +355,7 @@ impl ThriftConnection<'_> {
         let target = weft_cluster_registry::policy::CallTarget { service: call.service, method: call.method, path: "" };
         let default = || self.frontend.calls.default_deadline(call.namespace, &target);
         call.deadline = routed.client_deadline().or_else(default).or(call.deadline);
-        call.key = call.key.or_else(|| self.key(&call, routed.request.protocol, &arguments));
+        call.key = self.key(&call, routed.request.protocol, &arguments)?;
         let io = (!call.once).then_some(&mut self.io);
         let bytes_max = self.frontend.limits().message_bytes_max;
         let mut client = ResponseCollector::new(io, &mut self.buffer, &mut self.grant, bytes_max);

@@ -8,6 +8,7 @@ mod hop_by_hop;
 mod instance_io;
 mod interim;
 mod keep_alive;
+mod key;
 mod pool;
 mod request_body;
 #[cfg(any(test, feature = "testing"))]
@@ -20,13 +21,13 @@ mod upgrade;
 use http::header::HOST;
 use http::{Extensions, HeaderMap, HeaderName, Uri};
 use weft_cluster_base::errors::error;
-use weft_cluster_registry::registry::HttpKey;
 use weft_cluster_routing::route;
 use weft_net::http1::RawTarget;
 use weft_proto::v1::{Error, ErrorCode};
 
 pub use head::HttpRequest;
 pub use hop_by_hop::strip_hop_by_hop;
+pub use key::RequestKey;
 pub use pool::Http1Pool;
 
 use super::{CallProxy, CallRouter};
@@ -39,8 +40,6 @@ const HTTP_EXTENSIONS_LEVEL: u32 = 3;
 pub const TIMEOUT: HeaderName = HeaderName::from_static("weft-timeout");
 /// The header with the namespace in which the service is looked up.
 const NAMESPACE: HeaderName = HeaderName::from_static("weft-namespace");
-/// The header with the request's key. With keyed balancing, requests with the same key go to the same instance.
-const KEY: HeaderName = HeaderName::from_static("weft-key");
 
 /// The service that matches an HTTP request.
 pub struct HttpRoute {
@@ -48,8 +47,8 @@ pub struct HttpRoute {
     pub namespace: String,
     /// The service's name, such as `http:shop`.
     pub service: String,
-    /// The hash of the request's key, for keyed load balancing.
-    pub key: Option<u64>,
+    /// The request's key, or why it is ambiguous.
+    pub key: Result<Option<RequestKey>, Box<Error>>,
 }
 
 impl CallProxy<Http1Pool> {
@@ -67,14 +66,9 @@ impl CallProxy<Http1Pool> {
         let host = uri.authority().map(|authority| authority.as_str()).or_else(|| text(HOST)).unwrap_or_default();
         let view = self.router.view.borrow();
         let service = route::http_service(&view.registry, namespace, host, uri.path())?;
-        let key = headers.get(KEY).map(|key| key.as_bytes());
-        let key = key.or_else(|| service.http_keys().find_map(|source| key_at(source, uri, headers)));
         let record = service.record();
-        Some(HttpRoute {
-            namespace: record.namespace.clone(),
-            service: record.name.clone(),
-            key: key.map(route::key_hash),
-        })
+        let key = key::read(&view, service, uri, headers);
+        Some(HttpRoute { namespace: record.namespace.clone(), service: record.name.clone(), key })
     }
 
     /// Repeats [`find`](Self::find) after catching up with the registry, in case the service was just registered through
@@ -100,12 +94,4 @@ impl CallRouter {
     pub(super) fn has_http_extensions(&self) -> bool {
         self.view.borrow().registry.level() >= HTTP_EXTENSIONS_LEVEL
     }
-}
-
-fn key_at<'a>(source: HttpKey<'_>, uri: &'a Uri, headers: &'a HeaderMap) -> Option<&'a [u8]> {
-    match source {
-        HttpKey::Header(name) => headers.get(name).map(|value| value.as_bytes()),
-        HttpKey::Segment(number) => uri.path().split('/').nth(number).map(str::as_bytes),
-    }
-    .filter(|key| !key.is_empty())
 }

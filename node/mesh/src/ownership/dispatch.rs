@@ -5,16 +5,15 @@
 
 use std::future::ready;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use weft_cluster_base::caller::Caller;
-use weft_cluster_routing::ownership::CallEnd;
+use weft_cluster_routing::ownership::{CallEnd, CallGrant};
 use weft_host::Stage;
-use weft_proto::internal::v1::{CallHeader, InstanceRecord};
+use weft_proto::internal::v1::CallHeader;
 use weft_proto::v1::ErrorCode;
 
 use super::pipe::{self, RequestReceiver, ResponsePart, ResponseSender};
@@ -27,13 +26,15 @@ use crate::{CallProxy, Fence, Protocol, TrustedHeaders};
 
 /// How long a serial call whose client is gone keeps its key. It is then cancelled, and its slot gets a new epoch.
 const ABANDONED_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same limit once its response has begun.
+const ABANDONED_RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long an instance gets to notice that a serial call was cancelled, before the key's next call is sent.
 const CANCELLATION_GRACE: Duration = Duration::from_secs(1);
 
 /// Everything that a call's task owns.
 struct DetachedCall<P: Protocol> {
     ticket: SlotTicket,
-    instance: Arc<InstanceRecord>,
+    grant: CallGrant,
     caller: Caller,
     head: P::Request,
     deadline: Option<Instant>,
@@ -43,14 +44,13 @@ struct DetachedCall<P: Protocol> {
 }
 
 impl<P: Protocol> CallProxy<P> {
-    /// Sends an admitted call to `instance`, and its response to `client`.
+    /// Sends an admitted call to its owner, and its response to `client`.
     ///
     /// # Errors
     /// The error states accurately whether any byte may have reached the instance.
     pub(crate) async fn dispatch(
         &self,
-        ticket: SlotTicket,
-        instance: &Arc<InstanceRecord>,
+        (ticket, grant): (SlotTicket, CallGrant),
         caller: &Caller,
         request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
         client: &mut impl CallClient<P>,
@@ -62,17 +62,9 @@ impl<P: Protocol> CallProxy<P> {
         let (mut upload, body) = pipe::request_channel(whole);
         let (response, watcher, mut download) = pipe::response_channel();
         // A gRPC server responds when the deadline passes, even if its handler is still running.
-        let deadline = request.deadline().filter(|_| !ticket.serial);
-        let call = DetachedCall {
-            ticket,
-            instance: instance.clone(),
-            caller: caller.clone(),
-            head,
-            deadline,
-            body,
-            response,
-            client: watcher,
-        };
+        let deadline = request.deadline().filter(|_| !grant.serial);
+        let call =
+            DetachedCall { ticket, grant, caller: caller.clone(), head, deadline, body, response, client: watcher };
         self.spawn_detached(call);
 
         let mut upload = pin!(send_request_body(request, &mut upload, is_whole));
@@ -91,19 +83,23 @@ impl<P: Protocol> CallProxy<P> {
     }
 
     async fn run_detached(self, call: DetachedCall<P>) {
-        let DetachedCall { mut ticket, instance, caller, head, deadline, body, mut response, client } = call;
-        let serial = ticket.serial;
-        let fence = Fence { slot: ticket.route.slot, epoch: ticket.route.epoch, serial };
+        let DetachedCall { mut ticket, grant, caller, head, deadline, body, mut response, client } = call;
+        let CallGrant { epoch, serial, owner } = grant;
+        let fence = Fence { slot: ticket.route.slot, epoch, serial };
+        let began = response.began();
         let exchange = async {
             let mut request = ReplayableRequest::new(&head, deadline, body);
             request.gather()?;
             let trusted = TrustedHeaders { caller: &caller, fence: Some(fence) };
-            self.local(&instance, trusted, &mut request, &mut response).await
+            self.local(&owner, trusted, &mut request, &mut response).await
         };
         let abandoned = async {
             client.closed().await;
             if serial {
-                sleep(ABANDONED_TIMEOUT).await;
+                // A response that has begun and does not end is a stream, which only a cancellation ends.
+                if timeout(ABANDONED_TIMEOUT, began.notified()).await.is_ok() {
+                    sleep(ABANDONED_RESPONSE_TIMEOUT).await;
+                }
             }
         };
 

@@ -1,9 +1,10 @@
 //! In-memory channels between a call's client and the task that runs the call.
 
 use std::future::pending;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use crate::Protocol;
 use crate::body::{BodyPart, BodySink, BodySource, CallClient};
@@ -27,6 +28,7 @@ pub(super) struct RequestReceiver<P: Protocol>(mpsc::Receiver<BodyPart<P>>);
 pub(super) struct ResponseSender<P: Protocol> {
     parts: mpsc::Sender<ResponsePart<P>>,
     is_answered: bool,
+    began: Arc<Notify>,
 }
 
 /// The client's end of the response.
@@ -48,7 +50,11 @@ pub(super) fn response_channel<P: Protocol>() -> (ResponseSender<P>, mpsc::Sende
 {
     // A unary response (head, data and trailers) fits without waiting for the client.
     let (parts, receiver) = mpsc::channel(3);
-    (ResponseSender { parts: parts.clone(), is_answered: false }, parts, ResponseReceiver(receiver))
+    (
+        ResponseSender { parts: parts.clone(), is_answered: false, began: Arc::default() },
+        parts,
+        ResponseReceiver(receiver),
+    )
 }
 
 impl<P: Protocol> BodySink<P> for RequestSender<P> {
@@ -70,6 +76,11 @@ impl<P: Protocol> BodySource<P> for RequestReceiver<P> {
 }
 
 impl<P: Protocol> ResponseSender<P> {
+    /// Returns a signal that is notified once, when the response headers arrive.
+    pub(super) fn began(&self) -> Arc<Notify> {
+        self.began.clone()
+    }
+
     async fn send(&mut self, part: ResponsePart<P>) -> Result<(), CallError> {
         let _ = self.parts.send(part).await;
         Ok(())
@@ -89,6 +100,7 @@ impl<P: Protocol> BodySink<P> for ResponseSender<P> {
 impl<P: Protocol> CallClient<P> for ResponseSender<P> {
     async fn head(&mut self, head: P::Response, end: bool) -> Result<(), CallError> {
         self.is_answered = true;
+        self.began.notify_one();
         self.send(ResponsePart::Head(head, end)).await
     }
 

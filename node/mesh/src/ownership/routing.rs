@@ -8,52 +8,69 @@ use tokio::time::{Instant, timeout_at};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::registry::names::shown;
+use weft_cluster_registry::registry::{CALL_ISOLATION, DRAIN_TIMEOUT_DEFAULT};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route::{self, KeyOwner, NoKeyOwner};
+use weft_proto::internal::v1::CallArrival;
 use weft_proto::v1::ErrorCode;
 
 use super::redirect;
 use crate::body::{BodySource, CallClient, ReplayableRequest};
 use crate::failure::CallError;
+use crate::protocol::Head;
 use crate::relay::while_sending;
 use crate::remote::RemoteTarget;
 use crate::{CallProxy, CallRouter, CallSpec, Protocol};
 
-/// How long a call waits for its key to have an owner. It covers a handoff that times out, and the failure of a home node.
-const OWNER_TIMEOUT: Duration = Duration::from_secs(15);
+/// How much longer than the drain timeout a call waits for its key to have an owner. Even with a short drain timeout, it waits as long
+/// as with the default, which covers the failure of a home node.
+const OWNER_MARGIN: Duration = Duration::from_secs(5);
+/// The header with the call's key.
+const KEY: &str = "weft-key";
 /// How soon a waiting call tries again if the view does not change.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 impl<P: Protocol> CallProxy<P> {
     /// Makes one attempt of a call to an owned service, and routes the call again as long as it has reached no
-    /// instance. `at` is set to the instance that was tried last.
+    /// instance. `began` is when the call arrived. `at` is set to the instance that was tried last.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` without a key, `NO_INSTANCE` if the key gets no owner in time, and a redirect if the service is no
+    /// `INVALID_ARGUMENT` unless it has one key, `NO_INSTANCE` if the key gets no owner in time, and a redirect if the service is no
     /// longer owned.
     pub(crate) async fn call_owner(
         &self,
         call: &CallSpec<'_>,
+        began: Instant,
         request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
         client: &mut impl CallClient<P>,
         at: &mut Option<InstanceId>,
     ) -> Result<(), CallError> {
         let router = &self.router;
         let key = call.key.ok_or_else(|| route::missing_key(call.service))?;
+        if request.head().header_values(KEY).nth(1).is_some() {
+            return Err(route::ambiguous_key("weft-key is repeated", "send it once").into());
+        }
+        client.set_waiting(true);
         let mut give_up_at = None;
         let mut has_caught_up = false;
         loop {
             let view = router.view.borrow().clone();
             let service = route::service(&view, call.namespace, call.service)?;
             let reason = match route::key_owner(&view, service, key) {
-                Ok(owner) => {
+                Ok(mut owner) => {
+                    if give_up_at.is_some() && view.registry.level() >= CALL_ISOLATION {
+                        owner.route.arrival = Some(router.arrival(began));
+                    }
                     *at = Some(InstanceId(owner.instance.id));
+                    let sent = Instant::now();
                     let failed = match self.attempt_at(&owner, &call.caller, request, client).await {
                         Err(CallError::Failed(failed)) if failed.not_sent && request.is_replayable() => failed,
                         ended => return ended,
                     };
                     if failed.is_redirect() {
                         router.slots.metrics().redirects.inc();
+                        // The call may have waited in its key's queue again, through the start of another handoff.
+                        give_up_at = give_up_at.filter(|_| sent.elapsed() < OWNER_MARGIN);
                     } else if failed.error.code() != ErrorCode::Unreachable {
                         return Err(CallError::Failed(failed));
                     }
@@ -71,7 +88,10 @@ impl<P: Protocol> CallProxy<P> {
             };
 
             // Time in a key's queue does not count, because the limit starts with the first failure.
-            let until = *give_up_at.get_or_insert_with(|| Instant::now() + OWNER_TIMEOUT);
+            let drain_timeout = view.registry.drain_timeout(call.namespace, &service.record().name);
+            let until =
+                *give_up_at.get_or_insert(Instant::now() + drain_timeout.max(DRAIN_TIMEOUT_DEFAULT) + OWNER_MARGIN);
+            client.set_waiting(true);
             let until = call.deadline.map_or(until, |deadline| deadline.min(until));
             if !wait(request, client, router.pause(&view, until)).await? {
                 let message = format!("the key has no available owner in service {}: {reason}", shown(call.service));
@@ -82,17 +102,18 @@ impl<P: Protocol> CallProxy<P> {
 
     async fn attempt_at(
         &self,
-        owner: &KeyOwner<'_>,
+        owner: &KeyOwner,
         caller: &Caller,
         request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
         client: &mut impl CallClient<P>,
     ) -> Result<(), CallError> {
         if owner.home != self.router.me {
-            let target = RemoteTarget { instance: owner.instance, home: owner.home, route: Some(owner.route) };
+            let target = RemoteTarget { instance: &owner.instance, home: owner.home, route: Some(owner.route) };
             return self.forward(target, caller, request, client).await;
         }
-        let ticket = wait(request, client, self.router.admit_to_slot(owner.route)).await?;
-        self.dispatch(ticket, owner.instance, caller, request, client).await
+        let admitted = wait(request, client, self.router.admit_to_slot(owner.route)).await?;
+        client.set_waiting(false);
+        self.dispatch(admitted, caller, request, client).await
     }
 }
 
@@ -113,6 +134,11 @@ pub(crate) async fn wait<P: Protocol, T>(
 }
 
 impl CallRouter {
+    fn arrival(&self, began: Instant) -> CallArrival {
+        let waited_us = began.elapsed().as_micros() as u64;
+        CallArrival { clock: self.links.me().start, at_us: self.micros(began), waited_us }
+    }
+
     /// Waits until the view changes or it is time to retry. Returns false if `until` came first.
     async fn pause(&self, view: &Arc<ClusterView>, until: Instant) -> Result<bool, CallError> {
         let _waiting = self.enter_wait_queue().ok_or_else(|| self.too_many_waiting())?;

@@ -11,9 +11,10 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use weft_cluster_base::ids::NodeId;
-use weft_cluster_routing::ownership::{Admission, CallEnd, CallId, GateEffect, KEY_QUEUE_MAX, SlotGate};
+use weft_cluster_routing::ownership::{Admission, CallEnd, CallGrant, CallId, GateEffect, KEY_QUEUE_MAX, SlotGate};
 use weft_host::capacity;
-use weft_proto::internal::v1::SlotRoute;
+use weft_proto::internal::v1::{InstanceRecord, SlotRoute};
+use weft_proto::v1::ErrorCode;
 use weft_telemetry::GaugeGuard;
 
 use super::{OwnershipMetrics, redirect};
@@ -50,7 +51,6 @@ pub(crate) struct SlotTicket {
     id: CallId,
     phase: watch::Receiver<CallPhase>,
     pub(super) route: SlotRoute,
-    pub(super) serial: bool,
     /// How many calls were waiting for the key when this one arrived.
     queued_ahead: usize,
     /// The result that is reported to the gate when the ticket is dropped.
@@ -105,19 +105,24 @@ impl HeldSlots {
         &self.metrics
     }
 
+    /// Returns the owner of the route's slot, even if it has been deregistered.
+    pub(crate) fn owner(&self, route: SlotRoute) -> Option<Arc<InstanceRecord>> {
+        self.state.lock().gate.owner(route)
+    }
+
     /// Returns the gate's response, with a ticket if the call is running or queued.
     fn enter(self: &Arc<Self>, route: SlotRoute) -> Result<SlotTicket, Admission> {
         let id = CallId(self.next_call.fetch_add(1, Ordering::Relaxed));
         let mut state = self.state.lock();
         let queued_ahead = state.gate.queued(route);
-        let (phase, serial) = match state.gate.enter(Instant::now().into_std(), id, route) {
-            Admission::Running { serial } => (CallPhase::Running, serial),
-            Admission::Queued => (CallPhase::Queued, true),
+        let phase = match state.gate.enter(Instant::now().into_std(), id, route) {
+            Admission::Running => CallPhase::Running,
+            Admission::Queued => CallPhase::Queued,
             rejected => return Err(rejected),
         };
         let (sender, phase) = watch::channel(phase);
         state.calls.insert(id, sender);
-        Ok(SlotTicket { slots: self.clone(), id, phase, route, serial, queued_ahead, end: CallEnd::Finished })
+        Ok(SlotTicket { slots: self.clone(), id, phase, route, queued_ahead, end: CallEnd::Finished })
     }
 
     /// Enters a call as soon as this node knows the route's epoch and has a lease.
@@ -140,7 +145,7 @@ impl CallRouter {
     ///
     /// # Errors
     /// A redirect, or `OVERLOADED` if too many calls wait. The call has not been sent.
-    pub(crate) async fn admit_to_slot(&self, route: SlotRoute) -> Result<SlotTicket, CallError> {
+    pub(crate) async fn admit_to_slot(&self, route: SlotRoute) -> Result<(SlotTicket, CallGrant), CallError> {
         let entered = match self.slots.enter(route) {
             Err(Admission::Behind | Admission::NoLease) => {
                 let _waiting = self.enter_wait_queue().ok_or_else(|| self.too_many_waiting())?;
@@ -158,7 +163,8 @@ impl CallRouter {
             let _ = ticket.phase.wait_for(|phase| *phase != CallPhase::Queued).await;
         }
         let is_running = *ticket.phase.borrow() == CallPhase::Running;
-        if is_running { Ok(ticket) } else { Err(rejection(Admission::Outdated)) }
+        let grant = self.slots.state.lock().gate.grant(ticket.id, route).filter(|_| is_running);
+        grant.map(|grant| (ticket, grant)).ok_or_else(|| rejection(Admission::Outdated))
     }
 
     pub(super) fn too_many_waiting(&self) -> CallError {

@@ -6,57 +6,62 @@ use weft_cluster_base::testing;
 
 use super::*;
 use crate::ownership::{
-    Admission, CallEnd, CallId, DRAIN_TIMEOUT, GateEffect, KEY_QUEUE_MAX, LEASE, LEASE_GRACE, SlotGate,
+    Admission, CallEnd, CallId, GateEffect, KEY_QUEUE_MAX, LEASE, LEASE_GRACE, SETTLE_TIME, SlotGate,
 };
 
-const RUNNING: Admission = Admission::Running { serial: true };
+const RUNNING: Admission = Admission::Running;
 
 /// Node 1's gate with a fresh lease on the only slot.
-struct Home {
-    registry: TestRegistry,
-    gate: SlotGate,
-    now: Instant,
-    epoch: u64,
+pub(super) struct Home {
+    pub(super) registry: TestRegistry,
+    pub(super) gate: SlotGate,
+    pub(super) now: Instant,
+    pub(super) epoch: u64,
 }
 
 impl Home {
-    fn new() -> Home {
-        let registry = TestRegistry::owned(1);
+    pub(super) fn new() -> Home {
+        Home::at_level(3)
+    }
+
+    pub(super) fn at_level(level: u32) -> Home {
+        let registry = TestRegistry::owned_at_level(level, 1);
         let epoch = registry.route(0).epoch;
         let mut home = Home { registry, gate: SlotGate::new(NodeId(1), 1), now: testing::origin(), epoch };
         home.renew();
+        home.tick_after(SETTLE_TIME, true);
         home
     }
 
-    fn step(&mut self, step: impl FnOnce(&mut SlotGate, Instant, &mut Vec<GateEffect>)) -> Vec<GateEffect> {
+    pub(super) fn step(&mut self, step: impl FnOnce(&mut SlotGate, Instant, &mut Vec<GateEffect>)) -> Vec<GateEffect> {
         let mut effects = Vec::new();
         step(&mut self.gate, self.now, &mut effects);
         effects.retain(|effect| *effect != GateEffect::Changed);
         effects
     }
 
-    fn renew(&mut self) -> Vec<GateEffect> {
+    pub(super) fn renew(&mut self) -> Vec<GateEffect> {
         let state = self.registry.state.clone();
         self.step(|gate, now, effects| gate.renew(now, now, &state, effects))
     }
 
-    fn enter(&mut self, call: u64, key: u64) -> Admission {
-        self.gate.enter(self.now, CallId(call), SlotRoute { slot: 0, epoch: self.epoch, key })
+    pub(super) fn enter(&mut self, call: u64, key: u64) -> Admission {
+        self.gate.enter(self.now, CallId(call), SlotRoute { slot: 0, epoch: self.epoch, key, arrival: None })
     }
 
-    fn leave(&mut self, call: u64, key: u64, end: CallEnd) -> Vec<GateEffect> {
-        let route = SlotRoute { slot: 0, epoch: self.epoch, key };
+    pub(super) fn leave(&mut self, call: u64, key: u64, end: CallEnd) -> Vec<GateEffect> {
+        let route = SlotRoute { slot: 0, epoch: self.epoch, key, arrival: None };
         self.step(|gate, now, effects| gate.leave(now, CallId(call), route, end, effects))
     }
 
     /// Commits a change and the leader's reaction, and renews the lease.
-    fn change(&mut self, change: Command) -> Vec<GateEffect> {
+    pub(super) fn change(&mut self, change: Command) -> Vec<GateEffect> {
         self.registry.commit(change);
         self.registry.plan(&mut SlotPlanner::default(), self.now, &[]);
         self.renew()
     }
 
-    fn tick_after(&mut self, duration: Duration, renews: bool) -> Vec<GateEffect> {
+    pub(super) fn tick_after(&mut self, duration: Duration, renews: bool) -> Vec<GateEffect> {
         self.now += duration;
         if renews {
             self.renew();

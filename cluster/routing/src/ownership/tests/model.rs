@@ -32,6 +32,8 @@ impl Process {
 struct Call {
     process: usize,
     route: SlotRoute,
+    /// The epoch under which it started.
+    epoch: u64,
     is_running: bool,
     is_stopped: bool,
 }
@@ -53,8 +55,8 @@ struct Model {
 }
 
 impl Model {
-    fn new(seed: u64) -> Model {
-        let registry = TestRegistry::owned(2);
+    fn new(seed: u64, level: u32) -> Model {
+        let registry = TestRegistry::owned_at_level(level, 2);
         let now = testing::origin();
         Model {
             rng: SeededRng::new(seed),
@@ -93,6 +95,7 @@ impl Model {
             0..8 => {
                 let elapsed_ms = [10, 200, 900][self.pick(3)];
                 self.now += Duration::from_millis(elapsed_ms);
+                self.tick();
             }
             8..30 => self.talk_to_registry(process),
             30..42 => self.plan(),
@@ -108,6 +111,14 @@ impl Model {
         }
     }
 
+    /// Timers that are due fire before their process does anything else, even if it was paused.
+    fn tick(&mut self) {
+        let mut effects = Vec::new();
+        self.processes.iter_mut().for_each(|process| process.gate.tick(self.now, &mut effects));
+        effects.sort_by_key(|effect| matches!(effect, GateEffect::Start(_)));
+        self.perform(effects);
+    }
+
     fn talk_to_registry(&mut self, index: usize) {
         let observed = self.recent_state();
         let process = &mut self.processes[index];
@@ -121,6 +132,7 @@ impl Model {
         }
         self.proposed.extend(process.gate.releasable().into_iter().map(Command::ReleaseSlots));
         self.perform(effects);
+        self.tick();
     }
 
     fn plan(&mut self) {
@@ -152,7 +164,7 @@ impl Model {
         let key = self.rng.below(KEYS);
         let Some(table) = state.slot_table("", SERVICE) else { return };
         let slot = slot_of(key, table.slots.len() as u32);
-        let mut route = SlotRoute { slot, epoch: table.slots[slot as usize].epoch, key };
+        let mut route = SlotRoute { slot, epoch: table.slots[slot as usize].epoch, key, arrival: None };
         // A partitioned node keeps routing by the last table that it saw.
         if self.pick(3) == 0
             && let Some(earlier) = self.calls.values().find(|call| call.route.key == key)
@@ -163,10 +175,10 @@ impl Model {
             self.next_id += 1;
             let id = CallId(self.next_id);
             let admission = self.processes[process].gate.enter(self.now, id, route);
-            if matches!(admission, Admission::Running { .. } | Admission::Queued) {
-                self.calls.insert(id, Call { process, route, is_running: false, is_stopped: false });
+            if matches!(admission, Admission::Running | Admission::Queued) {
+                self.calls.insert(id, Call { process, route, epoch: 0, is_running: false, is_stopped: false });
             }
-            if matches!(admission, Admission::Running { .. }) {
+            if matches!(admission, Admission::Running) {
                 self.start(id);
             }
         }
@@ -179,7 +191,7 @@ impl Model {
         let is_unknown = call.is_running && (call.is_stopped || self.pick(10) == 0);
         if is_unknown {
             let epoch_min = self.epoch_min.entry(call.route.key).or_default();
-            *epoch_min = (call.route.epoch + 1).max(*epoch_min);
+            *epoch_min = (call.epoch + 1).max(*epoch_min);
         }
         let end = if is_unknown { CallEnd::Unknown } else { CallEnd::Finished };
         let mut effects = Vec::new();
@@ -198,29 +210,29 @@ impl Model {
     }
 
     fn start(&mut self, id: CallId) {
-        // Timers that are due have fired, or fire before their paused process does anything else.
-        let mut effects = Vec::new();
-        self.processes.iter_mut().for_each(|process| process.gate.tick(self.now, &mut effects));
-        self.perform(effects);
-
-        let route = self.calls[&id].route;
+        let Call { process, route, .. } = self.calls[&id];
+        let epoch = self.processes[process].gate.grant(id, route).expect("the call is running").epoch;
         for other in self.calls.values().filter(|other| other.is_running && other.route.key == route.key) {
-            assert!(other.is_stopped && other.route.epoch < route.epoch, "{route:?} overlaps {:?}", other.route);
+            assert!(other.is_stopped && other.epoch < epoch, "{route:?} overlaps {:?}", other.route);
         }
-        let epoch_min = self.epoch_min.insert(route.key, route.epoch).unwrap_or(route.epoch);
-        assert!(route.epoch >= epoch_min, "{route:?} starts after epoch {epoch_min}");
-        self.handoffs += usize::from(route.epoch > epoch_min);
-        self.calls.get_mut(&id).expect("the call has not left").is_running = true;
+        let epoch_min = self.epoch_min.insert(route.key, epoch).unwrap_or(epoch);
+        assert!(epoch >= epoch_min, "{route:?} starts after epoch {epoch_min}");
+        self.handoffs += usize::from(epoch > epoch_min);
+        let call = self.calls.get_mut(&id).expect("the call has not left");
+        call.is_running = true;
+        call.epoch = epoch;
     }
 }
 
 #[test]
 fn calls_of_a_key_never_overlap_and_their_epochs_never_decrease() {
-    let mut handoffs = 0;
-    for seed in 0..100 {
-        let mut model = Model::new(seed);
-        (0..3_000).for_each(|_| model.step());
-        handoffs += model.handoffs;
+    for level in [3, 4] {
+        let mut handoffs = 0;
+        for seed in 0..100 {
+            let mut model = Model::new(seed, level);
+            (0..3_000).for_each(|_| model.step());
+            handoffs += model.handoffs;
+        }
+        assert!(handoffs > 500, "only {handoffs} handoffs were exercised at level {level}");
     }
-    assert!(handoffs > 500, "only {handoffs} handoffs were exercised");
 }

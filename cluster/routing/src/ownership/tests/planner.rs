@@ -10,7 +10,7 @@ use weft_proto::internal::v1::{InstanceFlip, InstanceHealth, SlotPhase};
 
 use super::*;
 use crate::ownership::assignment::targets;
-use crate::ownership::{DRAIN_TIMEOUT, LEASE, LEASE_MARGIN};
+use crate::ownership::{LEASE, LEASE_MARGIN};
 use crate::route::{NoKeyOwner, key_owner};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
@@ -141,6 +141,23 @@ fn revokes_a_handoff_that_the_home_node_does_not_complete() {
 }
 
 #[test]
+fn a_draining_slot_is_routed_to_and_gets_three_drain_timeouts() {
+    let start = testing::origin();
+    let mut registry = TestRegistry::owned_at_level(4, 1);
+    let mut planner = SlotPlanner::default();
+    registry.commit(register(2, 2, 100));
+    registry.commit(deregister(1));
+    for now in [start, start, start + DRAIN_TIMEOUT * 3] {
+        registry.plan(&mut planner, now, &[]);
+        let view = view(&registry.state, &[]);
+        let owner = key_owner(&view, view.registry.service("", SERVICE).expect("it exists"), 6);
+        assert_eq!(owner.map(|owner| owner.instance.id), Ok(1));
+    }
+    registry.plan(&mut planner, start + DRAIN_TIMEOUT * 4, &[]);
+    assert_eq!(registry.slots()[0].phase(), SlotPhase::Revoked);
+}
+
+#[test]
 fn routes_only_to_an_active_and_reachable_owner() {
     let owner = |registry: &TestRegistry, impaired: &[(u64, MemberState)]| {
         let view = view(&registry.state, impaired);
@@ -148,7 +165,7 @@ fn routes_only_to_an_active_and_reachable_owner() {
         key_owner(&view, service, 6).map(|owner| (owner.instance.id, owner.home, owner.route))
     };
     let mut registry = TestRegistry::owned(4);
-    let route = SlotRoute { slot: 2, epoch: registry.slots()[2].epoch, key: 6 };
+    let route = SlotRoute { slot: 2, epoch: registry.slots()[2].epoch, key: 6, arrival: None };
     assert_eq!(owner(&registry, &[]), Ok((1, NodeId(1), route)));
     assert!(matches!(owner(&registry, &[(1, MemberState::Suspect)]), Err(NoKeyOwner::Pending(_))));
     registry.commit(deregister(1));

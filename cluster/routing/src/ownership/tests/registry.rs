@@ -16,7 +16,17 @@ fn move_slot(epoch: u64, successor: u64, revoke: bool) -> Command {
 
 fn release(epoch: u64) -> Command {
     let slots = vec![ReleasedSlot { slot: 0, epoch }];
-    Command::ReleaseSlots(ReleaseSlots { namespace: "default".into(), service: SERVICE.into(), slots })
+    Command::ReleaseSlots(ReleaseSlots {
+        namespace: "default".into(),
+        service: SERVICE.into(),
+        slots,
+        renewed: Vec::new(),
+    })
+}
+
+fn renew(epoch: u64) -> Command {
+    let renewed = vec![ReleasedSlot { slot: 0, epoch }];
+    Command::ReleaseSlots(ReleaseSlots { service: SERVICE.into(), renewed, ..ReleaseSlots::default() })
 }
 
 fn error_code(outcome: Outcome) -> Option<ErrorCode> {
@@ -34,11 +44,35 @@ fn commands_need_level_3() {
 #[test]
 fn formats_keep_their_bytes() {
     let phase = SlotPhase::Revoked.into();
-    let record = SlotRecord { instance: 1, epoch: 2, home: 3, home_start: 4, phase, successor: 5 };
+    let record = SlotRecord { instance: 1, epoch: 2, home: 3, home_start: 4, phase, successor: 5, renewed_epoch: 0 };
     let table = SlotTable { namespace: "default".into(), service: SERVICE.into(), serial: true, slots: vec![record] };
     let state = RegistryState { slot_tables: vec![table], slot_epoch: 6, ..RegistryState::default() };
     let commands = [move_slot(7, 8, true), release(9)].map(|proposed| command(proposed).encode_to_vec());
     weft_fuzz::golden("registry-slots", &[commands.concat(), state.encode_to_vec()].concat());
+}
+
+#[test]
+fn renewals_and_arrivals_keep_their_bytes() {
+    let record = SlotRecord { renewed_epoch: 1, ..SlotRecord::default() };
+    let arrival = Some(weft_proto::internal::v1::CallArrival { clock: 2, at_us: 3, waited_us: 4 });
+    let route = SlotRoute { arrival, ..SlotRoute::default() };
+    let encoded = [command(renew(5)).encode_to_vec(), record.encode_to_vec(), route.encode_to_vec()];
+    weft_fuzz::golden("registry-slots-level-4", &encoded.concat());
+}
+
+#[test]
+fn a_renewal_needs_level_4_and_raises_the_epoch_of_its_own_assignment_only() {
+    assert_eq!(error_code(TestRegistry::owned(1).apply(renew(1))), Some(ErrorCode::FeatureLevel));
+    let mut registry = TestRegistry::owned_at_level(4, 1);
+    let first = registry.slots()[0];
+    registry.commit(renew(first.epoch));
+    let renewed = registry.slots()[0];
+    assert!(renewed.renewed_epoch > first.epoch && SlotRecord { renewed_epoch: 0, ..renewed } == first);
+    assert_eq!(State::from_proto(registry.state.to_proto()).as_ref(), Ok(&*registry.state));
+
+    registry.commit(release(first.epoch));
+    registry.commit(renew(first.epoch));
+    assert!(registry.slots()[0].epoch > renewed.renewed_epoch && registry.slots()[0].renewed_epoch == 0);
 }
 
 #[test]

@@ -62,6 +62,7 @@ impl Proxy {
     async fn forward(&self, found: HttpRoute, request: Request) -> Result<Response, Problem> {
         let (mut head, mut body) = request.into_parts();
         head::check_host(head.version, &head.headers)?;
+        let key = found.key.clone().map_err(|ambiguous| *ambiguous)?.map(|key| key.apply(&mut head.headers));
         let options = ProxyOptions::read(&head.headers, &head.method)?;
         let caller = head.extensions.get::<Caller>().cloned().unwrap_or_else(Caller::anonymous);
         let pending_upgrade = upgrade::intercept(&mut head).map(|(client, upgraded_body)| {
@@ -94,7 +95,7 @@ impl Proxy {
                 deadline,
                 idempotent: options.idempotent,
                 once: false,
-                key: found.key,
+                key,
                 hops: options.hops,
             };
             // Pinned, so that the branches below do not each hold a copy of it.

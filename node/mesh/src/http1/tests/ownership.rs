@@ -74,7 +74,7 @@ fn assign<P: Protocol>(node: &MeshTestNode<P>, epoch: u64) {
     state.applied = Some(LogId { term: 1, index: epoch });
     state.slot_epoch = epoch;
     state.services[0].set_balance(Balance::Owned);
-    let ownership = Some(KeyOwnership { serial: true, slots: 1 });
+    let ownership = Some(KeyOwnership { serial: true, slots: 1, drain_timeout_ms: 0 });
     state.services[0].policies = vec![Policy { ownership, ..Policy::default() }];
     let slots = vec![SlotRecord { instance: 1, epoch, home: 2, home_start: 1, successor: 1, ..SlotRecord::default() }];
     state.slot_tables = vec![SlotTable { namespace: "default".into(), service: "echo".into(), serial: true, slots }];
@@ -263,7 +263,7 @@ async fn rejects_call_without_a_key() {
 
 #[test]
 fn routes_keep_their_bytes() {
-    let route = SlotRoute { slot: 1, epoch: 2, key: 3 };
+    let route = SlotRoute { slot: 1, epoch: 2, key: 3, arrival: None };
     let admitted = CallFrame { frame: Some(call_frame::Frame::Admitted(true)) }.encode_to_vec();
     assert_eq!(admitted, b"\xd0\x0a\x01");
     assert_eq!(frames::whole_call_route(route), &b"\xd2\x0a\x0d\x08\x01\x10\x02\x19\x03\0\0\0\0\0\0\0"[..]);
