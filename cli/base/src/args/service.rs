@@ -185,7 +185,8 @@ pub struct ConfigureService {
     /// Do not verify method names with gRPC reflection.
     #[arg(long)]
     pub force: bool,
-    /// Create the service if it does not exist, to configure it before its first instance.
+    /// Create the service if it does not exist, to configure it before its first instance. `--balance owned` implies
+    /// this.
     #[arg(long)]
     pub create: bool,
     #[command(flatten)]

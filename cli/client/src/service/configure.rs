@@ -26,9 +26,16 @@ pub(super) async fn run(
     }
     let descriptors = command.descriptors.as_deref().filter(|file| !file.is_empty());
     let descriptors = descriptors.map(|file| schema::descriptors(file.as_ref())).transpose()?;
+    let balance = command.balance.map(Balance::from).unwrap_or_default();
+    // An owned service must be configured before its first instance gets a call without an epoch.
+    let is_missing = async || {
+        client.services().describe(&name).await.is_err_and(|error| error.code() == weft_sdk::ErrorCode::UnknownService)
+    };
+    let is_implied = !command.create && balance == Balance::Owned && is_missing().await;
+    let create = command.create || is_implied;
     let mut request = ConfigureServiceRequest {
         service: name.clone(),
-        balance: command.balance.map(Balance::from).unwrap_or_default().into(),
+        balance: balance.into(),
         set_idempotent_methods: command.none_idempotent || !command.idempotent.is_empty(),
         idempotent_methods: command.idempotent,
         set_oneway_methods: !command.oneway.is_empty(),
@@ -40,7 +47,7 @@ pub(super) async fn run(
         set_descriptors: command.descriptors.is_some(),
         descriptors: descriptors.map(Bytes::from).unwrap_or_default(),
         timeout_ms: command.timeout,
-        create: command.create,
+        create,
         ..ConfigureServiceRequest::default()
     };
     let method = command.policy.method.clone().filter(|_| command.policy.clear.is_empty());
@@ -55,14 +62,17 @@ pub(super) async fn run(
     }
     if !command.add_idempotent.is_empty() || !command.remove_idempotent.is_empty() {
         let present = match client.services().describe(&name).await {
-            Err(error) if command.create && error.code() == weft_sdk::ErrorCode::UnknownService => Vec::new(),
+            Err(error) if create && error.code() == weft_sdk::ErrorCode::UnknownService => Vec::new(),
             described => described?.service.unwrap_or_default().idempotent_methods,
         };
         request.idempotent_methods = changed(present, &command.add_idempotent, &command.remove_idempotent)?;
         request.set_idempotent_methods = true;
     }
 
-    let service = client.services().update(request).await?;
+    let service = policy::update(client, request).await?;
+    if is_implied {
+        warnings.push(format!("service {name} did not exist, so it was created without instances"));
+    }
     for warning in warnings {
         eprintln!("weft: warning: {warning}");
     }
@@ -81,7 +91,10 @@ fn qualified(service: &str, methods: Vec<String>) -> Vec<String> {
 fn routes(hosts: &[String], paths: &[String]) -> Vec<String> {
     let or_any = |given: &[String]| if given.is_empty() { vec![String::new()] } else { given.to_vec() };
     let paths = or_any(paths);
-    or_any(hosts).iter().flat_map(|host| paths.iter().map(|path| names::http_route(host, path))).collect()
+    or_any(hosts)
+        .iter()
+        .flat_map(|host| paths.iter().map(|path| names::http_route(host.trim_end_matches('.'), path)))
+        .collect()
 }
 
 /// Adds methods to a list and removes others.

@@ -4,10 +4,11 @@ use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
 use serde_json::Value;
 use weft_cli_base::args::{PolicyFlags, PolicySection, Switch};
 use weft_cli_base::failure::Failure;
+use weft_cluster_registry::policy::released_mirror_warning;
 use weft_cluster_routing::route::describe_policy;
 use weft_sdk::{
-    CircuitBreaker, ConcurrencyLimit, ConfigureServiceRequest, KeyOwnership, OutlierDetection, Policy, RetryPolicy,
-    ZonePreference,
+    CircuitBreaker, Client, ConcurrencyLimit, ConfigureServiceRequest, KeyOwnership, OutlierDetection, Policy,
+    RetryPolicy, Service, ZonePreference,
 };
 
 /// Adds the changes that the flags ask for to a request. With `--method`, the request's timeout moves to that method.
@@ -45,6 +46,7 @@ pub(super) fn add_changes(request: &mut ConfigureServiceRequest, flags: PolicyFl
         ("zone_preference", flags.prefer_zone || flags.zone_available_percent.is_some()),
         ("ownership.serial", flags.serial.is_some()),
         ("ownership.slots", flags.slots.is_some()),
+        ("ownership.drain_timeout_ms", flags.drain_timeout.is_some()),
     ];
     let given: Vec<&str> = given.into_iter().filter(|(_, is_given)| *is_given).map(|(field, _)| field).collect();
     fields.extend(&given);
@@ -96,6 +98,7 @@ fn sections(flags: PolicyFlags) -> Policy {
         ownership: Some(KeyOwnership {
             serial: flags.serial.unwrap_or_default(),
             slots: flags.slots.unwrap_or_default(),
+            drain_timeout_ms: flags.drain_timeout.unwrap_or_default(),
         }),
         ..Policy::default()
     }
@@ -117,6 +120,22 @@ fn section_field(section: PolicySection) -> &'static str {
         PolicySection::Ownership => "ownership",
         PolicySection::All => "*",
     }
+}
+
+/// Sends a change. Warns if it gives real calls to instances that were mirrors, which often lack production data.
+pub(super) async fn update(client: &Client, request: ConfigureServiceRequest) -> Result<Service, weft_sdk::Error> {
+    let may_end_mirror = request.set_policies || request.policy_fields.iter().any(|it| it == "mirror" || it == "*");
+    // Any failure to read the service is also one of the change, which reports it.
+    let before = if may_end_mirror { client.services().describe(&request.service).await.ok() } else { None };
+    let service = client.services().update(request).await?;
+    if let Some(before) = before {
+        let policies = before.service.unwrap_or_default().policies;
+        let instances = before.instances.iter().map(|instance| (instance.address.as_str(), &instance.metadata));
+        if let Some(warning) = released_mirror_warning(&policies, &service.policies, instances) {
+            eprintln!("weft: warning: {warning}");
+        }
+    }
+    Ok(service)
 }
 
 /// Returns one line for each section of each policy.
@@ -150,7 +169,7 @@ mod tests {
     use clap::Parser;
     use serde_json::json;
     use weft_cluster_registry::registry::check_service_settings;
-    use weft_sdk::{Balance, Service};
+    use weft_sdk::Balance;
 
     use super::*;
 
@@ -208,7 +227,7 @@ mod tests {
         assert_eq!(policies(Balance::Random, &[&lines[..], &[clear]].concat()), json!([method]));
         assert_eq!(policies(Balance::Random, &[&lines[..], &["--method Get --clear all"]].concat()), json!([service]));
         assert_eq!(policies(Balance::Random, &[&lines[..], &["--clear all"]].concat()), json!([]));
-        let owned = policies(Balance::Owned, &["--serial --slots 8", "--serial=false"]);
-        assert_eq!(owned, json!([{"ownership": {"slots": 8}}]));
+        let owned = policies(Balance::Owned, &["--serial --slots 8", "--serial=false --drain-timeout 1m"]);
+        assert_eq!(owned, json!([{"ownership": {"slots": 8, "drain_timeout_ms": 60_000}}]));
     }
 }

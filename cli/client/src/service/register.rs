@@ -108,7 +108,7 @@ fn builder(client: &Client, register: &RegisterService) -> Result<InstanceBuilde
     let has_route = register.host.is_some() || register.path.is_some();
     let host = register.host.as_deref().unwrap_or_default();
     let path = register.path.as_deref().unwrap_or_default();
-    let route = has_route.then(|| names::http_route(host, path));
+    let route = has_route.then(|| names::http_route(host.trim_end_matches('.'), path));
     let mut instance = client
         .services()
         .instance(&register.name, &register.address)

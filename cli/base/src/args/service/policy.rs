@@ -89,6 +89,10 @@ pub struct PolicyFlags {
     /// With --balance owned, the number of slots that keys are hashed to: 1 to 4,096. Default: 256.
     #[arg(long, value_name = "N", help_heading = PLACEMENT)]
     pub slots: Option<u32>,
+    /// With --balance owned, how long a call may keep running while its key moves to another instance: up to 1h.
+    /// Default: 10s.
+    #[arg(long, value_name = "TIME", value_parser = parse_millis, help_heading = PLACEMENT)]
+    pub drain_timeout: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -1,10 +1,11 @@
 //! `weft service split`, `route`, `mirror` and `fault`.
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args};
 use weft_cluster_registry::policy::parse_subset;
 use weft_sdk::{SplitTarget, Subset};
 
-use super::policy::{parse_millis, parse_percent, parse_share};
+use super::policy::{Switch, parse_millis, parse_percent, parse_share};
 
 /// The calls that a traffic command applies to.
 #[derive(Debug, Args)]
@@ -25,10 +26,15 @@ pub struct SplitService {
     #[command(flatten)]
     pub scope: PolicyScope,
     /// A subset (NAME=VALUE, with commas between metadata entries) and its share. The shares must add up to 100.
-    #[arg(value_name = "SUBSET:PERCENT", value_parser = parse_split_target, required_unless_present = "clear")]
+    #[arg(value_name = "SUBSET:PERCENT", value_parser = parse_split_target)]
+    #[arg(required_unless_present_any = ["clear", "fallback"])]
     pub targets: Vec<SplitTarget>,
+    /// Whether the other subsets take the calls of a subset whose instances are ejected, and its retries. Default: on for
+    /// a new split, otherwise unchanged.
+    #[arg(long, value_enum)]
+    pub fallback: Option<Switch>,
     /// Remove the split.
-    #[arg(long, conflicts_with = "targets")]
+    #[arg(long, conflicts_with_all = ["targets", "fallback"])]
     pub clear: bool,
     /// Accept subsets that have no instances yet.
     #[arg(long)]
@@ -38,6 +44,7 @@ pub struct SplitService {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   weft service route shop.Cart --header x-canary=yes version=v2
+  weft service route http:shop --cookie canary=yes version=v2
   weft service route shop.Cart --header x-canary=yes --remove")]
 pub struct RouteService {
     #[command(flatten)]
@@ -45,14 +52,17 @@ pub struct RouteService {
     /// The instances that receive the calls: NAME=VALUE, with commas between metadata entries.
     #[arg(value_parser = parse_subset, required_unless_present_any = ["clear", "remove"])]
     pub subset: Option<Subset>,
-    /// Header to match. Without a value, any value matches.
-    #[arg(long, value_name = "NAME[=VALUE]", required_unless_present = "clear")]
+    /// Header to match, in any of its values. Without a value, any value matches.
+    #[arg(long, value_name = "NAME[=VALUE]", required_unless_present_any = ["clear", "cookie"])]
     pub header: Option<String>,
-    /// Remove the route for --header.
+    /// Cookie to match. Without a value, any value matches.
+    #[arg(long, value_name = "NAME[=VALUE]", conflicts_with = "header", value_parser = NonEmptyStringValueParser::new())]
+    pub cookie: Option<String>,
+    /// Remove the route for --header or --cookie.
     #[arg(long, conflicts_with = "subset")]
     pub remove: bool,
     /// Remove all header routes.
-    #[arg(long, conflicts_with_all = ["subset", "header", "remove"])]
+    #[arg(long, conflicts_with_all = ["subset", "header", "cookie", "remove"])]
     pub clear: bool,
     /// Accept a subset that has no instances yet.
     #[arg(long)]
