@@ -1,6 +1,7 @@
 //! Simulation scenarios with chosen faults, and tests of the simulator itself.
 
 mod access;
+mod bystanders;
 mod call_stats;
 mod calls;
 mod catch_up;

@@ -36,7 +36,7 @@ pub(super) const KUBERNETES: &str = "kubernetes-services";
 /// What `cargo xtask test` runs: a sample of the simulation, and one short check with a real client for each protocol and SDK.
 pub(super) const SAMPLE: Area = Area {
     // The omitted modules take two thirds of the time.
-    scenarios: "access call_stats catch_up combinations commands compaction dead_letters drain edges event_batches \
+    scenarios: "access bystanders call_stats catch_up combinations commands compaction dead_letters drain edges event_batches \
                 failing_instances feeds filters host http instances isolation kafka key_value loops observers old_disks overload \
                 owned_serial prefetch probing proposals quotas requests restores retention schemas services slot_watch slow \
                 sockets splits stale_reads survivors timers transfers upgrades",
@@ -100,7 +100,7 @@ pub(super) const AREAS: &[Area] = &[
     // Calls.
     Area {
         paths: &["node/mesh", "node/call-stats", "cluster/routing"],
-        scenarios: "call_stats calls failing_instances loops overload owned_serial services slot_watch splits",
+        scenarios: "bystanders call_stats calls failing_instances loops overload owned_serial services slot_watch splits",
         checks: &["mesh --only failures,canary,rate-limits,routing", "grpc"],
         ..NONE
     },
