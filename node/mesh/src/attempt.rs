@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use weft_cluster_base::ids::InstanceId;
-use weft_cluster_registry::policy::Outcome;
+use weft_cluster_registry::policy::{Outcome, ResponseStatus};
 use weft_cluster_routing::route::{self, RetryPlan};
 
 use super::balancer::{BalancerPool, Member};
@@ -105,7 +105,9 @@ impl<P: Protocol> CallProxy<P> {
                 self.local(&member.instance, TrustedHeaders::of(caller), request, &mut gate).await
             }
             (Ok(_), Some(member)) => Box::pin(self.remote(member, caller, request, &mut gate)).await,
-            (Ok(_), None) => Box::pin(self.call_owner(context.call, request, &mut gate, instance)).await,
+            (Ok(_), None) => {
+                Box::pin(self.call_owner(context.call, context.upload.began(), request, &mut gate, instance)).await
+            }
         };
         let held = gate.take_held();
         drop(gate);
@@ -170,13 +172,13 @@ impl<P: Protocol> AttemptRecorder<'_, P> {
     }
 
     fn score(&self, member: &Member, verdict: Verdict, waited: Duration, now_us: u64) {
-        let rotation = self.context.rotation;
+        let AttemptContext { rotation, call, .. } = *self.context;
         let waited_us = waited.as_micros() as u64;
         let responded = self.state.response.began.is_some();
         let is_overdue = || route::is_overdue(waited_us, rotation.peers_latency_us(member));
         let outcome = match verdict {
             Verdict::Success => Outcome::Success,
-            Verdict::Failure => Outcome::Failure,
+            Verdict::Failure | Verdict::Throttled => Outcome::Failure,
             Verdict::MissedDeadline if is_overdue() => Outcome::Failure,
             Verdict::Cancelled if !responded && self.is_abandoned(waited) && is_overdue() => Outcome::Failure,
             Verdict::MissedDeadline | Verdict::Cancelled | Verdict::Rejected => Outcome::Neutral,
@@ -184,12 +186,17 @@ impl<P: Protocol> AttemptRecorder<'_, P> {
 
         let ejections = &rotation.state.ejections;
         if self.start.choice.is_some_and(|choice| choice.is_probe) {
-            ejections.finish_probe(rotation, member, outcome, now_us);
-        } else if outcome == Outcome::Failure {
-            ejections.record_failure(rotation, member, verdict != Verdict::Failure, now_us);
+            let is_excused = outcome == Outcome::Failure && ejections.fails_alone(call);
+            ejections.finish_probe(rotation, member, if is_excused { Outcome::Neutral } else { outcome }, now_us);
+        } else if outcome == Outcome::Failure && !(verdict == Verdict::Throttled && call.key.is_some()) {
+            // A key that is over its own limit must not move the other keys of its instance.
+            ejections.record_failure(rotation, member, call, verdict != Verdict::Failure, now_us);
         }
         match outcome {
-            Outcome::Success => member.stats.record_success(),
+            Outcome::Success => {
+                ejections.record_success(member, call);
+                member.stats.record_success(self.state.response.status.is_some_and(ResponseStatus::is_error));
+            }
             Outcome::Failure => member.stats.record_failure(),
             Outcome::Neutral => {}
         }

@@ -14,6 +14,7 @@ use prometheus_client::metrics::counter::Counter;
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::Error;
 
+use super::call::CallSpec;
 use super::callers::{CallerStats, Callers};
 use super::config::CallsConfig;
 use super::ejection::Ejections;
@@ -206,8 +207,9 @@ impl Member {
 }
 
 impl ServiceState {
-    /// Takes one retry from the budget, if one is left.
-    pub(super) fn may_retry(&self, now_us: u64) -> bool {
-        self.budget.lock().take(now_us / 1_000, self.calls.load(Ordering::Relaxed))
+    /// Takes one retry from the budget, if one is left. A client whose calls fail at any instance cannot take all of them.
+    pub(super) fn may_retry(&self, call: &CallSpec<'_>, now_us: u64) -> bool {
+        let take = if self.ejections.fails_alone(call) { Budget::take_spare } else { Budget::take };
+        take(&mut self.budget.lock(), now_us / 1_000, self.calls.load(Ordering::Relaxed))
     }
 }

@@ -77,6 +77,14 @@ pub trait CallClient<P: Protocol>: BodySink<P> {
         async { Ok(()) }
     }
 
+    /// Returns whether [`set_waiting`](Self::set_waiting) has any effect.
+    fn times_attempt(&self) -> bool {
+        false
+    }
+
+    /// Stops the attempt timeout while the call waits for its key, or starts it again from the beginning.
+    fn set_waiting(&mut self, _is_waiting: bool) {}
+
     /// Returns whether any part of the final response has been sent.
     fn is_answered(&self) -> bool;
 }

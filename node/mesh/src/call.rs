@@ -2,6 +2,7 @@
 
 use tokio::time::Instant;
 use weft_cluster_base::caller::{ANONYMOUS, Caller, Trace};
+use weft_cluster_routing::route::CallOrigin;
 
 /// The target and options of a call. Its headers and body are passed separately.
 #[derive(Clone, Debug)]
@@ -32,6 +33,11 @@ impl<'a> CallSpec<'a> {
     /// Returns a copy of the call that belongs to `trace`.
     pub(super) fn traced(&self, trace: &Trace) -> CallSpec<'a> {
         CallSpec { caller: self.caller.traced(trace.clone()), ..self.clone() }
+    }
+
+    /// Returns the party that the call's failures are attributed to.
+    pub(super) fn origin(&self) -> CallOrigin {
+        CallOrigin::new(&self.caller, self.client, self.key)
     }
 
     /// Returns the client's self-reported name, or else its authenticated one. Anonymous callers and nodes have no

@@ -3,6 +3,7 @@
 use tokio::time::Instant;
 use weft_cluster_base::caller::Credential;
 use weft_cluster_registry::registry::names::shown;
+use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::quota;
 use weft_proto::v1::{Error, ErrorCode};
 
@@ -44,6 +45,13 @@ impl CallRouter {
         charged.inspect_err(weft_host::capacity::record).inspect_err(|_| {
             self.shared.metrics.over_quota.inc();
         })
+    }
+
+    /// Undoes [`check_quota`](Self::check_quota) for a call that its service's limits have rejected.
+    pub(super) fn return_quota(&self, view: &ClusterView, call: &CallSpec<'_>) {
+        if call.caller.credential != Credential::Node {
+            quota::return_call(&self.limits, view, call.namespace);
+        }
     }
 
     pub(super) fn check_hops(&self, call: &CallSpec<'_>) -> Result<(), CallError> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -13,17 +13,20 @@ use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route::{self, EjectionChange, InstanceFailure, OutlierDetector, OutlierSettings};
 
 use super::balancer::{BalancerPool, Member};
+use super::call::CallSpec;
 use super::instance_stats::InstanceStats;
 
-/// The outlier detection of a service. Successful calls other than probes never take its lock.
+/// The outlier detection of a service. Successful calls other than probes never wait for its lock.
 #[derive(Default)]
 pub(super) struct Ejections {
     detector: Mutex<OutlierDetector>,
     ejected: AtomicUsize,
+    has_suspect: AtomicBool,
 }
 
-fn settings(service: &Service) -> OutlierSettings {
-    OutlierSettings::new(service.outlier_detection(), !service.is_owned())
+fn settings(view: &ClusterView, service: &Service) -> OutlierSettings {
+    let policy = service.outlier_detection();
+    OutlierSettings::new(policy, !service.is_owned()).with_expendable(policy, route::fallback_instances(view, service))
 }
 
 impl Ejections {
@@ -31,11 +34,40 @@ impl Ejections {
         self.ejected.load(Ordering::Relaxed) > 0
     }
 
-    pub(super) fn record_failure(&self, rotation: &BalancerPool, member: &Member, missed_deadline: bool, now_us: u64) {
+    /// Returns whether the calls of this call's client or key only fail, while others succeed.
+    pub(super) fn fails_alone(&self, call: &CallSpec<'_>) -> bool {
+        self.has_suspect.load(Ordering::Relaxed) && self.detector.lock().fails_alone(call.origin())
+    }
+
+    pub(super) fn record_success(&self, member: &Member, call: &CallSpec<'_>) {
+        if self.has_suspect.load(Ordering::Relaxed)
+            && let Some(mut detector) = self.detector.try_lock()
+        {
+            detector.record_success(member.id(), call.origin());
+            self.has_suspect.store(detector.has_suspect(), Ordering::Relaxed);
+        }
+    }
+
+    /// See [`InstanceFailure`] for `is_inconclusive`.
+    pub(super) fn record_failure(
+        &self,
+        rotation: &BalancerPool,
+        member: &Member,
+        call: &CallSpec<'_>,
+        is_inconclusive: bool,
+        now_us: u64,
+    ) {
+        let settings = settings(&rotation.view, &rotation.service);
         let mut detector = self.detector.lock();
         let instance = member.id();
-        let failure = InstanceFailure { instance, earlier_successes: member.stats.take_successes(), missed_deadline };
-        let change = detector.record_failure(&settings(&rotation.service), rotation.members.len(), failure, now_us);
+        let failure = InstanceFailure {
+            instance,
+            earlier_successes: member.stats.take_successes(),
+            is_inconclusive,
+            origin: call.origin(),
+        };
+        let change = detector.record_failure(&settings, rotation.members.len(), failure, now_us);
+        self.has_suspect.store(true, Ordering::Relaxed);
         if change.is_some() {
             self.publish(&detector, instance, &member.stats, change, now_us);
         }
@@ -58,7 +90,7 @@ impl Ejections {
 
     pub(super) fn finish_probe(&self, rotation: &BalancerPool, member: &Member, outcome: Outcome, now_us: u64) {
         let mut detector = self.detector.lock();
-        let change = detector.finish_probe(&settings(&rotation.service), member.id(), outcome, now_us);
+        let change = detector.finish_probe(&settings(&rotation.view, &rotation.service), member.id(), outcome, now_us);
         self.publish(&detector, member.id(), &member.stats, change, now_us);
     }
 
@@ -76,7 +108,7 @@ impl Ejections {
         }
         let instances = route::callable(view, service).map(|instance| InstanceId(instance.id));
         let pool: Vec<_> = instances.map(|id| (id, stats.get(&id).map_or(0, |stats| stats.take_successes()))).collect();
-        for change in detector.evaluate(&settings(service), &pool, now_us) {
+        for change in detector.evaluate(&settings(view, service), &pool, now_us) {
             if let Some(stats) = stats.get(&change.instance) {
                 self.publish(&detector, change.instance, stats, Some(change), now_us);
             }

@@ -63,6 +63,9 @@ impl<P: Protocol> CallProxy<P> {
                     let ended = racers.swap_remove(index).finish().await;
                     history.may_have_run |= !matches!(&ended.0.result, Err(CallError::Failed(it)) if it.not_sent);
                     if !racers.is_empty() {
+                        if let Some(response) = &ended.0.held {
+                            history.pushback.record(response, ended.1.response.status, &*self.router.host);
+                        }
                         first_failure = Some(ended);
                         continue;
                     }
@@ -79,7 +82,9 @@ impl<P: Protocol> CallProxy<P> {
     fn start_hedge(&self, context: &AttemptContext<'_, P>, history: &mut AttemptHistory) -> Option<AttemptStart> {
         let now = Instant::now();
         let selection = context.selection(&history.tried, now);
-        if selection.alternatives() != Alternatives::Available || !context.rotation.state.may_retry(selection.now_us) {
+        if selection.alternatives() != Alternatives::Available
+            || !context.rotation.state.may_retry(context.call, selection.now_us)
+        {
             return None;
         }
         let choice = selection.choose(self.router.random()).ok()?;

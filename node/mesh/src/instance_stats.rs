@@ -41,9 +41,13 @@ impl InstanceStats {
     }
 
     pub(super) fn candidate(&self, open: bool, weight: u32, hash: u64, now_us: u64) -> Candidate {
-        let failing = FailureRate(self.failure_rate.load(Relaxed)).is_failing();
+        let failing = self.is_failing();
         let in_flight = self.in_flight.load(Relaxed);
         Candidate { open, failing, weight, in_flight, latency_us: self.latency().at(now_us), hash }
+    }
+
+    pub(super) fn is_failing(&self) -> bool {
+        FailureRate(self.failure_rate.load(Relaxed)).is_failing()
     }
 
     pub(super) fn latency(&self) -> Latency {
@@ -56,18 +60,19 @@ impl InstanceStats {
         self.latency_at_us.store(latency.at_us, Relaxed);
     }
 
-    pub(super) fn record_success(&self) {
+    /// Records a response that is not the instance's failure. `is_error` means that it reports an error of the client's.
+    pub(super) fn record_success(&self, is_error: bool) {
         self.successes.fetch_add(1, Relaxed);
-        self.record_outcome(false);
+        self.update_failure_rate(|rate| if is_error { rate.with_client_error() } else { rate.with(false) });
         self.unreachable_until_us.store(0, Relaxed);
     }
 
     pub(super) fn record_failure(&self) {
-        self.record_outcome(true);
+        self.update_failure_rate(|rate| rate.with(true));
     }
 
-    fn record_outcome(&self, failed: bool) {
-        self.failure_rate.store(FailureRate(self.failure_rate.load(Relaxed)).with(failed).0, Relaxed);
+    fn update_failure_rate(&self, update: impl FnOnce(FailureRate) -> FailureRate) {
+        self.failure_rate.store(update(FailureRate(self.failure_rate.load(Relaxed))).0, Relaxed);
     }
 
     pub(super) fn take_successes(&self) -> u64 {

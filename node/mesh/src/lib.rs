@@ -50,6 +50,7 @@ mod overload;
 mod ownership;
 mod protocol;
 mod proxy;
+mod pushback;
 mod relay;
 mod remote;
 mod response_gate;
@@ -104,12 +105,13 @@ pub use http1::bodies::{HttpBodySource, HttpResponseSink, PendingResponse, start
 #[cfg(any(test, feature = "testing"))]
 pub use http1::testing as http1_testing;
 pub use http1::trusted::remove_trusted_headers;
-pub use http1::{Http1Pool, HttpRequest, HttpRoute, TIMEOUT as HTTP_TIMEOUT, strip_hop_by_hop};
+pub use http1::{Http1Pool, HttpRequest, HttpRoute, RequestKey, TIMEOUT as HTTP_TIMEOUT, strip_hop_by_hop};
 pub use http2::pool::Http2Pool;
 pub use http2::unary::UnaryError;
 pub use metrics::MeshMetrics;
 pub use ownership::{HeldSlots, OwnershipMetrics};
 pub use protocol::Protocol;
+pub use pushback::parse_retry_after;
 pub use thrift::{ThriftClientInfo, ThriftPool, ThriftRequest, ThriftResponse};
 pub use trusted::{Fence, TrustedHeaders, is_trusted_header};
 #[cfg(any(test, feature = "testing"))]
@@ -338,11 +340,12 @@ impl<P: Protocol> CallProxy<P> {
         self.router.continuations.count()
     }
 
-    /// Returns the field path to a call's key in its arguments, if the service defines one. See `Service::key_fields`.
-    pub fn key_fields(&self, call: &CallSpec<'_>) -> Option<Vec<i16>> {
+    /// Returns the field path to a call's key in its arguments, if the service defines one, and whether that key
+    /// [must be used](route::has_strict_keys). See `Service::key_fields`.
+    pub fn key_fields(&self, call: &CallSpec<'_>) -> Option<(Vec<i16>, bool)> {
         let view = self.router.view.borrow();
         let service = route::service(&view, call.namespace, call.service).ok()?;
-        service.key_fields(call.service, call.method)
+        Some((service.key_fields(call.service, call.method)?, route::has_strict_keys(&view, service)))
     }
 
     /// Returns the deadline of a call that starts now without one of its own, if its method or service has a timeout.

@@ -7,8 +7,9 @@ use tokio::time::Instant;
 use weft_call_stats::TappedCall;
 use weft_cluster_base::errors::reason;
 use weft_cluster_base::ids::InstanceId;
-use weft_cluster_registry::policy::{Outcome, ResponseStatus};
+use weft_cluster_registry::policy::ResponseStatus;
 use weft_cluster_registry::registry::names;
+use weft_cluster_routing::route::CircuitOutcome;
 use weft_proto::v1::{CallResult, ErrorCode};
 use weft_telemetry::TraceSpan;
 
@@ -18,6 +19,7 @@ use super::balancer::{BalancerPool, ServiceState};
 use super::call::CallSpec;
 use super::failure::CallError;
 use super::overload::Admission;
+use super::pushback::Pushback;
 use super::verdict::{Verdict, is_at_deadline};
 
 /// The code of a successful call.
@@ -37,6 +39,7 @@ pub(super) struct AttemptHistory {
     pub(super) last: AttemptState,
     /// Whether an attempt that was not the last may have run.
     pub(super) may_have_run: bool,
+    pub(super) pushback: Pushback,
 }
 
 impl AttemptHistory {
@@ -111,14 +114,17 @@ impl<'a> CallRecord<'a> {
         let verdict = Verdict::of(result, &response, is_at_deadline(self.began, self.call.deadline, now));
 
         if let Some(admission) = self.admission.take() {
+            let success =
+                CircuitOutcome::Success { latency_us: (response.began.unwrap_or(now) - self.began).as_micros() as u64 };
             admission.finish(match verdict {
                 // A fault was injected, or there was no instance.
-                _ if self.history.attempts == 0 => Outcome::Neutral,
-                Verdict::Success => Outcome::Success,
+                _ if self.history.attempts == 0 => CircuitOutcome::Neutral,
+                Verdict::Success => success,
                 // Clients end many streams by cancelling them, and such a probe must be able to close a circuit.
-                Verdict::Cancelled if response.began.is_some() => Outcome::Success,
-                Verdict::Failure | Verdict::MissedDeadline => Outcome::Failure,
-                Verdict::Cancelled | Verdict::Rejected => Outcome::Neutral,
+                Verdict::Cancelled if response.began.is_some() => success,
+                Verdict::Failure => CircuitOutcome::Failure,
+                Verdict::MissedDeadline => CircuitOutcome::MissedDeadline,
+                Verdict::Throttled | Verdict::Cancelled | Verdict::Rejected => CircuitOutcome::Neutral,
             });
         }
         if let Some(tally) = &self.tally {

@@ -66,7 +66,12 @@ pub trait Head: Sized + Send + Sync {
 
     /// Returns the first value of a header. `name` must be in lower case.
     fn header(&self, name: &str) -> Option<&[u8]> {
-        self.fields().headers.find(|(other, _)| other.eq_ignore_ascii_case(name.as_bytes())).map(|(_, value)| value)
+        self.header_values(name).next()
+    }
+
+    /// Returns all values of a header.
+    fn header_values<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a [u8]> {
+        self.fields().headers.filter(|(other, _)| other.eq_ignore_ascii_case(name.as_bytes())).map(|(_, value)| value)
     }
 
     /// Removes the headers that only nodes may set from a request's trailers.

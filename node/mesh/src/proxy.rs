@@ -165,6 +165,9 @@ impl<P: Protocol> CallProxy<P> {
             }
 
             history.mark_tried(history.last.instance);
+            if let Some(response) = &end.held {
+                history.pushback.record(response, history.last.response.status, &*router.host);
+            }
             let step = next_step(&context, start, &end, history, request.is_replayable(), client.is_answered());
             match (step, end) {
                 (NextStep::Retry { backoff }, AttemptEnd { result, held }) => {
@@ -201,12 +204,16 @@ impl<P: Protocol> CallProxy<P> {
         record: &mut CallRecord<'_>,
     ) -> Result<(), CallError> {
         let router = &self.router;
-        let CallRecord { call, path, turn, .. } = *record;
+        let CallRecord { call, path, turn, began, .. } = *record;
         if let Some(limits) = &rotation.limits {
             // A pending call must not occupy the flow-control window that the calls ahead of it need.
-            let admitting = async { Ok(router.admit(limits, rotation, call, path).await) };
+            let head = request.head();
+            let admitting = async { Ok(router.admit(limits, rotation, call, head, turn, began).await) };
             let admitted = Box::pin(ownership::wait(request, client, admitting)).await?;
             record.is_over_limit = admitted.is_err();
+            if record.is_over_limit {
+                router.return_quota(&rotation.view, call);
+            }
             record.admission = Some(admitted?);
         }
         if let Some(fault) = router.fault(&rotation.service, call, path, turn) {

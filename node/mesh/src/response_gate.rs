@@ -27,6 +27,14 @@ pub(super) struct HeldResponse<P: Protocol> {
 }
 
 impl<P: Protocol> HeldResponse<P> {
+    /// Returns the first value of a trailer or a header.
+    pub(super) fn header(&self, name: &str) -> Option<&[u8]> {
+        match self.parts.last() {
+            Some(BodyPart::Trailers(trailers)) => trailers.header(name).or_else(|| self.head.header(name)),
+            _ => self.head.header(name),
+        }
+    }
+
     /// Sends the response to the client, unchanged.
     pub(super) async fn deliver(self, client: &mut impl CallClient<P>) -> Result<(), CallError> {
         client.head(self.head, self.end).await?;
@@ -169,6 +177,14 @@ impl<P: Protocol, C: CallClient<P>> CallClient<P> for ResponseGate<'_, P, C> {
 
     fn interim(&mut self, head: P::Response) -> impl Future<Output = Result<(), CallError>> + Send {
         self.client.interim(head)
+    }
+
+    fn times_attempt(&self) -> bool {
+        self.context.attempt_timeout().is_some()
+    }
+
+    fn set_waiting(&mut self, is_waiting: bool) {
+        self.timer = self.context.attempt_timeout().filter(|_| !is_waiting).map(|timeout| Instant::now() + timeout);
     }
 
     /// Pools use this to learn whether the instance has responded, so a held response counts.

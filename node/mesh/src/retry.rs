@@ -96,7 +96,10 @@ pub(super) fn next_step<P: Protocol>(
     let is_wanted = !matches!(end.result, Err(CallError::Gone)) && (not_sent || left != Some(Duration::ZERO));
     let failed =
         route::Failed { attempts: history.attempts, not_sent, idempotent: plan.idempotent, replayable, answered };
-    let budget = || rotation.state.may_retry(router.micros(now));
+    let Some(pushback) = history.pushback.wait(alternatives == Alternatives::Available, now, left) else {
+        return NextStep::Finish;
+    };
+    let budget = || rotation.state.may_retry(call, router.micros(now));
     if !is_retryable || !is_wanted || !route::may_retry(failed, plan.attempts_max, budget) {
         return NextStep::Finish;
     }
@@ -105,5 +108,5 @@ pub(super) fn next_step<P: Protocol>(
     }
     let left_us = left.map(|left| left.as_micros() as u64);
     let backoff_us = if not_sent { 0 } else { plan.backoff_us(history.attempts, left_us, router.random()) };
-    NextStep::Retry { backoff: Duration::from_micros(backoff_us) }
+    NextStep::Retry { backoff: Duration::from_micros(backoff_us).max(pushback) }
 }

@@ -43,7 +43,7 @@ pub(super) struct Selection<'a, H> {
     pub(super) rotation: &'a BalancerPool,
     pub(super) call: &'a CallSpec<'a>,
     pub(super) head: &'a H,
-    /// The call's number among those of its service. It is the same for all attempts, which keeps them in one subset.
+    /// The call's number among those of its service. It is the same for all attempts, so they select the same subset.
     pub(super) turn: u64,
     pub(super) tried: &'a [InstanceId],
     pub(super) now_us: u64,
@@ -119,10 +119,14 @@ impl<'a, H: Head> Selection<'a, H> {
     fn eligible(&self) -> Result<EligibleMembers<'a>, Error> {
         let availability = |index: usize| {
             let member = &self.rotation.members[index];
-            let is_waiting = member.stats.is_ejected() && !member.stats.is_probe_due(self.now_us);
+            let is_avoided = match self.tried {
+                [] => member.stats.is_ejected() && !member.stats.is_probe_due(self.now_us),
+                // A retry is never a probe, and should not be spent on a subset that is about to be ejected.
+                tried => member.stats.is_ejected() || member.stats.is_failing() || tried.contains(&member.id()),
+            };
             if member.stats.is_unreachable(self.now_us) {
                 Availability::Unreachable
-            } else if is_waiting || self.tried.contains(&member.id()) {
+            } else if is_avoided {
                 Availability::Avoided
             } else {
                 Availability::Available

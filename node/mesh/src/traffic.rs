@@ -7,10 +7,10 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use tokio::time::{Instant, sleep_until};
-use weft_cluster_registry::policy::{CallPolicy, CallTarget};
+use weft_cluster_registry::policy::{CallPolicy, CallTarget, route_matches};
 use weft_cluster_registry::registry::{Service, names};
 use weft_cluster_routing::route::{Availability, Fault, RoutedCall};
-use weft_proto::v1::{Error, ErrorCode};
+use weft_proto::v1::{Error, ErrorCode, HeaderRoute};
 
 use super::authorization::is_reflection;
 use super::balancer::BalancerPool;
@@ -79,9 +79,30 @@ impl BalancerPool {
             return Ok(None);
         }
         let policy = call.policy(&self.service, head.path());
-        let header = |name: &str| head.header(name);
-        self.subsets.eligible(&RoutedCall { policy, turn, key: call.key, header: &header, availability })
+        let matches = |route: &HeaderRoute| selects(head, route);
+        self.subsets.eligible(&RoutedCall { policy, turn, key: call.key, matches: &matches, availability })
     }
+
+    /// Returns the hash of the subset that all attempts of a call must use, or 0 if there is none.
+    pub(super) fn confinement(&self, call: &CallSpec<'_>, head: &impl Head, turn: u64, now_us: u64) -> u64 {
+        let policy = call.policy(&self.service, head.path());
+        let matches = |route: &HeaderRoute| selects(head, route);
+        let availability = |index: usize| match self.members[index].stats.is_unreachable(now_us) {
+            true => Availability::Unreachable,
+            false => Availability::Available,
+        };
+        self.subsets.confinement(&RoutedCall {
+            policy,
+            turn,
+            key: call.key,
+            matches: &matches,
+            availability: &availability,
+        })
+    }
+}
+
+fn selects(head: &impl Head, route: &HeaderRoute) -> bool {
+    head.header_values(&route.header).any(|value| route_matches(route, value))
 }
 
 impl CallRouter {

@@ -34,6 +34,8 @@ pub(super) enum Verdict {
     Failure,
     /// The deadline passed, which can be the fault of the instance or of the client.
     MissedDeadline,
+    /// The instance declined the call because of a limit, which can be its own or one on the client.
+    Throttled,
     Cancelled,
     /// Weft itself ended it, which is no evidence about the instance.
     Rejected,
@@ -53,6 +55,7 @@ impl Verdict {
             }
             (_, Some(status)) if at_deadline && status.may_report_deadline() => Verdict::MissedDeadline,
             (_, Some(status)) if status.is_failure() => Verdict::Failure,
+            (_, Some(status)) if status.is_throttled() => Verdict::Throttled,
             (Some(Ok(())), _) => Verdict::Success,
             (Some(Err(CallError::Failed(failed))), _) if !failed.error.limit.is_empty() => Verdict::Rejected,
             (Some(Err(CallError::Failed(failed))), _) if failed.error.code() == ErrorCode::Deadline => {
@@ -69,7 +72,7 @@ impl Verdict {
     pub(super) fn call_result(self) -> CallResult {
         match self {
             Verdict::Success => CallResult::Success,
-            Verdict::Failure | Verdict::MissedDeadline => CallResult::Failure,
+            Verdict::Failure | Verdict::MissedDeadline | Verdict::Throttled => CallResult::Failure,
             Verdict::Cancelled => CallResult::Cancelled,
             Verdict::Rejected => CallResult::Rejected,
         }
@@ -89,12 +92,14 @@ mod tests {
 
     #[test]
     fn only_the_instances_own_faults_are_failures() {
-        use Verdict::{Cancelled, Failure, MissedDeadline, Rejected, Success};
+        use Verdict::{Cancelled, Failure, MissedDeadline, Rejected, Success, Throttled};
         let error = |error| Some(Err(error));
         // The verdict long before the deadline, and at the deadline.
         let table = [
             (Some(Ok(())), Some(Grpc(0)), Success, Success),
             (Some(Ok(())), Some(Http(404)), Success, Success),
+            (Some(Ok(())), Some(Http(429)), Throttled, Throttled),
+            (Some(Ok(())), Some(Grpc(8)), Throttled, Throttled),
             (Some(Ok(())), Some(Grpc(4)), Success, MissedDeadline),
             (Some(Ok(())), Some(Http(504)), Failure, MissedDeadline),
             (error(CallError::Gone), Some(Http(500)), Failure, MissedDeadline),

@@ -27,13 +27,22 @@ impl Budget {
 
     /// Takes one retry, if one is left. `calls` is the service's total number of calls, excluding retries.
     pub fn take(&mut self, now_ms: u64, calls: u64) -> bool {
+        self.take_leaving(0, now_ms, calls)
+    }
+
+    /// Like [`take`](Self::take), but leaves half of a full budget to other callers.
+    pub fn take_spare(&mut self, now_ms: u64, calls: u64) -> bool {
+        self.take_leaving(self.saved_max() / 2, now_ms, calls)
+    }
+
+    fn take_leaving(&mut self, reserve: u64, now_ms: u64, calls: u64) -> bool {
         let new_calls = calls.saturating_sub(self.calls);
         let millis = now_ms.saturating_sub(self.at_ms);
         (self.calls, self.at_ms) = (calls.max(self.calls), now_ms.max(self.at_ms));
         let earned =
             (new_calls.saturating_mul(self.percent) * (UNIT / 100)).saturating_add(millis * self.per_second_min);
         self.saved = self.saved.saturating_add(earned).min(self.saved_max());
-        let enough = self.saved >= UNIT;
+        let enough = self.saved >= reserve + UNIT;
         if enough {
             self.saved -= UNIT;
         }

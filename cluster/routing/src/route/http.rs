@@ -19,7 +19,8 @@ pub fn http_service<'a>(registry: &'a State, namespace: &str, host: &str, path: 
     // No route is longer.
     let path = &path[..path.floor_char_boundary(SERVICE_CHARS_MAX)];
     let path = if long { parent(path)? } else { path };
-    [host, names::ANY_HOST].into_iter().find_map(|host| {
+    // A name with a final dot is the same host, unless a route names it in that form.
+    [Some(host), host.strip_suffix('.'), Some(names::ANY_HOST)].into_iter().flatten().find_map(|host| {
         let route = names::http_route(host, path);
         let mut prefix = Some(&*route);
         while let Some(it) = prefix.filter(|it| it.len() >= NO_HOST.len()) {
@@ -71,6 +72,9 @@ mod tests {
         for (host, path, wanted) in [
             ("shop.example", "/", Some("http:site")),
             ("SHOP.example:7400", "/about", Some("http:site")),
+            ("shop.example.", "/cart", Some("http:cart")),
+            ("Shop.Example.:7400", "/about", Some("http:site")),
+            ("shop.example..", "/about", None),
             ("shop.example", "/cart", Some("http:cart")),
             ("shop.example", "/cart/", Some("http:cart")),
             ("shop.example", "/carts", Some("http:site")),

@@ -52,6 +52,13 @@ impl FailureRate {
         FailureRate((self.0 * 7 + if failed { 1_000 } else { 0 }) / 8)
     }
 
+    /// Returns the average after an error response that may be the client's own fault, such as 404. Such errors are usually fast, so
+    /// an instance that returns almost nothing else counts as failing.
+    #[must_use]
+    pub fn with_client_error(self) -> FailureRate {
+        FailureRate((self.0 * 7 + 150) / 8)
+    }
+
     /// Returns whether more than a tenth of the recent calls failed.
     pub fn is_failing(self) -> bool {
         self.0 > 100

@@ -3,6 +3,7 @@
 //! Everything here is a function of the cluster view, the counters, the time and a random number.
 
 mod balance;
+mod blame;
 mod breaker;
 mod budget;
 mod http;
@@ -26,7 +27,8 @@ use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::{Error, ErrorCode};
 
 pub use balance::{Candidate, choose, key_hash};
-pub use breaker::{Circuit, CircuitChange, CircuitPass};
+pub use blame::{CallOrigin, CallTraits, CircuitScope};
+pub use breaker::{Circuit, CircuitChange, CircuitOutcome, CircuitPass};
 pub use budget::Budget;
 pub use http::http_service;
 pub use kafka::{KafkaBroker, KafkaBrokers, KafkaReplicas};
@@ -34,12 +36,12 @@ pub use latency::{FailureRate, Latency, is_overdue};
 pub use outlier::{
     EjectionChange, EjectionReason, InstanceFailure, OutlierDetector, OutlierSettings, slow_start_admits,
 };
-pub use owner::{KeyOwner, NoKeyOwner, key_owner, missing_key};
+pub use owner::{KeyOwner, NoKeyOwner, ambiguous_key, has_strict_keys, key_owner, missing_key};
 pub use policy_text::describe_policy;
 pub use rate_limits::{policy_subject, take_rate_limits};
-pub use retry::{Failed, RetryPlan, may_retry};
+pub use retry::{Failed, PUSHBACK_MAX, RetryPlan, may_retry};
 pub use share::Fault;
-pub use traffic::{Availability, RoutedCall, Subsets};
+pub use traffic::{Availability, RoutedCall, Subsets, fallback_instances};
 
 /// The service that calls of a gRPC service go to. An empty namespace stands for "default".
 ///

@@ -3,12 +3,14 @@
 //! Successful calls do not enter the detector one by one. The caller counts them, and passes the count with the next
 //! failure or evaluation. All times are microseconds of the caller's monotonic clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::policy::Outcome;
 use weft_proto::v1::OutlierDetection;
+
+use super::CallOrigin;
 
 const SECOND_US: u64 = 1_000_000;
 /// Minimum time between two comparisons of failure rates.
@@ -22,6 +24,8 @@ const PROBE_TIMEOUT_US: u64 = 10 * SECOND_US;
 const PROBE_STREAMING_US: u64 = SECOND_US;
 /// Each such period without an ejection halves the duration of the next one.
 const FORGIVENESS_US: u64 = 30 * SECOND_US;
+/// A client whose calls failed at several instances counts again after this long without such a failure.
+const SUSPECT_US: u64 = 10 * SECOND_US;
 
 /// Each evaluation halves an instance's counts, but not below this many calls, so that low traffic still adds up.
 const WINDOW_CALLS_MIN: f64 = 30.0;
@@ -41,6 +45,8 @@ pub struct OutlierSettings {
     ejection_us: u64,
     ejection_us_max: u64,
     ejected_percent_max: usize,
+    /// So many instances may be ejected whatever the percentage.
+    expendable: usize,
 }
 
 impl OutlierSettings {
@@ -55,12 +61,20 @@ impl OutlierSettings {
             ejection_us: u64::from(ejection_ms) * 1_000,
             ejection_us_max: u64::from(or(policy.ejection_ms_max, ejection_ms.max(60_000))) * 1_000,
             ejected_percent_max: or(policy.ejected_percent_max, 50) as usize,
+            expendable: 0,
         }
+    }
+
+    /// Allows `instances` ejections unless the policy sets a percentage, so that a split's fallback can replace whole subsets.
+    #[must_use]
+    pub fn with_expendable(self, policy: Option<&OutlierDetection>, instances: usize) -> OutlierSettings {
+        let has_percent = policy.is_some_and(|policy| policy.ejected_percent_max > 0);
+        OutlierSettings { expendable: if has_percent { 0 } else { instances }, ..self }
     }
 
     /// Returns how many of `instances` may be ejected at once.
     fn ejected_max(&self, instances: usize) -> usize {
-        let share = instances * self.ejected_percent_max / 100;
+        let share = (instances * self.ejected_percent_max / 100).max(self.expendable);
         if self.enabled { share.min(instances.saturating_sub(1)) } else { 0 }
     }
 
@@ -206,6 +220,30 @@ impl InstanceHealth {
 pub struct OutlierDetector {
     instances: BTreeMap<InstanceId, InstanceHealth>,
     next_evaluation_us: u64,
+    suspect: Option<Suspect>,
+}
+
+/// The client of the latest failed call, which has not had a successful one since.
+#[derive(Clone, Debug)]
+struct Suspect {
+    origin: CallOrigin,
+    /// Whether all its failed calls had the key of `origin`.
+    has_one_key: bool,
+    failed_at: BTreeSet<InstanceId>,
+    /// Whether one of those instances has since served another client or key.
+    do_others_succeed: bool,
+    failed_us: u64,
+}
+
+impl Suspect {
+    fn covers(&self, origin: CallOrigin) -> bool {
+        self.origin.is_same_client(origin) && (!self.has_one_key || self.origin.key == origin.key)
+    }
+
+    /// Returns whether the evidence points to its requests rather than to the instances.
+    fn is_confirmed(&self) -> bool {
+        self.failed_at.len() > 1 && self.do_others_succeed
+    }
 }
 
 /// A failed call that was not a probe.
@@ -215,9 +253,11 @@ pub struct InstanceFailure {
     pub instance: InstanceId,
     /// The instance's successes that the detector has not been given yet.
     pub earlier_successes: u64,
-    /// Whether the call only ran into its deadline. The deadline may be too short for any instance, so such a failure
+    /// Whether the call only ran into its deadline or was throttled. Any instance might have done the same, so such a failure
     /// counts towards the comparison with peers but not towards consecutive failures.
-    pub missed_deadline: bool,
+    pub is_inconclusive: bool,
+    /// Who made the call.
+    pub origin: CallOrigin,
 }
 
 impl OutlierDetector {
@@ -229,14 +269,15 @@ impl OutlierDetector {
         failure: InstanceFailure,
         now_us: u64,
     ) -> Option<EjectionChange> {
+        let is_excused = self.blames_client(failure, now_us);
         let health = self.instances.entry(failure.instance).or_default();
-        if health.ejection.is_some() {
+        health.add_successes(failure.earlier_successes);
+        if health.ejection.is_some() || is_excused {
             return None;
         }
-        health.add_successes(failure.earlier_successes);
         health.window.calls += 1.0;
         health.window.failures += 1.0;
-        if failure.missed_deadline {
+        if failure.is_inconclusive {
             return None;
         }
         health.consecutive_failures = health.consecutive_failures.saturating_add(1);
@@ -245,6 +286,41 @@ impl OutlierDetector {
             return None;
         }
         self.eject(settings, failure.instance, EjectionReason::ConsecutiveFailures(count), now_us)
+    }
+
+    /// Updates the suspect, and returns whether a failure is its client's own.
+    fn blames_client(&mut self, failure: InstanceFailure, now_us: u64) -> bool {
+        let InstanceFailure { instance, origin, .. } = failure;
+        self.suspect.take_if(|suspect| !suspect.origin.is_same_client(origin));
+        let suspect = self.suspect.get_or_insert_with(|| Suspect {
+            origin,
+            has_one_key: true,
+            failed_at: BTreeSet::new(),
+            do_others_succeed: false,
+            failed_us: now_us,
+        });
+        suspect.has_one_key &= suspect.origin.key == origin.key;
+        suspect.failed_at.insert(instance);
+        suspect.failed_us = now_us;
+        suspect.is_confirmed()
+    }
+
+    /// Returns whether [`record_success`](Self::record_success) can have any effect.
+    pub fn has_suspect(&self) -> bool {
+        self.suspect.is_some()
+    }
+
+    /// Records who made a successful call. This is separate from counting it.
+    pub fn record_success(&mut self, instance: InstanceId, origin: CallOrigin) {
+        self.suspect.take_if(|suspect| suspect.covers(origin));
+        if let Some(suspect) = &mut self.suspect {
+            suspect.do_others_succeed |= suspect.failed_at.contains(&instance);
+        }
+    }
+
+    /// Returns whether a client's calls only fail, at several instances, while those of others succeed.
+    pub fn fails_alone(&self, origin: CallOrigin) -> bool {
+        self.suspect.as_ref().is_some_and(|suspect| suspect.is_confirmed() && suspect.covers(origin))
     }
 
     /// Returns when an ejected instance may get its next probe, or `None` if it is not ejected.
@@ -314,6 +390,11 @@ impl OutlierDetector {
         }
         for (instance, mut health) in previous.into_iter().filter(|(_, health)| health.ejection.is_some()) {
             changes.push(health.readmit(instance, EjectionReason::LeftPool, now_us));
+        }
+
+        self.suspect.take_if(|suspect| suspect.failed_us + SUSPECT_US <= now_us);
+        if let Some(suspect) = &mut self.suspect {
+            suspect.failed_at.retain(|instance| self.instances.contains_key(instance));
         }
 
         let ejected_max = settings.ejected_max(pool.len());

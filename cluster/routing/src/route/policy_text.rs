@@ -20,7 +20,12 @@ pub fn describe_policy(policy: &Policy, now_ms: i64) -> Vec<(&'static str, Strin
         format!("same zone, with spill-over below {percent}% available")
     });
     let ownership = policy.ownership.map(|ownership| {
-        format!("{} slots{}", or(ownership.slots, SLOTS_DEFAULT), if ownership.serial { ", serial" } else { "" })
+        let serial = if ownership.serial { ", serial" } else { "" };
+        let drain = match ownership.drain_timeout_ms {
+            0 => String::new(),
+            timeout_ms => format!(", drain timeout {}", duration(timeout_ms.into())),
+        };
+        format!("{} slots{serial}{drain}", or(ownership.slots, SLOTS_DEFAULT))
     });
     let sections = [
         ("ejection", policy.outlier_detection.as_ref().map(ejection)),
@@ -31,6 +36,7 @@ pub fn describe_policy(policy: &Policy, now_ms: i64) -> Vec<(&'static str, Strin
         ("rate limits", list(policy.rate_limits.iter().map(rate_limit).collect())),
         ("header routes", list(policy.header_routes.iter().map(header_route).collect())),
         ("split", list(policy.split.iter().map(split_target).collect())),
+        ("split fallback", (!policy.split.is_empty() && !policy.split_fallback()).then(|| "off".to_owned())),
         ("mirror", mirror),
         ("fault", policy.fault.as_ref().map(|injection| fault(injection, now_ms))),
         ("zone preference", zone),
@@ -138,6 +144,7 @@ mod tests {
         let target = |subset, percent| SplitTarget { subset: parse_subset(subset).ok(), percent };
         let policy = Policy {
             split: vec![target("version=v1", 90), target("version=v2", 10)],
+            split_fallback: Some(true),
             fault: Some(FaultInjection { delay_ms: 1_500, delay_percent: 5, abort_percent: 0, expires_ms: 600_000 }),
             ..Policy::default()
         };

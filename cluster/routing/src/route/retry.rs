@@ -1,11 +1,16 @@
 //! Decides whether and when a failed call is retried.
 
+use std::time::Duration;
+
 use weft_cluster_registry::policy::RetryStatuses;
 use weft_proto::v1::RetryPolicy;
 
 const BACKOFF_MS_DEFAULT: u32 = 25;
 /// The backoff grows to at most this multiple of its initial value.
 const BACKOFF_FACTOR_MAX: u64 = 10;
+
+/// If an instance asks for a longer pause before a retry, the client gets its response instead.
+pub const PUSHBACK_MAX: Duration = Duration::from_secs(10);
 
 /// A failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

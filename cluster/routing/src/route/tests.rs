@@ -183,6 +183,9 @@ fn the_budget_is_a_share_of_calls_and_a_trickle() {
     assert!(!budget.take(100, 0));
     let earned = (0..1_000).take_while(|_| budget.take(100, 200)).count();
     assert_eq!(earned, 40, "a fifth of 200 calls");
+    let mut shared = Budget::new(20, 10, 0);
+    assert_eq!((0..200).filter(|_| shared.take_spare(0, 0)).count(), 50);
+    assert_eq!((0..200).filter(|_| shared.take(0, 0)).count(), 50);
     let mut none = Budget::new(0, 0, 0);
     assert!(!none.take(1_000_000, 1_000_000));
     let mut share = Budget::new(10, 0, 0);
@@ -242,6 +245,11 @@ fn one_failure_is_forgotten_after_two_successes() {
         [true, true, false]
     );
     assert_eq!((0..100).fold(rate, |rate, _| rate.with(false)), FailureRate(0));
+    let not_found = |every: u32| {
+        (1..=30)
+            .fold(FailureRate(0), |rate, n| if n % every == 0 { rate.with_client_error() } else { rate.with(false) })
+    };
+    assert!(not_found(1).is_failing() && !not_found(2).is_failing());
 }
 
 #[test]

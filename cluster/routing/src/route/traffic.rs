@@ -1,7 +1,9 @@
 //! Narrows the instances that a call may go to: header routes, then the split, then zone preference.
 //!
-//! The choice depends only on the call and on its number, so every attempt of a call gets the same subset.
+//! The choice depends only on the call and on its number, so every attempt of a call gets the same subset, unless a split
+//! falls back to its other subsets.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use weft_cluster_base::errors::error;
@@ -10,8 +12,9 @@ use weft_cluster_registry::registry::Service;
 use weft_cluster_registry::view::ClusterView;
 use weft_common::rng;
 use weft_proto::internal::v1::InstanceRecord;
-use weft_proto::v1::{Balance, Error, ErrorCode, Policy, SplitTarget, Subset, ZonePreference};
+use weft_proto::v1::{Balance, Error, ErrorCode, HeaderRoute, Policy, SplitTarget, Subset, ZonePreference};
 
+use super::key_hash;
 use super::share::{Sequence, scaled};
 
 /// The default of `ZonePreference::available_percent_min`.
@@ -37,8 +40,8 @@ pub struct RoutedCall<'a> {
     pub turn: u64,
     /// The hash of the call's key.
     pub key: Option<u64>,
-    /// Returns the value of a request header.
-    pub header: &'a dyn Fn(&str) -> Option<&'a [u8]>,
+    /// Returns whether the request's headers select a route.
+    pub matches: &'a dyn Fn(&HeaderRoute) -> bool,
     /// Returns the state of the instance with an index.
     pub availability: &'a dyn Fn(usize) -> Availability,
 }
@@ -46,6 +49,8 @@ pub struct RoutedCall<'a> {
 /// The callable instances of one subset, as indexes into those of the service.
 #[derive(Debug, Default)]
 struct SubsetMembers {
+    /// The hash of the subset's name, or 0 for the instances that no subset selects.
+    hash: u64,
     all: Vec<usize>,
     in_zone: Vec<usize>,
     other_zones: Vec<usize>,
@@ -89,7 +94,7 @@ impl Subsets {
             let all: Vec<usize> = (0..callable.len()).filter(|index| selects(callable[*index])).collect();
             let (in_zone, other_zones) = all.iter().partition(|index| callable[**index].zone == zone);
             let registered_in_zone = registered.iter().filter(|it| it.zone == zone && selects(it)).count();
-            SubsetMembers { all, in_zone, other_zones, registered_in_zone }
+            SubsetMembers { hash: 0, all, in_zone, other_zones, registered_in_zone }
         };
 
         // Mirror instances often have no production data, so they only get real calls that are meant for them.
@@ -97,7 +102,8 @@ impl Subsets {
         let is_mirror = |instance: &InstanceRecord| mirrors.iter().any(|subset| in_subset(subset, instance));
         let subset_members = |subset: &Subset| {
             let has_only_mirrors = registered.iter().all(|it| !in_subset(subset, it) || is_mirror(it));
-            (subset.clone(), members(&|it| in_subset(subset, it) && (has_only_mirrors || !is_mirror(it))))
+            let members = members(&|it| in_subset(subset, it) && (has_only_mirrors || !is_mirror(it)));
+            (subset.clone(), SubsetMembers { hash: key_hash(subset_name(subset).as_bytes()), ..members })
         };
         let table = SubsetTable {
             service: format!("{}/{}", record.namespace, record.name),
@@ -129,6 +135,13 @@ impl Subsets {
         }))
     }
 
+    /// Returns the hash of the subset that all attempts of a call must use, or 0 if there is none.
+    pub fn confinement(&self, call: &RoutedCall<'_>) -> u64 {
+        let can_fall_back = split_of(call).is_some_and(|(_, falls_back)| falls_back) && header_route(call).is_none();
+        let table = self.table.as_ref().filter(|_| !can_fall_back);
+        table.and_then(|table| table.select(call).ok()).map_or(0, |members| members.hash)
+    }
+
     /// Returns the instances for a copy of call number `turn`, or `None` if that call is not mirrored.
     pub fn mirror(&self, policy: &CallPolicy<'_>, turn: u64) -> Option<&[usize]> {
         let table = self.table.as_ref()?;
@@ -139,25 +152,46 @@ impl Subsets {
     }
 }
 
+/// Returns how many of a service's callable instances its splits can do without, because their calls can fall back to the subset with
+/// the largest share.
+pub fn fallback_instances(view: &ClusterView, service: &Service) -> usize {
+    let count = |target: &SplitTarget| {
+        let is_member = |instance: &InstanceRecord| target.subset.iter().any(|subset| in_subset(subset, instance));
+        super::callable(view, service).filter(|instance| is_member(instance)).count()
+    };
+    let expendable = |policy: &Policy| {
+        let counts = || policy.split.iter().filter(|target| target.percent > 0).map(|it| (it.percent, count(it)));
+        let largest = counts().max_by_key(|(percent, count)| (*percent, Reverse(*count)));
+        counts().map(|(_, count)| count).sum::<usize>() - largest.map_or(0, |(_, count)| count)
+    };
+    service.record().policies.iter().filter(|policy| policy.split_fallback()).map(expendable).max().unwrap_or(0)
+}
+
+fn header_route<'a>(call: &RoutedCall<'a>) -> Option<&'a HeaderRoute> {
+    let routes = call.policy.section(|policy| Some(&policy.header_routes).filter(|routes| !routes.is_empty()));
+    routes?.iter().find(|route| (call.matches)(route))
+}
+
+/// Returns the call's split, and whether it has a fallback.
+fn split_of<'a>(call: &RoutedCall<'a>) -> Option<(&'a [SplitTarget], bool)> {
+    call.policy.section(|policy| (!policy.split.is_empty()).then(|| (&policy.split[..], policy.split_fallback())))
+}
+
 fn mirror_subset(policy: &Policy) -> Option<&Subset> {
     policy.mirror.as_ref()?.subset.as_ref()
 }
 
 impl SubsetTable {
     fn select(&self, call: &RoutedCall<'_>) -> Result<&SubsetMembers, Error> {
-        let routes = call.policy.section(|policy| Some(&policy.header_routes).filter(|routes| !routes.is_empty()));
-        let route = routes.into_iter().flatten().find(|route| {
-            (call.header)(&route.header).is_some_and(|value| route.value.is_empty() || value == route.value.as_bytes())
-        });
-        if let Some(route) = route {
+        if let Some(route) = header_route(call) {
             let subset = || route.subset.as_ref().map(subset_name).unwrap_or_default();
             let reason =
                 || format!("header {} selects subset {}, which has no healthy instance", route.header, subset());
             return self.callable(&route.subset).ok_or_else(|| self.no_instance(&reason()));
         }
-        if let Some(split) = call.policy.section(|policy| Some(&policy.split).filter(|split| !split.is_empty())) {
+        if let Some((split, falls_back)) = split_of(call) {
             let reason = "no subset of its split has a healthy instance; change the split with `weft service split`";
-            return self.split(split, call).ok_or_else(|| self.no_instance(reason));
+            return self.split(split, falls_back, call).ok_or_else(|| self.no_instance(reason));
         }
         if self.unrouted.all.is_empty() {
             let has_mirrors = self.named.iter().any(|(_, members)| !members.all.is_empty());
@@ -170,21 +204,22 @@ impl SubsetTable {
         Ok(&self.unrouted)
     }
 
-    /// Selects a subset by percentage. The share of a subset without a reachable instance goes to the others.
-    fn split(&self, split: &[SplitTarget], call: &RoutedCall<'_>) -> Option<&SubsetMembers> {
+    /// Selects a subset by percentage. The share of a subset without a reachable instance goes to the others. If the split
+    /// `falls_back`, so does the share of one whose instances are all avoided.
+    fn split(&self, split: &[SplitTarget], falls_back: bool, call: &RoutedCall<'_>) -> Option<&SubsetMembers> {
         // Every node maps a key to the same position. Raising the last subset's share moves no key out of it.
         let position = call.key.map_or_else(|| Sequence::Split.position(call.turn), rng::mix);
-        let callable = |target: &SplitTarget| self.callable(&target.subset);
-        let reachable = |target: &SplitTarget| {
-            let is_reachable = |index: &usize| (call.availability)(*index) != Availability::Unreachable;
-            callable(target).filter(|members| members.all.iter().any(is_reachable))
-        };
         let first = by_percent(split, position, &|_| true)?;
-        let among = |is_included: &dyn Fn(&SplitTarget) -> bool| by_percent(split, rng::mix(position), is_included);
-        reachable(first)
-            .or_else(|| callable(among(&|target| reachable(target).is_some())?))
-            .or_else(|| callable(first))
-            .or_else(|| callable(among(&|target| callable(target).is_some())?))
+        // Returns the selected subset, or else another one, if it has an instance in an accepted state.
+        let select = |accepts: &dyn Fn(Availability) -> bool| {
+            let usable = |target: &SplitTarget| {
+                let is_usable = |index: &usize| accepts((call.availability)(*index));
+                self.callable(&target.subset).filter(|members| members.all.iter().any(is_usable))
+            };
+            usable(first).or_else(|| usable(by_percent(split, rng::mix(position), &|it| usable(it).is_some())?))
+        };
+        let available = if falls_back { select(&|state| state == Availability::Available) } else { None };
+        available.or_else(|| select(&|state| state != Availability::Unreachable)).or_else(|| select(&|_| true))
     }
 
     /// Returns the members of a subset, if it has any.

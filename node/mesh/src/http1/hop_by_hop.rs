@@ -13,11 +13,13 @@ const OF_PROXY: [HeaderName; 3] =
 const KEPT: [HeaderName; 2] = [HOST, TRAILER];
 
 /// Removes the standard hop-by-hop headers and those that `connection` names. Keeps `upgrade` if the connection `switches`
-/// protocols.
+/// protocols. Leaves at most one `content-length`.
 pub fn strip_hop_by_hop(headers: &mut HeaderMap, switches: bool) {
     if headers.contains_key(TRANSFER_ENCODING) {
         // RFC 9112 §6.3: chunked encoding overrides the length.
         headers.remove(CONTENT_LENGTH);
+    } else {
+        merge_lengths(headers);
     }
     let protocol = headers.get(UPGRADE).cloned().filter(|_| switches);
     let named: Vec<HeaderName> = headers
@@ -33,5 +35,34 @@ pub fn strip_hop_by_hop(headers: &mut HeaderMap, switches: bool) {
     if let Some(protocol) = protocol {
         headers.insert(UPGRADE, protocol);
         headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+    }
+}
+
+/// HTTP/1.1 tolerates a repeated length (RFC 9110 §8.6), but HTTP/2 clients and many servers reject it.
+fn merge_lengths(headers: &mut HeaderMap) {
+    let values = headers.get_all(CONTENT_LENGTH);
+    let mut lengths =
+        values.iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii);
+    let (Some(first), Some(second)) = (lengths.next(), lengths.next()) else { return };
+    let are_equal = first == second && lengths.all(|length| length == first);
+    match HeaderValue::from_bytes(first) {
+        Ok(length) if are_equal => headers.insert(CONTENT_LENGTH, length),
+        _ => headers.remove(CONTENT_LENGTH),
+    };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leaves_at_most_one_length() {
+        for (sent, expected) in
+            [(&["4"][..], &["4"][..]), (&["4", "4"], &["4"]), (&["4, 4", "4"], &["4"]), (&["4", "5"], &[])]
+        {
+            let mut headers: HeaderMap = sent.iter().map(|it| (CONTENT_LENGTH, HeaderValue::from_static(it))).collect();
+            strip_hop_by_hop(&mut headers, false);
+            assert_eq!(headers.get_all(CONTENT_LENGTH).iter().collect::<Vec<_>>(), expected);
+        }
     }
 }

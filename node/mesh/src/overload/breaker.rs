@@ -6,8 +6,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use weft_call_stats::ServiceMeter;
 use weft_cluster_base::errors::{error, with_retry_after};
-use weft_cluster_registry::policy::Outcome;
-use weft_cluster_routing::route::{self, Circuit, CircuitChange, CircuitPass};
+use weft_cluster_routing::route::{self, CallTraits, Circuit, CircuitChange, CircuitOutcome, CircuitPass};
 use weft_proto::internal::v1::ServiceRecord;
 use weft_proto::v1::{CircuitBreaker, Error, ErrorCode};
 
@@ -24,7 +23,7 @@ pub(super) struct BreakerPass {
     breaker: Arc<Breaker>,
     settings: CircuitBreaker,
     pass: CircuitPass,
-    outcome: Outcome,
+    outcome: CircuitOutcome,
 }
 
 impl Breaker {
@@ -44,8 +43,9 @@ impl Breaker {
         self: &Arc<Self>,
         service: &ServiceRecord,
         settings: CircuitBreaker,
+        traits: CallTraits,
     ) -> Result<BreakerPass, Error> {
-        let admitted = self.circuit.lock().admit(&settings, self.now_us());
+        let admitted = self.circuit.lock().admit(&settings, traits, self.now_us());
         let pass = admitted.map_err(|wait| {
             let subject = route::policy_subject(service, &self.method);
             let wait_ms = wait.as_micros().div_ceil(1_000);
@@ -54,16 +54,19 @@ impl Breaker {
             );
             with_retry_after(error(ErrorCode::Unreachable, message), wait)
         })?;
-        Ok(BreakerPass { breaker: self.clone(), settings, pass, outcome: Outcome::Neutral })
+        Ok(BreakerPass { breaker: self.clone(), settings, pass, outcome: CircuitOutcome::Neutral })
     }
 
-    fn record(&self, settings: &CircuitBreaker, pass: CircuitPass, outcome: Outcome) {
+    fn record(&self, settings: &CircuitBreaker, pass: CircuitPass, outcome: CircuitOutcome) {
         // The lock is held while the change is reported, so that reports arrive in the order of the changes.
         let mut circuit = self.circuit.lock();
         let reason = match circuit.record(settings, pass, outcome, self.now_us()) {
             None => return,
+            Some(CircuitChange::Closed) if circuit.is_open() => return,
             Some(CircuitChange::Closed) => return self.meter.circuit_closed(&self.method),
-            Some(CircuitChange::Opened { failures, calls }) => format!("{failures} of the last {calls} calls failed"),
+            Some(CircuitChange::Opened { failures, calls, scope }) => {
+                format!("{failures} of the last {calls} calls failed; it rejects {scope}")
+            }
             Some(CircuitChange::ProbeFailed) => "the probe call failed".to_owned(),
         };
         self.meter.circuit_opened(&self.method, Circuit::open_time(settings), &reason);
@@ -71,7 +74,7 @@ impl Breaker {
 }
 
 impl BreakerPass {
-    pub(super) fn finish(mut self, outcome: Outcome) {
+    pub(super) fn finish(mut self, outcome: CircuitOutcome) {
         self.outcome = outcome;
     }
 }

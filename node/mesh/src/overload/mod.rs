@@ -12,15 +12,15 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use weft_call_stats::ServiceMeter;
-use weft_cluster_registry::policy::Outcome;
 use weft_cluster_registry::registry::Service;
-use weft_cluster_routing::route;
+use weft_cluster_routing::route::{self, CallTraits, CircuitOutcome};
 use weft_proto::v1::{Error, Policy};
 
 use super::CallRouter;
 use super::authorization::is_reflection;
 use super::balancer::BalancerPool;
 use super::call::CallSpec;
+use super::protocol::Head;
 use breaker::{Breaker, BreakerPass};
 pub(crate) use metrics::OverloadMetrics;
 use slots::{CallSlot, CallSlots};
@@ -78,7 +78,7 @@ fn retain_methods<'a, T>(
 
 impl Admission {
     /// Reports the call's final outcome to its circuit breaker.
-    pub(super) fn finish(self, outcome: Outcome) {
+    pub(super) fn finish(self, outcome: CircuitOutcome) {
         if let Some(pass) = self.0.pass {
             pass.finish(outcome);
         }
@@ -86,7 +86,7 @@ impl Admission {
 }
 
 impl CallRouter {
-    /// Admits a call, after waiting for a slot if a concurrency limit allows that.
+    /// Admits a call, after waiting for a slot if a concurrency limit allows that. `turn` is the call's number, and `began` its arrival.
     ///
     /// # Errors
     /// `UNREACHABLE` if the circuit is open, or `OVERLOADED` if the call is over a limit.
@@ -95,8 +95,11 @@ impl CallRouter {
         limits: &ServiceLimits,
         rotation: &BalancerPool,
         call: &CallSpec<'_>,
-        path: &str,
+        head: &impl Head,
+        turn: u64,
+        began: Instant,
     ) -> Result<Admission, Error> {
+        let path = head.path();
         // Reflection precedes a JSON call. It must not use up that call's limits, or close a circuit as its probe.
         if is_reflection(call, path) {
             return Ok(Admission(Box::default()));
@@ -109,7 +112,14 @@ impl CallRouter {
         if let Some((method, settings)) = policies.circuit_breaker()
             && let Some(breaker) = limits.breakers.get(method)
         {
-            pass = Some(breaker.admit(service, *settings).inspect_err(|_| metrics.rejected("circuit_breaker"))?);
+            let traits = CallTraits {
+                origin: call.origin(),
+                subset: rotation.confinement(call, head, turn, self.micros(began)),
+                target: route::key_hash(call.method.as_bytes()).rotate_left(1) ^ route::key_hash(path.as_bytes()),
+                timeout_us: call.deadline.map(|deadline| (deadline - began).as_micros() as u64),
+            };
+            pass =
+                Some(breaker.admit(service, *settings, traits).inspect_err(|_| metrics.rejected("circuit_breaker"))?);
         }
 
         let now = Instant::now().into_std();
@@ -122,10 +132,11 @@ impl CallRouter {
         let mut limited: Vec<_> =
             policies.matching().filter_map(|(_, policy)| Some((&policy.method, policy.concurrency?))).collect();
         let mut slots = Vec::with_capacity(limited.len());
+        let serial_key = call.key.filter(|_| rotation.service.slot_settings().is_some_and(|settings| settings.serial));
         while let Some((method, limit)) = limited.pop() {
             let Some(call_slots) = limits.slots.get(method) else { continue };
             let wait_max = self.shared.config.room_timeout;
-            let slot = call_slots.acquire(limit, wait_max, &metrics.pending).await.map_err(|full| {
+            let slot = call_slots.acquire(limit, serial_key, wait_max, &metrics.pending).await.map_err(|full| {
                 metrics.rejected("concurrency");
                 full.into_error(&route::policy_subject(service, method), limit, wait_max)
             })?;

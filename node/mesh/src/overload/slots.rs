@@ -1,15 +1,20 @@
 //! Limits a policy's concurrent and pending calls on this node. The limits can change while calls are in flight.
+//!
+//! Only one call of a serial key can be at its instance, so all calls of that key share one slot.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::sync::oneshot;
+use tokio::sync::watch;
 use tokio::time::timeout;
+use weft_cluster_base::errors::over;
+use weft_cluster_routing::ownership::KEY_QUEUE_MAX;
 use weft_host::capacity;
-use weft_proto::v1::{ConcurrencyLimit, Error};
+use weft_proto::v1::{ConcurrencyLimit, Error, ErrorCode};
 use weft_telemetry::GaugeGuard;
 
 /// Hands out slots in the order of arrival.
@@ -22,14 +27,22 @@ struct SlotQueue {
     concurrent_max: u32,
     in_flight: u32,
     /// The pending calls by ticket. A call that is no longer listed has a slot.
-    pending: BTreeMap<u64, oneshot::Sender<()>>,
+    pending: BTreeMap<u64, watch::Sender<()>>,
+    /// The tickets of serial keys.
+    keys: BTreeMap<u64, SharedTicket>,
     next_ticket: u64,
+}
+
+struct SharedTicket {
+    ticket: u64,
+    calls: usize,
 }
 
 /// A slot, or a place in the queue. Dropping it releases either.
 pub(super) struct CallSlot {
     slots: Arc<CallSlots>,
     ticket: u64,
+    serial_key: Option<u64>,
 }
 
 /// The reason why a call got no slot.
@@ -44,14 +57,15 @@ impl CallSlots {
     pub(super) async fn acquire(
         self: &Arc<Self>,
         limit: ConcurrencyLimit,
+        serial_key: Option<u64>,
         wait_max: Duration,
         pending: &Gauge,
     ) -> Result<CallSlot, NoSlot> {
-        let (ticket, granted) = self.0.lock().enter(limit)?;
-        let slot = CallSlot { slots: self.clone(), ticket };
-        if let Some(granted) = granted {
+        let (ticket, granted) = self.0.lock().enter(limit, serial_key)?;
+        let slot = CallSlot { slots: self.clone(), ticket, serial_key };
+        if let Some(mut granted) = granted {
             let _pending = GaugeGuard::new(pending);
-            if timeout(wait_max, granted).await.is_err() {
+            if timeout(wait_max, granted.changed()).await.is_err() {
                 return Err(NoSlot::TimedOut);
             }
         }
@@ -60,30 +74,43 @@ impl CallSlots {
 }
 
 impl SlotQueue {
-    /// Returns the call's ticket and, if it must wait, the signal that it has a slot.
-    fn enter(&mut self, limit: ConcurrencyLimit) -> Result<(u64, Option<oneshot::Receiver<()>>), NoSlot> {
+    /// Returns the call's ticket and, if it must wait, a channel that closes when it has a slot.
+    fn enter(
+        &mut self,
+        limit: ConcurrencyLimit,
+        serial_key: Option<u64>,
+    ) -> Result<(u64, Option<watch::Receiver<()>>), NoSlot> {
         self.concurrent_max = limit.concurrent_max;
         self.grant();
+        if let Some(shared) = serial_key.and_then(|key| self.keys.get_mut(&key)) {
+            let granted = self.pending.get(&shared.ticket).map(watch::Sender::subscribe);
+            if granted.is_some() && shared.calls > KEY_QUEUE_MAX {
+                return Err(NoSlot::QueueFull);
+            }
+            shared.calls += 1;
+            return Ok((shared.ticket, granted));
+        }
+
         self.next_ticket += 1;
-        if self.in_flight < self.concurrent_max {
+        let ticket = self.next_ticket;
+        let granted = if self.in_flight < self.concurrent_max {
             self.in_flight += 1;
-            return Ok((self.next_ticket, None));
-        }
-        if self.pending.len() >= limit.pending_max as usize {
+            None
+        } else if self.pending.len() < limit.pending_max as usize {
+            let (grant, granted) = watch::channel(());
+            self.pending.insert(ticket, grant);
+            Some(granted)
+        } else {
             return Err(NoSlot::QueueFull);
-        }
-        let (grant, granted) = oneshot::channel();
-        self.pending.insert(self.next_ticket, grant);
-        Ok((self.next_ticket, Some(granted)))
+        };
+        self.keys.extend(serial_key.map(|key| (key, SharedTicket { ticket, calls: 1 })));
+        Ok((ticket, granted))
     }
 
+    /// A call that is being cancelled releases the slot when its `CallSlot` is dropped.
     fn grant(&mut self) {
-        while self.in_flight < self.concurrent_max
-            && let Some((_, grant)) = self.pending.pop_first()
-        {
+        while self.in_flight < self.concurrent_max && self.pending.pop_first().is_some() {
             self.in_flight += 1;
-            // A call that is being cancelled releases the slot when its `CallSlot` is dropped.
-            let _ = grant.send(());
         }
     }
 }
@@ -91,6 +118,13 @@ impl SlotQueue {
 impl Drop for CallSlot {
     fn drop(&mut self) {
         let mut queue = self.slots.0.lock();
+        if let Some(Entry::Occupied(mut shared)) = self.serial_key.map(|key| queue.keys.entry(key)) {
+            shared.get_mut().calls -= 1;
+            if shared.get().calls > 0 {
+                return;
+            }
+            shared.remove();
+        }
         if queue.pending.remove(&self.ticket).is_none() {
             queue.in_flight -= 1;
             queue.grant();
@@ -128,9 +162,17 @@ mod tests {
 
     /// Starts a call under a limit with two pending calls. Returns its result, or its future if it waits.
     fn start(slots: &Arc<CallSlots>, concurrent_max: u32) -> Result<Result<CallSlot, NoSlot>, Acquiring> {
+        start_key(slots, concurrent_max, None)
+    }
+
+    fn start_key(
+        slots: &Arc<CallSlots>,
+        concurrent_max: u32,
+        key: Option<u64>,
+    ) -> Result<Result<CallSlot, NoSlot>, Acquiring> {
         let slots = slots.clone();
         let limit = ConcurrencyLimit { concurrent_max, pending_max: 2 };
-        let mut acquiring = async move { slots.acquire(limit, WAIT_MAX, &Gauge::default()).await }.boxed();
+        let mut acquiring = async move { slots.acquire(limit, key, WAIT_MAX, &Gauge::default()).await }.boxed();
         (&mut acquiring).now_or_never().ok_or(acquiring)
     }
 
@@ -173,6 +215,19 @@ mod tests {
         drop(second);
         assert!(third.await.is_ok());
         assert_eq!(counts(&slots), (0, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_calls_of_a_serial_key_share_one_slot_or_one_place() {
+        let slots = Arc::default();
+        let mut busy: Vec<_> = (0..9).map(|_| start_key(&slots, 1, Some(7))).collect();
+        let next: Vec<_> = (0..9).filter_map(|_| start_key(&slots, 1, Some(8)).err()).collect();
+        assert!(busy.iter().all(|call| matches!(call, Ok(Ok(_)))));
+        busy.truncate(1);
+        assert_eq!((counts(&slots), next.len()), ((1, 1), 9));
+        drop(busy);
+        assert!(futures::future::join_all(next).await.iter().all(Result::is_ok));
+        assert_eq!((counts(&slots), slots.0.lock().keys.len()), ((0, 0), 0));
     }
 
     #[tokio::test(start_paused = true)]

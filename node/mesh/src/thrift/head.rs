@@ -111,8 +111,8 @@ impl Head for ThriftRequest {
         Some(request)
     }
 
-    fn header(&self, name: &str) -> Option<&[u8]> {
-        pairs(&self.info).find(|(other, _)| other.eq_ignore_ascii_case(name.as_bytes())).map(|(_, value)| value)
+    fn header_values<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a [u8]> {
+        pairs(&self.info).filter(|(other, _)| other.eq_ignore_ascii_case(name.as_bytes())).map(|(_, value)| value)
     }
 
     fn protocol(&self) -> CallProtocol {

@@ -21,9 +21,15 @@ impl Pool {
         Pool { detector: OutlierDetector::default(), settings, successes: vec![0; size], now_us: 1 }
     }
 
+    /// Fails a call of a client that uses only this instance.
     fn fail(&mut self, index: usize, missed_deadline: bool) -> Option<EjectionChange> {
+        self.fail_for(CallOrigin { caller: index as u64, ..CallOrigin::default() }, index, missed_deadline)
+    }
+
+    fn fail_for(&mut self, origin: CallOrigin, index: usize, is_inconclusive: bool) -> Option<EjectionChange> {
         let earlier_successes = std::mem::take(&mut self.successes[index]);
-        let failure = InstanceFailure { instance: InstanceId(index as u64), earlier_successes, missed_deadline };
+        let failure =
+            InstanceFailure { instance: InstanceId(index as u64), earlier_successes, is_inconclusive, origin };
         self.detector.record_failure(&self.settings, self.successes.len(), failure, self.now_us)
     }
 
@@ -149,6 +155,42 @@ fn missed_deadlines_eject_only_if_peers_meet_them() {
     assert_eq!(run(&[100, 100, 100]), None);
     assert_eq!(run(&[70, 70, 70]), None);
     assert_eq!(run(&[0, 100, 0]), Some((1, 1)));
+}
+
+#[test]
+fn a_client_that_fails_at_every_instance_ejects_none() {
+    let client = |key| CallOrigin { caller: 7, address: 7, key };
+    let mut pool = Pool::new(4, OutlierDetection::default());
+    for call in 0..100 {
+        assert_eq!(pool.fail_for(client(1), call % 4, false), None);
+        pool.detector.record_success(FIRST, client(2));
+    }
+    assert_eq!(pool.next_second(), []);
+    assert!(pool.detector.fails_alone(client(1)) && !pool.detector.fails_alone(client(2)));
+
+    pool.detector.record_success(FIRST, client(1));
+    assert!((0..5).any(|_| pool.fail_for(client(1), 2, false).is_some()), "its failures at one instance count again");
+}
+
+#[test]
+fn a_client_that_reaches_only_broken_instances_ejects_them() {
+    let client = |caller| CallOrigin { caller, ..CallOrigin::default() };
+    let mut pool = Pool::new(4, OutlierDetection::default());
+    for call in 0..10 {
+        pool.fail_for(client(1), call % 2, false);
+        pool.detector.record_success(InstanceId(3), client(2));
+    }
+    assert_eq!(pool.detector.ejected().count(), 2);
+}
+
+#[test]
+fn a_split_with_a_fallback_can_lose_a_whole_subset() {
+    for (ejected_percent_max, expected) in [(0, 3), (50, 2)] {
+        let policy = OutlierDetection { ejected_percent_max, ..OutlierDetection::default() };
+        let mut pool = Pool::new(4, policy);
+        pool.settings = pool.settings.with_expendable(Some(&policy), 3);
+        assert_eq!((0..4).map(|index| pool.fail_times(index, 5).len()).sum::<usize>(), expected);
+    }
 }
 
 #[test]

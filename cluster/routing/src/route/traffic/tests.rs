@@ -2,13 +2,12 @@
 
 use proptest::prelude::*;
 use weft_cluster_base::ids::NodeId;
-use weft_cluster_registry::policy::{CallTarget, parse_subset};
+use weft_cluster_registry::policy::{CallTarget, parse_subset, route_matches};
 use weft_cluster_registry::registry::State;
 use weft_proto::internal::v1::{NodeRecord, RegistryState, ServiceRecord};
-use weft_proto::v1::{HeaderRoute, Mirror};
+use weft_proto::v1::Mirror;
 
 use super::*;
-use crate::route::key_hash;
 
 /// A service as a node in zone `a` sees it.
 struct Fixture {
@@ -75,14 +74,16 @@ impl Fixture {
     }
 
     fn eligible(&self, turn: u64, call: &Call<'_>) -> Result<Vec<usize>, String> {
-        let header = |name: &str| call.header.filter(|header| header.0 == name).map(|header| header.1.as_bytes());
+        let matches = |route: &HeaderRoute| {
+            call.header.is_some_and(|(name, value)| name == route.header && route_matches(route, value.as_bytes()))
+        };
         let availability = |index: usize| match index {
             _ if call.unreachable.contains(&index) => Availability::Unreachable,
             _ if call.avoided.contains(&index) => Availability::Avoided,
             _ => Availability::Available,
         };
         let routed =
-            RoutedCall { policy: self.policy(), turn, key: call.key, header: &header, availability: &availability };
+            RoutedCall { policy: self.policy(), turn, key: call.key, matches: &matches, availability: &availability };
         let eligible = self.subsets.eligible(&routed).map_err(|error| error.message)?;
         Ok(eligible.map_or_else(|| (0..self.callable.len()).collect(), <[usize]>::to_vec))
     }
@@ -129,7 +130,17 @@ fn other_subsets_take_the_share_of_one_without_a_reachable_instance() {
 }
 
 #[test]
-fn a_retry_stays_in_its_subset() {
+fn a_split_with_a_fallback_leaves_a_subset_whose_instances_are_all_avoided() {
+    let policy = Policy { split_fallback: Some(true), ..split(&[("v=1", 80), ("v=2", 20), ("v=3", 0)]) };
+    let fixture = Fixture::new(Balance::Random, policy, &["v=1", "v=2", "v=2", "v=3"]);
+    for (avoided, expected) in [(&[1][..], 200), (&[1, 2], 0), (&[0], 1_000), (&[0, 1, 2], 200)] {
+        let share = fixture.per_mille("v=2", &Call { avoided, ..Call::default() });
+        assert!(share.abs_diff(expected) <= 3, "{avoided:?}: {share}");
+    }
+}
+
+#[test]
+fn without_a_fallback_a_retry_stays_in_its_subset() {
     let fixture = canary(10, &["v=1", "v=1", "v=2"]);
     for turn in 0..100 {
         let first = fixture.eligible(turn, &Call::default()).expect("there is an instance");

@@ -78,16 +78,10 @@ fn reason(address: &str, head: &Parts, body: &[u8]) -> String {
     }
 }
 
-/// Returns the delay in `Retry-After`, at most a day. A date is compared with the response's `Date` if there is one, because
-/// the webhook's clock may differ from this node's, and otherwise with `now`.
+/// Returns the delay in `Retry-After`, at most a day.
 pub(super) fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
-    let value = text(headers, RETRY_AFTER);
-    let delay = if !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_digit()) {
-        Duration::from_secs(value.parse().unwrap_or(u64::MAX))
-    } else {
-        let now = httpdate::parse_http_date(text(headers, DATE)).unwrap_or(now);
-        httpdate::parse_http_date(value).ok()?.duration_since(now).unwrap_or_default()
-    };
+    let date = headers.get(DATE).map(|date| date.as_bytes());
+    let delay = weft_mesh::parse_retry_after(headers.get(RETRY_AFTER)?.as_bytes(), date, now)?;
     Some(delay.min(Duration::from_millis(BACKOFF_MS_MAX.into())))
 }
 
