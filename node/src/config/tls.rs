@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use weft_frontend_kafka::KafkaTls;
 use weft_host::Host;
 use weft_tls::{ClientCertificate, HTTP1, HTTP2, PkiError, ServerTls, ServerTlsConfig};
 
@@ -13,7 +14,7 @@ pub(crate) struct ListenersTls {
     pub(crate) api: Option<Arc<ServerTls>>,
     pub(crate) admin: Option<Arc<ServerTls>>,
     pub(crate) thrift: Option<Arc<ServerTls>>,
-    pub(crate) kafka: Option<Arc<ServerTls>>,
+    pub(crate) kafka: KafkaTls,
 }
 
 impl ListenersTls {
@@ -26,7 +27,10 @@ impl ListenersTls {
             api: ServerTls::open_if_enabled(host.clone(), &config.api.tls, &[HTTP2, HTTP1])?,
             admin: ServerTls::open_if_enabled(host.clone(), &config.admin.tls, &[HTTP1])?,
             thrift: ServerTls::open_if_enabled(host.clone(), &config.thrift.tls, &[HTTP1])?,
-            kafka: ServerTls::open_if_enabled(host.clone(), &config.kafka.tls, &[])?,
+            kafka: KafkaTls {
+                shared: ServerTls::open_if_enabled(host.clone(), &config.kafka.tls, &[])?,
+                load_balancer: ServerTls::open_if_enabled(host.clone(), &config.kafka.load_balancer_tls, &[])?,
+            },
         })
     }
 }
@@ -39,6 +43,7 @@ impl Config {
             ("admin.tls", &self.admin.tls),
             ("thrift.tls", &self.thrift.tls),
             ("kafka.tls", &self.kafka.tls),
+            ("kafka.load_balancer_tls", &self.kafka.load_balancer_tls),
         ];
         tables.into_iter().filter(|(_, files)| files.is_enabled())
     }
@@ -48,7 +53,10 @@ impl Config {
         // Validation has rejected addresses that cannot be parsed.
         let thrift = self.thrift.listening().unwrap_or_default().into_iter();
         let thrift = thrift.map(|(address, _)| ("thrift.listen", address, "thrift.tls", &self.thrift.tls));
-        let kafka = self.kafka.ports().into_iter().map(|port| (port.key, port.address, "kafka.tls", &self.kafka.tls));
+        let kafka = self.kafka.ports().into_iter().map(|port| match port.has_own_tls {
+            true => (port.key, port.address, "kafka.load_balancer_tls", &self.kafka.load_balancer_tls),
+            false => (port.key, port.address, "kafka.tls", &self.kafka.tls),
+        });
         thrift.chain(kafka)
     }
 
@@ -173,8 +181,13 @@ mod tests {
         assert!(errors[0].starts_with("kafka.listen (0.0.0.0:9092)") && errors[0].contains("kafka.tls"), "{errors:?}");
         assert!(errors[1].starts_with("kafka.load_balancer_listen (0.0.0.0:9094)"), "{errors:?}");
 
-        config.kafka.tls.cert = "port.pem".into();
+        config.kafka.load_balancer_tls.cert = "public.pem".into();
         config.access.mode = AccessMode::Enforce;
+        let errors = config.unprotected_port_errors();
+        assert!(errors.len() == 1 && errors[0].starts_with("kafka.listen "), "{errors:?}");
+
+        config.kafka.load_balancer_tls.cert.clear();
+        config.kafka.tls.cert = "port.pem".into();
         assert_eq!(config.unprotected_port_errors(), Vec::<String>::new());
     }
 

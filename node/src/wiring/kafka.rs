@@ -1,12 +1,9 @@
 //! Creates the Kafka frontend and starts its listeners.
 
-use std::sync::Arc;
-
 use weft_cluster_base::caller::Caller;
 use weft_control::metadata::kafka_groups::KafkaLagExporter;
-use weft_frontend_kafka::{KafkaBackends, KafkaListener, KafkaSockets};
+use weft_frontend_kafka::{KafkaBackends, KafkaListener, KafkaSockets, KafkaTls};
 use weft_net::budget::MemoryBudget;
-use weft_tls::ServerTls;
 
 use super::NodeContext;
 use super::api::AdminApi;
@@ -18,7 +15,7 @@ use super::planes::DataPlanes;
 pub(super) fn start(
     context: NodeContext<'_>,
     sockets: KafkaSockets,
-    tls: Option<Arc<ServerTls>>,
+    tls: KafkaTls,
     memory: MemoryBudget,
     peers: &Peers,
     planes: &DataPlanes,

@@ -24,7 +24,7 @@ pub(super) fn measures(page: &str, members: &[Member]) -> Measures {
     Measures {
         clocks: read(page).filter_map(clock).collect(),
         // A port without TLS has no certificate, and reports 0 days.
-        certificates: ["link", "api", "admin", "thrift", "kafka"]
+        certificates: ["link", "api", "admin", "thrift", "kafka", "kafka_load_balancer"]
             .into_iter()
             .filter_map(certificate)
             .filter(|(_, days)| *days != 0.0)

@@ -32,8 +32,10 @@ pub struct KafkaConfig {
     pub request_bytes_max: ByteSize,
     /// Maximum size of the records in a Fetch response. The first batch is sent even if it is larger.
     pub fetch_bytes_max: ByteSize,
-    /// TLS on all Kafka ports.
+    /// TLS on the Kafka ports.
     pub tls: ServerTlsConfig,
+    /// TLS on `load_balancer_listen`. If it has a certificate, it replaces `tls` on that port.
+    pub load_balancer_tls: ServerTlsConfig,
     /// Maximum number of connections per port. Further connections wait.
     pub connections_max: u32,
     /// Maximum number of connections that have not completed required TLS or SASL. A new one displaces the oldest.
@@ -66,6 +68,8 @@ pub struct KafkaPort {
     pub address: SocketAddr,
     /// Whether the port's clients are given `kafka.load_balancer` instead of the nodes' addresses.
     pub is_load_balanced: bool,
+    /// Whether the port uses `kafka.load_balancer_tls` instead of `kafka.tls`.
+    pub has_own_tls: bool,
 }
 
 impl Default for KafkaConfig {
@@ -81,6 +85,7 @@ impl Default for KafkaConfig {
             request_bytes_max: ByteSize::mib(17),
             fetch_bytes_max: ByteSize::mib(16),
             tls: ServerTlsConfig::default(),
+            load_balancer_tls: ServerTlsConfig::default(),
             connections_max: 10_000,
             handshakes_max: 1_000,
             handshake_timeout: Duration::from_secs(10),
@@ -99,11 +104,11 @@ impl KafkaConfig {
     pub fn ports(&self) -> Vec<KafkaPort> {
         let has_one_port = self.load_balancer_listen.is_empty();
         let ports = [
-            ("kafka.listen", &self.listen, has_one_port && !self.load_balancer.is_empty()),
-            ("kafka.load_balancer_listen", &self.load_balancer_listen, true),
+            ("kafka.listen", &self.listen, has_one_port && !self.load_balancer.is_empty(), false),
+            ("kafka.load_balancer_listen", &self.load_balancer_listen, true, self.load_balancer_tls.is_enabled()),
         ];
-        let parse = |(key, address, is_load_balanced): (&'static str, &String, bool)| {
-            Some(KafkaPort { key, address: address.parse().ok()?, is_load_balanced })
+        let parse = |(key, address, is_load_balanced, has_own_tls): (&'static str, &String, bool, bool)| {
+            Some(KafkaPort { key, address: address.parse().ok()?, is_load_balanced, has_own_tls })
         };
         ports.into_iter().filter_map(parse).collect()
     }
@@ -126,6 +131,11 @@ impl KafkaConfig {
     pub fn check(&self) -> Result<(), InvalidSetting> {
         self.check_addresses()?;
         self.tls.check("kafka.tls")?;
+        self.load_balancer_tls.check("kafka.load_balancer_tls")?;
+        if self.load_balancer_tls.is_enabled() && self.load_balancer_listen.is_empty() {
+            let problem = "is set, but kafka.load_balancer_listen is not: set it, or use kafka.tls";
+            return Err(InvalidSetting::new("kafka.load_balancer_tls.cert", problem));
+        }
         names::check("namespace", &self.namespace)
             .map_err(|reason| InvalidSetting::with_colon("kafka.namespace", reason))?;
         if self.default_partitions > PARTITIONS_MAX {

@@ -34,4 +34,4 @@ mod tests;
 
 pub use config::{KafkaConfig, KafkaPort};
 pub use context::KafkaBackends;
-pub use listener::{KafkaListener, KafkaSockets};
+pub use listener::{KafkaListener, KafkaSockets, KafkaTls};

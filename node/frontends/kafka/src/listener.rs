@@ -8,7 +8,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use weft_host::{Acceptor, Listener};
-use weft_tls::ServerTls;
+use weft_tls::{CertificateMetrics, ServerTls};
 
 use crate::connection::{self, PortState};
 use crate::context::Frontend;
@@ -23,23 +23,32 @@ pub struct KafkaSockets {
     pub advertised: String,
 }
 
+/// The certificates of the Kafka ports.
+#[derive(Default)]
+pub struct KafkaTls {
+    /// From `kafka.tls`.
+    pub shared: Option<Arc<ServerTls>>,
+    /// From `kafka.load_balancer_tls`.
+    pub load_balancer: Option<Arc<ServerTls>>,
+}
+
 /// The listener for Kafka clients.
 pub struct KafkaListener {
     pub(crate) frontend: Arc<Frontend>,
-    tls: Option<Arc<ServerTls>>,
+    tls: KafkaTls,
     /// Each open connection holds a receiver.
     connections: watch::Sender<()>,
 }
 
 impl KafkaListener {
-    /// Starts the tasks that accept connections and publish this node's address. `tls` is loaded from `kafka.tls`.
+    /// Starts the tasks that accept connections and publish this node's address.
     ///
     /// After `stop`, each connection closes once the requests that it has accepted are answered.
     pub fn start(
         backends: KafkaBackends,
         config: KafkaConfig,
         sockets: KafkaSockets,
-        tls: Option<Arc<ServerTls>>,
+        tls: KafkaTls,
         stop: CancellationToken,
     ) -> KafkaListener {
         let frontend = Arc::new(Frontend { backends, config, metrics: KafkaMetrics::default(), stop });
@@ -55,7 +64,7 @@ impl KafkaListener {
         let Frontend { backends, config, metrics, stop, .. } = &*self.frontend;
         let state = Arc::new(PortState {
             frontend: self.frontend.clone(),
-            tls: self.tls.clone(),
+            tls: if port.has_own_tls { self.tls.load_balancer.clone() } else { self.tls.shared.clone() },
             advertised: advertised.into(),
             load_balancer: port.is_load_balanced.then(|| config.load_balancer.as_str().into()),
             level_warning: Mutex::new(None),
@@ -83,16 +92,33 @@ impl KafkaListener {
         }
         let metrics = &self.frontend.metrics;
         metrics.register(registry);
-        if self.tls.is_some() {
+        if self.tls.shared.is_some() {
             metrics.certificate.register(registry, "kafka");
+        }
+        if self.tls.load_balancer.is_some() {
+            let CertificateMetrics { days_left, refused } = &metrics.load_balancer_certificate;
+            registry.register(
+                "weft_kafka_load_balancer_certificate_days_left",
+                "Days until the certificate in kafka.load_balancer_tls expires; negative once it has expired",
+                days_left.clone(),
+            );
+            registry.register(
+                "weft_kafka_load_balancer_certificate_refused",
+                "1 if the files in kafka.load_balancer_tls cannot be loaded and the previous certificate remains in use, otherwise 0",
+                refused.clone(),
+            );
         }
     }
 
-    /// Starts a task that reloads the certificate once a minute, and whenever `reload` is notified.
+    /// Starts tasks that reload the certificates once a minute, and whenever `reload` is notified.
     pub fn watch_certificate(&self, reload: Arc<Notify>) {
-        if let Some(tls) = self.tls.clone() {
-            let metrics = self.frontend.metrics.certificate.clone();
-            self.frontend.backends.tasks.spawn("kafka certificate", tls.watch(reload, metrics));
+        let Frontend { backends, metrics, .. } = &*self.frontend;
+        let certificates =
+            [(&self.tls.shared, &metrics.certificate), (&self.tls.load_balancer, &metrics.load_balancer_certificate)];
+        for (tls, metrics) in certificates {
+            if let Some(tls) = tls.clone() {
+                backends.tasks.spawn("kafka certificate", tls.watch(reload.clone(), metrics.clone()));
+            }
         }
     }
 

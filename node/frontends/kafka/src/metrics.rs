@@ -38,6 +38,7 @@ pub(crate) struct KafkaMetrics {
     pub(crate) fetch_memory_shortages: Counter,
     pub(crate) accept: AcceptMetrics,
     pub(crate) certificate: CertificateMetrics,
+    pub(crate) load_balancer_certificate: CertificateMetrics,
 }
 
 impl KafkaMetrics {

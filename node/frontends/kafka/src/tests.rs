@@ -31,10 +31,9 @@ use weft_kafka_wire::records::BatchWriter;
 use weft_kafka_wire::{ErrorCode, Message, Request, decode_response, encode_request};
 use weft_net::budget::MemoryBudget;
 use weft_proto::internal::v1::{CreateTopic, registry_command};
-use weft_tls::ServerTls;
 
 use crate::context::{Frontend, RequestContext};
-use crate::{KafkaBackends, KafkaConfig, KafkaListener, KafkaPort, KafkaSockets};
+use crate::{KafkaBackends, KafkaConfig, KafkaListener, KafkaPort, KafkaSockets, KafkaTls};
 
 /// Longer than any step of a test takes on an overloaded machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
@@ -67,14 +66,14 @@ pub(crate) struct TestServer {
 
 impl TestServer {
     pub(crate) async fn start(config: KafkaConfig) -> TestServer {
-        TestServer::over(node(&MemoryDisk::default()).await, config, None)
+        TestServer::over(node(&MemoryDisk::default()).await, config, KafkaTls::default())
     }
 
     pub(crate) async fn start_with_access_control(config: KafkaConfig) -> TestServer {
-        TestServer::over(guarded_node(&MemoryDisk::default()).await, config, None)
+        TestServer::over(guarded_node(&MemoryDisk::default()).await, config, KafkaTls::default())
     }
 
-    fn over(node: TestNode, config: KafkaConfig, tls: Option<Arc<ServerTls>>) -> TestServer {
+    fn over(node: TestNode, config: KafkaConfig, tls: KafkaTls) -> TestServer {
         let stop = CancellationToken::new();
         let (audit_log, audit) = AuditLog::new(node.host.clone());
         let sessions = SessionManager::new(
@@ -102,8 +101,10 @@ impl TestServer {
         };
 
         let (connections, accepted) = mpsc::channel(64);
-        let port =
-            KafkaPort { key: "kafka.listen", address: ADDRESS, is_load_balanced: !config.load_balancer.is_empty() };
+        // The server has one port: the last that is configured.
+        let is_load_balanced = !config.load_balancer.is_empty();
+        let default_port = KafkaPort { key: "kafka.listen", address: ADDRESS, is_load_balanced, has_own_tls: false };
+        let port = config.ports().pop().unwrap_or(default_port);
         let socket: Box<dyn Listener> = Box::new(MemoryListener(accepted));
         let sockets = KafkaSockets { listeners: vec![(socket, port)], advertised: ADDRESS.to_string() };
         let listener = KafkaListener::start(backends, config, sockets, tls, stop);
