@@ -70,6 +70,7 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         }
         weft(&["--server", &nodes[0], "topic", "create", "orders", "--partitions", "1"])?;
         weft(&["--server", &nodes[0], "handler", "bind", "orders", "billing", &format!("{BILLING}/Handle")])?;
+        weft(&["--server", &nodes[0], "group", "kafka", "seek", "etl", "--topic", "orders", "--to-start"])?;
         let targets = cluster.admin_addresses();
         let rules = dashboards::read(dashboards::RULES)?;
         // Make one call fail, so that the error panels have data. It happens before the first scrape, so it causes no
@@ -172,7 +173,13 @@ async fn scrape(cluster: &Cluster, nodes: &[usize]) -> Result<Vec<Sample>> {
 
 /// Checks that every metric in the dashboards and alerts exists, and that two counters have the expected values.
 async fn check_metrics(cluster: &Cluster, report: &mut Report) -> Result<()> {
-    let samples = scrape(cluster, &[0, 1, 2]).await?;
+    let began = Instant::now();
+    let mut samples = scrape(cluster, &[0, 1, 2]).await?;
+    // The lag of Kafka groups is measured periodically.
+    while began.elapsed() < TIMEOUT && !samples.iter().any(|sample| sample.name == "weft_kafka_group_lag") {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        samples = scrape(cluster, &[0, 1, 2]).await?;
+    }
     report.figure("samples", samples.len());
     let names: BTreeSet<&str> = samples.iter().map(|sample| &*sample.name).collect();
     for file in dashboards::DASHBOARDS.into_iter().chain([dashboards::RULES]) {

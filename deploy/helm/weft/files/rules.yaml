@@ -63,6 +63,15 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "Group {{ $labels.group }} is more than 10 minutes behind on topic {{ $labels.topic }}."}
+      - alert: WeftKafkaGroupLags
+        # Kafka clients commit periodically, so a healthy group has some lag too. Its lag rises and falls.
+        expr: >-
+          max by (topic, group) (weft_kafka_group_lag{job="weft"}) > 0 and
+          min_over_time(max by (topic, group) (weft_kafka_group_lag{job="weft"})[5m:30s])
+          >= max_over_time(max by (topic, group) (weft_kafka_group_lag{job="weft"})[5m:30s] offset 10m)
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "Kafka group {{ $labels.group }} has a lag of {{ $value }} on topic {{ $labels.topic }}, and is not catching up."}
       - alert: WeftEventsParked
         expr: sum by (topic, group) (increase(weft_shard_group_parked_total{job="weft"}[10m])) > 0
         labels: {severity: warning}
