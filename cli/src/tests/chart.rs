@@ -54,6 +54,15 @@ fn chart_arguments_parse() {
 }
 
 #[test]
+fn apply_hook_arguments_parse() {
+    let text = filled(&std::fs::read_to_string(chart().join("templates/apply.yaml")).expect("the chart exists"));
+    let (_, list) = text.split_once("args:\n").expect("the Job has arguments");
+    let words: Vec<&str> = list.lines().map_while(|line| line.trim().strip_prefix("- ")).collect();
+    assert!(words.contains(&"apply"), "{words:?}");
+    parse(&format!("weft {} --force --prune --delete-topics", words.join(" "))).expect("valid arguments");
+}
+
+#[test]
 fn chart_variables_and_ports_match_node_config() {
     let text = templates();
     let keys = keys();
@@ -92,6 +101,7 @@ fn values_schema_covers_every_value() {
 /// Generates the JSON Schema for the `config` value, so that Helm rejects unknown keys and wrong types.
 fn sections() -> String {
     let mut sections: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut tables: BTreeMap<(String, String), Vec<String>> = BTreeMap::new();
     for key in keys() {
         let Some((section, name)) = key.split_once('.') else { continue };
         let default = default_of(&key).expect("a key has a default");
@@ -104,6 +114,16 @@ fn sections() -> String {
             _ => r#""integer""#,
         };
         sections.entry(section.to_owned()).or_default().push(format!(r#"            "{name}": {{"type": {kind}}}"#));
+        // The keys of a nested table can be written with dots, or nested.
+        if let Some((table, inner)) = name.split_once('.') {
+            let keys = tables.entry((section.to_owned(), table.to_owned())).or_default();
+            keys.push(format!(r#"              "{inner}": {{"type": {kind}}}"#));
+        }
+    }
+    for ((section, table), keys) in tables {
+        let head =
+            format!(r#"            "{table}": {{"type": "object", "additionalProperties": false, "properties": {{"#);
+        sections.entry(section).or_default().push(format!("{head}\n{}\n            }}}}", keys.join(",\n")));
     }
     let section = |(name, keys): (String, Vec<String>)| {
         let keys = keys.join(",\n");

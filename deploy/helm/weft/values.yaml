@@ -21,6 +21,7 @@ fullnameOverride: ""
 #   config:
 #     raft: {forget_after: 30m}
 #     log: {format: json}
+#     kafka: {tls: {client_ca: /ports/ca.crt}}
 # `kubernetes: {services: true}` lets the nodes read Services, EndpointSlices and Pods in all namespaces, or only in those
 # listed in `namespaces: "shop,bank"`. With `pod_labels: false` they cannot read Pods.
 config: {}
@@ -49,7 +50,7 @@ tls:
   # Name of a Secret with tls.crt, tls.key and ca.crt, as cert-manager creates it. Nodes load changes within minutes.
   # If empty, these ports use plaintext.
   secretName: ""
-  # Also accept plaintext connections, while you migrate clients to TLS.
+  # Also accept plaintext connections, while you migrate clients to TLS. Never applies to the port of kafka.external.
   plain: false
 
 # Access control; see docs/security/authentication.md.
@@ -59,6 +60,31 @@ access:
   # Name of a Secret whose key `token` holds an admin token from `weft token generate`. If empty, the chart generates a token
   # once and keeps it, even after an uninstall.
   tokenSecret: ""
+
+# Objects that a Job creates with `weft apply` after each install and upgrade. The entries have the keys in
+# docs/operations/configuration-as-code.md. For example:
+#   apply:
+#     objects:
+#       topics: [{name: orders, partitions: 12, retention: {age: 7d}}]
+#       services: [{name: shop.Cart, timeout: 2s}]
+#       roles: [{name: shop, allows: [publish], granted_to: ["group:shop"]}]
+apply:
+  # Lists of topics, schemas, groups, services, handlers, schedules, quotas and roles, and optionally their `namespace`.
+  objects: {}
+  # Further files by name, such as schemas that the objects refer to. Those ending in .toml are applied too.
+  files: {}
+  # Delete the objects that are omitted from the namespaces above, except topics.
+  prune: false
+  # With `prune`, also delete omitted topics and their events.
+  deleteTopics: false
+  # Accept new subsets that match no registered instance.
+  force: false
+  # Seconds that the Job waits for the cluster. Helm's --timeout (5m) must be longer.
+  waitSeconds: 240
+  # Additional environment variables, such as the WEBHOOK_* variables of handlers.
+  extraEnv: []
+  # Annotations of the Job's pod, for example to disable sidecar injection.
+  podAnnotations: {}
 
 # Scheduled backups; see docs/operations/backup.md.
 backup:
@@ -103,6 +129,9 @@ drainSeconds: 86400
 # Seconds that a starting node has to read its disk.
 startSeconds: 600
 
+# Seconds that a restarted node must be ready before a rolling update continues with the next.
+minReadySeconds: 0
+
 # Update only pods with this ordinal or higher. With three nodes, 2 updates one pod and 0 updates all.
 updatePartition: 0
 
@@ -110,6 +139,11 @@ updatePartition: 0
 service:
   type: ClusterIP
   annotations: {}
+  # For the type LoadBalancer: the controller that provides it, and the CIDR ranges that it admits (all if empty).
+  loadBalancerClass: ""
+  sourceRanges: []
+  # Cluster or Local, for the types LoadBalancer and NodePort. Local preserves the clients' addresses.
+  externalTrafficPolicy: ""
 
 # The Thrift listener. Adds a port to the pods and both Services, open to networkPolicy.clients.
 thrift:
@@ -124,19 +158,28 @@ kafka:
   # A further Service for Kafka clients outside Kubernetes, which see the cluster as one broker.
   external:
     # The host:port at which those clients reach the Service, such as kafka.example.com:9094. If empty, there is no such
-    # Service. Requires access.enforce, and tls.secretName with a certificate that lists the host.
+    # Service. Requires access.enforce, and a certificate that lists the host.
     address: ""
-    # LoadBalancer, NodePort, or ClusterIP behind a TCP gateway.
+    tls:
+      # Name of a kubernetes.io/tls Secret for this port alone, such as one from a public CA. Defaults to tls.secretName.
+      secretName: ""
+    # LoadBalancer or NodePort, which listen on the port in `address`, or ClusterIP behind a TCP gateway.
     type: LoadBalancer
+    # The port of the pods, and of a ClusterIP Service.
     port: 9094
-    # The port on the machines, for the type NodePort. 0 lets Kubernetes choose one.
+    # The port on the machines. With 0, a NodePort Service uses the port in `address`, and a LoadBalancer any free one.
     nodePort: 0
+    # As for `service`.
+    loadBalancerClass: ""
+    externalTrafficPolicy: ""
     # CIDR ranges that the load balancer admits. If empty, it admits all. The NetworkPolicy does not restrict this port.
     sourceRanges: []
     annotations: {}
 
 # Number of pods that voluntary evictions, such as a machine drain, may take down at once.
 maxUnavailable: 1
+# AlwaysAllow lets a drain evict pods that are not ready, so that one that keeps crashing cannot block it. Or IfHealthyBudget.
+unhealthyPodEvictionPolicy: AlwaysAllow
 
 # Ingress rules. Nodes can always reach each other, and kubelet probes need no rule.
 networkPolicy:
@@ -164,6 +207,19 @@ metrics:
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
+
+# Security contexts of all pods and containers. Set a key to null to remove it, such as the three IDs on OpenShift.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+containerSecurityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
 
 podAnnotations: {}
 podLabels: {}

@@ -51,7 +51,12 @@ pub(super) fn options() -> Value {
         "podAnnotations": {"a": "b"}, "podLabels": {"c": "d"}, "nodeSelector": {"topology.kubernetes.io/zone": "east"},
         "tolerations": [{"key": "dedicated", "operator": "Exists"}], "imagePullSecrets": [{"name": "registry"}],
         "affinity": {"podAntiAffinity": {}}, "priorityClassName": "system-cluster-critical",
-        "access": {"enforce": true}, "thrift": {"enabled": true},
+        "access": {"enforce": true}, "thrift": {"enabled": true}, "kafka": {"enabled": true}, "minReadySeconds": 1,
+        "apply": {
+            "prune": true,
+            "objects": {"topics": [{"name": "a"}], "schemas": [{"topic": "a", "file": "a.json"}]},
+            "files": {"a.json": r#"{"type": "object"}"#, "more.toml": "[[groups]]\ntopic = 'a'\nname = 'g'"},
+        },
     })
 }
 
@@ -68,13 +73,14 @@ fn check(helm: &Path, python: &Python, report: &mut Report) -> Result<()> {
         command.output().context("start helm")
     };
     accepts_valid_values(&render, python, report)?;
+    exposes_kafka_as_configured(&render, python, report)?;
     rejects_invalid_values(&render, report)?;
     accepts_manual_commands(helm, &chart, report)
 }
 
 type Render<'a> = &'a dyn Fn(&Value) -> Result<Output>;
 
-/// The NetworkPolicy's built-in clients: the nodes, `helm test`, and backups.
+/// The NetworkPolicy's built-in clients: the nodes, `helm test`, backups and the apply Job.
 const NODES_ALONE: &str = "from:
         - podSelector:
             matchLabels:
@@ -86,6 +92,9 @@ const NODES_ALONE: &str = "from:
         - podSelector:
             matchLabels:
               weft.dev/backup-of: weft
+        - podSelector:
+            matchLabels:
+              weft.dev/apply-of: weft
 ";
 
 fn accepts_valid_values(render: Render<'_>, python: &Python, report: &mut Report) -> Result<()> {
@@ -201,6 +210,34 @@ fn accepts_valid_values(render: Render<'_>, python: &Python, report: &mut Report
                 "secretName: roots",
             ],
         ),
+        (
+            json!({}),
+            vec!["unhealthyPodEvictionPolicy: AlwaysAllow", "runAsUser: 65532", "readOnlyRootFilesystem: true"],
+        ),
+        (
+            json!({"podSecurityContext": {"runAsUser": 1_000_640_000, "runAsGroup": null, "fsGroup": null}, "minReadySeconds": 5}),
+            vec![
+                "securityContext:\n        fsGroupChangePolicy: OnRootMismatch\n        runAsNonRoot: true\n        runAsUser: 1000640000\n",
+                "minReadySeconds: 5",
+            ],
+        ),
+        (
+            json!({"service": {"type": "LoadBalancer", "loadBalancerClass": "example.com/lb", "externalTrafficPolicy": "Local"}}),
+            vec!["loadBalancerClass: \"example.com/lb\"", "externalTrafficPolicy: Local"],
+        ),
+        (
+            json!({
+                "apply": {"objects": {"topics": [{"name": "a", "retention": {"partition_bytes": 21_474_836_480_u64}}]}, "prune": true},
+                "tls": {"secretName": "ports"}, "access": {"enforce": true}, "tolerations": [{"key": "a", "operator": "Exists"}],
+            }),
+            vec![
+                "helm.sh/hook: post-install,post-upgrade\n",
+                ":21474836480}",
+                "- --server=https://weft.default.svc:7400",
+                "- --prune\n          env:\n            - {name: WEFT_TLS_CA",
+                "operator: Exists\n      volumes:",
+            ],
+        ),
         (following, vec!["namespace: shop", "namespace: bank", "WEFT_KUBERNETES__NAMESPACES"]),
     ];
     let mut objects = 0;
@@ -220,8 +257,78 @@ fn accepts_valid_values(render: Render<'_>, python: &Python, report: &mut Report
     Ok(())
 }
 
+/// Checks the port and the TLS settings of the Service for Kafka clients outside Kubernetes.
+fn exposes_kafka_as_configured(render: Render<'_>, python: &Python, report: &mut Report) -> Result<()> {
+    let variable = |key: &str, value: &str| format!("name: WEFT_KAFKA__{key}\n              value: \"{value}\"");
+    let service = |port: u16, rest: &str| format!("port: {port}\n      targetPort: kafka-external\n{rest}");
+    let config = |kafka: Value| json!({"kafka": kafka});
+    let cases = [
+        (
+            json!({"address": "k.example:443"}),
+            json!({}),
+            vec![service(443, ""), variable("LOAD_BALANCER_TLS__CERT", "/ports/tls.crt")],
+        ),
+        (
+            json!({"address": "[::1]:31000", "type": "NodePort"}),
+            json!({}),
+            vec![service(31_000, "      nodePort: 31000")],
+        ),
+        (
+            json!({"address": "k.example:443", "type": "NodePort", "nodePort": 30_001}),
+            json!({}),
+            vec![service(443, "      nodePort: 30001")],
+        ),
+        (json!({"address": "k.example:443", "type": "ClusterIP"}), json!({}), vec![service(9_094, "")]),
+        (
+            json!({"address": "k.example:443", "tls": {"secretName": "public"}, "loadBalancerClass": "a/b", "externalTrafficPolicy": "Local"}),
+            config(json!({"tls": {"client_ca": "/ports/ca.crt", "plain": true}})),
+            vec![
+                "secretName: public".to_owned(),
+                variable("TLS__CLIENT_CA", "/ports/ca.crt"),
+                variable("LOAD_BALANCER_TLS__CERT", "/kafka-external/tls.crt"),
+                variable("LOAD_BALANCER_TLS__CLIENT_CA", "/ports/ca.crt"),
+            ],
+        ),
+        (
+            json!({"address": "k.example:443"}),
+            config(json!({"tls.client_ca": "/ports/ca.crt", "load_balancer_tls": {"client_ca": ""}})),
+            vec![variable("TLS__CLIENT_CA", "/ports/ca.crt"), variable("LOAD_BALANCER_TLS__CLIENT_CA", "")],
+        ),
+    ];
+    for (external, config, expected) in cases {
+        let values = json!({
+            "kafka": {"enabled": true, "external": external}, "config": config,
+            "tls": {"secretName": "ports", "plain": true}, "access": {"enforce": true},
+        });
+        let output = render(&values)?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        for part in expected {
+            report.check(text.contains(&part), || {
+                format!("{values} leads to no `{part}`: {}", String::from_utf8_lossy(&output.stderr))
+            });
+        }
+        report.check(text.matches("WEFT_KAFKA__TLS__PLAIN").count() == 1, || format!("{values} repeats a variable"));
+        report.check(!text.contains("LOAD_BALANCER_TLS__PLAIN"), || format!("{values} allows plaintext from outside"));
+        python.manifests(&text, KUBERNETES)?.1.into_iter().for_each(|fault| report.fail(format!("{values}: {fault}")));
+    }
+    Ok(())
+}
+
 fn rejects_invalid_values(render: Render<'_>, report: &mut Report) -> Result<()> {
+    let exposed = |external: Value, kafka: Value| {
+        json!({
+            "kafka": {"enabled": true, "external": external}, "config": {"kafka": kafka},
+            "tls": {"secretName": "ports"}, "access": {"enforce": true},
+        })
+    };
     let refused = [
+        (exposed(json!({"address": "k.example:9094", "type": "NodePort"}), json!({})), "30000 to 32767"),
+        (exposed(json!({"address": "k.example:99999"}), json!({})), "above 65535"),
+        (exposed(json!({"address": "k.example:443"}), json!({"load_balancer_tls": {"plain": true}})), "in plaintext"),
+        (json!({"config": {"kafka": {"tls": {"clientca": "a"}}}}), "clientca"),
+        (json!({"service": {"externalTrafficPolicy": "Local"}}), "does not apply to the type ClusterIP"),
+        (json!({"apply": {"objects": {"topic": []}}}), "topic"),
+        (json!({"apply": {"deleteTopics": true}}), "apply.prune"),
         (json!({"replicas": 0}), "replicas"),
         (json!({"replica": 3}), "replica"),
         (json!({"config": {"lnk": {"mtu": 1400}}}), "lnk"),

@@ -164,6 +164,7 @@ async fn check(
     let pods: Vec<u32> = machines.processes.lock().expect("no holder panics").values().copied().collect();
     report.against_target("idle_memory_mib", largest_mib(&pods, "VmRSS")? as f64, IDLE_MIB_MAX as f64);
     release.test(release::NAME).await?;
+    release.check_declared_objects().await?;
     let zones = release.zones().await?;
     report.check(zones == kubelet::ZONES, || format!("the nodes report the zones {zones:?}"));
     let servers = steady_load::servers(python, &machines.directory, &GATEWAY.to_string())?;
@@ -199,6 +200,7 @@ async fn check(
         };
         timed(step, &load, report, taken).await?;
     }
+    release.check_declared_objects().await.context("after all steps")?;
     load.stop(report).await
 }
 

@@ -11,10 +11,15 @@ use weft_sdk::Client;
 use super::control_plane::ControlPlane;
 use super::kubelet::Machines;
 use super::{CHANGE_MAX, chart};
+use crate::kafka::batch::WireBatch;
+use crate::kafka::connection::KafkaConnection;
 
 /// The release's name, which is also the prefix of its pod names.
 pub(super) const NAME: &str = "weft";
 const NAMESPACE: &str = "bus";
+/// The topic that the release's values declare.
+const DECLARED_TOPIC: &str = "declared";
+const DECLARED_PARTITIONS: u8 = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) struct Release<'a> {
@@ -119,6 +124,31 @@ impl<'a> Release<'a> {
         let service = self.plane.api.get(&format!("/api/v1/namespaces/{NAMESPACE}/services/{NAME}")).await?;
         let service = service.context("the Service does not exist")?;
         Ok(format!("{}:7400", service["spec"]["clusterIP"].as_str().context("the Service has no cluster IP")?))
+    }
+
+    /// Checks that the apply hook has created the declared objects, and that Kafka clients can use the topic through the Service.
+    pub(super) async fn check_declared_objects(&self) -> Result<()> {
+        let client = Client::connect([&self.address]).await?;
+        let service = client.services().describe("shop.Declared").await?.service.unwrap_or_default();
+        ensure!(service.timeout_ms == 2_000, "the declared service has the wrong timeout: {service:?}");
+        ensure!(
+            client.access().roles().await?.iter().any(|role| role.name == "declared"),
+            "the declared role is missing"
+        );
+
+        let address = self.ip().await?.replace(":7400", ":9092");
+        self.until("a Kafka client writes and reads every partition", || async {
+            let mut kafka = KafkaConnection::connect(&address).await?;
+            let partitions = kafka.partition_count(DECLARED_TOPIC).await?;
+            ensure!(partitions == usize::from(DECLARED_PARTITIONS), "the declared topic has {partitions} partitions");
+            for partition in 0..i32::from(DECLARED_PARTITIONS) {
+                let offset = kafka.produce(DECLARED_TOPIC, partition, WireBatch::of_value("tea").encode()).await?;
+                let records = kafka.fetch(DECLARED_TOPIC, &[(partition, offset)], 1_000).await?;
+                ensure!(records.len() == 1, "partition {partition} returned {} records", records.len());
+            }
+            Ok(())
+        })
+        .await
     }
 
     /// Returns the name of the registry leader.
@@ -245,7 +275,12 @@ impl<'a> Release<'a> {
 }
 
 fn values(replicas: usize) -> Value {
-    json!({"replicas": replicas, "config": {"kubernetes": {"services": true}}})
+    let objects = json!({
+        "topics": [{"name": DECLARED_TOPIC, "partitions": DECLARED_PARTITIONS}],
+        "services": [{"name": "shop.Declared", "timeout": "2s"}],
+        "roles": [{"name": "declared", "allows": ["publish"]}],
+    });
+    json!({"replicas": replicas, "config": {"kubernetes": {"services": true}}, "kafka": {"enabled": true}, "apply": {"objects": objects}})
 }
 
 fn set_path() -> String {

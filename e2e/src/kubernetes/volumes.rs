@@ -19,7 +19,7 @@ const CLASS: &str = "folders";
 /// Prepares all volumes of a pod.
 ///
 /// # Errors
-/// A volume is not available yet: a Secret is missing, or a claim is not bound.
+/// A volume is not available yet: a Secret or ConfigMap is missing, or a claim is not bound.
 pub(super) async fn mount(machines: &Machines, pod: &Value, sandbox: &mut Sandbox) -> Result<()> {
     sandbox.volumes.clear();
     let namespace = pod["metadata"]["namespace"].as_str().context("a pod has a namespace")?;
@@ -37,6 +37,13 @@ pub(super) async fn mount(machines: &Machines, pod: &Value, sandbox: &mut Sandbo
                 let data = found["data"][key].as_str().with_context(|| format!("{secret} has no {key}"))?;
                 let mode = volume["secret"]["defaultMode"].as_u64().and_then(|mode| u32::try_from(mode).ok());
                 write_file(&directory.join(file), &STANDARD.decode(data)?, mode.unwrap_or(0o644), group)?;
+            }
+        } else if let Some(map) = volume["configMap"]["name"].as_str() {
+            let path = format!("/api/v1/namespaces/{namespace}/configmaps/{map}");
+            let found = machines.api.get(&path).await?.with_context(|| format!("there is no ConfigMap {map}"))?;
+            fs::create_dir_all(&directory)?;
+            for (file, text) in found["data"].as_object().into_iter().flatten() {
+                write_file(&directory.join(file), text.as_str().unwrap_or_default().as_bytes(), 0o644, group)?;
             }
         } else if let Some(sources) = volume["projected"]["sources"].as_array() {
             fs::create_dir_all(&directory)?;

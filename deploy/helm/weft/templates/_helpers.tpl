@@ -131,11 +131,58 @@ volumeMounts:
 {{- if .Values.access.enforce -}}
 {{- $instead = merge $instead (dict "access.mode" "access.enforce" "access.admin_token_file" "access") -}}
 {{- end -}}
+{{- if ((.Values.kafka).external).address -}}
+{{- $instead = merge $instead (dict "kafka.load_balancer_tls.cert" "kafka.external.tls.secretName" "kafka.load_balancer_tls.key" "kafka.external.tls.secretName") -}}
+{{- end -}}
 {{- if hasKey $instead .key -}}
 {{- fail (printf "config.%s is set by the chart: remove it and use the value %s" .key (get $instead .key)) -}}
 {{- else if has .key (list "node.name" "node.dir" "node.listen" "node.peer_listen" "node.admin_listen" "node.advertise" "node.seeds") -}}
 {{- fail (printf "config.%s is set by the chart, whose names, ports and volumes rely on it: remove it" .key) -}}
 {{- end -}}
+{{- end -}}
+
+{{/* The node configuration that `config` can override, by dotted key, as JSON. Each key occurs once, because server-side apply
+rejects an environment variable that is listed twice. */}}
+{{- define "weft.config" -}}
+{{- $config := dict -}}
+{{- range $section, $keys := .Values.config -}}
+{{- range $key, $value := $keys -}}
+{{- if kindIs "map" $value -}}
+{{- range $inner, $value := $value }}{{ $_ := set $config (printf "%s.%s.%s" $section $key $inner) $value }}{{ end -}}
+{{- else -}}
+{{- $_ := set $config (printf "%s.%s" $section $key) $value -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- range $key := keys $config }}{{ include "weft.checkKey" (dict "key" $key "Values" $.Values) }}{{ end -}}
+
+{{- /* Empty the volume on scale-down, so that a later pod with the same name can reuse it. */ -}}
+{{- $defaults := dict "node.erase_when_removed" true -}}
+{{- if .Values.tls.secretName -}}
+{{- range $listener := compact (list "api" "admin" "thrift" (ternary "kafka" "" (not (empty (include "weft.kafkaPort" .))))) -}}
+{{- $_ := set $defaults (printf "%s.tls.cert" $listener) "/ports/tls.crt" -}}
+{{- $_ := set $defaults (printf "%s.tls.key" $listener) "/ports/tls.key" -}}
+{{- $_ := set $defaults (printf "%s.tls.plain" $listener) $.Values.tls.plain -}}
+{{- end -}}
+{{- end -}}
+{{- range $key, $value := $defaults }}{{ if not (hasKey $config $key) }}{{ $_ := set $config $key $value }}{{ end }}{{ end -}}
+
+{{- /* The external port has its own TLS settings, so that it never inherits `plain`. */ -}}
+{{- if include "weft.kafkaExternalPort" . -}}
+{{- if and (get $config "kafka.load_balancer_tls.plain") (not (get $config "api.insecure")) -}}
+{{- fail "config.kafka.load_balancer_tls.plain would accept tokens in plaintext from outside Kubernetes: remove it, or set config.api.insecure=true on a trusted network" -}}
+{{- end -}}
+{{- range $key := list "cert" "key" "client_ca" "client_optional" -}}
+{{- $shared := printf "kafka.tls.%s" $key -}}
+{{- $own := printf "kafka.load_balancer_tls.%s" $key -}}
+{{- if and (hasKey $config $shared) (not (hasKey $config $own)) }}{{ $_ := set $config $own (get $config $shared) }}{{ end -}}
+{{- end -}}
+{{- if include "weft.kafkaExternalSecret" . -}}
+{{- $_ := set $config "kafka.load_balancer_tls.cert" "/kafka-external/tls.crt" -}}
+{{- $_ := set $config "kafka.load_balancer_tls.key" "/kafka-external/tls.key" -}}
+{{- end -}}
+{{- end -}}
+{{- toJson $config -}}
 {{- end -}}
 
 {{/* The Kafka port, or nothing if the listener is disabled. With `--reuse-values`, `kafka` and its keys may be absent. */}}
@@ -146,6 +193,11 @@ volumeMounts:
 {{/* The Kafka port for clients outside Kubernetes, or nothing if there is none. */}}
 {{- define "weft.kafkaExternalPort" -}}
 {{- if ((.Values.kafka).external).address }}{{ int (default 9094 .Values.kafka.external.port) }}{{ end -}}
+{{- end -}}
+
+{{/* The Secret with that port's own certificate, or nothing if there is none. */}}
+{{- define "weft.kafkaExternalSecret" -}}
+{{- if include "weft.kafkaExternalPort" . }}{{ default "" (.Values.kafka.external.tls).secretName }}{{ end -}}
 {{- end -}}
 
 {{/* Rejects Kafka values that conflict, or that would expose an unprotected cluster. */}}
@@ -164,25 +216,48 @@ volumeMounts:
 {{- fail "kafka.external.address is set, but the Kafka listener is disabled: set kafka.enabled=true" -}}
 {{- else if hasKey $config "load_balancer" -}}
 {{- fail "kafka.external.address and config.kafka.load_balancer conflict: remove config.kafka.load_balancer" -}}
-{{- else if not (or (and .Values.tls.secretName .Values.access.enforce) (.Values.config.api).insecure) -}}
-{{- fail "kafka.external.address opens the cluster to clients outside Kubernetes, but TLS or access control is off. Set tls.secretName and access.enforce, or set config.api.insecure=true on a trusted network" -}}
+{{- else if not (or (and (or .Values.tls.secretName (include "weft.kafkaExternalSecret" .)) .Values.access.enforce) (.Values.config.api).insecure) -}}
+{{- fail "kafka.external.address opens the cluster to clients outside Kubernetes, but TLS or access control is off. Set access.enforce and either tls.secretName or kafka.external.tls.secretName, or set config.api.insecure=true on a trusted network" -}}
 {{- end -}}
 {{- end -}}
+{{- end -}}
+
+{{/* The type of a Service and the fields that depend on it. `name` is the path of `values`. */}}
+{{- define "weft.serviceExposure" -}}
+{{- $type := .type -}}
+{{- range $key, $types := dict "loadBalancerClass" "LoadBalancer" "sourceRanges" "LoadBalancer" "externalTrafficPolicy" "LoadBalancer or NodePort" "nodePort" "LoadBalancer or NodePort" -}}
+{{- if and (get $.values $key) (not (contains $type $types)) -}}
+{{- fail (printf "%s.%s does not apply to the type %s: remove it, or use %s" $.name $key $type $types) -}}
+{{- end -}}
+{{- end -}}
+type: {{ $type }}
+{{- with .values.loadBalancerClass }}
+loadBalancerClass: {{ . | quote }}
+{{- end }}
+{{- with .values.sourceRanges }}
+loadBalancerSourceRanges: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .values.externalTrafficPolicy }}
+externalTrafficPolicy: {{ . }}
+{{- end }}
+{{- end -}}
+
+{{/* A security context without its null keys. `fallback` applies if the value is absent, as after `--reuse-values` from an
+earlier chart. */}}
+{{- define "weft.securityContext" -}}
+{{- $context := dict -}}
+{{- range $key, $value := default .fallback .values -}}
+{{- if not (kindIs "invalid" $value) }}{{ $_ := set $context $key $value }}{{ end -}}
+{{- end -}}
+{{- toYaml $context -}}
 {{- end -}}
 
 {{- define "weft.containerSecurity" -}}
-allowPrivilegeEscalation: false
-readOnlyRootFilesystem: true
-capabilities:
-  drop: [ALL]
+{{- $default := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) -}}
+{{- include "weft.securityContext" (dict "values" .Values.containerSecurityContext "fallback" $default) -}}
 {{- end -}}
 
 {{- define "weft.podSecurity" -}}
-runAsNonRoot: true
-runAsUser: 65532
-runAsGroup: 65532
-fsGroup: 65532
-fsGroupChangePolicy: OnRootMismatch
-seccompProfile:
-  type: RuntimeDefault
+{{- $default := dict "runAsNonRoot" true "runAsUser" 65532 "runAsGroup" 65532 "fsGroup" 65532 "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") -}}
+{{- include "weft.securityContext" (dict "values" .Values.podSecurityContext "fallback" $default) -}}
 {{- end -}}

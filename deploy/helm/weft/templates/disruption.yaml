@@ -8,5 +8,6 @@ metadata:
   labels: {{- include "weft.labels" . | nindent 4 }}
 spec:
   maxUnavailable: {{ int .Values.maxUnavailable }}
+  unhealthyPodEvictionPolicy: {{ default "AlwaysAllow" .Values.unhealthyPodEvictionPolicy }}
   selector:
     matchLabels: {{- include "weft.selector" . | nindent 6 }}

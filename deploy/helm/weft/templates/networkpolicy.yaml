@@ -24,7 +24,7 @@ spec:
         {{- if include "weft.kafkaPort" . }}
         - {port: kafka, protocol: TCP}
         {{- end }}
-      # Draining nodes, `helm test` and backups are clients too. A rule without peers would admit everyone.
+      # Draining nodes, `helm test`, backups and the apply Job are clients too. A rule without peers would admit everyone.
       from:
         - podSelector:
             matchLabels: {{- include "weft.selector" . | nindent 14 }}
@@ -34,6 +34,9 @@ spec:
         - podSelector:
             matchLabels:
               weft.dev/backup-of: {{ include "weft.fullname" . }}
+        - podSelector:
+            matchLabels:
+              weft.dev/apply-of: {{ include "weft.fullname" . }}
         {{- with .Values.networkPolicy.clients }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

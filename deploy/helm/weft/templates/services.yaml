@@ -30,7 +30,7 @@ metadata:
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
-  type: {{ .Values.service.type }}
+  {{- include "weft.serviceExposure" (dict "name" "service" "type" .Values.service.type "values" .Values.service) | nindent 2 }}
   selector: {{- include "weft.selector" . | nindent 4 }}
   ports:
     - {name: clients, port: 7400, targetPort: clients, appProtocol: {{ ternary "https" "kubernetes.io/h2c" (not (empty .Values.tls.secretName)) }}}
@@ -42,6 +42,18 @@ spec:
     {{- end }}
 {{- if include "weft.kafkaExternalPort" . }}
 {{- $external := .Values.kafka.external }}
+{{- $type := default "LoadBalancer" $external.type }}
+{{- $advertisedPort := splitList ":" $external.address | last | int }}
+{{- if gt $advertisedPort 65535 }}
+{{- fail "the port in kafka.external.address is above 65535: correct it" }}
+{{- end }}
+{{- $nodePort := int $external.nodePort }}
+{{- if and (eq $type "NodePort") (not $nodePort) }}
+{{- if or (lt $advertisedPort 30000) (gt $advertisedPort 32767) }}
+{{- fail "the port in kafka.external.address is not a usual node port: use 30000 to 32767, or set kafka.external.nodePort to the port that the address leads to" }}
+{{- end }}
+{{- $nodePort = $advertisedPort }}
+{{- end }}
 ---
 # Service for Kafka clients outside Kubernetes: any ready node serves all partitions.
 apiVersion: v1
@@ -53,16 +65,13 @@ metadata:
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
-  type: {{ default "LoadBalancer" $external.type }}
-  {{- with $external.sourceRanges }}
-  loadBalancerSourceRanges: {{- toYaml . | nindent 4 }}
-  {{- end }}
+  {{- include "weft.serviceExposure" (dict "name" "kafka.external" "type" $type "values" $external) | nindent 2 }}
   selector: {{- include "weft.selector" . | nindent 4 }}
   ports:
     - name: kafka
-      port: {{ include "weft.kafkaExternalPort" . }}
+      port: {{ ternary (include "weft.kafkaExternalPort" .) $advertisedPort (eq $type "ClusterIP") }}
       targetPort: kafka-external
-      {{- with $external.nodePort }}
-      nodePort: {{ int . }}
+      {{- with $nodePort }}
+      nodePort: {{ . }}
       {{- end }}
 {{- end }}

@@ -14,6 +14,9 @@ metadata:
     weft.dev/founders: {{ include "weft.founders" . | quote }}
 spec:
   replicas: {{ int .Values.replicas }}
+  {{- with .Values.minReadySeconds }}
+  minReadySeconds: {{ int . }}
+  {{- end }}
   serviceName: {{ include "weft.nodes" . }}
   # Bootstrapping needs all nodes at once, and after a power failure a majority must restart together.
   podManagementPolicy: Parallel
@@ -110,8 +113,6 @@ spec:
             - {name: WEFT_NODE__ADVERTISE, value: "$(POD_NAME).{{ include "weft.nodes" . }}.{{ .Release.Namespace }}.svc:7400"}
             - {name: WEFT_NODE__SEEDS, value: "{{ include "weft.nodes" . }}.{{ .Release.Namespace }}.svc:7401"}
             - {name: WEFT_NODE__STOP_TIMEOUT, value: "{{ int .Values.stopSeconds }}s"}
-            # Empty the volume on scale-down, so that a later pod with the same name can reuse it.
-            - {name: WEFT_NODE__ERASE_WHEN_REMOVED, value: "true"}
             - {name: WEFT_RAFT__BOOTSTRAP_EXPECT, value: {{ include "weft.founders" . | quote }}}
             - {name: WEFT_TLS__CA, value: /etc/weft/ca.pem}
             - {name: WEFT_TLS__CERT, value: /certificate/$(POD_NAME).pem}
@@ -122,9 +123,7 @@ spec:
             {{- end }}
             - {name: WEFT_THRIFT__LISTEN, value: "{{ $any }}:{{ int .Values.thrift.port }}"}
             {{- end }}
-            {{- $listeners := list "API" "ADMIN" "THRIFT" }}
             {{- if $kafkaPort }}
-            {{- $listeners = append $listeners "KAFKA" }}
             - {name: WEFT_KAFKA__LISTEN, value: "{{ $any }}:{{ $kafkaPort }}"}
             {{- end }}
             {{- if $kafkaExternalPort }}
@@ -132,11 +131,6 @@ spec:
             - {name: WEFT_KAFKA__LOAD_BALANCER, value: {{ .Values.kafka.external.address | quote }}}
             {{- end }}
             {{- if .Values.tls.secretName }}
-            {{- range $listener := $listeners }}
-            - {name: WEFT_{{ $listener }}__TLS__CERT, value: /ports/tls.crt}
-            - {name: WEFT_{{ $listener }}__TLS__KEY, value: /ports/tls.key}
-            - {name: WEFT_{{ $listener }}__TLS__PLAIN, value: {{ $.Values.tls.plain | quote }}}
-            {{- end }}
             # CLI commands in the pod use the same CA and certificate as the ports.
             - {name: WEFT_SERVER, value: "https://localhost:7400"}
             {{- include "weft.clientVariables" . | nindent 12 }}
@@ -154,12 +148,9 @@ spec:
             # Without both TLS and access control, the cluster relies on the NetworkPolicy.
             - {name: WEFT_API__INSECURE, value: "true"}
             {{- end }}
-            {{- range $section, $keys := .Values.config }}
-            {{- range $key, $value := $keys }}
-            {{- include "weft.checkKey" (dict "key" (printf "%s.%s" $section $key) "Values" $.Values) }}
-            - name: WEFT_{{ upper $section }}__{{ upper $key }}
+            {{- range $key, $value := include "weft.config" . | fromJson }}
+            - name: WEFT_{{ upper $key | replace "." "__" }}
               value: {{ if kindIs "float64" $value }}{{ if eq (floor $value) $value }}{{ $value | int64 | quote }}{{ else }}{{ $value | quote }}{{ end }}{{ else }}{{ $value | toString | quote }}{{ end }}
-            {{- end }}
             {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
@@ -214,6 +205,9 @@ spec:
             {{- if .Values.access.enforce }}
             - {name: token, mountPath: /token, readOnly: true}
             {{- end }}
+            {{- if include "weft.kafkaExternalSecret" . }}
+            - {name: kafka-external, mountPath: /kafka-external, readOnly: true}
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -223,6 +217,15 @@ spec:
         {{- end }}
         {{- if .Values.access.enforce }}
         - {{- include "weft.tokenVolume" . | nindent 10 }}
+        {{- end }}
+        {{- with include "weft.kafkaExternalSecret" . }}
+        - name: kafka-external
+          secret:
+            secretName: {{ . }}
+            defaultMode: 0440
+            items:
+              - {key: tls.crt, path: tls.crt}
+              - {key: tls.key, path: tls.key}
         {{- end }}
         - name: ca
           secret:

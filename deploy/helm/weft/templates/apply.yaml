@@ -1,0 +1,75 @@
+{{- /* `helm upgrade --reuse-values` does not fill in values that an earlier chart lacked. */}}
+{{- $apply := default dict .Values.apply }}
+{{- if and $apply.deleteTopics (not $apply.prune) }}
+{{- fail "apply.deleteTopics has no effect without apply.prune: set both or neither" }}
+{{- end }}
+{{- if or $apply.objects $apply.files }}
+{{- $name := printf "%s-apply" (include "weft.fullname" .) }}
+{{- $waitSeconds := int (default 240 $apply.waitSeconds) }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}
+  labels: {{- include "weft.labels" . | nindent 4 }}
+data:
+  values.json: {{ default dict $apply.objects | toJson | quote }}
+  {{- with $apply.files }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}
+  labels: {{- include "weft.labels" . | nindent 4 }}
+  annotations:
+    # Rollbacks change no objects. The older revision's hook could delete those of the newer one, with their data.
+    helm.sh/hook: post-install,post-upgrade
+    # The latest Job is kept, because its log has the plan or the error.
+    helm.sh/hook-delete-policy: before-hook-creation
+spec:
+  # A retry continues with the remaining changes.
+  backoffLimit: 2
+  # Helm does not delete hooks when a release is uninstalled.
+  ttlSecondsAfterFinished: 86400
+  template:
+    metadata:
+      labels:
+        weft.dev/apply-of: {{ include "weft.fullname" . }}
+      {{- with $apply.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
+    spec:
+      restartPolicy: Never
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext: {{- include "weft.podSecurity" . | nindent 8 }}
+      {{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" }}
+      {{- with get $.Values $key }}
+      {{ $key }}: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- end }}
+      {{- include "weft.clientVolumes" (dict "root" . "extra" (list (dict "name" "apply" "configMap" (dict "name" $name)))) | nindent 6 }}
+      containers:
+        - name: apply
+          image: {{ include "weft.image" . }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          args:
+            - --server={{ include "weft.host" . }}:7400
+            - apply
+            - --file=/apply/values.json
+            - --file=/apply
+            - --wait={{ $waitSeconds }}s
+            {{- range $key, $flag := dict "force" "--force" "prune" "--prune" "deleteTopics" "--delete-topics" }}
+            {{- if get $apply $key }}
+            - {{ $flag }}
+            {{- end }}
+            {{- end }}
+          {{- $mounts := list (dict "name" "apply" "mountPath" "/apply" "readOnly" true) }}
+          {{- include "weft.clientSettings" (dict "root" . "env" $apply.extraEnv "mounts" $mounts) | trim | nindent 10 }}
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext: {{- include "weft.containerSecurity" . | nindent 12 }}
+          resources:
+            requests: {cpu: 50m, memory: 64Mi}
+            limits: {memory: 512Mi}
+{{- end }}
