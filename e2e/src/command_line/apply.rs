@@ -2,11 +2,13 @@
 
 use std::io::{Read, Write};
 use std::process::Stdio;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
 use weft_e2e::cluster::{Cluster, command, repository_file, weft};
+use weft_sdk::Client;
 
 const CART_PROTO: &str =
     "syntax = 'proto3'; package shop; message Item {} service Cart { rpc Get(Item) returns (Item); }";
@@ -82,5 +84,46 @@ pub(super) async fn round_trip() -> Result<()> {
     let everything = run(&["export", "--all-namespaces"])?;
     ensure!(everything.contains("descriptors = "), "descriptors are not exported: {everything}");
     ensure!(change_count(&apply(node, &everything, &[])?)? == 0, "the export of all namespaces changes something");
+    prune(node).await
+}
+
+/// Prunes the objects of `round_trip`.
+async fn prune(node: &str) -> Result<()> {
+    let run = |words: &[&str]| weft(&[&["--server", node], words].concat());
+    let before = run(&["export", "--all-namespaces"])?;
+    for (text, flags) in [("", &["--prune"][..]), (WITH_FILES, &["--namespace", "default"])] {
+        let rejected = apply(node, text, flags)?;
+        ensure!(rejected["code"] == "INVALID_ARGUMENT", "{flags:?} is not rejected: {rejected}");
+    }
+    let kept = "quotas = []\nroles = []\n[[topics]]\nname = 'orders'";
+    ensure!(
+        change_count(&apply(node, kept, &["--prune", "--delete-topics", "--dry-run"])?)? > 10,
+        "the plan is too short"
+    );
+    ensure!(run(&["export", "--all-namespaces"])? == before, "a dry run or a rejected file has changed the cluster");
+
+    let client = Client::connect([node]).await?;
+    let consumer = client.subscriber("orders").group("busy").await?;
+    let began = Instant::now();
+    while client.groups().describe("orders", "busy").await?.members.is_empty() {
+        ensure!(began.elapsed() < Duration::from_secs(60), "the consumer is not listed");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    let exported_names = || -> Result<Vec<String>> {
+        let exported = run(&["export"])?;
+        ensure!(!exported.contains("[[quotas]]") && !exported.contains("[[schemas]]"), "not pruned: {exported}");
+        Ok(exported.lines().filter_map(|line| Some(line.strip_prefix("name = ")?.replace('"', ""))).collect())
+    };
+    for (flags, expected) in
+        [(&["--prune"][..], "orders prices busy admin"), (&["--prune", "--delete-topics"], "orders busy admin")]
+    {
+        change_count(&apply(node, kept, flags)?)?;
+        let names = exported_names()?.join(" ");
+        ensure!(names == expected, "{flags:?} leaves {names}");
+        ensure!(change_count(&apply(node, kept, flags)?)? == 0, "a second run with {flags:?} changes something");
+    }
+    drop(consumer);
+    ensure!(client.services().describe("shop.Stock").await?.instances.len() == 1, "an instance was deregistered");
+    ensure!(run(&["export", "--namespace", "files"])?.contains("[[schemas]]"), "another namespace was pruned");
     Ok(())
 }

@@ -3,6 +3,7 @@
 //! Text is parsed into a tree of [`Setting`]s. A [`Section`] lists its fields once, each with its [`syntax`], and is both read and
 //! written from that list. Values are validated by [`rehearse`], which runs the real commands on a copy of the registry.
 
+mod documents;
 mod fields;
 mod parse;
 mod policy;
@@ -22,6 +23,7 @@ use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::v1::Error;
 
+pub use documents::{Document, split_documents};
 pub use fields::{Fields, Section, keys_of, read_section, write_section};
 pub use parse::{parse_annotation, parse_document};
 pub use render::{flatten, render_document, to_json};

@@ -44,6 +44,30 @@ fn values_survive_a_round_trip() {
 }
 
 #[test]
+fn documents_end_at_separators_and_after_json_objects() {
+    let split = |text| split_documents(text).iter().map(|it| (it.first_line, it.text.trim())).collect::<Vec<_>>();
+    assert_eq!(split("---\na = 1 # it's\n--- # next\n\n---\nb = 2"), [(2, "a = 1 # it's"), (6, "b = 2")]);
+    assert_eq!(split("{\"a\": {\"b\": \"}\"}}{}\na = { b = 1 }\nc = 2").len(), 3);
+    assert_eq!(split("a = 1\n\u{feff}b = 2\n----\n"), [(1, "a = 1"), (2, "b = 2\n----")]);
+    assert_eq!(split("a = \"\"\"\\\"\"\"\n---\n\"\"\"\"\n---\nb = 'x\n---\nc = \"\\é").len(), 3);
+}
+
+#[test]
+fn separators_in_strings_do_not_split_a_document() {
+    let mut rng = SeededRng::new(2);
+    for _ in 0..1_000 {
+        let text = format!("{}\n---\n{}", awkward_text(&mut rng), awkward_text(&mut rng));
+        let document = vec![("key".to_owned(), Text.write(&text).into())];
+        let parts = [render_document(&document), to_json(&Value::Table(document)).to_string()];
+        let joined = format!("{0}---\n{1}\n{0}", parts[0], parts[1]);
+        let found: Vec<&str> = split_documents(&joined).iter().map(|it| it.text.trim()).collect();
+        assert_eq!(found, [parts[0].trim(), &parts[1], parts[0].trim()]);
+        // Malformed text must not be cut inside a character.
+        drop(split_documents(&text));
+    }
+}
+
+#[test]
 fn durations_need_a_unit_and_must_fit() {
     let cases = [
         ("5s", Some(5_000)),

@@ -2,8 +2,6 @@
 
 use weft_batch::handler_name;
 use weft_cli_base::failure::Failure;
-use weft_cluster_base::ids::TopicId;
-use weft_cluster_registry::registry::State;
 use weft_declarative::handler_method;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{ConfigureService, ConfigureTopic};
@@ -11,20 +9,19 @@ use weft_proto::v1::{self, ConfigureServiceRequest, ConfigureTopicRequest};
 use weft_sdk::handlers::Binding;
 use weft_sdk::{Client, StartAt};
 
-use super::plan::Change;
+use super::plan::{Change, Plan};
 
-/// Makes one change. `registry` is the copy on which its commands were rehearsed.
-pub(super) async fn change(client: &Client, registry: &State, change: &Change<'_>) -> Result<(), Failure> {
-    let client = client.in_namespace(&change.definition.namespace);
+/// Makes one change of a plan.
+pub(super) async fn change(client: &Client, plan: &Plan, change: &Change) -> Result<(), Failure> {
+    let client = client.in_namespace(&change.object.namespace);
     for command in &change.commands {
-        Box::pin(send(&client, registry, command.clone())).await?;
+        Box::pin(send(&client, plan, command.clone())).await?;
     }
     Ok(())
 }
 
-async fn send(client: &Client, registry: &State, command: Command) -> Result<(), Failure> {
-    // The IDs of new topics exist only in the copy.
-    let topic_name = |id: u32| registry.topic_by_id(TopicId(id)).map_or("", |topic| topic.name.as_str());
+async fn send(client: &Client, plan: &Plan, command: Command) -> Result<(), Failure> {
+    let topic_name = |id: u32| plan.topic_names.get(&id).map_or("", String::as_str);
     match command {
         Command::CreateTopic(create) => {
             let request = v1::CreateTopicRequest {
@@ -57,6 +54,9 @@ async fn send(client: &Client, registry: &State, command: Command) -> Result<(),
             let settings = configure.settings.unwrap_or_default();
             client.groups().configure(topic_name(configure.topic), &configure.name, settings).await?;
         }
+        Command::BindHandler(bind) if bind.handler.is_none() => {
+            client.handlers().unbind(topic_name(bind.topic), &bind.group).await?;
+        }
         Command::BindHandler(bind) => {
             let handler = bind.handler.unwrap_or_default();
             let target = handler_name(&handler.service, handler_method(&handler));
@@ -76,10 +76,21 @@ async fn send(client: &Client, registry: &State, command: Command) -> Result<(),
         Command::SetRole(set) => {
             client.access().set_role(set.role.unwrap_or_default()).await?;
         }
-        Command::GrantRole(grant) => {
-            let grant = grant.grant.unwrap_or_default();
-            client.access().grant(&grant.role, &grant.to).await?;
+        Command::GrantRole(command) => {
+            let grant = command.grant.unwrap_or_default();
+            if command.undo {
+                client.access().revoke(&grant.role, &grant.to).await?;
+            } else {
+                client.access().grant(&grant.role, &grant.to).await?;
+            }
         }
+        Command::SetQuota(set) => {
+            client.access().set_quota(set.quota.unwrap_or_default()).await?;
+        }
+        Command::DeleteTopic(delete) => client.topics().delete(&delete.name).await?,
+        Command::DeleteSchema(delete) => client.schemas().delete(topic_name(delete.topic)).await?,
+        Command::DeleteGroup(delete) => client.groups().delete(topic_name(delete.topic), &delete.name).await?,
+        Command::DeleteRole(delete) => client.access().delete_role(&delete.name).await?,
         _ => return Err(Failure::failed("the plan has a command without an equivalent in the API")),
     }
     Ok(())

@@ -100,6 +100,10 @@ impl Resource for GroupEntry {
         format!("{}/{}", self.topic, self.name)
     }
 
+    fn topic(&self) -> Option<&str> {
+        Some(&self.topic)
+    }
+
     fn stored(&self, registry: &State, namespace: &str) -> Option<Entries> {
         let topic = registry.topic(namespace, &self.topic)?;
         Some(write_section(&GroupEntry::of(topic, registry.group(TopicId(topic.id), &self.name)?)))

@@ -98,6 +98,10 @@ impl Resource for HandlerEntry {
         format!("{}/{}", self.topic, self.group)
     }
 
+    fn topic(&self) -> Option<&str> {
+        Some(&self.topic)
+    }
+
     fn stored(&self, registry: &State, namespace: &str) -> Option<Entries> {
         let (topic, group) = self.find(registry, namespace)?;
         Some(write_section(&HandlerEntry::of(topic, group)?))

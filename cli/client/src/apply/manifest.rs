@@ -1,39 +1,51 @@
-//! Reads the file of `weft apply`, and locates errors in it.
+//! Parses the files of `weft apply` into definitions, and locates errors in them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::fs::File;
-use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::rc::Rc;
 
 use weft_cli_base::failure::Failure;
-use weft_cli_base::input::text_reader;
 use weft_cluster_registry::registry::limits::NAMESPACE_DEFAULT;
 use weft_cluster_registry::registry::names;
 use weft_declarative::syntax::{Syntax, Text};
-use weft_declarative::{Setting, SettingError, Value, flatten, nearest_key, parse_document};
+use weft_declarative::{Setting, SettingError, Value, flatten, nearest_key, parse_document, split_documents};
 
-use super::resource::{KINDS, Kind, Resource, kind_keys};
+use super::input::InputFile;
+use super::resource::{KINDS, Kind, ROLES, Resource, kind_keys};
 
-/// The maximum size of a file.
-const FILE_BYTES_MAX: u64 = 16 << 20;
-/// The maximum number of commas, equals signs, dots and opening brackets, which bounds the parser's time and memory.
-const SEPARATORS_MAX: usize = 500_000;
 /// The maximum number of problems that an error describes. Validation stops after one more.
 pub(super) const PROBLEMS_SHOWN_MAX: usize = 5;
 
-/// A parsed file.
+/// The definitions of all files.
+#[derive(Default)]
 pub(super) struct Manifest {
-    source: Source,
-    /// The directory that paths in the file are relative to.
-    pub(super) directory: PathBuf,
-    /// In the order of the file.
     pub(super) definitions: Vec<Definition>,
+    /// The namespaces that the files name or define objects in.
+    pub(super) namespaces: BTreeSet<String>,
+    /// The keys of the kinds that the files list, even without entries.
+    pub(super) kinds: BTreeSet<&'static str>,
+    pub(super) warnings: Vec<String>,
 }
 
-struct Source {
+/// The settings of the command line that decide an object's namespace.
+#[derive(Clone, Copy)]
+pub(super) struct NamespaceRules<'a> {
+    /// Applies unless a file names another.
+    pub(super) default: &'a str,
+    /// Whether `default` comes from `--namespace`, so that no file may name another.
+    pub(super) is_explicit: bool,
+    /// Whether a doubtful namespace is an error even if the file is more likely correct.
+    pub(super) is_strict: bool,
+}
+
+/// One document of a file.
+pub(super) struct Source {
     name: String,
+    first_line: usize,
     text: String,
+    /// The directory that paths in the file are relative to.
+    pub(super) directory: PathBuf,
 }
 
 /// One object that a file defines.
@@ -42,23 +54,51 @@ pub(super) struct Definition {
     /// Empty for a kind without namespaces.
     pub(super) namespace: String,
     pub(super) resource: Box<dyn Resource>,
+    pub(super) source: Rc<Source>,
     table: Setting,
 }
 
-impl fmt::Display for Definition {
+/// The kind, namespace and name of an object.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ObjectId {
+    /// The key of its kind.
+    pub(super) kind: &'static str,
+    /// Empty for a kind without namespaces.
+    pub(super) namespace: String,
+    /// Empty for the quota of a namespace.
+    pub(super) name: String,
+}
+
+impl ObjectId {
+    pub(super) fn noun(&self) -> &'static str {
+        self.kind.trim_end_matches('s')
+    }
+}
+
+impl fmt::Display for ObjectId {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = self.resource.name();
-        write!(formatter, "{} {name:.300}", self.kind.noun())?;
-        match self.namespace.as_str() {
-            "" | NAMESPACE_DEFAULT => Ok(()),
-            namespace => write!(formatter, " in {namespace}"),
+        let noun = self.noun();
+        match (self.name.as_str(), self.namespace.as_str()) {
+            ("", namespace) => write!(formatter, "{noun} of {namespace}"),
+            (name, "" | NAMESPACE_DEFAULT) => write!(formatter, "{noun} {name:.300}"),
+            (name, namespace) => write!(formatter, "{noun} {name:.300} in {namespace}"),
         }
     }
 }
 
 impl Definition {
-    /// Returns the error for a rejection of this object, at the field that the message mentions first.
-    pub(super) fn locate(&self, message: &str) -> SettingError {
+    pub(super) fn id(&self) -> ObjectId {
+        ObjectId { kind: self.kind.key, namespace: self.namespace.clone(), name: self.resource.name() }
+    }
+
+    /// Returns the setting in which the entry names its own namespace.
+    fn own_namespace(&self) -> Option<&Setting> {
+        let Value::Table(entries) = &self.table.value else { return None };
+        entries.iter().find(|(key, _)| key == "namespace").map(|(_, setting)| setting)
+    }
+
+    /// Describes a rejection of this object, at the line of the field that the message mentions first.
+    pub(super) fn locate(&self, message: &str) -> String {
         let fields = match &self.table.value {
             Value::Table(entries) => flatten(entries),
             _ => Vec::new(),
@@ -74,135 +114,185 @@ impl Definition {
             Some(((usize::MAX - positions.len(), *positions.iter().min()?, unmentioned), setting.offset))
         });
         let offset = mentioned.min().and_then(|(_, offset)| offset).or(self.table.offset);
-        SettingError { offset, field: self.to_string(), problem: message.to_owned() }
+        format!("{}: {}: {message}", self.source.position(offset), self.id())
     }
 }
 
 impl Manifest {
-    /// Reads a file, or stdin for `-`. `namespace` applies unless the file names another.
-    pub(super) fn read(path: &Path, namespace: &str) -> Result<Manifest, Failure> {
-        let is_stdin = path == Path::new("-");
-        let name = if is_stdin { "stdin".to_owned() } else { path.display().to_string() };
-        let text = if is_stdin { read_text(io::stdin()) } else { File::open(path).and_then(read_text) };
-        let text = text.map_err(|error| Failure::invalid(format!("cannot read {name}: {error}")))?;
-        let directory = path.parent().unwrap_or(Path::new("")).to_owned();
-        Ok(Manifest { directory, ..Manifest::parse(name, text, namespace)? })
-    }
-
-    /// Parses the text of the file `name`.
-    pub(super) fn parse(name: String, text: String, namespace: &str) -> Result<Manifest, Failure> {
-        if text.bytes().filter(|byte| b",=.[{".contains(byte)).count() > SEPARATORS_MAX {
-            return Err(Failure::invalid(format!("{name} has too many values; split it into several files")));
-        }
-        let source = Source { name, text };
-        let document = parse_document(&source.text).map_err(|error| source.failure(&[error]))?;
-        let definitions = definitions(document, namespace).map_err(|errors| source.failure(&errors))?;
-
-        let mut first_offsets = BTreeMap::new();
-        for definition in &definitions {
-            let identity = (definition.kind.key, &definition.namespace, definition.resource.name());
-            if let Some(first) = first_offsets.insert(identity, definition.table.offset) {
-                let problem = format!("it is also defined at {}; keep one definition", source.position(first));
-                let error = SettingError { offset: definition.table.offset, field: definition.to_string(), problem };
-                return Err(source.failure(&[error]));
+    /// Parses all documents of `files`.
+    pub(super) fn parse(files: &[InputFile], rules: NamespaceRules<'_>) -> Result<Manifest, Failure> {
+        let mut manifest = Manifest::default();
+        for InputFile { name, directory, text } in files {
+            for document in split_documents(text) {
+                let source = Rc::new(Source {
+                    name: name.clone(),
+                    first_line: document.first_line,
+                    text: document.text.to_owned(),
+                    directory: directory.clone(),
+                });
+                let described = |errors: Vec<_>| failure(errors.iter().map(|error| source.describe(error)).collect());
+                manifest.add_document(&source, rules).map_err(described)?;
             }
         }
-        Ok(Manifest { source, directory: PathBuf::new(), definitions })
+        manifest.remove_duplicates()?;
+        Ok(manifest)
     }
 
-    /// Returns the failure that reports `errors` with their lines.
-    pub(super) fn failure(&self, errors: &[SettingError]) -> Failure {
-        self.source.failure(errors)
+    /// Parses all entries of a document, and returns the first errors.
+    fn add_document(&mut self, source: &Rc<Source>, rules: NamespaceRules<'_>) -> Result<(), Vec<SettingError>> {
+        let document = parse_document(&source.text).map_err(|error| vec![error])?;
+        let Value::Table(mut sections) = document.value else { return Ok(()) };
+        let mut named = None;
+        if let Some(index) = sections.iter().position(|(key, _)| key == "namespace") {
+            let (key, setting) = sections.remove(index);
+            let namespace = Text.read(&setting).and_then(|name| checked(name, &setting, rules));
+            named = Some(namespace.map_err(|error| vec![error.within(&key)])?);
+        }
+        self.namespaces.extend(named.clone());
+        let namespace = named.as_deref().unwrap_or(names::namespace_or_default(rules.default));
+
+        let mut definitions = Vec::new();
+        let mut errors = Vec::new();
+        for (key, section) in sections {
+            if errors.len() > PROBLEMS_SHOWN_MAX {
+                break;
+            }
+            let Some(kind) = KINDS.iter().find(|kind| kind.key == key) else {
+                errors.push(unknown_section(&key, &section));
+                continue;
+            };
+            let Value::List(tables) = section.value else {
+                let problem = format!("start each {} with [[{key}]]", key.trim_end_matches('s'));
+                errors.push(SettingError::new(&section, problem).within(&key));
+                continue;
+            };
+            self.kinds.insert(kind.key);
+            for table in tables {
+                if errors.len() > PROBLEMS_SHOWN_MAX {
+                    break;
+                }
+                match definition(kind, table, source, namespace, rules) {
+                    Ok(definition) => definitions.push(definition),
+                    Err(error) => errors.push(error.within(&key)),
+                }
+            }
+        }
+        match stray_namespace(&definitions, namespace) {
+            Some(stray) if named.is_some() || rules.is_strict || source.follows_gap(stray.offset) => errors.push(stray),
+            stray => self.warnings.extend(stray.map(|stray| source.describe(&stray))),
+        }
+        errors.sort_by_key(|error| error.offset);
+
+        let namespaced = definitions.iter().filter(|definition| definition.kind.has_namespace());
+        self.namespaces.extend(namespaced.map(|definition| definition.namespace.clone()));
+        self.definitions.extend(definitions);
+        if errors.is_empty() { Ok(()) } else { Err(errors) }
     }
+
+    /// Rejects objects that are defined twice. Equal roles are merged, because the export of every namespace has them all.
+    fn remove_duplicates(&mut self) -> Result<(), Failure> {
+        let mut indexes = BTreeMap::<ObjectId, usize>::new();
+        for definition in std::mem::take(&mut self.definitions) {
+            let index = *indexes.entry(definition.id()).or_insert(self.definitions.len());
+            match self.definitions.get(index) {
+                None => self.definitions.push(definition),
+                Some(first)
+                    if first.kind.key == ROLES
+                        && first.table.value.to_string() == definition.table.value.to_string() => {}
+                Some(first) => {
+                    return Err(Failure::invalid(format!(
+                        "{}: {}: it is also defined at {}; keep one definition",
+                        definition.source.position(definition.table.offset),
+                        definition.id(),
+                        first.source.position(first.table.offset)
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the failure that reports the first of `problems`.
+pub(super) fn failure(mut problems: Vec<String>) -> Failure {
+    if problems.len() > PROBLEMS_SHOWN_MAX {
+        problems.truncate(PROBLEMS_SHOWN_MAX);
+        problems.push("and more".to_owned());
+    }
+    Failure::invalid(problems.join(" | "))
 }
 
 impl Source {
     fn position(&self, offset: Option<usize>) -> String {
-        let Some(offset) = offset else { return self.name.clone() };
-        let line = self.text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
-        format!("{}:{line}", self.name)
+        if offset.is_none() && self.first_line == 1 {
+            return self.name.clone();
+        }
+        let lines = self.text.bytes().take(offset.unwrap_or(0)).filter(|byte| *byte == b'\n').count();
+        format!("{}:{}", self.name, self.first_line + lines)
     }
 
-    fn failure(&self, errors: &[SettingError]) -> Failure {
-        let shown = errors.iter().take(PROBLEMS_SHOWN_MAX);
-        let mut parts: Vec<String> = shown.map(|error| format!("{}: {error}", self.position(error.offset))).collect();
-        if errors.len() > PROBLEMS_SHOWN_MAX {
-            parts.push("and more".to_owned());
-        }
-        Failure::invalid(parts.join(" | "))
+    fn describe(&self, error: &SettingError) -> String {
+        format!("{}: {error}", self.position(error.offset))
+    }
+
+    /// Returns whether the line before the one at `offset` is blank or a comment.
+    fn follows_gap(&self, offset: Option<usize>) -> bool {
+        let before = self.text.get(..offset.unwrap_or(0)).unwrap_or_default();
+        before.rsplit('\n').nth(1).map(str::trim).is_some_and(|line| line.is_empty() || line.starts_with('#'))
     }
 }
 
-/// Reads text of limited size in UTF-8 or UTF-16, and converts its line endings to LF.
-pub(super) fn read_text(input: impl Read) -> io::Result<String> {
-    let mut raw = Vec::new();
-    input.take(FILE_BYTES_MAX + 1).read_to_end(&mut raw)?;
-    if raw.len() as u64 > FILE_BYTES_MAX {
-        return Err(io::Error::other(format!(
-            "it is larger than {} MiB; split it into several files",
-            FILE_BYTES_MAX >> 20
-        )));
-    }
-    let mut bytes = Vec::new();
-    text_reader(&raw[..], None)?.read_to_end(&mut bytes)?;
-    let text = String::from_utf8(bytes).map_err(|error| {
-        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-        let line = valid.iter().filter(|byte| **byte == b'\n').count() + 1;
-        io::Error::other(format!("line {line} is not valid UTF-8; save the file as UTF-8"))
-    })?;
-    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
+/// Finds a `namespace` line that may be the first line of a concatenated file. TOML assigns such a line to the preceding entry,
+/// and leaves the following ones in `default_namespace`.
+fn stray_namespace(definitions: &[Definition], default_namespace: &str) -> Option<SettingError> {
+    let mut ordered: Vec<&Definition> = definitions.iter().filter(|it| it.kind.has_namespace()).collect();
+    ordered.sort_by_key(|definition| definition.table.offset);
+    ordered.windows(2).find_map(|pair| {
+        let Value::Table(entries) = &pair[0].table.value else { return None };
+        let (key, setting) = entries.last()?;
+        let text = &pair[0].source.text;
+        let starts_line = text.get(..setting.offset?)?.trim_end_matches([' ', '\t']).ends_with('\n');
+        let is_stray = key == "namespace"
+            && starts_line
+            && entries.len() > 1
+            && pair[0].namespace != default_namespace
+            && pair[1].own_namespace().is_none();
+        is_stray.then(|| {
+            let problem = format!(
+                "this line applies only to the preceding {}, and not to {}. If it begins another file, put a line `---` \
+                 before it; otherwise move it to the top of its entry",
+                pair[0].id(),
+                pair[1].id()
+            );
+            SettingError::new(setting, problem).within(key)
+        })
+    })
 }
 
-/// Parses all entries of a document, and returns the first errors.
-fn definitions(document: Setting, namespace: &str) -> Result<Vec<Definition>, Vec<SettingError>> {
-    let Value::Table(mut sections) = document.value else { return Ok(Vec::new()) };
-    let namespace = match sections.iter().position(|(key, _)| key == "namespace") {
-        Some(index) => {
-            let (key, setting) = sections.remove(index);
-            Text.read(&setting).and_then(|name| checked(name, &setting)).map_err(|error| vec![error.within(&key)])?
-        }
-        None => namespace.to_owned(),
-    };
-
-    let mut definitions = Vec::new();
-    let mut errors = Vec::new();
-    for (key, section) in sections {
-        if errors.len() > PROBLEMS_SHOWN_MAX {
-            break;
-        }
-        let Some(kind) = KINDS.iter().find(|kind| kind.key == key) else {
-            errors.push(unknown_section(&key, &section));
-            continue;
-        };
-        let Value::List(tables) = section.value else {
-            errors.push(SettingError::new(&section, format!("start each {} with [[{key}]]", kind.noun())).within(&key));
-            continue;
-        };
-        for table in tables {
-            if errors.len() > PROBLEMS_SHOWN_MAX {
-                break;
-            }
-            match definition(kind, table, &namespace) {
-                Ok(definition) => definitions.push(definition),
-                Err(error) => errors.push(error.within(&key)),
-            }
-        }
-    }
-    errors.sort_by_key(|error| error.offset);
-    if errors.is_empty() { Ok(definitions) } else { Err(errors) }
-}
-
-fn definition(kind: &'static Kind, table: Setting, default_namespace: &str) -> Result<Definition, SettingError> {
-    let (mut namespace, resource) = (kind.read)(&table)?;
+fn definition(
+    kind: &'static Kind,
+    table: Setting,
+    source: &Rc<Source>,
+    default_namespace: &str,
+    rules: NamespaceRules<'_>,
+) -> Result<Definition, SettingError> {
+    let (namespace, resource) = (kind.read)(&table)?;
+    let mut definition = Definition { kind, namespace, resource, source: source.clone(), table };
     if kind.has_namespace() {
-        let name = if namespace.is_empty() { names::namespace_or_default(default_namespace) } else { &namespace };
-        namespace = checked(name.to_owned(), &table).map_err(|error| error.within("namespace"))?;
+        let name = if definition.namespace.is_empty() { default_namespace } else { &definition.namespace };
+        let setting = definition.own_namespace().unwrap_or(&definition.table);
+        definition.namespace = checked(name.to_owned(), setting, rules).map_err(|error| error.within("namespace"))?;
     }
-    Ok(Definition { kind, namespace, resource, table })
+    Ok(definition)
 }
 
-fn checked(namespace: String, setting: &Setting) -> Result<String, SettingError> {
+fn checked(namespace: String, setting: &Setting, rules: NamespaceRules<'_>) -> Result<String, SettingError> {
     names::check("namespace", &namespace).map_err(|problem| SettingError::new(setting, problem))?;
+    let flag = names::namespace_or_default(rules.default);
+    if rules.is_explicit && namespace != flag {
+        let problem = format!("{namespace} conflicts with --namespace {flag}; remove one of them");
+        return Err(SettingError::new(setting, problem));
+    }
     Ok(namespace)
 }
 

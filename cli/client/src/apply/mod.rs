@@ -1,15 +1,18 @@
-//! `weft apply` and `weft export`: the cluster's definitions as a file.
+//! `weft apply` and `weft export`: the cluster's definitions as files.
 //!
 //! Both read the cluster into a private copy of the registry. `export` prints that copy. `apply` runs all its commands on the copy
-//! first, so the registry's own code validates the whole file and determines the difference before the cluster changes.
+//! first, so the registry's own code validates all files and determines the difference before the cluster changes.
 
 mod binary;
 mod execute;
 mod export;
 mod groups;
 mod handlers;
+mod input;
 mod manifest;
 mod plan;
+mod prune;
+mod quotas;
 mod report;
 mod resource;
 mod roles;
@@ -21,44 +24,124 @@ mod snapshot;
 mod tests;
 mod topics;
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::Instant;
 use weft_cli_base::args::Apply;
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::Output;
 use weft_cli_base::server::Target;
+use weft_cluster_base::ids::TopicId;
+use weft_cluster_registry::registry::State;
+use weft_sdk::Client;
 
 pub use self::export::run as export;
 
-use self::manifest::Manifest;
-use self::plan::Plan;
+use self::manifest::{Definition, Manifest, NamespaceRules, ObjectId};
+use self::plan::{Change, Plan, PlanOptions};
+use self::prune::{PruneRules, group_object};
+use self::resource::{GROUPS, ROLES};
 use self::snapshot::{Scope, Snapshot};
 
-pub async fn run(args: Apply, target: &Target, output: &mut Output) -> Result<(), Failure> {
-    let manifest = Manifest::read(&args.file, &target.namespace)?;
-    let client = target.connect().await?;
-    let snapshot = Snapshot::load(&client, &Scope::of(&manifest)).await?;
-    let plan = Plan::new(&manifest, snapshot, args.force, &|name| std::env::var(name).ok())?;
+/// The pause between two attempts of `--wait`.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-    // Printing comes last, so that a closed pipe cannot interrupt the changes.
+/// `flag` is the value of `--namespace`. Unlike a context's namespace, it excludes all others.
+pub async fn run(args: Apply, flag: Option<&str>, target: &Target, output: &mut Output) -> Result<(), Failure> {
+    let rules = NamespaceRules { default: &target.namespace, is_explicit: flag.is_some(), is_strict: args.prune };
+    let manifest = Manifest::parse(&input::read_all(&args.file)?, rules)?;
+    // An empty pipe or file is more likely a failure than a request to delete everything.
+    if args.prune && manifest.namespaces.is_empty() && !manifest.kinds.contains(ROLES) {
+        return Err(Failure::invalid(
+            "--prune: the files define no objects; to empty a namespace, name it with a line `namespace = \"NAME\"`",
+        ));
+    }
+    let (client, snapshot) = load(target, &Scope::of(&manifest, args.prune), args.wait).await?;
+    let mut prune = None;
+    if args.prune {
+        let consumed_groups = consumed_groups(&client, &manifest, &snapshot.registry).await?;
+        prune =
+            Some(PruneRules { deletes_topics: args.delete_topics, includes_roles: flag.is_none(), consumed_groups });
+    }
+    let options = PlanOptions { allow_empty_subsets: args.force, prune, environment: &|name| std::env::var(name).ok() };
+    let plan = Plan::new(&manifest, snapshot, &options)?;
+
+    // A plan with deletions is shown before it is executed. A closed pipe is reported last, so that it cannot interrupt changes.
+    let mut printed = if args.prune { print_changes(&plan.changes, &plan.warnings, output) } else { Ok(()) };
     let mut done = 0;
     let mut outcome = Ok(());
     for change in &plan.changes {
         if !args.dry_run
-            && let Err(failure) = execute::change(&client, &plan.registry, change).await
+            && let Err(failure) = execute::change(&client, &plan, change).await
         {
             let progress =
                 format!("{done} of {} changes were made; apply the file again to continue", plan.changes.len());
-            outcome = Err(failure.context(&change.definition.to_string()).and(&progress));
+            outcome = Err(failure.context(&change.object.to_string()).and(&progress));
             break;
         }
         done += 1;
     }
-    if !output.json {
-        let mut lines = plan.changes[..done].iter().flat_map(report::change_lines);
-        outcome = outcome.and(lines.try_for_each(|line| output.line(line)).and_then(|()| output.flush()));
-        for warning in &plan.warnings {
-            eprintln!("weft: warning: {warning}");
+    if !args.prune {
+        printed = print_changes(&plan.changes[..done], &plan.warnings, output);
+    }
+    outcome.and(printed)?;
+    output.print_result(&report::to_json(&plan, args.dry_run), report::summary(&plan, args.dry_run, args.prune))
+}
+
+fn print_changes(changes: &[Change], warnings: &[String], output: &mut Output) -> Result<(), Failure> {
+    if output.json {
+        return Ok(());
+    }
+    let mut lines = changes.iter().flat_map(report::change_lines);
+    let printed = lines.try_for_each(|line| output.line(line)).and_then(|()| output.flush());
+    for warning in warnings {
+        eprintln!("weft: warning: {warning}");
+    }
+    printed
+}
+
+/// Connects and reads the cluster. Transient failures are retried for `wait`.
+async fn load(target: &Target, scope: &Scope, wait: Option<Duration>) -> Result<(Client, Snapshot), Failure> {
+    let deadline = Instant::now() + wait.unwrap_or_default();
+    loop {
+        let attempt = async {
+            let client = target.connect().await?;
+            let snapshot = Snapshot::load(&client, scope).await?;
+            Ok::<_, Failure>((client, snapshot))
+        };
+        match Box::pin(attempt).await {
+            Err(failure) if failure.retry != "NEVER" && Instant::now() < deadline => {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            result => return result,
         }
     }
-    outcome?;
-    output.print_result(&report::to_json(&plan, args.dry_run), report::summary(&plan, args.dry_run))
+}
+
+/// Returns the groups that the files omit and that have consumers. A handler is not a consumer, because it is pruned too.
+async fn consumed_groups(
+    client: &Client,
+    manifest: &Manifest,
+    registry: &State,
+) -> Result<BTreeSet<ObjectId>, Failure> {
+    let defined: BTreeSet<ObjectId> = manifest.definitions.iter().map(Definition::id).collect();
+    let mut consumed = BTreeSet::new();
+    for topic in registry.topics_all() {
+        let groups = client.in_namespace(&topic.namespace).groups();
+        for group in registry.groups_of(TopicId(topic.id)).filter(|group| group.handler.is_none()) {
+            let id = group_object(GROUPS, topic, &group.name);
+            if defined.contains(&id) {
+                continue;
+            }
+            let described = groups.describe(&topic.name, &group.name).await?;
+            if described.cursors.len() < topic.partitions as usize {
+                let message =
+                    format!("{id} may have consumers, but a partition leader is not responding; nothing was changed");
+                return Err(Failure::no_owner(message));
+            }
+            consumed.extend((!described.members.is_empty()).then_some(id));
+        }
+    }
+    Ok(consumed)
 }

@@ -1,4 +1,4 @@
-//! Determines the changes that a file requires, by running its commands on a copy of the registry.
+//! Determines the changes that the files require, by running their commands on a copy of the registry.
 
 use std::collections::BTreeMap;
 
@@ -8,25 +8,43 @@ use weft_declarative::{Entries, Value, flatten, rehearse};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::v1::Error;
 
-use super::manifest::{Definition, Manifest, PROBLEMS_SHOWN_MAX};
-use super::resource::{KINDS, PlanContext, SCHEDULES, TOPICS};
+use super::manifest::{Definition, Manifest, ObjectId, PROBLEMS_SHOWN_MAX, failure};
+use super::prune::{self, PruneRules};
+use super::resource::{KINDS, PlanContext, QUOTAS, ROLES, SCHEDULES, TOPICS};
 use super::snapshot::Snapshot;
 
-/// The validated changes of a file.
-pub(super) struct Plan<'a> {
+/// The inputs of a plan besides the files and the cluster.
+pub(super) struct PlanOptions<'a> {
+    pub(super) allow_empty_subsets: bool,
+    pub(super) prune: Option<PruneRules>,
+    /// Looks up an environment variable.
+    pub(super) environment: &'a dyn Fn(&str) -> Option<String>,
+}
+
+/// The validated changes of the files.
+pub(super) struct Plan {
     /// In the order in which they must be made.
-    pub(super) changes: Vec<Change<'a>>,
+    pub(super) changes: Vec<Change>,
     /// The number of objects that already match the file.
     pub(super) unchanged: usize,
     pub(super) warnings: Vec<String>,
     /// The registry after all changes.
     pub(super) registry: State,
+    /// The topics that exist before or after the changes, by ID. The IDs of new topics exist only in this plan.
+    pub(super) topic_names: BTreeMap<u32, String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Create,
+    Update,
+    Delete,
 }
 
 /// The change of one object.
-pub(super) struct Change<'a> {
-    pub(super) definition: &'a Definition,
-    pub(super) is_new: bool,
+pub(super) struct Change {
+    pub(super) object: ObjectId,
+    pub(super) action: Action,
     pub(super) fields: Vec<FieldChange>,
     pub(super) commands: Vec<Command>,
 }
@@ -38,16 +56,17 @@ pub(super) struct FieldChange {
     pub(super) to: Option<Value>,
 }
 
-impl<'a> Plan<'a> {
-    /// Validates a file against the cluster and returns its changes. `environment` looks up environment variables.
-    pub(super) fn new(
-        manifest: &'a Manifest,
-        snapshot: Snapshot,
-        allow_empty_subsets: bool,
-        environment: &dyn Fn(&str) -> Option<String>,
-    ) -> Result<Plan<'a>, Failure> {
+impl Plan {
+    /// Validates the files against the cluster and returns their changes.
+    pub(super) fn new(manifest: &Manifest, snapshot: Snapshot, options: &PlanOptions<'_>) -> Result<Plan, Failure> {
         let stages = stages(manifest, &snapshot.registry);
-        let mut plan = Plan { changes: Vec::new(), unchanged: 0, warnings: Vec::new(), registry: snapshot.registry };
+        let mut plan = Plan {
+            changes: Vec::new(),
+            unchanged: 0,
+            warnings: manifest.warnings.clone(),
+            registry: snapshot.registry,
+            topic_names: BTreeMap::new(),
+        };
         if stages.is_empty() {
             plan.warnings.push("the file defines no objects".to_owned());
         }
@@ -58,15 +77,16 @@ impl<'a> Plan<'a> {
                 let mut context = PlanContext {
                     registry: &registry,
                     namespace: &definition.namespace,
-                    directory: &manifest.directory,
+                    directory: &definition.source.directory,
                     now: registry.log_time(),
                     schedule_interval_ms_min: snapshot.schedule_interval_ms_min,
-                    allow_empty_subsets,
-                    environment,
+                    allow_empty_subsets: options.allow_empty_subsets,
+                    revokes_grants: options.prune.as_ref().is_some_and(|rules| rules.includes_roles),
+                    environment: options.environment,
                     warnings: Vec::new(),
                 };
                 rejections.extend(plan.add(definition, &mut context).err().map(|error| (definition, error)));
-                plan.warnings.extend(context.warnings.iter().map(|warning| format!("{definition}: {warning}")));
+                plan.warnings.extend(context.warnings.iter().map(|warning| format!("{}: {warning}", definition.id())));
                 if rejections.len() > PROBLEMS_SHOWN_MAX {
                     break;
                 }
@@ -75,15 +95,32 @@ impl<'a> Plan<'a> {
             if let Some((_, first)) = rejections.first() {
                 let errors: Vec<_> =
                     rejections.iter().map(|(definition, error)| definition.locate(&error.message)).collect();
-                let mut failure = manifest.failure(&errors);
+                let mut failure = failure(errors);
                 failure.code = weft_api::reason(first.code()).to_owned();
                 return Err(failure);
             }
         }
+        plan.topic_names = plan.registry.topics_all().map(|topic| (topic.id, topic.name.clone())).collect();
+        if let Some(rules) = &options.prune {
+            plan.prune(manifest, rules)?;
+        }
         Ok(plan)
     }
 
-    fn add(&mut self, definition: &'a Definition, context: &mut PlanContext<'_>) -> Result<(), Error> {
+    fn prune(&mut self, manifest: &Manifest, rules: &PruneRules) -> Result<(), Failure> {
+        let omitted = prune::omitted(manifest, &self.registry, rules);
+        self.warnings.extend(omitted.warnings);
+        for (object, command) in omitted.deletions {
+            rehearse(&mut self.registry, command.clone())
+                .map_err(|error| Failure::failed(format!("cannot delete {object}: {}", error.message)))?;
+            self.changes.push(Change { object, action: Action::Delete, fields: Vec::new(), commands: vec![command] });
+        }
+        // Roles stay last, because they can take permissions from the caller.
+        self.changes.sort_by_key(|change| change.object.kind == ROLES);
+        Ok(())
+    }
+
+    fn add(&mut self, definition: &Definition, context: &mut PlanContext<'_>) -> Result<(), Error> {
         let Definition { resource, namespace, .. } = definition;
         let commands = resource.commands(context)?;
         let mut changed = self.registry.clone();
@@ -92,7 +129,7 @@ impl<'a> Plan<'a> {
         }
 
         let before = resource.stored(&self.registry, namespace);
-        let is_new = before.is_none();
+        let action = if before.is_none() { Action::Create } else { Action::Update };
         let after = resource.stored(&changed, namespace).unwrap_or_default();
         let mut fields = differences(&before.unwrap_or_default(), &after);
         if let Some((path, old)) = resource.secret(&self.registry, namespace)
@@ -105,7 +142,7 @@ impl<'a> Plan<'a> {
         if fields.is_empty() {
             self.unchanged += 1;
         } else {
-            self.changes.push(Change { definition, is_new, fields, commands });
+            self.changes.push(Change { object: definition.id(), action, fields, commands });
             self.registry = changed;
         }
         Ok(())
@@ -115,13 +152,18 @@ impl<'a> Plan<'a> {
 /// Groups the definitions by kind, in the order in which they are applied.
 ///
 /// Existing topics change only after their new groups exist. Otherwise `retention.acked` could delete events that those need.
+/// An existing quota changes first, to make room for new topics. A new one comes last, because a namespace can exceed its quota.
 fn stages<'a>(manifest: &'a Manifest, registry: &State) -> BTreeMap<(usize, bool), Vec<&'a Definition>> {
     let rank = |key: &str| KINDS.iter().position(|kind| kind.key == key).unwrap_or_default();
     let mut stages = BTreeMap::<_, Vec<_>>::new();
     for definition in &manifest.definitions {
         let is_existing_topic = definition.kind.key == TOPICS
             && registry.topic(&definition.namespace, &definition.resource.name()).is_some();
-        let stage = if is_existing_topic { (rank(SCHEDULES), false) } else { (rank(definition.kind.key), true) };
+        let stage = match definition.kind.key {
+            _ if is_existing_topic => (rank(SCHEDULES), false),
+            QUOTAS if registry.quota(&definition.namespace).is_some() => (0, false),
+            key => (rank(key), true),
+        };
         stages.entry(stage).or_default().push(definition);
     }
     stages

@@ -10,7 +10,7 @@ use weft_proto::internal::v1::TopicRecord;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::v1::{Error, ErrorCode};
 
-use super::{groups, handlers, roles, schedules, schemas, services, topics};
+use super::{groups, handlers, quotas, roles, schedules, schemas, services, topics};
 
 /// One entry of a file.
 pub(super) trait Resource {
@@ -19,6 +19,11 @@ pub(super) trait Resource {
 
     /// Returns the topic or service whose details planning needs: its schemas, descriptors or instances.
     fn subject(&self) -> Option<&str> {
+        None
+    }
+
+    /// Returns the topic that the object is or belongs to.
+    fn topic(&self) -> Option<&str> {
         None
     }
 
@@ -47,6 +52,8 @@ pub(super) struct PlanContext<'a> {
     pub(super) now: Millis,
     pub(super) schedule_interval_ms_min: i64,
     pub(super) allow_empty_subsets: bool,
+    /// Whether grants that the entry omits are revoked.
+    pub(super) revokes_grants: bool,
     /// Looks up an environment variable.
     pub(super) environment: &'a dyn Fn(&str) -> Option<String>,
     pub(super) warnings: Vec<String>,
@@ -82,11 +89,6 @@ pub(super) struct Kind {
 }
 
 impl Kind {
-    /// Returns the name of one object of this kind.
-    pub(super) fn noun(&self) -> &'static str {
-        self.key.trim_end_matches('s')
-    }
-
     pub(super) fn has_namespace(&self) -> bool {
         self.key != ROLES
     }
@@ -94,19 +96,22 @@ impl Kind {
 
 pub(super) const TOPICS: &str = "topics";
 pub(super) const SCHEMAS: &str = "schemas";
+pub(super) const GROUPS: &str = "groups";
 pub(super) const SERVICES: &str = "services";
 pub(super) const HANDLERS: &str = "handlers";
 pub(super) const SCHEDULES: &str = "schedules";
+pub(super) const QUOTAS: &str = "quotas";
 pub(super) const ROLES: &str = "roles";
 
 /// All kinds, each after those that it depends on. Roles are last, because they can take permissions from the caller.
-pub(super) static KINDS: [Kind; 7] = [
+pub(super) static KINDS: [Kind; 8] = [
     Kind { key: TOPICS, read: read::<topics::TopicEntry>, export: topics::export },
     Kind { key: SCHEMAS, read: read::<schemas::SchemaEntry>, export: schemas::export },
-    Kind { key: "groups", read: read::<groups::GroupEntry>, export: groups::export },
+    Kind { key: GROUPS, read: read::<groups::GroupEntry>, export: groups::export },
     Kind { key: SERVICES, read: read::<services::ServiceEntry>, export: services::export },
     Kind { key: HANDLERS, read: read::<handlers::HandlerEntry>, export: handlers::export },
     Kind { key: SCHEDULES, read: read::<schedules::ScheduleEntry>, export: schedules::export },
+    Kind { key: QUOTAS, read: read::<quotas::QuotaEntry>, export: quotas::export },
     Kind { key: ROLES, read: read_role, export: roles::export },
 ];
 

@@ -68,12 +68,6 @@ impl Resource for RoleEntry {
     fn commands(&self, context: &mut PlanContext<'_>) -> Result<Vec<Command>, Error> {
         let name = &self.role.name;
         let current = context.registry.role(name).map(|role| RoleEntry::of(context.registry, role)).unwrap_or_default();
-        for grantee in current.granted_to.iter().filter(|grantee| !self.granted_to.contains(grantee)) {
-            let warning =
-                format!("the grant to {grantee:?} is not in the file and stays; revoke it with `weft grant remove`");
-            context.warnings.push(warning);
-        }
-
         let mut commands = Vec::new();
         if self.role != current.role {
             commands.push(Command::SetRole(SetRole { role: Some(self.role.clone()) }));
@@ -82,6 +76,18 @@ impl Resource for RoleEntry {
             context.registry.check_principal_level(grantee)?;
             let grant = Some(Grant { role: name.clone(), to: grantee.clone() });
             commands.push(Command::GrantRole(GrantRole { grant, undo: false }));
+        }
+        for grantee in current.granted_to.iter().filter(|grantee| !self.granted_to.contains(grantee)) {
+            // Nodes grant the built-in role to the admin token, which a file cannot be expected to list.
+            if context.revokes_grants && name != ADMIN {
+                let grant = Some(Grant { role: name.clone(), to: grantee.clone() });
+                commands.push(Command::GrantRole(GrantRole { grant, undo: true }));
+            } else {
+                let warning = format!(
+                    "the grant to {grantee:?} is not in the file and stays; revoke it with `weft grant remove`"
+                );
+                context.warnings.push(warning);
+            }
         }
         Ok(commands)
     }

@@ -181,6 +181,10 @@ impl Resource for ScheduleEntry {
         Some(&self.topic)
     }
 
+    fn topic(&self) -> Option<&str> {
+        Some(&self.topic)
+    }
+
     fn stored(&self, registry: &State, namespace: &str) -> Option<Entries> {
         Some(write_section(&ScheduleEntry::of(registry.schedule(namespace, &self.name)?.schedule.as_ref()?)))
     }

@@ -137,6 +137,10 @@ impl Resource for SchemaEntry {
         Some(&self.topic)
     }
 
+    fn topic(&self) -> Option<&str> {
+        Some(&self.topic)
+    }
+
     fn stored(&self, registry: &State, namespace: &str) -> Option<Entries> {
         Some(write_section(&SchemaEntry::of(registry, registry.topic(namespace, &self.topic)?)?))
     }

@@ -14,7 +14,7 @@ use weft_proto::v1::{self, ErrorCode};
 use weft_sdk::Client;
 
 use super::manifest::Manifest;
-use super::resource::{HANDLERS, ROLES, SCHEDULES, SCHEMAS, SERVICES, TOPICS};
+use super::resource::{HANDLERS, QUOTAS, ROLES, SCHEDULES, SCHEMAS, SERVICES, TOPICS, kind_keys};
 
 /// The feature level that introduced handlers, schedules, schemas, roles and quotas.
 const LEVEL_OF_ALL_KINDS: u32 = 2;
@@ -27,22 +27,27 @@ pub(super) struct Scope {
     pub(super) namespaces: BTreeSet<String>,
     /// For `weft apply`, the namespaces and names of the topics and services to read in full. `None` reads what an export prints.
     pub(super) subjects: Option<BTreeSet<(String, String)>>,
-    /// Whether a lack of permission to read roles is an error.
-    pub(super) requires_roles: bool,
+    /// The kinds for which a lack of permission is an error. Only administrators can read roles and quotas.
+    pub(super) required: BTreeSet<&'static str>,
+    /// Whether all topics and services are read in full, because any of them may be pruned.
+    pub(super) prunes: bool,
 }
 
 impl Scope {
-    /// Returns the scope that planning a file needs.
-    pub(super) fn of(manifest: &Manifest) -> Scope {
+    /// Returns the scope that planning the files needs.
+    pub(super) fn of(manifest: &Manifest, prunes: bool) -> Scope {
         let definitions = || manifest.definitions.iter();
         let namespaced = || definitions().filter(|definition| definition.kind.has_namespace());
         let subjects = namespaced()
             .filter_map(|definition| Some((definition.namespace.clone(), definition.resource.subject()?.to_owned())));
+        let mut kinds = manifest.kinds.clone();
+        kinds.extend(kind_keys().into_iter().filter(|kind| prunes && ![QUOTAS, ROLES].contains(kind)));
         Scope {
-            kinds: definitions().map(|definition| definition.kind.key).collect(),
-            namespaces: namespaced().map(|definition| definition.namespace.clone()).collect(),
+            kinds,
+            namespaces: manifest.namespaces.clone(),
             subjects: Some(subjects.collect()),
-            requires_roles: true,
+            required: manifest.kinds.clone(),
+            prunes,
         }
     }
 
@@ -51,7 +56,8 @@ impl Scope {
     }
 
     fn includes(&self, namespace: &str, name: &str) -> bool {
-        self.subjects.as_ref().is_none_or(|subjects| subjects.contains(&(namespace.to_owned(), name.to_owned())))
+        self.prunes
+            || self.subjects.as_ref().is_none_or(|subjects| subjects.contains(&(namespace.to_owned(), name.to_owned())))
     }
 }
 
@@ -69,7 +75,7 @@ impl Snapshot {
         let mut loader = Loader { scope, state: empty_registry(level), omissions: Vec::new() };
         for namespace in &scope.namespaces {
             let client = client.in_namespace(namespace);
-            if scope.kinds.iter().any(|kind| ![SERVICES, ROLES].contains(kind)) {
+            if scope.kinds.iter().any(|kind| ![SERVICES, QUOTAS, ROLES].contains(kind)) {
                 Box::pin(loader.topics(&client)).await?;
             }
             if scope.kinds.contains(SERVICES) {
@@ -79,10 +85,10 @@ impl Snapshot {
         if loader.reads(ROLES) {
             Box::pin(loader.roles(client)).await?;
         }
-        if loader.reads(TOPICS) && !scope.is_export() {
-            let quotas = if_permitted(client.access().quotas().await)?.unwrap_or_default();
-            let record = |quota| QuotaRecord { quota: Some(quota), ..QuotaRecord::default() };
-            loader.state.quotas = quotas.into_iter().map(record).collect();
+        if loader.reads(QUOTAS) || (loader.reads(TOPICS) && !scope.is_export()) {
+            let quotas = loader.for_administrators(QUOTAS, client.access().quotas().await)?.unwrap_or_default();
+            let record = |(slot, quota)| QuotaRecord { quota: Some(quota), slot, stored_bytes: 0 };
+            loader.state.quotas = (0..).zip(quotas).map(record).collect();
         }
         let mut schedule_interval_ms_min = 0;
         if loader.reads(SCHEDULES) && !scope.is_export() {
@@ -131,6 +137,15 @@ type TopicIds = BTreeMap<String, u32>;
 impl Loader<'_> {
     fn reads(&self, kind: &str) -> bool {
         self.scope.kinds.contains(kind) && self.state.level >= LEVEL_OF_ALL_KINDS
+    }
+
+    /// Returns `None` if the caller may not read a kind that is not required.
+    fn for_administrators<T>(&mut self, kind: &str, result: Result<T, weft_sdk::Error>) -> Result<Option<T>, Failure> {
+        let found = if self.scope.required.contains(kind) { Some(result?) } else { if_permitted(result)? };
+        if found.is_none() {
+            self.omissions.push(format!("{kind} are omitted: only cluster administrators can read them"));
+        }
+        Ok(found)
     }
 
     async fn topics(&mut self, client: &Client) -> Result<(), Failure> {
@@ -269,12 +284,7 @@ impl Loader<'_> {
     }
 
     async fn roles(&mut self, client: &Client) -> Result<(), Failure> {
-        let roles = client.access().roles().await;
-        let roles = if self.scope.requires_roles { Some(roles?) } else { if_permitted(roles)? };
-        let Some(roles) = roles else {
-            self.omissions.push("roles are omitted: only cluster administrators can read them".to_owned());
-            return Ok(());
-        };
+        let Some(roles) = self.for_administrators(ROLES, client.access().roles().await)? else { return Ok(()) };
         self.state.roles = roles.into_iter().filter(|role| role.name != ADMIN).collect();
         self.state.grants = client.access().grants().await?;
         Ok(())

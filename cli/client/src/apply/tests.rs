@@ -1,5 +1,8 @@
 //! Applies files to registries in memory.
 
+mod files;
+mod prune;
+
 use std::io::Read;
 
 use weft_cluster_registry::registry::State;
@@ -9,14 +12,23 @@ use weft_proto::internal::v1::ConfigureService;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::v1::{FaultInjection, Policy};
 
-use super::manifest::{Manifest, read_text};
-use super::plan::Plan;
+use super::input::{InputFile, read_text};
+use super::manifest::{Manifest, NamespaceRules};
+use super::plan::{Plan, PlanOptions};
+use super::prune::PruneRules;
 use super::resource::kind_keys;
 use super::snapshot::{Snapshot, empty_registry};
 use super::{export, report};
 
 /// Every kind and setting, as `weft export` prints them.
 const ALL_KINDS: &str = include_str!("all_kinds.toml");
+
+const RULES: NamespaceRules<'static> = NamespaceRules { default: "default", is_explicit: false, is_strict: false };
+
+fn parse(text: &str, rules: NamespaceRules<'_>) -> Result<Manifest, String> {
+    let file = InputFile { name: "f".into(), directory: ".".into(), text: text.into() };
+    Manifest::parse(&[file], rules).map_err(|failure| failure.message)
+}
 
 struct Cluster {
     registry: State,
@@ -37,18 +49,23 @@ impl Cluster {
 
     /// Returns the printed changes and warnings, or the error message.
     fn apply(&mut self, text: &str) -> Result<String, String> {
-        let manifest = Manifest::parse("f".into(), text.into(), "default").map_err(|failure| failure.message)?;
+        self.apply_with(text, None)
+    }
+
+    fn apply_with(&mut self, text: &str, prune: Option<PruneRules>) -> Result<String, String> {
+        let manifest = parse(text, RULES)?;
         let snapshot =
             Snapshot { registry: self.registry.clone(), schedule_interval_ms_min: 10_000, omissions: Vec::new() };
-        let plan = Plan::new(&manifest, snapshot, false, &|_| self.variable.map(str::to_owned))
-            .map_err(|failure| failure.message)?;
+        let variable = self.variable;
+        let options = PlanOptions { allow_empty_subsets: false, prune, environment: &|_| variable.map(str::to_owned) };
+        let plan = Plan::new(&manifest, snapshot, &options).map_err(|failure| failure.message)?;
         let lines: Vec<String> = plan.changes.iter().flat_map(report::change_lines).chain(plan.warnings).collect();
         self.registry = plan.registry;
         Ok(lines.join("\n"))
     }
 
     fn export(&self, namespace: &str) -> String {
-        render_document(&export::document(&self.registry, &kind_keys().into_iter().collect(), namespace))
+        render_document(&export::document(&self.registry, &kind_keys().into_iter().collect(), namespace, false))
     }
 }
 
@@ -59,7 +76,7 @@ fn an_export_reproduces_the_file_and_a_second_apply_changes_nothing() {
     assert_eq!(cluster.apply(ALL_KINDS), Ok(String::new()));
     assert_eq!(cluster.apply(""), Ok("the file defines no objects".to_owned()));
 
-    let document = export::document(&cluster.registry, &kind_keys().into_iter().collect(), "default");
+    let document = export::document(&cluster.registry, &kind_keys().into_iter().collect(), "default", true);
     assert_eq!(Cluster::with(&to_json(&Value::Table(document)).to_string()).export("default"), ALL_KINDS);
 }
 
@@ -76,7 +93,7 @@ fn an_export_omits_a_schedule_whose_event_is_hidden() {
 fn namespaces_survive_an_export() {
     let cluster =
         Cluster::with("namespace = 'shop'\n[[topics]]\nname = 'a'\n[[topics]]\nname = 'a'\nnamespace = 'default'");
-    assert_eq!(cluster.export("shop"), "namespace = \"shop\"\n\n[[topics]]\nname = \"a\"\npartitions = 8\n");
+    assert_eq!(cluster.export("shop"), "[[topics]]\nnamespace = \"shop\"\nname = \"a\"\npartitions = 8\n");
     let copy = Cluster::with(&cluster.export("*"));
     assert_eq!(copy.export("*"), cluster.export("*"));
     assert_eq!(copy.registry.topics_count(), 2);
@@ -154,7 +171,6 @@ fn errors_name_the_line_the_field_and_the_remedy() {
     }
     let many = |count: usize| format!("topics = [{}]", "1,".repeat(count));
     assert!(cluster.apply(&many(100)).unwrap_err().ends_with("found 1 | and more"));
-    assert!(cluster.apply(&many(500_000)).unwrap_err().contains("too many values"));
 }
 
 #[test]
@@ -270,6 +286,18 @@ fn a_partitioner_and_raw_headers_survive_an_export() {
     assert!(event.null_data);
     assert_eq!(event.raw_headers.iter().map(|header| header.value.is_some()).collect::<Vec<_>>(), [false, true]);
     assert!(copy.apply("[[topics]]\nname = 'a'\npartitioner = 'weft'").unwrap_err().contains("cannot be changed"));
+}
+
+#[test]
+fn a_quota_is_raised_before_topics_are_created_and_created_after_them() {
+    let topics = |names: &str| names.chars().map(|name| format!("[[topics]]\nname = '{name}'\n")).collect::<String>();
+    let mut cluster = Cluster::with(&format!("[[quotas]]\ntopics_max = 1\n{}", topics("ab")));
+    assert!(cluster.apply(&topics("abc")).unwrap_err().contains("topic c"));
+    let printed = cluster.apply(&format!("{}[[quotas]]\ntopics_max = 3", topics("abc"))).unwrap();
+    assert!(printed.starts_with("~ quota of default\n    topics_max: 1 -> 3\n+ topic c"), "{printed}");
+
+    let only_quota = "[[quotas]]\nnamespace = \"shop\"\ncalls_per_second = 5\n";
+    assert_eq!(Cluster::with(only_quota).export("*"), only_quota);
 }
 
 #[test]

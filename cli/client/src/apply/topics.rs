@@ -97,6 +97,10 @@ impl Resource for TopicEntry {
         self.name.clone()
     }
 
+    fn topic(&self) -> Option<&str> {
+        Some(&self.name)
+    }
+
     fn stored(&self, registry: &State, namespace: &str) -> Option<Entries> {
         registry.topic(namespace, &self.name).map(|record| write_section(&TopicEntry::of(record)))
     }
