@@ -6,7 +6,9 @@ use weft_cli_base::output::{Output, plural};
 use weft_cluster_routing::call_stats::{
     format_latency, format_missing, format_rate, format_success, instance_state, problems, service_state,
 };
-use weft_sdk::traffic::{GetTrafficRequest, InstanceTraffic, ServiceTraffic, TrafficReport, TrafficStats};
+use weft_sdk::traffic::{
+    GetTrafficRequest, InstanceTraffic, NamedTraffic, ServiceTraffic, TrafficReport, TrafficStats,
+};
 use weft_sdk::{Client, Service};
 
 /// The names of the columns of [`cells`].
@@ -103,7 +105,7 @@ impl CallReport {
         }
     }
 
-    /// Prints a service's statistics with its subsets and instances.
+    /// Prints a service's statistics with its routes, subsets and instances.
     pub(crate) fn print(&self, service: &str, output: &mut Output) -> Result<(), Failure> {
         output.line("")?;
         if let Ok(report) = &self.0 {
@@ -137,6 +139,7 @@ impl CallReport {
             "truncated": report.truncated, "stats": stats_json(traffic.stats), "failing": traffic.failing,
             "open_circuits": Value::from_iter(circuits), "subsets": Value::from_iter(subsets),
             "instances": Value::from_iter(traffic.instances.iter().map(instance_json)),
+            "routes": named_json(&traffic.routes), "callers": named_json(&traffic.callers),
         })
     }
 }
@@ -159,6 +162,8 @@ fn detail_rows(traffic: &ServiceTraffic) -> Vec<Vec<String>> {
         [scope].into_iter().chain(cells(stats)).chain(counts).collect()
     };
     let mut rows = vec![row("service".to_owned(), traffic.stats)];
+    let routes = traffic.routes.iter().filter(|route| route.stats.is_some_and(|stats| stats.calls > 0));
+    rows.extend(routes.map(|route| row(format!("route {}", route.name), route.stats)));
     rows.extend(traffic.subsets.iter().map(|subset| row(format!("subset {}", subset.subset), subset.stats)));
     rows.extend(traffic.instances.iter().map(|instance| row(format!("instance {}", instance.address), instance.stats)));
     rows
@@ -169,6 +174,10 @@ fn instance_json(instance: &InstanceTraffic) -> Value {
         "id": instance.id, "address": instance.address, "stats": stats_json(instance.stats), "failing": instance.failing,
         "ejected_by": instance.ejected_by, "ejection_reason": instance.ejection_reason,
     })
+}
+
+fn named_json(named: &[NamedTraffic]) -> Value {
+    named.iter().map(|it| json!({"name": it.name, "stats": stats_json(it.stats)})).collect()
 }
 
 fn stats_json(stats: Option<TrafficStats>) -> Value {

@@ -6,8 +6,8 @@ use weft_cli_base::failure::Failure;
 use weft_cli_base::output::{Output, plural};
 use weft_cli_base::server::Target;
 use weft_cli_base::{template, terminal};
-use weft_cluster_routing::call_stats::{format_latency, format_missing};
-use weft_sdk::traffic::{CallResult, CallSummary, TapServiceRequest};
+use weft_cluster_routing::call_stats::{format_latency, format_missing, result_name, tapped_code};
+use weft_sdk::traffic::{CallSummary, TapServiceRequest};
 
 pub async fn run(args: Tap, target: &Target, output: &mut Output) -> Result<(), Failure> {
     tokio::select! {
@@ -52,23 +52,13 @@ async fn follow(args: Tap, target: &Target, output: &mut Output) -> Result<(), F
     Ok(())
 }
 
-fn result_name(call: &CallSummary) -> &'static str {
-    match call.result() {
-        CallResult::Success => "success",
-        CallResult::Failure => "failure",
-        CallResult::Rejected => "rejected",
-        CallResult::Cancelled => "cancelled",
-        CallResult::Unspecified => "unknown",
-    }
-}
-
 fn call_line(call: &CallSummary) -> String {
     let instance = if call.instance.is_empty() { "no instance" } else { &call.instance };
     let mut line = format!(
-        "{}  {:<9} {:<8} {:>8}  {}  {} via {} to {instance}",
+        "{}  {:<12} {:<8} {:>8}  {}  {} via {} to {instance}",
         template::time(call.at_ms),
-        result_name(call),
-        call.code,
+        result_name(call.result()),
+        tapped_code(call),
         format_latency(call.latency_us),
         call.method,
         call.caller,
@@ -86,13 +76,15 @@ fn call_line(call: &CallSummary) -> String {
 fn call_json(call: &CallSummary) -> Value {
     json!({
         "at_ms": call.at_ms, "node": call.node, "caller": call.caller, "method": call.method, "instance": call.instance,
-        "attempts": call.attempts, "result": result_name(call), "code": call.code, "latency_us": call.latency_us,
-        "trace": call.trace,
+        "attempts": call.attempts, "result": result_name(call.result()), "code": call.code, "latency_us": call.latency_us,
+        "trace": call.trace, "http_status": (call.http_status > 0).then_some(call.http_status),
     })
 }
 
 #[cfg(test)]
 mod tests {
+    use weft_sdk::traffic::CallResult;
+
     use super::*;
 
     #[test]
@@ -105,11 +97,12 @@ mod tests {
             attempts: 2,
             result: CallResult::Failure.into(),
             code: "HTTP_5XX".into(),
+            http_status: 503,
             latency_us: 1_500,
             ..CallSummary::default()
         };
         let line = call_line(&call);
-        assert!(line.contains("failure   HTTP_5XX   1.5 ms  GET /a"), "{line}");
+        assert!(line.contains("failure      503        1.5 ms  GET /a"), "{line}");
         assert!(line.ends_with("alice via n1 to 10.0.0.1:80 (2 attempts)"), "{line}");
         assert!(!line.contains(char::is_control), "{line:?}");
     }

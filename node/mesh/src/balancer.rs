@@ -14,8 +14,6 @@ use prometheus_client::metrics::counter::Counter;
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::Error;
 
-use super::call::CallSpec;
-use super::callers::{CallerStats, Callers};
 use super::config::CallsConfig;
 use super::ejection::Ejections;
 use super::instance_stats::InstanceStats;
@@ -31,7 +29,6 @@ pub(super) struct ServiceState {
     pub(super) calls_metric: Counter,
     pub(super) retries_metric: Counter,
     pub(super) times: CallDurations,
-    pub(super) callers: Callers,
     /// Samples choices for `weft why`.
     pub(super) choices: IntervalSampler,
     pub(super) ejections: Ejections,
@@ -138,7 +135,6 @@ impl BalancerPools {
                 calls_metric: self.metrics.calls.get_or_create_owned(&label),
                 retries_metric: self.metrics.retries.get_or_create_owned(&label),
                 times: self.metrics.times(label),
-                callers: Callers::default(),
                 choices: IntervalSampler::default(),
                 ejections: Ejections::default(),
                 overload: OverloadState::default(),
@@ -146,13 +142,6 @@ impl BalancerPools {
             })
         });
         tally.clone()
-    }
-
-    /// Returns the named clients of a namespace's services, ordered by service and name.
-    pub(super) fn callers(&self, namespace: &str) -> Vec<CallerStats> {
-        let tallies = self.services.lock();
-        let of = tallies.get(namespace).into_iter().flatten();
-        of.flat_map(|(service, tally)| tally.callers.of(service)).collect()
     }
 
     /// Evaluates outlier detection, and drops the state of deregistered services and instances.

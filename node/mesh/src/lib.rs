@@ -27,7 +27,6 @@ mod body;
 mod buffered;
 mod call;
 mod call_checks;
-mod callers;
 mod commit_index;
 mod concurrency;
 mod config;
@@ -97,7 +96,6 @@ use tokio::time::Instant;
 pub use body::{BodyPart, BodySink, BodySource, CallClient};
 pub use buffered::BufferedResponse;
 pub use call::CallSpec;
-pub use callers::CallerStats;
 pub use commit_index::CommitIndexSource;
 pub use config::CallsConfig;
 pub use failure::CallError;
@@ -327,11 +325,6 @@ impl<P: Protocol> CallProxy<P> {
     /// Returns the metrics.
     pub fn metrics(&self) -> &MeshMetrics {
         &self.router.shared.metrics
-    }
-
-    /// Returns the named clients that have called a namespace's services through this node, in any protocol.
-    pub fn callers(&self, namespace: &str) -> Vec<CallerStats> {
-        self.router.balancer_pools.callers(names::namespace_or_default(namespace))
     }
 
     /// Returns the number of single-frame calls whose response may still arrive on its own stream.

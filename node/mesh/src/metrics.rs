@@ -204,7 +204,7 @@ impl MeshMetrics {
         registry.register("weft_calls_hedges", "Number of second attempts started by hedging", self.hedges.clone());
         registry.register(
             "weft_calls_callers_left_out",
-            "Number of calls omitted from caller statistics because the service has too many callers or the caller's \
+            "Number of calls counted as caller `(other)` because the service has too many callers or the caller's \
              name is too long",
             self.callers_left_out.clone(),
         );

@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tokio::time::Instant;
-use weft_call_stats::TappedCall;
+use weft_call_stats::FinishedCall;
 use weft_cluster_base::errors::reason;
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::policy::ResponseStatus;
-use weft_cluster_registry::registry::names;
 use weft_cluster_routing::route::CircuitOutcome;
 use weft_proto::v1::{CallResult, ErrorCode};
 use weft_telemetry::TraceSpan;
@@ -92,7 +91,7 @@ impl<'a> CallRecord<'a> {
         let tally = self.tally.insert(rotation.state.clone());
         self.turn = tally.calls.fetch_add(1, Ordering::Relaxed);
         tally.calls_metric.inc();
-        if self.call.client_name().is_some_and(|client| !tally.callers.record(client)) {
+        if self.call.client_name().is_some_and(|client| !tally.meter.admit_caller(client)) {
             self.router.shared.metrics.callers_left_out.inc();
         }
         true
@@ -127,27 +126,26 @@ impl<'a> CallRecord<'a> {
                 Verdict::Throttled | Verdict::Cancelled | Verdict::Rejected => CircuitOutcome::Neutral,
             });
         }
+        let finished = FinishedCall {
+            caller: &self.call.caller,
+            client_name: self.call.client_name(),
+            namespace: self.call.namespace,
+            service: self.call.service,
+            method: self.call.method,
+            path: self.path,
+            instance,
+            attempts: self.history.attempts,
+            result: self.call_result(verdict, result),
+            code,
+            status: response.status,
+            error: if let Some(Err(CallError::Failed(failed))) = result { Some(failed.error.code()) } else { None },
+            latency: response.began.unwrap_or(now) - self.began,
+        };
         if let Some(tally) = &self.tally {
             tally.times.record(code, (now - self.began).as_secs_f64());
-            let latency = response.began.unwrap_or(now) - self.began;
-            let result = self.call_result(verdict, result);
-            tally.meter.record(result, latency);
-            if tally.meter.is_tapped() {
-                let path = if self.call.service.starts_with(names::HTTP) { self.path } else { "" };
-                let attempts = self.history.attempts;
-                let CallSpec { ref caller, service, method, .. } = *self.call;
-                tally.meter.tap(TappedCall {
-                    caller,
-                    service,
-                    method,
-                    path,
-                    instance,
-                    attempts,
-                    result,
-                    code,
-                    latency,
-                });
-            }
+            tally.meter.record(&finished);
+        } else {
+            self.router.stats.tap_unrouted(&finished);
         }
         if let Some(span) = self.span.as_mut().filter(|_| code != OK) {
             span.failed(code);

@@ -17,7 +17,7 @@ use super::body::{BodyPart, BodySource, ReplayableRequest};
 use super::buffered::Body;
 use super::testing::{MemoryNet, MeshTestNode, SERVICE, address, authority, pair, record, view};
 use super::upload::{TrackedBody, UploadProgress};
-use super::{CallError, CallSpec, CallerStats, CallsConfig, ServiceLabel};
+use super::{CallError, CallSpec, CallsConfig, ServiceLabel};
 use line::{Line, Word, serve};
 
 /// Starts a node that is the home of instances on these ports.
@@ -72,8 +72,15 @@ async fn round_robin_skips_unreachable_instances() {
     assert_eq!((one.lock().len(), two.lock().len()), (15, 15));
     let label = ServiceLabel { namespace: "default".into(), service: "echo".into() };
     assert_eq!(node.calls.metrics().retries.get_or_create(&label).get(), 1);
-    let called = CallerStats { caller: "shop.Orders".into(), service: "echo".into(), made: 30 };
-    assert_eq!(node.calls.callers(""), [called], "a retried call counts once");
+    let query = weft_proto::internal::v1::StatsQuery {
+        namespace: "default".into(),
+        service: "echo".into(),
+        window_ms: 60_000,
+        details: true,
+    };
+    let counts = node.calls.stats().gather(query).await.services.remove(0);
+    assert_eq!(counts.callers["shop.Orders"].successes, 30, "a retried call counts once");
+    assert_eq!(counts.routes[&format!("{SERVICE}/Echo")].successes, 30);
 }
 
 #[tokio::test]

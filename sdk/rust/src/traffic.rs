@@ -3,8 +3,8 @@
 use tonic::Streaming;
 use weft_proto::v1::traffic_client::TrafficClient;
 pub use weft_proto::v1::{
-    CallResult, CallSummary, GetTrafficRequest, InstanceTraffic, MissingNode, OpenCircuit, ServiceTraffic,
-    SubsetTraffic, TapBatch, TapServiceRequest, TrafficReport, TrafficStats,
+    CallResult, CallSummary, GetTrafficRequest, InstanceTraffic, MissingNode, NamedTraffic, OpenCircuit,
+    ServiceTraffic, SubsetTraffic, TapBatch, TapServiceRequest, TrafficReport, TrafficStats,
 };
 
 use crate::client::{Client, MESSAGE_BYTES_MAX};

@@ -6,7 +6,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use weft_proto::v1::RegisterInstanceRequest;
 use weft_proto::v1::traffic_client::TrafficClient;
-use weft_sdk::traffic::{GetTrafficRequest, Tap, TapServiceRequest, TrafficReport};
+use weft_sdk::traffic::{CallResult, GetTrafficRequest, Tap, TapServiceRequest, TrafficReport};
 use weft_sdk::{Client, ErrorCode, Permission, Role, Token};
 use weft_sim::cluster::INSTANCES;
 use weft_sim::plan::{Fault, Plan};
@@ -90,6 +90,10 @@ fn assert_sums(report: &TrafficReport, total: u64) {
     assert!(stats.p50_us < 60_000, "{stats:?}");
     assert!((SLOW_MS * 875..SLOW_MS * 1_400).contains(&stats.p99_us), "{stats:?}");
 
+    let routes: Vec<_> =
+        service.routes.iter().map(|it| (it.name.as_str(), it.stats.unwrap_or_default().calls)).collect();
+    assert_eq!(routes, [("sim.Echo/Echo", total)]);
+
     let by_instance: Vec<u64> = service.instances.iter().map(|it| it.stats.unwrap_or_default().calls).collect();
     let by_subset: Vec<u64> = service.subsets.iter().map(|it| it.stats.unwrap_or_default().calls).collect();
     assert_eq!(by_instance.iter().sum::<u64>(), total, "{service:?}");
@@ -127,6 +131,17 @@ async fn operator(shared: WorkloadContext) -> turmoil::Result {
     for client in &clients {
         assert_sums(&report(client).await?, total);
     }
+
+    // A denied call is tapped, but does not count against the service.
+    admin.access().revoke("client", "anonymous").await?;
+    sleep(ms(500)).await;
+    let outcome = Caller::connect(&shared.servers[2]).await?.call(Call::default()).await;
+    for tap in [&mut all_calls, &mut failed_calls] {
+        let batch = timeout(ms(2_000), tap.next_batch()).await??;
+        assert_eq!(Vec::from_iter(batch.calls.iter().map(|call| call.result())), [CallResult::Denied], "{outcome:?}");
+    }
+    admin.access().grant("client", "anonymous").await?;
+    assert_sums(&report(&clients[0]).await?, total);
 
     admin.access().revoke("tapper", "olga").await?;
     for mut tap in [all_calls, failed_calls] {

@@ -12,7 +12,7 @@ pub struct Tap {
     /// Show only calls whose method or HTTP path contains this text. Default: all calls.
     #[arg(long, value_name = "TEXT")]
     pub method: Option<String>,
-    /// Show only failed and rejected calls.
+    /// Show only failures, client errors such as HTTP 404, and rejected or denied calls.
     #[arg(long)]
     pub errors: bool,
     /// Exit after this many calls. Default: no limit.

@@ -56,6 +56,11 @@ fn add_service(sum: &mut ServiceCounts, other: ServiceCounts) {
     sum.namespace = other.namespace;
     sum.service = other.service;
     add_counts(sum.counts.get_or_insert_default(), &other.counts.unwrap_or_default());
+    for (sums, named) in [(&mut sum.routes, other.routes), (&mut sum.callers, other.callers)] {
+        for (name, counts) in named {
+            add_counts(sums.entry(name).or_default(), &counts);
+        }
+    }
     for OpenCircuit { method, nodes } in other.open_circuits {
         match sum.open_circuits.iter_mut().find(|circuit| circuit.method == method) {
             Some(circuit) => add_names(&mut circuit.nodes, nodes),

@@ -4,6 +4,7 @@
 //! query queries the others along a [`QueryPlan`], [`merge`]s their responses and builds the [`report`]. Every node
 //! uses the same latency buckets, so percentiles are those of all calls, not averages of percentiles.
 
+mod breakdown;
 mod check_traffic;
 mod histogram;
 mod merge;
@@ -15,12 +16,13 @@ mod tests;
 mod text;
 mod window;
 
+pub use breakdown::{Breakdown, NAMES_MAX, OTHER_NAME, SplitName, configured_path};
 pub use check_traffic::check_traffic;
 pub use histogram::{BUCKETS, bucket_bounds, bucket_of};
 pub use merge::{RESPONSE_BYTES_MAX, merge, truncate};
 pub use plan::{QueryPlan, missing_node};
 pub use report::{report, subset_of};
-pub use tap::{TAP_CALLS_MAX, TAP_LEASE_MS, TAPS_MAX, Taps, tapped_method};
+pub use tap::{TAP_CALLS_MAX, TAP_LEASE_MS, TAPS_MAX, Taps, result_name, tapped_code, tapped_method, tapped_result};
 pub use text::{
     TrafficProblem, format_latency, format_missing, format_rate, format_success, instance_state, problems,
     service_state,
@@ -29,3 +31,5 @@ pub use window::{CallSample, CallWindow, WINDOW_MS_DEFAULT, WINDOW_MS_MAX, Windo
 
 /// The feature level from which nodes exchange call statistics and tapped calls.
 pub const LEVEL: u32 = 3;
+/// The feature level from which nodes also exchange the calls by route and by caller.
+pub const BREAKDOWN_LEVEL: u32 = 4;

@@ -8,7 +8,7 @@ use weft_cluster_registry::registry::{Service, State};
 use weft_proto::internal::v1::{
     CallCounts, InstanceCounts, InstanceRecord, ServiceCounts, StatsQuery, TrafficResponse,
 };
-use weft_proto::v1::{InstanceTraffic, ServiceTraffic, SubsetTraffic, TrafficReport, TrafficStats};
+use weft_proto::v1::{InstanceTraffic, NamedTraffic, ServiceTraffic, SubsetTraffic, TrafficReport, TrafficStats};
 
 use super::histogram::{mean_us, percentile_us};
 use super::merge::add_counts;
@@ -56,6 +56,8 @@ pub fn report(registry: &State, query: &StatsQuery, subset_key: &str, merged: Tr
             open_circuits: counts.open_circuits,
             subsets: if query.details { subset_traffic(registry, service, subset_key, &instances) } else { Vec::new() },
             instances: listed.filter(is_listed).collect(),
+            routes: named_traffic(counts.routes),
+            callers: named_traffic(counts.callers),
         })
     });
     TrafficReport {
@@ -120,6 +122,10 @@ fn instance_traffic(instance: &InstanceRecord, instances: &BTreeMap<u64, Instanc
         ejected_by: found.ejected_by,
         ejection_reason: found.ejection_reason,
     }
+}
+
+fn named_traffic(counts: BTreeMap<String, CallCounts>) -> Vec<NamedTraffic> {
+    counts.into_iter().map(|(name, counts)| NamedTraffic { name, stats: Some(stats_of(&counts)) }).collect()
 }
 
 fn stats_of(counts: &CallCounts) -> TrafficStats {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use weft_cluster_registry::access::without_secrets;
 use weft_cluster_registry::registry::names::HTTP;
-use weft_proto::v1::{CallResult, CallSummary, TapServiceRequest};
+use weft_proto::v1::{CallResult, CallSummary, ErrorCode, TapServiceRequest};
 
 /// The most taps that one node serves at a time. Every tap is served by all nodes.
 pub const TAPS_MAX: usize = 16;
@@ -62,7 +62,7 @@ impl Taps {
 
     /// Adds a call to the taps that select it, and returns how many of them were full. `summary` is called only if needed.
     pub fn record(&mut self, method: &str, result: CallResult, summary: &dyn Fn() -> CallSummary) -> u64 {
-        let is_error = matches!(result, CallResult::Failure | CallResult::Rejected);
+        let is_error = !matches!(result, CallResult::Success | CallResult::Cancelled);
         let mut dropped = 0;
         for tap in self.0.values_mut().filter(|tap| (is_error || !tap.errors_only) && method.contains(&tap.method)) {
             if tap.calls.len() < TAP_CALLS_MAX {
@@ -74,6 +74,33 @@ impl Taps {
         }
         dropped
     }
+}
+
+/// Refines the result that statistics count. `code` is the call's metric label, and `error` is Weft's own error, if any.
+pub fn tapped_result(counted: CallResult, code: &str, error: Option<ErrorCode>) -> CallResult {
+    match (counted, error) {
+        (_, Some(ErrorCode::PermissionDenied | ErrorCode::Unauthenticated)) => CallResult::Denied,
+        (CallResult::Success, _) if code != "OK" => CallResult::ClientError,
+        _ => counted,
+    }
+}
+
+/// Returns the name of a result in the output of a tap.
+pub fn result_name(result: CallResult) -> &'static str {
+    match result {
+        CallResult::Success => "success",
+        CallResult::Failure => "failure",
+        CallResult::Rejected => "rejected",
+        CallResult::Cancelled => "cancelled",
+        CallResult::ClientError => "client-error",
+        CallResult::Denied => "denied",
+        CallResult::Unspecified => "unknown",
+    }
+}
+
+/// Returns a call's HTTP status if it has one, and otherwise its code.
+pub fn tapped_code(call: &CallSummary) -> String {
+    if call.http_status == 0 { call.code.clone() } else { call.http_status.to_string() }
 }
 
 /// Returns how a tap names a call. Queries, fragments, path parameters and Weft's tokens are removed: they can hold secrets.

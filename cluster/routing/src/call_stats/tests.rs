@@ -65,7 +65,7 @@ fn counts(successes: u64, failures: u64) -> Option<CallCounts> {
 /// The response of a node with these counts for the service and for its instances.
 fn response(service: Option<CallCounts>, instances: Vec<(u64, Option<CallCounts>)>) -> TrafficResponse {
     let service =
-        ServiceCounts { namespace: "default".into(), service: SERVICE.into(), counts: service, open_circuits: vec![] };
+        ServiceCounts { namespace: "default".into(), service: SERVICE.into(), counts: service, ..Default::default() };
     let instance = |(instance, counts)| InstanceCounts { instance, counts, ..InstanceCounts::default() };
     let instances = instances.into_iter().map(instance).collect();
     TrafficResponse { nodes: 1, services: vec![service], instances, ..TrafficResponse::default() }
@@ -288,6 +288,100 @@ fn taps_filter_calls_count_drops_and_expire() {
     assert_eq!(sizes(taps.poll(1, 2, &failed_puts)), (1, 0));
     taps.expire(TAP_LEASE_MS);
     assert_eq!((taps.contains(1), taps.contains(2)), (false, true));
+}
+
+#[test]
+fn a_tap_tells_client_errors_and_denials_from_successes() {
+    use CallResult::{ClientError, Denied, Failure, Rejected, Success};
+    use weft_proto::v1::ErrorCode;
+    let errors_only = TapServiceRequest { errors_only: true, ..TapServiceRequest::default() };
+    let mut taps = Taps::default();
+    taps.poll(0, 1, &errors_only);
+    for (counted, code, error, expected) in [
+        (Success, "OK", None, Success),
+        (Success, "HTTP_4XX", None, ClientError),
+        (Success, "PERMISSION_DENIED", None, ClientError),
+        (Failure, "HTTP_5XX", None, Failure),
+        (Rejected, "PERMISSION_DENIED", Some(ErrorCode::PermissionDenied), Denied),
+        (Rejected, "UNAUTHENTICATED", Some(ErrorCode::Unauthenticated), Denied),
+        (Rejected, "OVERLOADED", Some(ErrorCode::Overloaded), Rejected),
+    ] {
+        assert_eq!(tapped_result(counted, code, error), expected, "{code}");
+        taps.record("GET /", expected, &CallSummary::default);
+        assert_eq!(taps.poll(0, 1, &errors_only).0.len(), usize::from(expected != Success), "{code}");
+    }
+}
+
+#[test]
+fn a_breakdown_is_bounded_and_makes_room_for_new_names() {
+    let mut clock = WindowClock::default();
+    let mut breakdown = Breakdown::default();
+    for number in 0..NAMES_MAX + 5 {
+        breakdown.record(("a.B", &format!("M{number:03}")), CallResult::Success, 700);
+    }
+    breakdown.record(("a.B", "M007"), CallResult::Failure, 700);
+    breakdown.drain(&clock, 0);
+    let counts = breakdown.counts(clock.span(0, WINDOW_MS_MAX), "/", true);
+    assert_eq!((counts.len(), counts[OTHER_NAME].successes), (NAMES_MAX + 1, 5));
+    assert_eq!((counts["a.B/M007"].successes, counts["a.B/M007"].failures), (1, 1));
+    assert!(!breakdown.admit(("a.B", "New")));
+
+    for now_ms in (0..80_000).step_by(1_000) {
+        clock.advance(now_ms);
+        breakdown.drain(&clock, now_ms);
+    }
+    assert!(breakdown.admit(("a.B", "New")) && breakdown.admit(("a.B", "A")));
+    assert!(!breakdown.admit(("a.B", &"x".repeat(255))));
+    assert!(breakdown.admit(("a.B", "New")), "a name is found again");
+    assert_eq!(breakdown.counts(clock.span(80_000, WINDOW_MS_MAX), "/", true).len(), NAMES_MAX);
+    breakdown.drain(&clock, 3_600_000);
+    let names: Vec<_> = breakdown.counts(clock.span(80_000, WINDOW_MS_MAX), "/", true).into_keys().collect();
+    assert_eq!(names, ["a.B/A", "a.B/New"]);
+}
+
+#[test]
+fn an_http_route_is_named_by_configured_paths_only() {
+    let policy = |method: &str| weft_proto::v1::Policy { method: method.into(), timeout_ms: 5, ..Default::default() };
+    let service = ServiceRecord {
+        namespace: "default".into(),
+        name: "http:shop".into(),
+        grpc_services: ["http:shop", "http://*/shop", "http://shop.example"].map(String::from).into(),
+        policies: vec![policy("/shop/cart"), policy("POST /shop/cart/pay")],
+        ..ServiceRecord::default()
+    };
+    let state = RegistryState { services: vec![service], instances: Vec::new(), ..registry(Vec::new(), 4).to_proto() };
+    let state = State::from_proto(state).expect("a valid state");
+    let service = state.service("default", "http:shop").expect("it exists");
+    for (method, path, expected) in [
+        ("GET", "/shop/ann@shop.example", "/shop"),
+        ("GET", "/shop/cart/pay?card=1", "/shop/cart"),
+        ("POST", "/shop/cart/pay/7", "/shop/cart/pay"),
+        ("GET", "/shopping", "/"),
+    ] {
+        let target = weft_cluster_registry::policy::CallTarget { service: "http:shop", method, path };
+        assert_eq!(configured_path(service, &target), expected, "{method} {path}");
+    }
+}
+
+#[test]
+fn routes_and_callers_are_summed_over_nodes_and_keep_their_encoding() {
+    let node = |route: &str| {
+        let mut response = response(counts(3, 1), Vec::new());
+        response.services[0].routes = [(route.to_owned(), counts(3, 1).unwrap_or_default())].into();
+        response.services[0].callers = [("web".to_owned(), counts(2, 0).unwrap_or_default())].into();
+        response
+    };
+    let report = report_of(vec![node("Get"), node("Put"), node("Get")], true, "");
+    let calls = |named: &[weft_proto::v1::NamedTraffic]| -> Vec<String> {
+        named.iter().map(|it| format!("{} {}", it.name, it.stats.unwrap_or_default().calls)).collect()
+    };
+    assert_eq!(calls(&report.services[0].routes), ["Get 8", "Put 4"]);
+    assert_eq!(calls(&report.services[0].callers), ["web 6"]);
+
+    let mut response = node("Get");
+    response.calls =
+        vec![CallSummary { result: CallResult::ClientError.into(), http_status: 404, ..Default::default() }];
+    weft_fuzz::golden("control-traffic-breakdown", &response.encode_to_vec());
 }
 
 #[test]

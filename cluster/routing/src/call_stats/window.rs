@@ -3,6 +3,9 @@
 use std::collections::VecDeque;
 
 use weft_proto::internal::v1::CallCounts;
+use weft_proto::v1::CallResult;
+
+use super::histogram::bucket_of;
 
 /// The window of a query that specifies none, in milliseconds.
 pub const WINDOW_MS_DEFAULT: u32 = 10_000;
@@ -30,16 +33,34 @@ pub struct CallSample {
 }
 
 impl CallSample {
+    /// Counts a call. The latency of a rejected or cancelled call does not reflect the service, and is ignored.
+    pub(super) fn record(&mut self, result: CallResult, latency_us: u64) {
+        let (counter, is_timed) = match result {
+            CallResult::Success | CallResult::ClientError => (&mut self.successes, true),
+            CallResult::Failure => (&mut self.failures, true),
+            CallResult::Rejected | CallResult::Denied => (&mut self.rejections, false),
+            CallResult::Cancelled | CallResult::Unspecified => (&mut self.cancellations, false),
+        };
+        *counter = counter.saturating_add(1);
+        if is_timed {
+            self.add_latency(u8::try_from(bucket_of(latency_us)).unwrap_or(u8::MAX), 1);
+        }
+    }
+
     fn add(&mut self, other: &CallSample) {
         self.successes = self.successes.saturating_add(other.successes);
         self.failures = self.failures.saturating_add(other.failures);
         self.rejections = self.rejections.saturating_add(other.rejections);
         self.cancellations = self.cancellations.saturating_add(other.cancellations);
         for &(bucket, count) in &other.latency {
-            match self.latency.binary_search_by_key(&bucket, |entry| entry.0) {
-                Ok(at) => self.latency[at].1 = self.latency[at].1.saturating_add(count),
-                Err(at) => self.latency.insert(at, (bucket, count)),
-            }
+            self.add_latency(bucket, count);
+        }
+    }
+
+    fn add_latency(&mut self, bucket: u8, count: u32) {
+        match self.latency.binary_search_by_key(&bucket, |entry| entry.0) {
+            Ok(at) => self.latency[at].1 = self.latency[at].1.saturating_add(count),
+            Err(at) => self.latency.insert(at, (bucket, count)),
         }
     }
 }
@@ -98,6 +119,10 @@ impl CallWindow {
             Some((slot, current)) if *slot == clock.current_slot => current.add(&sample),
             _ => self.slots.push_back((clock.current_slot, sample)),
         }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.slots.is_empty()
     }
 
     /// Frees the slots that no query can cover any more.

@@ -92,8 +92,8 @@ impl TrafficAdmin {
             check_length("method", &filter.method)?;
             filter.namespace = names::namespace_or_default(&filter.namespace).to_owned();
             filter.service = self.registered_name(&filter.namespace, &filter.service).await?;
+            self.check_tap(&caller, &filter.namespace, &filter.service)?;
             let target = Resource::Service(&filter.namespace, &filter.service);
-            self.store.check(&caller, Permission::Tap, target)?;
 
             let session = self.stats.tap(filter.clone());
             let first = session.poll().await?;
@@ -106,6 +106,14 @@ impl TrafficAdmin {
             let later = stream::try_unfold(tap, |mut tap| async move { Ok(Some((tap.next_batch().await?, tap))) });
             Ok(stream::iter([Ok(batch)]).chain(later).boxed())
         })
+    }
+
+    /// Checks that `caller` may tap the service with this registered name.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED` or `PERMISSION_DENIED`.
+    pub fn check_tap(&self, caller: &Caller, namespace: &str, service: &str) -> Result<(), v1::Error> {
+        self.store.check(caller, Permission::Tap, Resource::Service(names::namespace_or_default(namespace), service))
     }
 
     /// Resolves a service's name or one of its gRPC service names.

@@ -41,8 +41,10 @@ async fn requests_to_a_host_go_to_its_service() {
         assert_eq!(send(&routes, to("other.example", path), "hello").await, (StatusCode::OK, "Weft's own".into()));
     }
     assert_eq!(*seen.requests.lock(), ["POST /v1/x"]);
-    let callers: Vec<_> = near.calls.callers("").into_iter().map(|called| (called.caller, called.made)).collect();
-    assert_eq!(callers, [("shop.Web".to_owned(), 1)]);
+    let query =
+        weft_proto::internal::v1::StatsQuery { namespace: "default".into(), details: true, ..Default::default() };
+    let counts = near.calls.stats().gather(query).await.services.remove(0);
+    assert_eq!(Vec::from_iter(counts.callers.keys()), ["shop.Web"]);
     for (request, status, code) in [
         (to("shop.example", "/vanish"), 502, "OUTCOME_UNKNOWN"),
         (to("shop.example", "/").header("weft-hops", "8"), 508, "LOOP"),
