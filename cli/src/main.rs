@@ -17,6 +17,7 @@ use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches};
 use weft_cli_base::args::{Cli, Command};
 use weft_cli_base::failure::Failure;
+use weft_cli_base::flag_names::TypedFlags;
 use weft_cli_base::output::{Output, wants_json};
 use weft_cli_base::server::Target;
 use weft_cli_base::{context, help};
@@ -28,8 +29,8 @@ use weft_cli_node::{bundle, ca, config, dev, pre_stop, recover, shard, start};
 use weft_host::threads;
 
 fn main() -> ExitCode {
-    let cli = match command().try_get_matches().and_then(|matches| parse_matches(&matches)) {
-        Ok(cli) => cli,
+    let (cli, matches) = match command().try_get_matches().and_then(|matches| Ok((parse_matches(&matches)?, matches))) {
+        Ok(parsed) => parsed,
         Err(error) => return help_or_usage(&error),
     };
     let is_node = matches!(cli.command, Command::Dev(_) | Command::Start(_));
@@ -38,12 +39,15 @@ fn main() -> ExitCode {
         Err(error) => return Failure::from(error).report(!cli.json.is_empty()),
     };
     let json = !cli.json.is_empty();
+    // The errors of these commands name the keys of files.
+    let reads_settings = is_node || matches!(cli.command, Command::Apply(_) | Command::Config(_));
     let outcome = runtime.block_on(run(cli));
     // Reads of stdin cannot be cancelled; they must not hold up the exit.
     runtime.shutdown_background();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.report(json),
+        Err(failure) if reads_settings => failure.report(json),
+        Err(failure) => TypedFlags::new(&Cli::command(), &matches).reword(failure).report(json),
     }
 }
 
@@ -141,7 +145,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Subscribe(subscribe) => subscribe::run(subscribe, &target, &mut output).await?,
         Command::Get(get) => get::run(get, &target, &mut output).await?,
         Command::File(command) => file::run(command, &target, &mut output).await?,
-        Command::Apply(args) => apply::run(args, &target, &mut output).await?,
+        Command::Apply(args) => apply::run(args, cli.target.namespace.as_deref(), &target, &mut output).await?,
         Command::Export(args) => apply::export(args, &target, &mut output).await?,
         Command::Backup(command) => backup::run(command, &target, &mut output).await?,
         Command::Service(command) => service::run(command, &target, &mut output).await?,

@@ -3,7 +3,8 @@
 //! - [`args`] defines every command and flag. Its doc comments are the help text and `docs/reference/cli.md`.
 //! - [`context`] fills in servers and credentials from the user's named contexts, and [`server`] connects with them.
 //! - [`input`] reads events and text files as people save them. [`encode`] and [`template`] format events.
-//! - [`output`] writes results to stdout, as tables or JSON. [`failure`] is the error of every command.
+//! - [`output`] writes results to stdout, as tables or JSON. [`failure`] is the error of every command,
+//!   and [`flag_names`] rewords it in terms of the command's flags.
 //! - [`terminal`] escapes control characters, because names and payloads come from other users.
 //!
 //! Results go to stdout and everything else to stderr. Only [`input`] starts a thread, which reads ahead.
@@ -16,6 +17,7 @@ pub mod args;
 pub mod context;
 pub mod encode;
 pub mod failure;
+pub mod flag_names;
 pub mod help;
 pub mod input;
 pub mod output;

@@ -25,6 +25,15 @@ pub fn plural(count: impl std::fmt::Display, noun: &str) -> String {
     format!("{count} {noun}{suffix}")
 }
 
+/// Formats milliseconds as flags accept them, in the largest unit that divides them: "7d", "90s".
+pub fn duration(ms: u64) -> String {
+    let units = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000)];
+    match units.into_iter().find(|(_, size)| ms.is_multiple_of(*size) && (ms > 0 || *size == 1_000)) {
+        Some((unit, size)) => format!("{}{unit}", ms / size),
+        None => format!("{ms}ms"),
+    }
+}
+
 /// Prints the one line that reports a failure to stderr. Unlike `eprintln!`, it does not panic if stderr is closed.
 pub fn report_error(line: impl std::fmt::Display) {
     let _ = writeln!(io::stderr(), "{}", terminal::line(line));

@@ -1,11 +1,9 @@
 //! Converts and formats a topic's retention settings for `weft topic`.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
 use weft_cli_base::args::RetentionFlags;
 use weft_cli_base::failure::Failure;
-use weft_cli_base::output::plural;
+use weft_cli_base::output::{duration, plural};
 use weft_sdk::{Client, GroupDescription, Retention, Topic};
 
 /// Converts the flags to a `Retention`. Flags that were not given stay `None`.
@@ -32,15 +30,14 @@ pub(super) fn json(topic: &Topic) -> Value {
 /// Describes a topic's retention as a verb phrase, such as "keeps all events".
 pub(super) fn text(topic: &Topic) -> String {
     let retention = topic.retention.unwrap_or_default();
-    let time = |ms| humantime::format_duration(Duration::from_millis(ms));
-    let age = retention.age_ms.map(|ms| format!("after {}", time(ms)));
+    let age = retention.age_ms.map(|ms| format!("after {}", duration(ms)));
     let size = retention.partition_bytes;
     let size = size.map(|bytes| format!("when their partition exceeds {}", bytesize::ByteSize(bytes)));
     let acked = retention.acked().then(|| "once all groups have handled them".to_owned());
     let newer = "once a newer event has the same key";
     let compacted = retention.compacted().then(|| match retention.compact_after_ms() {
         0 => newer.to_owned(),
-        ms => format!("{newer} and they are {} old", time(ms)),
+        ms => format!("{newer} and they are {} old", duration(ms)),
     });
     let limits: Vec<String> = age.into_iter().chain(size).chain(acked).chain(compacted).collect();
     if limits.is_empty() { "keeps all events".to_owned() } else { format!("deletes events {}", limits.join(", or ")) }
@@ -82,7 +79,7 @@ mod tests {
             text(&Topic { retention, ..Topic::default() })
         };
         assert_eq!(text(&Topic::default()), "keeps all events");
-        assert_eq!(describe(Some(7 * 86_400_000), None, None), "deletes events after 7days");
+        assert_eq!(describe(Some(7 * 86_400_000), None, None), "deletes events after 7d");
         let all = describe(Some(3_600_000), Some(10 << 30), Some(true));
         assert!(all.starts_with("deletes events after 1h, or when their partition exceeds 10"), "{all}");
         assert!(all.ends_with(", or once all groups have handled them"), "{all}");

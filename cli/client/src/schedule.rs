@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use weft_cli_base::args::{CreateSchedule, Schedule as Command};
 use weft_cli_base::failure::Failure;
-use weft_cli_base::output::{Output, plural};
+use weft_cli_base::output::{Output, duration, plural};
 use weft_cli_base::server::Target;
 use weft_proto::v1::{CatchUp, Cron, schedule};
 use weft_sdk::{Event, Schedule, ScheduleDescription};
@@ -109,7 +109,7 @@ fn describe_timing(schedule: &Schedule) -> String {
             format!("at {expression} ({zone})")
         }
         Some(schedule::When::EveryMs(ms)) => {
-            format!("every {}", humantime::format_duration(Duration::from_millis(*ms)))
+            format!("every {}", duration(*ms))
         }
         Some(schedule::When::AtMs(ms)) => format!("once, at {}", format_time(*ms)),
         None => "never".to_owned(),

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use weft_cli_base::args::Topic as Command;
 use weft_cli_base::encode;
 use weft_cli_base::failure::Failure;
-use weft_cli_base::output::{Output, plural};
+use weft_cli_base::output::{Output, duration, plural};
 use weft_cli_base::server::Target;
 use weft_cluster_base::history;
 use weft_proto::v1::{GroupMember, Observer};
@@ -88,8 +88,8 @@ fn size(topic: &Topic) -> bytesize::ByteSize {
     bytesize::ByteSize(u64::from(topic.event_bytes_max))
 }
 
-fn window(topic: &Topic) -> humantime::FormattedDuration {
-    humantime::format_duration(Duration::from_millis(u64::from(topic.dedup_window_ms)))
+fn window(topic: &Topic) -> String {
+    duration(topic.dedup_window_ms.into())
 }
 
 /// Describes how an existing topic differs from the requested one.

@@ -6,7 +6,7 @@ mod parked;
 use serde_json::{Value, json};
 use weft_cli_base::args::{ConfigureGroup, CreateGroup, Group as Command, GroupFlags, GroupStart, Order, SeekGroup};
 use weft_cli_base::failure::Failure;
-use weft_cli_base::output::{Output, plural};
+use weft_cli_base::output::{Output, duration, plural};
 use weft_cli_base::server::Target;
 use weft_proto::v1::{GroupCursor, GroupMember, GroupOrder, GroupSettings};
 use weft_sdk::{Group, GroupDescription, GroupPosition, StartAt};
@@ -128,8 +128,8 @@ fn order(settings: &GroupSettings) -> &'static str {
 }
 
 /// Formats milliseconds as a duration such as `30s`.
-fn time(ms: u32) -> humantime::FormattedDuration {
-    humantime::format_duration(std::time::Duration::from_millis(u64::from(ms)))
+fn time(ms: u32) -> String {
+    duration(ms.into())
 }
 
 fn settings_text(settings: &GroupSettings) -> String {
