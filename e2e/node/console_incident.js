@@ -25,9 +25,11 @@ const LONG_PAGES = {
   event: `/topics/${TOPIC}/events/0/0`,
   groups: "/groups",
   group: `/groups/${TOPIC}/${GROUP}`,
+  "kafka group": `/groups/kafka?group=${GROUP}`,
   flow: "/flow?within=200ms",
   services: "/services",
   service: `/services/${SERVICE}`,
+  tap: `/services/${SERVICE}/tap`,
   schedules: "/schedules",
   handlers: "/handlers",
   map: "/map",
@@ -62,7 +64,7 @@ async function register(service, route, status, metadata) {
   await weft("service", "register", service, "--address", address, "--path", route, "--metadata", metadata);
 }
 
-// Half the calls of http:checkout fail, one instance of SERVICE is broken, and two groups have no consumers.
+// Half the calls of http:checkout fail, one instance of SERVICE is broken, and several groups have no consumers.
 async function causeIncident() {
   await register("http:checkout", "/checkout", 200, "version=v1");
   await register("http:checkout", "/checkout", 500, "version=v2");
@@ -73,13 +75,18 @@ async function causeIncident() {
   await weft("topic", "create", TOPIC, "--partitions", "1");
   await weft("handler", "bind", TOPIC, GROUP, `absent.${GROUP}/Handle`);
   await weft("schedule", "create", SCHEDULE, "--topic", TOPIC, "--cron", "0 8 * * *", "--data", "x");
+  await weft("group", "kafka", "seek", GROUP, "--topic", TOPIC, "--to-start");
+  await weft("group", "kafka", "seek", "etl", "--topic", "clicks", "--to-start");
+  await register("http:gone", "/gone", 404, "version=v1");
+  await weft("topic", "create", "refunds", "--partitions", "1");
+  await weft("group", "create", "refunds", "payouts");
   await publish(TOPIC, GROUP);
   await publish("clicks", "needle");
 }
 
 async function load(signal) {
   for (let round = 0; !signal.aborted; round++) {
-    const calls = ["/checkout", "/long", "/long"].map((route) => send(route, { method: "POST" }));
+    const calls = ["/checkout", "/long", "/long"].map((route) => send(route, { method: "POST", headers: { "weft-caller": "web" } }));
     await Promise.all([...calls, publish("clicks", `hay-${round}`), sleep(200)]);
   }
 }
@@ -96,6 +103,7 @@ async function listsProblems(page) {
   await problem("http:checkout", /fail/);
   await problem(SERVICE, /ejected/);
   await problem("clicks/index", /No consumers are connected, and the lag has grown/);
+  await problem("Kafka group etl", /No consumers are connected, and the lag has grown/);
   await page.getByRole("img", { name: /^Error rate, .* peak [1-9]/ }).waitFor();
   await page.getByRole("img", { name: /^Total lag, .* peak [1-9]/ }).waitFor();
   await assertAccessible(page);
@@ -109,7 +117,55 @@ async function showsCanary(page) {
   const success = (subset) => subsets.filter({ hasText: subset }).getByRole("cell").nth(4).innerText();
   assert.deepEqual([await success("version=v1"), await success("version=v2")], ["100%", "0%"]);
   assert.match(await page.getByRole("region", { name: "Policies" }).innerText(), /version=v2/);
+  assert.match(await page.getByRole("region", { name: "Routes" }).innerText(), /POST \/checkout/);
   await screenshot(page, "canary");
+}
+
+async function showsDeadLetters(page) {
+  await publish("refunds", "broken");
+  const group = "/v1/topics/refunds/groups/payouts";
+  const { events } = await (await fetch(`http://${client}${group}/next?wait=30s`)).json();
+  await send(`${group}/nack`, { method: "POST", body: JSON.stringify({ tokens: [events[0].token], park: true }) });
+  await page.goto(link(""));
+  await page.getByRole("listitem").filter({ hasText: "refunds/payouts" }).getByText("dead-letter topic has grown by 1 event").waitFor();
+}
+
+// The calls pass through another node than the console's.
+async function showsMap(page) {
+  await page.goto(link("/map"));
+  await page.getByRole("link", { name: /etl \(Kafka\)/ }).getByText(/no consumers/).waitFor();
+  await page.getByRole("group", { name: "Service dependencies" }).getByRole("link", { name: /http:checkout/ }).getByText("many errors").waitFor();
+  await page.getByRole("region", { name: "Callers" }).getByRole("row", { name: /web http:checkout/ }).waitFor();
+  await assertAccessible(page);
+  await screenshot(page, "map");
+}
+
+async function taps(page) {
+  await page.goto(link("/services/http:gone"));
+  await page.getByRole("link", { name: "Tap live calls" }).click();
+  await page.getByLabel("Results").selectOption("errors");
+  await page.getByRole("button", { name: "Show" }).click();
+  await page.waitForURL(/show=errors/);
+  assert.equal(await send("/gone/7?secret=1"), 404);
+  await page.getByRole("row", { name: /client-error 404 .* GET \/gone\/7 / }).waitFor();
+  assert.doesNotMatch(await page.content(), /secret=1/);
+  await assertAccessible(page);
+  await screenshot(page, "tap");
+}
+
+async function resetsAndDeletesKafkaGroup(page) {
+  await page.goto(link("/topics/clicks"));
+  await page.getByRole("link", { name: "etl" }).click();
+  await page.getByRole("img", { name: /^Lag, .* peak [1-9]/ }).waitFor();
+  await screenshot(page, "kafka group");
+  await page.getByLabel("Move to").selectOption("now");
+  await page.getByRole("button", { name: "Reset offsets" }).click();
+  await page.getByText("Moved the group in 2 partitions.").waitFor();
+  await page.getByRole("definition").getByText("idle", { exact: true }).waitFor();
+  await page.getByLabel("Delete all committed offsets").check();
+  await page.getByRole("button", { name: "Delete group" }).click();
+  await page.waitForURL(link("/groups"));
+  assert.doesNotMatch((await weft("group", "kafka", "list")).stdout, /\betl\b/);
 }
 
 // The text that somebody types must survive a live update that adds content above the form.
@@ -175,11 +231,15 @@ async function main() {
   await report("typed and rejected input is kept", () => keepsTyping(page));
   await report("the first page lists the problems", () => listsProblems(page));
   await report("a failing canary", () => showsCanary(page));
+  await report("growing dead letters", () => showsDeadLetters(page));
+  await report("the map", () => showsMap(page));
+  await report("a tap", () => taps(page));
   for (const [name, target] of Object.entries(LONG_PAGES)) await report(`long names: ${name}`, () => fits(page, name, target));
   stop.abort();
   await loading;
   await report("event search", () => searches(page));
   await report("group seek", () => seeks(page));
+  await report("Kafka group reset and deletion", () => resetsAndDeletesKafkaGroup(page));
   await browser.close();
   // The instances' servers are still listening.
   process.stdout.write("", () => process.exit());

@@ -15,11 +15,11 @@ use crate::report::Report;
 
 /// The npm packages that the program needs in addition to the common ones.
 pub(crate) const PACKAGES: [&str; 2] = ["playwright-core@1.66.1", "axe-core@4.14.1"];
-/// The number of cases that must run: eighteen pages in four views, seven user actions, and two ways for a page to
+/// The number of cases that must run: twenty pages in four views, seven user actions, and two ways for a page to
 /// receive events.
-const CASES: usize = 18 * 4 + 7 + 2;
-/// Cases of `console_incident.js`: thirteen pages with long names, and five tasks.
-const INCIDENT_CASES: usize = 13 + 5;
+const CASES: usize = 20 * 4 + 7 + 2;
+/// Cases of `console_incident.js`: fifteen pages with long names, and nine tasks.
+const INCIDENT_CASES: usize = 15 + 9;
 const EVENTS: usize = 60;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -99,6 +99,7 @@ async fn fill(client: &Client, node: &str, server: &str) -> Result<()> {
         producer.send(event(format!("customer-{number}"), data)).await?;
     }
     producer.close().await.context("publish")?;
+    run(&["group", "kafka", "seek", "warehouse", "--topic", "orders", "--to-start"])?;
     for number in 0..EVENTS {
         let delivery = tokio::time::timeout(TIMEOUT, consumer.next()).await.context("the events come")??;
         match number {

@@ -23,9 +23,9 @@ impl CallCounters {
     /// service.
     pub(super) fn record(&self, result: CallResult, latency: Duration) {
         let counter = match result {
-            CallResult::Success => &self.successes,
+            CallResult::Success | CallResult::ClientError => &self.successes,
             CallResult::Failure => &self.failures,
-            CallResult::Rejected => &self.rejections,
+            CallResult::Rejected | CallResult::Denied => &self.rejections,
             CallResult::Cancelled | CallResult::Unspecified => &self.cancellations,
         };
         if matches!(result, CallResult::Success | CallResult::Failure) {

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::NodeId;
 use weft_cluster_registry::view::ClusterView;
-use weft_cluster_routing::call_stats::{QueryPlan, RESPONSE_BYTES_MAX, merge, missing_node, truncate};
+use weft_cluster_routing::call_stats::{BREAKDOWN_LEVEL, QueryPlan, RESPONSE_BYTES_MAX, merge, missing_node, truncate};
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;
 use weft_proto::internal::v1::traffic_request::Query;
@@ -47,7 +47,11 @@ impl CallStats {
             Query::Stats(query) => Ok(self.table.lock().query(&view, Instant::now(), query)),
             Query::Tap(poll) => self.table.lock().poll_tap(Instant::now(), poll),
         };
-        let local = local.unwrap_or_else(|failure| absent(&view, &[view.me], &failure.message));
+        let mut local = local.unwrap_or_else(|failure| absent(&view, &[view.me], &failure.message));
+        for service in local.services.iter_mut().filter(|_| view.registry.level() < BREAKDOWN_LEVEL) {
+            service.routes.clear();
+            service.callers.clear();
+        }
         let followers = request.forward_to.into_iter().map(|node| (NodeId(node), Vec::new())).collect();
         Ok(self.add_nodes(&view, local, &query, followers, FORWARD_TIMEOUT).await)
     }

@@ -1,6 +1,6 @@
 //! Call statistics and taps: recording on this node, and queries to all nodes.
 //!
-//! A call increments two counters of its service's meter, and two of its instance's. Once per second a task drains the counters
+//! A call increments counters of its service, route, caller and instance. Once per second a task drains the counters
 //! into windows and Prometheus metrics. `weft_cluster_routing::call_stats` defines the windows and merges the responses of nodes.
 
 mod counters;
@@ -24,7 +24,7 @@ use weft_proto::internal::v1::{InstanceRecord, ServiceRecord};
 use weft_telemetry::decisions::DecisionLog;
 
 pub use gather::TapSession;
-pub use meters::{InstanceMeter, ServiceMeter, TappedCall};
+pub use meters::{FinishedCall, InstanceMeter, ServiceMeter};
 pub use metrics::ServiceLabel;
 
 use metrics::StatsMetrics;
@@ -106,6 +106,15 @@ impl CallStats {
     /// Returns the meter of a service. This takes a lock, so keep the result.
     pub fn service(&self, service: &ServiceRecord) -> Arc<ServiceMeter> {
         self.table.lock().service(&service.namespace, &service.name)
+    }
+
+    /// Passes a call to the taps although it was rejected before routing, for example by access control. Statistics omit
+    /// such calls, so that a stranger cannot make a service look unhealthy.
+    pub fn tap_unrouted(&self, finished: &FinishedCall<'_>) {
+        let view = self.context.view();
+        if let Some(service) = view.registry.service_of_grpc(finished.namespace, finished.service) {
+            self.service(service.record()).tap(finished);
+        }
     }
 
     /// Returns the meter of an instance. This takes a lock, so keep the result.

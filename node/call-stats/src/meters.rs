@@ -10,10 +10,11 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::InstanceId;
-use weft_cluster_registry::registry::Service;
-use weft_cluster_routing::call_stats::{Taps, tapped_method};
+use weft_cluster_registry::policy::{CallTarget, ResponseStatus};
+use weft_cluster_registry::registry::{Service, names};
+use weft_cluster_routing::call_stats::{Breakdown, Taps, configured_path, tapped_method, tapped_result};
 use weft_proto::internal::v1::InstanceRecord;
-use weft_proto::v1::{CallResult, CallSummary};
+use weft_proto::v1::{CallResult, CallSummary, ErrorCode};
 
 use super::StatsContext;
 use super::counters::CallCounters;
@@ -23,10 +24,14 @@ use crate::metrics::ServiceLabel;
 /// reported.
 const PROBE_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A finished call, for the taps on its service.
-pub struct TappedCall<'a> {
+/// A finished call, for the statistics and taps of its service.
+pub struct FinishedCall<'a> {
     /// The caller's identity and trace.
     pub caller: &'a Caller,
+    /// The name that the client gave itself, if any.
+    pub client_name: Option<&'a str>,
+    /// The service's namespace.
+    pub namespace: &'a str,
     /// The service name that the client called.
     pub service: &'a str,
     /// The method name.
@@ -41,6 +46,10 @@ pub struct TappedCall<'a> {
     pub result: CallResult,
     /// The status or error code.
     pub code: &'static str,
+    /// The instance's status, if it responded.
+    pub status: Option<ResponseStatus>,
+    /// The error with which Weft itself ended the call.
+    pub error: Option<ErrorCode>,
     /// The time until the response began.
     pub latency: Duration,
 }
@@ -50,6 +59,8 @@ pub struct ServiceMeter {
     context: Arc<StatsContext>,
     name: ServiceLabel,
     pub(super) counters: CallCounters,
+    pub(super) routes: Mutex<Breakdown>,
+    pub(super) callers: Mutex<Breakdown>,
     is_tapped: AtomicBool,
     taps: Mutex<Taps>,
     /// Until when each open circuit is reported, by the `method` of its policy.
@@ -62,28 +73,49 @@ impl ServiceMeter {
             context,
             name,
             counters: CallCounters::default(),
+            routes: Mutex::default(),
+            callers: Mutex::default(),
             is_tapped: AtomicBool::new(false),
             taps: Mutex::default(),
             open_circuits: Mutex::default(),
         }
     }
 
-    /// Counts a call once, however many attempts it took.
-    pub fn record(&self, result: CallResult, latency: Duration) {
-        self.counters.record(result, latency);
+    /// Lists a caller as soon as its call begins. Returns false if there is no room for its name.
+    pub fn admit_caller(&self, name: &str) -> bool {
+        self.callers.lock().admit((name, ""))
     }
 
-    /// Returns whether finished calls must be passed to [`ServiceMeter::tap`].
-    #[inline]
-    pub fn is_tapped(&self) -> bool {
+    /// Counts a call once, however many attempts it took, and passes it to the taps.
+    pub fn record(&self, finished: &FinishedCall<'_>) {
+        let FinishedCall { service: called, method, path, result, latency, .. } = *finished;
+        self.counters.record(result, latency);
+        let latency_us = latency.as_micros() as u64;
+        if !called.starts_with(names::HTTP) {
+            self.routes.lock().record((called, method), result, latency_us);
+        } else if let Some(service) = self.context.view().registry.service(&self.name.namespace, &self.name.service) {
+            let path = configured_path(service, &CallTarget { service: called, method, path });
+            self.routes.lock().record((method, path), result, latency_us);
+        }
+        if let Some(client) = finished.client_name {
+            self.callers.lock().record((client, ""), result, latency_us);
+        }
+        self.tap(finished);
+    }
+
+    pub(super) fn is_tapped(&self) -> bool {
         self.is_tapped.load(Ordering::Relaxed)
     }
 
-    /// Passes a finished call to the taps.
-    pub fn tap(&self, tapped: TappedCall<'_>) {
+    /// Passes a finished call to the taps, if there are any.
+    pub(super) fn tap(&self, tapped: &FinishedCall<'_>) {
+        if !self.is_tapped() {
+            return;
+        }
         let context = &self.context;
         let view = context.view();
         let method = tapped_method(tapped.service, tapped.method, tapped.path);
+        let result = tapped_result(tapped.result, tapped.code, tapped.error);
         let summary = || CallSummary {
             at_ms: context.host.wall().0,
             node: view.name_of(view.me),
@@ -95,12 +127,13 @@ impl ServiceMeter {
                 .map(|instance| instance.address.clone())
                 .unwrap_or_default(),
             attempts: tapped.attempts,
-            result: tapped.result.into(),
+            result: result.into(),
+            http_status: if let Some(ResponseStatus::Http(status)) = tapped.status { status.into() } else { 0 },
             code: tapped.code.to_owned(),
             latency_us: tapped.latency.as_micros() as u64,
             trace: tapped.caller.trace.id().unwrap_or_default().to_owned(),
         };
-        let dropped = self.taps.lock().record(&method, tapped.result, &summary);
+        let dropped = self.taps.lock().record(&method, result, &summary);
         context.metrics.tap_dropped.inc_by(dropped);
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::InstanceId;
-use weft_cluster_registry::registry::names::ALL_NAMESPACES;
+use weft_cluster_registry::registry::names::{ALL_NAMESPACES, HTTP};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::call_stats::{CallWindow, TAPS_MAX, WindowClock, subset_of};
 use weft_proto::internal::v1::{InstanceCounts, InstanceRecord, ServiceCounts, StatsQuery, TapPoll, TrafficResponse};
@@ -76,7 +76,7 @@ impl MeterTable {
     /// Drains the counters, advances the windows, drops the meters of deregistered services and instances, and updates
     /// the gauges.
     pub(super) fn tick(&mut self, view: &ClusterView, now: Instant) {
-        self.drain(view);
+        self.drain(view, now);
         self.clock.advance(self.elapsed_ms(now));
         self.remove_unused(view);
         self.expire(view, now);
@@ -84,7 +84,7 @@ impl MeterTable {
 
     /// Returns this node's statistics.
     pub(super) fn query(&mut self, view: &ClusterView, now: Instant, query: &StatsQuery) -> TrafficResponse {
-        self.drain(view);
+        self.drain(view, now);
         let span = self.clock.span(self.elapsed_ms(now), query.window_ms);
         let node = view.name_of(view.me);
         let is_selected = |name: &ServiceLabel| {
@@ -96,11 +96,16 @@ impl MeterTable {
         for (name, entry) in self.services.iter().filter(|(name, _)| is_selected(name)) {
             let counts = entry.window.counts(span, true);
             let methods = entry.meter.open_circuits(view.registry.service(&name.namespace, &name.service), now);
-            if counts.is_some() || !methods.is_empty() {
+            let is_named = !query.service.is_empty();
+            let separator = if name.service.starts_with(HTTP) { " " } else { "/" };
+            let routes = is_named.then(|| entry.meter.routes.lock().counts(span, separator, true)).unwrap_or_default();
+            let callers =
+                query.details.then(|| entry.meter.callers.lock().counts(span, "", is_named)).unwrap_or_default();
+            if counts.is_some() || !(methods.is_empty() && routes.is_empty() && callers.is_empty()) {
                 let ServiceLabel { namespace, service } = name.clone();
                 let circuit = |method| OpenCircuit { method, nodes: vec![node.clone()] };
                 let open_circuits = methods.into_iter().map(circuit).collect();
-                response.services.push(ServiceCounts { namespace, service, counts, open_circuits });
+                response.services.push(ServiceCounts { namespace, service, counts, open_circuits, routes, callers });
             }
         }
         for (id, entry) in self.instances.iter().filter(|(_, entry)| is_selected(&entry.meter.service)) {
@@ -145,9 +150,12 @@ impl MeterTable {
         now.saturating_duration_since(self.started).as_millis() as u64
     }
 
-    fn drain(&mut self, view: &ClusterView) {
+    fn drain(&mut self, view: &ClusterView, now: Instant) {
+        let now_ms = self.elapsed_ms(now);
         let metrics = &self.context.metrics;
         for (name, entry) in &mut self.services {
+            entry.meter.routes.lock().drain(&self.clock, now_ms);
+            entry.meter.callers.lock().drain(&self.clock, now_ms);
             if let Some(sample) = entry.meter.counters.drain() {
                 metrics.add_calls(name, &sample);
                 entry.window.add(&self.clock, sample);
@@ -192,7 +200,7 @@ impl MeterTable {
         let mut open_circuits = Vec::new();
         for (name, entry) in &mut self.services {
             entry.window.expire(&self.clock);
-            bytes += entry.window.bytes();
+            bytes += entry.window.bytes() + entry.meter.routes.lock().bytes() + entry.meter.callers.lock().bytes();
             entry.meter.with_taps(|taps| taps.expire(now_ms));
             let methods = entry.meter.open_circuits(view.registry.service(&name.namespace, &name.service), now);
             open_circuits.extend(methods.iter().map(|_| name.clone()));

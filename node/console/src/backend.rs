@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use http::{Request, Response};
 use http_body_util::Full;
 use http_body_util::combinators::UnsyncBoxBody;
@@ -15,6 +16,9 @@ use crate::{Sample, ScanRequest, ScanResult};
 
 /// The future result of a backend request.
 pub type BackendFuture<'a, T> = BoxFuture<'a, Result<T, Error>>;
+
+/// The batches of a tap. Dropping the stream ends the tap.
+pub type TapStream = BoxStream<'static, Result<v1::TapBatch, Error>>;
 
 /// The body of a JSON API response.
 pub type JsonBody = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
@@ -88,6 +92,12 @@ pub trait Backend: Send + Sync + 'static {
     fn kafka_groups<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::KafkaGroupSummary>>;
     /// One Kafka group with its members, offsets and lag.
     fn kafka_group<'a>(&'a self, namespace: &'a str, group: &'a str) -> BackendFuture<'a, v1::KafkaGroup>;
+    /// Whether the viewer may see a Kafka group that has offsets for these topics.
+    fn may_see_kafka_group(&self, namespace: &str, topics: &[String]) -> bool;
+    /// Resets a Kafka group's offsets in one topic, and returns the number of partitions.
+    fn seek_kafka_group(&self, seek: v1::SeekGroupRequest) -> BackendFuture<'_, usize>;
+    /// Deletes a Kafka group and its offsets.
+    fn delete_kafka_group<'a>(&'a self, namespace: &'a str, group: &'a str) -> BackendFuture<'a, ()>;
 
     /// The services of a namespace, by name. `*` selects all namespaces.
     fn services<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Service>>;
@@ -95,6 +105,13 @@ pub trait Backend: Send + Sync + 'static {
     fn service<'a>(&'a self, namespace: &'a str, service: &'a str) -> BackendFuture<'a, v1::ServiceDescription>;
     /// Call statistics, summed over the cluster.
     fn traffic(&self, request: v1::GetTrafficRequest) -> BackendFuture<'_, v1::TrafficReport>;
+    /// Checks that the viewer may tap a service.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED`, `PERMISSION_DENIED`.
+    fn check_tap(&self, namespace: &str, service: &str) -> Result<(), Error>;
+    /// Starts a tap on all nodes.
+    fn tap(&self, filter: v1::TapServiceRequest) -> BackendFuture<'_, TapStream>;
     /// The owners of a service's keys; `None` unless it uses key ownership.
     fn slots(&self, namespace: &str, service: &str) -> Option<v1::DescribeSlotsResponse>;
 
@@ -102,8 +119,6 @@ pub trait Backend: Send + Sync + 'static {
     fn methods<'a>(&'a self, namespace: &'a str, grpc_service: &'a str) -> BackendFuture<'a, Vec<MethodInfo>>;
     /// Serves `POST /v1/call/{service}/{method}` as the JSON API does.
     fn call(&self, request: Request<Full<Bytes>>) -> BoxFuture<'_, Response<JsonBody>>;
-    /// Calls through this node, by service and caller.
-    fn callers(&self, namespace: &str) -> Vec<CallerCount>;
 
     /// The schedules of a namespace, by name.
     fn schedules<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Schedule>>;
@@ -156,17 +171,6 @@ pub struct MethodInfo {
     pub is_server_streaming: bool,
     /// An example request with all fields, as JSON on one line.
     pub example: String,
-}
-
-/// The calls from one caller to one service.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CallerCount {
-    /// The caller's `weft-caller` header.
-    pub caller: String,
-    /// The service's name.
-    pub service: String,
-    /// Number of calls since the node started.
-    pub made: u64,
 }
 
 /// A request for stored events.

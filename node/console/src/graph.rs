@@ -4,16 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
 
-use crate::show;
+use crate::health::Health;
+use crate::show::{self, State};
 
 /// Maximum number of boxes drawn in each column.
 const EACH_MAX: usize = 30;
 const WIDTH: usize = 240;
 /// Characters of a monospace label that fit into a box. The tooltip has the whole name.
 const LABEL_CHARS_MAX: usize = 27;
-const HEIGHT: usize = 30;
+const HEIGHT: usize = 42;
 /// The distance between columns, and between rows.
-const STEP: (usize, usize) = (312, 44);
+const STEP: (usize, usize) = (312, 54);
 const TOP: usize = 30;
 
 /// Identifies a node of the graph by its column and its name.
@@ -23,6 +24,7 @@ struct Node {
     text: String,
     /// The link target of the box. Empty if it has none.
     link: String,
+    health: Option<Health>,
 }
 
 /// A graph whose nodes are arranged in columns, with edges from left to right.
@@ -40,8 +42,15 @@ impl<const COLUMNS: usize> Graph<COLUMNS> {
 
     /// Adds a node to a column, replacing any node of the same name. `link` is empty if the node has no link.
     pub(crate) fn add(&mut self, column: usize, name: &str, text: &str, link: String) -> NodeKey {
-        self.columns[column].insert(name.to_owned(), Node { text: text.to_owned(), link });
+        self.columns[column].insert(name.to_owned(), Node { text: text.to_owned(), link, health: None });
         (column, name.to_owned())
+    }
+
+    /// Shows a state in a node's box.
+    pub(crate) fn set_health(&mut self, (column, name): &NodeKey, health: Option<Health>) {
+        if let Some(node) = self.columns[*column].get_mut(name) {
+            node.health = health;
+        }
     }
 
     /// Adds an edge. `to` must be in a column to the right of `from`.
@@ -49,9 +58,9 @@ impl<const COLUMNS: usize> Graph<COLUMNS> {
         self.edges.insert((from, to));
     }
 
-    /// Whether the graph has no edges.
+    /// Whether the graph has no nodes.
     pub(crate) fn is_empty(&self) -> bool {
-        self.edges.is_empty()
+        self.columns.iter().all(BTreeMap::is_empty)
     }
 
     /// Renders the graph, with a note on how many nodes were omitted. `label` is its name for screen readers.
@@ -60,6 +69,8 @@ impl<const COLUMNS: usize> Graph<COLUMNS> {
         let width = (COLUMNS - 1) * STEP.0 + WIDTH + 2;
         let height = TOP + rows * STEP.1;
         let omitted: usize = self.columns.iter().map(|column| column.len().saturating_sub(EACH_MAX)).sum();
+        let drawn = self.columns.each_ref().map(drawn_nodes);
+        let position = |(column, name): &NodeKey| Some(at(*column, drawn[*column].iter().position(|it| it.0 == name)?));
         html! {
             div.scroll role="region" aria-label=(label) tabindex="0" {
                 svg.map width=(width) height=(height) viewBox=(format!("0 0 {width} {height}")) role="group" aria-label=(label) {
@@ -67,10 +78,10 @@ impl<const COLUMNS: usize> Graph<COLUMNS> {
                         text.kind x=(column * STEP.0 + 1) y="16" { (title) }
                     }
                     @for (from, to) in &self.edges {
-                        @if let (Some(from), Some(to)) = (self.position(from), self.position(to)) { path.edge d=(curve(from, to)) {} }
+                        @if let (Some(from), Some(to)) = (position(from), position(to)) { path.edge d=(curve(from, to)) {} }
                     }
-                    @for (column, nodes) in self.columns.iter().enumerate() {
-                        @for (row, (name, node)) in nodes.iter().take(EACH_MAX).enumerate() {
+                    @for (column, nodes) in drawn.iter().enumerate() {
+                        @for (row, (name, node)) in nodes.iter().enumerate() {
                             @if node.link.is_empty() { g { (draw_node(name, node, at(column, row))) } }
                             @else { a href=(node.link) { (draw_node(name, node, at(column, row))) } }
                         }
@@ -80,12 +91,15 @@ impl<const COLUMNS: usize> Graph<COLUMNS> {
             @if omitted > 0 { p.faint { (show::count(omitted as u64)) " more not shown. The list pages show everything." } }
         }
     }
+}
 
-    /// Returns the coordinates of a node's box, or `None` if the node is omitted because its column is full.
-    fn position(&self, (column, name): &NodeKey) -> Option<(usize, usize)> {
-        let row = self.columns[*column].keys().take(EACH_MAX).position(|it| it == name)?;
-        Some(at(*column, row))
-    }
+/// Returns the nodes that are drawn, by name. If a column has too many, those with problems are preferred.
+fn drawn_nodes(column: &BTreeMap<String, Node>) -> Vec<(&String, &Node)> {
+    let mut nodes: Vec<_> = column.iter().collect();
+    nodes.sort_by_key(|(_, node)| node.health.map_or(State::Good, |health| health.state.min(State::Good)));
+    nodes.truncate(EACH_MAX);
+    nodes.sort_by_key(|(name, _)| *name);
+    nodes
 }
 
 fn at(column: usize, row: usize) -> (usize, usize) {
@@ -95,8 +109,11 @@ fn at(column: usize, row: usize) -> (usize, usize) {
 fn draw_node(name: &str, node: &Node, (x, y): (usize, usize)) -> Markup {
     html! {
         title { (name) }
-        rect x=(x) y=(y) width=(WIDTH) height=(HEIGHT) rx="6" {}
-        text x=(x + 10) y=(y + 20) { (show::line(node.text.as_bytes(), LABEL_CHARS_MAX)) }
+        rect class=[node.health.map(|health| health.state.class())] x=(x) y=(y) width=(WIDTH) height=(HEIGHT) rx="6" {}
+        text x=(x + 10) y=(y + if node.health.is_some() { 18 } else { 26 }) { (show::line(node.text.as_bytes(), LABEL_CHARS_MAX)) }
+        @if let Some(health) = node.health {
+            text class={ "kind " (health.state.class()) } x=(x + 10) y=(y + 34) { (health.label) }
+        }
     }
 }
 

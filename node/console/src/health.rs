@@ -21,7 +21,7 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    const fn new(state: State, label: &'static str) -> Health {
+    pub(crate) const fn new(state: State, label: &'static str) -> Health {
         Health { state, label }
     }
 

@@ -8,10 +8,11 @@
 //!   and `show` are its building blocks.
 //! - `history` keeps one hour of samples for charts and group states, and `health` derives states from measurements.
 //! - `live` streams a page's content as server-sent events whenever it changes.
+//! - `taps` collects a service's calls for as long as a tap page is open.
 //!
 //! Every page works without JavaScript; with it, pages update themselves. Pages are rendered through
 //! [`Backend::spawn`], on the node's client workers, so that viewers cannot delay Raft or links. Live streams, caches,
-//! the history, searches and forms all have fixed limits.
+//! the history, taps, searches and forms all have fixed limits.
 
 mod assets;
 mod backend;
@@ -34,6 +35,7 @@ mod search;
 mod show;
 mod sign_in;
 mod table;
+mod taps;
 #[cfg(test)]
 mod tests;
 
@@ -55,10 +57,10 @@ use tokio_util::sync::CancellationToken;
 use weft_proto::v1::Error;
 
 pub use backend::{
-    Backend, BackendFuture, BrowseRequest, BrowseStart, CallerCount, JsonBody, MethodInfo, StoredEvent, TopicTotals,
+    Backend, BackendFuture, BrowseRequest, BrowseStart, JsonBody, MethodInfo, StoredEvent, TapStream, TopicTotals,
     Viewer,
 };
-pub use history::{GroupProgress, GroupSample, SAMPLE_INTERVAL, Sample};
+pub use history::{DeadLetterSample, GroupProgress, GroupSample, KafkaGroupSample, SAMPLE_INTERVAL, Sample};
 pub use search::{EventPredicate, ScanRequest, ScanResult};
 
 use cache::ViewerCache;
@@ -69,6 +71,7 @@ use methods::MethodCache;
 use pages::{FormOutcome, Page};
 use query::Query;
 use rates::Rates;
+use taps::OpenTaps;
 
 /// The path prefix of the console on the admin port.
 pub const ROOT: &str = "/console";
@@ -94,6 +97,7 @@ struct Inner {
     sources: ViewerCache<BTreeSet<(String, String)>>,
     live: LiveStreams,
     recorder: Recorder,
+    taps: OpenTaps,
 }
 
 impl Console {
@@ -250,7 +254,7 @@ impl Console {
         &*self.backend
     }
 
-    /// Returns the history. It holds only names, offsets and call statistics, which every role may read.
+    /// Returns the history. Every role may read it, except for its Kafka groups.
     fn history(&self) -> MutexGuard<'_, History> {
         self.inner.recorder.history()
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use http::Uri;
+use weft_cluster_registry::registry::limits::NAMESPACE_DEFAULT;
 
 use crate::ROOT;
 use crate::form::RejectedForm;
@@ -23,6 +24,12 @@ impl Query {
         let segments = below.split('/').filter(|part| !part.is_empty()).map(decoded).collect();
         let params = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned().collect();
         Query { path: path.to_owned(), segments, params, rejected: None }
+    }
+
+    /// Returns a query whose links lead to the pages of a namespace.
+    pub(crate) fn in_namespace(namespace: &str) -> Query {
+        let named = (namespace != NAMESPACE_DEFAULT).then(|| ("namespace".to_owned(), namespace.to_owned()));
+        Query { params: named.into_iter().collect(), ..Query::default() }
     }
 
     /// Returns the query for the page at `segments`, on which `form` was rejected.

@@ -19,15 +19,21 @@ pub(crate) enum State {
     Quiet,
 }
 
+impl State {
+    /// Returns the CSS class.
+    pub(crate) fn class(self) -> &'static str {
+        match self {
+            State::Good => "good",
+            State::Warning => "warning",
+            State::Bad => "bad",
+            State::Quiet => "quiet",
+        }
+    }
+}
+
 /// Renders a state's label, styled by its severity.
 pub(crate) fn state(state: State, word: &str) -> Markup {
-    let class = match state {
-        State::Good => "state good",
-        State::Warning => "state warning",
-        State::Bad => "state bad",
-        State::Quiet => "state quiet",
-    };
-    html! { span class=(class) { (word) } }
+    html! { span class={ "state " (state.class()) } { (word) } }
 }
 
 /// A whole number with spaces between thousands.
@@ -101,6 +107,12 @@ pub(crate) fn seconds(seconds: f64) -> String {
 pub(crate) fn time(ms: i64) -> Markup {
     let exact = stamp(ms);
     html! { time datetime=(exact) { (exact.replace('T', " ").trim_end_matches('Z')) } }
+}
+
+/// A time in UTC, without its date.
+pub(crate) fn time_of_day(ms: i64) -> Markup {
+    let exact = stamp(ms);
+    html! { time datetime=(exact) { (exact.rsplit('T').next().unwrap_or_default().trim_end_matches('Z')) } }
 }
 
 /// Renders a time relative to `now_ms`, with the exact time as a tooltip.

@@ -28,8 +28,8 @@ use weft_cluster_registry::operate;
 use weft_cluster_registry::registry::names::{ALL_NAMESPACES, namespace_or_default};
 use weft_cluster_routing::ownership;
 use weft_console::{
-    Backend, BackendFuture, BrowseRequest, CallerCount, JsonBody, MethodInfo, SAMPLE_INTERVAL, Sample, ScanRequest,
-    ScanResult, StoredEvent, TopicTotals, Viewer,
+    Backend, BackendFuture, BrowseRequest, JsonBody, MethodInfo, SAMPLE_INTERVAL, Sample, ScanRequest, ScanResult,
+    StoredEvent, TapStream, TopicTotals, Viewer,
 };
 use weft_control::metadata::cluster::ClusterAdmin;
 use weft_control::metadata::handlers::HandlerAdmin;
@@ -40,7 +40,6 @@ use weft_control::metadata::topics::TopicAdmin;
 use weft_control::metadata::traffic::TrafficAdmin;
 use weft_formats::convert::Accept;
 use weft_host::{BoxFuture, Host, Tasks};
-use weft_mesh::{CallerStats, Http2Pool};
 use weft_proto::v1::{self, Error, ErrorCode, Event, publish_result};
 use weft_replicas::ReplicaManager;
 use weft_telemetry::MetricsRegistry;
@@ -69,8 +68,6 @@ pub(crate) struct ConsoleBackend {
     pub(crate) services: ServiceAdmin,
     pub(crate) schedules: ScheduleAdmin,
     pub(crate) handlers: HandlerAdmin,
-    /// Counts calls by caller.
-    pub(crate) calls: weft_mesh::CallProxy<Http2Pool>,
     /// Cached service descriptors, and the channel for reflection.
     pub(crate) descriptors: DescriptorCache,
     pub(crate) grpc: GrpcChannel,
@@ -239,6 +236,18 @@ impl Backend for ConsoleBackend {
         Box::pin(async { self.kafka_groups.describe(&self.caller, KafkaGroupId::new(namespace, group)?).await })
     }
 
+    fn may_see_kafka_group(&self, namespace: &str, topics: &[String]) -> bool {
+        self.kafka_groups.may_list(&self.caller, namespace, topics)
+    }
+
+    fn seek_kafka_group(&self, seek: v1::SeekGroupRequest) -> BackendFuture<'_, usize> {
+        self.kafka_groups.seek(&self.caller, seek)
+    }
+
+    fn delete_kafka_group<'a>(&'a self, namespace: &'a str, group: &'a str) -> BackendFuture<'a, ()> {
+        Box::pin(async { self.kafka_groups.delete(&self.caller, KafkaGroupId::new(namespace, group)?).await })
+    }
+
     fn flow(&self, which: v1::DescribeFlowRequest) -> BackendFuture<'_, Vec<v1::GroupFlow>> {
         Box::pin(async { self.topics.flow(&self.caller, which).await })
     }
@@ -267,6 +276,14 @@ impl Backend for ConsoleBackend {
         Box::pin(async move { self.traffic.report(&request).await })
     }
 
+    fn check_tap(&self, namespace: &str, service: &str) -> Result<(), Error> {
+        self.traffic.check_tap(&self.caller, namespace, service)
+    }
+
+    fn tap(&self, filter: v1::TapServiceRequest) -> BackendFuture<'_, TapStream> {
+        self.traffic.tap(self.caller.clone(), filter)
+    }
+
     fn slots(&self, namespace: &str, service: &str) -> Option<v1::DescribeSlotsResponse> {
         let view = self.cluster.current_view();
         ownership::describe(&view.registry, view.registry.service(namespace, service)?)
@@ -289,11 +306,6 @@ impl Backend for ConsoleBackend {
             let Ok(response) = responding.await;
             response.map(|body| -> JsonBody { body.map_err(Into::into).boxed_unsync() })
         })
-    }
-
-    fn callers(&self, namespace: &str) -> Vec<CallerCount> {
-        let calls = |CallerStats { caller, service, made }| CallerCount { caller, service, made };
-        self.calls.callers(namespace).into_iter().map(calls).collect()
     }
 
     fn schedules<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Schedule>> {

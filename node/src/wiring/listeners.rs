@@ -158,7 +158,6 @@ fn open_console(
         services: api.services.clone(),
         schedules: api.schedules.clone(),
         handlers: api.handlers.clone(),
-        calls: planes.calls.grpc.clone(),
         descriptors: state.descriptors.clone(),
         grpc: state.grpc.clone(),
         json: weft_frontend_http::call_router(state.clone()),

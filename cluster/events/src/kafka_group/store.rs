@@ -54,6 +54,7 @@ impl StoredGroup {
             protocol_type: self.membership.protocol_type.clone(),
             members: u32::try_from(self.membership.len()).unwrap_or(u32::MAX),
             topics: self.offsets.topics().map(|topic| topic.0).collect(),
+            offsets: Vec::new(),
         }
     }
 }

@@ -64,17 +64,17 @@ impl Forwarder {
         response.unwrap_or_else(|_| Err(no_coordinator()))
     }
 
-    /// Lists the Kafka groups of one namespace or of all, ordered by namespace and name. Does not wake quiescent shards.
+    /// Lists the Kafka groups of all shards, ordered by namespace and name. Does not wake quiescent shards.
     ///
     /// # Errors
     ///
     /// `NO_OWNER` unless the leaders of all shards respond within `timeout`.
     pub async fn kafka_groups(
         &self,
-        namespace: Option<&str>,
+        query: KafkaListQuery,
         timeout: Duration,
     ) -> Result<Vec<KafkaGroupListing>, Error> {
-        let listings = tokio::time::timeout(timeout, Box::pin(self.list_all_shards(namespace))).await;
+        let listings = tokio::time::timeout(timeout, Box::pin(self.list_all_shards(&query))).await;
         listings.map_err(|_| no_coordinator())
     }
 
@@ -160,7 +160,7 @@ impl Forwarder {
     }
 
     /// Sends one request to each leader, and repeats that for the shards that no response covers.
-    async fn list_all_shards(&self, namespace: Option<&str>) -> Vec<KafkaGroupListing> {
+    async fn list_all_shards(&self, query: &KafkaListQuery) -> Vec<KafkaGroupListing> {
         let registry = self.view().registry.clone();
         let shards = if registry.level() >= KAFKA { registry.shards_total() } else { 0 };
         let mut missing: BTreeSet<u32> = (0..shards).collect();
@@ -175,7 +175,7 @@ impl Forwarder {
             }
             let deadline = Instant::now() + LIST_TIMEOUT;
             let requests = by_leader.into_iter().map(|(leader, shards)| {
-                let list = Some(KafkaListQuery { shards, namespace: namespace.map(str::to_owned) });
+                let list = Some(KafkaListQuery { shards, ..query.clone() });
                 timeout_at(
                     deadline,
                     self.request_kafka_node(leader, KafkaPeerRequest { list, ..KafkaPeerRequest::default() }),

@@ -2,6 +2,7 @@
 //!
 //! A series stores only the samples in which something happened, so idle topics, groups and services take no space.
 
+mod dead_letters;
 mod recorder;
 #[cfg(test)]
 mod tests;
@@ -13,6 +14,9 @@ use tokio::time::Instant;
 use weft_cluster_base::history::GAP_OFFSETS_MIN;
 use weft_proto::v1::{TrafficReport, TrafficStats};
 
+use crate::health::{GroupState, TREND_SAMPLES};
+use dead_letters::DeadLetterGrowth;
+pub use dead_letters::DeadLetterSample;
 pub(crate) use recorder::Recorder;
 
 /// Time between two samples.
@@ -31,6 +35,8 @@ pub struct Sample {
     pub topics: BTreeMap<u32, Option<u64>>,
     /// The consumer groups of those topics.
     pub groups: Vec<GroupSample>,
+    /// The Kafka groups that have offsets for those topics; `None` if a coordinator did not respond.
+    pub kafka_groups: Option<Vec<KafkaGroupSample>>,
     /// Whether the cluster has more consumer groups than one sample covers.
     pub omits_groups: bool,
 }
@@ -47,6 +53,25 @@ pub struct GroupSample {
     pub has_handler: bool,
     /// `None` if a partition's owner did not respond.
     pub progress: Option<GroupProgress>,
+    /// `None` if its dead-letter topic does not exist, or was not sampled.
+    pub dead_letters: Option<DeadLetterSample>,
+}
+
+/// One Kafka group in a [`Sample`].
+#[derive(Clone, Debug, Default)]
+pub struct KafkaGroupSample {
+    pub namespace: String,
+    pub name: String,
+    /// The topics that it has offsets for.
+    pub topics: Vec<String>,
+    /// Summed over its topics. `None` if a partition's owner did not respond.
+    pub progress: Option<GroupProgress>,
+}
+
+impl KafkaGroupSample {
+    pub(crate) fn key(&self) -> SeriesKey {
+        SeriesKey::KafkaGroup(self.namespace.clone(), self.name.clone())
+    }
 }
 
 /// A consumer group's position, summed over all partitions.
@@ -70,6 +95,8 @@ pub(crate) enum SeriesKey {
     Service(String, String),
     Topic(u32),
     Group(u32),
+    /// A Kafka group, by namespace and ID.
+    KafkaGroup(String, String),
 }
 
 /// One sample of a series. An unknown value is NaN.
@@ -116,24 +143,31 @@ pub(crate) struct History {
     counters: BTreeMap<SeriesKey, Option<(Instant, u64)>>,
     /// The groups of the latest sample.
     pub(crate) groups: Vec<GroupSample>,
+    pub(crate) kafka_groups: Vec<KafkaGroupSample>,
     pub(crate) omits_groups: bool,
+    pub(crate) dead_letters: DeadLetterGrowth,
 }
 
 impl History {
     /// Adds a sample. Returns the number of active subjects that were omitted because of [`SERIES_MAX`].
-    pub(crate) fn add(&mut self, now: Instant, sample: Sample) -> usize {
+    pub(crate) fn add(&mut self, now: Instant, mut sample: Sample) -> usize {
         let tick = self.tick_at(now);
         if self.ticks.back().is_some_and(|(last, _)| *last >= tick) {
             return 0;
         }
         self.start.get_or_insert(now);
         self.expire(tick);
+        self.dead_letters.add(tick, &sample);
+        // Groups whose coordinator is silent have an unknown lag. Dropping them would look like progress.
+        let unknown = |group| KafkaGroupSample { progress: None, ..group };
+        sample.kafka_groups.get_or_insert_with(|| self.kafka_groups.drain(..).map(unknown).collect());
 
         let points = [call_points(sample.traffic.as_ref()), self.event_points(now, &sample)].concat();
         let omitted = points.into_iter().map(|(key, point)| usize::from(!self.push(key, tick, point))).sum();
         let has_all_calls = sample.traffic.is_some_and(|report| !report.truncated);
         self.ticks.push_back((tick, has_all_calls && omitted == 0));
         self.groups = sample.groups;
+        self.kafka_groups = sample.kafka_groups.unwrap_or_default();
         self.omits_groups = sample.omits_groups;
         omitted
     }
@@ -147,7 +181,9 @@ impl History {
     /// Returns at most the last `count` of [`History::points`].
     pub(crate) fn latest(&self, key: &SeriesKey, count: u32) -> Vec<Point> {
         let Some(((first, _), (last, _))) = self.ticks.front().zip(self.ticks.back()) else { return Vec::new() };
-        if matches!(key, SeriesKey::Topic(_) | SeriesKey::Group(_)) && !self.counters.contains_key(key) {
+        if matches!(key, SeriesKey::Topic(_) | SeriesKey::Group(_) | SeriesKey::KafkaGroup(..))
+            && !self.counters.contains_key(key)
+        {
             return Vec::new();
         }
         let first = (last + 1).saturating_sub(count).max(*first);
@@ -161,6 +197,16 @@ impl History {
             points[(tick - first) as usize] = *point;
         }
         points
+    }
+
+    /// Returns the state of a sampled group.
+    pub(crate) fn state_of(&self, group: &GroupSample) -> GroupState {
+        GroupState::of(group.is_paused, group.progress, &self.latest(&SeriesKey::Group(group.id), TREND_SAMPLES))
+    }
+
+    /// Returns the state of a sampled Kafka group.
+    pub(crate) fn state_of_kafka(&self, group: &KafkaGroupSample) -> GroupState {
+        GroupState::of(false, group.progress, &self.latest(&group.key(), TREND_SAMPLES))
     }
 
     /// Returns the number of series.
@@ -220,10 +266,11 @@ impl History {
 
         let mut total = Point::default();
         let mut points = Vec::new();
-        for group in &sample.groups {
-            let key = SeriesKey::Group(group.id);
-            let rate = rate(&key, group.progress.map(|progress| progress.handled));
-            let lag = group.progress.map_or(f32::NAN, |progress| progress.lag as f32);
+        let groups = sample.groups.iter().map(|group| (SeriesKey::Group(group.id), group.progress));
+        let kafka_groups = sample.kafka_groups.iter().flatten().map(|group| (group.key(), group.progress));
+        for (key, progress) in groups.chain(kafka_groups) {
+            let rate = rate(&key, progress.map(|progress| progress.handled));
+            let lag = progress.map_or(f32::NAN, |progress| progress.lag as f32);
             total.lag += lag;
             points.push((key, Point { rate, lag, ..Point::default() }));
         }

@@ -82,3 +82,39 @@ fn matches_a_dense_model_for_any_pattern_of_activity() {
         }
     }
 }
+
+#[test]
+fn kafka_groups_count_towards_the_total_lag_and_survive_a_silent_coordinator() {
+    let start = Instant::now();
+    let mut history = History::default();
+    let progress = |lag| Some(GroupProgress { lag, ..GroupProgress::default() });
+    let kafka = KafkaGroupSample { name: "etl".into(), progress: progress(500), ..KafkaGroupSample::default() };
+    let native = GroupSample { progress: progress(7), ..GroupSample::default() };
+    for (tick, kafka_groups) in (0..).zip([Some(vec![kafka.clone()]), None, Some(vec![kafka]), Some(Vec::new())]) {
+        history.add(start + SAMPLE_INTERVAL * tick, Sample { groups: vec![native.clone()], kafka_groups, ..calls([]) });
+    }
+    let lags = history.points(&SeriesKey::Events).into_iter().map(|point| Some(point.lag).filter(|lag| !lag.is_nan()));
+    assert_eq!(lags.collect::<Vec<_>>(), [Some(507.0), None, Some(507.0), Some(7.0)]);
+    assert!(history.kafka_groups.is_empty());
+}
+
+#[test]
+fn dead_letters_are_growing_for_five_minutes_or_until_they_are_resolved() {
+    let start = Instant::now();
+    let growth = |history: &mut History, tick: u32, stored: u64, unresolved: u64| {
+        let dead_letters = Some(DeadLetterSample { topic: 9, unresolved });
+        let group = GroupSample { dead_letters, ..GroupSample::default() };
+        let sample = Sample { topics: [(9, Some(stored))].into(), groups: vec![group.clone()], ..calls([]) };
+        history.add(start + SAMPLE_INTERVAL * tick, sample);
+        history.dead_letters.of(&group)
+    };
+    assert_eq!(growth(&mut History::default(), 0, 40, 40), None, "they may be old");
+
+    let mut history = History::default();
+    history.add(start, calls([]));
+    assert_eq!(growth(&mut history, 1, 3, 3), Some(3), "the topic is new");
+    assert_eq!(growth(&mut history, 2, 5, 5), Some(5));
+    assert_eq!(growth(&mut history, 3, 5, 0), None);
+    assert_eq!(growth(&mut history, 3 + TREND_SAMPLES, 5, 5), None);
+    assert_eq!(growth(&mut history, 4 + TREND_SAMPLES, 6, 6), Some(1));
+}

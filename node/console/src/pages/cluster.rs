@@ -29,6 +29,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageE
     let (calls, events, omits_groups) = {
         let history = console.history();
         found.extend(problems::of_groups(&history));
+        found.extend(problems::of_kafka_groups(&history, backend));
         (history.points(&SeriesKey::Calls), history.points(&SeriesKey::Events), history.omits_groups)
     };
     let body = html! {

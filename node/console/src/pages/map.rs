@@ -1,18 +1,22 @@
 //! The map page: the event flow from sources and schedules through topics and groups to handlers, and the calls between
-//! services.
+//! services, with the states of groups and services.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use maud::{Markup, html};
-use weft_proto::v1::{Group, Schedule, Service};
+use weft_cluster_registry::registry::names::namespace_or_default;
+use weft_common::text::escape;
+use weft_proto::v1::{GetTrafficRequest, Group, NamedTraffic, Schedule, TrafficReport};
 
-use super::{Page, empty, to};
-use crate::graph::Graph;
+use super::{Page, empty, kafka_groups, plain, services, to};
+use crate::graph::{Graph, NodeKey};
+use crate::health::{self, Health};
 use crate::query::Query;
+use crate::show::{self, State};
 use crate::table::Table;
-use crate::{BrowseRequest, BrowseStart, CallerCount, Console, PageError, show};
+use crate::{BrowseRequest, BrowseStart, Console, PageError};
 
 /// Maximum number of topics whose latest events are read to find their sources.
 const TOPICS_MAX: usize = 30;
@@ -26,15 +30,36 @@ const CACHE_TTL: Duration = Duration::from_secs(60);
 /// The prefix of the sources that Weft itself sets on events.
 const OWN_SOURCE: &str = "weft:";
 
+/// The states of a namespace's services, by name.
+type ServiceStates = BTreeMap<String, Health>;
+
 pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageError> {
     let groups = console.backend().groups(query.namespace()).await?;
     let schedules = console.backend().schedules(query.namespace()).await?;
     let services = console.backend().services(query.namespace()).await?;
-    let mut events = events(query, &groups, &schedules);
+    let request = GetTrafficRequest {
+        namespace: query.namespace().to_owned(),
+        window_ms: services::WINDOW_MS,
+        details: true,
+        ..GetTrafficRequest::default()
+    };
+    let report = console.backend().traffic(request).await;
+    let states = services.iter().map(|service| {
+        let traffic = report.as_ref().ok().and_then(|report| services::traffic_of(report, service));
+        (service.name.clone(), health::of_service(service, traffic))
+    });
+    let services: ServiceStates = states.collect();
+
+    let mut events = Graph::new(["Publishers", "Topics", "Groups", "Handlers"]);
+    add_schedules(&mut events, query, &schedules);
+    add_groups(&mut events, console, query, &groups, &services);
+    add_kafka_groups(&mut events, console, query);
     for (source, topic) in sources(console, query).await? {
         let to = events.add(1, &topic, &topic, query.link(&["topics", &topic]));
         // A schedule may have the same name.
-        let from = events.add(0, &format!("source {source}"), &source, service_link(query, &services, &source));
+        let link = if services.contains_key(&source) { query.link(&["services", &source]) } else { String::new() };
+        let from = events.add(0, &format!("source {source}"), &source, link);
+        events.set_health(&from, services.get(&source).copied());
         events.connect(from, to);
     }
     let body = html! {
@@ -47,7 +72,8 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageE
             (events.draw("Event flow"))
         }
         h2 { "Service dependencies" }
-        (calls(console, query, &services))
+        (calls(query, &services, report.as_ref().unwrap_or(&TrafficReport::default())))
+        (services::coverage(&report))
     };
     Ok(Page::new("Map", body))
 }
@@ -71,66 +97,98 @@ async fn sources(console: &Console, query: &Query) -> Result<BTreeSet<(String, S
     Ok(console.inner.sources.get_or_fetch(console.backend(), (query.namespace(), &cache_key), CACHE_TTL, read).await)
 }
 
-/// Returns the link to the service that has a client's name, or an empty string if there is none.
-fn service_link(query: &Query, services: &[Service], name: &str) -> String {
-    let known = services.iter().any(|service| service.name == name);
-    if known { query.link(&["services", name]) } else { String::new() }
+fn add_topic(graph: &mut Graph<4>, query: &Query, topic: &str) -> NodeKey {
+    graph.add(1, topic, topic, query.link(&["topics", topic]))
 }
 
-fn events(query: &Query, groups: &[Group], schedules: &[Schedule]) -> Graph<4> {
-    let mut graph = Graph::new(["Publishers", "Topics", "Groups", "Handlers"]);
+fn add_schedules(graph: &mut Graph<4>, query: &Query, schedules: &[Schedule]) {
     for schedule in schedules {
-        let topic = graph.add(1, &schedule.topic, &schedule.topic, query.link(&["topics", &schedule.topic]));
+        let topic = add_topic(graph, query, &schedule.topic);
         let from = graph.add(0, &schedule.name, &schedule.name, query.link(&["schedules", &schedule.name]));
         graph.connect(from, topic);
     }
+}
+
+/// Adds the groups and their handlers. The states of groups are those of the latest sample.
+fn add_groups(graph: &mut Graph<4>, console: &Console, query: &Query, groups: &[Group], services: &ServiceStates) {
+    let history = console.history();
+    let states = history.groups.iter().map(|group| {
+        let health = history.state_of(group).health();
+        let is_losing_events = health.state > State::Warning && history.dead_letters.of(group).is_some();
+        (group.id, if is_losing_events { Health::new(State::Warning, "dead letters growing") } else { health })
+    });
+    let states: BTreeMap<u32, Health> = states.collect();
     for group in groups {
-        let topic = graph.add(1, &group.topic, &group.topic, query.link(&["topics", &group.topic]));
+        let topic = add_topic(graph, query, &group.topic);
         let name = format!("{}/{}", group.topic, group.name);
-        let link = query.link(&["groups", &group.topic, &group.name]);
-        let group_node = graph.add(2, &name, &group.name, link);
-        graph.connect(topic, group_node.clone());
+        let node = graph.add(2, &name, &group.name, query.link(&["groups", &group.topic, &group.name]));
+        graph.set_health(&node, states.get(&group.id).copied());
+        graph.connect(topic, node.clone());
         if let Some((service, link)) = super::handler(query, &group.handler) {
             let handler = graph.add(3, service, service, link);
-            graph.connect(group_node, handler);
+            graph.set_health(&handler, services.get(service).copied());
+            graph.connect(node, handler);
         }
     }
-    graph
 }
 
-fn calls(console: &Console, query: &Query, services: &[Service]) -> Markup {
-    let calls = console.backend().callers(query.namespace());
-    if calls.is_empty() {
-        return empty(
-            "No callers have identified themselves. To appear here, a client sends its name as gRPC metadata or a header:",
-            "weft-caller: shop.Cart",
-        );
+/// Adds the Kafka groups of the latest sample that the viewer may see.
+fn add_kafka_groups(graph: &mut Graph<4>, console: &Console, query: &Query) {
+    let namespace = namespace_or_default(query.namespace());
+    let history = console.history();
+    for group in history.kafka_groups.iter().filter(|group| group.namespace == namespace) {
+        if !console.backend().may_see_kafka_group(namespace, &group.topics) {
+            continue;
+        }
+        let id = escape(&group.name, &[]);
+        // Sorts next to the other groups of its first topic. A space cannot occur in their names.
+        let name = format!("{}/{id} (Kafka)", group.topics.first().map_or("", String::as_str));
+        let node = graph.add(2, &name, &format!("{id} (Kafka)"), kafka_groups::url(query, &group.name));
+        graph.set_health(&node, Some(history.state_of_kafka(group).health()));
+        for topic in &group.topics {
+            let topic = add_topic(graph, query, topic);
+            graph.connect(topic, node.clone());
+        }
     }
-    let link = |name: &str| service_link(query, services, name);
+}
+
+fn calls(query: &Query, services: &ServiceStates, report: &TrafficReport) -> Markup {
     let mut graph = Graph::new(["Callers", "Services"]);
-    for CallerCount { caller, service, .. } in &calls {
-        let from = graph.add(0, caller, caller, link(caller));
-        let to = graph.add(1, service, service, link(service));
-        graph.connect(from, to);
-    }
-    html! {
-        p { "Calls flow from left to right. The map shows calls from named clients through this node since it started." }
-        (graph.draw("Service dependencies"))
-        (callers(console, query, calls))
-    }
-}
-
-/// Renders the table of call counts and rates by caller and service.
-pub(super) fn callers(console: &Console, query: &Query, calls: Vec<CallerCount>) -> Markup {
-    let rate = |it: &CallerCount| {
-        let counter = format!("caller {}/{}/{}", query.namespace(), it.service, it.caller);
-        console.rate(counter, it.made as f64)
+    let add = |graph: &mut Graph<2>, column: usize, name: &str| {
+        let health = services.get(name).copied();
+        let node = graph.add(column, name, name, health.map(|_| query.link(&["services", name])).unwrap_or_default());
+        graph.set_health(&node, health);
+        node
     };
-    let rows = calls.into_iter().map(|it| (rate(&it), it)).collect();
-    Table::new("Callers")
-        .text("caller", |(_, it): &(_, CallerCount)| it.caller.clone(), |(_, it)| html! { (it.caller) })
-        .text("service", |(_, it)| it.service.clone(), |(_, it)| to(query, &["services", &it.service], &it.service))
-        .count("calls", |(_, it)| Some(it.made))
-        .number("calls/s", |(rate, _): &(Option<f64>, CallerCount)| *rate, |rate| show::rate(Some(rate)))
-        .render(query, rows)
+    for service in services.keys() {
+        add(&mut graph, 1, service);
+    }
+    let mut rows = Vec::new();
+    for service in &report.services {
+        for caller in &service.callers {
+            let from = add(&mut graph, 0, &caller.name);
+            graph.connect(from, (1, service.service.clone()));
+            rows.push((service.service.as_str(), caller));
+        }
+    }
+
+    let table = Table::new("Callers")
+        .text("caller", |(_, it): &(&str, &NamedTraffic)| it.name.clone(), |(_, it)| plain(&it.name))
+        .text(
+            "service",
+            |(service, _)| (*service).to_owned(),
+            |(service, _)| to(query, &["services", service], service),
+        )
+        .number("calls/s", |(_, it)| Some(it.stats?.calls_per_second), |rate| show::rate(Some(rate)))
+        .number("success", |(_, it)| it.stats?.success_rate, show::percent);
+    html! {
+        @if !graph.is_empty() {
+            p { "Calls flow from left to right. The map shows the named clients that called through any node in the last hour." }
+            (graph.draw("Service dependencies"))
+        }
+        @if rows.is_empty() {
+            (empty("No callers have identified themselves. To appear here, a client sends its name as gRPC metadata or a header:",
+                "weft-caller: shop.Cart"))
+        } @else { (table.render(query, rows)) }
+    }
 }

@@ -144,6 +144,7 @@ async fn route(console: &Console, query: &Query) -> Result<Page, PageError> {
         ["flow", topic, group] => flow::one(console, query, topic, group).await,
         ["services"] => services::page(console, query).await,
         ["services", service] => services::one(console, query, service).await,
+        ["services", service, "tap"] => services::tap::page(console, query, service).await,
         &["services", service, "call", grpc_service, method] => {
             methods::page(console, query, methods::MethodPath { service, grpc_service, method }).await
         }
@@ -191,6 +192,8 @@ async fn change(console: &Console, query: &Query, form: &Form) -> Result<FormOut
             return methods::call(console, query, at, form).await.map(FormOutcome::Render);
         }
         ["topics", topic, "publish"] => topic::publish(console, query, topic, form).await,
+        ["groups", "kafka", "seek"] => kafka_groups::seek(console, query, form).await,
+        ["groups", "kafka", "delete"] => kafka_groups::delete(console, query, form).await,
         ["groups", topic, group, "pause"] => group::pause(console, query, topic, group, form).await,
         ["groups", topic, group, "seek"] => group::seek(console, query, topic, group, form).await,
         ["groups", topic, group, "parked"] => parked::settle(console, query, topic, group, form).await,

@@ -3,10 +3,12 @@
 use maud::{Markup, html};
 use weft_cluster_registry::registry::names::namespace_or_default;
 use weft_cluster_routing::call_stats;
+use weft_common::text::escape;
 use weft_proto::v1::{ClusterStatus, ReachedLimit, Service, ServiceTraffic, TrafficReport};
 
-use crate::health::{self, GroupState, TREND_SAMPLES};
-use crate::history::{History, SeriesKey};
+use crate::Backend;
+use crate::health::{self, GroupState};
+use crate::history::{GroupSample, History};
 use crate::query::Query;
 use crate::show::{self, State};
 
@@ -26,13 +28,13 @@ pub(super) struct Problem {
 
 impl Problem {
     fn new(state: State, kind: &'static str, namespace: &str, segments: &[&str], text: String) -> Problem {
-        let is_default = namespace == namespace_or_default("");
-        let name = segments[1..].join("/");
-        let name = if is_default { name } else { format!("{name} in {namespace}") };
-        let params = [("namespace", namespace)];
-        let link = Query::default().link_with(segments, if is_default { &[] } else { &params });
-        Problem { state, kind, name, link, text }
+        let link = Query::in_namespace(namespace).link(segments);
+        Problem { state, kind, name: qualified(&segments[1..].join("/"), namespace), link, text }
     }
+}
+
+fn qualified(name: &str, namespace: &str) -> String {
+    if namespace == namespace_or_default("") { name.to_owned() } else { format!("{name} in {namespace}") }
 }
 
 pub(super) fn of_cluster(status: &ClusterStatus) -> Vec<Problem> {
@@ -80,14 +82,50 @@ pub(super) fn service_problems(service: &Service, traffic: Option<&ServiceTraffi
 pub(super) fn of_groups(history: &History) -> Vec<Problem> {
     let mut problems = Vec::new();
     for group in &history.groups {
-        let Some(progress) = group.progress.filter(|progress| progress.lag > 0) else { continue };
-        let recent = history.latest(&SeriesKey::Group(group.id), TREND_SAMPLES);
-        let state = GroupState::of(group.is_paused, Some(progress), &recent);
-        let Some(text) = group_problem(state, progress.lag, group.has_handler) else { continue };
         let segments = ["groups", group.topic.as_str(), group.name.as_str()];
-        problems.push(Problem::new(state.health().state, "Group", &group.namespace, &segments, text));
+        let mut add = |state, text| problems.push(Problem::new(state, "Group", &group.namespace, &segments, text));
+        if let Some(progress) = group.progress.filter(|progress| progress.lag > 0) {
+            let state = history.state_of(group);
+            if let Some(text) = group_problem(state, progress.lag, group.has_handler) {
+                add(state.health().state, text);
+            }
+        }
+        if let Some(text) = dead_letter_problem(history, group) {
+            add(State::Warning, text);
+        }
     }
     problems
+}
+
+/// Returns the problems of the Kafka groups in the latest sample that the viewer may see.
+pub(super) fn of_kafka_groups(history: &History, backend: &dyn Backend) -> Vec<Problem> {
+    let problems = history.kafka_groups.iter().filter_map(|group| {
+        let lag = group.progress.filter(|progress| progress.lag > 0)?.lag;
+        let state = history.state_of_kafka(group);
+        let text = kafka_group_problem(state, lag)?;
+        backend.may_see_kafka_group(&group.namespace, &group.topics).then(|| Problem {
+            state: state.health().state,
+            kind: "Kafka group",
+            name: qualified(&escape(&group.name, &[]), &group.namespace),
+            link: super::kafka_groups::url(&Query::in_namespace(&group.namespace), &group.name),
+            text,
+        })
+    });
+    problems.collect()
+}
+
+/// Describes the growth of a group's dead letters, if there is any.
+pub(super) fn dead_letter_problem(history: &History, group: &GroupSample) -> Option<String> {
+    let growth = show::counted(history.dead_letters.of(group)?, "event");
+    Some(format!("Its dead-letter topic has grown by {growth} in the last 5 minutes."))
+}
+
+/// Describes a Kafka group's problem, if it has one.
+pub(super) fn kafka_group_problem(state: GroupState, lag: u64) -> Option<String> {
+    if state != GroupState::Stalled {
+        return group_problem(state, lag, false);
+    }
+    Some(format!("Its offsets have not advanced in the last minute, with a lag of {}.", show::counted(lag, "event")))
 }
 
 /// Describes a group's problem, if it has one.

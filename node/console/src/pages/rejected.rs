@@ -22,6 +22,7 @@ pub(super) async fn after_post(
     let (page, name) = match segments.as_slice() {
         ["services", _, "call", _, _] => (&segments[..], "call"),
         ["topics", _, name @ "publish"]
+        | ["groups", "kafka", name @ ("seek" | "delete")]
         | ["groups", _, _, name @ ("pause" | "parked" | "seek")]
         | ["schedules", _, name @ ("pause" | "fire")] => (&segments[..segments.len() - 1], *name),
         _ => return Err(refusal),

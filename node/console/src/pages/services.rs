@@ -3,6 +3,7 @@
 pub(super) mod calls;
 mod detail;
 mod settings;
+pub(super) mod tap;
 mod this_node;
 
 use maud::{Markup, html};
@@ -17,7 +18,7 @@ use crate::{Console, PageError, show};
 pub(super) use detail::page as one;
 
 /// How far back states and call statistics look.
-const WINDOW_MS: u32 = 30_000;
+pub(super) const WINDOW_MS: u32 = 30_000;
 
 /// A service with its recent calls.
 struct ServiceRow<'a> {
@@ -100,7 +101,7 @@ fn latency(us: u64) -> Option<f64> {
 }
 
 /// States which calls the statistics cover.
-fn coverage(report: &Result<TrafficReport, Error>) -> Markup {
+pub(super) fn coverage(report: &Result<TrafficReport, Error>) -> Markup {
     html! {
         @if let Ok(report) = report {
             p.faint { "Calls of the last " (WINDOW_MS / 1_000) " seconds, summed over " (show::counted(report.nodes.into(), "node")) "." }

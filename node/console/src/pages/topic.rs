@@ -39,7 +39,8 @@ pub(super) async fn page(console: &Console, query: &Query, name: &str) -> Result
         |value: Option<u64>, format: fn(u64) -> String| plain(value.map_or_else(|| show::UNKNOWN.into(), format));
     let rate = sum(|it| it.end_offset).and_then(|stored| console.series_rate(SeriesKey::Topic(topic.id), stored));
     let points = console.history().points(&SeriesKey::Topic(topic.id));
-    let groups = groups.into_iter().map(|group| (GroupStatus::new(console, &group, partitions.len()), group)).collect();
+    let groups: Vec<_> =
+        groups.into_iter().map(|group| (GroupStatus::new(console, &group, partitions.len()), group)).collect();
     let body = html! {
         (facts(&[
             ("Events", known(sum(|it| Some(history::count(it.start_offset?..it.end_offset?, &it.gaps))), show::count)),
@@ -58,8 +59,10 @@ pub(super) async fn page(console: &Console, query: &Query, name: &str) -> Result
         (newest(query, name, found, silent > 0, now))
         h2 { "Partitions" }
         (partitions_table(query, name, partitions))
-        h2 { "Groups" }
-        (groups_table(query, name, groups))
+        @if !groups.is_empty() || kafka.is_none() {
+            h2 { "Groups" }
+            (groups_table(query, name, groups))
+        }
         @if let Some(kafka) = kafka { (kafka) }
         h2 { "Observers" }
         (observers::table(query, now, observers.into_iter().map(|observer| (name.to_owned(), observer)).collect()))

@@ -25,6 +25,14 @@ async fn degraded_services_and_groups_are_shown_with_their_causes() {
         ("/groups", "<span class=\"state bad\">no consumers, lag growing</span>"),
         ("/groups/orders/search", "Lag, last 60 minutes"),
         ("/groups/orders/billing", "No history yet."),
+        ("", "Its offsets have not advanced in the last minute, with a lag of 977 events."),
+        ("", "Its dead-letter topic has grown by 30 events in the last 5 minutes."),
+        ("/topics/orders", "<span class=\"state bad\">stalled</span>"),
+        ("/groups/kafka?group=%3Cscript%3Ealert('x')%3C/script%3E", "Lag, last 60 minutes: peak 977"),
+        ("/services/shop.Cart", "<td>shop.Cart/Get</td><td class=\"n\">300</td><td class=\"n\">100%</td>"),
+        ("/map", "(Kafka)</title><rect class=\"bad\""),
+        ("/map", "<title>shop.Cart</title><rect class=\"bad\""),
+        ("/map", "<td class=\"n\">399</td><td class=\"n\">57%</td>"),
     ] {
         let body = get(&fake_cluster(false), path).await.body;
         assert!(body.contains(expected) && !body.contains(HOSTILE), "{path} has no {expected:?}: {body}");
@@ -45,6 +53,43 @@ async fn history_and_problems_require_a_role() {
     let got = get(&fake, "").await;
     assert_eq!(got.status, StatusCode::UNAUTHORIZED);
     assert!(!got.body.contains("shop.Cart") && !got.body.contains("<figure"), "{}", got.body);
+}
+
+#[tokio::test]
+async fn sampled_kafka_groups_need_permission() {
+    let fake = fake_cluster(false);
+    fake.is_restricted.store(true, Ordering::Relaxed);
+    for path in ["", "/map"] {
+        assert!(!get(&fake, path).await.body.contains("/groups/kafka"), "{path}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_tap_collects_calls_while_its_page_is_open() {
+    let fake = fake_cluster(false);
+    let console = Console::new(fake.clone(), Vec::new());
+    let view = async |method: u32| {
+        let uri = format!("/console/services/shop.Cart/tap?method={method}").parse().unwrap();
+        console.page(&Query::new(&uri)).await.content().into_string()
+    };
+    let open_taps = || Arc::strong_count(&fake.taps) - 1;
+    assert!(view(0).await.contains("0 calls since"));
+    for _ in 0..3 {
+        tokio::time::sleep(taps::IDLE_TIMEOUT / 2).await;
+        let page = view(0).await;
+        assert!(page.contains("63 calls since") && page.contains("client-error</span></td><td>404<"), "{page}");
+        assert!(page.contains("GET /10/") && !page.contains("GET /9/") && !page.contains(HOSTILE), "{page}");
+        assert_eq!(open_taps(), 1);
+    }
+    for method in 1..9 {
+        assert_eq!(view(method).await.contains("which is the maximum"), method == 8);
+    }
+
+    fake.is_restricted.store(true, Ordering::Relaxed);
+    let page = view(0).await;
+    assert!(page.contains("No role allows tap") && !page.contains("GET /"), "{page}");
+    tokio::time::sleep(taps::IDLE_TIMEOUT * 2).await;
+    assert_eq!(open_taps(), 0);
 }
 
 #[tokio::test]

@@ -17,6 +17,16 @@ async fn a_group_seeks_to_each_kind_of_position() {
     }
 }
 
+#[tokio::test]
+async fn a_kafka_group_is_reset_and_deleted() {
+    let fake = fake_cluster(false);
+    let got = post(&fake, "/groups/kafka/seek?group=..%2Fa", "topic=orders&to=offset&offset=17").await;
+    assert_eq!(got.headers[header::LOCATION], "/console/groups/kafka?group=..%2Fa&moved=2");
+    let got = post(&fake, "/groups/kafka/delete?group=..%2Fa", "confirmed=yes").await;
+    assert_eq!(got.headers[header::LOCATION], "/console/groups");
+    assert_eq!(*fake.changes.lock(), ["seek Kafka ../a orders Offset 17", "delete Kafka ../a"]);
+}
+
 /// Checks that a page has one error and the input, and that no live update will replace them.
 fn assert_rejected(got: &TestResponse, error: &str, input: &str) {
     let TestResponse { status, body, .. } = got;
@@ -30,7 +40,10 @@ fn assert_rejected(got: &TestResponse, error: &str, input: &str) {
 async fn a_rejected_post_keeps_its_input() {
     let seek = "/groups/orders/billing/seek";
     let call = "/services/shop.Cart/call/shop.Cart/Get";
+    let kafka = |action: &str| format!("/groups/kafka/{action}?group={}", query::encoded(HOSTILE));
     for (path, form, error, input) in [
+        (kafka("seek").as_str(), "topic=payments&to=now&offset=5", "does not apply", "value=\"payments\" selected"),
+        (kafka("delete").as_str(), "", "to confirm", "Delete group"),
         ("/topics/orders/publish", "key=%22%3Ea&data=", "no data", "name=\"key\" value=\"&quot;&gt;a\""),
         ("/topics/payments/publish", "data=%0A%3C/textarea%3E", "no role", "\n\n&lt;/textarea&gt;</textarea>"),
         ("/topics/gone/publish", "data=tea", "no topic", "<textarea name=\"data\">\ntea</textarea>"),

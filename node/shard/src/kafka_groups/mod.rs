@@ -124,13 +124,26 @@ impl ShardManager {
             if bytes >= LIST_BYTES_MAX {
                 break;
             }
-            let listings = replica.state().shard.kafka_groups().list(query.namespace.as_deref());
+            let listings = listings(&replica, &query);
             bytes += listings.iter().map(Message::encoded_len).sum::<usize>();
             response.listings.extend(listings);
             response.shards.push(replica.shard.0);
         }
         response
     }
+}
+
+fn listings(replica: &ShardReplica, query: &KafkaListQuery) -> Vec<KafkaGroupListing> {
+    if !query.with_offsets {
+        return replica.state().shard.kafka_groups().list(query.namespace.as_deref());
+    }
+    let mut groups = replica.state().shard.kafka_groups().list_with_offsets();
+    groups.retain(|(listing, _)| query.namespace.as_ref().is_none_or(|namespace| *namespace == listing.namespace));
+    let with_offsets = |(listing, mut offsets): (KafkaGroupListing, Vec<KafkaOffset>)| {
+        offsets.iter_mut().for_each(|offset| offset.metadata.clear());
+        KafkaGroupListing { offsets, ..listing }
+    };
+    groups.into_iter().map(with_offsets).collect()
 }
 
 /// Starts the coordinator if this node leads a shard that has groups, so that sessions and offsets expire even without requests.

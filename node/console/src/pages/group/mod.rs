@@ -1,6 +1,6 @@
 //! One consumer group: its state, history, dead letters, consumers and position.
 
-mod seek;
+pub(super) mod seek;
 
 use std::collections::BTreeMap;
 
@@ -45,6 +45,11 @@ pub(super) async fn page(console: &Console, query: &Query, topic: &str, name: &s
     };
     let no_oldest = if status.lag() == Some(0) { "none" } else { show::UNKNOWN };
     let points = console.history().points(&SeriesKey::Group(record.id));
+    let dead_letters = {
+        let history = console.history();
+        let sampled = history.groups.iter().find(|sampled| sampled.id == record.id);
+        sampled.and_then(|sampled| problems::dead_letter_problem(&history, sampled)).unwrap_or_default()
+    };
     let now = console.backend().now_ms();
     let body = html! {
         (facts(&[
@@ -58,6 +63,7 @@ pub(super) async fn page(console: &Console, query: &Query, topic: &str, name: &s
             ("Missed", sum(|cursor| cursor.missed)),
         ]))
         (problem_note(health.state, &problem))
+        (problem_note(show::State::Warning, &dead_letters))
         (chart::row(&[("Lag", chart::LAG, &points), ("Handled/s", chart::RATE, &points)]))
         (pause_form(query, topic, name, group_settings.paused()))
         h2 { "Parked events (dead letters)" }

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use weft_proto::v1::{SeekGroupRequest, StartAt};
 
-use crate::form::{Form, parse_number, parse_time};
+use crate::form::{Form, RejectedForm, parse_number, parse_time};
 use crate::query::Query;
 use crate::{Console, PageError, show};
 
@@ -18,21 +18,35 @@ const POSITIONS: [(&str, &str, StartAt); 4] = [
 pub(super) fn form(query: &Query, topic: &str, group: &str) -> Markup {
     let sent = query.rejected_form("seek");
     html! {
-        @if let Some(count) = query.number("moved") {
-            p.note role="status" tabindex="-1" autofocus { "Moved the group in " (show::counted(count, "partition")) "." }
-        }
+        (confirmation(query))
         p.faint { "Seeking backwards redelivers events. Seeking forwards skips them without delivery." }
         (sent.error())
         form.search method="post" action=(query.link(&["groups", topic, group, "seek"])) {
-            label { "Move to" select name="to" required {
-                option value="" { "choose a position" }
-                @for (value, label, _) in POSITIONS { option value=(value) selected[sent.has("to", value)] { (label) } }
-            } }
-            label { "Partition" input.short name="partition" inputmode="numeric" value=(sent.get("partition")) placeholder="all"; }
-            label { "Offset" input.short name="offset" inputmode="numeric" value=(sent.get("offset")); }
-            label { "Time (UTC)" input type="datetime-local" name="time" step="1" value=(sent.get("time")); }
+            (position_fields(&sent))
             button.second { "Seek" }
         }
+    }
+}
+
+/// Confirms the seek that has redirected to this page, if any.
+pub(in crate::pages) fn confirmation(query: &Query) -> Markup {
+    html! {
+        @if let Some(count) = query.number("moved") {
+            p.note role="status" tabindex="-1" autofocus { "Moved the group in " (show::counted(count, "partition")) "." }
+        }
+    }
+}
+
+/// The fields that [`parse_position`] reads.
+pub(in crate::pages) fn position_fields(sent: &RejectedForm) -> Markup {
+    html! {
+        label { "Move to" select name="to" required {
+            option value="" { "choose a position" }
+            @for (value, label, _) in POSITIONS { option value=(value) selected[sent.has("to", value)] { (label) } }
+        } }
+        label { "Partition" input.short name="partition" inputmode="numeric" value=(sent.get("partition")) placeholder="all"; }
+        label { "Offset" input.short name="offset" inputmode="numeric" value=(sent.get("offset")); }
+        label { "Time (UTC)" input type="datetime-local" name="time" step="1" value=(sent.get("time")); }
     }
 }
 
@@ -44,6 +58,18 @@ pub(in crate::pages) async fn seek(
     group: &str,
     form: &Form,
 ) -> Result<String, PageError> {
+    let request = parse_position(query, topic, group, form)?;
+    let moved = console.backend().seek_group(request).await?.len();
+    Ok(query.link_with(&["groups", topic, group], &[("moved", &moved.to_string())]))
+}
+
+/// Returns the request that a form with the [`position_fields`] describes.
+pub(in crate::pages) fn parse_position(
+    query: &Query,
+    topic: &str,
+    group: &str,
+    form: &Form,
+) -> Result<SeekGroupRequest, PageError> {
     let position = POSITIONS.iter().find(|(value, ..)| *value == form.get("to"));
     let (.., to) = *position.ok_or_else(|| PageError::invalid("Choose a position in \"Move to\""))?;
     let partition = parse_number("Partition", form.get("partition"))?;
@@ -62,7 +88,7 @@ pub(in crate::pages) async fn seek(
             )));
         }
     }
-    let request = SeekGroupRequest {
+    Ok(SeekGroupRequest {
         topic: topic.to_owned(),
         namespace: query.namespace().to_owned(),
         group: group.to_owned(),
@@ -70,7 +96,5 @@ pub(in crate::pages) async fn seek(
         to: to.into(),
         offset: offset.unwrap_or_default(),
         time_ms: time_ms.unwrap_or_default(),
-    };
-    let moved = console.backend().seek_group(request).await?.len();
-    Ok(query.link_with(&["groups", topic, group], &[("moved", &moved.to_string())]))
+    })
 }

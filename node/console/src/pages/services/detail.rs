@@ -1,12 +1,12 @@
-//! One service: its state, history, subsets, instances, settings, methods and callers.
+//! One service: its state, history, routes, subsets, instances, settings, methods and callers.
 
 use maud::{Markup, html};
 use weft_cluster_registry::registry::names;
-use weft_proto::v1::{Instance, InstanceTraffic, ServiceDescription, SubsetTraffic, TrafficStats};
+use weft_proto::v1::{Instance, InstanceTraffic, NamedTraffic, ServiceDescription, SubsetTraffic, TrafficStats};
 
 use super::{coverage, latency, settings, this_node, traffic, traffic_of, with_call_columns};
 use crate::history::SeriesKey;
-use crate::pages::{Page, empty, facts, map, methods, plain, problem_note, problems, why};
+use crate::pages::{Page, empty, facts, methods, plain, problem_note, problems, to, why};
 use crate::query::Query;
 use crate::table::Table;
 use crate::{Console, PageError, chart, health, show};
@@ -37,8 +37,8 @@ pub(in crate::pages) async fn page(console: &Console, query: &Query, name: &str)
     let points = console.history().points(&SeriesKey::Service(service.namespace.clone(), service.name.clone()));
     let subsets = traffic.map_or(&[][..], |traffic| &traffic.subsets);
     let instance_traffic = traffic.map_or(&[][..], |traffic| &traffic.instances);
-    let mut callers = backend.callers(query.namespace());
-    callers.retain(|calls| calls.service == service.name);
+    let routes = traffic.map_or(&[][..], |traffic| &traffic.routes);
+    let callers = traffic.map_or(&[][..], |traffic| &traffic.callers);
     let now = backend.now_ms();
     let body = html! {
         (facts(&[
@@ -55,6 +55,14 @@ pub(in crate::pages) async fn page(console: &Console, query: &Query, name: &str)
             ("Error rate", chart::ERROR_RATE, &points),
             ("Latency", chart::LATENCY, &points),
         ]))
+        p { (to(query, &["services", name, "tap"], "Tap live calls")) }
+        @if !routes.is_empty() {
+            h2 { "Routes" }
+            (named_table(query, ("Routes", "route"), routes))
+            @if name.starts_with(names::HTTP) {
+                p.faint { "A route is the longest matching path among the service's routes and policies. To list a path separately, give it a policy, such as a timeout." }
+            }
+        }
         @if !subsets.is_empty() {
             h2 { "Subsets" }
             (subsets_table(query, subsets))
@@ -76,12 +84,21 @@ pub(in crate::pages) async fn page(console: &Console, query: &Query, name: &str)
             (methods)
         }
         @if !callers.is_empty() {
-            h2 { "Callers (this node)" }
-            (map::callers(console, query, callers))
+            h2 { "Callers" }
+            (named_table(query, ("Callers", "caller"), callers))
         }
         (decisions)
     };
     Ok(Page::new(name, body).with_breadcrumb("Services", query.link(&["services"])))
+}
+
+fn named_table(query: &Query, (caption, column): (&'static str, &'static str), rows: &[NamedTraffic]) -> Markup {
+    let table = Table::new(caption).text(column, |it: &NamedTraffic| it.name.clone(), |it| plain(&it.name));
+    with_call_columns(table, |it| it.stats.as_ref())
+        .count("calls", |it| Some(it.stats?.calls))
+        .count("failed", |it| Some(it.stats?.failures))
+        .count("rejected", |it| Some(it.stats?.rejections))
+        .render_all(query, rows.to_vec())
 }
 
 fn subsets_table(query: &Query, subsets: &[SubsetTraffic]) -> Markup {

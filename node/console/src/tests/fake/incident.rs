@@ -1,9 +1,14 @@
 //! The incident in the fake cluster: a canary of `shop.Cart` fails, and the group `search` has lost its consumers.
 
+use std::sync::Arc;
+
+use futures::{StreamExt, stream};
 use tokio::time::Instant;
 use weft_proto::v1;
 
-use crate::{Console, GroupProgress, GroupSample, SAMPLE_INTERVAL, Sample};
+use crate::{
+    Console, DeadLetterSample, GroupProgress, GroupSample, KafkaGroupSample, SAMPLE_INTERVAL, Sample, TapStream,
+};
 
 /// Number of samples in the history, and the one at which the incident begins.
 const SAMPLES: u32 = 360;
@@ -38,7 +43,13 @@ pub(super) fn traffic() -> v1::TrafficReport {
         ejected_by: vec!["weft-1".into(), "weft-2".into()],
         ejection_reason: "5 consecutive failures".into(),
     };
+    let named = |name: &str, stats| v1::NamedTraffic { name: name.into(), stats };
     let cart = v1::ServiceTraffic {
+        routes: vec![
+            named("shop.Cart/Get", stats(300.0, 0.0, 9_000)),
+            named(super::HOSTILE, stats(100.0, 0.86, 48_000)),
+        ],
+        callers: vec![named("shop.Audit", stats(399.0, 0.43, 42_000)), named(super::HOSTILE, stats(1.0, 0.0, 9_000))],
         stats: stats(400.0, 0.43, 42_000),
         failing: true,
         subsets: vec![subset("version=v1", stats(200.0, 0.0, 9_000)), subset("version=v2", canary.stats)],
@@ -47,6 +58,20 @@ pub(super) fn traffic() -> v1::TrafficReport {
     };
     let missing = v1::MissingNode { name: "weft-3".into(), reason: "it did not respond".into() };
     v1::TrafficReport { missing_nodes: vec![missing], ..report(cart) }
+}
+
+/// A tap with one batch of 60 calls, which holds `open` until it is dropped.
+pub(super) fn tap(open: Arc<()>) -> TapStream {
+    let call = |number: i64| v1::CallSummary {
+        at_ms: number,
+        method: format!("GET /{number}/{}", super::HOSTILE),
+        result: v1::CallResult::ClientError.into(),
+        http_status: 404,
+        ..v1::CallSummary::default()
+    };
+    let batch = v1::TapBatch { calls: (0..60).map(call).collect(), dropped: 3, missing_nodes: Vec::new() };
+    let batches = stream::iter([Ok(batch)]).chain(stream::pending());
+    batches.inspect(move |_| drop(open.clone())).boxed()
 }
 
 pub(super) fn policies() -> Vec<v1::Policy> {
@@ -88,10 +113,20 @@ pub(super) fn sample(tick: u32) -> Sample {
         topic: "orders".into(),
         name: "search".into(),
         progress: Some(progress),
+        dead_letters: Some(DeadLetterSample { topic: 9, unresolved: 1 }),
         ..GroupSample::default()
     };
-    let topics = [(1, Some(stored(tick)))].into();
-    Sample { traffic: Some(report(cart)), topics, groups: vec![search], omits_groups: false }
+    let kafka = super::kafka::summary();
+    let progress = Some(GroupProgress { lag: 977, handled: 300, has_consumers: true });
+    let kafka = KafkaGroupSample { namespace: kafka.namespace, name: kafka.name, topics: kafka.topics, progress };
+    let topics = [(1, Some(stored(tick))), (9, Some(u64::from(tick)))].into();
+    Sample {
+        traffic: Some(report(cart)),
+        topics,
+        groups: vec![search],
+        kafka_groups: Some(vec![kafka]),
+        omits_groups: false,
+    }
 }
 
 /// Fills a console's history with the hour that ends in the incident.

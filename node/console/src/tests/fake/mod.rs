@@ -18,8 +18,8 @@ use weft_cluster_events::shard::parked;
 use weft_proto::v1::{self, Error, ErrorCode, Event};
 
 use crate::{
-    Backend, BackendFuture, BrowseRequest, BrowseStart, CallerCount, JsonBody, MethodInfo, Sample, ScanRequest,
-    ScanResult, StoredEvent, TopicTotals, Viewer,
+    Backend, BackendFuture, BrowseRequest, BrowseStart, JsonBody, MethodInfo, Sample, ScanRequest, ScanResult,
+    StoredEvent, TapStream, TopicTotals, Viewer,
 };
 
 /// The fake's fixed clock: Sunday, 20 December 2026.
@@ -48,6 +48,10 @@ pub(crate) struct FakeBackend {
     pub(crate) browsed: Mutex<usize>,
     /// Whether the group billing is paused.
     pub(crate) paused: AtomicBool,
+    /// Whether the viewer may neither tap services nor see Kafka groups.
+    pub(crate) is_restricted: AtomicBool,
+    /// Each open tap holds a clone.
+    pub(crate) taps: Arc<()>,
 }
 
 fn ready<'a, T: Send + 'a>(value: T) -> BackendFuture<'a, T> {
@@ -440,6 +444,18 @@ impl Backend for FakeBackend {
         if name == HOSTILE { ready(kafka::group()) } else { missing(ErrorCode::UnknownGroup, "such Kafka group") }
     }
 
+    fn may_see_kafka_group(&self, _: &str, _: &[String]) -> bool {
+        !self.is_restricted.load(Ordering::Relaxed)
+    }
+
+    fn seek_kafka_group(&self, seek: v1::SeekGroupRequest) -> BackendFuture<'_, usize> {
+        self.changed(format!("seek Kafka {} {} {:?} {}", seek.group, seek.topic, seek.to(), seek.offset), 2)
+    }
+
+    fn delete_kafka_group<'a>(&'a self, _: &'a str, group: &'a str) -> BackendFuture<'a, ()> {
+        self.changed(format!("delete Kafka {group}"), ())
+    }
+
     fn group<'a>(&'a self, _: &'a str, topic: &'a str, name: &'a str) -> BackendFuture<'a, v1::GroupDescription> {
         match (topic, name) {
             ("orders", "billing") if self.is_empty => {
@@ -552,9 +568,12 @@ impl Backend for FakeBackend {
         .boxed()
     }
 
-    fn callers(&self, _: &str) -> Vec<CallerCount> {
-        let calls = |caller: &str, made| CallerCount { caller: caller.into(), service: "shop.Cart".into(), made };
-        self.some(vec![calls("shop.Audit", 812), calls(HOSTILE, 3)])
+    fn check_tap(&self, _: &str, _: &str) -> Result<(), Error> {
+        if self.is_restricted.load(Ordering::Relaxed) { Err(unauthenticated("no role allows tap")) } else { Ok(()) }
+    }
+
+    fn tap(&self, _: v1::TapServiceRequest) -> BackendFuture<'_, TapStream> {
+        ready(incident::tap(self.taps.clone()))
     }
 
     fn schedules<'a>(&'a self, _: &'a str) -> BackendFuture<'a, Vec<v1::Schedule>> {

@@ -13,8 +13,8 @@ use weft_host::BoxFuture;
 use weft_kafka_wire::consumer::{self, Assignment};
 use weft_proto::internal::v1::kafka_group_request::Request;
 use weft_proto::internal::v1::{
-    KafkaDeleteGroup, KafkaGroupDescription, KafkaGroupError, KafkaMemberDescription, KafkaMemberRef, KafkaOffset,
-    PartitionStat,
+    KafkaDeleteGroup, KafkaGroupDescription, KafkaGroupError, KafkaListQuery, KafkaMemberDescription, KafkaMemberRef,
+    KafkaOffset, PartitionStat,
 };
 use weft_proto::v1::{self, ErrorCode};
 
@@ -44,7 +44,8 @@ impl KafkaGroupAdmin {
                     return Ok(Vec::new());
                 }
             }
-            let listings = Box::pin(self.forward.kafka_groups(namespace, COORDINATOR_TIMEOUT)).await?;
+            let query = KafkaListQuery { namespace: namespace.map(str::to_owned), ..KafkaListQuery::default() };
+            let listings = Box::pin(self.forward.kafka_groups(query, COORDINATOR_TIMEOUT)).await?;
             let ids = || listings.iter().flat_map(|listing| listing.topics.iter().copied());
             let registry = self.store.with(|registry| knows_topics(registry, ids())).await?;
 
@@ -88,17 +89,17 @@ impl KafkaGroupAdmin {
             let KafkaGroupDescription { state, protocol_type, protocol, generation, members, offsets } = description;
             let registry =
                 self.store.with(|registry| knows_topics(registry, offsets.iter().map(|it| it.topic))).await?;
-            let ends = end_offsets(&self.forward, caller, offsets.iter().map(partition_of).collect()).await;
+            let ranges = offset_ranges(&self.forward, caller, offsets.iter().map(partition_of).collect()).await;
 
             let with_lag = |offset: KafkaOffset| {
-                let stat = ends.get(&partition_of(&offset));
+                let stat = ranges.get(&partition_of(&offset));
                 Some(v1::KafkaGroupOffset {
                     topic: registry.topic_by_id(TopicId(offset.topic))?.name.clone(),
                     partition: offset.partition,
                     offset: offset.offset,
                     metadata: offset.metadata,
                     end_offset: stat.map(|stat| stat.end_offset),
-                    lag: stat.and_then(|stat| lag(offset.offset, stat)),
+                    lag: stat.and_then(|stat| kafka_lag(offset.offset, stat)),
                 })
             };
             let mut offsets: Vec<_> = offsets.into_iter().filter_map(with_lag).collect();
@@ -190,13 +191,14 @@ pub(super) fn partition_of(offset: &KafkaOffset) -> PartitionId {
     PartitionId { topic: TopicId(offset.topic), index: offset.partition }
 }
 
-/// Returns the lag of a committed offset. A negative offset means that the group has no position.
-pub(super) fn lag(committed: i64, stat: &PartitionStat) -> Option<u64> {
-    u64::try_from(committed).ok().map(|committed| history::count(committed..stat.end_offset, &stat.gaps))
+/// Returns the lag of a committed offset. A negative offset means that the group has no position. Events that retention
+/// has deleted are not lag, because no consumer can read them.
+pub fn kafka_lag(committed: i64, stat: &PartitionStat) -> Option<u64> {
+    u64::try_from(committed).ok().map(|committed| history::count(committed.max(stat.start_offset)..stat.end_offset, &stat.gaps))
 }
 
-/// Returns the end offsets and gaps of the partitions whose leaders respond, without waking quiescent shards.
-pub(super) async fn end_offsets(
+/// Returns the retained offsets of the partitions whose leaders respond, without waking quiescent shards.
+pub(super) async fn offset_ranges(
     forward: &Forwarder,
     caller: &Caller,
     mut partitions: Vec<PartitionId>,
@@ -204,7 +206,10 @@ pub(super) async fn end_offsets(
     partitions.sort_unstable();
     partitions.dedup();
     let stats = forward.progress(caller, &partitions, END_OFFSETS_TIMEOUT).await;
-    stats.into_iter().map(|it| (PartitionId { topic: TopicId(it.topic), index: it.partition }, it)).collect()
+    stats
+        .into_iter()
+        .map(|it| (PartitionId { topic: TopicId(it.topic), index: it.partition }, it))
+        .collect()
 }
 
 fn public_member(protocol_type: &str, member: KafkaMemberDescription) -> v1::KafkaGroupMember {

@@ -101,7 +101,7 @@ impl KafkaGroupAdmin {
     }
 
     /// Returns whether a list shows the caller a group that has offsets for `topics`.
-    pub(super) fn may_list(&self, caller: &Caller, namespace: &str, topics: &[String]) -> bool {
+    pub fn may_list(&self, caller: &Caller, namespace: &str, topics: &[String]) -> bool {
         let view = self.store.view();
         let permits = |on: Resource<'_>| access::permits(&view, caller, Permission::Subscribe, on);
         permits(Resource::AnyTopic(namespace)) && topics.iter().all(|topic| permits(Resource::Topic(namespace, topic)))

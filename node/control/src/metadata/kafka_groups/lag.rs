@@ -13,7 +13,7 @@ use weft_cluster_base::ids::TopicId;
 use weft_common::text::escape;
 use weft_telemetry::{LabelLimiter, OTHER};
 
-use super::admin::{end_offsets, lag, partition_of};
+use super::admin::{kafka_lag, offset_ranges, partition_of};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -104,14 +104,14 @@ impl KafkaLagExporter {
     async fn measure(&self) -> BTreeMap<KafkaLagLabels, Option<u64>> {
         let groups = self.forward.local_kafka_groups();
         let partitions = groups.iter().flat_map(|(_, offsets)| offsets).map(partition_of).collect();
-        let ends = end_offsets(&self.forward, &self.caller, partitions).await;
+        let ranges = offset_ranges(&self.forward, &self.caller, partitions).await;
         let view = self.forward.view();
 
         let mut measured = BTreeMap::new();
         for (listing, offsets) in groups {
             let mut by_topic = BTreeMap::<u32, Option<u64>>::new();
             for offset in offsets.iter().filter(|offset| offset.offset >= 0) {
-                let lag = ends.get(&partition_of(offset)).and_then(|stat| lag(offset.offset, stat));
+                let lag = ranges.get(&partition_of(offset)).and_then(|range| kafka_lag(offset.offset, range));
                 let total = by_topic.entry(offset.topic).or_insert(Some(0));
                 *total = total.zip(lag).map(|(total, lag)| total.saturating_add(lag));
             }

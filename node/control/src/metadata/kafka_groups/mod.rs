@@ -5,6 +5,7 @@ mod authorization;
 mod lag;
 mod members;
 mod offsets;
+mod seek;
 #[cfg(test)]
 mod tests;
 
@@ -22,6 +23,7 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::{self, ErrorCode};
 
 use super::MetadataStore;
+pub use admin::kafka_lag;
 pub use lag::KafkaLagExporter;
 pub use offsets::{CommittedOffsets, ConsumableTopic};
 

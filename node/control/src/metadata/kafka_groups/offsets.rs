@@ -26,7 +26,7 @@ pub type CommittedOffsets = BTreeMap<String, Result<BTreeMap<u32, KafkaOffset>, 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConsumableTopic {
     id: u32,
-    partitions: u32,
+    pub(super) partitions: u32,
 }
 
 impl ConsumableTopic {

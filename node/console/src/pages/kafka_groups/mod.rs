@@ -1,20 +1,32 @@
 //! The consumer groups of Kafka clients: a section for the pages of groups and topics, and a page for one group.
 
+mod actions;
+
 use futures::{StreamExt, stream};
 use maud::{Markup, html};
 use weft_common::text::escape;
 use weft_proto::v1::{ErrorCode, KafkaGroup, KafkaGroupMember, KafkaGroupOffset, KafkaGroupState, KafkaGroupSummary};
 
-use super::{Page, facts, matches, nothing, plain, problem_note, to};
+use super::groups::GroupStatus;
+use super::{Page, facts, matches, nothing, plain, problem_note, problems, to};
+use crate::health::{GroupState, TREND_SAMPLES};
+use crate::history::{GroupProgress, SeriesKey};
 use crate::query::Query;
 use crate::show::{self, State};
 use crate::table::Table;
-use crate::{Console, PageError};
+use crate::{Console, PageError, chart};
+
+pub(super) use actions::{delete, seek};
 
 /// Number of groups that are described concurrently.
 const CONCURRENT_DESCRIBES: usize = 16;
 
-type GroupWithLag = (KafkaGroupSummary, Option<u64>);
+struct KafkaGroupRow {
+    group: KafkaGroupSummary,
+    state: GroupState,
+    /// In the selected topic, or in all.
+    lag: Option<u64>,
+}
 
 /// Lists the groups that have offsets for `topic`, or those that match the page's filter. Returns `None` if there are none.
 pub(super) async fn section(console: &Console, query: &Query, topic: Option<&str>) -> Option<Markup> {
@@ -39,19 +51,24 @@ pub(super) async fn section(console: &Console, query: &Query, topic: Option<&str
         .text("group", |group: &KafkaGroupSummary| group.name.clone(), |_| nothing())
         .select(query, groups);
     let names: Vec<String> = selected.rows.iter().map(|group| group.name.clone()).collect();
-    let lag_of = |name: String| async move {
-        total_lag(&console.backend().kafka_group(query.namespace(), &name).await.ok()?.offsets, topic)
+    let describe = |name: String| async move {
+        let group = console.backend().kafka_group(query.namespace(), &name).await.ok()?;
+        Some((status(console, &group).state, total_lag(&group.offsets, topic)))
     };
-    let lags: Vec<Option<u64>> = stream::iter(names).map(lag_of).buffered(CONCURRENT_DESCRIBES).collect().await;
-    let mut lags = lags.into_iter();
-    let selected = selected.map(|group| (group, lags.next().flatten()));
+    let described: Vec<_> = stream::iter(names).map(describe).buffered(CONCURRENT_DESCRIBES).collect().await;
+    let mut described = described.into_iter();
+    let selected = selected.map(|group| {
+        let (state, lag) = described.next().flatten().unwrap_or((GroupState::Unknown, None));
+        KafkaGroupRow { group, state, lag }
+    });
 
     let table = Table::new("Kafka groups")
-        .text("group", |(group, _): &GroupWithLag| group.name.clone(), |(group, _)| link(query, &group.name))
-        .plain("topics", |(group, _)| topic_links(query, &group.topics))
-        .text("state", |(group, _)| state_label(group.state()).1.to_owned(), |(group, _)| state(group.state()))
-        .count("lag", |(_, lag)| *lag)
-        .count("members", |(group, _)| Some(group.members.into()));
+        .text("group", |row: &KafkaGroupRow| row.group.name.clone(), |row| link(query, &row.group.name))
+        .plain("topics", |row| topic_links(query, &row.group.topics))
+        .text("state", |row| row.state.health().sort_key(), |row| row.state.health().render())
+        .count("lag", |row| row.lag)
+        .count("members", |row| Some(row.group.members.into()))
+        .plain("membership", |row| plain(membership(row.group.state())));
     Some(html! {
         h2 { "Kafka groups" }
         (table.render_selected(query, selected))
@@ -61,24 +78,50 @@ pub(super) async fn section(console: &Console, query: &Query, topic: Option<&str
 /// Shows the group that the parameter `group` names.
 pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageError> {
     let group = console.backend().kafka_group(query.namespace(), query.get("group")).await?;
-    let group_state = state(group.state());
+    let status = status(console, &group);
+    let health = status.state.health();
+    let problem = problems::kafka_group_problem(status.state, status.lag().unwrap_or(0)).unwrap_or_default();
+    let points = console.history().points(&series_key(&group));
+    let forms = actions::forms(query, &group);
+    let membership = membership(group.state());
     let KafkaGroup { name, protocol_type, protocol, generation, members, offsets, .. } = group;
     let or_none = |text: &str| plain(if text.is_empty() { "none" } else { text });
     let body = html! {
         (facts(&[
-            ("State", group_state),
-            ("Lag", plain(total_lag(&offsets, None).map_or_else(|| show::UNKNOWN.into(), show::count))),
+            ("State", health.render()),
+            ("Lag", plain(status.lag().map_or_else(|| show::UNKNOWN.into(), show::count))),
+            ("Committed/s", plain(show::rate(status.rate))),
+            ("Membership", plain(membership)),
             ("Generation", plain(generation.to_string())),
             ("Protocol type", or_none(&protocol_type)),
             ("Protocol", or_none(&protocol)),
         ]))
+        (problem_note(health.state, &problem))
+        (chart::row(&[("Lag", chart::LAG, &points), ("Committed/s", chart::RATE, &points)]))
         h2 { "Members" }
         @if members.is_empty() { p { "The group has no members." } } @else { (members_table(query, members)) }
         h2 { "Committed offsets" }
         @if offsets.is_empty() { p { "No offsets are committed." } } @else { (offsets_table(query, offsets)) }
+        (forms)
     };
     Ok(Page::new(format!("Kafka group {}", escape(&name, &[])), body)
         .with_breadcrumb("Groups", query.link(&["groups"])))
+}
+
+fn series_key(group: &KafkaGroup) -> SeriesKey {
+    SeriesKey::KafkaGroup(group.namespace.clone(), group.name.clone())
+}
+
+fn status(console: &Console, group: &KafkaGroup) -> GroupStatus {
+    let key = series_key(group);
+    let positions = group.offsets.iter().filter_map(|offset| offset.end_offset?.checked_sub(offset.lag?));
+    let has_consumers = !group.members.is_empty();
+    let progress =
+        total_lag(&group.offsets, None).map(|lag| GroupProgress { lag, handled: positions.sum(), has_consumers });
+    let recent = console.history().latest(&key, TREND_SAMPLES);
+    // Clients commit every few seconds, so a rate between two renderings would alternate between 0 and a spike.
+    let rate = recent.last().map(|point| f64::from(point.rate)).filter(|rate| !rate.is_nan());
+    GroupStatus { state: GroupState::of(false, progress, &recent), progress, rate }
 }
 
 fn members_table(query: &Query, members: Vec<KafkaGroupMember>) -> Markup {
@@ -116,24 +159,23 @@ fn total_lag(offsets: &[KafkaGroupOffset], topic: Option<&str>) -> Option<u64> {
 }
 
 /// The ID is a parameter and not a path segment, because browsers would resolve an ID such as `..`.
+pub(super) fn url(query: &Query, group: &str) -> String {
+    query.link_with(&["groups", "kafka"], &[("group", group)])
+}
+
 fn link(query: &Query, group: &str) -> Markup {
-    html! { a href=(query.link_with(&["groups", "kafka"], &[("group", group)])) { (escape(group, &[])) } }
+    html! { a href=(url(query, group)) { (escape(group, &[])) } }
 }
 
 fn topic_links(query: &Query, topics: &[String]) -> Markup {
     html! { @for (index, topic) in topics.iter().enumerate() { @if index > 0 { ", " } (to(query, &["topics", topic], topic)) } }
 }
 
-fn state(state: KafkaGroupState) -> Markup {
-    let (severity, label) = state_label(state);
-    show::state(severity, label)
-}
-
-fn state_label(state: KafkaGroupState) -> (State, &'static str) {
+fn membership(state: KafkaGroupState) -> &'static str {
     match state {
-        KafkaGroupState::Unspecified => (State::Quiet, "unknown"),
-        KafkaGroupState::Empty => (State::Quiet, "empty"),
-        KafkaGroupState::PreparingRebalance | KafkaGroupState::CompletingRebalance => (State::Warning, "rebalancing"),
-        KafkaGroupState::Stable => (State::Good, "stable"),
+        KafkaGroupState::Unspecified => "unknown",
+        KafkaGroupState::Empty => "empty",
+        KafkaGroupState::PreparingRebalance | KafkaGroupState::CompletingRebalance => "rebalancing",
+        KafkaGroupState::Stable => "stable",
     }
 }
