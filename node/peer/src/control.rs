@@ -4,12 +4,13 @@ use bytes::Bytes;
 use weft_api::error;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{InstanceId, Millis, NodeId, PartitionId, RaftGroup, TopicId};
+use weft_control::metadata::services::Holder;
 use weft_link::FrameParts;
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;
 use weft_proto::internal::v1::{
     ControlRequest, ControlResponse, DecisionsAnswer, DiskSpaceAnswer, Done, FeedMembersAnswer, HandlerStatsAnswer,
-    PartitionRef, PartitionStatsAnswer, ReadIndexAnswer, SettleAnswer, TransferAnswer,
+    PartitionRef, PartitionStatsAnswer, ReadIndexAnswer, ReleaseLeaseAnswer, SettleAnswer, TransferAnswer,
 };
 use weft_proto::v1::{self, ErrorCode};
 
@@ -72,7 +73,12 @@ async fn dispatch(dispatcher: &PeerDispatcher, from: NodeId, request: Request) -
         }
         Request::RenewLease(lease) => {
             let caller = Caller::from_wire(lease.caller);
-            instances.renew_here(&caller, InstanceId(lease.instance)).await.map(|()| done)?
+            instances.renew_here(&caller, InstanceId(lease.instance), lease.holder).await.map(|()| done)?
+        }
+        Request::ReleaseLease(lease) => {
+            let holder = Holder { id: lease.holder, is_named: lease.is_named };
+            let is_shared = instances.release_here(InstanceId(lease.instance), holder).await;
+            Response::ReleaseLease(ReleaseLeaseAnswer { is_shared })
         }
         Request::Settle(settle) => {
             let caller = Caller::from_wire(settle.caller.clone());
@@ -141,7 +147,7 @@ mod tests {
                 ..PartitionStats::default()
             }),
             Request::Leaving(Leaving {}),
-            Request::RenewLease(RenewLease { instance: 3, caller: caller.clone() }),
+            Request::RenewLease(RenewLease { instance: 3, caller: caller.clone(), holder: 0 }),
             Request::Settle(Settle {
                 topic: 3,
                 partition: 4,
@@ -165,6 +171,18 @@ mod tests {
         weft_fuzz::golden("control-requests-handlers", &encoded.concat());
         let encoded = requests.map(|request| ControlRequest { request: Some(request) }.encode_to_vec());
         weft_fuzz::golden("control-requests", &encoded.concat());
+    }
+
+    #[test]
+    fn lease_holder_messages_do_not_change() {
+        let renew = Request::RenewLease(RenewLease { instance: 3, caller: None, holder: 7 });
+        let release =
+            Request::ReleaseLease(weft_proto::internal::v1::ReleaseLease { instance: 3, holder: 7, is_named: true });
+        let [renew, release] =
+            [renew, release].map(|request| ControlRequest { request: Some(request) }.encode_to_vec());
+        let response =
+            ControlResponse { response: Some(Response::ReleaseLease(ReleaseLeaseAnswer { is_shared: true })) };
+        weft_fuzz::golden("control-lease-holders", &[renew, release, response.encode_to_vec()].concat());
     }
 
     #[test]

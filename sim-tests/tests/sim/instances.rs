@@ -1,4 +1,4 @@
-//! Service instances: a home node crashes, an instance flaps, and a lease expires.
+//! Service instances: a home node crashes, an instance flaps, a lease expires, and workers share one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -8,8 +8,8 @@ use hyper_util::rt::TokioIo;
 use tonic::transport::{Channel, Endpoint};
 use weft_proto::v1::services_client::ServicesClient;
 use weft_proto::v1::{
-    DescribeServiceRequest, HealthCheck, Instance, RegisterInstanceRequest, RegisterInstanceResponse,
-    RenewInstanceRequest,
+    DeregisterInstanceRequest, DescribeServiceRequest, HealthCheck, Instance, RegisterInstanceRequest,
+    RegisterInstanceResponse, RenewInstanceRequest,
 };
 use weft_sim::cluster::{CLIENTS, Cluster};
 use weft_sim::history::History;
@@ -165,6 +165,59 @@ fn instance_survives_home_failure_and_flapping_until_lease_expires() {
             done = next;
         }
         assert_eq!(done, START_CART, "all was done");
+    });
+}
+
+/// Workers register one address through different nodes. Like the SDKs of release 3, they name no holder.
+async fn share_address(nodes: Vec<String>) -> TestResult<()> {
+    let address = format!("{}:{PORT}", turmoil::lookup(CLIENTS));
+    let request = RegisterInstanceRequest { service: SERVICE.into(), address, ttl_ms: 10_000, ..Default::default() };
+    let join = async |node: &str| loop {
+        // Retry while the cluster is bootstrapping.
+        if let Ok(mut worker) = connect(node).await
+            && let Ok(registered) = worker.register_instance(request.clone()).await
+        {
+            let instance = registered.into_inner().instance;
+            return (worker, DeregisterInstanceRequest { instance, ..Default::default() });
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    };
+
+    // Each registration moves the home node, which must learn of the earlier workers before they renew.
+    for order in [[0, 1, 2], [2, 1, 0]] {
+        let mut workers = [join(&nodes[0]).await, join(&nodes[1]).await, join(&nodes[2]).await];
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        for (closed, index) in (1..).zip(order) {
+            let (worker, deregister) = &mut workers[index];
+            worker.deregister_instance(deregister.clone()).await?;
+            assert_eq!(describe_instance(&nodes[0]).await?.is_some(), closed < 3, "after {closed} of {order:?}");
+        }
+    }
+
+    // A worker that has crashed counts only until its own lease has expired.
+    drop(join(&nodes[0]).await);
+    let (mut worker, deregister) = join(&nodes[1]).await;
+    for _ in 0..4 {
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        worker.renew_instance(RenewInstanceRequest { instance: deregister.instance }).await?;
+    }
+    worker.deregister_instance(deregister).await?;
+    assert!(describe_instance(&nodes[0]).await?.is_none(), "the last live worker removes the instance");
+
+    let (_, deregister) = join(&nodes[0]).await;
+    let _other = join(&nodes[1]).await;
+    connect(&nodes[2]).await?.deregister_instance(deregister).await?;
+    assert!(describe_instance(&nodes[0]).await?.is_none(), "an operator removes the instance for all workers");
+    Ok(())
+}
+
+#[test]
+fn shared_address_stays_until_its_last_worker_deregisters() {
+    seeded(12, || {
+        let mut cluster = Cluster::new(&Plan::calm(12), History::default()).expect("a cluster");
+        let nodes = cluster.client_addresses();
+        cluster.sim.client(CLIENTS, share_address(nodes));
+        while !cluster.tick(false).expect("the client passes") {}
     });
 }
 

@@ -25,6 +25,9 @@ pub const BACKUPS: u32 = 3;
 /// forwarded Thrift calls. Older nodes would treat an undetected format as framed binary.
 pub const THRIFT_CLIENT_INFO: u32 = 3;
 
+/// The level from which a home node tracks the processes that share an instance's lease.
+pub const LEASE_HOLDERS: u32 = 4;
+
 /// The level from which service discovery can keep a service that has no instances.
 pub const DECLARED_SERVICES: u32 = 3;
 

@@ -69,7 +69,7 @@ impl Leases {
         Some((self.origin + self.paused + *end).min(self.looked_at + TURN))
     }
 
-    fn clock(&self, now: Instant) -> Duration {
+    pub(super) fn clock(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.origin).saturating_sub(self.paused)
     }
 }

@@ -4,6 +4,7 @@
 //! health changes to write and the expired instances to remove. Callers see only the registry, so a decision is
 //! repeated until the registry has it.
 
+mod holders;
 mod leases;
 mod listeners;
 mod rehoming;
@@ -17,6 +18,8 @@ use weft_common::Backoff;
 use weft_proto::internal::v1::{InstanceFlip, InstanceRecord};
 use xxhash_rust::xxh3::xxh3_64;
 
+use holders::Holders;
+pub use holders::{HOLDERS_MAX, Holder};
 use leases::Leases;
 pub use listeners::node_listener_at;
 pub use rehoming::{Homes, home_anywhere, home_of, rehome};
@@ -100,6 +103,8 @@ pub struct Home {
     writing: bool,
     write_after: Option<Instant>,
     leases: Leases,
+    /// These outlast a repeated registration, which is how another holder joins.
+    holders: BTreeMap<InstanceId, Holders>,
     /// Expired instances that await removal.
     expired: BTreeSet<InstanceId>,
     removals: usize,
@@ -143,6 +148,7 @@ impl Home {
             writing: false,
             write_after: None,
             leases: Leases::new(now),
+            holders: BTreeMap::new(),
             expired: BTreeSet::new(),
             removals: 0,
         }
@@ -153,7 +159,10 @@ impl Home {
         self.leases.observe(now);
         match input {
             Input::Put(record) => self.put(now, record),
-            Input::Gone(id) => self.gone(id),
+            Input::Gone(id) => {
+                self.gone(id);
+                self.holders.remove(&id);
+            }
             Input::CheckNow(id) => self.check_now(now, id),
             Input::Checked { id, number, result } => self.checked(now, id, number, result),
             Input::Written(taken) => {
@@ -174,6 +183,29 @@ impl Home {
         let Some(watched) = self.watched.get(&id).filter(|watched| !watched.ended) else { return false };
         self.leases.grant(now, id, watched.record.ttl_ms);
         true
+    }
+
+    /// Records that the holder with this ID has registered or renewed an instance.
+    pub fn hold(&mut self, now: Instant, id: InstanceId, holder: u64) {
+        if let Some(ttl) = self.ttl(id) {
+            self.holders.entry(id).or_default().renew(self.leases.clock(now), holder, ttl);
+        }
+    }
+
+    /// Ends a holder's share of a lease. Returns whether the instance must stay registered for other holders.
+    pub fn release(&mut self, now: Instant, id: InstanceId, holder: Holder) -> bool {
+        self.leases.observe(now);
+        let clock = self.leases.clock(now);
+        self.ttl(id).is_some() && self.holders.get_mut(&id).is_some_and(|holders| holders.release(clock, holder))
+    }
+
+    /// Returns the IDs of an instance's holders, for its next home node.
+    pub fn holders(&self, now: Instant, id: InstanceId) -> Vec<u64> {
+        self.holders.get(&id).into_iter().flat_map(|holders| holders.live(self.leases.clock(now))).collect()
+    }
+
+    fn ttl(&self, id: InstanceId) -> Option<Duration> {
+        self.record(id).map(|record| Duration::from_millis(record.ttl_ms.into())).filter(|ttl| !ttl.is_zero())
     }
 
     /// When `Input::Tick` is due, at the latest.

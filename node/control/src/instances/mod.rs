@@ -3,6 +3,7 @@
 mod check;
 mod config;
 mod configured;
+mod leases;
 mod metrics;
 mod thrift;
 mod watch;
@@ -15,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
+use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::time::Instant;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::error;
@@ -27,11 +28,9 @@ use weft_cluster_routing::home;
 use weft_host::{BoxFuture, Host, Tasks};
 use weft_link::Links;
 use weft_net::endpoint::Dialer;
-use weft_proto::internal::v1::control_request::Request;
-use weft_proto::internal::v1::control_response::Response;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
-use weft_proto::internal::v1::{InstanceRecord, PutInstance, RehomeInstances, RemoveInstance, RenewLease};
+use weft_proto::internal::v1::{InstanceRecord, PutInstance, RehomeInstances, RemoveInstance};
 use weft_proto::v1::{self, ErrorCode};
 use weft_registry::RegistryHandle;
 
@@ -44,8 +43,6 @@ use watch::{InstanceMonitor, MonitorMessage};
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for resolving an instance's host name at registration.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout for a lease renewal at the instance's home node.
-const RENEW_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for moving the instances of one home node to others.
 const REHOME_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay after a failed attempt to move instances.
@@ -227,55 +224,6 @@ impl InstanceManager {
         }
     }
 
-    /// Renews an instance's lease at its home node. Returns the lease's duration in milliseconds, or 0 if it has none.
-    ///
-    /// # Errors
-    /// `NOT_FOUND` if the instance does not exist. `NO_OWNER` if its home node does not respond; it will get a new one.
-    pub async fn renew(&self, caller: &Caller, id: InstanceId) -> Result<u32, v1::Error> {
-        let inner = &self.inner;
-        let known = inner.registry.state().instance(id).cloned();
-        let known = match known {
-            Some(known) => Some(known),
-            // The instance may be newer than this node's copy of the registry.
-            None => inner.registry.read(RENEW_TIMEOUT).await?.instance(id).cloned(),
-        };
-        let instance = known.ok_or_else(|| gone(id))?;
-        if instance.home == inner.me.0 {
-            self.renew_here(caller, id).await?;
-            return Ok(instance.ttl_ms);
-        }
-        let renew = RenewLease { instance: id.0, caller: caller.to_wire() };
-        let response =
-            inner.links.control_request(NodeId(instance.home), Request::RenewLease(renew), RENEW_TIMEOUT).await;
-        let silent = |why: String| error(ErrorCode::NoOwner, format!("the home node of instance {id}: {why}"));
-        match response.map_err(|lost| silent(lost.to_string()))? {
-            Some(Response::Done(_)) => Ok(instance.ttl_ms),
-            Some(Response::Error(refusal)) => Err(refusal),
-            _ => Err(silent("its response is malformed".into())),
-        }
-    }
-
-    /// Renews the lease of an instance whose home is this node.
-    ///
-    /// # Errors
-    /// `NOT_FOUND` if the instance does not exist or its lease has expired. `NO_OWNER` if it has moved to another home node.
-    pub fn renew_here<'a>(&'a self, caller: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<(), v1::Error>> {
-        Box::pin(async move {
-            let inner = &self.inner;
-            tracing::trace!(%caller, instance = %id, "renewing a lease");
-            let moved = || error(ErrorCode::NoOwner, format!("instance {id} has moved to another home node"));
-            match inner.registry.state().instance(id) {
-                None => return Err(gone(id)),
-                Some(instance) if instance.home != inner.me.0 => return Err(moved()),
-                Some(_) => {}
-            }
-            let (reply, renewed) = oneshot::channel();
-            // The monitor task ends only at shutdown, and then the instance moves to another node.
-            inner.messages.send(MonitorMessage::Renew(id, reply)).await.map_err(|_| moved())?;
-            if renewed.await.map_err(|_| moved())? { Ok(()) } else { Err(gone(id)) }
-        })
-    }
-
     /// Removes an instance from the registry.
     ///
     /// # Errors
@@ -371,10 +319,6 @@ impl InstanceManager {
         }
         outcome.outcome.ok_or_else(unexpected)
     }
-}
-
-fn gone(id: InstanceId) -> v1::Error {
-    error(ErrorCode::NotFound, format!("instance {id} does not exist: its lease expired or it was deregistered"))
 }
 
 fn unexpected() -> v1::Error {

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep_until};
 use weft_cluster_base::ids::{InstanceId, Millis, NodeId};
 use weft_cluster_registry::registry::State;
 use weft_cluster_registry::view::ClusterView;
-use weft_cluster_routing::home::{Effect, Home, Homes, Input};
+use weft_cluster_routing::home::{Effect, Holder, Home, Homes, Input};
 use weft_host::instants::interval;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{InstanceFlip, InstanceHealth, RemoveInstance};
@@ -25,8 +25,10 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A message for the monitor task.
 pub(super) enum MonitorMessage {
     Input(Input),
-    /// Renews a lease. The reply is false if the lease has already expired.
-    Renew(InstanceId, oneshot::Sender<bool>),
+    /// Renews a lease, for the holder with this ID unless it is 0. The reply is false if the lease has already expired.
+    Renew(InstanceId, u64, oneshot::Sender<bool>),
+    /// Ends a holder's share of a lease. The reply is true if other holders remain.
+    Release(InstanceId, Holder, oneshot::Sender<bool>),
     /// An attempt to move the instances of this dead home node has finished, successfully or not.
     Rehomed(NodeId),
 }
@@ -88,7 +90,10 @@ impl InstanceMonitor {
             self.follow(state);
             match message {
                 Some(MonitorMessage::Input(input)) => self.handle(input),
-                Some(MonitorMessage::Renew(id, reply)) => drop(reply.send(self.home.renew(now(), id))),
+                Some(MonitorMessage::Renew(id, holder, reply)) => drop(reply.send(self.renew(id, holder))),
+                Some(MonitorMessage::Release(id, holder, reply)) => {
+                    let _ = reply.send(self.home.release(now(), id, holder));
+                }
                 Some(MonitorMessage::Rehomed(home)) => drop(self.rehoming.remove(&home)),
                 None => {}
             }
@@ -106,6 +111,14 @@ impl InstanceMonitor {
         self.home.handle(now(), input, &mut self.effects);
     }
 
+    fn renew(&mut self, id: InstanceId, holder: u64) -> bool {
+        let is_renewed = self.home.renew(now(), id);
+        if is_renewed && holder != 0 {
+            self.home.hold(now(), id, holder);
+        }
+        is_renewed
+    }
+
     /// Passes the instance changes in a new registry state to the state machines.
     fn follow(&mut self, state: Arc<State>) {
         let seen = std::mem::replace(&mut self.seen, state.clone());
@@ -118,7 +131,16 @@ impl InstanceMonitor {
             self.homes.moved(id, home(was), home(is));
             match is.filter(|_| home(is) == Some(me)) {
                 Some(record) => self.handle(Input::Put(record.clone())),
-                None if home(was) == Some(me) => self.handle(Input::Gone(id)),
+                None if home(was) == Some(me) => {
+                    let holders = self.home.holders(now(), id);
+                    // A registration through another node may have added a holder there.
+                    let is_registered_again =
+                        was.zip(is).is_some_and(|(was, is)| was.registered_ms != is.registered_ms);
+                    if is.is_some() && holders.len() + usize::from(is_registered_again) > 1 {
+                        self.instances.transfer_holders(id, holders);
+                    }
+                    self.handle(Input::Gone(id));
+                }
                 None => {}
             }
         }

@@ -10,6 +10,7 @@ use weft_cluster_base::ids::{InstanceId, NodeId};
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::{Service, configure_command, names};
 use weft_cluster_registry::view::ClusterView;
+pub use weft_cluster_routing::home::Holder;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
@@ -24,8 +25,10 @@ pub trait InstanceBackend: Send + Sync + 'static {
     /// Registers an instance; this node becomes its home.
     fn register<'a>(&'a self, caller: &'a Caller, put: PutInstance)
     -> BoxFuture<'a, Result<InstanceRecord, v1::Error>>;
-    /// Renews a lease and returns its duration in milliseconds.
-    fn renew<'a>(&'a self, caller: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<u32, v1::Error>>;
+    /// Renews a lease for a holder's ID, which may be 0, and returns its duration in milliseconds.
+    fn renew<'a>(&'a self, caller: &'a Caller, id: InstanceId, holder: u64) -> BoxFuture<'a, Result<u32, v1::Error>>;
+    /// Ends a holder's share of a lease, and returns whether other holders remain.
+    fn release(&self, id: InstanceId, holder: Holder) -> BoxFuture<'_, bool>;
     /// Deregisters an instance.
     fn deregister<'a>(&'a self, caller: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<(), v1::Error>>;
 }
@@ -39,8 +42,12 @@ impl InstanceBackend for InstanceManager {
         Box::pin(InstanceManager::register(self, caller, put))
     }
 
-    fn renew<'a>(&'a self, caller: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<u32, v1::Error>> {
-        Box::pin(InstanceManager::renew(self, caller, id))
+    fn renew<'a>(&'a self, caller: &'a Caller, id: InstanceId, holder: u64) -> BoxFuture<'a, Result<u32, v1::Error>> {
+        Box::pin(InstanceManager::renew(self, caller, id, holder))
+    }
+
+    fn release(&self, id: InstanceId, holder: Holder) -> BoxFuture<'_, bool> {
+        Box::pin(InstanceManager::release(self, id, holder))
     }
 
     fn deregister<'a>(&'a self, caller: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<(), v1::Error>> {
@@ -71,12 +78,17 @@ impl ServiceAdmin {
         &'a self,
         caller: &'a Caller,
         request: v1::RegisterInstanceRequest,
+        holder: Option<Holder>,
     ) -> BoxFuture<'a, Result<v1::RegisterInstanceResponse, v1::Error>> {
         Box::pin(async move {
             self.store.settled()?;
             let put = checks::register_instance(request)?;
             self.store.check(caller, Permission::Register, Resource::Service(&put.namespace, &put.service))?;
             let record = self.instances.register(caller, put).await?;
+            if let Some(holder) = holder.filter(|_| record.ttl_ms > 0) {
+                // The instance is registered either way, and the client's first renewal records the holder too.
+                let _ = self.instances.renew(caller, InstanceId(record.id), holder.id).await;
+            }
             let home = self.store.view().name_of(NodeId(record.home));
             let InstanceRecord { id, ttl_ms, healthy, reason, .. } = record;
             Ok(v1::RegisterInstanceResponse { instance: id, home, ttl_ms, healthy, reason })
@@ -87,15 +99,20 @@ impl ServiceAdmin {
     ///
     /// # Errors
     /// `NOT_FOUND` if the instance is no longer registered.
-    pub fn renew<'a>(&'a self, caller: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<u32, v1::Error>> {
+    pub fn renew<'a>(
+        &'a self,
+        caller: &'a Caller,
+        id: InstanceId,
+        holder: Option<Holder>,
+    ) -> BoxFuture<'a, Result<u32, v1::Error>> {
         Box::pin(async move {
             self.store.settled()?;
             self.check_instance(caller, id).await?;
-            self.instances.renew(caller, id).await
+            self.instances.renew(caller, id, holder.map_or(0, |holder| holder.id)).await
         })
     }
 
-    /// Deregisters an instance by ID or address.
+    /// Deregisters an instance by ID or address. By ID, an instance stays while holders other than `holder` remain.
     ///
     /// # Errors
     /// `NOT_FOUND` or `UNKNOWN_SERVICE` if it does not exist.
@@ -103,6 +120,7 @@ impl ServiceAdmin {
         &'a self,
         caller: &'a Caller,
         request: v1::DeregisterInstanceRequest,
+        holder: Option<Holder>,
     ) -> BoxFuture<'a, Result<(), v1::Error>> {
         Box::pin(async move {
             self.store.settled()?;
@@ -110,6 +128,11 @@ impl ServiceAdmin {
             let v1::DeregisterInstanceRequest { instance, service, namespace, address } = request;
             if instance != 0 {
                 self.check_instance(caller, InstanceId(instance)).await?;
+                if let Some(holder) = holder
+                    && self.instances.release(InstanceId(instance), holder).await
+                {
+                    return Ok(());
+                }
                 return self.instances.deregister(caller, InstanceId(instance)).await;
             }
             let registry = self.store.read().await?;

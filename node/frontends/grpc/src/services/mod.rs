@@ -1,13 +1,25 @@
 //! The `weft.v1.Services` service: instance registration and service discovery.
 
+use std::net::SocketAddr;
+
 use tonic::{Request, Response};
 use weft_api::{caller, paginate, status};
 use weft_cluster_base::ids::InstanceId;
-use weft_control::metadata::services as backend;
+use weft_control::metadata::services::{self as backend, Holder};
 use weft_proto::v1;
 use weft_proto::v1::services_server::{self, ServicesServer};
 
 type RpcResult<T> = Result<Response<T>, tonic::Status>;
+
+/// The metadata that tells apart the processes that register one address.
+const HOLDER: &str = "weft-holder";
+
+/// Returns the holder that a request names, or else its gRPC connection. Requests to the JSON API have no such connection,
+/// because HTTP clients spread their requests over several.
+fn holder<T>(request: &Request<T>) -> Option<Holder> {
+    let named = request.metadata().get(HOLDER).map(|name| Holder::named(name.as_bytes()));
+    named.or_else(|| request.extensions().get::<SocketAddr>().copied().map(Holder::of_connection))
+}
 
 /// Implements `weft.v1.Services`. Cheap to clone.
 #[derive(Clone)]
@@ -31,12 +43,14 @@ impl services_server::Services for DiscoveryService {
         &self,
         request: Request<v1::RegisterInstanceRequest>,
     ) -> RpcResult<v1::RegisterInstanceResponse> {
-        self.0.register(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+        let holder = holder(&request);
+        self.0.register(&caller(&request), request.into_inner(), holder).await.map(Response::new).map_err(status)
     }
 
     async fn renew_instance(&self, request: Request<v1::RenewInstanceRequest>) -> RpcResult<v1::RenewInstanceResponse> {
         let caller = caller(&request);
-        let ttl_ms = self.0.renew(&caller, InstanceId(request.into_inner().instance)).await.map_err(status)?;
+        let ttl_ms =
+            self.0.renew(&caller, InstanceId(request.get_ref().instance), holder(&request)).await.map_err(status)?;
         Ok(Response::new(v1::RenewInstanceResponse { ttl_ms }))
     }
 
@@ -44,7 +58,8 @@ impl services_server::Services for DiscoveryService {
         &self,
         request: Request<v1::DeregisterInstanceRequest>,
     ) -> RpcResult<v1::DeregisterInstanceResponse> {
-        self.0.deregister(&caller(&request), request.into_inner()).await.map_err(status)?;
+        let holder = holder(&request);
+        self.0.deregister(&caller(&request), request.into_inner(), holder).await.map_err(status)?;
         Ok(Response::new(v1::DeregisterInstanceResponse {}))
     }
 

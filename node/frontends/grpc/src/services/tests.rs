@@ -46,9 +46,13 @@ impl backend::InstanceBackend for Fake {
         })
     }
 
-    fn renew<'a>(&'a self, _: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<u32, v1::Error>> {
+    fn renew<'a>(&'a self, _: &'a Caller, id: InstanceId, _: u64) -> BoxFuture<'a, Result<u32, v1::Error>> {
         let known = self.registry.state.lock().instance(id).map(|instance| instance.ttl_ms);
         Box::pin(async move { known.ok_or_else(|| error(ErrorCode::NotFound, "gone")) })
+    }
+
+    fn release(&self, _: InstanceId, _: backend::Holder) -> BoxFuture<'_, bool> {
+        Box::pin(async { false })
     }
 
     fn deregister<'a>(&'a self, _: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<(), v1::Error>> {

@@ -9,6 +9,7 @@ use weft_batch::service_and_method;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::registry::names::shown;
+use weft_control::metadata::services::Holder;
 use weft_proto::v1::subscribe_request::Frame;
 use weft_proto::v1::{self, Error, ErrorCode, ExtendFrame, NackFrame, Settlement};
 use weft_thrift::{
@@ -302,16 +303,17 @@ impl Weft for ApiSession {
 
     async fn register_instance(&mut self, instance: Instance) -> Result<v1::RegisterInstanceResponse, Error> {
         let qualified = self.names.read(&instance.service_name);
-        self.api.services.register(&self.caller, registry::registration(qualified, instance)?).await
+        let holder = self.caller.remote.map(Holder::of_connection);
+        self.api.services.register(&self.caller, registry::registration(qualified, instance)?, holder).await
     }
 
     async fn renew_instance(&mut self, instance: u64) -> Result<u32, Error> {
-        self.api.services.renew(&self.caller, InstanceId(instance)).await
+        self.api.services.renew(&self.caller, InstanceId(instance), self.caller.remote.map(Holder::of_connection)).await
     }
 
     async fn deregister_instance(&mut self, instance: u64) -> Result<(), Error> {
         let request = v1::DeregisterInstanceRequest { instance, ..v1::DeregisterInstanceRequest::default() };
-        self.api.services.deregister(&self.caller, request).await
+        self.api.services.deregister(&self.caller, request, self.caller.remote.map(Holder::of_connection)).await
     }
 
     async fn list_instances(&mut self, service_name: String) -> Result<Vec<v1::Instance>, Error> {

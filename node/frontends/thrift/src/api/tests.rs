@@ -50,8 +50,12 @@ impl services::InstanceBackend for StubBackend {
         Box::pin(async move { Ok(InstanceRecord { id: 7, healthy: true, ..instance }) })
     }
 
-    fn renew<'a>(&'a self, _: &'a Caller, _: InstanceId) -> BoxFuture<'a, Result<u32, Error>> {
+    fn renew<'a>(&'a self, _: &'a Caller, _: InstanceId, _: u64) -> BoxFuture<'a, Result<u32, Error>> {
         Box::pin(async { Err(weft_api::error(ErrorCode::NotFound, "it has run out")) })
+    }
+
+    fn release(&self, _: InstanceId, _: services::Holder) -> BoxFuture<'_, bool> {
+        Box::pin(async { false })
     }
 
     fn deregister<'a>(&'a self, _: &'a Caller, _: InstanceId) -> BoxFuture<'a, Result<(), Error>> {
