@@ -13,6 +13,7 @@ use prometheus_client::metrics::counter::Counter;
 use tonic::Status;
 use weft_net::http2::{BodySendError, SendBody};
 
+use super::gzip::{self, GzipMessages};
 use super::split::SplitMessages;
 
 /// The body of an HTTP/2 request. Reading it releases flow control capacity to the client.
@@ -20,17 +21,24 @@ pub(super) struct H2RequestBody {
     stream: RecvStream,
     /// For a gRPC request: its message checks, and the counter of rejected messages.
     messages: Option<(SplitMessages, Counter)>,
+    /// For a compressed gRPC request. Its output goes to `messages`.
+    gzip: Option<GzipMessages>,
     data_ended: bool,
 }
 
 impl H2RequestBody {
-    pub(super) fn new(stream: RecvStream, messages: SplitMessages, refused: Counter) -> H2RequestBody {
-        H2RequestBody { data_ended: stream.is_end_stream(), stream, messages: Some((messages, refused)) }
+    pub(super) fn new(
+        stream: RecvStream,
+        gzip: Option<GzipMessages>,
+        messages: SplitMessages,
+        refused: Counter,
+    ) -> H2RequestBody {
+        H2RequestBody { data_ended: stream.is_end_stream(), stream, gzip, messages: Some((messages, refused)) }
     }
 
     /// Wraps a non-gRPC body, which passes unchecked.
     pub(super) fn from_http(stream: RecvStream) -> H2RequestBody {
-        H2RequestBody { data_ended: stream.is_end_stream(), stream, messages: None }
+        H2RequestBody { data_ended: stream.is_end_stream(), stream, gzip: None, messages: None }
     }
 }
 
@@ -42,7 +50,7 @@ impl http_body::Body for H2RequestBody {
         let body = &mut *self;
         while !body.data_ended {
             if let Some((messages, refused)) = &mut body.messages {
-                match messages.next_chunk() {
+                match next_checked(&mut body.gzip, messages) {
                     Ok(Some(data)) => return Poll::Ready(Some(Ok(Frame::data(data)))),
                     Ok(None) => {}
                     Err(status) => {
@@ -56,10 +64,11 @@ impl http_body::Body for H2RequestBody {
                 Some(Ok(data)) => {
                     // This fails only if the stream is closed, and then the capacity is not needed.
                     let _ = body.stream.flow_control().release_capacity(data.len());
-                    match &mut body.messages {
-                        Some((messages, _)) => messages.push(data),
-                        None if data.is_empty() => {}
-                        None => return Poll::Ready(Some(Ok(Frame::data(data)))),
+                    match (&mut body.gzip, &mut body.messages) {
+                        (Some(gzip), _) => gzip.push(data),
+                        (None, Some((messages, _))) => messages.push(data),
+                        (None, None) if data.is_empty() => {}
+                        (None, None) => return Poll::Ready(Some(Ok(Frame::data(data)))),
                     }
                 }
                 Some(Err(error)) => {
@@ -78,6 +87,9 @@ impl http_body::Body for H2RequestBody {
                 }
                 None => {
                     body.data_ended = true;
+                    if body.gzip.take().is_some_and(|gzip| !gzip.is_empty()) {
+                        return Poll::Ready(Some(Err(gzip::corrupt("the request ends within it"))));
+                    }
                     // The decoder reports a truncated message.
                     if let Some(data) = body.messages.as_mut().and_then(|(messages, _)| messages.take_incomplete()) {
                         return Poll::Ready(Some(Ok(Frame::data(data))));
@@ -92,7 +104,21 @@ impl http_body::Body for H2RequestBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.stream.is_end_stream() && self.messages.as_ref().is_none_or(|(messages, _)| messages.is_empty())
+        self.stream.is_end_stream()
+            && self.messages.as_ref().is_none_or(|(messages, _)| messages.is_empty())
+            && self.gzip.as_ref().is_none_or(GzipMessages::is_empty)
+    }
+}
+
+/// Returns the next bytes that have passed the checks, or `None` if more input is needed.
+fn next_checked(gzip: &mut Option<GzipMessages>, messages: &mut SplitMessages) -> Result<Option<Bytes>, Status> {
+    loop {
+        if let Some(data) = messages.next_chunk()? {
+            return Ok(Some(data));
+        }
+        let Some(gzip) = gzip else { return Ok(None) };
+        let Some(plain) = gzip.next_chunk()? else { return Ok(None) };
+        messages.push(plain);
     }
 }
 

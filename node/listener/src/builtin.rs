@@ -21,6 +21,7 @@ use weft_proto::v1::{Error, ErrorCode};
 
 use super::ListenerState;
 use super::body::{self, H2RequestBody};
+use super::gzip::{self, GzipMessages};
 use super::message_limits::MessageLimiter;
 use super::split::{SUBSCRIBE_PATH, SplitMessages};
 
@@ -47,6 +48,10 @@ pub(super) const PUBLISH_STREAM: &str = "/weft.v1.Events/PublishStream";
 /// The prefix of Weft's own package, which users' services cannot use.
 const OWN_PACKAGE: &str = "weft.v1.";
 
+/// An extension of a request whose client compresses its messages.
+#[derive(Clone, Copy)]
+pub struct CompressedRequest;
+
 /// Whether a path (`/package.Service/Method`) belongs to Weft's own API.
 pub fn is_builtin_path(path: &str) -> bool {
     let service = path.strip_prefix('/').and_then(|path| path.split_once('/')).map_or("", |(service, _)| service);
@@ -70,17 +75,23 @@ pub fn is_service(name: &str) -> bool {
 /// Serves one request, until its response is sent, its client disconnects or its deadline passes.
 pub(super) async fn serve(
     listener: Arc<ListenerState>,
-    request: Request<RecvStream>,
+    mut request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
     caller: Caller,
     remote: SocketAddr,
 ) {
     let timeout = http2::grpc_timeout(request.headers());
     let path = request.uri().path().to_owned();
-    let messages = MessageLimiter::new(&path, listener.config.message_bytes_max.as_u64(), &listener.budget);
+    let bytes_max = listener.config.message_bytes_max.as_u64();
+    let is_compressed = path == PUBLISH_STREAM && gzip::take_encoding(request.headers_mut());
+    if is_compressed {
+        request.extensions_mut().insert(CompressedRequest);
+    }
+    let gzip = is_compressed.then(|| GzipMessages::new(bytes_max, &listener.budget));
+    let messages = MessageLimiter::new(&path, bytes_max, &listener.budget);
     let messages = SplitMessages::new(&path, messages);
     let refused = listener.metrics.messages_refused.clone();
-    let mut request = request.map(|stream| H2RequestBody::new(stream, messages, refused));
+    let mut request = request.map(|stream| H2RequestBody::new(stream, gzip, messages, refused));
     request.extensions_mut().insert(caller);
     request.extensions_mut().insert(remote);
     let mut routes = listener.routes.clone();

@@ -27,6 +27,7 @@ mod config;
 mod connection;
 mod event_source;
 mod grpc_checks;
+mod gzip;
 mod handshake;
 mod http1;
 mod http1_errors;

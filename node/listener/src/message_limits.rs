@@ -15,7 +15,7 @@ use weft_proto::v1::ErrorCode;
 /// The size of a gRPC message's prefix: its compression flag and length. Source: the gRPC over HTTP/2 specification.
 pub(super) const HEAD_BYTES: usize = 5;
 /// A message up to this size is covered by its request's reservation.
-const SMALL_BYTES: usize = 64 << 10;
+pub(super) const SMALL_BYTES: usize = 64 << 10;
 /// The service whose messages hold events, and may be as large as `api.message_bytes_max`.
 const EVENTS: &str = "/weft.v1.Events/";
 /// The one other method whose messages hold events.
@@ -142,12 +142,7 @@ impl MessageLimiter {
             }
             let (now, later) = bytes.split_at(self.left.min(bytes.len()));
             if self.held.as_mut().is_some_and(|held| !held.grow(now.len() as u64)) {
-                return Err(status(over(
-                    ErrorCode::Overloaded,
-                    "api.memory_max",
-                    self.budget.bytes_max().unsigned_abs(),
-                    "this node has no memory for a large request: retry later, or on another node",
-                )));
+                return Err(out_of_memory(&self.budget));
             }
             if counted {
                 self.entries.read(now).map_err(too_many_entries)?;
@@ -167,7 +162,7 @@ impl MessageLimiter {
             return Err(status(over(ErrorCode::TooLarge, self.limit, self.bytes_max, message)));
         }
         if compressed != 0 {
-            let message = "the request message is compressed, but Weft's own API does not support gRPC compression";
+            let message = "the request message is compressed, but Weft's own API supports only gzip, on PublishStream";
             return Err(status(error(ErrorCode::InvalidArgument, message)));
         }
         (self.head_bytes, self.left) = (0, length as usize);
@@ -175,6 +170,11 @@ impl MessageLimiter {
         self.held = (self.left > SMALL_BYTES).then(|| self.budget.grant());
         Ok(())
     }
+}
+
+pub(super) fn out_of_memory(budget: &MemoryBudget) -> Status {
+    let message = "this node has no memory for a large request: retry later, or on another node";
+    status(over(ErrorCode::Overloaded, "api.memory_max", budget.bytes_max().unsigned_abs(), message))
 }
 
 fn too_many_entries(Rule { limit, max, .. }: &Rule) -> Status {

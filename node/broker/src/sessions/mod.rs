@@ -77,6 +77,8 @@ const FIRST_FRAME_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub struct SessionManager {
     pub(crate) inner: Arc<Inner>,
+    /// Whether to compress packed batches even if `events.compression` is off.
+    is_compressing: bool,
 }
 
 pub(crate) struct Inner {
@@ -124,6 +126,7 @@ impl SessionManager {
         let is_open = forward.view().is_open();
         let plain = PlainBatches::new(forward.metrics().observer_bytes.clone());
         SessionManager {
+            is_compressing: false,
             inner: Arc::new(Inner {
                 forward,
                 registry,
@@ -238,7 +241,16 @@ impl SessionManager {
 
     /// Returns the compression for batches that this node packs.
     fn compression(&self) -> Compression {
-        if self.may_compress() { self.inner.config.compression.into() } else { Compression::None }
+        match self.inner.config.compression.into() {
+            _ if !self.may_compress() => Compression::None,
+            Compression::None if self.is_compressing => Compression::Lz4,
+            configured => configured,
+        }
+    }
+
+    /// Returns a manager whose sessions compress the batches that they pack, for a client that asks for compression.
+    pub fn compressing(&self) -> SessionManager {
+        SessionManager { inner: self.inner.clone(), is_compressing: true }
     }
 
     /// Publishes events and waits for a receipt or an error for each.

@@ -49,6 +49,8 @@ type Frame = publish_stream_request::Frame;
 type Responses<E> = Sender<Result<PublishStreamResponse, E>>;
 
 /// Serves one publish stream until the client ends it and all requests are answered.
+///
+/// An error ends the stream only after the accepted frames are answered, so it proves that the others were not stored.
 pub(super) async fn serve<E: ProtocolError>(
     sessions: &SessionManager,
     caller: Caller,
@@ -61,7 +63,7 @@ pub(super) async fn serve<E: ProtocolError>(
     };
     let mut stream = PublishStream::open(sessions, caller, open).await.map_err(E::from_api_error)?;
     let mut reading = true;
-    let mut leaving = None;
+    let mut failure = None;
     let mut waiting: Option<(Frame, PendingPermit)> = None;
     // A response without answers: the settings or a heartbeat.
     let mut notice = stream.changed_settings().map_err(E::from_api_error)?;
@@ -84,46 +86,67 @@ pub(super) async fn serve<E: ProtocolError>(
             return Ok(());
         }
         if !reading && waiting.is_none() && stream.is_idle() {
-            return leaving.map_or(Ok(()), |error| Err(E::from_api_error(error)));
+            return failure.map_or(Ok(()), Err);
         }
         let may_read = reading && waiting.is_none() && stream.has_capacity();
-        tokio::select! {
+        let step = tokio::select! {
             biased;
             // This comes first so that a busy stream cannot starve it.
             () = SettingsWatch::changed(&mut stream.watch), if stream.watch.is_some() => {
-                notice = stream.changed_settings().map_err(E::from_api_error)?;
+                stream.changed_settings().map(|settings| notice = settings).map_err(E::from_api_error)
             }
-            outcomes = Stage::Forward.of(stream.publisher.next_results()) => stream.appended(outcomes),
+            outcomes = Stage::Forward.of(stream.publisher.next_results()) => {
+                stream.appended(outcomes);
+                continue;
+            }
             Some((pending, waited)) = stream.awaiting_groups.next(), if !stream.awaiting_groups.is_empty() => {
                 stream.waited(pending, waited);
+                continue;
             }
-            () = stream.heartbeat.due() => notice = Some(PublishStreamResponse::default()),
+            () = stream.heartbeat.due() => {
+                notice = Some(PublishStreamResponse::default());
+                continue;
+            }
             permit = async { waiting.as_mut().expect("checked below").1.as_mut().await }, if waiting.is_some() => {
                 let (frame, _) = waiting.take().expect("it was just polled");
                 match permit {
                     Ok(permit) => {
                         stream.reserved.add(permit);
-                        stream.process(frame).map_err(E::from_api_error)?;
+                        stream.process(frame).map_err(E::from_api_error)
                     }
-                    Err(error) => stream.reject_over_quota(frame, &error),
+                    Err(error) => {
+                        stream.reject_over_quota(frame, &error);
+                        continue;
+                    }
                 }
             }
             violations = async { stream.validating.as_mut().expect("checked below").1.as_mut().await },
                 if stream.validating.is_some() =>
             {
                 let (frame, _) = stream.validating.take().expect("it was just polled");
-                stream.process_validated(frame, violations).map_err(E::from_api_error)?;
+                stream.process_validated(frame, violations).map_err(E::from_api_error)
             }
             first = requests.next(), if may_read => {
-                reading = read_turn(first.transpose(), &mut requests, |message| {
+                let turn = read_turn(first.transpose(), &mut requests, |message| {
                     waiting = stream.admit(message).map_err(E::from_api_error)?;
                     let continues = waiting.is_none() && stream.turn_events < EVENTS_PER_TURN;
                     Ok(continues && stream.has_capacity())
-                })?;
+                });
+                turn.map(|has_more| reading = has_more)
             }
             () = &mut gone => return Ok(()),
             // Frames that were read are still answered. The client sends the rest to another node.
-            error = &mut stopped, if reading => (reading, leaving) = (false, Some(error)),
+            error = &mut stopped, if reading => {
+                reading = false;
+                failure = Some(E::from_api_error(error));
+                continue;
+            }
+        };
+        if let Err(error) = step {
+            failure = Some(error);
+            reading = false;
+            waiting = None;
+            stream.watch = None;
         }
     }
 }

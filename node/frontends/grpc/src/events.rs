@@ -12,6 +12,7 @@ use tonic::{Request, Response, Status, Streaming};
 use weft_api::WriteTimeoutWaiver;
 use weft_broker::sessions::{RESPONSES_WAITING_MAX, SessionManager};
 use weft_host::{BoxFuture, Subtask, Tasks};
+use weft_listener::builtin::CompressedRequest;
 use weft_net::http2;
 use weft_proto::v1::subscribe_request::Frame as SubscribeFrame;
 use weft_proto::v1::{
@@ -54,7 +55,10 @@ impl events_server::Events for EventsService {
         &self,
         request: Request<Streaming<PublishStreamRequest>>,
     ) -> Result<Response<Self::PublishStreamStream>, Status> {
-        let sessions = self.sessions.clone();
+        let sessions = match request.extensions().get::<CompressedRequest>() {
+            Some(_) => self.sessions.compressing(),
+            None => self.sessions.clone(),
+        };
         let caller = weft_api::caller(&request);
         Ok(Response::new(ResponseStream::from_session(|responses| async move {
             if let Err(status) = sessions.publish_stream(caller, request.into_inner(), &responses).await {

@@ -38,6 +38,24 @@ async fn an_open_stream_follows_a_new_deduplication_window() {
     node.stop().await;
 }
 
+#[tokio::test]
+async fn accepted_frames_are_answered_before_an_error_ends_the_stream() {
+    let node = node(&MemoryDisk::default()).await;
+    node.topic(1).await;
+    let open = Frame::Open(PublishOpen { topic: "t".into(), ..PublishOpen::default() });
+    let events = |first_request_id| Frame::Events(PublishEvents { first_request_id, events: vec![Event::default()] });
+    let frames = [open.clone(), events(1), open, events(2)];
+    let requests =
+        futures::stream::iter(frames.map(|frame| Ok::<_, Error>(PublishStreamRequest { frame: Some(frame) })));
+    let (responses, mut received) = mpsc::channel(16);
+    let ended = sessions(&node).publish_stream(Caller::anonymous(), requests, &responses).await;
+    assert_eq!(ended.map_err(|error| error.code()), Err(ErrorCode::InvalidArgument));
+    let answers = received.try_recv().expect("the first event is answered").expect("it is a response").answers;
+    assert_eq!(answers.iter().map(|answer| (answer.request_id, summary(answer).0)).collect::<Vec<_>>(), [(1, Ok(1))]);
+    assert!(received.try_recv().is_err(), "the frame after the error is not read");
+    node.stop().await;
+}
+
 #[test]
 fn processes_every_frame_that_is_read() {
     let frames = FRAMES_PER_TURN * 2 + 3;
