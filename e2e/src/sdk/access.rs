@@ -84,13 +84,13 @@ pub(super) async fn rotated_token(suite: &Suite, admin: &DriverClient<'_>) -> Re
 }
 
 #[derive(Deserialize)]
-struct IssuedToken {
-    id: String,
-    token: String,
+pub(super) struct IssuedToken {
+    pub(super) id: String,
+    pub(super) token: String,
 }
 
 /// Creates a token that may publish and subscribe to one topic.
-fn issue_token(suite: &Suite, topic: &str) -> Result<IssuedToken> {
+pub(super) fn issue_token(suite: &Suite, topic: &str) -> Result<IssuedToken> {
     suite.cli(&["role", "set", topic, "--allow", "publish", "--allow", "subscribe", "--topic", topic])?;
     Ok(serde_json::from_str(&suite.cli(&["--json", "token", "create", topic, "--role", topic])?)?)
 }

@@ -6,14 +6,9 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::Suite;
-use super::driver::{DriverClient, Operation, encoded, event, position};
+use super::driver::{DriverClient, Operation, directed, encoded, event, position};
 
-/// An event whose header tells the driver's handler what to do.
-fn directed(key: &str, header: &str, value: &str) -> Value {
-    json!({ "key": encoded(key), "data": encoded(key), "headers": { header: value } })
-}
-
-fn handle(client: &DriverClient<'_>, topic: &str) -> Operation {
+pub(super) fn handle(client: &DriverClient<'_>, topic: &str) -> Operation {
     client.start("consume", json!({ "topics": [topic], "group": "g", "mode": "handler", "concurrency": 2 }))
 }
 
@@ -42,6 +37,38 @@ pub(super) async fn slow_handler(_: &Suite, client: &DriverClient<'_>) -> Result
         }
     }
     ensure!(running_max == 2, "{running_max} handlers ran at once with a concurrency of 2");
+    client.stop(consumer).await
+}
+
+/// The extension limit counts only a handler's own time, however long its event has waited in the consumer.
+pub(super) async fn backlog(_: &Suite, client: &DriverClient<'_>) -> Result<()> {
+    let topic = client.create_topic(json!({ "partitions": 1 })).await?;
+    client.call("create_group", json!({ "topic": topic, "group": "g", "ack_deadline_ms": 3_000 })).await?;
+    let events: Vec<Value> = (0..16).map(|number| directed(&number.to_string(), "sleep-ms", "400")).collect();
+    client.publish(topic, &events).await?;
+
+    let consume = json!({ "topics": [topic], "group": "g", "mode": "handler", "concurrency": 1, "hold_max_ms": 2_500 });
+    let mut consumer = client.start("consume", consume);
+    for _ in &events {
+        let started = consumer.notification().await?;
+        ensure!(started["started"]["attempt"] == 1, "a waiting event was failed: {started}");
+        let finished = consumer.notification().await?;
+        ensure!(finished["finished"].is_object(), "a short handler was interrupted: {finished}");
+    }
+    client.stop(consumer).await
+}
+
+/// A handler whose result is too large has still succeeded, so its event is acked without the result.
+pub(super) async fn large_result(_: &Suite, client: &DriverClient<'_>) -> Result<()> {
+    let topic = client.create_topic(json!({ "partitions": 1 })).await?;
+    client.call("create_group", json!({ "topic": topic, "group": "g", "max_deliveries": 1 })).await?;
+    let consumer = handle(client, topic);
+    let events = [directed("a", "result-bytes", "4097")];
+    let receipts =
+        client.start("publish", json!({ "topic": topic, "events": events, "ack": "handled" })).results(1).await?;
+    let handled = &receipts[0]["handled"][0];
+    let has_result = handled["result"].as_str().is_some_and(|result| !result.is_empty());
+    ensure!(handled["outcome"] == "ACKED" && !has_result, "the receipt is {}", receipts[0]);
     client.stop(consumer).await
 }
 

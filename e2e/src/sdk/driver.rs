@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use base64::Engine;
@@ -154,6 +155,34 @@ impl DriverClient<'_> {
         }
     }
 
+    /// Repeats a command until its outcome satisfies `is_expected`.
+    pub(super) async fn call_until(
+        &self,
+        op: &'static str,
+        arguments: Value,
+        is_expected: impl Fn(&Value) -> bool,
+    ) -> Result<()> {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let outcome = self.start(op, arguments.clone()).outcome().await?;
+            if is_expected(&outcome) {
+                return Ok(());
+            }
+            ensure!(Instant::now() < deadline, "after {TIMEOUT:?}, {op} still gives {outcome}");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    pub(super) async fn wait_for_state(&self, state: &str) -> Result<()> {
+        let has_state = |outcome: &Value| outcome["ok"]["state"] == state;
+        self.call_until("state", json!({}), has_state).await.with_context(|| format!("wait for the state {state}"))
+    }
+
+    /// Sends `pause` or `resume` to a consumer.
+    pub(super) async fn control(&self, op: &'static str, consumer: &Operation) -> Result<()> {
+        self.call(op, json!({ "target": consumer.id })).await.map(drop)
+    }
+
     /// Ends an operation that would otherwise run for ever.
     pub(super) async fn stop(&self, operation: Operation) -> Result<()> {
         self.call("stop", json!({ "target": operation.id })).await?;
@@ -194,6 +223,11 @@ impl Operation {
                 return Ok(value.clone());
             }
         }
+    }
+
+    /// Fails if a message has arrived that was not read.
+    pub(super) fn expect_silence(&mut self) -> Result<()> {
+        self.messages.try_recv().map_or(Ok(()), |message| bail!("{} printed {message}", self.op))
     }
 
     /// Waits for the end, and returns the final message.
@@ -242,6 +276,11 @@ pub(super) fn encoded(bytes: impl AsRef<[u8]>) -> String {
 /// An event with only a key and a payload.
 pub(super) fn event(key: &str, data: impl AsRef<[u8]>) -> Value {
     json!({ "key": encoded(key), "data": encoded(data) })
+}
+
+/// An event whose header tells the driver's handler what to do.
+pub(super) fn directed(key: &str, header: &str, value: &str) -> Value {
+    json!({ "key": encoded(key), "data": encoded(key), "headers": { header: value } })
 }
 
 /// The partition and offset of a receipt or an event. Drivers may omit zeros.

@@ -4,9 +4,11 @@ mod access;
 mod consumers;
 mod driver;
 mod failover;
+mod features;
 mod key_value;
 mod log;
 mod producers;
+mod recovery;
 mod relay;
 mod services;
 
@@ -46,6 +48,8 @@ enum Part {
     KeyValue,
     Services,
     Access,
+    Recovery,
+    Features,
     LostResponse,
     Kill,
     Pause,
@@ -165,6 +169,8 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         ("WEFT_ACCESS__ADMIN_TOKEN_FILE", &token_file),
         ("WEFT_API__TLS__CERT", &path("ca/ports.pem")),
         ("WEFT_API__TLS__KEY", &path("ca/ports.key")),
+        ("WEFT_API__TLS__CLIENT_CA", &path("ca/ca.pem")),
+        ("WEFT_API__TLS__CLIENT_OPTIONAL", "true"),
         ("WEFT_API__TLS__PLAIN", "true"),
     ];
     let cluster = Cluster::start_with(3, &[&variables[..], &SMALL_DATA_DIRS].concat()).await?;
@@ -191,6 +197,8 @@ async fn check(args: &Args, suite: &Suite, cluster: &mut Cluster, report: &mut R
     }
     if args.runs(Part::Consumers) {
         suite.each("slow", report, consumers::slow_handler).await;
+        suite.each("backlog", report, consumers::backlog).await;
+        suite.each("result", report, consumers::large_result).await;
         suite.each("crashing", report, consumers::crashing_handler).await;
         suite.each("stale", report, consumers::stale_delivery).await;
         suite.each("topics", report, consumers::several_topics).await;
@@ -201,11 +209,25 @@ async fn check(args: &Args, suite: &Suite, cluster: &mut Cluster, report: &mut R
     }
     if args.runs(Part::Services) {
         suite.each("service", report, services::registration_and_ownership).await;
+        suite.each("shared", report, services::shared_address).await;
     }
     if args.runs(Part::Access) {
         suite.each("tls", report, access::tls_and_namespace).await;
         suite.each("revoked", report, access::revoked_token).await;
         suite.each("rotated", report, access::rotated_token).await;
+    }
+    if args.runs(Part::Recovery) {
+        suite.each("seed", report, recovery::wrong_certificate).await;
+        suite.each("renewed", report, recovery::renewed_certificates).await;
+        suite.each("token", report, recovery::late_token).await;
+        suite.each("permission", report, recovery::restored_permission).await;
+    }
+    if args.runs(Part::Features) {
+        suite.each("state", report, features::state_and_timeouts).await;
+        suite.each("paused", report, features::pause_and_resume).await;
+        suite.each("batches", report, features::batch_handler).await;
+        suite.each("typed", report, features::typed_events).await;
+        suite.each("compression", report, features::compression).await;
     }
     let faults = [
         (Part::LostResponse, Fault::LostResponse),

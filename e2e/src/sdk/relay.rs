@@ -1,5 +1,7 @@
-//! A TCP relay in front of a node, which can discard the node's responses.
+//! A TCP relay in front of a node, which can discard the node's responses or close all connections.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -11,6 +13,8 @@ use tokio::task::JoinHandle;
 #[derive(Clone, Copy, Default)]
 struct RelayState {
     discards: bool,
+    /// New connections are closed at once.
+    is_down: bool,
     /// Connections of an earlier generation are closed.
     generation: u32,
 }
@@ -18,6 +22,7 @@ struct RelayState {
 pub(super) struct Relay {
     pub(super) address: String,
     state: watch::Sender<RelayState>,
+    request_bytes: Arc<AtomicUsize>,
     acceptor: JoinHandle<()>,
 }
 
@@ -26,19 +31,34 @@ impl Relay {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?.to_string();
         let (state, watched) = watch::channel(RelayState::default());
+        let request_bytes = Arc::<AtomicUsize>::default();
+        let counter = request_bytes.clone();
         let acceptor = tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(relay(client, node.clone(), watched.clone()));
+                if !watched.borrow().is_down {
+                    tokio::spawn(relay(client, node.clone(), watched.clone(), counter.clone()));
+                }
             }
         });
-        Ok(Relay { address, state, acceptor })
+        Ok(Relay { address, state, request_bytes, acceptor })
+    }
+
+    /// Closes all connections, and from then on accepts new ones only if `is_down` is false.
+    pub(super) fn set_down(&self, is_down: bool) {
+        self.state
+            .send_modify(|state| *state = RelayState { discards: false, is_down, generation: state.generation + 1 });
+    }
+
+    /// The bytes that clients have sent.
+    pub(super) fn request_bytes(&self) -> usize {
+        self.request_bytes.load(Ordering::Relaxed)
     }
 
     /// Passes requests but discards responses for `duration`, and then closes all connections.
     pub(super) async fn lose_responses(&self, duration: Duration) {
         self.state.send_modify(|state| state.discards = true);
         tokio::time::sleep(duration).await;
-        self.state.send_modify(|state| *state = RelayState { discards: false, generation: state.generation + 1 });
+        self.set_down(false);
     }
 }
 
@@ -48,7 +68,12 @@ impl Drop for Relay {
     }
 }
 
-async fn relay(mut client: TcpStream, node: String, state: watch::Receiver<RelayState>) -> std::io::Result<()> {
+async fn relay(
+    mut client: TcpStream,
+    node: String,
+    state: watch::Receiver<RelayState>,
+    request_bytes: Arc<AtomicUsize>,
+) -> std::io::Result<()> {
     let generation = state.borrow().generation;
     let mut node = TcpStream::connect(node).await?;
     client.set_nodelay(true)?;
@@ -69,8 +94,16 @@ async fn relay(mut client: TcpStream, node: String, state: watch::Receiver<Relay
             }
         }
     };
+    let forward = async {
+        let mut buffer = vec![0; 64 << 10];
+        while let read @ 1.. = requests.read(&mut buffer).await? {
+            request_bytes.fetch_add(read, Ordering::Relaxed);
+            to_node.write_all(&buffer[..read]).await?;
+        }
+        Ok(())
+    };
     tokio::select! {
-        copied = tokio::io::copy(&mut requests, &mut to_node) => copied.map(drop),
+        forwarded = forward => forwarded,
         responded = respond => responded,
         _ = changes.wait_for(|state| state.generation != generation) => Ok(()),
     }

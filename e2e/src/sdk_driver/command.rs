@@ -11,6 +11,7 @@ pub(super) struct Command {
     pub(super) op: String,
     pub(super) client: String,
     pub(super) target: u64,
+    pub(super) timeout_ms: Option<u64>,
 
     pub(super) servers: Vec<String>,
     pub(super) seeds_only: bool,
@@ -18,6 +19,9 @@ pub(super) struct Command {
     pub(super) token_file: Option<String>,
     pub(super) namespace: Option<String>,
     pub(super) tls_ca: Option<String>,
+    pub(super) tls_cert: Option<String>,
+    pub(super) tls_key: Option<String>,
+    pub(super) compression: bool,
 
     pub(super) topic: String,
     pub(super) partitions: u32,
@@ -35,6 +39,9 @@ pub(super) struct Command {
     pub(super) topics: Vec<String>,
     pub(super) mode: String,
     pub(super) concurrency: usize,
+    pub(super) hold_max_ms: Option<u64>,
+    pub(super) max_events: usize,
+    pub(super) max_wait_ms: u64,
     pub(super) start: String,
     pub(super) until_end: bool,
 
@@ -44,4 +51,5 @@ pub(super) struct Command {
     pub(super) if_offset: Option<u64>,
     pub(super) if_absent: bool,
     pub(super) service: String,
+    pub(super) address: Option<String>,
 }

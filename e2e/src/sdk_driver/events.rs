@@ -9,13 +9,14 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use weft_sdk::{Event, EventReceipt, Handled, RawHeader};
+use weft_sdk::{Event, EventReceipt, Handled, Json, RawHeader, Serializer};
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct EventInput {
     key: String,
     data: String,
+    json: Option<Value>,
     id: String,
     source: String,
     r#type: String,
@@ -40,6 +41,9 @@ impl EventInput {
         let raw_header =
             |it: RawHeaderInput| Ok(RawHeader { name: it.name, value: it.value.as_deref().map(decode).transpose()? });
         let now_ms = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis())?;
+        if let Some(value) = &self.json {
+            return Ok(Json.event(decode(&self.key)?, value)?);
+        }
         Ok(Event {
             key: decode(&self.key)?,
             data: decode(&self.data)?,

@@ -3,11 +3,13 @@
 //! It uses only the SDK's public API, and never retries.
 
 mod command;
+mod consumers;
 mod events;
 mod operations;
 mod services;
 
 use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, Result};
 use futures::FutureExt;
@@ -15,12 +17,15 @@ use futures::future::{BoxFuture, ready};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::sync::oneshot;
-use weft_sdk::{Client, Tls, Token};
+use weft_sdk::{Client, Compression, ConnectionState, PauseSwitch, Tls, Token};
 
 use self::command::Command;
 
 /// Completes when its sender is dropped.
 type Signal = oneshot::Receiver<()>;
+
+/// The states that a client's callback has received.
+type StateChanges = Arc<Mutex<Vec<ConnectionState>>>;
 
 /// Runs commands from standard input until it ends.
 pub(crate) async fn run() -> Result<()> {
@@ -36,8 +41,13 @@ pub(crate) async fn run() -> Result<()> {
         let id = command.id;
         let operation = if command.op == "connect" {
             let connections = connections.clone();
+            let changes = StateChanges::default();
+            driver.changes.insert(command.client.clone(), changes.clone());
             async move {
-                connections.send((command.client.clone(), connect(command).await?)).ok().context("the input ended")?;
+                connections
+                    .send((command.client.clone(), connect(command, changes).await?))
+                    .ok()
+                    .context("the input ended")?;
                 Ok(json!({}))
             }
             .boxed()
@@ -57,26 +67,48 @@ pub(crate) async fn run() -> Result<()> {
 #[derive(Default)]
 struct Driver {
     clients: HashMap<String, Client>,
+    changes: HashMap<String, StateChanges>,
     /// By client: completes when its latest `publish` has submitted its events.
     submissions: HashMap<String, Signal>,
     /// By command ID.
     stops: HashMap<u64, oneshot::Sender<()>>,
+    /// By command ID.
+    switches: HashMap<u64, PauseSwitch>,
 }
 
 impl Driver {
+    /// Runs a command that does not wait. Returns `None` for the others.
+    fn run_at_once(&mut self, command: &Command) -> Option<Value> {
+        match command.op.as_str() {
+            "stop" => drop(self.stops.remove(&command.target)),
+            "close" => drop(self.clients.remove(&command.client)),
+            "pause" => self.switches.get(&command.target)?.pause(),
+            "resume" => self.switches.get(&command.target)?.resume(),
+            "state" => {
+                let name = |state: &ConnectionState| format!("{state:?}").to_lowercase();
+                let changes = self.changes.get(&command.client)?.lock().unwrap_or_else(PoisonError::into_inner);
+                // A Rust client is closed by dropping it.
+                let state = self.clients.get(&command.client).map_or(ConnectionState::Closed, Client::state);
+                return Some(json!({ "state": name(&state), "changes": changes.iter().map(name).collect::<Value>() }));
+            }
+            _ => return None,
+        }
+        Some(json!({}))
+    }
+
     fn start(&mut self, command: Command) -> Result<BoxFuture<'static, Result<Value>>> {
-        if command.op == "stop" {
-            self.stops.remove(&command.target);
-            return Ok(ready(Ok(json!({}))).boxed());
+        if let Some(result) = self.run_at_once(&command) {
+            return Ok(ready(Ok(result)).boxed());
         }
         let client =
             self.clients.get(&command.client).with_context(|| format!("no client {}", command.client))?.clone();
         let (sender, signal) = oneshot::channel();
         self.stops.retain(|_, stop| !stop.is_closed());
         Ok(match command.op.as_str() {
-            "close" => {
-                self.clients.remove(&command.client);
-                ready(Ok(json!({}))).boxed()
+            "consume" => {
+                self.stops.insert(command.id, sender);
+                let switch = self.switches.entry(command.id).or_default().clone();
+                consumers::consume(client, command, switch, signal).boxed()
             }
             "publish" => {
                 let previous = self.submissions.insert(command.client.clone(), signal);
@@ -90,8 +122,14 @@ impl Driver {
     }
 }
 
-async fn connect(command: Command) -> Result<Client> {
-    let mut builder = Client::builder().servers(command.servers);
+async fn connect(command: Command, changes: StateChanges) -> Result<Client> {
+    let mut builder = Client::builder()
+        .servers(command.servers)
+        .shuffle()
+        .on_state_change(move |state, _| changes.lock().unwrap_or_else(PoisonError::into_inner).push(state));
+    if command.compression {
+        builder = builder.compression(Compression::Lz4);
+    }
     if command.seeds_only {
         builder = builder.seeds_only();
     }
@@ -105,7 +143,11 @@ async fn connect(command: Command) -> Result<Client> {
         builder = builder.namespace(namespace);
     }
     if let Some(file) = command.tls_ca {
-        builder = builder.tls(Tls::default().ca_file(file));
+        let tls = Tls::default().ca_file(file);
+        builder = builder.tls(match command.tls_cert.zip(command.tls_key) {
+            Some((certificate, key)) => tls.certificate_files(certificate, key),
+            None => tls,
+        });
     }
     Ok(builder.connect().await?)
 }

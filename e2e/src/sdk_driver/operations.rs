@@ -1,13 +1,11 @@
-//! The driver's operations on topics, groups, events and keys.
+//! The driver's operations on topics, groups, events and keys, other than consuming.
 
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
-use weft_sdk::{
-    Ack, Client, CreateTopicRequest, Delivery, GroupSettings, HandlerError, Partitioner, Retention, StartAt, event,
-};
+use weft_sdk::{Ack, Client, CreateTopicRequest, GroupSettings, Partitioner, Retention, StartAt};
 
 use super::command::Command;
 use super::events::{decode, encode, event_json, receipt_json};
@@ -47,15 +45,9 @@ pub(super) async fn run(client: Client, command: Command, stop: Signal) -> Resul
             let reply = client.request(topic, command.event.into_event()?, REPLY_TIMEOUT).await?;
             return Ok(json!({ "event": event_json(&reply, topic, 0, 0) }));
         }
-        "consume" if command.mode == "iterator" => iterate(client, command, stop).await?,
-        "consume" => {
-            let consumer = client.consumer(command.topics, &command.group).concurrency(command.concurrency);
-            let id = command.id;
-            consumer.run_until(stop, move |delivery| handle(client.clone(), id, delivery)).await?;
-        }
         "observe" => tokio::select! { observed = observe(client, command) => observed?, _ = stop => {} },
         "kv_watch" => tokio::select! { watched = watch(client, command) => watched?, _ = stop => {} },
-        "kv_get" | "kv_put" | "kv_delete" => return key_value(client, command).await,
+        "kv_get" | "kv_put" | "kv_delete" => return within(command.timeout_ms, key_value(client, command)).await,
         "serve" => services::serve(client, command, stop).await?,
         "call" => return services::call(client, command).await,
         other => bail!("unknown operation {other}"),
@@ -74,6 +66,16 @@ pub(super) async fn publish(
         let _ = previous.await;
     }
     let ack = if command.ack == "handled" { Ack::Handled } else { Ack::Committed };
+    within(command.timeout_ms, submit(client, command, ack, submitted)).await
+}
+
+async fn within(timeout_ms: Option<u64>, operation: impl Future<Output = Result<Value>>) -> Result<Value> {
+    let timeout = timeout_ms.map_or(Duration::MAX, Duration::from_millis);
+    let outcome = tokio::time::timeout(timeout, Box::pin(operation)).await;
+    outcome.unwrap_or_else(|elapsed| Err(weft_sdk::Error::Deadline(elapsed.to_string().into()).into()))
+}
+
+async fn submit(client: Client, command: Command, ack: Ack, submitted: oneshot::Sender<()>) -> Result<Value> {
     let mut submissions = Vec::new();
     for input in command.events {
         submissions.push(client.send_with(&command.topic, input.into_event()?, ack).await);
@@ -88,63 +90,6 @@ pub(super) async fn publish(
         });
     }
     Ok(json!({ "results": results }))
-}
-
-/// Prints `started`, and returns the delivery's position.
-fn print_started(id: u64, delivery: &Delivery) -> Value {
-    let mut started = event_json(&delivery.event, delivery.topic(), delivery.partition, delivery.offset);
-    started["attempt"] = delivery.attempt.into();
-    print(id, "started", started);
-    json!({ "topic": delivery.topic(), "partition": delivery.partition, "offset": delivery.offset })
-}
-
-async fn iterate(client: Client, command: Command, mut stop: Signal) -> Result<()> {
-    let mut consumer = client.consumer(command.topics, &command.group).open().await?;
-    loop {
-        let delivery = tokio::select! { delivery = consumer.next() => delivery?, _ = &mut stop => break };
-        let position = print_started(command.id, &delivery);
-        delivery.handle.ack();
-        print(command.id, "finished", position);
-    }
-    Ok(consumer.close().await?)
-}
-
-/// Prints `cancelled` if it is dropped while it holds a position.
-struct CancellationGuard {
-    id: u64,
-    position: Option<Value>,
-}
-
-impl Drop for CancellationGuard {
-    fn drop(&mut self) {
-        if let Some(position) = self.position.take() {
-            print(self.id, "cancelled", position);
-        }
-    }
-}
-
-async fn handle(client: Client, id: u64, delivery: Delivery) -> Result<(), HandlerError> {
-    let position = print_started(id, &delivery);
-    let headers = &delivery.event.headers;
-    if let Some(sleep_ms) = headers.get("sleep-ms").filter(|_| delivery.attempt == 1) {
-        let sleep = tokio::time::sleep(Duration::from_millis(sleep_ms.parse()?));
-        let mut guard = CancellationGuard { id, position: Some(position.clone()) };
-        sleep.await;
-        guard.position.take();
-    }
-    if let Some(attempts) = headers.get("fail-attempts")
-        && delivery.attempt <= attempts.parse::<u32>()?
-    {
-        return Err("the event asks for a failure".into());
-    }
-    if headers.contains_key(weft_batch::REPLY_TO) {
-        client.reply(&delivery.event, event("", delivery.event.data.clone())).await?;
-    }
-    if let Some(result) = headers.get("result") {
-        delivery.handle.ack_with(result.clone())?;
-    }
-    print(id, "finished", position);
-    Ok(())
 }
 
 async fn observe(client: Client, command: Command) -> Result<()> {

@@ -21,7 +21,7 @@ use crate::bytes_codec::BytesCodec;
 
 pub(super) async fn serve(client: Client, command: Command, stop: Signal) -> Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let address = listener.local_addr()?.to_string();
+    let address = command.address.clone().unwrap_or(listener.local_addr()?.to_string());
     let registered = async {
         let registration = client.services().instance(&command.service, &address).register().await?;
         print(command.id, "registered", json!(true));
