@@ -5,10 +5,12 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
+use super::build::{self, FEATURES_PACKAGE, TestKind};
 use super::e2e_checks::subcommand;
+use super::inputs::Inputs;
 use super::linters::skip;
 use super::plan::xtask;
-use super::stage::Load::Light;
+use super::stage::Load::{Heavy, Light};
 use super::stage::Stage;
 use crate::commands::{in_ci, root, run};
 
@@ -28,6 +30,20 @@ pub(super) fn build(language: &str) -> Stage {
 /// An SDK's linters and type checker, and its unit tests and installation checks, which need the stage that builds `weft`.
 pub(super) fn checks((language, build): (&str, &'static str), binaries: &'static str) -> [Stage; 2] {
     [step(language, "lint").needs(build), step(language, "test").needs(build).needs(binaries)]
+}
+
+/// An SDK's long checks, with real application servers and other versions of its dependencies.
+pub(super) fn proof((language, build): (&str, &'static str), binaries: &'static str) -> Stage {
+    let inputs = Inputs::new(&["weft-cli"], &[&format!("sdk/{language}"), "examples", "docs/clients"]);
+    Stage { load: Heavy, ..step(language, "proof") }.timeout_minutes(60).needs(build).needs(binaries).inputs(inputs)
+}
+
+/// Lints and tests the Rust SDK with its Cargo feature, which the shared build omits.
+pub(super) fn test_opentelemetry() -> Result<()> {
+    let packages = ["--package", "weft-sdk", "--package", FEATURES_PACKAGE];
+    let tests = build::cargo_build(&[&packages[..], &["--features", "weft-sdk/opentelemetry", "--tests"]].concat())?;
+    tests.lint()?;
+    tests.run(Path::new("sdk/rust"), TestKind::All, &[])
 }
 
 /// Returns the SDKs whose drivers the conformance suite starts, given the arguments for `weft-e2e`.

@@ -24,6 +24,8 @@ pub(crate) enum Step {
     },
     /// Builds, lints and tests the code behind the Cargo feature `kubernetes`.
     Kubernetes,
+    /// Lints and tests the Rust SDK with the Cargo feature `opentelemetry`.
+    Opentelemetry,
     /// Runs a step of an SDK's `ci.sh`.
     Sdk {
         language: String,
@@ -70,6 +72,7 @@ impl Step {
             Step::KafkaClients { step } => kafka_clients::run_step(&step),
             Step::DocTests { packages } => build::doc_tests(&packages),
             Step::Kubernetes => kubernetes::build_and_test(),
+            Step::Opentelemetry => sdks::test_opentelemetry(),
             Step::Tests { directory } => TestBuild::saved()?.run(&directory, TestKind::All, &[]),
             Step::UnitTests { directory } => TestBuild::saved()?.run(&directory, TestKind::Unit, &[]),
             Step::Scenarios { rest } => scenarios::run(&TestBuild::saved()?, &rest),

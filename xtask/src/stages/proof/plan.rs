@@ -21,6 +21,9 @@ pub(super) fn stages(first_seed: u64, seed_minutes: u32) -> Result<Vec<Stage>> {
     stages.push(kafka_clients::build(&languages));
 
     stages.extend(end_to_end());
+    stages.extend(sdks::SDKS.map(|sdk| sdks::proof(sdk, BUILD_BINARIES)));
+    let opentelemetry = xtask("opentelemetry feature", Heavy, &["step", "opentelemetry"]).after(BUILD_BINARIES);
+    stages.push(opentelemetry.inputs(Inputs::new(&["weft-sdk"], &[])));
     stages.extend(simulation(first_seed, seed_minutes)?);
     stages.extend(artifacts());
     stages.extend(LONG_CHECKS.iter().flat_map(system));
