@@ -1,7 +1,8 @@
 //! The client, which keeps a connection to one node and fails over to the others.
 
+mod builder;
+
 use std::future::Future;
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,22 +13,24 @@ use weft_common::Backoff;
 use weft_common::rng::SeededRng;
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::publish_result::Result as PublishOutcome;
-use weft_proto::v1::{Ack, ErrorCode, Event, PublishRequest, Receipt};
+use weft_proto::v1::{Ack, Compression, ErrorCode, Event, PublishRequest, Receipt};
 
+pub use self::builder::Builder;
 use crate::access::Access;
 use crate::cluster::Cluster;
-use crate::connect::{Connector, Timing, resolve_transport};
+use crate::connection_state::ConnectionState;
 use crate::error::{Error, Retry};
 use crate::groups::Groups;
 use crate::handlers::Handlers;
-use crate::manager::{self, Connection, ConnectionState};
+use crate::manager::{Connection, Link};
 use crate::producer::{ProducerBuilder, ProducerPool};
 use crate::schedules::Schedules;
 use crate::schemas::Schemas;
 use crate::services::Services;
 use crate::subscriber::SubscriberBuilder;
-use crate::tls::Tls;
-use crate::token::{Channel, Token};
+use crate::telemetry::{self, Metrics};
+use crate::tls;
+use crate::token::Channel;
 use crate::topics::Topics;
 
 /// Maximum size of a message from a node. It must exceed the largest batch.
@@ -37,167 +40,8 @@ pub(crate) const LIST_BYTES_MAX: usize = 1 << 30;
 /// The delay between attempts of one request.
 const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(20), Duration::from_secs(1));
 
-/// Connection settings for a [`Client`]. Created by [`Client::builder`].
-#[derive(Clone)]
-pub struct Builder {
-    servers: Vec<String>,
-    seeds_only: bool,
-    namespace: String,
-    connector: Connector,
-    tls: Tls,
-    token: Option<Token>,
-    seed: Option<u64>,
-    clock: Clock,
-    connect_timeout: Duration,
-    timeout: Duration,
-    keep_alive: Duration,
-    refused_at_once: bool,
-}
-
 /// A wall clock that returns Unix time in milliseconds.
 pub(crate) type Clock = Arc<dyn Fn() -> i64 + Send + Sync>;
-
-impl Builder {
-    /// Adds node addresses, as `host:port`, or as `https://host:port` for TLS.
-    ///
-    /// The client tries them in order and uses the first that responds. It fails over to the others, and to the nodes it discovers.
-    pub fn servers<S: Into<String>>(mut self, servers: impl IntoIterator<Item = S>) -> Self {
-        self.servers.extend(servers.into_iter().map(Into::into));
-        self
-    }
-
-    /// Connects only to the given servers, never to discovered nodes. Use it behind a load balancer or port forwarding.
-    pub fn seeds_only(mut self) -> Self {
-        self.seeds_only = true;
-        self
-    }
-
-    /// Sets the namespace of the topics, services and other resources that this client uses. Defaults to `default`.
-    pub fn namespace(mut self, namespace: impl Into<String>) -> Self {
-        self.namespace = namespace.into();
-        self
-    }
-
-    /// Sets how connections are opened. Defaults to [`Connector::tcp`].
-    pub fn connector(mut self, connector: Connector) -> Self {
-        self.connector = connector;
-        self
-    }
-
-    /// Sets the trusted CAs and the client certificate.
-    ///
-    /// Setting either enables TLS, unless the server addresses start with `http://`.
-    pub fn tls(mut self, tls: Tls) -> Self {
-        self.tls = tls;
-        self
-    }
-
-    /// Sets the authentication token, for clusters that enforce access control.
-    ///
-    /// Without a token, the client is anonymous unless it has a client certificate.
-    pub fn token(mut self, token: Token) -> Self {
-        self.token = Some(token);
-        self
-    }
-
-    /// Seeds the client's random choices (retry jitter, partitions for events without a key) to make them repeatable.
-    pub fn seed(mut self, seed: u64) -> Self {
-        self.seed = Some(seed);
-        self
-    }
-
-    /// Sets the clock that timestamps events without a time. Defaults to the system clock.
-    ///
-    /// The function must return Unix time in milliseconds.
-    pub fn clock(mut self, clock: impl Fn() -> i64 + Send + Sync + 'static) -> Self {
-        self.clock = Arc::new(clock);
-        self
-    }
-
-    /// Sets the timeout of a single connection attempt. Defaults to 1 second.
-    pub fn connect_timeout(mut self, timeout: Duration) -> Self {
-        self.connect_timeout = timeout;
-        self
-    }
-
-    /// Sets how long a request, or the initial connection, is retried before it fails. Defaults to 10 seconds.
-    pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
-        self
-    }
-
-    /// The former name of [`Builder::timeout`].
-    #[deprecated(note = "use `timeout`")]
-    pub fn patience(self, patience: Duration) -> Self {
-        self.timeout(patience)
-    }
-
-    /// Sets the interval between HTTP/2 pings, which is also the timeout of each ping. Defaults to 2 seconds.
-    ///
-    /// If a ping times out, or the node's heartbeats stop for 1.25 intervals, the client drops the connection and
-    /// reconnects.
-    pub fn keep_alive(mut self, interval: Duration) -> Self {
-        self.keep_alive = interval;
-        self
-    }
-
-    /// Makes the initial connection fail immediately if every server refuses it or fails TLS verification.
-    ///
-    /// This suits interactive tools, which should report a wrong address without delay. By default, the client keeps
-    /// trying until [`Builder::timeout`] expires.
-    pub fn refused_at_once(mut self) -> Self {
-        self.refused_at_once = true;
-        self
-    }
-
-    /// Connects to the first node that responds.
-    ///
-    /// # Errors
-    ///
-    /// - `Invalid` if there is no server, an address is malformed, or a TLS file is unusable.
-    /// - `Unreachable` if no node responds before the timeout.
-    pub async fn connect(self) -> Result<Client, Error> {
-        let client = self.start()?;
-        client.connected().await?;
-        Ok(client)
-    }
-
-    /// Returns a client immediately and connects in the background. Requests wait for the connection.
-    ///
-    /// # Errors
-    ///
-    /// `Invalid` if there is no server, an address is malformed, or a TLS file is unusable.
-    ///
-    /// # Panics
-    ///
-    /// Panics if called outside a Tokio runtime.
-    pub fn start(self) -> Result<Client, Error> {
-        if self.servers.is_empty() {
-            return Err(Error::invalid("no server given: name at least one node as host:port"));
-        }
-        let (servers, connector) = resolve_transport(&self.servers, self.connector, &self.tls)?;
-        let seed = self.seed.unwrap_or_else(|| RandomState::new().hash_one(()));
-        let timeout = Timing { connect: self.connect_timeout, keep_alive: self.keep_alive };
-        let (link, failed) = manager::spawn(
-            (servers, self.seeds_only),
-            (connector, self.token),
-            timeout,
-            SeededRng::new(seed.wrapping_add(1)),
-        );
-        let inner = Inner {
-            namespace: self.namespace,
-            timeout: self.timeout,
-            clock: self.clock,
-            link,
-            failed,
-            rng: Mutex::new(SeededRng::new(seed)),
-            pending: Mutex::default(),
-            refused_at_once: self.refused_at_once,
-            producers: ProducerPool::default(),
-        };
-        Ok(Client { inner: Arc::new(inner) })
-    }
-}
 
 /// A connection to a Weft cluster. Cheap to clone; all clones share one connection.
 ///
@@ -211,11 +55,16 @@ struct Inner {
     namespace: String,
     timeout: Duration,
     clock: Clock,
-    link: watch::Receiver<ConnectionState>,
+    link: watch::Receiver<Link>,
+    state: watch::Receiver<ConnectionState>,
+    metrics: Arc<Metrics>,
+    /// Whether the client authenticates with files that it reads again.
+    has_renewable_credentials: bool,
     failed: mpsc::Sender<u64>,
     rng: Mutex<SeededRng>,
     pending: Mutex<PendingRequests>,
     refused_at_once: bool,
+    compression: Compression,
     producers: ProducerPool,
 }
 
@@ -299,34 +148,25 @@ impl Client {
     /// # }
     /// ```
     pub fn builder() -> Builder {
-        Builder {
-            servers: Vec::new(),
-            seeds_only: false,
-            namespace: "default".into(),
-            connector: Connector::tcp(),
-            tls: Tls::default(),
-            token: None,
-            seed: None,
-            clock: Arc::new(system_clock),
-            connect_timeout: Duration::from_secs(1),
-            timeout: Duration::from_secs(10),
-            keep_alive: Duration::from_secs(2),
-            refused_at_once: false,
-        }
+        Builder::new()
     }
 
     /// Returns a client for another namespace that shares this client's connection.
     pub fn in_namespace(&self, namespace: &str) -> Client {
-        let Inner { timeout, clock, link, failed, refused_at_once, .. } = &*self.inner;
+        let Inner { timeout, clock, link, state, metrics, failed, refused_at_once, .. } = &*self.inner;
         let inner = Inner {
             namespace: namespace.to_owned(),
             timeout: *timeout,
             clock: clock.clone(),
             link: link.clone(),
+            state: state.clone(),
+            metrics: metrics.clone(),
+            has_renewable_credentials: self.inner.has_renewable_credentials,
             failed: failed.clone(),
             rng: Mutex::new(SeededRng::new(self.roll())),
             pending: Mutex::default(),
             refused_at_once: *refused_at_once,
+            compression: self.inner.compression,
             producers: ProducerPool::default(),
         };
         Client { inner: Arc::new(inner) }
@@ -374,7 +214,7 @@ impl Client {
 
     /// Returns a builder for an idempotent, batching [`Producer`](crate::Producer) for `topic`.
     pub fn producer(&self, topic: &str) -> ProducerBuilder {
-        ProducerBuilder::new(self.clone(), topic)
+        ProducerBuilder::new(self.clone(), topic).compression(self.inner.compression)
     }
 
     /// Returns a builder for a [`Consumer`](crate::Consumer) or an [`Observer`](crate::Observer) of `topic`.
@@ -409,30 +249,40 @@ impl Client {
     pub async fn publish(
         &self,
         topic: &str,
-        events: Vec<Event>,
+        mut events: Vec<Event>,
         ack: Ack,
     ) -> Result<Vec<Result<Receipt, Error>>, Error> {
-        let topic = topic.to_owned();
+        events.iter_mut().for_each(|event| telemetry::inject(event, None));
+        let count = events.len() as u64;
+        let began = Instant::now();
         let namespace = self.namespace().to_owned();
-        let request = PublishRequest { topic, namespace, ack: ack.into(), events, ..PublishRequest::default() };
+        let request =
+            PublishRequest { topic: topic.to_owned(), namespace, ack: ack.into(), events, ..PublishRequest::default() };
         let response = self
             .rpc_once("publish", request, |channel, request| async move {
                 EventsClient::new(channel).publish(request).await
             })
-            .await?;
+            .await;
+        self.metrics().send_took(topic, began, response.as_ref().err());
+        let response = response.inspect_err(|error| self.metrics().sent(topic, count, Some(error)))?;
         let results = response.results.into_iter().map(|result| match result.result {
             Some(PublishOutcome::Receipt(receipt)) => Ok(receipt),
             Some(PublishOutcome::Error(error)) => Err(error.into()),
             None => Err(Error::unknown("the node sent an empty response")),
         });
-        Ok(results.collect())
+        Ok(results.inspect(|result| self.metrics().sent(topic, 1, result.as_ref().err())).collect())
+    }
+
+    /// Returns the state of the connection, for example for a readiness probe. See also [`Builder::on_state_change`].
+    pub fn state(&self) -> ConnectionState {
+        *self.inner.state.borrow()
     }
 
     /// Returns the address of the connected node, or `None` while the client is connecting.
     pub fn connected_to(&self) -> Option<String> {
         match &*self.inner.link.borrow() {
-            ConnectionState::Up(connection) => Some(connection.address.to_string()),
-            ConnectionState::Down(_) | ConnectionState::Refused(_) | ConnectionState::Revoked(_) => None,
+            Link::Up(connection) => Some(connection.address.to_string()),
+            Link::Down(_) | Link::Refused(_) | Link::Revoked(_) => None,
         }
     }
 
@@ -446,8 +296,8 @@ impl Client {
         let mut link = self.inner.link.clone();
         let refused = async {
             // Clone the error, so that the watch's lock is not held across an await.
-            let refusal = |link: &ConnectionState| match link {
-                ConnectionState::Refused(error) if self.inner.refused_at_once => Some(error.clone()),
+            let refusal = |link: &Link| match link {
+                Link::Refused(error) if self.inner.refused_at_once => Some(error.clone()),
                 _ => None,
             };
             let refused = link.wait_for(|link| refusal(link).is_some()).await.ok().and_then(|link| refusal(&link));
@@ -478,12 +328,9 @@ impl Client {
         }
         let text = match (&*self.inner.link.borrow(), why) {
             (_, Some(why)) => why.to_string(),
-            (
-                ConnectionState::Down(Some(why)) | ConnectionState::Refused(why) | ConnectionState::Revoked(why),
-                None,
-            ) => why.to_string(),
-            (ConnectionState::Down(None), None) => "no connection yet".to_owned(),
-            (ConnectionState::Up(connection), None) => format!("{} has not responded yet", connection.address),
+            (Link::Down(Some(why)) | Link::Refused(why) | Link::Revoked(why), None) => why.to_string(),
+            (Link::Down(None), None) => "no connection yet".to_owned(),
+            (Link::Up(connection), None) => format!("{} has not responded yet", connection.address),
         };
         Some(text)
     }
@@ -570,20 +417,18 @@ impl Client {
     /// Returns the current connection, or waits for the next one until `deadline`.
     pub(crate) async fn connection(&self, deadline: Instant) -> Result<Connection, Error> {
         let mut link = self.inner.link.clone();
-        let up = link.wait_for(|link| matches!(link, ConnectionState::Up(_) | ConnectionState::Revoked(_)));
+        let up = link.wait_for(|link| matches!(link, Link::Up(_) | Link::Revoked(_)));
         if let Ok(up) = tokio::time::timeout_at(deadline, up).await {
             return match &*up.map_err(|_| Error::Closed)? {
-                ConnectionState::Up(connection) => Ok(connection.for_call()),
-                ConnectionState::Revoked(error) => Err(error.clone()),
-                ConnectionState::Down(_) | ConnectionState::Refused(_) => Err(Error::Closed),
+                Link::Up(connection) => Ok(connection.for_call()),
+                Link::Revoked(error) => Err(error.clone()),
+                Link::Down(_) | Link::Refused(_) => Err(Error::Closed),
             };
         }
         match &*self.inner.link.borrow() {
-            ConnectionState::Up(connection) => Ok(connection.for_call()),
-            ConnectionState::Down(Some(error)) | ConnectionState::Refused(error) | ConnectionState::Revoked(error) => {
-                Err(error.clone())
-            }
-            ConnectionState::Down(None) => Err(Error::Unreachable("timed out".into())),
+            Link::Up(connection) => Ok(connection.for_call()),
+            Link::Down(Some(error)) | Link::Refused(error) | Link::Revoked(error) => Err(error.clone()),
+            Link::Down(None) => Err(Error::Unreachable("timed out".into())),
         }
     }
 
@@ -594,6 +439,24 @@ impl Client {
             // If the channel is full, the manager already has failures to process.
             let _ = self.inner.failed.try_send(connection.id);
         }
+    }
+
+    /// Returns whether `error` is a credential problem that can be corrected while the client runs, so that an open producer or
+    /// subscriber should wait instead of ending.
+    pub(crate) fn awaits_credentials(&self, error: &Error) -> bool {
+        let is_correctable = match error {
+            Error::Unreachable(why) => tls::is_tls_failure(why),
+            _ => error.code() == ErrorCode::Unauthenticated && self.inner.has_renewable_credentials,
+        };
+        is_correctable && !self.is_interactive()
+    }
+
+    pub(crate) fn is_interactive(&self) -> bool {
+        self.inner.refused_at_once
+    }
+
+    pub(crate) fn metrics(&self) -> &Arc<Metrics> {
+        &self.inner.metrics
     }
 
     /// Returns the delay before the next attempt. It doubles from 20 ms to 1 s, with 50% jitter.
@@ -618,9 +481,4 @@ impl Client {
     pub(crate) fn roll(&self) -> u64 {
         self.inner.rng.lock().draw()
     }
-}
-
-fn system_clock() -> i64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }

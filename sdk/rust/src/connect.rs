@@ -1,6 +1,8 @@
 //! Opens connections. The connector is pluggable, so that a simulation can supply its own network.
 
+use std::collections::BTreeMap;
 use std::future::Future;
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -8,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -61,9 +64,16 @@ impl Connector {
         Connector { connect: Arc::new(connect), scheme: "http" }
     }
 
-    /// Returns the default connector, which uses TCP with `TCP_NODELAY`.
+    /// Returns the default connector, which uses TCP with `TCP_NODELAY`. It tries a name's addresses in rotation.
     pub fn tcp() -> Connector {
-        Connector::new(|address| async move { connect(tokio::net::lookup_host(address).await?.collect()).await })
+        let rotation = Arc::new(AddressRotation::default());
+        Connector::new(move |name: String| {
+            let rotation = rotation.clone();
+            async move {
+                let found = tokio::net::lookup_host(name.as_str()).await?.collect();
+                connect(rotation.order(&name, found)).await
+            }
+        })
     }
 
     /// Wraps this connector's streams in TLS.
@@ -74,6 +84,27 @@ impl Connector {
             Box::pin(async move { tls.connect(&address, connecting.await?).await })
         };
         Connector { connect: Arc::new(connect), scheme: "https" }
+    }
+}
+
+/// Starts each connection to a name at the next of its addresses, because a frozen process still accepts connections.
+#[derive(Default)]
+struct AddressRotation(Mutex<BTreeMap<String, usize>>);
+
+impl AddressRotation {
+    fn order(&self, name: &str, mut found: Vec<SocketAddr>) -> Vec<SocketAddr> {
+        // The first connection uses a random address of the family that the resolver prefers.
+        let prefers_v6 = found.first().is_some_and(SocketAddr::is_ipv6);
+        found.sort_unstable_by_key(|address| (address.is_ipv6() != prefers_v6, *address));
+        let preferred = found.iter().filter(|address| address.is_ipv6() == prefers_v6).count();
+        if found.len() > 1 {
+            let mut turns = self.0.lock();
+            let first = || RandomState::new().hash_one(name) as usize % preferred;
+            let turn = turns.entry(name.to_owned()).and_modify(|turn| *turn += 1).or_insert_with(first);
+            let start = *turn % found.len();
+            found.rotate_left(start);
+        }
+        found
     }
 }
 
@@ -181,7 +212,7 @@ pub(crate) fn resolve_transport(
 pub async fn channel(server: &str, tls: &Tls, token: Option<Token>, timeout: Duration) -> Result<Channel, Error> {
     let (servers, connector) = resolve_transport(&[server.to_owned()], Connector::tcp(), tls)?;
     let timing = Timing { connect: timeout, keep_alive: CHANNEL_KEEP_ALIVE };
-    open(&connector, &servers[0], token, timing).await
+    Ok(open(&connector, &servers[0], token, timing).await?.following_token())
 }
 
 /// Returns whether waiting is unlikely to fix a connection error: the port is closed, TLS failed, or the credentials
@@ -353,6 +384,20 @@ mod tests {
         let connected = tokio::time::timeout(Duration::from_secs(10), connect(vec![full, good])).await;
         let connected = connected.expect("it does not wait for the first").expect("the second answers");
         assert_eq!(connected.peer_addr().expect("connected"), good);
+    }
+
+    #[test]
+    fn each_address_of_a_name_gets_its_turn() {
+        let addresses = [1, 2, 3].map(|host| SocketAddr::from(([127, 0, 0, host], 7400)));
+        let rotation = AddressRotation::default();
+        let mut first = [0, 1, 2].map(|attempt| {
+            let mut found = addresses.to_vec();
+            // Some resolvers rotate too.
+            found.rotate_right(attempt);
+            rotation.order("weft.example:7400", found)[0]
+        });
+        first.sort_unstable();
+        assert_eq!(first, addresses);
     }
 
     #[test]

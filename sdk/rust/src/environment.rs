@@ -18,7 +18,7 @@ impl Client {
 impl Builder {
     /// Returns a builder with the settings in the environment. Empty variables are ignored.
     ///
-    /// - `WEFT_SERVER`: comma-separated node addresses. Defaults to `127.0.0.1:7400`.
+    /// - `WEFT_SERVER`: comma-separated node addresses, which are [shuffled](Builder::shuffle). Defaults to `127.0.0.1:7400`.
     /// - `WEFT_TOKEN`, or else `WEFT_TOKEN_FILE`, which is [followed](Token::follow).
     /// - `WEFT_TLS_CA`, `WEFT_TLS_CERT` and `WEFT_TLS_KEY`: paths of PEM files.
     ///
@@ -28,7 +28,8 @@ impl Builder {
     pub fn from_env() -> Result<Builder, Error> {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
         let servers = variable("WEFT_SERVER").unwrap_or_else(|| SERVER_DEFAULT.to_owned());
-        let mut builder = Client::builder().servers(servers.split(',').filter(|server| !server.trim().is_empty()));
+        let mut builder =
+            Client::builder().shuffle().servers(servers.split(',').filter(|server| !server.trim().is_empty()));
 
         if let Some(token) = variable("WEFT_TOKEN") {
             builder = builder.token(Token::new(&token)?);

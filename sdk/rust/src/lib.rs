@@ -29,6 +29,7 @@
 //! - [`Client::send`] and [`Producer`] publish events in batches, without duplicates and in order per partition.
 //!   [`Client::publish`] is a single request.
 //! - [`Client::consumer`] joins a consumer group, with a handler or as a [`Consumer`] that returns one event at a time.
+//! - [`Serializer`] converts events from and to values, as [`Json`] or [`Protobuf`].
 //! - [`KeyValue`] uses a compacted topic as a key-value store.
 //! - [`Observer`] reads a topic without a group, from any position.
 //! - [`Client::request`] and [`Client::reply`] implement request-reply over a topic.
@@ -39,6 +40,15 @@
 //!   dead-lettered events.
 //! - [`Traffic`] reports call rates, success rates and latencies, and taps calls.
 //! - [`Cluster`] manages nodes and shards, and [`Access`] manages roles, tokens and quotas.
+//!
+//! # Timeouts
+//!
+//! Wrap any call in [`tokio::time::timeout`]. Cancelling a wait for an event or a delivery loses nothing. A cancelled request may
+//! still take effect, and an event that a producer has accepted is still published.
+//!
+//! # Cargo features
+//!
+//! `opentelemetry` reports client metrics, and propagates trace context and baggage, through OpenTelemetry's global providers.
 //!
 //! # Common errors
 //!
@@ -58,13 +68,18 @@
 
 mod client;
 mod connect;
+mod connection_state;
 mod environment;
 mod error;
 mod failover_channel;
 mod greeting;
 mod liveness;
 mod manager;
+mod nodes;
 mod request;
+mod serializer;
+#[cfg_attr(not(feature = "opentelemetry"), path = "telemetry_disabled.rs")]
+mod telemetry;
 mod tls;
 mod token;
 
@@ -90,6 +105,7 @@ pub use access::Access;
 pub use client::{Builder, Client};
 pub use cluster::Cluster;
 pub use connect::{Connector, Io, channel, explain, server_address};
+pub use connection_state::ConnectionState;
 pub use error::{Error, ErrorCode, Retry};
 pub use failover_channel::FailoverChannel;
 pub use groups::Groups;
@@ -101,9 +117,10 @@ pub use parked::{Parked, ParkedEvent};
 pub use producer::{EventReceipt, Pending, Producer, ProducerBuilder, Published};
 pub use schedules::Schedules;
 pub use schemas::Schemas;
+pub use serializer::{Json, Protobuf, Serializer, typed};
 pub use services::{InstanceBuilder, Registration, ServiceSettings, Services};
 pub use subscriber::{Consumer, Delivery, Handle, Observed, ObservedBatch, Observer, StartAt, SubscriberBuilder};
-pub use subscriber::{ConsumerBuilder, HandlerError};
+pub use subscriber::{ConsumerBuilder, HandlerError, PauseSwitch};
 pub use tls::Tls;
 pub use token::{Channel, Token};
 pub use topics::Topics;

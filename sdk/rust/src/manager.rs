@@ -1,6 +1,5 @@
 //! Maintains one connection: tries the nodes in turn, tracks the cluster's members, and fails over when the node fails.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,16 +9,18 @@ use tonic::Streaming;
 use weft_common::Backoff;
 use weft_common::rng::SeededRng;
 use weft_proto::v1::cluster_client::ClusterClient;
-use weft_proto::v1::{Member, MemberState, WatchMembersRequest, WatchMembersResponse};
+use weft_proto::v1::{WatchMembersRequest, WatchMembersResponse};
 
 use crate::connect::{self, Connector, Timing};
+use crate::connection_state::StateReporter;
 use crate::error::{Error, ErrorCode};
+use crate::nodes::Nodes;
 use crate::token::{Channel, Token};
 
 /// The delay after every known node has failed.
 const ROUND_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(50), Duration::from_secs(1));
-/// At most this many learned addresses are kept.
-const LEARNED_MAX: usize = 256;
+/// While no node accepts the client, a warning is logged after this many rounds, and then at the same interval.
+const ROUNDS_PER_WARNING: u32 = 10;
 /// Heartbeats requested per keep-alive interval: one every 500 ms by default.
 const HEARTBEATS_PER_KEEP_ALIVE: u32 = 4;
 /// The watchdog counts its own ticks instead of elapsed time, so that it does not blame the node for a paused client.
@@ -46,12 +47,13 @@ impl Connection {
 
 /// The connection state that the manager publishes.
 #[derive(Clone)]
-pub(crate) enum ConnectionState {
+pub(crate) enum Link {
     /// The manager is looking for a node. Holds the last failure.
     Down(Option<Error>),
     /// Like `Down`, but every known address refused the connection, failed TLS or rejected the credentials.
     Refused(Error),
-    /// The cluster no longer accepts the credentials with which the client was connected. Requests fail without waiting.
+    /// In the last round, no node accepted the client, and one rejected the credentials with which it was connected. Requests fail
+    /// without waiting.
     Revoked(Error),
     Up(Connection),
 }
@@ -59,19 +61,31 @@ pub(crate) enum ConnectionState {
 /// Starts the manager's task. Sending a connection's ID on the returned channel triggers a failover. The task exits
 /// when all senders are dropped.
 pub(crate) fn spawn(
-    (servers, seeds_only): (Vec<String>, bool),
+    nodes: Nodes,
     (connector, token): (Connector, Option<Token>),
     timeout: Timing,
     rng: SeededRng,
-) -> (watch::Receiver<ConnectionState>, mpsc::Sender<u64>) {
-    let (publish, link) = watch::channel(ConnectionState::Down(None));
+    reporter: StateReporter,
+) -> (watch::Receiver<Link>, mpsc::Sender<u64>) {
+    let (publish, link) = watch::channel(Link::Down(None));
     let (failed_send, failed) = mpsc::channel(4);
-    let nodes = Nodes { seeds_only, ..Nodes::new(servers) };
     let connections = 0;
     let tries = 0;
     let refused = true;
-    let manager =
-        ConnectionManager { nodes, connector, token, timeout, rng, publish, failed, connections, tries, refused };
+    let manager = ConnectionManager {
+        nodes,
+        connector,
+        token,
+        timeout,
+        rng,
+        publish,
+        reporter,
+        failed,
+        connections,
+        tries,
+        refused,
+        rejection: None,
+    };
     tokio::spawn(manager.run());
     (link, failed_send)
 }
@@ -82,12 +96,15 @@ struct ConnectionManager {
     token: Option<Token>,
     timeout: Timing,
     rng: SeededRng,
-    publish: watch::Sender<ConnectionState>,
+    publish: watch::Sender<Link>,
+    reporter: StateReporter,
     failed: mpsc::Receiver<u64>,
     connections: u64,
     tries: u32,
     /// Whether every address tried in this round has refused the connection.
     refused: bool,
+    /// The error of a node that has rejected, in this round, the credentials with which the client was connected.
+    rejection: Option<Error>,
 }
 
 type Watch = Option<Streaming<WatchMembersResponse>>;
@@ -97,28 +114,43 @@ impl ConnectionManager {
         while !self.failed.is_closed() {
             let address = self.nodes.next();
             let error = match self.connect(&address).await {
-                Ok((channel, watch)) => self.hold(address, channel, watch).await,
+                Ok((channel, watch)) => match self.hold(address, channel, watch).await {
+                    Error::Closed => return,
+                    error => {
+                        self.publish.send_replace(Link::Down(Some(error.clone())));
+                        self.reporter.lost(&error);
+                        error
+                    }
+                },
                 Err(error) => error,
             };
             tracing::debug!(%error, "looking for another node");
-            let refusal = connect::is_refusal(&error).then(|| error.clone());
-            self.refused = refusal.is_some() && self.refused;
-            let is_revoked = self.connections > 0 && error.code() == ErrorCode::Unauthenticated;
-            self.publish.send_replace(if is_revoked {
-                ConnectionState::Revoked(error)
-            } else {
-                ConnectionState::Down(Some(error))
-            });
+            self.refused &= connect::is_refusal(&error);
+            if self.connections > 0 && error.code() == ErrorCode::Unauthenticated {
+                self.rejection = Some(error.clone());
+            }
             if self.nodes.round_over() {
-                if let Some(error) = refusal.filter(|_| self.refused && !is_revoked) {
-                    self.publish.send_replace(ConnectionState::Refused(error));
-                }
-                self.refused = true;
-                let pause = ROUND_BACKOFF.pause(self.tries, self.rng.roll());
-                self.tries += 1;
-                tokio::time::sleep(pause).await;
+                self.end_round(error).await;
+            } else if !matches!(*self.publish.borrow(), Link::Revoked(_)) {
+                self.publish.send_replace(Link::Down(Some(error)));
             }
         }
+    }
+
+    /// Publishes why no node has accepted the client, and backs off. `error` is that of the last one.
+    async fn end_round(&mut self, error: Error) {
+        let pause = ROUND_BACKOFF.pause(self.tries, self.rng.roll());
+        self.tries = self.tries.saturating_add(1);
+        if self.tries.is_multiple_of(ROUNDS_PER_WARNING) {
+            tracing::warn!(error = %self.rejection.as_ref().unwrap_or(&error), "cannot connect to any node; still trying");
+        }
+        self.publish.send_replace(match self.rejection.take() {
+            Some(rejection) => Link::Revoked(rejection),
+            None if self.refused => Link::Refused(error),
+            None => Link::Down(Some(error)),
+        });
+        self.refused = true;
+        tokio::time::sleep(pause).await;
     }
 
     /// Connects and waits for the response to one request, because a hung process still accepts connections.
@@ -137,7 +169,6 @@ impl ConnectionManager {
                 Err(Error::Unreachable(connect::explain(address, &status).into()))
             }
             Ok(Err(status)) => Err(match Error::from(status) {
-                // Every other node would reject the credentials too.
                 forbidden if connect::is_forbidden(&forbidden) => forbidden,
                 error => Error::Unreachable(format!("{address}: {error}").into()),
             }),
@@ -153,11 +184,14 @@ impl ConnectionManager {
     async fn hold(&mut self, address: String, channel: Channel, mut watch: Watch) -> Error {
         self.connections += 1;
         self.tries = 0;
+        self.rejection = None;
         self.nodes.reset_round();
         let id = self.connections;
         tracing::debug!(address, id, "connected");
         let liveness = channel.liveness.clone();
-        self.publish.send_replace(ConnectionState::Up(Connection { id, address: address.as_str().into(), channel }));
+        // The state comes first, so that a caller who has waited for the connection sees it.
+        self.reporter.connected(&address);
+        self.publish.send_replace(Link::Up(Connection { id, address: address.as_str().into(), channel }));
 
         let mut ticks =
             tokio::time::interval(Duration::from_millis((self.heartbeat_ms() / TICKS_PER_HEARTBEAT).into()));
@@ -199,86 +233,5 @@ async fn next(watch: &mut Watch) -> Result<Option<WatchMembersResponse>, tonic::
     match watch {
         Some(watch) => watch.message().await,
         None => std::future::pending().await,
-    }
-}
-
-/// The addresses to try in rotation: the configured ones, then the discovered ones.
-struct Nodes {
-    seeds: Vec<String>,
-    learned: Vec<String>,
-    seeds_only: bool,
-    /// The index of the next address.
-    next: usize,
-    /// How many were tried since the last success.
-    tried: usize,
-}
-
-impl Nodes {
-    fn new(seeds: Vec<String>) -> Nodes {
-        Nodes { seeds, learned: Vec::new(), seeds_only: false, next: 0, tried: 0 }
-    }
-
-    fn next(&mut self) -> String {
-        let count = self.seeds.len() + self.learned.len();
-        let index = self.next % count;
-        self.next = index + 1;
-        self.tried += 1;
-        let learned = index.checked_sub(self.seeds.len());
-        learned.map_or_else(|| self.seeds[index].clone(), |index| self.learned[index].clone())
-    }
-
-    /// True when every address was tried since the last success or round.
-    fn round_over(&mut self) -> bool {
-        let over = self.tried >= self.seeds.len() + self.learned.len();
-        if over {
-            self.tried = 0;
-        }
-        over
-    }
-
-    fn reset_round(&mut self) {
-        self.tried = 0;
-    }
-
-    /// Replaces the learned addresses. A node that is cut off lists its peers as down, but this client may still reach them.
-    fn learn(&mut self, members: &[Member]) {
-        if self.seeds_only {
-            return;
-        }
-        let given: BTreeSet<&String> = self.seeds.iter().collect();
-        let is_candidate = |member: &&Member| member.state() != MemberState::Left && !member.client_address.is_empty();
-        let learned = members.iter().filter(is_candidate).map(|member| &member.client_address);
-        let learned = learned.filter(|address| !given.contains(address)).take(LEARNED_MAX).cloned().collect();
-        self.learned = learned;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn nodes_are_tried_in_turn_and_learned_ones_after_those_given() {
-        let mut nodes = Nodes::new(vec!["a:1".into(), "b:1".into()]);
-        assert_eq!(nodes.next(), "a:1");
-        assert!(!nodes.round_over());
-        assert_eq!(nodes.next(), "b:1");
-        assert!(nodes.round_over());
-        let member = |address: &str, state: MemberState| Member {
-            client_address: address.into(),
-            state: state.into(),
-            ..Member::default()
-        };
-        nodes.learn(&[
-            member("b:1", MemberState::Alive),
-            member("c:1", MemberState::Down),
-            member("d:1", MemberState::Left),
-        ]);
-        let tried: Vec<String> = (0..4).map(|_| nodes.next()).collect();
-        assert_eq!(tried, ["c:1", "a:1", "b:1", "c:1"]);
-
-        let mut seeds = Nodes { seeds_only: true, ..Nodes::new(vec!["a:1".into()]) };
-        seeds.learn(&[member("c:1", MemberState::Alive)]);
-        assert_eq!([seeds.next(), seeds.next()], ["a:1", "a:1"]);
     }
 }

@@ -8,6 +8,7 @@ use weft_proto::v1::{Ack, Event, RequestEvent};
 
 use crate::client::{Client, MESSAGE_BYTES_MAX};
 use crate::error::Error;
+use crate::telemetry;
 
 /// The maximum reply timeout.
 const REPLY_TIMEOUT_MAX: Duration = Duration::from_secs(600);
@@ -70,7 +71,7 @@ impl Client {
     pub async fn request_with(
         &self,
         topic: &str,
-        event: Event,
+        mut event: Event,
         timeout: Duration,
         count: u32,
         ack: Ack,
@@ -78,6 +79,7 @@ impl Client {
         if timeout > REPLY_TIMEOUT_MAX {
             return Err(Error::invalid(format!("the reply timeout must be at most 10 minutes, not {timeout:?}")));
         }
+        telemetry::inject(&mut event, None);
         let request = RequestEvent {
             topic: topic.to_owned(),
             namespace: self.namespace().to_owned(),
@@ -115,7 +117,8 @@ impl Client {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn reply(&self, to: &Event, reply: Event) -> Result<(), Error> {
+    pub async fn reply(&self, to: &Event, mut reply: Event) -> Result<(), Error> {
+        telemetry::inject(&mut reply, None);
         let request = weft_batch::reply_to(to, reply)
             .ok_or_else(|| Error::invalid("the event expects no reply: it was published, not sent as a request"))?;
         let reply = |channel, request| async move { EventsClient::new(channel).reply(request).await };

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
+use tonic::metadata::AsciiMetadataValue;
 use weft_proto::v1::services_client::ServicesClient;
 use weft_proto::v1::{
     Balance, ConfigureServiceRequest, DeregisterInstanceRequest, DescribeServiceRequest, ErrorCode, HealthCheck,
@@ -23,6 +24,8 @@ use crate::error::Error;
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
 /// The number of renewals per lease duration.
 const RENEWALS_PER_TTL: u32 = 3;
+/// The metadata that tells apart the registrations of one address.
+const HOLDER: &str = "weft-holder";
 
 /// Manages the services in the client's namespace. Created by [`Client::services`].
 #[derive(Clone)]
@@ -61,7 +64,7 @@ impl Services {
             ttl_ms: millis(TTL_DEFAULT),
             ..Default::default()
         };
-        InstanceBuilder { client: self.client.clone(), request }
+        InstanceBuilder { client: self.client.clone(), request, holder: None }
     }
 
     /// Lists all services, sorted by name.
@@ -140,7 +143,7 @@ impl Services {
         self.send_settings(reset).await?;
         for instance in instances {
             let request = DeregisterInstanceRequest { instance: instance.id, ..Default::default() };
-            match deregister(&self.client, request).await {
+            match deregister(&self.client, request, None).await {
                 Err(error) if !gone(&error) => return Err(error),
                 _ => {}
             }
@@ -242,7 +245,7 @@ impl Services {
             address: address.to_owned(),
             ..Default::default()
         };
-        deregister(&self.client, request).await
+        deregister(&self.client, request, None).await
     }
 }
 
@@ -271,6 +274,8 @@ pub struct ServiceSettings {
 pub struct InstanceBuilder {
     client: Client,
     request: RegisterInstanceRequest,
+    /// Identifies a [`Registration`].
+    holder: Option<u64>,
 }
 
 impl InstanceBuilder {
@@ -339,7 +344,7 @@ impl InstanceBuilder {
     pub async fn register_once(&self) -> Result<RegisterInstanceResponse, Error> {
         self.client
             .rpc("register an instance", self.request.clone(), |channel, request| async move {
-                ServicesClient::new(channel).register_instance(request).await
+                ServicesClient::new(channel).register_instance(held_by(self.holder, request)).await
             })
             .await
     }
@@ -349,7 +354,8 @@ impl InstanceBuilder {
     /// # Errors
     ///
     /// See [`InstanceBuilder::register_once`].
-    pub async fn register(self) -> Result<Registration, Error> {
+    pub async fn register(mut self) -> Result<Registration, Error> {
+        self.holder = Some(self.client.roll());
         let first = self.register_once().await?;
         let (id, instance) = watch::channel(first.instance);
         let (stop, stopped) = oneshot::channel();
@@ -360,7 +366,8 @@ impl InstanceBuilder {
 
 /// A registered instance whose lease is renewed in the background.
 ///
-/// Closing or dropping it deregisters the instance. If the process dies, the lease expires.
+/// Closing or dropping it deregisters the instance, unless other registrations of its address remain. If the process dies, the
+/// lease expires.
 pub struct Registration {
     instance: watch::Receiver<u64>,
     stop: Option<oneshot::Sender<()>>,
@@ -411,7 +418,10 @@ async fn maintain_lease(
         }
     }
     let request = DeregisterInstanceRequest { instance: *id.borrow(), ..Default::default() };
-    deregister(&instance.client, request).await
+    match deregister(&instance.client, request, instance.holder).await {
+        Err(error) if error.code() == ErrorCode::NotFound => Ok(()),
+        outcome => outcome,
+    }
 }
 
 /// Renews the lease, or registers the instance again if it has expired.
@@ -420,7 +430,7 @@ async fn renew(instance: &InstanceBuilder, id: &watch::Sender<u64>) {
     let renewed = instance
         .client
         .rpc("renew an instance", request, |channel, request| async move {
-            ServicesClient::new(channel).renew_instance(request).await
+            ServicesClient::new(channel).renew_instance(held_by(instance.holder, request)).await
         })
         .await;
     match renewed {
@@ -433,13 +443,21 @@ async fn renew(instance: &InstanceBuilder, id: &watch::Sender<u64>) {
     }
 }
 
-async fn deregister(client: &Client, request: DeregisterInstanceRequest) -> Result<(), Error> {
+async fn deregister(client: &Client, request: DeregisterInstanceRequest, holder: Option<u64>) -> Result<(), Error> {
     client
         .rpc("deregister an instance", request, |channel, request| async move {
-            ServicesClient::new(channel).deregister_instance(request).await
+            ServicesClient::new(channel).deregister_instance(held_by(holder, request)).await
         })
         .await?;
     Ok(())
+}
+
+fn held_by<T>(holder: Option<u64>, message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    if let Some(holder) = holder {
+        request.metadata_mut().insert(HOLDER, AsciiMetadataValue::from(holder));
+    }
+    request
 }
 
 fn millis(time: Duration) -> u32 {

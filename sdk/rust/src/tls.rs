@@ -132,17 +132,19 @@ impl TlsDialer {
         let read =
             if tls.is_set() { tokio::task::spawn_blocking(move || tls.config(&[HTTP2])).await.ok() } else { None };
         let mut config = self.config.lock();
-        if let Some(Ok(read)) = read {
-            *config = read;
+        match read {
+            Some(Ok(read)) => *config = read,
+            Some(Err(error)) => tracing::warn!(%error, "keeping the previous TLS certificates"),
+            None => {}
         }
         config.clone()
     }
 }
 
-/// The prefix of the messages for TLS failures that a retry cannot fix.
+/// The prefix of the messages for TLS failures that last until a certificate or setting changes.
 const TLS_FAILURE_PREFIX: &str = "TLS with ";
 
-/// Returns whether a message describes such a permanent TLS failure.
+/// Returns whether a message describes such a TLS failure.
 pub(crate) fn is_tls_failure(why: &str) -> bool {
     why.starts_with(TLS_FAILURE_PREFIX)
 }

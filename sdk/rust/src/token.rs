@@ -86,6 +86,10 @@ impl Token {
         Ok(Token { value, file: path.is_file().then(|| Arc::new(TokenFile { path, cached })) })
     }
 
+    pub(crate) fn is_followed(&self) -> bool {
+        self.file.is_some()
+    }
+
     /// Returns the token with the content that its file had at most `age_max` ago.
     pub(crate) fn refreshed(&self, age_max: Duration) -> Token {
         let Some(file) = &self.file else { return self.clone() };
@@ -108,6 +112,8 @@ impl Token {
 pub struct Channel {
     inner: transport::Channel,
     token: Option<Token>,
+    /// Whether each request uses the current content of the token file. A client instead refreshes it for each attempt.
+    follows_token: bool,
     greeting: watch::Receiver<Greeting>,
     pub(crate) liveness: Arc<Liveness>,
 }
@@ -119,7 +125,11 @@ impl Channel {
         greeting: watch::Receiver<Greeting>,
         liveness: Arc<Liveness>,
     ) -> Channel {
-        Channel { inner, token, greeting, liveness }
+        Channel { inner, token, follows_token: false, greeting, liveness }
+    }
+
+    pub(crate) fn following_token(self) -> Channel {
+        Channel { follows_token: true, ..self }
     }
 
     /// Returns the same connection with the current content of the token file.
@@ -171,7 +181,8 @@ impl Service<Request<Body>> for Channel {
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         if let Some(token) = &self.token {
-            request.headers_mut().insert(HEADER, token.value.clone());
+            let value = if self.follows_token { token.refreshed(REREAD_INTERVAL).value } else { token.value.clone() };
+            request.headers_mut().insert(HEADER, value);
         }
         self.inner.call(request)
     }

@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod fake;
+#[path = "failover/lifecycle.rs"]
+mod lifecycle;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

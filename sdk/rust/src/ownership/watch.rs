@@ -79,6 +79,7 @@ impl SlotWatch {
                 Err(error) if matches!(error.code(), ErrorCode::NotFound | ErrorCode::UnknownService) => {
                     Ok(Some(OwnedSlots::new()))
                 }
+                Err(error) if self.client.awaits_credentials(&error) => Ok(None),
                 Err(error) => Err(error),
             };
         };

@@ -26,6 +26,7 @@ pub(crate) use self::pool::ProducerPool;
 use self::state::{Finished, ProducerState};
 use crate::client::{Client, Clock};
 use crate::error::Error;
+use crate::telemetry::{self, Metrics};
 
 /// The epoch of a new producer ID.
 const FIRST_SESSION: u32 = 1;
@@ -142,7 +143,7 @@ impl ProducerBuilder {
         self
     }
 
-    /// Sets the compression of batches on the network, on disk and to observers. Defaults to none.
+    /// Sets the compression of batches on the network, on disk and to observers. Defaults to the client's.
     ///
     /// A batch is compressed only if that makes it smaller, and large batches of similar events gain most. Nothing is
     /// compressed while the cluster may contain nodes that cannot read it. Size limits apply to the uncompressed
@@ -209,6 +210,7 @@ impl ProducerBuilder {
             work: Notify::new(),
             progress: Notify::new(),
             clock: self.client.clock(),
+            metrics: self.client.metrics().clone(),
             topic,
             id: identity.id,
             compressions,
@@ -289,6 +291,7 @@ pub(crate) struct ProducerShared {
     /// Notified when batches complete.
     progress: Notify,
     clock: Clock,
+    metrics: Arc<Metrics>,
     topic: Topic,
     /// The ID that the producer was opened with.
     id: u64,
@@ -308,6 +311,8 @@ impl ProducerShared {
     /// Resolves the receipt futures of finished batches, and wakes waiting callers.
     fn complete(&self, finished: Finished) {
         for (batch, result) in finished {
+            self.metrics.sent(&self.topic.name, batch.count().into(), result.as_ref().err());
+            self.metrics.send_took(&self.topic.name, batch.sealed, result.as_ref().err());
             batch.complete(result);
         }
         self.capacity.notify_waiters();
@@ -388,8 +393,9 @@ impl Producer {
         Ok(())
     }
 
-    async fn enqueue(&self, event: Event, reply: Option<Reply>) -> Result<(), Error> {
+    async fn enqueue(&self, mut event: Event, reply: Option<Reply>) -> Result<(), Error> {
         let shared = &self.owner.0;
+        telemetry::inject(&mut event, Some(shared.topic.event_bytes_max));
         if self.wait_for_capacity().await.push(&event, reply, (shared.clock)())? {
             shared.work.notify_one();
         }
@@ -423,7 +429,8 @@ impl Producer {
 
     /// Waits until the producer terminates, and returns the reason. It then accepts no more events.
     ///
-    /// This happens if its topic is deleted, a newer producer with the same name fences it, or its client is closed.
+    /// This happens if its topic is deleted, a newer producer with the same name fences it, or a token that is not
+    /// [followed](crate::Token::follow) is revoked.
     pub async fn ended(&self) -> Error {
         let shared = &self.owner.0;
         loop {

@@ -43,7 +43,7 @@ pub(crate) struct Batch {
     pub(crate) generation: u64,
     /// The index and reply channel of each event that needs a receipt.
     replies: Vec<(u32, Reply)>,
-    sealed: Instant,
+    pub(crate) sealed: Instant,
     /// The ID and send time of the request in flight, if any.
     request: Option<(u64, Instant)>,
     /// It was the oldest unacknowledged batch when it was last sent.
@@ -60,9 +60,9 @@ impl Batch {
         self.count
     }
 
-    /// Returns whether an earlier attempt had an unknown outcome. A request that is still in flight does not count.
+    /// Returns whether an attempt had an unknown outcome, or has no response yet.
     pub(crate) fn may_be_stored(&self) -> bool {
-        self.unknown
+        self.unknown || self.request.is_some()
     }
 
     /// Resolves each event's future with its receipt or with the error.
@@ -450,6 +450,11 @@ impl PartitionQueue {
         }
     }
 
+    /// Records that the node has stored none of the batches in flight. Call `lost` next.
+    pub(crate) fn withdraw_requests(&mut self) {
+        self.queue.iter_mut().for_each(|batch| batch.request = None);
+    }
+
     /// Handles the loss of the stream: every batch in flight has an unknown outcome, and sending restarts from the
     /// oldest.
     pub(crate) fn lost(&mut self) {
@@ -497,7 +502,7 @@ impl PartitionQueue {
         if head.sealed > limit {
             return None;
         }
-        let unknown = head.unknown || head.request.is_some();
+        let unknown = head.may_be_stored();
         if !unknown {
             let taken = self.take(0);
             if self.sent == 0 {

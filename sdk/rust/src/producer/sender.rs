@@ -35,9 +35,9 @@ pub(super) async fn run(client: Client, shared: Arc<ProducerShared>, settings: S
             Ok(stream) => sender.serve(&connection, stream).await,
             Err(error) => Err(error),
         };
-        match ended {
-            Ok(()) => return,
-            Err(error) => sender.handle_stream_error(&connection, connection.channel.classify(error)).await,
+        let Err(error) = ended else { return };
+        if !sender.handle_stream_error(&connection, connection.channel.classify(error)).await {
+            return;
         }
     }
 }
@@ -64,6 +64,11 @@ impl Sender {
             }
             match self.client.connection(Instant::now() + SEARCH_TICK).await {
                 Ok(connection) => return Some(connection),
+                Err(error) if error.code() == ErrorCode::Unauthenticated && self.client.awaits_credentials(&error) => {
+                    self.last_error = Some(error);
+                    self.expire();
+                    tokio::time::sleep(SEARCH_TICK).await;
+                }
                 Err(error) if matches!(error, Error::Closed) || error.code() == ErrorCode::Unauthenticated => {
                     self.end(error);
                     return None;
@@ -200,7 +205,10 @@ impl Sender {
                 self.end(Error::unknown(message));
                 return Ok(());
             }
-            let (identity, _) = open_identity(&self.client, "").await?;
+            // This request is not on the stream, so its error says nothing about the batches in flight there.
+            let opened = open_identity(&self.client, "").await;
+            let (identity, _) =
+                opened.inspect_err(|error| self.shared.lock().lost(&Error::Lost(error.to_string().into())))?;
             let mut finished = Vec::new();
             self.shared.lock().renumber(index, identity, &mut finished);
             let unknown = finished.len();
@@ -209,14 +217,20 @@ impl Sender {
         }
     }
 
-    /// Handles the end of a stream: terminates the producer, or prepares to resend all unacknowledged batches.
-    async fn handle_stream_error(&mut self, connection: &Connection, error: Error) {
+    /// Handles the end of a stream: fails the unacknowledged batches, or prepares to resend them. Returns `false` if the producer
+    /// is finished.
+    async fn handle_stream_error(&mut self, connection: &Connection, error: Error) -> bool {
         tracing::debug!(%error, address = %connection.address, "the publish stream ended");
-        if error.retry() == Retry::Never {
-            return self.end(error);
+        self.shared.lock().lost(&error);
+        if error.code() == ErrorCode::PermissionDenied && !self.client.is_interactive() {
+            return self.fail_pending(&error).await;
+        }
+        if error.retry() == Retry::Never && !self.client.awaits_credentials(&error) {
+            self.end(error);
+            return false;
         }
         self.client.fail_over_on(connection, &error);
-        self.shared.lock().lost();
+        self.expire();
         let lost = matches!(error, Error::Lost(_));
         self.last_error = Some(error);
         // Retry a first lost connection immediately, because another node is probably healthy.
@@ -224,6 +238,22 @@ impl Sender {
             tokio::time::sleep(self.client.backoff(self.tries)).await;
         }
         self.tries = self.tries.saturating_add(1);
+        true
+    }
+
+    /// Fails the pending events, and waits for further ones, which a new permission may allow. Returns `false` if none can follow.
+    async fn fail_pending(&self, error: &Error) -> bool {
+        let mut finished = Vec::new();
+        let is_open = {
+            let mut state = self.shared.lock();
+            state.fail_pending(error, &mut finished);
+            !state.closing && state.ended.is_none()
+        };
+        self.shared.complete(finished);
+        if is_open {
+            self.shared.work.notified().await;
+        }
+        is_open
     }
 
     fn expire(&self) {

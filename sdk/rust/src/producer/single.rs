@@ -16,6 +16,7 @@ use super::open_identity;
 use super::partition_queue::Identity;
 use crate::client::Client;
 use crate::error::{Error, ErrorCode, Retry};
+use crate::telemetry;
 use crate::token::Channel;
 
 /// The feature level at which every node supports unpacked batches and conditions.
@@ -54,10 +55,11 @@ impl Client {
     pub(crate) async fn publish_sequenced(
         &self,
         topic: &str,
-        event: Event,
+        mut event: Event,
         condition: Option<Condition>,
         ack: Ack,
     ) -> Result<Receipt, Error> {
+        telemetry::inject(&mut event, None);
         let batch = EventBatch { request_id: 1, events: vec![event], condition, ..EventBatch::default() };
         if let Some(session) = self.producers().idle_sessions.take(topic) {
             match self.publish_in(session, batch.clone(), ack).await {
@@ -96,7 +98,12 @@ impl Client {
         };
         let frames = [Frame::Open(open), Frame::Batches(PublishBatches { batches: vec![batch] })];
 
-        let outcome = self.send_until_answered(frames, ack).await?;
+        let began = Instant::now();
+        let outcome = self.send_until_answered(frames, ack).await;
+        let error = outcome.as_ref().map_or_else(Some, |outcome| outcome.as_ref().err());
+        self.metrics().sent(&session.topic.name, 1, error);
+        self.metrics().send_took(&session.topic.name, began, error);
+        let outcome = outcome?;
         self.producers().idle_sessions.put(session);
         outcome
     }

@@ -12,7 +12,7 @@ use weft_proto::v1::{Ack, Event, PublishAnswer, PublishBatch, Receipt, Topic};
 
 use super::partition_queue::{Batch, Identity, Outcome, PartitionQueue, Reply};
 use super::{Published, Settings};
-use crate::error::{Error, ErrorCode};
+use crate::error::{Error, ErrorCode, Retry};
 
 /// The delay before a rejected batch is resent.
 const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(10), Duration::from_millis(100));
@@ -254,7 +254,13 @@ impl ProducerState {
         };
         let pause = BACKOFF.pause(queue.tries(), self.rng.roll()).max(rest);
         match queue.refused(answer.request_id, &error, Instant::now(), pause) {
-            (Outcome::Fatal, _) => self.end(error, finished),
+            (Outcome::Fatal, _) => {
+                // A deleted topic has no events, whatever became of the other batches in flight.
+                if error.code() == ErrorCode::UnknownTopic {
+                    self.lost(&error);
+                }
+                self.end(error, finished);
+            }
             (Outcome::Done, Some(batch)) => self.fail(index, batch, error, finished),
             // Half a batch would be stored.
             (Outcome::Split(_), _) if self.copies => self.end(error, finished),
@@ -274,11 +280,26 @@ impl ProducerState {
         self.failover_reason.take()
     }
 
-    /// Handles the loss of the stream. All unacknowledged batches will be resent.
-    pub(crate) fn lost(&mut self) {
+    /// Handles the end of the stream with `error`. All unacknowledged batches will be resent.
+    pub(crate) fn lost(&mut self, error: &Error) {
         self.in_flight.clear();
         for index in &self.active {
+            if proves_not_stored(error) {
+                self.queues[*index].withdraw_requests();
+            }
             self.queues[*index].lost();
+        }
+    }
+
+    /// Fails all events with `error` after the stream was lost. The producer stays usable, unless it copies.
+    pub(crate) fn fail_pending(&mut self, error: &Error, finished: &mut Finished) {
+        self.seal_all();
+        let now = Instant::now();
+        for index in self.active.clone() {
+            while let Some((batch, _)) = self.queues[index].expire(now) {
+                let error = error_of(&batch, error);
+                self.fail(index, batch, error, finished);
+            }
         }
     }
 
@@ -327,17 +348,14 @@ impl ProducerState {
         self.retire(index);
     }
 
-    /// Ends the producer: everything fails with `error`.
+    /// Ends the producer: batches that are certainly not stored fail with `error`, and the others with an unknown outcome.
     pub(crate) fn end(&mut self, error: Error, finished: &mut Finished) {
         self.in_flight.clear();
         let now = Instant::now();
         for index in std::mem::take(&mut self.active) {
             let batches = self.queues[index].drain(self.generation, now);
             for batch in batches {
-                let error = match batch.may_be_stored() {
-                    true => Error::unknown(format!("it may be stored: {error}")),
-                    false => error.clone(),
-                };
+                let error = error_of(&batch, &error);
                 self.count(&batch, Some(&error));
                 finished.push((batch, Err(error)));
             }
@@ -381,6 +399,20 @@ impl ProducerState {
     }
 }
 
+/// Returns the error of a batch that is given up because of `cause`.
+fn error_of(batch: &Batch, cause: &Error) -> Error {
+    if batch.may_be_stored() { Error::unknown(format!("it may be stored: {cause}")) } else { cause.clone() }
+}
+
+/// Returns whether a stream that ends with `error` has stored none of its unanswered batches. A node answers the frames that it
+/// has accepted before it rejects one.
+fn proves_not_stored(error: &Error) -> bool {
+    use ErrorCode::{InvalidArgument, PermissionDenied, Unauthenticated, UnknownGroup, UnknownTopic};
+    let is_rejection =
+        matches!(error.code(), Unauthenticated | PermissionDenied | UnknownTopic | UnknownGroup | InvalidArgument);
+    is_rejection && error.retry() == Retry::Never
+}
+
 /// Returns whether the node failed to reach the shard leader, so that another node might succeed. Errors such as a full
 /// disk or queue come from the leader, and are the same through any node.
 fn is_leader_unreachable(error: &Error) -> bool {
@@ -407,8 +439,7 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(5);
 
-    /// A producer that copies three batches of two events each.
-    fn copying() -> ProducerState {
+    fn producer(partitions: u32) -> ProducerState {
         let settings = Settings {
             name: "copy".into(),
             first_session: true,
@@ -421,8 +452,30 @@ mod tests {
             in_flight_bytes_max: 1 << 20,
             timeout: TIMEOUT,
         };
-        let topic = Topic { partitions: 1, event_bytes_max: 1 << 10, ..Topic::default() };
-        let mut state = ProducerState::new(&topic, Identity { id: 1, epoch: 1 }, 0, SeededRng::new(1), settings);
+        let topic = Topic { partitions, event_bytes_max: 1 << 10, ..Topic::default() };
+        ProducerState::new(&topic, Identity { id: 1, epoch: 1 }, 0, SeededRng::new(1), settings)
+    }
+
+    /// A producer with one event in flight on each of two partitions, and a third event that is not sent yet.
+    fn sending() -> (ProducerState, Vec<PublishBatch>) {
+        let mut state = producer(2);
+        for partition in 0..2 {
+            state.keyless = partition;
+            state.push(&Event::default(), None, 1).expect("an empty event fits");
+        }
+        let sent = state.due(Instant::now());
+        assert_eq!(sent.len(), 2);
+        state.push(&Event::default(), None, 1).expect("an empty event fits");
+        (state, sent)
+    }
+
+    fn error_codes(finished: &Finished) -> Vec<ErrorCode> {
+        finished.iter().filter_map(|(_, result)| result.as_ref().err()).map(Error::code).collect()
+    }
+
+    /// A producer that copies three batches of two events each.
+    fn copying() -> ProducerState {
+        let mut state = producer(1);
         let mut packer = Packer::new(Limits::default());
         (0..2).for_each(|_| packer.push(&Event::default(), 1).expect("an empty event fits"));
         let packed = packer.finish(None, None).expect("it has events");
@@ -431,6 +484,51 @@ mod tests {
             state.copy(0, first_sequence, &batch).expect("it is the next");
         }
         state
+    }
+
+    #[test]
+    fn fencing_leaves_other_batches_in_flight_unknown() {
+        let (mut state, sent) = sending();
+        let mut finished = Finished::new();
+        let fenced = ErrorCode::ProducerFenced;
+        let error = v1::Error { code: fenced.into(), retry: v1::Retry::Never.into(), ..v1::Error::default() };
+        let result = Some(Answered::Error(error));
+        let answer = PublishAnswer { request_id: sent[0].request_id, result, ..Default::default() };
+        state.handle_answer(answer, &mut finished);
+        assert_eq!(error_codes(&finished), [fenced, ErrorCode::OutcomeUnknown, fenced]);
+        assert_eq!(state.counts(), Published { events: 0, failed: 2, unknown: 1 });
+    }
+
+    #[test]
+    fn only_a_rejection_proves_that_batches_in_flight_are_not_stored() {
+        for (cause, in_flight, unknown) in [
+            (ErrorCode::TooLarge, ErrorCode::OutcomeUnknown, 2),
+            (ErrorCode::Unauthenticated, ErrorCode::Unauthenticated, 0),
+            (ErrorCode::UnknownTopic, ErrorCode::UnknownTopic, 0),
+        ] {
+            let (mut state, _) = sending();
+            let mut finished = Finished::new();
+            let error = Error::refused(cause, "the stream ended");
+            state.lost(&error);
+            state.end(error, &mut finished);
+            assert_eq!(error_codes(&finished), [in_flight, in_flight, cause]);
+            assert_eq!(state.counts(), Published { events: 0, failed: 3 - unknown, unknown }, "{cause:?}");
+        }
+    }
+
+    #[test]
+    fn a_denied_producer_reuses_the_sequence_numbers_of_its_failed_events() {
+        let (mut state, _) = sending();
+        let mut finished = Finished::new();
+        let denied = Error::refused(ErrorCode::PermissionDenied, "no role allows it");
+        state.lost(&denied);
+        state.fail_pending(&denied, &mut finished);
+        assert_eq!(error_codes(&finished), [ErrorCode::PermissionDenied; 3]);
+        assert!(state.is_idle() && state.is_flushed(u64::MAX));
+
+        state.push(&Event::default(), None, 1).expect("the producer is still open");
+        let header = weft_batch::Header::read(&state.due(Instant::now())[0].packed).expect("the packer wrote it");
+        assert_eq!(header.producer.map(|producer| producer.first_sequence), Some(0));
     }
 
     #[test]

@@ -8,16 +8,21 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
 use weft_proto::v1::{self, Event, SubscribeOpen};
 
 use super::consumer_stream;
 use super::group::{ConsumerState, DeliveryId, NackKind};
 use super::leases::Leases;
+use super::pause::PauseSwitch;
 use crate::client::Client;
 use crate::error::{Error, ErrorCode};
+use crate::telemetry::Metrics;
 
 /// Maximum size of the result in an ack.
 const RESULT_BYTES_MAX: usize = 4 << 10;
+/// How long closing may wait for the last acks to be confirmed.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A member of a consumer group. Created by [`ConsumerBuilder::open`](crate::ConsumerBuilder::open) or
 /// [`SubscriberBuilder::group`](crate::SubscriberBuilder::group).
@@ -50,10 +55,16 @@ const RESULT_BYTES_MAX: usize = 4 << 10;
 pub struct Consumer {
     /// One for each topic, in the order in which they are polled.
     streams: Vec<Arc<ConsumerShared>>,
+    /// When the first delivery of the next batch was seen.
+    batch_began: Option<Instant>,
 }
 
 pub(super) struct ConsumerShared {
     topic: String,
+    group: String,
+    metrics: Arc<Metrics>,
+    /// All topics of a consumer have the same one.
+    pub(super) pause: PauseSwitch,
     state: Mutex<ConsumerState>,
     /// Notified when deliveries or ack responses arrive, or when a session, an epoch or the consumer ends.
     pub(super) changed: Notify,
@@ -64,6 +75,15 @@ pub(super) struct ConsumerShared {
 impl ConsumerShared {
     pub(super) fn lock(&self) -> MutexGuard<'_, ConsumerState> {
         self.state.lock()
+    }
+
+    /// Takes the next delivery, unless the consumer is paused.
+    fn take(&self, state: &mut ConsumerState) -> Option<(u64, v1::Delivery)> {
+        if self.pause.is_paused() { None } else { state.take() }
+    }
+
+    async fn next(&self) -> Result<(u64, v1::Delivery), Error> {
+        self.wait(|state| self.take(state).map(Ok).or_else(|| state.ended.clone().map(Err))).await
     }
 
     /// Waits until `look` returns a value, calling it again after every state change.
@@ -84,20 +104,32 @@ impl ConsumerShared {
 }
 
 impl Consumer {
-    pub(super) async fn open(client: Client, open: SubscribeOpen, leases: Option<Leases>) -> Result<Consumer, Error> {
+    pub(super) async fn open(
+        client: Client,
+        open: SubscribeOpen,
+        leases: Option<Leases>,
+        pause: PauseSwitch,
+    ) -> Result<Consumer, Error> {
         let mut state = ConsumerState::new(open.credit);
         state.leases = leases;
-        let topic = open.topic.clone();
-        let shared =
-            Arc::new(ConsumerShared { topic, state: Mutex::new(state), changed: Notify::new(), work: Notify::new() });
-        let consumer = Consumer { streams: vec![shared.clone()] };
+        let shared = Arc::new(ConsumerShared {
+            topic: open.topic.clone(),
+            group: open.group.clone(),
+            metrics: client.metrics().clone(),
+            pause,
+            state: Mutex::new(state),
+            changed: Notify::new(),
+            work: Notify::new(),
+        });
+        let consumer = Consumer { streams: vec![shared.clone()], batch_began: None };
         tokio::spawn(consumer_stream::run(client, shared.clone(), open));
         shared.wait(|state| state.ended.clone().map(Err).or(state.opened.then_some(Ok(())))).await?;
         Ok(consumer)
     }
 
     pub(super) fn merge(consumers: Vec<Consumer>) -> Consumer {
-        Consumer { streams: consumers.into_iter().flat_map(|mut it| std::mem::take(&mut it.streams)).collect() }
+        let streams = consumers.into_iter().flat_map(|mut it| std::mem::take(&mut it.streams)).collect();
+        Consumer { streams, batch_began: None }
     }
 
     /// Waits for the next delivery. Reconnects automatically after a failover. Cancel safe.
@@ -112,18 +144,72 @@ impl Consumer {
 
     /// The outer error ends the consumer. The inner one concerns one delivery.
     pub(super) async fn receive(&mut self) -> Result<Result<Delivery, Error>, Error> {
-        let look = |state: &mut ConsumerState| state.take().map(Ok).or_else(|| state.ended.clone().map(Err));
         let (received, index) = if let [shared] = &self.streams[..] {
-            (shared.wait(look).await, 0)
+            (shared.next().await, 0)
         } else {
             // Topics take turns, so that a busy one does not starve the others.
             self.streams.rotate_left(1);
-            let waits: Vec<_> = self.streams.iter().map(|shared| Box::pin(shared.wait(look))).collect();
+            let waits: Vec<_> = self.streams.iter().map(|shared| Box::pin(shared.next())).collect();
             let (received, index, _) = futures::future::select_all(waits).await;
             (received, index)
         };
         let (session, delivery) = received?;
         Ok(Delivery::new(&self.streams[index], session, delivery))
+    }
+
+    /// Waits for 1 to `events_max` deliveries: until that many are waiting, or `wait_max` after the first. Cancel safe.
+    ///
+    /// Unless the group's order is `None`, a batch has at most one event for each key. Records that cannot be decoded are logged
+    /// and skipped, and redelivered until they are dead-lettered.
+    ///
+    /// # Errors
+    ///
+    /// A non-retryable error, such as `UnknownTopic` if the topic was deleted.
+    pub async fn next_batch(&mut self, events_max: usize, wait_max: Duration) -> Result<Vec<Delivery>, Error> {
+        let events_max = events_max.max(1);
+        loop {
+            self.wait_for_deliveries(1).await?;
+            let waited = self.batch_began.get_or_insert_with(Instant::now).elapsed();
+            let filled =
+                tokio::time::timeout(wait_max.saturating_sub(waited), self.wait_for_deliveries(events_max)).await;
+            filled.unwrap_or(Ok(()))?;
+            self.batch_began = None;
+
+            self.streams.rotate_left(1);
+            let mut batch = Vec::new();
+            for shared in &self.streams {
+                while batch.len() < events_max {
+                    let Some((session, delivery)) = shared.take(&mut shared.lock()) else { break };
+                    batch.extend(Delivery::new(shared, session, delivery).inspect_err(log_skipped));
+                }
+            }
+            if !batch.is_empty() {
+                return Ok(batch);
+            }
+        }
+    }
+
+    /// Waits until the consumer is not paused, and has `count` waiting deliveries in all topics together.
+    async fn wait_for_deliveries(&self, count: usize) -> Result<(), Error> {
+        loop {
+            // These futures receive the notifications that follow their creation.
+            let changes: Vec<_> = self.streams.iter().map(|shared| Box::pin(shared.changed.notified())).collect();
+            let mut waiting = 0;
+            for shared in &self.streams {
+                let state = shared.lock();
+                state.ended.clone().map_or(Ok(()), Err)?;
+                waiting += state.waiting();
+            }
+            if waiting >= count && !self.pause_switch().is_paused() {
+                return Ok(());
+            }
+            futures::future::select_all(changes).await;
+        }
+    }
+
+    /// Returns the switch that pauses and resumes this consumer. Clone it to use it from another task.
+    pub fn pause_switch(&self) -> &PauseSwitch {
+        &self.streams[0].pause
     }
 
     /// Waits until every ack sent so far is committed or rejected. Events whose ack is rejected are redelivered.
@@ -145,9 +231,10 @@ impl Consumer {
     ///
     /// # Errors
     ///
-    /// See [`Consumer::flush_acks`].
+    /// `Deadline` if the acks are not confirmed within 15 seconds. See also [`Consumer::flush_acks`].
     pub async fn close(self) -> Result<(), Error> {
-        self.flush_acks().await?;
+        let flushed = tokio::time::timeout(CLOSE_TIMEOUT, self.flush_acks()).await;
+        flushed.unwrap_or_else(|_| Err(Error::Deadline("confirm the consumer's last acks".into())))?;
         self.leave();
         // A connection that is lost while leaving also removes the consumer from the group.
         for shared in &self.streams {
@@ -168,6 +255,10 @@ impl Drop for Consumer {
     fn drop(&mut self) {
         self.leave();
     }
+}
+
+pub(super) fn log_skipped(error: &Error) {
+    tracing::warn!(%error, "skipped a delivery that is not a valid event");
 }
 
 /// An event delivered to a [`Consumer`].
@@ -200,6 +291,7 @@ impl Delivery {
         let event = Event::decode(event).map_err(|error| {
             Error::refused(ErrorCode::Corrupt, format!("partition {partition} offset {offset}: {error}"))
         })?;
+        shared.metrics.consumed(&shared.topic, Some(&shared.group), 1);
         Ok(Delivery { partition, offset, epoch, dispatch, attempt, event, handle })
     }
 
@@ -332,7 +424,7 @@ impl Handle {
         self.refuse(NackKind::Park { reason: reason.into() });
     }
 
-    fn refuse(&self, verdict: NackKind) {
+    pub(super) fn refuse(&self, verdict: NackKind) {
         let shared = &self.delivery.shared;
         if self.delivery.claim() {
             self.delivery.settle(&mut shared.lock(), Some(verdict));
@@ -357,6 +449,12 @@ impl Handle {
     /// Waits until the delivery becomes void (see [`Handle::is_valid`]).
     pub async fn voided(&self) {
         self.delivery.shared.wait(|state| (!self.delivery.is_valid(state)).then_some(())).await;
+    }
+
+    /// Records the duration of a handler that got this delivery.
+    pub(super) fn record_processing(&self, began: Instant, error_type: Option<&'static str>) {
+        let shared = &self.delivery.shared;
+        shared.metrics.processed(&shared.topic, &shared.group, began, error_type);
     }
 
     pub(super) fn is_stale(&self) -> bool {

@@ -8,12 +8,15 @@ use std::time::Duration;
 use futures::FutureExt;
 
 use super::consumer::{Consumer, Delivery};
-use super::runner::{self, HandlerError};
-use super::{StartAt, SubscriberBuilder, group};
+use super::runner::{self, Batching, HandlerError};
+use super::{PauseSwitch, StartAt, SubscriberBuilder, group};
 use crate::client::Client;
 use crate::error::Error;
 
 const EXTENSION_MAX_DEFAULT: Duration = Duration::from_secs(3_600);
+/// The largest initial credit that a node grants.
+const PREFETCH_MAX: u64 = 10_000;
+const BATCHING_DEFAULT: Batching = Batching { events_max: 100, wait_max: Duration::from_millis(100) };
 
 /// Settings of a member of a consumer group. Created by [`Client::consumer`].
 ///
@@ -25,6 +28,7 @@ pub struct ConsumerBuilder {
     topics: BTreeSet<String>,
     group: String,
     concurrency: usize,
+    batching: Batching,
 }
 
 impl Client {
@@ -50,6 +54,7 @@ impl Client {
             topics: topics.into_iter().map(Into::into).collect(),
             group: group.to_owned(),
             concurrency: 1,
+            batching: BATCHING_DEFAULT,
         }
     }
 }
@@ -71,6 +76,18 @@ impl ConsumerBuilder {
     /// See [`SubscriberBuilder::auto_extend`].
     pub fn auto_extend(self, limit: Duration) -> Self {
         ConsumerBuilder { template: self.template.auto_extend(limit), ..self }
+    }
+
+    /// Makes `switch` pause and resume the consumer. If it is paused already, the consumer starts paused.
+    pub fn paused_by(mut self, switch: &PauseSwitch) -> Self {
+        self.template.pause = Some(switch.clone());
+        self
+    }
+
+    /// Sets the most events in a batch of [`run_batch`](Self::run_batch), and how long its first event waits for more. Defaults
+    /// to 100 events and 100 ms.
+    pub fn batch(self, events_max: usize, wait_max: Duration) -> Self {
+        ConsumerBuilder { batching: Batching { events_max, wait_max }, ..self }
     }
 
     /// Sets the start position of a new group: `Earliest`, the default, or `Now`.
@@ -98,7 +115,8 @@ impl ConsumerBuilder {
             return Err(Error::invalid("a consumer needs at least one topic"));
         }
         let credit = self.template.credit.unwrap_or(group::CREDIT).max(self.concurrency as u64);
-        let template = self.template.credit(credit);
+        let mut template = self.template.credit(credit);
+        template.pause.get_or_insert_default();
         let mut consumers = Vec::new();
         for topic in self.topics {
             consumers.push(SubscriberBuilder { topic, ..template.clone() }.group(&self.group).await?);
@@ -137,7 +155,54 @@ impl ConsumerBuilder {
         F: Future<Output = Result<(), HandlerError>> + Send + 'static,
     {
         let concurrency = self.concurrency;
-        let handler = Arc::new(move |delivery| handler(delivery).boxed());
-        runner::run(self.open().await?, concurrency, handler, shutdown.map(drop).boxed()).await
+        let handler = Arc::new(move |mut batch: Vec<Delivery>| handler(batch.remove(0)).boxed());
+        runner::run(self.open().await?, concurrency, None, handler, shutdown.map(drop).boxed()).await
+    }
+
+    /// Like [`run`](Self::run), with a handler for [batches](Self::batch) of deliveries. See [`Consumer::next_batch`].
+    ///
+    /// Its outcome applies to each delivery that it has not settled itself, and it is cancelled only if all are stale. The
+    /// concurrency counts batches.
+    ///
+    /// # Errors
+    ///
+    /// See [`run`](Self::run).
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+    /// let consumer = client.consumer(["orders"], "archive").batch(500, std::time::Duration::from_secs(1));
+    /// consumer.run_batch(|deliveries| async move {
+    ///     println!("inserting {} rows", deliveries.len());
+    ///     Ok(())
+    /// })
+    /// .await
+    /// # }
+    /// ```
+    pub async fn run_batch<H, F>(self, handler: H) -> Result<(), Error>
+    where
+        H: Fn(Vec<Delivery>) -> F + Send + Sync + 'static,
+        F: Future<Output = Result<(), HandlerError>> + Send + 'static,
+    {
+        self.run_batch_until(std::future::pending::<()>(), handler).await
+    }
+
+    /// Like [`run_batch`](Self::run_batch), with the shutdown of [`run_until`](Self::run_until).
+    ///
+    /// # Errors
+    ///
+    /// See [`run_until`](Self::run_until).
+    pub async fn run_batch_until<H, F>(self, shutdown: impl Future + Send, handler: H) -> Result<(), Error>
+    where
+        H: Fn(Vec<Delivery>) -> F + Send + Sync + 'static,
+        F: Future<Output = Result<(), HandlerError>> + Send + 'static,
+    {
+        let ConsumerBuilder { concurrency, batching, .. } = self;
+        let needed = (batching.events_max.saturating_mul(concurrency) as u64).min(PREFETCH_MAX);
+        let prefetch = self.template.credit.unwrap_or(group::CREDIT).max(needed);
+        let handler = Arc::new(move |batch| handler(batch).boxed());
+        let consumer = self.prefetch(prefetch).open().await?;
+        runner::run(consumer, concurrency, Some(batching), handler, shutdown.map(drop).boxed()).await
     }
 }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -106,10 +106,13 @@ impl ConsumerStream {
         // No new frames are built before this time.
         let mut gather_until: Option<Instant> = None;
         let mut closing_since: Option<Instant> = None;
+        // One future serves many turns of the loop, because starting to wait takes a lock.
+        let mut pause_changed = Box::pin(changed(self.shared.pause.subscribe()));
         loop {
             let now = Instant::now();
             let next_extension = {
                 let mut state = self.shared.lock();
+                state.set_paused(self.shared.pause.is_paused());
                 if state.extend_due(now) {
                     self.shared.changed.notify_waiters();
                 }
@@ -154,6 +157,10 @@ impl ConsumerStream {
                         gather_until = Some(now + ACK_LINGER);
                     }
                 }
+                receiver = &mut pause_changed => {
+                    pause_changed.set(changed(receiver));
+                    self.shared.changed.notify_waiters();
+                }
                 () = until(wake) => {}
             }
         }
@@ -183,7 +190,8 @@ impl ConsumerStream {
             (state.opened, state.closing)
         };
         let hopeless = !opened && self.started.elapsed() > JOIN_TIMEOUT;
-        if error.retry() == Retry::Never || hopeless || closing {
+        let is_final = error.retry() == Retry::Never && !(opened && self.client.awaits_credentials(&error));
+        if is_final || hopeless || closing {
             self.end(error);
             return false;
         }
@@ -212,6 +220,12 @@ async fn reserve(
         Some(requests) => requests.reserve().await,
         None => std::future::pending().await,
     }
+}
+
+async fn changed(mut paused: watch::Receiver<bool>) -> watch::Receiver<bool> {
+    // The consumer holds a sender, so this cannot fail.
+    let _ = paused.changed().await;
+    paused
 }
 
 async fn until(deadline: Option<Instant>) {

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use weft_proto::v1::subscribe_request::Frame;
 use weft_proto::v1::{AckAnswer, AckFrame, Delivery, EpochFrame, ExtendFrame, NackFrame, OffsetRange};
 
-use super::leases::Leases;
+use super::leases::{DueLeases, Leases};
 use crate::error::{Error, ErrorCode, Retry};
 
 /// The default prefetch limit, in events.
@@ -51,8 +51,15 @@ struct Acks {
 /// The kind of a nack.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum NackKind {
-    Redeliver { delay_ms: u32, reason: String },
-    Park { reason: String },
+    Redeliver {
+        delay_ms: u32,
+        reason: String,
+    },
+    Park {
+        reason: String,
+    },
+    /// The application has not seen the event, so no failure is counted.
+    Release,
 }
 
 pub(super) struct ConsumerState {
@@ -74,6 +81,8 @@ pub(super) struct ConsumerState {
     credit_due: u64,
     /// Present if ack deadlines are extended automatically.
     pub(super) leases: Option<Leases>,
+    /// A paused consumer returns no credit, so the node soon stops sending.
+    is_paused: bool,
     pub(super) opened: bool,
     pub(super) closing: bool,
     pub(super) ended: Option<Error>,
@@ -94,6 +103,7 @@ impl ConsumerState {
             next_request: 1,
             credit_due: 0,
             leases: None,
+            is_paused: false,
             opened: false,
             closing: false,
             ended: None,
@@ -171,9 +181,12 @@ impl ConsumerState {
 
     /// Queues the automatic extensions that are due. Returns whether a delivery has become stale.
     pub(super) fn extend_due(&mut self, now: Instant) -> bool {
-        let Some((held, expired)) = self.leases.as_mut().and_then(|leases| leases.take_due(now)) else { return false };
+        let Some(due) = self.leases.as_mut().and_then(|leases| leases.take_due(now)) else { return false };
+        let DueLeases { extended, expired, neglected } = due;
         // They include any that were requested manually.
-        self.extends = held;
+        self.extends = extended;
+        neglected.iter().for_each(|id| self.nack(self.session, *id, NackKind::Release));
+        self.discard(neglected);
         let has_expired = !expired.is_empty();
         self.discard(expired);
         has_expired
@@ -181,12 +194,33 @@ impl ConsumerState {
 
     /// Stops extending a delivery. Returns `false` if it had lost its lease, in which case it is already settled.
     pub(super) fn release(&mut self, session: u64, id: DeliveryId, attempt: u32) -> bool {
-        session == self.session && self.leases.as_mut().is_none_or(|leases| leases.release(id, attempt))
+        session == self.session && self.leases.as_mut().is_none_or(|leases| leases.release(id, attempt, Instant::now()))
     }
 
     /// The next delivery for the application, with its session.
     pub(super) fn take(&mut self) -> Option<(u64, Delivery)> {
-        self.queue.pop_front()
+        let (session, delivery) = self.queue.pop_front()?;
+        if let Some(leases) = &mut self.leases {
+            leases.take(DeliveryId::of(&delivery), Instant::now());
+        }
+        Some((session, delivery))
+    }
+
+    /// The number of deliveries that wait for the application.
+    pub(super) fn waiting(&self) -> usize {
+        self.queue.len()
+    }
+
+    /// Pauses or resumes. While paused, each call releases the deliveries that have arrived.
+    pub(super) fn set_paused(&mut self, is_paused: bool) {
+        self.is_paused = is_paused;
+        while is_paused && let Some((session, delivery)) = self.queue.pop_front() {
+            let id = DeliveryId::of(&delivery);
+            if self.release(session, id, delivery.attempt) {
+                self.nack(session, id, NackKind::Release);
+                self.settle(session, id);
+            }
+        }
     }
 
     /// Whether a delivery may still be handled.
@@ -256,6 +290,7 @@ impl ConsumerState {
             ids.sort_unstable();
             let ranges = ranges(ids.into_iter());
             frames.push(Frame::Nack(match verdict {
+                NackKind::Release => NackFrame { ranges, release: true, ..NackFrame::default() },
                 NackKind::Redeliver { delay_ms, reason } => {
                     NackFrame { ranges, delay_ms, reason, ..NackFrame::default() }
                 }
@@ -282,7 +317,7 @@ impl ConsumerState {
             self.acks_in_flight.insert(request_id, acks);
         }
         // Credit follows the acks, so that the owner knows which events are handled before it delivers more.
-        if self.credit_due > 0 && !self.closing {
+        if self.credit_due > 0 && !self.closing && !self.is_paused {
             frames.push(Frame::Credit(std::mem::take(&mut self.credit_due)));
         }
         frames
@@ -419,6 +454,19 @@ mod tests {
         assert!(state.take().is_none());
         assert!(!state.release(1, DeliveryId::of(&delivery(1)), 1));
         assert_eq!(state.frames(), [Frame::Credit(1)]);
+    }
+
+    #[test]
+    fn a_paused_consumer_releases_waiting_deliveries_and_withholds_credit() {
+        let mut state = ConsumerState::new(CREDIT);
+        state.begin();
+        state.deliver([7, 8, 9].map(|offset| Delivery { epoch: 1, dispatch: 1, offset, ..Delivery::default() }).into());
+        state.take();
+        state.set_paused(true);
+        let ranges = vec![OffsetRange { partition: 0, epoch: 1, first: 8, last: 9, dispatch: 1 }];
+        assert_eq!(state.frames(), [Frame::Nack(NackFrame { ranges, release: true, ..NackFrame::default() })]);
+        state.set_paused(false);
+        assert_eq!(state.frames(), [Frame::Credit(2)]);
     }
 
     #[test]

@@ -13,7 +13,9 @@ const EXTENSIONS_PER_DEADLINE: u32 = 3;
 struct Lease {
     id: DeliveryId,
     attempt: u32,
-    received_at: Instant,
+    /// When the delivery arrived or, once it is taken, when the application got it.
+    since: Instant,
+    is_taken: bool,
 }
 
 /// The unsettled deliveries of one stream. The consumer's credit bounds their number.
@@ -26,6 +28,18 @@ pub(super) struct Leases {
     /// The latest epoch and dispatch of each partition.
     latest: BTreeMap<u32, (u64, u32)>,
     next_extension: Option<Instant>,
+    /// When the application last took or settled a delivery.
+    progress_at: Option<Instant>,
+}
+
+/// The result of [`Leases::take_due`].
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct DueLeases {
+    pub(super) extended: Vec<DeliveryId>,
+    /// Deliveries that the application has held for `extension_max`.
+    pub(super) expired: Vec<DeliveryId>,
+    /// Deliveries that have waited for `extension_max` while the application made no progress.
+    pub(super) neglected: Vec<DeliveryId>,
 }
 
 impl Leases {
@@ -36,6 +50,7 @@ impl Leases {
             held: BTreeMap::new(),
             latest: BTreeMap::new(),
             next_extension: None,
+            progress_at: None,
         }
     }
 
@@ -53,7 +68,7 @@ impl Leases {
     /// Adds a delivery, and returns those that it makes stale.
     pub(super) fn insert(&mut self, id: DeliveryId, attempt: u32, now: Instant) -> Vec<DeliveryId> {
         let mut stale = self.advance(id.partition, id.epoch, id.dispatch);
-        let lease = Lease { id, attempt, received_at: now };
+        let lease = Lease { id, attempt, since: now, is_taken: false };
         stale.extend(self.held.insert((id.partition, id.offset), lease).map(|older| older.id));
         self.next_extension.get_or_insert(now + self.interval);
         stale
@@ -74,8 +89,18 @@ impl Leases {
         lease.is_some_and(|lease| lease.id == id && lease.attempt == attempt)
     }
 
+    /// Records that the application gets a delivery, which starts its `extension_max`.
+    pub(super) fn take(&mut self, id: DeliveryId, now: Instant) {
+        self.progress_at = Some(now);
+        if let Some(lease) = self.held.get_mut(&(id.partition, id.offset)) {
+            lease.since = now;
+            lease.is_taken = true;
+        }
+    }
+
     /// Stops extending a delivery. Returns `false` if it was stale.
-    pub(super) fn release(&mut self, id: DeliveryId, attempt: u32) -> bool {
+    pub(super) fn release(&mut self, id: DeliveryId, attempt: u32, now: Instant) -> bool {
+        self.progress_at = Some(now);
         self.holds(id, attempt) && self.held.remove(&(id.partition, id.offset)).is_some()
     }
 
@@ -83,13 +108,16 @@ impl Leases {
         self.next_extension
     }
 
-    /// If an extension is due, returns the deliveries to extend, and those that are stale after `extension_max`.
-    pub(super) fn take_due(&mut self, now: Instant) -> Option<(Vec<DeliveryId>, Vec<DeliveryId>)> {
+    /// If an extension is due, returns the deliveries to extend, and those that have lost their leases.
+    pub(super) fn take_due(&mut self, now: Instant) -> Option<DueLeases> {
         self.next_extension.filter(|due| *due <= now)?;
         let extension_max = self.extension_max;
-        let expired = self.remove_if(|lease| now - lease.received_at >= extension_max);
+        let is_over = |since: Instant| now - since >= extension_max;
+        let is_stuck = self.progress_at.is_none_or(is_over);
+        let expired = self.remove_if(|lease| lease.is_taken && is_over(lease.since));
+        let neglected = self.remove_if(|lease| is_stuck && is_over(lease.since));
         self.next_extension = (!self.held.is_empty()).then(|| now + self.interval);
-        Some((self.held.values().map(|lease| lease.id).collect(), expired))
+        Some(DueLeases { extended: self.held.values().map(|lease| lease.id).collect(), expired, neglected })
     }
 
     fn remove_if(&mut self, is_stale: impl Fn(&Lease) -> bool) -> Vec<DeliveryId> {
@@ -106,6 +134,27 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
     const FIRST: DeliveryId = DeliveryId { partition: 0, epoch: 2, dispatch: 2, offset: 7 };
 
+    fn extended(id: DeliveryId) -> Option<DueLeases> {
+        Some(DueLeases { extended: vec![id], ..DueLeases::default() })
+    }
+
+    #[test]
+    fn waiting_does_not_count_while_the_application_makes_progress() {
+        let start = Instant::now();
+        let [second, third] = [8, 9].map(|offset| DeliveryId { offset, ..FIRST });
+        let mut leases = Leases::new(25 * SECOND);
+        for id in [FIRST, second, third] {
+            leases.insert(id, 1, start);
+        }
+        leases.take(FIRST, start);
+        leases.release(FIRST, 1, start + 20 * SECOND);
+        leases.take(second, start + 20 * SECOND);
+        let due = leases.take_due(start + 30 * SECOND);
+        assert_eq!(due, Some(DueLeases { extended: vec![second, third], ..DueLeases::default() }));
+        let due = leases.take_due(start + 45 * SECOND);
+        assert_eq!(due, Some(DueLeases { extended: vec![], expired: vec![second], neglected: vec![third] }));
+    }
+
     #[test]
     fn later_deliveries_make_earlier_ones_stale() {
         for (later, is_stale) in [
@@ -119,7 +168,7 @@ mod tests {
             let mut leases = Leases::new(SECOND);
             leases.insert(FIRST, 1, now);
             assert_eq!(leases.insert(later, 2, now), Vec::from_iter(is_stale.then_some(FIRST)), "{later:?}");
-            assert_eq!(leases.release(FIRST, 1), !is_stale);
+            assert_eq!(leases.release(FIRST, 1, now), !is_stale);
             assert!(leases.holds(later, 2), "releasing the earlier delivery leaves the later one");
         }
     }
@@ -130,14 +179,18 @@ mod tests {
         let mut leases = Leases::new(25 * SECOND);
         leases.set_deadline(30 * SECOND, start);
         leases.insert(FIRST, 1, start);
+        leases.take(FIRST, start);
         assert_eq!(leases.take_due(start + 9 * SECOND), None);
-        assert_eq!(leases.take_due(start + 10 * SECOND), Some((vec![FIRST], vec![])));
+        assert_eq!(leases.take_due(start + 10 * SECOND), extended(FIRST));
 
         leases.set_deadline(3 * SECOND, start + 11 * SECOND);
-        assert_eq!(leases.take_due(start + 11 * SECOND), Some((vec![FIRST], vec![])));
+        assert_eq!(leases.take_due(start + 11 * SECOND), extended(FIRST));
         assert_eq!(leases.next_extension(), Some(start + 12 * SECOND));
 
-        assert_eq!(leases.take_due(start + 25 * SECOND), Some((vec![], vec![FIRST])));
+        assert_eq!(
+            leases.take_due(start + 25 * SECOND),
+            Some(DueLeases { expired: vec![FIRST], ..DueLeases::default() })
+        );
         assert_eq!(leases.next_extension(), None);
     }
 }

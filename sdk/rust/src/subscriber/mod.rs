@@ -7,6 +7,7 @@ mod consumer_stream;
 mod group;
 mod leases;
 mod observer;
+mod pause;
 mod runner;
 
 use std::time::Duration;
@@ -16,6 +17,7 @@ use weft_proto::v1::{self, SubscribeOpen};
 pub use consumer::{Consumer, Delivery, Handle};
 pub use consumer_builder::ConsumerBuilder;
 pub use observer::{Observed, ObservedBatch, Observer};
+pub use pause::PauseSwitch;
 pub use runner::HandlerError;
 
 use crate::client::Client;
@@ -55,6 +57,7 @@ pub struct SubscriberBuilder {
     credit: Option<u64>,
     ack_deadline: Duration,
     extension_max: Duration,
+    pause: Option<PauseSwitch>,
     filter: String,
     name: String,
 }
@@ -75,6 +78,7 @@ impl SubscriberBuilder {
             credit,
             ack_deadline: Duration::ZERO,
             extension_max: Duration::ZERO,
+            pause: None,
             filter: String::new(),
             name: String::new(),
         }
@@ -116,6 +120,9 @@ impl SubscriberBuilder {
 
     /// Extends the ack deadline of each unsettled delivery automatically, for up to `limit`. Disabled by default, unlike
     /// with [`Client::consumer`].
+    ///
+    /// The limit counts from when the application gets the delivery. Deliveries that wait in the consumer are released to the
+    /// group only if the application takes and settles none for that long.
     ///
     /// A delivery then also becomes void (see [`Handle::is_valid`]) after `limit`, or when its event is redelivered.
     pub fn auto_extend(mut self, limit: Duration) -> Self {
@@ -168,7 +175,7 @@ impl SubscriberBuilder {
         let credit = self.credit.unwrap_or(group::CREDIT);
         let leases = (!self.extension_max.is_zero()).then(|| leases::Leases::new(self.extension_max));
         let open = SubscribeOpen { group: name.to_owned(), credit, watch_settings: leases.is_some(), ..self.frame() };
-        Consumer::open(self.client, open, leases).await
+        Consumer::open(self.client, open, leases, self.pause.unwrap_or_default()).await
     }
 
     /// Builds the fields of the opening frame that observers and groups share.

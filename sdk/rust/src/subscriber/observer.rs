@@ -26,6 +26,8 @@ use crate::manager::Connection;
 const CREDIT_BYTES: u64 = 4 << 20;
 /// How long opening a subscription is retried.
 const TIMEOUT: Duration = Duration::from_secs(120);
+/// The delay between attempts to reopen a subscription whose credentials were rejected.
+const CREDENTIALS_PAUSE: Duration = Duration::from_millis(500);
 
 /// An ephemeral subscriber that reads a topic without a group or acks. Created by [`SubscriberBuilder::observe`].
 ///
@@ -283,6 +285,11 @@ impl Observer {
             return Ok(None);
         }
         *position = end;
+        let events = match frame.places.len() {
+            0 => end - from_offset.max(batch.header().base_offset),
+            matching => matching as u64,
+        };
+        self.client.metrics().consumed(&self.topic.name, None, events);
         Ok(Some(ObservedBatch { partition: frame.partition, from_offset, batch, places: frame.places }))
     }
 
@@ -290,7 +297,7 @@ impl Observer {
     fn resume(&mut self, feed: u64, error: Error) -> Result<(), Error> {
         let Some(state) = self.open.remove(&feed) else { return Ok(()) };
         let error = state.connection.channel.classify(error);
-        if error.retry() == Retry::Never {
+        if error.retry() == Retry::Never && !self.client.awaits_credentials(&error) {
             return Err(error);
         }
         tracing::debug!(%error, "observer is reconnecting");
@@ -323,8 +330,11 @@ impl Observer {
             self.backoff_until = None;
         }
         while let Some(open) = self.reopen.front().cloned() {
-            self.subscribe(open).await?;
-            self.reopen.pop_front();
+            match self.subscribe(open).await {
+                Ok(()) => drop(self.reopen.pop_front()),
+                Err(error) if self.client.awaits_credentials(&error) => tokio::time::sleep(CREDENTIALS_PAUSE).await,
+                Err(error) => return Err(error),
+            }
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Runs a handler for each delivery of a consumer, and settles the delivery by its outcome.
+//! Runs a handler for each delivery or batch of a consumer, and settles the deliveries by its outcome.
 
 use std::any::Any;
 use std::collections::HashMap;
@@ -10,36 +10,45 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::task::{self, JoinSet};
+use tokio::time::Instant;
 
-use super::consumer::{Consumer, Delivery, Handle};
+use super::consumer::{Consumer, Delivery, Handle, log_skipped};
+use super::group::NackKind;
 use crate::error::Error;
+use crate::telemetry::HandlerContext;
 
 /// How long running handlers may take to finish at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the last acks may take to be confirmed.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The error of a consumer's handler. Its message becomes the reason of the nack.
 pub type HandlerError = Box<dyn std::error::Error + Send + Sync>;
 
-type Handler = Arc<dyn Fn(Delivery) -> BoxFuture<'static, Result<(), HandlerError>> + Send + Sync>;
+type Handler = Arc<dyn Fn(Vec<Delivery>) -> BoxFuture<'static, Result<(), HandlerError>> + Send + Sync>;
+
+/// The limits of a batch. See [`Consumer::next_batch`].
+#[derive(Clone, Copy)]
+pub(super) struct Batching {
+    pub(super) events_max: usize,
+    pub(super) wait_max: Duration,
+}
 
 #[derive(Default)]
 struct RunningHandlers {
     tasks: JoinSet<()>,
-    /// The key and the delivery of each task.
-    deliveries: HashMap<task::Id, (Bytes, Handle)>,
+    /// The keys and deliveries of each task.
+    deliveries: HashMap<task::Id, Vec<(Bytes, Handle)>>,
 }
 
 impl RunningHandlers {
-    fn start(&mut self, handler: Handler, delivery: Delivery) {
-        let entry = (delivery.event.key.clone(), delivery.handle.clone());
-        self.deliveries.insert(self.tasks.spawn(handle(handler, delivery)).id(), entry);
+    fn start(&mut self, handler: Handler, batch: Vec<Delivery>) {
+        let entries = batch.iter().map(|delivery| (delivery.event.key.clone(), delivery.handle.clone())).collect();
+        self.deliveries.insert(self.tasks.spawn(handle(handler, batch)).id(), entries);
     }
 
     /// Whether a handler of this key was cancelled but has not stopped, which it does only at an await point.
     fn is_cancelling(&self, key: &Bytes) -> bool {
-        !key.is_empty() && self.deliveries.values().any(|(running, handle)| running == key && handle.is_stale())
+        !key.is_empty()
+            && self.deliveries.values().flatten().any(|(running, handle)| running == key && handle.is_stale())
     }
 
     /// Waits for a handler to end. Returns `None` if none is running.
@@ -52,23 +61,27 @@ impl RunningHandlers {
 pub(super) async fn run(
     mut consumer: Consumer,
     concurrency: usize,
+    batching: Option<Batching>,
     handler: Handler,
     mut shutdown: BoxFuture<'_, ()>,
 ) -> Result<(), Error> {
     let mut running = RunningHandlers::default();
-    let mut waiting: Option<Delivery> = None;
+    let mut waiting: Option<Vec<Delivery>> = None;
     let outcome = loop {
-        if let Some(delivery) = waiting.take_if(|delivery| !running.is_cancelling(&delivery.event.key)) {
-            running.start(handler.clone(), delivery);
+        if let Some(batch) = waiting.take_if(|batch| !batch.iter().any(|it| running.is_cancelling(&it.event.key))) {
+            if consumer.pause_switch().is_paused() {
+                batch.iter().for_each(|delivery| delivery.handle.refuse(NackKind::Release));
+            } else {
+                running.start(handler.clone(), batch);
+            }
         }
         let has_capacity = waiting.is_none() && running.tasks.len() < concurrency;
         tokio::select! {
             biased;
             () = &mut shutdown => break Ok(()),
             Some(()) = running.join_next() => {}
-            received = consumer.receive(), if has_capacity => match received {
-                Ok(Ok(delivery)) => waiting = Some(delivery),
-                Ok(Err(error)) => tracing::warn!(%error, "skipped a delivery that is not a valid event"),
+            received = receive(&mut consumer, batching), if has_capacity => match received {
+                Ok(batch) => waiting = batch,
                 Err(error) => break Err(error),
             },
         }
@@ -79,24 +92,45 @@ pub(super) async fn run(
         tracing::warn!(handlers = running.tasks.len(), "cancelling handlers that did not finish in time");
         running.tasks.abort_all();
     }
-    let closed = tokio::time::timeout(CLOSE_TIMEOUT, consumer.close()).await;
-    outcome.and(closed.unwrap_or_else(|_| Err(Error::Deadline("confirm the consumer's last acks".into()))))
+    outcome.and(consumer.close().await)
 }
 
-async fn handle(handler: Handler, delivery: Delivery) {
-    let handle = delivery.handle.clone();
-    let handling = AssertUnwindSafe(async move { handler(delivery).await }).catch_unwind();
-    tokio::select! {
+/// Returns `None` for a record that cannot be decoded.
+async fn receive(consumer: &mut Consumer, batching: Option<Batching>) -> Result<Option<Vec<Delivery>>, Error> {
+    match batching {
+        Some(Batching { events_max, wait_max }) => consumer.next_batch(events_max, wait_max).await.map(Some),
+        None => Ok(consumer.receive().await?.inspect_err(log_skipped).ok().map(|delivery| vec![delivery])),
+    }
+}
+
+async fn handle(handler: Handler, mut batch: Vec<Delivery>) {
+    batch.retain(|delivery| !delivery.handle.is_stale());
+    let handles: Vec<Handle> = batch.iter().map(|delivery| delivery.handle.clone()).collect();
+    let Some(first) = handles.first() else { return };
+    let began = Instant::now();
+    let handling = HandlerContext::of(&batch).wrap(async move { handler(batch).await });
+    let all_stale = async {
+        for handle in &handles {
+            handle.stale().await;
+        }
+    };
+    let failure = tokio::select! {
         biased;
-        () = handle.stale() => {}
-        outcome = handling => match outcome {
-            Ok(Ok(())) => handle.ack(),
+        () = all_stale => return first.record_processing(began, Some("cancelled")),
+        outcome = AssertUnwindSafe(handling).catch_unwind() => match outcome {
+            Ok(Ok(())) => None,
             Ok(Err(error)) => {
                 tracing::warn!(%error, "a handler failed");
-                handle.nack_because(Duration::ZERO, error.to_string());
+                // `_OTHER` is OpenTelemetry's value for an error without a known type.
+                Some((error.downcast_ref().map_or("_OTHER", Error::code_name), error.to_string()))
             }
-            Err(panic) => handle.nack_because(Duration::ZERO, format!("the handler panicked: {}", message_of(&*panic))),
+            Err(panic) => Some(("panic", format!("the handler panicked: {}", message_of(&*panic)))),
         },
+    };
+    first.record_processing(began, failure.as_ref().map(|(error_type, _)| *error_type));
+    match failure {
+        None => handles.iter().for_each(Handle::ack),
+        Some((_, reason)) => handles.iter().for_each(|handle| handle.nack_because(Duration::ZERO, reason.as_str())),
     }
 }
 
