@@ -191,7 +191,7 @@ impl Contents {
             }
             Family::Services => client.services().update(service(index)).await.map(|_| 1),
             Family::Slots => {
-                let ownership = Some(KeyOwnership { serial: false, slots: self.per_parent as u32 });
+                let ownership = Some(KeyOwnership { serial: false, slots: self.per_parent as u32, ..Default::default() });
                 let policies = vec![Policy { ownership, ..Policy::default() }];
                 let owned = ConfigureServiceRequest {
                     balance: Balance::Owned.into(),
@@ -237,7 +237,7 @@ impl Contents {
         let topic = producer.topic();
         let mut has_event = vec![false; topic.partitions as usize];
         for key in (0_u32..1_000_000).map(|number| number.to_string()) {
-            let partition = weft_batch::partition_with(topic.partitioner(), key.as_bytes(), topic.partitions);
+            let partition = weft_batch::hashing::partition_with(topic.partitioner(), key.as_bytes(), topic.partitions);
             if !std::mem::replace(&mut has_event[partition as usize], true) {
                 producer.push(weft_sdk::event(key, "x")).await?;
                 if !has_event.contains(&false) {

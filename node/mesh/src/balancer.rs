@@ -14,6 +14,7 @@ use prometheus_client::metrics::counter::Counter;
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::Error;
 
+use super::call::CallSpec;
 use super::config::CallsConfig;
 use super::ejection::Ejections;
 use super::instance_stats::InstanceStats;
