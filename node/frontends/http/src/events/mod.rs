@@ -69,7 +69,7 @@ pub(super) fn routes<S: Clone + Send + Sync + 'static>(events: EventsState) -> R
 }
 
 fn json_of(value: &Value) -> Response {
-    json_body(value.to_string().into())
+    json_body(value.to_string())
 }
 
 fn json_body(document: impl IntoResponse) -> Response {
