@@ -627,6 +627,11 @@ impl Inner {
         self.level.load(Ordering::Acquire)
     }
 
+    /// Whether the peer may receive requests on a lane. See [`Links::raise_level`].
+    fn may_send(&self, link: &peers::Link, lane: Lane) -> bool {
+        lane != Lane::Raft || link.peer.level_max >= self.level()
+    }
+
     /// Waits until the handler is set, and returns it.
     async fn handler(&self) -> Option<Arc<dyn InboundHandler>> {
         let mut handler = self.handler.subscribe();

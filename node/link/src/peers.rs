@@ -243,7 +243,7 @@ impl PeerSlot {
         let _turn = self.gates[lane as usize].acquire().await.map_err(|_| LinkError::NotSent(self.id))?;
         loop {
             let link = self.linked().await?;
-            if lane == Lane::Raft && link.peer.level_max < inner.level() {
+            if !inner.may_send(&link, lane) {
                 return Err(LinkError::NotSent(self.id));
             }
             if let Ok(pending) = link.lane(inner, lane).push(body, bytes).await {

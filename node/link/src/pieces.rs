@@ -77,6 +77,9 @@ impl LinkError {
 /// Sends one request on a new stream, and returns its response.
 pub(super) async fn request(inner: &Arc<Inner>, link: &Link, lane: Lane, body: FrameParts) -> Result<Bytes, LinkError> {
     let to = link.peer.id;
+    if !inner.may_send(link, lane) {
+        return Err(LinkError::NotSent(to));
+    }
     let (send, receive) =
         open_stream(&link.connection, KIND_SINGLE_REQUEST, lane).await.ok_or(LinkError::NotSent(to))?;
     let mut stream = serve::dedicated_stream(inner, link, lane, send, receive);

@@ -181,6 +181,7 @@ async fn propose_locally(
     if let Some(command) = &command.command
         && let Err(rejection) = state.check_size(command, registry.inner.encoded_bytes.load(Ordering::Relaxed))
     {
+        weft_host::capacity::record(&rejection);
         return Attempt::Rejected(rejection);
     }
     let voters = || group.voters().into_values().collect();
