@@ -33,7 +33,7 @@ use weft_cli_base::failure::Failure;
 use weft_cli_base::output::Output;
 use weft_cli_base::server::Target;
 use weft_cluster_base::ids::TopicId;
-use weft_cluster_registry::registry::State;
+use weft_cluster_registry::registry::{KAFKA, State};
 use weft_sdk::Client;
 
 pub use self::export::run as export;
@@ -41,7 +41,7 @@ pub use self::export::run as export;
 use self::manifest::{Definition, Manifest, NamespaceRules, ObjectId};
 use self::plan::{Change, Plan, PlanOptions};
 use self::prune::{PruneRules, group_object};
-use self::resource::{GROUPS, ROLES};
+use self::resource::{GROUPS, ROLES, TOPICS};
 use self::snapshot::{Scope, Snapshot};
 
 /// The pause between two attempts of `--wait`.
@@ -61,8 +61,10 @@ pub async fn run(args: Apply, flag: Option<&str>, target: &Target, output: &mut 
     let mut prune = None;
     if args.prune {
         let consumed_groups = consumed_groups(&client, &manifest, &snapshot.registry).await?;
-        prune =
-            Some(PruneRules { deletes_topics: args.delete_topics, includes_roles: flag.is_none(), consumed_groups });
+        let deletes_topics = args.delete_topics;
+        let has_kafka_groups = deletes_topics && snapshot.registry.level() >= KAFKA;
+        let kafka_topics = if has_kafka_groups { kafka_topics(&client, &manifest).await? } else { BTreeSet::new() };
+        prune = Some(PruneRules { deletes_topics, includes_roles: flag.is_none(), consumed_groups, kafka_topics });
     }
     let options = PlanOptions { allow_empty_subsets: args.force, prune, environment: &|name| std::env::var(name).ok() };
     let plan = Plan::new(&manifest, snapshot, &options)?;
@@ -144,4 +146,15 @@ async fn consumed_groups(
         }
     }
     Ok(consumed)
+}
+
+/// Returns the topics for which a Kafka group with members has offsets.
+async fn kafka_topics(client: &Client, manifest: &Manifest) -> Result<BTreeSet<ObjectId>, Failure> {
+    let mut topics = BTreeSet::new();
+    for namespace in &manifest.namespaces {
+        let groups = client.in_namespace(namespace).kafka_groups().list().await?;
+        let names = groups.into_iter().filter(|group| group.members > 0).flat_map(|group| group.topics);
+        topics.extend(names.map(|name| ObjectId { kind: TOPICS, namespace: namespace.clone(), name }));
+    }
+    Ok(topics)
 }

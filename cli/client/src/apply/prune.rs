@@ -28,6 +28,8 @@ pub(super) struct PruneRules {
     pub(super) includes_roles: bool,
     /// The groups that have connected consumers.
     pub(super) consumed_groups: BTreeSet<ObjectId>,
+    /// The topics for which a Kafka group with members has offsets.
+    pub(super) kafka_topics: BTreeSet<ObjectId>,
 }
 
 /// The result of comparing a registry with the files.
@@ -127,7 +129,8 @@ impl Pruner<'_> {
 
     fn is_consumed(&self, topic: &TopicRecord) -> bool {
         let mut groups = self.registry.groups_of(TopicId(topic.id));
-        groups.any(|group| self.rules.consumed_groups.contains(&group_object(GROUPS, topic, &group.name)))
+        self.rules.kafka_topics.contains(&object(TOPICS, &topic.namespace, &topic.name))
+            || groups.any(|group| self.rules.consumed_groups.contains(&group_object(GROUPS, topic, &group.name)))
     }
 
     /// Returns the dead-letter topics of the groups that remain, and the groups that track their resolved events.

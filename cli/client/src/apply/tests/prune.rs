@@ -38,6 +38,10 @@ fn topics_quotas_roles_and_other_namespaces_are_kept_unless_requested() {
                     service http:site, service shop.Cart, service thrift:Stock";
     assert_eq!(deleted.join(", "), expected);
 
+    let orders = ObjectId { kind: "topics", namespace: "default".into(), name: "orders".into() };
+    let with_kafka_consumers = PruneRules { kafka_topics: [orders].into(), ..rules(true) };
+    assert_eq!(prune(&mut cluster, "[[topics]]\nname = 'prices'", &with_kafka_consumers), Vec::<String>::new());
+
     let deleted = prune(&mut cluster, "[[topics]]\nname = 'prices'", &rules(true));
     assert_eq!(deleted, ["group orders/billing", "group orders/mail", "schema orders", "topic orders"]);
     assert!(cluster.registry.topic("shop", "orders").is_some());
