@@ -50,7 +50,7 @@ impl StateReporter {
     }
 
     pub(crate) fn lost(&self, error: &Error) {
-        tracing::warn!(%error, "reconnecting");
+        tracing::warn!(cause = error.cause(), "lost the connection; reconnecting");
         self.report(ConnectionState::Reconnecting, Some(error));
     }
 

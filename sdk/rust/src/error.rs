@@ -94,6 +94,14 @@ impl Error {
         retry_name(self.retry())
     }
 
+    /// Returns the message without the introduction of a lost connection.
+    pub(crate) fn cause(&self) -> String {
+        match self {
+            Error::Lost(why) => why.to_string(),
+            other => other.to_string(),
+        }
+    }
+
     /// Converts a safe-to-retry error into `OutcomeUnknown` if an earlier attempt, `unsure`, may have taken effect.
     pub(crate) fn after(self, unsure: Option<Error>) -> Error {
         match unsure {

@@ -214,7 +214,7 @@ impl ConnectionManager {
                         self.nodes.learn(&update.members);
                     }
                     Ok(None) => return Error::Lost(format!("{address}: the node is closing the connection").into()),
-                    Err(status) => return Error::Lost(format!("{address}: {}", Error::from(status)).into()),
+                    Err(status) => return Error::Lost(format!("{address}: {}", Error::from(status).cause()).into()),
                 },
                 _ = ticks.tick(), if has_heartbeats => {
                     silent_ticks = if liveness.take_activity() { 0 } else { silent_ticks + 1 };
