@@ -15,7 +15,7 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::AckedRange;
 use weft_raft::{EncodedManifest, PinnedSnapshot, StateMachine};
-use weft_storage::{Checkpointed, FrozenReplica, SegmentInfo, Segments, Staging};
+use weft_storage::{Checkpointed, FrozenReplica, SegmentInfo, Staging};
 
 use super::fetch::fetch_file;
 use super::replica::{ReplicaState, ShardReplica};
