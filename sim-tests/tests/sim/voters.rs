@@ -58,16 +58,16 @@ fn voter_that_is_down_for_too_long_is_replaced() {
     }
 }
 
-/// n3 restarts with an empty data directory. Its request to join reaches the registry, but the responses are lost until the request has
-/// timed out, so the cluster gives it a registry replica before it learns that it has joined.
+/// n3 restarts with an empty data directory. Its request to join reaches the registry's leader, which has no majority until the request
+/// has timed out. The request is then committed, and n3 gets a registry replica before its next attempt.
 #[test]
 fn node_whose_join_times_out_does_not_bootstrap_another_cluster() {
-    for (seed, cut) in seeds([(89, 1_030), (89, 1_020), (89, 1_040)]) {
+    for (seed, cut) in seeds([(89, 5_000)]) {
         let faults = vec![
             (ms(500), Fault::Replace { node: 2, away: ms(500) }),
-            (ms(cut), Fault::Partition { side: vec![2], clients: true, lasts: ms(5_100) }),
+            (ms(900), Fault::Cut { nodes: [0, 1], lasts: ms(cut) }),
         ];
-        run_checked(Plan { producers: 1, ..plan(seed, ms(10_000), faults) });
+        run_checked(Plan { producers: 0, ..plan(seed, ms(9_000), faults) });
     }
 }
 
