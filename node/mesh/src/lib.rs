@@ -76,7 +76,6 @@ use weft_auth::AuditLog;
 use weft_call_stats::StatsParts;
 use weft_cluster_base::ids::{InstanceId, NodeId};
 use weft_cluster_registry::policy::CallTarget;
-use weft_cluster_registry::registry::names;
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route;
 use weft_cluster_routing::shared_limits::SharedLimits;

@@ -11,10 +11,9 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use weft_cluster_base::errors::over;
 use weft_cluster_routing::ownership::KEY_QUEUE_MAX;
 use weft_host::capacity;
-use weft_proto::v1::{ConcurrencyLimit, Error, ErrorCode};
+use weft_proto::v1::{ConcurrencyLimit, Error};
 use weft_telemetry::GaugeGuard;
 
 /// Hands out slots in the order of arrival.

@@ -14,7 +14,6 @@ use weft_cluster_base::ids::NodeId;
 use weft_cluster_routing::ownership::{Admission, CallEnd, CallGrant, CallId, GateEffect, KEY_QUEUE_MAX, SlotGate};
 use weft_host::capacity;
 use weft_proto::internal::v1::{InstanceRecord, SlotRoute};
-use weft_proto::v1::ErrorCode;
 use weft_telemetry::GaugeGuard;
 
 use super::{OwnershipMetrics, redirect};
