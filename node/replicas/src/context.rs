@@ -66,7 +66,8 @@ impl Context {
         let generation = Generation(parts.me.generation);
         let enforces = parts.enforces_access;
         let audit_topic = parts.audit_topic;
-        let registry = RegistryHandle::new(parts.links.clone(), parts.storage.clone(), me, generation, enforces, audit_topic);
+        let registry =
+            RegistryHandle::new(parts.links.clone(), parts.storage.clone(), me, generation, enforces, audit_topic);
         let machines = NodeMachines::new(registry.clone(), parts.storage.clone(), parts.config.clone());
         let machines = Arc::new(machines);
         let groups = RaftGroups::new(weft_raft::RaftDependencies {

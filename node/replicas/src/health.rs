@@ -11,6 +11,7 @@ use weft_cluster_control::health::{HealthReporter, NodeSample, REPEAT_INTERVAL, 
 use weft_cluster_registry::operate::catch_up_progress;
 use weft_cluster_registry::view::ClusterView;
 use weft_host::instants::interval;
+use weft_link::Verdict;
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::{HealthNotice, NodeHealth};
 use weft_raft::RaftReplica;
@@ -92,7 +93,10 @@ impl HealthTask {
     }
 
     fn send(&self, view: &ClusterView, health: &NodeHealth, notice: &HealthNotice) {
-        let recipients: BTreeSet<_> = recipients(view, health).into_iter().collect();
+        let verdicts = self.context.links.verdicts().borrow().clone();
+        let linked = verdicts.iter().filter(|(_, (_, verdict))| *verdict == Verdict::Up);
+        let linked = linked.map(|(node, (generation, _))| (*node, *generation));
+        let recipients: BTreeSet<_> = recipients(view, linked, health).into_iter().collect();
         // A peer drops the report when it loses contact with this node, so it needs it again when it is back.
         let notified = std::mem::replace(&mut *self.notified.lock(), recipients.clone());
         for &(peer, generation) in recipients.difference(&notified) {

@@ -592,7 +592,8 @@ fn a_snapshot_that_raft_refuses_leaves_the_state_as_it_was() {
         manifest: state.to_proto().encode_to_vec().into(),
     };
     let request = wire::raft_request::Request::Snapshot(snapshot);
-    let request = wire::RaftRequest { group: 0, from: 7, to: group.replica().0, request: Some(request), ..Default::default() };
+    let request =
+        wire::RaftRequest { group: 0, from: 7, to: group.replica().0, request: Some(request), ..Default::default() };
     let answer = block(node.replicas.request(NodeId(7), request.encode_to_vec().into())).unwrap().concat();
     match wire::RaftResponse::decode(answer.as_slice()).unwrap().response {
         Some(wire::raft_response::Response::Snapshot(refusal)) => assert!(refusal.vote.unwrap().term > 0),

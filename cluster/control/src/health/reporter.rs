@@ -50,6 +50,8 @@ pub struct HealthReporter {
     /// While the node is starting: the groups whose replica has been in sync. They need not all be in sync at the same moment, which
     /// might never come on a busy node with thousands of them.
     starting: Option<BTreeSet<RaftGroup>>,
+    /// The nodes that have been usable. A leader can make contact before gossip has introduced it, which is not an interruption.
+    met: BTreeSet<NodeId>,
     /// The fetched bytes when no replica was lagging.
     fetched_before: u64,
     sampled_at: Option<Instant>,
@@ -64,6 +66,7 @@ impl HealthReporter {
             generation,
             replicas: BTreeMap::new(),
             starting: Some(BTreeSet::new()),
+            met: BTreeSet::new(),
             fetched_before: 0,
             sampled_at: None,
             notice: None,
@@ -100,7 +103,9 @@ impl HealthReporter {
     /// Returns the replicas that the registry assigns to this node and that are not in sync, in the order of their groups.
     fn lagging(&mut self, now: Instant, view: &ClusterView, sample: &NodeSample) -> Vec<LaggingReplica> {
         let was_paused = self.sampled_at.replace(now).is_some_and(|last| now > last + SAMPLE_GAP_MAX);
-        let is_interrupted = was_paused || !view.has_majority();
+        let is_interrupted = was_paused || (sample.knows_cluster && !view.has_majority());
+        self.met.retain(|node| view.members.contains_key(node));
+        self.met.extend(view.members.keys().filter(|node| view.usable(**node)));
         self.replicas.retain(|(group, id), _| sample.replicas.get(group).is_some_and(|it| it.replica_id == *id));
 
         let shards = view.registry.shards().map(|row| RaftGroup::of(ShardId(row.shard)));
@@ -109,7 +114,9 @@ impl HealthReporter {
             let Some(assigned) = replica_on(&view.registry, group, view.me) else { continue };
             let state = sample.replicas.get(&group).filter(|replica| replica.replica_id == assigned).map(|replica| {
                 let catch_up = self.replicas.entry((group, assigned)).or_default();
-                if is_interrupted || replica.leader.is_some_and(|leader| !view.usable(leader)) {
+                if is_interrupted
+                    || replica.leader.is_some_and(|leader| !view.usable(leader) && self.met.contains(&leader))
+                {
                     catch_up.interrupt(now);
                 }
                 catch_up.observe(now, replica.progress)
@@ -173,18 +180,23 @@ fn without_counts(health: &NodeHealth) -> NodeHealth {
     NodeHealth { lagging, fetched_bytes: 0, ..health.clone() }
 }
 
-/// Returns the nodes that this node sends its report to, each with its current start.
+/// Returns the nodes that this node sends its report to, each with its current start. `linked` are the peers whose link is up, which
+/// gossip may not know yet.
 ///
 /// Edge nodes get the reports from the node that they follow. They send their own only while it lists a limit, because links to them
 /// are opened on demand.
-pub fn recipients(view: &ClusterView, health: &NodeHealth) -> Vec<(NodeId, Generation)> {
+pub fn recipients(
+    view: &ClusterView,
+    linked: impl Iterator<Item = (NodeId, Generation)>,
+    health: &NodeHealth,
+) -> BTreeMap<NodeId, Generation> {
     let supports_reports = |node: NodeId| view.registry.node(node).is_some_and(|it| it.level_max >= HEALTH_REPORTS);
     if !supports_reports(view.me) || (view.registry.is_outside_gossip(view.me) && health.limits.is_empty()) {
-        return Vec::new();
+        return BTreeMap::new();
     }
-    let peers = view.members.values().map(|member| (member.id, member.generation));
+    let usable = view.members.values().filter(|member| view.usable(member.id));
+    let peers = usable.map(|member| (member.id, member.generation)).chain(linked);
     peers
-        .filter(|(node, _)| *node != view.me && view.usable(*node))
-        .filter(|(node, _)| supports_reports(*node) && !view.registry.is_outside_gossip(*node))
+        .filter(|(node, _)| *node != view.me && supports_reports(*node) && !view.registry.is_outside_gossip(*node))
         .collect()
 }

@@ -97,6 +97,17 @@ fn a_node_starts_until_each_replica_has_caught_up_and_then_stays_started() {
 }
 
 #[test]
+fn a_leader_interrupts_its_followers_only_if_it_was_usable_before() {
+    let mut node = Node::new(view_of(1, registry()));
+    for (state, lagging) in
+        [(MemberState::Left, 0), (MemberState::Left, 0), (MemberState::Alive, 0), (MemberState::Suspect, 3)]
+    {
+        node.view.members.get_mut(&NodeId(2)).expect("a member").state = state;
+        assert_eq!(node.observe(&[100; 3]).lagging.len(), lagging, "{state:?}");
+    }
+}
+
+#[test]
 fn an_isolated_node_must_catch_up_again() {
     let mut node = Node::new(view_of(1, registry()));
     assert!(!node.observe(&[100; 3]).is_starting);
@@ -132,7 +143,7 @@ fn reports_go_to_core_nodes_that_know_them() {
     (registry.nodes[3].edge, registry.nodes[3].follows) = (true, 1);
     let limited = NodeHealth { limits: vec![LimitReport::default()], ..NodeHealth::default() };
     let nodes = |me, health: &NodeHealth| -> Vec<u64> {
-        recipients(&view_of(me, registry.clone()), health).into_iter().map(|(node, _)| node.0).collect()
+        recipients(&view_of(me, registry.clone()), std::iter::empty(), health).keys().map(|node| node.0).collect()
     };
     assert_eq!(nodes(1, &NodeHealth::default()), [2]);
     assert!(nodes(4, &NodeHealth::default()).is_empty());
