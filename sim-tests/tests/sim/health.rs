@@ -11,7 +11,7 @@ use weft_sim::run::RunReport;
 use weft_sim::workload::{Phase, WorkloadContext};
 
 use super::dead_letters::{connect, eventually};
-use super::scenarios::{fault_time, ms, plan, run_checked, run_scenario, seeds};
+use super::scenarios::{fault_time, ms, plan, run_checked, run_scenario, run_unchecked, seeds};
 
 const READY: &str = "weft_node_ready";
 /// When n3 returns with a backlog.
@@ -42,6 +42,17 @@ fn a_failure_is_not_claimed_to_be_tolerated_while_a_replica_is_behind() {
         let returned = fault_time(&report, "n3 starts").expect("n3 returns");
         assert!(claimed > returned + ms(4_000), "the backlog is too small to test anything: {claimed:?}");
     }
+}
+
+/// Negative test: nodes that support only feature level 3 exchange no reports, and judge each other by liveness.
+#[test]
+#[ignore = "for `cargo xtask proof`"]
+fn the_claim_is_false_without_health_reports() {
+    let mut faults = backlog();
+    faults.push((RETURNS, Fault::Challenge { node: 0, patience: ms(5_000) }));
+    let report = run_unchecked(Plan { feature_level: 3, producers: 1, ..plan(5201, ms(18_000), faults) });
+    let is_found = matches!(&report.broken[..], [violation] if violation.starts_with("health: "));
+    assert!(is_found, "{:#?}", report.broken);
 }
 
 #[test]
