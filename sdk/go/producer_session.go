@@ -19,7 +19,7 @@ type producerSession struct {
 	buffer *eventBuffer
 	// topic is nil until the first stream has opened.
 	topic      *weftv1.Topic
-	partitions []partitionQueue
+	partitions []*partitionQueue
 	// nextKeyless and nextToSend rotate through the partitions.
 	nextKeyless   int
 	nextToSend    int
@@ -34,13 +34,13 @@ type sentBatch struct {
 	batch *sequencedBatch
 }
 
+// setTopic applies the topic's current settings. Events that are already queued keep their partition.
 func (s *producerSession) setTopic(topic *weftv1.Topic) {
 	if s.topic == nil {
 		s.inFlight = map[uint64]sentBatch{}
-		s.partitions = make([]partitionQueue, topic.Partitions)
-		for index := range s.partitions {
-			s.partitions[index].index = uint32(index)
-		}
+	}
+	for index := uint32(len(s.partitions)); index < topic.Partitions; index++ {
+		s.partitions = append(s.partitions, &partitionQueue{index: index})
 	}
 	s.topic = topic
 }
@@ -63,7 +63,7 @@ func (s *producerSession) add(events []*queuedEvent, now time.Time) {
 func (s *producerSession) nextFrame(now time.Time) (frame []*weftv1.EventBatch, wakeAt time.Time) {
 	bytes := 0
 	for range s.partitions {
-		queue := &s.partitions[s.nextToSend]
+		queue := s.partitions[s.nextToSend]
 		s.nextToSend = (s.nextToSend + 1) % len(s.partitions)
 		for {
 			batch, readyAt := queue.next(now, s.config.linger, s.topic.DedupWindowMs > 0)
@@ -150,8 +150,8 @@ func (s *producerSession) streamLost() {
 // stalledSince returns the oldest progress of any partition that has events, or zero if none has.
 func (s *producerSession) stalledSince() time.Time {
 	var oldest time.Time
-	for index := range s.partitions {
-		if queue := &s.partitions[index]; !queue.isIdle() {
+	for _, queue := range s.partitions {
+		if !queue.isIdle() {
 			oldest = earliest(oldest, queue.progressAt)
 		}
 	}
@@ -160,8 +160,7 @@ func (s *producerSession) stalledSince() time.Time {
 
 // fail ends all events of a session that has no stream.
 func (s *producerSession) fail(cause *Error) {
-	for index := range s.partitions {
-		queue := &s.partitions[index]
+	for _, queue := range s.partitions {
 		for _, batch := range queue.window {
 			if batch.mayBeStored {
 				s.buffer.fail(batch.events, possiblyStored(cause))

@@ -99,6 +99,21 @@ func TestGathersOnlyBehindABatchInFlight(t *testing.T) {
 	}
 }
 
+func TestUsesPartitionsThatTheTopicGains(t *testing.T) {
+	s := newScriptedSession(t, &weftv1.Topic{Partitions: 1})
+	before := s.publish(Event{Key: []byte("NA")})
+	inFlight := wantLen(t, s.frameAfter(0), 1)[0]
+	s.setTopic(&weftv1.Topic{Partitions: 64, EventBytesMax: 1000})
+	s.publish(Event{Key: []byte("NA")})
+	if batch := wantLen(t, s.frameAfter(0), 1)[0]; batch.Partition != 29 || batch.FirstSequence != 0 {
+		t.Fatalf("got %v", batch)
+	}
+	s.accept(inFlight, 7)
+	if receipt, err := resultOf(t, before); err != nil || receipt.Offset != 7 || !s.partitions[0].isIdle() {
+		t.Fatalf("got %+v, %v", receipt, err)
+	}
+}
+
 func TestRejectedEventsTakeNoOffset(t *testing.T) {
 	s := newScriptedSession(t, &weftv1.Topic{Partitions: 1})
 	s.publish(Event{})
