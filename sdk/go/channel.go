@@ -103,7 +103,7 @@ func (m meshConn) withHeaders(ctx context.Context) context.Context {
 	}
 	if headers[traceparentHeader] == nil {
 		for name, value := range m.client.traceHeaders(ctx) {
-			if isPrintableASCII(value) {
+			if isPrintableASCII(value) && len(headers.Get(name)) == 0 {
 				headers.Set(name, value)
 			}
 		}

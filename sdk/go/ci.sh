@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds and checks the Go SDK. Usage: ci.sh prepare | lint | test | api CHECKOUT | driver | bench weft|nats ADDRESS EVENTS
+# Builds and checks the Go SDK. Usage: ci.sh prepare | lint | test | proof | api CHECKOUT | driver | bench weft|nats ADDRESS EVENTS
 set -euo pipefail
 if [[ ${WEFT_BIN:-} == */* ]]; then
     WEFT_BIN=$(realpath "$WEFT_BIN")
@@ -9,6 +9,8 @@ if [[ ${1:-} == api ]]; then
 fi
 source "$(dirname "${BASH_SOURCE[0]}")/scripts/env.sh"
 export WEFT_BIN=${WEFT_BIN:-${CARGO_TARGET_DIR:-$repo/target}/debug/weft}
+# The SDK supports the two latest Go releases: the one in go.mod, and this one.
+newest_go=go1.27.3
 
 lint() {
     local unformatted
@@ -23,7 +25,7 @@ lint() {
     fi
     local staticcheck
     staticcheck=$(program staticcheck 2026.1 honnef.co/go/tools/cmd/staticcheck@v0.7.0)
-    tool go vet ./...
+    tool go vet -tags=grpcnotrace,proof ./...
     tool "$staticcheck" ./...
     list_api "$repo" | "$repo/compat/check-api.sh" go
 }
@@ -42,6 +44,10 @@ prepare)
     ;;
 lint) lint ;;
 test) tool go test -count=1 -vet=off -timeout=15m ./... ;;
+proof)
+    tool go test -count=1 -vet=off -timeout=15m -tags=grpcnotrace,proof -run GitURL ./internal/packaging
+    GOTOOLCHAIN=$newest_go tool go test -count=1 -timeout=15m ./...
+    ;;
 api) list_api "$checkout" ;;
 driver) exec "$build/conformance" ;;
 bench)
@@ -49,7 +55,7 @@ bench)
     exec "$build/bench" "${@:2}"
     ;;
 *)
-    echo "usage: ci.sh prepare | lint | test | api CHECKOUT | driver | bench weft|nats ADDRESS EVENTS" >&2
+    echo "usage: ci.sh prepare | lint | test | proof | api CHECKOUT | driver | bench weft|nats ADDRESS EVENTS" >&2
     exit 2
     ;;
 esac

@@ -3,24 +3,26 @@ package weft
 import (
 	"context"
 	"errors"
-	"io"
 	"maps"
 	"slices"
 	"sync"
+
+	"go.opentelemetry.io/otel"
 )
 
 // Client is a connection to a Weft cluster. Create one with [Connect], and share it within the process.
 type Client struct {
 	config    *clientConfig
 	connector *connector
+	metrics   *clientMetrics
 	// ctx ends when the client has closed.
-	ctx    context.Context
-	cancel context.CancelFunc
-	close  func() error
+	ctx      context.Context
+	cancel   context.CancelFunc
+	shutdown shutdownOnce
 
 	mu        sync.RWMutex
 	shared    map[sharedProducerKey]*Producer
-	resources [closePhases]map[io.Closer]struct{}
+	resources [closePhases]map[resource]struct{}
 }
 
 // Handlers can publish and calls can start handlers, so producers close last.
@@ -32,8 +34,8 @@ const (
 
 // Connect connects to the first node that responds. ctx bounds only this call.
 //
-// It fails with [ErrUnreachable] if no node responds within the request timeout, and at once after a TLS or
-// authentication error. Afterwards the client reconnects by itself.
+// It fails with [ErrUnreachable] if no node responds within the request timeout, and at once if none succeeds
+// and one has a TLS or authentication error. Afterwards the client reconnects after any error, until it is closed.
 func Connect(ctx context.Context, options ...Option) (*Client, error) {
 	config, failure := newClientConfig(options)
 	if failure != nil {
@@ -44,13 +46,12 @@ func Connect(ctx context.Context, options ...Option) (*Client, error) {
 		return nil, failure
 	}
 
-	c := &Client{config: config, shared: map[sharedProducerKey]*Producer{}}
+	c := &Client{config: config, metrics: newClientMetrics(otel.GetMeterProvider()), shared: map[sharedProducerKey]*Producer{}}
 	for phase := range c.resources {
-		c.resources[phase] = map[io.Closer]struct{}{}
+		c.resources[phase] = map[resource]struct{}{}
 	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
-	c.close = sync.OnceValue(c.shutDown)
-	c.connector = startConnector(c.ctx, config, token)
+	c.connector = startConnector(c.ctx, config, token, c.metrics)
 
 	ctx, cancel := c.withRequestTimeout(ctx)
 	defer cancel()
@@ -70,9 +71,12 @@ func Connect(ctx context.Context, options ...Option) (*Client, error) {
 //
 // A handler that calls it waits for itself until the close timeout. To stop from a handler, cancel the context of
 // [Client.Consume] or [Consumer.Handle] instead.
-func (c *Client) Close() error { return c.close() }
+func (c *Client) Close() error { return c.Shutdown(context.Background()) }
 
-func (c *Client) shutDown() error {
+// Shutdown is like [Client.Close], but gives up when ctx ends. A deadline replaces the close timeout.
+func (c *Client) Shutdown(ctx context.Context) error { return c.shutdown.do(ctx, c.shutDown) }
+
+func (c *Client) shutDown(ctx context.Context) error {
 	var failures []error
 	for phase := range c.resources {
 		c.mu.Lock()
@@ -82,7 +86,7 @@ func (c *Client) shutDown() error {
 
 		results := make(chan error)
 		for _, resource := range resources {
-			go func() { results <- resource.Close() }()
+			go func() { results <- resource.Shutdown(ctx) }()
 		}
 		for range resources {
 			failures = append(failures, <-results)
@@ -94,20 +98,20 @@ func (c *Client) shutDown() error {
 }
 
 // track makes the client close a resource. It reports false if it is too late for that.
-func (c *Client) track(phase int, resource io.Closer) bool {
+func (c *Client) track(phase int, tracked resource) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.resources[phase] == nil {
 		return false
 	}
-	c.resources[phase][resource] = struct{}{}
+	c.resources[phase][tracked] = struct{}{}
 	return true
 }
 
-func (c *Client) untrack(phase int, resource io.Closer) {
+func (c *Client) untrack(phase int, tracked resource) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	delete(c.resources[phase], resource)
+	delete(c.resources[phase], tracked)
 }
 
 func (c *Client) withRequestTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
@@ -115,8 +119,4 @@ func (c *Client) withRequestTimeout(ctx context.Context) (context.Context, conte
 		return ctx, func() {}
 	}
 	return context.WithTimeout(ctx, c.config.requestTimeout)
-}
-
-func (c *Client) closeContext() (context.Context, context.CancelFunc) {
-	return context.WithTimeout(context.Background(), c.config.closeTimeout)
 }

@@ -53,6 +53,8 @@ func TestWithCluster(t *testing.T) {
 		"keyvalue":   comparesSetsAndWatches,
 		"fenced":     fencesNamedProducers,
 		"service":    callsRegisteredServices,
+		"pause":      pausesAndResumes,
+		"batches":    consumesCompressedEventsInBatches,
 	} {
 		t.Run(name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
@@ -117,6 +119,46 @@ func panicNacksAndResultReachesThePublisher(t *testing.T, ctx context.Context, c
 	if parked.Outcome != weft.OutcomeParked || !strings.Contains(parked.Reason, "out of milk") {
 		t.Fatalf("got %+v", parked)
 	}
+}
+
+func pausesAndResumes(t *testing.T, ctx context.Context, client *weft.Client) {
+	must(client.CreateTopic(ctx, "paused", weft.WithPartitions(1)))
+	paused := must(client.NewConsumer(ctx, "paused", "group"))
+	for range 2 {
+		must(client.Publish(ctx, "paused", weft.Event{}))
+	}
+	first := must(paused.Next(ctx))
+	paused.Pause()
+	want(t, errors.Join(first.Ack(), first.Confirm(ctx)), nil)
+
+	other := must(client.NewConsumer(ctx, "paused", "group"))
+	released := must(other.Next(ctx))
+	want(t, released.Offset, uint64(1))
+	want(t, errors.Join(released.Ack(), other.Close()), nil)
+
+	must(client.Publish(ctx, "paused", weft.Event{}))
+	paused.Resume()
+	want(t, must(paused.Next(ctx)).Offset, uint64(2))
+	paused.Pause()
+	want(t, paused.Close(), nil)
+}
+
+func consumesCompressedEventsInBatches(t *testing.T, ctx context.Context, client *weft.Client) {
+	must(client.CreateTopic(ctx, "batches", weft.WithPartitions(1)))
+	data := []byte(strings.Repeat("espresso ", 1000))
+	for range 6 {
+		must(client.Publish(ctx, "batches", weft.Event{Data: data}, weft.WithCompression(weft.CompressionGzip)))
+	}
+	consuming, stop := context.WithCancel(ctx)
+	defer stop()
+	var sizes []int
+	want(t, client.ConsumeBatches(consuming, "batches", "group", func(_ context.Context, batch []*weft.Delivery) error {
+		if sizes = append(sizes, len(batch), len(batch[0].Data)); len(sizes) == 4 {
+			stop()
+		}
+		return nil
+	}, weft.WithBatch(3, time.Hour), weft.WithPrefetch(1)), nil)
+	want(t, sizes, []int{3, len(data), 3, len(data)})
 }
 
 func repliesToRequests(t *testing.T, ctx context.Context, client *weft.Client) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"net/url"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -24,22 +25,28 @@ const (
 // connection is the gRPC channel to one node, with the member stream that proves the node alive.
 type connection struct {
 	address string
+	// remote is the IP address and port, unless a proxy or the application's dialer has resolved the name.
+	remote  string
 	channel *grpc.ClientConn
 	members grpc.ServerStreamingClient[weftv1.WatchMembersResponse]
 	// retired is closed when new calls must use another connection.
 	retired chan struct{}
 	// cancel ends the member stream.
 	cancel context.CancelFunc
+	// rejectsCompression is set once the node has turned out not to accept gzip.
+	rejectsCompression atomic.Bool
 }
 
 // dial connects to a node and returns its first member list.
-func (m *connector) dial(address string, timeout time.Duration) (*connection, []*weftv1.Member, *Error) {
-	transport, failure := m.config.transportCredentials()
+func (m *connector) dial(dialer *hostDialer, timeout time.Duration) (*connection, []*weftv1.Member, *Error) {
+	address := dialer.hostPort
+	transport, failure := m.tls.transportCredentials()
 	if failure != nil {
 		return nil, nil, failure
 	}
 	var rejection atomic.Pointer[Error]
-	options := append([]grpc.DialOption{
+	dialOptions, remote := dialer.attempt()
+	options := slices.Concat(dialOptions, []grpc.DialOption{
 		grpc.WithTransportCredentials(rejectionDetector{transport, &rejection}),
 		grpc.WithPerRPCCredentials(m.token),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(messageBytesMax), grpc.MaxCallSendMsgSize(messageBytesMax)),
@@ -48,7 +55,7 @@ func (m *connector) dial(address string, timeout time.Duration) (*connection, []
 		grpc.WithWriteBufferSize(256 << 10),
 		grpc.WithReadBufferSize(256 << 10),
 		grpc.WithUserAgent("weft-go"),
-	}, m.config.dialOptions...)
+	}, m.config.dialOptions)
 	target := url.URL{Scheme: "passthrough", Path: "/" + address}
 	channel, err := grpc.NewClient(target.String(), options...)
 	if err != nil {
@@ -70,6 +77,7 @@ func (m *connector) dial(address string, timeout time.Duration) (*connection, []
 		explained.Message = address + ": " + explained.Message
 		return nil, nil, &explained
 	}
+	conn.remote = remote()
 	return conn, first.Members, nil
 }
 
@@ -90,7 +98,7 @@ func (c *connection) watchMembers(ctx context.Context) (*weftv1.WatchMembersResp
 	return first, nil
 }
 
-// explainDialError makes TLS failures final. grpc-go reports them only as text.
+// explainDialError marks TLS failures as not retryable. grpc-go reports them only as text.
 func explainDialError(failure *Error) *Error {
 	switch {
 	case failure.Code != ErrUnreachable:

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"net"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -21,8 +22,9 @@ import (
 // fakeNode serves only the member stream, in memory, so that tests run on the fake clock of synctest.
 type fakeNode struct {
 	weftv1.UnimplementedClusterServer
-	isOld   bool
-	members []*weftv1.Member
+	isOld         bool
+	rejectsTokens atomic.Bool
+	members       []*weftv1.Member
 	// events takes nil to go silent, or the error that ends the stream.
 	events   chan error
 	server   *grpc.Server
@@ -30,6 +32,9 @@ type fakeNode struct {
 }
 
 func (n *fakeNode) WatchMembers(request *weftv1.WatchMembersRequest, stream grpc.ServerStreamingServer[weftv1.WatchMembersResponse]) error {
+	if n.rejectsTokens.Load() {
+		return status.Error(codes.Unauthenticated, "the token is revoked")
+	}
 	response := &weftv1.WatchMembersResponse{Members: n.members, HeartbeatMs: request.HeartbeatMs}
 	if n.isOld {
 		response.HeartbeatMs = 0
@@ -50,14 +55,18 @@ func (n *fakeNode) WatchMembers(request *weftv1.WatchMembersRequest, stream grpc
 	return nil
 }
 
+func (n *fakeNode) start(t *testing.T) {
+	n.events = make(chan error)
+	n.listener = bufconn.Listen(1 << 16)
+	n.server = grpc.NewServer(grpc.WaitForHandlers(true))
+	weftv1.RegisterClusterServer(n.server, n)
+	go n.server.Serve(n.listener)
+	t.Cleanup(n.server.Stop)
+}
+
 func connectToFakes(t *testing.T, nodes map[string]*fakeNode, options ...Option) (*Client, error) {
 	for _, node := range nodes {
-		node.events = make(chan error)
-		node.listener = bufconn.Listen(1 << 16)
-		node.server = grpc.NewServer(grpc.WaitForHandlers(true))
-		weftv1.RegisterClusterServer(node.server, node)
-		go node.server.Serve(node.listener)
-		t.Cleanup(node.server.Stop)
+		node.start(t)
 	}
 	dialer := grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
 		return nodes[address].listener.DialContext(ctx)
@@ -90,8 +99,8 @@ func TestLeavesASilentNodeForALearnedMember(t *testing.T) {
 
 func TestLeavesADrainingNodeWithoutCuttingItsCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		first := &fakeNode{}
-		client, _ := connectToFakes(t, map[string]*fakeNode{"a:1": first, "b:1": {}}, WithServers("a:1", "b:1"))
+		first := &fakeNode{members: []*weftv1.Member{{ClientAddress: "b:1", State: weftv1.MemberState_MEMBER_STATE_ALIVE}}}
+		client, _ := connectToFakes(t, map[string]*fakeNode{"a:1": first, "b:1": {}}, WithServers("a:1"))
 		old, _ := client.connector.acquire(t.Context())
 		first.events <- status.Error(codes.Unavailable, "NOT_READY")
 		time.Sleep(time.Second)

@@ -18,14 +18,16 @@ const (
 	drainGrace = 5 * time.Second
 )
 
-// connector keeps a client connected to one node at a time, until its context ends.
+// connector keeps a client connected to one node at a time, until its context ends. No failure stops it, because
+// certificates, tokens and permissions can all be corrected while the client runs.
 type connector struct {
-	ctx    context.Context
-	config *clientConfig
-	token  *tokenSource
-	// demand receives a signal when an operation has failed with a final error.
-	demand chan struct{}
-	tasks  sync.WaitGroup
+	ctx     context.Context
+	config  *clientConfig
+	token   *tokenSource
+	tls     tlsSource
+	metrics *clientMetrics
+	state   stateTracker
+	tasks   sync.WaitGroup
 
 	mu      sync.Mutex
 	current *connection
@@ -34,10 +36,20 @@ type connector struct {
 	// changed is closed and replaced when current or failure changes.
 	changed chan struct{}
 	learned []string
+	// learnedDown has the members that are suspect or down. They may be the first to return.
+	learnedDown []string
 }
 
-func startConnector(ctx context.Context, config *clientConfig, token *tokenSource) *connector {
-	m := &connector{ctx: ctx, config: config, token: token, demand: make(chan struct{}, 1), changed: make(chan struct{})}
+func startConnector(ctx context.Context, config *clientConfig, token *tokenSource, metrics *clientMetrics) *connector {
+	m := &connector{
+		ctx:     ctx,
+		config:  config,
+		token:   token,
+		tls:     tlsSource{config: config},
+		metrics: metrics,
+		state:   stateTracker{callback: config.onState, logger: config.logger},
+		changed: make(chan struct{}),
+	}
 	m.tasks.Go(m.run)
 	return m
 }
@@ -54,7 +66,6 @@ func (m *connector) acquire(ctx context.Context) (*connection, *Error) {
 			return current, nil
 		}
 		if failure != nil && failure.Retry == RetryNever {
-			notify(m.demand)
 			return nil, failure
 		}
 
@@ -81,51 +92,52 @@ func (m *connector) setState(current *connection, failure *Error) {
 }
 
 func (m *connector) run() {
-	lastFailed := ""
+	// lost is nil until the first connection has ended.
+	var lost *connection
 	failedRounds := 0
 	for m.ctx.Err() == nil {
-		conn, failure := m.tryNodes(lastFailed, min(dialTimeoutFirst*time.Duration(failedRounds+1), dialTimeoutMax))
+		conn, failure := m.tryNodes(lost, min(dialTimeoutFirst*time.Duration(failedRounds+1), dialTimeoutMax))
 		if failure != nil {
 			failedRounds++
+			failure.isFromConnector = true
 			m.setState(nil, failure)
-			m.pauseAfter(failedRounds, failure)
+			if m.ctx.Err() == nil && shouldWarn(failedRounds) {
+				m.config.logger.Warn("weft: cannot connect; retrying", "error", failure)
+			}
+			sleep(m.ctx, backoff(failedRounds, nil))
 			continue
 		}
 
 		failedRounds = 0
-		lastFailed = conn.address
 		connectedAt := time.Now()
-		m.serve(conn)
+		m.serve(conn, lost == nil)
+		lost = conn
 		// A node that accepts connections and drops them at once must not cause a busy loop.
 		sleep(m.ctx, 100*time.Millisecond-time.Since(connectedAt))
 	}
-}
-
-func (m *connector) pauseAfter(failedRounds int, failure *Error) {
-	if failure.Retry != RetryNever {
-		if shouldWarn(failedRounds) {
-			m.config.logger.Warn("weft: cannot connect; retrying", "error", failure)
-		}
-		sleep(m.ctx, backoff(failedRounds, nil))
-		return
-	}
-	// Only a new token or certificate file can fix a final error, so the next attempt waits until it is needed.
-	sleep(m.ctx, time.Second)
-	select {
-	case <-m.demand:
-	case <-m.ctx.Done():
+	if lost != nil {
+		m.state.set(StateClosed, nil)
 	}
 }
 
 // serve offers a connection to callers until it ends.
-func (m *connector) serve(conn *connection) {
-	m.config.logger.Debug("weft: connected", "node", conn.address)
+func (m *connector) serve(conn *connection, isFirst bool) {
+	if isFirst {
+		m.config.logger.Debug("weft: connected", "node", conn.address)
+	} else {
+		m.config.logger.Info("weft: reconnected", "node", conn.address)
+	}
+	m.metrics.connected(isFirst)
+	m.state.set(StateConnected, nil)
 	m.setState(conn, nil)
+
 	reason := conn.monitor(m.learn)
 	m.setState(nil, nil)
 	close(conn.retired)
+	m.metrics.disconnected()
 	if m.ctx.Err() == nil {
-		m.config.logger.Info("weft: connection ended; reconnecting", "node", conn.address, "reason", reason)
+		m.config.logger.Warn("weft: connection ended; reconnecting", "node", conn.address, "reason", reason)
+		m.state.set(StateReconnecting, reason)
 	}
 
 	if reason.Code != ErrNotReady && !reason.isAccessError() {
@@ -138,68 +150,102 @@ func (m *connector) serve(conn *connection) {
 	})
 }
 
-// tryNodes tries each known node once.
-func (m *connector) tryNodes(lastFailed string, timeout time.Duration) (*connection, *Error) {
-	candidates := m.candidates(lastFailed)
-	var final *Error
-	var reasons []string
-	oldNodes := 0
-	for _, address := range candidates {
-		conn, members, failure := m.dial(address, timeout)
-		switch {
-		case failure == nil:
-			m.learn(members)
-			return conn, nil
-		case failure.Code == ErrFeatureLevel:
-			oldNodes++
-			if oldNodes == len(candidates) {
-				return nil, failure
+// tryNodes tries each IP address of each known node once.
+func (m *connector) tryNodes(lost *connection, timeout time.Duration) (*connection, *Error) {
+	var failures []dialFailure
+	for _, address := range m.candidates(lost) {
+		dialer := &hostDialer{network: m.config.network, hostPort: address}
+		if lost != nil {
+			dialer.avoided = lost.remote
+		}
+		for isFirst := true; m.ctx.Err() == nil && (isFirst || dialer.hasUntried()); isFirst = false {
+			conn, members, failure := m.dial(dialer, timeout)
+			if failure == nil {
+				m.learn(members)
+				return conn, nil
 			}
+			failures = append(failures, dialFailure{failure, slices.Contains(m.config.seeds, address)})
+		}
+	}
+	return nil, explainRound(failures, lost != nil)
+}
+
+type dialFailure struct {
+	*Error
+	isSeed bool
+}
+
+// explainRound returns the error of a round without a connection. If it is not retryable, operations fail with it
+// instead of waiting, until a later round has another result.
+func explainRound(failures []dialFailure, hasConnected bool) *Error {
+	var misconfigured *Error
+	var reasons []string
+	isAnySeedDown := false
+	oldNodes := 0
+	for _, failure := range failures {
+		switch {
 		case failure.isAccessError():
-			return nil, failure
-		// A certificate need not cover the address that a member advertises, so only a seed's TLS error is final.
-		case failure.Retry == RetryNever && slices.Contains(m.config.seeds, address):
-			final = failure
+			return failure.Error
+		case failure.Code == ErrFeatureLevel:
+			if oldNodes++; oldNodes == len(failures) {
+				return failure.Error
+			}
+		// A certificate need not cover the address that a member advertises, so only a seed's TLS error counts.
+		case !failure.isSeed:
+		case failure.Retry == RetryNever:
+			misconfigured = failure.Error
+		default:
+			isAnySeedDown = true
 		}
 		reasons = append(reasons, failure.Message)
 	}
-	if final != nil {
-		return nil, final
+	// The settings have worked before, so a seed that is only restarting is worth waiting for.
+	if misconfigured != nil && !(hasConnected && isAnySeedDown) {
+		return misconfigured
 	}
 	summary := strings.Join(reasons[:min(len(reasons), 3)], "; ")
-	return nil, newError(ErrUnreachable, RetrySame, "no node is reachable; check WEFT_SERVER or WithServers: %s", summary)
+	return newError(ErrUnreachable, RetrySame, "no node is reachable; check WEFT_SERVER or WithServers: %s", summary)
 }
 
-// candidates lists the seeds in their order, then the learned members. The node that failed last goes to the end.
-func (m *connector) candidates(lastFailed string) []string {
+// candidates lists the seeds and then the learned members, each in random order, which spreads clients over the
+// nodes. The node that failed last goes to the end.
+func (m *connector) candidates(lost *connection) []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	addresses := slices.Concat(m.config.seeds, m.learned)
-	if index := slices.Index(addresses, lastFailed); index >= 0 {
-		addresses = append(slices.Delete(addresses, index, index+1), lastFailed)
+	addresses := slices.Concat(shuffled(m.config.seeds), shuffled(m.learned), shuffled(m.learnedDown))
+	if lost == nil {
+		return addresses
 	}
-	return addresses
+	return moveToEnd(addresses, lost.address)
+}
+
+// isRecoverable reports whether a subscription that has opened before should wait for a failure to be corrected.
+func (m *connector) isRecoverable(failure *Error) bool {
+	if failure.Code == ErrUnauthenticated && failure.Retry == RetryNever {
+		return m.config.credentialsCanChange()
+	}
+	return failure.Retry != RetryNever || failure.isFromConnector
 }
 
 func (m *connector) learn(members []*weftv1.Member) {
 	if m.config.seedsOnly {
 		return
 	}
-	var learned []string
-	// Members that are down come last. They stay in the list because they may be the first to return.
-	for _, state := range []weftv1.MemberState{
-		weftv1.MemberState_MEMBER_STATE_ALIVE, weftv1.MemberState_MEMBER_STATE_SUSPECT, weftv1.MemberState_MEMBER_STATE_DOWN,
-	} {
-		for _, member := range members {
-			if member.State != state || len(learned) == learnedMembersMax {
-				continue
-			}
-			if address, err := parseAddress(member.ClientAddress); err == nil && !slices.Contains(m.config.seeds, address.hostPort) {
-				learned = append(learned, address.hostPort)
-			}
+	var alive, down []string
+	for _, member := range members {
+		address, err := parseAddress(member.ClientAddress)
+		if err != nil || slices.Contains(m.config.seeds, address.hostPort) {
+			continue
+		}
+		switch member.State {
+		case weftv1.MemberState_MEMBER_STATE_ALIVE:
+			alive = append(alive, address.hostPort)
+		case weftv1.MemberState_MEMBER_STATE_SUSPECT, weftv1.MemberState_MEMBER_STATE_DOWN:
+			down = append(down, address.hostPort)
 		}
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.learned = learned
+	m.learned = alive[:min(len(alive), learnedMembersMax)]
+	m.learnedDown = down[:min(len(down), learnedMembersMax-len(m.learned))]
 }

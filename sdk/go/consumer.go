@@ -11,8 +11,9 @@ import (
 
 // Consumer is a member of a consumer group, on one or more topics. Delivery is at least once, and in order per key.
 //
-// Read it with [Consumer.Handle], [Consumer.Deliveries] or [Consumer.Next]. It reconnects by itself, and ends only with
-// an error such as [ErrUnknownTopic], [ErrUnknownGroup] or [ErrUnauthenticated].
+// Read it with [Consumer.Handle], [Consumer.Deliveries] or [Consumer.Next]. It reconnects by itself, and waits for a
+// rejected certificate or token file to be corrected. It ends only with an error such as [ErrUnknownTopic],
+// [ErrUnknownGroup] or [ErrPermissionDenied], or with [ErrUnauthenticated] if its token is a fixed string.
 type Consumer struct {
 	client        *Client
 	group         string
@@ -20,8 +21,8 @@ type Consumer struct {
 	subscriptions []*subscription
 	streams       sync.WaitGroup
 	// cancel ends the streams at once.
-	cancel context.CancelFunc
-	close  func() error
+	cancel   context.CancelFunc
+	shutdown shutdownOnce
 	// available wakes one caller of next. stopped is closed when no more deliveries are handed out.
 	available chan struct{}
 	stopped   chan struct{}
@@ -29,9 +30,13 @@ type Consumer struct {
 	// mu also guards the subscriptions and their deliveries.
 	mu      sync.Mutex
 	waiting []*Delivery
+	paused  bool
+	// activeAt is when the application last took or settled a delivery.
+	activeAt time.Time
 	// stopReason is set before stopped is closed.
 	stopReason *Error
-	handlers   int
+	// handlers counts the deliveries whose handler is running.
+	handlers int
 	// handlersIdle receives a signal when handlers drops to 0 after a stop.
 	handlersIdle chan struct{}
 	// staleKeys counts the cancelled handlers that are still running, by key.
@@ -64,7 +69,7 @@ func (c *Client) NewConsumer(ctx context.Context, topic, group string, options .
 		case <-subscription.opened:
 		case <-consumer.stopped:
 		case <-ctx.Done():
-			return nil, errors.Join(contextError(ctx, nil), consumer.Close())
+			return nil, errors.Join(contextError(ctx, nil), consumer.Shutdown(ctx))
 		}
 	}
 	select {
@@ -87,14 +92,14 @@ func newConsumer(client *Client, group string, config *consumerConfig) *Consumer
 		handlersIdle: make(chan struct{}, 1),
 		staleKeys:    map[topicKey]int{},
 	}
-	c.close = sync.OnceValue(c.shutDown)
 	for _, topic := range config.topics {
 		c.subscriptions = append(c.subscriptions, newSubscription(c, topic))
 	}
 	return c
 }
 
-// Next waits for a delivery, which the caller must settle. It fails with [ErrClosed] after Close.
+// Next waits for a delivery, which the caller must settle. It fails with [ErrClosed] after Close. If ctx
+// ends first, no delivery is lost.
 func (c *Consumer) Next(ctx context.Context) (*Delivery, error) {
 	return c.next(ctx, context.WithoutCancel(ctx), false)
 }
@@ -123,13 +128,9 @@ func (c *Consumer) next(ctx, parent context.Context, forHandler bool) (*Delivery
 		}
 		delivery := c.takeWaiting()
 		if delivery != nil {
-			var deliveryCtx context.Context
-			deliveryCtx, delivery.cancel = context.WithCancelCause(parent)
-			if delivery.inHandler = forHandler; forHandler {
-				c.handlers++
-			}
+			c.handOut(delivery, parent, forHandler)
 			c.mu.Unlock()
-			delivery.ctx = c.client.extractTrace(deliveryCtx, delivery.Headers)
+			c.present(delivery)
 			return delivery, nil
 		}
 		c.mu.Unlock()
@@ -145,11 +146,31 @@ func (c *Consumer) next(ctx, parent context.Context, forHandler bool) (*Delivery
 	return nil, contextError(ctx, nil)
 }
 
-// takeWaiting requires c.mu. It skips keys whose cancelled handler is still running.
+// handOut requires c.mu. It starts the time for which the application may hold a delivery.
+func (c *Consumer) handOut(delivery *Delivery, parent context.Context, forHandler bool) {
+	delivery.ctx, delivery.cancel = context.WithCancelCause(parent)
+	delivery.takenAt = time.Now()
+	delivery.subscription.taken++
+	c.activeAt = delivery.takenAt
+	if delivery.inHandler = forHandler; forHandler {
+		c.handlers++
+	}
+}
+
+// present completes handOut without c.mu, because propagators and meters are application code.
+func (c *Consumer) present(delivery *Delivery) {
+	delivery.ctx = c.client.extractTrace(delivery.ctx, delivery.Headers)
+	delivery.subscription.metrics.countConsumed()
+}
+
+// mayStart requires c.mu. A key is blocked while its cancelled handler is still running.
+func (c *Consumer) mayStart(delivery *Delivery) bool {
+	return !c.paused && (len(c.staleKeys) == 0 || c.staleKeys[topicKey{delivery.subscription, delivery.key}] == 0)
+}
+
+// takeWaiting requires c.mu.
 func (c *Consumer) takeWaiting() *Delivery {
-	index := slices.IndexFunc(c.waiting, func(d *Delivery) bool {
-		return len(c.staleKeys) == 0 || c.staleKeys[topicKey{d.subscription, d.key}] == 0
-	})
+	index := slices.IndexFunc(c.waiting, c.mayStart)
 	if index < 0 {
 		return nil
 	}
@@ -161,6 +182,32 @@ func (c *Consumer) takeWaiting() *Delivery {
 		notify(c.available)
 	}
 	return delivery
+}
+
+// Pause stops handing out deliveries until [Consumer.Resume]. It does not block, so a handler may call it.
+//
+// Deliveries that the application already has can still be settled. After that, the consumer returns its waiting
+// deliveries to the group without counting a failure, and the group's other consumers receive the events.
+func (c *Consumer) Pause() { c.setPaused(true) }
+
+// Resume continues after [Consumer.Pause].
+func (c *Consumer) Resume() { c.setPaused(false) }
+
+// Paused reports whether the consumer is paused.
+func (c *Consumer) Paused() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.paused
+}
+
+func (c *Consumer) setPaused(paused bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.paused = paused
+	for _, subscription := range c.subscriptions {
+		notify(subscription.wake)
+	}
+	notify(c.available)
 }
 
 // stop ends the handing out of deliveries. The first reason is kept.
@@ -178,23 +225,32 @@ func (c *Consumer) stop(reason *Error) {
 //
 // A handler that calls it waits for itself until the close timeout. To stop from a handler, cancel the context of
 // [Client.Consume] or [Consumer.Handle] instead.
-func (c *Consumer) Close() error { return c.close() }
+func (c *Consumer) Close() error { return c.Shutdown(context.Background()) }
 
-func (c *Consumer) shutDown() error {
+// Shutdown is like [Consumer.Close], but gives up when ctx ends. A deadline replaces the close timeout.
+func (c *Consumer) Shutdown(ctx context.Context) error { return c.shutdown.do(ctx, c.shutDown) }
+
+func (c *Consumer) shutDown(ctx context.Context) error {
 	defer c.client.untrack(closeFirst, c)
 	c.stop(closedError("consumer"))
-	c.awaitHandlers(c.client.config.closeTimeout)
+	finishing, stopFinishing := c.client.withCloseTimeout(ctx)
+	defer stopFinishing()
+	c.awaitHandlers(finishing)
 
 	c.mu.Lock()
 	for _, subscription := range c.subscriptions {
 		subscription.leave()
 	}
 	c.mu.Unlock()
-	timer := time.AfterFunc(c.client.config.closeTimeout, c.cancel)
+	leaving, stopLeaving := c.client.withCloseTimeout(ctx)
+	defer stopLeaving()
+	defer context.AfterFunc(leaving, c.cancel)()
 	c.streams.Wait()
-	timer.Stop()
 	c.cancel()
-	c.awaitHandlers(cancelledHandlerGrace)
+
+	grace, endGrace := context.WithTimeout(ctx, cancelledHandlerGrace)
+	defer endGrace()
+	c.awaitHandlers(grace)
 
 	for _, subscription := range c.subscriptions {
 		if subscription.lostAcks {
@@ -205,8 +261,7 @@ func (c *Consumer) shutDown() error {
 	return nil
 }
 
-func (c *Consumer) awaitHandlers(limit time.Duration) {
-	timeout := time.After(limit)
+func (c *Consumer) awaitHandlers(ctx context.Context) {
 	for {
 		c.mu.Lock()
 		running := c.handlers
@@ -216,7 +271,7 @@ func (c *Consumer) awaitHandlers(limit time.Duration) {
 		}
 		select {
 		case <-c.handlersIdle:
-		case <-timeout:
+		case <-ctx.Done():
 			return
 		}
 	}

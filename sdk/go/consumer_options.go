@@ -18,6 +18,8 @@ type consumerConfig struct {
 	prefetch     int
 	extensionMax time.Duration
 	start        weftv1.StartAt
+	// batch is nil without WithBatch.
+	batch *batchLimits
 }
 
 // WithTopics makes the consumer also join the group of the same name on further topics.
@@ -35,7 +37,9 @@ func WithConcurrency(handlers int) ConsumerOption {
 // Defaults to 256.
 func WithPrefetch(events int) ConsumerOption { return func(c *consumerConfig) { c.prefetch = events } }
 
-// WithMaxExtension sets how long a delivery's ack deadline is extended before it becomes stale. Defaults to 1 hour.
+// WithMaxExtension sets how long the application may hold a delivery before it becomes stale. Time in the prefetch
+// queue does not count, but waiting deliveries return to the group if none is taken or settled for this long. Defaults
+// to 1 hour.
 func WithMaxExtension(limit time.Duration) ConsumerOption {
 	return func(c *consumerConfig) { c.extensionMax = limit }
 }
@@ -60,6 +64,12 @@ func newConsumerConfig(topic, group string, options []ConsumerOption) (*consumer
 		return nil, invalidArgument("WithPrefetch needs 1 to %d, not %d", prefetchMax, config.prefetch)
 	case config.extensionMax <= 0:
 		return nil, invalidArgument("WithMaxExtension needs a positive duration")
+	}
+	if batch := config.batch; batch != nil {
+		if batch.eventsMax < 1 || batch.eventsMax > prefetchMax || batch.waitMax < 0 {
+			return nil, invalidArgument("WithBatch needs 1 to %d events and a duration that is not negative", prefetchMax)
+		}
+		config.prefetch = max(config.prefetch, min(batch.eventsMax*config.concurrency, prefetchMax))
 	}
 	config.prefetch = max(config.prefetch, config.concurrency)
 	slices.Sort(config.topics)

@@ -14,14 +14,41 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 )
 
-// transportCredentials reads the TLS files, so that a new connection uses renewed certificates.
-func (c *clientConfig) transportCredentials() (credentials.TransportCredentials, *Error) {
-	if !c.useTLS {
+// tlsSource reads the TLS files for each connection attempt, so that renewed certificates take effect.
+type tlsSource struct {
+	config *clientConfig
+	// lastGood stays in use while the files are missing, half written or do not match.
+	lastGood     *tls.Config
+	isUnreadable bool
+}
+
+func (s *tlsSource) transportCredentials() (credentials.TransportCredentials, *Error) {
+	if !s.config.useTLS {
 		return insecure.NewCredentials(), nil
 	}
-	if c.tls != nil {
-		return credentials.NewTLS(c.tls), nil
+	if s.config.tls != nil {
+		return credentials.NewTLS(s.config.tls), nil
 	}
+	loaded, failure := s.config.loadTLSFiles()
+	switch {
+	case failure == nil:
+		s.lastGood = loaded
+	case s.lastGood == nil:
+		return nil, failure
+	case !s.isUnreadable:
+		s.config.logger.Warn("weft: keeping the previous TLS files", "error", failure)
+	}
+	s.isUnreadable = failure != nil
+	return credentials.NewTLS(s.lastGood), nil
+}
+
+// credentialsCanChange reports whether the client may authenticate differently later.
+func (c *clientConfig) credentialsCanChange() bool {
+	hasCertificate := c.certFile != "" || c.tls != nil && (len(c.tls.Certificates) > 0 || c.tls.GetClientCertificate != nil)
+	return c.token == "" && c.tokenFile != "" || c.useTLS && hasCertificate
+}
+
+func (c *clientConfig) loadTLSFiles() (*tls.Config, *Error) {
 	config := &tls.Config{MinVersion: tls.VersionTLS12}
 	if c.caFile != "" {
 		pem, err := os.ReadFile(c.caFile)
@@ -40,7 +67,7 @@ func (c *clientConfig) transportCredentials() (credentials.TransportCredentials,
 		}
 		config.Certificates = []tls.Certificate{certificate}
 	}
-	return credentials.NewTLS(config), nil
+	return config, nil
 }
 
 const tokenRereadInterval = time.Second

@@ -40,8 +40,11 @@ type Delivery struct {
 	receivedAt time.Time
 
 	// The consumer's mutex guards the remaining fields.
-	state     deliveryState
+	state deliveryState
+	// takenAt is zero while the delivery waits in the prefetch queue.
+	takenAt   time.Time
 	inHandler bool
+	batch     *runningBatch
 	ctx       context.Context
 	cancel    context.CancelCauseFunc
 	ack       *ackBatch
@@ -118,7 +121,8 @@ func (d *Delivery) settle(queue func()) error {
 		return errStale
 	case deliveryHeld:
 		d.state = deliverySettled
-		delete(d.subscription.held, d.position)
+		d.subscription.remove(d)
+		d.subscription.consumer.activeAt = time.Now()
 		queue()
 	}
 	return nil

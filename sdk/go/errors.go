@@ -85,6 +85,8 @@ type Error struct {
 
 	cause  error
 	status *status.Status
+	// isFromConnector marks the result of a round of connection attempts, which a later round can replace.
+	isFromConnector bool
 }
 
 // Error returns the message and the code.

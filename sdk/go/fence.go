@@ -13,16 +13,18 @@ import (
 
 const slotsMax = 4096
 
-// EpochFence rejects calls for a slot's earlier owner, in a service with key ownership. The zero value is ready to use.
+// EpochFence remembers the newest epoch that this process has seen for each slot of one service, and rejects calls
+// with an older one. The zero value is ready to use.
 //
-// It covers this process only. A paused process can resume a call after its slot has moved, so also pass the epoch
-// from [SlotFromContext] to the database with each write.
+// It does not provide mutual exclusion. It checks a call only when the call starts, and admits an old epoch until this
+// process learns that the slot has moved. Pass the epoch from [SlotFromContext] to the database with each write, and
+// have the database reject lower ones.
 type EpochFence struct {
 	mu        sync.Mutex
 	epochsMin map[uint32]uint64
 }
 
-// Admit fails with [ErrStaleEpoch] if the assignment has ended. Otherwise it ends the slot's older epochs.
+// Admit fails with [ErrStaleEpoch] if the fence has seen the assignment end. Otherwise it ends the slot's older epochs.
 func (f *EpochFence) Admit(assignment SlotEpoch) error {
 	if assignment.Slot >= slotsMax {
 		return invalidArgument("slot %d is not below %d; call the service through a Weft node", assignment.Slot, slotsMax)

@@ -20,9 +20,13 @@ type Handler func(ctx context.Context, delivery *Delivery) error
 // Consume joins a consumer group and runs handler for each event, until ctx ends or the client is closed. It then lets
 // running handlers finish and returns nil. See [Consumer] for the errors that end it earlier.
 func (c *Client) Consume(ctx context.Context, topic, group string, handler Handler, options ...ConsumerOption) error {
+	return c.consume(ctx, topic, group, options, func(consumer *Consumer) error { return consumer.Handle(ctx, handler) })
+}
+
+func (c *Client) consume(ctx context.Context, topic, group string, options []ConsumerOption, run func(*Consumer) error) error {
 	consumer, err := c.NewConsumer(ctx, topic, group, options...)
 	if err == nil {
-		return consumer.Handle(ctx, handler)
+		return run(consumer)
 	}
 	if errors.Is(err, context.Canceled) {
 		return nil
@@ -33,11 +37,35 @@ func (c *Client) Consume(ctx context.Context, topic, group string, handler Handl
 // Handle runs handler like [Client.Consume], and closes the consumer before it returns.
 func (c *Consumer) Handle(ctx context.Context, handler Handler) error {
 	if handler == nil {
-		return errors.Join(invalidArgument("the handler is nil; pass a function"), c.Close())
+		return c.rejectNilHandler()
 	}
 	parent := context.WithoutCancel(ctx)
+	return c.runHandlers(ctx, handlerLoop{
+		next: func(buffer []*Delivery) (context.Context, []*Delivery, error) {
+			delivery, err := c.next(ctx, parent, true)
+			if err != nil {
+				return nil, nil, err
+			}
+			return delivery.ctx, append(buffer, delivery), nil
+		},
+		handle: func(ctx context.Context, deliveries []*Delivery) error { return handler(ctx, deliveries[0]) },
+	})
+}
+
+func (c *Consumer) rejectNilHandler() error {
+	return errors.Join(invalidArgument("the handler is nil; pass a function"), c.Close())
+}
+
+// handlerLoop is what differs between handlers of single deliveries and of batches.
+type handlerLoop struct {
+	// next waits for the arguments of a call. It may use the empty buffer for its result.
+	next   func(buffer []*Delivery) (context.Context, []*Delivery, error)
+	handle BatchHandler
+}
+
+func (c *Consumer) runHandlers(ctx context.Context, loop handlerLoop) error {
 	for range c.config.concurrency {
-		go c.work(ctx, parent, handler)
+		go c.work(loop)
 	}
 	select {
 	case <-ctx.Done():
@@ -51,34 +79,51 @@ func (c *Consumer) Handle(ctx context.Context, handler Handler) error {
 }
 
 // work runs handlers one after another until the consumer stops.
-func (c *Consumer) work(ctx, parent context.Context, handler Handler) {
-	var current *Delivery
+func (c *Consumer) work(loop handlerLoop) {
+	logger := c.client.config.logger
+	var ctx context.Context
+	var current []*Delivery
 	// A handler that panics or calls runtime.Goexit ends this goroutine, so another takes its place.
 	defer func() {
-		if current == nil {
+		if len(current) == 0 {
 			return
 		}
 		reason := fmt.Sprint("the handler panicked: ", recover())
-		c.client.config.logger.Error("weft: handler panicked", append(current.logAttributes(), "reason", reason, "stack", string(debug.Stack()))...)
-		c.finish(current, errors.New(reason))
-		go c.work(ctx, parent, handler)
+		logger.Error("weft: handler panicked", append(current[0].logAttributes(), "reason", reason, "stack", string(debug.Stack()))...)
+		c.finishCall(ctx, current, errors.New(reason), "panic")
+		go c.work(loop)
 	}()
 
 	for {
-		delivery, err := c.next(ctx, parent, true)
-		if err != nil {
+		var err error
+		if ctx, current, err = loop.next(current); err != nil {
 			return
 		}
-		current = delivery
-		if err = handler(delivery.ctx, delivery); err != nil {
+		errorType := ""
+		if err = loop.handle(ctx, current); err != nil {
+			errorType = errorTypeOf(err)
 			// Error is application code too, and panics on a nil pointer.
 			err = errors.New(err.Error())
-			if delivery.ctx.Err() == nil {
-				c.client.config.logger.Warn("weft: handler failed", append(delivery.logAttributes(), "error", err)...)
+			if ctx.Err() == nil {
+				logger.Warn("weft: handler failed", append(current[0].logAttributes(), "error", err)...)
 			}
 		}
-		current = nil
-		c.finish(delivery, err)
+		finished := current
+		current = current[:0]
+		c.finishCall(ctx, finished, err, errorType)
+		clear(finished)
+	}
+}
+
+// finishCall records a call under the topic of its first delivery, and settles all its deliveries.
+func (c *Consumer) finishCall(ctx context.Context, deliveries []*Delivery, result error, errorType string) {
+	first := deliveries[0]
+	first.subscription.metrics.recordHandler(ctx, first.takenAt, errorType)
+	for _, delivery := range deliveries {
+		c.finish(delivery, result)
+	}
+	if first.batch != nil {
+		first.batch.cancel(nil)
 	}
 }
 

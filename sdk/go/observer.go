@@ -64,21 +64,22 @@ func OnOpen(callback func()) ObserverOption { return func(c *observerConfig) { c
 // published after the loop begins. It reads only as fast as the loop, and resumes after a failover without gaps or
 // repeats.
 //
-// If the observer fails or ctx ends, the last item has the error.
+// If the observer fails or ctx ends, the last item has the error. It fails for the same reasons as a [Consumer].
 func (c *Client) Observe(ctx context.Context, topic string, options ...ObserverOption) iter.Seq2[*Record, error] {
 	return func(yield func(*Record, error) bool) {
 		config := &observerConfig{open: &weftv1.SubscribeOpen{Topic: topic, Namespace: c.config.namespace, Plain: true}}
 		for _, option := range options {
 			option(config)
 		}
-		observer := &observer{client: c, config: config, yield: yield}
+		observer := &observer{client: c, config: config, metrics: c.metrics.forTopic(topic, ""), yield: yield}
 		for failures := 1; ; failures++ {
 			openedAt := time.Now()
 			failure := observer.readStream(ctx)
 			if failure == nil {
 				return
 			}
-			if failure.Retry == RetryNever && ctx.Err() == nil {
+			hasOpened := observer.offsets != nil
+			if failure.Retry == RetryNever && ctx.Err() == nil && !(hasOpened && c.connector.isRecoverable(failure)) {
 				yield(nil, failure)
 				return
 			}
@@ -96,9 +97,10 @@ func (c *Client) Observe(ctx context.Context, topic string, options ...ObserverO
 }
 
 type observer struct {
-	client *Client
-	config *observerConfig
-	yield  func(*Record, error) bool
+	client  *Client
+	config  *observerConfig
+	metrics *topicMetrics
+	yield   func(*Record, error) bool
 	// offsets has the next offset of each partition, once a stream has opened.
 	offsets map[uint32]uint64
 	// wasOpen reports whether the latest attempt opened its stream.
@@ -144,6 +146,7 @@ func (o *observer) readStream(ctx context.Context) *Error {
 				return closedError("observer")
 			}
 			o.offsets[stored.Partition] = stored.Offset + 1
+			o.metrics.countConsumed()
 			if !o.yield(recordFromProto(open.Topic, stored), nil) {
 				return nil
 			}

@@ -33,14 +33,16 @@ type clientConfig struct {
 	logger         *slog.Logger
 	propagator     Propagator
 	dialOptions    []grpc.DialOption
+	onState        func(State, error)
+	network        network
 
 	// seeds and useTLS are derived from the fields above.
 	seeds  []string
 	useTLS bool
 }
 
-// WithServers sets the seed nodes as host:port, in the order to try them. The prefix https:// enables TLS. Defaults
-// to the comma-separated list in WEFT_SERVER, or 127.0.0.1:7400.
+// WithServers sets the seed nodes as host:port. They are tried in random order, and so are the IP addresses of a
+// name. The prefix https:// enables TLS. Defaults to the comma-separated list in WEFT_SERVER, or 127.0.0.1:7400.
 func WithServers(addresses ...string) Option {
 	return func(c *clientConfig) { c.servers = addresses }
 }
@@ -67,7 +69,8 @@ func WithTokenFile(path string) Option {
 	}
 }
 
-// WithTLSCA enables TLS and trusts only the CAs in a PEM file. Defaults to WEFT_TLS_CA.
+// WithTLSCA enables TLS and trusts only the CAs in a PEM file, which is read again for each connection. Defaults to
+// WEFT_TLS_CA.
 func WithTLSCA(path string) Option { return func(c *clientConfig) { c.caFile = path } }
 
 // WithTLSCertificate enables TLS with a client certificate. Defaults to WEFT_TLS_CERT and WEFT_TLS_KEY. The PEM files
@@ -111,6 +114,7 @@ func newClientConfig(options []Option) (*clientConfig, *Error) {
 		keyFile:        os.Getenv("WEFT_TLS_KEY"),
 		requestTimeout: 10 * time.Second,
 		closeTimeout:   10 * time.Second,
+		network:        systemNetwork,
 	}
 	for _, option := range options {
 		option(config)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"sync"
 
 	"google.golang.org/protobuf/proto"
 
@@ -22,9 +21,9 @@ type Producer struct {
 	config producerConfig
 	buffer *eventBuffer
 	// ctx ends when the producer must give up its events.
-	ctx    context.Context
-	cancel context.CancelFunc
-	close  func() error
+	ctx      context.Context
+	cancel   context.CancelFunc
+	shutdown shutdownOnce
 	// session belongs to the sending goroutine. It is nil until the first publish, and after a failure.
 	session *producerSession
 }
@@ -110,9 +109,8 @@ func (c *Client) NewProducer(topic string, options ...ProducerOption) (*Producer
 
 func newProducer(client *Client, topic string, config producerConfig) *Producer {
 	p := &Producer{client: client, topic: topic, config: config}
-	p.buffer = newEventBuffer(config.bufferBytes, p.run)
+	p.buffer = newEventBuffer(config.bufferBytes, client.metrics.forTopic(topic, ""), p.run)
 	p.ctx, p.cancel = context.WithCancel(client.ctx)
-	p.close = sync.OnceValue(p.shutDown)
 	return p
 }
 
@@ -137,12 +135,15 @@ func (p *Producer) PublishAsync(ctx context.Context, event Event) (*PendingRecei
 func (p *Producer) Flush(ctx context.Context) error { return p.buffer.flush(ctx) }
 
 // Close flushes the producer. After the close timeout, it fails the remaining events and returns an error.
-func (p *Producer) Close() error { return p.close() }
+func (p *Producer) Close() error { return p.Shutdown(context.Background()) }
 
-func (p *Producer) shutDown() error {
+// Shutdown is like [Producer.Close], but gives up when ctx ends. A deadline replaces the close timeout.
+func (p *Producer) Shutdown(ctx context.Context) error { return p.shutdown.do(ctx, p.shutDown) }
+
+func (p *Producer) shutDown(ctx context.Context) error {
 	defer p.client.untrack(closeLast, p)
 	p.buffer.reject(closedError("producer"))
-	ctx, cancel := p.client.closeContext()
+	ctx, cancel := p.client.withCloseTimeout(ctx)
 	defer cancel()
 	err := p.buffer.flush(ctx)
 	p.cancel()
@@ -154,11 +155,19 @@ func (p *Producer) shutDown() error {
 }
 
 func (p *Producer) submit(ctx context.Context, event Event, condition *weftv1.Condition) (*PendingReceipt, error) {
+	pending, err := p.enqueue(ctx, &event, condition)
+	if err != nil {
+		p.buffer.metrics.countSent(1, errorTypeOf(err))
+	}
+	return pending, err
+}
+
+func (p *Producer) enqueue(ctx context.Context, event *Event, condition *weftv1.Condition) (*PendingReceipt, error) {
 	if ctx.Err() != nil {
 		return nil, contextError(ctx, newError(ErrDeadline, RetrySame, "the deadline passed before the event was queued"))
 	}
-	event.Headers = p.client.withTrace(ctx, event.Headers)
-	queued, failure := newQueuedEvent(&event, condition)
+	event.Headers = p.client.withTrace(ctx, event)
+	queued, failure := newQueuedEvent(event, condition)
 	if failure != nil {
 		return nil, failure
 	}

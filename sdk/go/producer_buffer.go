@@ -11,6 +11,7 @@ const eventOverheadBytes = 256
 // eventBuffer passes events from callers to a producer's sending goroutine, and bounds those without a result.
 type eventBuffer struct {
 	bytesMax int
+	metrics  *topicMetrics
 	// run is the sending goroutine. It runs only while there is work or an open stream.
 	run    func()
 	sender sync.WaitGroup
@@ -37,9 +38,10 @@ type flushWaiter struct {
 	done      chan struct{}
 }
 
-func newEventBuffer(bytesMax int, run func()) *eventBuffer {
+func newEventBuffer(bytesMax int, metrics *topicMetrics, run func()) *eventBuffer {
 	return &eventBuffer{
 		bytesMax: bytesMax,
+		metrics:  metrics,
 		run:      run,
 		arrived:  make(chan struct{}, 1),
 		turn:     make(chan struct{}, 1),
@@ -130,6 +132,7 @@ func (b *eventBuffer) stopIfIdle() bool {
 
 // complete announces the results that have been written into the events, and frees their capacity.
 func (b *eventBuffer) complete(events []*queuedEvent) {
+	b.countResults(events)
 	for _, event := range events {
 		close(event.result.done)
 	}
@@ -151,6 +154,23 @@ func (b *eventBuffer) complete(events []*queuedEvent) {
 		}
 	}
 	notify(b.freed)
+}
+
+// countResults counts each run of events with the same result at once.
+func (b *eventBuffer) countResults(events []*queuedEvent) {
+	first := 0
+	for index, event := range events {
+		failure := event.result.err
+		if index+1 < len(events) && events[index+1].result.err == failure {
+			continue
+		}
+		errorType := ""
+		if failure != nil {
+			errorType = string(failure.Code)
+		}
+		b.metrics.countSent(index+1-first, errorType)
+		first = index + 1
+	}
 }
 
 func (b *eventBuffer) fail(events []*queuedEvent, failure *Error) {

@@ -17,6 +17,7 @@ type producerConfig struct {
 	linger          time.Duration
 	bufferBytes     int
 	deliveryTimeout time.Duration
+	compression     Compression
 }
 
 const groupSeparator = "\x00"
@@ -58,6 +59,22 @@ func WithDeliveryTimeout(timeout time.Duration) ProducerOption {
 	return func(c *producerConfig) { c.deliveryTimeout = timeout }
 }
 
+// Compression is the compression of published events.
+type Compression int
+
+const (
+	// CompressionNone sends events as they are.
+	CompressionNone Compression = iota
+	// CompressionGzip compresses events on their way to the node, which also stores them compressed.
+	CompressionGzip
+)
+
+// WithCompression trades CPU time for network traffic and disk space. Size limits apply before compression. A node
+// that does not support it receives the events uncompressed. Defaults to [CompressionNone].
+func WithCompression(compression Compression) ProducerOption {
+	return func(c *producerConfig) { c.compression = compression }
+}
+
 var defaultProducerConfig = producerConfig{
 	ack:             AckCommitted,
 	handledTimeout:  30 * time.Second,
@@ -77,6 +94,8 @@ func newProducerConfig(options []ProducerOption) (producerConfig, *Error) {
 	switch {
 	case config.ack < AckAccepted || config.ack > AckHandled:
 		return config, invalidArgument("WithAck needs AckAccepted, AckCommitted or AckHandled")
+	case config.compression != CompressionNone && config.compression != CompressionGzip:
+		return config, invalidArgument("WithCompression needs CompressionNone or CompressionGzip")
 	case config.bufferBytes <= 0:
 		return config, invalidArgument("WithBufferBytes needs a positive size")
 	case config.deliveryTimeout <= 0 || config.handledTimeout <= 0:

@@ -23,10 +23,11 @@ type sequencedBatch struct {
 	firstSequence uint64
 	events        []*queuedEvent
 	// payload holds the events as encoded fields of an EventBatch.
-	payload   []byte
-	condition *weftv1.Condition
-	inFlight  bool
-	resolved  bool
+	payload     []byte
+	condition   *weftv1.Condition
+	firstSentAt time.Time
+	inFlight    bool
+	resolved    bool
 	// mayBeStored is set once an attempt has had an unknown outcome.
 	mayBeStored bool
 	// pipelined reports that an earlier batch was unresolved at the latest attempt, which explains a sequence gap.
@@ -88,6 +89,7 @@ func (q *partitionQueue) next(now time.Time, linger time.Duration, deduplicates 
 		}
 		position = len(q.window)
 		q.window = append(q.window, q.cutBatch(deduplicates))
+		q.window[position].firstSentAt = now
 	}
 
 	batch := q.window[position]

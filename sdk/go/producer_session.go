@@ -101,6 +101,7 @@ func (s *producerSession) handleAnswer(answer *weftv1.PublishAnswer, now time.Ti
 	sent.queue.inFlight--
 
 	if receipt := answer.GetReceipt(); receipt != nil {
+		s.buffer.metrics.recordSend(now.Sub(sent.batch.firstSentAt), "")
 		s.complete(sent.batch.events, receipt, answer.Rejected)
 		sent.queue.resolve(sent.batch, now)
 		return nil
@@ -162,11 +163,15 @@ func (s *producerSession) stalledSince() time.Time {
 func (s *producerSession) fail(cause *Error) {
 	for _, queue := range s.partitions {
 		for _, batch := range queue.window {
-			if batch.mayBeStored {
-				s.buffer.fail(batch.events, possiblyStored(cause))
-			} else {
-				s.buffer.fail(batch.events, notStored(cause))
+			if batch.resolved {
+				continue
 			}
+			failure := notStored(cause)
+			if batch.mayBeStored {
+				failure = possiblyStored(cause)
+			}
+			s.buffer.metrics.recordSend(time.Since(batch.firstSentAt), string(failure.Code))
+			s.buffer.fail(batch.events, failure)
 		}
 		s.buffer.fail(queue.queued, notStored(cause))
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"go.opentelemetry.io/otel/metric/noop"
 	"google.golang.org/protobuf/proto"
 
 	"weft.local/weft/weftv1"
@@ -21,7 +22,8 @@ type scriptedSession struct {
 }
 
 func newScriptedSession(t *testing.T, topic *weftv1.Topic) *scriptedSession {
-	session := &producerSession{config: &defaultProducerConfig, buffer: newEventBuffer(32<<20, func() {})}
+	metrics := newClientMetrics(noop.NewMeterProvider()).forTopic("orders", "")
+	session := &producerSession{config: &defaultProducerConfig, buffer: newEventBuffer(32<<20, metrics, func() {})}
 	topic.EventBytesMax = 1000
 	session.setTopic(topic)
 	return &scriptedSession{session, t, time.Unix(1, 0)}

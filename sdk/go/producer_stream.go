@@ -119,7 +119,7 @@ func (p *Producer) open(timeout time.Duration) (*publishStream, *Error) {
 		}
 	}
 	request := &weftv1.PublishStreamRequest{Frame: &weftv1.PublishStreamRequest_Open{Open: open}}
-	stream, failure := openStream[weftv1.PublishStreamResponse](p.ctx, p.client, timeout, weftv1.Events_PublishStream_FullMethodName, request)
+	stream, failure := openStream[weftv1.PublishStreamResponse](p.ctx, p.client, timeout, weftv1.Events_PublishStream_FullMethodName, request, p.config.compression)
 	if failure != nil {
 		return nil, failure
 	}

@@ -3,12 +3,15 @@ package weft
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
+	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 
 	"weft.local/weft/weftv1"
 )
@@ -50,7 +53,7 @@ func WithInstanceSettings(edit func(*weftv1.RegisterInstanceRequest)) RegisterOp
 }
 
 // OnSlots calls a function when the instance gains or loses slots of a service with key ownership. Calls run one at a
-// time. A change can arrive after the first call that it affects, so use an [EpochFence] for mutual exclusion.
+// time. A change can arrive after the first call that it affects, so use it for caches, not for mutual exclusion.
 func OnSlots(callback func(SlotChange)) RegisterOption {
 	return func(c *registerConfig) { c.onSlots = callback }
 }
@@ -60,23 +63,28 @@ type Registration struct {
 	client *Client
 	config *registerConfig
 	id     atomic.Uint64
-	close  func() error
+	// holder distinguishes this registration from others of the same address.
+	holder   string
+	shutdown shutdownOnce
 
 	stopRenewing context.CancelFunc
 	renewing     sync.WaitGroup
 	// deregistered tells the slot watch that it ends with its stream. slotsDone is closed when it has ended.
 	deregistered atomic.Bool
+	ownsSlots    atomic.Bool
 	stopWatching context.CancelFunc
 	slotsDone    chan struct{}
 }
 
 // Register registers the server at address (host:port, as reachable from the nodes) as an instance of a service. ctx
-// bounds only this call. After a failover or an expired lease, the instance is registered again.
+// bounds only this call. After a failover or an expired lease, the instance is registered again. If several
+// processes register one address, it stays in service until the last of them has closed its registration.
 //
 // service is a full gRPC service name such as "shop.Cart", "http:NAME" or "thrift:NAME".
 func (c *Client) Register(ctx context.Context, service, address string, options ...RegisterOption) (*Registration, error) {
 	request := &weftv1.RegisterInstanceRequest{Service: service, Namespace: c.config.namespace, Address: address, TtlMs: 10_000}
 	r := &Registration{client: c, config: &registerConfig{request: request}, slotsDone: make(chan struct{})}
+	r.holder = fmt.Sprintf("%016x", rand.Uint64())
 	for _, option := range options {
 		option(r.config)
 	}
@@ -89,7 +97,6 @@ func (c *Client) Register(ctx context.Context, service, address string, options 
 	watchCtx, stopWatching := context.WithCancel(c.ctx)
 	r.stopRenewing = stopRenewing
 	r.stopWatching = stopWatching
-	r.close = sync.OnceValue(r.shutDown)
 	r.renewing.Go(func() { r.keepRegistered(renewCtx, home) })
 	go r.watchSlots(watchCtx)
 	if !c.track(closeFirst, r) {
@@ -102,7 +109,10 @@ func (c *Client) Register(ctx context.Context, service, address string, options 
 func (r *Registration) ID() uint64 { return r.id.Load() }
 
 // Close deregisters the instance, so that it receives no new calls. Calls in flight continue.
-func (r *Registration) Close() error { return r.close() }
+func (r *Registration) Close() error { return r.Shutdown(context.Background()) }
+
+// Shutdown is like [Registration.Close], but gives up when ctx ends. A deadline replaces the close timeout.
+func (r *Registration) Shutdown(ctx context.Context) error { return r.shutdown.do(ctx, r.shutDown) }
 
 // Drain deregisters the instance, and then stops a gRPC server once its calls have finished or ctx ends.
 func (r *Registration) Drain(ctx context.Context, server *grpc.Server) error {
@@ -112,22 +122,26 @@ func (r *Registration) Drain(ctx context.Context, server *grpc.Server) error {
 	return err
 }
 
-func (r *Registration) shutDown() error {
+func (r *Registration) shutDown(ctx context.Context) error {
 	defer r.client.untrack(closeFirst, r)
 	r.stopRenewing()
 	r.renewing.Wait()
-	ctx, cancel := r.client.closeContext()
+	ctx, cancel := r.client.withCloseTimeout(ctx)
 	defer cancel()
 
 	r.deregistered.Store(true)
 	request := r.config.request
-	_, err := weftv1.NewServicesClient(r.client.idempotent()).DeregisterInstance(ctx, &weftv1.DeregisterInstanceRequest{
+	_, err := weftv1.NewServicesClient(r.client.idempotent()).DeregisterInstance(r.withHolder(ctx), &weftv1.DeregisterInstanceRequest{
 		Service: request.Service, Namespace: request.Namespace, Address: request.Address,
 	})
 	if isUnregistered(err) {
 		err = nil
 	}
 	if err == nil {
+		// The watch of an address that another process still holds would not end by itself.
+		if !r.ownsSlots.Load() {
+			r.stopWatching()
+		}
 		select {
 		case <-r.slotsDone:
 		case <-ctx.Done():
@@ -147,7 +161,7 @@ func (r *Registration) register(ctx context.Context) (*connection, error) {
 	} else if failure != nil {
 		return nil, failure
 	}
-	response, err := weftv1.NewServicesClient(r.client.idempotent()).RegisterInstance(ctx, r.config.request)
+	response, err := weftv1.NewServicesClient(r.client.idempotent()).RegisterInstance(r.withHolder(ctx), r.config.request)
 	if err != nil {
 		return nil, err
 	}
@@ -173,7 +187,7 @@ func (r *Registration) keepRegistered(ctx context.Context, home *connection) {
 			return
 		case <-home.retired:
 		case <-renewals:
-			_, err := weftv1.NewServicesClient(r.client.idempotent()).RenewInstance(ctx, &weftv1.RenewInstanceRequest{Instance: r.ID()})
+			_, err := weftv1.NewServicesClient(r.client.idempotent()).RenewInstance(r.withHolder(ctx), &weftv1.RenewInstanceRequest{Instance: r.ID()})
 			if err == nil {
 				continue
 			}
@@ -192,6 +206,10 @@ func (r *Registration) keepRegistered(ctx context.Context, home *connection) {
 			}
 		}
 	}
+}
+
+func (r *Registration) withHolder(ctx context.Context) context.Context {
+	return metadata.AppendToOutgoingContext(ctx, "weft-holder", r.holder)
 }
 
 func isUnregistered(err error) bool {

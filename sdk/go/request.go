@@ -36,7 +36,7 @@ func (c *Client) RequestMany(ctx context.Context, topic string, event Event, cou
 	defer cancel()
 	deadline, _ := ctx.Deadline()
 	timeout := time.Until(deadline)
-	event.Headers = c.withTrace(ctx, event.Headers)
+	event.Headers = c.withTrace(ctx, &event)
 	response, err := weftv1.NewEventsClient(c.atMostOnce()).Request(ctx, &weftv1.RequestEvent{
 		Topic:      topic,
 		Namespace:  c.config.namespace,
@@ -70,7 +70,8 @@ func (c *Client) Reply(ctx context.Context, request, reply Event) error {
 		headers[correlationIDHeader] = request.ID
 	}
 	maps.Copy(headers, reply.Headers)
-	reply.Headers = c.withTrace(ctx, headers)
+	reply.Headers = headers
+	reply.Headers = c.withTrace(ctx, &reply)
 	message := &weftv1.ReplyEvent{ReplyTo: request.Headers[replyToHeader], Event: reply.toProto()}
 	_, err := weftv1.NewEventsClient(c.atMostOnce()).Reply(ctx, message)
 	return err

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/encoding/gzip"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 
@@ -67,9 +69,10 @@ type nodeStream[Response any] struct {
 	cancel context.CancelFunc
 }
 
-// openStream starts a streaming method, sends one request, and waits up to timeout for the first response.
+// openStream starts a streaming method, sends one request, and waits up to timeout for the first response. It
+// compresses requests only if the node accepts that.
 func openStream[Response any](
-	ctx context.Context, c *Client, timeout time.Duration, method string, request any,
+	ctx context.Context, c *Client, timeout time.Duration, method string, request any, compression Compression,
 ) (*nodeStream[Response], *Error) {
 	waiting, stopWaiting := context.WithTimeout(ctx, timeout)
 	defer stopWaiting()
@@ -83,7 +86,12 @@ func openStream[Response any](
 	// grpc-go half-closes after the request unless the method has a request stream.
 	description := &grpc.StreamDesc{ClientStreams: method != weftv1.Ownership_WatchSlots_FullMethodName, ServerStreams: true}
 	token := c.connector.token.forCall()
-	stream, err := conn.channel.NewStream(ctx, description, method)
+	var options []grpc.CallOption
+	isCompressed := compression == CompressionGzip && !conn.rejectsCompression.Load()
+	if isCompressed {
+		options = append(options, grpc.UseCompressor(gzip.Name))
+	}
+	stream, err := conn.channel.NewStream(ctx, description, method, options...)
 	opened := &nodeStream[Response]{stream: stream, token: token, cancel: cancel}
 	if err != nil {
 		failure = errorFromStatus(err, nil)
@@ -92,6 +100,11 @@ func openStream[Response any](
 	}
 	if !keepOpen() {
 		failure = newError(ErrUnreachable, RetrySame, "%s did not respond within %v", conn.address, timeout)
+	}
+	if isCompressed && failure != nil && failure.status.Code() == codes.Unimplemented {
+		c.config.logger.Warn("weft: node does not accept gzip; publishing uncompressed", "node", conn.address)
+		conn.rejectsCompression.Store(true)
+		failure.Retry = RetrySame
 	}
 	if failure != nil {
 		cancel()

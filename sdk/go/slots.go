@@ -55,13 +55,17 @@ func (r *Registration) watchSlots(ctx context.Context) {
 	if r.config.onSlots == nil {
 		return
 	}
-	reporter := &slotReporter{callback: r.config.onSlots}
+	reporter := &slotReporter{}
+	reporter.callback = func(change SlotChange) {
+		r.ownsSlots.Store(len(reporter.owned) > 0)
+		r.config.onSlots(change)
+	}
 	defer reporter.report(nil)
 	instance := r.config.request
 	request := &weftv1.WatchSlotsRequest{Service: instance.Service, Namespace: instance.Namespace, Address: instance.Address}
 
 	for failures := 1; ; failures++ {
-		stream, failure := openStream[weftv1.SlotsUpdate](ctx, r.client, r.client.config.requestTimeout, weftv1.Ownership_WatchSlots_FullMethodName, request)
+		stream, failure := openStream[weftv1.SlotsUpdate](ctx, r.client, r.client.config.requestTimeout, weftv1.Ownership_WatchSlots_FullMethodName, request, CompressionNone)
 		if failure == nil {
 			failures = 1
 			failure = readSlots(stream, reporter)

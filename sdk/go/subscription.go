@@ -29,18 +29,23 @@ func (g generation) compare(other generation) int {
 type subscription struct {
 	consumer *Consumer
 	topic    string
+	metrics  *topicMetrics
 	// opened is closed when the first stream has opened. wake wakes the goroutine that writes to the stream.
 	opened chan struct{}
 	wake   chan struct{}
 
 	// held has the deliveries that are waiting or being processed.
-	held        map[position]*Delivery
+	held map[position]*Delivery
+	// taken counts those that the application has.
+	taken       int
 	generations map[uint32]generation
 	ackDeadline time.Duration
 	extendAt    time.Time
 	acks        ackQueue
 	nacks       []*weftv1.NackFrame
 	leaving     bool
+	// isHalfClosed is set from the last frames of a stream until it has ended.
+	isHalfClosed bool
 	// interrupt cancels the attempt to open a stream, if one is in progress.
 	interrupt func()
 	// lostAcks is set if the subscription ended with unconfirmed acks.
@@ -51,6 +56,7 @@ func newSubscription(consumer *Consumer, topic string) *subscription {
 	return &subscription{
 		consumer:    consumer,
 		topic:       topic,
+		metrics:     consumer.client.metrics.forTopic(topic, consumer.group),
 		opened:      make(chan struct{}),
 		wake:        make(chan struct{}, 1),
 		held:        map[position]*Delivery{},
@@ -60,6 +66,10 @@ func newSubscription(consumer *Consumer, topic string) *subscription {
 
 // accept queues new deliveries, and makes those stale that they supersede.
 func (s *subscription) accept(deliveries []*Delivery) {
+	if s.isHalfClosed {
+		// They cannot be settled any more, and the node gives them to other consumers.
+		return
+	}
 	superseded := false
 	for _, delivery := range deliveries {
 		if !s.advance(delivery.position.partition, delivery.generation) {
@@ -104,11 +114,30 @@ func (s *subscription) invalidate(matches func(*Delivery) bool) {
 	}
 }
 
+// remove forgets a delivery that is settled or stale.
+func (s *subscription) remove(delivery *Delivery) {
+	delete(s.held, delivery.position)
+	if delivery.batch != nil {
+		delivery.batch.held--
+	}
+	if !delivery.takenAt.IsZero() {
+		if s.taken--; s.isSuspended() {
+			notify(s.wake)
+		}
+	}
+}
+
+// isSuspended reports whether a pause has reached the point at which the subscription needs no stream.
+func (s *subscription) isSuspended() bool { return s.consumer.paused && s.taken == 0 }
+
 func (s *subscription) markStale(delivery *Delivery) {
 	delivery.state = deliveryStale
-	delete(s.held, delivery.position)
+	s.remove(delivery)
 	if delivery.cancel != nil {
 		delivery.cancel(errStale)
+	}
+	if delivery.batch != nil && delivery.batch.held == 0 {
+		delivery.batch.cancel(errStale)
 	}
 	if delivery.inHandler && delivery.key != "" {
 		s.consumer.staleKeys[topicKey{s, delivery.key}]++
@@ -123,6 +152,7 @@ func (s *subscription) streamLost() {
 	s.invalidate(func(*Delivery) bool { return true })
 	clear(s.generations)
 	s.nacks = nil
+	s.isHalfClosed = false
 	s.acks.resendAll()
 }
 
@@ -145,6 +175,15 @@ func (s *subscription) queueNack(frame *weftv1.NackFrame) {
 	notify(s.wake)
 }
 
+// release returns the matching deliveries to the group, which counts no failure for them.
+func (s *subscription) release(matches func(*Delivery) bool) {
+	released := slices.DeleteFunc(slices.Collect(maps.Values(s.held)), func(d *Delivery) bool { return !matches(d) })
+	for ranges := range slices.Chunk(toRanges(released), ackRangesMax) {
+		s.nacks = append(s.nacks, &weftv1.NackFrame{Ranges: ranges, Release: true})
+	}
+	s.invalidate(matches)
+}
+
 // leave makes the stream send its last frames and close.
 func (s *subscription) leave() {
 	s.leaving = true
@@ -155,29 +194,34 @@ func (s *subscription) leave() {
 	notify(s.wake)
 }
 
-// nextFrames returns the frames to send now, and when more may be due. last is set with the final frames of a leave.
+// nextFrames returns the frames to send now, and when more may be due. last is set with the final frames before a
+// close or a pause.
 func (s *subscription) nextFrames(now time.Time) (frames []*weftv1.SubscribeRequest, wakeAt time.Time, last bool) {
+	isEnding := s.leaving || s.isSuspended()
 	// An ack can unblock the next event of its key, so acks are gathered only while more are about to follow.
-	acks, wakeAt := s.acks.take(now, len(s.held) > 0 && !s.leaving)
+	acks, wakeAt := s.acks.take(now, len(s.held) > 0 && !isEnding)
 	for _, ack := range acks {
 		frames = append(frames, &weftv1.SubscribeRequest{Frame: &weftv1.SubscribeRequest_Ack{Ack: ack}})
 	}
 
-	last = s.leaving && s.acks.isEmpty()
-	if last {
-		for ranges := range slices.Chunk(toRanges(slices.Collect(maps.Values(s.held))), ackRangesMax) {
-			s.nacks = append(s.nacks, &weftv1.NackFrame{Ranges: ranges, Release: true})
+	isExtensionDue := !now.Before(s.extendAt)
+	limit := s.consumer.config.extensionMax
+	if last = isEnding && s.acks.isEmpty(); last {
+		s.isHalfClosed = true
+		s.release(func(*Delivery) bool { return true })
+	} else if isExtensionDue {
+		s.invalidate(func(d *Delivery) bool { return !d.takenAt.IsZero() && now.Sub(d.takenAt) >= limit })
+		if now.Sub(s.consumer.activeAt) >= limit {
+			s.release(func(d *Delivery) bool { return d.takenAt.IsZero() && now.Sub(d.receivedAt) >= limit })
 		}
-		s.invalidate(func(*Delivery) bool { return true })
 	}
 	for _, nack := range s.nacks {
 		frames = append(frames, &weftv1.SubscribeRequest{Frame: &weftv1.SubscribeRequest_Nack{Nack: nack}})
 	}
 	s.nacks = nil
 
-	if !now.Before(s.extendAt) {
-		s.extendAt = now.Add(min(s.ackDeadline/3, max(s.consumer.config.extensionMax/4, time.Millisecond)))
-		s.invalidate(func(d *Delivery) bool { return now.Sub(d.receivedAt) >= s.consumer.config.extensionMax })
+	if isExtensionDue {
+		s.extendAt = now.Add(min(s.ackDeadline/3, max(limit/4, time.Millisecond)))
 		for ranges := range slices.Chunk(toRanges(slices.Collect(maps.Values(s.held))), ackRangesMax) {
 			extend := &weftv1.SubscribeRequest_Extend{Extend: &weftv1.ExtendFrame{Ranges: ranges}}
 			frames = append(frames, &weftv1.SubscribeRequest{Frame: extend})

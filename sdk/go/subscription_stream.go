@@ -14,7 +14,7 @@ type subscribeStream = nodeStream[weftv1.SubscribeResponse]
 
 func (c *Client) subscribe(ctx context.Context, open *weftv1.SubscribeOpen) (*subscribeStream, *Error) {
 	request := &weftv1.SubscribeRequest{Frame: &weftv1.SubscribeRequest_Open{Open: open}}
-	return openStream[weftv1.SubscribeResponse](ctx, c, c.config.requestTimeout, weftv1.Events_Subscribe_FullMethodName, request)
+	return openStream[weftv1.SubscribeResponse](ctx, c, c.config.requestTimeout, weftv1.Events_Subscribe_FullMethodName, request, CompressionNone)
 }
 
 // run keeps a stream open until the consumer has left, a final error occurs or ctx ends.
@@ -29,7 +29,7 @@ func (s *subscription) run(ctx context.Context) {
 	}()
 
 	var topicID uint32
-	for failures := 1; ctx.Err() == nil; failures++ {
+	for failures := 1; s.awaitResume(ctx); failures++ {
 		attempt, cancel := context.WithCancel(ctx)
 		if !s.beginAttempt(cancel) {
 			cancel()
@@ -42,13 +42,14 @@ func (s *subscription) run(ctx context.Context) {
 			}
 			topicID = max(stream.first.GetOpened().GetTopic().GetId(), 1)
 			openedAt := time.Now()
-			failure = s.exchange(stream)
-			if time.Since(openedAt) > time.Second {
+			var wasHalfClosed bool
+			wasHalfClosed, failure = s.exchange(stream)
+			if wasHalfClosed || time.Since(openedAt) > time.Second {
 				failures = 1
 			}
 		}
 
-		if failure.Retry == RetryNever {
+		if failure.Retry == RetryNever && (topicID == 0 || !consumer.client.connector.isRecoverable(failure)) {
 			cancel()
 			reason = failure
 			return
@@ -61,6 +62,23 @@ func (s *subscription) run(ctx context.Context) {
 		}
 		cancel()
 	}
+}
+
+// awaitResume waits while the subscription is paused and has nothing to send. It reports false if ctx has ended.
+func (s *subscription) awaitResume(ctx context.Context) bool {
+	for ctx.Err() == nil {
+		s.consumer.mu.Lock()
+		isIdle := s.isSuspended() && !s.leaving && s.acks.isEmpty()
+		s.consumer.mu.Unlock()
+		if !isIdle {
+			return true
+		}
+		select {
+		case <-s.wake:
+		case <-ctx.Done():
+		}
+	}
+	return false
 }
 
 // beginAttempt reports whether another stream is needed, and lets Close interrupt the wait for it.
@@ -92,7 +110,7 @@ func (s *subscription) open(ctx context.Context, topicID uint32) (*subscribeStre
 }
 
 // exchange reads a stream to its end while another goroutine writes to it.
-func (s *subscription) exchange(stream *subscribeStream) *Error {
+func (s *subscription) exchange(stream *subscribeStream) (wasHalfClosed bool, reason *Error) {
 	stopWriting := make(chan struct{})
 	var writer sync.WaitGroup
 	writer.Go(func() { s.write(stream, stopWriting) })
@@ -107,8 +125,9 @@ func (s *subscription) exchange(stream *subscribeStream) *Error {
 		writer.Wait()
 		s.consumer.mu.Lock()
 		defer s.consumer.mu.Unlock()
+		wasHalfClosed = s.isHalfClosed
 		s.streamLost()
-		return failure
+		return wasHalfClosed, failure
 	}
 }
 
@@ -151,7 +170,7 @@ func (s *subscription) handleResponse(response *weftv1.SubscribeResponse, now ti
 		}
 	case *weftv1.SubscribeResponse_Ack:
 		s.acks.handleAnswer(frame.Ack, now)
-		if s.leaving || len(s.acks.unsent) > 0 {
+		if s.leaving || s.isSuspended() || len(s.acks.unsent) > 0 {
 			notify(s.wake)
 		}
 	case *weftv1.SubscribeResponse_Epoch:

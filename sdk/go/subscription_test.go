@@ -4,8 +4,10 @@ import (
 	"context"
 	"log/slog"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"go.opentelemetry.io/otel/metric/noop"
 	"google.golang.org/protobuf/proto"
 
 	"weft.local/weft/weftv1"
@@ -18,10 +20,10 @@ type scriptedConsumer struct {
 	now time.Time
 }
 
-func newScriptedConsumer(t *testing.T) *scriptedConsumer {
-	config, _ := newConsumerConfig("orders", "billing", nil)
-	client := &Client{config: &clientConfig{logger: slog.New(slog.DiscardHandler)}}
-	s := &scriptedConsumer{newConsumer(client, "billing", config).subscriptions[0], t, time.Unix(1, 0)}
+func newScriptedConsumer(t *testing.T, options ...ConsumerOption) *scriptedConsumer {
+	config, _ := newConsumerConfig("orders", "billing", options)
+	client := &Client{config: &clientConfig{logger: slog.New(slog.DiscardHandler)}, metrics: newClientMetrics(noop.NewMeterProvider())}
+	s := &scriptedConsumer{newConsumer(client, "billing", config).subscriptions[0], t, time.Now()}
 	s.setAckDeadline(30_000)
 	s.framesAfter(0)
 	return s
@@ -76,7 +78,7 @@ func TestStaleDeliveriesAreCancelledAndNotSettled(t *testing.T) {
 		"lost stream":   func(s *scriptedConsumer) { s.streamLost() },
 		"new epoch":     func(s *scriptedConsumer) { s.advance(0, generation{epoch: 8}) },
 		"new dispatch":  func(s *scriptedConsumer) { s.advance(0, generation{epoch: 7, dispatch: 2}) },
-		"extension cap": func(s *scriptedConsumer) { s.framesAfter(time.Hour) },
+		"extension cap": func(s *scriptedConsumer) { s.framesAfter(2 * time.Hour) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newScriptedConsumer(t)
@@ -134,4 +136,57 @@ func TestLeavingConfirmsAcksAndReleasesWaitingDeliveries(t *testing.T) {
 	if nack := wantLen(t, frames, 1)[0].GetNack(); !last || !nack.Release || nack.Ranges[0].First != 2 {
 		t.Fatalf("got %v, last: %v", nack, last)
 	}
+}
+
+// sleep advances the clock of synctest and the script's clock, and returns the nacks that are due.
+func (s *scriptedConsumer) sleep(pause time.Duration) (nacks []*weftv1.NackFrame) {
+	time.Sleep(pause)
+	for _, frame := range s.framesAfter(pause) {
+		if nack := frame.GetNack(); nack != nil {
+			nacks = append(nacks, nack)
+		}
+	}
+	return nacks
+}
+
+func TestWaitingDoesNotCountTowardsTheExtensionLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newScriptedConsumer(t)
+		for offset := range uint64(5) {
+			s.deliver("", offset, 7, 1)
+		}
+		for offset := range uint64(4) {
+			running := s.start(offset)
+			wantLen(t, s.sleep(50*time.Minute), 0)
+			if err := running.Ack(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if nack := wantLen(t, s.sleep(time.Hour), 1)[0]; !nack.Release || nack.Ranges[0].First != 4 {
+			t.Fatalf("got %v", nack)
+		}
+	})
+}
+
+func TestPauseReleasesWaitingDeliveriesAfterTheRunningOne(t *testing.T) {
+	s := newScriptedConsumer(t)
+	s.deliver("a", 1, 7, 1)
+	s.deliver("b", 2, 7, 1)
+	running := s.start(1)
+	s.consumer.Pause()
+	if started := s.consumer.takeWaiting(); started != nil {
+		t.Fatalf("started %+v", started)
+	}
+	wantLen(t, s.framesAfter(0), 0)
+
+	s.consumer.finish(running, nil)
+	ack := wantLen(t, s.framesAfter(0), 1)[0].GetAck()
+	s.acks.handleAnswer(&weftv1.AckAnswer{RequestId: ack.RequestId}, s.now)
+	frames, _, last := s.nextFrames(s.now)
+	if nack := wantLen(t, frames, 1)[0].GetNack(); !last || !nack.Release || nack.Ranges[0].First != 2 {
+		t.Fatalf("got %v, last: %v", nack, last)
+	}
+	s.consumer.Resume()
+	s.deliver("b", 2, 7, 1)
+	wantLen(t, s.consumer.waiting, 0)
 }

@@ -5,27 +5,25 @@ import (
 	"maps"
 	"strings"
 
+	"go.opentelemetry.io/otel"
+	"go.opentelemetry.io/otel/propagation"
+	"go.opentelemetry.io/otel/trace"
 	"google.golang.org/grpc/metadata"
 )
 
 const (
 	traceparentHeader = "traceparent"
 	tracestateHeader  = "tracestate"
+	baggageHeader     = "baggage"
+
+	headersMax      = 64
+	headersBytesMax = 16 << 10
 )
 
-// Propagator connects a tracing library. Without one, the SDK passes W3C trace context from a delivery or an incoming
-// gRPC call to the events and calls that use its context.
+// Propagator replaces the global propagator of OpenTelemetry, for example to connect another tracing library.
 //
-// With OpenTelemetry:
-//
-//	weft.WithPropagator(weft.Propagator{
-//		Inject: func(ctx context.Context, headers map[string]string) {
-//			otel.GetTextMapPropagator().Inject(ctx, propagation.MapCarrier(headers))
-//		},
-//		Extract: func(ctx context.Context, headers map[string]string) context.Context {
-//			return otel.GetTextMapPropagator().Extract(ctx, propagation.MapCarrier(headers))
-//		},
-//	})
+// By default the SDK uses otel.GetTextMapPropagator, so baggage travels if the application has configured it. If the
+// application has set no propagator, the SDK passes on W3C trace context.
 type Propagator struct {
 	// Inject writes the trace context of ctx into the headers of an outgoing event or call.
 	Inject func(ctx context.Context, headers map[string]string)
@@ -38,11 +36,19 @@ func WithPropagator(propagator Propagator) Option {
 	return func(c *clientConfig) { c.propagator = propagator }
 }
 
-type traceContextKey struct{}
+// The values of these keys are W3C headers: those of ContextWithTrace, and those of a delivery.
+type (
+	explicitTraceKey struct{}
+	deliveryTraceKey struct{}
+)
 
 // ContextWithTrace sets the W3C trace context of the events and calls that use the returned context. tracestate may
 // be empty.
 func ContextWithTrace(ctx context.Context, traceparent, tracestate string) context.Context {
+	return contextWithTrace(ctx, explicitTraceKey{}, traceparent, tracestate)
+}
+
+func contextWithTrace(ctx context.Context, key any, traceparent, tracestate string) context.Context {
 	if traceparent == "" {
 		return ctx
 	}
@@ -50,43 +56,107 @@ func ContextWithTrace(ctx context.Context, traceparent, tracestate string) conte
 	if tracestate != "" {
 		headers[tracestateHeader] = tracestate
 	}
-	return context.WithValue(ctx, traceContextKey{}, headers)
+	return context.WithValue(ctx, key, headers)
 }
 
 // Traceparent returns the event's W3C traceparent header, or "" if it has none.
 func (e *Event) Traceparent() string { return e.Headers[traceparentHeader] }
 
-// traceHeaders returns the headers for an outgoing event or call. The caller must not change them.
+// lazyCarrier allocates its map on the first Set, because most events have no trace.
+type lazyCarrier struct{ propagation.MapCarrier }
+
+func (c *lazyCarrier) Set(name, value string) {
+	if c.MapCarrier == nil {
+		c.MapCarrier = propagation.MapCarrier{}
+	}
+	c.MapCarrier[name] = value
+}
+
+// traceHeaders returns the headers for an outgoing event or call, in a new map or nil.
 func (c *Client) traceHeaders(ctx context.Context) map[string]string {
 	if inject := c.config.propagator.Inject; inject != nil {
 		headers := map[string]string{}
 		inject(ctx, headers)
 		return headers
 	}
-	if ctx.Value(traceContextKey{}) == nil {
+	carrier := &lazyCarrier{}
+	global := otel.GetTextMapPropagator()
+	global.Inject(ctx, carrier)
+	if carrier.MapCarrier == nil && trace.SpanContextFromContext(ctx).IsValid() && len(global.Fields()) == 0 {
+		propagation.TraceContext{}.Inject(ctx, carrier)
+	}
+
+	headers, _ := ctx.Value(explicitTraceKey{}).(map[string]string)
+	if headers == nil && carrier.Get(traceparentHeader) == "" {
+		headers = inheritedTrace(ctx)
+	}
+	if headers != nil {
+		delete(carrier.MapCarrier, tracestateHeader)
+	}
+	for name, value := range headers {
+		carrier.Set(name, value)
+	}
+	return carrier.MapCarrier
+}
+
+// inheritedTrace returns the W3C headers of the delivery or incoming gRPC call that ctx belongs to, or nil.
+func inheritedTrace(ctx context.Context) map[string]string {
+	if ctx.Value(deliveryTraceKey{}) == nil {
 		if parent := metadata.ValueFromIncomingContext(ctx, traceparentHeader); len(parent) > 0 {
 			state := metadata.ValueFromIncomingContext(ctx, tracestateHeader)
-			ctx = ContextWithTrace(ctx, parent[0], strings.Join(state, ","))
+			ctx = contextWithTrace(ctx, deliveryTraceKey{}, parent[0], strings.Join(state, ","))
 		}
 	}
-	headers, _ := ctx.Value(traceContextKey{}).(map[string]string)
+	headers, _ := ctx.Value(deliveryTraceKey{}).(map[string]string)
 	return headers
 }
 
-// withTrace returns the headers of an event with the trace context of ctx, unless they have their own.
-func (c *Client) withTrace(ctx context.Context, headers map[string]string) map[string]string {
-	trace := c.traceHeaders(ctx)
-	if len(trace) == 0 || headers[traceparentHeader] != "" {
-		return headers
+// withTrace returns the headers of an event plus the propagated context of ctx. The event's own headers win. Baggage,
+// and then the trace context, is left out if it would make the event exceed the header limits.
+func (c *Client) withTrace(ctx context.Context, event *Event) map[string]string {
+	merged := c.traceHeaders(ctx)
+	if len(merged) == 0 {
+		return event.Headers
 	}
-	merged := maps.Clone(trace)
-	maps.Copy(merged, headers)
+	if event.Headers[traceparentHeader] != "" {
+		delete(merged, tracestateHeader)
+	}
+	maps.Copy(merged, event.Headers)
+	if _, isOwn := event.Headers[baggageHeader]; !isOwn && !fitsHeaderLimits(merged, event.RawHeaders) {
+		delete(merged, baggageHeader)
+	}
+	if !fitsHeaderLimits(merged, event.RawHeaders) {
+		return event.Headers
+	}
 	return merged
+}
+
+func fitsHeaderLimits(headers map[string]string, raw []RawHeader) bool {
+	bytes := 0
+	for name, value := range headers {
+		bytes += len(name) + len(value)
+	}
+	for _, header := range raw {
+		bytes += len(header.Name) + len(header.Value)
+	}
+	return len(headers)+len(raw) <= headersMax && bytes <= headersBytesMax
 }
 
 func (c *Client) extractTrace(ctx context.Context, headers map[string]string) context.Context {
 	if extract := c.config.propagator.Extract; extract != nil {
 		return extract(ctx, headers)
 	}
-	return ContextWithTrace(ctx, headers[traceparentHeader], headers[tracestateHeader])
+	if len(headers) == 0 {
+		return ctx
+	}
+	propagator := otel.GetTextMapPropagator()
+	if headers[traceparentHeader] != "" {
+		if len(propagator.Fields()) == 0 {
+			propagator = propagation.TraceContext{}
+		}
+		// The event's trace replaces one that the consumer's context was given.
+		ctx = context.WithValue(ctx, explicitTraceKey{}, nil)
+		ctx = contextWithTrace(ctx, deliveryTraceKey{}, headers[traceparentHeader], headers[tracestateHeader])
+	}
+	return propagator.Extract(ctx, propagation.MapCarrier(headers))
 }

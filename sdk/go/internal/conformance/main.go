@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"slices"
 	"sync"
 
 	"weft.local/weft"
@@ -20,17 +21,46 @@ type driver struct {
 	output   *json.Encoder
 
 	mu      sync.Mutex
-	clients map[string]*weft.Client
+	clients map[string]*namedClient
 	running map[int64]*runningCommand
 }
 
 type runningCommand struct {
 	stop context.CancelFunc
 	done chan struct{}
+	// consumer is set, and joined is closed, once a consume command has joined its group.
+	consumer *weft.Consumer
+	joined   chan struct{}
+}
+
+// namedClient is a client with the settings of its connect command and the states that its callback has received.
+type namedClient struct {
+	*weft.Client
+	compression weft.Compression
+	// closed is closed when the callback has received the last state.
+	closed chan struct{}
+
+	mu      sync.Mutex
+	changes []weft.State
+}
+
+func (c *namedClient) onState(state weft.State, _ error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.changes = append(c.changes, state)
+	if state == weft.StateClosed {
+		close(c.closed)
+	}
+}
+
+func (c *namedClient) states() object {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return object{"state": c.State(), "changes": slices.Clone(c.changes)}
 }
 
 func main() {
-	d := &driver{output: json.NewEncoder(os.Stdout), clients: map[string]*weft.Client{}, running: map[int64]*runningCommand{}}
+	d := &driver{output: json.NewEncoder(os.Stdout), clients: map[string]*namedClient{}, running: map[int64]*runningCommand{}}
 	d.print(object{"ready": true})
 
 	// lastSubmitted has, for each client, a channel that is closed when its latest publish has queued its events.
@@ -56,7 +86,8 @@ func main() {
 
 func (d *driver) start(cmd *command) {
 	ctx, stop := context.WithCancel(context.Background())
-	running := &runningCommand{stop, make(chan struct{})}
+	running := &runningCommand{stop: stop, done: make(chan struct{}), joined: make(chan struct{})}
+	cmd.running = running
 	d.mu.Lock()
 	d.running[cmd.ID] = running
 	d.mu.Unlock()
@@ -94,8 +125,15 @@ func (d *driver) execute(ctx context.Context, cmd *command) (object, error) {
 			<-target.done
 		}
 		return nil, nil
+	case cmd.Op == "pause", cmd.Op == "resume":
+		return nil, setPaused(target, cmd.Op == "pause")
 	case client == nil:
 		return nil, fmt.Errorf("client %q is not connected", cmd.Client)
+	}
+	if cmd.TimeoutMs > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, millis(cmd.TimeoutMs))
+		defer cancel()
 	}
 	return d.executeWith(ctx, client, cmd)
 }
@@ -114,7 +152,15 @@ func (d *driver) connect(ctx context.Context, cmd *command) error {
 	if cmd.TLSCA != "" {
 		options = append(options, weft.WithTLSCA(cmd.TLSCA))
 	}
-	client, err := weft.Connect(ctx, options...)
+	if cmd.TLSCert != "" {
+		options = append(options, weft.WithTLSCertificate(cmd.TLSCert, cmd.TLSKey))
+	}
+	client := &namedClient{closed: make(chan struct{}), changes: []weft.State{}}
+	if cmd.Compression {
+		client.compression = weft.CompressionGzip
+	}
+	var err error
+	client.Client, err = weft.Connect(ctx, append(options, weft.OnStateChange(client.onState))...)
 	if err == nil {
 		d.mu.Lock()
 		defer d.mu.Unlock()

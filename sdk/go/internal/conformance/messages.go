@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/base64"
+	"encoding/json"
 	"errors"
 	"time"
 
@@ -16,12 +17,16 @@ type command struct {
 	Client string
 	Target int64
 
-	Servers   []string
-	SeedsOnly bool `json:"seeds_only"`
-	Token     string
-	TokenFile string `json:"token_file"`
-	Namespace string
-	TLSCA     string `json:"tls_ca"`
+	Servers     []string
+	SeedsOnly   bool `json:"seeds_only"`
+	Token       string
+	TokenFile   string `json:"token_file"`
+	Namespace   string
+	TLSCA       string `json:"tls_ca"`
+	TLSCert     string `json:"tls_cert"`
+	TLSKey      string `json:"tls_key"`
+	Compression bool
+	TimeoutMs   int64 `json:"timeout_ms"`
 
 	Topic         string
 	Topics        []string
@@ -39,6 +44,9 @@ type command struct {
 	Ack         string
 	Mode        string
 	Concurrency int
+	HoldMaxMs   int64  `json:"hold_max_ms"`
+	MaxEvents   int    `json:"max_events"`
+	MaxWaitMs   *int64 `json:"max_wait_ms"`
 	Start       string
 	UntilEnd    bool `json:"until_end"`
 
@@ -48,7 +56,9 @@ type command struct {
 	IfOffset *uint64 `json:"if_offset"`
 	IfAbsent bool    `json:"if_absent"`
 	Service  string
+	Address  string
 
+	running *runningCommand
 	// A publish waits for predecessor before it queues its events, and then closes submitted.
 	predecessor chan struct{}
 	submitted   chan struct{}
@@ -57,6 +67,7 @@ type command struct {
 type jsonEvent struct {
 	Key         []byte            `json:"key,omitempty"`
 	Data        []byte            `json:"data,omitempty"`
+	JSON        json.RawMessage   `json:"json,omitempty"`
 	ID          string            `json:"id,omitempty"`
 	Source      string            `json:"source,omitempty"`
 	Type        string            `json:"type,omitempty"`

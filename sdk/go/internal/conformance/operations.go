@@ -3,18 +3,22 @@ package main
 import (
 	"context"
 	"encoding/base64"
+	"encoding/json"
 	"errors"
 	"fmt"
-	"strconv"
-	"time"
 
 	"weft.local/weft"
 )
 
-func (d *driver) executeWith(ctx context.Context, client *weft.Client, cmd *command) (object, error) {
+func (d *driver) executeWith(ctx context.Context, named *namedClient, cmd *command) (object, error) {
+	client := named.Client
 	switch cmd.Op {
 	case "close":
-		return nil, client.Close()
+		err := client.Close()
+		<-named.closed
+		return nil, err
+	case "state":
+		return named.states(), nil
 	case "create_topic":
 		return nil, createTopic(ctx, client, cmd)
 	case "describe_topic":
@@ -31,7 +35,7 @@ func (d *driver) executeWith(ctx context.Context, client *weft.Client, cmd *comm
 		description, err := client.DescribeGroup(ctx, cmd.Topic, cmd.Group)
 		return object{"ack_deadline_ms": description.GetGroup().GetAckDeadlineMs()}, err
 	case "publish":
-		return publish(ctx, client, cmd), nil
+		return publish(ctx, named, cmd), nil
 	case "consume":
 		return nil, d.consume(ctx, client, cmd)
 	case "observe":
@@ -63,8 +67,8 @@ func createTopic(ctx context.Context, client *weft.Client, cmd *command) error {
 	return err
 }
 
-func publish(ctx context.Context, client *weft.Client, cmd *command) object {
-	var options []weft.ProducerOption
+func publish(ctx context.Context, client *namedClient, cmd *command) object {
+	options := []weft.ProducerOption{weft.WithCompression(client.compression)}
 	if cmd.Ack == "handled" {
 		options = append(options, weft.WithAck(weft.AckHandled))
 	}
@@ -73,9 +77,16 @@ func publish(ctx context.Context, client *weft.Client, cmd *command) object {
 	}
 	results := make([]object, len(cmd.Events))
 	receipts := make([]*weft.PendingReceipt, len(cmd.Events))
-	for index, event := range cmd.Events {
+	for index, given := range cmd.Events {
+		event := given.event()
 		var err error
-		if receipts[index], err = client.PublishAsync(ctx, cmd.Topic, event.event(), options...); err != nil {
+		if given.JSON != nil {
+			event, err = weft.Encode(weft.JSON[json.RawMessage](), given.JSON, event)
+		}
+		if err == nil {
+			receipts[index], err = client.PublishAsync(ctx, cmd.Topic, event, options...)
+		}
+		if err != nil {
 			results[index] = object{"error": errorObject(err)}
 		}
 	}
@@ -87,61 +98,6 @@ func publish(ctx context.Context, client *weft.Client, cmd *command) object {
 		}
 	}
 	return object{"results": results}
-}
-
-func (d *driver) consume(ctx context.Context, client *weft.Client, cmd *command) error {
-	options := []weft.ConsumerOption{weft.WithTopics(cmd.Topics[1:]...), weft.WithConcurrency(max(cmd.Concurrency, 1))}
-	if cmd.Mode != "iterator" {
-		return client.Consume(ctx, cmd.Topics[0], cmd.Group, func(ctx context.Context, delivery *weft.Delivery) error {
-			return d.handle(ctx, client, cmd, delivery)
-		}, options...)
-	}
-
-	consumer, err := client.NewConsumer(ctx, cmd.Topics[0], cmd.Group, options...)
-	if err != nil {
-		return err
-	}
-	for delivery, err := range consumer.Deliveries(ctx) {
-		if errors.Is(err, context.Canceled) {
-			break
-		} else if err != nil {
-			return errors.Join(err, consumer.Close())
-		}
-		d.report(cmd, "started", toJSON(&delivery.Record, delivery.Attempt))
-		// A stale delivery is delivered again.
-		_ = delivery.Ack()
-		d.report(cmd, "finished", positionOf(delivery))
-	}
-	return consumer.Close()
-}
-
-func (d *driver) handle(ctx context.Context, client *weft.Client, cmd *command, delivery *weft.Delivery) error {
-	d.report(cmd, "started", toJSON(&delivery.Record, delivery.Attempt))
-	if sleepMs, _ := strconv.ParseInt(delivery.Headers["sleep-ms"], 10, 64); sleepMs > 0 && delivery.Attempt == 1 {
-		select {
-		case <-time.After(millis(sleepMs)):
-		case <-ctx.Done():
-			d.report(cmd, "cancelled", positionOf(delivery))
-			return ctx.Err()
-		}
-	}
-	if failing, _ := strconv.Atoi(delivery.Headers["fail-attempts"]); delivery.Attempt <= failing {
-		panic(fmt.Sprintf("attempt %d fails", delivery.Attempt))
-	}
-	if delivery.ExpectsReply() {
-		if err := client.Reply(ctx, delivery.Event, weft.Event{Data: delivery.Data}); err != nil {
-			return err
-		}
-	}
-	d.report(cmd, "finished", positionOf(delivery))
-	if result, found := delivery.Headers["result"]; found {
-		return delivery.AckWithResult([]byte(result))
-	}
-	return nil
-}
-
-func positionOf(delivery *weft.Delivery) object {
-	return object{"topic": delivery.Topic, "partition": delivery.Partition, "offset": delivery.Offset}
 }
 
 func (d *driver) observe(ctx context.Context, client *weft.Client, cmd *command) error {

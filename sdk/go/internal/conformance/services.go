@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"net"
 
@@ -36,7 +37,7 @@ func (d *driver) serve(ctx context.Context, client *weft.Client, cmd *command) e
 	go server.Serve(listener)
 	defer server.Stop()
 
-	registration, err := client.Register(ctx, cmd.Service, listener.Addr().String(), weft.OnSlots(func(change weft.SlotChange) {
+	registration, err := client.Register(ctx, cmd.Service, cmp.Or(cmd.Address, listener.Addr().String()), weft.OnSlots(func(change weft.SlotChange) {
 		d.report(cmd, "slots", object{"gained": slotNumbers(change.Gained), "lost": slotNumbers(change.Lost)})
 	}))
 	if err != nil {

@@ -17,7 +17,7 @@ import (
 const module = "weft.local/weft"
 
 // excluded lists the paths that only contributors need.
-var excluded = map[string]bool{"bench": true, "internal": true, "scripts": true, "ci.sh": true}
+var excluded = map[string]bool{"bench": true, "examples": true, "internal": true, "scripts": true, "ci.sh": true}
 
 func main() {
 	if len(os.Args) != 3 {
