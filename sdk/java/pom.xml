@@ -21,7 +21,27 @@
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <grpc.version>1.85.1</grpc.version>
     <protobuf.version>4.36.2</protobuf.version>
+    <protobuf.oldest.version>3.25.1</protobuf.oldest.version>
+    <opentelemetry.version>1.51.0</opentelemetry.version>
   </properties>
+
+  <profiles>
+    <!--
+      Generated code runs only on the protobuf version that it was built with, or a later one, so the SDK is built with
+      the oldest. The profile is inactive in the installed pom, which gives applications the newest by default.
+    -->
+    <profile>
+      <id>oldest-protobuf</id>
+      <activation>
+        <file>
+          <exists>${basedir}/src/main/java/weft/WeftClient.java</exists>
+        </file>
+      </activation>
+      <properties>
+        <protobuf.version>${protobuf.oldest.version}</protobuf.version>
+      </properties>
+    </profile>
+  </profiles>
 
   <dependencies>
     <dependency>
@@ -52,8 +72,21 @@
     <dependency>
       <groupId>io.opentelemetry</groupId>
       <artifactId>opentelemetry-api</artifactId>
-      <version>1.51.0</version>
+      <version>${opentelemetry.version}</version>
       <optional>true</optional>
+    </dependency>
+    <!-- Applications get Gson through gRPC, which needs it at run time. -->
+    <dependency>
+      <groupId>com.google.code.gson</groupId>
+      <artifactId>gson</artifactId>
+      <version>2.14.0</version>
+      <optional>true</optional>
+    </dependency>
+    <dependency>
+      <groupId>io.opentelemetry</groupId>
+      <artifactId>opentelemetry-sdk-testing</artifactId>
+      <version>${opentelemetry.version}</version>
+      <scope>test</scope>
     </dependency>
     <dependency>
       <groupId>junit</groupId>
@@ -70,7 +103,7 @@
         <artifactId>protobuf-maven-plugin</artifactId>
         <version>3.10.3</version>
         <configuration>
-          <protocVersion>${protobuf.version}</protocVersion>
+          <protocVersion>${protobuf.oldest.version}</protocVersion>
           <sourceDirectories>
             <sourceDirectory>${project.basedir}/../../proto/proto</sourceDirectory>
           </sourceDirectories>

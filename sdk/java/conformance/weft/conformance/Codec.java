@@ -1,10 +1,12 @@
 package weft.conformance;
 
+import com.google.gson.JsonElement;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import weft.EventSerializer;
 import weft.PublishReceipt;
 import weft.WeftEvent;
 import weft.WeftException;
@@ -13,6 +15,8 @@ import weft.v1.RawHeader;
 
 /** Converts between the SDK's types and the JSON of the conformance suite. */
 final class Codec {
+  static final EventSerializer<JsonElement> JSON = EventSerializer.json(JsonElement.class);
+
   private Codec() {}
 
   static WeftEvent event(Json json) {
@@ -29,6 +33,9 @@ final class Codec {
     json.child("headers").textFields().forEach(event::header);
     for (Json header : json.children("raw_headers")) {
       event.rawHeader(header.text("name"), header.has("value") ? header.bytes("value") : null);
+    }
+    if (json.object().has("json")) {
+      event.value(JSON, json.object().get("json"));
     }
     if (json.flag("empty_key")) {
       event.emptyKey();

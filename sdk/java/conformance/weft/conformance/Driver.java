@@ -10,14 +10,17 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.util.HashMap;
 import java.util.List;
+import java.util.Locale;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
 import java.util.function.Consumer;
 import weft.AckLevel;
 import weft.ClientBuilder;
+import weft.ConnectionState;
 import weft.ConsumerBuilder;
 import weft.EpochFence;
 import weft.EventStream;
@@ -25,11 +28,15 @@ import weft.GroupConsumer;
 import weft.KeyValueStore;
 import weft.ObservedEvent;
 import weft.ObserverBuilder;
+import weft.PublishCompression;
+import weft.PublishReceipt;
 import weft.ReceivedEvent;
 import weft.ServiceRegistration;
 import weft.SlotChange;
 import weft.WeftClient;
 import weft.WeftEvent;
+import weft.WeftException;
+import weft.WeftProducer;
 import weft.v1.CreateTopicRequest;
 import weft.v1.GroupSettings;
 import weft.v1.Partitioner;
@@ -43,6 +50,15 @@ public final class Driver {
 
   /** One thread per client submits its events, which keeps them in command order. */
   private final Map<String, Executor> publishers = new HashMap<>();
+
+  /** The clients that compress, with their producers by topic and acknowledgement level. */
+  private final Map<String, Map<String, WeftProducer>> compressing = new ConcurrentHashMap<>();
+
+  private final Map<String, List<String>> stateChanges = new ConcurrentHashMap<>();
+  private final Map<String, CompletableFuture<Void>> closeReports = new ConcurrentHashMap<>();
+
+  /** The function that pauses or resumes each consume command. */
+  private final Map<Long, CompletableFuture<Consumer<Boolean>>> pausers = new ConcurrentHashMap<>();
 
   private final Map<Long, CompletableFuture<Void>> stopSignals = new ConcurrentHashMap<>();
   private final Executor threads = Executors.newCachedThreadPool();
@@ -94,7 +110,12 @@ public final class Driver {
     String group = command.text("group");
     switch (command.text("op")) {
       case "connect" -> connect(command);
-      case "close" -> client.close();
+      case "close" -> {
+        client.close();
+        closeReports.get(command.text("client")).join();
+      }
+      case "pause" -> pauser(command.number("target")).join().accept(true);
+      case "resume" -> pauser(command.number("target")).join().accept(false);
       case "stop" -> stopSignal(command.number("target")).complete(null);
       case "create_topic" -> client.topics().create(topic, request -> configure(command, request));
       case "create_group" ->
@@ -113,9 +134,12 @@ public final class Driver {
     return OK;
   }
 
-  private static Map<String, Object> query(WeftClient client, Json command) {
+  private Map<String, Object> query(WeftClient client, Json command) {
     String topic = command.text("topic");
     return switch (command.text("op")) {
+      case "state" ->
+          Map.of(
+              "state", name(client.state()), "changes", stateChanges.get(command.text("client")));
       case "describe_topic" ->
           Map.of("partitions", client.topics().describe(topic).getTopic().getPartitions());
       case "describe_group" ->
@@ -131,8 +155,7 @@ public final class Driver {
               "event",
               Codec.event(client.request(topic, Codec.event(command.child("event"))).join(), OK));
       case "kv_get" ->
-          client
-              .keyValue(topic)
+          keyValue(client, command)
               .get(command.bytes("key"))
               .join()
               .map(Driver::entry)
@@ -154,6 +177,23 @@ public final class Driver {
     return stopSignals.computeIfAbsent(id, key -> new CompletableFuture<>());
   }
 
+  private CompletableFuture<Consumer<Boolean>> pauser(long id) {
+    return pausers.computeIfAbsent(id, key -> new CompletableFuture<>());
+  }
+
+  private void allowPause(Json command, Runnable pause, Runnable resume) {
+    pauser(command.number("id")).complete(pauses -> (pauses ? pause : resume).run());
+  }
+
+  private static KeyValueStore keyValue(WeftClient client, Json command) {
+    KeyValueStore store = client.keyValue(command.text("topic"));
+    return command.has("timeout_ms") ? store.withTimeout(command.millis("timeout_ms")) : store;
+  }
+
+  private static String name(ConnectionState state) {
+    return state.name().toLowerCase(Locale.ROOT);
+  }
+
   private void connect(Json command) {
     ClientBuilder builder =
         WeftClient.builder()
@@ -169,7 +209,24 @@ public final class Driver {
     if (command.has("tls_ca")) {
       builder.tlsCa(Path.of(command.text("tls_ca")));
     }
-    clients.put(command.text("client"), builder.connect());
+    if (command.has("tls_cert")) {
+      builder.tlsIdentity(Path.of(command.text("tls_cert")), Path.of(command.text("tls_key")));
+    }
+    List<String> changes = new CopyOnWriteArrayList<>();
+    CompletableFuture<Void> closeReport = new CompletableFuture<>();
+    builder.onStateChange(
+        (state, cause) -> {
+          changes.add(name(state));
+          if (state == ConnectionState.CLOSED) {
+            closeReport.complete(null);
+          }
+        });
+
+    String name = command.text("client");
+    clients.put(name, builder.connect());
+    stateChanges.put(name, changes);
+    closeReports.put(name, closeReport);
+    compressing.compute(name, (key, old) -> command.flag("compression") ? new HashMap<>() : null);
   }
 
   private static void configure(Json command, CreateTopicRequest.Builder request) {
@@ -195,19 +252,32 @@ public final class Driver {
   }
 
   private CompletableFuture<Map<String, Object>> publish(Json command) {
-    WeftClient client = clients.get(command.text("client"));
-    AckLevel ack = command.text("ack").equals("handled") ? AckLevel.HANDLED : AckLevel.COMMITTED;
     List<CompletableFuture<Map<String, Object>>> results =
         command.children("events").stream()
-            .map(
-                event ->
-                    client
-                        .publish(command.text("topic"), Codec.event(event), ack)
-                        .handle(Codec::result))
+            .map(event -> publish(command, Codec.event(event)).handle(Codec::result))
             .toList();
     return CompletableFuture.allOf(results.toArray(CompletableFuture<?>[]::new))
         .thenApply(
             done -> Map.of("results", results.stream().map(CompletableFuture::join).toList()));
+  }
+
+  private CompletableFuture<PublishReceipt> publish(Json command, WeftEvent event) {
+    WeftClient client = clients.get(command.text("client"));
+    String topic = command.text("topic");
+    AckLevel ack = command.text("ack").equals("handled") ? AckLevel.HANDLED : AckLevel.COMMITTED;
+    Duration timeout = command.has("timeout_ms") ? command.millis("timeout_ms") : null;
+    Map<String, WeftProducer> producers = compressing.get(command.text("client"));
+    if (producers == null && timeout == null) {
+      return client.publish(topic, event, ack);
+    }
+    if (producers == null) {
+      return client.publishWithin(topic, event, ack, timeout);
+    }
+    WeftProducer producer =
+        producers.computeIfAbsent(
+            topic + " " + ack,
+            key -> client.producer(topic).ack(ack).compression(PublishCompression.GZIP).build());
+    return timeout == null ? producer.publish(event) : producer.publishWithin(event, timeout);
   }
 
   private void consume(WeftClient client, Json command) {
@@ -215,10 +285,15 @@ public final class Driver {
         client
             .consumer(command.texts("topics"), command.text("group"))
             .concurrency(Math.max(1, command.integer("concurrency")));
+    if (command.has("hold_max_ms")) {
+      builder.maxExtension(command.millis("hold_max_ms"));
+    }
     if (command.text("mode").equals("iterator")) {
+      EventStream<ReceivedEvent> deliveries = builder.open();
+      allowPause(command, deliveries::pause, deliveries::resume);
       read(
           command,
-          builder.open(),
+          deliveries,
           delivery -> {
             emitStarted(command, delivery);
             delivery.ack();
@@ -226,9 +301,47 @@ public final class Driver {
           });
       return;
     }
-    try (GroupConsumer consumer = builder.start(delivery -> handle(client, command, delivery))) {
+    try (GroupConsumer consumer = start(client, command, builder)) {
+      allowPause(command, consumer::pause, consumer::resume);
       stopSignal(command.number("id")).thenRunAsync(consumer::close, threads);
       consumer.await();
+    }
+  }
+
+  private static GroupConsumer start(WeftClient client, Json command, ConsumerBuilder builder) {
+    return switch (command.text("mode")) {
+      case "batch" ->
+          builder
+              .batch(
+                  command.has("max_events") ? command.integer("max_events") : 100,
+                  command.has("max_wait_ms")
+                      ? command.millis("max_wait_ms")
+                      : Duration.ofMillis(100))
+              .startBatch(
+                  batch -> {
+                    emit(command, "batch", batch.stream().map(Driver::started).toList());
+                    batch.forEach(Driver::failIfRequested);
+                  });
+      case "typed" ->
+          builder.startTyped(
+              Codec.JSON,
+              (delivery, value) ->
+                  print(
+                      Map.of(
+                          "id",
+                          command.number("id"),
+                          "value",
+                          value,
+                          "content_type",
+                          delivery.event().contentType())));
+      default -> builder.start(delivery -> handle(client, command, delivery));
+    };
+  }
+
+  private static void failIfRequested(ReceivedEvent delivery) {
+    String failing = delivery.event().headers().getOrDefault("fail-attempts", "0");
+    if (delivery.attempt() <= Integer.parseInt(failing)) {
+      throw new IllegalStateException("attempt " + delivery.attempt() + " fails as requested");
     }
   }
 
@@ -244,9 +357,7 @@ public final class Driver {
         throw cancelled;
       }
     }
-    if (delivery.attempt() <= Integer.parseInt(headers.getOrDefault("fail-attempts", "0"))) {
-      throw new IllegalStateException("attempt " + delivery.attempt() + " fails as requested");
-    }
+    failIfRequested(delivery);
     if (headers.containsKey("weft-reply-to")) {
       client.reply(delivery.event(), WeftEvent.of("", delivery.event().data())).join();
     }
@@ -254,12 +365,23 @@ public final class Driver {
     if (headers.containsKey("result")) {
       delivery.ack(headers.get("result").getBytes(StandardCharsets.UTF_8));
     }
+    if (headers.containsKey("result-bytes")) {
+      try {
+        delivery.ack(new byte[Integer.parseInt(headers.get("result-bytes"))]);
+      } catch (WeftException tooLarge) {
+        // A Java handler cannot return a result, so it decides itself what to do with such a one.
+      }
+    }
   }
 
   private static void emitStarted(Json command, ReceivedEvent delivery) {
+    emit(command, "started", started(delivery));
+  }
+
+  private static Map<String, Object> started(ReceivedEvent delivery) {
     Map<String, Object> event = Codec.event(delivery.event(), position(delivery));
     event.put("attempt", delivery.attempt());
-    emit(command, "started", event);
+    return event;
   }
 
   private static Map<String, Object> position(ReceivedEvent delivery) {
@@ -328,7 +450,9 @@ public final class Driver {
         };
     ServiceRegistration registration =
         client
-            .instance(command.text("service"), "127.0.0.1:" + server.getPort())
+            .instance(
+                command.text("service"),
+                command.has("address") ? command.text("address") : "127.0.0.1:" + server.getPort())
             .onSlotChange(listener)
             .register();
     emit(command, "registered", true);

@@ -3,6 +3,7 @@ package weft.conformance;
 import com.google.gson.Gson;
 import com.google.gson.JsonElement;
 import com.google.gson.JsonObject;
+import java.time.Duration;
 import java.util.Base64;
 import java.util.List;
 import java.util.Map;
@@ -26,6 +27,10 @@ record Json(JsonObject object) {
 
   int integer(String name) {
     return Math.toIntExact(number(name));
+  }
+
+  Duration millis(String name) {
+    return Duration.ofMillis(number(name));
   }
 
   boolean flag(String name) {

@@ -3,6 +3,7 @@ package weft;
 import io.grpc.ClientCall;
 import io.grpc.ForwardingClientCall.SimpleForwardingClientCall;
 import io.grpc.Metadata;
+import io.grpc.Status;
 import weft.WeftException.Code;
 import weft.WeftException.RetryClass;
 
@@ -26,6 +27,18 @@ final class AuthenticatedCall<Q, R> extends SimpleForwardingClientCall<Q, R> {
       headers.put(TOKEN, sentToken);
     }
     super.start(listener, headers);
+  }
+
+  /**
+   * Returns the error of an operation's call. A TLS failure concerns only its connection, which the
+   * client replaces with one that uses the current files.
+   */
+  WeftException errorOf(Status status, Metadata trailers) {
+    WeftException error = Errors.fromStatus(status, trailers);
+    if (error.code() == Code.TLS) {
+      return new WeftException(Code.UNREACHABLE, RetryClass.IF_IDEMPOTENT, error.detail());
+    }
+    return classify(error);
   }
 
   /** Makes the rejection of this call's token retryable if the token file has been rotated. */

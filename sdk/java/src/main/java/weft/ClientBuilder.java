@@ -2,10 +2,7 @@ package weft;
 
 import io.grpc.ChannelCredentials;
 import io.grpc.InsecureChannelCredentials;
-import io.grpc.TlsChannelCredentials;
-import java.io.ByteArrayInputStream;
-import java.io.IOException;
-import java.nio.file.Files;
+import java.net.InetAddress;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Arrays;
@@ -13,9 +10,13 @@ import java.util.Collection;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.function.BiConsumer;
+import java.util.function.Supplier;
 
 /** Configures a {@link WeftClient}. Options override the environment variables that they name. */
 public final class ClientBuilder {
+  Endpoint.Resolver resolver = InetAddress::getAllByName;
+
   private final Map<String, String> environment;
   private List<String> servers = List.of();
   private boolean seedsOnly;
@@ -27,6 +28,7 @@ public final class ClientBuilder {
   private Path keyFile;
   private int requestTimeoutMs = 10_000;
   private int closeTimeoutMs = 10_000;
+  private BiConsumer<ConnectionState, WeftException> stateListener = (state, cause) -> {};
 
   ClientBuilder(Map<String, String> environment) {
     this.environment = environment;
@@ -36,8 +38,9 @@ public final class ClientBuilder {
   }
 
   /**
-   * Sets the seed nodes as {@code host:port}, in the order to try them. The prefix {@code https://}
-   * selects TLS. Defaults to the comma-separated {@code WEFT_SERVER}, or else 127.0.0.1:7400.
+   * Sets the seed nodes as {@code host:port}. They are tried in random order, and so are the IP
+   * addresses of a name. The prefix {@code https://} selects TLS. Defaults to the comma-separated
+   * {@code WEFT_SERVER}, or else 127.0.0.1:7400.
    */
   public ClientBuilder servers(String... servers) {
     return servers(List.of(servers));
@@ -83,7 +86,10 @@ public final class ClientBuilder {
     return this;
   }
 
-  /** Enables TLS, and trusts the CAs in a PEM file, not the JVM's ({@code WEFT_TLS_CA}). */
+  /**
+   * Enables TLS, and trusts the CAs in a PEM file, not the JVM's ({@code WEFT_TLS_CA}). The file is
+   * read again for each connection.
+   */
   public ClientBuilder tlsCa(Path caFile) {
     this.caFile = Objects.requireNonNull(caFile, "caFile");
     return this;
@@ -91,7 +97,7 @@ public final class ClientBuilder {
 
   /**
    * Enables TLS with a client certificate and its PKCS #8 key, both in PEM ({@code WEFT_TLS_CERT}
-   * and {@code WEFT_TLS_KEY}).
+   * and {@code WEFT_TLS_KEY}). The files are read again for each connection.
    */
   public ClientBuilder tlsIdentity(Path certificateFile, Path keyFile) {
     this.certificateFile = Objects.requireNonNull(certificateFile, "certificateFile");
@@ -112,12 +118,27 @@ public final class ClientBuilder {
   }
 
   /**
-   * Connects to the first node that responds.
+   * Sets a listener for each change of the connection state, beginning with {@code CONNECTED}. Its
+   * second argument is the reason for {@code RECONNECTING}, and otherwise null.
    *
-   * @throws WeftException if a setting is invalid, TLS or authentication fails, the nodes are too
-   *     old ({@code FEATURE_LEVEL}), or none responds within the request timeout
+   * <p>Calls run in order on a thread of the client's pool, and may use and close the client.
+   * Closing does not wait for them.
+   */
+  public ClientBuilder onStateChange(BiConsumer<ConnectionState, WeftException> listener) {
+    stateListener = Objects.requireNonNull(listener, "listener");
+    return this;
+  }
+
+  /**
+   * Connects to the first node that responds. Afterwards the client reconnects after any error,
+   * until it is closed. Its threads use the context class loader of the calling thread.
+   *
+   * @throws WeftException if a setting is invalid, a library is missing or incompatible ({@code
+   *     FAILED_PRECONDITION}), TLS or authentication fails, the nodes are too old ({@code
+   *     FEATURE_LEVEL}), or none responds within the request timeout
    */
   public WeftClient connect() {
+    ClassPath.verify();
     return WeftClient.open(settings());
   }
 
@@ -138,14 +159,19 @@ public final class ClientBuilder {
     if (!namespace.matches("[!-~]*")) {
       throw Errors.invalid("the namespace is invalid; use letters, digits, '.', '_' and '-'");
     }
+    Supplier<ChannelCredentials> credentials = credentials(seeds);
+    TokenSource tokens = resolveTokens();
     return new ClientSettings(
         seeds.stream().map(ServerAddress::withoutScheme).distinct().toList(),
         seedsOnly,
-        credentials(seeds),
-        resolveTokens(),
+        resolver,
+        credentials,
+        tokens,
+        tokens.hasFile() || keyFile != null && credentials instanceof TlsFiles,
         namespace,
         requestTimeoutMs,
-        closeTimeoutMs);
+        closeTimeoutMs,
+        stateListener);
   }
 
   private TokenSource resolveTokens() {
@@ -155,7 +181,7 @@ public final class ClientBuilder {
     return TokenSource.of(Objects.requireNonNullElse(token, ""), tokenFile);
   }
 
-  private ChannelCredentials credentials(List<ServerAddress> seeds) {
+  private Supplier<ChannelCredentials> credentials(List<ServerAddress> seeds) {
     boolean hasHttps = seeds.stream().anyMatch(seed -> seed.scheme().equals("https"));
     boolean hasHttp = seeds.stream().anyMatch(seed -> seed.scheme().equals("http"));
     if (hasHttps && hasHttp) {
@@ -165,30 +191,9 @@ public final class ClientBuilder {
       throw Errors.invalid("only one of WEFT_TLS_CERT and WEFT_TLS_KEY is set; set both");
     }
     if (hasHttp || !hasHttps && caFile == null && keyFile == null) {
-      return InsecureChannelCredentials.create();
+      return InsecureChannelCredentials::create;
     }
-    try {
-      TlsChannelCredentials.Builder tls = TlsChannelCredentials.newBuilder();
-      if (caFile != null) {
-        tls.trustManager(new ByteArrayInputStream(read("CA", caFile)));
-      }
-      if (keyFile != null) {
-        tls.keyManager(
-            new ByteArrayInputStream(read("certificate", certificateFile)),
-            new ByteArrayInputStream(read("key", keyFile)));
-      }
-      return tls.build();
-    } catch (IOException error) {
-      throw Errors.invalid("the TLS files cannot be read: " + error);
-    }
-  }
-
-  private static byte[] read(String kind, Path file) {
-    try {
-      return Files.readAllBytes(file);
-    } catch (IOException error) {
-      throw Errors.invalid("the " + kind + " file cannot be read (" + error + "); check its path");
-    }
+    return new TlsFiles(caFile, certificateFile, keyFile);
   }
 
   private String variable(String name) {

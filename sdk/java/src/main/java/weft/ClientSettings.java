@@ -2,16 +2,21 @@ package weft;
 
 import io.grpc.ChannelCredentials;
 import java.util.List;
+import java.util.function.BiConsumer;
+import java.util.function.Supplier;
 
 /** The validated settings of a client. */
 record ClientSettings(
     List<ServerAddress> seeds,
     boolean seedsOnly,
-    ChannelCredentials credentials,
+    Endpoint.Resolver resolver,
+    Supplier<ChannelCredentials> credentials,
     TokenSource tokens,
+    boolean canCredentialsChange,
     String namespace,
     int requestTimeoutMs,
-    int closeTimeoutMs) {
+    int closeTimeoutMs,
+    BiConsumer<ConnectionState, WeftException> stateListener) {
   @Override
   public String toString() {
     return "ClientSettings" + seeds;

@@ -5,15 +5,15 @@ import io.grpc.ClientCall;
 import io.grpc.Metadata;
 import io.grpc.Status;
 import java.lang.System.Logger.Level;
-import java.util.ArrayDeque;
 import java.util.ArrayList;
-import java.util.Deque;
 import java.util.HashSet;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
+import java.util.function.Consumer;
+import java.util.function.Supplier;
 import weft.WeftException.Code;
 import weft.v1.ClusterGrpc;
 import weft.v1.Member;
@@ -21,7 +21,11 @@ import weft.v1.MemberState;
 import weft.v1.WatchMembersRequest;
 import weft.v1.WatchMembersResponse;
 
-/** Keeps one connection up, and replaces it when its node fails. Confined to the event loop. */
+/**
+ * Keeps one connection up, and replaces it when its node fails. No error stops it, because
+ * certificates, tokens and permissions can all be corrected while the client runs. Confined to the
+ * event loop.
+ */
 final class ConnectionManager {
   private static final int HEARTBEAT_MS = 500;
   private static final int TICK_MS = 250;
@@ -36,25 +40,29 @@ final class ConnectionManager {
 
   final EventLoop loop = new EventLoop();
   final ClientSettings settings;
+  final StateTracker state;
 
   /** Tasks to run after each new connection. */
   final Set<Runnable> reconnectListeners = new LinkedHashSet<>();
 
   private final Set<CompletableFuture<NodeConnection>> waiters = new LinkedHashSet<>();
   private final Set<NodeConnection> draining = new HashSet<>();
-  private final Deque<ServerAddress> untried = new ArrayDeque<>();
   private List<ServerAddress> learned = List.of();
-  private ServerAddress lastFailed;
+  private ConnectionRound round;
+  private Endpoint lost;
   private int failedRounds;
-  private boolean onlyOldNodes;
-  private boolean hasConnected;
   private MemberWatch watch;
   private String lastProblem = "no node has responded";
-  private WeftException finalError;
+  private boolean isClosed;
+
+  /** The error of the latest round, if operations should fail with it instead of waiting. */
+  private WeftException rejection;
+
   private volatile NodeConnection current;
 
   ConnectionManager(ClientSettings settings) {
     this.settings = settings;
+    state = new StateTracker(loop, settings.stateListener());
     loop.execute(this::startRound);
   }
 
@@ -65,8 +73,11 @@ final class ConnectionManager {
 
   /** Waits for a connection. Cancel the future on the loop to stop waiting. */
   CompletableFuture<NodeConnection> connection() {
-    if (finalError != null) {
-      return CompletableFuture.failedFuture(finalError);
+    if (isClosed) {
+      return CompletableFuture.failedFuture(Errors.closed("client"));
+    }
+    if (rejection != null) {
+      return CompletableFuture.failedFuture(rejection);
     }
     if (current != null) {
       return CompletableFuture.completedFuture(current);
@@ -99,72 +110,123 @@ final class ConnectionManager {
     }
   }
 
-  void close() {
-    fail(Errors.closed("client"));
-    draining.forEach(connection -> connection.channel().shutdownNow());
+  /**
+   * Returns whether a subscription that has opened before should wait for an error to be corrected.
+   */
+  boolean isRecoverable(WeftException error) {
+    if (error.code() == Code.UNAUTHENTICATED && !error.isRetryable()) {
+      return settings.canCredentialsChange();
+    }
+    return error.isRetryable() || error == rejection;
   }
 
-  private void fail(WeftException error) {
-    if (finalError != null) {
-      return;
-    }
-    finalError = error;
+  void close() {
+    isClosed = true;
+    WeftException error = Errors.closed("client");
     if (watch != null) {
       watch.end(error);
     }
+    failWaiters(error);
+    draining.forEach(connection -> connection.channel().shutdownNow());
+    if (state.get() != null) {
+      state.set(ConnectionState.CLOSED, null);
+    }
+  }
+
+  private void failWaiters(WeftException error) {
     List.copyOf(waiters).forEach(waiter -> waiter.completeExceptionally(error));
   }
 
   private void startRound() {
-    Set<ServerAddress> order = new LinkedHashSet<>(settings.seeds());
-    order.addAll(learned);
-    if (order.remove(lastFailed)) {
-      order.add(lastFailed);
-    }
-    untried.clear();
-    untried.addAll(order);
-    onlyOldNodes = true;
+    round = new ConnectionRound(settings.seeds(), learned, lost);
     tryNextNode();
   }
 
   private void tryNextNode() {
-    if (finalError != null) {
+    if (isClosed) {
       return;
     }
-    ServerAddress address = untried.poll();
-    if (address == null) {
+    if (!round.untriedEndpoints.isEmpty()) {
+      Endpoint endpoint = round.untriedEndpoints.remove();
+      offLoop(
+          endpoint.address(),
+          () -> NodeConnection.create(endpoint, settings, loop.workers),
+          this::attempt);
+    } else if (!round.untried.isEmpty()) {
+      ServerAddress address = round.untried.remove();
+      offLoop(
+          address,
+          () -> Endpoint.resolve(address, settings.resolver()),
+          endpoints -> {
+            round.onResolved(endpoints);
+            tryNextNode();
+          });
+    } else {
       endRound();
-      return;
     }
-    CompletableFuture.supplyAsync(() -> NodeConnection.create(address, settings), loop.workers)
-        .whenCompleteAsync((connection, error) -> attempt(address, connection, error), loop);
   }
 
-  private void attempt(ServerAddress address, NodeConnection connection, Throwable error) {
-    if (error == null && finalError != null) {
-      connection.channel().shutdownNow();
-    } else if (error == null) {
-      watch = new MemberWatch(connection);
-      watch.start();
-    } else if (settings.seeds().contains(address)) {
-      Throwable cause = error.getCause();
-      String problem = "the address " + address + " or a TLS file is unusable (" + cause + ")";
-      fail(Errors.invalid(problem + "; use PEM files, and an unencrypted PKCS #8 key"));
-    } else {
-      tryNextNode();
+  /**
+   * Runs a blocking step of an attempt. If it or its continuation throws, the attempt has failed.
+   */
+  private <T> void offLoop(ServerAddress address, Supplier<T> step, Consumer<T> continuation) {
+    CompletableFuture.supplyAsync(step, loop.workers)
+        .thenAcceptAsync(continuation, loop)
+        .whenCompleteAsync(
+            (value, error) -> {
+              if (error != null) {
+                onAttemptFailed(address, explain(error.getCause()));
+              }
+            },
+            loop);
+  }
+
+  private static WeftException explain(Throwable cause) {
+    if (cause instanceof WeftException error) {
+      return error;
     }
+    WeftException error = ClassPath.find(cause);
+    if (error == null) {
+      error =
+          Errors.invalid(
+              "gRPC cannot use the address or a TLS file ("
+                  + cause
+                  + "); use PEM files and an unencrypted PKCS #8 key, and merge META-INF/services in a shaded jar");
+      error.initCause(cause);
+    }
+    return error;
+  }
+
+  private void attempt(NodeConnection connection) {
+    try {
+      if (!isClosed) {
+        MemberWatch started = new MemberWatch(connection);
+        started.start();
+        watch = started;
+      }
+    } finally {
+      if (watch == null) {
+        connection.channel().shutdownNow();
+      }
+    }
+  }
+
+  private void onAttemptFailed(ServerAddress address, WeftException error) {
+    lastProblem = address + ": " + error.detail();
+    round.onFailure(address, error);
+    tryNextNode();
   }
 
   private void endRound() {
-    if (onlyOldNodes && !hasConnected) {
-      fail(
-          Errors.permanent(Code.FEATURE_LEVEL, "the nodes are too old for this SDK; upgrade them"));
-      return;
-    }
-    if (hasConnected && failedRounds % 30 == 0) {
-      EventLoop.LOG.log(Level.WARNING, "no Weft node is reachable; retrying (" + lastProblem + ")");
+    rejection = round.rejection();
+    if (lost != null && failedRounds % 30 == 0) {
+      String problem = rejection == null ? lastProblem : rejection.getMessage();
+      EventLoop.LOG.log(Level.WARNING, "cannot connect to a Weft node; retrying (" + problem + ")");
     }
     loop.after(EventLoop.backoffMs(failedRounds++), this::startRound);
+    if (rejection != null) {
+      failWaiters(rejection);
+    }
   }
 
   private void learn(List<Member> members) {
@@ -230,8 +292,13 @@ final class ConnectionManager {
       }
       if (current == null) {
         current = connection;
-        hasConnected = true;
+        rejection = null;
         failedRounds = 0;
+        if (lost != null) {
+          EventLoop.LOG.log(
+              Level.INFO, "connected to the Weft node " + connection.endpoint().address());
+        }
+        state.set(ConnectionState.CONNECTED, null);
         List.copyOf(waiters).forEach(waiter -> waiter.complete(connection));
         List.copyOf(reconnectListeners).forEach(Runnable::run);
       }
@@ -259,17 +326,14 @@ final class ConnectionManager {
         connection.channel().shutdownNow();
       }
 
-      lastProblem = connection.address() + ": " + error.detail();
-      onlyOldNodes &= error.code() == Code.FEATURE_LEVEL;
-      // A certificate need not cover the addresses that members advertise.
-      boolean isSeed = settings.seeds().contains(connection.address());
-      if (error.isAccessError() || error.code() == Code.TLS && isSeed && !wasUp) {
-        fail(error);
-      } else if (!wasUp) {
-        tryNextNode();
-      } else if (finalError == null) {
-        EventLoop.LOG.log(Level.INFO, "reconnecting after losing the Weft node " + lastProblem);
-        lastFailed = connection.address();
+      ServerAddress address = connection.endpoint().address();
+      if (!wasUp) {
+        onAttemptFailed(address, error);
+      } else if (!isClosed) {
+        lastProblem = address + ": " + error.detail();
+        EventLoop.LOG.log(Level.WARNING, "reconnecting after losing the Weft node " + lastProblem);
+        lost = connection.endpoint();
+        state.set(ConnectionState.RECONNECTING, error);
         loop.after(EventLoop.backoffMs(0), ConnectionManager.this::startRound);
       }
     }

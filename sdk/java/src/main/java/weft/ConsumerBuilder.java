@@ -1,10 +1,12 @@
 package weft;
 
+import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.Executor;
 import java.util.concurrent.TimeUnit;
+import weft.DeliveryTable.BatchLimits;
 import weft.v1.StartAt;
 import weft.v1.SubscribeOpen;
 
@@ -18,6 +20,9 @@ public final class ConsumerBuilder {
   private int concurrency = 1;
   private int prefetch = 256;
   private int holdMsMax = 3_600_000;
+  private int batchEventsMax = 100;
+  private int batchWaitMs = 100;
+  private int timeoutMs;
   private Executor executor;
 
   ConsumerBuilder(WeftClient client, List<String> topics, String group) {
@@ -26,6 +31,7 @@ public final class ConsumerBuilder {
     }
     this.client = client;
     this.topics = topics.stream().distinct().toList();
+    timeoutMs = client.requestTimeoutMs();
     executor = client.connections.loop.workers;
     open.setGroup(group).setNamespace(client.namespace()).setWatchSettings(true);
   }
@@ -51,7 +57,28 @@ public final class ConsumerBuilder {
     return this;
   }
 
-  /** Sets how long a delivery is extended before it becomes stale. Defaults to 1 h. */
+  /** Limits joining the group. Defaults to the client's request timeout. */
+  public ConsumerBuilder timeout(Duration timeout) {
+    timeoutMs = Errors.timeoutMs(timeout);
+    return this;
+  }
+
+  /**
+   * Sets when the handler of {@link #startBatch} is called: once {@code eventsMax} (1 to 10,000)
+   * deliveries are waiting, or {@code waitMax} after the first has arrived. Defaults to 100 events
+   * and 100 ms.
+   */
+  public ConsumerBuilder batch(int eventsMax, Duration waitMax) {
+    batchEventsMax = Errors.inRange("eventsMax", eventsMax, 1, PREFETCH_MAX);
+    batchWaitMs = Errors.millis("waitMax", waitMax, 0, Integer.MAX_VALUE);
+    return this;
+  }
+
+  /**
+   * Sets how long the application may hold a delivery before it becomes stale. Time in the prefetch
+   * queue does not count, but waiting deliveries return to the group if none is taken or settled
+   * for this long. Defaults to 1 h.
+   */
   public ConsumerBuilder maxExtension(Duration duration) {
     holdMsMax = Errors.millis("maxExtension", duration, 1, Integer.MAX_VALUE);
     return this;
@@ -83,9 +110,39 @@ public final class ConsumerBuilder {
    */
   public GroupConsumer start(DeliveryHandler handler) {
     Objects.requireNonNull(handler, "handler");
-    GroupConsumer consumer = join();
-    consumer.dispatch(handler, executor, concurrency);
-    return consumer;
+    return dispatch(batch -> handleInContext(handler, batch.get(0)), BatchLimits.SINGLE);
+  }
+
+  /**
+   * Like {@link #start}, but decodes each payload. An event that cannot be decoded is dead-lettered
+   * without a call of the handler, because a retry would fail again.
+   */
+  public <T> GroupConsumer startTyped(EventSerializer<T> serializer, TypedHandler<T> handler) {
+    Objects.requireNonNull(serializer, "serializer");
+    Objects.requireNonNull(handler, "handler");
+    return start(
+        delivery -> {
+          T value;
+          try {
+            value = delivery.event().decode(serializer);
+          } catch (WeftException error) {
+            EventLoop.LOG.log(Level.WARNING, "dead-lettering " + delivery + ": " + error.detail());
+            delivery.park(error.detail());
+            return;
+          }
+          handler.handle(delivery, value);
+        });
+  }
+
+  /**
+   * Like {@link #start}, with a handler of batches; see {@link #batch}. The concurrency counts
+   * batches, and the prefetch limit is raised to fit them.
+   */
+  public GroupConsumer startBatch(BatchHandler handler) {
+    Objects.requireNonNull(handler, "handler");
+    BatchLimits limits =
+        new BatchLimits(batchEventsMax, TimeUnit.MILLISECONDS.toNanos(batchWaitMs));
+    return dispatch(batch -> handler.handle(List.copyOf(batch)), limits);
   }
 
   /**
@@ -94,16 +151,32 @@ public final class ConsumerBuilder {
    * @throws WeftException if the group cannot be joined, for example {@code UNKNOWN_TOPIC}
    */
   public EventStream<ReceivedEvent> open() {
-    return join().asStream();
+    return join(BatchLimits.SINGLE).asStream();
   }
 
-  private GroupConsumer join() {
-    open.setPrefetch(Math.max(prefetch, concurrency));
+  private static void handleInContext(DeliveryHandler handler, ReceivedEvent delivery)
+      throws Exception {
+    Runnable restoreContext = Tracing.activate(delivery.event().proto());
+    try {
+      handler.handle(delivery);
+    } finally {
+      restoreContext.run();
+    }
+  }
+
+  private GroupConsumer dispatch(BatchHandler handler, BatchLimits limits) {
+    GroupConsumer consumer = join(limits);
+    consumer.dispatch(handler, limits, executor, concurrency);
+    return consumer;
+  }
+
+  private GroupConsumer join(BatchLimits limits) {
+    open.setPrefetch(Math.max(prefetch, Math.min(concurrency * limits.eventsMax(), PREFETCH_MAX)));
     List<SubscribeOpen> requests =
         topics.stream().map(topic -> open.setTopic(topic).build()).toList();
     GroupConsumer consumer =
         new GroupConsumer(client, requests, TimeUnit.MILLISECONDS.toNanos(holdMsMax));
-    client.track(client.consumers, consumer).join();
+    client.track(client.consumers, consumer).join(timeoutMs);
     return consumer;
   }
 }

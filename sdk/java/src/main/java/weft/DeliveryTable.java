@@ -5,11 +5,9 @@ import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.Deque;
 import java.util.HashMap;
-import java.util.HashSet;
 import java.util.Iterator;
 import java.util.List;
 import java.util.Map;
-import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import java.util.function.BooleanSupplier;
@@ -27,6 +25,26 @@ final class DeliveryTable {
   /** An ack or nack to send. {@code nack} is null for an ack. */
   record Outcome(ReceivedEvent delivery, ByteString result, NackFrame nack) {}
 
+  /** When a handler is called: once this many deliveries wait, or this long after the first. */
+  record BatchLimits(int eventsMax, long waitNanosMax) {
+    static final BatchLimits SINGLE = new BatchLimits(1, 0);
+  }
+
+  /** The deliveries of one handler call, and how many of them are neither settled nor stale. */
+  static final class HandlerCall {
+    final List<ReceivedEvent> deliveries = new ArrayList<>(1);
+    private int held;
+  }
+
+  /** What must not be handled twice at once: a key or, without one, an offset. */
+  private record OrderingKey(PartitionId partition, ByteString key, long offset) {
+    static OrderingKey of(ReceivedEvent delivery) {
+      ByteString key = delivery.event().proto().getKey();
+      PartitionId partition = new PartitionId(delivery.stream, delivery.partition());
+      return new OrderingKey(partition, key, key.isEmpty() ? delivery.offset() : -1);
+    }
+  }
+
   private record PartitionId(GroupStream stream, int partition) {}
 
   private static final class PartitionState {
@@ -36,21 +54,31 @@ final class DeliveryTable {
   }
 
   private final EventLoop loop;
+  private final Runnable onSuspended;
   private final Map<PartitionId, PartitionState> partitions = new HashMap<>();
   private final Deque<ReceivedEvent> waiting = new ArrayDeque<>();
 
-  /** Stale deliveries whose handlers still run. Each blocks its key. */
-  private final Set<ReceivedEvent> cancelled = new HashSet<>();
+  /** Counts the stale deliveries whose handlers still run. Each blocks its key. */
+  private final Map<OrderingKey, Integer> cancelled = new HashMap<>();
 
   private List<Outcome> outcomes = new ArrayList<>();
   private boolean isSendScheduled;
   private boolean isSendImmediate;
   private int runningHandlers;
   private int workers;
+  private boolean isPaused;
   private boolean isStopped;
 
-  DeliveryTable(EventLoop loop) {
+  /** The number of held deliveries that the application has. */
+  private int taken;
+
+  /** When the application last took or settled a delivery. */
+  private long activeNanos = System.nanoTime();
+
+  /** {@code onSuspended} runs on the loop when {@link #isSuspended} may have become true. */
+  DeliveryTable(EventLoop loop, Runnable onSuspended) {
     this.loop = loop;
+    this.onSuspended = onSuspended;
   }
 
   synchronized void add(List<ReceivedEvent> deliveries) {
@@ -97,19 +125,61 @@ final class DeliveryTable {
     partitions.keySet().removeIf(id -> id.stream() == stream);
   }
 
-  /** Makes the deliveries that are held for too long stale, and returns the others. */
+  /**
+   * Makes the deliveries that the application has held for too long stale, and returns the others.
+   */
   synchronized List<ReceivedEvent> extendable(GroupStream stream, long holdNanosMax) {
     long nowNanos = System.nanoTime();
-    invalidate(held(delivery -> nowNanos - delivery.receivedNanos > holdNanosMax));
+    invalidate(
+        held(
+            delivery ->
+                delivery.state == State.TAKEN && nowNanos - delivery.takenNanos > holdNanosMax));
     return held(delivery -> delivery.stream == stream);
   }
 
   /** Removes and returns the deliveries that the application has not seen. */
   synchronized List<ReceivedEvent> removeWaiting(GroupStream stream) {
+    return removeWaiting(stream, delivery -> true);
+  }
+
+  /** Removes and returns the deliveries that have waited while the application made no progress. */
+  synchronized List<ReceivedEvent> removeNeglected(GroupStream stream, long holdNanosMax) {
+    long nowNanos = System.nanoTime();
+    if (nowNanos - activeNanos <= holdNanosMax) {
+      return List.of();
+    }
+    return removeWaiting(stream, delivery -> nowNanos - delivery.receivedNanos > holdNanosMax);
+  }
+
+  /**
+   * Like {@link #removeWaiting(GroupStream)}, but returns null unless the consumer is suspended.
+   */
+  synchronized List<ReceivedEvent> removeIfSuspended(GroupStream stream) {
+    return isSuspended() ? removeWaiting(stream) : null;
+  }
+
+  private List<ReceivedEvent> removeWaiting(GroupStream stream, Predicate<ReceivedEvent> filter) {
     List<ReceivedEvent> unseen =
-        held(delivery -> delivery.stream == stream && delivery.state == State.WAITING);
+        held(filter.and(delivery -> delivery.stream == stream && delivery.state == State.WAITING));
     invalidate(unseen);
     return unseen;
+  }
+
+  synchronized void setPaused(boolean isPaused) {
+    this.isPaused = isPaused;
+    notifyAll();
+    if (isSuspended()) {
+      loop.execute(onSuspended);
+    }
+  }
+
+  synchronized boolean isPaused() {
+    return isPaused;
+  }
+
+  /** Returns whether a pause has reached the point at which the consumer needs no streams. */
+  synchronized boolean isSuspended() {
+    return isPaused && taken == 0;
   }
 
   private List<ReceivedEvent> held(Predicate<ReceivedEvent> filter) {
@@ -130,13 +200,21 @@ final class DeliveryTable {
 
   private void markStale(ReceivedEvent delivery) {
     remove(delivery, State.STALE);
-    if (delivery.isHandlerRunning) {
-      cancelled.add(delivery);
-      delivery.thread.interrupt();
+    if (delivery.call != null) {
+      cancelled.merge(OrderingKey.of(delivery), 1, Integer::sum);
+      if (delivery.call.held == 0) {
+        delivery.thread.interrupt();
+      }
     }
   }
 
   private void remove(ReceivedEvent delivery, State state) {
+    if (delivery.state == State.TAKEN && --taken == 0 && isPaused) {
+      loop.execute(onSuspended);
+    }
+    if (delivery.call != null) {
+      delivery.call.held--;
+    }
     delivery.state = state;
     PartitionId id = new PartitionId(delivery.stream, delivery.partition());
     partitions.get(id).held.remove(delivery.offset());
@@ -144,21 +222,33 @@ final class DeliveryTable {
 
   /** Returns the next delivery for an iterator, or null after the timeout or when stopped. */
   synchronized ReceivedEvent take(long timeoutNanos) throws InterruptedException {
-    await(() -> isStopped || !waiting.isEmpty(), timeoutNanos);
-    return next(true);
+    await(() -> isStopped || !isPaused && !waiting.isEmpty(), timeoutNanos);
+    return isStopped || isPaused || waiting.isEmpty() ? null : handOut(waiting.remove());
+  }
+
+  private ReceivedEvent handOut(ReceivedEvent delivery) {
+    activeNanos = System.nanoTime();
+    delivery.state = State.TAKEN;
+    delivery.takenNanos = activeNanos;
+    delivery.thread = Thread.currentThread();
+    taken++;
+    return delivery;
   }
 
   /** Waits until another worker has something to do, and counts it. Returns false when stopped. */
-  synchronized boolean reserveWorker(int workersMax) throws InterruptedException {
-    await(() -> isStopped || needsWorker(workersMax), Long.MAX_VALUE);
-    workers++;
-    return !isStopped;
-  }
-
-  private boolean needsWorker(int workersMax) {
-    return workers < workersMax
-        && workers - runningHandlers < waiting.size()
-        && next(false) != null;
+  synchronized boolean reserveWorker(int workersMax, BatchLimits limits)
+      throws InterruptedException {
+    while (!isStopped) {
+      long idleCapacity = (long) (workers - runningHandlers) * limits.eventsMax();
+      boolean isNeeded = workers < workersMax && idleCapacity < waiting.size();
+      long waitNanos = isNeeded ? nanosUntilDue(limits) : Long.MAX_VALUE;
+      if (waitNanos <= 0) {
+        workers++;
+        return true;
+      }
+      TimeUnit.NANOSECONDS.timedWait(this, waitNanos);
+    }
+    return false;
   }
 
   synchronized void releaseWorker() {
@@ -166,52 +256,69 @@ final class DeliveryTable {
     notifyAll();
   }
 
-  /** Assigns the next delivery to a handler on this thread. Returns null if there is none. */
-  synchronized ReceivedEvent startHandler() {
-    ReceivedEvent delivery = next(true);
-    if (delivery != null) {
-      delivery.isHandlerRunning = true;
-      runningHandlers++;
+  /**
+   * Returns the time until a handler may start, or {@code Long.MAX_VALUE} if none is foreseeable.
+   */
+  private long nanosUntilDue(BatchLimits limits) {
+    if (isStopped || isPaused) {
+      return Long.MAX_VALUE;
     }
-    return delivery;
+    ReceivedEvent oldest = null;
+    int count = 0;
+    for (ReceivedEvent delivery : waiting) {
+      if (!isBlocked(delivery)) {
+        oldest = oldest == null ? delivery : oldest;
+        if (++count == limits.eventsMax()) {
+          return 0;
+        }
+      }
+    }
+    return oldest == null
+        ? Long.MAX_VALUE
+        : limits.waitNanosMax() - (System.nanoTime() - oldest.receivedNanos);
   }
 
-  /** Settles a delivery after its handler, unless it is settled or stale. */
-  synchronized void finishHandler(ReceivedEvent delivery, NackFrame failure) {
-    delivery.isHandlerRunning = false;
+  private boolean isBlocked(ReceivedEvent delivery) {
+    return !cancelled.isEmpty() && cancelled.containsKey(OrderingKey.of(delivery));
+  }
+
+  /** Assigns the next deliveries to a handler on this thread. Returns null if none are due. */
+  synchronized HandlerCall startHandler(BatchLimits limits) {
+    if (nanosUntilDue(limits) > 0) {
+      return null;
+    }
+    HandlerCall call = new HandlerCall();
+    for (Iterator<ReceivedEvent> candidates = waiting.iterator();
+        call.held < limits.eventsMax() && candidates.hasNext(); ) {
+      ReceivedEvent delivery = candidates.next();
+      if (!isBlocked(delivery)) {
+        candidates.remove();
+        delivery.call = call;
+        call.deliveries.add(handOut(delivery));
+        call.held++;
+      }
+    }
+    runningHandlers++;
+    return call;
+  }
+
+  /** Settles the deliveries of a handler that has returned, unless they are settled or stale. */
+  synchronized void finishHandler(HandlerCall call, NackFrame failure) {
     runningHandlers--;
     // An interrupt that was meant for this handler must not reach the thread's next task.
     Thread.interrupted();
-    settle(new Outcome(delivery, ByteString.EMPTY, failure));
-    if (delivery.isStale() && cancelled.remove(delivery) || isStopped) {
+    boolean hasUnblocked = false;
+    for (ReceivedEvent delivery : call.deliveries) {
+      delivery.call = null;
+      settle(new Outcome(delivery, ByteString.EMPTY, failure));
+      if (delivery.isStale()) {
+        cancelled.compute(OrderingKey.of(delivery), (key, count) -> count == 1 ? null : count - 1);
+        hasUnblocked = true;
+      }
+    }
+    if (hasUnblocked || isStopped) {
       notifyAll();
     }
-  }
-
-  private ReceivedEvent next(boolean takes) {
-    for (Iterator<ReceivedEvent> candidates = waiting.iterator();
-        !isStopped && candidates.hasNext(); ) {
-      ReceivedEvent delivery = candidates.next();
-      if (!cancelled.isEmpty() && cancelled.stream().anyMatch(old -> conflicts(old, delivery))) {
-        continue;
-      }
-      if (takes) {
-        candidates.remove();
-        delivery.state = State.TAKEN;
-        delivery.thread = Thread.currentThread();
-      }
-      return delivery;
-    }
-    return null;
-  }
-
-  private static boolean conflicts(ReceivedEvent running, ReceivedEvent next) {
-    ByteString key = running.event().proto().getKey();
-    return running.stream == next.stream
-        && running.partition() == next.partition()
-        && (key.isEmpty()
-            ? running.offset() == next.offset()
-            : key.equals(next.event().proto().getKey()));
   }
 
   synchronized CompletableFuture<Void> ack(ReceivedEvent delivery, ByteString result) {
@@ -236,6 +343,7 @@ final class DeliveryTable {
       return false;
     }
     remove(outcome.delivery(), State.SETTLED);
+    activeNanos = System.nanoTime();
     outcomes.add(outcome);
     // While more deliveries wait, gathering for a millisecond saves most of the frames.
     if (waiting.isEmpty() && !isSendImmediate) {
@@ -277,18 +385,21 @@ final class DeliveryTable {
     return isStopped;
   }
 
-  /** Waits for handlers, and for the deliveries that threads other than the closing one hold. */
-  synchronized void awaitIdle(Thread closer, long timeoutMs) {
+  /**
+   * Waits for handlers, and for the deliveries that threads other than the closing one hold.
+   * Returns false if some remain.
+   */
+  synchronized boolean awaitIdle(Thread closer, long timeoutMs) {
     Predicate<ReceivedEvent> isInUse =
         delivery ->
             delivery.state == State.TAKEN && delivery.thread != closer && delivery.thread.isAlive();
+    BooleanSupplier isIdle = () -> runningHandlers == 0 && held(isInUse).isEmpty();
     try {
-      await(
-          () -> runningHandlers == 0 && held(isInUse).isEmpty(),
-          TimeUnit.MILLISECONDS.toNanos(timeoutMs));
+      await(isIdle, TimeUnit.MILLISECONDS.toNanos(timeoutMs));
     } catch (InterruptedException interrupted) {
       Thread.currentThread().interrupt();
     }
+    return isIdle.getAsBoolean();
   }
 
   private void await(BooleanSupplier condition, long timeoutNanos) throws InterruptedException {

@@ -11,11 +11,13 @@ import java.util.concurrent.atomic.AtomicLongArray;
 import weft.v1.SlotEpoch;
 
 /**
- * Rejects calls of one service with {@code ABORTED} if their slot has a newer epoch. Calls without
- * an epoch, such as health checks, pass. It is thread-safe.
+ * Remembers the newest epoch that this process has seen for each slot of one service, and rejects
+ * calls with an older one with {@code ABORTED}. Calls without an epoch, such as health checks,
+ * pass. It is thread-safe.
  *
- * <p>The fence covers this process only. A paused process can resume a call after its slot has
- * moved, so also pass {@link #CURRENT} to the database with each write.
+ * <p>It does not provide mutual exclusion. It checks a call only when the call starts, and admits
+ * an old epoch until this process learns that the slot has moved. Pass {@link #CURRENT} to the
+ * database with each write, and have the database reject lower epochs.
  *
  * <pre>{@code
  * EpochFence fence = new EpochFence();
@@ -39,7 +41,8 @@ public final class EpochFence implements ServerInterceptor {
   public EpochFence() {}
 
   /**
-   * Returns whether an epoch is current, and rejects older epochs of the slot from now on.
+   * Returns false if the fence has seen an epoch end. Otherwise it rejects older epochs of the slot
+   * from now on.
    *
    * @throws WeftException {@code INVALID_ARGUMENT} if the slot is not from 0 to 4,095
    */

@@ -5,6 +5,7 @@ import io.grpc.Status;
 import java.security.cert.CertificateException;
 import java.time.Duration;
 import java.util.Locale;
+import java.util.concurrent.TimeUnit;
 import javax.net.ssl.SSLException;
 import javax.net.ssl.SSLHandshakeException;
 import weft.WeftException.Code;
@@ -35,8 +36,11 @@ final class Errors {
           number(trailer(trailers, "weft-limit-max")),
           number(trailer(trailers, "weft-retry-after-ms")));
     }
-    WeftException error = fromTransport(status);
-    error.initCause(status.getCause());
+    WeftException error = ClassPath.find(status.getCause());
+    if (error == null) {
+      error = fromTransport(status);
+      error.initCause(status.getCause());
+    }
     return error;
   }
 
@@ -107,6 +111,10 @@ final class Errors {
     return new WeftException(Code.UNREACHABLE, RetryClass.SAME, text);
   }
 
+  static WeftException deadline(RetryClass retry, String problem) {
+    return new WeftException(Code.DEADLINE, retry, problem + " within the timeout");
+  }
+
   static WeftException tooLarge(String object, long bytes, String limit, long max) {
     String text = "the %s has %d bytes, but %s is %d; send less data";
     return new WeftException(
@@ -133,6 +141,14 @@ final class Errors {
       throw invalid(name + " is " + value + "; use a duration from " + min + " to " + max + " ms");
     }
     return (int) value.toMillis();
+  }
+
+  /** Converts the timeout of one operation. One of more than 24 days is shortened to that. */
+  static int timeoutMs(Duration timeout) {
+    if (timeout.isNegative() || timeout.isZero()) {
+      throw invalid("the timeout is " + timeout + "; use a positive duration");
+    }
+    return (int) Math.max(1, Math.min(TimeUnit.MILLISECONDS.convert(timeout), Integer.MAX_VALUE));
   }
 
   private static Code code(String name) {

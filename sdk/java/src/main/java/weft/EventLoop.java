@@ -5,6 +5,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Executor;
 import java.util.concurrent.ForkJoinPool;
+import java.util.concurrent.ForkJoinWorkerThread;
 import java.util.concurrent.Future;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.SynchronousQueue;
@@ -27,6 +28,12 @@ final class EventLoop implements Executor {
   private static final int CALLBACK_THREADS = 8;
   private static final int BLOCKED_CALLBACK_THREADS_MAX = 1024;
 
+  /**
+   * The context class loader of all threads. Under Spring Boot or an application server, the system
+   * class loader does not see the application's classes.
+   */
+  private final ClassLoader classLoader = Thread.currentThread().getContextClassLoader();
+
   /** Runs handlers and tasks that block. Its callers bound the number of tasks. */
   final Executor workers =
       new ThreadPoolExecutor(
@@ -44,7 +51,7 @@ final class EventLoop implements Executor {
   final Executor callbacks =
       new ForkJoinPool(
           CALLBACK_THREADS,
-          ForkJoinPool.defaultForkJoinWorkerThreadFactory,
+          this::newCallbackThread,
           null,
           true,
           0,
@@ -104,6 +111,16 @@ final class EventLoop implements Executor {
     return done;
   }
 
+  /** Fails a future of the application with DEADLINE unless it is done in time, and returns it. */
+  <T> CompletableFuture<T> withDeadline(
+      CompletableFuture<T> exposed, long timeoutMs, String problem) {
+    Runnable fail =
+        () -> exposed.completeExceptionally(Errors.deadline(RetryClass.IF_IDEMPOTENT, problem));
+    Future<?> timer = after(timeoutMs, () -> callbacks.execute(fail));
+    exposed.whenComplete((value, error) -> timer.cancel(false));
+    return exposed;
+  }
+
   static void cancel(Future<?> timer) {
     if (timer != null) {
       timer.cancel(false);
@@ -140,10 +157,17 @@ final class EventLoop implements Executor {
     };
   }
 
-  private static ThreadFactory daemons(String name) {
+  private ForkJoinWorkerThread newCallbackThread(ForkJoinPool pool) {
+    ForkJoinWorkerThread worker = ForkJoinPool.defaultForkJoinWorkerThreadFactory.newThread(pool);
+    worker.setContextClassLoader(classLoader);
+    return worker;
+  }
+
+  private ThreadFactory daemons(String name) {
     return task -> {
       Thread thread = new Thread(task, name);
       thread.setDaemon(true);
+      thread.setContextClassLoader(classLoader);
       return thread;
     };
   }

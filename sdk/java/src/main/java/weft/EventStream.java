@@ -22,6 +22,21 @@ public abstract class EventStream<T> implements Iterable<T>, AutoCloseable {
   /** Returns the next element, or null after the timeout or at the end. */
   abstract T take(long timeoutNanos) throws InterruptedException;
 
+  abstract void setPaused(boolean isPaused);
+
+  /** Yields no elements until {@link #resume}. For a consumer, see {@link GroupConsumer#pause}. */
+  public final void pause() {
+    setPaused(true);
+  }
+
+  /** Continues after {@link #pause}. */
+  public final void resume() {
+    setPaused(false);
+  }
+
+  /** Returns whether the stream is paused. */
+  public abstract boolean isPaused();
+
   /** Returns whether the stream has no further elements, because it is closed or complete. */
   public abstract boolean isEnded();
 

@@ -1,21 +1,29 @@
 package weft;
 
 import java.lang.System.Logger.Level;
+import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Future;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Function;
+import weft.DeliveryTable.BatchLimits;
+import weft.DeliveryTable.HandlerCall;
 import weft.WeftException.Code;
+import weft.WeftException.RetryClass;
 import weft.v1.NackFrame;
 import weft.v1.SubscribeOpen;
 
 /**
  * A running member of a consumer group. Created by {@link ConsumerBuilder#start}.
  *
- * <p>It reconnects after failures. It ends only when it is closed, its topic or group is deleted,
- * access is denied, or its executor rejects a task.
+ * <p>It reconnects after failures, and waits for a rejected certificate or token file to be
+ * corrected. It ends only when it is closed, its topic or group is deleted, permission is denied, a
+ * token that is a fixed string is rejected, or its executor rejects a task.
  */
 public final class GroupConsumer implements AutoCloseable {
   /** The consumer whose handler runs on this thread. */
@@ -35,7 +43,7 @@ public final class GroupConsumer implements AutoCloseable {
   GroupConsumer(WeftClient client, List<SubscribeOpen> requests, long holdNanosMax) {
     this.client = client;
     loop = client.connections.loop;
-    table = new DeliveryTable(loop);
+    table = new DeliveryTable(loop, this::suspendStreams);
     streams =
         requests.stream()
             .map(open -> new GroupStream(client.connections, table, open, holdNanosMax))
@@ -57,6 +65,51 @@ public final class GroupConsumer implements AutoCloseable {
   }
 
   /**
+   * Like {@link #await}, but returns false if the consumer is still running after a timeout.
+   *
+   * @throws WeftException if the consumer ends with an error, or the thread is interrupted
+   */
+  public boolean awaitWithin(Duration timeout) {
+    try {
+      closed.get(TimeUnit.NANOSECONDS.convert(timeout), TimeUnit.NANOSECONDS);
+    } catch (TimeoutException running) {
+      return false;
+    } catch (InterruptedException interrupted) {
+      throw Errors.interrupted(RetryClass.SAME);
+    } catch (ExecutionException impossible) {
+      throw new IllegalStateException(impossible);
+    }
+    throwFailure();
+    return true;
+  }
+
+  /**
+   * Starts no more handlers until {@link #resume}. It does not block, so a handler may call it.
+   *
+   * <p>Running handlers finish, and their acks count. After that, the consumer returns its waiting
+   * deliveries to the group without counting a failure, and the group's other consumers receive the
+   * events.
+   */
+  public void pause() {
+    table.setPaused(true);
+  }
+
+  /** Continues after {@link #pause}. */
+  public void resume() {
+    table.setPaused(false);
+    loop.execute(() -> streams.forEach(GroupStream::unpark));
+  }
+
+  /** Returns whether the consumer is paused. */
+  public boolean isPaused() {
+    return table.isPaused();
+  }
+
+  private void suspendStreams() {
+    streams.forEach(GroupStream::suspend);
+  }
+
+  /**
    * Lets running handlers finish, commits their acks and returns unseen events to the group.
    * Handlers that exceed the client's close timeout are interrupted. If a handler calls this
    * method, it returns at once, and closing continues in the background.
@@ -66,6 +119,19 @@ public final class GroupConsumer implements AutoCloseable {
     closeAsync(Thread.currentThread());
     if (!isHandlerThread()) {
       closed.join();
+    }
+  }
+
+  /**
+   * Like {@link #close}, with one timeout for all waits instead of the close timeout for each.
+   *
+   * @throws WeftException {@code DEADLINE} if handlers were interrupted or acks are unconfirmed
+   */
+  public void closeWithin(Duration timeout) {
+    CloseTimeout limit = CloseTimeout.total(loop, timeout);
+    closeAsync(Thread.currentThread(), limit);
+    if (!isHandlerThread()) {
+      limit.await(closed);
     }
   }
 
@@ -83,13 +149,11 @@ public final class GroupConsumer implements AutoCloseable {
     }
   }
 
-  void join() {
+  void join(int timeoutMs) {
     for (GroupStream stream : streams) {
       stream.ended.whenComplete((value, error) -> fail(error));
       loop.execute(stream::start);
-      Future<?> timeout =
-          loop.after(
-              client.connections.settings.requestTimeoutMs(), () -> stream.fail(stream.problem()));
+      Future<?> timeout = loop.after(timeoutMs, () -> stream.fail(stream.problem()));
       stream.opened.whenComplete((value, error) -> timeout.cancel(false));
     }
     try {
@@ -111,13 +175,22 @@ public final class GroupConsumer implements AutoCloseable {
     }
   }
 
-  CompletableFuture<Void> closeAsync(Thread closer) {
+  private void closeAsync(Thread closer) {
+    closeAsync(closer, CloseTimeout.perWait(client.connections));
+  }
+
+  CompletableFuture<Void> closeAsync(Thread closer, CloseTimeout timeout) {
     if (isClosing.compareAndSet(false, true)) {
       table.stop();
-      int timeoutMs = client.connections.settings.closeTimeoutMs();
-      CompletableFuture.runAsync(() -> table.awaitIdle(closer, timeoutMs), loop.workers)
+      Runnable awaitHandlers =
+          () -> {
+            if (!table.awaitIdle(closer, timeout.nextWaitMs())) {
+              timeout.markExpired();
+            }
+          };
+      CompletableFuture.runAsync(awaitHandlers, loop.workers)
           .thenRunAsync(() -> streams.forEach(GroupStream::leave), loop)
-          .thenCompose(left -> client.withinCloseTimeout(all(stream -> stream.ended)))
+          .thenCompose(left -> timeout.bound(all(stream -> stream.ended)))
           .whenCompleteAsync(
               (value, error) -> {
                 streams.forEach(stream -> stream.fail(Errors.closed("consumer")));
@@ -140,8 +213,24 @@ public final class GroupConsumer implements AutoCloseable {
         ReceivedEvent delivery = table.take(timeoutNanos);
         if (delivery == null) {
           throwFailure();
+        } else {
+          delivery.stream.metrics.countConsumed();
         }
         return delivery;
+      }
+
+      @Override
+      void setPaused(boolean isPaused) {
+        if (isPaused) {
+          GroupConsumer.this.pause();
+        } else {
+          GroupConsumer.this.resume();
+        }
+      }
+
+      @Override
+      public boolean isPaused() {
+        return table.isPaused();
       }
 
       @Override
@@ -157,12 +246,12 @@ public final class GroupConsumer implements AutoCloseable {
   }
 
   /** Submits workers from a thread of its own, because an executor may block or run them inline. */
-  void dispatch(DeliveryHandler handler, Executor executor, int concurrency) {
+  void dispatch(BatchHandler handler, BatchLimits limits, Executor executor, int concurrency) {
     Runnable dispatcher =
         () -> {
           try {
-            while (table.reserveWorker(concurrency)) {
-              executor.execute(() -> work(handler));
+            while (table.reserveWorker(concurrency, limits)) {
+              executor.execute(() -> work(handler, limits));
             }
           } catch (InterruptedException | RuntimeException error) {
             fail(Errors.permanent(Code.CLOSED, "the executor cannot run the handler: " + error));
@@ -174,16 +263,16 @@ public final class GroupConsumer implements AutoCloseable {
     thread.start();
   }
 
-  private void work(DeliveryHandler handler) {
+  private void work(BatchHandler handler, BatchLimits limits) {
     long startNanos = System.nanoTime();
     CURRENT.set(this);
     try {
       do {
-        ReceivedEvent delivery = table.startHandler();
-        if (delivery == null) {
+        HandlerCall call = table.startHandler(limits);
+        if (call == null) {
           return;
         }
-        handle(handler, delivery);
+        handle(handler, call);
       } while (System.nanoTime() - startNanos < WORKER_TURN_NANOS);
     } finally {
       CURRENT.remove();
@@ -191,20 +280,24 @@ public final class GroupConsumer implements AutoCloseable {
     }
   }
 
-  private void handle(DeliveryHandler handler, ReceivedEvent delivery) {
+  /** Logs and records a call under its first delivery. */
+  private void handle(BatchHandler handler, HandlerCall call) {
+    ReceivedEvent first = call.deliveries.get(0);
     NackFrame nack = NackFrame.getDefaultInstance();
-    Runnable restoreTrace = Tracing.activate(delivery.event().proto());
+    Throwable thrown = null;
     try {
-      handler.handle(delivery);
+      call.deliveries.forEach(delivery -> delivery.stream.metrics.countConsumed());
+      handler.handle(call.deliveries);
       nack = null;
     } catch (Throwable error) {
+      thrown = error;
       String reason = error.getMessage() == null ? error.toString() : error.getMessage();
       nack = ReceivedEvent.nackFrame(reason).build();
-      Level level = delivery.isStale() ? Level.DEBUG : Level.WARNING;
-      EventLoop.LOG.log(level, "the handler of " + delivery + " failed", error);
+      Level level = first.isStale() ? Level.DEBUG : Level.WARNING;
+      EventLoop.LOG.log(level, "the handler of " + first + " failed", error);
     } finally {
-      restoreTrace.run();
-      table.finishHandler(delivery, nack);
+      table.finishHandler(call, nack);
     }
+    first.stream.metrics.recordHandler(first.takenNanos, thrown);
   }
 }

@@ -9,6 +9,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
+import java.util.concurrent.TimeUnit;
 import weft.DeliveryTable.Outcome;
 import weft.WeftException.Code;
 import weft.WeftException.RetryClass;
@@ -28,10 +29,12 @@ import weft.v1.SubscribeResponse;
 /** A consumer's subscription to one topic. Confined to the event loop. */
 final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeResponse> {
   private static final int ACK_RETRIES_MAX = 10;
+  private static final NackFrame RELEASE = NackFrame.newBuilder().setRelease(true).build();
 
   private record PendingAck(List<ReceivedEvent> deliveries, ByteString result, int retries) {}
 
   final DeliveryTable table;
+  final Metrics metrics;
   final CompletableFuture<Void> opened = new CompletableFuture<>();
 
   /** Completes when the stream has ended permanently, normally only after {@link #leave()}. */
@@ -53,6 +56,7 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
     this.table = table;
     this.open = open;
     this.holdNanosMax = holdNanosMax;
+    metrics = Metrics.forTopic(open.getTopic(), open.getGroup());
   }
 
   String topic() {
@@ -94,10 +98,16 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
     opened.complete(null);
     if (isLeaving) {
       leave();
+    } else {
+      suspend();
     }
   }
 
   private void onDeliveries(List<Delivery> deliveries) {
+    if (!isWritable) {
+      // After a half-close they cannot be settled, and the node gives them to other consumers.
+      return;
+    }
     long nowNanos = System.nanoTime();
     List<ReceivedEvent> received = new ArrayList<>(deliveries.size());
     for (Delivery delivery : deliveries) {
@@ -115,10 +125,12 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
 
   private void scheduleExtensions(int ackDeadlineMs) {
     EventLoop.cancel(extendTimer);
-    extendTimer = loop.every(Math.max(1, ackDeadlineMs / 3), this::extend);
+    long intervalMs = Math.min(ackDeadlineMs / 3, TimeUnit.NANOSECONDS.toMillis(holdNanosMax) / 4);
+    extendTimer = loop.every(Math.max(1, intervalMs), this::extend);
   }
 
   private void extend() {
+    sendNack(table.removeNeglected(this, holdNanosMax), RELEASE);
     List<ReceivedEvent> held = table.extendable(this, holdNanosMax);
     if (isWritable && !held.isEmpty()) {
       ExtendFrame.Builder frame = ExtendFrame.newBuilder().addAllRanges(OffsetRanges.of(held));
@@ -214,12 +226,32 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
     isLeaving = true;
     table.sendOutcomes();
     if (isWritable) {
-      sendNack(table.removeWaiting(this), NackFrame.newBuilder().setRelease(true).build());
-      halfClose();
-      isWritable = false;
+      releaseAndHalfClose(table.removeWaiting(this));
     } else if (unconfirmed.isEmpty()) {
       fail(Errors.closed("consumer"));
     }
+  }
+
+  /**
+   * Ends the stream like {@link #leave()} if the consumer is paused and nothing is being processed.
+   */
+  void suspend() {
+    List<ReceivedEvent> unseen = isWritable ? table.removeIfSuspended(this) : null;
+    if (unseen != null) {
+      table.sendOutcomes();
+      releaseAndHalfClose(unseen);
+    }
+  }
+
+  private void releaseAndHalfClose(List<ReceivedEvent> unseen) {
+    sendNack(unseen, RELEASE);
+    halfClose();
+    isWritable = false;
+  }
+
+  @Override
+  boolean wantsStream() {
+    return isLeaving || !unconfirmed.isEmpty() || !table.isSuspended();
   }
 
   @Override
@@ -227,7 +259,7 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
     isWritable = false;
     EventLoop.cancel(extendTimer);
     table.onStreamLost(this);
-    return error.isRetryable() && !(isLeaving && unconfirmed.isEmpty());
+    return isRecoverable(error) && !(isLeaving && unconfirmed.isEmpty());
   }
 
   @Override

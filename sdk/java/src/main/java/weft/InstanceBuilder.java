@@ -11,9 +11,11 @@ public final class InstanceBuilder {
   private final WeftClient client;
   private final RegisterInstanceRequest.Builder request = RegisterInstanceRequest.newBuilder();
   private Consumer<SlotChange> slotListener;
+  private int timeoutMs;
 
   InstanceBuilder(WeftClient client, String service, String address) {
     this.client = client;
+    timeoutMs = client.requestTimeoutMs();
     request
         .setService(service)
         .setAddress(address)
@@ -53,10 +55,16 @@ public final class InstanceBuilder {
 
   /**
    * Reports the key slots that the instance gains and loses, one call at a time. A change can
-   * arrive after the first call that it affects, so use {@link EpochFence} for mutual exclusion.
+   * arrive after the first call that it affects, so use it for caches, not for mutual exclusion.
    */
   public InstanceBuilder onSlotChange(Consumer<SlotChange> listener) {
     slotListener = Objects.requireNonNull(listener, "listener");
+    return this;
+  }
+
+  /** Limits {@link #register}. Defaults to the client's request timeout. */
+  public InstanceBuilder timeout(Duration timeout) {
+    timeoutMs = Errors.timeoutMs(timeout);
     return this;
   }
 
@@ -68,7 +76,7 @@ public final class InstanceBuilder {
   public ServiceRegistration register() {
     ServiceRegistration registration =
         new ServiceRegistration(client, request.build(), slotListener);
-    client.track(client.registrations, registration).register();
+    client.track(client.registrations, registration).register(timeoutMs);
     return registration;
   }
 }

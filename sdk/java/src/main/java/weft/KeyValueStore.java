@@ -2,6 +2,7 @@ package weft;
 
 import com.google.protobuf.ByteString;
 import java.nio.charset.StandardCharsets;
+import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
@@ -29,9 +30,21 @@ public final class KeyValueStore {
   private final WeftClient client;
   private final String topic;
 
-  KeyValueStore(WeftClient client, String topic) {
+  /** Null for the defaults: the request timeout for reads, and the delivery timeout for writes. */
+  private final Duration timeout;
+
+  KeyValueStore(WeftClient client, String topic, Duration timeout) {
     this.client = client;
     this.topic = topic;
+    this.timeout = timeout;
+  }
+
+  /**
+   * Returns a copy whose reads and writes have a timeout. A write that exceeds it fails with {@code
+   * DEADLINE}, and may still be applied.
+   */
+  public KeyValueStore withTimeout(Duration timeout) {
+    return new KeyValueStore(client, topic, Duration.ofMillis(Errors.timeoutMs(timeout)));
   }
 
   /** Returns the latest event of a key, unless it is absent or deleted. Reads are linearizable. */
@@ -88,7 +101,7 @@ public final class KeyValueStore {
 
   /** Streams all retained changes of all keys, and then new ones. */
   public EventStream<ObservedEvent> watch() {
-    return client.observer(topic).fromEarliest().open();
+    return client.observer(topic).timeout(Duration.ofMillis(readTimeoutMs())).fromEarliest().open();
   }
 
   /** Streams a key's value, if any, and then each change. See {@link ObservedEvent#isDeleted}. */
@@ -107,7 +120,8 @@ public final class KeyValueStore {
             .setStart(StartAt.START_AT_OFFSET)
             .putOffsets(current.getPartition(), current.getEndOffset());
     List<StoredEvent> first = current.hasLatest() ? List.of(current.getLatest()) : List.of();
-    return ObserverStream.open(client, open, first, event -> event.getKey().equals(watched));
+    return ObserverStream.open(
+        client, open, readTimeoutMs(), first, event -> event.getKey().equals(watched));
   }
 
   private CompletableFuture<GetKeyResponse> lookUp(byte[] key) {
@@ -117,7 +131,13 @@ public final class KeyValueStore {
             .setNamespace(client.namespace())
             .setKey(ByteString.copyFrom(key))
             .build();
-    return UnaryCall.idempotent(client.connections, EventsGrpc.getGetKeyMethod(), request);
+    return UnaryCall.idempotent(
+            client.connections, EventsGrpc.getGetKeyMethod(), request, readTimeoutMs())
+        .start();
+  }
+
+  private int readTimeoutMs() {
+    return timeout == null ? client.requestTimeoutMs() : Errors.timeoutMs(timeout);
   }
 
   private Optional<ObservedEvent> latest(GetKeyResponse response) {
@@ -128,7 +148,7 @@ public final class KeyValueStore {
 
   private CompletableFuture<Long> write(WeftEvent.Builder event, Condition condition) {
     return client
-        .publish(topic, event.build(), AckLevel.COMMITTED, condition)
+        .publish(topic, event.build(), AckLevel.COMMITTED, condition, timeout)
         .thenApply(receipt -> receipt.offset().orElseThrow());
   }
 

@@ -1,5 +1,6 @@
 package weft;
 
+import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
 import java.util.Map;
@@ -10,9 +11,11 @@ import weft.v1.SubscribeOpen;
 public final class ObserverBuilder {
   private final WeftClient client;
   private final SubscribeOpen.Builder open = SubscribeOpen.newBuilder();
+  private int timeoutMs;
 
   ObserverBuilder(WeftClient client, String topic) {
     this.client = client;
+    timeoutMs = client.requestTimeoutMs();
     open.setTopic(topic);
   }
 
@@ -49,12 +52,18 @@ public final class ObserverBuilder {
     return this;
   }
 
+  /** Limits {@link #open}. Defaults to the client's request timeout. */
+  public ObserverBuilder timeout(Duration timeout) {
+    timeoutMs = Errors.timeoutMs(timeout);
+    return this;
+  }
+
   /**
    * Starts observing. The node sends events only as fast as the application reads them.
    *
    * @throws WeftException if the topic cannot be read, for example {@code UNKNOWN_TOPIC}
    */
   public EventStream<ObservedEvent> open() {
-    return ObserverStream.open(client, open.clone(), List.of(), event -> true);
+    return ObserverStream.open(client, open.clone(), timeoutMs, List.of(), event -> true);
   }
 }

@@ -25,15 +25,18 @@ final class ObserverStream extends EventStream<ObservedEvent> {
   private final WeftClient client;
   private final String topic;
   private final Reader reader;
+  private final Metrics metrics;
 
   // The lock of this object's buffer guards the following fields.
   private final Deque<Iterator<StoredEvent>> frames = new ArrayDeque<>();
   private boolean isComplete;
+  private boolean isPaused;
   private WeftException failure;
 
   private ObserverStream(WeftClient client, SubscribeOpen.Builder open, Predicate<Event> filter) {
     this.client = client;
     topic = open.getTopic();
+    metrics = Metrics.forTopic(topic, "");
     reader = new Reader(open.setNamespace(client.namespace()).setPlain(true), filter);
   }
 
@@ -41,6 +44,7 @@ final class ObserverStream extends EventStream<ObservedEvent> {
   static ObserverStream open(
       WeftClient client,
       SubscribeOpen.Builder open,
+      int timeoutMs,
       List<StoredEvent> first,
       Predicate<Event> filter) {
     ObserverStream stream =
@@ -48,9 +52,7 @@ final class ObserverStream extends EventStream<ObservedEvent> {
     stream.append(first);
     Reader reader = stream.reader;
     reader.loop.execute(reader::start);
-    Future<?> timeout =
-        reader.loop.after(
-            client.connections.settings.requestTimeoutMs(), () -> reader.fail(reader.problem()));
+    Future<?> timeout = reader.loop.after(timeoutMs, () -> reader.fail(reader.problem()));
     reader.opened.whenComplete((value, error) -> timeout.cancel(false));
     try {
       EventLoop.await(reader.opened);
@@ -63,14 +65,22 @@ final class ObserverStream extends EventStream<ObservedEvent> {
 
   @Override
   ObservedEvent take(long timeoutNanos) throws InterruptedException {
+    ObservedEvent event = next(timeoutNanos);
+    if (event != null) {
+      metrics.countConsumed();
+    }
+    return event;
+  }
+
+  private ObservedEvent next(long timeoutNanos) throws InterruptedException {
     long startNanos = System.nanoTime();
     synchronized (frames) {
-      while (frames.isEmpty()) {
-        if (failure != null) {
+      while (frames.isEmpty() || isPaused) {
+        if (failure != null && frames.isEmpty()) {
           throw failure.rethrown();
         }
         long remainingNanos = timeoutNanos - (System.nanoTime() - startNanos);
-        if (isComplete || timeoutNanos <= 0 || remainingNanos <= 0) {
+        if (isEnded() || timeoutNanos <= 0 || remainingNanos <= 0) {
           return null;
         }
         TimeUnit.NANOSECONDS.timedWait(frames, remainingNanos);
@@ -81,6 +91,21 @@ final class ObserverStream extends EventStream<ObservedEvent> {
         reader.loop.execute(reader::read);
       }
       return ObservedEvent.fromProto(topic, stored);
+    }
+  }
+
+  @Override
+  void setPaused(boolean isPaused) {
+    synchronized (frames) {
+      this.isPaused = isPaused;
+      frames.notifyAll();
+    }
+  }
+
+  @Override
+  public boolean isPaused() {
+    synchronized (frames) {
+      return isPaused;
     }
   }
 
@@ -164,7 +189,7 @@ final class ObserverStream extends EventStream<ObservedEvent> {
 
     @Override
     boolean onLost(WeftException error) {
-      return error.isRetryable();
+      return isRecoverable(error);
     }
 
     @Override

@@ -24,6 +24,7 @@ final class PartitionQueue {
   /** Numbered events. A batch never changes, so that the node recognizes a retry. */
   final class Batch {
     final long firstSequence = nextSequence;
+    final long firstSentNanos = System.nanoTime();
     final List<PendingEvent> events = new ArrayList<>();
     int bytes;
     private boolean isInFlight;
@@ -211,7 +212,7 @@ final class PartitionQueue {
   }
 
   /** Fails and returns all unresolved events. */
-  List<PendingEvent> abort(WeftException error) {
+  List<PendingEvent> abort(WeftException error, Metrics metrics) {
     onStreamLost();
     List<PendingEvent> failed = new ArrayList<>();
     for (Batch batch : window) {
@@ -219,6 +220,7 @@ final class PartitionQueue {
         WeftException outcome = batch.mayBeStored ? uncertain(error) : certain(error);
         batch.events.forEach(pending -> pending.error = outcome);
         failed.addAll(batch.events);
+        metrics.recordSend(batch.firstSentNanos, outcome);
       }
     }
     WeftException unsent = certain(error);

@@ -15,6 +15,7 @@ public final class ProducerBuilder {
   private int bufferBytes = 32 << 20;
   private int timeoutMs = 120_000;
   private int handledTimeoutMs = 30_000;
+  private PublishCompression compression = PublishCompression.NONE;
 
   ProducerBuilder(WeftClient client, String topic) {
     this.client = client;
@@ -63,6 +64,15 @@ public final class ProducerBuilder {
     return this;
   }
 
+  /**
+   * Trades CPU time for network traffic and disk space. Size limits apply before compression. A
+   * node that does not support it receives the events uncompressed. Defaults to {@code NONE}.
+   */
+  public ProducerBuilder compression(PublishCompression compression) {
+    this.compression = Objects.requireNonNull(compression, "compression");
+    return this;
+  }
+
   /** Returns the producer. An unknown topic is reported by its first publish. */
   public WeftProducer build() {
     PublishOpen.Builder request = open.clone();
@@ -72,7 +82,14 @@ public final class ProducerBuilder {
       totalTimeoutMs += handledTimeoutMs;
     }
     ProducerSettings settings =
-        new ProducerSettings(request.build(), name, lingerMs, bufferBytes, totalTimeoutMs);
+        new ProducerSettings(
+            request.build(),
+            name,
+            lingerMs,
+            bufferBytes,
+            totalTimeoutMs,
+            compression,
+            Metrics.forTopic(open.getTopic(), ""));
     return client.track(client.producers, new WeftProducer(client, settings));
   }
 }

@@ -64,8 +64,8 @@ final class ProducerSession
   void begin() {
     timeoutCheck = loop.every(Math.min(1000, settings.timeoutMs() / 4 + 1), this::checkTimeout);
     OpenProducerRequest request = OpenProducerRequest.newBuilder().setName(settings.name()).build();
-    new UnaryCall<>(
-            connections, EventsGrpc.getOpenProducerMethod(), request, true, settings.timeoutMs())
+    UnaryCall.idempotent(
+            connections, EventsGrpc.getOpenProducerMethod(), request, settings.timeoutMs())
         .start()
         .whenComplete(
             (response, error) -> {
@@ -158,6 +158,11 @@ final class ProducerSession
   }
 
   @Override
+  boolean wantsCompression() {
+    return settings.compression() == PublishCompression.GZIP;
+  }
+
+  @Override
   PublishStreamRequest openRequest() {
     PublishOpen.Builder open =
         settings.open().toBuilder()
@@ -181,6 +186,7 @@ final class ProducerSession
       if (batch != null && answer.hasReceipt()) {
         batch.queue().onReceipt(batch, answer, nowMs);
         resolved.addAll(batch.events);
+        settings.metrics().recordSend(batch.firstSentNanos, null);
       } else if (batch != null) {
         WeftException error = classify(Errors.fromProto(answer.getError()));
         if (error.code() == Code.NOT_READY || error.isStaleToken()) {
@@ -216,6 +222,7 @@ final class ProducerSession
     markHealthy();
     isOpen = true;
     topic = opened;
+    // If the topic has gained partitions, the events that are already queued keep theirs.
     while (partitions.size() < topic.getPartitions()) {
       partitions.add(new PartitionQueue(partitions.size(), settings.lingerMs()));
     }
@@ -261,7 +268,7 @@ final class ProducerSession
     List<PendingEvent> failed = new ArrayList<>(unassigned);
     unassigned.clear();
     inFlight.clear();
-    partitions.forEach(partition -> failed.addAll(partition.abort(endError)));
+    partitions.forEach(partition -> failed.addAll(partition.abort(endError, settings.metrics())));
     onResolved.accept(failed);
     onEnded.accept(endError);
   }

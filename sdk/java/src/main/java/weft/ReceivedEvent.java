@@ -31,7 +31,11 @@ public final class ReceivedEvent {
   // The lock of the DeliveryTable guards changes to these fields.
   volatile State state = State.WAITING;
   Thread thread;
-  boolean isHandlerRunning;
+  long takenNanos;
+
+  /** The handler call that is processing this delivery, or null. */
+  DeliveryTable.HandlerCall call;
+
   CompletableFuture<Void> confirmation;
 
   private final int partition;

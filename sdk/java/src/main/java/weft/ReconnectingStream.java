@@ -19,6 +19,8 @@ abstract class ReconnectingStream<Q, R> {
   private Future<?> pendingOpen;
   private boolean isReading;
   private boolean isStopped;
+  private boolean isParked;
+  private boolean hasOpened;
   private int failures;
   private WeftException lastError;
 
@@ -44,8 +46,25 @@ abstract class ReconnectingStream<Q, R> {
     return true;
   }
 
+  /** Returns false to open no further stream until {@link #unpark()} is called. */
+  boolean wantsStream() {
+    return true;
+  }
+
+  /** Returns whether to compress requests, if the node accepts that. */
+  boolean wantsCompression() {
+    return false;
+  }
+
+  final void unpark() {
+    if (isParked) {
+      start();
+    }
+  }
+
   final void start() {
-    if (isStopped) {
+    isParked = !wantsStream();
+    if (isStopped || isParked) {
       return;
     }
     CompletableFuture<NodeConnection> waiter = connections.connection();
@@ -54,8 +73,8 @@ abstract class ReconnectingStream<Q, R> {
         (connection, error) -> {
           if (error == null) {
             open(connection);
-          } else if (error instanceof WeftException finalError) {
-            fail(finalError);
+          } else if (error instanceof WeftException rejection) {
+            restart(rejection);
           }
         });
   }
@@ -97,8 +116,14 @@ abstract class ReconnectingStream<Q, R> {
     return call == null ? error : call.classify(error);
   }
 
+  /** Returns whether a subscription should open another stream after an error. */
+  final boolean isRecoverable(WeftException error) {
+    return hasOpened ? connections.isRecoverable(error) : error.isRetryable();
+  }
+
   /** Resets the backoff. */
   final void markHealthy() {
+    hasOpened = true;
     failures = 0;
     lastError = null;
   }
@@ -135,8 +160,10 @@ abstract class ReconnectingStream<Q, R> {
   }
 
   private void open(NodeConnection connection) {
+    boolean isCompressed = wantsCompression() && !connection.rejectsCompression().get();
+    CallOptions options = CallOptions.DEFAULT.withExecutor(loop);
     AuthenticatedCall<Q, R> opened =
-        connection.newCall(method, CallOptions.DEFAULT.withExecutor(loop));
+        connection.newCall(method, isCompressed ? options.withCompression("gzip") : options);
     call = opened;
     isReading = false;
     opened.start(
@@ -152,11 +179,18 @@ abstract class ReconnectingStream<Q, R> {
 
           @Override
           public void onClose(Status status, Metadata trailers) {
-            if (call == opened) {
-              WeftException error = classify(Errors.fromStatus(status, trailers));
-              connections.report(connection, error);
-              restart(error);
+            if (call != opened) {
+              return;
             }
+            WeftException error = opened.errorOf(status, trailers);
+            if (isCompressed && status.getCode() == Status.Code.UNIMPLEMENTED) {
+              String problem = connection.endpoint().address() + " does not accept gzip";
+              EventLoop.LOG.log(Level.WARNING, "publishing uncompressed, because " + problem);
+              connection.rejectsCompression().set(true);
+              error = Errors.unreachable(problem);
+            }
+            connections.report(connection, error);
+            restart(error);
           }
         },
         new Metadata());

@@ -1,8 +1,11 @@
 package weft;
 
+import io.grpc.MethodDescriptor;
 import io.grpc.Server;
 import java.lang.System.Logger.Level;
+import java.security.SecureRandom;
 import java.time.Duration;
+import java.util.HexFormat;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
@@ -17,7 +20,8 @@ import weft.v1.WatchSlotsRequest;
 
 /**
  * A registered service instance. Its lease is renewed in the background, and it is registered again
- * after a failover or an expired lease.
+ * after a failover or an expired lease. If several processes register one address, it stays in
+ * service until the last of them has closed its registration.
  */
 public final class ServiceRegistration implements AutoCloseable {
   private static final int RENEWALS_PER_LEASE = 3;
@@ -28,6 +32,10 @@ public final class ServiceRegistration implements AutoCloseable {
   private final RegisterInstanceRequest request;
   private final SlotWatch slots;
   private final Runnable onReconnect = this::moveToCurrentNode;
+
+  /** Distinguishes this registration from others of the same address. */
+  private final String holder = HexFormat.of().toHexDigits(new SecureRandom().nextLong());
+
   private volatile long instanceId;
 
   // The remaining fields are confined to the event loop.
@@ -76,20 +84,31 @@ public final class ServiceRegistration implements AutoCloseable {
    */
   @Override
   public void close() {
-    closeAsync().join();
+    closeAsync(CloseTimeout.perWait(connections)).join();
   }
 
-  void register() {
+  /**
+   * Like {@link #close}, with this timeout instead of the close timeout.
+   *
+   * @throws WeftException {@code DEADLINE} if the timeout passes
+   */
+  public void closeWithin(Duration timeout) {
+    CloseTimeout limit = CloseTimeout.total(loop, timeout);
+    limit.await(closeAsync(limit));
+  }
+
+  void register(int timeoutMs) {
     try {
-      EventLoop.await(CompletableFuture.supplyAsync(this::begin, loop).thenCompose(first -> first));
+      EventLoop.await(
+          CompletableFuture.supplyAsync(() -> begin(timeoutMs), loop).thenCompose(first -> first));
     } catch (WeftException error) {
-      closeAsync();
+      closeAsync(CloseTimeout.perWait(connections));
       throw error;
     }
   }
 
-  private CompletableFuture<Void> begin() {
-    CompletableFuture<Void> first = sendRegistration().thenRun(this::startRenewing);
+  private CompletableFuture<Void> begin(int timeoutMs) {
+    CompletableFuture<Void> first = sendRegistration(timeoutMs).thenRun(this::startRenewing);
     operation = first;
     return first;
   }
@@ -107,9 +126,16 @@ public final class ServiceRegistration implements AutoCloseable {
     }
   }
 
-  private CompletableFuture<Void> sendRegistration() {
+  private <Q, R> CompletableFuture<R> call(
+      MethodDescriptor<Q, R> method, Q message, int timeoutMs) {
+    return UnaryCall.idempotent(connections, method, message, timeoutMs)
+        .header("weft-holder", holder)
+        .start();
+  }
+
+  private CompletableFuture<Void> sendRegistration(int timeoutMs) {
     mustRegister = false;
-    return UnaryCall.idempotent(connections, ServicesGrpc.getRegisterInstanceMethod(), request)
+    return call(ServicesGrpc.getRegisterInstanceMethod(), request, timeoutMs)
         .thenAccept(this::onRegistered);
   }
 
@@ -135,8 +161,8 @@ public final class ServiceRegistration implements AutoCloseable {
         RenewInstanceRequest.newBuilder().setInstance(instanceId).build();
     operation =
         isRenewal
-            ? UnaryCall.idempotent(connections, ServicesGrpc.getRenewInstanceMethod(), renewal)
-            : sendRegistration();
+            ? call(ServicesGrpc.getRenewInstanceMethod(), renewal, client.requestTimeoutMs())
+            : sendRegistration(client.requestTimeoutMs());
     operation.whenComplete(
         (value, error) -> {
           if (error == null) {
@@ -152,18 +178,19 @@ public final class ServiceRegistration implements AutoCloseable {
         });
   }
 
-  CompletableFuture<Void> closeAsync() {
-    return CompletableFuture.supplyAsync(this::closeOnLoop, loop).thenCompose(done -> done);
+  CompletableFuture<Void> closeAsync(CloseTimeout timeout) {
+    return CompletableFuture.supplyAsync(() -> closeOnLoop(timeout), loop)
+        .thenCompose(done -> done);
   }
 
-  private CompletableFuture<Void> closeOnLoop() {
+  private CompletableFuture<Void> closeOnLoop(CloseTimeout timeout) {
     if (closed == null) {
       EventLoop.cancel(renewalTimer);
       connections.reconnectListeners.remove(onReconnect);
       // A registration in flight must not overtake the deregistration.
       CompletableFuture<Void> removed =
           operation.handle((value, error) -> null).thenCompose(idle -> deregister());
-      closed = client.withinCloseTimeout(removed).thenRunAsync(this::release, loop);
+      closed = timeout.bound(removed).thenRunAsync(this::release, loop);
     }
     return closed;
   }
@@ -174,7 +201,7 @@ public final class ServiceRegistration implements AutoCloseable {
     }
     DeregisterInstanceRequest removal =
         DeregisterInstanceRequest.newBuilder().setInstance(instanceId).build();
-    return UnaryCall.idempotent(connections, ServicesGrpc.getDeregisterInstanceMethod(), removal)
+    return call(ServicesGrpc.getDeregisterInstanceMethod(), removal, client.requestTimeoutMs())
         .whenComplete(
             (response, error) -> {
               if (error != null && !isNotFound(error)) {

@@ -64,7 +64,7 @@ final class SlotWatch extends ReconnectingStream<WatchSlotsRequest, SlotsUpdate>
       owned.clear();
       report();
     }
-    return !isDeregistered && (isMissing || error.isRetryable());
+    return !isDeregistered && (isMissing || connections.isRecoverable(error));
   }
 
   @Override

@@ -34,6 +34,10 @@ final class TokenSource {
     return new TokenSource(file == null ? "" : read(file), file);
   }
 
+  boolean hasFile() {
+    return file != null;
+  }
+
   /** Returns the token for a new call, or an empty string if there is none. */
   synchronized String current() {
     if (System.nanoTime() - readAtNanos >= REREAD_INTERVAL_NANOS) {

@@ -1,5 +1,6 @@
 package weft;
 
+import java.time.Duration;
 import java.util.function.Consumer;
 import weft.v1.CreateGroupRequest;
 import weft.v1.CreateTopicRequest;
@@ -20,10 +21,17 @@ import weft.v1.TopicsGrpc;
 public final class TopicAdmin {
   private final ConnectionManager connections;
   private final String namespace;
+  private final int timeoutMs;
 
-  TopicAdmin(ConnectionManager connections) {
+  TopicAdmin(ConnectionManager connections, int timeoutMs) {
     this.connections = connections;
+    this.timeoutMs = timeoutMs;
     namespace = connections.settings.namespace();
+  }
+
+  /** Returns a copy whose requests have this timeout instead of the client's request timeout. */
+  public TopicAdmin withTimeout(Duration timeout) {
+    return new TopicAdmin(connections, Errors.timeoutMs(timeout));
   }
 
   /** Creates a topic with 8 partitions. Fails with {@code TOPIC_EXISTS} if it exists. */
@@ -37,7 +45,9 @@ public final class TopicAdmin {
         CreateTopicRequest.newBuilder().setName(name).setNamespace(namespace);
     options.accept(request);
     return EventLoop.await(
-        UnaryCall.atMostOnce(connections, TopicsGrpc.getCreateTopicMethod(), request.build()));
+        UnaryCall.atMostOnce(
+                connections, TopicsGrpc.getCreateTopicMethod(), request.build(), timeoutMs)
+            .start());
   }
 
   /** Creates a topic unless it exists, and returns it. */
@@ -62,7 +72,8 @@ public final class TopicAdmin {
     DescribeTopicRequest request =
         DescribeTopicRequest.newBuilder().setName(name).setNamespace(namespace).build();
     return EventLoop.await(
-        UnaryCall.idempotent(connections, TopicsGrpc.getDescribeTopicMethod(), request));
+        UnaryCall.idempotent(connections, TopicsGrpc.getDescribeTopicMethod(), request, timeoutMs)
+            .start());
   }
 
   /** Creates a consumer group. Fails with {@code FAILED_PRECONDITION} if it exists. */
@@ -79,7 +90,9 @@ public final class TopicAdmin {
         CreateGroupRequest.newBuilder().setTopic(topic).setGroup(group).setNamespace(namespace);
     options.accept(request);
     return EventLoop.await(
-        UnaryCall.atMostOnce(connections, TopicsGrpc.getCreateGroupMethod(), request.build()));
+        UnaryCall.atMostOnce(
+                connections, TopicsGrpc.getCreateGroupMethod(), request.build(), timeoutMs)
+            .start());
   }
 
   /** Returns a consumer group with its progress and members. Fails with {@code UNKNOWN_GROUP}. */
@@ -91,6 +104,7 @@ public final class TopicAdmin {
             .setNamespace(namespace)
             .build();
     return EventLoop.await(
-        UnaryCall.idempotent(connections, TopicsGrpc.getDescribeGroupMethod(), request));
+        UnaryCall.idempotent(connections, TopicsGrpc.getDescribeGroupMethod(), request, timeoutMs)
+            .start());
   }
 }

@@ -18,9 +18,10 @@ final class UnaryCall<Q, R> {
   private final boolean isIdempotent;
   private final Deadline deadline;
   private final CompletableFuture<R> result = new CompletableFuture<>();
+  private final Metadata headers = new Metadata();
   private int failures;
 
-  UnaryCall(
+  private UnaryCall(
       ConnectionManager connections,
       MethodDescriptor<Q, R> method,
       Q request,
@@ -33,18 +34,21 @@ final class UnaryCall<Q, R> {
     deadline = Deadline.after(timeoutMs, TimeUnit.MILLISECONDS);
   }
 
-  /** Starts a request that may run more than once. */
-  static <Q, R> CompletableFuture<R> idempotent(
-      ConnectionManager connections, MethodDescriptor<Q, R> method, Q request) {
-    int timeoutMs = connections.settings.requestTimeoutMs();
-    return new UnaryCall<>(connections, method, request, true, timeoutMs).start();
+  /** Returns a request that may run more than once. */
+  static <Q, R> UnaryCall<Q, R> idempotent(
+      ConnectionManager connections, MethodDescriptor<Q, R> method, Q request, long timeoutMs) {
+    return new UnaryCall<>(connections, method, request, true, timeoutMs);
   }
 
-  /** Starts a request that is retried only if it did not take effect. */
-  static <Q, R> CompletableFuture<R> atMostOnce(
-      ConnectionManager connections, MethodDescriptor<Q, R> method, Q request) {
-    int timeoutMs = connections.settings.requestTimeoutMs();
-    return new UnaryCall<>(connections, method, request, false, timeoutMs).start();
+  /** Returns a request that is retried only if it did not take effect. */
+  static <Q, R> UnaryCall<Q, R> atMostOnce(
+      ConnectionManager connections, MethodDescriptor<Q, R> method, Q request, long timeoutMs) {
+    return new UnaryCall<>(connections, method, request, false, timeoutMs);
+  }
+
+  UnaryCall<Q, R> header(String name, String value) {
+    headers.put(Metadata.Key.of(name, Metadata.ASCII_STRING_MARSHALLER), value);
+    return this;
   }
 
   CompletableFuture<R> start() {
@@ -68,6 +72,8 @@ final class UnaryCall<Q, R> {
   private void send(NodeConnection connection) {
     CallOptions options = CallOptions.DEFAULT.withExecutor(connections.loop).withDeadline(deadline);
     AuthenticatedCall<Q, R> call = connection.newCall(method, options);
+    Metadata sent = new Metadata();
+    sent.merge(headers);
     call.start(
         new ClientCall.Listener<>() {
           private R response;
@@ -82,11 +88,11 @@ final class UnaryCall<Q, R> {
             if (status.isOk() && response != null) {
               result.complete(response);
             } else {
-              retryOrFail(connection, call.classify(Errors.fromStatus(status, trailers)));
+              retryOrFail(connection, call.errorOf(status, trailers));
             }
           }
         },
-        new Metadata());
+        sent);
     call.request(2);
     call.sendMessage(request);
     call.halfClose();

@@ -5,9 +5,11 @@ import java.time.Duration;
 import java.util.Collection;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Consumer;
 import java.util.function.Function;
 import weft.v1.Condition;
 import weft.v1.Event;
@@ -79,6 +81,11 @@ public final class WeftClient implements AutoCloseable {
     return client;
   }
 
+  /** Returns the connection state without blocking, for example for a readiness probe. */
+  public ConnectionState state() {
+    return connections.state.get();
+  }
+
   /** Publishes an event through the topic's shared producer; see {@link WeftProducer#publish}. */
   public CompletableFuture<PublishReceipt> publish(String topic, WeftEvent event) {
     return publish(topic, event, AckLevel.COMMITTED);
@@ -86,11 +93,23 @@ public final class WeftClient implements AutoCloseable {
 
   /** Publishes an event with an acknowledgement level. Each level has its own event order. */
   public CompletableFuture<PublishReceipt> publish(String topic, WeftEvent event, AckLevel ack) {
-    return publish(topic, event, ack, null);
+    return publish(topic, event, ack, null, null);
+  }
+
+  /** Publishes an event with a timeout; see {@link WeftProducer#publishWithin}. */
+  public CompletableFuture<PublishReceipt> publishWithin(
+      String topic, WeftEvent event, Duration timeout) {
+    return publishWithin(topic, event, AckLevel.COMMITTED, timeout);
+  }
+
+  /** Publishes an event with an acknowledgement level and a timeout. */
+  public CompletableFuture<PublishReceipt> publishWithin(
+      String topic, WeftEvent event, AckLevel ack, Duration timeout) {
+    return publish(topic, event, ack, null, Objects.requireNonNull(timeout, "timeout"));
   }
 
   CompletableFuture<PublishReceipt> publish(
-      String topic, WeftEvent event, AckLevel ack, Condition condition) {
+      String topic, WeftEvent event, AckLevel ack, Condition condition, Duration timeout) {
     ProducerKey key = new ProducerKey(topic, ack);
     WeftProducer producer = sharedProducers.get(key);
     if (producer == null) {
@@ -100,12 +119,18 @@ public final class WeftClient implements AutoCloseable {
         return CompletableFuture.failedFuture(error);
       }
     }
-    return producer.publish(event, condition);
+    return producer.publish(event, condition, timeout);
   }
 
   /** Returns a future that completes when all earlier events have a receipt or an error. */
   public CompletableFuture<Void> flush() {
     return all(producers, WeftProducer::flush);
+  }
+
+  /** Like {@link #flush}, but the future fails with {@code DEADLINE} after a timeout. */
+  public CompletableFuture<Void> flushWithin(Duration timeout) {
+    return connections.loop.withDeadline(
+        flush(), Errors.timeoutMs(timeout), "flushing did not finish");
   }
 
   /** Returns a builder for a producer with its own settings. */
@@ -130,17 +155,17 @@ public final class WeftClient implements AutoCloseable {
 
   /** Returns a compacted topic as a key-value store. */
   public KeyValueStore keyValue(String topic) {
-    return new KeyValueStore(this, topic);
+    return new KeyValueStore(this, topic, null);
   }
 
   /** Returns the operations on topics and consumer groups. */
   public TopicAdmin topics() {
-    return new TopicAdmin(connections);
+    return new TopicAdmin(connections, requestTimeoutMs());
   }
 
   /** Publishes a request, and returns the first reply within the client's request timeout. */
   public CompletableFuture<WeftEvent> request(String topic, WeftEvent event) {
-    int timeoutMs = Math.min(connections.settings.requestTimeoutMs(), 600_000);
+    int timeoutMs = Math.min(requestTimeoutMs(), 600_000);
     return request(topic, event, Duration.ofMillis(timeoutMs));
   }
 
@@ -159,12 +184,8 @@ public final class WeftClient implements AutoCloseable {
             .setTimeoutMs(timeoutMs)
             .build();
     return connections.loop.expose(
-        new UnaryCall<>(
-                connections,
-                EventsGrpc.getRequestMethod(),
-                request,
-                false,
-                timeoutMs + REPLY_MARGIN_MS)
+        UnaryCall.atMostOnce(
+                connections, EventsGrpc.getRequestMethod(), request, timeoutMs + REPLY_MARGIN_MS)
             .start()
             .thenApply(response -> new WeftEvent(response.getReplies(0))));
   }
@@ -185,7 +206,9 @@ public final class WeftClient implements AutoCloseable {
     }
     ReplyEvent message = ReplyEvent.newBuilder().setReplyTo(replyTo).setEvent(event).build();
     return connections.loop.expose(
-        UnaryCall.atMostOnce(connections, EventsGrpc.getReplyMethod(), message).thenRun(() -> {}));
+        UnaryCall.atMostOnce(connections, EventsGrpc.getReplyMethod(), message, requestTimeoutMs())
+            .start()
+            .thenRun(() -> {}));
   }
 
   /**
@@ -212,11 +235,25 @@ public final class WeftClient implements AutoCloseable {
    */
   @Override
   public void close() {
+    close(CloseTimeout.perWait(connections), CompletableFuture::join);
+  }
+
+  /**
+   * Like {@link #close}, with one timeout for all waits instead of the close timeout for each.
+   *
+   * @throws WeftException {@code DEADLINE} if work was abandoned; the client is closed regardless
+   */
+  public void closeWithin(Duration timeout) {
+    CloseTimeout limit = CloseTimeout.total(connections.loop, timeout);
+    close(limit, limit::await);
+  }
+
+  private void close(CloseTimeout timeout, Consumer<CompletableFuture<Void>> await) {
     CompletionTask.detachCurrent();
     boolean isHandlerThread = consumers.stream().anyMatch(GroupConsumer::isHandlerThread);
     CompletableFuture<Void> done;
     synchronized (lifecycle) {
-      closed = closed == null ? shutDown(Thread.currentThread()) : closed;
+      closed = closed == null ? shutDown(Thread.currentThread(), timeout) : closed;
       done = closed;
     }
     if (isHandlerThread) {
@@ -225,30 +262,31 @@ public final class WeftClient implements AutoCloseable {
       keepAlive.setDaemon(false);
       keepAlive.start();
     } else {
-      done.join();
+      await.accept(done);
     }
   }
 
-  private CompletableFuture<Void> shutDown(Thread closer) {
+  private CompletableFuture<Void> shutDown(Thread closer, CloseTimeout timeout) {
     // Running handlers may still publish, so producers close after consumers.
-    return closeSubscribers(closer)
+    return closeSubscribers(closer, timeout)
         .thenComposeAsync(
             first -> {
               synchronized (lifecycle) {
                 isClosed = true;
               }
               return CompletableFuture.allOf(
-                  closeSubscribers(closer), all(producers, WeftProducer::closeAsync));
+                  closeSubscribers(closer, timeout),
+                  all(producers, producer -> producer.closeAsync(timeout)));
             },
             connections.loop)
         .thenRunAsync(connections::close, connections.loop);
   }
 
-  private CompletableFuture<Void> closeSubscribers(Thread closer) {
+  private CompletableFuture<Void> closeSubscribers(Thread closer, CloseTimeout timeout) {
     observers.forEach(ObserverStream::close);
     return CompletableFuture.allOf(
-        all(registrations, ServiceRegistration::closeAsync),
-        all(consumers, consumer -> consumer.closeAsync(closer)));
+        all(registrations, registration -> registration.closeAsync(timeout)),
+        all(consumers, consumer -> consumer.closeAsync(closer, timeout)));
   }
 
   private static <T> CompletableFuture<Void> all(
@@ -268,8 +306,8 @@ public final class WeftClient implements AutoCloseable {
     return resource;
   }
 
-  CompletableFuture<Void> withinCloseTimeout(CompletableFuture<?> step) {
-    return connections.loop.within(step, connections.settings.closeTimeoutMs());
+  int requestTimeoutMs() {
+    return connections.settings.requestTimeoutMs();
   }
 
   String namespace() {

@@ -1,6 +1,7 @@
 package weft;
 
 import com.google.protobuf.ByteString;
+import java.io.IOException;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
@@ -66,6 +67,27 @@ public record WeftEvent(Event proto) {
   /** Returns the payload as UTF-8 text. */
   public String text() {
     return proto.getData().toStringUtf8();
+  }
+
+  /**
+   * Returns the value in the payload, whatever the event's content type.
+   *
+   * @throws WeftException {@code INVALID_ARGUMENT} if the payload cannot be decoded
+   */
+  public <T> T decode(EventSerializer<T> serializer) {
+    try {
+      return serializer.deserialize(data());
+    } catch (IOException | RuntimeException error) {
+      throw serializerError("the payload cannot be decoded", serializer, error);
+    }
+  }
+
+  private static WeftException serializerError(
+      String problem, EventSerializer<?> serializer, Exception cause) {
+    WeftException error =
+        Errors.invalid(problem + " as " + serializer.contentType() + ": " + cause);
+    error.initCause(cause);
+    return error;
   }
 
   /** Returns the ID, which is unique within the source. */
@@ -160,6 +182,20 @@ public record WeftEvent(Event proto) {
     public Builder data(byte[] data) {
       proto.setData(ByteString.copyFrom(data)).clearNullData();
       return this;
+    }
+
+    /**
+     * Sets the payload to an encoded value, and the content type unless it is set.
+     *
+     * @throws WeftException {@code INVALID_ARGUMENT} if the value cannot be encoded
+     */
+    public <T> Builder value(EventSerializer<T> serializer, T value) {
+      try {
+        data(serializer.serialize(value));
+      } catch (IOException | RuntimeException error) {
+        throw serializerError("the value cannot be encoded", serializer, error);
+      }
+      return proto.getDatacontenttype().isEmpty() ? contentType(serializer.contentType()) : this;
     }
 
     /** Marks the payload as missing, which Kafka clients distinguish from zero length. */

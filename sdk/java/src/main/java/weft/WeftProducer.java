@@ -1,13 +1,17 @@
 package weft;
 
+import io.grpc.Deadline;
 import java.lang.System.Logger.Level;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Objects;
 import java.util.Queue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.ForkJoinPool;
 import java.util.concurrent.Semaphore;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import weft.WeftException.Code;
@@ -65,24 +69,50 @@ public final class WeftProducer implements AutoCloseable {
    * run on a pool of the client, and delay the other receipts of the same response.
    */
   public CompletableFuture<PublishReceipt> publish(WeftEvent event) {
-    return publish(event, null);
+    return publish(event, null, null);
   }
 
-  CompletableFuture<PublishReceipt> publish(WeftEvent event, Condition condition) {
+  /**
+   * Like {@link #publish}, with one timeout for the wait for buffer space and for the receipt. The
+   * future then fails with {@code DEADLINE}. Unless its retry class is {@code SAME}, the event may
+   * still be stored.
+   */
+  public CompletableFuture<PublishReceipt> publishWithin(WeftEvent event, Duration timeout) {
+    return publish(event, null, Objects.requireNonNull(timeout, "timeout"));
+  }
+
+  /** The condition and the timeout may be null. */
+  CompletableFuture<PublishReceipt> publish(
+      WeftEvent event, Condition condition, Duration timeout) {
+    Deadline deadline =
+        timeout == null ? null : Deadline.after(Errors.timeoutMs(timeout), TimeUnit.MILLISECONDS);
     if (isClosing) {
-      return CompletableFuture.failedFuture(Errors.closed("producer"));
+      return reject(Errors.closed("producer"));
     }
     PendingEvent pending = new PendingEvent(Tracing.inject(event.proto()), condition);
     try {
-      reserve(pending.cost(settings.bufferBytes()));
+      if (!reserve(pending.cost(settings.bufferBytes()), deadline)) {
+        return reject(Errors.deadline(RetryClass.SAME, "the producer's buffer had no space"));
+      }
     } catch (InterruptedException interrupted) {
-      return CompletableFuture.failedFuture(Errors.interrupted(RetryClass.SAME));
+      return reject(Errors.interrupted(RetryClass.SAME));
     }
+
     inbox.add(pending);
     if (!isDrainScheduled.get() && isDrainScheduled.compareAndSet(false, true)) {
       loop.execute(this::drainInbox);
     }
-    return pending.future;
+    if (deadline == null) {
+      return pending.future;
+    }
+    long remainingMs = deadline.timeRemaining(TimeUnit.MILLISECONDS);
+    return loop.withDeadline(
+        pending.future, remainingMs, "the event may be stored, but had no receipt");
+  }
+
+  private CompletableFuture<PublishReceipt> reject(WeftException error) {
+    settings.metrics().countSent(1, error);
+    return CompletableFuture.failedFuture(error);
   }
 
   /** Returns a future that completes when all earlier events have a receipt or an error. */
@@ -91,17 +121,33 @@ public final class WeftProducer implements AutoCloseable {
     return loop.expose(flushOnLoop());
   }
 
+  /** Like {@link #flush}, but the future fails with {@code DEADLINE} after a timeout. */
+  public CompletableFuture<Void> flushWithin(Duration timeout) {
+    return loop.withDeadline(flush(), Errors.timeoutMs(timeout), "flushing did not finish");
+  }
+
   /** Waits up to the client's close timeout for pending events, and fails those that remain. */
   @Override
   public void close() {
     CompletionTask.detachCurrent();
-    closeAsync().join();
+    closeAsync(CloseTimeout.perWait(client.connections)).join();
   }
 
-  CompletableFuture<Void> closeAsync() {
+  /**
+   * Like {@link #close}, with this timeout instead of the close timeout.
+   *
+   * @throws WeftException {@code DEADLINE} if events remained
+   */
+  public void closeWithin(Duration timeout) {
+    CompletionTask.detachCurrent();
+    CloseTimeout limit = CloseTimeout.total(loop, timeout);
+    limit.await(closeAsync(limit));
+  }
+
+  CompletableFuture<Void> closeAsync(CloseTimeout timeout) {
     isClosing = true;
-    return client
-        .withinCloseTimeout(flushOnLoop())
+    return timeout
+        .bound(flushOnLoop())
         .thenRunAsync(this::abort, loop)
         .thenCompose(aborted -> loop.within(flushOnLoop(), 1000));
   }
@@ -114,16 +160,23 @@ public final class WeftProducer implements AutoCloseable {
     }
   }
 
-  private void reserve(int bytes) throws InterruptedException {
+  /** Returns false if the deadline, which may be null, has passed first. */
+  private boolean reserve(int bytes, Deadline deadline) throws InterruptedException {
     if (!freeBytes.hasQueuedThreads() && freeBytes.tryAcquire(bytes)) {
-      return;
+      return true;
     }
+    AtomicBoolean isReserved = new AtomicBoolean(true);
     // If a callback publishes, its pool needs another thread to free the buffer.
     ForkJoinPool.managedBlock(
         new ForkJoinPool.ManagedBlocker() {
           @Override
           public boolean block() throws InterruptedException {
-            freeBytes.acquire(bytes);
+            if (deadline == null) {
+              freeBytes.acquire(bytes);
+            } else {
+              long remainingNanos = deadline.timeRemaining(TimeUnit.NANOSECONDS);
+              isReserved.set(freeBytes.tryAcquire(bytes, remainingNanos, TimeUnit.NANOSECONDS));
+            }
             return true;
           }
 
@@ -132,6 +185,7 @@ public final class WeftProducer implements AutoCloseable {
             return false;
           }
         });
+    return isReserved.get();
   }
 
   private CompletableFuture<Void> flushOnLoop() {
@@ -198,6 +252,19 @@ public final class WeftProducer implements AutoCloseable {
       bytes += pending.cost(settings.bufferBytes());
     }
     freeBytes.release(bytes);
+    countResults(events);
     new CompletionTask(events, loop.callbacks).run();
+  }
+
+  /** Counts each run of events with the same result at once. */
+  private void countResults(List<PendingEvent> events) {
+    int first = 0;
+    for (int end = 1; end <= events.size(); end++) {
+      WeftException error = events.get(first).error;
+      if (end == events.size() || events.get(end).error != error) {
+        settings.metrics().countSent(end - first, error);
+        first = end;
+      }
+    }
   }
 }

@@ -100,6 +100,18 @@ public class DevClusterTest {
   }
 
   @Test
+  public void compressedEventsArriveUnchanged() {
+    client.topics().create("compressed", topic -> topic.setPartitions(1));
+    String text = "espresso ".repeat(1000);
+    try (WeftProducer producer =
+            client.producer("compressed").compression(PublishCompression.GZIP).build();
+        EventStream<ObservedEvent> events = client.observer("compressed").open()) {
+      producer.publish(WeftEvent.of("", text)).join();
+      assertEquals(text, events.iterator().next().event().text());
+    }
+  }
+
+  @Test
   public void anUnknownTopicIsATypedError() {
     assertEquals(
         Code.UNKNOWN_TOPIC, failure(client.publish("missing", WeftEvent.of("", ""))).code());

@@ -82,7 +82,7 @@ public class PartitionQueueTest {
     add(Event.newBuilder(), 0);
     assertEquals(
         List.of(Code.OUTCOME_UNKNOWN, Code.OVERLOADED, Code.OVERLOADED),
-        queue.abort(BUSY).stream().map(pending -> pending.error.code()).toList());
+        queue.abort(BUSY, Metrics.NONE).stream().map(pending -> pending.error.code()).toList());
   }
 
   @Test

@@ -115,12 +115,16 @@ public class ProducerTest {
 
   @Test
   public void resendsOnTheNextSeedWhenANodeIsSilent() throws IOException {
-    try (ScriptedNode second = new ScriptedNode();
-        WeftClient both = node.client().servers(node.address(), second.address()).connect()) {
+    try (ScriptedNode other = new ScriptedNode();
+        WeftClient both = node.client().servers(node.address(), other.address()).connect()) {
+      boolean isOnNode =
+          both.connections.current().endpoint().address().toString().equals(node.address());
+      ScriptedNode first = isOnNode ? node : other;
+      ScriptedNode second = isOnNode ? other : node;
       CompletableFuture<PublishReceipt> result = both.publish("orders", EVENT);
-      PublishOpen open = accept(node);
+      PublishOpen open = accept(first);
       EventBatch batch = nextBatch();
-      node.isSilent = true;
+      first.isSilent = true;
 
       assertEquals(open.toBuilder().setTopicId(7).build(), accept(second));
       EventBatch again = nextBatch();
@@ -128,6 +132,41 @@ public class ProducerTest {
       answer(again, receipt(3));
       assertEquals(3, result.join().offset().orElseThrow());
     }
+  }
+
+  @Test
+  public void usesPartitionsThatTheTopicGains() {
+    CompletableFuture<PublishReceipt> before = client.publish("orders", WeftEvent.of("NA", ""));
+    accept(node);
+    EventBatch inFlight = nextBatch();
+    PublishStreamResponse.Builder grown = PublishStreamResponse.newBuilder();
+    grown.getOpenedBuilder().getTopicBuilder().setId(7).setPartitions(64).setEventBytesMax(100);
+    stream.send(grown.build());
+    answer(inFlight, receipt(7));
+    assertEquals(0, before.join().partition());
+
+    CompletableFuture<PublishReceipt> after = client.publish("orders", WeftEvent.of("NA", ""));
+    answer(nextBatch(), receipt(0));
+    assertEquals(29, after.join().partition());
+  }
+
+  @Test
+  public void timeoutsReportWhetherTheEventMayBeStored() {
+    Duration brief = Duration.ofMillis(50);
+    WeftProducer producer = client.producer("orders").bufferBytes(1).build();
+    WeftException unanswered = failure(producer.publishWithin(EVENT, brief));
+    assertEquals(Code.DEADLINE, unanswered.code());
+    assertEquals(WeftException.RetryClass.IF_IDEMPOTENT, unanswered.retry());
+    WeftException unbuffered = failure(producer.publishWithin(EVENT, brief));
+    assertEquals(Code.DEADLINE, unbuffered.code());
+    assertEquals(WeftException.RetryClass.SAME, unbuffered.retry());
+
+    assertEquals(Code.DEADLINE, failure(client.flushWithin(brief)).code());
+    assertEquals(
+        Code.DEADLINE,
+        failure(client.keyValue("flags").withTimeout(brief).put("a", new byte[0])).code());
+    assertEquals(
+        Code.DEADLINE, assertThrows(WeftException.class, () -> client.closeWithin(brief)).code());
   }
 
   @Test

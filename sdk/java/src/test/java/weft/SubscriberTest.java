@@ -8,9 +8,12 @@ import static weft.ScriptedNode.failure;
 import static weft.ScriptedNode.take;
 
 import java.io.IOException;
+import java.time.Duration;
+import java.util.ArrayList;
 import java.util.Iterator;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
@@ -23,6 +26,7 @@ import org.junit.rules.Timeout;
 import weft.WeftException.Code;
 import weft.v1.AckAnswer;
 import weft.v1.AckFrame;
+import weft.v1.Delivery;
 import weft.v1.NackFrame;
 import weft.v1.OffsetRange;
 import weft.v1.SubscribeOpen;
@@ -179,6 +183,112 @@ public class SubscriberTest {
     assertEquals(ack, confirmAck());
     confirmation.join();
     assertEquals(Code.STALE_EPOCH, failure(unsettled.ack()).code());
+  }
+
+  /** Returns the next frame that is not an extension. */
+  private SubscribeRequest nextSettlement() {
+    SubscribeRequest request = stream.next();
+    while (request.hasExtend()) {
+      request = stream.next();
+    }
+    return request;
+  }
+
+  private static NackFrame release(long first, long last) {
+    return NackFrame.newBuilder().setRelease(true).addAllRanges(range(1, first, last)).build();
+  }
+
+  @Test
+  public void theExtensionLimitCountsFromWhenTheApplicationGetsADelivery() throws Exception {
+    GroupStream group =
+        new GroupStream(client.connections, null, SubscribeOpen.getDefaultInstance(), 0);
+    DeliveryTable table = new DeliveryTable(client.connections.loop, () -> {});
+    long hourNanos = Duration.ofHours(1).toNanos();
+    List<ReceivedEvent> old = new ArrayList<>();
+    for (int offset = 0; offset < 2; offset++) {
+      Delivery delivery = Delivery.newBuilder().setOffset(offset).build();
+      old.add(
+          new ReceivedEvent(
+              group, delivery, WeftEvent.of("", ""), System.nanoTime() - 2 * hourNanos));
+    }
+    table.add(old);
+    table.take(0);
+    assertEquals(List.of(), table.removeNeglected(group, hourNanos));
+    assertEquals(2, table.extendable(group, hourNanos).size());
+
+    assertEquals(List.of(old.get(1)), table.extendable(group, -1));
+
+    open(consumer().maxExtension(Duration.ofMillis(50))::open);
+    deliver(1, "a", "b");
+    assertEquals(release(0, 1), nextSettlement().getNack());
+  }
+
+  @Test
+  public void aPauseReleasesWaitingDeliveriesAfterTheRunningOne() {
+    EventStream<ReceivedEvent> deliveries = open(consumer()::open);
+    deliver(1, "a", "b");
+    ReceivedEvent running = deliveries.iterator().next();
+    deliveries.pause();
+    assertEquals(Optional.empty(), deliveries.poll(Duration.ZERO));
+    running.ack();
+    assertEquals(range(1, 0, 0), confirmAck().getRangesList());
+    assertEquals(release(1, 1), stream.next().getNack());
+
+    stream.endAfterHalfClose();
+    deliveries.resume();
+    accept();
+    deliver(1, "c");
+    assertEquals("c", deliveries.iterator().next().event().key());
+  }
+
+  @Test
+  public void aBatchStartsWhenFullOrDueAndNacksWhatItHasNotSettled() {
+    BatchHandler handler =
+        batch -> {
+          steps.add("size " + batch.size());
+          if (batch.size() == 2) {
+            batch.get(0).park("no such item");
+            throw new IllegalStateException("sold out");
+          }
+        };
+    open(() -> consumer().batch(2, Duration.ofMillis(50)).startBatch(handler));
+    deliver(1, "a", "b", "c");
+    assertEquals(List.of("size 2", "size 1"), List.of(take(steps), take(steps)));
+    assertTrue(stream.next().getNack().getPark());
+    assertEquals(range(1, 1, 1), stream.next().getNack().getRangesList());
+    assertEquals(range(1, 2, 2), confirmAck().getRangesList());
+  }
+
+  @Test
+  public void aBatchIsInterruptedOnlyWhenAllOfItIsStale() {
+    BlockingQueue<List<ReceivedEvent>> batches = new LinkedBlockingQueue<>();
+    BatchHandler handler =
+        batch -> {
+          batches.add(batch);
+          try {
+            Thread.sleep(Long.MAX_VALUE);
+          } catch (InterruptedException stale) {
+            steps.add(batch.get(0).isStale() + " " + batch.get(1).isStale());
+          }
+        };
+    open(() -> consumer().batch(2, Duration.ofHours(1)).startBatch(handler));
+    deliver(1, "a", "b");
+    List<ReceivedEvent> batch = take(batches);
+    deliver(1, "a");
+    while (!batch.get(0).isStale()) {
+      Thread.yield();
+    }
+    deliver(2, "a");
+    assertEquals("true true", take(steps));
+  }
+
+  @Test
+  public void aTypedHandlerDeadLettersWhatItCannotDecode() {
+    EventSerializer<Integer> numbers = EventSerializer.json(Integer.class);
+    open(() -> consumer().startTyped(numbers, (delivery, number) -> steps.add("called")));
+    deliver(1, "a");
+    assertTrue(stream.next().getNack().getPark());
+    assertTrue(steps.isEmpty());
   }
 
   @Test

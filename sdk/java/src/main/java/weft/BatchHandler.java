@@ -1,0 +1,17 @@
+package weft;
+
+import java.util.List;
+
+/** Processes the events of a consumer group in batches. */
+@FunctionalInterface
+public interface BatchHandler {
+  /**
+   * Processes one or more events. Returning acks, and throwing nacks, each delivery that the
+   * handler has not settled itself. Unless the group is unordered, a batch has at most one event
+   * per key. If all unsettled deliveries become stale, the thread is interrupted.
+   *
+   * @param batch an unmodifiable list
+   * @throws Exception to have the events redelivered; the message is recorded as the reason
+   */
+  void handle(List<ReceivedEvent> batch) throws Exception;
+}
