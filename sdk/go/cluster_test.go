@@ -109,12 +109,17 @@ func panicNacksAndResultReachesThePublisher(t *testing.T, ctx context.Context, c
 		if d.Attempt == 1 || d.Type == "poison" {
 			panic("out of milk")
 		}
+		if d.Type == "verbose" {
+			return d.AckWithResult(make([]byte, 4097))
+		}
 		return d.AckWithResult([]byte("served"))
 	})()
 
 	options := []weft.ProducerOption{weft.WithHandledBy("group"), weft.WithHandledTimeout(time.Minute)}
 	served := must(client.Publish(ctx, "handled", weft.Event{}, options...))
 	want(t, served.Handled, []weft.Handled{{Group: "group", Outcome: weft.OutcomeAcked, Result: []byte("served")}})
+	verbose := must(client.Publish(ctx, "handled", weft.Event{Type: "verbose"}, options...))
+	want(t, verbose.Handled, []weft.Handled{{Group: "group", Outcome: weft.OutcomeAcked}})
 	parked := must(client.Publish(ctx, "handled", weft.Event{Type: "poison"}, options...)).Handled[0]
 	if parked.Outcome != weft.OutcomeParked || !strings.Contains(parked.Reason, "out of milk") {
 		t.Fatalf("got %+v", parked)

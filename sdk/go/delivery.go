@@ -61,13 +61,21 @@ func (d *Delivery) Context() context.Context {
 // Ack marks the event as processed. It does not block; [Delivery.Confirm] waits for the cluster.
 func (d *Delivery) Ack() error { return d.AckWithResult(nil) }
 
-// AckWithResult acks with a result of at most 4 KiB, for a publisher that waits with [AckHandled].
+// AckWithResult acks with a result of at most 4 KiB, for a publisher that waits with [AckHandled]. A larger one fails
+// with [ErrTooLarge]. If a [Handler] returns that error, the event is acked without a result.
 func (d *Delivery) AckWithResult(result []byte) error {
 	if len(result) > resultBytesMax {
-		return newError(ErrTooLarge, RetryNever, "the result has %d bytes; shrink it to %d", len(result), resultBytesMax)
+		failure := newError(ErrTooLarge, RetryNever, "the result has %d bytes; shrink it to %d", len(result), resultBytesMax)
+		failure.cause = oversizedResult{d}
+		return failure
 	}
 	return d.settle(func() { d.subscription.queueAck(d, result) })
 }
+
+// oversizedResult is the cause of the error that AckWithResult has returned for one delivery.
+type oversizedResult struct{ delivery *Delivery }
+
+func (oversizedResult) Error() string { return "the result is too large" }
 
 // Nack has the event delivered again after a delay. A delay of 0 selects the group's backoff. The reason is recorded
 // if the event is dead-lettered.

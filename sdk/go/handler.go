@@ -48,7 +48,16 @@ func (c *Consumer) Handle(ctx context.Context, handler Handler) error {
 			}
 			return delivery.ctx, append(buffer, delivery), nil
 		},
-		handle: func(ctx context.Context, deliveries []*Delivery) error { return handler(ctx, deliveries[0]) },
+		handle: func(ctx context.Context, deliveries []*Delivery) error {
+			delivery := deliveries[0]
+			err := handler(ctx, delivery)
+			if err != nil && errors.Is(err, oversizedResult{delivery}) {
+				// The handler has done its work, and a retry would produce the same result.
+				c.client.config.logger.Warn("weft: acking an event without its result", append(delivery.logAttributes(), "error", err)...)
+				return nil
+			}
+			return err
+		},
 	})
 }
 

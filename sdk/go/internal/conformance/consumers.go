@@ -118,10 +118,7 @@ func (d *driver) handle(ctx context.Context, client *weft.Client, cmd *command, 
 		return delivery.AckWithResult([]byte(result))
 	}
 	if size, _ := strconv.Atoi(delivery.Headers["result-bytes"]); size > 0 {
-		// A Go handler cannot return a result, so it decides itself what to do with one that is too large.
-		if err := delivery.AckWithResult(make([]byte, size)); !errors.Is(err, weft.ErrTooLarge) {
-			return err
-		}
+		return delivery.AckWithResult(make([]byte, size))
 	}
 	return nil
 }

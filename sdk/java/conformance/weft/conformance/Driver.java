@@ -35,7 +35,6 @@ import weft.ServiceRegistration;
 import weft.SlotChange;
 import weft.WeftClient;
 import weft.WeftEvent;
-import weft.WeftException;
 import weft.WeftProducer;
 import weft.v1.CreateTopicRequest;
 import weft.v1.GroupSettings;
@@ -366,11 +365,7 @@ public final class Driver {
       delivery.ack(headers.get("result").getBytes(StandardCharsets.UTF_8));
     }
     if (headers.containsKey("result-bytes")) {
-      try {
-        delivery.ack(new byte[Integer.parseInt(headers.get("result-bytes"))]);
-      } catch (WeftException tooLarge) {
-        // A Java handler cannot return a result, so it decides itself what to do with such a one.
-      }
+      delivery.ack(new byte[Integer.parseInt(headers.get("result-bytes"))]);
     }
   }
 

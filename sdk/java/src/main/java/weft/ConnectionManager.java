@@ -148,30 +148,48 @@ final class ConnectionManager {
     }
     if (!round.untriedEndpoints.isEmpty()) {
       Endpoint endpoint = round.untriedEndpoints.remove();
-      offLoop(
-          endpoint.address(),
-          () -> NodeConnection.create(endpoint, settings, loop.workers),
-          this::attempt);
+      Supplier<NodeConnection> create =
+          () -> NodeConnection.create(endpoint, settings, loop.workers);
+      continueAfter(
+          CompletableFuture.supplyAsync(create, loop.workers), endpoint.address(), this::attempt);
     } else if (!round.untried.isEmpty()) {
-      ServerAddress address = round.untried.remove();
-      offLoop(
-          address,
-          () -> Endpoint.resolve(address, settings.resolver()),
-          endpoints -> {
-            round.onResolved(endpoints);
-            tryNextNode();
-          });
+      resolve(round.untried.remove());
     } else {
       endRound();
     }
   }
 
+  /** A DNS outage must not keep the client from the nodes that it knows by IP address. */
+  private void resolve(ServerAddress address) {
+    CompletableFuture<List<Endpoint>> lookup =
+        CompletableFuture.supplyAsync(
+            () -> Endpoint.resolve(address, settings.resolver()), loop.workers);
+    Future<?> timer =
+        loop.after(
+            (long) connectTicks() * TICK_MS,
+            () -> lookup.completeExceptionally(Errors.unreachable("the name lookup timed out")));
+    lookup.whenComplete((endpoints, error) -> timer.cancel(false));
+    continueAfter(
+        lookup,
+        address,
+        endpoints -> {
+          round.onResolved(endpoints);
+          tryNextNode();
+        });
+  }
+
+  private int connectTicks() {
+    int doublings = isWarm ? Math.min(failedRounds, 3) : 2;
+    return Math.min(CONNECT_TICKS << doublings, CONNECT_TICKS_MAX);
+  }
+
   /**
-   * Runs a blocking step of an attempt. If it or its continuation throws, the attempt has failed.
+   * Continues an attempt on the loop. If the step or its continuation throws, the attempt has
+   * failed.
    */
-  private <T> void offLoop(ServerAddress address, Supplier<T> step, Consumer<T> continuation) {
-    CompletableFuture.supplyAsync(step, loop.workers)
-        .thenAcceptAsync(continuation, loop)
+  private <T> void continueAfter(
+      CompletableFuture<T> step, ServerAddress address, Consumer<T> continuation) {
+    step.thenAcceptAsync(continuation, loop)
         .whenCompleteAsync(
             (value, error) -> {
               if (error != null) {
@@ -258,8 +276,7 @@ final class ConnectionManager {
     }
 
     void start() {
-      int doublings = isWarm ? Math.min(failedRounds, 3) : 2;
-      ticksLeft = Math.min(CONNECT_TICKS << doublings, CONNECT_TICKS_MAX);
+      ticksLeft = connectTicks();
       CallOptions options = CallOptions.DEFAULT.withExecutor(loop);
       call = connection.newCall(ClusterGrpc.getWatchMembersMethod(), options);
       call.start(this, new Metadata());

@@ -159,6 +159,13 @@ public final class ConsumerBuilder {
     Runnable restoreContext = Tracing.activate(delivery.event().proto());
     try {
       handler.handle(delivery);
+    } catch (WeftException error) {
+      if (error != delivery.resultError) {
+        throw error;
+      }
+      // The handler has done its work, and a retry would produce the same result.
+      EventLoop.LOG.log(
+          Level.WARNING, "acking " + delivery + " without its result: " + error.detail());
     } finally {
       restoreContext.run();
     }

@@ -38,6 +38,9 @@ public final class ReceivedEvent {
 
   CompletableFuture<Void> confirmation;
 
+  /** The error of the latest ack whose result was too large, or null. */
+  volatile WeftException resultError;
+
   private final int partition;
   private final long offset;
   private final int attempt;
@@ -95,11 +98,13 @@ public final class ReceivedEvent {
   /**
    * Acks the event with a result for a publisher that waits with {@link AckLevel#HANDLED}.
    *
-   * @throws WeftException {@code TOO_LARGE} if the result exceeds 4 KiB
+   * @throws WeftException {@code TOO_LARGE} if the result exceeds 4 KiB. If a handler lets this
+   *     exception escape, the event is acked without a result.
    */
   public CompletableFuture<Void> ack(byte[] result) {
     if (result.length > RESULT_BYTES_MAX) {
-      throw Errors.tooLarge("result", result.length, "result_bytes_max", RESULT_BYTES_MAX);
+      resultError = Errors.tooLarge("result", result.length, "result_bytes_max", RESULT_BYTES_MAX);
+      throw resultError;
     }
     return stream.table.ack(this, ByteString.copyFrom(result));
   }

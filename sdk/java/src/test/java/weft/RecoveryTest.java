@@ -80,6 +80,20 @@ public class RecoveryTest {
   }
 
   @Test
+  public void aLookupThatHangsDoesNotBlockTheNextAttempt() {
+    CompletableFuture<InetAddress[]> hanging = new CompletableFuture<>();
+    AtomicInteger lookups = new AtomicInteger();
+    ClientBuilder builder = node.client();
+    builder.resolver =
+        host -> lookups.getAndIncrement() == 0 ? hanging.join() : InetAddress.getAllByName(host);
+    try (WeftClient client = builder.connect()) {
+      assertEquals(ConnectionState.CONNECTED, client.state());
+    } finally {
+      hanging.cancel(false);
+    }
+  }
+
+  @Test
   public void shufflesSeedsAndTriesTheLostOneLast() {
     ServerAddress member = ServerAddress.parse("d:1");
     Set<List<ServerAddress>> orders = new HashSet<>();

@@ -283,6 +283,15 @@ public class SubscriberTest {
   }
 
   @Test
+  public void aResultThatIsTooLargeDoesNotRerunItsHandler() {
+    open(() -> consumer().start(delivery -> delivery.ack(new byte[4097])));
+    deliver(1, "a");
+    AckFrame ack = confirmAck();
+    assertEquals(range(1, 0, 0), ack.getRangesList());
+    assertTrue(ack.getResult().isEmpty());
+  }
+
+  @Test
   public void aTypedHandlerDeadLettersWhatItCannotDecode() {
     EventSerializer<Integer> numbers = EventSerializer.json(Integer.class);
     open(() -> consumer().startTyped(numbers, (delivery, number) -> steps.add("called")));
