@@ -58,7 +58,8 @@ final class ClassPath {
         cause.getMessage() == null && cause.getCause() != null ? cause.getCause() : cause;
     String text =
         "a library on the class path is missing or incompatible (%s); use protobuf-java 3.25, or"
-            + " 4.28 or later, and one version of all io.grpc artifacts. Protobuf is loaded from %s";
+            + " 4.28 or later, and one version of all io.grpc artifacts. Protobuf is loaded"
+            + " from %s";
     WeftException error =
         Errors.permanent(Code.FAILED_PRECONDITION, text.formatted(shown, protobufLocation()));
     error.initCause(cause);

@@ -209,7 +209,8 @@ final class ConnectionManager {
           Errors.invalid(
               "gRPC cannot use the address or a TLS file ("
                   + cause
-                  + "); use PEM files and an unencrypted PKCS #8 key, and merge META-INF/services in a shaded jar");
+                  + "); use PEM files and an unencrypted PKCS #8 key, and merge"
+                  + " META-INF/services in a shaded jar");
       error.initCause(cause);
     }
     return error;
