@@ -130,10 +130,9 @@ func (r *Registration) shutDown(ctx context.Context) error {
 	defer cancel()
 
 	r.deregistered.Store(true)
-	request := r.config.request
-	_, err := weftv1.NewServicesClient(r.client.idempotent()).DeregisterInstance(r.withHolder(ctx), &weftv1.DeregisterInstanceRequest{
-		Service: request.Service, Namespace: request.Namespace, Address: request.Address,
-	})
+	// A request by address would also remove the instance for its other holders.
+	request := &weftv1.DeregisterInstanceRequest{Instance: r.ID()}
+	_, err := weftv1.NewServicesClient(r.client.idempotent()).DeregisterInstance(r.withHolder(ctx), request)
 	if isUnregistered(err) {
 		err = nil
 	}
