@@ -154,7 +154,7 @@ fn restored(restored: &RestoreReport, output: &mut Output) -> Result<(), Failure
         output.line(format_args!("restored {topics} with {events} from backup {backup}{there}"))?;
         for topic in moved {
             output.line(format_args!(
-                "topic {topic} has new offsets, starting at 0, because its oldest events were deleted \
+                "topic {topic} has new offsets, because events were deleted \
                  before the backup; its consumer groups resume at the same events"
             ))?;
         }

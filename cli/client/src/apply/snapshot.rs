@@ -169,7 +169,8 @@ impl Loader<'_> {
         for (namespace, topics) in &namespaces {
             let client = client.in_namespace(namespace);
             self.groups(&client, topics).await?;
-            if self.reads(SCHEDULES) {
+            // A topic's new settings are checked against its schedules.
+            if self.reads(SCHEDULES) || (self.reads(TOPICS) && !self.scope.is_export()) {
                 self.schedules(&client, topics).await?;
             }
             if self.reads(SCHEMAS) || (self.reads(SCHEDULES) && !self.scope.is_export()) {
