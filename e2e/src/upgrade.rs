@@ -17,7 +17,7 @@ use crate::report::Report;
 use crate::{drain, harness, python_harness, steady_load};
 
 /// The newest feature level. `check_rejected` uses a feature of each level.
-const LEVEL: u32 = 3;
+const LEVEL: u32 = 4;
 /// Part of both errors of a node that is too old for its cluster: the registry's rejection, and the one it exits with if it reads
 /// the cluster's feature level first.
 const TOO_OLD: &str = "a newer version";
@@ -86,6 +86,9 @@ async fn check(
     check_ack_deadlines(&client).await.context("after the upgrade")?;
     if is_new {
         check_rejected(&client, level).await?;
+        let set = set_drain_timeout(&nodes[0]);
+        let is_rejected = set.as_ref().is_err_and(|error| format!("{error:#}").contains("feature level"));
+        ensure!(is_rejected, "a drain timeout must be rejected before the upgrade is finalized: {set:?}");
     }
 
     // An error-free shutdown is a guarantee of the version that stops, so the steady load runs while this version is
@@ -107,6 +110,8 @@ async fn check(
     if is_new {
         client.topics().create_with("ids", 1, 0, Duration::from_secs(60)).await.context("after the upgrade")?;
         declare_oneway(&client).await.context("after the upgrade")?;
+        set_drain_timeout(&nodes[0]).context("after the upgrade")?;
+        check_directory_is_refused(cluster, &args.previous).await?;
         check_too_old(cluster, &args.previous).await?;
     }
     load.stop(report).await
@@ -128,7 +133,10 @@ async fn check_ack_deadlines(client: &Client) -> Result<()> {
 
 /// Checks that the registry and the shards reject features above the cluster's `level`.
 async fn check_rejected(client: &Client, level: u32) -> Result<()> {
-    let mut results = vec![("a oneway method", declare_oneway(client).await)];
+    let mut results = Vec::new();
+    if level < 3 {
+        results.push(("a oneway method", declare_oneway(client).await));
+    }
     if level < 2 {
         let drained = client.cluster().drain("n1").await.map(drop);
         let created = client.topics().create_with("ids", 1, 0, Duration::from_secs(60)).await.map(drop);
@@ -149,6 +157,29 @@ async fn declare_oneway(client: &Client) -> Result<(), weft_sdk::Error> {
         Err(error) if error.code() != ErrorCode::UnknownService => Err(error),
         _ => Ok(()),
     }
+}
+
+/// Uses a feature of level 4.
+fn set_drain_timeout(node: &str) -> Result<()> {
+    let settings = ["--create", "--balance", "owned", "--drain-timeout", "1m"];
+    weft(&[&["--server", node, "service", "configure", "upgrade.Owned"][..], &settings].concat()).map(drop)
+}
+
+/// Checks that the previous version exits on a finalized data directory without changing it, and that this version still opens it.
+async fn check_directory_is_refused(cluster: &mut Cluster, previous: &Path) -> Result<()> {
+    cluster.terminate(0, TOO_OLD_MAX).await?;
+    let directory = cluster.data_dir(0);
+    let read = || ["FORMAT", "FORMAT.copy", "CURRENT"].map(|name| std::fs::read(directory.join(name)).ok());
+    let before = read();
+    ensure!(before.iter().all(Option::is_some), "{} is not a data directory", directory.display());
+    cluster.change_version(Some(previous));
+    cluster.start_node(0)?;
+    let status = cluster.wait_for_exit(0, TOO_OLD_MAX).await?;
+    ensure!(status == 1, "the previous version exited with status {status} on a finalized data directory");
+    ensure!(read() == before, "the previous version changed a finalized data directory");
+    cluster.change_version(None);
+    cluster.start_node(0)?;
+    cluster.wait_healthy(2 * TOO_OLD_MAX).await
 }
 
 /// Checks that a node of the previous version cannot join after finalization, and logs the reason.
