@@ -183,13 +183,16 @@ async fn share_address(nodes: Vec<String>) -> TestResult<()> {
         tokio::time::sleep(Duration::from_millis(100)).await;
     };
 
+    let address = request.address.clone();
+    let by_address = DeregisterInstanceRequest { service: SERVICE.into(), address, ..Default::default() };
+
     // Each registration moves the home node, which must learn of the earlier workers before they renew.
     for order in [[0, 1, 2], [2, 1, 0]] {
         let mut workers = [join(&nodes[0]).await, join(&nodes[1]).await, join(&nodes[2]).await];
         tokio::time::sleep(Duration::from_millis(300)).await;
         for (closed, index) in (1..).zip(order) {
             let (worker, deregister) = &mut workers[index];
-            worker.deregister_instance(deregister.clone()).await?;
+            worker.deregister_instance(if index == 1 { by_address.clone() } else { deregister.clone() }).await?;
             assert_eq!(describe_instance(&nodes[0]).await?.is_some(), closed < 3, "after {closed} of {order:?}");
         }
     }

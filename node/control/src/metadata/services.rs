@@ -112,7 +112,7 @@ impl ServiceAdmin {
         })
     }
 
-    /// Deregisters an instance by ID or address. By ID, an instance stays while holders other than `holder` remain.
+    /// Deregisters an instance by ID or address. It stays while holders other than `holder` remain.
     ///
     /// # Errors
     /// `NOT_FOUND` or `UNKNOWN_SERVICE` if it does not exist.
@@ -126,20 +126,24 @@ impl ServiceAdmin {
             self.store.settled()?;
             checks::deregister_instance(&request)?;
             let v1::DeregisterInstanceRequest { instance, service, namespace, address } = request;
-            if instance != 0 {
+            let id = if instance != 0 {
                 self.check_instance(caller, InstanceId(instance)).await?;
-                if let Some(holder) = holder
-                    && self.instances.release(InstanceId(instance), holder).await
-                {
-                    return Ok(());
-                }
-                return self.instances.deregister(caller, InstanceId(instance)).await;
+                InstanceId(instance)
+            } else {
+                let registry = self.store.read().await?;
+                let known = registry.service(&namespace, &service);
+                let known = known.ok_or_else(|| unknown_service(&namespace, &service))?;
+                self.store.check(caller, Permission::Register, Resource::Service(&namespace, &known.record().name))?;
+                let missing =
+                    || error(ErrorCode::NotFound, format!("service {service:?} has no instance at {address}"));
+                known.instance_at(&address).ok_or_else(missing)?
+            };
+            if let Some(holder) = holder
+                && self.instances.release(id, holder).await
+            {
+                return Ok(());
             }
-            let registry = self.store.read().await?;
-            let known = registry.service(&namespace, &service).ok_or_else(|| unknown_service(&namespace, &service))?;
-            self.store.check(caller, Permission::Register, Resource::Service(&namespace, &known.record().name))?;
-            let missing = || error(ErrorCode::NotFound, format!("service {service:?} has no instance at {address}"));
-            self.instances.deregister(caller, known.instance_at(&address).ok_or_else(missing)?).await
+            self.instances.deregister(caller, id).await
         })
     }
 
