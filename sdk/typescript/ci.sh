@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Usage: ci.sh prepare | lint | test | api CHECKOUT | driver | bench weft|nats ADDRESS EVENTS
+# Usage: ci.sh prepare | lint | test | proof | api CHECKOUT | driver | bench weft|nats ADDRESS EVENTS
 # Builds in a copy of this directory below $WEFT_SDK_BUILD, so the checkout stays unchanged.
 set -euo pipefail
 
@@ -9,7 +9,7 @@ build=${WEFT_SDK_BUILD:-$repository/target/sdk/typescript}
 [[ $build == /* ]] || build=$PWD/$build
 package=$build/package
 guide=$repository/docs/clients/typescript.md
-sources=(README.md bench conformance eslint.config.mjs package-lock.json package.json scripts src test tsconfig.json)
+sources=(README.md bench conformance eslint.config.mjs examples package-lock.json package.json scripts src test tsconfig.json)
 export npm_config_audit=false npm_config_fund=false npm_config_update_notifier=false
 
 source_files() { (cd "$sdk" && find "${sources[@]}" -name node_modules -prune -o -type f -print | LC_ALL=C sort); }
@@ -42,6 +42,18 @@ prepare() {
     (cd "$sdk" && source_files | xargs cat "$guide") | unless_current compiled compile
 }
 
+# Enters the built package, with a fresh copy of the source in $clone.
+prepare_tests() {
+    prepare
+    export WEFT_BIN=${WEFT_BIN:-${CARGO_TARGET_DIR:-$repository/target}/debug/weft}
+    [[ $WEFT_BIN != */* || $WEFT_BIN == /* ]] || export WEFT_BIN=$PWD/$WEFT_BIN
+    unset WEFT_TOKEN WEFT_TOKEN_FILE WEFT_TLS_CA WEFT_TLS_CERT WEFT_TLS_KEY
+    clone=$(mktemp -d)
+    trap 'rm -rf "$clone"' EXIT
+    copy_sources "$clone"
+    cd "$package"
+}
+
 case ${1:-} in
 prepare)
     prepare
@@ -60,16 +72,13 @@ api)
     node "$package/scripts/list-api.mjs" "$scratch/package"
     ;;
 test)
-    prepare
-    export WEFT_BIN=${WEFT_BIN:-${CARGO_TARGET_DIR:-$repository/target}/debug/weft}
-    [[ $WEFT_BIN != */* || $WEFT_BIN == /* ]] || export WEFT_BIN=$PWD/$WEFT_BIN
-    unset WEFT_TOKEN WEFT_TOKEN_FILE WEFT_TLS_CA WEFT_TLS_CERT WEFT_TLS_KEY
-    clone=$(mktemp -d)
-    trap 'rm -rf "$clone"' EXIT
-    copy_sources "$clone"
-    cd "$package"
+    prepare_tests
     node --test --test-timeout=300000 --test-reporter=spec build/test/*.test.js
     node scripts/check-install.mjs "$clone"
+    ;;
+proof)
+    prepare_tests
+    node scripts/check-example.mjs "$clone"
     ;;
 driver)
     exec node "$package/build/conformance/driver.js"
@@ -82,7 +91,7 @@ bench)
     NODE_PATH=$PWD/node_modules exec node ../build/bench/main.js "${@:2}"
     ;;
 *)
-    echo "usage: $0 prepare | lint | test | api CHECKOUT | driver | bench weft|nats ADDRESS EVENTS" >&2
+    echo "usage: $0 prepare | lint | test | proof | api CHECKOUT | driver | bench weft|nats ADDRESS EVENTS" >&2
     exit 2
     ;;
 esac

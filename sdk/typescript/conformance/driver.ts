@@ -5,11 +5,14 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 
 import * as grpc from "@grpc/grpc-js";
-import { type Client, connect, type Delivery, fromStatus, type SlotEpoch } from "weft-mesh-sdk";
+import { connect, fromStatus, jsonSerializer } from "weft-mesh-sdk";
+import type { Client, ConnectionState, Consumer, Delivery, SlotEpoch } from "weft-mesh-sdk";
 
 import { bytes, type Command, dataOf, errorJson, eventJson, optionsOf, receiptJson } from "./messages.js";
 
 const clients = new Map<string, Client>();
+const stateChanges = new Map<string, ConnectionState[]>();
+const consumers = new Map<number, Consumer>();
 const running = new Map<number, { controller: AbortController; done: Promise<void> }>();
 const identity = (message: Buffer) => message;
 
@@ -19,21 +22,53 @@ function print(line: object): void {
     );
 }
 
+function failIfRequested({ attempt, headers }: Delivery): void {
+    if (attempt <= Number(headers["fail-attempts"] ?? 0)) throw new Error(`attempt ${attempt} fails`);
+}
+
+async function connectClient(command: Command): Promise<void> {
+    const { servers, seeds_only: seedsOnly, token, token_file: tokenFile, namespace } = command;
+    const { tls_ca: ca, tls_cert: cert, tls_key: key } = command;
+    const changes: ConnectionState[] = [];
+    const client = await connect({
+        ...{ servers, seedsOnly, token, tokenFile, namespace },
+        tls: ca ? { ca, cert, key } : undefined,
+        compression: command.compression ? "gzip" : "none",
+        onStateChange: (state) => changes.push(state),
+    });
+    clients.set(command.client, client);
+    stateChanges.set(command.client, changes);
+}
+
 async function consume(client: Client, command: Command, signal: AbortSignal): Promise<void> {
     const { id, topics, group, concurrency } = command;
-    const options = { group, concurrency: concurrency || undefined, signal };
-    const printStarted = (event: Delivery) => print({ id, started: { ...eventJson(event), attempt: event.attempt } });
+    const extendMsMax = command.hold_max_ms;
+    const consumer = client.consume(topics, { group, concurrency: concurrency || undefined, extendMsMax, signal });
+    consumers.set(id, consumer);
+    const deliveryJson = (event: Delivery) => ({ ...eventJson(event), attempt: event.attempt });
+    const printStarted = (event: Delivery) => print({ id, started: deliveryJson(event) });
     const printFinished = ({ topic, partition, offset }: Delivery) =>
         print({ id, finished: { topic, partition, offset } });
+    if (command.mode === "batch") {
+        const handler = (batch: Delivery[]) => {
+            print({ id, batch: batch.map(deliveryJson) });
+            batch.forEach(failIfRequested);
+        };
+        return consumer.runBatch(handler, { maxEvents: command.max_events, maxWaitMs: command.max_wait_ms });
+    }
+    if (command.mode === "typed") {
+        const handler = (value: unknown, event: Delivery) => print({ id, value, content_type: event.contentType });
+        return consumer.runTyped(jsonSerializer(), handler);
+    }
     if (command.mode === "iterator") {
-        for await (const delivery of client.consume(topics, options)) {
+        for await (const delivery of consumer) {
             printStarted(delivery);
             delivery.ack();
             printFinished(delivery);
         }
         return;
     }
-    await client.consume(topics, options, async (delivery) => {
+    await consumer.run(async (delivery) => {
         const { headers, attempt, partition, offset } = delivery;
         printStarted(delivery);
         if (headers["sleep-ms"] && attempt === 1) {
@@ -43,14 +78,15 @@ async function consume(client: Client, command: Command, signal: AbortSignal): P
                 return print({ id, cancelled: { partition, offset } });
             }
         }
-        if (attempt <= Number(headers["fail-attempts"] ?? 0)) throw new Error(`attempt ${attempt} fails`);
+        failIfRequested(delivery);
         if (headers["weft-reply-to"]) await delivery.reply(delivery.data);
         printFinished(delivery);
         if (headers.result !== undefined) delivery.ack(headers.result);
+        return Buffer.alloc(Number(headers["result-bytes"] ?? 0));
     });
 }
 
-async function serve(client: Client, { id, service }: Command, signal: AbortSignal): Promise<void> {
+async function serve(client: Client, { id, service, address }: Command, signal: AbortSignal): Promise<void> {
     const server = new grpc.Server();
     const echo: grpc.handleUnaryCall<Buffer, Buffer> = (call, respond) => respond(null, call.request);
     server.register(`/${service}/Echo`, echo, identity, identity, "unary");
@@ -58,7 +94,7 @@ async function serve(client: Client, { id, service }: Command, signal: AbortSign
     const numbers = (slots: SlotEpoch[]) => slots.map(({ slot }) => slot);
     const registration = await client.register({
         service,
-        address: `127.0.0.1:${port}`,
+        address: address ?? `127.0.0.1:${port}`,
         onSlotsGained: (slots) => print({ id, slots: { gained: numbers(slots), lost: [] } }),
         onSlotsLost: (slots) => print({ id, slots: { gained: [], lost: numbers(slots) } }),
     });
@@ -80,12 +116,9 @@ function call(client: Client, { service, key, data }: Command): Promise<object> 
 }
 
 async function execute(command: Command, signal: AbortSignal): Promise<object | void> {
-    const { id, op, topic, group } = command;
-    if (op === "connect") {
-        const { servers, seeds_only: seedsOnly, token, token_file: tokenFile, namespace, tls_ca: ca } = command;
-        const client = await connect({ servers, seedsOnly, token, tokenFile, namespace, tls: ca ? { ca } : undefined });
-        return void clients.set(command.client, client);
-    }
+    const { id, op, topic, group, timeout_ms: timeoutMs } = command;
+    if (op === "connect") return connectClient(command);
+    if (op === "pause" || op === "resume") return consumers.get(command.target)?.[op]();
     if (op === "stop") {
         running.get(command.target)?.controller.abort();
         return running.get(command.target)?.done;
@@ -96,6 +129,8 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
     switch (op) {
         case "close":
             return client.close();
+        case "state":
+            return { state: client.state, changes: stateChanges.get(command.client) };
         case "create_topic": {
             const { partitions, compacted, partitioner } = command;
             const limits = { eventBytesMax: command.event_bytes_max, dedupWindowMs: command.dedup_window_ms };
@@ -112,7 +147,7 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
         case "publish": {
             const results = command.events.map((event) =>
                 client
-                    .publish(topic, dataOf(event), { ...optionsOf(event), ack: command.ack })
+                    .publish(topic, dataOf(event), { ...optionsOf(event), ack: command.ack, timeoutMs })
                     .then(receiptJson, (error) => ({ error: errorJson(error) })),
             );
             return { results: await Promise.all(results) };
@@ -131,7 +166,7 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
         case "request":
             return { event: eventJson(await client.request(topic, dataOf(command.event), optionsOf(command.event))) };
         case "kv_get": {
-            const entry = await client.keyValue(topic).get(bytes(command.key));
+            const entry = await client.keyValue(topic).get(bytes(command.key), { timeoutMs });
             return { found: entry !== undefined, data: entry?.data.toString("base64"), offset: entry?.offset };
         }
         case "kv_put": {

@@ -1,6 +1,7 @@
 // The JSON forms of the conformance suite's commands, events and results.
 
-import { type EventOptions, type Receipt, StoredEvent, WeftError, type WeftEvent } from "weft-mesh-sdk";
+import { jsonSerializer, serialize, StoredEvent, WeftError } from "weft-mesh-sdk";
+import type { EventOptions, Payload, Receipt, WeftEvent } from "weft-mesh-sdk";
 
 export interface EventJson {
     key?: string;
@@ -16,6 +17,7 @@ export interface EventJson {
     empty_key?: boolean;
     null_data?: boolean;
     delay_ms?: number;
+    json?: unknown;
 }
 
 /** The union of all commands' fields. Each operation reads only its own. */
@@ -29,6 +31,10 @@ export interface Command {
     token_file?: string;
     namespace?: string;
     tls_ca?: string;
+    tls_cert?: string;
+    tls_key?: string;
+    compression?: boolean;
+    timeout_ms?: number;
     topic: string;
     topics: string[];
     partitions?: number;
@@ -42,7 +48,10 @@ export interface Command {
     events: EventJson[];
     event: EventJson;
     ack?: "committed" | "handled";
-    mode?: "handler" | "iterator";
+    mode?: "handler" | "iterator" | "batch" | "typed";
+    hold_max_ms?: number;
+    max_events?: number;
+    max_wait_ms?: number;
     concurrency?: number;
     start?: "earliest" | "now";
     until_end?: boolean;
@@ -52,13 +61,15 @@ export interface Command {
     if_offset?: number;
     if_absent?: boolean;
     service: string;
+    address?: string;
 }
 
 export function bytes(base64: string | undefined): Buffer {
     return Buffer.from(base64 ?? "", "base64");
 }
 
-export function dataOf(event: EventJson): Buffer | null {
+export function dataOf(event: EventJson): Payload {
+    if ("json" in event) return serialize(jsonSerializer(), event.json);
     return event.null_data ? null : bytes(event.data);
 }
 

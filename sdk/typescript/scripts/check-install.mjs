@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { mkdir, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { join, resolve } from "node:path";
 import process from "node:process";
 import { promisify } from "node:util";
 
@@ -15,6 +15,13 @@ const COMMON_JS = `
     require("weft-mesh-sdk/proto");
     require("weft-mesh-sdk/testing");
     connect().then((client) => client.close()).then(() => console.log("closed"));
+`;
+
+const TYPED_PROGRAM = `
+    import { connect } from "weft-mesh-sdk";
+    import { Topics } from "weft-mesh-sdk/proto";
+    import { startDevCluster } from "weft-mesh-sdk/testing";
+    startDevCluster().then((cluster) => connect(cluster.servers)).then((it) => it.rpc(Topics.method.listTopics, {}));
 `;
 
 const source = process.argv[2];
@@ -41,10 +48,19 @@ async function check(name, ...installArguments) {
     process.stdout.write(`the README's example runs after installing from the ${name}\n`);
 }
 
+/** With `--module commonjs`, TypeScript ignores the `exports` of package.json. */
+async function checkTypes(project) {
+    await writeFile(join(project, "program.ts"), TYPED_PROGRAM);
+    const options = "--noEmit --strict --skipLibCheck --target es2022 --module commonjs --types node".split(" ");
+    const tsc = resolve("node_modules/.bin/tsc");
+    await run(project, tsc, ...options, "--typeRoots", resolve("node_modules/@types"), "program.ts");
+}
+
 try {
     await check("source", "--install-links", source);
     const tarball = await run(".", "npm", "pack", "--silent", "--ignore-scripts", "--pack-destination", directory);
     await check("tarball", join(directory, tarball.trim()));
+    await checkTypes(join(directory, "tarball"));
 } finally {
     await cluster.stop();
     await rm(directory, { recursive: true, force: true });

@@ -2,18 +2,22 @@ import type { DescMessage, DescMethodUnary, MessageInitShape, MessageShape } fro
 import type { ChannelInterface } from "@grpc/grpc-js";
 
 import { GroupAdmin, TopicAdmin } from "./admin.js";
+import { abortable } from "./async.js";
 import { Connection } from "./connection/connection.js";
-import { type ConnectOptions, resolveOptions } from "./connection/options.js";
-import { type RpcOptions, unary } from "./connection/requests.js";
-import { checkHandler, type ConsumeOptions, Consumer, type Handler } from "./consumer/consumer.js";
+import { type ConnectionState, type ConnectOptions, resolveOptions } from "./connection/options.js";
+import { type CallOptions, type RpcOptions, unary } from "./connection/requests.js";
+import { type ConsumeOptions, Consumer } from "./consumer/consumer.js";
+import { checkHandler, type Handler } from "./consumer/handlers.js";
+import { type WaitOptions, withDeadline } from "./deadline.js";
 import { checkName, checkOptions, closedError, toWeftError, WeftError } from "./errors.js";
-import type { Bytes, EventOptions, WeftEvent } from "./event.js";
+import type { EventOptions, WeftEvent } from "./event.js";
 import { KeyValueStore } from "./key-value.js";
 import { type Closeable, type CloseOptions, closeTimeoutMs } from "./lifecycle.js";
 import { type ObserveOptions, Observer } from "./observer.js";
 import { Producer } from "./producer/producer.js";
 import type { AckOptions, ProducerOptions, PublishOptions, Receipt } from "./producer/types.js";
 import { type RequestOptions, sendReply, sendRequest } from "./request-reply.js";
+import type { Payload } from "./serializer.js";
 import { FailoverChannel } from "./services/channel.js";
 import { type RegisterOptions, Registration } from "./services/registration.js";
 
@@ -63,8 +67,13 @@ export class Client {
         return this.connection.settings.namespace;
     }
 
+    /** Whether the client has a live node, for readiness probes. See also the option `onStateChange`. */
+    get state(): ConnectionState {
+        return this.connection.state ?? "closed";
+    }
+
     /** Publishes an event through a shared producer. See {@link Producer.publish}. */
-    publish(topic: string, data: Bytes | null, options: PublishOptions & AckOptions = {}): Promise<Receipt> {
+    publish(topic: string, data: Payload, options: PublishOptions & AckOptions = {}): Promise<Receipt> {
         try {
             checkOptions(options);
             return this.sharedProducer(topic, options).publish(data, options);
@@ -73,14 +82,21 @@ export class Client {
         }
     }
 
+    /** Waits until the earlier calls of `publish` have their results. Their promises report failures. */
+    async flush(options: WaitOptions = {}): Promise<void> {
+        const flushed = () => Promise.all([...this.sharedProducers.values()].map((producer) => producer.flush()));
+        await withDeadline("flushing", options, flushed);
+    }
+
     /** Opens a producer with its own settings and buffer. Rejects with `UNKNOWN_TOPIC` if the topic does not exist. */
     async producer(topic: string, options: ProducerOptions = {}): Promise<Producer> {
         if (!this.acceptsEvents) throw closedError("client");
+        checkOptions(options);
         const onClosed = () => void this.producers.delete(producer);
         const producer = new Producer(this.connection, topic, options, { onClosed });
         this.producers.add(producer);
         try {
-            await producer.open();
+            await abortable(producer.open(), options.signal);
         } catch (error) {
             await producer.close();
             throw error;
@@ -115,25 +131,25 @@ export class Client {
     }
 
     /** Publishes a request and returns the first reply. Rejects with `NO_RESPONDER` or `DEADLINE` if there is none. */
-    async request(topic: string, data: Bytes | null, options: RequestOptions = {}): Promise<WeftEvent> {
+    async request(topic: string, data: Payload, options: RequestOptions = {}): Promise<WeftEvent> {
         const [reply] = await sendRequest(this.connection, topic, data, 1, options);
         if (!reply) throw new WeftError("INTERNAL", "the node's response to the request has no reply");
         return reply;
     }
 
     /** Publishes a request, and returns `count` replies or those that arrive before the timeout. */
-    requestMany(topic: string, data: Bytes | null, count: number, options: RequestOptions = {}): Promise<WeftEvent[]> {
+    requestMany(topic: string, data: Payload, count: number, options: RequestOptions = {}): Promise<WeftEvent[]> {
         return sendRequest(this.connection, topic, data, count, options);
     }
 
     /** Replies to a request. Rejects with `NOT_FOUND` if the requester is no longer waiting. */
-    reply(request: WeftEvent, data: Bytes | null, options?: EventOptions): Promise<void> {
-        return sendReply(this.connection, request, data, options);
+    reply(request: WeftEvent, data: Payload, options?: EventOptions, limits?: CallOptions): Promise<void> {
+        return sendReply(this.connection, request, data, options, limits);
     }
 
     /** Returns a compacted topic as a key-value store. */
     keyValue(topic: string): KeyValueStore {
-        const publish = (data: Bytes, options: PublishOptions) => this.publish(topic, data, options);
+        const publish = (data: Payload, options: PublishOptions) => this.publish(topic, data, options);
         return new KeyValueStore(this.connection, checkName("topic", topic), publish, this.resources);
     }
 
@@ -144,8 +160,8 @@ export class Client {
      * const registration = await client.register({ service: "shop.Cart", address: "10.0.0.7:50051" });
      * process.once("SIGTERM", () => registration.drain(server).finally(() => client.close()));
      */
-    async register(options: RegisterOptions): Promise<Registration> {
-        return Registration.open(this.whileOpen(), options, this.resources);
+    async register(options: RegisterOptions, limits: CallOptions = {}): Promise<Registration> {
+        return Registration.open(this.whileOpen(), options, limits, this.resources);
     }
 
     /**
@@ -189,7 +205,9 @@ export class Client {
 
     private async shutDown(options: CloseOptions): Promise<void> {
         const warn = (error: unknown) => this.connection.warn(`closing failed: ${toWeftError(error).message}`);
-        await Promise.all([...this.resources].map((resource) => resource.close(options).catch(warn)));
+        // A registration has the client's own timeout, so that a short timeout for handlers does not skip it.
+        const close = (resource: Closeable) => resource.close(resource instanceof Registration ? {} : options);
+        await Promise.all([...this.resources].map((resource) => close(resource).catch(warn)));
         this.acceptsEvents = false;
         const producers = [...this.producers, ...this.sharedProducers.values()];
         const results = await Promise.allSettled(producers.map((producer) => producer.close(options)));

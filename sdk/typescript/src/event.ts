@@ -1,3 +1,5 @@
+import { deserialize, type Serializer } from "./serializer.js";
+
 /** Bytes, or a string that is encoded as UTF-8. */
 export type Bytes = string | Uint8Array;
 
@@ -69,6 +71,11 @@ export class WeftEvent {
     /** Parses the data as JSON. The type is not validated. */
     json<T = unknown>(): T {
         return JSON.parse(this.text()) as T;
+    }
+
+    /** Decodes the data with a serializer. Throws `INVALID_ARGUMENT` if the serializer fails. */
+    decode<Value>(serializer: Serializer<Value>): Value {
+        return deserialize(serializer, this.data);
     }
 }
 

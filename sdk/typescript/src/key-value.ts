@@ -8,6 +8,7 @@ import * as pb from "./generated/weft/v1/events_pb.js";
 import type { Closeable } from "./lifecycle.js";
 import { Observer } from "./observer.js";
 import type { PublishOptions, Receipt } from "./producer/types.js";
+import type { Payload, SerializedValue } from "./serializer.js";
 import { checkBytes, decodeEvent } from "./wire/events.js";
 
 const TOMBSTONE = "weft.tombstone";
@@ -40,7 +41,7 @@ export class KeyValueStore {
     constructor(
         private readonly connection: Connection,
         private readonly topic: string,
-        private readonly publish: (data: Bytes, options: PublishOptions) => Promise<Receipt>,
+        private readonly publish: (data: Payload, options: PublishOptions) => Promise<Receipt>,
         private readonly owner: Set<Closeable>,
     ) {}
 
@@ -50,19 +51,24 @@ export class KeyValueStore {
     }
 
     /** Sets the key's value. */
-    async put(key: Bytes, value: Bytes, options: PutOptions = {}): Promise<bigint> {
+    async put(key: Bytes, value: Bytes | SerializedValue, options: PutOptions = {}): Promise<bigint> {
         const { offset } = await this.publish(value, { ...options, key: checkKey(key) });
         if (offset === undefined) throw new WeftError("INTERNAL", "the receipt of the write has no offset");
         return offset;
     }
 
     /** Sets the key's value if it has none. Rejects with `CONDITION_FAILED` otherwise. */
-    create(key: Bytes, value: Bytes, options: PutOptions = {}): Promise<bigint> {
+    create(key: Bytes, value: Bytes | SerializedValue, options: PutOptions = {}): Promise<bigint> {
         return this.put(key, value, { ...options, ifAbsent: true });
     }
 
     /** Sets the key's value if its latest write has `offset`. Rejects with `CONDITION_FAILED` otherwise. */
-    async compareAndSet(key: Bytes, value: Bytes, offset: bigint, options: PutOptions = {}): Promise<bigint> {
+    async compareAndSet(
+        key: Bytes,
+        value: Bytes | SerializedValue,
+        offset: bigint,
+        options: PutOptions = {},
+    ): Promise<bigint> {
         if (offset === undefined) throw invalidArgument("offset is undefined; use create for a key without a value");
         return this.put(key, value, { ...options, ifOffset: offset });
     }

@@ -4,7 +4,16 @@ import { Deferred, ignore, onAbort } from "./async.js";
 import type { Connection } from "./connection/connection.js";
 import type { NodeCall, NodeChannel } from "./connection/node.js";
 import { encode, keepStreaming } from "./connection/requests.js";
-import { checkInteger, checkName, checkOptions, choose, closedError, invalidArgument, type WeftError } from "./errors.js";
+import { pollUntil, type ReceiveOptions, type WaitOptions, withDeadline } from "./deadline.js";
+import {
+    checkInteger,
+    checkName,
+    checkOptions,
+    choose,
+    closedError,
+    invalidArgument,
+    type WeftError,
+} from "./errors.js";
 import { StoredEvent } from "./event.js";
 import * as pb from "./generated/weft/v1/events_pb.js";
 import type { Closeable } from "./lifecycle.js";
@@ -54,7 +63,8 @@ export class Observer implements AsyncIterable<StoredEvent> {
     /** The offset at which each partition resumes; empty until the first stream is open. */
     private readonly nextOffsets = new Map<number, bigint>();
     private call: NodeCall | undefined;
-    private changed: Deferred | undefined;
+    /** Wakes the callers that wait for an event. */
+    private readonly receivers = new Set<() => void>();
     private hasEnded = false;
     private failure: WeftError | undefined;
     private removeAbortListener: () => void = ignore;
@@ -76,8 +86,15 @@ export class Observer implements AsyncIterable<StoredEvent> {
     }
 
     /** Resolves when the start position is fixed, so that the observer receives every event published afterwards. */
-    ready(): Promise<void> {
-        return this.opened.promise;
+    ready(options: WaitOptions = {}): Promise<void> {
+        return withDeadline("opening the observer", options, () => this.opened.promise);
+    }
+
+    /** Returns the next event, or undefined after `timeoutMs`. Rejects if the observer has ended. */
+    async receive(options: ReceiveOptions = {}): Promise<StoredEvent | undefined> {
+        const result = await pollUntil(options, () => this.poll(), this.receivers);
+        if (result?.done) throw closedError("observer");
+        return result?.value;
     }
 
     /** Leaving the loop closes the observer. */
@@ -104,14 +121,19 @@ export class Observer implements AsyncIterable<StoredEvent> {
     }
 
     private async next(): Promise<IteratorResult<StoredEvent, undefined>> {
-        for (;;) {
-            const event = this.received.shift();
-            if (event) return { done: false, value: event };
-            if (this.failure) throw this.failure;
-            if (this.hasEnded) return { done: true, value: undefined };
-            this.call?.resume();
-            await (this.changed ??= new Deferred()).promise;
+        return this.poll() ?? (await pollUntil({}, () => this.poll(), this.receivers))!;
+    }
+
+    private poll(): IteratorResult<StoredEvent, undefined> | undefined {
+        const event = this.received.shift();
+        if (event) {
+            this.connection.settings.metrics?.onConsumed(this.topic);
+            return { done: false, value: event };
         }
+        if (this.failure) throw this.failure;
+        if (this.hasEnded) return { done: true, value: undefined };
+        this.call?.resume();
+        return undefined;
     }
 
     private stop(): void {
@@ -120,8 +142,7 @@ export class Observer implements AsyncIterable<StoredEvent> {
     }
 
     private wake(): void {
-        this.changed?.resolve();
-        this.changed = undefined;
+        for (const wake of this.receivers) wake();
     }
 
     private async run(): Promise<void> {
@@ -130,6 +151,7 @@ export class Observer implements AsyncIterable<StoredEvent> {
             stop: this.stopping.signal,
             open: (node, onOpened) => this.openStream(node, onOpened),
             onLost: ignore,
+            awaitsCredentials: () => this.topicId !== 0,
         });
         this.hasEnded = true;
         this.opened.reject(this.failure ?? closedError("observer"));

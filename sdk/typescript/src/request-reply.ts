@@ -1,10 +1,11 @@
 import { fromBinary, toBinary } from "@bufbuild/protobuf";
 
 import type { Connection } from "./connection/connection.js";
-import { unary } from "./connection/requests.js";
+import { type CallOptions, unary } from "./connection/requests.js";
 import { checkInteger, checkOptions, choose, invalidArgument } from "./errors.js";
-import { type Bytes, type EventOptions, WeftEvent } from "./event.js";
+import { type EventOptions, WeftEvent } from "./event.js";
 import * as pb from "./generated/weft/v1/events_pb.js";
+import type { Payload } from "./serializer.js";
 import { decodeEvent, dueTimeMs, encodeEvent } from "./wire/events.js";
 
 /** How much longer than the timeout the client waits for the node to report it. */
@@ -23,7 +24,7 @@ export interface RequestOptions extends EventOptions {
 export async function sendRequest(
     connection: Connection,
     topic: string,
-    data: Bytes | null,
+    data: Payload,
     repliesMax: number,
     options: RequestOptions,
 ): Promise<WeftEvent[]> {
@@ -43,17 +44,18 @@ export async function sendRequest(
 export async function sendReply(
     connection: Connection,
     request: WeftEvent,
-    data: Bytes | null,
+    data: Payload,
     options: EventOptions = {},
+    { signal, timeoutMs }: CallOptions = {},
 ): Promise<void> {
     const replyTo = request.headers["weft-reply-to"];
     if (!replyTo) throw invalidArgument("the event has no weft-reply-to header; send it with request, not publish");
     const event = toMessage(connection, data, options);
     if (request.id) event.headers["weft-correlation-id"] ??= request.id;
-    await unary(connection, pb.Events.method.reply, { replyTo, event });
+    await unary(connection, pb.Events.method.reply, { replyTo, event }, { signal, timeoutMs });
 }
 
-function toMessage(connection: Connection, data: Bytes | null, options: EventOptions): pb.Event {
+function toMessage(connection: Connection, data: Payload, options: EventOptions): pb.Event {
     checkOptions(options);
     const encoded = encodeEvent(data, options, dueTimeMs(options), connection.settings.openTelemetry);
     return fromBinary(pb.EventSchema, encoded);

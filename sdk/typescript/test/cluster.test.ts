@@ -2,8 +2,9 @@
 
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
+import { execFileSync } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { copyFileSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import * as net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -11,12 +12,13 @@ import { after, before, test } from "node:test";
 import { promisify } from "node:util";
 
 import * as grpc from "@grpc/grpc-js";
-import { type Client, connect, EpochFence, type OpenTelemetryApi } from "weft-mesh-sdk";
-import { Balance, Services } from "weft-mesh-sdk/proto";
+import { type Client, connect, EpochFence, type OpenTelemetryApi, protobufSerializer, serialize } from "weft-mesh-sdk";
+import { Balance, Services, TopicSchema } from "weft-mesh-sdk/proto";
 import { type DevCluster, startDevCluster } from "weft-mesh-sdk/testing";
 
 import { Deferred, ignore } from "#internal/async";
 import { resolveOptions } from "#internal/connection/options";
+import { TlsSource } from "#internal/connection/tls";
 
 let cluster: DevCluster;
 let client: Client;
@@ -29,7 +31,7 @@ before(async () => {
 });
 after(() => cluster.stop());
 
-test("an untrusted certificate and a missing token are final errors", async () => {
+test("an untrusted certificate and a missing token fail the first connection", async () => {
     const servers = cluster.servers.map((server) => `https://${server}`);
     await assert.rejects(connect({ servers, timeoutMs: 60_000 }), { retry: "NEVER", message: /TLS failed/ });
     await assert.rejects(cluster.connect({ token: "", timeoutMs: 60_000 }), { code: "UNAUTHENTICATED" });
@@ -45,6 +47,34 @@ test("TLS to an IP address causes no warning, and the certificate must cover the
     await once(proxy.listen(0, "127.0.0.2"), "listening");
     const servers = `127.0.0.2:${(proxy.address() as net.AddressInfo).port}`;
     await assert.rejects(cluster.connect({ servers, timeoutMs: 60_000 }), { message: /TLS failed.*127.0.0.2 is not/ });
+});
+
+test("the last usable TLS files stay in use during a rotation", (context) => {
+    const directory = mkdtempSync(join(tmpdir(), "weft-tls-"));
+    context.after(() => rmSync(directory, { recursive: true }));
+    for (const command of ["init --for-clients", "issue old --dns app", "issue new --dns app"]) {
+        execFileSync(process.env.WEFT_BIN ?? "weft", ["ca", ...command.split(" "), "--dir", directory]);
+    }
+    const files = { cert: join(directory, "old.pem"), key: join(directory, "old.key") };
+    const logged: string[] = [];
+    const source = new TlsSource(files, (message) => logged.push(message));
+    const createSsl = context.mock.method(grpc.credentials, "createSsl");
+    source.credentialsFor("node");
+    copyFileSync(join(directory, "new.pem"), files.cert);
+    source.credentialsFor("node");
+    copyFileSync(join(directory, "new.key"), files.key);
+    source.credentialsFor("node");
+    const [first, during, after] = createSsl.mock.calls.map((call) => String(call.arguments[2]));
+    assert.deepEqual([during === first, after === first, logged.length], [true, false, 1]);
+});
+
+test("a compressing producer publishes protobuf messages", async () => {
+    const topic = await client.topics.create("typed", { partitions: 1 });
+    const topics = protobufSerializer(TopicSchema);
+    const producer = await client.producer("typed", { compression: "gzip" });
+    await producer.publish(serialize(topics, topic));
+    const event = await client.observe("typed", { start: "earliest" }).receive();
+    assert.deepEqual([event?.contentType, event?.decode(topics)], ["application/protobuf", topic]);
 });
 
 test("a token file may have a byte order mark", (context) => {

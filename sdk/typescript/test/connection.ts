@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
+import dns from "node:dns/promises";
 import { once } from "node:events";
 import { type AddressInfo, createServer } from "node:net";
 import { test } from "node:test";
@@ -47,15 +48,69 @@ test("an older node is skipped, and a cluster of older nodes is rejected", async
     assert.equal(client.channel().getTarget(), newer.address);
 });
 
-test("a revoked token fails pending and later operations", async (context) => {
+test("a revoked token fails pending and later operations, but does not end the client", async (context) => {
     const node = await FakeNode.start(context);
-    const client = await node.connect(context, { token: "weft_secret" });
+    const log: string[] = [];
+    const changes: unknown[] = [];
+    const client = await node.connect(context, {
+        token: "weft_secret",
+        logger: { warn: (line) => log.push(line), info: (line) => log.push(line) },
+        onStateChange: (state, error) => changes.push([state, error?.code]),
+    });
     const pending = [client.publish("orders", "a"), client.consume("orders", { group: "billing" }, () => {})];
     const failed = pending.map((operation) => assert.rejects(operation, { code: "UNAUTHENTICATED" }));
     assert.deepEqual(node.memberWatch?.stream.metadata.get("weft-token"), ["weft_secret"]);
+    node.revokedToken = "weft_secret";
     node.memberWatch?.fail("UNAUTHENTICATED", "NEVER");
     await Promise.all(failed);
     await assert.rejects(client.publish("orders", "b"), { code: "UNAUTHENTICATED" });
+
+    node.revokedToken = undefined;
+    const described = client.topics.describe("orders");
+    (await node.accept(pb.Topics.method.describeTopic)).respond({});
+    await described;
+    await client.close();
+    assert.equal(changes.join(" "), "connected, reconnecting,UNAUTHENTICATED connected, closed,");
+    assert.match(log.join("\n"), /lost node 127.0.0.1:\d+: scripted UNAUTH.*connected to node 127.0.0.1:/s);
+});
+
+test("each address of a name is tried", async (context) => {
+    const node = await FakeNode.start(context);
+    const port = Number(node.address.split(":")[1]);
+    const frozen = createServer((socket) => socket.resume().on("error", () => {})).listen(port, "127.0.0.2");
+    context.after(() => frozen.close());
+    const wasTried = once(frozen, "connection");
+    context.mock.method(dns, "lookup", () => Promise.resolve([{ address: "127.0.0.2" }, { address: "127.0.0.1" }]));
+    context.mock.method(Math, "random", () => 0);
+    await node.connect(context, { servers: `localhost:${port}` });
+    await wasTried;
+});
+
+test("a proxy that rejects the connection is named", async (context) => {
+    const proxy = createServer((socket) =>
+        socket
+            .on("error", () => {})
+            .resume()
+            .end("HTTP/1.1 403 Forbidden\r\n\r\n"),
+    );
+    context.after(() => proxy.close());
+    await once(proxy.listen(0, "127.0.0.1"), "listening");
+    const env = { grpc_proxy: `http://127.0.0.1:${(proxy.address() as AddressInfo).port}` };
+    const program = `require(${JSON.stringify(require.resolve("weft-mesh-sdk"))})
+        .connect({ servers: "node.invalid:7400", timeoutMs: 2000 }).catch((error) => console.log(error.message))`;
+    const { stdout } = await promisify(execFile)(process.execPath, ["--eval", program], { env, timeout: 120_000 });
+    assert.match(stdout, /the proxy in grpc_proxy is unreachable or rejects the connection/);
+});
+
+test("waits of a producer take a timeout", async (context) => {
+    const node = await FakeNode.start(context);
+    const client = await node.connect(context);
+    const expired = { code: "DEADLINE", retry: "IF_IDEMPOTENT" };
+    await assert.rejects(client.publish("orders", "a", { timeoutMs: 1 }), expired);
+    await assert.rejects(client.flush({ timeoutMs: 1 }), expired);
+    await assert.rejects(client.keyValue("settings").put("theme", "dark", { timeoutMs: 1 }), expired);
+    await assert.rejects(client.publish("orders", "a", { timeoutMs: -1 }), { code: "INVALID_ARGUMENT" });
+    await assert.rejects(client.producer("orders", { signal: AbortSignal.abort() }), { name: "AbortError" });
 });
 
 test("a draining node finishes a stub's call, and the next call goes to another node", async (context) => {
@@ -96,7 +151,8 @@ test("an expired instance registers again, and its slots are compared after a re
     };
     const callbacks = { onSlotsGained: record("gained"), onSlotsLost: record("lost") };
     const registering = client.register({ service: "shop.Cart", address: "127.0.0.1:1", ...callbacks });
-    (await node.accept(pb.Services.method.registerInstance)).respond({ instance: 1n, ttlMs: 30 });
+    const registered = await node.accept(pb.Services.method.registerInstance);
+    registered.respond({ instance: 1n, ttlMs: 30 });
     const registration = await registering;
     (await node.accept(pb.Services.method.renewInstance)).fail("NOT_FOUND", "NEVER");
     (await node.accept(pb.Services.method.registerInstance)).respond({ instance: 2n, ttlMs: 30 });
@@ -113,7 +169,10 @@ test("an expired instance registers again, and its slots are compared after a re
     });
     await moved.promise;
     const closed = registration.close();
-    (await node.accept(pb.Services.method.deregisterInstance)).respond({});
+    const deregistered = await node.accept(pb.Services.method.deregisterInstance);
+    deregistered.respond({});
+    const holders = [registered, deregistered].map((call) => call.stream.metadata.get("weft-holder"));
+    assert.match(holders.join(), /^([0-9a-f]{16}),\1$/);
     await closed;
     assert.deepEqual(changes, ["gained 1@7,2@7", "lost 2@7", "gained 2@9", "lost 1@7,2@9"]);
 });
@@ -124,7 +183,7 @@ test("the fence rejects older and revoked epochs of a slot", () => {
         fence.check(grpc.Metadata.fromHttp2Headers({ "weft-slot": slot, "weft-epoch": epoch }));
     assert.equal(fence.check(new grpc.Metadata()), undefined);
     assert.deepEqual(check("3", "8"), { slot: 3, epoch: 8n });
-    assert.throws(() => check("3", "7"), { code: "STALE_EPOCH" });
+    assert.throws(() => check("3", "7"), { code: "STALE_EPOCH", retry: "SAME" });
     assert.deepEqual(check("4", "7"), { slot: 4, epoch: 7n });
     fence.revoke([{ slot: 3, epoch: 8n }]);
     assert.throws(() => check("3", "8"), { code: "STALE_EPOCH" });

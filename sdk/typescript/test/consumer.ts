@@ -2,39 +2,12 @@ import assert from "node:assert/strict";
 import { EventEmitter, on, once } from "node:events";
 import { test } from "node:test";
 
-import type { Delivery } from "weft-mesh-sdk";
+import { type Delivery, jsonSerializer } from "weft-mesh-sdk";
 import * as pb from "weft-mesh-sdk/proto";
 
 import { Deferred } from "#internal/async";
-import { encodeEvent } from "#internal/wire/events";
 
-import { FakeNode } from "./fake-node.js";
-
-async function acceptSubscriber(node: FakeNode, offsets: Record<number, bigint> = {}) {
-    const call = await node.accept(pb.Events.method.subscribe);
-    const { frame } = await call.read();
-    assert.ok(frame.case === "open");
-    call.write({ frame: { case: "opened", value: { topic: { id: 7 }, ackDeadlineMs: 3_600_000, offsets } } });
-    void call.halfClosed.then(() => call.stream.end());
-    /** Delivers events with these keys at consecutive offsets. */
-    const deliver = (keys: string[], { first = 0, epoch = 1n, dispatch = 1, attempt = 1 } = {}) => {
-        const deliveries = keys.map((key, index) => {
-            return { offset: BigInt(first + index), epoch, dispatch, attempt, event: encodeEvent("", { key }, 0) };
-        });
-        call.write({ frame: { case: "deliveries", value: { deliveries } } });
-    };
-    /** Reads a frame, confirms it if it is an ack, and describes it as `KIND FIRST-LAST@EPOCH.DISPATCH ...`. */
-    const read = async (confirms = true) => {
-        const { frame } = await call.read();
-        assert.ok(frame.case === "ack" || frame.case === "nack" || frame.case === "extend");
-        if (frame.case === "ack" && confirms)
-            call.write({ frame: { case: "ack", value: { requestId: frame.value.requestId } } });
-        const kind =
-            frame.case !== "nack" ? frame.case : frame.value.release ? "release" : `nack(${frame.value.reason})`;
-        return [kind, ...frame.value.ranges.map((r) => `${r.first}-${r.last}@${r.epoch}.${r.dispatch}`)].join(" ");
-    };
-    return { call, open: frame.value, deliver, read };
-}
+import { acceptSubscriber, FakeNode } from "./fake-node.js";
 
 /** A handler that reports each delivery, and returns when the test finishes it. */
 function controlledHandler() {
@@ -119,6 +92,101 @@ test("a delivery becomes stale when it has been extended for too long", async (c
     await assert.rejects(delivery.ackConfirmed(), { code: "STALE_EPOCH" });
     finish();
     await client.close();
+});
+
+test("a waiting delivery is extended while handlers make progress, and then released", async (context) => {
+    const node = await FakeNode.start(context);
+    const client = await node.connect(context);
+    let now = performance.now();
+    context.mock.method(performance, "now", () => now);
+    const { handler, next } = controlledHandler();
+    void client.consume("orders", { group: "billing", extendMsMax: 1000 }, handler);
+    const stream = await acceptSubscriber(node);
+    const extend = () => stream.call.write({ frame: { case: "settings", value: { group: { ackDeadlineMs: 1e6 } } } });
+    stream.deliver(["a", "b", "c"]);
+    const first = await next();
+    now += 900;
+    first.finish();
+    const second = await next();
+    assert.equal(await stream.read(), "ack 0-0@1.1");
+    now += 900;
+    extend();
+    assert.equal(await stream.read(), "extend 1-2@1.1");
+    now += 200;
+    extend();
+    assert.equal(await stream.read(), "release 2-2@1.1");
+    second.finish();
+});
+
+test("a failed handler is logged with its stack, and without control characters", async (context) => {
+    const node = await FakeNode.start(context);
+    const warned = new Deferred<string>();
+    const client = await node.connect(context, { logger: { warn: warned.resolve } });
+    void client.consume("orders", { group: "billing" }, function priceOfOrder() {
+        throw new Error("\x1b[2J\nforged");
+    });
+    (await acceptSubscriber(node)).deliver(["a"]);
+    assert.match(await warned.promise, /orders\/0\/0, attempt 1: Error: \\x1b\[2J\n {2}forged\n +at priceOfOrder/);
+});
+
+test("pausing in a handler finishes it and releases the rest, and resuming joins again", async (context) => {
+    const node = await FakeNode.start(context);
+    const client = await node.connect(context);
+    const consumer = client.consume("orders", { group: "billing" });
+    const done = consumer.run(() => {
+        consumer.pause();
+        throw new Error("overloaded");
+    });
+    for (const topicId of [0, 7]) {
+        const stream = await acceptSubscriber(node);
+        assert.equal(stream.open.topicId, topicId);
+        stream.deliver(["a", "b", "c"]);
+        assert.deepEqual([await stream.read(), await stream.read()], ["nack(overloaded) 0-0@1.1", "release 1-2@1.1"]);
+        await stream.call.halfClosed;
+        assert.ok(consumer.paused);
+        if (topicId === 0) consumer.resume();
+    }
+    await consumer.close();
+    await done;
+});
+
+test("a batch is passed on when it is full or due, and settles what its handler has not", async (context) => {
+    const node = await FakeNode.start(context);
+    const client = await node.connect(context);
+    const handler = (batch: Delivery[]) => batch.splice(0)[0]?.nack();
+    void client.consume("orders", { group: "billing", prefetch: 1 }).runBatch(handler, { maxEvents: 3, maxWaitMs: 20 });
+    const stream = await acceptSubscriber(node);
+    assert.equal(stream.open.prefetch, 3);
+    stream.deliver(["a", "b", "c", "d", "e"]);
+    const frames = [await stream.read(), await stream.read(), await stream.read(), await stream.read()];
+    assert.deepEqual(frames.sort(), ["ack 1-2@1.1", "ack 4-4@1.1", "nack() 0-0@1.1", "nack() 3-3@1.1"]);
+    await client.close();
+});
+
+test("a typed handler parks an event that it cannot decode", async (context) => {
+    const node = await FakeNode.start(context);
+    const client = await node.connect(context);
+    void client.consume("orders", { group: "billing" }).runTyped(jsonSerializer(), assert.ifError);
+    const stream = await acceptSubscriber(node);
+    stream.deliver(["a"]);
+    const { frame } = await stream.call.read();
+    assert.ok(frame.case === "nack" && frame.value.park);
+    assert.match(frame.value.reason, /not valid application\/json/);
+});
+
+test("receiving with a timeout loses no event", async (context) => {
+    const node = await FakeNode.start(context);
+    const client = await node.connect(context);
+    const consumer = client.consume("orders", { group: "billing" });
+    const stream = await acceptSubscriber(node);
+    assert.equal(await consumer.receive({ timeoutMs: 1 }), undefined);
+    await assert.rejects(consumer.receive({ signal: AbortSignal.abort() }), { name: "AbortError" });
+    stream.deliver(["a"]);
+    assert.equal((await consumer.receive())?.offset, 0n);
+    const rejected = assert.rejects(consumer.receive(), { code: "FAILED_PRECONDITION" });
+    await consumer.close();
+    await rejected;
+    assert.equal(await client.observe("orders").receive({ timeoutMs: 1 }), undefined);
 });
 
 test("an unconfirmed ack is resent on the next stream, and a final error ends the iteration", async (context) => {

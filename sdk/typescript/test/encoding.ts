@@ -136,7 +136,7 @@ test("options override the environment", () => {
     assert.deepEqual(resolveOptions({}, env).seeds, ["a:1", "b:2"]);
     assert.equal(resolveOptions({}, env).tokens.current(), "weft_env");
     assert.equal(resolveOptions({ token: "weft_own" }, env).tokens.current(), "weft_own");
-    assert.equal(resolveOptions({ servers: "http://a:1", tls: { ca: "missing" } }, {}).usesTls, false);
+    assert.equal(resolveOptions({ servers: "http://a:1", tls: { ca: "missing" } }, {}).tls, undefined);
     assert.throws(() => resolveOptions({ token: "secret" }, {}), { code: "INVALID_ARGUMENT" });
     assert.throws(() => resolveOptions({ servers: "http://a:1,https://b:2" }, {}), { code: "INVALID_ARGUMENT" });
 });

@@ -1,5 +1,6 @@
 // A gRPC server on loopback whose responses each test scripts.
 
+import assert from "node:assert/strict";
 import { EventEmitter, on, once } from "node:events";
 import type { TestContext } from "node:test";
 import { promisify } from "node:util";
@@ -9,6 +10,8 @@ import type { MessageInitShape, MessageShape } from "@bufbuild/protobuf";
 import * as grpc from "@grpc/grpc-js";
 import { type Client, connect, type ConnectOptions } from "weft-mesh-sdk";
 import * as pb from "weft-mesh-sdk/proto";
+
+import { encodeEvent } from "#internal/wire/events";
 
 type Method<Input, Output> = DescMethod & { input: Input; output: Output };
 
@@ -56,6 +59,8 @@ export class FakeNode {
     /** The `heartbeat_ms` of member responses; 0 imitates an older release. */
     heartbeatMs = 500;
     isSilent = false;
+    /** Rejects member watches with this token. */
+    revokedToken: string | undefined;
     memberAddresses: string[] = [];
     memberWatch: ScriptedCall<DescMessage, DescMessage> | undefined;
     readonly server = new grpc.Server();
@@ -67,6 +72,8 @@ export class FakeNode {
         node.handle(pb.Cluster.method.watchMembers, (call) => {
             const members = node.memberAddresses.map((clientAddress) => ({ clientAddress }));
             node.memberWatch = call;
+            const token = String(call.stream.metadata.get("weft-token"));
+            if (token === node.revokedToken) return call.fail("UNAUTHENTICATED", "NEVER");
             call.write({ heartbeatMs: node.heartbeatMs, members });
             const timer = setInterval(() => node.isSilent || call.write({ heartbeat: true }), 100).unref();
             call.stream.on("close", () => clearInterval(timer));
@@ -121,4 +128,31 @@ export class FakeNode {
             "bidi",
         );
     }
+}
+
+/** Opens the next subscription of a consumer or an observer. */
+export async function acceptSubscriber(node: FakeNode, offsets: Record<number, bigint> = {}) {
+    const call = await node.accept(pb.Events.method.subscribe);
+    const { frame } = await call.read();
+    assert.ok(frame.case === "open");
+    call.write({ frame: { case: "opened", value: { topic: { id: 7 }, ackDeadlineMs: 3_600_000, offsets } } });
+    void call.halfClosed.then(() => call.stream.end());
+    /** Delivers events with these keys at consecutive offsets. */
+    const deliver = (keys: string[], { first = 0, epoch = 1n, dispatch = 1, attempt = 1 } = {}) => {
+        const deliveries = keys.map((key, index) => {
+            return { offset: BigInt(first + index), epoch, dispatch, attempt, event: encodeEvent("", { key }, 0) };
+        });
+        call.write({ frame: { case: "deliveries", value: { deliveries } } });
+    };
+    /** Reads a frame, confirms it if it is an ack, and describes it as `KIND FIRST-LAST@EPOCH.DISPATCH ...`. */
+    const read = async (confirms = true) => {
+        const { frame } = await call.read();
+        assert.ok(frame.case === "ack" || frame.case === "nack" || frame.case === "extend");
+        if (frame.case === "ack" && confirms)
+            call.write({ frame: { case: "ack", value: { requestId: frame.value.requestId } } });
+        const kind =
+            frame.case !== "nack" ? frame.case : frame.value.release ? "release" : `nack(${frame.value.reason})`;
+        return [kind, ...frame.value.ranges.map((r) => `${r.first}-${r.last}@${r.epoch}.${r.dispatch}`)].join(" ");
+    };
+    return { call, open: frame.value, deliver, read };
 }

@@ -9,7 +9,7 @@ import * as grpc from "@grpc/grpc-js";
 import type { Client } from "weft-mesh-sdk";
 import * as pb from "weft-mesh-sdk/proto";
 
-import { FakeNode } from "./fake-node.js";
+import { acceptSubscriber, FakeNode } from "./fake-node.js";
 
 /** Longer than the time for which the client caches the file. */
 const REREAD_WAIT_MS = 1100;
@@ -93,11 +93,25 @@ test("the client waits for a file that is missing when its token expires", LIMIT
     assert.equal(await sentToken(node, client), "weft_second");
 });
 
-test("a rejected token is final if the file is unchanged", LIMITS, async (context) => {
+test("calls fail while the token is rejected, and a consumer resumes with its replacement", LIMITS, async (context) => {
     const node = await FakeNode.start(context);
-    const client = await node.connect(context, { tokenFile: createTokenFile(context) });
-    node.memberWatch?.fail("UNAUTHENTICATED", "NEVER");
+    const tokenFile = createTokenFile(context);
+    const client = await node.connect(context, { tokenFile });
+    const consumer = client.consume("orders", { group: "billing" });
+    const rejected = await acceptSubscriber(node);
+    await consumer.ready();
+    node.revokedToken = "weft_first";
+    rejected.call.fail("UNAUTHENTICATED", "NEVER");
+    await expireMemberWatch(node, context);
     await assert.rejects(client.topics.describe("orders"), { code: "UNAUTHENTICATED", retry: "NEVER" });
+
+    writeFileSync(tokenFile, "weft_second");
+    assert.equal(await sentToken(node, client), "weft_second");
+    let stream;
+    do stream = await acceptSubscriber(node);
+    while (tokenOf(stream.call) !== "weft_second");
+    stream.deliver(["a"]);
+    assert.equal((await consumer.receive())?.offset, 0n);
 });
 
 for (const rejected of ["stream", "batch"]) {

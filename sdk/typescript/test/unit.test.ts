@@ -5,4 +5,5 @@ import "./consumer.js";
 import "./encoding.js";
 import "./partition-queue.js";
 import "./producer.js";
+import "./telemetry.js";
 import "./token.js";

@@ -34,6 +34,11 @@ function parseAddress(text: string): ServerAddress {
     throw invalidArgument(`server ${JSON.stringify(text)} is invalid; write host:port, for example 127.0.0.1:7400`);
 }
 
+/** The host of `host:port`, without brackets. */
+export function hostOf(target: string): string {
+    return target.replace(/^\[|\]?:\d+$/g, "");
+}
+
 export function isLoopback(target: string): boolean {
     return /^(localhost|127\.\d+\.\d+\.\d+|\[::1\]):\d+$/i.test(target);
 }

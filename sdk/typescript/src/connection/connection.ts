@@ -1,11 +1,13 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 
 import { backoffMs, Deferred, onAbort, pause, sharedController } from "../async.js";
-import { closedError, connectionLost, isAccessError, isStaleToken, toWeftError, WeftError } from "../errors.js";
+import { closedError, connectionLost, isAccessError, isStaleToken, messageOf, WeftError } from "../errors.js";
 import * as pb from "../generated/weft/v1/cluster_pb.js";
+import { describeThrown, log } from "../logging.js";
 import { tryParseAddress } from "./address.js";
+import { type Endpoint, proxyVariable, resolveEndpoints, shuffled } from "./endpoints.js";
 import { NodeChannel } from "./node.js";
-import { type ConnectionSettings, logWarning } from "./options.js";
+import type { ConnectionSettings, ConnectionState } from "./options.js";
 
 const HEARTBEAT_MS = 500;
 /** The watchdog counts ticks and not elapsed time, so that a blocked event loop does not blame the node. */
@@ -16,12 +18,22 @@ const DRAIN_GRACE_MS = 5000;
 const MEMBERS_MAX = 256;
 const WARNING_ROUNDS = 30;
 const TLS_FAILURE = /certificate|SSL routines|ERR_TLS|ERR_SSL|tlsv1/i;
+/** grpc-js gives no reason if a proxy rejects a connection or is unreachable. */
+const PROXY_FAILURE = /Last error: undefined/;
+
+/** How the use of one endpoint ended. */
+interface Attempt {
+    wasConnected: boolean;
+    error: WeftError;
+}
 
 /** Keeps a connection to one live node, and moves to another when that node fails. */
 export class Connection {
     /** The node in use; undefined while reconnecting. */
     current: NodeChannel | undefined;
-    /** Why the connection has ended permanently. */
+    /** Undefined until the first connection. */
+    state: ConnectionState | undefined;
+    /** Set when the connection is closed. No other error is permanent. */
     failure: WeftError | undefined;
     /** Called after each successful connection. */
     readonly listeners = new Set<() => void>();
@@ -30,20 +42,28 @@ export class Connection {
     private readonly channels = new Set<NodeChannel>();
     private readonly waiters = new Set<Deferred<NodeChannel>>();
     private members: string[] = [];
-    private lastFailed: string | undefined;
+    private lastFailed: Endpoint | undefined;
     private lastProblem = "no response";
     private abandonCurrent: ((error: WeftError) => void) | undefined;
 
     constructor(readonly settings: ConnectionSettings) {
-        this.run().catch((error) => this.close(toWeftError(error)));
+        void this.run();
     }
 
-    /** Aborted when the connection has ended permanently. */
+    /** Aborted when the connection is closed. */
     get closed(): AbortSignal {
         return this.stopping.signal;
     }
 
-    /** Waits for a live node. Fails with `UNREACHABLE` after `timeoutMs`, if given. */
+    /** Whether the application can replace rejected credentials without creating another client. */
+    get hasRenewableCredentials(): boolean {
+        return this.settings.tokens.hasFile || (this.settings.tls?.hasClientCertificate ?? false);
+    }
+
+    /**
+     * Waits for a live node. Fails with `UNREACHABLE` after `timeoutMs`, if given, and earlier if a round of attempts
+     * ends with a rejection.
+     */
     async acquire(signal?: AbortSignal, timeoutMs?: number): Promise<NodeChannel> {
         signal?.throwIfAborted();
         if (this.failure) throw this.failure;
@@ -66,7 +86,7 @@ export class Connection {
     /** Moves to another node if `error` shows that `node` is starting or shutting down. */
     report(node: NodeChannel, error: WeftError): void {
         if (error.code === "NOT_READY" && node === this.current) {
-            this.current = undefined;
+            this.disconnect(error);
             this.abandonCurrent?.(error);
         }
     }
@@ -78,14 +98,15 @@ export class Connection {
     }
 
     warn(message: string): void {
-        logWarning(this.settings.logger, message);
+        log(this.settings.logger, "warn", message);
     }
 
-    /** Fails all pending and later operations with `reason`. */
-    close(reason = closedError("client")): void {
+    /** Fails all pending and later operations. */
+    close(): void {
         if (this.failure) return;
-        this.failure = reason;
+        const reason = (this.failure = closedError("client"));
         this.current = undefined;
+        if (this.state) this.setState("closed");
         for (const waiter of this.waiters) waiter.reject(reason);
         for (const channel of this.channels) channel.close(reason);
         this.stopping.abort(reason);
@@ -94,39 +115,63 @@ export class Connection {
     private async run(): Promise<void> {
         let failedRounds = 0;
         while (!this.failure) {
-            failedRounds = (await this.tryCandidates(failedRounds)) ? 0 : failedRounds + 1;
-            if (!this.failure && this.lastFailed && failedRounds % WARNING_ROUNDS === 5) {
-                this.warn(`${this.unreachable().message}; retrying`);
+            const errors = await this.tryCandidates(CONNECT_TICKS * Math.min(failedRounds + 1, 5));
+            failedRounds = errors ? failedRounds + 1 : 0;
+            const rejection = errors && this.rejectionAmong(errors);
+            if (rejection) for (const waiter of this.waiters) waiter.reject(rejection);
+            if (this.state === "reconnecting" && failedRounds % WARNING_ROUNDS === 5) {
+                this.warn(`${(rejection ?? this.unreachable()).message}; retrying`);
             }
             await pause(backoffMs(failedRounds), this.closed);
         }
     }
 
-    /** Tries each node once. Returns true after one of them was connected and has failed. */
-    private async tryCandidates(round: number): Promise<boolean> {
-        const known = [...new Set([...this.settings.seeds, ...this.members])];
-        const candidates = known.sort((a, b) => Number(a === this.lastFailed) - Number(b === this.lastFailed));
-        let outdated = 0;
-        for (const address of candidates) {
-            const { wasConnected, error } = await this.hold(address, CONNECT_TICKS * Math.min(round + 1, 5));
-            if (this.failure) return false;
-            if (isAccessError(error)) throw error;
-            this.lastProblem = `${address}: ${error.message.replace(/\s*Resolution note:\s*$/, "")}`;
-            if (wasConnected) {
-                this.lastFailed = address;
-                return true;
+    /** Tries each endpoint once, and returns their errors. Returns undefined if one was connected and has failed. */
+    private async tryCandidates(connectTicks: number): Promise<WeftError[] | undefined> {
+        const failed = this.lastFailed;
+        const known = [...new Set([...shuffled(this.settings.seeds), ...this.members])];
+        const errors: WeftError[] = [];
+        for (const address of known.sort((a, b) => Number(a === failed?.address) - Number(b === failed?.address))) {
+            const endpoints = await resolveEndpoints(address, this.closed).catch((thrown: unknown) => {
+                errors.push(this.explain(address, connectionLost(messageOf(thrown))));
+                return [];
+            });
+            for (const endpoint of shuffled(endpoints, ({ ip }) => ip === failed?.ip)) {
+                if (this.failure) return undefined;
+                const { wasConnected, error } = await this.hold(endpoint, connectTicks).catch(failedAttempt);
+                errors.push(this.explain(address, error));
+                if (!wasConnected) continue;
+                this.lastFailed = endpoint;
+                return undefined;
             }
-            if (this.settings.usesTls && this.settings.seeds.includes(address) && TLS_FAILURE.test(error.message)) {
-                throw new WeftError("UNREACHABLE", `TLS failed (${this.lastProblem}); check the tls option`);
-            }
-            if (error.code === "FEATURE_LEVEL" && ++outdated === candidates.length) throw error;
         }
-        return false;
+        return errors;
+    }
+
+    /** Records why an address is unusable. Returns the error to report, which is final for a TLS failure. */
+    private explain(address: string, error: WeftError): WeftError {
+        const proxy = PROXY_FAILURE.test(error.message) && proxyVariable(address);
+        const problem = proxy
+            ? `the proxy in ${proxy} is unreachable or rejects the connection; correct it, or list the node in no_proxy`
+            : error.message.replace(/\s*Resolution note:\s*$/, "");
+        this.lastProblem = `${address}: ${problem}`;
+        if (error.code !== "UNREACHABLE" || !this.settings.tls || !TLS_FAILURE.test(problem)) return error;
+        return new WeftError("UNREACHABLE", `TLS failed (${this.lastProblem}); check the tls option`);
+    }
+
+    /** Returns the error of a round for which waiting calls fail instead of waiting for their timeout. */
+    private rejectionAmong(errors: WeftError[]): WeftError | undefined {
+        const accessError = errors.find(isAccessError);
+        // A running client waits, because the node with the wrong certificate or release may not be the only one.
+        if (accessError || this.state) return accessError;
+        const tlsFailure = errors.find((error) => error.code === "UNREACHABLE" && error.retry === "NEVER");
+        return tlsFailure ?? (errors.every((error) => error.code === "FEATURE_LEVEL") ? errors[0] : undefined);
     }
 
     /** Connects to a node, and uses it until its member stream ends or goes silent. */
-    private async hold(address: string, connectTicks: number): Promise<{ wasConnected: boolean; error: WeftError }> {
-        const node = new NodeChannel(address, this.settings);
+    private async hold(endpoint: Endpoint, connectTicks: number): Promise<Attempt> {
+        const { address } = endpoint;
+        const node = new NodeChannel(endpoint, this.settings);
         this.channels.add(node);
         let wasConnected = false;
         let ticksLeft = connectTicks;
@@ -151,10 +196,11 @@ export class Connection {
 
         const error = (await call.ended) ?? connectionLost("the node closed the connection");
         clearInterval(watchdog);
-        this.current = undefined;
+        this.disconnect(error);
         const retire = () => {
             this.channels.delete(node);
-            node.close(isAccessError(error) ? error : connectionLost(`lost node ${address}: ${error.message}`));
+            const isTokenRejected = error.code === "UNAUTHENTICATED" && !isStaleToken(error);
+            node.close(isTokenRejected ? error : connectionLost(`lost node ${address}: ${error.message}`));
         };
         const mayFinishCalls = error.code === "NOT_READY" || isStaleToken(error);
         if (wasConnected && mayFinishCalls) void pause(DRAIN_GRACE_MS, this.closed).then(retire);
@@ -163,17 +209,39 @@ export class Connection {
     }
 
     private adopt(node: NodeChannel): void {
+        if (this.state) log(this.settings.logger, "info", `connected to node ${node.address}`);
         this.current = node;
+        this.setState("connected");
         for (const waiter of this.waiters) waiter.resolve(node);
         for (const listener of this.listeners) listener();
     }
 
+    private disconnect(error: WeftError): void {
+        if (!this.current) return;
+        this.warn(`lost node ${this.current.address}: ${error.message}; reconnecting`);
+        this.current = undefined;
+        this.setState("reconnecting", error);
+    }
+
+    private setState(state: ConnectionState, error?: WeftError): void {
+        const { metrics, onStateChange } = this.settings;
+        if (state === "connected") metrics?.onConnected(this.state !== undefined);
+        else if (this.state === "connected") metrics?.onDisconnected();
+        this.state = state;
+        Promise.resolve()
+            .then(() => onStateChange?.(state, error))
+            .catch((thrown: unknown) => this.warn(`onStateChange failed: ${describeThrown(thrown)}`));
+    }
+
     private learn(members: pb.Member[]): void {
         if (this.settings.seedsOnly || members.length === 0) return;
-        this.members = members
-            .filter((member) => member.state !== pb.MemberState.LEFT)
-            .sort((a, b) => Number(a.state !== pb.MemberState.ALIVE) - Number(b.state !== pb.MemberState.ALIVE))
+        const present = members.filter((member) => member.state !== pb.MemberState.LEFT);
+        this.members = shuffled(present, (member) => member.state !== pb.MemberState.ALIVE)
             .flatMap((member) => tryParseAddress(member.clientAddress)?.target ?? [])
             .slice(0, MEMBERS_MAX);
     }
+}
+
+function failedAttempt(thrown: unknown): Attempt {
+    return { wasConnected: false, error: connectionLost(messageOf(thrown)) };
 }

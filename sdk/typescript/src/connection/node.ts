@@ -1,13 +1,22 @@
 import { isIP } from "node:net";
 
 import type { DescMethod } from "@bufbuild/protobuf";
-import { Client as GrpcClient, Metadata, status as GrpcStatus, type StatusObject } from "@grpc/grpc-js";
+import {
+    type ChannelOptions,
+    compressionAlgorithms,
+    credentials,
+    Client as GrpcClient,
+    Metadata,
+    status as GrpcStatus,
+    type StatusObject,
+} from "@grpc/grpc-js";
 
 import { Deferred, ignore, sharedController } from "../async.js";
 import { connectionLost, fromStatus, toWeftError, type WeftError } from "../errors.js";
-import { isLoopback } from "./address.js";
+import { hostOf, isLoopback } from "./address.js";
+import type { Endpoint } from "./endpoints.js";
 import type { ConnectionSettings } from "./options.js";
-import { RESOLVER_SCHEME, SOCKET_SIGNAL_OPTION } from "./resolver.js";
+import { IP_OPTION, RESOLVER_SCHEME, SOCKET_SIGNAL_OPTION } from "./resolver.js";
 
 const MESSAGE_BYTES_MAX = 64 * 1024 * 1024;
 const FLOW_CONTROL_WINDOW_BYTES = 2 * 1024 * 1024;
@@ -29,35 +38,41 @@ export interface NodeCall {
     classify(error: WeftError): WeftError;
 }
 
+export interface StartOptions {
+    timeoutMs?: number;
+    metadata?: Readonly<Record<string, string>>;
+    /** Compresses the requests with gzip. */
+    compresses?: boolean;
+}
+
 /** The channel to one node. Closing a gRPC channel leaves its calls running, so this class cancels them. */
 export class NodeChannel {
+    readonly address: string;
     readonly grpc: GrpcClient;
     readonly calls = new Set<{ cancel(error: WeftError): void }>();
+    /** Cleared when the node turns out to run a release without gzip. */
+    acceptsCompression = true;
+    /** grpc-js compresses all calls of a channel or none, so compressed calls have a channel of their own. */
+    private compressingGrpc: GrpcClient | undefined;
     private readonly sockets = sharedController();
     private closeReason: WeftError | undefined;
 
     constructor(
-        readonly address: string,
+        private readonly endpoint: Endpoint,
         private readonly settings: ConnectionSettings,
     ) {
-        const host = address.replace(/^\[|\]?:\d+$/g, "");
-        this.grpc = new GrpcClient(`${RESOLVER_SCHEME}:${address}`, settings.credentialsFor(host), {
-            ...(settings.usesTls && isIP(host) ? { "grpc.ssl_target_name_override": PLACEHOLDER_SERVER_NAME } : {}),
-            "grpc.max_receive_message_length": MESSAGE_BYTES_MAX,
-            "grpc.max_send_message_length": MESSAGE_BYTES_MAX,
-            "grpc-node.flow_control_window": FLOW_CONTROL_WINDOW_BYTES,
-            // A pooled connection would outlive this channel, and be reused after its node has gone silent.
-            "grpc.use_local_subchannel_pool": 1,
-            "grpc.enable_retries": 0,
-            "grpc.enable_channelz": 0,
-            "grpc.service_config_disable_resolution": 1,
-            [SOCKET_SIGNAL_OPTION]: this.sockets.signal,
-            "grpc.enable_http_proxy": isLoopback(address) ? 0 : 1,
-        });
+        this.address = endpoint.address;
+        this.grpc = this.createClient({});
     }
 
     /** Starts a call with its first message. If `onMessage` throws, the call ends with that error. */
-    start(method: DescMethod, first: Uint8Array, onMessage: (message: Buffer) => void, timeoutMs?: number): NodeCall {
+    start(
+        method: DescMethod,
+        first: Uint8Array,
+        onMessage: (message: Buffer) => void,
+        options: StartOptions = {},
+    ): NodeCall {
+        const { timeoutMs } = options;
         const { tokens } = this.settings;
         const token = tokens.current();
         const classify = (error: WeftError): WeftError => tokens.classify(error, token);
@@ -67,7 +82,8 @@ export class NodeChannel {
         }
         const metadata = new Metadata();
         if (token) metadata.set("weft-token", token);
-        const stream = this.grpc.makeBidiStreamRequest(
+        for (const [name, value] of Object.entries(options.metadata ?? {})) metadata.set(name, value);
+        const stream = (options.compresses ? this.compressingClient() : this.grpc).makeBidiStreamRequest(
             `/${method.parent.typeName}/${method.name}`,
             (message: Uint8Array) => Buffer.from(message.buffer, message.byteOffset, message.length),
             (message) => message,
@@ -120,6 +136,35 @@ export class NodeChannel {
         this.closeReason = reason;
         for (const call of [...this.calls]) call.cancel(reason);
         this.grpc.close();
+        this.compressingGrpc?.close();
         setTimeout(() => this.sockets.abort(), SOCKET_CLOSE_MS).unref();
+    }
+
+    private compressingClient(): GrpcClient {
+        const options = { "grpc.default_compression_algorithm": compressionAlgorithms.gzip };
+        return (this.compressingGrpc ??= this.createClient(options));
+    }
+
+    private createClient(options: ChannelOptions): GrpcClient {
+        const { address, ip } = this.endpoint;
+        const { tls } = this.settings;
+        const host = hostOf(address);
+        const channelCredentials = tls?.credentialsFor(host) ?? credentials.createInsecure();
+        return new GrpcClient(`${RESOLVER_SCHEME}:${address}`, channelCredentials, {
+            ...options,
+            ...(tls && isIP(host) ? { "grpc.ssl_target_name_override": PLACEHOLDER_SERVER_NAME } : {}),
+            "grpc.max_receive_message_length": MESSAGE_BYTES_MAX,
+            "grpc.max_send_message_length": MESSAGE_BYTES_MAX,
+            "grpc-node.flow_control_window": FLOW_CONTROL_WINDOW_BYTES,
+            // A pooled connection would outlive this channel, and be reused after its node has gone silent.
+            "grpc.use_local_subchannel_pool": 1,
+            "grpc.max_reconnect_backoff_ms": 1000,
+            "grpc.enable_retries": 0,
+            "grpc.enable_channelz": 0,
+            "grpc.service_config_disable_resolution": 1,
+            "grpc.enable_http_proxy": isLoopback(address) ? 0 : 1,
+            [SOCKET_SIGNAL_OPTION]: this.sockets.signal,
+            [IP_OPTION]: ip,
+        });
     }
 }

@@ -1,31 +1,18 @@
-import { readFileSync } from "node:fs";
-import { checkServerIdentity } from "node:tls";
-
-import { type ChannelCredentials, credentials } from "@grpc/grpc-js";
-
-import { checkInteger, checkOptions, invalidArgument, messageOf } from "../errors.js";
+import { checkInteger, checkOptions, choose, invalidArgument, type WeftError } from "../errors.js";
+import { defaultLogger, log, type Logger } from "../logging.js";
+import { ClientMetrics } from "../metrics.js";
+import type { Compression } from "../producer/types.js";
 import type { OpenTelemetryApi } from "../tracing.js";
 import { parseServers } from "./address.js";
+import { type TlsOptions, TlsSource } from "./tls.js";
 import { TokenSource } from "./token.js";
 
-/** TLS files, each as a path or as PEM bytes. */
-export interface TlsOptions {
-    /** CA certificates to trust. Defaults to `WEFT_TLS_CA`, then to those of Node.js. */
-    ca?: string | Uint8Array;
-    /** Client certificate. Defaults to `WEFT_TLS_CERT`. */
-    cert?: string | Uint8Array;
-    /** Private key of the client certificate. Defaults to `WEFT_TLS_KEY`. */
-    key?: string | Uint8Array;
-}
-
-/** Receives warnings about failures that the client retries. */
-export interface Logger {
-    warn(message: string): void;
-}
+/** Whether a client has a live node. Only `close` leads to `closed`. */
+export type ConnectionState = "connected" | "reconnecting" | "closed";
 
 /** Options of {@link connect}. */
 export interface ConnectOptions {
-    /** Seed addresses as `host:port`, tried in order. Defaults to `WEFT_SERVER`, then to `127.0.0.1:7400`. */
+    /** Seeds as `host:port`, tried in random order. Defaults to `WEFT_SERVER`, then to `127.0.0.1:7400`. */
     servers?: string | readonly string[];
     /** Never connects to discovered members. Set it if their addresses are unreachable, as behind a load balancer. */
     seedsOnly?: boolean;
@@ -44,10 +31,17 @@ export interface ConnectOptions {
     tls?: TlsOptions;
     /** How long connecting and each request are retried, in milliseconds. Defaults to 10,000. */
     timeoutMs?: number;
-    /** Defaults to `console`. */
+    /** Defaults to standard error. */
     logger?: Logger;
-    /** The `@opentelemetry/api` module. Events then carry the active trace context, and handlers run in it. */
+    /**
+     * The `@opentelemetry/api` module. Events then carry the active context, handlers run in it, and the client records
+     * metrics. Register the meter provider before you connect.
+     */
     openTelemetry?: OpenTelemetryApi;
+    /** Called after each change of `client.state`, first with `connected`. `error` is the cause of `reconnecting`. */
+    onStateChange?: (state: ConnectionState, error: WeftError | undefined) => unknown;
+    /** The compression of `client.publish`, and the default for producers. Defaults to `none`. */
+    compression?: Compression;
 }
 
 export interface ConnectionSettings {
@@ -55,12 +49,14 @@ export interface ConnectionSettings {
     seedsOnly: boolean;
     namespace: string;
     tokens: TokenSource;
-    usesTls: boolean;
-    /** Returns credentials that, with TLS, accept only a certificate for `host`. */
-    credentialsFor(host: string): ChannelCredentials;
+    /** Undefined without TLS. */
+    tls: TlsSource | undefined;
     timeoutMs: number;
     logger: Logger;
     openTelemetry: OpenTelemetryApi | undefined;
+    metrics: ClientMetrics | undefined;
+    onStateChange: ConnectOptions["onStateChange"];
+    compresses: boolean;
 }
 
 /** Validates the options, and fills in defaults from the environment. */
@@ -83,62 +79,33 @@ export function resolveOptions(options: ConnectOptions, env = process.env): Conn
     if (!/^[!-~]+$/.test(namespace)) {
         throw invalidArgument(`namespace ${JSON.stringify(namespace)} is invalid; use ASCII without spaces`);
     }
-    const logger = options.logger ?? console;
+    if (options.onStateChange != null && typeof options.onStateChange !== "function") {
+        throw invalidArgument("onStateChange must be a function");
+    }
+    const logger = options.logger ?? defaultLogger;
+    const warn = (message: string) => log(logger, "warn", message);
     return {
         seeds: [...new Set(servers.map((server) => server.target))],
         seedsOnly: options.seedsOnly ?? false,
         namespace,
-        tokens: resolveTokens(options, env, logger),
-        usesTls,
-        credentialsFor: usesTls ? tlsCredentials(tls) : () => credentials.createInsecure(),
+        tokens: resolveTokens(options, env, warn),
+        tls: usesTls ? new TlsSource(tls, warn) : undefined,
         timeoutMs: checkInteger("timeoutMs", options.timeoutMs ?? 10_000, 1),
         logger,
         openTelemetry: options.openTelemetry,
+        metrics: ClientMetrics.create(options.openTelemetry),
+        onStateChange: options.onStateChange,
+        compresses: isCompressed(options.compression ?? "none"),
     };
 }
 
-/** Logs a warning, and never throws. */
-export function logWarning(logger: Logger, message: string): void {
-    try {
-        logger.warn(`weft: ${message}`);
-    } catch {
-        // A failing logger must not end the retry loop that called it.
-    }
+export function isCompressed(compression: Compression): boolean {
+    return choose("compression", compression, { none: false, gzip: true });
 }
 
-function resolveTokens(options: ConnectOptions, env: NodeJS.ProcessEnv, logger: Logger): TokenSource {
+function resolveTokens(options: ConnectOptions, env: NodeJS.ProcessEnv, warn: (text: string) => void): TokenSource {
     const isExplicit = options.token !== undefined || options.tokenFile !== undefined;
     const text = isExplicit ? options.token : env.WEFT_TOKEN;
     const file = isExplicit ? options.tokenFile : env.WEFT_TOKEN_FILE;
-    return new TokenSource(text, file, (message) => logWarning(logger, message));
-}
-
-function tlsCredentials(tls: TlsOptions): ConnectionSettings["credentialsFor"] {
-    const ca = readPem("tls.ca", tls.ca);
-    const cert = readPem("tls.cert", tls.cert);
-    const key = readPem("tls.key", tls.key);
-    if (!cert !== !key) throw invalidArgument("tls.cert and tls.key must be set together");
-    try {
-        credentials.createSsl(ca, key, cert);
-    } catch (error) {
-        throw invalidArgument(`tls.cert or tls.key is unusable: ${messageOf(error)}`);
-    }
-    return (host) =>
-        credentials.createSsl(ca, key, cert, { checkServerIdentity: (_, peer) => checkServerIdentity(host, peer) });
-}
-
-function readPem(name: string, source: string | Uint8Array | undefined): Buffer | null {
-    if (!source) return null;
-    const isPath = typeof source === "string" && !source.includes("-----BEGIN");
-    const pem = isPath ? readFile(name, source) : Buffer.from(source);
-    if (!pem.includes("-----BEGIN")) throw invalidArgument(`${name} is not in PEM format; pass a PEM file`);
-    return pem;
-}
-
-function readFile(name: string, path: string): Buffer {
-    try {
-        return readFileSync(path);
-    } catch (error) {
-        throw invalidArgument(`${name} cannot be read: ${messageOf(error)}`);
-    }
+    return new TokenSource(text, file, warn);
 }

@@ -9,9 +9,9 @@ import {
 } from "@bufbuild/protobuf";
 
 import { backoffMs, onAbort, pause } from "../async.js";
-import { checkInteger, connectionLost, invalidArgument, messageOf, toWeftError, type WeftError } from "../errors.js";
+import { checkInteger, connectionLost, invalidArgument, messageOf, toWeftError, WeftError } from "../errors.js";
 import type { Connection } from "./connection.js";
-import type { NodeCall, NodeChannel } from "./node.js";
+import type { NodeCall, NodeChannel, StartOptions } from "./node.js";
 
 /** A stream that fails this often in a row is reported to the logger. */
 const WARNING_FAILURES = 30;
@@ -44,6 +44,7 @@ export async function unary<Input extends DescMessage, Output extends DescMessag
     method: DescMethodUnary<Input, Output>,
     request: MessageInitShape<Input>,
     options: RpcOptions = {},
+    metadata?: StartOptions["metadata"],
 ): Promise<MessageShape<Output>> {
     const { signal } = options;
     const encoded = encode(method.input, request);
@@ -54,7 +55,8 @@ export async function unary<Input extends DescMessage, Output extends DescMessag
     for (let failures = 1; ; failures++) {
         const node = await connection.acquire(signal, remainingMs());
         let response: Buffer | undefined;
-        const call = node.start(method, encoded, (message) => (response = message), remainingMs());
+        const startOptions = { timeoutMs: remainingMs(), metadata };
+        const call = node.start(method, encoded, (message) => (response = message), startOptions);
         const removeListener = onAbort(signal, () => call.cancel());
         const failure = await call.ended;
         removeListener();
@@ -80,8 +82,10 @@ export interface StreamOwner {
     open(node: NodeChannel, onOpened: () => void): NodeCall;
     /** Called after each call has ended. */
     onLost(error: WeftError): void;
-    /** Whether to reopen the stream after an error. By default, unless its retry class is `NEVER`. */
+    /** Whether to reopen the stream after it has ended with an error. By default, unless its retry class is `NEVER`. */
     isTransient?(error: WeftError): boolean;
+    /** Whether the stream waits for rejected credentials to be replaced, as subscribers do once they have opened. */
+    awaitsCredentials?(): boolean;
 }
 
 /** Reopens a stream on a live node until it is stopped. Returns the error if it fails permanently. */
@@ -89,14 +93,24 @@ export async function keepStreaming(connection: Connection, owner: StreamOwner):
     let failures = 0;
     try {
         while (!owner.stop.aborted) {
-            const node = await connection.acquire(owner.stop);
+            const node = await connection.acquire(owner.stop).catch(toWeftError);
             if (owner.stop.aborted) break;
+            if (node instanceof WeftError) {
+                const isFixedToken = node.code === "UNAUTHENTICATED" && !connection.hasRenewableCredentials;
+                if (connection.failure || isFixedToken || !owner.awaitsCredentials?.()) throw node;
+                continue;
+            }
+
             const call = owner.open(node, () => (failures = 0));
             const error = (await call.ended) ?? connectionLost("the node ended the stream");
             owner.onLost(error);
-            if (!(owner.isTransient?.(error) ?? error.retry !== "NEVER")) throw error;
+            const isTransient = owner.isTransient?.(error) ?? error.retry !== "NEVER";
+            const isRenewable = error.code === "UNAUTHENTICATED" && connection.hasRenewableCredentials;
+            if (!isTransient && !(isRenewable && owner.awaitsCredentials?.())) throw error;
             connection.report(node, error);
-            if (++failures === WARNING_FAILURES) connection.warn(`${owner.description}: ${error.message}; retrying`);
+            if (++failures === (isTransient ? WARNING_FAILURES : 1)) {
+                connection.warn(`${owner.description}: ${error.message}; retrying`);
+            }
             await pause(error.retryAfterMs ?? backoffMs(failures), owner.stop);
         }
     } catch (error) {

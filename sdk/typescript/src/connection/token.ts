@@ -27,6 +27,10 @@ export class TokenSource {
         }
     }
 
+    get hasFile(): boolean {
+        return this.file !== undefined;
+    }
+
     /** Returns the token for a new call. */
     current(): string | undefined {
         if (performance.now() - this.readAt >= REREAD_INTERVAL_MS) this.reread();

@@ -1,12 +1,31 @@
-import { inspect, types } from "node:util";
-
 import { Deferred, ignore, onAbort, waitAtMost } from "../async.js";
 import type { Connection } from "../connection/connection.js";
-import { checkInteger, checkName, checkOptions, choose, invalidArgument, messageOf, type WeftError } from "../errors.js";
+import { pollUntil, type ReceiveOptions, type WaitOptions, withDeadline } from "../deadline.js";
+import {
+    checkInteger,
+    checkName,
+    checkOptions,
+    choose,
+    closedError,
+    invalidArgument,
+    messageOf,
+    type WeftError,
+} from "../errors.js";
 import { StartAt } from "../generated/weft/v1/events_pb.js";
 import { type Closeable, type CloseOptions, closeTimeoutMs } from "../lifecycle.js";
+import { describeThrown } from "../logging.js";
+import { errorTypeOf } from "../metrics.js";
+import type { Serializer } from "../serializer.js";
 import { runInTrace } from "../tracing.js";
 import type { Delivery, HeldDelivery } from "./delivery.js";
+import {
+    type BatchHandler,
+    type BatchOptions,
+    checkHandler,
+    decoding,
+    type Handler,
+    type TypedHandler,
+} from "./handlers.js";
 import { Inbox } from "./inbox.js";
 import { type DeliverySink, Subscription, type SubscriptionSettings } from "./subscription.js";
 
@@ -28,20 +47,17 @@ export interface ConsumeOptions {
     ackDeadlineMs?: number;
     /** The filter of a new group, such as `type = order.placed`. */
     filter?: string;
-    /** How long a delivery is extended before it becomes stale, in milliseconds. Defaults to one hour. */
+    /** Milliseconds for which the application can hold a delivery before it becomes stale. Defaults to one hour. */
     extendMsMax?: number;
     /** Closes the consumer gracefully. */
     signal?: AbortSignal;
 }
 
-/** Processes one delivery. Returning acks it and throwing nacks it, unless the handler has settled it itself. */
-export type Handler = (delivery: Delivery) => unknown;
+type Batch = [HeldDelivery, ...HeldDelivery[]];
 
-/** Calling a generator function runs none of its code, so its events would be acked without being processed. */
-export function checkHandler(handler: Handler): void {
-    if (typeof handler !== "function" || types.isGeneratorFunction(handler)) {
-        throw invalidArgument("handler must be a function, and not a generator");
-    }
+/** A handler with the size of its batches. A handler of single deliveries has batches of one. */
+interface Runner extends Required<BatchOptions> {
+    call(batch: Batch): unknown;
 }
 
 /**
@@ -55,11 +71,20 @@ export function checkHandler(handler: Handler): void {
  */
 export class Consumer implements AsyncIterable<Delivery> {
     private readonly inbox = new Inbox();
-    private readonly subscriptions: Subscription[];
+    private readonly settings: SubscriptionSettings;
+    private subscriptions: Subscription[];
     private readonly concurrency: number;
     private readonly closed = new Deferred();
     private readonly readers: Deferred<IteratorResult<Delivery, undefined>>[] = [];
-    private handler: Handler | undefined;
+    /** Wakes the callers of `receive`. */
+    private readonly receivers = new Set<() => void>();
+    private runner: Runner | undefined;
+    private runningHandlers = 0;
+    private batchTimer: NodeJS.Timeout | undefined;
+    private isPaused = false;
+    /** Set from when the consumer starts to leave its group for a pause until it joins again. */
+    private suspension: Deferred | undefined;
+    private progressAt = 0;
     /** The delivery that the body of a `for await` loop is processing. */
     private iterated: HeldDelivery | undefined;
     private isClosing = false;
@@ -80,11 +105,15 @@ export class Consumer implements AsyncIterable<Delivery> {
         checkName("group", options?.group);
         checkOptions(options);
         this.concurrency = checkInteger("concurrency", options.concurrency ?? 1, 1, PREFETCH_MAX);
-        const settings = subscriptionSettings(options, this.concurrency);
+        this.settings = subscriptionSettings(options, this.concurrency);
         const sink: DeliverySink = {
+            progressAt: () => this.progressAt,
             onDelivery: (delivery) => this.inbox.add(delivery),
             onStale: (delivery) => this.inbox.onStale(delivery),
-            onSettled: () => this.checkIdle(),
+            onSettled: () => {
+                this.progressAt = performance.now();
+                this.checkIdle();
+            },
             onChanged: () => {
                 this.inbox.dropStale();
                 this.dispatch();
@@ -94,23 +123,83 @@ export class Consumer implements AsyncIterable<Delivery> {
                 void this.close();
             },
         };
-        this.subscriptions = names.map((topic) => new Subscription(connection, topic, settings, sink));
+        this.subscriptions = names.map((topic) => new Subscription(connection, topic, this.settings, sink));
         owner.add(this);
         this.removeAbortListener = onAbort(options.signal, () => void this.close());
     }
 
+    /** Whether {@link pause} is in effect. */
+    get paused(): boolean {
+        return this.isPaused;
+    }
+
     /** Resolves when the consumer has joined its group on every topic. */
-    async ready(): Promise<void> {
-        await Promise.all(this.subscriptions.map((subscription) => subscription.opened.promise));
+    async ready(options: WaitOptions = {}): Promise<void> {
+        const joined = () => Promise.all(this.subscriptions.map((subscription) => subscription.opened.promise));
+        await withDeadline("joining the group", options, joined);
     }
 
     /** Runs `handler` for each delivery until the consumer is closed. Rejects on an error such as `UNKNOWN_TOPIC`. */
     async run(handler: Handler): Promise<void> {
         checkHandler(handler);
-        if (this.handler) throw invalidArgument("the consumer already has a handler; create another consumer");
-        this.handler = handler;
+        const tracing = this.connection.settings.openTelemetry;
+        const call = ([delivery]: Batch) =>
+            tracing ? runInTrace(tracing, delivery.headers, () => handler(delivery)) : handler(delivery);
+        await this.start({ call, maxEvents: 1, maxWaitMs: 0 });
+    }
+
+    /**
+     * Like {@link run}, but passes each event's decoded value to `handler`. An event that cannot be decoded is moved to
+     * the dead-letter topic, because a retry cannot help.
+     *
+     * @example
+     * await client.consume("orders", { group: "billing" }).runTyped(jsonSerializer<Order>(), charge);
+     */
+    async runTyped<Value>(serializer: Serializer<Value>, handler: TypedHandler<Value>): Promise<void> {
+        await this.run(decoding(serializer, handler));
+    }
+
+    /**
+     * Like {@link run}, but passes batches to `handler`. A batch has at most one event per key and topic.
+     * `concurrency` counts batches, and `prefetch` is raised to fill them.
+     *
+     * @example
+     * await client.consume("clicks", { group: "warehouse" }).runBatch(insertRows, { maxEvents: 500 });
+     */
+    async runBatch(handler: BatchHandler, options: BatchOptions = {}): Promise<void> {
+        checkHandler(handler);
+        checkOptions(options);
+        await this.start({
+            // The handler may modify its array.
+            call: (batch) => handler([...batch]),
+            maxEvents: checkInteger("maxEvents", options.maxEvents ?? 100, 1, PREFETCH_MAX),
+            maxWaitMs: checkInteger("maxWaitMs", options.maxWaitMs ?? 100, 0),
+        });
+    }
+
+    /** Returns the next delivery, or undefined after `timeoutMs`. Rejects if the consumer is closed or has failed. */
+    receive(options: ReceiveOptions = {}): Promise<Delivery | undefined> {
+        const poll = () => {
+            if (this.isClosing) throw this.failure ?? closedError("consumer");
+            return this.take();
+        };
+        return pollUntil(options, poll, this.receivers);
+    }
+
+    /**
+     * Stops passing deliveries to the application. Once it has settled those that it has, the consumer leaves the
+     * group, so that other members receive the events. A handler may call this.
+     */
+    pause(): void {
+        this.isPaused = true;
+        this.checkIdle();
+    }
+
+    /** Ends a pause. */
+    resume(): void {
+        this.isPaused = false;
+        this.suspension?.resolve();
         this.dispatch();
-        await this.finish();
     }
 
     /** Leaving the loop closes the consumer. */
@@ -139,13 +228,39 @@ export class Consumer implements AsyncIterable<Delivery> {
         return this.close();
     }
 
+    private start(runner: Runner): Promise<unknown> {
+        if (this.runner) throw invalidArgument("the consumer already has a handler; create another consumer");
+        this.runner = runner;
+        const prefetch = Math.min(runner.maxEvents * this.concurrency, PREFETCH_MAX);
+        if (prefetch > this.settings.prefetch) {
+            // Only a new stream can have a larger window.
+            this.settings.prefetch = prefetch;
+            void this.suspend();
+        }
+        this.dispatch();
+        return this.finish();
+    }
+
+    /** Leaves the group, and joins it again when the consumer is not paused. */
+    private async suspend(): Promise<void> {
+        if (this.suspension) return;
+        this.suspension = new Deferred();
+        await Promise.all(this.subscriptions.map((subscription) => subscription.close()));
+        while (this.isPaused && !this.isClosing) await (this.suspension = new Deferred()).promise;
+        if (this.isClosing) return;
+        this.subscriptions = this.subscriptions.map((subscription) => subscription.reopen());
+        this.suspension = undefined;
+    }
+
     private async shutDown(timeoutMs: number): Promise<void> {
         this.isClosing = true;
         this.removeAbortListener();
+        clearTimeout(this.batchTimer);
         this.becameIdle = new Deferred();
-        this.checkIdle();
+        this.dispatch();
         await waitAtMost(timeoutMs, this.becameIdle.promise);
         await Promise.all(this.subscriptions.map((subscription) => subscription.close()));
+        for (const { opened } of this.subscriptions) opened.reject(this.failure ?? closedError("consumer"));
         this.owner.delete(this);
         this.closed.resolve();
         for (const reader of this.readers.splice(0)) this.finish().then(reader.resolve, reader.reject);
@@ -174,18 +289,27 @@ export class Consumer implements AsyncIterable<Delivery> {
     }
 
     private checkIdle(): void {
-        if (this.becameIdle && this.inbox.running.size === 0 && this.iterated?.state !== "held") {
-            this.becameIdle.resolve();
+        if (this.runningHandlers > 0) return;
+        if (this.becameIdle) {
+            if (this.iterated?.state !== "held") this.becameIdle.resolve();
+        } else if (this.isPaused && !this.subscriptions.some((subscription) => subscription.hasStartedDelivery)) {
+            void this.suspend();
         }
     }
 
-    /** Returns the next delivery, unless the consumer is closing or its time slice is used up. */
-    private take(): HeldDelivery | undefined {
-        if (this.isClosing) return undefined;
-        if (this.sliceEndsAt !== undefined) return performance.now() < this.sliceEndsAt ? this.inbox.take() : undefined;
-        const delivery = this.inbox.take();
-        if (delivery) {
-            this.sliceEndsAt = performance.now() + TIME_SLICE_MS;
+    private get isDelivering(): boolean {
+        return !this.isClosing && !this.isPaused && !this.suspension;
+    }
+
+    /** Returns the next delivery, unless the consumer is closing or paused, or its time slice is used up. */
+    private take(now = performance.now()): HeldDelivery | undefined {
+        if (!this.isDelivering || now >= (this.sliceEndsAt ?? Infinity)) return undefined;
+        const delivery = this.inbox.take(now);
+        if (!delivery) return undefined;
+        this.progressAt = now;
+        this.connection.settings.metrics?.onConsumed(delivery.topic, this.settings.group);
+        if (this.sliceEndsAt === undefined) {
+            this.sliceEndsAt = now + TIME_SLICE_MS;
             setImmediate(() => {
                 this.sliceEndsAt = undefined;
                 this.dispatch();
@@ -194,35 +318,58 @@ export class Consumer implements AsyncIterable<Delivery> {
         return delivery;
     }
 
+    /** Returns the next batch if it is full or due. Otherwise, arranges a call of `dispatch` for when it is due. */
+    private takeBatch({ maxEvents, maxWaitMs }: Runner): Batch | undefined {
+        const { waitingSince, waitingCount } = this.inbox;
+        if (waitingSince === undefined || !this.isDelivering) return undefined;
+        const now = performance.now();
+        if (waitingCount < maxEvents && now < waitingSince + maxWaitMs) {
+            clearTimeout(this.batchTimer);
+            this.batchTimer = setTimeout(() => this.dispatch(), Math.ceil(waitingSince + maxWaitMs - now));
+            return undefined;
+        }
+        const first = this.take(now);
+        if (!first) return undefined;
+        const batch: Batch = [first];
+        for (let delivery; batch.length < maxEvents && (delivery = this.take(now));) batch.push(delivery);
+        return batch;
+    }
+
     private dispatch(): void {
-        const { handler } = this;
-        for (let delivery; handler && this.inbox.running.size < this.concurrency && (delivery = this.take());) {
-            this.inbox.running.add(delivery);
-            void this.handle(handler, delivery);
+        const { runner } = this;
+        for (let batch; runner && this.runningHandlers < this.concurrency && (batch = this.takeBatch(runner));) {
+            void this.handle(runner, batch);
         }
         for (let delivery; this.readers.length > 0 && (delivery = this.take());) {
             this.iterated = delivery;
             this.readers.shift()?.resolve({ done: false, value: delivery });
         }
+        for (const wake of this.receivers) wake();
         this.checkIdle();
     }
 
-    private async handle(handler: Handler, delivery: HeldDelivery): Promise<void> {
-        const tracing = this.connection.settings.openTelemetry;
+    private async handle(runner: Runner, batch: Batch): Promise<void> {
+        this.runningHandlers++;
+        for (const delivery of batch) this.inbox.running.add(delivery);
+        const { topic, partition, offset, attempt, startedAt = 0 } = batch[0];
+        let errorType: string | undefined;
         try {
-            await (tracing ? runInTrace(tracing, delivery.headers, () => handler(delivery)) : handler(delivery));
-            delivery.ack();
+            await runner.call(batch);
+            for (const delivery of batch) delivery.ack();
         } catch (error) {
-            const reason = messageOf(error);
-            delivery.nack({ reason });
-            if (delivery.state !== "stale") {
-                const event = `${delivery.topic}/${delivery.partition}/${delivery.offset}`;
-                this.connection.warn(`the handler failed on ${event}, attempt ${delivery.attempt}: ${inspect(reason)}`);
+            errorType = errorTypeOf(error);
+            for (const delivery of batch) delivery.nack({ reason: messageOf(error) });
+            if (batch.some((delivery) => delivery.state !== "stale")) {
+                const others = batch.length > 1 ? ` and ${batch.length - 1} more` : "";
+                const events = `${topic}/${partition}/${offset}${others}, attempt ${attempt}`;
+                this.connection.warn(`the handler failed on ${events}: ${describeThrown(error)}`);
             }
             // A handler that throws synchronously would otherwise recurse through `dispatch`.
             await Promise.resolve();
         }
-        this.inbox.onHandlerReturned(delivery);
+        this.connection.settings.metrics?.onProcessed(topic, this.settings.group, startedAt, errorType);
+        for (const delivery of batch) this.inbox.onHandlerReturned(delivery);
+        this.runningHandlers--;
         this.dispatch();
     }
 }

@@ -1,5 +1,8 @@
+import type { CallOptions } from "../connection/requests.js";
+import { type WaitOptions, withDeadline } from "../deadline.js";
 import { checkInteger, invalidArgument, WeftError } from "../errors.js";
 import { type Bytes, type EventOptions, StoredEvent, type WeftEvent } from "../event.js";
+import type { Payload } from "../serializer.js";
 import { checkBytes, readEvent } from "../wire/events.js";
 import type { WireReader } from "../wire/primitives.js";
 
@@ -22,13 +25,13 @@ export interface Delivery extends StoredEvent {
     /** Acks without waiting. `result`, at most 4 KiB, goes to a publisher that waits with `handled`. */
     ack(result?: Bytes): void;
     /** Acks and waits for the commit. Rejects with `STALE_EPOCH` if the delivery is stale. */
-    ackConfirmed(result?: Bytes): Promise<void>;
+    ackConfirmed(result?: Bytes, options?: WaitOptions): Promise<void>;
     /** Requests a redelivery. */
     nack(options?: NackOptions): void;
     /** Moves the event to the group's dead-letter topic. */
     park(reason?: string): void;
     /** Replies to an event sent with `client.request`. This does not ack it. */
-    reply(data: Bytes | null, options?: EventOptions): Promise<void>;
+    reply(data: Payload, options?: EventOptions, limits?: CallOptions): Promise<void>;
 }
 
 /** The subscription that a delivery came from. */
@@ -36,7 +39,7 @@ export interface DeliverySource {
     ack(delivery: HeldDelivery, result: Uint8Array | undefined): void;
     ackConfirmed(delivery: HeldDelivery, result: Uint8Array | undefined): Promise<void>;
     nack(delivery: HeldDelivery, frame: NackOptions & { park?: boolean }): void;
-    reply(request: WeftEvent, data: Bytes | null, options?: EventOptions): Promise<void>;
+    reply(request: WeftEvent, data: Payload, options?: EventOptions, limits?: CallOptions): Promise<void>;
 }
 
 export class HeldDelivery extends StoredEvent implements Delivery {
@@ -44,8 +47,8 @@ export class HeldDelivery extends StoredEvent implements Delivery {
     epoch = 0;
     dispatch = 0;
     receivedAt = 0;
-    /** Whether the application has seen the delivery. */
-    isStarted = false;
+    /** When the application got the delivery; undefined while it waits in the client. */
+    startedAt: number | undefined;
     state: "held" | "settled" | "stale" = "held";
     readonly #source: DeliverySource;
     /** Created on first use, because an `AbortController` costs more than decoding the event. */
@@ -78,10 +81,10 @@ export class HeldDelivery extends StoredEvent implements Delivery {
         if (this.state === "held") this.#source.ack(this, resultBytes(result));
     }
 
-    async ackConfirmed(result?: Bytes): Promise<void> {
+    async ackConfirmed(result?: Bytes, options: WaitOptions = {}): Promise<void> {
         if (this.state === "stale") throw staleError();
         if (this.state === "settled") throw new WeftError("FAILED_PRECONDITION", "the delivery is already settled");
-        await this.#source.ackConfirmed(this, resultBytes(result));
+        await withDeadline("the ack", options, () => this.#source.ackConfirmed(this, resultBytes(result)));
     }
 
     nack(options: NackOptions = {}): void {
@@ -94,8 +97,8 @@ export class HeldDelivery extends StoredEvent implements Delivery {
         if (this.state === "held") this.#source.nack(this, { park: true, reason });
     }
 
-    reply(data: Bytes | null, options?: EventOptions): Promise<void> {
-        return this.#source.reply(this, data, options);
+    reply(data: Payload, options?: EventOptions, limits?: CallOptions): Promise<void> {
+        return this.#source.reply(this, data, options, limits);
     }
 
     markStale(): void {

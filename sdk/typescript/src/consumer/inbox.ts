@@ -12,6 +12,15 @@ export class Inbox {
     private blocked: HeldDelivery[] = [];
     private hasStale = false;
 
+    get waitingCount(): number {
+        return this.waiting.length;
+    }
+
+    /** When the oldest waiting delivery arrived. */
+    get waitingSince(): number | undefined {
+        return this.waiting.first?.receivedAt;
+    }
+
     add(delivery: HeldDelivery): void {
         this.waiting.push(delivery);
     }
@@ -31,11 +40,11 @@ export class Inbox {
     }
 
     /** Removes and returns the oldest delivery that may start. */
-    take(): HeldDelivery | undefined {
+    take(now: number): HeldDelivery | undefined {
         for (let delivery; (delivery = this.waiting.shift());) {
             if (delivery.state !== "held") continue;
             if (this.blockedKeys.size === 0 || !this.blockedKeys.has(orderingKey(delivery))) {
-                delivery.isStarted = true;
+                delivery.startedAt = now;
                 return delivery;
             }
             this.blocked.push(delivery);

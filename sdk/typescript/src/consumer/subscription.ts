@@ -3,11 +3,12 @@ import { fromBinary } from "@bufbuild/protobuf";
 import { Deferred, waitAtMost } from "../async.js";
 import type { Connection } from "../connection/connection.js";
 import type { NodeCall, NodeChannel } from "../connection/node.js";
-import { encode, keepStreaming } from "../connection/requests.js";
+import { type CallOptions, encode, keepStreaming } from "../connection/requests.js";
 import { WeftError } from "../errors.js";
-import type { Bytes, EventOptions, WeftEvent } from "../event.js";
+import type { EventOptions, WeftEvent } from "../event.js";
 import * as pb from "../generated/weft/v1/events_pb.js";
 import { sendReply } from "../request-reply.js";
+import type { Payload } from "../serializer.js";
 import { readFrameItems } from "../wire/events.js";
 import { AckTracker, type RequestFrame, toRangeLists } from "./acks.js";
 import { type DeliverySource, HeldDelivery, type NackOptions } from "./delivery.js";
@@ -29,6 +30,8 @@ export interface SubscriptionSettings {
 
 /** The consumer that a subscription feeds. */
 export interface DeliverySink {
+    /** When the application last took or settled a delivery of any topic. */
+    progressAt(): number;
     onDelivery(delivery: HeldDelivery): void;
     onStale(delivery: HeldDelivery): void;
     onSettled(delivery: HeldDelivery): void;
@@ -46,15 +49,13 @@ interface PartitionState {
 
 /** A group's stream for one topic. It reconnects, extends deadlines and detects stale deliveries. */
 export class Subscription implements DeliverySource {
-    readonly opened = new Deferred();
-
     private readonly stopping = new AbortController();
     private readonly partitions = new Map<number, PartitionState>();
     private readonly acks = new AckTracker();
     private readonly running: Promise<void>;
     private call: NodeCall | undefined;
     private isOpen = false;
-    private topicId = 0;
+    private closing: Promise<void> | undefined;
     private isFlushScheduled = false;
     private extendTimer: NodeJS.Timeout | undefined;
 
@@ -63,8 +64,21 @@ export class Subscription implements DeliverySource {
         private readonly topic: string,
         private readonly settings: SubscriptionSettings,
         private readonly sink: DeliverySink,
+        readonly opened = new Deferred(),
+        /** 0 until the first stream is open. */
+        private topicId = 0,
     ) {
         this.running = this.run();
+    }
+
+    /** Whether the application has a delivery that is neither settled nor stale. */
+    get hasStartedDelivery(): boolean {
+        return this.held().some((delivery) => delivery.startedAt !== undefined);
+    }
+
+    /** Returns the subscription that continues this closed one. */
+    reopen(): Subscription {
+        return new Subscription(this.connection, this.topic, this.settings, this.sink, this.opened, this.topicId);
     }
 
     ack(delivery: HeldDelivery, result: Uint8Array | undefined, confirmation?: Deferred): void {
@@ -91,19 +105,21 @@ export class Subscription implements DeliverySource {
         this.settle(delivery);
     }
 
-    reply(request: WeftEvent, data: Bytes | null, options?: EventOptions): Promise<void> {
-        return sendReply(this.connection, request, data, options);
+    reply(request: WeftEvent, data: Payload, options?: EventOptions, limits?: CallOptions): Promise<void> {
+        return sendReply(this.connection, request, data, options, limits);
     }
 
     /** Commits the acks, returns the deliveries that the application has not seen, and leaves the group. */
-    async close(): Promise<void> {
+    close(): Promise<void> {
+        return (this.closing ??= this.leave());
+    }
+
+    private async leave(): Promise<void> {
         this.flushAcks();
-        await waitAtMost(LEAVE_MS, this.acks.confirmed());
+        if (!this.acks.isEmpty) await waitAtMost(LEAVE_MS, this.acks.confirmed());
         this.stopping.abort();
         // Releasing any earlier would only make the node deliver the same events to this stream again.
-        for (const ranges of toRangeLists(this.held().filter((delivery) => !delivery.isStarted))) {
-            this.send({ case: "nack", value: { ranges, release: true } });
-        }
+        this.release(this.held().filter((delivery) => delivery.startedAt === undefined));
         this.flushAcks();
         this.call?.halfClose();
         if (this.isOpen) await waitAtMost(LEAVE_MS, this.running);
@@ -117,11 +133,11 @@ export class Subscription implements DeliverySource {
             stop: this.stopping.signal,
             open: (node, onOpened) => this.openStream(node, onOpened),
             onLost: () => this.onStreamLost(),
+            awaitsCredentials: () => this.topicId !== 0,
         });
         const message = "the consumer was closed before the node confirmed the request";
         const reason = error ?? new WeftError("OUTCOME_UNKNOWN", message, { retry: "IF_IDEMPOTENT" });
         this.acks.abandon(reason);
-        this.opened.reject(reason);
         if (error) this.sink.onFailure(error);
     }
 
@@ -198,11 +214,22 @@ export class Subscription implements DeliverySource {
 
     private extend(): void {
         const oldestAllowed = performance.now() - this.settings.extendMsMax;
+        const isStalled = this.sink.progressAt() < oldestAllowed;
+        const unwanted: HeldDelivery[] = [];
         for (const delivery of this.held()) {
-            if (delivery.receivedAt < oldestAllowed) this.discard(delivery);
+            if ((delivery.startedAt ?? delivery.receivedAt) >= oldestAllowed) continue;
+            if (delivery.startedAt !== undefined) this.discard(delivery);
+            else if (isStalled) unwanted.push(delivery);
         }
+        this.release(unwanted);
         for (const ranges of toRangeLists(this.held())) this.send({ case: "extend", value: { ranges } });
         this.sink.onChanged();
+    }
+
+    /** Returns deliveries that the application has not seen to the group, without counting a failure. */
+    private release(deliveries: HeldDelivery[]): void {
+        for (const ranges of toRangeLists(deliveries)) this.send({ case: "nack", value: { ranges, release: true } });
+        for (const delivery of deliveries) this.discard(delivery);
     }
 
     private held(): HeldDelivery[] {

@@ -31,6 +31,7 @@ export class Batch {
     bytes = 0;
     firstSequence = 0;
     requestId = 0;
+    firstSentAt: number | undefined;
     state: "unsent" | "sent" | "done" = "unsent";
     /** Whether an earlier attempt ended without a known outcome. */
     mayBeStored = false;

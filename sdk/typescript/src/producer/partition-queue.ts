@@ -88,8 +88,11 @@ export class PartitionQueue {
         }
     }
 
-    abandon(cause: WeftError): void {
-        for (const batch of [...this.window.splice(0), ...this.unnumbered.drain()]) batch.abandon(cause);
+    /** Fails the events of all batches, and returns the batches. */
+    abandon(cause: WeftError): Batch[] {
+        const batches = [...this.window.splice(0), ...this.unnumbered.drain()];
+        for (const batch of batches) batch.abandon(cause);
+        return batches;
     }
 
     private markSent(batch: Batch): Batch {

@@ -1,9 +1,11 @@
-import { abortable, ignore, waitAtMost } from "../async.js";
+import { ignore, waitAtMost } from "../async.js";
 import type { Connection } from "../connection/connection.js";
-import { checkInteger, checkName, checkOptions, choose, closedError, invalidArgument, type WeftError } from "../errors.js";
-import type { Bytes } from "../event.js";
+import { isCompressed } from "../connection/options.js";
+import { type WaitOptions, withDeadline } from "../deadline.js";
+import { checkInteger, checkName, choose, closedError, invalidArgument, type WeftError } from "../errors.js";
 import { Ack } from "../generated/weft/v1/events_pb.js";
 import { type CloseOptions, closeTimeoutMs } from "../lifecycle.js";
+import type { Payload } from "../serializer.js";
 import { dueTimeMs, encodeEvent } from "../wire/events.js";
 import type { PendingEvent } from "./batch.js";
 import { BufferedEvent, ProducerBuffer } from "./buffer.js";
@@ -50,6 +52,7 @@ export class Producer {
             handledTimeoutMs: checkInteger("handledTimeoutMs", options.handledTimeoutMs ?? 0, 0, 3_600_000),
             lingerMs: checkInteger("lingerMs", options.lingerMs ?? 20, 0),
             timeoutMs: checkInteger("timeoutMs", options.timeoutMs ?? 120_000, 1),
+            compresses: options.compression ? isCompressed(options.compression) : connection.settings.compresses,
         };
         this.buffer = new ProducerBuffer(checkInteger("bufferBytes", options.bufferBytes ?? 32 * 1024 * 1024, 1));
     }
@@ -60,31 +63,27 @@ export class Producer {
      *
      * Rejects with `OUTCOME_UNKNOWN` if the producer gave up on an event that may be stored.
      */
-    publish(data: Bytes | null, options: PublishOptions = {}): Promise<Receipt> {
-        try {
-            checkOptions(options);
-        } catch (error) {
-            return Promise.reject(error);
-        }
-        const receipt = new Promise<Receipt>((resolve, reject) => this.enqueue(data, options, resolve, reject));
-        return abortable(receipt, options.signal);
+    publish(data: Payload, options: PublishOptions = {}): Promise<Receipt> {
+        const receipt = () => new Promise<Receipt>((resolve, reject) => this.enqueue(data, options, resolve, reject));
+        return withDeadline("publishing", options, receipt);
     }
 
     /** Buffers an event, and waits only while the buffer is full. `flush` and `close` report its failure. */
-    async push(data: Bytes | null, options: PublishOptions = {}): Promise<void> {
-        checkOptions(options);
-        this.enqueue(data, options, ignore, this.onPushFailed);
-        await abortable(this.buffer.ready(), options.signal);
+    async push(data: Payload, options: PublishOptions = {}): Promise<void> {
+        await withDeadline("waiting for buffer capacity", options, () => {
+            this.enqueue(data, options, ignore, this.onPushFailed);
+            return this.buffer.ready();
+        });
     }
 
     /** Resolves when the buffer has capacity. Await it between calls of `publish` whose receipts you await later. */
-    ready(): Promise<void> {
-        return this.buffer.ready();
+    ready(options: WaitOptions = {}): Promise<void> {
+        return withDeadline("waiting for buffer capacity", options, () => this.buffer.ready());
     }
 
     /** Waits for all events published so far. Rejects with the first failure of `push` since the last flush. */
-    async flush(): Promise<void> {
-        await this.buffer.flushed();
+    async flush(options: WaitOptions = {}): Promise<void> {
+        await withDeadline("flushing", options, () => this.buffer.flushed());
         const failure = this.pushFailure;
         this.pushFailure = undefined;
         if (failure) throw failure;
@@ -113,7 +112,7 @@ export class Producer {
     }
 
     private enqueue(
-        data: Bytes | null,
+        data: Payload,
         options: PublishOptions,
         resolve: (receipt: Receipt) => void,
         reject: (error: WeftError) => void,
@@ -123,7 +122,17 @@ export class Producer {
         const encoded = encodeEvent(data, options, deliverAtMs, this.connection.settings.openTelemetry);
         const condition = conditionOf(options);
         const session = this.currentSession();
-        session.add(new BufferedEvent(this.buffer, encoded, deliverAtMs, condition, resolve, reject));
+        session.add(new BufferedEvent(this.buffer, encoded, deliverAtMs, condition, resolve, this.counted(reject)));
+    }
+
+    /** Counts the failure of an event. The session counts successes, once per batch. */
+    private counted(reject: (error: WeftError) => void): (error: WeftError) => void {
+        const { metrics } = this.connection.settings;
+        if (!metrics) return reject;
+        return (error) => {
+            metrics.onSent(this.settings.topic, 1, error);
+            reject(error);
+        };
     }
 
     private currentSession(): ProducerSession {

@@ -27,6 +27,7 @@ export interface SessionSettings {
     handledTimeoutMs: number;
     lingerMs: number;
     timeoutMs: number;
+    compresses: boolean;
 }
 
 /** One producer ID and epoch, with its sequence numbers. It outlives streams, and ends at the first final error. */
@@ -50,6 +51,8 @@ export class ProducerSession {
     private nextKeyless = Math.floor(Math.random() * 1024);
     private nextRequestId = 1;
     private call: NodeCall | undefined;
+    /** The node of the current stream, if that stream is compressed. */
+    private compressingNode: NodeChannel | undefined;
     private isOpen = false;
     private isSendScheduled = false;
     private lastError: WeftError | undefined;
@@ -95,7 +98,10 @@ export class ProducerSession {
         this.stopping.abort();
         this.call?.cancel();
         for (const event of this.backlog.splice(0)) event.fail(cause);
-        for (const queue of this.queues.values()) queue.abandon(cause);
+        for (const { firstSentAt, state } of [...this.queues.values()].flatMap((queue) => queue.abandon(cause))) {
+            if (firstSentAt === undefined || state === "done") continue;
+            this.connection.settings.metrics?.onBatchEnded(this.settings.topic, firstSentAt, cause);
+        }
         this.opened.reject(cause);
         this.finished.resolve();
     }
@@ -118,6 +124,7 @@ export class ProducerSession {
                     this.onTopic(topic);
                 }),
             onLost: (error) => this.onStreamLost(error),
+            isTransient: (error) => error.retry !== "NEVER" || this.fallBackToUncompressed(error),
         });
         if (error) this.abort(error);
     }
@@ -140,13 +147,22 @@ export class ProducerSession {
             producerEpoch: identity.producerEpoch,
         };
         const open = encode(pb.PublishStreamRequestSchema, { frame: { case: "open", value } });
-        this.call = node.start(pb.Events.method.publishStream, open, (message) => {
+        const compresses = this.settings.compresses && node.acceptsCompression;
+        this.compressingNode = compresses ? node : undefined;
+        const onMessage = (message: Buffer) => {
             const { opened, answers } = fromBinary(pb.PublishStreamResponseSchema, message);
             if (opened?.topic) onTopic(opened.topic);
             for (const answer of answers) this.onAnswer(answer);
             if (this.endReason && this.inFlight.size === 0) this.abort(this.endReason);
-        });
-        return this.call;
+        };
+        return (this.call = node.start(pb.Events.method.publishStream, open, onMessage, { compresses }));
+    }
+
+    /** A node without gzip rejects a compressed stream as unimplemented. Returns whether `error` can mean that. */
+    private fallBackToUncompressed(error: WeftError): boolean {
+        if (error.code !== "FEATURE_LEVEL" || !this.compressingNode) return false;
+        this.compressingNode.acceptsCompression = false;
+        return true;
     }
 
     private onTopic(topic: pb.Topic): void {
@@ -165,6 +181,9 @@ export class ProducerSession {
         this.activate(queue);
         this.activeAt = performance.now();
         if (answer.result.case === "receipt") {
+            const { metrics } = this.connection.settings;
+            metrics?.onSent(this.settings.topic, batch.events.length - answer.rejected.length);
+            metrics?.onBatchEnded(this.settings.topic, batch.firstSentAt ?? this.activeAt);
             queue.onReceipt(batch, this.activeAt);
             batch.complete(answer.result.value, answer.rejected);
             return;
@@ -222,6 +241,7 @@ export class ProducerSession {
         }
         for (const batch of ready) {
             batch.requestId = this.nextRequestId++;
+            batch.firstSentAt ??= now;
             this.inFlight.set(batch.requestId, batch);
         }
         for (const frame of encodeFrames(ready)) this.call?.write(frame);

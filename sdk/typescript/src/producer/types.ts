@@ -6,6 +6,9 @@ import type { EventOptions } from "../event.js";
  */
 export type AckLevel = "accepted" | "committed" | "handled";
 
+/** How batches are compressed on their way to the node, which then also stores them compressed. */
+export type Compression = "none" | "gzip";
+
 /** The acknowledgement that a publish waits for. */
 export interface AckOptions {
     /** Defaults to `committed`. */
@@ -29,6 +32,10 @@ export interface ProducerOptions extends AckOptions {
     bufferBytes?: number;
     /** How long a partition is retried without success, in milliseconds. Defaults to 120,000. */
     timeoutMs?: number;
+    /** Defaults to the client's `compression`. Size limits apply before compression. */
+    compression?: Compression;
+    /** Stops opening the producer. It has no effect afterwards. */
+    signal?: AbortSignal;
 }
 
 /** The attributes of an event, and the condition for storing it. Conditions require a compacted topic. */
@@ -39,6 +46,8 @@ export interface PublishOptions extends EventOptions {
     ifAbsent?: boolean;
     /** Stops waiting for the receipt. An event that is already buffered is still published. */
     signal?: AbortSignal;
+    /** Rejects with `DEADLINE` after this many milliseconds. The event may still be published. */
+    timeoutMs?: number;
 }
 
 /** What one consumer group did with an event. */

@@ -77,7 +77,7 @@ class ForwardedCall implements GrpcCall {
             })
             .catch((thrown) => {
                 const error = toWeftError(thrown);
-                const isLate = untilDeadlineMs <= timeoutMs && !this.connection.failure;
+                const isLate = untilDeadlineMs <= timeoutMs && error.retry === "SAME";
                 const code = isLate ? GrpcStatus.DEADLINE_EXCEEDED : statusCodeOf(error);
                 const status = { code, details: error.message, metadata: trailersOf(error) };
                 // The listener runs the application's callback, whose exceptions must not become rejections.

@@ -4,8 +4,9 @@ import { type Metadata, ServerInterceptingCall, type ServerInterceptor, status a
 import { onAbort } from "../async.js";
 import type { Connection } from "../connection/connection.js";
 import { encode, keepStreaming } from "../connection/requests.js";
-import { invalidArgument, isAccessError, messageOf, toWeftError, WeftError } from "../errors.js";
+import { invalidArgument, isAccessError, toWeftError, WeftError } from "../errors.js";
 import * as pb from "../generated/weft/v1/ownership_pb.js";
+import { describeThrown } from "../logging.js";
 
 const SLOTS_MAX = 4096;
 
@@ -39,7 +40,7 @@ export async function watchSlots(
         try {
             if (slots.length > 0) await callback?.(slots);
         } catch (error) {
-            connection.warn(`a slot callback of service ${instance.service} failed: ${messageOf(error)}`);
+            connection.warn(`a slot callback of service ${instance.service} failed: ${describeThrown(error)}`);
         }
     };
     const report = async () => {
@@ -81,6 +82,7 @@ export async function watchSlots(
         },
         // The instance may be registered again, and its service may be given key ownership later.
         isTransient: (error) => !isAccessError(error),
+        awaitsCredentials: () => true,
     });
     if (failure) connection.warn(`the slot watch of service ${service} ended: ${failure.message}`);
     update(new Map());
@@ -138,7 +140,8 @@ export class EpochFence {
     admit({ slot, epoch }: SlotEpoch): void {
         if (!Number.isInteger(slot) || slot < 0 || slot >= SLOTS_MAX) throw invalidSlot();
         if (this.raise(slot, epoch) > epoch) {
-            throw new WeftError("STALE_EPOCH", `epoch ${epoch} of slot ${slot} has ended; retry the call`);
+            const message = `epoch ${epoch} of slot ${slot} has ended; retry the call`;
+            throw new WeftError("STALE_EPOCH", message, { retry: "SAME" });
         }
     }
 

@@ -1,9 +1,12 @@
+import { randomBytes } from "node:crypto";
+
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { Server } from "@grpc/grpc-js";
 
 import { pause, waitAtMost } from "../async.js";
 import type { Connection } from "../connection/connection.js";
-import { unary } from "../connection/requests.js";
+import { type CallOptions, unary } from "../connection/requests.js";
+import { withDeadline } from "../deadline.js";
 import { toWeftError } from "../errors.js";
 import * as pb from "../generated/weft/v1/services_pb.js";
 import { type Closeable, type CloseOptions, closeTimeoutMs } from "../lifecycle.js";
@@ -11,6 +14,9 @@ import { type SlotCallbacks, watchSlots } from "./ownership.js";
 
 const RENEWALS_PER_LEASE = 3;
 const IDEMPOTENT = { idempotent: true };
+
+/** Identifies one registration of an address. The instance stays until all of its holders have left. */
+type Holder = { "weft-holder": string };
 
 /** Options of `client.register`. */
 export interface RegisterOptions extends SlotCallbacks {
@@ -50,6 +56,7 @@ export class Registration {
     private constructor(
         private readonly connection: Connection,
         private readonly options: RegisterOptions,
+        private readonly holder: Holder,
         private registered: pb.RegisterInstanceResponse,
         private readonly owner: Set<Closeable>,
     ) {
@@ -61,14 +68,20 @@ export class Registration {
     }
 
     /** @internal */
-    static async open(connection: Connection, options: RegisterOptions, owner: Set<Closeable>): Promise<Registration> {
-        const registered = await register(connection, options);
+    static async open(
+        connection: Connection,
+        options: RegisterOptions,
+        limits: CallOptions,
+        owner: Set<Closeable>,
+    ): Promise<Registration> {
+        const holder = { "weft-holder": randomBytes(8).toString("hex") };
+        const registered = await register(connection, options, holder, limits);
         if (!registered.healthy) {
             connection.warn(
                 `instance ${options.address} of ${options.service} is not healthy yet: ${registered.reason}`,
             );
         }
-        return new Registration(connection, options, registered, owner);
+        return new Registration(connection, options, holder, registered, owner);
     }
 
     /** The instance ID. It changes if the lease expires and the instance is registered again. */
@@ -76,9 +89,13 @@ export class Registration {
         return this.registered.instance;
     }
 
-    /** Deregisters the instance, so that it receives no new calls. If that fails, its lease expires. */
-    close(): Promise<void> {
-        return (this.closing ??= this.deregister());
+    /**
+     * Deregisters the instance, so that it receives no new calls. If that fails, its lease expires. An address that
+     * several processes have registered stays in service until the last of them closes.
+     */
+    close(options: CloseOptions = {}): Promise<void> {
+        const { timeoutMs } = options;
+        return withDeadline("deregistering", { timeoutMs }, () => (this.closing ??= this.deregister()));
     }
 
     /** Deregisters the instance, lets the server finish its calls, and shuts it down. */
@@ -104,7 +121,7 @@ export class Registration {
         try {
             const { service, address } = this.options;
             const request = { service, address, namespace: this.connection.settings.namespace };
-            await unary(this.connection, pb.Services.method.deregisterInstance, request, IDEMPOTENT);
+            await unary(this.connection, pb.Services.method.deregisterInstance, request, IDEMPOTENT, this.holder);
         } catch (error) {
             if (!["NOT_FOUND", "UNKNOWN_SERVICE"].includes(toWeftError(error).code)) throw error;
         } finally {
@@ -139,7 +156,8 @@ export class Registration {
             if (this.registered.ttlMs === 0) return;
             try {
                 const options = { ...IDEMPOTENT, signal: this.stopping.signal };
-                await unary(this.connection, pb.Services.method.renewInstance, { instance: this.instance }, options);
+                const request = { instance: this.instance };
+                await unary(this.connection, pb.Services.method.renewInstance, request, options, this.holder);
                 return;
             } catch (error) {
                 if (toWeftError(error).code !== "NOT_FOUND") throw error;
@@ -148,7 +166,7 @@ export class Registration {
         this.mustRegister = false;
         try {
             // This request is never aborted, because it could then take effect after the deregistration.
-            this.registered = await register(this.connection, this.options);
+            this.registered = await register(this.connection, this.options, this.holder);
         } catch (error) {
             this.mustRegister = true;
             throw error;
@@ -156,7 +174,12 @@ export class Registration {
     }
 }
 
-function register(connection: Connection, options: RegisterOptions): Promise<pb.RegisterInstanceResponse> {
+function register(
+    connection: Connection,
+    options: RegisterOptions,
+    holder: Holder,
+    limits: CallOptions = {},
+): Promise<pb.RegisterInstanceResponse> {
     const { service, address, grpcServices, weight, zone, metadata, check, thrift, tls, ttlMs = 10_000 } = options;
     const request = {
         ...{ service, address, grpcServices, weight, zone, metadata, check, thrift, ttlMs },
@@ -165,5 +188,5 @@ function register(connection: Connection, options: RegisterOptions): Promise<pb.
         tlsCaPem: tls?.caPem,
         tlsName: tls?.name,
     };
-    return unary(connection, pb.Services.method.registerInstance, request, IDEMPOTENT);
+    return unary(connection, pb.Services.method.registerInstance, request, { ...limits, ...IDEMPOTENT }, holder);
 }

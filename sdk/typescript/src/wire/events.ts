@@ -4,7 +4,8 @@ import { isUint8Array } from "node:util/types";
 
 import { checkInteger, invalidArgument } from "../errors.js";
 import type { Bytes, EventOptions, RawHeader, StoredEvent, WeftEvent } from "../event.js";
-import { activeTraceHeaders, type OpenTelemetryApi } from "../tracing.js";
+import { type Payload, SerializedValue } from "../serializer.js";
+import { type OpenTelemetryApi, withActiveContext } from "../tracing.js";
 import { fieldSize, WireReader, WireWriter } from "./primitives.js";
 
 /** The tag of `Event.key`, and of the repeated field in `DeliveryFrame` and `ObservedFrame`. */
@@ -35,17 +36,21 @@ function headersOf(options: EventOptions, tracing: OpenTelemetryApi | undefined)
     if (headers && (typeof headers !== "object" || Symbol.iterator in headers)) {
         throw invalidArgument("headers must be a plain object; convert a Map or Headers with Object.fromEntries");
     }
-    if (traceparent) return { ...headers, traceparent };
-    return tracing && !headers?.traceparent ? { ...activeTraceHeaders(tracing), ...headers } : headers;
+    const own = traceparent ? { ...headers, traceparent } : headers;
+    return tracing ? withActiveContext(tracing, own, options.rawHeaders) : own;
 }
 
 /** Encodes an event into a new buffer. Its key, if any, is the first field. */
 export function encodeEvent(
-    data: Bytes | null,
+    data: Payload,
     options: EventOptions,
     deliverAtMs: number,
     tracing?: OpenTelemetryApi,
 ): Buffer {
+    if (data instanceof SerializedValue) {
+        const typed = { ...options, contentType: options.contentType ?? data.contentType };
+        return encodeEvent(checkBytes("the serializer's result", data.data), typed, deliverAtMs, tracing);
+    }
     const headers = headersOf(options, tracing);
     writer.reset();
     if (options.key != null && checkBytes("key", options.key).length > 0) writer.bytes(1, options.key);

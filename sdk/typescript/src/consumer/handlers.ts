@@ -1,0 +1,48 @@
+import { types } from "node:util";
+
+import { invalidArgument, messageOf } from "../errors.js";
+import type { Serializer } from "../serializer.js";
+import type { Delivery } from "./delivery.js";
+
+/** Processes one delivery. Returning acks it and throwing nacks it, unless the handler has settled it itself. */
+export type Handler = (delivery: Delivery) => unknown;
+
+/** Like a {@link Handler}, but also receives the event's decoded value. */
+export type TypedHandler<Value> = (value: Value, delivery: Delivery) => unknown;
+
+/** Processes a non-empty batch. Returning acks, and throwing nacks, each delivery that it has not settled itself. */
+export type BatchHandler = (deliveries: Delivery[]) => unknown;
+
+/** Options of `consumer.runBatch`. */
+export interface BatchOptions {
+    /** The maximum size of a batch: 1 to 10,000. Defaults to 100. */
+    maxEvents?: number;
+    /** How long a delivery waits for its batch to fill, in milliseconds. Defaults to 100. */
+    maxWaitMs?: number;
+}
+
+/** Calling a generator function runs none of its code, so its events would be acked without being processed. */
+export function checkHandler(handler: unknown): void {
+    if (typeof handler !== "function" || types.isGeneratorFunction(handler)) {
+        throw invalidArgument("handler must be a function, and not a generator");
+    }
+}
+
+/** Returns a handler that decodes each event for `handler`, and parks those that cannot be decoded. */
+export function decoding<Value>(serializer: Serializer<Value>, handler: TypedHandler<Value>): Handler {
+    checkHandler(handler);
+    if (typeof serializer?.deserialize !== "function") {
+        throw invalidArgument("serializer has no deserialize method; pass one such as jsonSerializer()");
+    }
+    return (delivery) => {
+        let value: Value;
+        try {
+            value = delivery.decode(serializer);
+        } catch (error) {
+            delivery.park(messageOf(error));
+            // The nack of a settled delivery has no effect, but the consumer logs and counts the error.
+            throw error;
+        }
+        return handler(value, delivery);
+    };
+}
