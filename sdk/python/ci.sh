@@ -39,7 +39,7 @@ generate() {
 lint() {
     cd "$sdk"
     "$python" -m ruff check --no-cache --config pyproject.toml . "$root/examples/events"
-    "$python" -m ruff format --no-cache --check --quiet src tests conformance bench scripts
+    "$python" -m ruff format --no-cache --check --quiet src tests proof conformance bench scripts examples
 
     rm -rf "$build/lint" && mkdir -p "$build/lint"
     extract_samples "$root/docs/clients/python.md" "$build/lint/guide"
@@ -58,6 +58,23 @@ lint() {
 # Writes the Python blocks of the Markdown file $1 to ${2}1.py, ${2}2.py and so on.
 extract_samples() {
     awk -v prefix="$2" '/^```/ { file = /^```python/ ? prefix (++count) ".py" : ""; next } file { print > file }' "$1"
+}
+
+# Runs the SDK, installed from a wheel, in real application servers.
+proof() {
+    local servers=$build/servers
+    "$uv" venv --quiet --allow-existing --python python3 "$servers"
+    "$uv" build --quiet --wheel --python "$python" --clear --out-dir "$build/dist" "$sdk"
+    "$uv" pip install --quiet --python "$servers/bin/python" --reinstall-package weft-mesh-sdk \
+        --requirement "$sdk/requirements-dev.txt" --requirement "$sdk/proof/requirements.txt" "$build"/dist/*.whl
+    cd "$sdk"
+    "$servers/bin/python" -m mypy --cache-dir "$build/mypy-servers" examples/fastapi/app.py
+    "$servers/bin/python" -m pytest --quiet -p no:cacheprovider proof "$@"
+}
+
+find_binary() {
+    export WEFT_BIN=${WEFT_BIN:-${CARGO_TARGET_DIR:-$root/target}/debug/weft}
+    [[ $WEFT_BIN != */* ]] || WEFT_BIN=$(realpath "$WEFT_BIN")
 }
 
 # Installs the SDK in the three documented ways outside the checkout, and runs the README's example with each.
@@ -91,10 +108,15 @@ lint)
     ;;
 test)
     prepare
-    export WEFT_BIN=${WEFT_BIN:-${CARGO_TARGET_DIR:-$root/target}/debug/weft}
-    [[ $WEFT_BIN != */* ]] || WEFT_BIN=$(realpath "$WEFT_BIN")
+    find_binary
     (cd "$sdk" && "$python" -m pytest --quiet -p no:cacheprovider)
     test_installs
+    ;;
+proof)
+    prepare
+    find_binary
+    unset WEFT_TOKEN WEFT_TOKEN_FILE WEFT_TLS_CA WEFT_TLS_CERT WEFT_TLS_KEY
+    proof "${@:2}"
     ;;
 api)
     scratch=$(mktemp -d)
@@ -108,7 +130,7 @@ bench)
     exec "$python" "$sdk/bench/throughput.py" "${@:2}"
     ;;
 *)
-    echo "usage: ci.sh prepare | generate | lint | test | api CHECKOUT | driver | bench weft|nats ADDRESS EVENTS" >&2
+    echo "usage: ci.sh prepare | generate | lint | test | proof | api CHECKOUT | driver | bench weft|nats ADDRESS EVENTS" >&2
     exit 2
     ;;
 esac

@@ -22,9 +22,21 @@ def present(command: Json, *names: str) -> Json:
     return {name: command[name] for name in names if command.get(name)}
 
 
+def seconds(command: Json, **names: str) -> Json:
+    """Returns options in seconds, from those of the named fields in milliseconds that the command has."""
+    return {option: command[field] / 1000 for option, field in names.items() if field in command}
+
+
+def fail_if_requested(delivery: weft.Delivery) -> None:
+    if delivery.attempt <= int(delivery.headers.get("fail-attempts", 0)):
+        raise RuntimeError(f"attempt {delivery.attempt} fails as requested")
+
+
 class Driver:
     def __init__(self) -> None:
         self.clients: dict[str, weft.Client] = {}
+        self.state_changes: dict[str, list[str]] = {}
+        self.consumers: dict[int, weft.Consumer] = {}
         self.submission_locks: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self.stoppers: dict[int, Callable[[], Awaitable[object]]] = {}
 
@@ -43,8 +55,24 @@ class Driver:
         return self.clients[command.get("client", "")]
 
     async def connect(self, command: Json) -> None:
-        options = present(command, "seeds_only", "token", "token_file", "namespace", "tls_ca")
-        self.clients[command.get("client", "")] = await weft.connect(command.get("servers"), **options)
+        name = command.get("client", "")
+        changes: list[str] = []
+        self.clients[name] = await weft.connect(
+            command.get("servers"),
+            compression="gzip" if command.get("compression") else "none",
+            on_state_change=lambda state, _: changes.append(state),
+            **present(command, "seeds_only", "token", "token_file", "namespace", "tls_ca", "tls_cert", "tls_key"),
+        )
+        self.state_changes[name] = changes
+
+    async def state(self, command: Json) -> Json:
+        return {"state": self.client(command).state, "changes": self.state_changes[command.get("client", "")]}
+
+    async def pause(self, command: Json) -> None:
+        self.consumers[command["target"]].pause()
+
+    async def resume(self, command: Json) -> None:
+        self.consumers[command["target"]].resume()
 
     async def close(self, command: Json) -> None:
         await self.client(command).close()
@@ -75,15 +103,21 @@ class Driver:
         client = self.client(command)
         ack = command.get("ack", "committed")
         async with self.submission_locks[command.get("client", "")]:
-            receipts = [await client.send(command["topic"], parse_event(each), ack=ack) for each in command["events"]]
+            events = [parse_event(each) for each in command["events"]]
+            receipts: list[Awaitable[weft.Receipt]]
+            if timeout := seconds(command, timeout="timeout_ms"):
+                receipts = [client.publish(command["topic"], event, ack=ack, **timeout) for event in events]
+            else:
+                receipts = [await client.send(command["topic"], event, ack=ack) for event in events]
         return {"results": [format_result(each) for each in await asyncio.gather(*receipts, return_exceptions=True)]}
 
     async def consume(self, command: Json) -> None:
         client = self.client(command)
-        consumer = client.consume(command["topics"], command["group"], **present(command, "concurrency"))
+        options = {**present(command, "concurrency"), **seconds(command, hold_max="hold_max_ms")}
+        consumer = self.consumers[command["id"]] = client.consume(command["topics"], command["group"], **options)
         self.stoppers[command["id"]] = consumer.close
 
-        async def handle(delivery: weft.Delivery) -> str | None:
+        async def handle(delivery: weft.Delivery) -> str | bytes:
             emit({"id": command["id"], "started": format_event(delivery)})
             headers = delivery.headers
             if "sleep-ms" in headers and delivery.attempt == 1:
@@ -92,16 +126,28 @@ class Driver:
                 except asyncio.CancelledError:
                     emit({"id": command["id"], "cancelled": format_position(delivery)})
                     raise
-            if delivery.attempt <= int(headers.get("fail-attempts", 0)):
-                raise RuntimeError(f"attempt {delivery.attempt} fails as requested")
+            fail_if_requested(delivery)
             if "weft-reply-to" in headers:
                 await client.reply(delivery, delivery.data)
             emit({"id": command["id"], "finished": format_position(delivery)})
-            return headers.get("result")
+            return headers.get("result") or bytes(int(headers.get("result-bytes", 0)))
 
-        if command.get("mode") != "iterator":
-            await consumer.run(handle)
-            return
+        def handle_batch(batch: list[weft.Delivery]) -> None:
+            emit({"id": command["id"], "batch": [format_event(delivery) for delivery in batch]})
+            for delivery in batch:
+                fail_if_requested(delivery)
+
+        def handle_value(value: object, delivery: weft.Delivery) -> None:
+            emit({"id": command["id"], "value": value, "content_type": delivery.content_type})
+
+        mode = command.get("mode")
+        if mode == "batch":
+            limits = {**present(command, "max_events"), **seconds(command, max_wait="max_wait_ms")}
+            return await consumer.run_batch(handle_batch, **limits)
+        if mode == "typed":
+            return await consumer.run(weft.typed_handler(weft.JsonSerializer(), handle_value))
+        if mode != "iterator":
+            return await consumer.run(handle)
         async with consumer:
             async for delivery in consumer:
                 emit({"id": command["id"], "started": format_event(delivery)})
@@ -122,7 +168,7 @@ class Driver:
         return self.client(command).key_value(command["topic"])
 
     async def kv_get(self, command: Json) -> Json:
-        entry = await self.store(command).get(decode(command["key"]))
+        entry = await self.store(command).get(decode(command["key"]), **seconds(command, timeout="timeout_ms"))
         return {"found": True, "data": encode(entry.data), "offset": entry.offset} if entry else {"found": False}
 
     async def kv_put(self, command: Json) -> Json:
@@ -161,7 +207,8 @@ class Driver:
         port = server.add_insecure_port("127.0.0.1:0")
         await server.start()
         try:
-            async with self.client(command).register(command["service"], f"127.0.0.1:{port}", on_slots=on_slots):
+            address = command.get("address") or f"127.0.0.1:{port}"
+            async with self.client(command).register(command["service"], address, on_slots=on_slots):
                 emit({"id": command["id"], "registered": True})
                 await stopping.wait()
         finally:

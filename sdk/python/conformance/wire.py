@@ -26,8 +26,13 @@ def decode(text: str | None) -> bytes:
 
 
 def parse_event(event: Json) -> weft.Event:
-    return weft.Event(
-        None if event.get("null_data") else decode(event.get("data")),
+    if "json" in event:
+        return weft.Event.encode(weft.JsonSerializer(), event["json"], **_attributes(event))
+    return weft.Event(None if event.get("null_data") else decode(event.get("data")), **_attributes(event))
+
+
+def _attributes(event: Json) -> weft.EventOptions:
+    return weft.EventOptions(
         key=decode(event.get("key")) or (b"" if event.get("empty_key") else None),
         id=event.get("id", ""),
         source=event.get("source", ""),

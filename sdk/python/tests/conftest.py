@@ -4,6 +4,7 @@ import os
 
 import pytest
 
+import weft.blocking
 from weft.testing import DevCluster
 
 TEST_TIMEOUT_S = 180
@@ -31,3 +32,13 @@ def cluster():
     with DevCluster(tls=True, access=True) as cluster:
         cluster.options["timeout"] = 60
         yield cluster
+
+
+@pytest.fixture
+def blocking_client(cluster, monkeypatch):
+    """A client whose environment also directs the programs that the test starts."""
+    monkeypatch.setenv("WEFT_SERVER", cluster.servers[0])
+    monkeypatch.setenv("WEFT_TOKEN", cluster.options["token"])
+    monkeypatch.setenv("WEFT_TLS_CA", str(cluster.options["tls_ca"]))
+    with weft.blocking.connect(timeout=60) as client:
+        yield client

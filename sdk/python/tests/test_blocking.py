@@ -44,14 +44,39 @@ with weft.blocking.connect(timeout=60) as client:
     consumer.run(handle)
 """
 
+TELEMETRY = """
+import weft.blocking
+from opentelemetry import baggage, context, metrics
+from opentelemetry.sdk.metrics import MeterProvider
+from opentelemetry.sdk.metrics.export import InMemoryMetricReader
+reader = InMemoryMetricReader()
+metrics.set_meter_provider(MeterProvider([reader]))
+
+def handle(delivery):
+    print(baggage.get_baggage("tenant"))
+    if delivery.offset == 1:
+        consumer.close()
+
+with weft.blocking.connect(timeout=60) as client:
+    client.create_topic("telemetry", partitions=1)
+    context.attach(baggage.set_baggage("tenant", "acme"))
+    client.publish("telemetry", "")
+    client.publish("telemetry", "", headers={"large": "x" * (16384 - 10)})
+    client.send("missing", "").exception()
+    consumer = client.consume("telemetry", "billing")
+    consumer.run(handle)
+    lines = [
+        [metric.name, str(getattr(point, "count", None) or point.value), *dict(sorted(point.attributes.items())).values()]
+        for metric in reader.get_metrics_data().resource_metrics[0].scope_metrics[0].metrics
+        for point in metric.data.data_points
+    ]
+    print("\\n".join(sorted(map(" ".join, lines))))
+"""
+
 
 @pytest.fixture
-def client(cluster, monkeypatch):
-    monkeypatch.setenv("WEFT_SERVER", cluster.servers[0])
-    monkeypatch.setenv("WEFT_TOKEN", cluster.options["token"])
-    monkeypatch.setenv("WEFT_TLS_CA", str(cluster.options["tls_ca"]))
-    with weft.blocking.connect(timeout=60) as client:
-        yield client
+def client(blocking_client):
+    return blocking_client
 
 
 def test_threads_share_a_client(client):
@@ -149,7 +174,40 @@ def test_invalid_arguments_leave_the_client_usable(client):
     assert client.create_topic("usable", partitions=1).name == "usable"
 
 
-def test_unusable_client_key_is_a_final_error(cluster):
+def test_unusable_client_key_is_rejected(cluster):
     authority = Path(cluster.options["tls_ca"])
-    with pytest.raises(weft.WeftError, match="tls_key"):
+    with pytest.raises(weft.WeftError, match=r"INVALID_ARGUMENT.*tls_key"):
         weft.blocking.connect(cluster.servers, **cluster.options, tls_cert=authority, tls_key=authority)
+
+
+def test_batch_handler_pauses_and_resumes(client):
+    client.create_topic("blocking-batches", partitions=1)
+    for number in range(4):
+        client.publish("blocking-batches", weft.Event.encode(weft.JsonSerializer(), number), timeout=60)
+    consumer = client.consume("blocking-batches", "billing")
+    batches = []
+
+    def handle(batch):
+        batches.append([(delivery.decode(weft.JsonSerializer()), consumer.paused) for delivery in batch])
+        if len(batches) == 1:
+            consumer.pause()
+            threading.Timer(0.2, consumer.resume).start()
+        else:
+            consumer.close()
+
+    consumer.run_batch(handle, max_events=2, max_wait=60)
+    assert batches == [[(0, False), (1, False)], [(2, False), (3, False)]]
+
+
+def test_propagators_and_metrics_are_the_applications(client):
+    output = subprocess.check_output([sys.executable, "-c", TELEMETRY], text=True, timeout=120)
+    assert output.splitlines() == [
+        "acme",
+        "None",
+        "messaging.client.consumed.messages 2 billing telemetry weft",
+        "messaging.client.operation.duration 2 telemetry send weft",
+        "messaging.client.sent.messages 1 UNKNOWN_TOPIC missing weft",
+        "messaging.client.sent.messages 2 telemetry weft",
+        "messaging.process.duration 2 billing telemetry weft",
+        "weft.client.connections 1 weft",
+    ]

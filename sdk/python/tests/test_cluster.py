@@ -68,6 +68,94 @@ async def test_busy_consumer_does_not_recreate_its_deleted_group(cluster):
         assert not (await client.describe_topic("busy")).groups
 
 
+async def test_oversized_result_does_not_rerun_the_handler(cluster, caplog):
+    async with connect(cluster) as client:
+        await client.create_topic("results", partitions=1)
+        await client.create_group("results", "billing", max_deliveries=1)
+        consuming = asyncio.create_task(client.consume("results", "billing").run(lambda _: bytes(4097)))
+        assert (await client.publish("results", "", ack="handled")).handled[0][1:3] == ("ACKED", b"")
+    await consuming
+    assert "without the handler's result" in caplog.text
+
+
+async def test_paused_consumer_leaves_its_events_to_others(cluster):
+    async with connect(cluster) as client:
+        await client.create_topic("paused", partitions=1)
+        await asyncio.gather(*[await client.send("paused", str(number)) for number in range(20)])
+        async with client.consume("paused", "billing") as first:
+            held = await first.receive()
+            first.pause()
+            with pytest.raises(TimeoutError):
+                await first.receive(0.1)
+            await held.ack()
+            async with client.consume("paused", "billing") as second:
+                rest = [await second.receive() for _ in range(19)]
+                for delivery in rest:
+                    delivery.ack()
+            assert {delivery.attempt for delivery in rest} == {1}
+            first.resume()
+            await client.publish("paused", "resumed")
+            assert (await first.receive()).text == "resumed"
+
+
+async def test_stalled_consumer_releases_what_it_has_not_started(cluster):
+    async with connect(cluster) as client:
+        await client.create_topic("stalled", partitions=1)
+        await client.publish("stalled", "")
+        async with client.consume("stalled", "billing", hold_max=0.01, ack_deadline=3) as stalled:
+            while not stalled._queue._waiting:
+                await asyncio.sleep(0.01)
+            waiting = stalled._queue._waiting[0]
+            while not waiting.stale:
+                await asyncio.sleep(0.01)
+            assert (await stalled.receive()).attempt == 1
+
+
+async def test_joined_consumer_fills_batches_beyond_its_prefetch(cluster):
+    async with connect(cluster, compression="gzip") as client:
+        await client.create_topic("batches", partitions=1)
+        await asyncio.gather(*[await client.send("batches", "") for _ in range(6)])
+        attempts = []
+
+        async def handle(batch):
+            attempts.append(sorted(delivery.attempt for delivery in batch))
+            if len(attempts) == 1:
+                batch[0].ack()
+                await client.publish("batches", "")
+                raise ValueError("not yet")
+            await consumer.close()
+
+        async with client.consume("batches", "billing", prefetch=2) as consumer:
+            await consumer.run_batch(handle, max_events=6, max_wait=60)
+        assert attempts == [[1] * 6, [1] + [2] * 5]
+
+
+async def test_typed_handler_parks_an_undecodable_event(cluster):
+    greetings = weft.ProtobufSerializer(greeter_pb2.GreetRequest)
+    with pytest.raises(weft.WeftError, match="INVALID_ARGUMENT"):
+        weft.Event.encode(greetings, greeter_pb2.GreetResponse())
+    async with connect(cluster) as client:
+        await client.create_topic("typed", partitions=1)
+        await client.create_group("typed", "billing")
+        handler = weft.typed_handler(greetings, lambda greeting, event: f"{greeting.name} {event.content_type}")
+        consuming = asyncio.create_task(client.consume("typed", "billing").run(handler))
+        events = [b"\xff", weft.Event.encode(greetings, greeter_pb2.GreetRequest(name="tests"))]
+        parked, acked = [(await client.publish("typed", event, ack="handled")).handled[0] for event in events]
+    await consuming
+    assert (parked.outcome, acked.result) == ("PARKED", b"tests application/protobuf")
+
+
+async def test_events_larger_than_the_flow_control_windows(cluster):
+    payloads = [bytes([number]) * (5 << 20) for number in range(3)]
+    async with connect(cluster) as client:
+        await client.create_topic("large", partitions=1, event_bytes_max=8 << 20)
+        await asyncio.gather(*[await client.send("large", payload) for payload in payloads])
+        async with client.observe("large", start="earliest", until_end=True) as observer:
+            # An observer that does not read must not hold up the other calls of its connection.
+            await client.publish("large", "")
+            assert [event.data async for event in observer] == payloads
+
+
 async def test_request_and_reply(cluster):
     async with connect(cluster) as client:
         await client.create_topic("prices", partitions=1)
@@ -127,7 +215,7 @@ async def test_channel_authenticates_calls(cluster):
         assert "tests" in str(reply)
 
 
-async def test_access_and_tls_errors_are_final(cluster):
+async def test_access_and_tls_errors_fail_the_first_connection(cluster):
     with pytest.raises(weft.WeftError, match="UNAUTHENTICATED"):
         await connect(cluster, token="weft_wrong")
     with pytest.raises(weft.WeftError, match="check tls_ca"):

@@ -1,6 +1,7 @@
 """The client against scripted nodes."""
 
 import asyncio
+import socket
 from contextlib import asynccontextmanager
 
 import grpc
@@ -23,6 +24,8 @@ class ScriptedNode(cluster_pb2_grpc.ClusterServicer):
         self.called = asyncio.Event()
 
     async def WatchMembers(self, request, context):
+        if self.is_revoked:
+            await self._reject(context)
         members = [cluster_pb2.Member(client_address=address) for address in self.members]
         heartbeat_ms = 0 if self.is_outdated else request.heartbeat_ms
         await context.write(cluster_pb2.WatchMembersResponse(members=members, heartbeat_ms=heartbeat_ms))
@@ -31,6 +34,9 @@ class ScriptedNode(cluster_pb2_grpc.ClusterServicer):
             await asyncio.sleep(0.02)
             if not self.is_silent:
                 await context.write(cluster_pb2.WatchMembersResponse(heartbeat=True))
+        await self._reject(context)
+
+    async def _reject(self, context):
         await context.abort(grpc.StatusCode.UNAUTHENTICATED, "revoked", (("weft-code", "UNAUTHENTICATED"),))
 
     async def FinalizeUpgrade(self, request, context):
@@ -71,14 +77,81 @@ async def test_rejects_a_cluster_of_an_earlier_release():
             await weft.connect(node.address, timeout=60)
 
 
-async def test_revoked_token_is_final():
-    async with scripted_node() as node, weft.connect(node.address, timeout=60) as client:
+async def test_client_outlives_a_rejected_token():
+    changes = asyncio.Queue()
+    options = {"timeout": 60, "on_state_change": lambda state, error: changes.put((state, error and error.code))}
+    async with scripted_node() as node, weft.connect(node.address, **options) as client:
         node.is_revoked = True
         await client.channel().wait_for_state_change(grpc.ChannelConnectivity.READY)
         with pytest.raises(weft.WeftError, match="UNAUTHENTICATED"):
             await client.publish("orders", b"")
         with pytest.raises(weft.WeftError, match="UNAUTHENTICATED"):
             await client.consume("orders", "billing").receive()
+        node.is_revoked = False
+        seen = [await changes.get() for _ in range(3)]
+        assert client.state == "connected"
+    assert seen == [("connected", None), ("reconnecting", "UNAUTHENTICATED"), ("connected", None)]
+    assert (changes.get_nowait(), client.state) == (("closed", None), "closed")
+
+
+async def test_tries_each_address_of_a_name(monkeypatch):
+    async with scripted_node() as node:
+        port = int(node.address.rpartition(":")[2])
+        monkeypatch.setattr(
+            socket, "getaddrinfo", lambda *_, **__: [(0, 0, 0, "", (f"127.0.0.{n}", 0)) for n in (1, 2)]
+        )
+        monkeypatch.setattr("random.shuffle", lambda endpoints: endpoints.sort(reverse=True))
+        with socket.create_server(("127.0.0.2", port)) as frozen:
+            async with weft.connect(f"nodes.localhost:{port}", timeout=60):
+                frozen.settimeout(0)
+                frozen.accept()[0].close()
+
+
+@pytest.mark.parametrize("status", ["200 OK", "403 Forbidden"])
+async def test_connects_through_a_proxy(monkeypatch, status):
+    requests = []
+
+    async def copy(reader, writer):
+        while data := await reader.read(65536):
+            writer.write(data)
+        writer.close()
+
+    async def tunnel(reader, writer):
+        requests.append(await reader.readuntil(b"\r\n\r\n"))
+        writer.write(f"HTTP/1.1 {status}\r\n\r\n".encode())
+        from_node, to_node = await asyncio.open_connection(*node.address.split(":"))
+        await asyncio.gather(copy(reader, to_node), copy(from_node, writer), return_exceptions=True)
+
+    async with scripted_node() as node, await asyncio.start_server(tunnel, "127.0.0.1") as proxy:
+        monkeypatch.setenv("grpc_proxy", f"http://shop:p%40ss@127.0.0.1:{proxy.sockets[0].getsockname()[1]}")
+        monkeypatch.setenv("no_grpc_proxy", "other.invalid,10.0.0.0/8")
+        if status == "200 OK":
+            await (await weft.connect("node.invalid:7400", timeout=60)).close()
+        else:
+            with pytest.raises(weft.WeftError, match=r"the proxy .* rejects the connection .*403 Forbidden"):
+                await weft.connect("node.invalid:7400", timeout=1)
+    assert requests[0].startswith(b"CONNECT node.invalid:7400 ")
+    assert b"Basic c2hvcDpwQHNz" in requests[0]
+
+
+async def test_waits_take_a_timeout():
+    async with scripted_node() as node, weft.connect(node.address, timeout=60) as client:
+        await node.server.stop(None)
+        producer = client.producer("orders", buffer_bytes=1)
+        with pytest.raises(weft.WeftError, match="DEADLINE: publishing"):
+            await producer.publish(b"", timeout=0.01)
+        with pytest.raises(weft.WeftError, match="DEADLINE: waiting for buffer") as raised:
+            await producer.send(b"", timeout=0.01)
+        assert raised.value.retry is weft.Retry.SAME
+        for wait in (producer.flush(0.01), client.key_value("settings").put("theme", "", timeout=0.01)):
+            with pytest.raises(weft.WeftError, match="DEADLINE"):
+                await wait
+        with pytest.raises(weft.WeftError, match="UNREACHABLE"):
+            await client.describe_topic("orders", timeout=0.01)
+        for subscriber in (client.consume("orders", "billing"), client.observe("orders")):
+            with pytest.raises(TimeoutError):
+                await subscriber.receive(0.01)
+        await client.close(0)
 
 
 async def test_buffer_is_bounded_while_the_cluster_is_down():

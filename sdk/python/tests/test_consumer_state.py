@@ -1,9 +1,12 @@
 import asyncio
+import itertools
+import time
 
 import pytest
 
 from weft._consumer_state import ConsumerState
-from weft._dispatch import DeliveryQueue, WorkerPool
+from weft._delivery_queue import DeliveryQueue
+from weft._dispatch import BatchLimits, WorkerPool
 from weft._errors import WeftError
 from weft.v1 import errors_pb2, events_pb2
 
@@ -59,13 +62,14 @@ async def test_resends_unconfirmed_acks_and_reports_refusals():
         lambda state: state.on_generation(0, (2, 0)),
         lambda state: deliver(state, 9, dispatch=2),
         lambda state: deliver(state, 1, attempt=2),
-        lambda state: state.extend(received_after=1.0),
+        lambda state: state.extend(started_after=1.0),
     ],
 )
 def test_stale_delivery_is_not_settled(invalidate):
     reported = []
     state = new_state(reported.extend)
     [delivery] = deliver(state, 1)
+    delivery._started_at = 0.0
     invalidate(state)
     assert reported == [delivery]
     delivery.ack()
@@ -83,13 +87,54 @@ def test_extends_unsettled_deliveries_and_releases_unstarted_ones():
     state = new_state()
     queue = DeliveryQueue()
     queue.add(deliver(state, 1, 2, 3))
-    queue.take().ack()
-    queue.take()
-    state.extend(received_after=-1)
+    queue.take(5.0).ack()
+    queue.take(5.0)
+    state.extend(started_after=4.0)
     assert spans(state.take_frames()[0].extend) == [(2, 3)]
     state.release_unstarted()
     [frame] = state.take_frames()
     assert (spans(frame.nack), frame.nack.release) == ([(3, 3)], True)
+
+
+async def test_batch_is_cancelled_only_when_all_of_it_is_stale():
+    queue = DeliveryQueue()
+    state = new_state(queue.on_stale)
+    calls = asyncio.Queue()
+
+    async def handle(batch):
+        calls.put_nowait(asyncio.current_task())
+        await asyncio.Future()
+
+    WorkerPool(queue, handle, 1, BatchLimits(2, 3600))
+    queue.add(deliver(state, 1, 2, now=time.monotonic()))
+    worker = await calls.get()
+    deliver(state, 1, attempt=2)
+    assert not (await asyncio.wait([worker], timeout=0.01))[0]
+    queue.stop()
+    state.on_stream_lost()
+    await asyncio.wait([worker])
+
+
+async def test_blocking_handlers_leave_turns_for_extensions(monkeypatch):
+    now = 100.0
+    monkeypatch.setattr("weft._delivery_queue.time", type("Clock", (), {"monotonic": lambda: now}))
+    queue = DeliveryQueue()
+    turns = 0
+    starts = []
+
+    def handle(delivery):
+        nonlocal now
+        now += 1
+        starts.append(turns)
+
+    pool = WorkerPool(queue, handle, 3)
+    queue.add(deliver(new_state(), *range(6)))
+    while len(starts) < 6:
+        turns += 1
+        await asyncio.sleep(0)
+    assert all(later - earlier >= 4 for earlier, later in itertools.pairwise(starts))
+    queue.stop()
+    await asyncio.wait(pool.workers)
 
 
 async def test_key_waits_for_its_cancelled_handler():

@@ -12,8 +12,10 @@ cluster for tests, and `weft.v1` has the generated messages and stubs. Durations
 
 from ._client import Client, connect
 from ._config import ConnectOptions
+from ._connection_state import ConnectionState
 from ._consumer import Consumer, ConsumerOptions
 from ._delivery import Delivery
+from ._dispatch import typed_handler
 from ._errors import ErrorCode, Retry, WeftError
 from ._events import Event, EventOptions, StoredEvent
 from ._key_value import KeyValueStore
@@ -22,11 +24,13 @@ from ._ownership import EpochFence, SlotChange
 from ._producer import Producer, ProducerOptions
 from ._receipts import AckLevel, HandledResult, Receipt
 from ._registration import Registration, RegistrationOptions
+from ._serializers import JsonSerializer, ProtobufSerializer, Serializer
 
 __all__ = [
     "AckLevel",
     "Client",
     "ConnectOptions",
+    "ConnectionState",
     "Consumer",
     "ConsumerOptions",
     "Delivery",
@@ -35,17 +39,21 @@ __all__ = [
     "Event",
     "EventOptions",
     "HandledResult",
+    "JsonSerializer",
     "KeyValueStore",
     "Observer",
     "ObserverOptions",
     "Producer",
     "ProducerOptions",
+    "ProtobufSerializer",
     "Receipt",
     "Registration",
     "RegistrationOptions",
     "Retry",
+    "Serializer",
     "SlotChange",
     "StoredEvent",
     "WeftError",
     "connect",
+    "typed_handler",
 ]

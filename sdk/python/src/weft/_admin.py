@@ -14,7 +14,10 @@ _PARTITIONERS = {"weft": events_pb2.PARTITIONER_UNSPECIFIED, "murmur2": events_p
 
 
 class TopicAdmin:
-    """The part of `Client` that manages topics and groups. For the rest, use `weft.v1` with `Client.channel`."""
+    """The part of `Client` that manages topics and groups. For the rest, use `weft.v1` with `Client.channel`.
+
+    Each method is retried for `timeout` seconds, which defaults to the client's timeout.
+    """
 
     _connection: Connection
 
@@ -35,6 +38,7 @@ class TopicAdmin:
         dedup_window: float = 0,
         partitioner: Literal["weft", "murmur2"] = "weft",
         exist_ok: bool = False,
+        timeout: float | None = None,
     ) -> events_pb2.Topic:
         """Creates a topic.
 
@@ -61,21 +65,27 @@ class TopicAdmin:
             request.retention.age_ms = to_millis("retention", retention, 315_360_000_000)
             request.retention.partition_bytes = in_range("retention_bytes", retention_bytes, 0, 2**63)
         try:
-            return await self._connection.call("Topics/CreateTopic", request, events_pb2.Topic, idempotent=exist_ok)
+            return await self._connection.call(
+                "Topics/CreateTopic", request, events_pb2.Topic, idempotent=exist_ok, timeout=timeout
+            )
         except WeftError as error:
             if not (exist_ok and error.code is ErrorCode.TOPIC_EXISTS):
                 raise
-        return (await self.describe_topic(topic)).topic
+        return (await self.describe_topic(topic, timeout=timeout)).topic
 
-    async def describe_topic(self, topic: str) -> events_pb2.TopicDescription:
+    async def describe_topic(self, topic: str, *, timeout: float | None = None) -> events_pb2.TopicDescription:
         """Returns a topic with its partitions, groups and observers. Raises UNKNOWN_TOPIC if it does not exist."""
         request = events_pb2.DescribeTopicRequest(name=topic, namespace=self.namespace)
-        return await self._connection.call("Topics/DescribeTopic", request, events_pb2.TopicDescription)
+        return await self._connection.call(
+            "Topics/DescribeTopic", request, events_pb2.TopicDescription, timeout=timeout
+        )
 
-    async def delete_topic(self, topic: str) -> None:
+    async def delete_topic(self, topic: str, *, timeout: float | None = None) -> None:
         """Deletes a topic and its events."""
         request = events_pb2.DeleteTopicRequest(name=topic, namespace=self.namespace)
-        await self._connection.call("Topics/DeleteTopic", request, events_pb2.DeleteTopicResponse, idempotent=False)
+        await self._connection.call(
+            "Topics/DeleteTopic", request, events_pb2.DeleteTopicResponse, idempotent=False, timeout=timeout
+        )
 
     async def create_group(
         self,
@@ -87,6 +97,7 @@ class TopicAdmin:
         max_deliveries: int = 0,
         filter: str = "",
         exist_ok: bool = False,
+        timeout: float | None = None,
     ) -> events_pb2.Group:
         """Creates a consumer group. The first consumer of a group also creates it, with default settings.
 
@@ -109,18 +120,26 @@ class TopicAdmin:
             ),
         )
         try:
-            return await self._connection.call("Topics/CreateGroup", request, events_pb2.Group, idempotent=exist_ok)
+            return await self._connection.call(
+                "Topics/CreateGroup", request, events_pb2.Group, idempotent=exist_ok, timeout=timeout
+            )
         except WeftError as error:
             if not (exist_ok and error.code is ErrorCode.FAILED_PRECONDITION):
                 raise
-        return (await self.describe_group(topic, group)).group
+        return (await self.describe_group(topic, group, timeout=timeout)).group
 
-    async def describe_group(self, topic: str, group: str) -> events_pb2.GroupDescription:
+    async def describe_group(
+        self, topic: str, group: str, *, timeout: float | None = None
+    ) -> events_pb2.GroupDescription:
         """Returns a group with its progress and members. Raises UNKNOWN_GROUP if it does not exist."""
         request = events_pb2.DescribeGroupRequest(topic=topic, namespace=self.namespace, group=group)
-        return await self._connection.call("Topics/DescribeGroup", request, events_pb2.GroupDescription)
+        return await self._connection.call(
+            "Topics/DescribeGroup", request, events_pb2.GroupDescription, timeout=timeout
+        )
 
-    async def delete_group(self, topic: str, group: str) -> None:
+    async def delete_group(self, topic: str, group: str, *, timeout: float | None = None) -> None:
         """Deletes a group and its progress."""
         request = events_pb2.DeleteGroupRequest(topic=topic, namespace=self.namespace, group=group)
-        await self._connection.call("Topics/DeleteGroup", request, events_pb2.DeleteGroupResponse, idempotent=False)
+        await self._connection.call(
+            "Topics/DeleteGroup", request, events_pb2.DeleteGroupResponse, idempotent=False, timeout=timeout
+        )

@@ -59,6 +59,11 @@ def positive(name: str, seconds: float) -> float:
     return seconds
 
 
+def check_timeout(timeout: float | None) -> None:
+    if timeout is not None:
+        to_millis("timeout", timeout)
+
+
 def choose(name: str, value: str, choices: Mapping[str, T]) -> T:
     if value not in choices:
         raise invalid(f"{name} must be one of {', '.join(map(repr, choices))}, not {value!r}")

@@ -71,6 +71,7 @@ class Batch:
         self.size = 0
         self.is_full = False
         self.first_sequence = 0
+        self.first_sent_at: float | None = None
         self.is_resolved = False
         self.may_be_stored = False
         self.was_sent_behind_another = False

@@ -4,21 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable, Generator, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any
+from weakref import WeakSet
 
 import grpc
 
 from . import _tracing
 from ._config import Config
 from ._connection import Connection
-from ._errors import ErrorCode, WeftError
+from ._errors import ErrorCode, WeftError, unreachable
 from ._node import Node
 from ._tasks import spawn
 
 if TYPE_CHECKING:
     from typing_extensions import Self
+
+CANCELLATION_GRACE_S = 0.05
 
 MetadataPairs = tuple[tuple[str, Any], ...]
 
@@ -30,9 +33,10 @@ def call_metadata(config: Config, metadata: Iterable[tuple[str, Any]] | None) ->
     defaults = list(config.tokens.metadata())
     if config.namespace:
         defaults.append(("weft-namespace", config.namespace))
-    if "traceparent" not in names:
-        trace = _tracing.current_headers() or {}
-        defaults += [(name, value) for name, value in trace.items() if value.isascii() and value.isprintable()]
+    if "traceparent" in names:
+        names.update(_tracing.TRACE_HEADERS)
+    context = _tracing.current_headers() or {}
+    defaults += [(name.lower(), value) for name, value in context.items() if value.isascii() and value.isprintable()]
     return given + tuple(pair for pair in defaults if pair[0] not in names)
 
 
@@ -46,23 +50,58 @@ def to_rpc_error(error: WeftError) -> grpc.aio.AioRpcError:
     return grpc.aio.AioRpcError(status, grpc.aio.Metadata(), trailers, error.message, None)
 
 
+class _NodeChannel:
+    """The grpcio channel to one node, which is closed with the node."""
+
+    def __init__(self, node: Node) -> None:
+        self.node = node
+        self.channel = node.open_grpc_channel(grpc.aio)
+        # gRPC cancels a call that the application has dropped, unless something else refers to it.
+        self.calls: WeakSet[grpc.aio.Call] = WeakSet()
+
+    async def isolate(self, operation: Awaitable[Any]) -> Any:
+        """Awaits an operation of a call in a task of its own.
+
+        gRPC raises CancelledError for a call on a closed channel, which must not look like a cancellation of the
+        calling task.
+        """
+        task = asyncio.ensure_future(operation)
+        task.add_done_callback(lambda _: task.cancelled() or task.exception())
+        try:
+            await asyncio.wait([task])
+        finally:
+            task.cancel()
+        if task.cancelled():
+            raise unreachable(f"the connection to {self.node.address} was lost")
+        return task.result()
+
+    async def close(self) -> None:
+        for call in list(self.calls):
+            call.cancel()
+        await self.channel.close(None)
+        # gRPC completes cancelled calls on its own thread, and logs errors if their event loop has closed by then.
+        await asyncio.sleep(CANCELLATION_GRACE_S)
+
+
 class FailoverChannel(grpc.aio.Channel):
     """Calls wait for a connected node. They are never retried: a call whose node fails ends with UNAVAILABLE."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
+        self._channels: dict[Node, _NodeChannel] = {}
+        self._closing: set[asyncio.Task[None]] = set()
 
     def unary_unary(self, method: str, *arguments: Any, **options: Any) -> Any:
-        return partial(_Call, self._connection, lambda channel: channel.unary_unary(method, *arguments, **options))
+        return partial(_Call, self, lambda channel: channel.unary_unary(method, *arguments, **options))
 
     def unary_stream(self, method: str, *arguments: Any, **options: Any) -> Any:
-        return partial(_Call, self._connection, lambda channel: channel.unary_stream(method, *arguments, **options))
+        return partial(_Call, self, lambda channel: channel.unary_stream(method, *arguments, **options))
 
     def stream_unary(self, method: str, *arguments: Any, **options: Any) -> Any:
-        return partial(_Call, self._connection, lambda channel: channel.stream_unary(method, *arguments, **options))
+        return partial(_Call, self, lambda channel: channel.stream_unary(method, *arguments, **options))
 
     def stream_stream(self, method: str, *arguments: Any, **options: Any) -> Any:
-        return partial(_Call, self._connection, lambda channel: channel.stream_stream(method, *arguments, **options))
+        return partial(_Call, self, lambda channel: channel.stream_stream(method, *arguments, **options))
 
     def get_state(self, try_to_connect: bool = False) -> grpc.ChannelConnectivity:
         return grpc.ChannelConnectivity.READY if self._connection.node else grpc.ChannelConnectivity.CONNECTING
@@ -83,13 +122,29 @@ class FailoverChannel(grpc.aio.Channel):
     async def __aexit__(self, error_type: object, error: object, traceback: object) -> None:
         await self.close()
 
+    async def _acquire(self, timeout: float) -> _NodeChannel:
+        node = await self._connection.acquire(timeout)
+        if node not in self._channels:
+            self._channels[node] = _NodeChannel(node)
+            node.on_close.append(lambda: self._retire(node))
+        return self._channels[node]
+
+    def _retire(self, node: Node) -> None:
+        closing = spawn(self._channels.pop(node).close())
+        self._closing.add(closing)
+        closing.add_done_callback(self._closing.discard)
+
+    async def _wait_closed(self) -> None:
+        if self._closing:
+            await asyncio.wait(self._closing)
+
 
 class _Call:
     """A `grpc.aio.Call` of any kind that starts once a node is connected."""
 
     def __init__(
         self,
-        connection: Connection,
+        channel: FailoverChannel,
         select_method: Callable[[Any], Any],
         *request: Any,
         timeout: float | None = None,
@@ -99,20 +154,22 @@ class _Call:
         self._deadline = None if timeout is None else time.monotonic() + timeout
         self._call: Any = None
         self._is_cancelled = False
-        pairs = call_metadata(connection.config, metadata)
+        config = channel._connection.config
+        pairs = call_metadata(config, metadata)
 
-        async def start() -> Node:
-            node = await connection.acquire(connection.config.timeout if timeout is None else timeout)
-            self._call = select_method(node.channel)(*request, timeout=self.time_remaining(), metadata=pairs, **options)
-            node.track(self._call)
-            return node
+        async def start() -> _NodeChannel:
+            target = await channel._acquire(config.timeout if timeout is None else timeout)
+            method = select_method(target.channel)
+            self._call = method(*request, timeout=self.time_remaining(), metadata=pairs, **options)
+            target.calls.add(self._call)
+            return target
 
         self._starting = spawn(start())
 
     async def _perform(self, operation: Callable[[Any], Any]) -> Any:
         try:
-            node = await self._starting
-            return await node.isolate(operation(self._call))
+            target = await self._starting
+            return await target.isolate(operation(self._call))
         except WeftError as error:
             if self._is_cancelled:
                 raise asyncio.CancelledError from None
@@ -126,8 +183,8 @@ class _Call:
             value = await self._perform(lambda call: getattr(call, name)())
         except grpc.aio.AioRpcError as error:
             return getattr(error, name)()
-        is_lost = value is grpc.StatusCode.CANCELLED and self._starting.result().is_closed and not self._is_cancelled
-        return grpc.StatusCode.UNAVAILABLE if is_lost else value
+        is_lost = self._starting.result().node.is_closed and not self._is_cancelled
+        return grpc.StatusCode.UNAVAILABLE if value is grpc.StatusCode.CANCELLED and is_lost else value
 
     def __await__(self) -> Generator[Any, None, Any]:
         return self._perform(lambda call: call).__await__()

@@ -12,10 +12,11 @@ from weakref import WeakSet
 import grpc
 
 from ._admin import TopicAdmin
-from ._arguments import check_seconds, in_range, positive, to_millis
+from ._arguments import check_seconds, check_timeout, in_range, positive, to_millis
 from ._channel import FailoverChannel
 from ._config import Config, ConnectOptions
 from ._connection import Connection
+from ._connection_state import ConnectionState
 from ._consumer import Consumer, ConsumerOptions
 from ._errors import ErrorCode, WeftError, closed, invalid
 from ._events import Event, EventOptions, Payload, build
@@ -24,7 +25,7 @@ from ._observer import Observer, ObserverOptions
 from ._producer import CLOSE_TIMEOUT_S, Producer, ProducerOptions, close_timeout
 from ._receipts import AckLevel, Receipt
 from ._registration import Registration, RegistrationOptions
-from ._tasks import log, spawn
+from ._tasks import log, spawn, within
 from .v1 import events_pb2
 
 if TYPE_CHECKING:
@@ -60,7 +61,7 @@ def connect(servers: str | Iterable[str] | None = None, **options: Unpack[Connec
     """Connects to a cluster: `async with weft.connect() as client`, or `client = await weft.connect()`.
 
     `servers` holds the `host:port` of one or more nodes, and defaults to WEFT_SERVER or 127.0.0.1:7400. The client
-    uses the first node that responds, and discovers the others from it. See `ConnectOptions` for the options.
+    tries them in random order, and discovers the other nodes. See `ConnectOptions` for the options.
     """
     config = Config(servers, options)
 
@@ -81,6 +82,7 @@ class Client(TopicAdmin):
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
+        self._channel = FailoverChannel(connection)
         self._shared_producers: dict[tuple[str, str], Producer] = {}
         self._producers: WeakSet[Producer] = WeakSet()
         self._consumers: WeakSet[Consumer] = WeakSet()
@@ -89,25 +91,47 @@ class Client(TopicAdmin):
         self._closing: asyncio.Task[None] | None = None
         self._accepts_events = True
 
+    @property
+    def state(self) -> ConnectionState:
+        """Whether the client has a live node, for readiness probes. Only `close` leads to "closed"."""
+        return self._connection.reporter.state
+
     async def publish(
-        self, topic: str, data: Payload, *, ack: AckLevel = "committed", **attributes: Unpack[EventOptions]
+        self,
+        topic: str,
+        data: Payload,
+        *,
+        ack: AckLevel = "committed",
+        timeout: float | None = None,
+        **attributes: Unpack[EventOptions],
     ) -> Receipt:
         """Publishes an event and waits for its receipt. See `EventOptions` for `key` and the other attributes.
 
-        The event is retried for up to 120 seconds and stored once. If the wait is cancelled, it may still be stored.
+        The event is retried for up to 120 seconds and stored once. If the wait is cancelled, or raises DEADLINE after
+        `timeout` seconds, the event may still be stored.
         """
-        return await self._shared_producer(topic, ack)._publish(build(data, attributes))
+        return await self._shared_producer(topic, ack)._publish(build(data, attributes), None, timeout)
 
     async def send(
-        self, topic: str, data: Payload, *, ack: AckLevel = "committed", **attributes: Unpack[EventOptions]
+        self,
+        topic: str,
+        data: Payload,
+        *,
+        ack: AckLevel = "committed",
+        timeout: float | None = None,
+        **attributes: Unpack[EventOptions],
     ) -> asyncio.Future[Receipt]:
         """Like `publish`, but returns the future of the receipt once the event is buffered. Use it for throughput."""
-        return await self._shared_producer(topic, ack).send(data, **attributes)
+        return await self._shared_producer(topic, ack).send(data, timeout=timeout, **attributes)
 
-    async def flush(self) -> None:
-        """Waits until no event of `send` or `publish` is buffered. Failures are reported through the futures."""
-        for producer in list(self._shared_producers.values()):
-            await producer.flush()
+    async def flush(self, timeout: float | None = None) -> None:
+        """Waits until no event of `send` or `publish` is buffered. Raises DEADLINE after `timeout` seconds.
+
+        Failures are reported through the futures.
+        """
+        check_timeout(timeout)
+        if busy := [producer for producer in self._shared_producers.values() if producer._is_busy()]:
+            await within(timeout, "flushing", asyncio.gather(*(producer.flush() for producer in busy)))
 
     def producer(self, topic: str, **options: Unpack[ProducerOptions]) -> Producer:
         """Returns a producer with its own buffer and settings. See `ProducerOptions`."""
@@ -158,7 +182,9 @@ class Client(TopicAdmin):
         )
         return [Event.from_proto(reply) for reply in response.replies]
 
-    async def reply(self, request: Event, data: Payload, **attributes: Unpack[EventOptions]) -> bool:
+    async def reply(
+        self, request: Event, data: Payload, *, timeout: float | None = None, **attributes: Unpack[EventOptions]
+    ) -> bool:
         """Replies to a request event. Returns False if the requester is no longer waiting."""
         reply_to = request.proto.headers.get("weft-reply-to")
         if not reply_to:
@@ -168,7 +194,9 @@ class Client(TopicAdmin):
             event.headers["weft-correlation-id"] = request.id
         try:
             message = events_pb2.ReplyEvent(reply_to=reply_to, event=event)
-            await self._connection.call("Events/Reply", message, events_pb2.ReplyAnswer, idempotent=False)
+            await self._connection.call(
+                "Events/Reply", message, events_pb2.ReplyAnswer, idempotent=False, timeout=timeout
+            )
         except WeftError as error:
             if error.code is not ErrorCode.NOT_FOUND:
                 raise
@@ -197,7 +225,7 @@ class Client(TopicAdmin):
 
         A call whose node fails ends with UNAVAILABLE, and is not retried.
         """
-        return FailoverChannel(self._connection)
+        return self._channel
 
     async def close(self, timeout: float = CLOSE_TIMEOUT_S) -> None:
         """Drains registrations, closes consumers, flushes producers and disconnects.
@@ -230,6 +258,7 @@ class Client(TopicAdmin):
             await asyncio.gather(*(producer.close(timeout) for producer in self._producers))
         finally:
             await self._connection.close()
+            await self._channel._wait_closed()
 
     def _shared_producer(self, topic: str, ack: AckLevel) -> Producer:
         producer = self._shared_producers.get((topic, ack))

@@ -7,16 +7,15 @@ import os
 import re
 from collections.abc import Iterable
 from functools import partial
-from pathlib import Path
-from typing import TypedDict
+from typing import Literal, TypedDict
 
-import grpc
-
-from ._arguments import check_options, positive, to_list
+from ._arguments import check_options, choose, positive, to_list
+from ._connection_state import StateCallback
 from ._errors import invalid
+from ._tls import TlsSource, read_file
 from ._token import TokenSource
 
-MESSAGE_BYTES_MAX = 64 << 20
+Compression = Literal["none", "gzip"]
 
 _ADDRESS = re.compile(r"""(?:\[(?P<ipv6>[0-9A-Fa-f:.]+)\]|(?:(?![/,@\[\]?#":])[!-~])+):0*(?P<port>[1-9][0-9]{0,4})""")
 
@@ -35,11 +34,15 @@ class ConnectOptions(TypedDict, total=False):
     tls_ca: str | os.PathLike[str] | None
     """A PEM file with the CA certificates to trust. Enables TLS. Defaults to WEFT_TLS_CA."""
     tls_cert: str | os.PathLike[str] | None
-    """A PEM file with the client certificate. Defaults to WEFT_TLS_CERT."""
+    """A PEM file with the client certificate. TLS files are read again for each connection. Defaults to WEFT_TLS_CERT."""
     tls_key: str | os.PathLike[str] | None
     """A PEM file with the client certificate's key. Defaults to WEFT_TLS_KEY."""
     timeout: float
     """Seconds for which connecting and single requests are retried. Defaults to 10."""
+    on_state_change: StateCallback | None
+    """Receives each new `Client.state`, first "connected", and the cause of "reconnecting". It may be `async`."""
+    compression: Compression
+    """The compression of `publish` and `send`, and the default for producers. Defaults to "none"."""
 
 
 def parse_address(text: str) -> tuple[str, bool | None]:
@@ -62,28 +65,8 @@ def parse_address(text: str) -> tuple[str, bool | None]:
     return address, tls
 
 
-def _is_loopback(address: str) -> bool:
-    host = address.rpartition(":")[0].strip("[]")
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost" or host.endswith(".localhost")
-
-
-def _read(name: str, path: str | os.PathLike[str]) -> bytes:
-    try:
-        return Path(path).read_bytes()
-    except OSError as error:
-        raise invalid(f"cannot read {name} {os.fspath(path)!r}: {error.strerror}") from None
-
-
-def _read_pem(name: str, path: str | os.PathLike[str] | None) -> bytes | None:
-    if not path:
-        return None
-    content = _read(name, path)
-    if b"-----BEGIN" not in content:
-        raise invalid(f"{name} {os.fspath(path)!r} is not a PEM file")
-    return content
+def is_compressed(compression: Compression) -> bool:
+    return choose("compression", compression, {"none": False, "gzip": True})
 
 
 class Config:
@@ -99,7 +82,11 @@ class Config:
         self.seeds = list(dict.fromkeys(address for address, _ in parsed))
         self.seeds_only = options.get("seeds_only", False)
         self.timeout = positive("timeout", options.get("timeout", 10.0))
-        self.credentials = _credentials({tls for _, tls in parsed}, options)
+        self.tls = _tls_source({tls for _, tls in parsed}, options)
+        self.compresses = is_compressed(options.get("compression", "none"))
+        self.on_state_change = options.get("on_state_change")
+        if not (self.on_state_change is None or callable(self.on_state_change)):
+            raise TypeError(f"on_state_change must be a function, not {self.on_state_change!r}")
 
         self.namespace = options.get("namespace") or ""
         if not re.fullmatch(r"[!-~]*", self.namespace):
@@ -110,30 +97,21 @@ class Config:
         if not token and not token_file:
             token = os.environ.get("WEFT_TOKEN")
             token_file = os.environ.get("WEFT_TOKEN_FILE")
-        self.tokens = TokenSource(token, partial(_read, "token_file", token_file) if token_file else None)
+        read_token = partial(read_file, "token_file", os.path.abspath(token_file)) if token_file else None
+        self.tokens = TokenSource(token, read_token)
 
-    def channel_options(self, address: str) -> list[tuple[str, int]]:
-        return [
-            ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
-            ("grpc.max_metadata_size", 128 << 10),
-            ("grpc.enable_retries", 0),
-            ("grpc.enable_http_proxy", int(not _is_loopback(address))),
-            ("grpc.service_config_disable_resolution", 1),
-            # A new channel must not inherit the dead connection or the reconnect delay of an earlier one.
-            ("grpc.use_local_subchannel_pool", 1),
-        ]
+    @property
+    def has_renewable_credentials(self) -> bool:
+        """Whether the application can replace rejected credentials without creating another client."""
+        return self.tokens.has_file or bool(self.tls and self.tls.has_client_certificate)
 
 
-def _credentials(schemes: set[bool | None], options: ConnectOptions) -> grpc.ChannelCredentials | None:
+def _tls_source(schemes: set[bool | None], options: ConnectOptions) -> TlsSource | None:
     if {True, False} <= schemes:
         raise invalid("some servers use https:// and others http://: use TLS for all or for none")
     if False in schemes:
         return None
-    authority = _read_pem("tls_ca", options.get("tls_ca") or os.environ.get("WEFT_TLS_CA"))
-    certificate = _read_pem("tls_cert", options.get("tls_cert") or os.environ.get("WEFT_TLS_CERT"))
-    key = _read_pem("tls_key", options.get("tls_key") or os.environ.get("WEFT_TLS_KEY"))
-    if bool(certificate) != bool(key):
-        raise invalid("a client certificate needs both tls_cert and tls_key")
-    if True in schemes or authority or certificate:
-        return grpc.ssl_channel_credentials(authority, key, certificate)
-    return None
+    authority = options.get("tls_ca") or os.environ.get("WEFT_TLS_CA")
+    certificate = options.get("tls_cert") or os.environ.get("WEFT_TLS_CERT")
+    key = options.get("tls_key") or os.environ.get("WEFT_TLS_KEY")
+    return TlsSource(authority, certificate, key) if True in schemes or authority or certificate or key else None

@@ -4,62 +4,90 @@ from __future__ import annotations
 
 import asyncio
 import copy
-import re
+import random
 import time
 
 from google.protobuf.message import Message
 
+from ._arguments import positive
 from ._config import Config, parse_address
-from ._errors import ACCESS_ERRORS, ErrorCode, Retry, WeftError, closed
+from ._connection_state import StateReporter
+from ._errors import ACCESS_ERRORS, ErrorCode, Retry, WeftError, closed, unreachable
+from ._metrics import ClientMetrics
 from ._node import Node, Response, Stream
 from ._tasks import Signal, backoff, log, spawn
+from ._token import Metadata
+from ._transport.dial import Endpoint, resolve
 from .v1 import cluster_pb2
 
 HEARTBEAT_MS = 500
 WATCHDOG_TICK_S = 0.25
 SILENT_TICKS_MAX = 10
 DRAIN_GRACE_S = 5.0
+LOOKUP_TIMEOUT_S = 5.0
 MEMBERS_MAX = 256
-CANCELLATION_GRACE_S = 0.05
-
-# gRPC reports TLS failures only as text. A handshake that is merely interrupted does not match.
-_TLS_FAILURE = re.compile(
-    r"security handshaker|CERTIFICATE|WRONG_VERSION_NUMBER|_ALERT_|peer name|verification check", re.IGNORECASE
-)
 
 MemberStream = Stream[cluster_pb2.WatchMembersResponse]
 
 
 class Connection:
-    """Connects to the first node that responds, and to another one when it fails, drains or goes silent."""
+    """Connects to a node that responds, and to another one when it fails, drains or goes silent. Never gives up."""
 
     def __init__(self, config: Config) -> None:
         self.config = config
         self.node: Node | None = None
         self.last_error: WeftError | None = None
-        self._failure: WeftError | None = None
+        self.metrics = ClientMetrics.create()
+        self.reporter = StateReporter(config.on_state_change, self.metrics)
+        self._loop = asyncio.get_running_loop()
+        # The error of the last round of attempts, if waiting calls fail with it. Each round has its own object.
+        self._rejection: WeftError | None = None
         self._members: list[str] = []
-        self._failed_address: str | None = None
+        self._failed: Endpoint | None = None
         self._open_nodes: list[Node] = []
         self._member_stream: MemberStream | None = None
         self._silent_ticks = 0
         self._changed = Signal()
         self._task = spawn(self._run())
 
+    def check_loop(self) -> None:
+        if asyncio.get_running_loop() is not self._loop:
+            raise RuntimeError("the client belongs to another event loop or process: connect in this one")
+
     async def acquire(self, timeout: float | None = None) -> Node:
-        """Returns the connected node, waiting for one if necessary."""
+        """Returns the connected node, waiting for one if necessary. Raises if the next round ends in a rejection."""
         deadline = None if timeout is None else time.monotonic() + timeout
+        earlier_rejection = self._rejection
         while self.node is None:
-            if self._failure:
-                raise copy.copy(self._failure)
+            if self.reporter.state == "closed":
+                raise closed("client")
             remaining = None if deadline is None else deadline - time.monotonic()
-            if remaining is not None and remaining <= 0:
+            is_late = remaining is not None and remaining <= 0
+            if self._rejection and (is_late or self._rejection is not earlier_rejection):
+                raise copy.copy(self._rejection)
+            if is_late:
                 cause = f" ({self.last_error.message})" if self.last_error else ""
                 servers = ", ".join(self.config.seeds)
                 message = f"cannot connect to {servers}: check the address and that Weft is running{cause}"
                 raise WeftError(ErrorCode.UNREACHABLE, message, Retry.SAME)
             await self._changed.wait(remaining)
         return self.node
+
+    async def acquire_for_subscriber(self, has_opened: bool) -> Node:
+        """Like `acquire`, but a subscriber that has opened once outlasts every rejection that can be corrected."""
+        while True:
+            try:
+                return await self.acquire()
+            except WeftError as error:
+                if not (
+                    self.may_reopen(error, has_opened) or (has_opened and error.code is ErrorCode.PERMISSION_DENIED)
+                ):
+                    raise
+
+    def may_reopen(self, error: WeftError, has_opened: bool) -> bool:
+        """Returns whether a subscriber whose stream has failed should open another."""
+        is_correctable = error.code is ErrorCode.UNAUTHENTICATED and self.config.has_renewable_credentials
+        return error.retry is not Retry.NEVER or (has_opened and is_correctable)
 
     async def call(
         self,
@@ -69,14 +97,16 @@ class Connection:
         *,
         idempotent: bool = True,
         timeout: float | None = None,
+        metadata: Metadata = (),
     ) -> Response:
         """Makes a unary call, and retries it until the timeout if that is safe."""
-        deadline = time.monotonic() + (timeout or self.config.timeout)
+        self.check_loop()
+        deadline = time.monotonic() + (self.config.timeout if timeout is None else positive("timeout", timeout))
         failures = 0
         while True:
             node = await self.acquire(deadline - time.monotonic())
             try:
-                return await node.unary(method, request, response, max(deadline - time.monotonic(), 0.001))
+                return await node.unary(method, request, response, max(deadline - time.monotonic(), 0.001), metadata)
             except WeftError as error:
                 self.report(node, error)
                 failures += 1
@@ -90,15 +120,13 @@ class Connection:
         """Leaves a node that has rejected a call because it is shutting down."""
         if error.code is ErrorCode.NOT_READY and node is self.node and self._member_stream:
             self.node = None
-            self._member_stream.cancel()
+            self._member_stream.call.end(error)
 
     async def close(self) -> None:
-        nodes = list(self._open_nodes)
         self._task.cancel()
-        self._fail(closed("client"))
-        await asyncio.wait([self._task, *(node.closing for node in nodes)])
-        # gRPC completes cancelled calls on its own thread, and logs errors if their event loop has closed by then.
-        await asyncio.sleep(CANCELLATION_GRACE_S)
+        self._disconnect()
+        await asyncio.wait([self._task])
+        await self.reporter.wait_delivered()
 
     async def _run(self) -> None:
         try:
@@ -109,79 +137,107 @@ class Connection:
                     continue
                 rounds += 1
                 if rounds % 30 == 5:
-                    log.warning("no node is reachable, still trying: %s", self.last_error)
+                    log.warning("no node is usable, still trying: %s", self._rejection or self.last_error)
                 await asyncio.sleep(backoff(rounds))
-        except WeftError as error:
-            self._fail(error)
         finally:
-            self._fail(closed("client"))
+            self._disconnect()
 
     async def _try_nodes(self, timeout: float) -> bool:
         """Follows the first node that responds until it fails. Returns whether that took over a second."""
-        addresses = list(dict.fromkeys(self.config.seeds + self._members))
-        addresses.sort(key=lambda address: address == self._failed_address)
-        outdated = 0
+        seeds = random.sample(self.config.seeds, len(self.config.seeds))
+        addresses = list(dict.fromkeys(seeds + random.sample(self._members, len(self._members))))
+        addresses.sort(key=lambda address: self._failed is not None and address == self._failed.address)
+        errors = []
         for address in addresses:
-            node = self._open(address)
             try:
-                request = cluster_pb2.WatchMembersRequest(heartbeat_ms=HEARTBEAT_MS)
-                stream = node.watch("Cluster/WatchMembers", request, cluster_pb2.WatchMembersResponse)
-                first = await stream.read(timeout)
-            except WeftError as error:
-                node.close()
-                self._note_failure(address, error)
+                endpoints = await asyncio.wait_for(resolve(address), LOOKUP_TIMEOUT_S)
+            except (OSError, ValueError, asyncio.TimeoutError) as error:
+                self.last_error = unreachable(f"cannot resolve {address}: {str(error) or 'timed out'}")
+                errors.append(self.last_error)
                 continue
-            if first.heartbeat_ms:
+            for endpoint in sorted(endpoints, key=lambda endpoint: endpoint == self._failed):
+                try:
+                    stream = await self._join(endpoint, timeout)
+                except WeftError as error:
+                    self.last_error = error
+                    errors.append(error)
+                    continue
                 connected_at = time.monotonic()
-                self._learn(first)
                 await self._follow(stream)
                 return time.monotonic() - connected_at > 1.0
-            node.close()
-            outdated += 1
-        if outdated == len(addresses):
-            raise WeftError(
-                ErrorCode.FEATURE_LEVEL, "the nodes run a release that is too old for this SDK: upgrade them"
-            )
+        self._rejection = self._rejection_among(errors)
+        self._changed.notify()
         return False
 
-    def _open(self, address: str) -> Node:
-        node = Node(address, self.config)
+    def _rejection_among(self, errors: list[WeftError]) -> WeftError | None:
+        """Returns the error of a round for which waiting calls fail instead of waiting for their timeout."""
+        final = [error for error in errors if error.retry is Retry.NEVER]
+        rejections = [error for error in final if error.code in ACCESS_ERRORS]
+        # A running client waits, because the node with the wrong certificate or release may not be the only one.
+        if not self.reporter.has_connected:
+            rejections += [error for error in final if error.code is ErrorCode.UNREACHABLE]
+            if all(error.code is ErrorCode.FEATURE_LEVEL for error in errors):
+                rejections += errors
+        return rejections[0] if rejections else None
+
+    async def _join(self, endpoint: Endpoint, timeout: float) -> MemberStream:
+        """Connects to a node, and opens its member stream."""
+        node = Node(endpoint, self.config)
         self._open_nodes.append(node)
         node.on_close.append(lambda: self._open_nodes.remove(node))
-        return node
+        try:
+            await node.connect(timeout)
+            request = cluster_pb2.WatchMembersRequest(heartbeat_ms=HEARTBEAT_MS)
+            stream = node.watch("Cluster/WatchMembers", request, cluster_pb2.WatchMembersResponse)
+            first = await stream.read(timeout)
+            if not first.heartbeat_ms:
+                message = f"{node.address} runs a release that is too old for this SDK: upgrade the cluster"
+                raise WeftError(ErrorCode.FEATURE_LEVEL, message)
+        except WeftError as error:
+            node.close()
+            if node.has_rejected_tls:
+                remedy = "check tls_ca, tls_cert, tls_key and the host name"
+                message = f"TLS with {node.address} failed: {remedy} ({error.message})"
+                raise WeftError(ErrorCode.UNREACHABLE, message) from None
+            raise
+        self._learn(first)
+        return stream
 
     async def _follow(self, stream: MemberStream) -> None:
         node = stream.node
+        if self.reporter.has_connected:
+            log.info("connected to %s", node.address)
         self.node = node
         self.last_error = None
+        self._rejection = None
         self._member_stream = stream
+        self.reporter.set("connected")
         self._changed.notify()
-        watchdog = spawn(self._watchdog(node))
+        watchdog = spawn(self._watchdog(stream))
         try:
             while True:
                 self._silent_ticks = 0
                 self._learn(await stream.read())
         except WeftError as error:
-            is_token_replaced = error.code is ErrorCode.UNAUTHENTICATED and error.retry is not Retry.NEVER
-            is_draining = error.code is ErrorCode.NOT_READY or is_token_replaced or self.node is None
             self.node = None
-            self._failed_address = node.address
-            if is_draining:
-                asyncio.get_running_loop().call_later(DRAIN_GRACE_S, node.close)
+            self.last_error = error
+            self._failed = node.endpoint
+            is_token_replaced = error.code is ErrorCode.UNAUTHENTICATED and error.retry is not Retry.NEVER
+            if error.code is ErrorCode.NOT_READY or is_token_replaced:
+                self._loop.call_later(DRAIN_GRACE_S, node.close)
             else:
                 node.close()
-            self._note_failure(node.address, error)
-            log.info("lost the connection to %s, reconnecting: %s", node.address, error)
+            log.warning("lost the connection to %s, reconnecting: %s", node.address, error)
+            self.reporter.set("reconnecting", error)
         finally:
             watchdog.cancel()
 
-    async def _watchdog(self, node: Node) -> None:
+    async def _watchdog(self, stream: MemberStream) -> None:
         # Counting ticks, not elapsed time, keeps a blocked event loop from being taken for a silent node.
         while self._silent_ticks < SILENT_TICKS_MAX:
             await asyncio.sleep(WATCHDOG_TICK_S)
             self._silent_ticks += 1
-        log.warning("%s has stopped responding, connecting to another node", node.address)
-        node.close()
+        stream.call.end(unreachable("the node has stopped responding"))
 
     def _learn(self, response: cluster_pb2.WatchMembersResponse) -> None:
         if response.heartbeat or self.config.seeds_only:
@@ -193,19 +249,9 @@ class Connection:
             except WeftError as error:
                 log.debug("ignoring the member %r: %s", member.name, error)
 
-    def _note_failure(self, address: str, error: WeftError) -> None:
-        """Records why a node is unusable. Raises if no other node would do better."""
-        self.last_error = error
-        if error.code in ACCESS_ERRORS and error.retry is Retry.NEVER:
-            raise error
-        # A certificate need not cover the addresses that members advertise.
-        if self.config.credentials and address in self.config.seeds and _TLS_FAILURE.search(error.message):
-            message = f"TLS with {address} failed: check tls_ca, tls_cert, tls_key and the host name ({error.message})"
-            raise WeftError(ErrorCode.UNREACHABLE, message)
-
-    def _fail(self, error: WeftError) -> None:
-        self._failure = self._failure or error
+    def _disconnect(self) -> None:
         self.node = None
+        self.reporter.set("closed")
         for node in list(self._open_nodes):
             node.close()
         self._changed.notify()

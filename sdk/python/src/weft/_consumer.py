@@ -4,23 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import copy
-from collections.abc import AsyncIterator, Iterable
-from typing import TYPE_CHECKING, Literal, TypedDict
+import time
+from collections.abc import AsyncIterator, Callable, Iterable
+from typing import TYPE_CHECKING, Any, Literal, TypedDict
 
-from ._arguments import check_options, check_seconds, choose, in_range, positive, to_list, to_millis
+from ._arguments import check_options, check_seconds, check_timeout, choose, in_range, positive, to_list, to_millis
 from ._connection import Connection
 from ._delivery import Delivery
-from ._dispatch import DeliveryQueue, Handler, WorkerPool, check_handler
+from ._delivery_queue import DeliveryQueue
+from ._dispatch import PREFETCH_MAX, BatchHandler, BatchLimits, Handler, WorkerPool, check_handler
 from ._errors import ErrorCode, Retry, WeftError, closed, invalid
 from ._producer import CLOSE_TIMEOUT_S, close_timeout
 from ._subscription import Subscription
-from ._tasks import Signal, log, spawn
+from ._tasks import Signal, log, spawn, wait_to_receive
 from .v1 import events_pb2
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-PREFETCH_MAX = 10_000
+IDLE_POLL_INTERVAL_S = 0.02
 LEAVE_TIMEOUT_S = 10.0
 START_POSITIONS = {"earliest": events_pb2.START_AT_EARLIEST, "now": events_pb2.START_AT_NOW}
 
@@ -33,7 +35,7 @@ class ConsumerOptions(TypedDict, total=False):
     prefetch: int
     """The maximum number of unsettled deliveries per topic. Defaults to 256, and is at least `concurrency`."""
     hold_max: float
-    """Seconds for which a delivery's deadline is extended before it becomes stale. Defaults to 3,600."""
+    """Seconds for which the application can hold a delivery before it becomes stale. Defaults to 3,600."""
     start: Literal["earliest", "now"]
     """The initial position, if this consumer creates the group. Defaults to "earliest"."""
     ack_deadline: float
@@ -72,13 +74,24 @@ class Consumer:
             )
             for name in names
         ]
-        self._queue = DeliveryQueue()
+        self._group = group
+        metrics = connection.metrics
+        self._queue = DeliveryQueue((lambda taken: metrics.on_consumed(taken.topic, group)) if metrics else None)
         self._subscriptions: list[Subscription] = []
         self._pool: WorkerPool | None = None
         self._failure: WeftError | None = None
         self._closing: asyncio.Task[None] | None = None
+        self._suspending: asyncio.Task[None] | None = None
+        self._needs_larger_window = False
+        self._resumed = Signal()
         self._stopped = Signal()
         self._is_managed = False
+        self._is_in_use = False
+
+    @property
+    def paused(self) -> bool:
+        """Whether `pause` is in effect."""
+        return self._queue.is_paused
 
     async def run(self, handler: Handler) -> None:
         """Calls `await handler(delivery)` for each event, until the consumer is closed or this call is cancelled.
@@ -86,28 +99,40 @@ class Consumer:
         Returning acks the event; returned bytes or text become the result for publishers that wait with
         `ack="handled"`. Raising nacks it. The handler is cancelled if its delivery becomes stale.
         """
-        check_handler(handler)
-        if self._pool:
-            raise RuntimeError("the consumer already has a handler; create another consumer")
-        self._start()
-        self._pool = WorkerPool(self._queue, handler, self._concurrency)
-        try:
-            while not self._queue.is_stopped:
-                await self._stopped.wait()
-        except asyncio.CancelledError as error:
-            await self.close(close_timeout(error))
-            raise
-        await self.close()
-        self._raise_failure()
+        await self._run(handler, None)
 
-    async def receive(self) -> Delivery:
-        """Waits for the next delivery. It is safe to cancel, for example with `asyncio.wait_for`."""
+    async def run_batch(self, handler: BatchHandler, max_events: int = 100, max_wait: float = 0.1) -> None:
+        """Like `run`, but passes lists of up to `max_events` deliveries, at most `max_wait` seconds after the first.
+
+        Returning acks, and raising nacks, each delivery that the handler has not settled itself. A batch has at most
+        one event per key and topic. `concurrency` counts batches, and `prefetch` is raised to fill them.
+        """
+        await self._run(handler, BatchLimits.checked(max_events, max_wait))
+
+    async def receive(self, timeout: float | None = None) -> Delivery:
+        """Waits for the next delivery. Raises TimeoutError after `timeout` seconds. It is safe to cancel."""
+        check_timeout(timeout)
         self._start()
-        delivery = await self._queue.next()
+        delivery = self._queue.take(time.monotonic()) if timeout == 0 else None
+        delivery = delivery or await wait_to_receive(timeout, self._queue.next())
         if delivery is None:
             self._raise_failure()
             raise closed("consumer")
         return delivery
+
+    def pause(self) -> None:
+        """Stops passing deliveries to the application. A handler may call this.
+
+        Once the application has settled the deliveries that it has, the consumer leaves the group, so that other
+        members receive the events.
+        """
+        self._queue.pause()
+        self._apply_pause()
+
+    def resume(self) -> None:
+        """Ends a pause."""
+        self._queue.is_paused = False
+        self._apply_pause()
 
     async def __aiter__(self) -> AsyncIterator[Delivery]:
         self._start()
@@ -137,7 +162,7 @@ class Consumer:
                 outcomes = [subscription.opened, subscription.task]
                 await asyncio.wait(outcomes, timeout=self._connection.config.timeout, return_when="FIRST_COMPLETED")
                 self._raise_failure()
-                if not subscription.opened.done():
+                if not (subscription.opened.done() or self.paused):
                     timed_out = WeftError(ErrorCode.UNREACHABLE, "no node is reachable to join the group", Retry.SAME)
                     raise subscription.last_error or timed_out
         except BaseException:
@@ -148,18 +173,79 @@ class Consumer:
     async def __aexit__(self, error_type: object, error: object, traceback: object) -> None:
         await self.close(close_timeout(error))
 
-    def _start(self) -> None:
-        if self._subscriptions or self._closing:
+    async def _run(self, handler: Callable[[Any], object], batches: BatchLimits | None) -> None:
+        check_handler(handler)
+        if self._pool:
+            raise RuntimeError("the consumer already has a handler; create another consumer")
+        if batches:
+            self._raise_prefetch(min(batches.max_events * self._concurrency, PREFETCH_MAX))
+        self._start()
+        on_processed = self._on_processed if self._connection.metrics else None
+        self._pool = WorkerPool(self._queue, handler, self._concurrency, batches, on_processed)
+        try:
+            while not self._queue.is_stopped:
+                await self._stopped.wait()
+        except asyncio.CancelledError as error:
+            await self.close(close_timeout(error))
+            raise
+        await self.close()
+        self._raise_failure()
+
+    def _on_processed(self, topic: str, seconds: float, error: BaseException | None) -> None:
+        if metrics := self._connection.metrics:
+            metrics.on_processed(topic, self._group, seconds, error)
+
+    def _raise_prefetch(self, prefetch: int) -> None:
+        if prefetch <= self._requests[0].prefetch:
             return
         for request in self._requests:
-            subscription = Subscription(self._connection, request, self._hold_max, self._add, self._queue.on_stale)
-            subscription.task.add_done_callback(self._on_subscription_end)
-            self._subscriptions.append(subscription)
+            request.prefetch = prefetch
+        # Only a new stream can have a larger window.
+        self._needs_larger_window = bool(self._subscriptions)
+        self._apply_pause()
 
-    def _add(self, deliveries: list[Delivery]) -> None:
-        # Deliveries that arrive while the consumer is closing are released last; the node would only resend them.
-        if not self._queue.is_stopped:
-            self._queue.add(deliveries)
+    def _start(self) -> None:
+        self._is_in_use = True
+        if self._subscriptions or self._closing or self.paused:
+            return
+        self._connection.check_loop()
+        self._watch([Subscription(self._connection, each, self._hold_max, self._queue) for each in self._requests])
+
+    def _watch(self, subscriptions: list[Subscription]) -> None:
+        self._subscriptions = subscriptions
+        for subscription in subscriptions:
+            subscription.task.add_done_callback(self._on_subscription_end)
+
+    def _apply_pause(self) -> None:
+        self._queue.wake()
+        self._resumed.notify()
+        if self._is_in_use:
+            self._start()
+        if (self.paused or self._needs_larger_window) and self._subscriptions and not self._closing:
+            self._suspending = self._suspending or spawn(self._suspend())
+
+    async def _suspend(self) -> None:
+        """Leaves the group once the application is idle, and joins it again when the consumer is not paused."""
+        try:
+            while self.paused and not self._is_idle():
+                await asyncio.sleep(IDLE_POLL_INTERVAL_S)
+            if not (self.paused or self._needs_larger_window):
+                return
+            self._queue.suspend()
+            for subscription in self._subscriptions:
+                subscription.task.remove_done_callback(self._on_subscription_end)
+            await self._leave_group(LEAVE_TIMEOUT_S)
+            while self.paused:
+                await self._resumed.wait()
+            self._needs_larger_window = False
+            self._queue.is_suspended = False
+            self._watch([subscription.reopen() for subscription in self._subscriptions])
+        finally:
+            self._suspending = None
+
+    def _is_idle(self) -> bool:
+        is_running = self._pool and self._pool.running_count
+        return not (is_running or any(each.state.has_started_delivery() for each in self._subscriptions))
 
     def _on_subscription_end(self, task: asyncio.Task[None]) -> None:
         error = None if task.cancelled() else task.exception()
@@ -175,22 +261,28 @@ class Consumer:
         if self._closing is None:
             self._queue.stop()
             self._stopped.notify()
+            if self._suspending:
+                self._suspending.cancel()
             self._closing = spawn(self._leave(timeout))
         return self._closing
 
     async def _leave(self, timeout: float) -> None:
         workers = list(self._pool.workers) if self._pool else []
-        streams = [subscription.task for subscription in self._subscriptions]
         try:
             if workers:
                 await asyncio.wait(workers, timeout=timeout)
-            for subscription in self._subscriptions:
-                subscription.state.release_unstarted()
-                subscription.leave()
-            if streams:
-                _, unfinished = await asyncio.wait(streams, timeout=min(max(timeout, 1.0), LEAVE_TIMEOUT_S))
-                if unfinished:
-                    log.warning("the consumer closed without a response from the node; events may be redelivered")
+            await self._leave_group(min(max(timeout, 1.0), LEAVE_TIMEOUT_S))
         finally:
-            for task in (*workers, *streams):
+            for task in (*workers, *(subscription.task for subscription in self._subscriptions)):
                 task.cancel()
+
+    async def _leave_group(self, timeout: float) -> None:
+        if not self._subscriptions:
+            return
+        for subscription in self._subscriptions:
+            subscription.leave()
+        _, unfinished = await asyncio.wait([each.task for each in self._subscriptions], timeout=timeout)
+        for task in unfinished:
+            task.cancel()
+        if unfinished:
+            log.warning("the consumer left its group without a response from the node; events may be redelivered")

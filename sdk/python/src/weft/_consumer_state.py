@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Iterator
 
 from google.protobuf.message import DecodeError
@@ -39,6 +40,7 @@ class ConsumerState:
 
     def __init__(self, topic: str, on_sendable: Callable[[], None], on_stale: Callable[[list[Delivery]], None]) -> None:
         self.topic = topic
+        self.settled_count = 0
         self._on_sendable = on_sendable
         self._on_stale = on_stale
         # The deliveries that are neither settled nor stale, by partition and offset.
@@ -53,6 +55,10 @@ class ConsumerState:
 
     def has_unconfirmed_acks(self) -> bool:
         return bool(self._acks or self._unconfirmed)
+
+    def has_started_delivery(self) -> bool:
+        """Returns whether the application has a delivery that is neither settled nor stale."""
+        return any(held._started_at is not None for held in self._held.values())
 
     def on_deliveries(self, frame: events_pb2.DeliveryFrame, now: float) -> list[Delivery]:
         """Returns the deliveries of a frame that are valid."""
@@ -126,15 +132,16 @@ class ConsumerState:
         if self._settle(delivery):
             self._nacks.setdefault((delay_ms, park, False, reason), []).append(delivery)
 
-    def release_unstarted(self) -> None:
+    def release_unstarted(self, received_before: float = math.inf) -> None:
         """Returns the deliveries that the application has not seen, without counting a failure."""
-        for delivery in [held for held in self._held.values() if not held._is_started]:
-            self._settle(delivery)
-            self._nacks.setdefault((0, False, True, ""), []).append(delivery)
+        released = self._invalidate(lambda held: held._started_at is None and held._received_at < received_before)
+        if released:
+            self._nacks.setdefault((0, False, True, ""), []).extend(released)
+            self._on_sendable()
 
-    def extend(self, received_after: float) -> None:
-        """Extends the deadlines of the deliveries received after a time. Earlier ones become stale."""
-        self._invalidate(lambda held: held._received_at <= received_after)
+    def extend(self, started_after: float) -> None:
+        """Extends all deadlines, except that deliveries which the application got before a time become stale."""
+        self._invalidate(lambda held: held._started_at is not None and held._started_at <= started_after)
         self._is_extension_due = True
         self._on_sendable()
 
@@ -169,14 +176,16 @@ class ConsumerState:
         if delivery.stale or delivery._is_settled:
             return False
         delivery._is_settled = True
+        self.settled_count += 1
         del self._held[delivery.partition, delivery.offset]
         self._on_sendable()
         return True
 
-    def _invalidate(self, is_stale: Callable[[Delivery], bool]) -> None:
+    def _invalidate(self, is_stale: Callable[[Delivery], bool]) -> list[Delivery]:
         stale = [delivery for delivery in self._held.values() if is_stale(delivery)]
         for delivery in stale:
             delivery.stale = True
             del self._held[delivery.partition, delivery.offset]
         if stale:
             self._on_stale(stale)
+        return stale

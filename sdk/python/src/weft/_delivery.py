@@ -44,12 +44,12 @@ class Delivery(StoredEvent):
     __slots__ = (
         "_confirmation",
         "_generation",
+        "_handler_call",
         "_is_settled",
-        "_is_started",
         "_received_at",
         "_result",
+        "_started_at",
         "_state",
-        "_worker",
         "attempt",
         "stale",
     )
@@ -74,11 +74,13 @@ class Delivery(StoredEvent):
         # The epoch and the dispatch number.
         self._generation = generation
         self._received_at = now
-        self._is_started = False
+        # When the application got the delivery.
+        self._started_at: float | None = None
         self._is_settled = False
         self._result = b""
         self._confirmation: Confirmation | None = None
-        self._worker: asyncio.Task[Any] | None = None
+        # The task that runs the delivery's handler, and all deliveries of that call.
+        self._handler_call: tuple[asyncio.Task[None], list[Delivery]] | None = None
 
     def ack(self, result: bytes | str = b"") -> Awaitable[None]:
         """Acks the event. `result`, at most 4 KiB, goes to publishers that wait with `ack="handled"`.

@@ -1,22 +1,35 @@
-"""The queue of deliveries that wait for the application, and the tasks that run handlers."""
+"""Handlers, and the tasks that run them."""
 
 from __future__ import annotations
 
 import asyncio
 import inspect
-import threading
 import time
-from collections import Counter, deque
 from collections.abc import Callable
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from . import _tracing
-from ._delivery import Delivery
-from ._tasks import Signal, log
+from ._arguments import in_range, to_millis
+from ._delivery import Delivery, check_result
+from ._delivery_queue import DeliveryQueue
+from ._errors import WeftError
+from ._serializers import Serializer
+from ._tasks import log
 
-YIELD_INTERVAL_S = 0.002
+if TYPE_CHECKING:
+    from . import blocking
+
+PREFETCH_MAX = 10_000
+
+T = TypeVar("T")
+Result = TypeVar("Result")
+AnyDelivery = TypeVar("AnyDelivery", bound="Delivery | blocking.Delivery")
 
 Handler = Callable[[Delivery], object]
+BatchHandler = Callable[[list[Delivery]], object]
+# Receives the topic, the seconds that a handler call took, and what it raised.
+ProcessedCallback = Callable[[str, float, BaseException | None], None]
 
 
 def check_handler(handler: object) -> None:
@@ -24,82 +37,60 @@ def check_handler(handler: object) -> None:
         raise TypeError(f"the handler must be a function that does not yield, not {handler!r}")
 
 
-class DeliveryQueue:
-    """Merges the deliveries of all topics. The prefetch windows bound its size."""
+def typed_handler(
+    serializer: Serializer[T], handler: Callable[[T, AnyDelivery], Result]
+) -> Callable[[AnyDelivery], Result]:
+    """Returns a handler that calls `handler(value, delivery)` with each event's decoded value.
 
-    def __init__(self) -> None:
-        self.is_stopped = False
-        self._waiting: deque[Delivery] = deque()
-        # The blocking API calls `take` from the application's threads.
-        self._lock = threading.Lock()
-        self._available = Signal()
-        self._yielded_at = 0.0
-        # The keys of cancelled handlers that still run, and the deliveries that wait for them.
-        self._busy_keys: Counter[tuple[str, bytes]] = Counter()
-        self._blocked: list[Delivery] = []
+    An event that cannot be decoded is moved to the dead-letter topic, because a retry cannot help.
 
-    def add(self, deliveries: list[Delivery]) -> None:
-        with self._lock:
-            self._waiting.extend(deliveries)
-        self._available.notify(len(deliveries))
+        await consumer.run(weft.typed_handler(weft.ProtobufSerializer(Order), bill))
+    """
+    check_handler(handler)
+    if isinstance(serializer, type) or not callable(getattr(serializer, "deserialize", None)):
+        raise TypeError(f"the serializer must be an object such as weft.JsonSerializer(), not {serializer!r}")
 
-    def stop(self) -> None:
-        with self._lock:
-            self.is_stopped = True
-            self._waiting.clear()
-        self._available.notify()
+    def handle(delivery: AnyDelivery) -> Result:
+        try:
+            value = delivery.decode(serializer)
+        except WeftError as error:
+            delivery.park(error.message)
+            # The nack of a settled delivery has no effect, but the consumer logs and counts the error.
+            raise
+        return handler(value, delivery)
 
-    def take(self) -> Delivery | None:
-        with self._lock:
-            while self._waiting and not self.is_stopped:
-                delivery = self._waiting.popleft()
-                if self._busy_keys and (delivery.topic, delivery.key) in self._busy_keys:
-                    self._blocked.append(delivery)
-                elif not delivery.stale:
-                    delivery._is_started = True
-                    return delivery
-        return None
+    return handle
 
-    async def wait(self) -> None:
-        while not self._waiting and not self.is_stopped:
-            await self._available.wait()
-            self._yielded_at = time.monotonic()
 
-    async def next(self) -> Delivery | None:
-        """Returns the next delivery, or None once the queue is stopped."""
-        # An application that never awaits must not hold up acks and extensions.
-        if time.monotonic() - self._yielded_at > YIELD_INTERVAL_S:
-            await asyncio.sleep(0)
-            self._yielded_at = time.monotonic()
-        while (delivery := self.take()) is None and not self.is_stopped:
-            await self.wait()
-        return delivery
+class BatchLimits(NamedTuple):
+    max_events: int
+    max_wait: float
 
-    def on_stale(self, deliveries: list[Delivery]) -> None:
-        with self._lock:
-            self._waiting = deque(delivery for delivery in self._waiting if not delivery.stale)
-        self._blocked = [delivery for delivery in self._blocked if not delivery.stale]
-        for delivery in deliveries:
-            if delivery._worker:
-                delivery._worker.cancel()
-                if delivery.key:
-                    self._busy_keys[delivery.topic, delivery.key] += 1
-
-    def on_cancelled_handler_end(self, delivery: Delivery) -> None:
-        self._busy_keys -= Counter([(delivery.topic, delivery.key)])
-        with self._lock:
-            self._waiting.extendleft(reversed(self._blocked))
-        self._available.notify(len(self._blocked))
-        self._blocked = []
+    @classmethod
+    def checked(cls, max_events: int, max_wait: float) -> BatchLimits:
+        return cls(in_range("max_events", max_events, 1, PREFETCH_MAX), to_millis("max_wait", max_wait) / 1000)
 
 
 class WorkerPool:
-    """Runs a handler in a fixed number of tasks, which is much cheaper than a task per event."""
+    """Runs a handler in a fixed number of tasks, which is much cheaper than a task per event.
 
-    def __init__(self, queue: DeliveryQueue, handler: Handler, concurrency: int) -> None:
+    With `batches`, the handler receives lists of deliveries.
+    """
+
+    def __init__(
+        self,
+        queue: DeliveryQueue,
+        handler: Callable[[Any], object],
+        concurrency: int,
+        batches: BatchLimits | None = None,
+        on_processed: ProcessedCallback | None = None,
+    ) -> None:
         self.workers: set[asyncio.Task[None]] = set()
+        self.running_count = 0
         self._queue = queue
         self._handler = handler
+        self._batches = batches
+        self._on_processed = on_processed
         for _ in range(concurrency):
             self._start_worker()
 
@@ -110,38 +101,84 @@ class WorkerPool:
 
     async def _work(self) -> None:
         worker = asyncio.current_task()
-        while delivery := await self._queue.next():
-            delivery._worker = worker
-            try:
-                if _tracing.uses_opentelemetry() or "traceparent" in delivery.proto.headers:
-                    with delivery.trace():
-                        result = await self._call(delivery)
-                else:
-                    result = await self._call(delivery)
-                delivery.ack(result if isinstance(result, (bytes, str)) else b"")
-            except asyncio.CancelledError:
-                delivery.nack(reason="the handler was cancelled")
-                break
-            except Exception as error:
-                if not delivery.stale:
-                    position = f"{delivery.topic}/{delivery.partition}/{delivery.offset}"
-                    log.warning("the handler failed on %s, attempt %d", position, delivery.attempt, exc_info=True)
-                delivery.nack(reason=str(error) or type(error).__name__)
-            finally:
-                delivery._worker = None
-                if delivery.stale:
-                    self._queue.on_cancelled_handler_end(delivery)
-            if delivery.stale:
+        assert worker
+        queue = self._queue
+        while True:
+            if self._batches:
+                batch = await queue.next_batch(*self._batches)
+            else:
+                batch = [delivery] if (delivery := await queue.next()) else []
+            if not (batch and await self._process(worker, batch)):
                 break
 
         # A task stays marked as cancelled, which would confuse the timeouts of later handlers.
-        if not self._queue.is_stopped:
+        if not queue.is_stopped:
             self._start_worker()
 
-    async def _call(self, delivery: Delivery) -> object:
-        outcome = self._handler(delivery)
+    async def _process(self, worker: asyncio.Task[None], batch: list[Delivery]) -> bool:
+        """Calls the handler, and settles the deliveries. Returns False if the task may have been cancelled."""
+        first = batch[0]
+        failure: BaseException | None = None
+        self.running_count += 1
+        for delivery in batch:
+            delivery._handler_call = (worker, batch)
+        try:
+            if self._batches:
+                await self._call(list(batch))
+                for delivery in batch:
+                    delivery.ack()
+            elif _tracing.uses_opentelemetry() or "traceparent" in first.proto.headers:
+                with first.trace():
+                    _ack_with(first, await self._call(first))
+            else:
+                _ack_with(first, await self._call(first))
+        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001
+            failure = error
+            _nack_all(batch, error)
+        finally:
+            self.running_count -= 1
+            stale = []
+            for delivery in batch:
+                delivery._handler_call = None
+                if delivery.stale:
+                    stale.append(delivery)
+            if stale:
+                self._queue.on_stale_handler_end(stale)
+        if self._on_processed:
+            self._on_processed(first.topic, time.monotonic() - (first._started_at or 0.0), failure)
+        return not (stale or isinstance(failure, asyncio.CancelledError))
+
+    async def _call(self, argument: Delivery | list[Delivery]) -> object:
+        outcome = self._handler(argument)
         result = await outcome if inspect.isawaitable(outcome) else outcome
         # Its code has not run, so an ack would lose the event.
         if result is not None and isinstance(result, (CoroutineType, GeneratorType, AsyncGeneratorType)):
             raise TypeError(f"the handler returned {result!r} without running it")
         return result
+
+
+def _position(delivery: Delivery) -> str:
+    return f"{delivery.topic}/{delivery.partition}/{delivery.offset}"
+
+
+def _ack_with(delivery: Delivery, result: object) -> None:
+    encoded = b""
+    if isinstance(result, (bytes, str)) and not delivery._is_settled:
+        try:
+            encoded = check_result(result)
+        except (WeftError, UnicodeEncodeError) as error:
+            # The handler has succeeded, so it must not run again.
+            log.warning("acking %s without the handler's result: %s", _position(delivery), error)
+    delivery.ack(encoded)
+
+
+def _nack_all(batch: list[Delivery], error: BaseException) -> None:
+    if isinstance(error, asyncio.CancelledError):
+        reason = "the handler was cancelled"
+    else:
+        reason = str(error) or type(error).__name__
+        if not all(delivery.stale for delivery in batch):
+            events = _position(batch[0]) + (f" and {len(batch) - 1} more" if len(batch) > 1 else "")
+            log.warning("the handler failed on %s, attempt %d", events, batch[0].attempt, exc_info=error)
+    for delivery in batch:
+        delivery.nack(reason=reason)

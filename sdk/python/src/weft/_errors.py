@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from enum import Enum
 from typing import Any, cast
 
@@ -114,24 +115,27 @@ class WeftError(Exception):
     def from_rpc_error(cls, error: grpc.RpcError) -> WeftError:
         """Converts the error of a call that a generated stub made through `Client.channel`."""
         call = cast(Any, error)
-        trailers = dict(tuple(call.trailing_metadata() or ()))
-        message = call.details() or call.code().name
-        if "weft-code" not in trailers:
-            code, retry = _PLAIN_STATUSES.get(call.code(), (ErrorCode.UNREACHABLE, Retry.IF_IDEMPOTENT))
-            return cls(code, message, retry)
+        return cls(*from_status(call.code(), call.details(), dict(tuple(call.trailing_metadata() or ()))).args)
 
-        def number(name: str) -> int:
-            text = trailers.get(name, "")
-            return int(text) if text.isdecimal() else 0
 
-        return cls(
-            ErrorCode.__members__.get(trailers["weft-code"], ErrorCode.INTERNAL),
-            message,
-            Retry.__members__.get(trailers.get("weft-retry", ""), Retry.NEVER),
-            trailers.get("weft-limit"),
-            number("weft-limit-max") or None,
-            number("weft-retry-after-ms") / 1000 or None,
-        )
+def from_status(status: grpc.StatusCode, details: str | None, trailers: Mapping[str, str]) -> WeftError:
+    message = details or status.name
+    if "weft-code" not in trailers:
+        code, retry = _PLAIN_STATUSES.get(status, (ErrorCode.UNREACHABLE, Retry.IF_IDEMPOTENT))
+        return WeftError(code, message, retry)
+
+    def number(name: str) -> int:
+        text = trailers.get(name, "")
+        return int(text) if text.isdecimal() else 0
+
+    return WeftError(
+        ErrorCode.__members__.get(trailers["weft-code"], ErrorCode.INTERNAL),
+        message,
+        Retry.__members__.get(trailers.get("weft-retry", ""), Retry.NEVER),
+        trailers.get("weft-limit"),
+        number("weft-limit-max") or None,
+        number("weft-retry-after-ms") / 1000 or None,
+    )
 
 
 _CODES = {errors_pb2.ErrorCode.Value(f"ERROR_CODE_{code}"): code for code in ErrorCode}
@@ -155,6 +159,10 @@ def invalid(message: str) -> WeftError:
 
 def unreachable(message: str) -> WeftError:
     return WeftError(ErrorCode.UNREACHABLE, message, Retry.IF_IDEMPOTENT)
+
+
+def timed_out(operation: str, timeout: float, retry: Retry = Retry.IF_IDEMPOTENT) -> WeftError:
+    return WeftError(ErrorCode.DEADLINE, f"{operation} did not finish within {timeout:g} s", retry)
 
 
 def closed(subject: str) -> WeftError:

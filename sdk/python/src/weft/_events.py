@@ -6,14 +6,18 @@ import json
 import time
 from collections.abc import Iterable, Mapping
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any, TypedDict
+from typing import TYPE_CHECKING, Any, TypedDict, TypeVar
 
 from . import _tracing
 from ._arguments import check_options, to_bytes, to_millis
+from ._errors import invalid
+from ._serializers import Serializer
 from .v1 import events_pb2
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
+
+T = TypeVar("T")
 
 TOMBSTONE = "weft.tombstone"
 DELAY_MS_MAX = 400 * 86_400_000
@@ -81,9 +85,8 @@ def _apply(event: events_pb2.Event, options: EventOptions) -> None:
 def build(data: Payload, options: EventOptions) -> events_pb2.Event:
     """Returns the message to send, with the current trace context unless it has one."""
     event = _build_untraced(data, options)
-    trace = _tracing.current_headers()
-    if trace and "traceparent" not in event.headers:
-        event.headers.update(trace)
+    if context := _tracing.current_headers():
+        _tracing.add_headers(event, context)
     return event
 
 
@@ -118,6 +121,26 @@ class Event:
         event = Event.__new__(Event)
         event.proto = proto
         return event
+
+    @staticmethod
+    def encode(serializer: Serializer[T], value: T, **attributes: Unpack[EventOptions]) -> Event:
+        """Returns an event with a serialized value and its content type. Raises INVALID_ARGUMENT if that fails.
+
+        await client.publish("orders", weft.Event.encode(weft.JsonSerializer(), {"cups": 2}), key="customer-7")
+        """
+        try:
+            data = serializer.serialize(value)
+        except Exception as error:
+            raise invalid(f"the value cannot be serialized: {error}") from error
+        attributes["content_type"] = attributes.get("content_type") or serializer.content_type
+        return Event(to_bytes("the serializer's result", data), **attributes)
+
+    def decode(self, serializer: Serializer[T]) -> T:
+        """Deserializes the payload. Raises INVALID_ARGUMENT if that fails."""
+        try:
+            return serializer.deserialize(self.proto.data)
+        except Exception as error:
+            raise invalid(f"the event is not valid {serializer.content_type}: {error}") from error
 
     @property
     def data(self) -> bytes:

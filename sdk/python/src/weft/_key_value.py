@@ -22,9 +22,11 @@ def _check_key(key: bytes | str) -> bytes:
     return encoded
 
 
-async def _get_key(connection: Connection, topic: str, key: bytes) -> events_pb2.GetKeyResponse:
+async def _get_key(
+    connection: Connection, topic: str, key: bytes, timeout: float | None = None
+) -> events_pb2.GetKeyResponse:
     request = events_pb2.GetKeyRequest(topic=topic, namespace=connection.config.namespace, key=key)
-    return await connection.call("Events/GetKey", request, events_pb2.GetKeyResponse)
+    return await connection.call("Events/GetKey", request, events_pb2.GetKeyResponse, timeout=timeout)
 
 
 def _latest(topic: str, response: events_pb2.GetKeyResponse) -> StoredEvent | None:
@@ -39,32 +41,35 @@ def _at_offset(offset: int) -> events_pb2.Condition:
 class KeyValueStore:
     """Reads and writes the keys of a compacted topic. The offset of a key's latest event is its version.
 
-    Writes take effect exactly once, also across a failover, and return the new offset.
+    Writes take effect exactly once, also across a failover, and return the new offset. A write that raises DEADLINE
+    after its `timeout` may still take effect.
     """
 
     def __init__(self, client: Client, topic: str) -> None:
         self._client = client
         self.topic = topic
 
-    async def get(self, key: bytes | str) -> StoredEvent | None:
+    async def get(self, key: bytes | str, *, timeout: float | None = None) -> StoredEvent | None:
         """Returns the key's latest event, or None if it has no value. The read is linearizable."""
-        return _latest(self.topic, await _get_key(self._client._connection, self.topic, _check_key(key)))
+        return _latest(self.topic, await _get_key(self._client._connection, self.topic, _check_key(key), timeout))
 
-    async def put(self, key: bytes | str, value: Payload) -> int:
+    async def put(self, key: bytes | str, value: Payload, *, timeout: float | None = None) -> int:
         """Sets the key's value."""
-        return await self._write(key, value, {}, None)
+        return await self._write(key, value, {}, None, timeout)
 
-    async def create(self, key: bytes | str, value: Payload) -> int:
+    async def create(self, key: bytes | str, value: Payload, *, timeout: float | None = None) -> int:
         """Sets the key's value if it has none. Otherwise raises CONDITION_FAILED."""
-        return await self._write(key, value, {}, events_pb2.Condition(absent=True))
+        return await self._write(key, value, {}, events_pb2.Condition(absent=True), timeout)
 
-    async def compare_and_set(self, key: bytes | str, value: Payload, offset: int) -> int:
+    async def compare_and_set(
+        self, key: bytes | str, value: Payload, offset: int, *, timeout: float | None = None
+    ) -> int:
         """Sets the key's value if its latest event has this offset. Otherwise raises CONDITION_FAILED."""
-        return await self._write(key, value, {}, _at_offset(offset))
+        return await self._write(key, value, {}, _at_offset(offset), timeout)
 
-    async def delete(self, key: bytes | str, offset: int | None = None) -> int:
+    async def delete(self, key: bytes | str, offset: int | None = None, *, timeout: float | None = None) -> int:
         """Deletes the key. With `offset`, raises CONDITION_FAILED unless its latest event has that offset."""
-        return await self._write(key, b"", {"type": TOMBSTONE}, None if offset is None else _at_offset(offset))
+        return await self._write(key, b"", {"type": TOMBSTONE}, None if offset is None else _at_offset(offset), timeout)
 
     def watch(self, key: bytes | str | None = None) -> Observer:
         """Yields the key's current value, if any, and then each change. `event.deleted` marks a deletion.
@@ -78,10 +83,15 @@ class KeyValueStore:
         return observer
 
     async def _write(
-        self, key: bytes | str, value: Payload, attributes: EventOptions, condition: events_pb2.Condition | None
+        self,
+        key: bytes | str,
+        value: Payload,
+        attributes: EventOptions,
+        condition: events_pb2.Condition | None,
+        timeout: float | None,
     ) -> int:
         event = build(value, {**attributes, "key": _check_key(key)})
-        receipt = await self._client._shared_producer(self.topic, "committed")._publish(event, condition)
+        receipt = await self._client._shared_producer(self.topic, "committed")._publish(event, condition, timeout)
         if receipt.offset is None:
             raise WeftError(ErrorCode.INVALID_ARGUMENT, "the value was stored as a delayed event, which has no offset")
         return receipt.offset

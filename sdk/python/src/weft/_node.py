@@ -1,144 +1,161 @@
-"""The gRPC channel to one node, and its calls."""
+"""The connection to one node, and its calls."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+import math
+from collections.abc import Callable
 from typing import Any, Generic, TypeVar
-from weakref import WeakSet
 
 import grpc
-from google.protobuf.message import Message
+from google.protobuf.message import DecodeError, Message
 
 from ._config import Config
-from ._errors import WeftError, unreachable
-from ._tasks import spawn
+from ._errors import ErrorCode, Retry, WeftError, unreachable
 from ._token import Metadata
+from ._transport.call import MESSAGE_BYTES_MAX, Call
+from ._transport.dial import Endpoint, dial
+from ._transport.http2 import Http2Connection, is_tls_failure
 
-T = TypeVar("T")
 Response = TypeVar("Response", bound=Message)
+
+# The header grpc-timeout has at most eight digits.
+_TIMEOUT_MS_MAX = 99_999_999
 
 
 class Node:
-    """A channel to one node. Closing it fails all of its calls with UNREACHABLE."""
+    """A connection to one node. Closing it fails all of its calls with UNREACHABLE."""
 
-    def __init__(self, address: str, config: Config) -> None:
-        self.address = address
+    def __init__(self, endpoint: Endpoint, config: Config) -> None:
+        self.endpoint = endpoint
+        self.address = endpoint.address
         self.config = config
         self.is_closed = False
+        # Cleared when the node turns out to run a release without gzip.
+        self.accepts_compression = True
         self.on_close: list[Callable[[], object]] = []
-        # gRPC cancels a call that the application has dropped, unless something else refers to it.
-        self._calls: WeakSet[grpc.aio.Call] = WeakSet()
+        self._tls = config.tls.current() if config.tls else None
+        self._http2 = Http2Connection()
 
-        # Without the scheme, a host named "unix" would be taken for one.
-        self.target = f"dns:///{address}"
-        options = config.channel_options(address)
-        if config.credentials:
-            self.channel = grpc.aio.secure_channel(self.target, config.credentials, options)
-        else:
-            self.channel = grpc.aio.insecure_channel(self.target, options)
+    @property
+    def has_rejected_tls(self) -> bool:
+        return is_tls_failure(self._http2.socket_error)
 
-    def track(self, call: grpc.aio.Call) -> None:
-        """Cancels the call when the node is closed."""
-        self._calls.add(call)
-
-    async def unary(self, method: str, request: Message, response: type[Response], timeout: float) -> Response:
-        self._check_open()
-        invoke: Any = self.channel.unary_unary(f"/weft.v1.{method}", None, response.FromString)
-        metadata = self.config.tokens.metadata()
-        call = invoke(request.SerializeToString(), timeout=timeout, metadata=metadata)
-        self.track(call)
-        result: Response = await self.wait(call, metadata)
-        return result
-
-    def watch(self, method: str, request: Message, response: type[Response]) -> Stream[Response]:
-        """Starts a server-streaming call."""
-        self._check_open()
-        invoke: Any = self.channel.unary_stream(f"/weft.v1.{method}", None, response.FromString)
-        metadata = self.config.tokens.metadata()
-        return Stream(self, invoke(request.SerializeToString(), metadata=metadata), metadata)
-
-    def duplex(self, method: str, response: type[Response]) -> Stream[Response]:
-        """Starts a bidirectional call."""
-        self._check_open()
-        invoke: Any = self.channel.stream_stream(f"/weft.v1.{method}", None, response.FromString)
-        metadata = self.config.tokens.metadata()
-        return Stream(self, invoke(metadata=metadata), metadata)
-
-    async def wait(self, operation: Awaitable[T], sent: Metadata, timeout: float | None = None) -> T:
-        """Awaits an operation of a call that has the metadata `sent`, and converts its failure to a WeftError."""
+    async def connect(self, timeout: float) -> None:
         try:
-            return await self.isolate(operation, timeout)
-        except grpc.RpcError as error:
-            raise self.config.tokens.classify(WeftError.from_rpc_error(error), sent) from None
+            await asyncio.wait_for(dial(self.endpoint, self._tls and self._tls.context, self._http2), timeout)
+        except (OSError, ValueError, asyncio.TimeoutError) as error:
+            self._http2.socket_error = error
+            raise unreachable(str(error) or f"no response within {timeout:g} s") from None
 
-    async def isolate(self, operation: Awaitable[T], timeout: float | None = None) -> T:
-        """Awaits an operation of a call in a task of its own.
-
-        gRPC raises CancelledError for a call on a closed channel, which must not look like a cancellation of the
-        calling task.
-        """
-        task = asyncio.ensure_future(operation)
-        task.add_done_callback(lambda _: task.cancelled() or task.exception())
+    async def unary(
+        self, method: str, request: Message, response: type[Response], timeout: float, metadata: Metadata = ()
+    ) -> Response:
+        timeout_ms = min(math.ceil(timeout * 1000), _TIMEOUT_MS_MAX)
+        stream = self.watch(method, request, response, (*metadata, ("grpc-timeout", f"{timeout_ms}m")))
         try:
-            await asyncio.wait([task], timeout=timeout)
-            if not task.done():
-                raise unreachable(f"no response from {self.address} within {timeout:g} s")
+            if not await stream.call.wait_readable(timeout):
+                raise WeftError(ErrorCode.DEADLINE, f"no response from {self.address} in time", Retry.IF_IDEMPOTENT)
+            return await stream.read()
         finally:
-            if not task.done():
-                task.cancel()
-        if task.cancelled():
-            raise unreachable(f"the connection to {self.address} was lost")
-        return task.result()
+            stream.cancel()
+
+    def watch(
+        self, method: str, request: Message, response: type[Response], metadata: Metadata = ()
+    ) -> Stream[Response]:
+        """Starts a call with one request."""
+        stream = self.duplex(method, response, metadata)
+        stream.call.send(request.SerializeToString())
+        stream.call.send(None)
+        return stream
+
+    def duplex(
+        self, method: str, response: type[Response], metadata: Metadata = (), *, compresses: bool = False
+    ) -> Stream[Response]:
+        """Starts a bidirectional call."""
+        token = self.config.tokens.metadata()
+        headers = [
+            (":method", "POST"),
+            (":scheme", "https" if self._tls else "http"),
+            (":path", f"/weft.v1.{method}"),
+            (":authority", self.address),
+            ("content-type", "application/grpc"),
+            ("te", "trailers"),
+            *token,
+            *metadata,
+        ]
+        return Stream(self, self._http2.start(headers, compresses), response, token)
+
+    def open_grpc_channel(self, api: Any) -> Any:
+        """Returns a channel of `api`, which is `grpc` or `grpc.aio`, with this connection's route and credentials."""
+        endpoint = self.endpoint
+        options: list[tuple[str, int | str]] = [
+            ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
+            ("grpc.max_metadata_size", 128 << 10),
+            ("grpc.enable_retries", 0),
+            ("grpc.enable_http_proxy", int(endpoint.proxy is not None)),
+            ("grpc.service_config_disable_resolution", 1),
+            ("grpc.default_authority", self.address),
+            ("grpc.max_reconnect_backoff_ms", 1000),
+            # A new channel must not inherit the dead connection or the reconnect delay of an earlier one.
+            ("grpc.use_local_subchannel_pool", 1),
+        ]
+        if endpoint.proxy:
+            target = f"dns:///{self.address}"
+        else:
+            target = f"ipv6:[{endpoint.ip}]" if ":" in endpoint.ip else f"ipv4:{endpoint.ip}"
+            target += f":{endpoint.port}"
+        if not self._tls:
+            return api.insecure_channel(target, options)
+        options.append(("grpc.ssl_target_name_override", endpoint.host))
+        return api.secure_channel(target, grpc.ssl_channel_credentials(*self._tls.pems), options)
 
     def close(self) -> None:
         if self.is_closed:
             return
         self.is_closed = True
-        for call in list(self._calls):
-            call.cancel()
+        self._http2.close(unreachable(f"the connection to {self.address} was lost"))
         for callback in self.on_close:
             callback()
-        self.closing = spawn(self.channel.close(None))
-
-    def _check_open(self) -> None:
-        if self.is_closed:
-            raise unreachable(f"the connection to {self.address} was lost")
 
 
 class Stream(Generic[Response]):
     """A streaming call. Only reads report its failure."""
 
-    def __init__(self, node: Node, call: Any, metadata: Metadata) -> None:
+    def __init__(self, node: Node, call: Call, response: type[Response], token: Metadata) -> None:
         self.node = node
-        self._metadata = metadata
-        self._call = call
-        node.track(call)
+        self.call = call
+        self._response = response
+        self._token = token
 
     async def read(self, timeout: float | None = None) -> Response:
         """Returns the next response. Raises UNREACHABLE if the stream ends without an error."""
-        response: Response = await self.node.wait(self._call.read(), self._metadata, timeout)
-        if not isinstance(response, Message):
-            raise unreachable(f"{self.node.address} ended the stream")
-        return response
+        if not await self.call.wait_readable(timeout):
+            raise unreachable(f"no response from {self.node.address} within {timeout:g} s")
+        try:
+            message = self.call.receive()
+            if message is None:
+                raise unreachable(f"{self.node.address} ended the stream")
+            return self._response.FromString(message)
+        except DecodeError:
+            raise unreachable(f"{self.node.address} sent a malformed response") from None
+        except WeftError as error:
+            raise self.node.config.tokens.classify(error, self._token) from None
 
     async def write(self, frame: bytes | None) -> bool:
         """Sends a frame, or half-closes the stream with None. Returns False if the stream has ended."""
-        try:
-            await self.node.wait(
-                self._call.done_writing() if frame is None else self._call.write(frame), self._metadata
-            )
-        except (WeftError, asyncio.InvalidStateError, grpc.aio.BaseError):
-            return False
-        return True
+        self.call.send(frame)
+        await self.call.drain()
+        return not self.call.has_ended
 
     async def open(self, request: Message) -> Response:
         """Sends the first frame, and returns the first response."""
-        await self.write(request.SerializeToString())
+        self.call.send(request.SerializeToString())
         return await self.read(self.node.config.timeout)
 
     def is_token_replaced(self) -> bool:
-        return self.node.config.tokens.is_replaced(self._metadata)
+        return self.node.config.tokens.is_replaced(self._token)
 
     def cancel(self) -> None:
-        self._call.cancel()
+        if not self.call.has_ended:
+            self.call.end(unreachable("the call was cancelled"))

@@ -7,13 +7,13 @@ from collections import deque
 from collections.abc import AsyncIterator, Mapping
 from typing import TYPE_CHECKING, Literal, TypedDict
 
-from ._arguments import check_options, choose, in_range
+from ._arguments import check_options, check_timeout, choose, in_range
 from ._connection import Connection
 from ._consumer import START_POSITIONS
 from ._errors import ErrorCode, Retry, WeftError, closed, invalid
 from ._events import StoredEvent
 from ._node import Stream
-from ._tasks import backoff, log, spawn
+from ._tasks import backoff, log, spawn, wait_to_receive
 from .v1 import events_pb2
 
 if TYPE_CHECKING:
@@ -79,16 +79,18 @@ class Observer:
         self._has_ended = False
         self._is_managed = False
 
-    async def receive(self) -> StoredEvent:
-        """Waits for the next event. It is safe to cancel, for example with `asyncio.wait_for`."""
-        if not await self._fill():
-            raise closed("observer")
-        return self._buffer.popleft()
+    async def receive(self, timeout: float | None = None) -> StoredEvent:
+        """Waits for the next event. Raises TimeoutError after `timeout` seconds. It is safe to cancel."""
+        check_timeout(timeout)
+        while not self._buffer:
+            if not await wait_to_receive(timeout, self._fill()):
+                raise closed("observer")
+        return self._take()
 
     async def __aiter__(self) -> AsyncIterator[StoredEvent]:
         try:
             while self._buffer or await self._fill():
-                yield self._buffer.popleft()
+                yield self._take()
         finally:
             if not self._is_managed:
                 self._end()
@@ -111,6 +113,12 @@ class Observer:
     async def __aexit__(self, error_type: object, error: object, traceback: object) -> None:
         await self.close()
 
+    def _take(self) -> StoredEvent:
+        event = self._buffer.popleft()
+        if self._connection.metrics:
+            self._connection.metrics.on_consumed(event.topic)
+        return event
+
     def _end(self) -> None:
         self._has_ended = True
         if self._step:
@@ -126,6 +134,7 @@ class Observer:
 
     async def _advance(self, timeout: float | None) -> bool:
         """Opens the stream or reads a frame, in a task that survives a cancellation of the caller."""
+        self._connection.check_loop()
         step = self._step = self._step or spawn(self._open_or_read())
         await asyncio.wait([step], timeout=timeout)
         if not step.done():
@@ -152,7 +161,7 @@ class Observer:
                     self._stream.cancel()
                     self._connection.report(self._stream.node, error)
                     self._stream = None
-                if error.retry is Retry.NEVER:
+                if not self._connection.may_reopen(error, has_opened=self._request.topic_id != 0):
                     raise
                 failures += 1
                 if failures % 30 == 5:
@@ -160,7 +169,7 @@ class Observer:
                 await asyncio.sleep(backoff(failures, error))
 
     async def _open(self) -> None:
-        node = await self._connection.acquire()
+        node = await self._connection.acquire_for_subscriber(has_opened=self._request.topic_id != 0)
         self._stream = node.duplex("Events/Subscribe", events_pb2.SubscribeResponse)
         opened = (await self._stream.open(events_pb2.SubscribeRequest(open=self._request))).opened
         self._request.topic_id = opened.topic.id

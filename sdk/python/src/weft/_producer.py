@@ -10,15 +10,16 @@ import time
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, TypedDict
 
-from ._arguments import check_options, check_seconds, choose, in_range, positive, to_list, to_millis
+from ._arguments import check_options, check_seconds, check_timeout, choose, in_range, positive, to_list, to_millis
 from ._batches import PendingEvent, encode_frames
+from ._config import Compression, is_compressed
 from ._connection import Connection
 from ._errors import ErrorCode, Retry, WeftError, closed, unreachable
 from ._events import EventOptions, Payload, build
 from ._node import Stream
 from ._producer_state import ProducerState
 from ._receipts import ACK_LEVELS, AckLevel, Receipt
-from ._tasks import Signal, backoff, log, spawn
+from ._tasks import Signal, backoff, log, spawn, within
 from .v1 import errors_pb2, events_pb2
 
 if TYPE_CHECKING:
@@ -50,6 +51,8 @@ class ProducerOptions(TypedDict, total=False):
     """The size of unacknowledged events at which `send` waits. Defaults to 32 MiB."""
     timeout: float
     """Seconds without a receipt after which the buffered events fail. Defaults to 120."""
+    compression: Compression
+    """Defaults to the client's compression. Size limits apply before compression."""
 
 
 def close_timeout(error: object) -> float:
@@ -73,6 +76,8 @@ class Producer:
         self._linger = to_millis("linger", options.get("linger", 0.02)) / 1000
         self._buffer_bytes = in_range("buffer_bytes", options.get("buffer_bytes", 32 << 20), 1, 1 << 40)
         self._timeout = positive("timeout", options.get("timeout", 120.0))
+        compression = options.get("compression")
+        self._compresses = is_compressed(compression) if compression else connection.config.compresses
         self._open = events_pb2.PublishOpen(
             topic=topic,
             namespace=connection.config.namespace,
@@ -84,6 +89,7 @@ class Producer:
         if self._open.ack == events_pb2.ACK_HANDLED:
             self._timeout += self._open.handled_timeout_ms / 1000 or 30.0
 
+        connection.check_loop()
         self._loop = asyncio.get_running_loop()
         self._state: ProducerState | None = None
         self._is_streaming = False
@@ -103,34 +109,46 @@ class Producer:
         self._sent_at = 0.0
         self._yielded_at = 0.0
 
-    async def send(self, data: Payload, **attributes: Unpack[EventOptions]) -> asyncio.Future[Receipt]:
+    async def send(
+        self, data: Payload, *, timeout: float | None = None, **attributes: Unpack[EventOptions]
+    ) -> asyncio.Future[Receipt]:
         """Buffers an event and returns the future of its receipt. Waits only while the buffer is full.
 
-        A failure is reported through the future. Cancelling the future does not withdraw the event.
+        A failure is reported through the future. Cancelling the future does not withdraw the event. If the buffer
+        is still full after `timeout` seconds, raises DEADLINE without buffering the event.
         """
         future: asyncio.Future[Receipt] = self._loop.create_future()
-        await self._submit(PendingEvent(build(data, attributes), future))
+        event = PendingEvent(build(data, attributes), future)
+        if timeout is not None or self._is_full():
+            await self._wait_for_capacity(timeout)
+        self._submit(event)
         # A loop of sends must let the event loop transmit.
         if self._sent_at - self._yielded_at > YIELD_INTERVAL_S:
             await asyncio.sleep(0)
             self._yielded_at = time.monotonic()
         return future
 
-    async def publish(self, data: Payload, **attributes: Unpack[EventOptions]) -> Receipt:
-        """Publishes an event and waits for its receipt. If the wait is cancelled, the event may still be stored."""
-        return await self._publish(build(data, attributes))
+    async def publish(
+        self, data: Payload, *, timeout: float | None = None, **attributes: Unpack[EventOptions]
+    ) -> Receipt:
+        """Publishes an event and waits for its receipt. Raises DEADLINE after `timeout` seconds.
 
-    async def flush(self) -> None:
-        """Waits until no event is buffered. Failures are reported through the futures of `send`."""
-        while self._buffered_bytes() or self._blocked_senders:
-            await self._progress.wait()
+        If the wait times out or is cancelled, the event may still be stored.
+        """
+        return await self._publish(build(data, attributes), None, timeout)
+
+    async def flush(self, timeout: float | None = None) -> None:
+        """Waits until no event is buffered, or raises DEADLINE. Failures are reported through the futures of `send`."""
+        check_timeout(timeout)
+        if self._is_busy():
+            await within(timeout, "flushing", self._wait_until_empty())
 
     async def close(self, timeout: float = CLOSE_TIMEOUT_S) -> None:
         """Flushes for up to `timeout` seconds, and then fails the events that are still buffered."""
         check_seconds("timeout", timeout)
         deadline = time.monotonic() + timeout
         try:
-            while self._task and (self._buffered_bytes() or self._blocked_senders) and time.monotonic() < deadline:
+            while self._task and self._is_busy() and time.monotonic() < deadline:
                 await self._progress.wait(deadline - time.monotonic())
         finally:
             self._refusal = self._refusal or closed("producer")
@@ -143,28 +161,48 @@ class Producer:
     async def __aexit__(self, error_type: object, error: object, traceback: object) -> None:
         await self.close(close_timeout(error))
 
-    async def _publish(self, event: events_pb2.Event, condition: events_pb2.Condition | None = None) -> Receipt:
-        future: asyncio.Future[Receipt] = self._loop.create_future()
-        await self._submit(PendingEvent(event, future, condition))
-        return await future
+    async def _wait_until_empty(self) -> None:
+        while self._is_busy():
+            await self._progress.wait()
 
-    async def _submit(self, event: PendingEvent) -> None:
-        if self._blocked_senders or self._buffered_bytes() >= self._buffer_bytes:
-            await self._wait_for_capacity()
+    async def _publish(
+        self, event: events_pb2.Event, condition: events_pb2.Condition | None, timeout: float | None
+    ) -> Receipt:
+        self._connection.check_loop()
+        started_at = time.monotonic()
+        future: asyncio.Future[Receipt] = self._loop.create_future()
+        pending = PendingEvent(event, future, condition)
+        await self._wait_for_capacity(timeout)
+        self._submit(pending)
+        return await within(timeout, "publishing", future, started_at=started_at)
+
+    def _submit(self, event: PendingEvent) -> None:
         if self._refusal:
             raise copy.copy(self._refusal)
         self._enqueue(event)
 
-    async def _wait_for_capacity(self) -> None:
+    def _is_busy(self) -> bool:
+        return self._blocked_senders > 0 or self._buffered_bytes() > 0
+
+    def _is_full(self) -> bool:
+        return self._blocked_senders > 0 or self._buffered_bytes() >= self._buffer_bytes
+
+    async def _wait_for_capacity(self, timeout: float | None) -> None:
+        check_timeout(timeout)
+        if not self._is_full():
+            return
         # The lock is fair, so blocked senders keep their order.
         self._blocked_senders += 1
         try:
-            async with self._capacity_lock:
-                while self._buffered_bytes() >= self._buffer_bytes:
-                    await self._progress.wait()
+            await within(timeout, "waiting for buffer capacity", self._take_turn(), retry=Retry.SAME)
         finally:
             self._blocked_senders -= 1
             self._progress.notify()
+
+    async def _take_turn(self) -> None:
+        async with self._capacity_lock:
+            while self._buffered_bytes() >= self._buffer_bytes:
+                await self._progress.wait()
 
     def _buffered_bytes(self) -> int:
         state = self._state
@@ -238,11 +276,13 @@ class Producer:
         """Publishes on one stream. Always ends with an error."""
         await self._open_session()
         node = await self._connection.acquire()
-        stream = node.duplex("Events/PublishStream", events_pb2.PublishStreamResponse)
+        compresses = self._compresses and node.accepts_compression
+        stream = node.duplex("Events/PublishStream", events_pb2.PublishStreamResponse, compresses=compresses)
         try:
             self._open.topic_id = self._state.topic_id if self._state else 0
             topic = (await stream.open(events_pb2.PublishStreamRequest(open=self._open))).opened.topic
-            state = self._state or ProducerState(topic, self._linger, random.randrange(topic.partitions))
+            first_keyless = random.randrange(topic.partitions)
+            state = self._state or ProducerState(topic, self._linger, first_keyless, self._connection.metrics)
             state.configure(topic)
             self._state = state
             self._is_streaming = True
@@ -253,6 +293,10 @@ class Producer:
             await self._read_answers(stream, state)
         except WeftError as error:
             self._connection.report(node, error)
+            # A node without gzip rejects a compressed stream as unimplemented.
+            if compresses and error.code is ErrorCode.FEATURE_LEVEL:
+                node.accepts_compression = False
+                raise WeftError(error.code, error.message, Retry.SAME) from None
             raise
         finally:
             stream.cancel()
@@ -322,7 +366,10 @@ class Producer:
         if state:
             state.fail_all(error)
         if fail_intake or self._refusal:
-            for event in self._take_intake():
+            events = self._take_intake()
+            if self._connection.metrics:
+                self._connection.metrics.on_sent(self.topic, len(events), error)
+            for event in events:
                 event.fail(error)
         # A session that has numbered no batch can be used again.
         if state:

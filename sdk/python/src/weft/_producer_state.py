@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import math
+import time
 from collections import deque
 
 from ._batches import BATCH_BYTES, BATCH_EVENTS_MAX, Batch, PendingEvent
 from ._errors import ACCESS_ERRORS, ErrorCode, Retry, WeftError, from_proto
+from ._metrics import ClientMetrics
 from ._partitioning import Partitioner
 from ._receipts import split_receipt
 from ._tasks import backoff
@@ -32,7 +34,11 @@ class PartitionQueue:
 class ProducerState:
     """Decides what to send, and resolves the futures of events."""
 
-    def __init__(self, topic: events_pb2.Topic, linger: float, first_keyless: int = 0) -> None:
+    def __init__(
+        self, topic: events_pb2.Topic, linger: float, first_keyless: int = 0, metrics: ClientMetrics | None = None
+    ) -> None:
+        self._topic_name = topic.name
+        self._metrics = metrics
         self.buffered_bytes = 0
         self.failure: WeftError | None = None
         self.last_error: WeftError | None = None
@@ -55,7 +61,7 @@ class ProducerState:
         if size > self._event_bytes_max:
             limit = self._event_bytes_max
             message = f"the event has {size} bytes, but the topic allows {limit}: raise its event_bytes_max"
-            event.fail(WeftError(ErrorCode.TOO_LARGE, message, Retry.NEVER, "event_bytes_max", limit))
+            self._fail([event], WeftError(ErrorCode.TOO_LARGE, message, Retry.NEVER, "event_bytes_max", limit))
             return False
 
         identity = event.identity if self._deduplicates else b""
@@ -110,6 +116,7 @@ class ProducerState:
                 if not (is_idle or batch.is_full or now >= due_at):
                     wake_at = min(wake_at, due_at)
                     break
+                batch.first_sent_at = now
                 batch.first_sequence = queue.next_sequence
                 queue.next_sequence += len(batch.events)
                 queue.window.append(queue.unnumbered.popleft())
@@ -155,9 +162,12 @@ class ProducerState:
             stored = []
             for index, event in enumerate(batch.events):
                 if index in rejected:
-                    event.fail(from_proto(rejected[index]))
+                    self._fail([event], from_proto(rejected[index]))
                 else:
                     stored.append(event)
+        if self._metrics:
+            self._metrics.on_sent(self._topic_name, len(stored))
+            self._metrics.on_batch_end(self._topic_name, now - (batch.first_sent_at or now))
         for event, receipt in zip(stored, split_receipt(answer.receipt, len(stored)), strict=True):
             if not event.future.done():
                 event.future.set_result(receipt)
@@ -199,7 +209,15 @@ class ProducerState:
 
         for queue in self._active.values():
             for batch in (*queue.window, *queue.unnumbered):
-                for event in batch.events:
-                    event.fail(uncertain if batch.may_be_stored else error)
+                failure = uncertain if batch.may_be_stored else error
+                self._fail(batch.events, failure)
+                if self._metrics and batch.first_sent_at is not None and not batch.is_resolved:
+                    self._metrics.on_batch_end(self._topic_name, time.monotonic() - batch.first_sent_at, failure)
         self._active.clear()
         self.buffered_bytes = 0
+
+    def _fail(self, events: list[PendingEvent], error: WeftError) -> None:
+        if self._metrics:
+            self._metrics.on_sent(self._topic_name, len(events), error)
+        for event in events:
+            event.fail(error)

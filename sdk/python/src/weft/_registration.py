@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import secrets
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, TypedDict
 
-from ._arguments import check_options, in_range, to_list, to_millis
+from ._arguments import check_options, check_timeout, in_range, to_list, to_millis
 from ._connection import Connection
 from ._errors import ErrorCode, WeftError
 from ._ownership import SlotChange, difference
-from ._tasks import backoff, log, spawn
+from ._tasks import backoff, log, spawn, within
 from .v1 import ownership_pb2, services_pb2
 
 if TYPE_CHECKING:
@@ -46,6 +47,8 @@ class RegistrationOptions(TypedDict, total=False):
     """With `tls`, the name in the instance's certificate. Defaults to the host of its address."""
     on_slots: Callable[[SlotChange], object]
     """For a service with key ownership, a function or coroutine function that receives each change, one at a time."""
+    timeout: float
+    """Seconds for which registering is retried. Defaults to the client's timeout."""
 
 
 class Registration:
@@ -62,6 +65,9 @@ class Registration:
         self.slots: Mapping[int, int] = {}
         self._connection = connection
         self._on_slots = options.get("on_slots")
+        self._timeout = options.get("timeout")
+        # The instance stays registered until all holders of its address have left.
+        self._holder = (("weft-holder", secrets.token_hex(8)),)
         self._request = services_pb2.RegisterInstanceRequest(
             service=service,
             namespace=connection.config.namespace,
@@ -80,16 +86,20 @@ class Registration:
         self._watching: asyncio.Task[None] | None = None
         self._closing: asyncio.Task[None] | None = None
 
-    async def close(self) -> None:
+    async def close(self, timeout: float | None = None) -> None:
         """Drains the instance: it receives no new calls, and loses its slots. Stop the server gracefully afterwards.
 
-        Raises WeftError if no node is reachable. The instance is then removed when its lease expires.
+        An address that several processes have registered stays in service until the last of them closes.
+
+        Raises WeftError if no node is reachable, or after `timeout` seconds. The instance is then removed when its
+        lease expires.
         """
+        check_timeout(timeout)
         if self._closing is None:
             self._closing = spawn(self._drain())
-            await asyncio.shield(self._closing)
+            await within(timeout, "deregistering", asyncio.shield(self._closing))
         else:
-            await asyncio.wait([self._closing])
+            await asyncio.wait([self._closing], timeout=timeout)
 
     async def __aenter__(self) -> Self:
         return self
@@ -106,7 +116,11 @@ class Registration:
 
     async def _register(self) -> None:
         response = await self._connection.call(
-            "Services/RegisterInstance", self._request, services_pb2.RegisterInstanceResponse
+            "Services/RegisterInstance",
+            self._request,
+            services_pb2.RegisterInstanceResponse,
+            timeout=self._timeout,
+            metadata=self._holder,
         )
         self.instance = response.instance
         if not response.healthy:
@@ -120,7 +134,9 @@ class Registration:
             try:
                 try:
                     request = services_pb2.RenewInstanceRequest(instance=self.instance)
-                    await self._connection.call("Services/RenewInstance", request, services_pb2.RenewInstanceResponse)
+                    await self._connection.call(
+                        "Services/RenewInstance", request, services_pb2.RenewInstanceResponse, metadata=self._holder
+                    )
                 except WeftError as error:
                     if error.code not in _MISSING:
                         raise
@@ -135,7 +151,9 @@ class Registration:
             service=self._request.service, namespace=self._request.namespace, address=self._request.address
         )
         try:
-            await self._connection.call("Services/DeregisterInstance", request, services_pb2.DeregisterInstanceResponse)
+            await self._connection.call(
+                "Services/DeregisterInstance", request, services_pb2.DeregisterInstanceResponse, metadata=self._holder
+            )
             if self._watching and self.slots:
                 await asyncio.wait([self._watching], timeout=SLOT_RELEASE_TIMEOUT_S)
         except WeftError as error:

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
 
 from ._connection import Connection
 from ._consumer_state import ConsumerState
-from ._delivery import Delivery
+from ._delivery_queue import DeliveryQueue
 from ._errors import ErrorCode, Retry, WeftError
-from ._node import Node, Stream
+from ._node import Stream
 from ._tasks import Signal, backoff, log, spawn
 from .v1 import events_pb2
 
@@ -25,28 +24,32 @@ class Subscription:
         connection: Connection,
         request: events_pb2.SubscribeOpen,
         hold_max: float,
-        on_deliveries: Callable[[list[Delivery]], None],
-        on_stale: Callable[[list[Delivery]], None],
+        queue: DeliveryQueue,
+        group_id: int = 0,
     ) -> None:
         self._connection = connection
         self._request = request
         self._hold_max = hold_max
-        self._on_deliveries = on_deliveries
+        self._queue = queue
         self._sendable = Signal()
         self._settings_changed = Signal()
-        self._group_id = 0
-        self._last_node: Node | None = None
+        self._group_id = group_id
         self._ack_deadline = 30.0
         self._is_streaming = False
         self._is_leaving = False
         self._failures = 0
-        self.state = ConsumerState(request.topic, self._sendable.notify, on_stale)
+        self.state = ConsumerState(request.topic, self._sendable.notify, queue.on_stale)
         self.opened: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.last_error: WeftError | None = None
         self.task = spawn(self._run())
 
+    def reopen(self) -> Subscription:
+        """Returns the subscription that continues this one after it has left."""
+        return Subscription(self._connection, self._request, self._hold_max, self._queue, self._group_id)
+
     def leave(self) -> None:
-        """Ends `task` once the acks are confirmed."""
+        """Returns the deliveries that the application has not seen, and ends `task` once the acks are confirmed."""
+        self.state.release_unstarted()
         self._is_leaving = True
         self._sendable.notify()
         if not self._is_streaming and not self.state.has_unconfirmed_acks():
@@ -62,7 +65,7 @@ class Subscription:
                     self.last_error = error
                     if self._is_leaving and not self.state.has_unconfirmed_acks():
                         return
-                    if error.retry is Retry.NEVER:
+                    if not self._connection.may_reopen(error, has_opened=self._group_id != 0):
                         raise
                     self._failures += 1
                     if self._failures % 30 == 5:
@@ -74,17 +77,14 @@ class Subscription:
 
     async def _use_stream(self) -> None:
         """Consumes from one stream. Always ends with an error."""
-        node = await self._connection.acquire()
-        if node is self._last_node:
-            await self._check_group_exists(node)
+        node = await self._connection.acquire_for_subscriber(has_opened=self._group_id != 0)
         stream = node.duplex("Events/Subscribe", events_pb2.SubscribeResponse)
         helpers = []
         try:
             opened = (await stream.open(events_pb2.SubscribeRequest(open=self._request))).opened
             if self._group_id not in (0, opened.group.id):
-                raise self._group_deleted()
+                raise WeftError(ErrorCode.UNKNOWN_GROUP, f"the group {self._request.group!r} was deleted")
             self._group_id = opened.group.id
-            self._last_node = node
             self._request.topic_id = opened.topic.id
             self._ack_deadline = opened.ack_deadline_ms / 1000
             self._is_streaming = True
@@ -102,33 +102,11 @@ class Subscription:
             for helper in helpers:
                 helper.cancel()
 
-    async def _check_group_exists(self, node: Node) -> None:
-        # If a write races with the end of a stream, grpc.aio replaces the node's status with INTERNAL. Subscribing
-        # again after a hidden UNKNOWN_GROUP would create the group again.
-        topic = self._request.topic
-        namespace = self._request.namespace
-        timeout = node.config.timeout
-        try:
-            listing = events_pb2.ListGroupsRequest(topic=topic, namespace=namespace)
-            listed = await node.unary("Topics/ListGroups", listing, events_pb2.ListGroupsResponse, timeout)
-            if any(group.id == self._group_id for group in listed.groups):
-                return
-            lookup = events_pb2.DescribeTopicRequest(name=topic, namespace=namespace)
-            described = await node.unary("Topics/DescribeTopic", lookup, events_pb2.TopicDescription, timeout)
-        except WeftError:
-            # The subscription reports any error that concerns it, as it does for a recreated topic.
-            return
-        if described.topic.id == self._request.topic_id:
-            raise self._group_deleted()
-
-    def _group_deleted(self) -> WeftError:
-        return WeftError(ErrorCode.UNKNOWN_GROUP, f"the group {self._request.group!r} was deleted")
-
     def _apply(self, response: events_pb2.SubscribeResponse) -> None:
         self._failures = 0
         kind = response.WhichOneof("frame")
         if kind == "deliveries":
-            self._on_deliveries(self.state.on_deliveries(response.deliveries, time.monotonic()))
+            self._queue.add(self.state.on_deliveries(response.deliveries, time.monotonic()))
         elif kind == "ack":
             self.state.on_ack_answer(response.ack)
         elif kind == "epoch":
@@ -151,6 +129,21 @@ class Subscription:
             await self._sendable.wait()
 
     async def _extend_deadlines(self) -> None:
+        settled_count = self.state.settled_count
         while True:
+            missed_at = time.monotonic() + self._ack_deadline
             await self._settings_changed.wait(self._ack_deadline / 3)
-            self.state.extend(time.monotonic() - self._hold_max)
+            now = time.monotonic()
+            if now > missed_at:
+                log.warning(
+                    "the event loop was blocked beyond the ack deadline of %r, so events may be redelivered: "
+                    "run blocking code with asyncio.to_thread, or use weft.blocking",
+                    self._request.topic,
+                )
+            if settled_count != self.state.settled_count:
+                settled_count = self.state.settled_count
+                self._queue.progress_at = now
+            oldest_allowed = now - self._hold_max
+            if self._queue.progress_at < oldest_allowed:
+                self.state.release_unstarted(received_before=oldest_allowed)
+            self.state.extend(started_after=oldest_allowed)

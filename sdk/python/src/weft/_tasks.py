@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import _thread
 import asyncio
+import concurrent.futures
 import contextvars
 import logging
 import random
-from collections.abc import Coroutine
+import time
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
 
-from ._errors import WeftError
+from ._errors import Retry, WeftError, timed_out
 
 T = TypeVar("T")
 
@@ -32,6 +35,54 @@ def _finished(task: asyncio.Task[Any]) -> None:
     error = None if task.cancelled() else task.exception()
     if isinstance(error, Exception) and not isinstance(error, WeftError):
         log.error("a background task failed", exc_info=error)
+
+
+async def run_in_thread(function: Callable[[], T]) -> T:
+    """Calls a function that may block.
+
+    The loop's executor is not used: the application can saturate it, and it is shut down before `atexit` handlers run.
+    """
+    outcome: concurrent.futures.Future[T] = concurrent.futures.Future()
+    outcome.set_running_or_notify_cancel()
+
+    def perform() -> None:
+        try:
+            outcome.set_result(function())
+        except Exception as error:  # noqa: BLE001
+            outcome.set_exception(error)
+
+    try:
+        # Under gevent, `Thread.start` would switch to other greenlets in the middle of the event loop.
+        _thread.start_new_thread(perform, ())
+    except RuntimeError:
+        # Python starts no threads while it is exiting.
+        perform()
+    return await asyncio.wrap_future(outcome)
+
+
+async def within(
+    timeout: float | None,
+    name: str,
+    operation: Awaitable[T],
+    *,
+    retry: Retry = Retry.IF_IDEMPOTENT,
+    started_at: float | None = None,
+) -> T:
+    """Awaits an operation. After `timeout` seconds, cancels it and raises DEADLINE."""
+    if timeout is None:
+        return await operation
+    try:
+        return await asyncio.wait_for(operation, timeout - (time.monotonic() - started_at if started_at else 0))
+    except asyncio.TimeoutError:
+        raise timed_out(name, timeout, retry) from None
+
+
+async def wait_to_receive(timeout: float | None, operation: Awaitable[T]) -> T:
+    """Like `within`, but raises the built-in TimeoutError, since an idle topic is not a failure."""
+    try:
+        return await (operation if timeout is None else asyncio.wait_for(operation, timeout))
+    except asyncio.TimeoutError:
+        raise TimeoutError("nothing was received before the timeout") from None
 
 
 def backoff(failures: int, error: WeftError | None = None) -> float:

@@ -20,6 +20,7 @@ class TokenSource:
 
     def __init__(self, token: str | None, read_file: Callable[[], bytes] | None) -> None:
         self._read_file = None if token else read_file
+        self.has_file = self._read_file is not None
         self._read_at = time.monotonic()
         self._metadata: Metadata = ()
         if token:

@@ -1,7 +1,7 @@
 """The blocking API, for programs without an event loop. All of its objects are thread-safe.
 
-It has the operations of the asyncio API, and runs them on one background thread. Ctrl-C interrupts any wait. In a
-server that forks workers, connect after the fork.
+It has the operations of the asyncio API, and runs them on one background thread. Ctrl-C interrupts any wait. It
+works under gevent, and a client that a forked worker inherits connects again by itself.
 
     with weft.blocking.connect() as client:
         client.publish("orders", "one espresso", key="customer-7")

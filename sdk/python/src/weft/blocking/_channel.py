@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import importlib
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -13,6 +15,7 @@ from .._channel import call_metadata, to_rpc_error
 from .._connection import Connection
 from .._errors import WeftError
 from .._node import Node
+from .._tasks import run_in_thread, spawn
 from ._loop_thread import LoopThread
 
 if TYPE_CHECKING:
@@ -22,11 +25,8 @@ if TYPE_CHECKING:
 class FailoverChannel(grpc.Channel):
     """Calls wait for a connected node. They are never retried: a call whose node fails ends with an error."""
 
-    def __init__(self, thread: LoopThread, connection: Connection) -> None:
-        self.config = connection.config
-        self._thread = thread
-        self._connection = connection
-        self._channels: dict[Node, grpc.Channel] = {}
+    def __init__(self, node_channels: Callable[[], NodeChannels]) -> None:
+        self.node_channels = node_channels
 
     def unary_unary(self, method: str, *arguments: Any, **options: Any) -> Any:
         return _MultiCallable(self, lambda channel: channel.unary_unary(method, *arguments, **options))
@@ -56,6 +56,16 @@ class FailoverChannel(grpc.Channel):
     def __exit__(self, error_type: object, error: object, traceback: object) -> None:
         self.close()
 
+
+class NodeChannels:
+    """The grpcio channels of one process. Each is opened on first use, and closed with its node."""
+
+    def __init__(self, thread: LoopThread, connection: Connection) -> None:
+        self.config = connection.config
+        self._thread = thread
+        self._connection = connection
+        self._channels: dict[Node, grpc.Channel] = {}
+
     def current(self, timeout: float) -> grpc.Channel:
         node = self._connection.node
         channel = self._channels.get(node) if node else None
@@ -67,14 +77,18 @@ class FailoverChannel(grpc.Channel):
     async def _open(self, timeout: float) -> grpc.Channel:
         node = await self._connection.acquire(timeout)
         if node not in self._channels:
-            options = self.config.channel_options(node.address)
-            if self.config.credentials:
-                self._channels[node] = grpc.secure_channel(node.target, self.config.credentials, options)
-            else:
-                self._channels[node] = grpc.insecure_channel(node.target, options)
+            _adapt_grpc_to_gevent()
+            self._channels[node] = node.open_grpc_channel(grpc)
             # Closing waits for the channel's calls to end, which must not block the event loop.
-            node.on_close.append(lambda: threading.Thread(target=self._channels.pop(node).close, daemon=True).start())
+            node.on_close.append(lambda: spawn(run_in_thread(self._channels.pop(node).close)))
         return self._channels[node]
+
+
+def _adapt_grpc_to_gevent() -> None:
+    """Without this, a call of a stub would block all greenlets, and a streaming call would never end."""
+    monkey = sys.modules.get("gevent.monkey")
+    if monkey and monkey.is_module_patched("threading"):
+        importlib.import_module("grpc.experimental.gevent").init_gevent()
 
 
 class _MultiCallable:
@@ -94,9 +108,10 @@ class _MultiCallable:
     def _invoke(
         self, style: str, request: Any, timeout: float | None = None, metadata: Any = None, **options: Any
     ) -> Any:
-        config = self._channel.config
+        channels = self._channel.node_channels()
+        config = channels.config
         started_at = time.monotonic()
-        method = self._select_method(self._channel.current(config.timeout if timeout is None else timeout))
+        method = self._select_method(channels.current(config.timeout if timeout is None else timeout))
         if timeout is not None:
             timeout -= time.monotonic() - started_at
         return getattr(method, style)(request, timeout=timeout, metadata=call_metadata(config, metadata), **options)

@@ -2,26 +2,30 @@
 
 from __future__ import annotations
 
-import asyncio
-import atexit
-from collections.abc import Iterable, Mapping
+import inspect
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import grpc
 
 from .. import _client, _key_value, _registration
 from .._arguments import check_seconds
 from .._config import ConnectOptions
+from .._connection import Connection
+from .._connection_state import ConnectionState
 from .._consumer import ConsumerOptions
+from .._errors import closed
 from .._events import EventOptions, Payload
 from .._observer import ObserverOptions
 from .._producer import CLOSE_TIMEOUT_S, ProducerOptions, close_timeout
 from .._receipts import AckLevel, Receipt
 from .._registration import RegistrationOptions
-from ._channel import FailoverChannel
-from ._loop_thread import LoopThread, blocking
-from ._producer import Producer
+from .._tasks import run_in_thread
+from . import _exit
+from ._channel import FailoverChannel, NodeChannels
+from ._loop_thread import LoopThread, ProcessLocal, blocking
+from ._producer import Producer, Sender
 from ._subscribers import Consumer, Observer
 
 if TYPE_CHECKING:
@@ -29,45 +33,121 @@ if TYPE_CHECKING:
 
 
 def connect(servers: str | Iterable[str] | None = None, **options: Unpack[ConnectOptions]) -> Client:
-    """Connects to a cluster. Takes the arguments of `weft.connect`."""
+    """Connects to a cluster. Takes the arguments of `weft.connect`.
+
+    `on_state_change` must be an ordinary function. It runs on a separate thread.
+    """
+    if callback := options.get("on_state_change"):
+        options["on_state_change"] = _on_other_thread("on_state_change", callback)
     opening = _client.connect(servers, **options)
     thread = LoopThread.shared()
     return Client(thread, thread.run(lambda: opening))
 
 
-class Client:
-    """A connection to a cluster, created by `connect`. Share it between threads. It is closed when Python exits."""
+def _on_other_thread(name: str, callback: Callable[..., object]) -> Callable[..., object]:
+    if not callable(callback) or inspect.iscoroutinefunction(callback):
+        raise TypeError(f"{name} must be an ordinary function, not {callback!r}")
+
+    async def call(*arguments: Any) -> None:
+        await run_in_thread(lambda: callback(*arguments))
+
+    return call
+
+
+class _Session:
+    """The part of a client that belongs to one process."""
 
     def __init__(self, thread: LoopThread, inner: _client.Client) -> None:
-        self._thread = thread
-        self._inner = inner
-        self._channel = FailoverChannel(thread, inner._connection)
-        self._shared_producers: dict[tuple[str, str], Producer] = {}
-        atexit.register(self._close_at_exit)
+        self.thread = thread
+        self.inner = inner
+        self.channels = NodeChannels(thread, inner._connection)
+        self._senders: dict[tuple[str, str], Sender] = {}
+        _exit.close_at_exit(self.close_at_exit)
+
+    @staticmethod
+    def continue_in_child(thread: LoopThread, inherited: _Session) -> _Session:
+        if inherited.inner._closing:
+            raise closed("client")
+        return _Session(thread, _client.Client(Connection(inherited.inner._connection.config)))
+
+    def shared_sender(self, topic: str, ack: AckLevel) -> Sender:
+        sender = self._senders.get((topic, ack))
+        if sender is None or sender.inner is not self.inner._shared_producers.get((topic, ack)):
+            _exit.prepare_for_multiprocessing()
+            if len(self._senders) >= _client.IDLE_PRODUCERS_MAX:
+                self._senders.clear()
+            sender = Sender(self.thread, self.thread.call(lambda: self.inner._shared_producer(topic, ack)))
+            self._senders[topic, ack] = sender
+        return sender
+
+    def close_at_exit(self) -> None:
+        if not self.thread.is_inherited():
+            timeout = self.inner._connection.config.timeout
+            # Registrations, consumers and producers each get the timeout.
+            self.thread.run(lambda: self.inner.close(timeout), 4 * timeout)
+
+
+class Client:
+    """A connection to a cluster, created by `connect`. Share it between threads. It is closed when Python exits.
+
+    In a forked child, it opens a connection of its own on first use. Consumers, observers, registrations and buffered
+    events stay with the parent.
+    """
+
+    def __init__(self, thread: LoopThread, inner: _client.Client) -> None:
+        self._session = ProcessLocal(thread, _Session(thread, inner), _Session.continue_in_child)
+        self._channel = FailoverChannel(lambda: self._session.get().channels)
+
+    @property
+    def state(self) -> ConnectionState:
+        """Whether the client has a live node, for readiness probes. Only `close` leads to "closed"."""
+        return "closed" if self._is_closed_in_parent() else self._inner.state
 
     @property
     def namespace(self) -> str:
         """The namespace of the client's topics and services."""
-        return self._inner.namespace
+        return self._session.latest.inner.namespace
 
     def publish(
-        self, topic: str, data: Payload, *, ack: AckLevel = "committed", **attributes: Unpack[EventOptions]
+        self,
+        topic: str,
+        data: Payload,
+        *,
+        ack: AckLevel = "committed",
+        timeout: float | None = None,
+        **attributes: Unpack[EventOptions],
     ) -> Receipt:
         """Publishes an event and waits for its receipt. See `weft.EventOptions` for `key` and the other attributes.
 
-        The event is retried for up to 120 seconds and stored once. If the wait is interrupted, it may still be stored.
+        The event is retried for up to 120 seconds and stored once. If the wait is interrupted, or raises DEADLINE
+        after `timeout` seconds, the event may still be stored.
         """
-        return self._shared_producer(topic, ack).publish(data, **attributes)
+        return self._session.get().shared_sender(topic, ack).publish(data, attributes, timeout)
 
     def send(
-        self, topic: str, data: Payload, *, ack: AckLevel = "committed", **attributes: Unpack[EventOptions]
+        self,
+        topic: str,
+        data: Payload,
+        *,
+        ack: AckLevel = "committed",
+        timeout: float | None = None,
+        **attributes: Unpack[EventOptions],
     ) -> Future[Receipt]:
         """Like `publish`, but returns the future of the receipt once the event is buffered. Use it for throughput."""
-        return self._shared_producer(topic, ack).send(data, **attributes)
+        return self._session.get().shared_sender(topic, ack).send(data, attributes, timeout)
 
     def producer(self, topic: str, **options: Unpack[ProducerOptions]) -> Producer:
         """Returns a producer with its own buffer and settings. See `weft.ProducerOptions`."""
-        return Producer(self._thread, self._thread.call(lambda: self._inner.producer(topic, **options)))
+
+        def open_sender(thread: LoopThread, inherited: Sender | None = None) -> Sender:
+            if inherited and inherited.inner._refusal:
+                raise closed("producer")
+            if inherited and options.get("name"):
+                raise RuntimeError("a named producer would fence its parent's: create one with another name")
+            return Sender(thread, self._inner.producer(topic, **options))
+
+        thread = self._thread
+        return Producer(ProcessLocal(thread, thread.call(lambda: open_sender(thread)), open_sender).get)
 
     def consume(self, topics: str | Iterable[str], group: str, **options: Unpack[ConsumerOptions]) -> Consumer:
         """Returns a consumer of one or more topics. The group is created if necessary. See `weft.ConsumerOptions`."""
@@ -79,7 +159,7 @@ class Client:
 
     def key_value(self, topic: str) -> KeyValueStore:
         """Returns the key-value view of a compacted topic."""
-        return KeyValueStore(self._thread, self._inner.key_value(topic))
+        return KeyValueStore(self, topic)
 
     def register(self, service: str, address: str, **options: Unpack[RegistrationOptions]) -> Registration:
         """Registers the running server at `address` (host:port) as an instance. See `weft.RegistrationOptions`.
@@ -87,7 +167,7 @@ class Client:
         `on_slots` must be an ordinary function. It runs on a separate thread.
         """
         if on_slots := options.get("on_slots"):
-            options["on_slots"] = lambda change: asyncio.to_thread(on_slots, change)
+            options["on_slots"] = _on_other_thread("on_slots", on_slots)
         return Registration(self._thread, self._thread.run(lambda: self._inner.register(service, address, **options)))
 
     def channel(self) -> grpc.Channel:
@@ -115,7 +195,9 @@ class Client:
         itself here, so it should close its consumer instead.
         """
         check_seconds("timeout", timeout)
-        atexit.unregister(self._close_at_exit)
+        if self._is_closed_in_parent():
+            return
+        _exit.forget(self._session.get().close_at_exit)
         self._thread.run(lambda: self._inner.close(timeout))
 
     def __enter__(self) -> Self:
@@ -124,18 +206,17 @@ class Client:
     def __exit__(self, error_type: object, error: object, traceback: object) -> None:
         self.close(close_timeout(error))
 
-    def _shared_producer(self, topic: str, ack: AckLevel) -> Producer:
-        producer = self._shared_producers.get((topic, ack))
-        if producer is None or producer._inner is not self._inner._shared_producers.get((topic, ack)):
-            if len(self._shared_producers) >= _client.IDLE_PRODUCERS_MAX:
-                self._shared_producers.clear()
-            producer = Producer(self._thread, self._thread.call(lambda: self._inner._shared_producer(topic, ack)))
-            self._shared_producers[topic, ack] = producer
-        return producer
+    @property
+    def _thread(self) -> LoopThread:
+        return self._session.get().thread
 
-    def _close_at_exit(self) -> None:
-        if not self._thread.is_inherited():
-            self._thread.run(lambda: self._inner.close(self._inner._connection.config.timeout))
+    @property
+    def _inner(self) -> _client.Client:
+        return self._session.get().inner
+
+    def _is_closed_in_parent(self) -> bool:
+        session = self._session.latest
+        return session.thread.is_inherited() and session.inner._closing is not None
 
 
 class KeyValueStore:
@@ -144,9 +225,9 @@ class KeyValueStore:
     Writes take effect exactly once, also across a failover, and return the new offset.
     """
 
-    def __init__(self, thread: LoopThread, inner: _key_value.KeyValueStore) -> None:
-        self._thread = thread
-        self._inner = inner
+    def __init__(self, client: Client, topic: str) -> None:
+        self._client = client
+        self._topic = topic
 
     get = blocking(_key_value.KeyValueStore.get)
     put = blocking(_key_value.KeyValueStore.put)
@@ -160,6 +241,14 @@ class KeyValueStore:
         Without a key, yields all retained events of the topic, and then each change.
         """
         return Observer(self._thread, self._thread.call(lambda: self._inner.watch(key)))
+
+    @property
+    def _thread(self) -> LoopThread:
+        return self._client._thread
+
+    @property
+    def _inner(self) -> _key_value.KeyValueStore:
+        return self._client._inner.key_value(self._topic)
 
 
 class Registration:
@@ -179,7 +268,10 @@ class Registration:
         """With `on_slots`, the epoch of each slot that the instance owns."""
         return self._inner.slots
 
-    close = blocking(_registration.Registration.close)
+    def close(self, timeout: float | None = None) -> None:
+        """Drains the instance, as `weft.Registration.close` does. In a forked child, does nothing."""
+        if not self._thread.is_inherited():
+            self._thread.run(lambda: self._inner.close(timeout))
 
     def __enter__(self) -> Self:
         return self

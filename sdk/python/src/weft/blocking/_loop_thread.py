@@ -1,4 +1,4 @@
-"""The thread that runs the event loop of all blocking clients."""
+"""The thread that runs the event loop of all blocking clients of a process."""
 
 from __future__ import annotations
 
@@ -6,45 +6,59 @@ import asyncio
 import concurrent.futures
 import functools
 import os
+import selectors
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, ClassVar, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from .._tasks import log
+from . import _exit
 
 T = TypeVar("T")
 P = ParamSpec("P")
 
+# By process ID. Inherited entries stay, because collecting a parent's loop would change the poll set that it shares.
+_threads: dict[int, LoopThread] = {}
+_inherited_values: list[object] = []
+
 
 class LoopThread:
-    """gRPC does not work well with several event loops, so a process has only one of these."""
-
-    _shared: ClassVar[LoopThread | None] = None
-    _shared_lock = threading.Lock()
+    """Under gevent, the thread is a greenlet. Its loop then waits cooperatively, like the rest of the program."""
 
     @classmethod
     def shared(cls) -> LoopThread:
-        with cls._shared_lock:
-            if cls._shared is None or cls._shared.is_inherited():
-                cls._shared = cls()
-            return cls._shared
+        # A lock would be unsafe here: it can be inherited while held, or be created before gevent patches locks.
+        process_id = os.getpid()
+        _exit.prepare_for_multiprocessing()
+        if process_id not in _threads:
+            created = cls()
+            if _threads.setdefault(process_id, created) is created:
+                created._thread.start()
+            else:
+                created._loop.close()
+        return _threads[process_id]
 
     def __init__(self) -> None:
         self._process_id = os.getpid()
-        self._loop = asyncio.new_event_loop()
+        selector: Any = selectors.DefaultSelector()
+        selector.select = functools.partial(self._select, selector.select)
+        self._loop = asyncio.SelectorEventLoop(selector)
+        self._loop.set_exception_handler(self._report)
         self._posted: deque[Callable[[], object]] = deque()
         self._is_wake_pending = False
         self._thread = threading.Thread(target=self._loop.run_forever, name="weft", daemon=True)
-        self._thread.start()
 
     def is_inherited(self) -> bool:
         """Returns whether this process is a fork of the one that has the thread."""
         return os.getpid() != self._process_id
 
+    def is_current(self) -> bool:
+        return threading.current_thread() is self._thread
+
     def post(self, action: Callable[[], object]) -> None:
         """Runs a function on the loop without waiting. Many calls share one wake-up of the loop."""
-        self._check_process()
+        self.check_process()
         self._posted.append(action)
         if not self._is_wake_pending:
             self._is_wake_pending = True
@@ -68,7 +82,8 @@ class LoopThread:
         except concurrent.futures.TimeoutError:
             raise TimeoutError("nothing was received before the timeout") from None
         finally:
-            future.cancel()
+            if not self.is_inherited():
+                future.cancel()
 
     def call(self, function: Callable[[], T]) -> T:
         """Calls a function on the loop, and returns its result."""
@@ -79,9 +94,29 @@ class LoopThread:
         return self.run(perform)
 
     def check_may_block(self) -> None:
-        self._check_process()
-        if threading.current_thread() is self._thread:
+        self.check_process()
+        if self.is_current():
             raise RuntimeError("a callback of a receipt's future must not make blocking calls; use another thread")
+
+    def check_process(self) -> None:
+        if self.is_inherited():
+            raise RuntimeError("this object belongs to the parent process: create it after the fork")
+
+    def _select(self, select: Callable[[float | None], T], timeout: float | None) -> T:
+        # Greenlets share the thread's running loop. Django, for one, rejects database calls while it sees that.
+        asyncio._set_running_loop(None)
+        events = select(timeout)
+        # Unlike a thread, a greenlet survives a fork. It must not use the parent's sockets, and `threading` has
+        # forgotten it, so it cannot end cleanly either.
+        if self.is_inherited():
+            threading.Event().wait()
+        asyncio._set_running_loop(self._loop)
+        return events
+
+    def _report(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+        # A forked child would otherwise report its parent's tasks as pending when it exits.
+        if not self.is_inherited():
+            loop.default_exception_handler(context)
 
     def _run_posted(self) -> None:
         self._is_wake_pending = False
@@ -91,9 +126,34 @@ class LoopThread:
             except Exception:
                 log.exception("a background operation failed")
 
-    def _check_process(self) -> None:
-        if self.is_inherited():
-            raise RuntimeError("the client was created before this process was forked: connect after the fork")
+
+class ProcessLocal(Generic[T]):
+    """An object of the event loop that a forked child replaces on first use.
+
+    `replace` runs on the child's loop, and receives the inherited object.
+    """
+
+    def __init__(self, thread: LoopThread, value: T, replace: Callable[[LoopThread, T], T]) -> None:
+        self._thread = thread
+        # In a child that has not called `get`, this is the inherited object.
+        self.latest = value
+        self._replace = replace
+
+    def get(self) -> T:
+        if self._thread.is_inherited():
+            thread = LoopThread.shared()
+            if thread.is_current():
+                self._adopt(thread)
+            else:
+                thread.call(lambda: self._adopt(thread))
+        return self.latest
+
+    def _adopt(self, thread: LoopThread) -> None:
+        if self._thread is not thread:
+            # Its finalizers must not act on the parent's behalf.
+            _inherited_values.append(self.latest)
+            self.latest = self._replace(thread, self.latest)
+            self._thread = thread
 
 
 def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import concurrent.futures
 import copy
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial
 from typing import TYPE_CHECKING
 
 from .. import _producer
+from .._arguments import check_timeout
 from .._batches import PendingEvent
+from .._errors import timed_out
 from .._events import EventOptions, Payload, build
 from .._receipts import Receipt
 from .._tasks import log
@@ -27,37 +31,95 @@ WARNING_INTERVAL_S = 10.0
 class _LoggedFuture(Future[Receipt]):
     """Logs its failure, because, unlike an asyncio future, it would be silent if the caller discards it."""
 
-    def __init__(self, producer: Producer) -> None:
+    def __init__(self, sender: Sender) -> None:
         super().__init__()
-        self._producer = producer
+        self._sender = sender
 
     def set_exception(self, exception: BaseException | None) -> None:
-        self._producer._warn(exception)
+        self._sender.warn(exception)
         super().set_exception(exception)
 
 
-class Producer:
-    """Publishes to one topic. Keeps the order of each key, and retries without creating duplicates."""
+class Sender:
+    """Passes events from the application's threads to a producer on the event loop."""
 
     def __init__(self, thread: LoopThread, inner: _producer.Producer) -> None:
-        self._thread = thread
-        self._inner = inner
+        self.thread = thread
+        self.inner = inner
+        # The difference is the size of the events on their way to the event loop. The loop takes no lock, because a
+        # signal handler that closes the client can interrupt the thread that holds it.
         self._lock = threading.Lock()
-        # The size of the events on their way to the event loop.
         self._posted_bytes = 0
+        self._enqueued_bytes = 0
         self._next_warning_at = 0.0
 
-    def send(self, data: Payload, **attributes: Unpack[EventOptions]) -> Future[Receipt]:
+    def send(self, data: Payload, attributes: EventOptions, timeout: float | None) -> Future[Receipt]:
+        check_timeout(timeout)
+        return self._submit(_LoggedFuture(self), data, attributes, timeout)
+
+    def publish(self, data: Payload, attributes: EventOptions, timeout: float | None) -> Receipt:
+        self.thread.check_may_block()
+        if timeout is None:
+            return self._submit(Future(), data, attributes, None).result()
+        check_timeout(timeout)
+        deadline = time.monotonic() + timeout
+        try:
+            return self._submit(Future(), data, attributes, timeout).result(deadline - time.monotonic())
+        except concurrent.futures.TimeoutError:
+            raise timed_out("publishing", timeout) from None
+
+    def warn(self, error: BaseException | None) -> None:
+        if time.monotonic() >= self._next_warning_at:
+            self._next_warning_at = time.monotonic() + WARNING_INTERVAL_S
+            log.warning("sending to %r has failed: %s", self.inner.topic, error)
+
+    def _submit(
+        self, future: Future[Receipt], data: Payload, attributes: EventOptions, timeout: float | None
+    ) -> Future[Receipt]:
+        future.set_running_or_notify_cancel()
+        event = PendingEvent(build(data, attributes), future)
+        event.cost += FUTURE_OVERHEAD_BYTES
+
+        inner = self.inner
+        if self._posted_bytes - self._enqueued_bytes + inner._buffered_bytes() >= inner._buffer_bytes:
+            self.thread.run(lambda: inner._wait_for_capacity(timeout))
+        if inner._refusal:
+            raise copy.copy(inner._refusal)
+        with self._lock:
+            self._posted_bytes += event.cost
+        self.thread.post(partial(self._enqueue, event))
+        return future
+
+    def _enqueue(self, event: PendingEvent) -> None:
+        self.inner._enqueue(event)
+        self._enqueued_bytes += event.cost
+
+
+class Producer:
+    """Publishes to one topic. Keeps the order of each key, and retries without creating duplicates.
+
+    In a forked child, it continues as a new producer, unless it has a name.
+    """
+
+    def __init__(self, sender: Callable[[], Sender]) -> None:
+        self._sender = sender
+
+    def send(
+        self, data: Payload, *, timeout: float | None = None, **attributes: Unpack[EventOptions]
+    ) -> Future[Receipt]:
         """Buffers an event and returns the future of its receipt. Blocks only while the buffer is full.
 
         A failure is logged, and reported through the future. Its callbacks run on the SDK's thread, and must not block.
+        If the buffer is still full after `timeout` seconds, raises DEADLINE without buffering the event.
         """
-        return self._submit(_LoggedFuture(self), data, attributes)
+        return self._sender().send(data, attributes, timeout)
 
-    def publish(self, data: Payload, **attributes: Unpack[EventOptions]) -> Receipt:
-        """Publishes an event and waits for its receipt. If the wait is interrupted, the event may still be stored."""
-        self._thread.check_may_block()
-        return self._submit(Future(), data, attributes).result()
+    def publish(self, data: Payload, *, timeout: float | None = None, **attributes: Unpack[EventOptions]) -> Receipt:
+        """Publishes an event and waits for its receipt. Raises DEADLINE after `timeout` seconds.
+
+        If the wait times out or is interrupted, the event may still be stored.
+        """
+        return self._sender().publish(data, attributes, timeout)
 
     flush = blocking(_producer.Producer.flush)
     close = blocking(_producer.Producer.close)
@@ -69,27 +131,10 @@ class Producer:
     def __exit__(self, error_type: object, error: object, traceback: object) -> None:
         self.close(_producer.close_timeout(error))
 
-    def _submit(self, future: Future[Receipt], data: Payload, attributes: EventOptions) -> Future[Receipt]:
-        future.set_running_or_notify_cancel()
-        event = PendingEvent(build(data, attributes), future)
-        event.cost += FUTURE_OVERHEAD_BYTES
+    @property
+    def _thread(self) -> LoopThread:
+        return self._sender().thread
 
-        inner = self._inner
-        if self._posted_bytes + inner._buffered_bytes() >= inner._buffer_bytes:
-            self._thread.run(inner._wait_for_capacity)
-        if inner._refusal:
-            raise copy.copy(inner._refusal)
-        with self._lock:
-            self._posted_bytes += event.cost
-        self._thread.post(partial(self._enqueue, event))
-        return future
-
-    def _warn(self, error: BaseException | None) -> None:
-        if time.monotonic() >= self._next_warning_at:
-            self._next_warning_at = time.monotonic() + WARNING_INTERVAL_S
-            log.warning("sending to %r has failed: %s", self._inner.topic, error)
-
-    def _enqueue(self, event: PendingEvent) -> None:
-        self._inner._enqueue(event)
-        with self._lock:
-            self._posted_bytes -= event.cost
+    @property
+    def _inner(self) -> _producer.Producer:
+        return self._sender().inner

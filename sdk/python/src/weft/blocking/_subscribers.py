@@ -5,21 +5,22 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import inspect
+import queue
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from queue import SimpleQueue
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from .. import _consumer, _delivery, _observer
-from .._arguments import to_millis
-from .._dispatch import check_handler
+from .._arguments import check_timeout, to_millis
+from .._dispatch import BatchLimits, check_handler
 from .._errors import closed
 from .._events import StoredEvent
 from .._producer import CLOSE_TIMEOUT_S, close_timeout
-from ._loop_thread import LoopThread, blocking
+from .._tasks import within
+from ._loop_thread import LoopThread
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -61,14 +62,15 @@ class Delivery(StoredEvent):
             time.sleep(min(remaining, STALE_POLL_INTERVAL_S))
         return self.stale
 
-    def ack(self, result: bytes | str = b"", *, wait: bool = False) -> None:
+    def ack(self, result: bytes | str = b"", *, wait: bool = False, timeout: float | None = None) -> None:
         """Acks the event. `result`, at most 4 KiB, goes to publishers that wait with `ack="handled"`.
 
-        With `wait`, blocks until the ack is committed, and raises WeftError if it is not.
+        With `wait`, blocks until the ack is committed, and raises WeftError if it is not or after `timeout` seconds.
         """
         action = partial(self._inner.ack, _delivery.check_result(result))
         if wait:
-            self._thread.run(action)
+            check_timeout(timeout)
+            self._thread.run(lambda: within(timeout, "the ack", action()))
         else:
             self._thread.post(action)
 
@@ -83,23 +85,27 @@ class Delivery(StoredEvent):
 
 
 Handler = Callable[[Delivery], object]
-_Job = tuple[contextvars.Context, Delivery, asyncio.Future[object]]
+BatchHandler = Callable[[list[Delivery]], object]
+_Job = tuple[contextvars.Context, Delivery | list[Delivery], asyncio.Future[object]]
 
 
 class _HandlerThreads:
     """A pool of daemon threads, so that a stuck handler does not keep the process from exiting."""
 
-    def __init__(self, thread: LoopThread, handler: Handler, size: int) -> None:
+    def __init__(self, thread: LoopThread, handler: Callable[[Any], object], size: int) -> None:
         self._thread = thread
         self._handler = handler
-        self._jobs: SimpleQueue[_Job | None] = SimpleQueue()
+        # gevent replaces this class, possibly after this module has been imported.
+        self._jobs: queue.SimpleQueue[_Job | None] = queue.SimpleQueue()
         self.threads = {threading.Thread(target=self._work, name="weft-handler", daemon=True) for _ in range(size)}
         for worker in self.threads:
             worker.start()
 
-    async def handle(self, delivery: _delivery.Delivery) -> object:
+    async def handle(self, work: _delivery.Delivery | list[_delivery.Delivery]) -> object:
+        wrap = partial(Delivery, self._thread)
+        argument = list(map(wrap, work)) if isinstance(work, list) else wrap(work)
         outcome: asyncio.Future[object] = asyncio.get_running_loop().create_future()
-        self._jobs.put((contextvars.copy_context(), Delivery(self._thread, delivery), outcome))
+        self._jobs.put((contextvars.copy_context(), argument, outcome))
         try:
             return await asyncio.shield(outcome)
         except asyncio.CancelledError:
@@ -114,9 +120,9 @@ class _HandlerThreads:
 
     def _work(self) -> None:
         while job := self._jobs.get():
-            context, delivery, outcome = job
+            context, argument, outcome = job
             try:
-                self._thread.post(partial(_complete, outcome, context.run(self._handler, delivery), None))
+                self._thread.post(partial(_complete, outcome, context.run(self._handler, argument), None))
             except BaseException as error:  # noqa: BLE001
                 # Futures reject StopIteration, and SystemExit would stop the event loop.
                 if isinstance(error, StopIteration) or not isinstance(error, Exception):
@@ -145,24 +151,32 @@ class Consumer:
         self._inner = inner
         self._pool: _HandlerThreads | None = None
 
+    @property
+    def paused(self) -> bool:
+        """Whether `pause` is in effect."""
+        return self._inner.paused
+
     def run(self, handler: Handler) -> None:
         """Calls `handler(delivery)` for each event, on `concurrency` threads, until `close` or Ctrl-C.
 
         Returning acks the event; returned bytes or text become the result for publishers that wait with
         `ack="handled"`. Raising nacks it.
         """
-        check_handler(handler)
-        if inspect.iscoroutinefunction(handler):
-            raise TypeError("the handler must not be an `async def` function; for those, use weft.connect")
-        pool = _HandlerThreads(self._thread, handler, self._inner._concurrency)
-        self._pool = self._pool or pool
-        try:
-            self._thread.run(lambda: self._inner.run(pool.handle))
-        except (KeyboardInterrupt, SystemExit) as error:
-            self.close(close_timeout(error))
-            raise
-        finally:
-            pool.stop()
+        self._run(handler, None)
+
+    def run_batch(self, handler: BatchHandler, max_events: int = 100, max_wait: float = 0.1) -> None:
+        """Like `run`, but passes lists of up to `max_events` deliveries. See `weft.Consumer.run_batch`."""
+        self._run(handler, BatchLimits.checked(max_events, max_wait))
+
+    def pause(self) -> None:
+        """Stops passing deliveries to the application. See `weft.Consumer.pause`."""
+        self._inner._queue.pause()
+        self._thread.post(self._inner._apply_pause)
+
+    def resume(self) -> None:
+        """Ends a pause."""
+        self._inner._queue.is_paused = False
+        self._thread.post(self._inner._apply_pause)
 
     def receive(self, timeout: float | None = None) -> Delivery:
         """Waits for the next delivery. Raises TimeoutError after `timeout` seconds."""
@@ -177,14 +191,17 @@ class Consumer:
                 yield delivery
         finally:
             # The garbage collector can run this on any thread, so it must not block.
-            if not self._inner._is_managed:
+            if not (self._inner._is_managed or self._thread.is_inherited()):
                 self._thread.post(partial(self._inner._begin_close, CLOSE_TIMEOUT_S))
 
     def close(self, timeout: float = CLOSE_TIMEOUT_S) -> None:
         """Leaves the group: returns prefetched events, gives handlers `timeout` seconds, and flushes the acks.
 
-        In a handler of this consumer, it returns immediately, and `run` returns when the consumer has left.
+        In a handler of this consumer, it returns immediately, and `run` returns when the consumer has left. In a
+        forked child, it does nothing.
         """
+        if self._thread.is_inherited():
+            return
         if self._pool and threading.current_thread() in self._pool.threads:
             self._thread.post(partial(self._inner._begin_close, timeout))
         else:
@@ -197,14 +214,29 @@ class Consumer:
     def __exit__(self, error_type: object, error: object, traceback: object) -> None:
         self.close(close_timeout(error))
 
+    def _run(self, handler: Callable[[Any], object], batches: BatchLimits | None) -> None:
+        check_handler(handler)
+        if inspect.iscoroutinefunction(handler):
+            raise TypeError("the handler must not be an `async def` function; for those, use weft.connect")
+        pool = _HandlerThreads(self._thread, handler, self._inner._concurrency)
+        self._pool = self._pool or pool
+        try:
+            self._thread.run(lambda: self._inner._run(pool.handle, batches))
+        except (KeyboardInterrupt, SystemExit) as error:
+            self.close(close_timeout(error))
+            raise
+        finally:
+            pool.stop()
+
     def _next(self, deadline: float | None) -> Delivery | None:
-        queue = self._inner._queue
-        while (delivery := queue.take()) is None:
-            if queue.is_stopped:
+        self._thread.check_process()
+        deliveries = self._inner._queue
+        while (delivery := deliveries.take(time.monotonic())) is None:
+            if deliveries.is_stopped:
                 self._inner._raise_failure()
                 return None
             self._thread.post(self._inner._start)
-            self._thread.run(queue.wait, _remaining(deadline))
+            self._thread.run(deliveries.wait, _remaining(deadline))
         return Delivery(self._thread, delivery)
 
 
@@ -231,10 +263,13 @@ class Observer:
             while event := self._next(None):
                 yield event
         finally:
-            if not self._inner._is_managed:
+            if not (self._inner._is_managed or self._thread.is_inherited()):
                 self._thread.post(self._inner._end)
 
-    close = blocking(_observer.Observer.close)
+    def close(self) -> None:
+        """Stops reading, and ends any loop over the observer. In a forked child, does nothing."""
+        if not self._thread.is_inherited():
+            self._thread.run(self._inner.close)
 
     def __enter__(self) -> Self:
         self._thread.run(self._inner.__aenter__)
@@ -246,6 +281,6 @@ class Observer:
     def _next(self, deadline: float | None) -> StoredEvent | None:
         while True:
             with suppress(IndexError):
-                return self._inner._buffer.popleft()
+                return self._inner._take()
             if not self._thread.run(self._inner._fill, _remaining(deadline)):
                 return None

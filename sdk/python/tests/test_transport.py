@@ -1,0 +1,157 @@
+"""The HTTP/2 transport against other implementations: the `hpack` package and grpcio's server."""
+
+import asyncio
+import random
+import struct
+from contextlib import asynccontextmanager, suppress
+
+import grpc
+import hpack as reference
+import pytest
+
+from weft import WeftError
+from weft._config import Config
+from weft._node import Node
+from weft._transport import hpack, http2
+from weft._transport.dial import Endpoint
+from weft.v1.events_pb2 import Event
+
+
+class RecordingTransport:
+    def __init__(self):
+        self.written = bytearray()
+        self.is_aborted = False
+
+    def write(self, data):
+        self.written += data
+
+    def abort(self):
+        self.is_aborted = True
+
+
+def frame(kind, flags, stream_id, payload=b""):
+    return struct.pack(">IBI", len(payload) << 8 | kind, flags, stream_id) + payload
+
+
+async def open_calls(count):
+    connection = http2.Http2Connection()
+    connection.connection_made(RecordingTransport())
+    calls = [connection.start([]) for _ in range(count)]
+    await asyncio.sleep(0)
+    return connection, calls
+
+
+@asynccontextmanager
+async def echo_node(*options):
+    async def echo(requests, context):
+        async for request in requests:
+            yield request
+        if reason := dict(context.invocation_metadata()).get("fail"):
+            await context.abort(grpc.StatusCode.NOT_FOUND, f"{len(reason)} é%")
+
+    handler = grpc.method_handlers_generic_handler(
+        "weft.v1.Test", {"Echo": grpc.stream_stream_rpc_method_handler(echo)}
+    )
+    server = grpc.aio.server(handlers=[handler], options=options)
+    address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+    await server.start()
+    node = Node(Endpoint(address, "127.0.0.1", None), Config(address, {}))
+    try:
+        await node.connect(60)
+        await node.unary("Test/Echo", Event(), Event, 60)
+        yield node
+    finally:
+        node.close()
+        await server.stop(None)
+
+
+def test_header_compression_matches_the_reference():
+    generator = random.Random(7)
+    static = [(name.decode(), value.decode()) for name, value in reference.table.HeaderTable.STATIC_TABLE]
+    for round_number in range(100):
+        value = "".join(map(chr, generator.choices(range(0x900), k=generator.choice([0, 1, 60, 127, 300]))))
+        headers = [*generator.sample(static, 1), ("weft-code", value), ("x" * (120 + round_number), "y")]
+        encoder = reference.Encoder()
+        encoder.header_table_size = 0
+        assert hpack.decode(encoder.encode(headers, huffman=round_number % 4 > 0)) == dict(headers)
+        assert reference.Decoder().decode(hpack.encode(headers)) == headers
+    assert hpack._STATIC_TABLE == static
+    assert list(hpack._CODE_LENGTHS) == reference.huffman_constants.REQUEST_CODES_LENGTH[:256]
+
+
+async def test_random_frames_only_fail_calls():
+    generator = random.Random(7)
+    failures = 0
+    for _ in range(2000):
+        connection, [call] = await open_calls(1)
+        for _ in range(4):
+            payload = generator.randbytes(generator.choice([0, 1, 4, 6, 8, 12]))
+            connection.data_received(
+                frame(generator.randrange(11), generator.randrange(64), generator.randrange(2), payload)
+            )
+        await asyncio.sleep(0)
+        connection.connection_lost(None)
+        with suppress(WeftError):
+            while call.receive() is not None:
+                pass
+            continue
+        failures += 1
+    assert failures == 2000
+
+
+async def test_response_may_arrive_in_any_pieces():
+    connection, [call] = await open_calls(1)
+    headers = hpack.encode([(":status", "200"), ("content-type", "application/grpc")])
+    response = (
+        frame(http2.HEADERS, http2.PADDED | http2.PRIORITY, 1, b"\x02" + bytes(5) + headers[:7] + bytes(2))
+        + frame(http2.CONTINUATION, http2.END_HEADERS, 1, headers[7:])
+        + frame(http2.DATA, http2.PADDED, 1, b"\x01\0\0\0\0\x02hi\0\0\0\0")
+        + frame(http2.DATA, 0, 1, b"\0\x01!")
+        + frame(http2.HEADERS, http2.END_HEADERS | http2.END_STREAM, 1, hpack.encode([("grpc-status", "0")]))
+    )
+    for byte in response:
+        connection.data_received(bytes([byte]))
+    assert [call.receive() for _ in range(3)] == [b"hi", b"!", None]
+
+
+async def test_goaway_fails_only_the_calls_that_were_not_accepted():
+    connection, [accepted, ignored] = await open_calls(2)
+    connection.data_received(frame(http2.GOAWAY, 0, 0, struct.pack(">II", 1, 0)))
+    assert not accepted.has_ended
+    for call in (ignored, connection.start([])):
+        with pytest.raises(WeftError, match="NOT_READY") as raised:
+            call.receive()
+        assert raised.value.retry == "SAME"
+
+
+@pytest.mark.parametrize(
+    ("response", "message"),
+    [
+        (b"HTTP/1.1 400 Bad Request\r\n\r\n", "not valid HTTP/2"),
+        (frame(http2.HEADERS, 5, 1, hpack.encode([(":status", "502")])), "HTTP status 502"),
+        (frame(http2.DATA, 0, 1, b"\0\x7f\0\0\0"), "TOO_LARGE"),
+    ],
+)
+async def test_reports_a_response_that_is_not_grpc(response, message):
+    connection, [call] = await open_calls(1)
+    connection.data_received(response)
+    with pytest.raises(WeftError, match=message):
+        call.receive()
+
+
+async def test_calls_beyond_the_stream_limit_wait_for_their_turn():
+    async with echo_node(("grpc.max_concurrent_streams", 2)) as node:
+        events = [Event(data=bytes([number]) * 200_000) for number in range(30)]
+        assert await asyncio.gather(*(node.unary("Test/Echo", event, Event, 60) for event in events)) == events
+
+
+async def test_compressed_messages_large_headers_and_statuses():
+    async with echo_node(("grpc.max_metadata_size", 1 << 20), ("grpc.http2.max_frame_size", 16384)) as node:
+        stream = node.duplex("Test/Echo", Event, (("fail", "x" * 40_000),), compresses=True)
+        event = Event(data=bytes(100_000))
+        stream.call.send(event.SerializeToString())
+        assert len(stream.call.unsent) < 1000
+        await stream.write(None)
+        assert await stream.read() == event
+        with pytest.raises(WeftError, match="NOT_FOUND: 40000 é%"):
+            await stream.read()
