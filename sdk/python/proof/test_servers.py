@@ -76,7 +76,7 @@ def test_gunicorn_loses_nothing_when_workers_are_replaced_or_stopped(client, mon
     monkeypatch.setenv("HOME", str(tmp_path))
     port = free_port()
     options = f"--bind 127.0.0.1:{port} --workers 2 --worker-class {worker} --timeout {TIMEOUT_S} {preload}".split()
-    # A gthread worker drops connections that it has accepted when it is replaced.
+    # Replacing a gthread worker is left out, because it has a queue of accepted connections that it may drop.
     options += [] if worker == "gthread" else ["--max-requests", "20"]
     paths = [f"/{action}/{action}-{number}" for number in range(20) for action in ("greet", "publish", "send")]
     with serving(tmp_path / "log", "gunicorn", *options, "wsgi_app"), ThreadPoolExecutor(4) as pool:

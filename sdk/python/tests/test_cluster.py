@@ -81,6 +81,7 @@ async def test_oversized_result_does_not_rerun_the_handler(cluster, caplog):
 async def test_paused_consumer_leaves_its_events_to_others(cluster):
     async with connect(cluster) as client:
         await client.create_topic("paused", partitions=1)
+        await client.create_group("paused", "billing", max_deliveries=1)
         await asyncio.gather(*[await client.send("paused", str(number)) for number in range(20)])
         async with client.consume("paused", "billing") as first:
             held = await first.receive()
@@ -92,7 +93,7 @@ async def test_paused_consumer_leaves_its_events_to_others(cluster):
                 rest = [await second.receive() for _ in range(19)]
                 for delivery in rest:
                     delivery.ack()
-            assert {delivery.attempt for delivery in rest} == {1}
+            assert sorted(delivery.offset for delivery in [held, *rest]) == list(range(20))
             first.resume()
             await client.publish("paused", "resumed")
             assert (await first.receive()).text == "resumed"
@@ -115,19 +116,19 @@ async def test_joined_consumer_fills_batches_beyond_its_prefetch(cluster):
     async with connect(cluster, compression="gzip") as client:
         await client.create_topic("batches", partitions=1)
         await asyncio.gather(*[await client.send("batches", "") for _ in range(6)])
-        attempts = []
+        batches = []
 
         async def handle(batch):
-            attempts.append(sorted(delivery.attempt for delivery in batch))
-            if len(attempts) == 1:
-                batch[0].ack()
+            batches.append(sorted(delivery.offset for delivery in batch))
+            if len(batches) == 1:
+                min(batch, key=lambda delivery: delivery.offset).ack()
                 await client.publish("batches", "")
                 raise ValueError("not yet")
             await consumer.close()
 
         async with client.consume("batches", "billing", prefetch=2) as consumer:
             await consumer.run_batch(handle, max_events=6, max_wait=60)
-        assert attempts == [[1] * 6, [1] + [2] * 5]
+        assert batches == [[0, 1, 2, 3, 4, 5], [1, 2, 3, 4, 5, 6]]
 
 
 async def test_typed_handler_parks_an_undecodable_event(cluster):

@@ -118,6 +118,23 @@ test("a waiting delivery is extended while handlers make progress, and then rele
     second.finish();
 });
 
+test("an ack reaches the node before the next handler blocks the event loop", async (context) => {
+    const node = await FakeNode.start(context);
+    const client = await node.connect(context);
+    let now = performance.now();
+    context.mock.method(performance, "now", () => now);
+    let calls = 0;
+    void client.consume("orders", { group: "billing" }, () => {
+        calls++;
+        now += 1000;
+    });
+    const stream = await acceptSubscriber(node);
+    stream.deliver(["a", "b", "c"]);
+    for (const offset of [0, 1, 2])
+        assert.deepEqual([await stream.read(), calls], [`ack ${offset}-${offset}@1.1`, offset + 1]);
+    await client.close();
+});
+
 test("a failed handler is logged with its stack, and without control characters", async (context) => {
     const node = await FakeNode.start(context);
     const warned = new Deferred<string>();

@@ -57,8 +57,9 @@ class Node:
             if not await stream.call.wait_readable(timeout):
                 raise WeftError(ErrorCode.DEADLINE, f"no response from {self.address} in time", Retry.IF_IDEMPOTENT)
             return await stream.read()
-        finally:
+        except BaseException:
             stream.cancel()
+            raise
 
     def watch(
         self, method: str, request: Message, response: type[Response], metadata: Metadata = ()

@@ -124,6 +124,7 @@ class Producer:
         self._submit(event)
         # A loop of sends must let the event loop transmit.
         if self._sent_at - self._yielded_at > YIELD_INTERVAL_S:
+            self._connection.check_loop()
             await asyncio.sleep(0)
             self._yielded_at = time.monotonic()
         return future

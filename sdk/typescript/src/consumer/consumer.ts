@@ -32,6 +32,9 @@ import { type DeliverySink, Subscription, type SubscriptionSettings } from "./su
 const PREFETCH_MAX = 10_000;
 /** Handlers that never wait for I/O would starve acks and extensions, so the event loop runs at least this often. */
 const TIME_SLICE_MS = 10;
+/** After a slice this long, the event loop gets several turns, because each write takes more than one. */
+const LONG_SLICE_MS = 50;
+const CATCH_UP_TURNS = 16;
 
 /** Options of `client.consume`. */
 export interface ConsumeOptions {
@@ -310,12 +313,15 @@ export class Consumer implements AsyncIterable<Delivery> {
         this.connection.settings.metrics?.onConsumed(delivery.topic, this.settings.group);
         if (this.sliceEndsAt === undefined) {
             this.sliceEndsAt = now + TIME_SLICE_MS;
-            setImmediate(() => {
-                this.sliceEndsAt = undefined;
-                this.dispatch();
-            });
+            setImmediate(() => this.endSlice(performance.now() - now > LONG_SLICE_MS ? CATCH_UP_TURNS : 0));
         }
         return delivery;
+    }
+
+    private endSlice(afterTurns: number): void {
+        if (afterTurns > 0) return void setImmediate(() => this.endSlice(afterTurns - 1));
+        this.sliceEndsAt = undefined;
+        this.dispatch();
     }
 
     /** Returns the next batch if it is full or due. Otherwise, arranges a call of `dispatch` for when it is due. */

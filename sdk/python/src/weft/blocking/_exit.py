@@ -39,8 +39,9 @@ def prepare_for_multiprocessing() -> None:
 
     _prepared_for_multiprocessing.add(os.getpid())
     Finalize(None, _close_after_other_threads, exitpriority=0)
-    # Leaving `with Pool()` terminates the workers. Only the main thread can set a handler.
-    if signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
+    # A parent terminates its daemon children when it exits or leaves `with Pool()`. Only the main thread can set a
+    # handler.
+    if multiprocessing.current_process().daemon and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
         with suppress(ValueError):
             signal.signal(signal.SIGTERM, _close_and_terminate)
 
