@@ -66,7 +66,8 @@ with weft.blocking.connect(timeout=60) as client:
     consumer = client.consume("telemetry", "billing")
     consumer.run(handle)
     lines = [
-        [metric.name, str(getattr(point, "count", None) or point.value), *dict(sorted(point.attributes.items())).values()]
+        [metric.name, str(getattr(point, "count", None) or point.value)]
+        + [value for _, value in sorted(point.attributes.items())]
         for metric in reader.get_metrics_data().resource_metrics[0].scope_metrics[0].metrics
         for point in metric.data.data_points
     ]

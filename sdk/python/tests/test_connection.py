@@ -9,6 +9,7 @@ import pytest
 
 import weft
 from weft import _connection
+from weft._transport.http2 import Http2Connection
 from weft.v1 import cluster_pb2, cluster_pb2_grpc
 
 
@@ -132,6 +133,25 @@ async def test_connects_through_a_proxy(monkeypatch, status):
                 await weft.connect("node.invalid:7400", timeout=1)
     assert requests[0].startswith(b"CONNECT node.invalid:7400 ")
     assert b"Basic c2hvcDpwQHNz" in requests[0]
+
+
+async def test_producer_stops_compressing_for_a_node_that_rejects_it(cluster, monkeypatch):
+    start = Http2Connection.start
+    compressed = []
+
+    def reject_compression(connection, headers, compresses):
+        call = start(connection, headers, compresses)
+        if compresses:
+            compressed.append(call)
+            call.on_headers({"grpc-status": "12"})
+        return call
+
+    monkeypatch.setattr(Http2Connection, "start", reject_compression)
+    async with weft.connect(cluster.servers, **cluster.options, compression="gzip") as client:
+        for topic in ("uncompressed-1", "uncompressed-2"):
+            await client.create_topic(topic, partitions=1)
+            assert (await client.publish(topic, "")).offset == 0
+    assert len(compressed) == 1
 
 
 async def test_waits_take_a_timeout():

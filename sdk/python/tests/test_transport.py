@@ -119,7 +119,7 @@ async def test_goaway_fails_only_the_calls_that_were_not_accepted():
     connection.data_received(frame(http2.GOAWAY, 0, 0, struct.pack(">II", 1, 0)))
     assert not accepted.has_ended
     for call in (ignored, connection.start([])):
-        with pytest.raises(WeftError, match="NOT_READY") as raised:
+        with pytest.raises(WeftError, match="accepts no new calls") as raised:
             call.receive()
         assert raised.value.retry == "SAME"
 
@@ -143,6 +143,16 @@ async def test_calls_beyond_the_stream_limit_wait_for_their_turn():
     async with echo_node(("grpc.max_concurrent_streams", 2)) as node:
         events = [Event(data=bytes([number]) * 200_000) for number in range(30)]
         assert await asyncio.gather(*(node.unary("Test/Echo", event, Event, 60) for event in events)) == events
+
+
+async def test_streams_outlive_a_connection_that_takes_no_new_calls():
+    async with echo_node(("grpc.max_connection_age_ms", 500), ("grpc.max_connection_age_grace_ms", 60_000)) as node:
+        stream = node.duplex("Test/Echo", Event)
+        await stream.open(Event())
+        while node._http2.accepts_calls:
+            await asyncio.sleep(0.01)
+        assert (await node.unary("Test/Echo", Event(id="new"), Event, 60)).id == "new"
+        assert (await stream.open(Event(id="old"))).id == "old"
 
 
 async def test_compressed_messages_large_headers_and_statuses():

@@ -34,7 +34,7 @@ class ConnectOptions(TypedDict, total=False):
     tls_ca: str | os.PathLike[str] | None
     """A PEM file with the CA certificates to trust. Enables TLS. Defaults to WEFT_TLS_CA."""
     tls_cert: str | os.PathLike[str] | None
-    """A PEM file with the client certificate. TLS files are read again for each connection. Defaults to WEFT_TLS_CERT."""
+    """A PEM file with the client certificate, which is read again for each connection. Defaults to WEFT_TLS_CERT."""
     tls_key: str | os.PathLike[str] | None
     """A PEM file with the client certificate's key. Defaults to WEFT_TLS_KEY."""
     timeout: float

@@ -12,6 +12,7 @@ from google.protobuf.message import DecodeError, Message
 
 from ._config import Config
 from ._errors import ErrorCode, Retry, WeftError, unreachable
+from ._tasks import spawn
 from ._token import Metadata
 from ._transport.call import MESSAGE_BYTES_MAX, Call
 from ._transport.dial import Endpoint, dial
@@ -19,6 +20,7 @@ from ._transport.http2 import Http2Connection, is_tls_failure
 
 Response = TypeVar("Response", bound=Message)
 
+REDIAL_TIMEOUT_S = 5.0
 # The header grpc-timeout has at most eight digits.
 _TIMEOUT_MS_MAX = 99_999_999
 
@@ -36,6 +38,9 @@ class Node:
         self.on_close: list[Callable[[], object]] = []
         self._tls = config.tls.current() if config.tls else None
         self._http2 = Http2Connection()
+        # Connections that take no new calls, but whose calls continue.
+        self._retired: list[Http2Connection] = []
+        self._redialing: asyncio.Task[None] | None = None
 
     @property
     def has_rejected_tls(self) -> bool:
@@ -74,6 +79,10 @@ class Node:
         self, method: str, response: type[Response], metadata: Metadata = (), *, compresses: bool = False
     ) -> Stream[Response]:
         """Starts a bidirectional call."""
+        if not (self._http2.accepts_calls or self.is_closed):
+            self._retired = [each for each in (*self._retired, self._http2) if not each.is_closed]
+            self._http2 = Http2Connection()
+            self._redialing = spawn(self._redial())
         token = self.config.tokens.metadata()
         headers = [
             (":method", "POST"),
@@ -115,9 +124,19 @@ class Node:
         if self.is_closed:
             return
         self.is_closed = True
-        self._http2.close(unreachable(f"the connection to {self.address} was lost"))
+        if self._redialing:
+            self._redialing.cancel()
+        for connection in (self._http2, *self._retired):
+            connection.close(unreachable(f"the connection to {self.address} was lost"))
         for callback in self.on_close:
             callback()
+
+    async def _redial(self) -> None:
+        """Connects again for new calls. Proxies retire connections after some time, but let their streams continue."""
+        try:
+            await self.connect(REDIAL_TIMEOUT_S)
+        except WeftError as error:
+            self._http2.close(WeftError(ErrorCode.NOT_READY, error.message, Retry.SAME))
 
 
 class Stream(Generic[Response]):

@@ -48,7 +48,7 @@ def is_tls_failure(error: BaseException | None) -> bool:
 
 
 def _not_accepted() -> WeftError:
-    return WeftError(ErrorCode.NOT_READY, "the node accepts no new calls on this connection", Retry.SAME)
+    return WeftError(ErrorCode.UNREACHABLE, "the node accepts no new calls on this connection", Retry.SAME)
 
 
 def _reset_error(code: int) -> WeftError:
@@ -59,7 +59,10 @@ def _reset_error(code: int) -> WeftError:
 
 
 class Http2Connection(asyncio.Protocol):
-    """Multiplexes calls. Everything that becomes ready in one turn of the event loop is sent in one write."""
+    """Multiplexes calls, which may start before it is connected.
+
+    Everything that becomes ready in one turn of the event loop is sent in one write.
+    """
 
     def __init__(self) -> None:
         # Why the socket failed. With TLS 1.3, the rejection of a client certificate arrives after the handshake.
@@ -86,6 +89,14 @@ class Http2Connection(asyncio.Protocol):
         self._initial_window = DEFAULT_WINDOW_BYTES
         self._frame_bytes_max = DEFAULT_FRAME_BYTES
         self._streams_max = STREAM_ID_MAX
+
+    @property
+    def is_closed(self) -> bool:
+        return self._failure is not None
+
+    @property
+    def accepts_calls(self) -> bool:
+        return not (self._failure or self._is_going_away)
 
     def start(self, headers: list[tuple[str, str]], compresses: bool = False) -> Call:
         call = Call(headers, compresses, self._on_call_change)

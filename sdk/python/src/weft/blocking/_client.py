@@ -252,7 +252,7 @@ class KeyValueStore:
 
 
 class Registration:
-    """A registered instance. Its lease is renewed in the background, and it is registered again if the lease expires."""
+    """A registered instance. Its lease is renewed in the background, and it is registered again after an expiry."""
 
     def __init__(self, thread: LoopThread, inner: _registration.Registration) -> None:
         self._thread = thread
