@@ -14,7 +14,7 @@ from ._arguments import check_options, check_seconds, check_timeout, choose, in_
 from ._batches import PendingEvent, encode_frames
 from ._config import Compression, is_compressed
 from ._connection import Connection
-from ._errors import ErrorCode, Retry, WeftError, closed, unreachable
+from ._errors import ACCESS_ERRORS, ErrorCode, Retry, WeftError, closed, unreachable
 from ._events import EventOptions, Payload, build
 from ._node import Stream
 from ._producer_state import ProducerState
@@ -321,6 +321,11 @@ class Producer:
                 if not state.failure and any(error.code is ErrorCode.NOT_READY for error in errors):
                     raise WeftError(ErrorCode.UNREACHABLE, "the node is not ready", Retry.SAME)
             raise state.failure
+        except WeftError as error:
+            # A node answers every batch that it has accepted before it ends the stream with an access error.
+            if error is not state.failure and error.code in ACCESS_ERRORS and error.retry is Retry.NEVER:
+                state.on_stream_lost(may_be_stored=False)
+            raise
         finally:
             writer.cancel()
 

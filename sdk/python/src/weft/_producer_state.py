@@ -184,9 +184,9 @@ class ProducerState:
             queue.retry_at = None
             del self._active[batch.partition]
 
-    def on_stream_lost(self) -> None:
+    def on_stream_lost(self, *, may_be_stored: bool = True) -> None:
         for batch in self.in_flight.values():
-            batch.may_be_stored = True
+            batch.may_be_stored |= may_be_stored
             queue = self._queues[batch.partition]
             queue.in_flight = 0
             queue.retry_at = queue.retry_at or 0.0

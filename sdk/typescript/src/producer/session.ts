@@ -199,6 +199,8 @@ export class ProducerSession {
     private onStreamLost(error: WeftError): void {
         this.isOpen = false;
         this.lastError = error;
+        // A node answers every batch that it has accepted before it ends the stream for a missing permission.
+        if (error.code === "PERMISSION_DENIED") for (const batch of this.inFlight.values()) batch.state = "unsent";
         this.inFlight.clear();
         for (const queue of this.queues.values()) queue.onStreamLost();
         if (this.endReason) this.abort(this.endReason);
