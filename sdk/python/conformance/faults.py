@@ -41,7 +41,7 @@ def _no_watchdog() -> None:
 
 def _no_extend() -> None:
     """Never extends ack deadlines."""
-    _replace(ConsumerState, "extend", lambda *_: None)
+    _replace(ConsumerState, "extend", lambda *_, **__: None)
 
 
 FAULTS = {"resequence": _resequence, "no-watchdog": _no_watchdog, "no-extend": _no_extend}

@@ -170,6 +170,7 @@ test("an expired instance registers again, and its slots are compared after a re
     await moved.promise;
     const closed = registration.close();
     const deregistered = await node.accept(pb.Services.method.deregisterInstance);
+    assert.equal((await deregistered.read()).instance, 2n);
     deregistered.respond({});
     const holders = [registered, deregistered].map((call) => call.stream.metadata.get("weft-holder"));
     assert.match(holders.join(), /^([0-9a-f]{16}),\1$/);

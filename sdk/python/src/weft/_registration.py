@@ -83,6 +83,7 @@ class Registration:
             tls_name=options.get("tls_name", ""),
         )
         self._renewing: asyncio.Task[None] | None = None
+        self._reregistering: asyncio.Task[None] | None = None
         self._watching: asyncio.Task[None] | None = None
         self._closing: asyncio.Task[None] | None = None
 
@@ -140,16 +141,19 @@ class Registration:
                 except WeftError as error:
                     if error.code not in _MISSING:
                         raise
-                    await self._register()
+                    # `_drain` needs the new instance ID, so it lets this request finish.
+                    self._reregistering = spawn(self._register())
+                    await asyncio.shield(self._reregistering)
             except WeftError as error:
                 log.warning("cannot renew the registration of %r, still trying: %s", self._request.service, error)
 
     async def _drain(self) -> None:
         if self._renewing:
             self._renewing.cancel()
-        request = services_pb2.DeregisterInstanceRequest(
-            service=self._request.service, namespace=self._request.namespace, address=self._request.address
-        )
+        if self._reregistering:
+            await asyncio.wait([self._reregistering])
+        # A request by address would remove the instance for its other holders, too.
+        request = services_pb2.DeregisterInstanceRequest(instance=self.instance)
         try:
             await self._connection.call(
                 "Services/DeregisterInstance", request, services_pb2.DeregisterInstanceResponse, metadata=self._holder

@@ -119,8 +119,8 @@ export class Registration {
         this.wakeUp.abort();
         await this.renewing;
         try {
-            const { service, address } = this.options;
-            const request = { service, address, namespace: this.connection.settings.namespace };
+            // A request by address would remove the instance for its other holders, too.
+            const request = { instance: this.instance };
             await unary(this.connection, pb.Services.method.deregisterInstance, request, IDEMPOTENT, this.holder);
         } catch (error) {
             if (!["NOT_FOUND", "UNKNOWN_SERVICE"].includes(toWeftError(error).code)) throw error;
