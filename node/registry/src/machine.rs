@@ -9,7 +9,7 @@ use weft_cluster_registry::registry::State;
 
 use bytes::Bytes;
 use prost::Message;
-use weft_host::BoxFuture;
+use weft_host::{BoxFuture, Host};
 use weft_proto::internal::v1::{
     RegistryCheckpoint, RegistryEntry, RegistryOutcome, RegistryState, StoredMembership, WatchEntry,
 };
@@ -74,6 +74,7 @@ pub struct RegistryReplica {
     context: Arc<CheckpointContext>,
     registry: RegistryHandle,
     storage: Storage,
+    host: Arc<dyn Host>,
     entries: Vec<WatchEntry>,
 }
 
@@ -82,6 +83,7 @@ impl RegistryReplica {
     pub fn recover(
         registry: RegistryHandle,
         storage: Storage,
+        host: Arc<dyn Host>,
         checkpoint: Option<(LogPosition, Bytes)>,
     ) -> io::Result<(RegistryReplica, Arc<CheckpointContext>)> {
         let mut inner = Inner::default();
@@ -99,7 +101,7 @@ impl RegistryReplica {
             registry.publish(&inner.state, Vec::new());
         }
         let context = Arc::new(CheckpointContext { inner: Mutex::new(inner), group: OnceLock::new(), encoded_bytes });
-        Ok((RegistryReplica { context: context.clone(), registry, storage, entries: Vec::new() }, context))
+        Ok((RegistryReplica { context: context.clone(), registry, storage, host, entries: Vec::new() }, context))
     }
 }
 
@@ -151,9 +153,12 @@ impl StateMachine for RegistryReplica {
 
     fn snapshot(&self) -> BoxFuture<'static, io::Result<PinnedSnapshot>> {
         let state = self.context.with(|inner| inner.state.clone());
+        let host = self.host.clone();
         Box::pin(async move {
             let at = state.applied().ok_or_else(|| invalid("there is no state to snapshot"))?;
-            let manifest = EncodedManifest { bytes: state.to_proto().encode_to_vec().into() };
+            // A large state would stall the Raft thread for so long that peers declare this node dead.
+            let bytes = host.run_blocking(move || state.to_proto().encode_to_vec()).await;
+            let manifest = EncodedManifest { bytes: bytes.into() };
             Ok((at, manifest, Box::new(()) as Box<dyn Send + Sync>))
         })
     }
@@ -165,9 +170,12 @@ impl StateMachine for RegistryReplica {
         membership: Bytes,
         manifest: EncodedManifest,
     ) -> BoxFuture<'static, io::Result<ReceivedSnapshot>> {
+        let host = self.host.clone();
         Box::pin(async move {
-            let state = RegistryState::decode(manifest.bytes).map_err(invalid)?;
-            let state = State::from_proto(state).map_err(invalid)?;
+            let read = move || -> io::Result<State> {
+                State::from_proto(RegistryState::decode(manifest.bytes).map_err(invalid)?).map_err(invalid)
+            };
+            let state = host.run_blocking(read).await?;
             if state.applied() != Some(at) {
                 return Err(invalid("the snapshot does not match the position that its sender specified"));
             }

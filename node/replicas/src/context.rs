@@ -68,7 +68,8 @@ impl Context {
         let audit_topic = parts.audit_topic;
         let registry =
             RegistryHandle::new(parts.links.clone(), parts.storage.clone(), me, generation, enforces, audit_topic);
-        let machines = NodeMachines::new(registry.clone(), parts.storage.clone(), parts.config.clone());
+        let machines =
+            NodeMachines::new(registry.clone(), parts.storage.clone(), parts.host.clone(), parts.config.clone());
         let machines = Arc::new(machines);
         let groups = RaftGroups::new(weft_raft::RaftDependencies {
             host: parts.host.clone(),

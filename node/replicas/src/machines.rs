@@ -1,10 +1,11 @@
 //! The state machines of this node's groups: the registry's, and those of the shards once they are served.
 
 use std::io;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use weft_cluster_base::ids::{LogPosition, RaftGroup};
+use weft_host::Host;
 use weft_raft::{AnyMachine, MachineFactory, RaftGroupConfig, StartedCallback};
 use weft_registry::{RegistryHandle, RegistryReplica};
 use weft_shard::{ShardManager, StallTracker};
@@ -16,13 +17,19 @@ use super::RaftConfig;
 pub(super) struct NodeMachines {
     registry: RegistryHandle,
     storage: Storage,
+    host: Arc<dyn Host>,
     config: RaftConfig,
     shards: OnceLock<ShardManager>,
 }
 
 impl NodeMachines {
-    pub(super) fn new(registry: RegistryHandle, storage: Storage, config: RaftConfig) -> NodeMachines {
-        NodeMachines { registry, storage, config, shards: OnceLock::new() }
+    pub(super) fn new(
+        registry: RegistryHandle,
+        storage: Storage,
+        host: Arc<dyn Host>,
+        config: RaftConfig,
+    ) -> NodeMachines {
+        NodeMachines { registry, storage, host, config, shards: OnceLock::new() }
     }
 
     /// Returns the tracker of failing background work, once the shards are served.
@@ -52,7 +59,8 @@ impl MachineFactory for NodeMachines {
         let Some(shard) = id.shard() else {
             let registry = self.registry.clone();
             let storage = self.storage.clone();
-            let (replica, kept) = RegistryReplica::recover(registry.clone(), storage.clone(), checkpoint)?;
+            let (replica, kept) =
+                RegistryReplica::recover(registry.clone(), storage.clone(), self.host.clone(), checkpoint)?;
             let started: StartedCallback = Box::new(move |group| {
                 kept.started(group.clone());
                 storage.register(id, kept);

@@ -123,9 +123,15 @@ impl ReceivedSnapshot {
     ) -> io::Result<ReceivedSnapshot> {
         let shard = replica.shard;
         let group = RaftGroup::of(replica.shard);
-        let manifest = SnapshotManifest::decode(manifest.bytes)
-            .map_err(|error| invalid(format!("cannot decode the manifest of shard {shard} from {from}: {error}")))?;
-        let state = decode(shard, manifest.state.clone())?;
+        let read = move || -> io::Result<(SnapshotManifest, State)> {
+            let manifest = SnapshotManifest::decode(manifest.bytes).map_err(|error| {
+                invalid(format!("cannot decode the manifest of shard {shard} from {from}: {error}"))
+            })?;
+            let state = decode(shard, manifest.state.clone())?;
+            Ok((manifest, state))
+        };
+        // A large state would stall the Raft thread for so long that peers declare this node dead.
+        let (manifest, state) = replica.shared.host.run_blocking(read).await?;
         if state.applied() != Some(at) {
             return Err(invalid(format!("the snapshot of shard {shard} from {from} does not match position {at}")));
         }
@@ -208,11 +214,13 @@ impl StateMachine for Machine {
             (state.shard.applied(), state.shard.to_proto(), self.replica.segments.extents())
         };
         let segments = self.replica.segments.clone();
+        let host = self.replica.shared.host.clone();
         Box::pin(async move {
             let at = applied.ok_or_else(|| invalid("an empty state has no snapshot".to_owned()))?;
             let (files, pin) = segments.manifest(extents).await?;
             let segments = files.iter().map(file).collect();
-            Ok((at, EncodedManifest { bytes: encode_manifest(&state, segments) }, pin))
+            let bytes = host.run_blocking(move || encode_manifest(&state, segments)).await;
+            Ok((at, EncodedManifest { bytes }, pin))
         })
     }
 
