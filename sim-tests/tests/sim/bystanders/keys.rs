@@ -103,7 +103,9 @@ async fn a_cancelled_stream_frees_its_key(shared: &WorkloadContext, protocol: Pr
     for node in 0..3 {
         let streamed = timeout(ms(1_000), service.client(node).call(Call { reply: Reply::Stream, ..call(0, 0) })).await;
         ensure!(streamed.is_err(), "the stream ended: {streamed:?}");
-        timeout(ms(2_500), service.client(node).call(call(1, 0))).await.context("the key is still blocked")??;
+        // The listener takes a second to distinguish an HTTP/1.1 client that has left from one that has half-closed.
+        let wait_ms = if protocol == Protocol::Http { 3_000 } else { 2_000 };
+        timeout(ms(wait_ms), service.client(node).call(call(1, 0))).await.context("the key is still blocked")??;
     }
     Ok(())
 }

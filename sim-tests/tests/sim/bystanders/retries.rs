@@ -33,7 +33,7 @@ async fn check_pauses(shared: &WorkloadContext, protocol: Protocol, number: u16)
         Protocol::Http => &[
             (Reply::Throttle, "2", None, &[0, 2, 4]),
             (Reply::Throttle, "99999999999999999999", None, &[0]),
-            (Reply::Throttle, "Fri, 31 Dec 2999 23:59:59 GMT", None, &[0]),
+            (Reply::Throttle, "Tue, 31 Dec 2999 23:59:59 GMT", None, &[0]),
             (Reply::Throttle, "soon", None, &[0, 0, 0]),
             (Reply::Fail, "2", None, &[0, 0, 2]),
         ],
