@@ -93,8 +93,10 @@ impl LimitCoordinator {
         let capacity = (limit * SPARE_SECONDS).max(SPARE_CALLS.min(limit));
         let balance = self.balances.entry(demand.id).or_insert(CallBalance { calls: capacity, updated: now });
         let earned = limit * now.saturating_duration_since(balance.updated).as_secs_f64();
+        // Each node can hold a token and a spare call, however small the limit is. Forgiving that debt would raise the limit.
+        let debt_max = capacity + 2.0 * nodes as f64;
         *balance =
-            CallBalance { calls: (balance.calls + earned - taken as f64).clamp(-capacity, capacity), updated: now };
+            CallBalance { calls: (balance.calls + earned - taken as f64).clamp(-debt_max, capacity), updated: now };
         // A fraction of a call would be of no use to any node.
         (balance.calls / nodes as f64).max(balance.calls.min(1.0)).max(0.0)
     }
