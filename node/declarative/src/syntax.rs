@@ -42,6 +42,8 @@ pub fn text_of(setting: &Setting) -> Option<&str> {
 fn integer_of(setting: &Setting) -> Option<i128> {
     match setting.value {
         Value::Integer(number) => Some(number),
+        // Some JSON generators write every number with a fraction.
+        Value::Float(number) if number.fract() == 0.0 && number.abs() < 1e15 => Some(number as i128),
         _ => text_of(setting)?.trim().parse().ok(),
     }
 }

@@ -68,6 +68,12 @@ fn separators_in_strings_do_not_split_a_document() {
 }
 
 #[test]
+fn a_whole_number_may_have_a_zero_fraction() {
+    let read = |number: f64| -> Option<u32> { syntax::Number.read(&Value::Float(number).into()).ok() };
+    assert_eq!([2.0, 2.5, -1.0, f64::NAN].map(read), [Some(2), None, None, None]);
+}
+
+#[test]
 fn durations_need_a_unit_and_must_fit() {
     let cases = [
         ("5s", Some(5_000)),
