@@ -68,7 +68,7 @@ async function register(service, route, status, metadata) {
 async function causeIncident() {
   await register("http:checkout", "/checkout", 200, "version=v1");
   await register("http:checkout", "/checkout", 500, "version=v2");
-  await weft("service", "split", "http:checkout", "version=v1:50", "version=v2:50");
+  await weft("service", "split", "http:checkout", "version=v1:50", "version=v2:50", "--fallback", "off");
   for (const status of [200, 200, 500]) await register(SERVICE, "/long", status, `version=${GROUP}`);
   await weft("topic", "create", "clicks", "--partitions", "2");
   await weft("group", "create", "clicks", "index");

@@ -125,8 +125,10 @@ fn add_groups(graph: &mut Graph<4>, console: &Console, query: &Query, groups: &[
         graph.set_health(&node, states.get(&group.id).copied());
         graph.connect(topic, node.clone());
         if let Some((service, link)) = super::handler(query, &group.handler) {
+            // A webhook has no link, and no state.
+            let absent = (!link.is_empty()).then_some(Health::new(State::Warning, "not registered"));
             let handler = graph.add(3, service, service, link);
-            graph.set_health(&handler, services.get(service).copied());
+            graph.set_health(&handler, services.get(service).copied().or(absent));
             graph.connect(node, handler);
         }
     }
