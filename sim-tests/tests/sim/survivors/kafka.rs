@@ -25,9 +25,19 @@ const RETRIED: [ErrorCode; 4] = [
 /// Sends a request to a node that runs in every history, until the response has no retriable error.
 async fn call<R: Request + Clone>(request: R, code: fn(&R::Response) -> ErrorCode) -> R::Response {
     let address = format!("{}:{PORT}", turmoil::lookup("n2"));
+    // A node recognizes a producer's resend only on the same connection.
+    let mut open = None;
     let attempt = async || {
-        let exchange = async { Connection::open(address.clone()).await?.call(request.clone()).await };
-        timeout(ms(3_000), exchange).await.ok()?.ok().filter(|response| !RETRIED.contains(&code(response)))
+        let exchange = async {
+            let mut connection = match open.take() {
+                Some(connection) => connection,
+                None => Connection::open(address.clone()).await.ok()?,
+            };
+            let response = connection.call(request.clone()).await.ok()?;
+            open = Some(connection);
+            Some(response)
+        };
+        timeout(ms(3_000), exchange).await.ok()?.filter(|response| !RETRIED.contains(&code(response)))
     };
     eventually("a Kafka request is answered", attempt).await
 }
