@@ -21,7 +21,7 @@ impl State {
         }
         let floor = floor.min(OFFSET_MAX);
         let partition = self.partition_mut(id);
-        partition.offset_floor = partition.offset_floor.max(floor);
+        partition.sparse.offset_floor = partition.sparse.offset_floor.max(floor);
         self.delayed.skip_tickets_below(floor);
         self.outbox.raise_first_epoch(history::first_epoch(floor));
     }
@@ -30,7 +30,7 @@ impl State {
     pub(super) fn begin_recovered_history(&mut self, floor: u64) {
         let floor = floor.min(OFFSET_MAX);
         for partition in self.partitions.values_mut() {
-            partition.offset_floor = floor.max(partition.offset_floor.saturating_add(GAP_OFFSETS_MIN));
+            partition.sparse.offset_floor = floor.max(partition.sparse.offset_floor.saturating_add(GAP_OFFSETS_MIN));
         }
         self.delayed.skip_tickets_below(floor);
         self.outbox.raise_first_epoch(history::first_epoch(floor));
@@ -41,7 +41,7 @@ impl State {
 impl Partition {
     /// Returns the offset that the next event gets.
     pub fn next_offset(&self) -> Offset {
-        match self.offset_floor {
+        match self.sparse.offset_floor {
             0 => self.end,
             floor => Offset(floor.max(self.end.0.saturating_add(GAP_OFFSETS_MIN))),
         }
@@ -49,22 +49,22 @@ impl Partition {
 
     /// Returns the first retained offset that is not in a gap, or the end if there is none.
     pub fn first_offset(&self) -> Offset {
-        self.gaps.first().filter(|gap| gap.start <= self.start.0).map_or(self.start, |gap| Offset(gap.end))
+        self.sparse.gaps.first().filter(|gap| gap.start <= self.start.0).map_or(self.start, |gap| Offset(gap.end))
     }
 
     /// Returns the gaps in order, including the one that the next event will leave.
     pub fn gaps(&self) -> Vec<OffsetGap> {
-        self.gaps.iter().copied().chain(self.next_gap()).collect()
+        self.sparse.gaps.iter().copied().chain(self.next_gap()).collect()
     }
 
     fn next_gap(&self) -> Option<OffsetGap> {
-        (self.offset_floor > 0).then(|| OffsetGap { start: self.end.0, end: self.next_offset().0 })
+        (self.sparse.offset_floor > 0).then(|| OffsetGap { start: self.end.0, end: self.next_offset().0 })
     }
 
     /// Moves the end to the next event's offset. Returns whether that left a gap.
     pub(super) fn skip_to_floor(&mut self) -> bool {
         let Some(gap) = self.next_gap() else { return false };
-        self.offset_floor = 0;
+        self.sparse.offset_floor = 0;
         self.end = Offset(gap.end);
         self.add_gap(gap);
         true
@@ -72,10 +72,10 @@ impl Partition {
 
     /// Records a gap. Groups have nothing to process in it, so it does not count as lag.
     pub(super) fn add_gap(&mut self, gap: OffsetGap) {
-        if self.gaps.len() == GAPS_MAX {
-            self.gaps.remove(0);
+        if self.sparse.gaps.len() == GAPS_MAX {
+            self.sparse.gaps.remove(0);
         }
-        self.gaps.push(gap);
+        self.sparse.gaps.push(gap);
         self.groups.values_mut().for_each(|group| group.cursor.ack(gap.start, gap.end - 1));
     }
 }

@@ -56,6 +56,7 @@ mod schedules;
 mod seen;
 mod skipped;
 mod snapshot;
+mod sparse;
 mod timed;
 mod trim;
 

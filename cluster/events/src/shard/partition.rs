@@ -6,12 +6,13 @@ use weft_cluster_base::ids::{GroupId, Millis, Offset};
 use weft_cluster_base::retention::SegmentFill;
 use weft_cluster_registry::registry::stored_group_settings;
 use weft_proto::internal::v1::{AckCommand, PutGroup, Range};
-use weft_proto::v1::{ErrorCode, GroupSettings, OffsetGap, Retention, StartAt};
+use weft_proto::v1::{ErrorCode, GroupSettings, Retention, StartAt};
 
 use super::Refusal;
 use super::cursor::{CURSOR_RANGES_MAX, Cursor};
 use super::gaps::cursor_at;
 use super::producers::Producers;
+use super::sparse::Sparse;
 use crate::delivery::{ASIDE_EVENTS_MAX, LOOKAHEAD_EVENTS_MAX, REDELIVERED_MAX};
 
 /// The maximum event size of a topic that does not configure one, in bytes.
@@ -22,17 +23,13 @@ pub const EVENT_BYTES_MAX_DEFAULT: u32 = 1 << 20;
 pub struct Partition {
     pub(super) start: Offset,
     pub(super) end: Offset,
-    /// If not 0, a gap precedes the next event, and ends at this offset or later.
-    pub(super) offset_floor: u64,
-    /// The gaps in `start..end`, in order. None is empty.
-    pub(super) gaps: Vec<OffsetGap>,
     pub(super) event_bytes_max: u32,
     /// How long event IDs are remembered. 0 disables deduplication.
     pub(super) dedup_window_ms: u32,
     /// See `boxed`.
     pub(super) retention: Option<Box<Retention>>,
     pub(super) filling: SegmentFill,
-    pub(super) compaction: Compaction,
+    pub(super) sparse: Sparse,
     pub(super) producers: Producers,
     pub(super) groups: BTreeMap<GroupId, Group>,
 }
@@ -107,13 +104,11 @@ impl Default for Partition {
         Partition {
             start: Offset(0),
             end: Offset(0),
-            offset_floor: 0,
-            gaps: Vec::new(),
             event_bytes_max: EVENT_BYTES_MAX_DEFAULT,
             dedup_window_ms: 0,
             retention: None,
             filling: SegmentFill::default(),
-            compaction: Compaction::default(),
+            sparse: Sparse::default(),
             producers: Producers::default(),
             groups: BTreeMap::new(),
         }
@@ -151,12 +146,12 @@ impl Partition {
     }
 
     pub fn compaction(&self) -> &Compaction {
-        &self.compaction
+        &self.sparse.compaction
     }
 
     /// Returns the offset from which the log has no gaps.
     pub fn contiguous_from(&self) -> Offset {
-        self.start.max(self.compaction.below).max(Offset(self.gaps.last().map_or(0, |gap| gap.end)))
+        self.start.max(self.sparse.compaction.below).max(Offset(self.sparse.gaps.last().map_or(0, |gap| gap.end)))
     }
 
     /// Returns the offset below which all groups have finished, or `None` if there is no group.
@@ -204,7 +199,7 @@ impl Partition {
     pub(super) fn put_group(&mut self, put: &PutGroup) {
         let now = put.start == StartAt::Now as u32;
         let start = if now { self.end } else { self.start };
-        let new = || Group { cursor: cursor_at(start.0, &self.gaps), ..Group::default() };
+        let new = || Group { cursor: cursor_at(start.0, &self.sparse.gaps), ..Group::default() };
         let group = self.groups.entry(GroupId(put.group)).or_insert_with(new);
         group.settings = stored_group_settings(put.settings.clone(), put.ack_deadline_ms);
     }
@@ -220,7 +215,7 @@ impl Partition {
         let before = self.groups.values().map(|group| group.missed).sum::<u64>();
         self.groups.values_mut().for_each(|group| group.trim(start));
         self.start = start;
-        self.gaps.retain(|gap| gap.end > start.0);
+        self.sparse.gaps.retain(|gap| gap.end > start.0);
         if start == self.end {
             self.filling = SegmentFill::default();
         }
@@ -281,7 +276,7 @@ impl Partition {
             }
         }
         if let Some(offset) = command.seek {
-            state.cursor = cursor_at(offset.clamp(self.start.0, self.end.0), &self.gaps);
+            state.cursor = cursor_at(offset.clamp(self.start.0, self.end.0), &self.sparse.gaps);
             state.failed.clear();
         }
         Ok(())

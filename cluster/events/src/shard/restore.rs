@@ -180,7 +180,7 @@ impl State {
             partition.add_gap(OffsetGap { start: partition.end.0, end: base_offset.0 });
         } else if follows_gap {
             // Readers accept gaps only below this offset.
-            partition.compaction.below = Offset(state.end_offset);
+            partition.sparse.compaction.below = Offset(state.end_offset);
         }
         partition.end = Offset(state.end_offset);
         // Compaction is ignored here: it would start a segment for each minute of the topic's history.

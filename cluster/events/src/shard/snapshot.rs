@@ -13,6 +13,7 @@ use super::partition::{Compaction, Group, PendingRetry, boxed};
 use super::producers::{KeptBatch, Producers, Session};
 use super::seen::SeenIds;
 use super::skipped::detached;
+use super::sparse::{Sparse, SparseState};
 use super::{AwaitedEvents, Cursor, DelayedEvents, Outbox, Partition, Redrives, Schedules, State};
 use crate::kafka_group::GroupStore;
 
@@ -104,18 +105,18 @@ fn partition_to_proto(id: PartitionId, partition: &Partition, restore: Option<&R
         partition: id.index,
         start_offset: partition.start.0,
         end_offset: partition.end.0,
-        offset_floor: partition.offset_floor,
-        gaps: partition.gaps.clone(),
+        offset_floor: partition.sparse.offset_floor,
+        gaps: partition.sparse.gaps.clone(),
         event_bytes_max: partition.event_bytes_max,
         dedup_window_ms: partition.dedup_window_ms,
         retention: partition.retention.as_deref().copied(),
         segment_since_ms: partition.filling.since.0,
         segment_bytes: partition.filling.bytes,
-        compacted_below: partition.compaction.below.0,
-        tombstones_below: partition.compaction.tombstones_below.0,
-        cleared_below: partition.compaction.cleared_below.0,
-        cleared_since_ms: partition.compaction.cleared_since.0,
-        rewritten_below: partition.compaction.rewritten.0,
+        compacted_below: partition.sparse.compaction.below.0,
+        tombstones_below: partition.sparse.compaction.tombstones_below.0,
+        cleared_below: partition.sparse.compaction.cleared_below.0,
+        cleared_since_ms: partition.sparse.compaction.cleared_since.0,
+        rewritten_below: partition.sparse.compaction.rewritten.0,
         producers: producers.collect(),
         cursors: cursors.collect(),
         restore: restore.copied(),
@@ -160,19 +161,21 @@ fn partition_from_proto(state: PartitionState) -> Result<Partition, &'static str
     Ok(Partition {
         start: Offset(state.start_offset),
         end: Offset(state.end_offset),
-        offset_floor: state.offset_floor,
-        gaps: state.gaps,
         event_bytes_max: state.event_bytes_max,
         dedup_window_ms: state.dedup_window_ms,
         retention: boxed(state.retention),
         filling: SegmentFill { since: Millis(state.segment_since_ms), bytes: state.segment_bytes },
-        compaction: Compaction {
-            below: Offset(state.compacted_below),
-            tombstones_below: Offset(state.tombstones_below),
-            cleared_below: Offset(state.cleared_below),
-            cleared_since: Millis(state.cleared_since_ms),
-            rewritten: Offset(state.rewritten_below),
-        },
+        sparse: Sparse::from(SparseState {
+            offset_floor: state.offset_floor,
+            gaps: state.gaps,
+            compaction: Compaction {
+                below: Offset(state.compacted_below),
+                tombstones_below: Offset(state.tombstones_below),
+                cleared_below: Offset(state.cleared_below),
+                cleared_since: Millis(state.cleared_since_ms),
+                rewritten: Offset(state.rewritten_below),
+            },
+        }),
         producers,
         groups,
     })

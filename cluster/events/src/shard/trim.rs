@@ -34,7 +34,7 @@ impl State {
     /// Records that this replica's segments are compacted up to `below`. This is local state, not a replicated command.
     pub fn rewritten(&mut self, id: PartitionId, below: Offset) {
         if let Some(partition) = self.partitions.get_mut(&id) {
-            partition.compaction.rewritten = partition.compaction.rewritten.max(below);
+            partition.sparse.compaction.rewritten = partition.sparse.compaction.rewritten.max(below);
         }
     }
 
@@ -49,7 +49,7 @@ impl State {
         if start <= partition.start() || start > partition.end() || is_needed || !partition.allows_trim(start) {
             return;
         }
-        let events = history::count(partition.start().0..start.0, &partition.gaps);
+        let events = history::count(partition.start().0..start.0, &partition.sparse.gaps);
         let missed = partition.trim(start);
         let groups: Vec<GroupId> = partition.groups().map(|(group, _)| group).collect();
         for group in groups {
@@ -66,7 +66,7 @@ impl State {
             return;
         };
         let retention = *partition.retention();
-        let known = &mut partition.compaction;
+        let known = &mut partition.sparse.compaction;
         if below <= known.below || below > partition.end {
             return;
         }
