@@ -128,7 +128,7 @@ async fn clients<const NODE: usize>(shared: WorkloadContext) -> turmoil::Result 
 
     sleep_until(cut + LASTS).await;
     eventually("the node is ready again", is_ready).await;
-    let publish = Request::post("").header("content-type", "text/plain");
+    let publish = Request::builder().method("POST").header("content-type", "text/plain");
     assert_eq!(request_events(&server, TOPIC, publish, "after".into()).await?.status(), 200);
     Ok(())
 }
