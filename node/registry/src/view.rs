@@ -42,6 +42,7 @@ pub async fn compose(
     let mut reported = inner.reported_members.subscribe();
     let mut health = inner.health.subscribe();
     let mut relayed = inner.relayed_health.subscribe();
+    let mut source = registry.source();
     let mut isolation = Isolation::default();
     loop {
         let mut leadership = group.borrow_and_update().as_ref().map(weft_raft::RaftReplica::leadership);
@@ -63,7 +64,10 @@ pub async fn compose(
             as_of: host.wall(),
             health: ClusterHealth { reports, is_isolated: false },
         };
-        let isolated_in = isolation.update(&mut view);
+        // An edge node has no links to most members, so it only knows their state while it follows a node.
+        let is_uninformed =
+            source.borrow_and_update().0.is_none() && inner.links.me().edge && view.registry.applied().is_some();
+        let isolated_in = isolation.update(view.has_majority() && !is_uninformed, &mut view);
         inner.credential_expiries.send_if_modified(|ends| {
             *ends = ends.split_off(&view.as_of);
             false
@@ -94,6 +98,7 @@ pub async fn compose(
             changed = owners.changed() => changed,
             changed = health.changed() => changed,
             changed = relayed.changed() => changed,
+            changed = source.changed() => changed,
             changed = group.changed() => changed,
             changed = hint.changed() => changed,
             changed = placed.changed() => changed,
@@ -116,9 +121,9 @@ struct Isolation {
 
 impl Isolation {
     /// Marks `view` if the node is isolated. Otherwise returns the time until it will be, unless it has a majority.
-    fn update(&mut self, view: &mut ClusterView) -> Option<Duration> {
+    fn update(&mut self, has_majority: bool, view: &mut ClusterView) -> Option<Duration> {
         let now = Instant::now();
-        self.majority_lost_at = (!view.has_majority()).then(|| self.majority_lost_at.unwrap_or(now));
+        self.majority_lost_at = (!has_majority).then(|| self.majority_lost_at.unwrap_or(now));
         let left = self.majority_lost_at.map(|lost_at| (lost_at + ISOLATED_AFTER).saturating_duration_since(now));
         view.health.is_isolated = left == Some(Duration::ZERO);
         match (std::mem::replace(&mut self.is_isolated, view.health.is_isolated), view.health.is_isolated) {
