@@ -11,7 +11,7 @@ use weft_sim::run::RunReport;
 use weft_sim::workload::{Phase, WorkloadContext};
 
 use super::dead_letters::{connect, eventually};
-use super::scenarios::{fault_time, ms, plan, run_checked, run_scenario, run_unchecked, seeds};
+use super::scenarios::{fault_time, ms, plan, run_checked, run_scenario, run_unchecked, seeds, settings};
 
 const READY: &str = "weft_node_ready";
 /// When n3 returns with a backlog.
@@ -24,21 +24,22 @@ fn claimed_at(plan: Plan) -> (Duration, RunReport) {
     (Duration::from_micros(challenge.at_us), report)
 }
 
-/// n3 misses 12 MiB, and returns with a disk on which it needs much longer than a failover to catch up.
-fn backlog() -> Vec<(Duration, Fault)> {
-    vec![
+/// n3 misses 12 MiB. After its return, small appends and slow syncs keep it behind for much longer than a failover takes.
+fn with_backlog(seed: u64, storm: Duration, fault: (Duration, Fault)) -> Plan {
+    let faults = vec![
         (ms(500), Fault::Kill { node: 2, away: RETURNS - ms(500) }),
         (ms(2_000), Fault::Burst { bytes: 12 << 20 }),
-        (ms(2_000), Fault::SlowSyncs { node: 2, by: ms(60), lasts: ms(60_000) }),
-    ]
+        (ms(2_000), Fault::SlowSyncs { node: 2, by: ms(200), lasts: RETURNS + ms(7_000) }),
+        fault,
+    ];
+    Plan { producers: 1, settings: settings(&[("raft.append_bytes", "64 KiB")]), ..plan(seed, storm, faults) }
 }
 
 #[test]
 fn a_failure_is_not_claimed_to_be_tolerated_while_a_replica_is_behind() {
     for seed in seeds([5201, 5202]) {
-        let mut faults = backlog();
-        faults.push((RETURNS, Fault::Challenge { node: 0, patience: ms(20_000) }));
-        let (claimed, report) = claimed_at(Plan { producers: 1, ..plan(seed, ms(33_000), faults) });
+        let challenge = (RETURNS, Fault::Challenge { node: 0, patience: ms(14_000) });
+        let (claimed, report) = claimed_at(with_backlog(seed, ms(27_000), challenge));
         let returned = fault_time(&report, "n3 starts").expect("n3 returns");
         assert!(claimed > returned + ms(4_000), "the backlog is too small to test anything: {claimed:?}");
     }
@@ -48,9 +49,8 @@ fn a_failure_is_not_claimed_to_be_tolerated_while_a_replica_is_behind() {
 #[test]
 #[ignore = "for `cargo xtask proof`"]
 fn the_claim_is_false_without_health_reports() {
-    let mut faults = backlog();
-    faults.push((RETURNS, Fault::Challenge { node: 0, patience: ms(5_000) }));
-    let report = run_unchecked(Plan { feature_level: 3, producers: 1, ..plan(5201, ms(18_000), faults) });
+    let challenge = (RETURNS, Fault::Challenge { node: 0, patience: ms(8_000) });
+    let report = run_unchecked(Plan { feature_level: 3, ..with_backlog(5201, ms(21_000), challenge) });
     let is_found = matches!(&report.broken[..], [violation] if violation.starts_with("health: "));
     assert!(is_found, "{:#?}", report.broken);
 }
@@ -85,9 +85,8 @@ fn a_starting_node_is_ready_once_it_has_caught_up_with_older_leaders() {
         assert_eq!(shared.gauges(0, [READY, "weft_cluster_healthy"]).await?, [1, 1]);
         Ok(())
     }
-    let mut faults = backlog();
-    faults.push((ms(1_000), Fault::Version { node: 2, feature_level: 4 }));
-    run_scenario(Plan { feature_level: 3, gauges: true, ..plan(5221, ms(60_000), faults) }, client);
+    let upgrade = (ms(1_000), Fault::Version { node: 2, feature_level: 4 });
+    run_scenario(Plan { feature_level: 3, gauges: true, ..with_backlog(5221, ms(60_000), upgrade) }, client);
 }
 
 /// All nodes lose power and return one by one. Later, under load, one is killed, which makes the others hold elections.
