@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use weft_sdk::{Client, KeyValue, Retention};
 use weft_sim::cluster::{CLIENTS, Cluster};
 use weft_sim::history::History;
@@ -18,6 +18,8 @@ use super::scenarios::{ms, seeds, settings, transfer_leadership};
 const TOPIC: &str = "state";
 /// The scenario takes a few simulated seconds.
 const RUN_MAX: Duration = ms(60_000);
+/// After this long, n1 would consider itself isolated and reject the read without asking its followers.
+const HOLD_MAX: Duration = ms(4_500);
 /// The old responses are delivered one at a time, so that the leader acts on each before it reads the next.
 const REPLAY_INTERVAL: Duration = ms(2);
 
@@ -68,10 +70,12 @@ async fn client(shared: WorkloadContext, links: Rc<Cell<Links>>) -> turmoil::Res
         sleep(ms(20)).await;
     }
     links.set(Links::AllHeld);
-    while other.topics().describe(TOPIC).await.is_ok_and(|topic| topic.partitions[0].owner == "n1") {
+    let held_at = Instant::now();
+    while !other.cluster().shards().await.is_ok_and(|shards| ["n2", "n3"].contains(&shards[0].owner.as_str())) {
         sleep(ms(20)).await;
     }
     new_store.put("key", "new").await?;
+    assert!(held_at.elapsed() < HOLD_MAX, "the successor took {:?}", held_at.elapsed());
 
     let replay = async {
         sleep(ms(30)).await;
@@ -101,7 +105,12 @@ fn deliver(cluster: &Cluster<'_>, leader: IpAddr, followers: &[IpAddr], is_from_
 fn old_responses_do_not_confirm_a_read_at_a_former_leader() {
     for (seed, in_flight_max) in seeds([(521, 4), (522, 2), (523, 8), (524, 1)]) {
         // The followers elect a leader before the failure detector closes the links.
-        let settings = settings(&[("raft.shard_heartbeat", "100ms"), ("raft.shard_election", "300ms")]);
+        let settings = settings(&[
+            ("raft.shard_heartbeat", "100ms"),
+            ("raft.shard_election", "300ms"),
+            ("raft.quiesce", "false"),
+            ("gossip.suspect_to_down", "20s"),
+        ]);
         let plan = Plan { shards: 1, in_flight_max, settings, ..Plan::calm(seed) };
         seeded(seed, move || {
             let history = History::default();
