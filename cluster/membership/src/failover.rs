@@ -18,8 +18,11 @@ use crate::link::Verdict;
 const SILENCE_MAX: Duration = Duration::from_millis(500);
 /// The number of fast attempts. After that the group probably lacks a quorum, and polling quickly does not help.
 const QUICK_TRIES: u32 = 40;
-/// The pause between fast attempts, in addition to the duration of the last one: 50 to 100 ms.
-const QUICK: Backoff = Backoff::doubling(Duration::from_millis(100), Duration::from_millis(100));
+/// The pause between fast attempts, in addition to the duration of the last one: 50 to 100 ms until it starts doubling.
+const QUICK: Backoff = Backoff::doubling(Duration::from_millis(100), Duration::from_millis(800));
+/// The number of campaigns after which the pause doubles. A campaign cancels the previous one, so none would succeed while a voter
+/// needs longer than the pause to sync its vote.
+const CAMPAIGNS_BEFORE_BACKOFF: u32 = 8;
 /// The pause between later attempts: 1 to 2 s.
 const SLOW: Backoff = Backoff::doubling(Duration::from_secs(2), Duration::from_secs(2));
 
@@ -91,7 +94,15 @@ pub struct Elections {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Orphan {
     tries: u32,
+    /// The number of tries that had a candidate, on any node.
+    campaigns: u32,
     due: Instant,
+}
+
+impl Orphan {
+    fn new(due: Instant) -> Orphan {
+        Orphan { tries: 0, campaigns: 0, due }
+    }
 }
 
 impl Elections {
@@ -106,19 +117,23 @@ impl Elections {
             Input::Leaderless(groups) => {
                 let known = std::mem::take(&mut self.orphans);
                 let orphan = |(group, dead): (RaftGroup, bool)| {
-                    let new = Orphan { tries: 0, due: if dead { now } else { now + SILENCE_MAX } };
+                    let new = Orphan::new(if dead { now } else { now + SILENCE_MAX });
                     (group, known.get(&group).copied().unwrap_or(new))
                 };
                 self.orphans = groups.into_iter().map(orphan).collect();
             }
-            Input::Death => self.orphans.values_mut().for_each(|orphan| *orphan = Orphan { tries: 0, due: now }),
+            Input::Death => self.orphans.values_mut().for_each(|orphan| *orphan = Orphan::new(now)),
             Input::Polled { group, survivors, voters, took, roll } => {
                 let Some(orphan) = self.orphans.get_mut(&group) else { return };
-                if candidate(&survivors, &voters, orphan.tries) == Some(self.me) {
+                let chosen = candidate(&survivors, &voters, orphan.tries);
+                if chosen == Some(self.me) {
                     effects.push(group);
                 }
-                let pause = if orphan.tries < QUICK_TRIES { QUICK } else { SLOW };
-                *orphan = Orphan { tries: orphan.tries.saturating_add(1), due: now + took + pause.pause(0, roll) };
+                orphan.campaigns = orphan.campaigns.saturating_add(u32::from(chosen.is_some()));
+                let backoff = if orphan.tries < QUICK_TRIES { QUICK } else { SLOW };
+                let doublings = orphan.campaigns.saturating_sub(CAMPAIGNS_BEFORE_BACKOFF);
+                orphan.due = now + took + backoff.pause(doublings, roll);
+                orphan.tries = orphan.tries.saturating_add(1);
             }
         }
     }

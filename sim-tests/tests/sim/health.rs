@@ -45,6 +45,18 @@ fn a_failure_is_not_claimed_to_be_tolerated_while_a_replica_is_behind() {
     }
 }
 
+/// n3 is in sync, but takes longer to sync a vote than a candidate initially waits for it.
+#[test]
+fn a_failure_is_tolerated_although_a_voter_has_a_slow_disk() {
+    for (seed, node) in seeds([(5205, 0), (5206, 1)]) {
+        let faults = vec![
+            (ms(500), Fault::SlowSyncs { node: 2, by: ms(100), lasts: ms(10_000) }),
+            (ms(2_000), Fault::Challenge { node, patience: ms(3_000) }),
+        ];
+        claimed_at(Plan { producers: 1, ..plan(seed, ms(11_000), faults) });
+    }
+}
+
 /// Negative test: nodes that support only feature level 3 exchange no reports, and judge each other by liveness.
 #[test]
 #[ignore = "for `cargo xtask proof`"]

@@ -91,7 +91,10 @@ fn due(history: &[(u64, Step)]) -> Option<(f64, f64)> {
         _ => history[began].0,
     };
     Some(match (tries.clone().count(), tries.clone().next_back()) {
-        (1..=40, Some(last)) => ((last + 50) as f64, (last + 100) as f64),
+        (1..=8, Some(last)) => ((last + 50) as f64, (last + 100) as f64),
+        (9, Some(last)) => ((last + 100) as f64, (last + 200) as f64),
+        (10, Some(last)) => ((last + 200) as f64, (last + 400) as f64),
+        (11..=40, Some(last)) => ((last + 400) as f64, (last + 800) as f64),
         (_, Some(last)) => ((last + 1_000) as f64, (last + 2_000) as f64),
         _ => (first as f64, first as f64),
     })
