@@ -24,6 +24,13 @@ async fn until(what: &str, holds: impl AsyncFn() -> bool) {
     }
 }
 
+async fn connect_when_ready(shared: &WorkloadContext, node: usize) -> Client {
+    let client = shared.connect_with_retry(node).await;
+    until("the cluster is up", async || client.cluster().status().await.is_ok_and(|status| status.shards_owned > 0))
+        .await;
+    client
+}
+
 async fn has_problem(client: &Client, parts: &[&str]) -> Option<bool> {
     let problems = client.cluster().status().await.ok()?.problems;
     Some(problems.iter().any(|problem| parts.iter().all(|part| problem.contains(part))))
@@ -52,7 +59,7 @@ const OFFLINE: Duration = ms(10_000);
 const DISK_FULL: Duration = ms(30_000);
 
 async fn client_of_a_full_follower(shared: WorkloadContext) -> turmoil::Result {
-    let client = shared.connect_with_retry(1).await;
+    let client = connect_when_ready(&shared, 1).await;
     client.topics().create(TOPIC, 1).await?;
     transfer_leadership(&client, TOPIC, "n2").await;
     shared.phase.send_replace(Phase::Storm);
@@ -96,7 +103,7 @@ const LARGE_SCHEMAS: usize = 34;
 const UPGRADE_AT: u64 = 16_000;
 
 async fn client_of_a_large_registry(shared: WorkloadContext) -> turmoil::Result {
-    let client = shared.connect_with_retry(0).await;
+    let client = connect_when_ready(&shared, 0).await;
     let text = format!(r#"{{"description": "{}"}}"#, "d".repeat(126_000));
     let definition = SchemaDefinition { kind: Some(schema_definition::Kind::JsonSchema(text)) };
     for topic in (0..LARGE_SCHEMAS).map(|number| format!("t{number}")) {
@@ -137,7 +144,7 @@ async fn expired_sessions(shared: &WorkloadContext) -> i64 {
 }
 
 async fn client_of_an_idle_producer(shared: WorkloadContext) -> turmoil::Result {
-    let client = shared.connect_with_retry(1).await;
+    let client = connect_when_ready(&shared, 1).await;
     client.topics().create(TOPIC, 1).await?;
     let idle = client.producer(TOPIC).open().await?;
     let busy = client.producer(TOPIC).open().await?;
