@@ -498,7 +498,8 @@ func (x *RestoredTicks) GetLastMs() int64 {
 }
 
 // A part of a partition's backup: at most 4,096 batches, together no larger than the largest packed batch. A chunk with
-// only a `source` changes nothing, and can be used to read the progress.
+// only a `source` stores nothing, and can be used to read the progress. From feature level 4 on, any chunk for an empty
+// partition makes it leave a gap in its offsets before the first event that is published.
 type RestoreChunk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Identifies the backup of the topic. All chunks of a partition must have the same value.

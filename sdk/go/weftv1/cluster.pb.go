@@ -389,8 +389,8 @@ type ClusterStatus struct {
 	RegistryIndex  uint64 `protobuf:"varint,6,opt,name=registry_index,json=registryIndex,proto3" json:"registry_index,omitempty"`
 	ShardsTotal    uint32 `protobuf:"varint,7,opt,name=shards_total,json=shardsTotal,proto3" json:"shards_total,omitempty"`
 	ShardsOwned    uint32 `protobuf:"varint,8,opt,name=shards_owned,json=shardsOwned,proto3" json:"shards_owned,omitempty"`
-	// Number of shards that have too few replicas, or a replica that is being rebuilt or is on a node that is unreachable
-	// or has a full disk.
+	// Number of shards that have too few replicas, or a replica that is behind, is being rebuilt, or is on a node that is
+	// unreachable or whose disk is full or stalled.
 	ShardsUnderreplicated uint32 `protobuf:"varint,9,opt,name=shards_underreplicated,json=shardsUnderreplicated,proto3" json:"shards_underreplicated,omitempty"`
 	Topics                uint32 `protobuf:"varint,10,opt,name=topics,proto3" json:"topics,omitempty"`
 	FeatureLevel          uint32 `protobuf:"varint,11,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
@@ -400,12 +400,18 @@ type ClusterStatus struct {
 	Problems []string `protobuf:"bytes,13,rep,name=problems,proto3" json:"problems,omitempty"`
 	// Number of voters in the registry.
 	RegistryVoters uint32 `protobuf:"varint,14,opt,name=registry_voters,json=registryVoters,proto3" json:"registry_voters,omitempty"`
-	// Number of additional voter failures the registry can tolerate and still accept writes.
+	// Number of additional voter failures the registry can tolerate and still accept writes. Only replicas that are in
+	// sync with their leader count.
 	RegistryFailuresMax uint32 `protobuf:"varint,15,opt,name=registry_failures_max,json=registryFailuresMax,proto3" json:"registry_failures_max,omitempty"`
-	// Number of additional node failures that every shard can tolerate and still accept writes.
+	// Number of additional node failures that every shard can tolerate and still accept writes. Only replicas that are in
+	// sync with their leader count.
 	ShardsFailuresMax uint32 `protobuf:"varint,16,opt,name=shards_failures_max,json=shardsFailuresMax,proto3" json:"shards_failures_max,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Number of replicas on live nodes that are not in sync with their leader.
+	ReplicasBehind uint32 `protobuf:"varint,30,opt,name=replicas_behind,json=replicasBehind,proto3" json:"replicas_behind,omitempty"`
+	// The capacity limits that nodes have reached in the last 10 minutes. They do not affect `healthy`.
+	LimitsReached []*ReachedLimit `protobuf:"bytes,31,rep,name=limits_reached,json=limitsReached,proto3" json:"limits_reached,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ClusterStatus) Reset() {
@@ -550,6 +556,84 @@ func (x *ClusterStatus) GetShardsFailuresMax() uint32 {
 	return 0
 }
 
+func (x *ClusterStatus) GetReplicasBehind() uint32 {
+	if x != nil {
+		return x.ReplicasBehind
+	}
+	return 0
+}
+
+func (x *ClusterStatus) GetLimitsReached() []*ReachedLimit {
+	if x != nil {
+		return x.LimitsReached
+	}
+	return nil
+}
+
+// A capacity limit that was reached.
+type ReachedLimit struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The limit's name, as in `Error.limit`: its configuration key if it has one.
+	Limit string `protobuf:"bytes,1,opt,name=limit,proto3" json:"limit,omitempty"`
+	// What happened at the limit, as a human-readable sentence.
+	Detail string `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
+	// Names of the nodes that reached it.
+	Nodes         []string `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReachedLimit) Reset() {
+	*x = ReachedLimit{}
+	mi := &file_weft_v1_cluster_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReachedLimit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReachedLimit) ProtoMessage() {}
+
+func (x *ReachedLimit) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_cluster_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReachedLimit.ProtoReflect.Descriptor instead.
+func (*ReachedLimit) Descriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ReachedLimit) GetLimit() string {
+	if x != nil {
+		return x.Limit
+	}
+	return ""
+}
+
+func (x *ReachedLimit) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+func (x *ReachedLimit) GetNodes() []string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
 type ListShardsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -558,7 +642,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[5]
+	mi := &file_weft_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -570,7 +654,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[5]
+	mi := &file_weft_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -583,7 +667,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 type ListShardsResponse struct {
@@ -595,7 +679,7 @@ type ListShardsResponse struct {
 
 func (x *ListShardsResponse) Reset() {
 	*x = ListShardsResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[6]
+	mi := &file_weft_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -607,7 +691,7 @@ func (x *ListShardsResponse) String() string {
 func (*ListShardsResponse) ProtoMessage() {}
 
 func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[6]
+	mi := &file_weft_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -620,7 +704,7 @@ func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsResponse.ProtoReflect.Descriptor instead.
 func (*ListShardsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListShardsResponse) GetShards() []*Shard {
@@ -646,7 +730,7 @@ type Shard struct {
 
 func (x *Shard) Reset() {
 	*x = Shard{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[7]
+	mi := &file_weft_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -658,7 +742,7 @@ func (x *Shard) String() string {
 func (*Shard) ProtoMessage() {}
 
 func (x *Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[7]
+	mi := &file_weft_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -671,7 +755,7 @@ func (x *Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shard.ProtoReflect.Descriptor instead.
 func (*Shard) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Shard) GetShard() uint32 {
@@ -727,7 +811,7 @@ type TransferShardRequest struct {
 
 func (x *TransferShardRequest) Reset() {
 	*x = TransferShardRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[8]
+	mi := &file_weft_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -739,7 +823,7 @@ func (x *TransferShardRequest) String() string {
 func (*TransferShardRequest) ProtoMessage() {}
 
 func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[8]
+	mi := &file_weft_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -752,7 +836,7 @@ func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardRequest.ProtoReflect.Descriptor instead.
 func (*TransferShardRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TransferShardRequest) GetShard() uint32 {
@@ -778,7 +862,7 @@ type TransferShardResponse struct {
 
 func (x *TransferShardResponse) Reset() {
 	*x = TransferShardResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[9]
+	mi := &file_weft_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -790,7 +874,7 @@ func (x *TransferShardResponse) String() string {
 func (*TransferShardResponse) ProtoMessage() {}
 
 func (x *TransferShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[9]
+	mi := &file_weft_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -803,7 +887,7 @@ func (x *TransferShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardResponse.ProtoReflect.Descriptor instead.
 func (*TransferShardResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TransferShardResponse) GetEpoch() uint64 {
@@ -827,7 +911,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[10]
+	mi := &file_weft_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -839,7 +923,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[10]
+	mi := &file_weft_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -852,7 +936,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DrainNodeRequest) GetNode() string {
@@ -886,7 +970,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[11]
+	mi := &file_weft_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -898,7 +982,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[11]
+	mi := &file_weft_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -911,7 +995,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DrainNodeResponse) GetWarnings() []string {
@@ -929,7 +1013,7 @@ type RebalanceRequest struct {
 
 func (x *RebalanceRequest) Reset() {
 	*x = RebalanceRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[12]
+	mi := &file_weft_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -941,7 +1025,7 @@ func (x *RebalanceRequest) String() string {
 func (*RebalanceRequest) ProtoMessage() {}
 
 func (x *RebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[12]
+	mi := &file_weft_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -954,7 +1038,7 @@ func (x *RebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RebalanceRequest.ProtoReflect.Descriptor instead.
 func (*RebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 type RebalanceResponse struct {
@@ -967,7 +1051,7 @@ type RebalanceResponse struct {
 
 func (x *RebalanceResponse) Reset() {
 	*x = RebalanceResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[13]
+	mi := &file_weft_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -979,7 +1063,7 @@ func (x *RebalanceResponse) String() string {
 func (*RebalanceResponse) ProtoMessage() {}
 
 func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[13]
+	mi := &file_weft_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -992,7 +1076,7 @@ func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RebalanceResponse.ProtoReflect.Descriptor instead.
 func (*RebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RebalanceResponse) GetLeadersMoved() uint32 {
@@ -1010,7 +1094,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[14]
+	mi := &file_weft_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1022,7 +1106,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[14]
+	mi := &file_weft_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1035,7 +1119,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 type FinalizeUpgradeResponse struct {
@@ -1048,7 +1132,7 @@ type FinalizeUpgradeResponse struct {
 
 func (x *FinalizeUpgradeResponse) Reset() {
 	*x = FinalizeUpgradeResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[15]
+	mi := &file_weft_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1060,7 +1144,7 @@ func (x *FinalizeUpgradeResponse) String() string {
 func (*FinalizeUpgradeResponse) ProtoMessage() {}
 
 func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[15]
+	mi := &file_weft_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1073,7 +1157,7 @@ func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *FinalizeUpgradeResponse) GetFeatureLevel() uint32 {
@@ -1093,7 +1177,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[16]
+	mi := &file_weft_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1105,7 +1189,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[16]
+	mi := &file_weft_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1118,7 +1202,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RemoveNodeRequest) GetNode() string {
@@ -1136,7 +1220,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[17]
+	mi := &file_weft_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1148,7 +1232,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[17]
+	mi := &file_weft_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1161,7 +1245,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 type WatchMembersRequest struct {
@@ -1175,7 +1259,7 @@ type WatchMembersRequest struct {
 
 func (x *WatchMembersRequest) Reset() {
 	*x = WatchMembersRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[18]
+	mi := &file_weft_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1187,7 +1271,7 @@ func (x *WatchMembersRequest) String() string {
 func (*WatchMembersRequest) ProtoMessage() {}
 
 func (x *WatchMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[18]
+	mi := &file_weft_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1200,7 +1284,7 @@ func (x *WatchMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMembersRequest.ProtoReflect.Descriptor instead.
 func (*WatchMembersRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *WatchMembersRequest) GetHeartbeatMs() uint32 {
@@ -1224,7 +1308,7 @@ type WatchMembersResponse struct {
 
 func (x *WatchMembersResponse) Reset() {
 	*x = WatchMembersResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[19]
+	mi := &file_weft_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1236,7 +1320,7 @@ func (x *WatchMembersResponse) String() string {
 func (*WatchMembersResponse) ProtoMessage() {}
 
 func (x *WatchMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[19]
+	mi := &file_weft_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1249,7 +1333,7 @@ func (x *WatchMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMembersResponse.ProtoReflect.Descriptor instead.
 func (*WatchMembersResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *WatchMembersResponse) GetMembers() []*Member {
@@ -1289,7 +1373,7 @@ type ListDecisionsRequest struct {
 
 func (x *ListDecisionsRequest) Reset() {
 	*x = ListDecisionsRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[20]
+	mi := &file_weft_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1301,7 +1385,7 @@ func (x *ListDecisionsRequest) String() string {
 func (*ListDecisionsRequest) ProtoMessage() {}
 
 func (x *ListDecisionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[20]
+	mi := &file_weft_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1314,7 +1398,7 @@ func (x *ListDecisionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDecisionsRequest.ProtoReflect.Descriptor instead.
 func (*ListDecisionsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ListDecisionsRequest) GetAbout() string {
@@ -1352,7 +1436,7 @@ type ListDecisionsResponse struct {
 
 func (x *ListDecisionsResponse) Reset() {
 	*x = ListDecisionsResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[21]
+	mi := &file_weft_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1364,7 +1448,7 @@ func (x *ListDecisionsResponse) String() string {
 func (*ListDecisionsResponse) ProtoMessage() {}
 
 func (x *ListDecisionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[21]
+	mi := &file_weft_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1377,7 +1461,7 @@ func (x *ListDecisionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDecisionsResponse.ProtoReflect.Descriptor instead.
 func (*ListDecisionsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ListDecisionsResponse) GetNow() []string {
@@ -1426,7 +1510,7 @@ type Decision struct {
 
 func (x *Decision) Reset() {
 	*x = Decision{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[22]
+	mi := &file_weft_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1438,7 +1522,7 @@ func (x *Decision) String() string {
 func (*Decision) ProtoMessage() {}
 
 func (x *Decision) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[22]
+	mi := &file_weft_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1451,7 +1535,7 @@ func (x *Decision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decision.ProtoReflect.Descriptor instead.
 func (*Decision) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Decision) GetAtMs() int64 {
@@ -1525,7 +1609,7 @@ type GetVersionRequest struct {
 
 func (x *GetVersionRequest) Reset() {
 	*x = GetVersionRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[23]
+	mi := &file_weft_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1537,7 +1621,7 @@ func (x *GetVersionRequest) String() string {
 func (*GetVersionRequest) ProtoMessage() {}
 
 func (x *GetVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[23]
+	mi := &file_weft_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1550,7 +1634,7 @@ func (x *GetVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVersionRequest.ProtoReflect.Descriptor instead.
 func (*GetVersionRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 type Version struct {
@@ -1565,7 +1649,7 @@ type Version struct {
 
 func (x *Version) Reset() {
 	*x = Version{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[24]
+	mi := &file_weft_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1577,7 +1661,7 @@ func (x *Version) String() string {
 func (*Version) ProtoMessage() {}
 
 func (x *Version) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[24]
+	mi := &file_weft_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1590,7 +1674,7 @@ func (x *Version) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Version.ProtoReflect.Descriptor instead.
 func (*Version) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Version) GetVersion() string {
@@ -1650,7 +1734,7 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"\x12ListMembersRequest\"@\n" +
 	"\x13ListMembersResponse\x12)\n" +
 	"\amembers\x18\x01 \x03(\v2\x0f.weft.v1.MemberR\amembers\"\x12\n" +
-	"\x10GetStatusRequest\"\xd9\x04\n" +
+	"\x10GetStatusRequest\"\xc0\x05\n" +
 	"\rClusterStatus\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x06R\tclusterId\x12\x12\n" +
@@ -1669,7 +1753,13 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"\bproblems\x18\r \x03(\tR\bproblems\x12'\n" +
 	"\x0fregistry_voters\x18\x0e \x01(\rR\x0eregistryVoters\x122\n" +
 	"\x15registry_failures_max\x18\x0f \x01(\rR\x13registryFailuresMax\x12.\n" +
-	"\x13shards_failures_max\x18\x10 \x01(\rR\x11shardsFailuresMax\"\x13\n" +
+	"\x13shards_failures_max\x18\x10 \x01(\rR\x11shardsFailuresMax\x12'\n" +
+	"\x0freplicas_behind\x18\x1e \x01(\rR\x0ereplicasBehind\x12<\n" +
+	"\x0elimits_reached\x18\x1f \x03(\v2\x15.weft.v1.ReachedLimitR\rlimitsReached\"R\n" +
+	"\fReachedLimit\x12\x14\n" +
+	"\x05limit\x18\x01 \x01(\tR\x05limit\x12\x16\n" +
+	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x14\n" +
+	"\x05nodes\x18\x03 \x03(\tR\x05nodes\"\x13\n" +
 	"\x11ListShardsRequest\"<\n" +
 	"\x12ListShardsResponse\x12&\n" +
 	"\x06shards\x18\x01 \x03(\v2\x0e.weft.v1.ShardR\x06shards\"\x9b\x01\n" +
@@ -1767,7 +1857,7 @@ func file_weft_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_weft_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_weft_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_weft_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_weft_v1_cluster_proto_goTypes = []any{
 	(MemberState)(0),                // 0: weft.v1.MemberState
 	(*Member)(nil),                  // 1: weft.v1.Member
@@ -1775,60 +1865,62 @@ var file_weft_v1_cluster_proto_goTypes = []any{
 	(*ListMembersResponse)(nil),     // 3: weft.v1.ListMembersResponse
 	(*GetStatusRequest)(nil),        // 4: weft.v1.GetStatusRequest
 	(*ClusterStatus)(nil),           // 5: weft.v1.ClusterStatus
-	(*ListShardsRequest)(nil),       // 6: weft.v1.ListShardsRequest
-	(*ListShardsResponse)(nil),      // 7: weft.v1.ListShardsResponse
-	(*Shard)(nil),                   // 8: weft.v1.Shard
-	(*TransferShardRequest)(nil),    // 9: weft.v1.TransferShardRequest
-	(*TransferShardResponse)(nil),   // 10: weft.v1.TransferShardResponse
-	(*DrainNodeRequest)(nil),        // 11: weft.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),       // 12: weft.v1.DrainNodeResponse
-	(*RebalanceRequest)(nil),        // 13: weft.v1.RebalanceRequest
-	(*RebalanceResponse)(nil),       // 14: weft.v1.RebalanceResponse
-	(*FinalizeUpgradeRequest)(nil),  // 15: weft.v1.FinalizeUpgradeRequest
-	(*FinalizeUpgradeResponse)(nil), // 16: weft.v1.FinalizeUpgradeResponse
-	(*RemoveNodeRequest)(nil),       // 17: weft.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),      // 18: weft.v1.RemoveNodeResponse
-	(*WatchMembersRequest)(nil),     // 19: weft.v1.WatchMembersRequest
-	(*WatchMembersResponse)(nil),    // 20: weft.v1.WatchMembersResponse
-	(*ListDecisionsRequest)(nil),    // 21: weft.v1.ListDecisionsRequest
-	(*ListDecisionsResponse)(nil),   // 22: weft.v1.ListDecisionsResponse
-	(*Decision)(nil),                // 23: weft.v1.Decision
-	(*GetVersionRequest)(nil),       // 24: weft.v1.GetVersionRequest
-	(*Version)(nil),                 // 25: weft.v1.Version
+	(*ReachedLimit)(nil),            // 6: weft.v1.ReachedLimit
+	(*ListShardsRequest)(nil),       // 7: weft.v1.ListShardsRequest
+	(*ListShardsResponse)(nil),      // 8: weft.v1.ListShardsResponse
+	(*Shard)(nil),                   // 9: weft.v1.Shard
+	(*TransferShardRequest)(nil),    // 10: weft.v1.TransferShardRequest
+	(*TransferShardResponse)(nil),   // 11: weft.v1.TransferShardResponse
+	(*DrainNodeRequest)(nil),        // 12: weft.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),       // 13: weft.v1.DrainNodeResponse
+	(*RebalanceRequest)(nil),        // 14: weft.v1.RebalanceRequest
+	(*RebalanceResponse)(nil),       // 15: weft.v1.RebalanceResponse
+	(*FinalizeUpgradeRequest)(nil),  // 16: weft.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil), // 17: weft.v1.FinalizeUpgradeResponse
+	(*RemoveNodeRequest)(nil),       // 18: weft.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),      // 19: weft.v1.RemoveNodeResponse
+	(*WatchMembersRequest)(nil),     // 20: weft.v1.WatchMembersRequest
+	(*WatchMembersResponse)(nil),    // 21: weft.v1.WatchMembersResponse
+	(*ListDecisionsRequest)(nil),    // 22: weft.v1.ListDecisionsRequest
+	(*ListDecisionsResponse)(nil),   // 23: weft.v1.ListDecisionsResponse
+	(*Decision)(nil),                // 24: weft.v1.Decision
+	(*GetVersionRequest)(nil),       // 25: weft.v1.GetVersionRequest
+	(*Version)(nil),                 // 26: weft.v1.Version
 }
 var file_weft_v1_cluster_proto_depIdxs = []int32{
 	0,  // 0: weft.v1.Member.state:type_name -> weft.v1.MemberState
 	1,  // 1: weft.v1.ListMembersResponse.members:type_name -> weft.v1.Member
-	8,  // 2: weft.v1.ListShardsResponse.shards:type_name -> weft.v1.Shard
-	1,  // 3: weft.v1.WatchMembersResponse.members:type_name -> weft.v1.Member
-	23, // 4: weft.v1.ListDecisionsResponse.decisions:type_name -> weft.v1.Decision
-	2,  // 5: weft.v1.Cluster.ListMembers:input_type -> weft.v1.ListMembersRequest
-	4,  // 6: weft.v1.Cluster.GetStatus:input_type -> weft.v1.GetStatusRequest
-	6,  // 7: weft.v1.Cluster.ListShards:input_type -> weft.v1.ListShardsRequest
-	9,  // 8: weft.v1.Cluster.TransferShard:input_type -> weft.v1.TransferShardRequest
-	11, // 9: weft.v1.Cluster.DrainNode:input_type -> weft.v1.DrainNodeRequest
-	17, // 10: weft.v1.Cluster.RemoveNode:input_type -> weft.v1.RemoveNodeRequest
-	13, // 11: weft.v1.Cluster.Rebalance:input_type -> weft.v1.RebalanceRequest
-	15, // 12: weft.v1.Cluster.FinalizeUpgrade:input_type -> weft.v1.FinalizeUpgradeRequest
-	19, // 13: weft.v1.Cluster.WatchMembers:input_type -> weft.v1.WatchMembersRequest
-	21, // 14: weft.v1.Cluster.ListDecisions:input_type -> weft.v1.ListDecisionsRequest
-	24, // 15: weft.v1.Cluster.GetVersion:input_type -> weft.v1.GetVersionRequest
-	3,  // 16: weft.v1.Cluster.ListMembers:output_type -> weft.v1.ListMembersResponse
-	5,  // 17: weft.v1.Cluster.GetStatus:output_type -> weft.v1.ClusterStatus
-	7,  // 18: weft.v1.Cluster.ListShards:output_type -> weft.v1.ListShardsResponse
-	10, // 19: weft.v1.Cluster.TransferShard:output_type -> weft.v1.TransferShardResponse
-	12, // 20: weft.v1.Cluster.DrainNode:output_type -> weft.v1.DrainNodeResponse
-	18, // 21: weft.v1.Cluster.RemoveNode:output_type -> weft.v1.RemoveNodeResponse
-	14, // 22: weft.v1.Cluster.Rebalance:output_type -> weft.v1.RebalanceResponse
-	16, // 23: weft.v1.Cluster.FinalizeUpgrade:output_type -> weft.v1.FinalizeUpgradeResponse
-	20, // 24: weft.v1.Cluster.WatchMembers:output_type -> weft.v1.WatchMembersResponse
-	22, // 25: weft.v1.Cluster.ListDecisions:output_type -> weft.v1.ListDecisionsResponse
-	25, // 26: weft.v1.Cluster.GetVersion:output_type -> weft.v1.Version
-	16, // [16:27] is the sub-list for method output_type
-	5,  // [5:16] is the sub-list for method input_type
-	5,  // [5:5] is the sub-list for extension type_name
-	5,  // [5:5] is the sub-list for extension extendee
-	0,  // [0:5] is the sub-list for field type_name
+	6,  // 2: weft.v1.ClusterStatus.limits_reached:type_name -> weft.v1.ReachedLimit
+	9,  // 3: weft.v1.ListShardsResponse.shards:type_name -> weft.v1.Shard
+	1,  // 4: weft.v1.WatchMembersResponse.members:type_name -> weft.v1.Member
+	24, // 5: weft.v1.ListDecisionsResponse.decisions:type_name -> weft.v1.Decision
+	2,  // 6: weft.v1.Cluster.ListMembers:input_type -> weft.v1.ListMembersRequest
+	4,  // 7: weft.v1.Cluster.GetStatus:input_type -> weft.v1.GetStatusRequest
+	7,  // 8: weft.v1.Cluster.ListShards:input_type -> weft.v1.ListShardsRequest
+	10, // 9: weft.v1.Cluster.TransferShard:input_type -> weft.v1.TransferShardRequest
+	12, // 10: weft.v1.Cluster.DrainNode:input_type -> weft.v1.DrainNodeRequest
+	18, // 11: weft.v1.Cluster.RemoveNode:input_type -> weft.v1.RemoveNodeRequest
+	14, // 12: weft.v1.Cluster.Rebalance:input_type -> weft.v1.RebalanceRequest
+	16, // 13: weft.v1.Cluster.FinalizeUpgrade:input_type -> weft.v1.FinalizeUpgradeRequest
+	20, // 14: weft.v1.Cluster.WatchMembers:input_type -> weft.v1.WatchMembersRequest
+	22, // 15: weft.v1.Cluster.ListDecisions:input_type -> weft.v1.ListDecisionsRequest
+	25, // 16: weft.v1.Cluster.GetVersion:input_type -> weft.v1.GetVersionRequest
+	3,  // 17: weft.v1.Cluster.ListMembers:output_type -> weft.v1.ListMembersResponse
+	5,  // 18: weft.v1.Cluster.GetStatus:output_type -> weft.v1.ClusterStatus
+	8,  // 19: weft.v1.Cluster.ListShards:output_type -> weft.v1.ListShardsResponse
+	11, // 20: weft.v1.Cluster.TransferShard:output_type -> weft.v1.TransferShardResponse
+	13, // 21: weft.v1.Cluster.DrainNode:output_type -> weft.v1.DrainNodeResponse
+	19, // 22: weft.v1.Cluster.RemoveNode:output_type -> weft.v1.RemoveNodeResponse
+	15, // 23: weft.v1.Cluster.Rebalance:output_type -> weft.v1.RebalanceResponse
+	17, // 24: weft.v1.Cluster.FinalizeUpgrade:output_type -> weft.v1.FinalizeUpgradeResponse
+	21, // 25: weft.v1.Cluster.WatchMembers:output_type -> weft.v1.WatchMembersResponse
+	23, // 26: weft.v1.Cluster.ListDecisions:output_type -> weft.v1.ListDecisionsResponse
+	26, // 27: weft.v1.Cluster.GetVersion:output_type -> weft.v1.Version
+	17, // [17:28] is the sub-list for method output_type
+	6,  // [6:17] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_cluster_proto_init() }
@@ -1842,7 +1934,7 @@ func file_weft_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_cluster_proto_rawDesc), len(file_weft_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   25,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

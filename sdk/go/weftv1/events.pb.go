@@ -751,6 +751,9 @@ type ConfigureTopicRequest struct {
 	// were validated against the current value.
 	EventBytesMax *uint32    `protobuf:"varint,5,opt,name=event_bytes_max,json=eventBytesMax,proto3,oneof" json:"event_bytes_max,omitempty"`
 	Retention     *Retention `protobuf:"bytes,56,opt,name=retention,proto3" json:"retention,omitempty"`
+	// The settings are from a backup, so they are accepted even if they conflict with the topic's other features. Ignored
+	// without permission to administer the cluster.
+	Restored      bool `protobuf:"varint,180,opt,name=restored,proto3" json:"restored,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -818,6 +821,13 @@ func (x *ConfigureTopicRequest) GetRetention() *Retention {
 		return x.Retention
 	}
 	return nil
+}
+
+func (x *ConfigureTopicRequest) GetRestored() bool {
+	if x != nil {
+		return x.Restored
+	}
+	return false
 }
 
 type DescribeTopicRequest struct {
@@ -1044,12 +1054,15 @@ type PartitionDescription struct {
 	Replicas []string `protobuf:"bytes,5,rep,name=replicas,proto3" json:"replicas,omitempty"`
 	// The first retained offset. Absent if the owner did not respond.
 	StartOffset *uint64 `protobuf:"varint,6,opt,name=start_offset,json=startOffset,proto3,oneof" json:"start_offset,omitempty"`
-	// The offset that the next event will get. Absent if the owner did not respond.
+	// The offset after the last event. The next event gets this offset or, after a gap, a higher one. Absent if the owner
+	// did not respond.
 	EndOffset *uint64 `protobuf:"varint,7,opt,name=end_offset,json=endOffset,proto3,oneof" json:"end_offset,omitempty"`
 	// Stored size in bytes. Absent if the owner did not respond.
 	Bytes *uint64 `protobuf:"varint,8,opt,name=bytes,proto3,oneof" json:"bytes,omitempty"`
 	// Number of delayed events that are not yet due. Absent if the owner did not respond.
-	Delayed       *uint64 `protobuf:"varint,60,opt,name=delayed,proto3,oneof" json:"delayed,omitempty"`
+	Delayed *uint64 `protobuf:"varint,60,opt,name=delayed,proto3,oneof" json:"delayed,omitempty"`
+	// The gaps between `start_offset` and `end_offset`, in order.
+	Gaps          []*OffsetGap `protobuf:"bytes,180,rep,name=gaps,proto3" json:"gaps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1147,6 +1160,68 @@ func (x *PartitionDescription) GetDelayed() uint64 {
 	return 0
 }
 
+func (x *PartitionDescription) GetGaps() []*OffsetGap {
+	if x != nil {
+		return x.Gaps
+	}
+	return nil
+}
+
+// Offsets that a partition skips after a restore, a recovery or the re-creation of its topic, because clients may know
+// them as the offsets of other events.
+type OffsetGap struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Start uint64                 `protobuf:"varint,1,opt,name=start,proto3" json:"start,omitempty"`
+	// Exclusive.
+	End           uint64 `protobuf:"varint,2,opt,name=end,proto3" json:"end,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OffsetGap) Reset() {
+	*x = OffsetGap{}
+	mi := &file_weft_v1_events_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OffsetGap) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OffsetGap) ProtoMessage() {}
+
+func (x *OffsetGap) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_events_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OffsetGap.ProtoReflect.Descriptor instead.
+func (*OffsetGap) Descriptor() ([]byte, []int) {
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *OffsetGap) GetStart() uint64 {
+	if x != nil {
+		return x.Start
+	}
+	return 0
+}
+
+func (x *OffsetGap) GetEnd() uint64 {
+	if x != nil {
+		return x.End
+	}
+	return 0
+}
+
 // A durable consumer group, as stored in the registry.
 type Group struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1171,7 +1246,7 @@ type Group struct {
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_weft_v1_events_proto_msgTypes[8]
+	mi := &file_weft_v1_events_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1183,7 +1258,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[8]
+	mi := &file_weft_v1_events_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1196,7 +1271,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{8}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Group) GetId() uint32 {
@@ -1297,7 +1372,7 @@ type GroupSettings struct {
 
 func (x *GroupSettings) Reset() {
 	*x = GroupSettings{}
-	mi := &file_weft_v1_events_proto_msgTypes[9]
+	mi := &file_weft_v1_events_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1309,7 +1384,7 @@ func (x *GroupSettings) String() string {
 func (*GroupSettings) ProtoMessage() {}
 
 func (x *GroupSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[9]
+	mi := &file_weft_v1_events_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1322,7 +1397,7 @@ func (x *GroupSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupSettings.ProtoReflect.Descriptor instead.
 func (*GroupSettings) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{9}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GroupSettings) GetAckDeadlineMs() uint32 {
@@ -1424,7 +1499,7 @@ type CreateGroupRequest struct {
 
 func (x *CreateGroupRequest) Reset() {
 	*x = CreateGroupRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[10]
+	mi := &file_weft_v1_events_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1436,7 +1511,7 @@ func (x *CreateGroupRequest) String() string {
 func (*CreateGroupRequest) ProtoMessage() {}
 
 func (x *CreateGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[10]
+	mi := &file_weft_v1_events_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1449,7 +1524,7 @@ func (x *CreateGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateGroupRequest.ProtoReflect.Descriptor instead.
 func (*CreateGroupRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{10}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CreateGroupRequest) GetTopic() string {
@@ -1499,7 +1574,7 @@ type ConfigureGroupRequest struct {
 
 func (x *ConfigureGroupRequest) Reset() {
 	*x = ConfigureGroupRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[11]
+	mi := &file_weft_v1_events_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1511,7 +1586,7 @@ func (x *ConfigureGroupRequest) String() string {
 func (*ConfigureGroupRequest) ProtoMessage() {}
 
 func (x *ConfigureGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[11]
+	mi := &file_weft_v1_events_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1524,7 +1599,7 @@ func (x *ConfigureGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureGroupRequest.ProtoReflect.Descriptor instead.
 func (*ConfigureGroupRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{11}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ConfigureGroupRequest) GetTopic() string {
@@ -1569,7 +1644,7 @@ type SettleEventsRequest struct {
 
 func (x *SettleEventsRequest) Reset() {
 	*x = SettleEventsRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[12]
+	mi := &file_weft_v1_events_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1581,7 +1656,7 @@ func (x *SettleEventsRequest) String() string {
 func (*SettleEventsRequest) ProtoMessage() {}
 
 func (x *SettleEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[12]
+	mi := &file_weft_v1_events_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1594,7 +1669,7 @@ func (x *SettleEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleEventsRequest.ProtoReflect.Descriptor instead.
 func (*SettleEventsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{12}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SettleEventsRequest) GetTopic() string {
@@ -1642,7 +1717,7 @@ type SettleEventsResponse struct {
 
 func (x *SettleEventsResponse) Reset() {
 	*x = SettleEventsResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[13]
+	mi := &file_weft_v1_events_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1654,7 +1729,7 @@ func (x *SettleEventsResponse) String() string {
 func (*SettleEventsResponse) ProtoMessage() {}
 
 func (x *SettleEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[13]
+	mi := &file_weft_v1_events_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1667,7 +1742,7 @@ func (x *SettleEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleEventsResponse.ProtoReflect.Descriptor instead.
 func (*SettleEventsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{13}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SettleEventsResponse) GetEvents() uint64 {
@@ -1696,7 +1771,7 @@ type SeekGroupRequest struct {
 
 func (x *SeekGroupRequest) Reset() {
 	*x = SeekGroupRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[14]
+	mi := &file_weft_v1_events_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1708,7 +1783,7 @@ func (x *SeekGroupRequest) String() string {
 func (*SeekGroupRequest) ProtoMessage() {}
 
 func (x *SeekGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[14]
+	mi := &file_weft_v1_events_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1721,7 +1796,7 @@ func (x *SeekGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SeekGroupRequest.ProtoReflect.Descriptor instead.
 func (*SeekGroupRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{14}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SeekGroupRequest) GetTopic() string {
@@ -1783,7 +1858,7 @@ type SeekGroupResponse struct {
 
 func (x *SeekGroupResponse) Reset() {
 	*x = SeekGroupResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[15]
+	mi := &file_weft_v1_events_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1795,7 +1870,7 @@ func (x *SeekGroupResponse) String() string {
 func (*SeekGroupResponse) ProtoMessage() {}
 
 func (x *SeekGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[15]
+	mi := &file_weft_v1_events_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1808,7 +1883,7 @@ func (x *SeekGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SeekGroupResponse.ProtoReflect.Descriptor instead.
 func (*SeekGroupResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{15}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SeekGroupResponse) GetPositions() []*GroupPosition {
@@ -1828,7 +1903,7 @@ type GroupPosition struct {
 
 func (x *GroupPosition) Reset() {
 	*x = GroupPosition{}
-	mi := &file_weft_v1_events_proto_msgTypes[16]
+	mi := &file_weft_v1_events_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1840,7 +1915,7 @@ func (x *GroupPosition) String() string {
 func (*GroupPosition) ProtoMessage() {}
 
 func (x *GroupPosition) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[16]
+	mi := &file_weft_v1_events_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1853,7 +1928,7 @@ func (x *GroupPosition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupPosition.ProtoReflect.Descriptor instead.
 func (*GroupPosition) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{16}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *GroupPosition) GetPartition() uint32 {
@@ -1884,7 +1959,7 @@ type GroupDescription struct {
 
 func (x *GroupDescription) Reset() {
 	*x = GroupDescription{}
-	mi := &file_weft_v1_events_proto_msgTypes[17]
+	mi := &file_weft_v1_events_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1896,7 +1971,7 @@ func (x *GroupDescription) String() string {
 func (*GroupDescription) ProtoMessage() {}
 
 func (x *GroupDescription) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[17]
+	mi := &file_weft_v1_events_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1909,7 +1984,7 @@ func (x *GroupDescription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupDescription.ProtoReflect.Descriptor instead.
 func (*GroupDescription) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{17}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GroupDescription) GetName() string {
@@ -1957,7 +2032,7 @@ type GroupMember struct {
 
 func (x *GroupMember) Reset() {
 	*x = GroupMember{}
-	mi := &file_weft_v1_events_proto_msgTypes[18]
+	mi := &file_weft_v1_events_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1969,7 +2044,7 @@ func (x *GroupMember) String() string {
 func (*GroupMember) ProtoMessage() {}
 
 func (x *GroupMember) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[18]
+	mi := &file_weft_v1_events_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1982,7 +2057,7 @@ func (x *GroupMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupMember.ProtoReflect.Descriptor instead.
 func (*GroupMember) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{18}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *GroupMember) GetId() uint64 {
@@ -2039,7 +2114,7 @@ type GroupCursor struct {
 
 func (x *GroupCursor) Reset() {
 	*x = GroupCursor{}
-	mi := &file_weft_v1_events_proto_msgTypes[19]
+	mi := &file_weft_v1_events_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2051,7 +2126,7 @@ func (x *GroupCursor) String() string {
 func (*GroupCursor) ProtoMessage() {}
 
 func (x *GroupCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[19]
+	mi := &file_weft_v1_events_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2064,7 +2139,7 @@ func (x *GroupCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupCursor.ProtoReflect.Descriptor instead.
 func (*GroupCursor) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{19}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *GroupCursor) GetPartition() uint32 {
@@ -2140,7 +2215,7 @@ type AckedRange struct {
 
 func (x *AckedRange) Reset() {
 	*x = AckedRange{}
-	mi := &file_weft_v1_events_proto_msgTypes[20]
+	mi := &file_weft_v1_events_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2152,7 +2227,7 @@ func (x *AckedRange) String() string {
 func (*AckedRange) ProtoMessage() {}
 
 func (x *AckedRange) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[20]
+	mi := &file_weft_v1_events_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2165,7 +2240,7 @@ func (x *AckedRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckedRange.ProtoReflect.Descriptor instead.
 func (*AckedRange) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{20}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AckedRange) GetFirst() uint64 {
@@ -2197,7 +2272,7 @@ type DescribeFlowRequest struct {
 
 func (x *DescribeFlowRequest) Reset() {
 	*x = DescribeFlowRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[21]
+	mi := &file_weft_v1_events_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2209,7 +2284,7 @@ func (x *DescribeFlowRequest) String() string {
 func (*DescribeFlowRequest) ProtoMessage() {}
 
 func (x *DescribeFlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[21]
+	mi := &file_weft_v1_events_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2222,7 +2297,7 @@ func (x *DescribeFlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeFlowRequest.ProtoReflect.Descriptor instead.
 func (*DescribeFlowRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{21}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DescribeFlowRequest) GetTopic() string {
@@ -2262,7 +2337,7 @@ type DescribeFlowResponse struct {
 
 func (x *DescribeFlowResponse) Reset() {
 	*x = DescribeFlowResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[22]
+	mi := &file_weft_v1_events_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2274,7 +2349,7 @@ func (x *DescribeFlowResponse) String() string {
 func (*DescribeFlowResponse) ProtoMessage() {}
 
 func (x *DescribeFlowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[22]
+	mi := &file_weft_v1_events_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2287,7 +2362,7 @@ func (x *DescribeFlowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeFlowResponse.ProtoReflect.Descriptor instead.
 func (*DescribeFlowResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{22}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DescribeFlowResponse) GetGroups() []*GroupFlow {
@@ -2336,7 +2411,7 @@ type GroupFlow struct {
 
 func (x *GroupFlow) Reset() {
 	*x = GroupFlow{}
-	mi := &file_weft_v1_events_proto_msgTypes[23]
+	mi := &file_weft_v1_events_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2348,7 +2423,7 @@ func (x *GroupFlow) String() string {
 func (*GroupFlow) ProtoMessage() {}
 
 func (x *GroupFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[23]
+	mi := &file_weft_v1_events_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2361,7 +2436,7 @@ func (x *GroupFlow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupFlow.ProtoReflect.Descriptor instead.
 func (*GroupFlow) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{23}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GroupFlow) GetGroup() string {
@@ -2477,7 +2552,7 @@ type FlowPrediction struct {
 
 func (x *FlowPrediction) Reset() {
 	*x = FlowPrediction{}
-	mi := &file_weft_v1_events_proto_msgTypes[24]
+	mi := &file_weft_v1_events_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2489,7 +2564,7 @@ func (x *FlowPrediction) String() string {
 func (*FlowPrediction) ProtoMessage() {}
 
 func (x *FlowPrediction) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[24]
+	mi := &file_weft_v1_events_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2502,7 +2577,7 @@ func (x *FlowPrediction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlowPrediction.ProtoReflect.Descriptor instead.
 func (*FlowPrediction) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{24}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *FlowPrediction) GetWaitingProbability() float64 {
@@ -2560,7 +2635,7 @@ type EventsWay struct {
 
 func (x *EventsWay) Reset() {
 	*x = EventsWay{}
-	mi := &file_weft_v1_events_proto_msgTypes[25]
+	mi := &file_weft_v1_events_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2572,7 +2647,7 @@ func (x *EventsWay) String() string {
 func (*EventsWay) ProtoMessage() {}
 
 func (x *EventsWay) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[25]
+	mi := &file_weft_v1_events_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2585,7 +2660,7 @@ func (x *EventsWay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventsWay.ProtoReflect.Descriptor instead.
 func (*EventsWay) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{25}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *EventsWay) GetTransportMs() float64 {
@@ -2645,7 +2720,7 @@ type ListGroupsRequest struct {
 
 func (x *ListGroupsRequest) Reset() {
 	*x = ListGroupsRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[26]
+	mi := &file_weft_v1_events_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2657,7 +2732,7 @@ func (x *ListGroupsRequest) String() string {
 func (*ListGroupsRequest) ProtoMessage() {}
 
 func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[26]
+	mi := &file_weft_v1_events_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2670,7 +2745,7 @@ func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsRequest.ProtoReflect.Descriptor instead.
 func (*ListGroupsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{26}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListGroupsRequest) GetNamespace() string {
@@ -2712,7 +2787,7 @@ type ListGroupsResponse struct {
 
 func (x *ListGroupsResponse) Reset() {
 	*x = ListGroupsResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[27]
+	mi := &file_weft_v1_events_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2724,7 +2799,7 @@ func (x *ListGroupsResponse) String() string {
 func (*ListGroupsResponse) ProtoMessage() {}
 
 func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[27]
+	mi := &file_weft_v1_events_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2737,7 +2812,7 @@ func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsResponse.ProtoReflect.Descriptor instead.
 func (*ListGroupsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{27}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListGroupsResponse) GetGroups() []*Group {
@@ -2765,7 +2840,7 @@ type DescribeGroupRequest struct {
 
 func (x *DescribeGroupRequest) Reset() {
 	*x = DescribeGroupRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[28]
+	mi := &file_weft_v1_events_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2777,7 +2852,7 @@ func (x *DescribeGroupRequest) String() string {
 func (*DescribeGroupRequest) ProtoMessage() {}
 
 func (x *DescribeGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[28]
+	mi := &file_weft_v1_events_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2790,7 +2865,7 @@ func (x *DescribeGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeGroupRequest.ProtoReflect.Descriptor instead.
 func (*DescribeGroupRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{28}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DescribeGroupRequest) GetTopic() string {
@@ -2825,7 +2900,7 @@ type DeleteGroupRequest struct {
 
 func (x *DeleteGroupRequest) Reset() {
 	*x = DeleteGroupRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[29]
+	mi := &file_weft_v1_events_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2837,7 +2912,7 @@ func (x *DeleteGroupRequest) String() string {
 func (*DeleteGroupRequest) ProtoMessage() {}
 
 func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[29]
+	mi := &file_weft_v1_events_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2850,7 +2925,7 @@ func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupRequest.ProtoReflect.Descriptor instead.
 func (*DeleteGroupRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{29}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DeleteGroupRequest) GetTopic() string {
@@ -2882,7 +2957,7 @@ type DeleteGroupResponse struct {
 
 func (x *DeleteGroupResponse) Reset() {
 	*x = DeleteGroupResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[30]
+	mi := &file_weft_v1_events_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2894,7 +2969,7 @@ func (x *DeleteGroupResponse) String() string {
 func (*DeleteGroupResponse) ProtoMessage() {}
 
 func (x *DeleteGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[30]
+	mi := &file_weft_v1_events_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2907,7 +2982,7 @@ func (x *DeleteGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupResponse.ProtoReflect.Descriptor instead.
 func (*DeleteGroupResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{30}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{31}
 }
 
 type ListTopicsRequest struct {
@@ -2924,7 +2999,7 @@ type ListTopicsRequest struct {
 
 func (x *ListTopicsRequest) Reset() {
 	*x = ListTopicsRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[31]
+	mi := &file_weft_v1_events_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2936,7 +3011,7 @@ func (x *ListTopicsRequest) String() string {
 func (*ListTopicsRequest) ProtoMessage() {}
 
 func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[31]
+	mi := &file_weft_v1_events_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2949,7 +3024,7 @@ func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsRequest.ProtoReflect.Descriptor instead.
 func (*ListTopicsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{31}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ListTopicsRequest) GetNamespace() string {
@@ -2984,7 +3059,7 @@ type ListTopicsResponse struct {
 
 func (x *ListTopicsResponse) Reset() {
 	*x = ListTopicsResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[32]
+	mi := &file_weft_v1_events_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2996,7 +3071,7 @@ func (x *ListTopicsResponse) String() string {
 func (*ListTopicsResponse) ProtoMessage() {}
 
 func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[32]
+	mi := &file_weft_v1_events_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3009,7 +3084,7 @@ func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsResponse.ProtoReflect.Descriptor instead.
 func (*ListTopicsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{32}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ListTopicsResponse) GetTopics() []*Topic {
@@ -3036,7 +3111,7 @@ type DeleteTopicRequest struct {
 
 func (x *DeleteTopicRequest) Reset() {
 	*x = DeleteTopicRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[33]
+	mi := &file_weft_v1_events_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3048,7 +3123,7 @@ func (x *DeleteTopicRequest) String() string {
 func (*DeleteTopicRequest) ProtoMessage() {}
 
 func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[33]
+	mi := &file_weft_v1_events_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3061,7 +3136,7 @@ func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTopicRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{33}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DeleteTopicRequest) GetName() string {
@@ -3086,7 +3161,7 @@ type DeleteTopicResponse struct {
 
 func (x *DeleteTopicResponse) Reset() {
 	*x = DeleteTopicResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[34]
+	mi := &file_weft_v1_events_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3098,7 +3173,7 @@ func (x *DeleteTopicResponse) String() string {
 func (*DeleteTopicResponse) ProtoMessage() {}
 
 func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[34]
+	mi := &file_weft_v1_events_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3111,7 +3186,7 @@ func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTopicResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{34}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{35}
 }
 
 // An event, with the attributes defined by CloudEvents. A packed batch holds one encoded `Event` per record.
@@ -3150,7 +3225,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_weft_v1_events_proto_msgTypes[35]
+	mi := &file_weft_v1_events_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3162,7 +3237,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[35]
+	mi := &file_weft_v1_events_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3175,7 +3250,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{35}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Event) GetKey() []byte {
@@ -3288,7 +3363,7 @@ type RawHeader struct {
 
 func (x *RawHeader) Reset() {
 	*x = RawHeader{}
-	mi := &file_weft_v1_events_proto_msgTypes[36]
+	mi := &file_weft_v1_events_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3300,7 +3375,7 @@ func (x *RawHeader) String() string {
 func (*RawHeader) ProtoMessage() {}
 
 func (x *RawHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[36]
+	mi := &file_weft_v1_events_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3313,7 +3388,7 @@ func (x *RawHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RawHeader.ProtoReflect.Descriptor instead.
 func (*RawHeader) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{36}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RawHeader) GetName() string {
@@ -3342,7 +3417,7 @@ type StoredEvent struct {
 
 func (x *StoredEvent) Reset() {
 	*x = StoredEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[37]
+	mi := &file_weft_v1_events_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3354,7 +3429,7 @@ func (x *StoredEvent) String() string {
 func (*StoredEvent) ProtoMessage() {}
 
 func (x *StoredEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[37]
+	mi := &file_weft_v1_events_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3367,7 +3442,7 @@ func (x *StoredEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredEvent.ProtoReflect.Descriptor instead.
 func (*StoredEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{37}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *StoredEvent) GetPartition() uint32 {
@@ -3406,7 +3481,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_weft_v1_events_proto_msgTypes[38]
+	mi := &file_weft_v1_events_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3418,7 +3493,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[38]
+	mi := &file_weft_v1_events_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3431,7 +3506,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{38}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Condition) GetExpected() isCondition_Expected {
@@ -3488,7 +3563,7 @@ type GetKeyRequest struct {
 
 func (x *GetKeyRequest) Reset() {
 	*x = GetKeyRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[39]
+	mi := &file_weft_v1_events_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3500,7 +3575,7 @@ func (x *GetKeyRequest) String() string {
 func (*GetKeyRequest) ProtoMessage() {}
 
 func (x *GetKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[39]
+	mi := &file_weft_v1_events_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3513,7 +3588,7 @@ func (x *GetKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetKeyRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{39}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *GetKeyRequest) GetTopic() string {
@@ -3553,7 +3628,7 @@ type GetKeyResponse struct {
 
 func (x *GetKeyResponse) Reset() {
 	*x = GetKeyResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[40]
+	mi := &file_weft_v1_events_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3565,7 +3640,7 @@ func (x *GetKeyResponse) String() string {
 func (*GetKeyResponse) ProtoMessage() {}
 
 func (x *GetKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[40]
+	mi := &file_weft_v1_events_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3578,7 +3653,7 @@ func (x *GetKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetKeyResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{40}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GetKeyResponse) GetLatest() *StoredEvent {
@@ -3628,7 +3703,7 @@ type PublishRequest struct {
 
 func (x *PublishRequest) Reset() {
 	*x = PublishRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[41]
+	mi := &file_weft_v1_events_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3640,7 +3715,7 @@ func (x *PublishRequest) String() string {
 func (*PublishRequest) ProtoMessage() {}
 
 func (x *PublishRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[41]
+	mi := &file_weft_v1_events_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3653,7 +3728,7 @@ func (x *PublishRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishRequest.ProtoReflect.Descriptor instead.
 func (*PublishRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{41}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *PublishRequest) GetTopic() string {
@@ -3715,7 +3790,7 @@ type PublishResponse struct {
 
 func (x *PublishResponse) Reset() {
 	*x = PublishResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[42]
+	mi := &file_weft_v1_events_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3727,7 +3802,7 @@ func (x *PublishResponse) String() string {
 func (*PublishResponse) ProtoMessage() {}
 
 func (x *PublishResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[42]
+	mi := &file_weft_v1_events_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3740,7 +3815,7 @@ func (x *PublishResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishResponse.ProtoReflect.Descriptor instead.
 func (*PublishResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{42}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *PublishResponse) GetResults() []*PublishResult {
@@ -3763,7 +3838,7 @@ type PublishResult struct {
 
 func (x *PublishResult) Reset() {
 	*x = PublishResult{}
-	mi := &file_weft_v1_events_proto_msgTypes[43]
+	mi := &file_weft_v1_events_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3775,7 +3850,7 @@ func (x *PublishResult) String() string {
 func (*PublishResult) ProtoMessage() {}
 
 func (x *PublishResult) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[43]
+	mi := &file_weft_v1_events_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3788,7 +3863,7 @@ func (x *PublishResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishResult.ProtoReflect.Descriptor instead.
 func (*PublishResult) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{43}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PublishResult) GetResult() isPublishResult_Result {
@@ -3861,7 +3936,7 @@ type Receipt struct {
 
 func (x *Receipt) Reset() {
 	*x = Receipt{}
-	mi := &file_weft_v1_events_proto_msgTypes[44]
+	mi := &file_weft_v1_events_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3873,7 +3948,7 @@ func (x *Receipt) String() string {
 func (*Receipt) ProtoMessage() {}
 
 func (x *Receipt) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[44]
+	mi := &file_weft_v1_events_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3886,7 +3961,7 @@ func (x *Receipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receipt.ProtoReflect.Descriptor instead.
 func (*Receipt) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{44}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Receipt) GetPartition() uint32 {
@@ -3977,7 +4052,7 @@ type Handled struct {
 
 func (x *Handled) Reset() {
 	*x = Handled{}
-	mi := &file_weft_v1_events_proto_msgTypes[45]
+	mi := &file_weft_v1_events_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3989,7 +4064,7 @@ func (x *Handled) String() string {
 func (*Handled) ProtoMessage() {}
 
 func (x *Handled) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[45]
+	mi := &file_weft_v1_events_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4002,7 +4077,7 @@ func (x *Handled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Handled.ProtoReflect.Descriptor instead.
 func (*Handled) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{45}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Handled) GetEvent() uint32 {
@@ -4057,7 +4132,7 @@ type RequestEvent struct {
 
 func (x *RequestEvent) Reset() {
 	*x = RequestEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[46]
+	mi := &file_weft_v1_events_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4069,7 +4144,7 @@ func (x *RequestEvent) String() string {
 func (*RequestEvent) ProtoMessage() {}
 
 func (x *RequestEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[46]
+	mi := &file_weft_v1_events_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4082,7 +4157,7 @@ func (x *RequestEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestEvent.ProtoReflect.Descriptor instead.
 func (*RequestEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{46}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RequestEvent) GetTopic() string {
@@ -4137,7 +4212,7 @@ type RequestReplies struct {
 
 func (x *RequestReplies) Reset() {
 	*x = RequestReplies{}
-	mi := &file_weft_v1_events_proto_msgTypes[47]
+	mi := &file_weft_v1_events_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4149,7 +4224,7 @@ func (x *RequestReplies) String() string {
 func (*RequestReplies) ProtoMessage() {}
 
 func (x *RequestReplies) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[47]
+	mi := &file_weft_v1_events_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4162,7 +4237,7 @@ func (x *RequestReplies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestReplies.ProtoReflect.Descriptor instead.
 func (*RequestReplies) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{47}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RequestReplies) GetReplies() []*Event {
@@ -4183,7 +4258,7 @@ type ReplyEvent struct {
 
 func (x *ReplyEvent) Reset() {
 	*x = ReplyEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[48]
+	mi := &file_weft_v1_events_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4195,7 +4270,7 @@ func (x *ReplyEvent) String() string {
 func (*ReplyEvent) ProtoMessage() {}
 
 func (x *ReplyEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[48]
+	mi := &file_weft_v1_events_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4208,7 +4283,7 @@ func (x *ReplyEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyEvent.ProtoReflect.Descriptor instead.
 func (*ReplyEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{48}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ReplyEvent) GetReplyTo() string {
@@ -4233,7 +4308,7 @@ type ReplyAnswer struct {
 
 func (x *ReplyAnswer) Reset() {
 	*x = ReplyAnswer{}
-	mi := &file_weft_v1_events_proto_msgTypes[49]
+	mi := &file_weft_v1_events_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4245,7 +4320,7 @@ func (x *ReplyAnswer) String() string {
 func (*ReplyAnswer) ProtoMessage() {}
 
 func (x *ReplyAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[49]
+	mi := &file_weft_v1_events_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4258,7 +4333,7 @@ func (x *ReplyAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyAnswer.ProtoReflect.Descriptor instead.
 func (*ReplyAnswer) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{49}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{50}
 }
 
 type PublishStreamRequest struct {
@@ -4276,7 +4351,7 @@ type PublishStreamRequest struct {
 
 func (x *PublishStreamRequest) Reset() {
 	*x = PublishStreamRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[50]
+	mi := &file_weft_v1_events_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4288,7 +4363,7 @@ func (x *PublishStreamRequest) String() string {
 func (*PublishStreamRequest) ProtoMessage() {}
 
 func (x *PublishStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[50]
+	mi := &file_weft_v1_events_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4301,7 +4376,7 @@ func (x *PublishStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishStreamRequest.ProtoReflect.Descriptor instead.
 func (*PublishStreamRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{50}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *PublishStreamRequest) GetFrame() isPublishStreamRequest_Frame {
@@ -4403,7 +4478,7 @@ type PublishOpen struct {
 
 func (x *PublishOpen) Reset() {
 	*x = PublishOpen{}
-	mi := &file_weft_v1_events_proto_msgTypes[51]
+	mi := &file_weft_v1_events_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4415,7 +4490,7 @@ func (x *PublishOpen) String() string {
 func (*PublishOpen) ProtoMessage() {}
 
 func (x *PublishOpen) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[51]
+	mi := &file_weft_v1_events_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4428,7 +4503,7 @@ func (x *PublishOpen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishOpen.ProtoReflect.Descriptor instead.
 func (*PublishOpen) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{51}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *PublishOpen) GetTopic() string {
@@ -4515,7 +4590,7 @@ type PublishBatch struct {
 
 func (x *PublishBatch) Reset() {
 	*x = PublishBatch{}
-	mi := &file_weft_v1_events_proto_msgTypes[52]
+	mi := &file_weft_v1_events_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4527,7 +4602,7 @@ func (x *PublishBatch) String() string {
 func (*PublishBatch) ProtoMessage() {}
 
 func (x *PublishBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[52]
+	mi := &file_weft_v1_events_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4540,7 +4615,7 @@ func (x *PublishBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishBatch.ProtoReflect.Descriptor instead.
 func (*PublishBatch) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{52}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *PublishBatch) GetRequestId() uint64 {
@@ -4575,7 +4650,7 @@ type PublishEvents struct {
 
 func (x *PublishEvents) Reset() {
 	*x = PublishEvents{}
-	mi := &file_weft_v1_events_proto_msgTypes[53]
+	mi := &file_weft_v1_events_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4587,7 +4662,7 @@ func (x *PublishEvents) String() string {
 func (*PublishEvents) ProtoMessage() {}
 
 func (x *PublishEvents) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[53]
+	mi := &file_weft_v1_events_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4600,7 +4675,7 @@ func (x *PublishEvents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishEvents.ProtoReflect.Descriptor instead.
 func (*PublishEvents) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{53}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *PublishEvents) GetFirstRequestId() uint64 {
@@ -4627,7 +4702,7 @@ type PublishBatches struct {
 
 func (x *PublishBatches) Reset() {
 	*x = PublishBatches{}
-	mi := &file_weft_v1_events_proto_msgTypes[54]
+	mi := &file_weft_v1_events_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4639,7 +4714,7 @@ func (x *PublishBatches) String() string {
 func (*PublishBatches) ProtoMessage() {}
 
 func (x *PublishBatches) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[54]
+	mi := &file_weft_v1_events_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4652,7 +4727,7 @@ func (x *PublishBatches) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishBatches.ProtoReflect.Descriptor instead.
 func (*PublishBatches) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{54}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *PublishBatches) GetBatches() []*EventBatch {
@@ -4684,7 +4759,7 @@ type EventBatch struct {
 
 func (x *EventBatch) Reset() {
 	*x = EventBatch{}
-	mi := &file_weft_v1_events_proto_msgTypes[55]
+	mi := &file_weft_v1_events_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4696,7 +4771,7 @@ func (x *EventBatch) String() string {
 func (*EventBatch) ProtoMessage() {}
 
 func (x *EventBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[55]
+	mi := &file_weft_v1_events_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4709,7 +4784,7 @@ func (x *EventBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventBatch.ProtoReflect.Descriptor instead.
 func (*EventBatch) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{55}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *EventBatch) GetRequestId() uint64 {
@@ -4759,7 +4834,7 @@ type PublishStreamResponse struct {
 
 func (x *PublishStreamResponse) Reset() {
 	*x = PublishStreamResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[56]
+	mi := &file_weft_v1_events_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4771,7 +4846,7 @@ func (x *PublishStreamResponse) String() string {
 func (*PublishStreamResponse) ProtoMessage() {}
 
 func (x *PublishStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[56]
+	mi := &file_weft_v1_events_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4784,7 +4859,7 @@ func (x *PublishStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishStreamResponse.ProtoReflect.Descriptor instead.
 func (*PublishStreamResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{56}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *PublishStreamResponse) GetAnswers() []*PublishAnswer {
@@ -4810,7 +4885,7 @@ type PublishOpened struct {
 
 func (x *PublishOpened) Reset() {
 	*x = PublishOpened{}
-	mi := &file_weft_v1_events_proto_msgTypes[57]
+	mi := &file_weft_v1_events_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4822,7 +4897,7 @@ func (x *PublishOpened) String() string {
 func (*PublishOpened) ProtoMessage() {}
 
 func (x *PublishOpened) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[57]
+	mi := &file_weft_v1_events_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4835,7 +4910,7 @@ func (x *PublishOpened) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishOpened.ProtoReflect.Descriptor instead.
 func (*PublishOpened) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{57}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *PublishOpened) GetTopic() *Topic {
@@ -4862,7 +4937,7 @@ type PublishAnswer struct {
 
 func (x *PublishAnswer) Reset() {
 	*x = PublishAnswer{}
-	mi := &file_weft_v1_events_proto_msgTypes[58]
+	mi := &file_weft_v1_events_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4874,7 +4949,7 @@ func (x *PublishAnswer) String() string {
 func (*PublishAnswer) ProtoMessage() {}
 
 func (x *PublishAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[58]
+	mi := &file_weft_v1_events_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4887,7 +4962,7 @@ func (x *PublishAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishAnswer.ProtoReflect.Descriptor instead.
 func (*PublishAnswer) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{58}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *PublishAnswer) GetRequestId() uint64 {
@@ -4956,7 +5031,7 @@ type RejectedEvent struct {
 
 func (x *RejectedEvent) Reset() {
 	*x = RejectedEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[59]
+	mi := &file_weft_v1_events_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4968,7 +5043,7 @@ func (x *RejectedEvent) String() string {
 func (*RejectedEvent) ProtoMessage() {}
 
 func (x *RejectedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[59]
+	mi := &file_weft_v1_events_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4981,7 +5056,7 @@ func (x *RejectedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RejectedEvent.ProtoReflect.Descriptor instead.
 func (*RejectedEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{59}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RejectedEvent) GetIndex() uint32 {
@@ -5009,7 +5084,7 @@ type OpenProducerRequest struct {
 
 func (x *OpenProducerRequest) Reset() {
 	*x = OpenProducerRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[60]
+	mi := &file_weft_v1_events_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5021,7 +5096,7 @@ func (x *OpenProducerRequest) String() string {
 func (*OpenProducerRequest) ProtoMessage() {}
 
 func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[60]
+	mi := &file_weft_v1_events_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5034,7 +5109,7 @@ func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenProducerRequest.ProtoReflect.Descriptor instead.
 func (*OpenProducerRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{60}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *OpenProducerRequest) GetName() string {
@@ -5058,7 +5133,7 @@ type OpenProducerResponse struct {
 
 func (x *OpenProducerResponse) Reset() {
 	*x = OpenProducerResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[61]
+	mi := &file_weft_v1_events_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5070,7 +5145,7 @@ func (x *OpenProducerResponse) String() string {
 func (*OpenProducerResponse) ProtoMessage() {}
 
 func (x *OpenProducerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[61]
+	mi := &file_weft_v1_events_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5083,7 +5158,7 @@ func (x *OpenProducerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenProducerResponse.ProtoReflect.Descriptor instead.
 func (*OpenProducerResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{61}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *OpenProducerResponse) GetProducerId() uint64 {
@@ -5123,7 +5198,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[62]
+	mi := &file_weft_v1_events_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5135,7 +5210,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[62]
+	mi := &file_weft_v1_events_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5148,7 +5223,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{62}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *SubscribeRequest) GetFrame() isSubscribeRequest_Frame {
@@ -5292,7 +5367,7 @@ type SubscribeOpen struct {
 
 func (x *SubscribeOpen) Reset() {
 	*x = SubscribeOpen{}
-	mi := &file_weft_v1_events_proto_msgTypes[63]
+	mi := &file_weft_v1_events_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5304,7 +5379,7 @@ func (x *SubscribeOpen) String() string {
 func (*SubscribeOpen) ProtoMessage() {}
 
 func (x *SubscribeOpen) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[63]
+	mi := &file_weft_v1_events_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5317,7 +5392,7 @@ func (x *SubscribeOpen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeOpen.ProtoReflect.Descriptor instead.
 func (*SubscribeOpen) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{63}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *SubscribeOpen) GetTopic() string {
@@ -5476,7 +5551,7 @@ type OffsetRange struct {
 
 func (x *OffsetRange) Reset() {
 	*x = OffsetRange{}
-	mi := &file_weft_v1_events_proto_msgTypes[64]
+	mi := &file_weft_v1_events_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5488,7 +5563,7 @@ func (x *OffsetRange) String() string {
 func (*OffsetRange) ProtoMessage() {}
 
 func (x *OffsetRange) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[64]
+	mi := &file_weft_v1_events_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5501,7 +5576,7 @@ func (x *OffsetRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OffsetRange.ProtoReflect.Descriptor instead.
 func (*OffsetRange) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{64}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *OffsetRange) GetPartition() uint32 {
@@ -5554,7 +5629,7 @@ type AckFrame struct {
 
 func (x *AckFrame) Reset() {
 	*x = AckFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[65]
+	mi := &file_weft_v1_events_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5566,7 +5641,7 @@ func (x *AckFrame) String() string {
 func (*AckFrame) ProtoMessage() {}
 
 func (x *AckFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[65]
+	mi := &file_weft_v1_events_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5579,7 +5654,7 @@ func (x *AckFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckFrame.ProtoReflect.Descriptor instead.
 func (*AckFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{65}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *AckFrame) GetRequestId() uint64 {
@@ -5628,7 +5703,7 @@ type NackFrame struct {
 
 func (x *NackFrame) Reset() {
 	*x = NackFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[66]
+	mi := &file_weft_v1_events_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5640,7 +5715,7 @@ func (x *NackFrame) String() string {
 func (*NackFrame) ProtoMessage() {}
 
 func (x *NackFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[66]
+	mi := &file_weft_v1_events_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5653,7 +5728,7 @@ func (x *NackFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NackFrame.ProtoReflect.Descriptor instead.
 func (*NackFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{66}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *NackFrame) GetRanges() []*OffsetRange {
@@ -5701,7 +5776,7 @@ type ExtendFrame struct {
 
 func (x *ExtendFrame) Reset() {
 	*x = ExtendFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[67]
+	mi := &file_weft_v1_events_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5713,7 +5788,7 @@ func (x *ExtendFrame) String() string {
 func (*ExtendFrame) ProtoMessage() {}
 
 func (x *ExtendFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[67]
+	mi := &file_weft_v1_events_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5726,7 +5801,7 @@ func (x *ExtendFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendFrame.ProtoReflect.Descriptor instead.
 func (*ExtendFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{67}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ExtendFrame) GetRanges() []*OffsetRange {
@@ -5756,7 +5831,7 @@ type SubscribeResponse struct {
 
 func (x *SubscribeResponse) Reset() {
 	*x = SubscribeResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[68]
+	mi := &file_weft_v1_events_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5768,7 +5843,7 @@ func (x *SubscribeResponse) String() string {
 func (*SubscribeResponse) ProtoMessage() {}
 
 func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[68]
+	mi := &file_weft_v1_events_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5781,7 +5856,7 @@ func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeResponse.ProtoReflect.Descriptor instead.
 func (*SubscribeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{68}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *SubscribeResponse) GetFrame() isSubscribeResponse_Frame {
@@ -5944,7 +6019,7 @@ type SubscribeSettings struct {
 
 func (x *SubscribeSettings) Reset() {
 	*x = SubscribeSettings{}
-	mi := &file_weft_v1_events_proto_msgTypes[69]
+	mi := &file_weft_v1_events_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5956,7 +6031,7 @@ func (x *SubscribeSettings) String() string {
 func (*SubscribeSettings) ProtoMessage() {}
 
 func (x *SubscribeSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[69]
+	mi := &file_weft_v1_events_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5969,7 +6044,7 @@ func (x *SubscribeSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeSettings.ProtoReflect.Descriptor instead.
 func (*SubscribeSettings) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{69}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *SubscribeSettings) GetTopic() *Topic {
@@ -5996,7 +6071,7 @@ type ObservedFrame struct {
 
 func (x *ObservedFrame) Reset() {
 	*x = ObservedFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[70]
+	mi := &file_weft_v1_events_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6008,7 +6083,7 @@ func (x *ObservedFrame) String() string {
 func (*ObservedFrame) ProtoMessage() {}
 
 func (x *ObservedFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[70]
+	mi := &file_weft_v1_events_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6021,7 +6096,7 @@ func (x *ObservedFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedFrame.ProtoReflect.Descriptor instead.
 func (*ObservedFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{70}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ObservedFrame) GetEvents() []*StoredEvent {
@@ -6046,7 +6121,7 @@ type SubscribeOpened struct {
 
 func (x *SubscribeOpened) Reset() {
 	*x = SubscribeOpened{}
-	mi := &file_weft_v1_events_proto_msgTypes[71]
+	mi := &file_weft_v1_events_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6058,7 +6133,7 @@ func (x *SubscribeOpened) String() string {
 func (*SubscribeOpened) ProtoMessage() {}
 
 func (x *SubscribeOpened) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[71]
+	mi := &file_weft_v1_events_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6071,7 +6146,7 @@ func (x *SubscribeOpened) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeOpened.ProtoReflect.Descriptor instead.
 func (*SubscribeOpened) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{71}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *SubscribeOpened) GetTopic() *Topic {
@@ -6112,7 +6187,7 @@ type DeliveryFrame struct {
 
 func (x *DeliveryFrame) Reset() {
 	*x = DeliveryFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[72]
+	mi := &file_weft_v1_events_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6124,7 +6199,7 @@ func (x *DeliveryFrame) String() string {
 func (*DeliveryFrame) ProtoMessage() {}
 
 func (x *DeliveryFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[72]
+	mi := &file_weft_v1_events_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6137,7 +6212,7 @@ func (x *DeliveryFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeliveryFrame.ProtoReflect.Descriptor instead.
 func (*DeliveryFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{72}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DeliveryFrame) GetDeliveries() []*Delivery {
@@ -6169,7 +6244,7 @@ type Delivery struct {
 
 func (x *Delivery) Reset() {
 	*x = Delivery{}
-	mi := &file_weft_v1_events_proto_msgTypes[73]
+	mi := &file_weft_v1_events_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6181,7 +6256,7 @@ func (x *Delivery) String() string {
 func (*Delivery) ProtoMessage() {}
 
 func (x *Delivery) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[73]
+	mi := &file_weft_v1_events_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6194,7 +6269,7 @@ func (x *Delivery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delivery.ProtoReflect.Descriptor instead.
 func (*Delivery) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{73}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Delivery) GetPartition() uint32 {
@@ -6262,7 +6337,7 @@ type PackedFrame struct {
 
 func (x *PackedFrame) Reset() {
 	*x = PackedFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[74]
+	mi := &file_weft_v1_events_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6274,7 +6349,7 @@ func (x *PackedFrame) String() string {
 func (*PackedFrame) ProtoMessage() {}
 
 func (x *PackedFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[74]
+	mi := &file_weft_v1_events_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6287,7 +6362,7 @@ func (x *PackedFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackedFrame.ProtoReflect.Descriptor instead.
 func (*PackedFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{74}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *PackedFrame) GetPartition() uint32 {
@@ -6329,7 +6404,7 @@ type AckAnswer struct {
 
 func (x *AckAnswer) Reset() {
 	*x = AckAnswer{}
-	mi := &file_weft_v1_events_proto_msgTypes[75]
+	mi := &file_weft_v1_events_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6341,7 +6416,7 @@ func (x *AckAnswer) String() string {
 func (*AckAnswer) ProtoMessage() {}
 
 func (x *AckAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[75]
+	mi := &file_weft_v1_events_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6354,7 +6429,7 @@ func (x *AckAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckAnswer.ProtoReflect.Descriptor instead.
 func (*AckAnswer) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{75}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *AckAnswer) GetRequestId() uint64 {
@@ -6382,7 +6457,7 @@ type AckRefusal struct {
 
 func (x *AckRefusal) Reset() {
 	*x = AckRefusal{}
-	mi := &file_weft_v1_events_proto_msgTypes[76]
+	mi := &file_weft_v1_events_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6394,7 +6469,7 @@ func (x *AckRefusal) String() string {
 func (*AckRefusal) ProtoMessage() {}
 
 func (x *AckRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[76]
+	mi := &file_weft_v1_events_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6407,7 +6482,7 @@ func (x *AckRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckRefusal.ProtoReflect.Descriptor instead.
 func (*AckRefusal) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{76}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *AckRefusal) GetRange() *OffsetRange {
@@ -6434,7 +6509,7 @@ type EpochFrame struct {
 
 func (x *EpochFrame) Reset() {
 	*x = EpochFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[77]
+	mi := &file_weft_v1_events_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6446,7 +6521,7 @@ func (x *EpochFrame) String() string {
 func (*EpochFrame) ProtoMessage() {}
 
 func (x *EpochFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[77]
+	mi := &file_weft_v1_events_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6459,7 +6534,7 @@ func (x *EpochFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EpochFrame.ProtoReflect.Descriptor instead.
 func (*EpochFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{77}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *EpochFrame) GetPartition() uint32 {
@@ -6518,13 +6593,14 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\tnamespace\x18\x04 \x01(\tR\tnamespace\x12&\n" +
 	"\x0fdedup_window_ms\x182 \x01(\rR\rdedupWindowMs\x120\n" +
 	"\tretention\x188 \x01(\v2\x12.weft.v1.RetentionR\tretention\x127\n" +
-	"\vpartitioner\x18\x82\x01 \x01(\x0e2\x14.weft.v1.PartitionerR\vpartitioner\"\xfd\x01\n" +
+	"\vpartitioner\x18\x82\x01 \x01(\x0e2\x14.weft.v1.PartitionerR\vpartitioner\"\x9a\x02\n" +
 	"\x15ConfigureTopicRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12+\n" +
 	"\x0fdedup_window_ms\x18\x03 \x01(\rH\x00R\rdedupWindowMs\x88\x01\x01\x12+\n" +
 	"\x0fevent_bytes_max\x18\x05 \x01(\rH\x01R\reventBytesMax\x88\x01\x01\x120\n" +
-	"\tretention\x188 \x01(\v2\x12.weft.v1.RetentionR\tretentionB\x12\n" +
+	"\tretention\x188 \x01(\v2\x12.weft.v1.RetentionR\tretention\x12\x1b\n" +
+	"\brestored\x18\xb4\x01 \x01(\bR\brestoredB\x12\n" +
 	"\x10_dedup_window_msB\x12\n" +
 	"\x10_event_bytes_max\"H\n" +
 	"\x14DescribeTopicRequest\x12\x12\n" +
@@ -6547,7 +6623,7 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\x06behind\x18\x03 \x01(\x04R\x06behind\x12\x19\n" +
 	"\bsince_ms\x18\x04 \x01(\x03R\asinceMs\x12\x12\n" +
 	"\x04name\x18F \x01(\tR\x04name\x12\x17\n" +
-	"\aseen_ms\x18G \x01(\x03R\x06seenMs\"\xce\x02\n" +
+	"\aseen_ms\x18G \x01(\x03R\x06seenMs\"\xf7\x02\n" +
 	"\x14PartitionDescription\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x14\n" +
@@ -6558,12 +6634,16 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\n" +
 	"end_offset\x18\a \x01(\x04H\x01R\tendOffset\x88\x01\x01\x12\x19\n" +
 	"\x05bytes\x18\b \x01(\x04H\x02R\x05bytes\x88\x01\x01\x12\x1d\n" +
-	"\adelayed\x18< \x01(\x04H\x03R\adelayed\x88\x01\x01B\x0f\n" +
+	"\adelayed\x18< \x01(\x04H\x03R\adelayed\x88\x01\x01\x12'\n" +
+	"\x04gaps\x18\xb4\x01 \x03(\v2\x12.weft.v1.OffsetGapR\x04gapsB\x0f\n" +
 	"\r_start_offsetB\r\n" +
 	"\v_end_offsetB\b\n" +
 	"\x06_bytesB\n" +
 	"\n" +
-	"\b_delayed\"\xfe\x01\n" +
+	"\b_delayed\"3\n" +
+	"\tOffsetGap\x12\x14\n" +
+	"\x05start\x18\x01 \x01(\x04R\x05start\x12\x10\n" +
+	"\x03end\x18\x02 \x01(\x04R\x03end\"\xfe\x01\n" +
 	"\x05Group\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -7071,7 +7151,7 @@ func file_weft_v1_events_proto_rawDescGZIP() []byte {
 }
 
 var file_weft_v1_events_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_weft_v1_events_proto_msgTypes = make([]protoimpl.MessageInfo, 81)
+var file_weft_v1_events_proto_msgTypes = make([]protoimpl.MessageInfo, 82)
 var file_weft_v1_events_proto_goTypes = []any{
 	(Partitioner)(0),              // 0: weft.v1.Partitioner
 	(GroupOrder)(0),               // 1: weft.v1.GroupOrder
@@ -7088,80 +7168,81 @@ var file_weft_v1_events_proto_goTypes = []any{
 	(*TopicDescription)(nil),      // 12: weft.v1.TopicDescription
 	(*Observer)(nil),              // 13: weft.v1.Observer
 	(*PartitionDescription)(nil),  // 14: weft.v1.PartitionDescription
-	(*Group)(nil),                 // 15: weft.v1.Group
-	(*GroupSettings)(nil),         // 16: weft.v1.GroupSettings
-	(*CreateGroupRequest)(nil),    // 17: weft.v1.CreateGroupRequest
-	(*ConfigureGroupRequest)(nil), // 18: weft.v1.ConfigureGroupRequest
-	(*SettleEventsRequest)(nil),   // 19: weft.v1.SettleEventsRequest
-	(*SettleEventsResponse)(nil),  // 20: weft.v1.SettleEventsResponse
-	(*SeekGroupRequest)(nil),      // 21: weft.v1.SeekGroupRequest
-	(*SeekGroupResponse)(nil),     // 22: weft.v1.SeekGroupResponse
-	(*GroupPosition)(nil),         // 23: weft.v1.GroupPosition
-	(*GroupDescription)(nil),      // 24: weft.v1.GroupDescription
-	(*GroupMember)(nil),           // 25: weft.v1.GroupMember
-	(*GroupCursor)(nil),           // 26: weft.v1.GroupCursor
-	(*AckedRange)(nil),            // 27: weft.v1.AckedRange
-	(*DescribeFlowRequest)(nil),   // 28: weft.v1.DescribeFlowRequest
-	(*DescribeFlowResponse)(nil),  // 29: weft.v1.DescribeFlowResponse
-	(*GroupFlow)(nil),             // 30: weft.v1.GroupFlow
-	(*FlowPrediction)(nil),        // 31: weft.v1.FlowPrediction
-	(*EventsWay)(nil),             // 32: weft.v1.EventsWay
-	(*ListGroupsRequest)(nil),     // 33: weft.v1.ListGroupsRequest
-	(*ListGroupsResponse)(nil),    // 34: weft.v1.ListGroupsResponse
-	(*DescribeGroupRequest)(nil),  // 35: weft.v1.DescribeGroupRequest
-	(*DeleteGroupRequest)(nil),    // 36: weft.v1.DeleteGroupRequest
-	(*DeleteGroupResponse)(nil),   // 37: weft.v1.DeleteGroupResponse
-	(*ListTopicsRequest)(nil),     // 38: weft.v1.ListTopicsRequest
-	(*ListTopicsResponse)(nil),    // 39: weft.v1.ListTopicsResponse
-	(*DeleteTopicRequest)(nil),    // 40: weft.v1.DeleteTopicRequest
-	(*DeleteTopicResponse)(nil),   // 41: weft.v1.DeleteTopicResponse
-	(*Event)(nil),                 // 42: weft.v1.Event
-	(*RawHeader)(nil),             // 43: weft.v1.RawHeader
-	(*StoredEvent)(nil),           // 44: weft.v1.StoredEvent
-	(*Condition)(nil),             // 45: weft.v1.Condition
-	(*GetKeyRequest)(nil),         // 46: weft.v1.GetKeyRequest
-	(*GetKeyResponse)(nil),        // 47: weft.v1.GetKeyResponse
-	(*PublishRequest)(nil),        // 48: weft.v1.PublishRequest
-	(*PublishResponse)(nil),       // 49: weft.v1.PublishResponse
-	(*PublishResult)(nil),         // 50: weft.v1.PublishResult
-	(*Receipt)(nil),               // 51: weft.v1.Receipt
-	(*Handled)(nil),               // 52: weft.v1.Handled
-	(*RequestEvent)(nil),          // 53: weft.v1.RequestEvent
-	(*RequestReplies)(nil),        // 54: weft.v1.RequestReplies
-	(*ReplyEvent)(nil),            // 55: weft.v1.ReplyEvent
-	(*ReplyAnswer)(nil),           // 56: weft.v1.ReplyAnswer
-	(*PublishStreamRequest)(nil),  // 57: weft.v1.PublishStreamRequest
-	(*PublishOpen)(nil),           // 58: weft.v1.PublishOpen
-	(*PublishBatch)(nil),          // 59: weft.v1.PublishBatch
-	(*PublishEvents)(nil),         // 60: weft.v1.PublishEvents
-	(*PublishBatches)(nil),        // 61: weft.v1.PublishBatches
-	(*EventBatch)(nil),            // 62: weft.v1.EventBatch
-	(*PublishStreamResponse)(nil), // 63: weft.v1.PublishStreamResponse
-	(*PublishOpened)(nil),         // 64: weft.v1.PublishOpened
-	(*PublishAnswer)(nil),         // 65: weft.v1.PublishAnswer
-	(*RejectedEvent)(nil),         // 66: weft.v1.RejectedEvent
-	(*OpenProducerRequest)(nil),   // 67: weft.v1.OpenProducerRequest
-	(*OpenProducerResponse)(nil),  // 68: weft.v1.OpenProducerResponse
-	(*SubscribeRequest)(nil),      // 69: weft.v1.SubscribeRequest
-	(*SubscribeOpen)(nil),         // 70: weft.v1.SubscribeOpen
-	(*OffsetRange)(nil),           // 71: weft.v1.OffsetRange
-	(*AckFrame)(nil),              // 72: weft.v1.AckFrame
-	(*NackFrame)(nil),             // 73: weft.v1.NackFrame
-	(*ExtendFrame)(nil),           // 74: weft.v1.ExtendFrame
-	(*SubscribeResponse)(nil),     // 75: weft.v1.SubscribeResponse
-	(*SubscribeSettings)(nil),     // 76: weft.v1.SubscribeSettings
-	(*ObservedFrame)(nil),         // 77: weft.v1.ObservedFrame
-	(*SubscribeOpened)(nil),       // 78: weft.v1.SubscribeOpened
-	(*DeliveryFrame)(nil),         // 79: weft.v1.DeliveryFrame
-	(*Delivery)(nil),              // 80: weft.v1.Delivery
-	(*PackedFrame)(nil),           // 81: weft.v1.PackedFrame
-	(*AckAnswer)(nil),             // 82: weft.v1.AckAnswer
-	(*AckRefusal)(nil),            // 83: weft.v1.AckRefusal
-	(*EpochFrame)(nil),            // 84: weft.v1.EpochFrame
-	nil,                           // 85: weft.v1.Event.HeadersEntry
-	nil,                           // 86: weft.v1.SubscribeOpen.OffsetsEntry
-	nil,                           // 87: weft.v1.SubscribeOpened.OffsetsEntry
-	(*Error)(nil),                 // 88: weft.v1.Error
+	(*OffsetGap)(nil),             // 15: weft.v1.OffsetGap
+	(*Group)(nil),                 // 16: weft.v1.Group
+	(*GroupSettings)(nil),         // 17: weft.v1.GroupSettings
+	(*CreateGroupRequest)(nil),    // 18: weft.v1.CreateGroupRequest
+	(*ConfigureGroupRequest)(nil), // 19: weft.v1.ConfigureGroupRequest
+	(*SettleEventsRequest)(nil),   // 20: weft.v1.SettleEventsRequest
+	(*SettleEventsResponse)(nil),  // 21: weft.v1.SettleEventsResponse
+	(*SeekGroupRequest)(nil),      // 22: weft.v1.SeekGroupRequest
+	(*SeekGroupResponse)(nil),     // 23: weft.v1.SeekGroupResponse
+	(*GroupPosition)(nil),         // 24: weft.v1.GroupPosition
+	(*GroupDescription)(nil),      // 25: weft.v1.GroupDescription
+	(*GroupMember)(nil),           // 26: weft.v1.GroupMember
+	(*GroupCursor)(nil),           // 27: weft.v1.GroupCursor
+	(*AckedRange)(nil),            // 28: weft.v1.AckedRange
+	(*DescribeFlowRequest)(nil),   // 29: weft.v1.DescribeFlowRequest
+	(*DescribeFlowResponse)(nil),  // 30: weft.v1.DescribeFlowResponse
+	(*GroupFlow)(nil),             // 31: weft.v1.GroupFlow
+	(*FlowPrediction)(nil),        // 32: weft.v1.FlowPrediction
+	(*EventsWay)(nil),             // 33: weft.v1.EventsWay
+	(*ListGroupsRequest)(nil),     // 34: weft.v1.ListGroupsRequest
+	(*ListGroupsResponse)(nil),    // 35: weft.v1.ListGroupsResponse
+	(*DescribeGroupRequest)(nil),  // 36: weft.v1.DescribeGroupRequest
+	(*DeleteGroupRequest)(nil),    // 37: weft.v1.DeleteGroupRequest
+	(*DeleteGroupResponse)(nil),   // 38: weft.v1.DeleteGroupResponse
+	(*ListTopicsRequest)(nil),     // 39: weft.v1.ListTopicsRequest
+	(*ListTopicsResponse)(nil),    // 40: weft.v1.ListTopicsResponse
+	(*DeleteTopicRequest)(nil),    // 41: weft.v1.DeleteTopicRequest
+	(*DeleteTopicResponse)(nil),   // 42: weft.v1.DeleteTopicResponse
+	(*Event)(nil),                 // 43: weft.v1.Event
+	(*RawHeader)(nil),             // 44: weft.v1.RawHeader
+	(*StoredEvent)(nil),           // 45: weft.v1.StoredEvent
+	(*Condition)(nil),             // 46: weft.v1.Condition
+	(*GetKeyRequest)(nil),         // 47: weft.v1.GetKeyRequest
+	(*GetKeyResponse)(nil),        // 48: weft.v1.GetKeyResponse
+	(*PublishRequest)(nil),        // 49: weft.v1.PublishRequest
+	(*PublishResponse)(nil),       // 50: weft.v1.PublishResponse
+	(*PublishResult)(nil),         // 51: weft.v1.PublishResult
+	(*Receipt)(nil),               // 52: weft.v1.Receipt
+	(*Handled)(nil),               // 53: weft.v1.Handled
+	(*RequestEvent)(nil),          // 54: weft.v1.RequestEvent
+	(*RequestReplies)(nil),        // 55: weft.v1.RequestReplies
+	(*ReplyEvent)(nil),            // 56: weft.v1.ReplyEvent
+	(*ReplyAnswer)(nil),           // 57: weft.v1.ReplyAnswer
+	(*PublishStreamRequest)(nil),  // 58: weft.v1.PublishStreamRequest
+	(*PublishOpen)(nil),           // 59: weft.v1.PublishOpen
+	(*PublishBatch)(nil),          // 60: weft.v1.PublishBatch
+	(*PublishEvents)(nil),         // 61: weft.v1.PublishEvents
+	(*PublishBatches)(nil),        // 62: weft.v1.PublishBatches
+	(*EventBatch)(nil),            // 63: weft.v1.EventBatch
+	(*PublishStreamResponse)(nil), // 64: weft.v1.PublishStreamResponse
+	(*PublishOpened)(nil),         // 65: weft.v1.PublishOpened
+	(*PublishAnswer)(nil),         // 66: weft.v1.PublishAnswer
+	(*RejectedEvent)(nil),         // 67: weft.v1.RejectedEvent
+	(*OpenProducerRequest)(nil),   // 68: weft.v1.OpenProducerRequest
+	(*OpenProducerResponse)(nil),  // 69: weft.v1.OpenProducerResponse
+	(*SubscribeRequest)(nil),      // 70: weft.v1.SubscribeRequest
+	(*SubscribeOpen)(nil),         // 71: weft.v1.SubscribeOpen
+	(*OffsetRange)(nil),           // 72: weft.v1.OffsetRange
+	(*AckFrame)(nil),              // 73: weft.v1.AckFrame
+	(*NackFrame)(nil),             // 74: weft.v1.NackFrame
+	(*ExtendFrame)(nil),           // 75: weft.v1.ExtendFrame
+	(*SubscribeResponse)(nil),     // 76: weft.v1.SubscribeResponse
+	(*SubscribeSettings)(nil),     // 77: weft.v1.SubscribeSettings
+	(*ObservedFrame)(nil),         // 78: weft.v1.ObservedFrame
+	(*SubscribeOpened)(nil),       // 79: weft.v1.SubscribeOpened
+	(*DeliveryFrame)(nil),         // 80: weft.v1.DeliveryFrame
+	(*Delivery)(nil),              // 81: weft.v1.Delivery
+	(*PackedFrame)(nil),           // 82: weft.v1.PackedFrame
+	(*AckAnswer)(nil),             // 83: weft.v1.AckAnswer
+	(*AckRefusal)(nil),            // 84: weft.v1.AckRefusal
+	(*EpochFrame)(nil),            // 85: weft.v1.EpochFrame
+	nil,                           // 86: weft.v1.Event.HeadersEntry
+	nil,                           // 87: weft.v1.SubscribeOpen.OffsetsEntry
+	nil,                           // 88: weft.v1.SubscribeOpened.OffsetsEntry
+	(*Error)(nil),                 // 89: weft.v1.Error
 }
 var file_weft_v1_events_proto_depIdxs = []int32{
 	8,   // 0: weft.v1.Topic.retention:type_name -> weft.v1.Retention
@@ -7171,134 +7252,135 @@ var file_weft_v1_events_proto_depIdxs = []int32{
 	8,   // 4: weft.v1.ConfigureTopicRequest.retention:type_name -> weft.v1.Retention
 	7,   // 5: weft.v1.TopicDescription.topic:type_name -> weft.v1.Topic
 	14,  // 6: weft.v1.TopicDescription.partitions:type_name -> weft.v1.PartitionDescription
-	24,  // 7: weft.v1.TopicDescription.groups:type_name -> weft.v1.GroupDescription
+	25,  // 7: weft.v1.TopicDescription.groups:type_name -> weft.v1.GroupDescription
 	13,  // 8: weft.v1.TopicDescription.observers:type_name -> weft.v1.Observer
-	25,  // 9: weft.v1.Observer.subscriber:type_name -> weft.v1.GroupMember
-	6,   // 10: weft.v1.Group.start:type_name -> weft.v1.StartAt
-	16,  // 11: weft.v1.Group.settings:type_name -> weft.v1.GroupSettings
-	1,   // 12: weft.v1.GroupSettings.order:type_name -> weft.v1.GroupOrder
-	6,   // 13: weft.v1.CreateGroupRequest.start:type_name -> weft.v1.StartAt
-	16,  // 14: weft.v1.CreateGroupRequest.settings:type_name -> weft.v1.GroupSettings
-	16,  // 15: weft.v1.ConfigureGroupRequest.settings:type_name -> weft.v1.GroupSettings
-	71,  // 16: weft.v1.SettleEventsRequest.ranges:type_name -> weft.v1.OffsetRange
-	2,   // 17: weft.v1.SettleEventsRequest.settlement:type_name -> weft.v1.Settlement
-	6,   // 18: weft.v1.SeekGroupRequest.to:type_name -> weft.v1.StartAt
-	23,  // 19: weft.v1.SeekGroupResponse.positions:type_name -> weft.v1.GroupPosition
-	26,  // 20: weft.v1.GroupDescription.cursors:type_name -> weft.v1.GroupCursor
-	15,  // 21: weft.v1.GroupDescription.group:type_name -> weft.v1.Group
-	25,  // 22: weft.v1.GroupDescription.members:type_name -> weft.v1.GroupMember
-	27,  // 23: weft.v1.GroupCursor.acked:type_name -> weft.v1.AckedRange
-	30,  // 24: weft.v1.DescribeFlowResponse.groups:type_name -> weft.v1.GroupFlow
-	31,  // 25: weft.v1.GroupFlow.predicted:type_name -> weft.v1.FlowPrediction
-	32,  // 26: weft.v1.GroupFlow.way:type_name -> weft.v1.EventsWay
-	15,  // 27: weft.v1.ListGroupsResponse.groups:type_name -> weft.v1.Group
-	7,   // 28: weft.v1.ListTopicsResponse.topics:type_name -> weft.v1.Topic
-	85,  // 29: weft.v1.Event.headers:type_name -> weft.v1.Event.HeadersEntry
-	43,  // 30: weft.v1.Event.raw_headers:type_name -> weft.v1.RawHeader
-	42,  // 31: weft.v1.StoredEvent.event:type_name -> weft.v1.Event
-	44,  // 32: weft.v1.GetKeyResponse.latest:type_name -> weft.v1.StoredEvent
-	3,   // 33: weft.v1.PublishRequest.ack:type_name -> weft.v1.Ack
-	42,  // 34: weft.v1.PublishRequest.events:type_name -> weft.v1.Event
-	45,  // 35: weft.v1.PublishRequest.condition:type_name -> weft.v1.Condition
-	50,  // 36: weft.v1.PublishResponse.results:type_name -> weft.v1.PublishResult
-	51,  // 37: weft.v1.PublishResult.receipt:type_name -> weft.v1.Receipt
-	88,  // 38: weft.v1.PublishResult.error:type_name -> weft.v1.Error
-	3,   // 39: weft.v1.Receipt.ack:type_name -> weft.v1.Ack
-	52,  // 40: weft.v1.Receipt.handled:type_name -> weft.v1.Handled
-	4,   // 41: weft.v1.Handled.outcome:type_name -> weft.v1.HandledAs
-	42,  // 42: weft.v1.RequestEvent.event:type_name -> weft.v1.Event
-	3,   // 43: weft.v1.RequestEvent.ack:type_name -> weft.v1.Ack
-	42,  // 44: weft.v1.RequestReplies.replies:type_name -> weft.v1.Event
-	42,  // 45: weft.v1.ReplyEvent.event:type_name -> weft.v1.Event
-	58,  // 46: weft.v1.PublishStreamRequest.open:type_name -> weft.v1.PublishOpen
-	59,  // 47: weft.v1.PublishStreamRequest.batch:type_name -> weft.v1.PublishBatch
-	60,  // 48: weft.v1.PublishStreamRequest.events:type_name -> weft.v1.PublishEvents
-	61,  // 49: weft.v1.PublishStreamRequest.batches:type_name -> weft.v1.PublishBatches
-	3,   // 50: weft.v1.PublishOpen.ack:type_name -> weft.v1.Ack
-	42,  // 51: weft.v1.PublishEvents.events:type_name -> weft.v1.Event
-	62,  // 52: weft.v1.PublishBatches.batches:type_name -> weft.v1.EventBatch
-	42,  // 53: weft.v1.EventBatch.events:type_name -> weft.v1.Event
-	45,  // 54: weft.v1.EventBatch.condition:type_name -> weft.v1.Condition
-	65,  // 55: weft.v1.PublishStreamResponse.answers:type_name -> weft.v1.PublishAnswer
-	64,  // 56: weft.v1.PublishStreamResponse.opened:type_name -> weft.v1.PublishOpened
-	7,   // 57: weft.v1.PublishOpened.topic:type_name -> weft.v1.Topic
-	51,  // 58: weft.v1.PublishAnswer.receipt:type_name -> weft.v1.Receipt
-	88,  // 59: weft.v1.PublishAnswer.error:type_name -> weft.v1.Error
-	66,  // 60: weft.v1.PublishAnswer.rejected:type_name -> weft.v1.RejectedEvent
-	88,  // 61: weft.v1.RejectedEvent.error:type_name -> weft.v1.Error
-	5,   // 62: weft.v1.OpenProducerResponse.compressions:type_name -> weft.v1.Compression
-	70,  // 63: weft.v1.SubscribeRequest.open:type_name -> weft.v1.SubscribeOpen
-	72,  // 64: weft.v1.SubscribeRequest.ack:type_name -> weft.v1.AckFrame
-	73,  // 65: weft.v1.SubscribeRequest.nack:type_name -> weft.v1.NackFrame
-	74,  // 66: weft.v1.SubscribeRequest.extend:type_name -> weft.v1.ExtendFrame
-	6,   // 67: weft.v1.SubscribeOpen.start:type_name -> weft.v1.StartAt
-	86,  // 68: weft.v1.SubscribeOpen.offsets:type_name -> weft.v1.SubscribeOpen.OffsetsEntry
-	5,   // 69: weft.v1.SubscribeOpen.compressions:type_name -> weft.v1.Compression
-	71,  // 70: weft.v1.AckFrame.ranges:type_name -> weft.v1.OffsetRange
-	71,  // 71: weft.v1.NackFrame.ranges:type_name -> weft.v1.OffsetRange
-	71,  // 72: weft.v1.ExtendFrame.ranges:type_name -> weft.v1.OffsetRange
-	78,  // 73: weft.v1.SubscribeResponse.opened:type_name -> weft.v1.SubscribeOpened
-	79,  // 74: weft.v1.SubscribeResponse.deliveries:type_name -> weft.v1.DeliveryFrame
-	81,  // 75: weft.v1.SubscribeResponse.packed:type_name -> weft.v1.PackedFrame
-	82,  // 76: weft.v1.SubscribeResponse.ack:type_name -> weft.v1.AckAnswer
-	84,  // 77: weft.v1.SubscribeResponse.epoch:type_name -> weft.v1.EpochFrame
-	77,  // 78: weft.v1.SubscribeResponse.events:type_name -> weft.v1.ObservedFrame
-	76,  // 79: weft.v1.SubscribeResponse.settings:type_name -> weft.v1.SubscribeSettings
-	7,   // 80: weft.v1.SubscribeSettings.topic:type_name -> weft.v1.Topic
-	15,  // 81: weft.v1.SubscribeSettings.group:type_name -> weft.v1.Group
-	44,  // 82: weft.v1.ObservedFrame.events:type_name -> weft.v1.StoredEvent
-	7,   // 83: weft.v1.SubscribeOpened.topic:type_name -> weft.v1.Topic
-	87,  // 84: weft.v1.SubscribeOpened.offsets:type_name -> weft.v1.SubscribeOpened.OffsetsEntry
-	15,  // 85: weft.v1.SubscribeOpened.group:type_name -> weft.v1.Group
-	80,  // 86: weft.v1.DeliveryFrame.deliveries:type_name -> weft.v1.Delivery
-	83,  // 87: weft.v1.AckAnswer.refused:type_name -> weft.v1.AckRefusal
-	71,  // 88: weft.v1.AckRefusal.range:type_name -> weft.v1.OffsetRange
-	88,  // 89: weft.v1.AckRefusal.error:type_name -> weft.v1.Error
-	9,   // 90: weft.v1.Topics.CreateTopic:input_type -> weft.v1.CreateTopicRequest
-	11,  // 91: weft.v1.Topics.DescribeTopic:input_type -> weft.v1.DescribeTopicRequest
-	38,  // 92: weft.v1.Topics.ListTopics:input_type -> weft.v1.ListTopicsRequest
-	10,  // 93: weft.v1.Topics.ConfigureTopic:input_type -> weft.v1.ConfigureTopicRequest
-	40,  // 94: weft.v1.Topics.DeleteTopic:input_type -> weft.v1.DeleteTopicRequest
-	33,  // 95: weft.v1.Topics.ListGroups:input_type -> weft.v1.ListGroupsRequest
-	17,  // 96: weft.v1.Topics.CreateGroup:input_type -> weft.v1.CreateGroupRequest
-	35,  // 97: weft.v1.Topics.DescribeGroup:input_type -> weft.v1.DescribeGroupRequest
-	36,  // 98: weft.v1.Topics.DeleteGroup:input_type -> weft.v1.DeleteGroupRequest
-	18,  // 99: weft.v1.Topics.ConfigureGroup:input_type -> weft.v1.ConfigureGroupRequest
-	19,  // 100: weft.v1.Topics.SettleEvents:input_type -> weft.v1.SettleEventsRequest
-	21,  // 101: weft.v1.Topics.SeekGroup:input_type -> weft.v1.SeekGroupRequest
-	28,  // 102: weft.v1.Topics.DescribeFlow:input_type -> weft.v1.DescribeFlowRequest
-	48,  // 103: weft.v1.Events.Publish:input_type -> weft.v1.PublishRequest
-	57,  // 104: weft.v1.Events.PublishStream:input_type -> weft.v1.PublishStreamRequest
-	67,  // 105: weft.v1.Events.OpenProducer:input_type -> weft.v1.OpenProducerRequest
-	69,  // 106: weft.v1.Events.Subscribe:input_type -> weft.v1.SubscribeRequest
-	53,  // 107: weft.v1.Events.Request:input_type -> weft.v1.RequestEvent
-	55,  // 108: weft.v1.Events.Reply:input_type -> weft.v1.ReplyEvent
-	46,  // 109: weft.v1.Events.GetKey:input_type -> weft.v1.GetKeyRequest
-	7,   // 110: weft.v1.Topics.CreateTopic:output_type -> weft.v1.Topic
-	12,  // 111: weft.v1.Topics.DescribeTopic:output_type -> weft.v1.TopicDescription
-	39,  // 112: weft.v1.Topics.ListTopics:output_type -> weft.v1.ListTopicsResponse
-	7,   // 113: weft.v1.Topics.ConfigureTopic:output_type -> weft.v1.Topic
-	41,  // 114: weft.v1.Topics.DeleteTopic:output_type -> weft.v1.DeleteTopicResponse
-	34,  // 115: weft.v1.Topics.ListGroups:output_type -> weft.v1.ListGroupsResponse
-	15,  // 116: weft.v1.Topics.CreateGroup:output_type -> weft.v1.Group
-	24,  // 117: weft.v1.Topics.DescribeGroup:output_type -> weft.v1.GroupDescription
-	37,  // 118: weft.v1.Topics.DeleteGroup:output_type -> weft.v1.DeleteGroupResponse
-	15,  // 119: weft.v1.Topics.ConfigureGroup:output_type -> weft.v1.Group
-	20,  // 120: weft.v1.Topics.SettleEvents:output_type -> weft.v1.SettleEventsResponse
-	22,  // 121: weft.v1.Topics.SeekGroup:output_type -> weft.v1.SeekGroupResponse
-	29,  // 122: weft.v1.Topics.DescribeFlow:output_type -> weft.v1.DescribeFlowResponse
-	49,  // 123: weft.v1.Events.Publish:output_type -> weft.v1.PublishResponse
-	63,  // 124: weft.v1.Events.PublishStream:output_type -> weft.v1.PublishStreamResponse
-	68,  // 125: weft.v1.Events.OpenProducer:output_type -> weft.v1.OpenProducerResponse
-	75,  // 126: weft.v1.Events.Subscribe:output_type -> weft.v1.SubscribeResponse
-	54,  // 127: weft.v1.Events.Request:output_type -> weft.v1.RequestReplies
-	56,  // 128: weft.v1.Events.Reply:output_type -> weft.v1.ReplyAnswer
-	47,  // 129: weft.v1.Events.GetKey:output_type -> weft.v1.GetKeyResponse
-	110, // [110:130] is the sub-list for method output_type
-	90,  // [90:110] is the sub-list for method input_type
-	90,  // [90:90] is the sub-list for extension type_name
-	90,  // [90:90] is the sub-list for extension extendee
-	0,   // [0:90] is the sub-list for field type_name
+	26,  // 9: weft.v1.Observer.subscriber:type_name -> weft.v1.GroupMember
+	15,  // 10: weft.v1.PartitionDescription.gaps:type_name -> weft.v1.OffsetGap
+	6,   // 11: weft.v1.Group.start:type_name -> weft.v1.StartAt
+	17,  // 12: weft.v1.Group.settings:type_name -> weft.v1.GroupSettings
+	1,   // 13: weft.v1.GroupSettings.order:type_name -> weft.v1.GroupOrder
+	6,   // 14: weft.v1.CreateGroupRequest.start:type_name -> weft.v1.StartAt
+	17,  // 15: weft.v1.CreateGroupRequest.settings:type_name -> weft.v1.GroupSettings
+	17,  // 16: weft.v1.ConfigureGroupRequest.settings:type_name -> weft.v1.GroupSettings
+	72,  // 17: weft.v1.SettleEventsRequest.ranges:type_name -> weft.v1.OffsetRange
+	2,   // 18: weft.v1.SettleEventsRequest.settlement:type_name -> weft.v1.Settlement
+	6,   // 19: weft.v1.SeekGroupRequest.to:type_name -> weft.v1.StartAt
+	24,  // 20: weft.v1.SeekGroupResponse.positions:type_name -> weft.v1.GroupPosition
+	27,  // 21: weft.v1.GroupDescription.cursors:type_name -> weft.v1.GroupCursor
+	16,  // 22: weft.v1.GroupDescription.group:type_name -> weft.v1.Group
+	26,  // 23: weft.v1.GroupDescription.members:type_name -> weft.v1.GroupMember
+	28,  // 24: weft.v1.GroupCursor.acked:type_name -> weft.v1.AckedRange
+	31,  // 25: weft.v1.DescribeFlowResponse.groups:type_name -> weft.v1.GroupFlow
+	32,  // 26: weft.v1.GroupFlow.predicted:type_name -> weft.v1.FlowPrediction
+	33,  // 27: weft.v1.GroupFlow.way:type_name -> weft.v1.EventsWay
+	16,  // 28: weft.v1.ListGroupsResponse.groups:type_name -> weft.v1.Group
+	7,   // 29: weft.v1.ListTopicsResponse.topics:type_name -> weft.v1.Topic
+	86,  // 30: weft.v1.Event.headers:type_name -> weft.v1.Event.HeadersEntry
+	44,  // 31: weft.v1.Event.raw_headers:type_name -> weft.v1.RawHeader
+	43,  // 32: weft.v1.StoredEvent.event:type_name -> weft.v1.Event
+	45,  // 33: weft.v1.GetKeyResponse.latest:type_name -> weft.v1.StoredEvent
+	3,   // 34: weft.v1.PublishRequest.ack:type_name -> weft.v1.Ack
+	43,  // 35: weft.v1.PublishRequest.events:type_name -> weft.v1.Event
+	46,  // 36: weft.v1.PublishRequest.condition:type_name -> weft.v1.Condition
+	51,  // 37: weft.v1.PublishResponse.results:type_name -> weft.v1.PublishResult
+	52,  // 38: weft.v1.PublishResult.receipt:type_name -> weft.v1.Receipt
+	89,  // 39: weft.v1.PublishResult.error:type_name -> weft.v1.Error
+	3,   // 40: weft.v1.Receipt.ack:type_name -> weft.v1.Ack
+	53,  // 41: weft.v1.Receipt.handled:type_name -> weft.v1.Handled
+	4,   // 42: weft.v1.Handled.outcome:type_name -> weft.v1.HandledAs
+	43,  // 43: weft.v1.RequestEvent.event:type_name -> weft.v1.Event
+	3,   // 44: weft.v1.RequestEvent.ack:type_name -> weft.v1.Ack
+	43,  // 45: weft.v1.RequestReplies.replies:type_name -> weft.v1.Event
+	43,  // 46: weft.v1.ReplyEvent.event:type_name -> weft.v1.Event
+	59,  // 47: weft.v1.PublishStreamRequest.open:type_name -> weft.v1.PublishOpen
+	60,  // 48: weft.v1.PublishStreamRequest.batch:type_name -> weft.v1.PublishBatch
+	61,  // 49: weft.v1.PublishStreamRequest.events:type_name -> weft.v1.PublishEvents
+	62,  // 50: weft.v1.PublishStreamRequest.batches:type_name -> weft.v1.PublishBatches
+	3,   // 51: weft.v1.PublishOpen.ack:type_name -> weft.v1.Ack
+	43,  // 52: weft.v1.PublishEvents.events:type_name -> weft.v1.Event
+	63,  // 53: weft.v1.PublishBatches.batches:type_name -> weft.v1.EventBatch
+	43,  // 54: weft.v1.EventBatch.events:type_name -> weft.v1.Event
+	46,  // 55: weft.v1.EventBatch.condition:type_name -> weft.v1.Condition
+	66,  // 56: weft.v1.PublishStreamResponse.answers:type_name -> weft.v1.PublishAnswer
+	65,  // 57: weft.v1.PublishStreamResponse.opened:type_name -> weft.v1.PublishOpened
+	7,   // 58: weft.v1.PublishOpened.topic:type_name -> weft.v1.Topic
+	52,  // 59: weft.v1.PublishAnswer.receipt:type_name -> weft.v1.Receipt
+	89,  // 60: weft.v1.PublishAnswer.error:type_name -> weft.v1.Error
+	67,  // 61: weft.v1.PublishAnswer.rejected:type_name -> weft.v1.RejectedEvent
+	89,  // 62: weft.v1.RejectedEvent.error:type_name -> weft.v1.Error
+	5,   // 63: weft.v1.OpenProducerResponse.compressions:type_name -> weft.v1.Compression
+	71,  // 64: weft.v1.SubscribeRequest.open:type_name -> weft.v1.SubscribeOpen
+	73,  // 65: weft.v1.SubscribeRequest.ack:type_name -> weft.v1.AckFrame
+	74,  // 66: weft.v1.SubscribeRequest.nack:type_name -> weft.v1.NackFrame
+	75,  // 67: weft.v1.SubscribeRequest.extend:type_name -> weft.v1.ExtendFrame
+	6,   // 68: weft.v1.SubscribeOpen.start:type_name -> weft.v1.StartAt
+	87,  // 69: weft.v1.SubscribeOpen.offsets:type_name -> weft.v1.SubscribeOpen.OffsetsEntry
+	5,   // 70: weft.v1.SubscribeOpen.compressions:type_name -> weft.v1.Compression
+	72,  // 71: weft.v1.AckFrame.ranges:type_name -> weft.v1.OffsetRange
+	72,  // 72: weft.v1.NackFrame.ranges:type_name -> weft.v1.OffsetRange
+	72,  // 73: weft.v1.ExtendFrame.ranges:type_name -> weft.v1.OffsetRange
+	79,  // 74: weft.v1.SubscribeResponse.opened:type_name -> weft.v1.SubscribeOpened
+	80,  // 75: weft.v1.SubscribeResponse.deliveries:type_name -> weft.v1.DeliveryFrame
+	82,  // 76: weft.v1.SubscribeResponse.packed:type_name -> weft.v1.PackedFrame
+	83,  // 77: weft.v1.SubscribeResponse.ack:type_name -> weft.v1.AckAnswer
+	85,  // 78: weft.v1.SubscribeResponse.epoch:type_name -> weft.v1.EpochFrame
+	78,  // 79: weft.v1.SubscribeResponse.events:type_name -> weft.v1.ObservedFrame
+	77,  // 80: weft.v1.SubscribeResponse.settings:type_name -> weft.v1.SubscribeSettings
+	7,   // 81: weft.v1.SubscribeSettings.topic:type_name -> weft.v1.Topic
+	16,  // 82: weft.v1.SubscribeSettings.group:type_name -> weft.v1.Group
+	45,  // 83: weft.v1.ObservedFrame.events:type_name -> weft.v1.StoredEvent
+	7,   // 84: weft.v1.SubscribeOpened.topic:type_name -> weft.v1.Topic
+	88,  // 85: weft.v1.SubscribeOpened.offsets:type_name -> weft.v1.SubscribeOpened.OffsetsEntry
+	16,  // 86: weft.v1.SubscribeOpened.group:type_name -> weft.v1.Group
+	81,  // 87: weft.v1.DeliveryFrame.deliveries:type_name -> weft.v1.Delivery
+	84,  // 88: weft.v1.AckAnswer.refused:type_name -> weft.v1.AckRefusal
+	72,  // 89: weft.v1.AckRefusal.range:type_name -> weft.v1.OffsetRange
+	89,  // 90: weft.v1.AckRefusal.error:type_name -> weft.v1.Error
+	9,   // 91: weft.v1.Topics.CreateTopic:input_type -> weft.v1.CreateTopicRequest
+	11,  // 92: weft.v1.Topics.DescribeTopic:input_type -> weft.v1.DescribeTopicRequest
+	39,  // 93: weft.v1.Topics.ListTopics:input_type -> weft.v1.ListTopicsRequest
+	10,  // 94: weft.v1.Topics.ConfigureTopic:input_type -> weft.v1.ConfigureTopicRequest
+	41,  // 95: weft.v1.Topics.DeleteTopic:input_type -> weft.v1.DeleteTopicRequest
+	34,  // 96: weft.v1.Topics.ListGroups:input_type -> weft.v1.ListGroupsRequest
+	18,  // 97: weft.v1.Topics.CreateGroup:input_type -> weft.v1.CreateGroupRequest
+	36,  // 98: weft.v1.Topics.DescribeGroup:input_type -> weft.v1.DescribeGroupRequest
+	37,  // 99: weft.v1.Topics.DeleteGroup:input_type -> weft.v1.DeleteGroupRequest
+	19,  // 100: weft.v1.Topics.ConfigureGroup:input_type -> weft.v1.ConfigureGroupRequest
+	20,  // 101: weft.v1.Topics.SettleEvents:input_type -> weft.v1.SettleEventsRequest
+	22,  // 102: weft.v1.Topics.SeekGroup:input_type -> weft.v1.SeekGroupRequest
+	29,  // 103: weft.v1.Topics.DescribeFlow:input_type -> weft.v1.DescribeFlowRequest
+	49,  // 104: weft.v1.Events.Publish:input_type -> weft.v1.PublishRequest
+	58,  // 105: weft.v1.Events.PublishStream:input_type -> weft.v1.PublishStreamRequest
+	68,  // 106: weft.v1.Events.OpenProducer:input_type -> weft.v1.OpenProducerRequest
+	70,  // 107: weft.v1.Events.Subscribe:input_type -> weft.v1.SubscribeRequest
+	54,  // 108: weft.v1.Events.Request:input_type -> weft.v1.RequestEvent
+	56,  // 109: weft.v1.Events.Reply:input_type -> weft.v1.ReplyEvent
+	47,  // 110: weft.v1.Events.GetKey:input_type -> weft.v1.GetKeyRequest
+	7,   // 111: weft.v1.Topics.CreateTopic:output_type -> weft.v1.Topic
+	12,  // 112: weft.v1.Topics.DescribeTopic:output_type -> weft.v1.TopicDescription
+	40,  // 113: weft.v1.Topics.ListTopics:output_type -> weft.v1.ListTopicsResponse
+	7,   // 114: weft.v1.Topics.ConfigureTopic:output_type -> weft.v1.Topic
+	42,  // 115: weft.v1.Topics.DeleteTopic:output_type -> weft.v1.DeleteTopicResponse
+	35,  // 116: weft.v1.Topics.ListGroups:output_type -> weft.v1.ListGroupsResponse
+	16,  // 117: weft.v1.Topics.CreateGroup:output_type -> weft.v1.Group
+	25,  // 118: weft.v1.Topics.DescribeGroup:output_type -> weft.v1.GroupDescription
+	38,  // 119: weft.v1.Topics.DeleteGroup:output_type -> weft.v1.DeleteGroupResponse
+	16,  // 120: weft.v1.Topics.ConfigureGroup:output_type -> weft.v1.Group
+	21,  // 121: weft.v1.Topics.SettleEvents:output_type -> weft.v1.SettleEventsResponse
+	23,  // 122: weft.v1.Topics.SeekGroup:output_type -> weft.v1.SeekGroupResponse
+	30,  // 123: weft.v1.Topics.DescribeFlow:output_type -> weft.v1.DescribeFlowResponse
+	50,  // 124: weft.v1.Events.Publish:output_type -> weft.v1.PublishResponse
+	64,  // 125: weft.v1.Events.PublishStream:output_type -> weft.v1.PublishStreamResponse
+	69,  // 126: weft.v1.Events.OpenProducer:output_type -> weft.v1.OpenProducerResponse
+	76,  // 127: weft.v1.Events.Subscribe:output_type -> weft.v1.SubscribeResponse
+	55,  // 128: weft.v1.Events.Request:output_type -> weft.v1.RequestReplies
+	57,  // 129: weft.v1.Events.Reply:output_type -> weft.v1.ReplyAnswer
+	48,  // 130: weft.v1.Events.GetKey:output_type -> weft.v1.GetKeyResponse
+	111, // [111:131] is the sub-list for method output_type
+	91,  // [91:111] is the sub-list for method input_type
+	91,  // [91:91] is the sub-list for extension type_name
+	91,  // [91:91] is the sub-list for extension extendee
+	0,   // [0:91] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_events_proto_init() }
@@ -7310,38 +7392,38 @@ func file_weft_v1_events_proto_init() {
 	file_weft_v1_events_proto_msgTypes[1].OneofWrappers = []any{}
 	file_weft_v1_events_proto_msgTypes[3].OneofWrappers = []any{}
 	file_weft_v1_events_proto_msgTypes[7].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[9].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[14].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[23].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[36].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[38].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[10].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[15].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[24].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[37].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[39].OneofWrappers = []any{
 		(*Condition_Offset)(nil),
 		(*Condition_Absent)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[43].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[44].OneofWrappers = []any{
 		(*PublishResult_Receipt)(nil),
 		(*PublishResult_Error)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[44].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[50].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[45].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[51].OneofWrappers = []any{
 		(*PublishStreamRequest_Open)(nil),
 		(*PublishStreamRequest_Batch)(nil),
 		(*PublishStreamRequest_Events)(nil),
 		(*PublishStreamRequest_Batches)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[58].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[59].OneofWrappers = []any{
 		(*PublishAnswer_Receipt)(nil),
 		(*PublishAnswer_Error)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[62].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[63].OneofWrappers = []any{
 		(*SubscribeRequest_Open)(nil),
 		(*SubscribeRequest_Credit)(nil),
 		(*SubscribeRequest_Ack)(nil),
 		(*SubscribeRequest_Nack)(nil),
 		(*SubscribeRequest_Extend)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[63].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[68].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[64].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[69].OneofWrappers = []any{
 		(*SubscribeResponse_Opened)(nil),
 		(*SubscribeResponse_Deliveries)(nil),
 		(*SubscribeResponse_Packed)(nil),
@@ -7358,7 +7440,7 @@ func file_weft_v1_events_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_events_proto_rawDesc), len(file_weft_v1_events_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   81,
+			NumMessages:   82,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

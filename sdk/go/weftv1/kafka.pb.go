@@ -323,7 +323,7 @@ type KafkaGroupOffset struct {
 	Metadata string `protobuf:"bytes,4,opt,name=metadata,proto3" json:"metadata,omitempty"`
 	// Output only: the partition's end offset. Absent if its leader did not respond.
 	EndOffset *uint64 `protobuf:"varint,5,opt,name=end_offset,json=endOffset,proto3,oneof" json:"end_offset,omitempty"`
-	// Output only: the number of offsets from `offset` to `end_offset`.
+	// Output only: the number of offsets from `offset` to `end_offset`, without those that retention has deleted.
 	Lag           *uint64 `protobuf:"varint,6,opt,name=lag,proto3,oneof" json:"lag,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

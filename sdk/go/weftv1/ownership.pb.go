@@ -29,7 +29,7 @@ const (
 	SlotState_SLOT_STATE_UNASSIGNED SlotState = 1
 	// The owner receives the slot's calls.
 	SlotState_SLOT_STATE_ACTIVE SlotState = 2
-	// The slot moves when its calls in flight have finished. New calls wait.
+	// The slot moves when its calls in flight have finished. New calls can wait.
 	SlotState_SLOT_STATE_RELEASING SlotState = 3
 	// The owner's home node has failed, and the slot moves when that node's lease has expired. New calls wait.
 	SlotState_SLOT_STATE_REVOKED SlotState = 4

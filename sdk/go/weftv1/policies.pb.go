@@ -21,7 +21,7 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Call settings of a service, or of some of its methods. All of them require feature level 3.
+// Call settings of a service, or of some of its methods. All of them require at least feature level 3.
 //
 // For each section, the most specific policy that matches a call and sets the section applies. Limits add up instead:
 // a call must pass the `concurrency` and `rate_limits` of every policy that matches it.
@@ -42,6 +42,10 @@ type Policy struct {
 	// Shares of the calls by subset. The percentages must add up to 100. Calls with the same key go to the same subset.
 	// While a subset has no reachable instance, the others take its share.
 	Split []*SplitTarget `protobuf:"bytes,8,rep,name=split,proto3" json:"split,omitempty"`
+	// Whether the other subsets of `split` also take the calls of a subset whose instances are ejected, and its retries.
+	// If absent, it is set to true for a new or changed split. A stored split without it has no fallback. Requires
+	// feature level 4.
+	SplitFallback *bool `protobuf:"varint,14,opt,name=split_fallback,json=splitFallback,proto3,oneof" json:"split_fallback,omitempty"`
 	// Checked in order before `split`; the first match applies.
 	HeaderRoutes   []*HeaderRoute  `protobuf:"bytes,9,rep,name=header_routes,json=headerRoutes,proto3" json:"header_routes,omitempty"`
 	Mirror         *Mirror         `protobuf:"bytes,10,opt,name=mirror,proto3" json:"mirror,omitempty"`
@@ -137,6 +141,13 @@ func (x *Policy) GetSplit() []*SplitTarget {
 		return x.Split
 	}
 	return nil
+}
+
+func (x *Policy) GetSplitFallback() bool {
+	if x != nil && x.SplitFallback != nil {
+		return *x.SplitFallback
+	}
+	return false
 }
 
 func (x *Policy) GetHeaderRoutes() []*HeaderRoute {
@@ -397,7 +408,7 @@ func (x *ConcurrencyLimit) GetPendingMax() uint32 {
 }
 
 // Rejects calls immediately with UNREACHABLE while too many of them fail, and probes for recovery. Each node decides
-// from the calls of its own clients.
+// from the calls of its own clients. If the failures come from one caller, key or subset, only its calls are rejected.
 type CircuitBreaker struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Percentage of failed calls that opens the circuit. 0 selects the default, 50.
@@ -619,7 +630,8 @@ type HeaderRoute struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The header name, in lower case.
 	Header string `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	// The exact value, or empty to match any value.
+	// The exact value, or empty to match any value. It can be any value of a repeated header, or any element of a
+	// comma-separated list. For the header "cookie", it selects one cookie: "NAME=VALUE", or "NAME" for any value.
 	Value         string  `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	Subset        *Subset `protobuf:"bytes,3,opt,name=subset,proto3" json:"subset,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -858,9 +870,12 @@ type KeyOwnership struct {
 	// Runs the calls and handler deliveries of one key one at a time.
 	Serial bool `protobuf:"varint,1,opt,name=serial,proto3" json:"serial,omitempty"`
 	// Number of slots that keys are hashed to. 0 selects the default, 256.
-	Slots         uint32 `protobuf:"varint,2,opt,name=slots,proto3" json:"slots,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Slots uint32 `protobuf:"varint,2,opt,name=slots,proto3" json:"slots,omitempty"`
+	// How long a call may keep running while its slot is moving, in milliseconds: at most one hour. 0 selects the default,
+	// 10,000. Requires feature level 4.
+	DrainTimeoutMs uint32 `protobuf:"varint,3,opt,name=drain_timeout_ms,json=drainTimeoutMs,proto3" json:"drain_timeout_ms,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *KeyOwnership) Reset() {
@@ -907,11 +922,18 @@ func (x *KeyOwnership) GetSlots() uint32 {
 	return 0
 }
 
+func (x *KeyOwnership) GetDrainTimeoutMs() uint32 {
+	if x != nil {
+		return x.DrainTimeoutMs
+	}
+	return 0
+}
+
 var File_weft_v1_policies_proto protoreflect.FileDescriptor
 
 const file_weft_v1_policies_proto_rawDesc = "" +
 	"\n" +
-	"\x16weft/v1/policies.proto\x12\aweft.v1\"\x9d\x05\n" +
+	"\x16weft/v1/policies.proto\x12\aweft.v1\"\xdc\x05\n" +
 	"\x06Policy\x12\x16\n" +
 	"\x06method\x18\x01 \x01(\tR\x06method\x12F\n" +
 	"\x11outlier_detection\x18\x02 \x01(\v2\x19.weft.v1.OutlierDetectionR\x10outlierDetection\x12*\n" +
@@ -922,13 +944,15 @@ const file_weft_v1_policies_proto_rawDesc = "" +
 	"\x0fcircuit_breaker\x18\x06 \x01(\v2\x17.weft.v1.CircuitBreakerR\x0ecircuitBreaker\x123\n" +
 	"\vrate_limits\x18\a \x03(\v2\x12.weft.v1.RateLimitR\n" +
 	"rateLimits\x12*\n" +
-	"\x05split\x18\b \x03(\v2\x14.weft.v1.SplitTargetR\x05split\x129\n" +
+	"\x05split\x18\b \x03(\v2\x14.weft.v1.SplitTargetR\x05split\x12*\n" +
+	"\x0esplit_fallback\x18\x0e \x01(\bH\x00R\rsplitFallback\x88\x01\x01\x129\n" +
 	"\rheader_routes\x18\t \x03(\v2\x14.weft.v1.HeaderRouteR\fheaderRoutes\x12'\n" +
 	"\x06mirror\x18\n" +
 	" \x01(\v2\x0f.weft.v1.MirrorR\x06mirror\x12-\n" +
 	"\x05fault\x18\v \x01(\v2\x17.weft.v1.FaultInjectionR\x05fault\x12@\n" +
 	"\x0fzone_preference\x18\f \x01(\v2\x17.weft.v1.ZonePreferenceR\x0ezonePreference\x123\n" +
-	"\townership\x18\r \x01(\v2\x15.weft.v1.KeyOwnershipR\townership\"\xda\x01\n" +
+	"\townership\x18\r \x01(\v2\x15.weft.v1.KeyOwnershipR\townershipB\x11\n" +
+	"\x0f_split_fallback\"\xda\x01\n" +
 	"\x10OutlierDetection\x12\x1a\n" +
 	"\bdisabled\x18\x01 \x01(\bR\bdisabled\x121\n" +
 	"\x14consecutive_failures\x18\x02 \x01(\rR\x13consecutiveFailures\x12\x1f\n" +
@@ -976,10 +1000,11 @@ const file_weft_v1_policies_proto_rawDesc = "" +
 	"\n" +
 	"expires_ms\x18\x04 \x01(\x03R\texpiresMs\"D\n" +
 	"\x0eZonePreference\x122\n" +
-	"\x15available_percent_min\x18\x01 \x01(\rR\x13availablePercentMin\"<\n" +
+	"\x15available_percent_min\x18\x01 \x01(\rR\x13availablePercentMin\"f\n" +
 	"\fKeyOwnership\x12\x16\n" +
 	"\x06serial\x18\x01 \x01(\bR\x06serial\x12\x14\n" +
-	"\x05slots\x18\x02 \x01(\rR\x05slotsB2\n" +
+	"\x05slots\x18\x02 \x01(\rR\x05slots\x12(\n" +
+	"\x10drain_timeout_ms\x18\x03 \x01(\rR\x0edrainTimeoutMsB2\n" +
 	"\aweft.v1B\rPoliciesProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3"
 
 var (
@@ -1039,6 +1064,7 @@ func file_weft_v1_policies_proto_init() {
 	if File_weft_v1_policies_proto != nil {
 		return
 	}
+	file_weft_v1_policies_proto_msgTypes[0].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

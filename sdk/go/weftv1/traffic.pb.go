@@ -29,6 +29,10 @@ const (
 	CallResult_CALL_RESULT_FAILURE     CallResult = 2
 	CallResult_CALL_RESULT_REJECTED    CallResult = 3
 	CallResult_CALL_RESULT_CANCELLED   CallResult = 4
+	// The instance returned an error that does not count against it, such as HTTP 404 or gRPC NOT_FOUND.
+	CallResult_CALL_RESULT_CLIENT_ERROR CallResult = 5
+	// Access control denied the call.
+	CallResult_CALL_RESULT_DENIED CallResult = 6
 )
 
 // Enum value maps for CallResult.
@@ -39,13 +43,17 @@ var (
 		2: "CALL_RESULT_FAILURE",
 		3: "CALL_RESULT_REJECTED",
 		4: "CALL_RESULT_CANCELLED",
+		5: "CALL_RESULT_CLIENT_ERROR",
+		6: "CALL_RESULT_DENIED",
 	}
 	CallResult_value = map[string]int32{
-		"CALL_RESULT_UNSPECIFIED": 0,
-		"CALL_RESULT_SUCCESS":     1,
-		"CALL_RESULT_FAILURE":     2,
-		"CALL_RESULT_REJECTED":    3,
-		"CALL_RESULT_CANCELLED":   4,
+		"CALL_RESULT_UNSPECIFIED":  0,
+		"CALL_RESULT_SUCCESS":      1,
+		"CALL_RESULT_FAILURE":      2,
+		"CALL_RESULT_REJECTED":     3,
+		"CALL_RESULT_CANCELLED":    4,
+		"CALL_RESULT_CLIENT_ERROR": 5,
+		"CALL_RESULT_DENIED":       6,
 	}
 )
 
@@ -420,7 +428,14 @@ type ServiceTraffic struct {
 	OpenCircuits []*OpenCircuit   `protobuf:"bytes,5,rep,name=open_circuits,json=openCircuits,proto3" json:"open_circuits,omitempty"`
 	Subsets      []*SubsetTraffic `protobuf:"bytes,6,rep,name=subsets,proto3" json:"subsets,omitempty"`
 	// Sorted by address.
-	Instances     []*InstanceTraffic `protobuf:"bytes,7,rep,name=instances,proto3" json:"instances,omitempty"`
+	Instances []*InstanceTraffic `protobuf:"bytes,7,rep,name=instances,proto3" json:"instances,omitempty"`
+	// Calls by route, sorted by name, if the request names a service. A route is "shop.Cart/Get" for gRPC and Thrift. For
+	// HTTP it is the method and the longest matching path among the service's routes and policies, such as "GET /cart".
+	// Below feature level 4, `routes` and `callers` cover only the responding node.
+	Routes []*NamedTraffic `protobuf:"bytes,8,rep,name=routes,proto3" json:"routes,omitempty"`
+	// Calls by `weft-caller` header or else by principal, sorted by name, with `details`. A caller stays listed for an
+	// hour after its last call.
+	Callers       []*NamedTraffic `protobuf:"bytes,9,rep,name=callers,proto3" json:"callers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -504,6 +519,73 @@ func (x *ServiceTraffic) GetInstances() []*InstanceTraffic {
 	return nil
 }
 
+func (x *ServiceTraffic) GetRoutes() []*NamedTraffic {
+	if x != nil {
+		return x.Routes
+	}
+	return nil
+}
+
+func (x *ServiceTraffic) GetCallers() []*NamedTraffic {
+	if x != nil {
+		return x.Callers
+	}
+	return nil
+}
+
+// The calls of one route or caller. Each node tracks 100 of each per service, and counts the rest as "(other)".
+type NamedTraffic struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Stats         *TrafficStats          `protobuf:"bytes,2,opt,name=stats,proto3" json:"stats,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NamedTraffic) Reset() {
+	*x = NamedTraffic{}
+	mi := &file_weft_v1_traffic_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NamedTraffic) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NamedTraffic) ProtoMessage() {}
+
+func (x *NamedTraffic) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_traffic_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NamedTraffic.ProtoReflect.Descriptor instead.
+func (*NamedTraffic) Descriptor() ([]byte, []int) {
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *NamedTraffic) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *NamedTraffic) GetStats() *TrafficStats {
+	if x != nil {
+		return x.Stats
+	}
+	return nil
+}
+
 type OpenCircuit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The `method` of the circuit breaker's policy; empty for the whole service.
@@ -516,7 +598,7 @@ type OpenCircuit struct {
 
 func (x *OpenCircuit) Reset() {
 	*x = OpenCircuit{}
-	mi := &file_weft_v1_traffic_proto_msgTypes[5]
+	mi := &file_weft_v1_traffic_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -528,7 +610,7 @@ func (x *OpenCircuit) String() string {
 func (*OpenCircuit) ProtoMessage() {}
 
 func (x *OpenCircuit) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_traffic_proto_msgTypes[5]
+	mi := &file_weft_v1_traffic_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -541,7 +623,7 @@ func (x *OpenCircuit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenCircuit.ProtoReflect.Descriptor instead.
 func (*OpenCircuit) Descriptor() ([]byte, []int) {
-	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{5}
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *OpenCircuit) GetMethod() string {
@@ -571,7 +653,7 @@ type SubsetTraffic struct {
 
 func (x *SubsetTraffic) Reset() {
 	*x = SubsetTraffic{}
-	mi := &file_weft_v1_traffic_proto_msgTypes[6]
+	mi := &file_weft_v1_traffic_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -583,7 +665,7 @@ func (x *SubsetTraffic) String() string {
 func (*SubsetTraffic) ProtoMessage() {}
 
 func (x *SubsetTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_traffic_proto_msgTypes[6]
+	mi := &file_weft_v1_traffic_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -596,7 +678,7 @@ func (x *SubsetTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubsetTraffic.ProtoReflect.Descriptor instead.
 func (*SubsetTraffic) Descriptor() ([]byte, []int) {
-	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{6}
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *SubsetTraffic) GetSubset() string {
@@ -638,7 +720,7 @@ type InstanceTraffic struct {
 
 func (x *InstanceTraffic) Reset() {
 	*x = InstanceTraffic{}
-	mi := &file_weft_v1_traffic_proto_msgTypes[7]
+	mi := &file_weft_v1_traffic_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -650,7 +732,7 @@ func (x *InstanceTraffic) String() string {
 func (*InstanceTraffic) ProtoMessage() {}
 
 func (x *InstanceTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_traffic_proto_msgTypes[7]
+	mi := &file_weft_v1_traffic_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -663,7 +745,7 @@ func (x *InstanceTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceTraffic.ProtoReflect.Descriptor instead.
 func (*InstanceTraffic) Descriptor() ([]byte, []int) {
-	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{7}
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *InstanceTraffic) GetId() uint64 {
@@ -715,7 +797,7 @@ type TapServiceRequest struct {
 	Service string `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
 	// Selects calls whose `CallSummary.method` contains this text.
 	Method string `protobuf:"bytes,3,opt,name=method,proto3" json:"method,omitempty"`
-	// Selects failed and rejected calls.
+	// Selects calls that neither succeeded nor were cancelled.
 	ErrorsOnly    bool `protobuf:"varint,4,opt,name=errors_only,json=errorsOnly,proto3" json:"errors_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -723,7 +805,7 @@ type TapServiceRequest struct {
 
 func (x *TapServiceRequest) Reset() {
 	*x = TapServiceRequest{}
-	mi := &file_weft_v1_traffic_proto_msgTypes[8]
+	mi := &file_weft_v1_traffic_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -735,7 +817,7 @@ func (x *TapServiceRequest) String() string {
 func (*TapServiceRequest) ProtoMessage() {}
 
 func (x *TapServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_traffic_proto_msgTypes[8]
+	mi := &file_weft_v1_traffic_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -748,7 +830,7 @@ func (x *TapServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TapServiceRequest.ProtoReflect.Descriptor instead.
 func (*TapServiceRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{8}
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TapServiceRequest) GetNamespace() string {
@@ -793,7 +875,7 @@ type TapBatch struct {
 
 func (x *TapBatch) Reset() {
 	*x = TapBatch{}
-	mi := &file_weft_v1_traffic_proto_msgTypes[9]
+	mi := &file_weft_v1_traffic_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -805,7 +887,7 @@ func (x *TapBatch) String() string {
 func (*TapBatch) ProtoMessage() {}
 
 func (x *TapBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_traffic_proto_msgTypes[9]
+	mi := &file_weft_v1_traffic_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -818,7 +900,7 @@ func (x *TapBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TapBatch.ProtoReflect.Descriptor instead.
 func (*TapBatch) Descriptor() ([]byte, []int) {
-	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{9}
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TapBatch) GetCalls() []*CallSummary {
@@ -862,14 +944,16 @@ type CallSummary struct {
 	// Time until the response began or the call failed, in microseconds.
 	LatencyUs uint64 `protobuf:"varint,9,opt,name=latency_us,json=latencyUs,proto3" json:"latency_us,omitempty"`
 	// The trace ID, if the call is part of a trace.
-	Trace         string `protobuf:"bytes,10,opt,name=trace,proto3" json:"trace,omitempty"`
+	Trace string `protobuf:"bytes,10,opt,name=trace,proto3" json:"trace,omitempty"`
+	// The status of an HTTP instance's response, or 0.
+	HttpStatus    uint32 `protobuf:"varint,11,opt,name=http_status,json=httpStatus,proto3" json:"http_status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CallSummary) Reset() {
 	*x = CallSummary{}
-	mi := &file_weft_v1_traffic_proto_msgTypes[10]
+	mi := &file_weft_v1_traffic_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -881,7 +965,7 @@ func (x *CallSummary) String() string {
 func (*CallSummary) ProtoMessage() {}
 
 func (x *CallSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_traffic_proto_msgTypes[10]
+	mi := &file_weft_v1_traffic_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -894,7 +978,7 @@ func (x *CallSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallSummary.ProtoReflect.Descriptor instead.
 func (*CallSummary) Descriptor() ([]byte, []int) {
-	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{10}
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CallSummary) GetAtMs() int64 {
@@ -967,6 +1051,13 @@ func (x *CallSummary) GetTrace() string {
 	return ""
 }
 
+func (x *CallSummary) GetHttpStatus() uint32 {
+	if x != nil {
+		return x.HttpStatus
+	}
+	return 0
+}
+
 var File_weft_v1_traffic_proto protoreflect.FileDescriptor
 
 const file_weft_v1_traffic_proto_rawDesc = "" +
@@ -1000,7 +1091,7 @@ const file_weft_v1_traffic_proto_rawDesc = "" +
 	"\x06p50_us\x18\a \x01(\x04R\x05p50Us\x12\x15\n" +
 	"\x06p99_us\x18\b \x01(\x04R\x05p99Us\x12\x17\n" +
 	"\amean_us\x18\t \x01(\x04R\x06meanUsB\x0f\n" +
-	"\r_success_rate\"\xb4\x02\n" +
+	"\r_success_rate\"\x94\x03\n" +
 	"\x0eServiceTraffic\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12+\n" +
@@ -1008,7 +1099,12 @@ const file_weft_v1_traffic_proto_rawDesc = "" +
 	"\afailing\x18\x04 \x01(\bR\afailing\x129\n" +
 	"\ropen_circuits\x18\x05 \x03(\v2\x14.weft.v1.OpenCircuitR\fopenCircuits\x120\n" +
 	"\asubsets\x18\x06 \x03(\v2\x16.weft.v1.SubsetTrafficR\asubsets\x126\n" +
-	"\tinstances\x18\a \x03(\v2\x18.weft.v1.InstanceTrafficR\tinstances\";\n" +
+	"\tinstances\x18\a \x03(\v2\x18.weft.v1.InstanceTrafficR\tinstances\x12-\n" +
+	"\x06routes\x18\b \x03(\v2\x15.weft.v1.NamedTrafficR\x06routes\x12/\n" +
+	"\acallers\x18\t \x03(\v2\x15.weft.v1.NamedTrafficR\acallers\"O\n" +
+	"\fNamedTraffic\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12+\n" +
+	"\x05stats\x18\x02 \x01(\v2\x15.weft.v1.TrafficStatsR\x05stats\";\n" +
 	"\vOpenCircuit\x12\x16\n" +
 	"\x06method\x18\x01 \x01(\tR\x06method\x12\x14\n" +
 	"\x05nodes\x18\x02 \x03(\tR\x05nodes\"r\n" +
@@ -1033,7 +1129,7 @@ const file_weft_v1_traffic_proto_rawDesc = "" +
 	"\bTapBatch\x12*\n" +
 	"\x05calls\x18\x01 \x03(\v2\x14.weft.v1.CallSummaryR\x05calls\x12\x18\n" +
 	"\adropped\x18\x02 \x01(\x04R\adropped\x129\n" +
-	"\rmissing_nodes\x18\x03 \x03(\v2\x14.weft.v1.MissingNodeR\fmissingNodes\"\x94\x02\n" +
+	"\rmissing_nodes\x18\x03 \x03(\v2\x14.weft.v1.MissingNodeR\fmissingNodes\"\xb5\x02\n" +
 	"\vCallSummary\x12\x13\n" +
 	"\x05at_ms\x18\x01 \x01(\x03R\x04atMs\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x16\n" +
@@ -1046,14 +1142,18 @@ const file_weft_v1_traffic_proto_rawDesc = "" +
 	"\n" +
 	"latency_us\x18\t \x01(\x04R\tlatencyUs\x12\x14\n" +
 	"\x05trace\x18\n" +
-	" \x01(\tR\x05trace*\x90\x01\n" +
+	" \x01(\tR\x05trace\x12\x1f\n" +
+	"\vhttp_status\x18\v \x01(\rR\n" +
+	"httpStatus*\xc6\x01\n" +
 	"\n" +
 	"CallResult\x12\x1b\n" +
 	"\x17CALL_RESULT_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13CALL_RESULT_SUCCESS\x10\x01\x12\x17\n" +
 	"\x13CALL_RESULT_FAILURE\x10\x02\x12\x18\n" +
 	"\x14CALL_RESULT_REJECTED\x10\x03\x12\x19\n" +
-	"\x15CALL_RESULT_CANCELLED\x10\x042\x8a\x01\n" +
+	"\x15CALL_RESULT_CANCELLED\x10\x04\x12\x1c\n" +
+	"\x18CALL_RESULT_CLIENT_ERROR\x10\x05\x12\x16\n" +
+	"\x12CALL_RESULT_DENIED\x10\x062\x8a\x01\n" +
 	"\aTraffic\x12@\n" +
 	"\n" +
 	"GetTraffic\x12\x1a.weft.v1.GetTrafficRequest\x1a\x16.weft.v1.TrafficReport\x12=\n" +
@@ -1074,7 +1174,7 @@ func file_weft_v1_traffic_proto_rawDescGZIP() []byte {
 }
 
 var file_weft_v1_traffic_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_weft_v1_traffic_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_weft_v1_traffic_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_weft_v1_traffic_proto_goTypes = []any{
 	(CallResult)(0),           // 0: weft.v1.CallResult
 	(*GetTrafficRequest)(nil), // 1: weft.v1.GetTrafficRequest
@@ -1082,34 +1182,38 @@ var file_weft_v1_traffic_proto_goTypes = []any{
 	(*MissingNode)(nil),       // 3: weft.v1.MissingNode
 	(*TrafficStats)(nil),      // 4: weft.v1.TrafficStats
 	(*ServiceTraffic)(nil),    // 5: weft.v1.ServiceTraffic
-	(*OpenCircuit)(nil),       // 6: weft.v1.OpenCircuit
-	(*SubsetTraffic)(nil),     // 7: weft.v1.SubsetTraffic
-	(*InstanceTraffic)(nil),   // 8: weft.v1.InstanceTraffic
-	(*TapServiceRequest)(nil), // 9: weft.v1.TapServiceRequest
-	(*TapBatch)(nil),          // 10: weft.v1.TapBatch
-	(*CallSummary)(nil),       // 11: weft.v1.CallSummary
+	(*NamedTraffic)(nil),      // 6: weft.v1.NamedTraffic
+	(*OpenCircuit)(nil),       // 7: weft.v1.OpenCircuit
+	(*SubsetTraffic)(nil),     // 8: weft.v1.SubsetTraffic
+	(*InstanceTraffic)(nil),   // 9: weft.v1.InstanceTraffic
+	(*TapServiceRequest)(nil), // 10: weft.v1.TapServiceRequest
+	(*TapBatch)(nil),          // 11: weft.v1.TapBatch
+	(*CallSummary)(nil),       // 12: weft.v1.CallSummary
 }
 var file_weft_v1_traffic_proto_depIdxs = []int32{
 	5,  // 0: weft.v1.TrafficReport.services:type_name -> weft.v1.ServiceTraffic
 	3,  // 1: weft.v1.TrafficReport.missing_nodes:type_name -> weft.v1.MissingNode
 	4,  // 2: weft.v1.ServiceTraffic.stats:type_name -> weft.v1.TrafficStats
-	6,  // 3: weft.v1.ServiceTraffic.open_circuits:type_name -> weft.v1.OpenCircuit
-	7,  // 4: weft.v1.ServiceTraffic.subsets:type_name -> weft.v1.SubsetTraffic
-	8,  // 5: weft.v1.ServiceTraffic.instances:type_name -> weft.v1.InstanceTraffic
-	4,  // 6: weft.v1.SubsetTraffic.stats:type_name -> weft.v1.TrafficStats
-	4,  // 7: weft.v1.InstanceTraffic.stats:type_name -> weft.v1.TrafficStats
-	11, // 8: weft.v1.TapBatch.calls:type_name -> weft.v1.CallSummary
-	3,  // 9: weft.v1.TapBatch.missing_nodes:type_name -> weft.v1.MissingNode
-	0,  // 10: weft.v1.CallSummary.result:type_name -> weft.v1.CallResult
-	1,  // 11: weft.v1.Traffic.GetTraffic:input_type -> weft.v1.GetTrafficRequest
-	9,  // 12: weft.v1.Traffic.TapService:input_type -> weft.v1.TapServiceRequest
-	2,  // 13: weft.v1.Traffic.GetTraffic:output_type -> weft.v1.TrafficReport
-	10, // 14: weft.v1.Traffic.TapService:output_type -> weft.v1.TapBatch
-	13, // [13:15] is the sub-list for method output_type
-	11, // [11:13] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	7,  // 3: weft.v1.ServiceTraffic.open_circuits:type_name -> weft.v1.OpenCircuit
+	8,  // 4: weft.v1.ServiceTraffic.subsets:type_name -> weft.v1.SubsetTraffic
+	9,  // 5: weft.v1.ServiceTraffic.instances:type_name -> weft.v1.InstanceTraffic
+	6,  // 6: weft.v1.ServiceTraffic.routes:type_name -> weft.v1.NamedTraffic
+	6,  // 7: weft.v1.ServiceTraffic.callers:type_name -> weft.v1.NamedTraffic
+	4,  // 8: weft.v1.NamedTraffic.stats:type_name -> weft.v1.TrafficStats
+	4,  // 9: weft.v1.SubsetTraffic.stats:type_name -> weft.v1.TrafficStats
+	4,  // 10: weft.v1.InstanceTraffic.stats:type_name -> weft.v1.TrafficStats
+	12, // 11: weft.v1.TapBatch.calls:type_name -> weft.v1.CallSummary
+	3,  // 12: weft.v1.TapBatch.missing_nodes:type_name -> weft.v1.MissingNode
+	0,  // 13: weft.v1.CallSummary.result:type_name -> weft.v1.CallResult
+	1,  // 14: weft.v1.Traffic.GetTraffic:input_type -> weft.v1.GetTrafficRequest
+	10, // 15: weft.v1.Traffic.TapService:input_type -> weft.v1.TapServiceRequest
+	2,  // 16: weft.v1.Traffic.GetTraffic:output_type -> weft.v1.TrafficReport
+	11, // 17: weft.v1.Traffic.TapService:output_type -> weft.v1.TapBatch
+	16, // [16:18] is the sub-list for method output_type
+	14, // [14:16] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_traffic_proto_init() }
@@ -1124,7 +1228,7 @@ func file_weft_v1_traffic_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_traffic_proto_rawDesc), len(file_weft_v1_traffic_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   11,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -212,7 +212,8 @@ global___RestoredTicks = RestoredTicks
 @typing.final
 class RestoreChunk(google.protobuf.message.Message):
     """A part of a partition's backup: at most 4,096 batches, together no larger than the largest packed batch. A chunk with
-    only a `source` changes nothing, and can be used to read the progress.
+    only a `source` stores nothing, and can be used to read the progress. From feature level 4 on, any chunk for an empty
+    partition makes it leave a gap in its offsets before the first event that is published.
     """
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor

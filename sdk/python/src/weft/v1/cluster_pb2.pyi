@@ -174,6 +174,8 @@ class ClusterStatus(google.protobuf.message.Message):
     REGISTRY_VOTERS_FIELD_NUMBER: builtins.int
     REGISTRY_FAILURES_MAX_FIELD_NUMBER: builtins.int
     SHARDS_FAILURES_MAX_FIELD_NUMBER: builtins.int
+    REPLICAS_BEHIND_FIELD_NUMBER: builtins.int
+    LIMITS_REACHED_FIELD_NUMBER: builtins.int
     cluster_id: builtins.int
     node: builtins.str
     """Name of the responding node."""
@@ -185,8 +187,8 @@ class ClusterStatus(google.protobuf.message.Message):
     shards_total: builtins.int
     shards_owned: builtins.int
     shards_underreplicated: builtins.int
-    """Number of shards that have too few replicas, or a replica that is being rebuilt or is on a node that is unreachable
-    or has a full disk.
+    """Number of shards that have too few replicas, or a replica that is behind, is being rebuilt, or is on a node that is
+    unreachable or whose disk is full or stalled.
     """
     topics: builtins.int
     feature_level: builtins.int
@@ -195,12 +197,22 @@ class ClusterStatus(google.protobuf.message.Message):
     registry_voters: builtins.int
     """Number of voters in the registry."""
     registry_failures_max: builtins.int
-    """Number of additional voter failures the registry can tolerate and still accept writes."""
+    """Number of additional voter failures the registry can tolerate and still accept writes. Only replicas that are in
+    sync with their leader count.
+    """
     shards_failures_max: builtins.int
-    """Number of additional node failures that every shard can tolerate and still accept writes."""
+    """Number of additional node failures that every shard can tolerate and still accept writes. Only replicas that are in
+    sync with their leader count.
+    """
+    replicas_behind: builtins.int
+    """Number of replicas on live nodes that are not in sync with their leader."""
     @property
     def problems(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """Current problems, each as a human-readable sentence."""
+
+    @property
+    def limits_reached(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ReachedLimit]:
+        """The capacity limits that nodes have reached in the last 10 minutes. They do not affect `healthy`."""
 
     def __init__(
         self,
@@ -221,10 +233,40 @@ class ClusterStatus(google.protobuf.message.Message):
         registry_voters: builtins.int = ...,
         registry_failures_max: builtins.int = ...,
         shards_failures_max: builtins.int = ...,
+        replicas_behind: builtins.int = ...,
+        limits_reached: collections.abc.Iterable[global___ReachedLimit] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["cluster_id", b"cluster_id", "feature_level", b"feature_level", "healthy", b"healthy", "members_alive", b"members_alive", "members_total", b"members_total", "node", b"node", "problems", b"problems", "registry_failures_max", b"registry_failures_max", "registry_index", b"registry_index", "registry_leader", b"registry_leader", "registry_voters", b"registry_voters", "shards_failures_max", b"shards_failures_max", "shards_owned", b"shards_owned", "shards_total", b"shards_total", "shards_underreplicated", b"shards_underreplicated", "topics", b"topics"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["cluster_id", b"cluster_id", "feature_level", b"feature_level", "healthy", b"healthy", "limits_reached", b"limits_reached", "members_alive", b"members_alive", "members_total", b"members_total", "node", b"node", "problems", b"problems", "registry_failures_max", b"registry_failures_max", "registry_index", b"registry_index", "registry_leader", b"registry_leader", "registry_voters", b"registry_voters", "replicas_behind", b"replicas_behind", "shards_failures_max", b"shards_failures_max", "shards_owned", b"shards_owned", "shards_total", b"shards_total", "shards_underreplicated", b"shards_underreplicated", "topics", b"topics"]) -> None: ...
 
 global___ClusterStatus = ClusterStatus
+
+@typing.final
+class ReachedLimit(google.protobuf.message.Message):
+    """A capacity limit that was reached."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    LIMIT_FIELD_NUMBER: builtins.int
+    DETAIL_FIELD_NUMBER: builtins.int
+    NODES_FIELD_NUMBER: builtins.int
+    limit: builtins.str
+    """The limit's name, as in `Error.limit`: its configuration key if it has one."""
+    detail: builtins.str
+    """What happened at the limit, as a human-readable sentence."""
+    @property
+    def nodes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Names of the nodes that reached it."""
+
+    def __init__(
+        self,
+        *,
+        limit: builtins.str = ...,
+        detail: builtins.str = ...,
+        nodes: collections.abc.Iterable[builtins.str] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["detail", b"detail", "limit", b"limit", "nodes", b"nodes"]) -> None: ...
+
+global___ReachedLimit = ReachedLimit
 
 @typing.final
 class ListShardsRequest(google.protobuf.message.Message):

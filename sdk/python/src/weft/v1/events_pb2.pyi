@@ -393,12 +393,17 @@ class ConfigureTopicRequest(google.protobuf.message.Message):
     DEDUP_WINDOW_MS_FIELD_NUMBER: builtins.int
     EVENT_BYTES_MAX_FIELD_NUMBER: builtins.int
     RETENTION_FIELD_NUMBER: builtins.int
+    RESTORED_FIELD_NUMBER: builtins.int
     name: builtins.str
     namespace: builtins.str
     dedup_window_ms: builtins.int
     event_bytes_max: builtins.int
     """Maximum size of an encoded event, in bytes. It can only be raised, because pending delayed events and schedules
     were validated against the current value.
+    """
+    restored: builtins.bool
+    """The settings are from a backup, so they are accepted even if they conflict with the topic's other features. Ignored
+    without permission to administer the cluster.
     """
     @property
     def retention(self) -> global___Retention: ...
@@ -410,9 +415,10 @@ class ConfigureTopicRequest(google.protobuf.message.Message):
         dedup_window_ms: builtins.int | None = ...,
         event_bytes_max: builtins.int | None = ...,
         retention: global___Retention | None = ...,
+        restored: builtins.bool = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_dedup_window_ms", b"_dedup_window_ms", "_event_bytes_max", b"_event_bytes_max", "dedup_window_ms", b"dedup_window_ms", "event_bytes_max", b"event_bytes_max", "retention", b"retention"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_dedup_window_ms", b"_dedup_window_ms", "_event_bytes_max", b"_event_bytes_max", "dedup_window_ms", b"dedup_window_ms", "event_bytes_max", b"event_bytes_max", "name", b"name", "namespace", b"namespace", "retention", b"retention"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_dedup_window_ms", b"_dedup_window_ms", "_event_bytes_max", b"_event_bytes_max", "dedup_window_ms", b"dedup_window_ms", "event_bytes_max", b"event_bytes_max", "name", b"name", "namespace", b"namespace", "restored", b"restored", "retention", b"retention"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_dedup_window_ms", b"_dedup_window_ms"]) -> typing.Literal["dedup_window_ms"] | None: ...
     @typing.overload
@@ -523,6 +529,7 @@ class PartitionDescription(google.protobuf.message.Message):
     END_OFFSET_FIELD_NUMBER: builtins.int
     BYTES_FIELD_NUMBER: builtins.int
     DELAYED_FIELD_NUMBER: builtins.int
+    GAPS_FIELD_NUMBER: builtins.int
     partition: builtins.int
     shard: builtins.int
     owner: builtins.str
@@ -532,7 +539,9 @@ class PartitionDescription(google.protobuf.message.Message):
     start_offset: builtins.int
     """The first retained offset. Absent if the owner did not respond."""
     end_offset: builtins.int
-    """The offset that the next event will get. Absent if the owner did not respond."""
+    """The offset after the last event. The next event gets this offset or, after a gap, a higher one. Absent if the owner
+    did not respond.
+    """
     bytes: builtins.int
     """Stored size in bytes. Absent if the owner did not respond."""
     delayed: builtins.int
@@ -540,6 +549,10 @@ class PartitionDescription(google.protobuf.message.Message):
     @property
     def replicas(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """Names of the nodes that hold a replica."""
+
+    @property
+    def gaps(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OffsetGap]:
+        """The gaps between `start_offset` and `end_offset`, in order."""
 
     def __init__(
         self,
@@ -553,9 +566,10 @@ class PartitionDescription(google.protobuf.message.Message):
         end_offset: builtins.int | None = ...,
         bytes: builtins.int | None = ...,
         delayed: builtins.int | None = ...,
+        gaps: collections.abc.Iterable[global___OffsetGap] | None = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_bytes", b"_bytes", "_delayed", b"_delayed", "_end_offset", b"_end_offset", "_start_offset", b"_start_offset", "bytes", b"bytes", "delayed", b"delayed", "end_offset", b"end_offset", "start_offset", b"start_offset"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_bytes", b"_bytes", "_delayed", b"_delayed", "_end_offset", b"_end_offset", "_start_offset", b"_start_offset", "bytes", b"bytes", "delayed", b"delayed", "end_offset", b"end_offset", "epoch", b"epoch", "owner", b"owner", "partition", b"partition", "replicas", b"replicas", "shard", b"shard", "start_offset", b"start_offset"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_bytes", b"_bytes", "_delayed", b"_delayed", "_end_offset", b"_end_offset", "_start_offset", b"_start_offset", "bytes", b"bytes", "delayed", b"delayed", "end_offset", b"end_offset", "epoch", b"epoch", "gaps", b"gaps", "owner", b"owner", "partition", b"partition", "replicas", b"replicas", "shard", b"shard", "start_offset", b"start_offset"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_bytes", b"_bytes"]) -> typing.Literal["bytes"] | None: ...
     @typing.overload
@@ -566,6 +580,29 @@ class PartitionDescription(google.protobuf.message.Message):
     def WhichOneof(self, oneof_group: typing.Literal["_start_offset", b"_start_offset"]) -> typing.Literal["start_offset"] | None: ...
 
 global___PartitionDescription = PartitionDescription
+
+@typing.final
+class OffsetGap(google.protobuf.message.Message):
+    """Offsets that a partition skips after a restore, a recovery or the re-creation of its topic, because clients may know
+    them as the offsets of other events.
+    """
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    START_FIELD_NUMBER: builtins.int
+    END_FIELD_NUMBER: builtins.int
+    start: builtins.int
+    end: builtins.int
+    """Exclusive."""
+    def __init__(
+        self,
+        *,
+        start: builtins.int = ...,
+        end: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["end", b"end", "start", b"start"]) -> None: ...
+
+global___OffsetGap = OffsetGap
 
 @typing.final
 class Group(google.protobuf.message.Message):

@@ -158,7 +158,7 @@ class KafkaGroupOffset(google.protobuf.message.Message):
     end_offset: builtins.int
     """Output only: the partition's end offset. Absent if its leader did not respond."""
     lag: builtins.int
-    """Output only: the number of offsets from `offset` to `end_offset`."""
+    """Output only: the number of offsets from `offset` to `end_offset`, without those that retention has deleted."""
     def __init__(
         self,
         *,

@@ -31,7 +31,7 @@ class _SlotStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._Enum
     SLOT_STATE_ACTIVE: _SlotState.ValueType  # 2
     """The owner receives the slot's calls."""
     SLOT_STATE_RELEASING: _SlotState.ValueType  # 3
-    """The slot moves when its calls in flight have finished. New calls wait."""
+    """The slot moves when its calls in flight have finished. New calls can wait."""
     SLOT_STATE_REVOKED: _SlotState.ValueType  # 4
     """The owner's home node has failed, and the slot moves when that node's lease has expired. New calls wait."""
 
@@ -43,7 +43,7 @@ SLOT_STATE_UNASSIGNED: SlotState.ValueType  # 1
 SLOT_STATE_ACTIVE: SlotState.ValueType  # 2
 """The owner receives the slot's calls."""
 SLOT_STATE_RELEASING: SlotState.ValueType  # 3
-"""The slot moves when its calls in flight have finished. New calls wait."""
+"""The slot moves when its calls in flight have finished. New calls can wait."""
 SLOT_STATE_REVOKED: SlotState.ValueType  # 4
 """The owner's home node has failed, and the slot moves when that node's lease has expired. New calls wait."""
 global___SlotState = SlotState

@@ -14,7 +14,7 @@ DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
 
 @typing.final
 class Policy(google.protobuf.message.Message):
-    """Call settings of a service, or of some of its methods. All of them require feature level 3.
+    """Call settings of a service, or of some of its methods. All of them require at least feature level 3.
 
     For each section, the most specific policy that matches a call and sets the section applies. Limits add up instead:
     a call must pass the `concurrency` and `rate_limits` of every policy that matches it.
@@ -30,6 +30,7 @@ class Policy(google.protobuf.message.Message):
     CIRCUIT_BREAKER_FIELD_NUMBER: builtins.int
     RATE_LIMITS_FIELD_NUMBER: builtins.int
     SPLIT_FIELD_NUMBER: builtins.int
+    SPLIT_FALLBACK_FIELD_NUMBER: builtins.int
     HEADER_ROUTES_FIELD_NUMBER: builtins.int
     MIRROR_FIELD_NUMBER: builtins.int
     FAULT_FIELD_NUMBER: builtins.int
@@ -42,6 +43,11 @@ class Policy(google.protobuf.message.Message):
     timeout_ms: builtins.int
     """Timeout for calls whose client sets no deadline, in milliseconds. Only with `method`; it overrides the service's
     `timeout_ms`.
+    """
+    split_fallback: builtins.bool
+    """Whether the other subsets of `split` also take the calls of a subset whose instances are ejected, and its retries.
+    If absent, it is set to true for a new or changed split. A stored split without it has no fallback. Requires
+    feature level 4.
     """
     @property
     def outlier_detection(self) -> global___OutlierDetection:
@@ -86,14 +92,16 @@ class Policy(google.protobuf.message.Message):
         circuit_breaker: global___CircuitBreaker | None = ...,
         rate_limits: collections.abc.Iterable[global___RateLimit] | None = ...,
         split: collections.abc.Iterable[global___SplitTarget] | None = ...,
+        split_fallback: builtins.bool | None = ...,
         header_routes: collections.abc.Iterable[global___HeaderRoute] | None = ...,
         mirror: global___Mirror | None = ...,
         fault: global___FaultInjection | None = ...,
         zone_preference: global___ZonePreference | None = ...,
         ownership: global___KeyOwnership | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["circuit_breaker", b"circuit_breaker", "concurrency", b"concurrency", "fault", b"fault", "mirror", b"mirror", "outlier_detection", b"outlier_detection", "ownership", b"ownership", "retry", b"retry", "zone_preference", b"zone_preference"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["circuit_breaker", b"circuit_breaker", "concurrency", b"concurrency", "fault", b"fault", "header_routes", b"header_routes", "method", b"method", "mirror", b"mirror", "outlier_detection", b"outlier_detection", "ownership", b"ownership", "rate_limits", b"rate_limits", "retry", b"retry", "split", b"split", "timeout_ms", b"timeout_ms", "zone_preference", b"zone_preference"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_split_fallback", b"_split_fallback", "circuit_breaker", b"circuit_breaker", "concurrency", b"concurrency", "fault", b"fault", "mirror", b"mirror", "outlier_detection", b"outlier_detection", "ownership", b"ownership", "retry", b"retry", "split_fallback", b"split_fallback", "zone_preference", b"zone_preference"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_split_fallback", b"_split_fallback", "circuit_breaker", b"circuit_breaker", "concurrency", b"concurrency", "fault", b"fault", "header_routes", b"header_routes", "method", b"method", "mirror", b"mirror", "outlier_detection", b"outlier_detection", "ownership", b"ownership", "rate_limits", b"rate_limits", "retry", b"retry", "split", b"split", "split_fallback", b"split_fallback", "timeout_ms", b"timeout_ms", "zone_preference", b"zone_preference"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_split_fallback", b"_split_fallback"]) -> typing.Literal["split_fallback"] | None: ...
 
 global___Policy = Policy
 
@@ -199,7 +207,7 @@ global___ConcurrencyLimit = ConcurrencyLimit
 @typing.final
 class CircuitBreaker(google.protobuf.message.Message):
     """Rejects calls immediately with UNREACHABLE while too many of them fail, and probes for recovery. Each node decides
-    from the calls of its own clients.
+    from the calls of its own clients. If the failures come from one caller, key or subset, only its calls are rejected.
     """
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
@@ -315,7 +323,9 @@ class HeaderRoute(google.protobuf.message.Message):
     header: builtins.str
     """The header name, in lower case."""
     value: builtins.str
-    """The exact value, or empty to match any value."""
+    """The exact value, or empty to match any value. It can be any value of a repeated header, or any element of a
+    comma-separated list. For the header "cookie", it selects one cookie: "NAME=VALUE", or "NAME" for any value.
+    """
     @property
     def subset(self) -> global___Subset: ...
     def __init__(
@@ -413,16 +423,22 @@ class KeyOwnership(google.protobuf.message.Message):
 
     SERIAL_FIELD_NUMBER: builtins.int
     SLOTS_FIELD_NUMBER: builtins.int
+    DRAIN_TIMEOUT_MS_FIELD_NUMBER: builtins.int
     serial: builtins.bool
     """Runs the calls and handler deliveries of one key one at a time."""
     slots: builtins.int
     """Number of slots that keys are hashed to. 0 selects the default, 256."""
+    drain_timeout_ms: builtins.int
+    """How long a call may keep running while its slot is moving, in milliseconds: at most one hour. 0 selects the default,
+    10,000. Requires feature level 4.
+    """
     def __init__(
         self,
         *,
         serial: builtins.bool = ...,
         slots: builtins.int = ...,
+        drain_timeout_ms: builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["serial", b"serial", "slots", b"slots"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["drain_timeout_ms", b"drain_timeout_ms", "serial", b"serial", "slots", b"slots"]) -> None: ...
 
 global___KeyOwnership = KeyOwnership

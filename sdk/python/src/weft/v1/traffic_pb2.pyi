@@ -30,6 +30,10 @@ class _CallResultEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._Enu
     CALL_RESULT_FAILURE: _CallResult.ValueType  # 2
     CALL_RESULT_REJECTED: _CallResult.ValueType  # 3
     CALL_RESULT_CANCELLED: _CallResult.ValueType  # 4
+    CALL_RESULT_CLIENT_ERROR: _CallResult.ValueType  # 5
+    """The instance returned an error that does not count against it, such as HTTP 404 or gRPC NOT_FOUND."""
+    CALL_RESULT_DENIED: _CallResult.ValueType  # 6
+    """Access control denied the call."""
 
 class CallResult(_CallResult, metaclass=_CallResultEnumTypeWrapper): ...
 
@@ -38,6 +42,10 @@ CALL_RESULT_SUCCESS: CallResult.ValueType  # 1
 CALL_RESULT_FAILURE: CallResult.ValueType  # 2
 CALL_RESULT_REJECTED: CallResult.ValueType  # 3
 CALL_RESULT_CANCELLED: CallResult.ValueType  # 4
+CALL_RESULT_CLIENT_ERROR: CallResult.ValueType  # 5
+"""The instance returned an error that does not count against it, such as HTTP 404 or gRPC NOT_FOUND."""
+CALL_RESULT_DENIED: CallResult.ValueType  # 6
+"""Access control denied the call."""
 global___CallResult = CallResult
 
 @typing.final
@@ -192,6 +200,8 @@ class ServiceTraffic(google.protobuf.message.Message):
     OPEN_CIRCUITS_FIELD_NUMBER: builtins.int
     SUBSETS_FIELD_NUMBER: builtins.int
     INSTANCES_FIELD_NUMBER: builtins.int
+    ROUTES_FIELD_NUMBER: builtins.int
+    CALLERS_FIELD_NUMBER: builtins.int
     namespace: builtins.str
     service: builtins.str
     failing: builtins.bool
@@ -208,6 +218,19 @@ class ServiceTraffic(google.protobuf.message.Message):
     def instances(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___InstanceTraffic]:
         """Sorted by address."""
 
+    @property
+    def routes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NamedTraffic]:
+        """Calls by route, sorted by name, if the request names a service. A route is "shop.Cart/Get" for gRPC and Thrift. For
+        HTTP it is the method and the longest matching path among the service's routes and policies, such as "GET /cart".
+        Below feature level 4, `routes` and `callers` cover only the responding node.
+        """
+
+    @property
+    def callers(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NamedTraffic]:
+        """Calls by `weft-caller` header or else by principal, sorted by name, with `details`. A caller stays listed for an
+        hour after its last call.
+        """
+
     def __init__(
         self,
         *,
@@ -218,11 +241,35 @@ class ServiceTraffic(google.protobuf.message.Message):
         open_circuits: collections.abc.Iterable[global___OpenCircuit] | None = ...,
         subsets: collections.abc.Iterable[global___SubsetTraffic] | None = ...,
         instances: collections.abc.Iterable[global___InstanceTraffic] | None = ...,
+        routes: collections.abc.Iterable[global___NamedTraffic] | None = ...,
+        callers: collections.abc.Iterable[global___NamedTraffic] | None = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["stats", b"stats"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["failing", b"failing", "instances", b"instances", "namespace", b"namespace", "open_circuits", b"open_circuits", "service", b"service", "stats", b"stats", "subsets", b"subsets"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["callers", b"callers", "failing", b"failing", "instances", b"instances", "namespace", b"namespace", "open_circuits", b"open_circuits", "routes", b"routes", "service", b"service", "stats", b"stats", "subsets", b"subsets"]) -> None: ...
 
 global___ServiceTraffic = ServiceTraffic
+
+@typing.final
+class NamedTraffic(google.protobuf.message.Message):
+    """The calls of one route or caller. Each node tracks 100 of each per service, and counts the rest as "(other)"."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    STATS_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    @property
+    def stats(self) -> global___TrafficStats: ...
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        stats: global___TrafficStats | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["stats", b"stats"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["name", b"name", "stats", b"stats"]) -> None: ...
+
+global___NamedTraffic = NamedTraffic
 
 @typing.final
 class OpenCircuit(google.protobuf.message.Message):
@@ -325,7 +372,7 @@ class TapServiceRequest(google.protobuf.message.Message):
     method: builtins.str
     """Selects calls whose `CallSummary.method` contains this text."""
     errors_only: builtins.bool
-    """Selects failed and rejected calls."""
+    """Selects calls that neither succeeded nor were cancelled."""
     def __init__(
         self,
         *,
@@ -382,6 +429,7 @@ class CallSummary(google.protobuf.message.Message):
     CODE_FIELD_NUMBER: builtins.int
     LATENCY_US_FIELD_NUMBER: builtins.int
     TRACE_FIELD_NUMBER: builtins.int
+    HTTP_STATUS_FIELD_NUMBER: builtins.int
     at_ms: builtins.int
     """When the call ended, as Unix time in milliseconds by the clock of `node`."""
     node: builtins.str
@@ -400,6 +448,8 @@ class CallSummary(google.protobuf.message.Message):
     """Time until the response began or the call failed, in microseconds."""
     trace: builtins.str
     """The trace ID, if the call is part of a trace."""
+    http_status: builtins.int
+    """The status of an HTTP instance's response, or 0."""
     def __init__(
         self,
         *,
@@ -413,7 +463,8 @@ class CallSummary(google.protobuf.message.Message):
         code: builtins.str = ...,
         latency_us: builtins.int = ...,
         trace: builtins.str = ...,
+        http_status: builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["at_ms", b"at_ms", "attempts", b"attempts", "caller", b"caller", "code", b"code", "instance", b"instance", "latency_us", b"latency_us", "method", b"method", "node", b"node", "result", b"result", "trace", b"trace"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["at_ms", b"at_ms", "attempts", b"attempts", "caller", b"caller", "code", b"code", "http_status", b"http_status", "instance", b"instance", "latency_us", b"latency_us", "method", b"method", "node", b"node", "result", b"result", "trace", b"trace"]) -> None: ...
 
 global___CallSummary = CallSummary

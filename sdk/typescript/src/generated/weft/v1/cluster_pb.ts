@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file weft/v1/cluster.proto.
  */
 export const file_weft_v1_cluster: GenFile = /*@__PURE__*/
-  fileDesc("ChV3ZWZ0L3YxL2NsdXN0ZXIucHJvdG8SB3dlZnQudjEi0wIKBk1lbWJlchIKCgJpZBgBIAEoBhIMCgRuYW1lGAIgASgJEgwKBHpvbmUYAyABKAkSIwoFc3RhdGUYBCABKA4yFC53ZWZ0LnYxLk1lbWJlclN0YXRlEhIKCmdlbmVyYXRpb24YBSABKAQSFgoOY2xpZW50X2FkZHJlc3MYBiABKAkSFAoMcGVlcl9hZGRyZXNzGAcgASgJEg8KB3ZlcnNpb24YCCABKAkSDQoFdm90ZXIYCSABKAgSFAoMc2hhcmRzX293bmVkGAogASgNEhAKCHJlcGxpY2FzGAsgASgNEhEKCWRpc2tfZnVsbBgMIAEoCBIQCghkcmFpbmluZxgNIAEoCBIRCglzdWNjZXNzb3IYDiABKAkSEQoJaW5zdGFuY2VzGA8gASgNEhkKEWZlYXR1cmVfbGV2ZWxfbWF4GBAgASgNEgwKBGVkZ2UYESABKAgiFAoSTGlzdE1lbWJlcnNSZXF1ZXN0IjcKE0xpc3RNZW1iZXJzUmVzcG9uc2USIAoHbWVtYmVycxgBIAMoCzIPLndlZnQudjEuTWVtYmVyIhIKEEdldFN0YXR1c1JlcXVlc3Qi+wIKDUNsdXN0ZXJTdGF0dXMSEgoKY2x1c3Rlcl9pZBgBIAEoBhIMCgRub2RlGAIgASgJEhUKDW1lbWJlcnNfYWxpdmUYAyABKA0SFQoNbWVtYmVyc190b3RhbBgEIAEoDRIXCg9yZWdpc3RyeV9sZWFkZXIYBSABKAkSFgoOcmVnaXN0cnlfaW5kZXgYBiABKAQSFAoMc2hhcmRzX3RvdGFsGAcgASgNEhQKDHNoYXJkc19vd25lZBgIIAEoDRIeChZzaGFyZHNfdW5kZXJyZXBsaWNhdGVkGAkgASgNEg4KBnRvcGljcxgKIAEoDRIVCg1mZWF0dXJlX2xldmVsGAsgASgNEg8KB2hlYWx0aHkYDCABKAgSEAoIcHJvYmxlbXMYDSADKAkSFwoPcmVnaXN0cnlfdm90ZXJzGA4gASgNEh0KFXJlZ2lzdHJ5X2ZhaWx1cmVzX21heBgPIAEoDRIbChNzaGFyZHNfZmFpbHVyZXNfbWF4GBAgASgNIhMKEUxpc3RTaGFyZHNSZXF1ZXN0IjQKEkxpc3RTaGFyZHNSZXNwb25zZRIeCgZzaGFyZHMYASADKAsyDi53ZWZ0LnYxLlNoYXJkImkKBVNoYXJkEg0KBXNoYXJkGAEgASgNEg0KBW93bmVyGAIgASgJEg0KBWVwb2NoGAMgASgEEhAKCHJlcGxpY2FzGAQgAygJEg4KBm1vdmluZxgFIAMoCRIRCglwcmVmZXJyZWQYBiABKAkiMwoUVHJhbnNmZXJTaGFyZFJlcXVlc3QSDQoFc2hhcmQYASABKA0SDAoEbm9kZRgCIAEoCSImChVUcmFuc2ZlclNoYXJkUmVzcG9uc2USDQoFZXBvY2gYASABKAQiQQoQRHJhaW5Ob2RlUmVxdWVzdBIMCgRub2RlGAEgASgJEgwKBHVuZG8YAiABKAgSEQoJc3VjY2Vzc29yGAMgASgJIiUKEURyYWluTm9kZVJlc3BvbnNlEhAKCHdhcm5pbmdzGAEgAygJIhIKEFJlYmFsYW5jZVJlcXVlc3QiKgoRUmViYWxhbmNlUmVzcG9uc2USFQoNbGVhZGVyc19tb3ZlZBgBIAEoDSIYChZGaW5hbGl6ZVVwZ3JhZGVSZXF1ZXN0IjAKF0ZpbmFsaXplVXBncmFkZVJlc3BvbnNlEhUKDWZlYXR1cmVfbGV2ZWwYASABKA0iIQoRUmVtb3ZlTm9kZVJlcXVlc3QSDAoEbm9kZRgBIAEoCSIUChJSZW1vdmVOb2RlUmVzcG9uc2UiKwoTV2F0Y2hNZW1iZXJzUmVxdWVzdBIUCgxoZWFydGJlYXRfbXMYASABKA0iYQoUV2F0Y2hNZW1iZXJzUmVzcG9uc2USIAoHbWVtYmVycxgBIAMoCzIPLndlZnQudjEuTWVtYmVyEhEKCWhlYXJ0YmVhdBgCIAEoCBIUCgxoZWFydGJlYXRfbXMYAyABKA0iSgoUTGlzdERlY2lzaW9uc1JlcXVlc3QSDQoFYWJvdXQYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEhAKCHNpbmNlX21zGAMgASgDIloKFUxpc3REZWNpc2lvbnNSZXNwb25zZRILCgNub3cYASADKAkSJAoJZGVjaXNpb25zGAIgAygLMhEud2VmdC52MS5EZWNpc2lvbhIOCgZzaWxlbnQYAyADKAkilgEKCERlY2lzaW9uEg0KBWF0X21zGAEgASgDEgwKBG5vZGUYAiABKAkSDAoEdGV4dBgDIAEoCRIOCgZzaGFyZHMYBCADKA0SEAoIcmVnaXN0cnkYBSABKAgSDQoFZXBvY2gYBiABKAQSDwoHc2VydmljZRgHIAEoCRIOCgZtZXRob2QYCCABKAkSDQoFdHJhY2UYCSABKAkiEwoRR2V0VmVyc2lvblJlcXVlc3QiUwoHVmVyc2lvbhIPCgd2ZXJzaW9uGAEgASgJEhUKDWZlYXR1cmVfbGV2ZWwYAiABKA0SDAoEbm9kZRgDIAEoCRISCgpjbHVzdGVyX2lkGAQgASgGKosBCgtNZW1iZXJTdGF0ZRIcChhNRU1CRVJfU1RBVEVfVU5TUEVDSUZJRUQQABIWChJNRU1CRVJfU1RBVEVfQUxJVkUQARIYChRNRU1CRVJfU1RBVEVfU1VTUEVDVBACEhUKEU1FTUJFUl9TVEFURV9ET1dOEAMSFQoRTUVNQkVSX1NUQVRFX0xFRlQQBDKqBgoHQ2x1c3RlchJICgtMaXN0TWVtYmVycxIbLndlZnQudjEuTGlzdE1lbWJlcnNSZXF1ZXN0Ghwud2VmdC52MS5MaXN0TWVtYmVyc1Jlc3BvbnNlEj4KCUdldFN0YXR1cxIZLndlZnQudjEuR2V0U3RhdHVzUmVxdWVzdBoWLndlZnQudjEuQ2x1c3RlclN0YXR1cxJFCgpMaXN0U2hhcmRzEhoud2VmdC52MS5MaXN0U2hhcmRzUmVxdWVzdBobLndlZnQudjEuTGlzdFNoYXJkc1Jlc3BvbnNlEk4KDVRyYW5zZmVyU2hhcmQSHS53ZWZ0LnYxLlRyYW5zZmVyU2hhcmRSZXF1ZXN0Gh4ud2VmdC52MS5UcmFuc2ZlclNoYXJkUmVzcG9uc2USQgoJRHJhaW5Ob2RlEhkud2VmdC52MS5EcmFpbk5vZGVSZXF1ZXN0Ghoud2VmdC52MS5EcmFpbk5vZGVSZXNwb25zZRJFCgpSZW1vdmVOb2RlEhoud2VmdC52MS5SZW1vdmVOb2RlUmVxdWVzdBobLndlZnQudjEuUmVtb3ZlTm9kZVJlc3BvbnNlEkIKCVJlYmFsYW5jZRIZLndlZnQudjEuUmViYWxhbmNlUmVxdWVzdBoaLndlZnQudjEuUmViYWxhbmNlUmVzcG9uc2USVAoPRmluYWxpemVVcGdyYWRlEh8ud2VmdC52MS5GaW5hbGl6ZVVwZ3JhZGVSZXF1ZXN0GiAud2VmdC52MS5GaW5hbGl6ZVVwZ3JhZGVSZXNwb25zZRJNCgxXYXRjaE1lbWJlcnMSHC53ZWZ0LnYxLldhdGNoTWVtYmVyc1JlcXVlc3QaHS53ZWZ0LnYxLldhdGNoTWVtYmVyc1Jlc3BvbnNlMAESTgoNTGlzdERlY2lzaW9ucxIdLndlZnQudjEuTGlzdERlY2lzaW9uc1JlcXVlc3QaHi53ZWZ0LnYxLkxpc3REZWNpc2lvbnNSZXNwb25zZRI6CgpHZXRWZXJzaW9uEhoud2VmdC52MS5HZXRWZXJzaW9uUmVxdWVzdBoQLndlZnQudjEuVmVyc2lvbkIxCgd3ZWZ0LnYxQgxDbHVzdGVyUHJvdG9QAVoWd2VmdC5sb2NhbC93ZWZ0L3dlZnR2MWIGcHJvdG8z");
+  fileDesc("ChV3ZWZ0L3YxL2NsdXN0ZXIucHJvdG8SB3dlZnQudjEi0wIKBk1lbWJlchIKCgJpZBgBIAEoBhIMCgRuYW1lGAIgASgJEgwKBHpvbmUYAyABKAkSIwoFc3RhdGUYBCABKA4yFC53ZWZ0LnYxLk1lbWJlclN0YXRlEhIKCmdlbmVyYXRpb24YBSABKAQSFgoOY2xpZW50X2FkZHJlc3MYBiABKAkSFAoMcGVlcl9hZGRyZXNzGAcgASgJEg8KB3ZlcnNpb24YCCABKAkSDQoFdm90ZXIYCSABKAgSFAoMc2hhcmRzX293bmVkGAogASgNEhAKCHJlcGxpY2FzGAsgASgNEhEKCWRpc2tfZnVsbBgMIAEoCBIQCghkcmFpbmluZxgNIAEoCBIRCglzdWNjZXNzb3IYDiABKAkSEQoJaW5zdGFuY2VzGA8gASgNEhkKEWZlYXR1cmVfbGV2ZWxfbWF4GBAgASgNEgwKBGVkZ2UYESABKAgiFAoSTGlzdE1lbWJlcnNSZXF1ZXN0IjcKE0xpc3RNZW1iZXJzUmVzcG9uc2USIAoHbWVtYmVycxgBIAMoCzIPLndlZnQudjEuTWVtYmVyIhIKEEdldFN0YXR1c1JlcXVlc3QiwwMKDUNsdXN0ZXJTdGF0dXMSEgoKY2x1c3Rlcl9pZBgBIAEoBhIMCgRub2RlGAIgASgJEhUKDW1lbWJlcnNfYWxpdmUYAyABKA0SFQoNbWVtYmVyc190b3RhbBgEIAEoDRIXCg9yZWdpc3RyeV9sZWFkZXIYBSABKAkSFgoOcmVnaXN0cnlfaW5kZXgYBiABKAQSFAoMc2hhcmRzX3RvdGFsGAcgASgNEhQKDHNoYXJkc19vd25lZBgIIAEoDRIeChZzaGFyZHNfdW5kZXJyZXBsaWNhdGVkGAkgASgNEg4KBnRvcGljcxgKIAEoDRIVCg1mZWF0dXJlX2xldmVsGAsgASgNEg8KB2hlYWx0aHkYDCABKAgSEAoIcHJvYmxlbXMYDSADKAkSFwoPcmVnaXN0cnlfdm90ZXJzGA4gASgNEh0KFXJlZ2lzdHJ5X2ZhaWx1cmVzX21heBgPIAEoDRIbChNzaGFyZHNfZmFpbHVyZXNfbWF4GBAgASgNEhcKD3JlcGxpY2FzX2JlaGluZBgeIAEoDRItCg5saW1pdHNfcmVhY2hlZBgfIAMoCzIVLndlZnQudjEuUmVhY2hlZExpbWl0IjwKDFJlYWNoZWRMaW1pdBINCgVsaW1pdBgBIAEoCRIOCgZkZXRhaWwYAiABKAkSDQoFbm9kZXMYAyADKAkiEwoRTGlzdFNoYXJkc1JlcXVlc3QiNAoSTGlzdFNoYXJkc1Jlc3BvbnNlEh4KBnNoYXJkcxgBIAMoCzIOLndlZnQudjEuU2hhcmQiaQoFU2hhcmQSDQoFc2hhcmQYASABKA0SDQoFb3duZXIYAiABKAkSDQoFZXBvY2gYAyABKAQSEAoIcmVwbGljYXMYBCADKAkSDgoGbW92aW5nGAUgAygJEhEKCXByZWZlcnJlZBgGIAEoCSIzChRUcmFuc2ZlclNoYXJkUmVxdWVzdBINCgVzaGFyZBgBIAEoDRIMCgRub2RlGAIgASgJIiYKFVRyYW5zZmVyU2hhcmRSZXNwb25zZRINCgVlcG9jaBgBIAEoBCJBChBEcmFpbk5vZGVSZXF1ZXN0EgwKBG5vZGUYASABKAkSDAoEdW5kbxgCIAEoCBIRCglzdWNjZXNzb3IYAyABKAkiJQoRRHJhaW5Ob2RlUmVzcG9uc2USEAoId2FybmluZ3MYASADKAkiEgoQUmViYWxhbmNlUmVxdWVzdCIqChFSZWJhbGFuY2VSZXNwb25zZRIVCg1sZWFkZXJzX21vdmVkGAEgASgNIhgKFkZpbmFsaXplVXBncmFkZVJlcXVlc3QiMAoXRmluYWxpemVVcGdyYWRlUmVzcG9uc2USFQoNZmVhdHVyZV9sZXZlbBgBIAEoDSIhChFSZW1vdmVOb2RlUmVxdWVzdBIMCgRub2RlGAEgASgJIhQKElJlbW92ZU5vZGVSZXNwb25zZSIrChNXYXRjaE1lbWJlcnNSZXF1ZXN0EhQKDGhlYXJ0YmVhdF9tcxgBIAEoDSJhChRXYXRjaE1lbWJlcnNSZXNwb25zZRIgCgdtZW1iZXJzGAEgAygLMg8ud2VmdC52MS5NZW1iZXISEQoJaGVhcnRiZWF0GAIgASgIEhQKDGhlYXJ0YmVhdF9tcxgDIAEoDSJKChRMaXN0RGVjaXNpb25zUmVxdWVzdBINCgVhYm91dBgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSEAoIc2luY2VfbXMYAyABKAMiWgoVTGlzdERlY2lzaW9uc1Jlc3BvbnNlEgsKA25vdxgBIAMoCRIkCglkZWNpc2lvbnMYAiADKAsyES53ZWZ0LnYxLkRlY2lzaW9uEg4KBnNpbGVudBgDIAMoCSKWAQoIRGVjaXNpb24SDQoFYXRfbXMYASABKAMSDAoEbm9kZRgCIAEoCRIMCgR0ZXh0GAMgASgJEg4KBnNoYXJkcxgEIAMoDRIQCghyZWdpc3RyeRgFIAEoCBINCgVlcG9jaBgGIAEoBBIPCgdzZXJ2aWNlGAcgASgJEg4KBm1ldGhvZBgIIAEoCRINCgV0cmFjZRgJIAEoCSITChFHZXRWZXJzaW9uUmVxdWVzdCJTCgdWZXJzaW9uEg8KB3ZlcnNpb24YASABKAkSFQoNZmVhdHVyZV9sZXZlbBgCIAEoDRIMCgRub2RlGAMgASgJEhIKCmNsdXN0ZXJfaWQYBCABKAYqiwEKC01lbWJlclN0YXRlEhwKGE1FTUJFUl9TVEFURV9VTlNQRUNJRklFRBAAEhYKEk1FTUJFUl9TVEFURV9BTElWRRABEhgKFE1FTUJFUl9TVEFURV9TVVNQRUNUEAISFQoRTUVNQkVSX1NUQVRFX0RPV04QAxIVChFNRU1CRVJfU1RBVEVfTEVGVBAEMqoGCgdDbHVzdGVyEkgKC0xpc3RNZW1iZXJzEhsud2VmdC52MS5MaXN0TWVtYmVyc1JlcXVlc3QaHC53ZWZ0LnYxLkxpc3RNZW1iZXJzUmVzcG9uc2USPgoJR2V0U3RhdHVzEhkud2VmdC52MS5HZXRTdGF0dXNSZXF1ZXN0GhYud2VmdC52MS5DbHVzdGVyU3RhdHVzEkUKCkxpc3RTaGFyZHMSGi53ZWZ0LnYxLkxpc3RTaGFyZHNSZXF1ZXN0Ghsud2VmdC52MS5MaXN0U2hhcmRzUmVzcG9uc2USTgoNVHJhbnNmZXJTaGFyZBIdLndlZnQudjEuVHJhbnNmZXJTaGFyZFJlcXVlc3QaHi53ZWZ0LnYxLlRyYW5zZmVyU2hhcmRSZXNwb25zZRJCCglEcmFpbk5vZGUSGS53ZWZ0LnYxLkRyYWluTm9kZVJlcXVlc3QaGi53ZWZ0LnYxLkRyYWluTm9kZVJlc3BvbnNlEkUKClJlbW92ZU5vZGUSGi53ZWZ0LnYxLlJlbW92ZU5vZGVSZXF1ZXN0Ghsud2VmdC52MS5SZW1vdmVOb2RlUmVzcG9uc2USQgoJUmViYWxhbmNlEhkud2VmdC52MS5SZWJhbGFuY2VSZXF1ZXN0Ghoud2VmdC52MS5SZWJhbGFuY2VSZXNwb25zZRJUCg9GaW5hbGl6ZVVwZ3JhZGUSHy53ZWZ0LnYxLkZpbmFsaXplVXBncmFkZVJlcXVlc3QaIC53ZWZ0LnYxLkZpbmFsaXplVXBncmFkZVJlc3BvbnNlEk0KDFdhdGNoTWVtYmVycxIcLndlZnQudjEuV2F0Y2hNZW1iZXJzUmVxdWVzdBodLndlZnQudjEuV2F0Y2hNZW1iZXJzUmVzcG9uc2UwARJOCg1MaXN0RGVjaXNpb25zEh0ud2VmdC52MS5MaXN0RGVjaXNpb25zUmVxdWVzdBoeLndlZnQudjEuTGlzdERlY2lzaW9uc1Jlc3BvbnNlEjoKCkdldFZlcnNpb24SGi53ZWZ0LnYxLkdldFZlcnNpb25SZXF1ZXN0GhAud2VmdC52MS5WZXJzaW9uQjEKB3dlZnQudjFCDENsdXN0ZXJQcm90b1ABWhZ3ZWZ0LmxvY2FsL3dlZnQvd2VmdHYxYgZwcm90bzM");
 
 /**
  * @generated from message weft.v1.Member
@@ -223,8 +223,8 @@ export type ClusterStatus = Message<"weft.v1.ClusterStatus"> & {
   shardsOwned: number;
 
   /**
-   * Number of shards that have too few replicas, or a replica that is being rebuilt or is on a node that is unreachable
-   * or has a full disk.
+   * Number of shards that have too few replicas, or a replica that is behind, is being rebuilt, or is on a node that is
+   * unreachable or whose disk is full or stalled.
    *
    * @generated from field: uint32 shards_underreplicated = 9;
    */
@@ -262,18 +262,34 @@ export type ClusterStatus = Message<"weft.v1.ClusterStatus"> & {
   registryVoters: number;
 
   /**
-   * Number of additional voter failures the registry can tolerate and still accept writes.
+   * Number of additional voter failures the registry can tolerate and still accept writes. Only replicas that are in
+   * sync with their leader count.
    *
    * @generated from field: uint32 registry_failures_max = 15;
    */
   registryFailuresMax: number;
 
   /**
-   * Number of additional node failures that every shard can tolerate and still accept writes.
+   * Number of additional node failures that every shard can tolerate and still accept writes. Only replicas that are in
+   * sync with their leader count.
    *
    * @generated from field: uint32 shards_failures_max = 16;
    */
   shardsFailuresMax: number;
+
+  /**
+   * Number of replicas on live nodes that are not in sync with their leader.
+   *
+   * @generated from field: uint32 replicas_behind = 30;
+   */
+  replicasBehind: number;
+
+  /**
+   * The capacity limits that nodes have reached in the last 10 minutes. They do not affect `healthy`.
+   *
+   * @generated from field: repeated weft.v1.ReachedLimit limits_reached = 31;
+   */
+  limitsReached: ReachedLimit[];
 };
 
 /**
@@ -282,6 +298,41 @@ export type ClusterStatus = Message<"weft.v1.ClusterStatus"> & {
  */
 export const ClusterStatusSchema: GenMessage<ClusterStatus> = /*@__PURE__*/
   messageDesc(file_weft_v1_cluster, 4);
+
+/**
+ * A capacity limit that was reached.
+ *
+ * @generated from message weft.v1.ReachedLimit
+ */
+export type ReachedLimit = Message<"weft.v1.ReachedLimit"> & {
+  /**
+   * The limit's name, as in `Error.limit`: its configuration key if it has one.
+   *
+   * @generated from field: string limit = 1;
+   */
+  limit: string;
+
+  /**
+   * What happened at the limit, as a human-readable sentence.
+   *
+   * @generated from field: string detail = 2;
+   */
+  detail: string;
+
+  /**
+   * Names of the nodes that reached it.
+   *
+   * @generated from field: repeated string nodes = 3;
+   */
+  nodes: string[];
+};
+
+/**
+ * Describes the message weft.v1.ReachedLimit.
+ * Use `create(ReachedLimitSchema)` to create a new message.
+ */
+export const ReachedLimitSchema: GenMessage<ReachedLimit> = /*@__PURE__*/
+  messageDesc(file_weft_v1_cluster, 5);
 
 /**
  * @generated from message weft.v1.ListShardsRequest
@@ -294,7 +345,7 @@ export type ListShardsRequest = Message<"weft.v1.ListShardsRequest"> & {
  * Use `create(ListShardsRequestSchema)` to create a new message.
  */
 export const ListShardsRequestSchema: GenMessage<ListShardsRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 5);
+  messageDesc(file_weft_v1_cluster, 6);
 
 /**
  * @generated from message weft.v1.ListShardsResponse
@@ -311,7 +362,7 @@ export type ListShardsResponse = Message<"weft.v1.ListShardsResponse"> & {
  * Use `create(ListShardsResponseSchema)` to create a new message.
  */
 export const ListShardsResponseSchema: GenMessage<ListShardsResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 6);
+  messageDesc(file_weft_v1_cluster, 7);
 
 /**
  * @generated from message weft.v1.Shard
@@ -357,7 +408,7 @@ export type Shard = Message<"weft.v1.Shard"> & {
  * Use `create(ShardSchema)` to create a new message.
  */
 export const ShardSchema: GenMessage<Shard> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 7);
+  messageDesc(file_weft_v1_cluster, 8);
 
 /**
  * @generated from message weft.v1.TransferShardRequest
@@ -381,7 +432,7 @@ export type TransferShardRequest = Message<"weft.v1.TransferShardRequest"> & {
  * Use `create(TransferShardRequestSchema)` to create a new message.
  */
 export const TransferShardRequestSchema: GenMessage<TransferShardRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 8);
+  messageDesc(file_weft_v1_cluster, 9);
 
 /**
  * @generated from message weft.v1.TransferShardResponse
@@ -398,7 +449,7 @@ export type TransferShardResponse = Message<"weft.v1.TransferShardResponse"> & {
  * Use `create(TransferShardResponseSchema)` to create a new message.
  */
 export const TransferShardResponseSchema: GenMessage<TransferShardResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 9);
+  messageDesc(file_weft_v1_cluster, 10);
 
 /**
  * @generated from message weft.v1.DrainNodeRequest
@@ -431,7 +482,7 @@ export type DrainNodeRequest = Message<"weft.v1.DrainNodeRequest"> & {
  * Use `create(DrainNodeRequestSchema)` to create a new message.
  */
 export const DrainNodeRequestSchema: GenMessage<DrainNodeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 10);
+  messageDesc(file_weft_v1_cluster, 11);
 
 /**
  * @generated from message weft.v1.DrainNodeResponse
@@ -450,7 +501,7 @@ export type DrainNodeResponse = Message<"weft.v1.DrainNodeResponse"> & {
  * Use `create(DrainNodeResponseSchema)` to create a new message.
  */
 export const DrainNodeResponseSchema: GenMessage<DrainNodeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 11);
+  messageDesc(file_weft_v1_cluster, 12);
 
 /**
  * @generated from message weft.v1.RebalanceRequest
@@ -463,7 +514,7 @@ export type RebalanceRequest = Message<"weft.v1.RebalanceRequest"> & {
  * Use `create(RebalanceRequestSchema)` to create a new message.
  */
 export const RebalanceRequestSchema: GenMessage<RebalanceRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 12);
+  messageDesc(file_weft_v1_cluster, 13);
 
 /**
  * @generated from message weft.v1.RebalanceResponse
@@ -482,7 +533,7 @@ export type RebalanceResponse = Message<"weft.v1.RebalanceResponse"> & {
  * Use `create(RebalanceResponseSchema)` to create a new message.
  */
 export const RebalanceResponseSchema: GenMessage<RebalanceResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 13);
+  messageDesc(file_weft_v1_cluster, 14);
 
 /**
  * @generated from message weft.v1.FinalizeUpgradeRequest
@@ -495,7 +546,7 @@ export type FinalizeUpgradeRequest = Message<"weft.v1.FinalizeUpgradeRequest"> &
  * Use `create(FinalizeUpgradeRequestSchema)` to create a new message.
  */
 export const FinalizeUpgradeRequestSchema: GenMessage<FinalizeUpgradeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 14);
+  messageDesc(file_weft_v1_cluster, 15);
 
 /**
  * @generated from message weft.v1.FinalizeUpgradeResponse
@@ -514,7 +565,7 @@ export type FinalizeUpgradeResponse = Message<"weft.v1.FinalizeUpgradeResponse">
  * Use `create(FinalizeUpgradeResponseSchema)` to create a new message.
  */
 export const FinalizeUpgradeResponseSchema: GenMessage<FinalizeUpgradeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 15);
+  messageDesc(file_weft_v1_cluster, 16);
 
 /**
  * @generated from message weft.v1.RemoveNodeRequest
@@ -533,7 +584,7 @@ export type RemoveNodeRequest = Message<"weft.v1.RemoveNodeRequest"> & {
  * Use `create(RemoveNodeRequestSchema)` to create a new message.
  */
 export const RemoveNodeRequestSchema: GenMessage<RemoveNodeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 16);
+  messageDesc(file_weft_v1_cluster, 17);
 
 /**
  * @generated from message weft.v1.RemoveNodeResponse
@@ -546,7 +597,7 @@ export type RemoveNodeResponse = Message<"weft.v1.RemoveNodeResponse"> & {
  * Use `create(RemoveNodeResponseSchema)` to create a new message.
  */
 export const RemoveNodeResponseSchema: GenMessage<RemoveNodeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 17);
+  messageDesc(file_weft_v1_cluster, 18);
 
 /**
  * @generated from message weft.v1.WatchMembersRequest
@@ -566,7 +617,7 @@ export type WatchMembersRequest = Message<"weft.v1.WatchMembersRequest"> & {
  * Use `create(WatchMembersRequestSchema)` to create a new message.
  */
 export const WatchMembersRequestSchema: GenMessage<WatchMembersRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 18);
+  messageDesc(file_weft_v1_cluster, 19);
 
 /**
  * @generated from message weft.v1.WatchMembersResponse
@@ -598,7 +649,7 @@ export type WatchMembersResponse = Message<"weft.v1.WatchMembersResponse"> & {
  * Use `create(WatchMembersResponseSchema)` to create a new message.
  */
 export const WatchMembersResponseSchema: GenMessage<WatchMembersResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 19);
+  messageDesc(file_weft_v1_cluster, 20);
 
 /**
  * @generated from message weft.v1.ListDecisionsRequest
@@ -633,7 +684,7 @@ export type ListDecisionsRequest = Message<"weft.v1.ListDecisionsRequest"> & {
  * Use `create(ListDecisionsRequestSchema)` to create a new message.
  */
 export const ListDecisionsRequestSchema: GenMessage<ListDecisionsRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 20);
+  messageDesc(file_weft_v1_cluster, 21);
 
 /**
  * @generated from message weft.v1.ListDecisionsResponse
@@ -666,7 +717,7 @@ export type ListDecisionsResponse = Message<"weft.v1.ListDecisionsResponse"> & {
  * Use `create(ListDecisionsResponseSchema)` to create a new message.
  */
 export const ListDecisionsResponseSchema: GenMessage<ListDecisionsResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 21);
+  messageDesc(file_weft_v1_cluster, 22);
 
 /**
  * @generated from message weft.v1.Decision
@@ -739,7 +790,7 @@ export type Decision = Message<"weft.v1.Decision"> & {
  * Use `create(DecisionSchema)` to create a new message.
  */
 export const DecisionSchema: GenMessage<Decision> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 22);
+  messageDesc(file_weft_v1_cluster, 23);
 
 /**
  * @generated from message weft.v1.GetVersionRequest
@@ -752,7 +803,7 @@ export type GetVersionRequest = Message<"weft.v1.GetVersionRequest"> & {
  * Use `create(GetVersionRequestSchema)` to create a new message.
  */
 export const GetVersionRequestSchema: GenMessage<GetVersionRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 23);
+  messageDesc(file_weft_v1_cluster, 24);
 
 /**
  * @generated from message weft.v1.Version
@@ -784,7 +835,7 @@ export type Version = Message<"weft.v1.Version"> & {
  * Use `create(VersionSchema)` to create a new message.
  */
 export const VersionSchema: GenMessage<Version> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 24);
+  messageDesc(file_weft_v1_cluster, 25);
 
 /**
  * @generated from enum weft.v1.MemberState

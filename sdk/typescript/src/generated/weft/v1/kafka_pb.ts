@@ -171,7 +171,7 @@ export type KafkaGroupOffset = Message<"weft.v1.KafkaGroupOffset"> & {
   endOffset?: bigint | undefined;
 
   /**
-   * Output only: the number of offsets from `offset` to `end_offset`.
+   * Output only: the number of offsets from `offset` to `end_offset`, without those that retention has deleted.
    *
    * @generated from field: optional uint64 lag = 6;
    */

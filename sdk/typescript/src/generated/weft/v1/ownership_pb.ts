@@ -250,7 +250,7 @@ export enum SlotState {
   ACTIVE = 2,
 
   /**
-   * The slot moves when its calls in flight have finished. New calls wait.
+   * The slot moves when its calls in flight have finished. New calls can wait.
    *
    * @generated from enum value: SLOT_STATE_RELEASING = 3;
    */

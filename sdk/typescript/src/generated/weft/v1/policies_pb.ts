@@ -10,10 +10,10 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file weft/v1/policies.proto.
  */
 export const file_weft_v1_policies: GenFile = /*@__PURE__*/
-  fileDesc("ChZ3ZWZ0L3YxL3BvbGljaWVzLnByb3RvEgd3ZWZ0LnYxIokECgZQb2xpY3kSDgoGbWV0aG9kGAEgASgJEjQKEW91dGxpZXJfZGV0ZWN0aW9uGAIgASgLMhkud2VmdC52MS5PdXRsaWVyRGV0ZWN0aW9uEiMKBXJldHJ5GAMgASgLMhQud2VmdC52MS5SZXRyeVBvbGljeRISCgp0aW1lb3V0X21zGAQgASgNEi4KC2NvbmN1cnJlbmN5GAUgASgLMhkud2VmdC52MS5Db25jdXJyZW5jeUxpbWl0EjAKD2NpcmN1aXRfYnJlYWtlchgGIAEoCzIXLndlZnQudjEuQ2lyY3VpdEJyZWFrZXISJwoLcmF0ZV9saW1pdHMYByADKAsyEi53ZWZ0LnYxLlJhdGVMaW1pdBIjCgVzcGxpdBgIIAMoCzIULndlZnQudjEuU3BsaXRUYXJnZXQSKwoNaGVhZGVyX3JvdXRlcxgJIAMoCzIULndlZnQudjEuSGVhZGVyUm91dGUSHwoGbWlycm9yGAogASgLMg8ud2VmdC52MS5NaXJyb3ISJgoFZmF1bHQYCyABKAsyFy53ZWZ0LnYxLkZhdWx0SW5qZWN0aW9uEjAKD3pvbmVfcHJlZmVyZW5jZRgMIAEoCzIXLndlZnQudjEuWm9uZVByZWZlcmVuY2USKAoJb3duZXJzaGlwGA0gASgLMhUud2VmdC52MS5LZXlPd25lcnNoaXAijQEKEE91dGxpZXJEZXRlY3Rpb24SEAoIZGlzYWJsZWQYASABKAgSHAoUY29uc2VjdXRpdmVfZmFpbHVyZXMYAiABKA0SEwoLZWplY3Rpb25fbXMYAyABKA0SFwoPZWplY3Rpb25fbXNfbWF4GAQgASgNEhsKE2VqZWN0ZWRfcGVyY2VudF9tYXgYBSABKA0ifQoLUmV0cnlQb2xpY3kSFAoMYXR0ZW1wdHNfbWF4GAEgASgNEhAKCHN0YXR1c2VzGAIgAygJEhoKEmF0dGVtcHRfdGltZW91dF9tcxgDIAEoDRISCgpiYWNrb2ZmX21zGAQgASgNEhYKDmhlZGdlX2FmdGVyX21zGAUgASgNIj8KEENvbmN1cnJlbmN5TGltaXQSFgoOY29uY3VycmVudF9tYXgYASABKA0SEwoLcGVuZGluZ19tYXgYAiABKA0iTQoOQ2lyY3VpdEJyZWFrZXISFwoPZmFpbHVyZV9wZXJjZW50GAEgASgNEhEKCWNhbGxzX21pbhgCIAEoDRIPCgdvcGVuX21zGAMgASgNIjUKCVJhdGVMaW1pdBIYChBjYWxsc19wZXJfc2Vjb25kGAEgASgNEg4KBmNhbGxlchgCIAEoCSJqCgZTdWJzZXQSLwoIbWV0YWRhdGEYASADKAsyHS53ZWZ0LnYxLlN1YnNldC5NZXRhZGF0YUVudHJ5Gi8KDU1ldGFkYXRhRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASI/CgtTcGxpdFRhcmdldBIfCgZzdWJzZXQYASABKAsyDy53ZWZ0LnYxLlN1YnNldBIPCgdwZXJjZW50GAIgASgNIk0KC0hlYWRlclJvdXRlEg4KBmhlYWRlchgBIAEoCRINCgV2YWx1ZRgCIAEoCRIfCgZzdWJzZXQYAyABKAsyDy53ZWZ0LnYxLlN1YnNldCI6CgZNaXJyb3ISHwoGc3Vic2V0GAEgASgLMg8ud2VmdC52MS5TdWJzZXQSDwoHcGVyY2VudBgCIAEoDSJkCg5GYXVsdEluamVjdGlvbhIQCghkZWxheV9tcxgBIAEoDRIVCg1kZWxheV9wZXJjZW50GAIgASgNEhUKDWFib3J0X3BlcmNlbnQYAyABKA0SEgoKZXhwaXJlc19tcxgEIAEoAyIvCg5ab25lUHJlZmVyZW5jZRIdChVhdmFpbGFibGVfcGVyY2VudF9taW4YASABKA0iLQoMS2V5T3duZXJzaGlwEg4KBnNlcmlhbBgBIAEoCBINCgVzbG90cxgCIAEoDUIyCgd3ZWZ0LnYxQg1Qb2xpY2llc1Byb3RvUAFaFndlZnQubG9jYWwvd2VmdC93ZWZ0djFiBnByb3RvMw");
+  fileDesc("ChZ3ZWZ0L3YxL3BvbGljaWVzLnByb3RvEgd3ZWZ0LnYxIrkECgZQb2xpY3kSDgoGbWV0aG9kGAEgASgJEjQKEW91dGxpZXJfZGV0ZWN0aW9uGAIgASgLMhkud2VmdC52MS5PdXRsaWVyRGV0ZWN0aW9uEiMKBXJldHJ5GAMgASgLMhQud2VmdC52MS5SZXRyeVBvbGljeRISCgp0aW1lb3V0X21zGAQgASgNEi4KC2NvbmN1cnJlbmN5GAUgASgLMhkud2VmdC52MS5Db25jdXJyZW5jeUxpbWl0EjAKD2NpcmN1aXRfYnJlYWtlchgGIAEoCzIXLndlZnQudjEuQ2lyY3VpdEJyZWFrZXISJwoLcmF0ZV9saW1pdHMYByADKAsyEi53ZWZ0LnYxLlJhdGVMaW1pdBIjCgVzcGxpdBgIIAMoCzIULndlZnQudjEuU3BsaXRUYXJnZXQSGwoOc3BsaXRfZmFsbGJhY2sYDiABKAhIAIgBARIrCg1oZWFkZXJfcm91dGVzGAkgAygLMhQud2VmdC52MS5IZWFkZXJSb3V0ZRIfCgZtaXJyb3IYCiABKAsyDy53ZWZ0LnYxLk1pcnJvchImCgVmYXVsdBgLIAEoCzIXLndlZnQudjEuRmF1bHRJbmplY3Rpb24SMAoPem9uZV9wcmVmZXJlbmNlGAwgASgLMhcud2VmdC52MS5ab25lUHJlZmVyZW5jZRIoCglvd25lcnNoaXAYDSABKAsyFS53ZWZ0LnYxLktleU93bmVyc2hpcEIRCg9fc3BsaXRfZmFsbGJhY2sijQEKEE91dGxpZXJEZXRlY3Rpb24SEAoIZGlzYWJsZWQYASABKAgSHAoUY29uc2VjdXRpdmVfZmFpbHVyZXMYAiABKA0SEwoLZWplY3Rpb25fbXMYAyABKA0SFwoPZWplY3Rpb25fbXNfbWF4GAQgASgNEhsKE2VqZWN0ZWRfcGVyY2VudF9tYXgYBSABKA0ifQoLUmV0cnlQb2xpY3kSFAoMYXR0ZW1wdHNfbWF4GAEgASgNEhAKCHN0YXR1c2VzGAIgAygJEhoKEmF0dGVtcHRfdGltZW91dF9tcxgDIAEoDRISCgpiYWNrb2ZmX21zGAQgASgNEhYKDmhlZGdlX2FmdGVyX21zGAUgASgNIj8KEENvbmN1cnJlbmN5TGltaXQSFgoOY29uY3VycmVudF9tYXgYASABKA0SEwoLcGVuZGluZ19tYXgYAiABKA0iTQoOQ2lyY3VpdEJyZWFrZXISFwoPZmFpbHVyZV9wZXJjZW50GAEgASgNEhEKCWNhbGxzX21pbhgCIAEoDRIPCgdvcGVuX21zGAMgASgNIjUKCVJhdGVMaW1pdBIYChBjYWxsc19wZXJfc2Vjb25kGAEgASgNEg4KBmNhbGxlchgCIAEoCSJqCgZTdWJzZXQSLwoIbWV0YWRhdGEYASADKAsyHS53ZWZ0LnYxLlN1YnNldC5NZXRhZGF0YUVudHJ5Gi8KDU1ldGFkYXRhRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASI/CgtTcGxpdFRhcmdldBIfCgZzdWJzZXQYASABKAsyDy53ZWZ0LnYxLlN1YnNldBIPCgdwZXJjZW50GAIgASgNIk0KC0hlYWRlclJvdXRlEg4KBmhlYWRlchgBIAEoCRINCgV2YWx1ZRgCIAEoCRIfCgZzdWJzZXQYAyABKAsyDy53ZWZ0LnYxLlN1YnNldCI6CgZNaXJyb3ISHwoGc3Vic2V0GAEgASgLMg8ud2VmdC52MS5TdWJzZXQSDwoHcGVyY2VudBgCIAEoDSJkCg5GYXVsdEluamVjdGlvbhIQCghkZWxheV9tcxgBIAEoDRIVCg1kZWxheV9wZXJjZW50GAIgASgNEhUKDWFib3J0X3BlcmNlbnQYAyABKA0SEgoKZXhwaXJlc19tcxgEIAEoAyIvCg5ab25lUHJlZmVyZW5jZRIdChVhdmFpbGFibGVfcGVyY2VudF9taW4YASABKA0iRwoMS2V5T3duZXJzaGlwEg4KBnNlcmlhbBgBIAEoCBINCgVzbG90cxgCIAEoDRIYChBkcmFpbl90aW1lb3V0X21zGAMgASgNQjIKB3dlZnQudjFCDVBvbGljaWVzUHJvdG9QAVoWd2VmdC5sb2NhbC93ZWZ0L3dlZnR2MWIGcHJvdG8z");
 
 /**
- * Call settings of a service, or of some of its methods. All of them require feature level 3.
+ * Call settings of a service, or of some of its methods. All of them require at least feature level 3.
  *
  * For each section, the most specific policy that matches a call and sets the section applies. Limits add up instead:
  * a call must pass the `concurrency` and `rate_limits` of every policy that matches it.
@@ -71,6 +71,15 @@ export type Policy = Message<"weft.v1.Policy"> & {
    * @generated from field: repeated weft.v1.SplitTarget split = 8;
    */
   split: SplitTarget[];
+
+  /**
+   * Whether the other subsets of `split` also take the calls of a subset whose instances are ejected, and its retries.
+   * If absent, it is set to true for a new or changed split. A stored split without it has no fallback. Requires
+   * feature level 4.
+   *
+   * @generated from field: optional bool split_fallback = 14;
+   */
+  splitFallback?: boolean | undefined;
 
   /**
    * Checked in order before `split`; the first match applies.
@@ -239,7 +248,7 @@ export const ConcurrencyLimitSchema: GenMessage<ConcurrencyLimit> = /*@__PURE__*
 
 /**
  * Rejects calls immediately with UNREACHABLE while too many of them fail, and probes for recovery. Each node decides
- * from the calls of its own clients.
+ * from the calls of its own clients. If the failures come from one caller, key or subset, only its calls are rejected.
  *
  * @generated from message weft.v1.CircuitBreaker
  */
@@ -357,7 +366,8 @@ export type HeaderRoute = Message<"weft.v1.HeaderRoute"> & {
   header: string;
 
   /**
-   * The exact value, or empty to match any value.
+   * The exact value, or empty to match any value. It can be any value of a repeated header, or any element of a
+   * comma-separated list. For the header "cookie", it selects one cookie: "NAME=VALUE", or "NAME" for any value.
    *
    * @generated from field: string value = 2;
    */
@@ -486,6 +496,14 @@ export type KeyOwnership = Message<"weft.v1.KeyOwnership"> & {
    * @generated from field: uint32 slots = 2;
    */
   slots: number;
+
+  /**
+   * How long a call may keep running while its slot is moving, in milliseconds: at most one hour. 0 selects the default,
+   * 10,000. Requires feature level 4.
+   *
+   * @generated from field: uint32 drain_timeout_ms = 3;
+   */
+  drainTimeoutMs: number;
 };
 
 /**

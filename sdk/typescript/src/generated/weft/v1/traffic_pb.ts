@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file weft/v1/traffic.proto.
  */
 export const file_weft_v1_traffic: GenFile = /*@__PURE__*/
-  fileDesc("ChV3ZWZ0L3YxL3RyYWZmaWMucHJvdG8SB3dlZnQudjEibwoRR2V0VHJhZmZpY1JlcXVlc3QSEQoJbmFtZXNwYWNlGAEgASgJEg8KB3NlcnZpY2UYAiABKAkSEQoJd2luZG93X21zGAMgASgNEg8KB2RldGFpbHMYBCABKAgSEgoKc3Vic2V0X2tleRgFIAEoCSKcAQoNVHJhZmZpY1JlcG9ydBIpCghzZXJ2aWNlcxgBIAMoCzIXLndlZnQudjEuU2VydmljZVRyYWZmaWMSEQoJd2luZG93X21zGAIgASgNEg0KBW5vZGVzGAMgASgNEisKDW1pc3Npbmdfbm9kZXMYBCADKAsyFC53ZWZ0LnYxLk1pc3NpbmdOb2RlEhEKCXRydW5jYXRlZBgFIAEoCCIrCgtNaXNzaW5nTm9kZRIMCgRuYW1lGAEgASgJEg4KBnJlYXNvbhgCIAEoCSLRAQoMVHJhZmZpY1N0YXRzEg0KBWNhbGxzGAEgASgEEhAKCGZhaWx1cmVzGAIgASgEEhIKCnJlamVjdGlvbnMYAyABKAQSFQoNY2FuY2VsbGF0aW9ucxgEIAEoBBIYChBjYWxsc19wZXJfc2Vjb25kGAUgASgBEhkKDHN1Y2Nlc3NfcmF0ZRgGIAEoAUgAiAEBEg4KBnA1MF91cxgHIAEoBBIOCgZwOTlfdXMYCCABKAQSDwoHbWVhbl91cxgJIAEoBEIPCg1fc3VjY2Vzc19yYXRlIu4BCg5TZXJ2aWNlVHJhZmZpYxIRCgluYW1lc3BhY2UYASABKAkSDwoHc2VydmljZRgCIAEoCRIkCgVzdGF0cxgDIAEoCzIVLndlZnQudjEuVHJhZmZpY1N0YXRzEg8KB2ZhaWxpbmcYBCABKAgSKwoNb3Blbl9jaXJjdWl0cxgFIAMoCzIULndlZnQudjEuT3BlbkNpcmN1aXQSJwoHc3Vic2V0cxgGIAMoCzIWLndlZnQudjEuU3Vic2V0VHJhZmZpYxIrCglpbnN0YW5jZXMYByADKAsyGC53ZWZ0LnYxLkluc3RhbmNlVHJhZmZpYyIsCgtPcGVuQ2lyY3VpdBIOCgZtZXRob2QYASABKAkSDQoFbm9kZXMYAiADKAkiWAoNU3Vic2V0VHJhZmZpYxIOCgZzdWJzZXQYASABKAkSEQoJaW5zdGFuY2VzGAIgASgNEiQKBXN0YXRzGAMgASgLMhUud2VmdC52MS5UcmFmZmljU3RhdHMikgEKD0luc3RhbmNlVHJhZmZpYxIKCgJpZBgBIAEoBBIPCgdhZGRyZXNzGAIgASgJEiQKBXN0YXRzGAMgASgLMhUud2VmdC52MS5UcmFmZmljU3RhdHMSDwoHZmFpbGluZxgEIAEoCBISCgplamVjdGVkX2J5GAUgAygJEhcKD2VqZWN0aW9uX3JlYXNvbhgGIAEoCSJcChFUYXBTZXJ2aWNlUmVxdWVzdBIRCgluYW1lc3BhY2UYASABKAkSDwoHc2VydmljZRgCIAEoCRIOCgZtZXRob2QYAyABKAkSEwoLZXJyb3JzX29ubHkYBCABKAgibQoIVGFwQmF0Y2gSIwoFY2FsbHMYASADKAsyFC53ZWZ0LnYxLkNhbGxTdW1tYXJ5Eg8KB2Ryb3BwZWQYAiABKAQSKwoNbWlzc2luZ19ub2RlcxgDIAMoCzIULndlZnQudjEuTWlzc2luZ05vZGUixAEKC0NhbGxTdW1tYXJ5Eg0KBWF0X21zGAEgASgDEgwKBG5vZGUYAiABKAkSDgoGY2FsbGVyGAMgASgJEg4KBm1ldGhvZBgEIAEoCRIQCghpbnN0YW5jZRgFIAEoCRIQCghhdHRlbXB0cxgGIAEoDRIjCgZyZXN1bHQYByABKA4yEy53ZWZ0LnYxLkNhbGxSZXN1bHQSDAoEY29kZRgIIAEoCRISCgpsYXRlbmN5X3VzGAkgASgEEg0KBXRyYWNlGAogASgJKpABCgpDYWxsUmVzdWx0EhsKF0NBTExfUkVTVUxUX1VOU1BFQ0lGSUVEEAASFwoTQ0FMTF9SRVNVTFRfU1VDQ0VTUxABEhcKE0NBTExfUkVTVUxUX0ZBSUxVUkUQAhIYChRDQUxMX1JFU1VMVF9SRUpFQ1RFRBADEhkKFUNBTExfUkVTVUxUX0NBTkNFTExFRBAEMooBCgdUcmFmZmljEkAKCkdldFRyYWZmaWMSGi53ZWZ0LnYxLkdldFRyYWZmaWNSZXF1ZXN0GhYud2VmdC52MS5UcmFmZmljUmVwb3J0Ej0KClRhcFNlcnZpY2USGi53ZWZ0LnYxLlRhcFNlcnZpY2VSZXF1ZXN0GhEud2VmdC52MS5UYXBCYXRjaDABQjEKB3dlZnQudjFCDFRyYWZmaWNQcm90b1ABWhZ3ZWZ0LmxvY2FsL3dlZnQvd2VmdHYxYgZwcm90bzM");
+  fileDesc("ChV3ZWZ0L3YxL3RyYWZmaWMucHJvdG8SB3dlZnQudjEibwoRR2V0VHJhZmZpY1JlcXVlc3QSEQoJbmFtZXNwYWNlGAEgASgJEg8KB3NlcnZpY2UYAiABKAkSEQoJd2luZG93X21zGAMgASgNEg8KB2RldGFpbHMYBCABKAgSEgoKc3Vic2V0X2tleRgFIAEoCSKcAQoNVHJhZmZpY1JlcG9ydBIpCghzZXJ2aWNlcxgBIAMoCzIXLndlZnQudjEuU2VydmljZVRyYWZmaWMSEQoJd2luZG93X21zGAIgASgNEg0KBW5vZGVzGAMgASgNEisKDW1pc3Npbmdfbm9kZXMYBCADKAsyFC53ZWZ0LnYxLk1pc3NpbmdOb2RlEhEKCXRydW5jYXRlZBgFIAEoCCIrCgtNaXNzaW5nTm9kZRIMCgRuYW1lGAEgASgJEg4KBnJlYXNvbhgCIAEoCSLRAQoMVHJhZmZpY1N0YXRzEg0KBWNhbGxzGAEgASgEEhAKCGZhaWx1cmVzGAIgASgEEhIKCnJlamVjdGlvbnMYAyABKAQSFQoNY2FuY2VsbGF0aW9ucxgEIAEoBBIYChBjYWxsc19wZXJfc2Vjb25kGAUgASgBEhkKDHN1Y2Nlc3NfcmF0ZRgGIAEoAUgAiAEBEg4KBnA1MF91cxgHIAEoBBIOCgZwOTlfdXMYCCABKAQSDwoHbWVhbl91cxgJIAEoBEIPCg1fc3VjY2Vzc19yYXRlIr0CCg5TZXJ2aWNlVHJhZmZpYxIRCgluYW1lc3BhY2UYASABKAkSDwoHc2VydmljZRgCIAEoCRIkCgVzdGF0cxgDIAEoCzIVLndlZnQudjEuVHJhZmZpY1N0YXRzEg8KB2ZhaWxpbmcYBCABKAgSKwoNb3Blbl9jaXJjdWl0cxgFIAMoCzIULndlZnQudjEuT3BlbkNpcmN1aXQSJwoHc3Vic2V0cxgGIAMoCzIWLndlZnQudjEuU3Vic2V0VHJhZmZpYxIrCglpbnN0YW5jZXMYByADKAsyGC53ZWZ0LnYxLkluc3RhbmNlVHJhZmZpYxIlCgZyb3V0ZXMYCCADKAsyFS53ZWZ0LnYxLk5hbWVkVHJhZmZpYxImCgdjYWxsZXJzGAkgAygLMhUud2VmdC52MS5OYW1lZFRyYWZmaWMiQgoMTmFtZWRUcmFmZmljEgwKBG5hbWUYASABKAkSJAoFc3RhdHMYAiABKAsyFS53ZWZ0LnYxLlRyYWZmaWNTdGF0cyIsCgtPcGVuQ2lyY3VpdBIOCgZtZXRob2QYASABKAkSDQoFbm9kZXMYAiADKAkiWAoNU3Vic2V0VHJhZmZpYxIOCgZzdWJzZXQYASABKAkSEQoJaW5zdGFuY2VzGAIgASgNEiQKBXN0YXRzGAMgASgLMhUud2VmdC52MS5UcmFmZmljU3RhdHMikgEKD0luc3RhbmNlVHJhZmZpYxIKCgJpZBgBIAEoBBIPCgdhZGRyZXNzGAIgASgJEiQKBXN0YXRzGAMgASgLMhUud2VmdC52MS5UcmFmZmljU3RhdHMSDwoHZmFpbGluZxgEIAEoCBISCgplamVjdGVkX2J5GAUgAygJEhcKD2VqZWN0aW9uX3JlYXNvbhgGIAEoCSJcChFUYXBTZXJ2aWNlUmVxdWVzdBIRCgluYW1lc3BhY2UYASABKAkSDwoHc2VydmljZRgCIAEoCRIOCgZtZXRob2QYAyABKAkSEwoLZXJyb3JzX29ubHkYBCABKAgibQoIVGFwQmF0Y2gSIwoFY2FsbHMYASADKAsyFC53ZWZ0LnYxLkNhbGxTdW1tYXJ5Eg8KB2Ryb3BwZWQYAiABKAQSKwoNbWlzc2luZ19ub2RlcxgDIAMoCzIULndlZnQudjEuTWlzc2luZ05vZGUi2QEKC0NhbGxTdW1tYXJ5Eg0KBWF0X21zGAEgASgDEgwKBG5vZGUYAiABKAkSDgoGY2FsbGVyGAMgASgJEg4KBm1ldGhvZBgEIAEoCRIQCghpbnN0YW5jZRgFIAEoCRIQCghhdHRlbXB0cxgGIAEoDRIjCgZyZXN1bHQYByABKA4yEy53ZWZ0LnYxLkNhbGxSZXN1bHQSDAoEY29kZRgIIAEoCRISCgpsYXRlbmN5X3VzGAkgASgEEg0KBXRyYWNlGAogASgJEhMKC2h0dHBfc3RhdHVzGAsgASgNKsYBCgpDYWxsUmVzdWx0EhsKF0NBTExfUkVTVUxUX1VOU1BFQ0lGSUVEEAASFwoTQ0FMTF9SRVNVTFRfU1VDQ0VTUxABEhcKE0NBTExfUkVTVUxUX0ZBSUxVUkUQAhIYChRDQUxMX1JFU1VMVF9SRUpFQ1RFRBADEhkKFUNBTExfUkVTVUxUX0NBTkNFTExFRBAEEhwKGENBTExfUkVTVUxUX0NMSUVOVF9FUlJPUhAFEhYKEkNBTExfUkVTVUxUX0RFTklFRBAGMooBCgdUcmFmZmljEkAKCkdldFRyYWZmaWMSGi53ZWZ0LnYxLkdldFRyYWZmaWNSZXF1ZXN0GhYud2VmdC52MS5UcmFmZmljUmVwb3J0Ej0KClRhcFNlcnZpY2USGi53ZWZ0LnYxLlRhcFNlcnZpY2VSZXF1ZXN0GhEud2VmdC52MS5UYXBCYXRjaDABQjEKB3dlZnQudjFCDFRyYWZmaWNQcm90b1ABWhZ3ZWZ0LmxvY2FsL3dlZnQvd2VmdHYxYgZwcm90bzM");
 
 /**
  * @generated from message weft.v1.GetTrafficRequest
@@ -249,6 +249,23 @@ export type ServiceTraffic = Message<"weft.v1.ServiceTraffic"> & {
    * @generated from field: repeated weft.v1.InstanceTraffic instances = 7;
    */
   instances: InstanceTraffic[];
+
+  /**
+   * Calls by route, sorted by name, if the request names a service. A route is "shop.Cart/Get" for gRPC and Thrift. For
+   * HTTP it is the method and the longest matching path among the service's routes and policies, such as "GET /cart".
+   * Below feature level 4, `routes` and `callers` cover only the responding node.
+   *
+   * @generated from field: repeated weft.v1.NamedTraffic routes = 8;
+   */
+  routes: NamedTraffic[];
+
+  /**
+   * Calls by `weft-caller` header or else by principal, sorted by name, with `details`. A caller stays listed for an
+   * hour after its last call.
+   *
+   * @generated from field: repeated weft.v1.NamedTraffic callers = 9;
+   */
+  callers: NamedTraffic[];
 };
 
 /**
@@ -257,6 +274,30 @@ export type ServiceTraffic = Message<"weft.v1.ServiceTraffic"> & {
  */
 export const ServiceTrafficSchema: GenMessage<ServiceTraffic> = /*@__PURE__*/
   messageDesc(file_weft_v1_traffic, 4);
+
+/**
+ * The calls of one route or caller. Each node tracks 100 of each per service, and counts the rest as "(other)".
+ *
+ * @generated from message weft.v1.NamedTraffic
+ */
+export type NamedTraffic = Message<"weft.v1.NamedTraffic"> & {
+  /**
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * @generated from field: weft.v1.TrafficStats stats = 2;
+   */
+  stats?: TrafficStats | undefined;
+};
+
+/**
+ * Describes the message weft.v1.NamedTraffic.
+ * Use `create(NamedTrafficSchema)` to create a new message.
+ */
+export const NamedTrafficSchema: GenMessage<NamedTraffic> = /*@__PURE__*/
+  messageDesc(file_weft_v1_traffic, 5);
 
 /**
  * @generated from message weft.v1.OpenCircuit
@@ -282,7 +323,7 @@ export type OpenCircuit = Message<"weft.v1.OpenCircuit"> & {
  * Use `create(OpenCircuitSchema)` to create a new message.
  */
 export const OpenCircuitSchema: GenMessage<OpenCircuit> = /*@__PURE__*/
-  messageDesc(file_weft_v1_traffic, 5);
+  messageDesc(file_weft_v1_traffic, 6);
 
 /**
  * @generated from message weft.v1.SubsetTraffic
@@ -313,7 +354,7 @@ export type SubsetTraffic = Message<"weft.v1.SubsetTraffic"> & {
  * Use `create(SubsetTrafficSchema)` to create a new message.
  */
 export const SubsetTrafficSchema: GenMessage<SubsetTraffic> = /*@__PURE__*/
-  messageDesc(file_weft_v1_traffic, 6);
+  messageDesc(file_weft_v1_traffic, 7);
 
 /**
  * @generated from message weft.v1.InstanceTraffic
@@ -363,7 +404,7 @@ export type InstanceTraffic = Message<"weft.v1.InstanceTraffic"> & {
  * Use `create(InstanceTrafficSchema)` to create a new message.
  */
 export const InstanceTrafficSchema: GenMessage<InstanceTraffic> = /*@__PURE__*/
-  messageDesc(file_weft_v1_traffic, 7);
+  messageDesc(file_weft_v1_traffic, 8);
 
 /**
  * @generated from message weft.v1.TapServiceRequest
@@ -389,7 +430,7 @@ export type TapServiceRequest = Message<"weft.v1.TapServiceRequest"> & {
   method: string;
 
   /**
-   * Selects failed and rejected calls.
+   * Selects calls that neither succeeded nor were cancelled.
    *
    * @generated from field: bool errors_only = 4;
    */
@@ -401,7 +442,7 @@ export type TapServiceRequest = Message<"weft.v1.TapServiceRequest"> & {
  * Use `create(TapServiceRequestSchema)` to create a new message.
  */
 export const TapServiceRequestSchema: GenMessage<TapServiceRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_traffic, 8);
+  messageDesc(file_weft_v1_traffic, 9);
 
 /**
  * The first batch is sent as soon as the tap is active. Later ones follow when there is something to report.
@@ -434,7 +475,7 @@ export type TapBatch = Message<"weft.v1.TapBatch"> & {
  * Use `create(TapBatchSchema)` to create a new message.
  */
 export const TapBatchSchema: GenMessage<TapBatch> = /*@__PURE__*/
-  messageDesc(file_weft_v1_traffic, 9);
+  messageDesc(file_weft_v1_traffic, 10);
 
 /**
  * One call, without its bodies, headers, key or query string.
@@ -507,6 +548,13 @@ export type CallSummary = Message<"weft.v1.CallSummary"> & {
    * @generated from field: string trace = 10;
    */
   trace: string;
+
+  /**
+   * The status of an HTTP instance's response, or 0.
+   *
+   * @generated from field: uint32 http_status = 11;
+   */
+  httpStatus: number;
 };
 
 /**
@@ -514,7 +562,7 @@ export type CallSummary = Message<"weft.v1.CallSummary"> & {
  * Use `create(CallSummarySchema)` to create a new message.
  */
 export const CallSummarySchema: GenMessage<CallSummary> = /*@__PURE__*/
-  messageDesc(file_weft_v1_traffic, 10);
+  messageDesc(file_weft_v1_traffic, 11);
 
 /**
  * @generated from enum weft.v1.CallResult
@@ -544,6 +592,20 @@ export enum CallResult {
    * @generated from enum value: CALL_RESULT_CANCELLED = 4;
    */
   CANCELLED = 4,
+
+  /**
+   * The instance returned an error that does not count against it, such as HTTP 404 or gRPC NOT_FOUND.
+   *
+   * @generated from enum value: CALL_RESULT_CLIENT_ERROR = 5;
+   */
+  CLIENT_ERROR = 5,
+
+  /**
+   * Access control denied the call.
+   *
+   * @generated from enum value: CALL_RESULT_DENIED = 6;
+   */
+  DENIED = 6,
 }
 
 /**
