@@ -55,7 +55,6 @@ async fn client(shared: WorkloadContext, links: Rc<Cell<Links>>) -> turmoil::Res
     assert_eq!(at_leader.connected_to().as_ref(), Some(&shared.servers[0]));
     let old_store = at_leader.key_value(TOPIC);
     let new_store = other.key_value(TOPIC);
-    // After its first write, a store needs no request to the registry, which n1 may lead.
     new_store.put("key", "old").await?;
     assert_eq!(value(&old_store).await?, Some(b"old".into()));
     sleep(ms(200)).await;
@@ -108,6 +107,8 @@ fn old_responses_do_not_confirm_a_read_at_a_former_leader() {
         let settings = settings(&[
             ("raft.shard_heartbeat", "100ms"),
             ("raft.shard_election", "300ms"),
+            ("raft.registry_heartbeat", "50ms"),
+            ("raft.registry_election", "200ms"),
             ("raft.quiesce", "false"),
             ("gossip.suspect_to_down", "20s"),
         ]);
