@@ -191,7 +191,8 @@ impl Contents {
             }
             Family::Services => client.services().update(service(index)).await.map(|_| 1),
             Family::Slots => {
-                let ownership = Some(KeyOwnership { serial: false, slots: self.per_parent as u32, ..Default::default() });
+                let ownership =
+                    Some(KeyOwnership { serial: false, slots: self.per_parent as u32, ..Default::default() });
                 let policies = vec![Policy { ownership, ..Policy::default() }];
                 let owned = ConfigureServiceRequest {
                     balance: Balance::Owned.into(),

@@ -98,9 +98,10 @@ impl MeterTable {
             let methods = entry.meter.open_circuits(view.registry.service(&name.namespace, &name.service), now);
             let is_named = !query.service.is_empty();
             let separator = if name.service.starts_with(HTTP) { " " } else { "/" };
-            let routes = is_named.then(|| entry.meter.routes.lock().counts(span, separator, true)).unwrap_or_default();
+            let routes =
+                if is_named { entry.meter.routes.lock().counts(span, separator, true) } else { Default::default() };
             let callers =
-                query.details.then(|| entry.meter.callers.lock().counts(span, "", is_named)).unwrap_or_default();
+                if query.details { entry.meter.callers.lock().counts(span, "", is_named) } else { Default::default() };
             if counts.is_some() || !(methods.is_empty() && routes.is_empty() && callers.is_empty()) {
                 let ServiceLabel { namespace, service } = name.clone();
                 let circuit = |method| OpenCircuit { method, nodes: vec![node.clone()] };

@@ -190,6 +190,7 @@ impl ShareMetrics {
 
 #[cfg(test)]
 mod tests {
+    use prost::Message;
     use weft_proto::internal::v1::{ControlRequest, ControlResponse, LimitDemand};
 
     use super::*;

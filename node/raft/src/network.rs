@@ -158,7 +158,14 @@ pub(super) fn unexpected(problem: &str) -> Failure {
 impl Client {
     fn envelope(&self) -> wire::RaftRequest {
         let Network { group, from, .. } = self.network;
-        wire::RaftRequest { group, from, to: self.to, request: None, acked: None, level: self.network.lane.links.level() }
+        wire::RaftRequest {
+            group,
+            from,
+            to: self.to,
+            request: None,
+            acked: None,
+            level: self.network.lane.links.level(),
+        }
     }
 
     async fn call(&self, request: Request, timeout: Duration) -> Result<Response, Failure> {

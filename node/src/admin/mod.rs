@@ -56,7 +56,7 @@ pub(crate) struct AdminListener {
     metrics: MetricsRegistry,
     process: ProcessMetrics,
     /// Set when the metrics are read.
-    is_ready: Gauge,
+    readiness: ReadinessMetrics,
     view: watch::Receiver<Arc<ClusterView>>,
     replicas: Arc<dyn PeerLinks>,
     draining: CancellationToken,
@@ -66,6 +66,21 @@ pub(crate) struct AdminListener {
     config: AdminConfig,
     accept_metrics: AcceptMetrics,
     secure: AdminTls,
+}
+
+#[derive(Default)]
+struct ReadinessMetrics {
+    is_ready: Gauge,
+}
+
+impl ReadinessMetrics {
+    fn register(&self, registry: &mut prometheus_client::registry::Registry) {
+        registry.register(
+            "weft_node_ready",
+            "1 if this node passes its readiness probe, otherwise 0",
+            self.is_ready.clone(),
+        );
+    }
 }
 
 impl AdminListener {
@@ -84,14 +99,10 @@ impl AdminListener {
         let process = ProcessMetrics::default();
         let accept_metrics = AcceptMetrics::default();
         let secure = AdminTls::default();
-        let is_ready = Gauge::default();
+        let readiness = ReadinessMetrics::default();
         metrics.register(|registry| {
             process.register(registry);
-            registry.register(
-                "weft_node_ready",
-                "1 if this node passes its readiness probe, otherwise 0",
-                is_ready.clone(),
-            );
+            readiness.register(registry);
             accept_metrics.register(registry, "admin");
             secure.register(registry);
         });
@@ -100,7 +111,7 @@ impl AdminListener {
             host,
             metrics,
             process,
-            is_ready,
+            readiness,
             view,
             replicas,
             draining,
@@ -204,7 +215,7 @@ impl AdminListener {
             "/metrics" => {
                 self.process.sample(&*self.host).await;
                 self.metrics.sample().await;
-                self.is_ready.set(self.readyz().status().is_success().into());
+                self.readiness.is_ready.set(self.readyz().status().is_success().into());
                 page(StatusCode::OK, weft_telemetry::CONTENT_TYPE, self.metrics.encode())
             }
             "/debug/view" => {

@@ -94,7 +94,10 @@ fn a_starting_node_is_ready_once_it_has_caught_up_with_older_leaders() {
 
         let is_done = async || shared.gauges(2, metrics).await.ok().filter(|values| *values == [1, 0, 1]);
         eventually("n3 is ready", is_done).await;
-        assert_eq!(shared.gauges(0, [READY, "weft_cluster_healthy"]).await?, [1, 1]);
+        // n1 learns of n3's state through gossip, a moment later.
+        let is_healthy =
+            async || shared.gauges(0, [READY, "weft_cluster_healthy"]).await.ok().filter(|it| *it == [1, 1]);
+        eventually("n1 reports a healthy cluster", is_healthy).await;
         Ok(())
     }
     let upgrade = (ms(1_000), Fault::Version { node: 2, feature_level: 4 });

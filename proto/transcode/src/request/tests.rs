@@ -21,8 +21,7 @@ fn path_query_and_body_fill_one_message() {
         name: "orders".into(),
         namespace: "eu".into(),
         dedup_window_ms: Some(5),
-        event_bytes_max: None,
-        retention: None,
+        ..Default::default()
     };
     assert_eq!(topic, Ok(expected));
     let group = transcode::<v1::ConfigureGroupRequest>("PATCH", "/v1/topics/orders/groups/mail", r#"{"paused": true}"#);

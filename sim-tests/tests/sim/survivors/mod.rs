@@ -277,7 +277,7 @@ fn identifiers_repeat_at_the_previous_feature_level() {
         [
             "producer ID, Kafka position, observer position, consumer epoch, key version, ticket, instance ID",
             "Kafka position, observer position, consumer epoch, key version, ticket",
-            "Kafka position, key version, ticket",
+            "Kafka position, key version",
         ]
     );
 }

@@ -99,6 +99,6 @@ fn grants_are_revoked_but_an_administrator_remains() {
     assert_eq!(prune(&mut cluster, roles, &rules(true)), Vec::<String>::new());
     assert_eq!(cluster.registry.grants().map(|grant| grant.to).collect::<Vec<_>>(), ["group:operators", "web"]);
 
-    let mut cluster = Cluster::with("[[roles]]\nname = 'root'\nallows = 'admin'\ngranted_to = 'ann'");
+    let mut cluster = Cluster::with("[[roles]]\nname = 'root'\nallows = 'admin'\nnamespaces = '*'\ngranted_to = 'ann'");
     assert!(cluster.apply_with("roles = []", Some(rules(false))).unwrap_err().contains("no administrator left"));
 }

@@ -128,6 +128,6 @@ fn formats_do_not_change() {
         Command::ConfigureTopic(ConfigureTopic { restored: true, ..Default::default() }),
         Command::SetSchema(SetSchema { restored: true, ..Default::default() }),
     ];
-    let commands = commands.map(|it| command(it).encode_to_vec());
+    let commands = commands.map(|it| crate::registry::command(it).encode_to_vec());
     golden("registry-history", &[commands.concat(), state.encode_to_vec()].concat());
 }

@@ -194,7 +194,9 @@ pub(super) fn partition_of(offset: &KafkaOffset) -> PartitionId {
 /// Returns the lag of a committed offset. A negative offset means that the group has no position. Events that retention
 /// has deleted are not lag, because no consumer can read them.
 pub fn kafka_lag(committed: i64, stat: &PartitionStat) -> Option<u64> {
-    u64::try_from(committed).ok().map(|committed| history::count(committed.max(stat.start_offset)..stat.end_offset, &stat.gaps))
+    u64::try_from(committed)
+        .ok()
+        .map(|committed| history::count(committed.max(stat.start_offset)..stat.end_offset, &stat.gaps))
 }
 
 /// Returns the retained offsets of the partitions whose leaders respond, without waking quiescent shards.
@@ -206,10 +208,7 @@ pub(super) async fn offset_ranges(
     partitions.sort_unstable();
     partitions.dedup();
     let stats = forward.progress(caller, &partitions, END_OFFSETS_TIMEOUT).await;
-    stats
-        .into_iter()
-        .map(|it| (PartitionId { topic: TopicId(it.topic), index: it.partition }, it))
-        .collect()
+    stats.into_iter().map(|it| (PartitionId { topic: TopicId(it.topic), index: it.partition }, it)).collect()
 }
 
 fn public_member(protocol_type: &str, member: KafkaMemberDescription) -> v1::KafkaGroupMember {

@@ -211,7 +211,10 @@ fn deleted_events_are_not_lag() {
         end_offset,
         ..Default::default()
     };
-    assert_eq!([-1, 3, 12, 99].map(|committed| kafka_lag(committed, &retained(10, 15))), [None, Some(5), Some(3), Some(0)]);
+    assert_eq!(
+        [-1, 3, 12, 99].map(|committed| kafka_lag(committed, &retained(10, 15))),
+        [None, Some(5), Some(3), Some(0)]
+    );
     assert_eq!(kafka_lag(3, &retained(15, 15)), Some(0));
 }
 

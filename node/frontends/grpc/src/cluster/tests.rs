@@ -235,7 +235,15 @@ async fn the_cluster_is_described() {
     };
     fenced(&mut frontend, 1);
     let status = frontend.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
-    assert_eq!(status.problems, ["replicas on n2 failed an integrity check and must be rebuilt (1)"]);
+    assert_eq!(
+        status.problems,
+        [
+            "4 shards are underreplicated",
+            "the registry cannot tolerate another failure: 3 of 3 nodes vote; voters not responding: none; voters catching up: n2",
+            "replicas on n2 failed an integrity check and must be rebuilt (1)"
+        ],
+        "without a health report, any of the node's replicas may be the fenced one"
+    );
     assert!(!status.healthy);
     fenced(&mut frontend, 0);
     *frontend.backend.missing.lock() = vec![(NodeId(2), "certificate expired".into())];
@@ -378,5 +386,5 @@ async fn a_node_without_a_quorum_lists_all_members_and_ends_a_watch_with_heartbe
     tokio::time::pause();
     let error = from_status(&watch.message().await.expect_err("it ends before the first heartbeat"));
     assert_eq!(error.code(), ErrorCode::NotReady);
-    assert!(error.message.contains("quorum"), "{}", error.message);
+    assert!(error.message.contains("majority"), "{}", error.message);
 }

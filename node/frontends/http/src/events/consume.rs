@@ -66,7 +66,8 @@ pub(super) async fn next(
     }
     // These events are already assigned to the client, so all must be sent. Encode the rest as the client reads.
     let rest = std::iter::from_fn(move || (!body.is_complete()).then(|| body.next_chunk(b"")));
-    let chunks = std::iter::once(Ok(first)).chain(rest).map(|chunk| chunk.map_err(|problem| problem.json().to_string()));
+    let chunks =
+        std::iter::once(Ok(first)).chain(rest).map(|chunk| chunk.map_err(|problem| problem.json().to_string()));
     Ok(json_body(Body::from_stream(futures::stream::iter(chunks))))
 }
 

@@ -446,30 +446,30 @@ async fn a_transient_error_ends_a_stream_without_an_error_status() {
     assert!(body.starts_with(b"retry: 1000\nevent: problem\ndata: {"), "{body:?}");
 }
 
-/// Publishes events of 100 KB that take 600 KB each as JSON strings.
+/// Publishes events of 60 KB that take 360 KB each as JSON strings.
 async fn publish_expanding_events(frontend: &TestFrontend, count: usize) {
     for _ in 0..count {
-        frontend.publish(&"\u{1}".repeat(100_000)).await;
+        frontend.publish(&"\u{1}".repeat(60_000)).await;
     }
 }
 
 #[tokio::test]
 async fn page_ends_at_its_encoded_size_and_its_cursor_follows() {
     let frontend = TestFrontend::start(1).await;
-    publish_expanding_events(&frontend, 20).await;
+    publish_expanding_events(&frontend, 30).await;
     let (_, headers, first) = frontend.json(&format!("GET {EVENTS}"), &[], "").await;
     let cursor = headers["last-event-id"].to_str().expect("text");
     let (_, _, second) = frontend.json(&format!("GET {EVENTS}"), &[("last-event-id", cursor)], "").await;
-    assert_eq!([first, second].map(|page| page.as_array().map(Vec::len)), [Some(14), Some(6)]);
+    assert_eq!([first, second].map(|page| page.as_array().map(Vec::len)), [Some(24), Some(6)]);
 }
 
 #[tokio::test]
 async fn large_poll_response_is_streamed_whole() {
     let frontend = TestFrontend::start(1).await;
-    publish_expanding_events(&frontend, 20).await;
+    publish_expanding_events(&frontend, 30).await;
     let mut events = 0;
-    while events < 20 {
-        let mut body = frontend.send("POST /v1/topics/t/groups/g/next?max=20&wait=60s", &[], "").await.into_body();
+    while events < 30 {
+        let mut body = frontend.send("POST /v1/topics/t/groups/g/next?max=30&wait=60s", &[], "").await.into_body();
         let mut whole = Vec::new();
         while let Some(frame) = body.frame().await {
             let chunk = frame.expect("a chunk").into_data().expect("data");

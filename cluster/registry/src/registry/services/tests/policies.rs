@@ -34,6 +34,10 @@ fn idempotent(methods: &[&str]) -> Command {
     Command::ConfigureService(ConfigureService { idempotent_methods, set_idempotent_methods: true, ..settings(CART) })
 }
 
+fn replace(policies: Vec<Policy>) -> Command {
+    Command::ConfigureService(ConfigureService { policies, set_policies: true, ..settings(CART) })
+}
+
 fn edit(service: &str, policy: Policy, fields: &[&str]) -> Command {
     let policy_fields = fields.iter().map(|field| (*field).to_owned()).collect();
     Command::ConfigureService(ConfigureService { policy: Some(policy), policy_fields, ..settings(service) })
@@ -225,8 +229,6 @@ fn an_expired_fault_is_dropped_by_the_next_change() {
 
 #[test]
 fn policies_are_limited_and_need_feature_level_3() {
-    let replace =
-        |policies| Command::ConfigureService(ConfigureService { policies, set_policies: true, ..settings(CART) });
     let timeout = |method: &str| Policy { timeout_ms: 1, ..on(method) };
     let mut log = cart();
     let many = (0..65).map(|number| timeout(&format!("M{number}"))).collect();
@@ -289,7 +291,7 @@ fn only_new_and_changed_splits_get_the_fallback() {
         log.refused(command, ErrorCode::FeatureLevel, "needs feature level 4");
     }
 
-    log.state.level = 4;
+    log.0.level = 4;
     for (command, expected) in [
         (idempotent(&["shop.Cart/*"]), None),
         (replace(vec![canary(10)]), None),
