@@ -197,9 +197,9 @@ fn unknown_versions_damage_and_a_second_process_are_refused() {
     });
     let [format, copy] = ["FORMAT", "FORMAT.copy"].map(|name| Path::new(DIR).join(name));
     let both = |change: &dyn Fn(&mut Vec<u8>)| [&format, &copy].map(|path| disk.corrupt(path, change));
-    both(&|bytes| bytes[8] = 9);
+    both(&|bytes| bytes[8] = 2);
     let error = open_error(&disk).to_string();
-    assert!(error.contains("has format version 9"), "{error}");
+    assert!(error.contains("has format version 2"), "{error}");
     both(&|bytes| bytes[8] = 1);
     both(&|bytes| bytes[30] ^= 4);
     assert!(open_error(&disk).to_string().contains("corrupt"));

@@ -173,7 +173,8 @@ fn appends_between_space_checks_count_as_used() {
         settled(&storage, &disk).await;
         assert!(!storage.full());
         let (done, _written) = done();
-        log.append(vec![entry(1, 0, &vec![7; 900 << 10])], done);
+        // Large enough even if the last check ran before the journal files were preallocated.
+        log.append(vec![entry(1, 0, &vec![7; 1_000 << 10])], done);
         assert!(storage.full());
     });
 }
