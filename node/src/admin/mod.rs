@@ -68,7 +68,7 @@ pub(crate) struct AdminListener {
     secure: AdminTls,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct ReadinessMetrics {
     is_ready: Gauge,
 }

@@ -33,7 +33,6 @@ async fn connect_when_ready(shared: &WorkloadContext, node: usize) -> Client {
 
 async fn has_problem(client: &Client, parts: &[&str]) -> Option<bool> {
     let problems = client.cluster().status().await.ok()?.problems;
-    eprintln!("TMPP {problems:?}");
     Some(problems.iter().any(|problem| parts.iter().all(|part| problem.contains(part))))
 }
 

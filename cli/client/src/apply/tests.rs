@@ -108,7 +108,11 @@ fn omitted_settings_are_reset_and_omitted_objects_stay() {
         ("[[services]]\nname = 'http:site'", "circuit_breaker: true -> (default)", "routes"),
         ("[[services]]\nname = 'shop.Cart'", "methods.Get.retry.attempts_max: 3 -> (default)", "name"),
         ("[[services]]\nname = 'counter'", "balance: \"owned\" -> (default)", "grpc_services"),
-        ("[[schedules]]\nname = 'close'\ntopic = 'orders'\nevery = '1h'", "recreates the schedule", "paused"),
+        (
+            "[[schedules]]\nname = 'close'\ntopic = 'prices'\nevery = '1h'\nevent = { key = 'k' }",
+            "recreates the schedule",
+            "paused",
+        ),
         ("[[roles]]\nname = 'storefront'\nallows = 'call'", "grant to \"web\" is not in the file", "granted_to"),
     ];
     let full = Cluster::with(ALL_KINDS);
