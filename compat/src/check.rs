@@ -79,9 +79,22 @@ fn check_stored_data(binary: &Path, release: Release) -> Result<Results> {
     let mut results = vec![("data directory", compare(release, release::DATA_EXPECTED, opened))];
     if release.has_backup() {
         let restored = observe::restored_backup(binary, release, &scenario);
-        results.push(("backup", compare(release, release::BACKUP_EXPECTED, restored)));
+        let expected = expected_after_restore(release)?;
+        results.push(("backup", restored.and_then(|restored| require_all(&expected, &restored))));
     }
     Ok(results)
+}
+
+/// Release 3 lost the routes of HTTP services in a restore, and so recorded an incomplete export. The services must instead equal those
+/// of the cluster that was backed up.
+fn expected_after_restore(release: Release) -> Result<Facts> {
+    let is_services = |line: &String| line.starts_with("export services | ");
+    let mut expected = release.read_facts(release::BACKUP_EXPECTED)?;
+    if release.0 == 3 {
+        expected.retain(|line| !is_services(line));
+        expected.extend(release.read_facts(release::DATA_EXPECTED)?.into_iter().filter(is_services));
+    }
+    Ok(expected)
 }
 
 fn check_running_node(binary: &Path, release: Release) -> Result<Results> {
