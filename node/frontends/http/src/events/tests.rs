@@ -46,6 +46,10 @@ pub(super) struct TestFrontend {
 impl TestFrontend {
     /// Starts a node with the topic `t`.
     pub(super) async fn start(partitions: u32) -> TestFrontend {
+        TestFrontend::with_memory(partitions, MemoryBudget::new(1 << 20, Gauge::default())).await
+    }
+
+    async fn with_memory(partitions: u32, memory: MemoryBudget) -> TestFrontend {
         let node = node(&MemoryDisk::default()).await;
         node.topic(partitions).await;
         let stop = CancellationToken::new();
@@ -67,7 +71,7 @@ impl TestFrontend {
             sessions,
             consumers: SharedConsumers::new(opener, stop.clone()),
             documents: Default::default(),
-            memory: MemoryBudget::new(1 << 20, Gauge::default()),
+            memory,
             body_bytes_max: 64 << 10,
             stop: stop.clone(),
         };
@@ -446,17 +450,18 @@ async fn a_transient_error_ends_a_stream_without_an_error_status() {
     assert!(body.starts_with(b"retry: 1000\nevent: problem\ndata: {"), "{body:?}");
 }
 
-/// Publishes events of 60 KB that take 360 KB each as JSON strings.
-async fn publish_expanding_events(frontend: &TestFrontend, count: usize) {
-    for _ in 0..count {
+/// Starts a frontend with 30 events of 60 KB that take 360 KB each as JSON strings.
+async fn with_expanding_events() -> TestFrontend {
+    let frontend = TestFrontend::with_memory(1, MemoryBudget::new(32 << 20, Gauge::default())).await;
+    for _ in 0..30 {
         frontend.publish(&"\u{1}".repeat(60_000)).await;
     }
+    frontend
 }
 
 #[tokio::test]
 async fn page_ends_at_its_encoded_size_and_its_cursor_follows() {
-    let frontend = TestFrontend::start(1).await;
-    publish_expanding_events(&frontend, 30).await;
+    let frontend = with_expanding_events().await;
     let (_, headers, first) = frontend.json(&format!("GET {EVENTS}"), &[], "").await;
     let cursor = headers["last-event-id"].to_str().expect("text");
     let (_, _, second) = frontend.json(&format!("GET {EVENTS}"), &[("last-event-id", cursor)], "").await;
@@ -465,8 +470,7 @@ async fn page_ends_at_its_encoded_size_and_its_cursor_follows() {
 
 #[tokio::test]
 async fn large_poll_response_is_streamed_whole() {
-    let frontend = TestFrontend::start(1).await;
-    publish_expanding_events(&frontend, 30).await;
+    let frontend = with_expanding_events().await;
     let mut events = 0;
     while events < 30 {
         let mut body = frontend.send("POST /v1/topics/t/groups/g/next?max=30&wait=60s", &[], "").await.into_body();
