@@ -45,7 +45,7 @@ const CHOICES: &[(&str, &[&str])] = &[
     ("storage.files_open_max", &["16"]),
     ("storage.journal_slot_bytes", &["64 KiB", "512 KiB"]),
     ("storage.log_cache_bytes", &["4 KiB", "4 MiB"]),
-    ("storage.segment_bytes", &["4 KiB", "1 MiB"]),
+    ("storage.segment_bytes", &["128 KiB", "1 MiB"]),
 ];
 
 /// Prefixes of the keys that are never varied.

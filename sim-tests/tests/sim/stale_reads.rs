@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use weft_sdk::{Client, KeyValue, Retention};
 use weft_sim::cluster::{CLIENTS, Cluster};
 use weft_sim::history::History;
@@ -48,9 +48,12 @@ async fn value(store: &KeyValue) -> Result<Option<Vec<u8>>, weft_sdk::Error> {
 }
 
 async fn client(shared: WorkloadContext, links: Rc<Cell<Links>>) -> turmoil::Result {
+    let admin = shared.connect_with_retry(1).await;
+    create_topic(&admin).await;
+    transfer_leadership(&admin, TOPIC, "n1").await;
+    // The first client may have moved to any node while the cluster was starting.
     let other = shared.connect_with_retry(1).await;
-    create_topic(&other).await;
-    transfer_leadership(&other, TOPIC, "n1").await;
+    assert_eq!(other.connected_to().as_ref(), Some(&shared.servers[1]));
     let at_leader = shared.connect_with_retry(0).await;
     assert_eq!(at_leader.connected_to().as_ref(), Some(&shared.servers[0]));
     let old_store = at_leader.key_value(TOPIC);
@@ -70,9 +73,12 @@ async fn client(shared: WorkloadContext, links: Rc<Cell<Links>>) -> turmoil::Res
     }
     links.set(Links::AllHeld);
     let held_at = Instant::now();
-    while !other.cluster().shards().await.is_ok_and(|shards| ["n2", "n3"].contains(&shards[0].owner.as_str())) {
+    // A query that is sent on to n1 would wait for its own timeout.
+    let owner = async || Some(timeout(ms(200), other.cluster().shards()).await.ok()?.ok()?.remove(0).owner);
+    while !matches!(owner().await.as_deref(), Some("n2" | "n3")) {
         sleep(ms(20)).await;
     }
+    assert!(held_at.elapsed() < HOLD_MAX, "the election took {:?}", held_at.elapsed());
     new_store.put("key", "new").await?;
     assert!(held_at.elapsed() < HOLD_MAX, "the successor took {:?}", held_at.elapsed());
 

@@ -100,7 +100,8 @@ fn a_failing_snapshot_backs_off_and_appears_in_the_status() {
 
 /// Together these exceed a frame of the control lane.
 const LARGE_SCHEMAS: usize = 34;
-const UPGRADE_AT: u64 = 16_000;
+/// n4 tries the other nodes in turn, and each reports the failures only when they have lasted for 10 s.
+const UPGRADE_AT: u64 = 30_000;
 
 async fn client_of_a_large_registry(shared: WorkloadContext) -> turmoil::Result {
     let client = connect_when_ready(&shared, 0).await;
