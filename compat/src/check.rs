@@ -86,12 +86,12 @@ fn check_stored_data(binary: &Path, release: Release) -> Result<Results> {
 }
 
 /// Release 3 lost the routes of HTTP services in a restore, and so recorded an incomplete export. The services must instead equal those
-/// of the cluster that was backed up.
+/// of the cluster that was backed up. Its delayed event is stored only after the restore, so it gets an offset of the new history.
 fn expected_after_restore(release: Release) -> Result<Facts> {
     let is_services = |line: &String| line.starts_with("export services | ");
     let mut expected = release.read_facts(release::BACKUP_EXPECTED)?;
     if release.0 == 3 {
-        expected.retain(|line| !is_services(line));
+        expected.retain(|line| !is_services(line) && line != "subscribe alarms | [0].offset = 0");
         expected.extend(release.read_facts(release::DATA_EXPECTED)?.into_iter().filter(is_services));
     }
     Ok(expected)
