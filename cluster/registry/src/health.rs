@@ -77,7 +77,10 @@ impl ClusterView {
             .registry
             .node(node)
             .is_some_and(|record| record.level_max < HEALTH_REPORTS && record.generation >= generation);
-        let receives_reports = || self.health.reports.keys().any(|node| !self.registry.is_outside_gossip(*node));
+        let receives_reports = || {
+            let is_limited = self.registry.node(self.me).is_some_and(|me| me.level_max < HEALTH_REPORTS);
+            !is_limited && self.health.reports.keys().any(|node| !self.registry.is_outside_gossip(*node))
+        };
         self.report_of(node).is_none() && !is_older_release && receives_reports()
     }
 

@@ -242,16 +242,21 @@ async fn restore_queue(cluster: &Cluster) -> Result<()> {
     client.topics().create_kept("queue", 1, 0, Duration::ZERO, acked).await?;
     client.groups().create("queue", "waiting", StartAt::Earliest, GroupSettings::default()).await?;
     dataset::publish(&client, "queue", 0..100).await?;
+    // After the earlier restores, a new topic does not start at offset 0.
+    let first = client.topics().describe("queue").await?.partitions[0].start_offset.context("no start offset")?;
     for number in 0..20 {
         let group = format!("done-{number}");
         client.groups().create("queue", &group, StartAt::Earliest, GroupSettings::default()).await?;
-        client.groups().skip("queue", &group, &[(0, 0, 99)]).await?;
+        client.groups().skip("queue", &group, &[(0, first, first + 99)]).await?;
     }
     BackupCommand::start(&nodes, &["backup", "create", "--to", location, "--topic", "queue"])?.json()?;
     BackupCommand::start(&nodes, &["backup", "restore", "--from", location, "--prefix", "again."])?.json()?;
     let partitions = client.topics().describe("again.queue").await?.partitions;
     let held: Vec<_> = partitions.iter().map(|partition| (partition.start_offset, partition.end_offset)).collect();
-    ensure!(held == [(Some(0), Some(100))], "of 100 events that a group waits for, a restored topic holds {held:?}");
+    ensure!(
+        held == [(Some(first), Some(first + 100))],
+        "of 100 events that a group waits for, a restored topic holds {held:?}"
+    );
     Ok(())
 }
 
