@@ -36,7 +36,7 @@ pub(super) struct Leases {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct DueLeases {
     pub(super) extended: Vec<DeliveryId>,
-    /// Deliveries that the application has held for `extension_max`.
+    /// Deliveries whose handling has lasted for `extension_max`.
     pub(super) expired: Vec<DeliveryId>,
     /// Deliveries that have waited for `extension_max` while the application made no progress.
     pub(super) neglected: Vec<DeliveryId>,
