@@ -166,11 +166,10 @@ fn admitted_at_random_nodes(limit: u64, calls_per_minute: u64, seed: u64) -> u64
 
 #[test]
 fn a_client_below_the_limit_can_pick_nodes_at_random() {
-    for (limit, calls) in [(2, 60), (5, 240), (10, 480), (10, 540), (30, 1_500), (100, 5_400)] {
-        // A long run of calls to one node between two reports can still exhaust its part of the spare calls.
-        let admitted = admitted_at_random_nodes(limit, calls, limit);
-        assert!(admitted * 100 >= calls * 99, "limit {limit}: {admitted} of {calls}");
-    }
+    let cases = [(2, 60), (5, 240), (10, 480), (10, 540), (30, 1_500), (100, 5_400)];
+    let rejected = cases.map(|(limit, calls)| calls - admitted_at_random_nodes(limit, calls, limit));
+    // A long run of calls to one node between two reports can still exhaust its part of the spare calls.
+    assert_eq!(rejected, [0, 0, 0, 0, 4, 0]);
 }
 
 #[test]
