@@ -5,7 +5,36 @@ use std::time::Duration;
 pub use weft_batch::codes::{TABLE, code_of, reason, retry_name, retry_of, row_of};
 use weft_proto::v1::{Error, ErrorCode};
 
-use crate::ids::NodeId;
+use crate::ids::{NodeId, PartitionId};
+
+/// Why a replicated command changed nothing.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[error("{message}")]
+pub struct Refusal {
+    /// As in docs/reference/errors.md.
+    pub code: ErrorCode,
+    /// A human-readable sentence.
+    pub message: String,
+    /// With `TOO_LARGE` and `OVERLOADED`: the limit and its value.
+    pub limit: Option<(&'static str, u64)>,
+}
+
+impl Refusal {
+    /// A refusal that involves no limit.
+    pub fn new(code: ErrorCode, message: String) -> Refusal {
+        Refusal { code, message, limit: None }
+    }
+
+    /// A refusal for an exceeded limit.
+    pub fn over(code: ErrorCode, limit: &'static str, max: u64, message: String) -> Refusal {
+        Refusal { code, message, limit: Some((limit, max)) }
+    }
+
+    /// A refusal for a partition that the shard does not have.
+    pub fn unknown_partition(id: PartitionId) -> Refusal {
+        Refusal::new(ErrorCode::UnknownPartition, format!("partition {id} is not in this shard (yet)"))
+    }
+}
 
 /// An error with the retry that the table gives its code.
 pub fn error(code: ErrorCode, message: impl Into<String>) -> Error {

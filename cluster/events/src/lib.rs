@@ -1,8 +1,8 @@
-//! The state machines of the event bus: shards, publishing, delivery and Kafka's consumer groups.
+//! The state machines of the event bus: shards, publishing and delivery.
 //!
 //! - [`shard`] is the replicated state of a shard: offsets, producer sequences, cursors, delayed events and the outbox.
 //! - [`forward`] decides which batches the publisher's node sends to a shard leader, and which it retries.
-//! - [`delivery`] assigns a group's events to its consumers, and [`kafka_group`] coordinates Kafka's groups.
+//! - [`delivery`] assigns a group's events to its consumers.
 //! - [`observer_start`] resolves where an observer begins to read.
 //! - [`key_index`] finds the latest event of a key, [`schedule`] computes ticks, and [`outbox`] routes dead letters.
 //! - [`flow`] and [`stalls`] report on progress, and [`rejections`] builds the errors of these paths.
@@ -13,7 +13,6 @@
 pub mod delivery;
 pub mod flow;
 pub mod forward;
-pub mod kafka_group;
 pub mod key_index;
 pub mod observer_start;
 pub mod outbox;

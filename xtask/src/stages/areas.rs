@@ -121,7 +121,7 @@ pub(super) const AREAS: &[Area] = &[
         ..NONE
     },
     Area {
-        paths: &["node/frontends/kafka", "proto/kafka-wire", "cluster/events/src/kafka_group"],
+        paths: &["node/frontends/kafka", "proto/kafka-wire", "cluster/kafka"],
         scenarios: "kafka",
         checks: &["kafka", "behaviour --only kafka/"],
         ..NONE

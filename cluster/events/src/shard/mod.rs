@@ -64,6 +64,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_cluster_base::ids::{Epoch, GroupId, LogPosition, Millis, PartitionId, TopicId};
+use weft_cluster_kafka::group::GroupStore;
 use weft_proto::internal::v1::{
     AckCommand, DropGroup, OutboxRecord, PutGroup, PutPartition, RestoreState, ShardEntry, StoredMembership,
 };
@@ -90,7 +91,6 @@ pub use seen::SEEN_IDS_MAX;
 pub use skipped::{Appended, FRAME_BATCHES_MAX, SKIPPED_LEVEL, SPAN_BYTES_MAX, SPAN_EVENTS_MAX, SkippedEvents};
 pub use snapshot::StateError;
 
-use crate::kafka_group::GroupStore;
 use seen::SeenIds;
 
 /// Maximum number of remembered deleted topics, which a late `PutPartition` must not recreate. The lowest IDs are

@@ -1,9 +1,9 @@
 //! The results of applying an entry, for its proposer and for the segments.
 
 use bytes::Bytes;
+pub use weft_cluster_base::errors::Refusal;
 use weft_cluster_base::ids::{Epoch, Offset, PartitionId};
 use weft_proto::internal::v1::{KafkaGroupError, Skipped};
-use weft_proto::v1::ErrorCode;
 
 use super::RestoreOutcome;
 
@@ -101,30 +101,4 @@ pub struct StoredBatch {
     pub header: Bytes,
     /// Envelope table and records, as packed.
     pub body: Bytes,
-}
-
-/// Why a command changed nothing.
-#[derive(Clone, Debug, PartialEq, thiserror::Error)]
-#[error("{message}")]
-pub struct Refusal {
-    /// As in docs/reference/errors.md.
-    pub code: ErrorCode,
-    /// A human-readable sentence.
-    pub message: String,
-    /// With `TOO_LARGE` and `OVERLOADED`: the limit and its value.
-    pub limit: Option<(&'static str, u64)>,
-}
-
-impl Refusal {
-    pub(crate) fn new(code: ErrorCode, message: String) -> Refusal {
-        Refusal { code, message, limit: None }
-    }
-
-    pub(crate) fn over(code: ErrorCode, limit: &'static str, max: u64, message: String) -> Refusal {
-        Refusal { code, message, limit: Some((limit, max)) }
-    }
-
-    pub(crate) fn unknown_partition(id: PartitionId) -> Refusal {
-        Refusal::new(ErrorCode::UnknownPartition, format!("partition {id} is not in this shard (yet)"))
-    }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weft_cluster_base::ids::{Epoch, GroupId, LogPosition, Millis, Offset, PartitionId, ProducerId, TopicId};
 use weft_cluster_base::retention::SegmentFill;
+use weft_cluster_kafka::group::GroupStore;
 use weft_cluster_registry::registry::{effective_ack_deadline_ms, stored_group_settings};
 use weft_proto::internal::v1::{
     CursorState, LogId, PartitionState, ProducerBatch, ProducerState, Range, RestoreState, ShardState, WaitingEvent,
@@ -15,7 +16,6 @@ use super::seen::SeenIds;
 use super::skipped::detached;
 use super::sparse::{Sparse, SparseState};
 use super::{AwaitedEvents, Cursor, DelayedEvents, Outbox, Partition, Redrives, Schedules, State};
-use crate::kafka_group::GroupStore;
 
 /// A stored state violates an invariant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

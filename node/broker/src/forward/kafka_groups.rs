@@ -8,7 +8,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{NodeId, ShardId};
-use weft_cluster_events::kafka_group::{coordinator_shard, response_with};
+use weft_cluster_kafka::group::{coordinator_shard, response_with};
 use weft_cluster_registry::registry::KAFKA;
 use weft_link::Lane;
 use weft_proto::internal::v1::kafka_group_request::Request;

@@ -2,7 +2,7 @@
 
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use prometheus_client::registry::Registry;
-use weft_cluster_events::kafka_group::GroupStore;
+use weft_cluster_kafka::group::GroupStore;
 
 /// Sums over the shards that this node leads. Cheap to clone.
 #[derive(Clone, Default)]

@@ -15,8 +15,8 @@ use prost::Message;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{Epoch, RaftGroup, ShardId};
-use weft_cluster_events::kafka_group::coordinator_shard;
 use weft_cluster_events::rejections;
+use weft_cluster_kafka::group::coordinator_shard;
 use weft_host::Workers;
 use weft_proto::internal::v1::kafka_group_request::Request;
 use weft_proto::internal::v1::{

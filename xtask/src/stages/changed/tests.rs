@@ -55,7 +55,7 @@ fn an_area_includes_checks_that_ci_does_not_run() -> Result<()> {
 
 #[test]
 fn kafka_groups_do_not_rebuild_tls_or_storage() {
-    let scope = scope(&["cluster/events/src/kafka_group/join.rs"]);
+    let scope = scope(&["cluster/kafka/src/group/join.rs"]);
     assert!(scope.packages.contains("weft-shard") && scope.checks.contains(&"kafka"));
     assert!(!scope.packages.contains("weft-tls") && !scope.packages.contains("weft-storage"));
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use weft_api::{checks, error};
 use weft_broker::forward::Forwarder;
-use weft_cluster_events::kafka_group::GROUP_ID_BYTES_MAX;
+use weft_cluster_kafka::group::GROUP_ID_BYTES_MAX;
 use weft_cluster_registry::registry::{KAFKA, names};
 use weft_proto::internal::v1::kafka_group_request::Request;
 use weft_proto::internal::v1::{

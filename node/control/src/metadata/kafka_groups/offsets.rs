@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_api::error;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::TopicId;
-use weft_cluster_events::kafka_group::OFFSET_METADATA_BYTES_MAX;
+use weft_cluster_kafka::group::OFFSET_METADATA_BYTES_MAX;
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::names;
 use weft_host::BoxFuture;

@@ -1,6 +1,6 @@
 //! FindCoordinator and ListGroups: the APIs that depend on which broker is advertised as a group's coordinator.
 
-use weft_cluster_events::kafka_group::coordinator_shard;
+use weft_cluster_kafka::group::coordinator_shard;
 use weft_control::metadata::kafka_groups::KafkaGroupId;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};

@@ -1,7 +1,7 @@
 //! Tests of the group APIs on a single node.
 
 use bytes::Bytes;
-use weft_cluster_events::kafka_group::OFFSET_METADATA_BYTES_MAX;
+use weft_cluster_kafka::group::OFFSET_METADATA_BYTES_MAX;
 use weft_kafka_wire::consumer::Subscription;
 use weft_kafka_wire::messages::delete_groups::DeleteGroupsRequest;
 use weft_kafka_wire::messages::describe_groups::{DescribeGroupsRequest, DescribedGroup};

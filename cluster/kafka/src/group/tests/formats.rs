@@ -5,7 +5,7 @@ use weft_cluster_base::testing;
 use weft_fuzz::golden;
 use weft_proto::internal::v1::kafka_group_command::Command;
 use weft_proto::internal::v1::{
-    KafkaDeleteGroup, KafkaDeleteOffsets, KafkaExpire, KafkaMemberRecord, KafkaMembershipRecord, ShardState,
+    KafkaDeleteGroup, KafkaDeleteOffsets, KafkaExpire, KafkaMemberRecord, KafkaMembershipRecord, ShardEntry, ShardState,
 };
 
 use super::*;
@@ -51,9 +51,11 @@ fn entry() -> ShardEntry {
 }
 
 fn state() -> ShardState {
-    let mut state = State::default();
-    state.apply(LogPosition { term: 7, index: 1 }, entry(), &mut Outcome::default()).unwrap();
-    ShardState { kafka_groups: state.to_proto().kafka_groups, ..ShardState::default() }
+    let mut store = GroupStore::default();
+    for command in entry().kafka_groups {
+        store.apply(Epoch(7), Millis(5_000), command).unwrap();
+    }
+    ShardState { kafka_groups: store.to_proto(), ..ShardState::default() }
 }
 
 #[test]
@@ -77,7 +79,7 @@ fn fuzz_kafka_group_commands() {
         let records = ShardState::decode(input).map(|state| state.kafka_groups).unwrap_or_default();
         let mut store = GroupStore::from_proto(records);
         for command in ShardEntry::decode(input).map(|entry| entry.kafka_groups).unwrap_or_default() {
-            let _ = store.apply(Epoch(7), weft_cluster_base::ids::Millis(5_000), command);
+            let _ = store.apply(Epoch(7), Millis(5_000), command);
         }
         assert_eq!(GroupStore::from_proto(store.to_proto()).to_proto(), store.to_proto());
         Coordinator::new(testing::origin(), Epoch(8), &store);

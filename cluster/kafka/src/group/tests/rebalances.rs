@@ -75,10 +75,10 @@ fn invalid_joins_change_nothing() {
         (KafkaJoin { member: Some(instance("b", "host", -1)), ..rejoin("b") }, Code::UnknownMemberId),
     ];
     let mut shard = pair();
-    let before = shard.state.clone();
+    let before = shard.store.clone();
     for (index, (join, error)) in cases.into_iter().enumerate() {
         assert_eq!(shard.call(Request::Join(join)).error(), error, "case {index}");
-        assert_eq!(shard.state, before, "case {index}");
+        assert_eq!(shard.store, before, "case {index}");
     }
 }
 
@@ -141,9 +141,9 @@ fn a_repeated_join_replaces_the_waiting_one() {
 #[test]
 fn heartbeats_write_nothing_and_silent_members_expire() {
     let mut shard = pair();
-    let index = shard.at.index;
+    let applied = shard.applied;
     shard.advance_with_heartbeats(SESSION_MS - 1_000, "b", 1);
-    assert_eq!(shard.at.index, index);
+    assert_eq!(shard.applied, applied);
     shard.advance(1_000);
     assert_eq!(shard.summary(), (Phase::PreparingRebalance, 1, "b".into()));
     assert_eq!(shard.heartbeat("a", 1), Code::UnknownMemberId);

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weft_cluster_base::errors::Refusal;
 use weft_cluster_base::ids::{Epoch, Millis, TopicId};
 use weft_proto::internal::v1::kafka_group_command::Command;
 use weft_proto::internal::v1::{
@@ -17,7 +18,6 @@ use super::limits::{
 use super::membership::Membership;
 use super::offsets::CommittedOffsets;
 use super::{GroupKey, response_with};
-use crate::shard::Refusal;
 
 /// The protocol type of consumers, as opposed to Kafka Connect workers, for example.
 const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
@@ -120,12 +120,7 @@ impl GroupStore {
     }
 
     /// Applies a command of an entry with the given term and log time, and returns the result for the client.
-    pub(crate) fn apply(
-        &mut self,
-        term: Epoch,
-        now: Millis,
-        command: KafkaGroupCommand,
-    ) -> Result<KafkaGroupError, Refusal> {
+    pub fn apply(&mut self, term: Epoch, now: Millis, command: KafkaGroupCommand) -> Result<KafkaGroupError, Refusal> {
         // A node that loses and regains leadership may propose what its earlier coordinator decided, which lacks the changes in between.
         if command.epoch != term.0 {
             return Err(Refusal::new(ErrorCode::NotOwner, "the group's coordinator has changed".to_owned()));
@@ -147,7 +142,7 @@ impl GroupStore {
     }
 
     /// Returns the groups for a checkpoint or snapshot.
-    pub(crate) fn to_proto(&self) -> Vec<KafkaGroupRecord> {
+    pub fn to_proto(&self) -> Vec<KafkaGroupRecord> {
         let record = |(key, group): (&GroupKey, &StoredGroup)| KafkaGroupRecord {
             namespace: key.namespace.clone(),
             group: key.group.clone(),
@@ -158,7 +153,8 @@ impl GroupStore {
         self.groups.iter().map(record).collect()
     }
 
-    pub(crate) fn from_proto(records: Vec<KafkaGroupRecord>) -> GroupStore {
+    /// Restores the groups of a checkpoint or snapshot.
+    pub fn from_proto(records: Vec<KafkaGroupRecord>) -> GroupStore {
         let mut store = GroupStore::default();
         for record in records {
             store.change(GroupKey { namespace: record.namespace, group: record.group }, |group| {

@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weft_cluster_base::errors::Refusal;
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_proto::internal::v1::{KafkaOffset, KafkaOffsetRecord, KafkaStamp};
 use weft_proto::v1::ErrorCode;
 
 use super::limits::{OFFSET_METADATA_BYTES_MAX, OFFSET_OVERHEAD_BYTES, OFFSETS_BYTES_MAX};
-use crate::shard::Refusal;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct CommittedOffsets {

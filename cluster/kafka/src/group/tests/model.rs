@@ -106,7 +106,7 @@ impl World {
         let id = self.shard.round(vec![(request.clone(), stamp)])[0];
         let Request::Commit(KafkaCommit { member: Some(sender), offsets }) = request else { return };
         let Ok(response) = &self.shard.responses[&id] else {
-            return assert!(stamp.epoch < self.shard.at.term, "only a commit that spans a failover is rejected");
+            return assert!(stamp.epoch < self.shard.term, "only a commit that spans a failover is rejected");
         };
         let is_member = before.members.iter().any(|member| member.member_id == sender.member_id);
         let is_current =

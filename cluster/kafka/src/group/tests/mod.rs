@@ -10,27 +10,29 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use weft_cluster_base::ids::{Epoch, LogPosition};
+use weft_cluster_base::errors::Refusal;
+use weft_cluster_base::ids::{Epoch, Millis};
 use weft_cluster_base::testing;
 use weft_proto::internal::v1::KafkaGroupError as Code;
 use weft_proto::internal::v1::kafka_group_request::Request;
 use weft_proto::internal::v1::{
     KafkaCommit, KafkaDescribe, KafkaGroupCommand, KafkaGroupDescription, KafkaGroupRequest, KafkaJoin, KafkaJoined,
-    KafkaLeave, KafkaMemberRef, KafkaOffset, KafkaProtocol, KafkaStamp, KafkaSync, ShardEntry,
+    KafkaLeave, KafkaMemberRef, KafkaOffset, KafkaProtocol, KafkaStamp, KafkaSync,
 };
 use weft_proto::v1::KafkaGroupState as Phase;
 
 use super::*;
-use crate::shard::{Outcome, Refusal, State};
 
 const SESSION_MS: u64 = 10_000;
 const REBALANCE_MS: u64 = 30_000;
 const INITIAL_DELAY_MS: u64 = 300;
 
 struct Shard {
-    state: State,
+    store: GroupStore,
     coordinator: Coordinator,
-    at: LogPosition,
+    term: u64,
+    /// The number of commands applied.
+    applied: u64,
     origin: Instant,
     elapsed_ms: u64,
     /// The group that requests go to.
@@ -44,9 +46,10 @@ impl Shard {
     fn new() -> Shard {
         let origin = testing::origin();
         Shard {
-            state: State::default(),
+            store: GroupStore::default(),
             coordinator: Coordinator::new(origin, Epoch(1), &GroupStore::default()),
-            at: LogPosition { term: 1, index: 0 },
+            term: 1,
+            applied: 0,
             origin,
             elapsed_ms: 0,
             group: "billing".to_owned(),
@@ -76,7 +79,7 @@ impl Shard {
 
     fn stamp(&mut self) -> KafkaStamp {
         self.requests += 1;
-        KafkaStamp { epoch: self.at.term, sequence: self.requests }
+        KafkaStamp { epoch: self.term, sequence: self.requests }
     }
 
     /// Runs a round without applying its effects.
@@ -89,7 +92,7 @@ impl Shard {
             let id = RequestId(self.requests);
             let request =
                 KafkaGroupRequest { namespace: "default".into(), group: self.group.clone(), request: Some(request) };
-            self.coordinator.handle(now, self.state.kafka_groups(), id, (request, Some(stamp)), &mut effects);
+            self.coordinator.handle(now, &self.store, id, (request, Some(stamp)), &mut effects);
             ids.push(id);
         }
         self.coordinator.finish_round(now, &mut effects);
@@ -111,12 +114,8 @@ impl Shard {
     }
 
     fn apply(&mut self, command: KafkaGroupCommand) -> Result<Code, Refusal> {
-        self.at.index += 1;
-        let log_time_ms = i64::try_from(self.elapsed_ms).unwrap();
-        let entry = ShardEntry { log_time_ms, kafka_groups: vec![command], ..ShardEntry::default() };
-        let mut outcome = Outcome::default();
-        self.state.apply(self.at, entry, &mut outcome).unwrap();
-        outcome.kafka_groups.remove(0)
+        self.applied += 1;
+        self.store.apply(Epoch(self.term), Millis(i64::try_from(self.elapsed_ms).unwrap()), command)
     }
 
     fn send(&mut self, request: Request) -> RequestId {
@@ -167,15 +166,15 @@ impl Shard {
 
     /// Replaces the leader with one that has only a snapshot.
     fn fail_over(&mut self) {
-        let restored = State::from_proto(self.state.to_proto()).unwrap();
-        assert_eq!(restored, self.state);
-        self.at.term += 1;
-        self.coordinator = Coordinator::new(self.now(), Epoch(self.at.term), restored.kafka_groups());
+        let restored = GroupStore::from_proto(self.store.to_proto());
+        assert_eq!(restored, self.store);
+        self.term += 1;
+        self.coordinator = Coordinator::new(self.now(), Epoch(self.term), &restored);
     }
 
     fn describe(&self) -> Option<KafkaGroupDescription> {
         let parts = KafkaDescribe { members: true, offsets: true };
-        self.state.kafka_groups().describe("default", &self.group, parts).description
+        self.store.describe("default", &self.group, parts).description
     }
 
     /// Returns the replicated phase, generation and member IDs.

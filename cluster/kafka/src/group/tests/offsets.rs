@@ -1,6 +1,6 @@
 //! Commits, deletions and expiry.
 
-use weft_cluster_base::ids::{Millis, TopicId};
+use weft_cluster_base::ids::TopicId;
 use weft_proto::internal::v1::{KafkaDeleteGroup, KafkaDeleteOffsets};
 use weft_proto::v1::ErrorCode;
 
@@ -19,7 +19,7 @@ fn delete_group() -> Request {
 /// Returns whether anything had to expire.
 fn expire(shard: &mut Shard, deleted: &[TopicId]) -> bool {
     let now = Millis(i64::try_from(shard.elapsed_ms).unwrap());
-    let command = shard.state.kafka_groups().expiry(Epoch(shard.at.term), now, &|topic| deleted.contains(&topic));
+    let command = shard.store.expiry(Epoch(shard.term), now, &|topic| deleted.contains(&topic));
     command.map(|command| shard.apply(command).unwrap()).is_some()
 }
 
@@ -110,7 +110,7 @@ fn a_group_is_deleted_only_without_members() {
     assert_eq!((shard.call(delete_offsets()).error(), shard.offsets()), (Code::None, vec![6]));
     assert_eq!(shard.call(delete_group()).error(), Code::None);
     assert_eq!(shard.call(delete_group()).error(), Code::GroupIdNotFound);
-    assert_eq!(shard.state.kafka_groups(), &GroupStore::default());
+    assert_eq!(shard.store, &GroupStore::default());
 }
 
 #[test]
@@ -129,20 +129,20 @@ fn offsets_expire_seven_days_after_the_last_member_or_commit() {
     assert!(!expire(&mut shard, &[]));
     shard.advance(1);
     assert!(expire(&mut shard, &[]));
-    assert_eq!(shard.state.kafka_groups(), &GroupStore::default());
+    assert_eq!(shard.store, &GroupStore::default());
 }
 
 #[test]
 fn offsets_of_deleted_topics_are_removed_and_then_the_unused_group() {
     let mut shard = Shard::new();
     shard.call(standalone(vec![offset(0, 5), offset(1, 6), KafkaOffset { topic: 4, ..offset(0, 7) }]));
-    assert_eq!(shard.state.kafka_groups().list(Some("default"))[0].topics, [1, 4]);
-    assert!(shard.state.kafka_groups().list(Some("other")).is_empty());
+    assert_eq!(shard.store.list(Some("default"))[0].topics, [1, 4]);
+    assert!(shard.store.list(Some("other")).is_empty());
     assert!(expire(&mut shard, &[TopicId(1)]));
     assert_eq!(shard.offsets(), [7]);
     shard.advance(10 * 60_000);
     assert!(expire(&mut shard, &[TopicId(4)]));
-    assert_eq!(shard.state.kafka_groups(), &GroupStore::default());
+    assert_eq!(shard.store, &GroupStore::default());
 }
 
 #[test]
