@@ -4,8 +4,6 @@
 //!   applies quotas, and runs publish streams and subscriptions.
 //! - [`forward`] routes batches, reads and delivery streams to the shard leaders, local or remote. Its `Forwarder`
 //!   looks leaders up in the `ClusterView` and follows them through failovers.
-//! - [`files`] stores files as chunk events in topics. An upload's state is entirely in the log, so any node can resume
-//!   it.
 //! - [`outbox`] publishes the dead letters that this node's shards have recorded.
 //!
 //! # Tasks
@@ -23,7 +21,6 @@
 //!   bound.
 //! - A consumer's buffered deliveries are discarded when their partition gets a new leader epoch.
 
-pub mod files;
 pub mod forward;
 pub mod outbox;
 pub mod sessions;

@@ -25,7 +25,7 @@ const MOVED: &[(&str, &[&str])] = &[
     ("replicas", &["weft_replicas"]),
     ("replicas::registry", &["weft_registry"]),
     ("sessions", &["weft_broker::sessions"]),
-    ("sessions::files", &["weft_broker::files"]),
+    ("sessions::files", &["weft_files"]),
     ("shard", &["weft_shard"]),
     ("shared_limits", &["weft_peer::shared_limits"]),
     ("telemetry", &["weft_telemetry"]),

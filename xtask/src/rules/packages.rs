@@ -51,7 +51,8 @@ const FOUNDATION: &[&str] =
     &["node/host", "node/link", "node/raft", "node/storage", "node/tls", "node/api", "node/net", "node/telemetry"];
 
 /// What a frontend may depend on. This applies to every crate in `node/frontends/`, so frontends cannot depend on each other.
-const BELOW_FRONTENDS: &[&str] = &["weft-auth", "weft-broker", "weft-control", "weft-listener", "weft-mesh"];
+const BELOW_FRONTENDS: &[&str] =
+    &["weft-auth", "weft-broker", "weft-control", "weft-files", "weft-listener", "weft-mesh"];
 
 /// The other node crates that each one may depend on. The mesh and the broker are independent.
 const NODE_LAYERS: &[(&str, &[&str])] = &[
@@ -60,6 +61,7 @@ const NODE_LAYERS: &[(&str, &[&str])] = &[
     ("node/replicas", &["weft-registry", "weft-shard"]),
     // Only the broker's test fixture uses `weft-replicas`.
     ("node/broker", &["weft-auth", "weft-registry", "weft-replicas", "weft-shard"]),
+    ("node/files", &["weft-broker"]),
     ("node/peer", &["weft-broker", "weft-control", "weft-mesh", "weft-replicas", "weft-shard"]),
     ("node/control", &["weft-auth", "weft-broker", "weft-mesh", "weft-registry", "weft-replicas", "weft-shard"]),
 ];

@@ -94,6 +94,7 @@ pub(super) const AREAS: &[Area] = &[
         checks: &["behaviour", "work"],
         ..NONE
     },
+    Area { paths: &["node/files"], scenarios: "uploads", checks: &["command-line", "http"], ..NONE },
     Area { paths: &["proto/batch"], scenarios: "event_batches combinations", checks: &["behaviour", "work"], ..NONE },
     Area { paths: &["proto/formats"], scenarios: "http", checks: &["http", "stories"], ..NONE },
     Area { paths: &["proto/schemas"], scenarios: "schemas", checks: &["work --only schemas"], ..NONE },

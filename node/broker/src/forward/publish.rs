@@ -99,7 +99,7 @@ impl Forwarder {
 
 impl<T> BatchPublisher<T> {
     /// Sets the IDs of the groups that batches published with HANDLED wait for. Empty means all groups.
-    pub(crate) fn waits_for(self, groups: Vec<u32>) -> BatchPublisher<T> {
+    pub fn waits_for(self, groups: Vec<u32>) -> BatchPublisher<T> {
         BatchPublisher { origin: Origin { groups, ..self.origin }, ..self }
     }
 

@@ -5,17 +5,17 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The memory overhead charged for each unacknowledged event or batch: its slot in a batch, its tag and its result.
-pub(crate) const EVENT_OVERHEAD_BYTES: usize = 256;
+pub const EVENT_OVERHEAD_BYTES: usize = 256;
 
 /// A pool of bytes with a FIFO wait queue. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct ByteBudget {
+pub struct ByteBudget {
     bytes: Arc<Semaphore>,
     bytes_max: usize,
 }
 
 /// The bytes that one request or stream has reserved. They can be released in parts, and the rest is released on drop.
-pub(crate) struct Reservation {
+pub struct Reservation {
     budget: ByteBudget,
     bytes: usize,
 }
@@ -27,7 +27,7 @@ impl ByteBudget {
     }
 
     /// Returns an empty reservation.
-    pub(crate) fn reservation(&self) -> Reservation {
+    pub fn reservation(&self) -> Reservation {
         Reservation { budget: self.clone(), bytes: 0 }
     }
 
@@ -37,7 +37,7 @@ impl ByteBudget {
     }
 
     /// Waits for `bytes`, in FIFO order. A request larger than the whole budget is capped to the budget.
-    pub(crate) async fn wait(self, bytes: usize) -> OwnedSemaphorePermit {
+    pub async fn wait(self, bytes: usize) -> OwnedSemaphorePermit {
         let permits = u32::try_from(bytes.min(self.bytes_max)).expect("bytes_max fits");
         if self.bytes.available_permits() < permits as usize {
             weft_host::capacity::reached("events.publish_bytes_max", "publishes wait for earlier ones to be committed");
@@ -48,7 +48,7 @@ impl ByteBudget {
 
 impl Reservation {
     /// Reserves `bytes` more if they are available immediately.
-    pub(crate) fn try_add(&mut self, bytes: usize) -> bool {
+    pub fn try_add(&mut self, bytes: usize) -> bool {
         let permits = u32::try_from(bytes.min(self.budget.bytes_max)).expect("bytes_max fits");
         match self.budget.bytes.clone().try_acquire_many_owned(permits) {
             Ok(permit) => {
@@ -60,7 +60,7 @@ impl Reservation {
     }
 
     /// Adds a permit from `ByteBudget::wait`.
-    pub(crate) fn add(&mut self, permit: OwnedSemaphorePermit) {
+    pub fn add(&mut self, permit: OwnedSemaphorePermit) {
         self.bytes += permit.num_permits();
         assert!(self.bytes <= self.budget.bytes_max, "reserved more bytes than the budget has");
         permit.forget();

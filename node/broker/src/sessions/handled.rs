@@ -17,7 +17,7 @@ use super::SessionManager;
 #[derive(Clone)]
 pub struct HandledSpec {
     /// Group IDs. Empty means all groups.
-    pub(crate) groups: Vec<u32>,
+    pub groups: Vec<u32>,
     timeout: Duration,
     /// When to stop waiting for the groups. It is shortly before the client's deadline, so that the client still learns
     /// that its events are stored.
@@ -39,7 +39,7 @@ impl HandledSpec {
 /// The result of waiting for consumer groups.
 pub struct HandledOutcome {
     /// The receipt with the groups' results. Its level is still COMMITTED if they are unknown.
-    pub(crate) receipt: Receipt,
+    pub receipt: Receipt,
     /// Whether shutdown interrupted the wait. The client can get the results from another node.
     pub(super) interrupted: bool,
 }

@@ -1,7 +1,7 @@
 //! Protocol-independent client sessions: publishes with batching, a byte budget and receipts; observers and consumers with credit and
 //! acks. A frontend translates between its protocol's frames and those of `weft.v1`, and passes them to a session.
 
-pub(crate) mod budget;
+pub mod budget;
 mod config;
 mod continued_acks;
 mod credit;
@@ -149,6 +149,36 @@ impl SessionManager {
         }
     }
 
+    /// Returns the forwarder, which reaches the shard leaders.
+    pub fn forwarder(&self) -> &Forwarder {
+        &self.inner.forward
+    }
+
+    /// Returns the handle of the cluster's metadata.
+    pub fn registry(&self) -> &RegistryHandle {
+        &self.inner.registry
+    }
+
+    /// Returns the settings.
+    pub fn config(&self) -> &EventsConfig {
+        &self.inner.config
+    }
+
+    /// Returns the source of time and random numbers.
+    pub fn host(&self) -> &Arc<dyn Host> {
+        &self.inner.host
+    }
+
+    /// Returns the token that is cancelled when the node shuts down.
+    pub fn stop_token(&self) -> &CancellationToken {
+        &self.inner.stop
+    }
+
+    /// Returns the memory budget of unacknowledged publishes.
+    pub fn budget(&self) -> &ByteBudget {
+        &self.inner.budget
+    }
+
     /// Returns the metrics.
     pub fn metrics(&self) -> &SessionMetrics {
         &self.inner.metrics
@@ -220,7 +250,7 @@ impl SessionManager {
     }
 
     /// Runs a registry command of `caller` and returns its outcome.
-    pub(crate) async fn propose(
+    pub async fn propose(
         &self,
         caller: &Caller,
         command: registry_command::Command,
@@ -368,7 +398,7 @@ async fn first_frame<T, E: ProtocolError>(
 
 /// Puts the topic's name into an `UNKNOWN_TOPIC` error. A shard leader knows only the ID of a deleted topic, and
 /// clients only its name.
-pub(crate) fn with_topic_name(error: Error, topic: &str) -> Error {
+pub fn with_topic_name(error: Error, topic: &str) -> Error {
     match error.code() {
         ErrorCode::UnknownTopic => Error { message: format!("topic {topic} was deleted"), ..error },
         _ => error,

@@ -184,9 +184,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::files::{CHUNK_BYTES, FileMetadata, FileStore, HandledWait};
     use crate::forward::testing::{TestNode, node};
-    use crate::sessions::polled::{QualifiedName, SubscriptionOpener};
     use crate::sessions::{EventsConfig, ReplyInboxes};
     use weft_auth::AuditLog;
 
@@ -365,22 +363,6 @@ mod tests {
         await_report(false).await;
         node.topic(1).await;
         publish().await.expect("the namespace is below its quota again");
-        node.stop().await;
-    }
-
-    #[tokio::test]
-    async fn charges_file_bytes_to_quota() {
-        let (node, sessions) = with_rate_quota(2_000).await;
-        let files = FileStore::new(SubscriptionOpener { sessions: sessions.clone(), tasks: node.tasks.clone() });
-        let topic = QualifiedName { namespace: String::new(), name: "t".into() };
-        let begun =
-            files.begin(&Caller::anonymous(), &topic, (FileMetadata::default(), None), &HandledWait::default()).await;
-        let mut upload = begun.expect("the first event fits the quota");
-        let chunk = Ok::<_, Error>(Bytes::from(vec![7; CHUNK_BYTES]));
-        upload.receive(stream::iter([chunk])).await.expect("the first chunk is admitted");
-        let left = debt(&sessions);
-        assert!(left > Duration::from_secs(100), "{left:?}");
-        drop(upload);
         node.stop().await;
     }
 }

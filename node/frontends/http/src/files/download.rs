@@ -12,7 +12,7 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use weft_api::Problem;
-use weft_broker::files::StoredFile;
+use weft_files::StoredFile;
 
 use super::range::{RequestedRange, parse_range};
 use super::{FilesState, disposition, id};

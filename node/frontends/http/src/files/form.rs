@@ -21,8 +21,8 @@ use multer::{Field, Multipart};
 use serde_json::{Value, json};
 use weft_api::checks::{FORM_FIELDS_BYTES_MAX, FORM_FILES_MAX};
 use weft_api::{Problem, over};
-use weft_broker::files::{FileUpload, HandledWait};
 use weft_cluster_registry::registry::names::shown;
+use weft_files::{FileUpload, HandledWait};
 use weft_proto::v1::ErrorCode;
 
 use super::upload::{file_metadata, json_of, stored};

@@ -16,8 +16,8 @@ use axum::routing::{MethodRouter, any_service, get, post};
 use http::header::{CONTENT_DISPOSITION, HeaderName, LOCATION};
 use tower::Layer;
 use weft_api::Problem;
-use weft_broker::files::{CHUNK_BYTES, FileId, FileStore};
 use weft_cluster_registry::registry::names::shown;
+use weft_files::{CHUNK_BYTES, FileId, FileStore};
 use weft_net::budget::{MemoryBudget, MemoryGrant};
 
 use super::body::reserve;

@@ -9,9 +9,7 @@ use http::{Method, StatusCode};
 use http_body::Body as _;
 use serde_json::{Value, json};
 use weft_api::Problem;
-use weft_broker::files::{
-    FileMetadata, FileUpload, HandledWait, ResumedUpload, StoredFile, UploadStatus, sanitize_file_name,
-};
+use weft_files::{FileMetadata, FileUpload, HandledWait, ResumedUpload, StoredFile, UploadStatus, sanitize_file_name};
 use weft_proto::v1::Receipt;
 
 use super::resumable::{UPLOAD_DEFER_LENGTH, UPLOAD_METADATA, UploadHeaders, write_progress};

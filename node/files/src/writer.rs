@@ -8,6 +8,9 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 use weft_api::error;
 use weft_batch::Producer;
+use weft_broker::forward::BatchPublisher;
+use weft_broker::sessions::budget::{EVENT_OVERHEAD_BYTES, Reservation};
+use weft_broker::sessions::{SessionManager, with_topic_name};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::hashing::key_partition;
 use weft_cluster_base::ids::{PartitionId, TopicId};
@@ -20,9 +23,6 @@ use super::log::{CHUNK, FILE_OFFSET_HEADER, PROGRESS};
 use super::progress::Progress;
 use super::store::{RETRY_DELAY, is_final, may_publish, pack};
 use super::window::{Chunk, StoredPrefix, Window};
-use crate::forward::BatchPublisher;
-use crate::sessions::budget::{EVENT_OVERHEAD_BYTES, Reservation};
-use crate::sessions::{SessionManager, with_topic_name};
 
 /// Publishes the events of an upload.
 pub(super) struct UploadWriter {
@@ -61,8 +61,8 @@ impl UploadWriter {
             key: key.to_owned(),
             epoch,
             window: Window::new(),
-            publisher: sessions.inner.forward.publisher(caller.clone()),
-            until: sessions.inner.forward.publish_deadline(),
+            publisher: sessions.forwarder().publisher(caller.clone()),
+            until: sessions.forwarder().publish_deadline(),
             sessions: sessions.clone(),
         }
     }
@@ -162,7 +162,7 @@ impl UploadWriter {
             return Err(error);
         }
         if self.window.first() > first {
-            self.until = self.sessions.inner.forward.publish_deadline();
+            self.until = self.sessions.forwarder().publish_deadline();
         }
         if refused {
             sleep(RETRY_DELAY).await;
@@ -178,11 +178,11 @@ impl UploadWriter {
         }
         let reservation = self.reserve(EVENT_OVERHEAD_BYTES + event.data.len()).await?;
         if self.window.is_empty() {
-            self.until = self.sessions.inner.forward.publish_deadline();
+            self.until = self.sessions.forwarder().publish_deadline();
         }
         let event = Event { key: self.key.clone().into(), ..event };
         let producer = Producer { id: producers(&self.key).0, epoch: self.epoch, first_sequence: self.window.next() };
-        let packed = pack(&self.topic, &event, self.sessions.inner.host.wall(), producer)?;
+        let packed = pack(&self.topic, &event, self.sessions.host().wall(), producer)?;
         self.window.push(packed, chunk, reservation);
         self.send();
         Ok(())
@@ -198,7 +198,7 @@ impl UploadWriter {
 
     /// Waits for `bytes` of namespace quota and of the node's publish budget, while driving the in-flight events.
     async fn reserve(&mut self, bytes: usize) -> Result<Reservation, Error> {
-        let mut reservation = self.sessions.inner.budget.reservation();
+        let mut reservation = self.sessions.budget().reservation();
         let namespace = &self.topic.namespace;
         let quota = self.sessions.quota(&self.caller, namespace, bytes, || false);
         if quota == Ok(Duration::ZERO) && reservation.try_add(bytes) {
@@ -221,7 +221,7 @@ impl UploadWriter {
     fn send(&mut self) {
         let index = key_partition(&self.topic, self.key.as_bytes());
         let partition = PartitionId { topic: TopicId(self.topic.id), index };
-        let deadline = self.sessions.inner.forward.publish_deadline();
+        let deadline = self.sessions.forwarder().publish_deadline();
         while let Some((number, packed)) = self.window.send() {
             self.publisher.push(partition, packed, Ack::Committed, deadline, number);
         }

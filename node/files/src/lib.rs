@@ -28,6 +28,7 @@ use std::ops::Range;
 
 use tokio::sync::oneshot;
 use weft_api::error;
+use weft_broker::sessions::polled::{QualifiedName, SubscriptionOpener};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::hashing::key_partition;
 use weft_proto::v1::{Ack, Error, ErrorCode, Receipt};
@@ -39,7 +40,6 @@ pub use progress::FileMetadata;
 pub use store::HandledWait;
 pub use upload::FileUpload;
 
-use crate::sessions::polled::{QualifiedName, SubscriptionOpener};
 use lookup::UploadLookup;
 use progress::{Mark, Progress, Turn};
 use store::may_publish;
@@ -101,10 +101,10 @@ impl FileStore {
         // Validate the groups to wait for before the client sends the file, not after.
         sessions.handled_spec(caller, &topic, handling.ack, (&handling.groups, handling.timeout_ms)).await?;
         let chunk_bytes = topic::prepare(sessions, &topic).await?;
-        if sessions.inner.forward.view().registry.level() < TUS_METADATA_LEVEL {
+        if sessions.forwarder().view().registry.level() < TUS_METADATA_LEVEL {
             about.tus_metadata.clear();
         }
-        let host = &sessions.inner.host;
+        let host = sessions.host();
         let key = format!("{:016x}{:016x}", host.random_id(), host.random_id());
         let mut writer = UploadWriter::new(sessions, caller, &topic, &key, 0);
         let mut progress = Progress { about, length, ..Progress::default() };
@@ -156,7 +156,7 @@ impl FileStore {
 
     /// Returns the maximum size of a file in bytes: `events.file_bytes_max`.
     pub fn file_bytes_max(&self) -> u64 {
-        self.opener.sessions.inner.config.file_bytes_max.as_u64()
+        self.opener.sessions.config().file_bytes_max.as_u64()
     }
 
     /// Resumes an upload from any node at byte `offset`, fencing any other request that writes to it.
@@ -210,7 +210,7 @@ impl FileStore {
     ) -> Result<(UploadWriter, Progress), Error> {
         let sessions = &self.opener.sessions;
         let turn =
-            Turn { epoch: found.history.next_epoch()?, request: format!("{:016x}", sessions.inner.host.random_id()) };
+            Turn { epoch: found.history.next_epoch()?, request: format!("{:016x}", sessions.host().random_id()) };
         let mut writer = UploadWriter::new(sessions, caller, &found.topic, &found.history.key, turn.epoch);
         let mut progress = Progress { turn, ..found.history.progress.clone() };
         progress.advance_to(stored);
@@ -256,3 +256,6 @@ impl FileStore {
         file.read(&self.opener, caller, range).await
     }
 }
+
+#[cfg(test)]
+mod tests;

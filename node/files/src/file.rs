@@ -5,6 +5,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use weft_api::error;
+use weft_broker::sessions::SessionManager;
+use weft_broker::sessions::polled::SubscriptionOpener;
 use weft_cluster_base::caller::Caller;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, ErrorCode, Event, Receipt};
@@ -16,8 +18,6 @@ use super::log::{CHUNK, FILE, LogPosition, UploadLog};
 use super::progress::{FileMetadata, Progress};
 use super::store::{HandledWait, store};
 use super::{CHUNK_BYTES, FileId};
-use crate::sessions::SessionManager;
-use crate::sessions::polled::SubscriptionOpener;
 
 /// A file in a topic.
 pub struct StoredFile {

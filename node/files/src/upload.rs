@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt};
 use weft_api::{error, over};
+use weft_broker::sessions::SessionManager;
 use weft_proto::v1::{Error, ErrorCode, Receipt};
 use weft_telemetry::GaugeGuard;
 
@@ -14,7 +15,6 @@ use super::hash::Hash;
 use super::progress::Progress;
 use super::store::HandledWait;
 use super::writer::UploadWriter;
-use crate::sessions::SessionManager;
 
 /// Number of chunks between progress events, which limits how many chunks a resuming request must reread.
 const PROGRESS_CHUNKS: u64 = 32;
@@ -36,7 +36,7 @@ pub struct FileUpload {
 impl FileUpload {
     /// Continues after the writer's stored prefix. For `chunk_bytes`, see [`super::topic::prepare`].
     pub(super) fn new(id: FileId, progress: Progress, writer: UploadWriter, chunk_bytes: usize) -> FileUpload {
-        let uploads = writer.sessions.inner.metrics.uploads.clone();
+        let uploads = writer.sessions.metrics().uploads.clone();
         let hash = writer.stored().hash.clone();
         FileUpload {
             id,
@@ -98,7 +98,7 @@ impl FileUpload {
         &mut self,
         mut body: impl Stream<Item = Result<Bytes, E>> + Unpin,
     ) -> Result<(), E> {
-        let stop = self.writer.sessions.inner.stop.clone();
+        let stop = self.writer.sessions.stop_token().clone();
         loop {
             let data = tokio::select! {
                 biased;
@@ -148,7 +148,7 @@ impl FileUpload {
         let UploadWriter { sessions, caller, topic, key, .. } = self.writer;
         let file = StoredFile { topic, id: FileId { offset, ..self.id }, key, progress: self.progress };
         let receipt = file.announce(&sessions, &caller, handling).await?;
-        sessions.inner.metrics.files.inc();
+        sessions.metrics().files.inc();
         Ok((file, receipt))
     }
 
@@ -191,11 +191,11 @@ impl FileUpload {
 /// Rejects a file size above `events.file_bytes_max`.
 pub(super) fn check_size(sessions: &SessionManager, bytes: u64) -> Result<(), Error> {
     const LIMIT: &str = "events.file_bytes_max";
-    let bytes_max = sessions.inner.config.file_bytes_max.as_u64();
+    let bytes_max = sessions.config().file_bytes_max.as_u64();
     if bytes <= bytes_max {
         return Ok(());
     }
-    sessions.inner.metrics.files_refused.inc();
+    sessions.metrics().files_refused.inc();
     let message = format!("the file is larger than {LIMIT} ({bytes_max})");
     Err(over(ErrorCode::TooLarge, LIMIT, bytes_max, message))
 }

@@ -6,6 +6,8 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 use weft_api::checks;
 use weft_batch::{Limits, Packer, Producer};
+use weft_broker::sessions::budget::EVENT_OVERHEAD_BYTES;
+use weft_broker::sessions::{SessionManager, with_topic_name};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::hashing::key_partition;
 use weft_cluster_base::ids::{Millis, PartitionId, TopicId};
@@ -13,9 +15,6 @@ use weft_cluster_events::rejections::bad_batch;
 use weft_cluster_registry::access::Resource;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Ack, Error, ErrorCode, Event, Permission, Receipt, Retry};
-
-use crate::sessions::budget::EVENT_OVERHEAD_BYTES;
-use crate::sessions::{SessionManager, with_topic_name};
 
 /// Delay before a rejected event is published again.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -45,13 +44,13 @@ pub(super) async fn store(
     let waits = sessions.handled_spec(caller, topic, handling.ack, (&handling.groups, handling.timeout_ms)).await?;
     let groups = waits.as_ref().map_or_else(Vec::new, |waits| waits.groups.clone());
     let producer = Producer { id: producer, epoch: 0, first_sequence: 0 };
-    let packed = pack(topic, event, sessions.inner.host.wall(), producer)?;
+    let packed = pack(topic, event, sessions.host().wall(), producer)?;
     let partition = PartitionId { topic: TopicId(topic.id), index: key_partition(topic, &event.key) };
-    let wait_max = sessions.inner.config.publish_timeout;
+    let wait_max = sessions.config().publish_timeout;
     sessions.within_quota(caller, &topic.namespace, (packed.len(), wait_max), false).await?;
-    let permit = sessions.inner.budget.clone().wait(EVENT_OVERHEAD_BYTES + packed.len()).await;
-    let mut publisher = sessions.inner.forward.publisher(caller.clone()).waits_for(groups);
-    let until = sessions.inner.forward.publish_deadline();
+    let permit = sessions.budget().clone().wait(EVENT_OVERHEAD_BYTES + packed.len()).await;
+    let mut publisher = sessions.forwarder().publisher(caller.clone()).waits_for(groups);
+    let until = sessions.forwarder().publish_deadline();
     let receipt = loop {
         publisher.push(partition, packed.clone(), handling.ack, until, ());
         match publisher.next_results().await.pop().expect("the result is never empty").1 {

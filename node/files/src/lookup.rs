@@ -1,6 +1,7 @@
 //! Read-only lookup of uploads and files in the log.
 
 use weft_api::error;
+use weft_broker::sessions::polled::SubscriptionOpener;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::TopicId;
 use weft_proto::internal::v1::TopicRecord;
@@ -13,7 +14,6 @@ use super::log::{CHUNK, LogPosition, PROGRESS, UploadLog, chunk};
 use super::progress::{Progress, Turn};
 use super::window::StoredPrefix;
 use super::writer::superseded;
-use crate::sessions::polled::SubscriptionOpener;
 
 /// An upload or file that was found in the log.
 pub(super) struct UploadLookup {
@@ -123,12 +123,12 @@ fn not_found(id: FileId) -> Error {
 ///
 /// If this node knows none, the topic may be new, so the registry's leader is queried.
 async fn topics(opener: &SubscriptionOpener, id: FileId) -> Result<Vec<TopicRecord>, Error> {
-    let inner = &opener.sessions.inner;
+    let sessions = &opener.sessions;
     let topic = TopicId(id.topic);
-    let known: Vec<TopicRecord> = inner.forward.view().registry.topics_known_as(topic).cloned().collect();
+    let known: Vec<TopicRecord> = sessions.forwarder().view().registry.topics_known_as(topic).cloned().collect();
     if !known.is_empty() {
         return Ok(known);
     }
-    inner.registry.check_caught_up()?;
-    Ok(inner.registry.read(inner.config.open_timeout).await?.topics_known_as(topic).cloned().collect())
+    sessions.registry().check_caught_up()?;
+    Ok(sessions.registry().read(sessions.config().open_timeout).await?.topics_known_as(topic).cloned().collect())
 }

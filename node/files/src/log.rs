@@ -7,12 +7,11 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use weft_api::error;
+use weft_broker::sessions::polled::{PolledObserver, SubscriptionOpener, decode_event};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::retention::compaction::{FILE_CHUNK_TYPE, FILE_PROGRESS_TYPE};
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, ErrorCode, Event, StartAt, SubscribeOpen};
-
-use crate::sessions::polled::{PolledObserver, SubscriptionOpener, decode_event};
 
 /// The event types of an upload.
 pub(super) const PROGRESS: &str = FILE_PROGRESS_TYPE;
@@ -64,7 +63,7 @@ impl UploadLog {
             ..SubscribeOpen::default()
         };
         let observer = PolledObserver::open(opener, caller.clone(), open).await?;
-        Ok(UploadLog { observer, stop: opener.sessions.inner.stop.clone() })
+        Ok(UploadLog { observer, stop: opener.sessions.stop_token().clone() })
     }
 
     /// Returns the next event and its offset, or `None` at the end.
