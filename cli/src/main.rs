@@ -1,4 +1,4 @@
-//! The `weft` binary: parses the command line, and dispatches to the commands in `weft-cli-client` and `weft-cli-node`.
+//! The `weft` binary: parses the command line, and dispatches to the commands in the `weft-cli-*` crates.
 //!
 //! Results go to stdout, and everything else to stderr. On failure, including a usage error, the exit status is 1 and stderr has one
 //! line with the reason. With `--json`, that line is an object `{"code", "message", "retry"}`.
@@ -22,9 +22,9 @@ use weft_cli_base::output::{Output, wants_json};
 use weft_cli_base::server::Target;
 use weft_cli_base::{context, help};
 use weft_cli_client::{
-    access, apply, backup, call, check, cluster, event, file, flow, get, group, handler, health, login, namespace,
-    publish, request, schedule, schema, service, subscribe, tap, thrift, top, topic, why,
+    access, apply, call, check, cluster, health, login, namespace, schema, service, tap, thrift, top, why,
 };
+use weft_cli_events::{backup, event, file, flow, get, group, handler, publish, request, schedule, subscribe, topic};
 use weft_cli_node::{bundle, ca, config, dev, pre_stop, recover, shard, start};
 use weft_host::threads;
 

@@ -3,7 +3,7 @@
 //! Text always has its control characters escaped. JSON and payloads are exact, unless stdout is a terminal.
 
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use comfy_table::{ContentArrangement, Table, presets};
 use rustix::event::{PollFd, PollFlags, Timespec};
@@ -144,4 +144,10 @@ impl Output {
 /// Whether `--json` is among the arguments. Used when the command line cannot be parsed.
 pub fn wants_json() -> bool {
     std::env::args_os().any(|argument| argument == "--json")
+}
+
+/// Formats Unix milliseconds as an RFC 3339 timestamp in UTC.
+pub fn format_time(ms: i64) -> String {
+    let time = UNIX_EPOCH + Duration::from_millis(u64::try_from(ms).unwrap_or(0));
+    humantime::format_rfc3339_millis(time).to_string()
 }

@@ -8,14 +8,12 @@ use serde_json::{Value, json};
 use weft_auth::new_token;
 use weft_cli_base::args::{Grant as GrantCommand, Permission, Role as RoleCommand, Token as TokenCommand};
 use weft_cli_base::failure::Failure;
-use weft_cli_base::output::Output;
+use weft_cli_base::output::{Output, format_time};
 use weft_cli_base::server::Target;
 use weft_cluster_registry::registry::check_principal;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
 use weft_sdk::Role;
-
-use super::schedule::format_time;
 
 pub async fn token(command: TokenCommand, target: &Target, output: &mut Output) -> Result<(), Failure> {
     if let TokenCommand::Generate = command {

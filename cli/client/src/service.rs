@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use weft_api::checks::thrift_text;
 use weft_cli_base::args::Service as Command;
 use weft_cli_base::failure::Failure;
-use weft_cli_base::output::{Output, plural};
+use weft_cli_base::output::{Output, format_time, plural};
 use weft_cli_base::server::Target;
 use weft_cluster_registry::registry::names::{HTTP, THRIFT};
 use weft_sdk::health_check::Kind;
@@ -21,7 +21,6 @@ use weft_sdk::{Balance, Client, HealthCheck, Instance, Service, ServiceDescripti
 
 use self::traffic::SectionChange;
 use super::call_stats::{CallReport, SUMMARY_COLUMNS};
-use super::schedule::format_time;
 use super::slots::SlotReport;
 
 pub async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {

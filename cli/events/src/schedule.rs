@@ -1,12 +1,10 @@
 //! `weft schedule`.
 
-use std::time::{Duration, UNIX_EPOCH};
-
 use bytes::Bytes;
 use serde_json::{Value, json};
 use weft_cli_base::args::{CreateSchedule, Schedule as Command};
 use weft_cli_base::failure::Failure;
-use weft_cli_base::output::{Output, duration, plural};
+use weft_cli_base::output::{Output, duration, format_time, plural};
 use weft_cli_base::server::Target;
 use weft_proto::v1::{CatchUp, Cron, schedule};
 use weft_sdk::{Event, Schedule, ScheduleDescription};
@@ -95,12 +93,6 @@ fn past_time_warning(schedule: &Schedule) -> Option<String> {
     }
 }
 
-/// Formats Unix milliseconds as an RFC 3339 timestamp in UTC.
-pub(super) fn format_time(ms: i64) -> String {
-    let time = UNIX_EPOCH + Duration::from_millis(u64::try_from(ms).unwrap_or(0));
-    humantime::format_rfc3339_millis(time).to_string()
-}
-
 /// Describes when a schedule fires, such as "every 30s".
 fn describe_timing(schedule: &Schedule) -> String {
     match &schedule.when {
@@ -182,6 +174,8 @@ fn describe(description: &ScheduleDescription, output: &mut Output) -> Result<()
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]

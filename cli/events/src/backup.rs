@@ -8,11 +8,10 @@ use weft_backup::{
 };
 use weft_cli_base::args::Backup as Command;
 use weft_cli_base::failure::Failure;
-use weft_cli_base::output::{Output, plural};
+use weft_cli_base::output::{Output, format_time, plural};
 use weft_cli_base::server::Target;
 
 use super::file::{progress, size};
-use super::schedule::format_time;
 
 pub async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
     match command {

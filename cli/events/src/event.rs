@@ -3,11 +3,9 @@
 use serde_json::{Value, json};
 use weft_cli_base::args::{Event as Command, TicketCommand};
 use weft_cli_base::failure::Failure;
-use weft_cli_base::output::Output;
+use weft_cli_base::output::{Output, format_time};
 use weft_cli_base::server::Target;
 use weft_sdk::{Ticket, TicketState};
-
-use super::schedule::format_time;
 
 pub async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let Command::Ticket(command) = command;

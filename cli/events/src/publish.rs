@@ -12,14 +12,13 @@ use weft_cli_base::args::{AckLevel, Compression, Publish};
 use weft_cli_base::encode;
 use weft_cli_base::failure::Failure;
 use weft_cli_base::input::{self, CsvOptions, Defaults, Format, InputError, Row, Source};
-use weft_cli_base::output::{IDLE_FLUSH_DELAY, Output, plural};
+use weft_cli_base::output::{IDLE_FLUSH_DELAY, Output, format_time, plural};
 use weft_cli_base::server::Target;
 use weft_sdk::key_value::Expected;
 use weft_sdk::schema_definition::Kind;
 use weft_sdk::{Ack, Client, Event, EventReceipt, Handled, HandledAs, Pending, Producer, Published};
 
 use super::owners::OwnerMonitor;
-use super::schedule::format_time;
 
 /// Maximum number of outstanding receipts with `--json`. Reading the input pauses at this limit.
 const RECEIPTS_WAITING_MAX: usize = 65_536;

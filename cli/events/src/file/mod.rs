@@ -11,12 +11,11 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 use weft_cli_base::args::File as Command;
 use weft_cli_base::failure::Failure;
-use weft_cli_base::output::{Output, plural};
+use weft_cli_base::output::{Output, format_time, plural};
 use weft_cli_base::server::Target;
 use weft_sdk::StartAt;
 
 use self::nodes::FailoverClient;
-use super::schedule::format_time;
 
 /// The filter for the events that announce a stored file.
 const FILES: &str = "type = dev.weft.file";
