@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::{DecodeError, ErrorCode, Reader, Writer};
+use crate::{DecodeError, ErrorCode, Reader, Uuid, Writer};
 
 /// A type that can be a field of a message.
 pub(crate) trait Field: Sized {
@@ -10,40 +10,69 @@ pub(crate) trait Field: Sized {
     fn write(&self, writer: &mut Writer, version: i16);
 }
 
+/// A struct that `wire_structs!` declares.
+pub(crate) trait WireStruct: Field {}
+
+/// Encodes the value of a tagged field, whose size must be known before it is written.
+pub(crate) fn encode_tagged(value: &impl Field, version: i16) -> Bytes {
+    let mut writer = Writer::new();
+    writer.flexible = true;
+    value.write(&mut writer, version);
+    writer.into_bytes()
+}
+
 /// Declares structs whose fields are encoded in the order of declaration.
 ///
 /// A field is written as `name: Type [versions] = default`. The range of versions and the default are optional. In any other
 /// version, the field is not encoded, and is decoded as its default.
+///
+/// A struct can be followed by `tagged { 0 => name: Type [versions] = default, }`, in ascending order of tags. A tagged field
+/// is encoded only if it differs from its default. `Option<Struct>` is a nullable struct.
 macro_rules! wire_structs {
     ($(
         $(#[$struct_meta:meta])*
         struct $name:ident {
             $($(#[$field_meta:meta])* $field:ident: $type:ty $([$versions:expr])? $(= $default:expr)?,)*
         }
+        $(tagged {$(
+            $(#[$tag_meta:meta])* $tag:literal => $tag_field:ident: $tag_type:ty [$tag_versions:expr] $(= $tag_default:expr)?,
+        )*})?
     )*) => {$(
         $(#[$struct_meta])*
         #[derive(Clone, Debug, PartialEq)]
         pub struct $name {
             $($(#[$field_meta])* pub $field: $type,)*
+            $($($(#[$tag_meta])* pub $tag_field: $tag_type,)*)?
         }
 
         impl Default for $name {
             fn default() -> Self {
-                Self { $($field: $crate::field::first!($($default,)? Default::default()),)* }
+                Self {
+                    $($field: $crate::field::first!($($default,)? Default::default()),)*
+                    $($($tag_field: $crate::field::first!($($tag_default,)? Default::default()),)*)?
+                }
             }
         }
 
-        #[allow(unused_variables, reason = "a struct without fields does not use the version")]
+        impl $crate::field::WireStruct for $name {}
+
+        #[allow(unused_variables, unused_mut, reason = "a struct may have no fields, or no tagged fields")]
         impl $crate::field::Field for $name {
             fn read(reader: &mut $crate::Reader, version: i16) -> Result<Self, $crate::DecodeError> {
-                let value = Self {$(
-                    $field: if $crate::field::first!($(($versions).contains(&version),)? true) {
+                let mut value = Self {
+                    $($field: if $crate::field::first!($(($versions).contains(&version),)? true) {
                         $crate::field::Field::read(reader, version)?
                     } else {
                         $crate::field::first!($($default,)? Default::default())
-                    },
-                )*};
-                reader.skip_tagged_fields()?;
+                    },)*
+                    $($($tag_field: $crate::field::first!($($tag_default,)? Default::default()),)*)?
+                };
+                reader.tagged_fields(|reader, tag| {
+                    $($(if tag == $tag && ($tag_versions).contains(&version) {
+                        value.$tag_field = $crate::field::Field::read(reader, version)?;
+                    })*)?
+                    Ok(())
+                })?;
                 Ok(value)
             }
 
@@ -51,7 +80,11 @@ macro_rules! wire_structs {
                 $(if $crate::field::first!($(($versions).contains(&version),)? true) {
                     $crate::field::Field::write(&self.$field, writer, version);
                 })*
-                writer.empty_tagged_fields();
+                writer.tagged_fields(&[$($({
+                    let default: $tag_type = $crate::field::first!($($tag_default,)? Default::default());
+                    let is_set = ($tag_versions).contains(&version) && self.$tag_field != default;
+                    is_set.then(|| ($tag, $crate::field::encode_tagged(&self.$tag_field, version)))
+                },)*)?]);
             }
         }
 
@@ -59,13 +92,18 @@ macro_rules! wire_structs {
         #[allow(unused_variables, reason = "a struct without fields does not use the sampler")]
         impl $crate::tests::Sample for $name {
             fn sample(sampler: &mut $crate::tests::Sampler) -> Self {
-                Self {$(
-                    $field: if $crate::field::first!($(($versions).contains(&sampler.version),)? true) {
+                Self {
+                    $($field: if $crate::field::first!($(($versions).contains(&sampler.version),)? true) {
                         $crate::tests::Sample::sample(sampler)
                     } else {
                         Self::default().$field
-                    },
-                )*}
+                    },)*
+                    $($($tag_field: if ($tag_versions).contains(&sampler.version) {
+                        $crate::tests::Sample::sample(sampler)
+                    } else {
+                        Self::default().$tag_field
+                    },)*)?
+                }
             }
         }
     )*};
@@ -112,6 +150,33 @@ impl Field for ErrorCode {
 
     fn write(&self, writer: &mut Writer, _: i16) {
         writer.error_code(*self);
+    }
+}
+
+impl Field for Uuid {
+    fn read(reader: &mut Reader, _: i16) -> Result<Self, DecodeError> {
+        reader.fixed().map(Self)
+    }
+
+    fn write(&self, writer: &mut Writer, _: i16) {
+        writer.fixed(&self.0);
+    }
+}
+
+/// A nullable struct starts with a byte that is negative for null.
+impl<T: WireStruct> Field for Option<T> {
+    fn read(reader: &mut Reader, version: i16) -> Result<Self, DecodeError> {
+        if i8::read(reader, version)? < 0 { Ok(None) } else { T::read(reader, version).map(Some) }
+    }
+
+    fn write(&self, writer: &mut Writer, version: i16) {
+        match self {
+            Some(value) => {
+                1_i8.write(writer, version);
+                value.write(writer, version);
+            }
+            None => (-1_i8).write(writer, version),
+        }
     }
 }
 

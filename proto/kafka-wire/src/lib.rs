@@ -13,10 +13,12 @@ mod reader;
 pub mod records;
 #[cfg(test)]
 mod tests;
+mod uuid;
 mod writer;
 
 pub use api::{ApiKey, Message, Request};
 pub use error_code::ErrorCode;
 pub use frame::{Frame, RequestHeader, decode_response, encode_request, encode_response};
 pub use reader::{DecodeError, ELEMENTS_MAX, Reader, TEXT_BYTES_MAX};
+pub use uuid::Uuid;
 pub use writer::Writer;

@@ -78,16 +78,25 @@ impl Reader {
         Ok(Some(count))
     }
 
-    /// Skips the tagged fields at the end of a struct. They are optional by definition, and no supported version needs one.
     pub(crate) fn skip_tagged_fields(&mut self) -> Result<(), DecodeError> {
+        self.tagged_fields(|_, _| Ok(()))
+    }
+
+    /// Calls `read` for each tagged field at the end of a struct, with the input limited to that field. Unread bytes are skipped.
+    pub(crate) fn tagged_fields(
+        &mut self,
+        mut read: impl FnMut(&mut Self, u32) -> Result<(), DecodeError>,
+    ) -> Result<(), DecodeError> {
         if !self.flexible {
             return Ok(());
         }
         for _ in 0..self.varint()? {
-            let _tag = self.varint()?;
+            let tag = self.varint()?;
             let size = self.varint()?;
             let size = self.check_length(size.into())?.unwrap_or(0);
-            self.input.advance(size);
+            let rest = self.input.split_off(size);
+            read(self, tag)?;
+            self.input = rest;
         }
         Ok(())
     }

@@ -91,18 +91,32 @@ impl Writer {
         if !self.flexible {
             return self.tail.put_i32(length.map_or(-1, wire_length));
         }
-        let mut value = length.map_or(0, |length| length + 1);
+        self.varint(length.map_or(0, |length| length + 1));
+    }
+
+    /// Writes the tagged fields that are set, each as its tag and its encoded value.
+    pub(crate) fn tagged_fields(&mut self, fields: &[Option<(usize, Bytes)>]) {
+        if !self.flexible {
+            return;
+        }
+        self.varint(fields.iter().flatten().count());
+        for (tag, value) in fields.iter().flatten() {
+            self.varint(*tag);
+            self.varint(value.len());
+            self.fixed(value);
+        }
+    }
+
+    pub(crate) fn empty_tagged_fields(&mut self) {
+        self.tagged_fields(&[]);
+    }
+
+    fn varint(&mut self, mut value: usize) {
         while value >= 0x80 {
             self.tail.put_u8(value as u8 | 0x80);
             value >>= 7;
         }
         self.tail.put_u8(value as u8);
-    }
-
-    pub(crate) fn empty_tagged_fields(&mut self) {
-        if self.flexible {
-            self.tail.put_u8(0);
-        }
     }
 
     fn end_chunk(&mut self) {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::api::CODECS;
 use crate::consumer::{Assignment, Subscription};
-use crate::{ApiKey, DecodeError, ErrorCode, Message, Reader, RequestHeader, Writer};
+use crate::{ApiKey, DecodeError, ErrorCode, Message, Reader, RequestHeader, Uuid, Writer};
 
 /// Produces a different value for each field, so that a round trip notices fields that are swapped or dropped.
 pub(crate) struct Sampler {
@@ -52,6 +52,7 @@ samples! {
     i32: |number| i32::from(number) << 23,
     i64: |number| -(i64::from(number) << 55),
     ErrorCode: |number| ErrorCode(number.into()),
+    Uuid: |number| Uuid([number; 16]),
     String: |number| format!("é{number}"),
     Bytes: |number| Bytes::from(vec![0xff, number]),
 }
@@ -106,12 +107,12 @@ fn all_versions() -> impl Iterator<Item = (&'static Codec, i16)> {
     CODECS.iter().flat_map(|codec| codec.api.versions().map(move |version| (codec, version)))
 }
 
-/// Fails if decoding needs more memory than a fixed multiple of the input's size. The worst case is a 24-byte string for each
-/// two bytes of input, in an array that has just doubled while its old buffer still exists.
+/// Fails if decoding needs more memory than a fixed multiple of the input's size. The worst case is a 32-byte buffer handle for
+/// each byte of a flexible version, in an array that has just doubled while its old buffer still exists.
 fn assert_bounded_allocation(input: &[u8], decode: impl FnOnce(Bytes)) {
     let bytes = Bytes::copy_from_slice(input);
     let allocated = allocation_counter::measure(|| decode(bytes)).bytes_max;
-    assert!(allocated <= 1024 + 40 * input.len() as u64, "{allocated} bytes allocated for {}", input.len());
+    assert!(allocated <= 1024 + 96 * input.len() as u64, "{allocated} bytes allocated for {}", input.len());
 }
 
 #[test]
