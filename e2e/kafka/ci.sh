@@ -39,6 +39,10 @@ install_connect() {
     copy_jars "$here/connect" "$build/connect"
 }
 
+install_broker() {
+    copy_jars "$root/bench/kafka" "$build/broker"
+}
+
 install_classes() {
     javac "${quick[@]/#/-J}" -encoding UTF-8 -proc:none -Xlint:all,-path,-classfile -Werror \
         -d "$build/classes" -cp "$build/jars/*" "$here"/java/*.java
@@ -85,10 +89,15 @@ lint() {
     GOGC=400 go -C "$here/go" vet .
 }
 
-# Usage: broker DIRECTORY PORT. Runs Apache Kafka on PORT, with its controller on the next port.
+prepare_broker() {
+    mkdir -p "$build"
+    { flock 9; once broker "$root/bench/kafka/pom.xml"; } 9>"$build/lock"
+}
+
+# Usage: broker DIRECTORY PORT [SETTING=VALUE...]. Runs Apache Kafka on PORT, with its controller on the next port.
 broker() {
-    local directory=$1 port=$2 jars=$root/target/kafka
-    if [[ ! -d $jars ]]; then copy_jars "$root/bench/kafka" "$jars"; fi
+    local directory=$1 port=$2 jars=$build/broker
+    prepare_broker
     mkdir -p "$directory"
     cat >"$directory/server.properties" <<PROPERTIES
 process.roles=broker,controller
@@ -104,10 +113,12 @@ transaction.state.log.replication.factor=1
 transaction.state.log.min.isr=1
 share.coordinator.state.topic.replication.factor=1
 share.coordinator.state.topic.min.isr=1
+log.cleaner.dedupe.buffer.size=8388608
 PROPERTIES
+    printf '%s\n' "${@:3}" >>"$directory/server.properties"
     java "${quick[@]}" -cp "$jars/*" kafka.tools.StorageTool format --ignore-formatted \
         --cluster-id d2VmdC1lMmUta2Fma2EtMQ --config "$directory/server.properties"
-    exec java "${quick[@]}" -Xmx1g -cp "$jars/*" kafka.Kafka "$directory/server.properties"
+    exec java "${quick[@]}" -Xmx512m -cp "$jars/*" kafka.Kafka "$directory/server.properties"
 }
 
 case ${1:-} in
@@ -129,9 +140,10 @@ kcat)
     ;;
 franz-go) exec "$build/go/client" "${@:2}" ;;
 go) exec go -C "$here/go" "${@:2}" ;;
+prepare-broker) prepare_broker ;;
 broker) broker "${@:2}" ;;
 *)
-    echo "usage: ci.sh prepare | lint | java|connect|python|node|kcat|franz-go|go ARGUMENT... | broker DIRECTORY PORT" >&2
+    echo "usage: ci.sh prepare | prepare-broker | lint | java|connect|python|node|kcat|franz-go|go ARGUMENT... | broker DIRECTORY PORT" >&2
     exit 2
     ;;
 esac

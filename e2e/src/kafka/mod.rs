@@ -1,5 +1,6 @@
 //! Real Kafka clients and tools against Weft's Kafka listener. The client programs are in `e2e/kafka`.
 
+mod apache;
 mod backup;
 mod bad_input;
 pub(crate) mod batch;
