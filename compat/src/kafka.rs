@@ -48,7 +48,7 @@ pub(crate) fn produce(node: &Node, topic: &str) -> Result<()> {
     batch.finish(None);
 
     let partition_data = vec![PartitionProduceData { index: 0, records: Some(records.freeze()) }];
-    let topic_data = vec![TopicProduceData { name: topic.into(), partition_data }];
+    let topic_data = vec![TopicProduceData { name: topic.into(), partition_data, ..Default::default() }];
     let request = ProduceRequest { acks: -1, timeout_ms: 30_000, topic_data, ..ProduceRequest::default() };
     let response = call(node, 8, &request)?;
     let partition = response.responses.first().and_then(|topic| topic.partition_responses.first());
@@ -58,7 +58,7 @@ pub(crate) fn produce(node: &Node, topic: &str) -> Result<()> {
 /// Returns the records of partition 0.
 pub(crate) fn fetch(node: &Node, topic: &str) -> Result<Vec<Value>> {
     let partition = FetchPartition { partition_max_bytes: FETCH_BYTES_MAX as i32, ..FetchPartition::default() };
-    let topics = vec![FetchTopic { topic: topic.into(), partitions: vec![partition] }];
+    let topics = vec![FetchTopic { topic: topic.into(), partitions: vec![partition], ..Default::default() }];
     let response = call(node, 11, &FetchRequest { max_wait_ms: 10_000, min_bytes: 1, topics, ..Default::default() })?;
     let partition = response.responses.first().and_then(|topic| topic.partitions.first());
     let partition = partition.context("the response has no partition")?;

@@ -43,7 +43,7 @@ impl std::error::Error for KafkaError {}
 
 /// Encodes a request in the newest version that Weft supports.
 pub(super) fn frame<R: Request>(request: &R) -> Bytes {
-    encode_request(CORRELATION_ID, "weft-e2e", *R::VERSIONS.end(), request).into_bytes()
+    encode_request(CORRELATION_ID, "weft-e2e", R::KEY.newest_version_with_names(), request).into_bytes()
 }
 
 /// Returns a request that waits up to `wait_ms` for records after the given offsets, by partition.
@@ -54,7 +54,11 @@ pub(super) fn fetch_request(topic: &str, offsets: &[(i32, i64)], wait_ms: i32) -
         partition_max_bytes: 1 << 20,
         ..FetchPartition::default()
     };
-    let topics = vec![FetchTopic { topic: topic.into(), partitions: offsets.iter().map(partition).collect() }];
+    let topics = vec![FetchTopic {
+        topic: topic.into(),
+        partitions: offsets.iter().map(partition).collect(),
+        ..Default::default()
+    }];
     FetchRequest { max_wait_ms: wait_ms, min_bytes: 1, topics, ..FetchRequest::default() }
 }
 
@@ -98,7 +102,7 @@ impl KafkaConnection {
 
     pub(crate) async fn call<R: Request>(&mut self, request: &R) -> Result<R::Response> {
         self.send(&frame(request)).await?;
-        let (correlation_id, response) = decode_response(self.receive().await?, *R::VERSIONS.end())?;
+        let (correlation_id, response) = decode_response(self.receive().await?, R::KEY.newest_version_with_names())?;
         ensure!(correlation_id == CORRELATION_ID, "the response has correlation ID {correlation_id}");
         Ok(response)
     }
@@ -111,7 +115,7 @@ impl KafkaConnection {
     }
 
     pub(crate) async fn partition_count(&mut self, topic: &str) -> Result<usize> {
-        let topics = Some(vec![MetadataRequestTopic { name: topic.into() }]);
+        let topics = Some(vec![MetadataRequestTopic::named(topic)]);
         let request = MetadataRequest { topics, allow_auto_topic_creation: false, ..MetadataRequest::default() };
         let topic = self.call(&request).await?.topics.pop().context("the response has no topic")?;
         KafkaError::check(topic.error_code, None)?;
@@ -121,7 +125,7 @@ impl KafkaConnection {
     /// Appends an encoded batch, and returns its offset.
     pub(crate) async fn produce(&mut self, topic: &str, partition: i32, batch: Vec<u8>) -> Result<i64> {
         let partition_data = vec![PartitionProduceData { index: partition, records: Some(batch.into()) }];
-        let topic_data = vec![TopicProduceData { name: topic.into(), partition_data }];
+        let topic_data = vec![TopicProduceData { name: topic.into(), partition_data, ..Default::default() }];
         let request = ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 60_000, topic_data };
         let topic = self.call(&request).await?.responses.pop();
         let result = topic.and_then(|mut topic| topic.partition_responses.pop());

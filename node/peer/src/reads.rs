@@ -35,7 +35,8 @@ mod tests {
 
     #[test]
     fn read_queries_do_not_change() {
-        let partition = PartitionQuery { topic: 1, partition: 2, offset: 3, bytes_max: 4, time_ms: Some(5) };
+        let partition =
+            PartitionQuery { topic: 1, partition: 2, offset: 3, bytes_max: 4, time_ms: Some(5), ..Default::default() };
         let requests = [ReadMode::Batches, ReadMode::Wait, ReadMode::Offsets].map(|mode| {
             let query = ReadQuery { mode: mode.into(), partitions: vec![partition], bytes_max: 6 };
             DeliverRequest { frame: Some(Frame::Read(query)) }.encode_to_vec()
@@ -51,5 +52,11 @@ mod tests {
         };
         let response = ReadResponse { partitions: vec![read] }.encode_to_vec();
         weft_fuzz::golden("deliver-read", &[requests.concat(), response].concat());
+    }
+
+    #[test]
+    fn query_for_the_latest_time_does_not_change() {
+        let query = PartitionQuery { finds_latest_time: true, ..PartitionQuery::default() };
+        assert_eq!(query.encode_to_vec(), [0x30, 1]);
     }
 }

@@ -251,6 +251,11 @@ impl Segment {
         self.state.lock().index.as_ref().map_or(Some(from), |index| index.seek_time(from, time_ms))
     }
 
+    /// See `SegmentIndex::time_ms_max`. Without an index, an event may have any time.
+    pub(super) fn time_ms_max(&self, from: Offset) -> Option<i64> {
+        self.state.lock().index.as_ref().map_or(Some(i64::MAX), |index| index.time_ms_max(from))
+    }
+
     /// Appends batches from offset `from` to `out` and subtracts their size from `budget`. Only the first batch in
     /// `out` may exceed the budget. Returns false once the budget is exhausted.
     pub(super) fn read(

@@ -46,6 +46,11 @@ impl SegmentIndex {
         Some(Offset(block.base_offset).max(from))
     }
 
+    /// Returns the latest time in the blocks from offset `from` on.
+    pub(super) fn time_ms_max(&self, from: Offset) -> Option<i64> {
+        self.blocks_from(from).iter().map(|block| block.time_ms_max).max()
+    }
+
     fn blocks_from(&self, offset: Offset) -> &[IndexBlock] {
         let after = self.blocks.partition_point(|block| block.base_offset <= offset.0);
         &self.blocks[after.saturating_sub(1)..]

@@ -89,17 +89,37 @@ impl Segments {
     ///
     /// The first call after a restart reads the segments that it passes. If it is dropped, the next call does not read them again.
     pub async fn seek_time(&self, partition: PartitionId, from: Offset, time_ms: i64) -> io::Result<Option<Offset>> {
-        let segments = self.files()?.state.lock().partitions.get(&partition).cloned().unwrap_or_default();
-        for segment in segments.into_iter().filter(|segment| from < segment.all().end) {
-            if !segment.has_index() {
-                let segment = Arc::clone(&segment);
-                self.run(move |shard| segment.build_index(&shard.files)).await?;
-            }
+        for segment in self.segments_from(partition, from)? {
+            self.ensure_index(&segment).await?;
             if let Some(offset) = segment.seek_time(from, time_ms) {
                 return Ok(Some(offset));
             }
         }
         Ok(None)
+    }
+
+    /// Returns an upper bound of the times of the events from `from` on, or `None` if there are none. Reads segments as
+    /// [`Self::seek_time`] does.
+    pub async fn time_ms_max(&self, partition: PartitionId, from: Offset) -> io::Result<Option<i64>> {
+        let mut latest = None;
+        for segment in self.segments_from(partition, from)? {
+            self.ensure_index(&segment).await?;
+            latest = latest.max(segment.time_ms_max(from));
+        }
+        Ok(latest)
+    }
+
+    fn segments_from(&self, partition: PartitionId, from: Offset) -> io::Result<Vec<Arc<Segment>>> {
+        let segments = self.files()?.state.lock().partitions.get(&partition).cloned().unwrap_or_default();
+        Ok(segments.into_iter().filter(|segment| from < segment.all().end).collect())
+    }
+
+    async fn ensure_index(&self, segment: &Arc<Segment>) -> io::Result<()> {
+        if segment.has_index() {
+            return Ok(());
+        }
+        let segment = Arc::clone(segment);
+        self.run(move |shard| segment.build_index(&shard.files)).await
     }
 }
 

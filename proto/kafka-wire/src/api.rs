@@ -90,6 +90,16 @@ macro_rules! apis {
     };
 }
 
+impl ApiKey {
+    /// Returns the newest version for a client that knows no topic IDs. Later versions of Produce and Fetch have no topic names.
+    pub const fn newest_version_with_names(self) -> i16 {
+        match self {
+            Self::Produce | Self::Fetch => 12,
+            _ => *self.versions().end(),
+        }
+    }
+}
+
 macro_rules! impl_message {
     ($api:ident, $type:ty) => {
         impl Message for $type {
@@ -110,10 +120,10 @@ macro_rules! impl_message {
 
 apis! {
     // Versions 0 to 2 use record formats that are rejected, but older librdkafka compresses only if version 0 is advertised.
-    Produce = 0, 0..=8 => produce::{ProduceRequest, ProduceResponse};
-    Fetch = 1, 4..=11 => fetch::{FetchRequest, FetchResponse};
-    ListOffsets = 2, 1..=5 => list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
-    Metadata = 3, 0..=8 => metadata::{MetadataRequest, MetadataResponse};
+    Produce = 0, 0..=13, flexible from 9 => produce::{ProduceRequest, ProduceResponse};
+    Fetch = 1, 4..=18, flexible from 12 => fetch::{FetchRequest, FetchResponse};
+    ListOffsets = 2, 1..=10, flexible from 6 => list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
+    Metadata = 3, 0..=13, flexible from 9 => metadata::{MetadataRequest, MetadataResponse};
     OffsetCommit = 8, 2..=7 => offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
     OffsetFetch = 9, 1..=5 => offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
     FindCoordinator = 10, 0..=2 => find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
@@ -124,18 +134,25 @@ apis! {
     DescribeGroups = 15, 0..=4 => describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
     ListGroups = 16, 0..=2 => list_groups::{ListGroupsRequest, ListGroupsResponse};
     SaslHandshake = 17, 0..=1 => sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
-    ApiVersions = 18, 0..=3, flexible from 3 => api_versions::{ApiVersionsRequest, ApiVersionsResponse};
+    ApiVersions = 18, 0..=4, flexible from 3 => api_versions::{ApiVersionsRequest, ApiVersionsResponse};
     CreateTopics = 19, 2..=4 => create_topics::{CreateTopicsRequest, CreateTopicsResponse};
     DeleteTopics = 20, 1..=3 => delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
     InitProducerId = 22, 0..=1 => init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
-    DescribeAcls = 29, 0..=1 => describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
+    DescribeAcls = 29, 0..=3, flexible from 2 => acls::{DescribeAclsRequest, DescribeAclsResponse};
+    CreateAcls = 30, 0..=3, flexible from 2 => acls::{CreateAclsRequest, CreateAclsResponse};
+    DeleteAcls = 31, 0..=3, flexible from 2 => acls::{DeleteAclsRequest, DeleteAclsResponse};
     DescribeConfigs = 32, 1..=3 => describe_configs::{DescribeConfigsRequest, DescribeConfigsResponse};
     AlterConfigs = 33, 0..=1 => alter_configs::{AlterConfigsRequest, AlterConfigsResponse};
-    DescribeLogDirs = 35, 0..=1 => describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
-    SaslAuthenticate = 36, 0..=1 => sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
+    DescribeLogDirs = 35, 0..=4, flexible from 2
+        => describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+    SaslAuthenticate = 36, 0..=2, flexible from 2
+        => sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
     CreatePartitions = 37, 0..=1 => create_partitions::{CreatePartitionsRequest, CreatePartitionsResponse};
     DeleteGroups = 42, 0..=1 => delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
     IncrementalAlterConfigs = 44, 0..=0
         => incremental_alter_configs::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
     OffsetDelete = 47, 0..=0 => offset_delete::{OffsetDeleteRequest, OffsetDeleteResponse};
+    DescribeCluster = 60, 0..=2, flexible from 0 => describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
+    DescribeTopicPartitions = 75, 0..=0, flexible from 0
+        => describe_topic_partitions::{DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse};
 }

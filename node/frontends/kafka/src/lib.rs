@@ -14,6 +14,7 @@
 //! - A fetch keeps no state between requests.
 //! - Requests and responses count against the memory budget that the gRPC and HTTP frontends share.
 
+mod acls;
 mod admin;
 mod brokers;
 mod config;
@@ -31,6 +32,7 @@ mod produce;
 mod sasl;
 #[cfg(test)]
 mod tests;
+mod topic_ids;
 
 pub use config::{KafkaConfig, KafkaPort};
 pub use context::KafkaBackends;

@@ -1,4 +1,4 @@
-//! ListOffsets: a partition's first offset, its end offset, or the first record at or after a timestamp.
+//! ListOffsets: a partition's first offset, its end offset, the first record at or after a timestamp, or the latest record.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,18 +7,16 @@ use tokio::time::{Instant, sleep};
 use weft_cluster_registry::access;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::list_offsets::{
-    ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
-    ListOffsetsTopicResponse,
+    EARLIEST, EARLIEST_LOCAL, LATEST, LATEST_TIERED, ListOffsetsPartition, ListOffsetsPartitionResponse,
+    ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopicResponse, MAX_TIMESTAMP,
 };
 use weft_proto::internal::v1::{PartitionQuery, PartitionRead};
 
 use crate::context::RequestContext;
 use crate::fetch::topics::{ResolvedTopic, TopicResolver, UNAVAILABLE, read_error_code};
 
-/// The timestamp that selects the end offset.
-const LATEST: i64 = -1;
-/// The timestamp that selects the first offset.
-const EARLIEST: i64 = -2;
+/// The feature level from which leaders find the largest timestamp. Earlier ones would report an empty partition.
+const MAX_TIMESTAMP_LEVEL: u32 = 4;
 /// How long partitions without a leader are retried. Several tools fail on the first error, so this covers a failover.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -56,7 +54,7 @@ pub(crate) async fn list_offsets(context: &RequestContext, request: ListOffsetsR
         for (partition, response) in topic.partitions.iter().zip(&mut responses.partitions) {
             let is_repeated = mentions[&(topic.name.as_str(), partition.partition_index)] > 1;
             let resolved = if is_repeated { Err(ErrorCode::INVALID_REQUEST) } else { resolved };
-            match partition_query(resolved, partition) {
+            match partition_query(context, resolved, partition) {
                 Ok(query) => lookups.push(OffsetLookup { query, timestamp: partition.timestamp, response }),
                 Err(code) => response.error_code = code,
             }
@@ -67,14 +65,17 @@ pub(crate) async fn list_offsets(context: &RequestContext, request: ListOffsetsR
 }
 
 fn partition_query(
+    context: &RequestContext,
     topic: Result<ResolvedTopic, ErrorCode>,
     partition: &ListOffsetsPartition,
 ) -> Result<PartitionQuery, ErrorCode> {
     let query = topic?.query(partition.partition_index)?;
-    match partition.timestamp {
-        LATEST | EARLIEST => Ok(query),
-        time_ms @ 0.. => Ok(PartitionQuery { time_ms: Some(time_ms), ..query }),
-        // The other special timestamps belong to later versions of the API.
+    match (partition.timestamp, context.version) {
+        (LATEST | EARLIEST, _) | (EARLIEST_LOCAL, 8..) | (LATEST_TIERED, 9..) => Ok(query),
+        (MAX_TIMESTAMP, 7..) if context.view().registry.level() >= MAX_TIMESTAMP_LEVEL => {
+            Ok(PartitionQuery { finds_latest_time: true, ..query })
+        }
+        (time_ms @ 0.., _) => Ok(PartitionQuery { time_ms: Some(time_ms), ..query }),
         _ => Err(ErrorCode::UNSUPPORTED_VERSION),
     }
 }
@@ -105,12 +106,12 @@ impl OffsetLookup<'_> {
         self.response.error_code = ErrorCode::NONE;
         match (self.timestamp, read.found) {
             (LATEST, _) => self.response.offset = read.end_offset.cast_signed(),
-            (EARLIEST, _) => self.response.offset = read.start_offset.cast_signed(),
+            (EARLIEST | EARLIEST_LOCAL, _) => self.response.offset = read.start_offset.cast_signed(),
             (_, Some(event)) => {
                 self.response.offset = event.offset.cast_signed();
                 self.response.timestamp = event.time_ms;
             }
-            // Offset -1 without an error means that all records are earlier.
+            // Offset -1 without an error means that no record matches.
             (_, None) => {}
         }
     }

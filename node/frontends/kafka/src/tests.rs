@@ -216,17 +216,17 @@ impl TestClient {
 }
 
 /// Returns a request with one record for the topic `t`.
-fn produce_request(acks: i16, value: &[u8]) -> ProduceRequest {
+pub(crate) fn produce_request(acks: i16, value: &[u8]) -> ProduceRequest {
     let mut records = BytesMut::new();
     let mut batch = BatchWriter::new(&mut records, 0);
     batch.push(1, None, Some(value), &[]);
     batch.finish(None);
     let partition_data = vec![PartitionProduceData { index: 0, records: Some(records.freeze()) }];
-    let topic_data = vec![TopicProduceData { name: "t".into(), partition_data }];
+    let topic_data = vec![TopicProduceData { name: "t".into(), partition_data, ..Default::default() }];
     ProduceRequest { transactional_id: None, acks, timeout_ms: 100_000, topic_data }
 }
 
-async fn until(condition: impl Fn() -> bool) {
+pub(crate) async fn until(condition: impl Fn() -> bool) {
     let waiting = async {
         while !condition() {
             sleep(Duration::from_millis(5)).await;

@@ -1,4 +1,4 @@
-//! Looks up the start and end of partitions, and the first event at or after a time.
+//! Looks up the start and end of partitions, and events by their time.
 
 use std::io;
 use std::time::Duration;
@@ -31,7 +31,7 @@ impl ShardManager {
         for (partition, query) in partitions.into_iter().zip(queries) {
             results.push(match partition {
                 Ok(partition) if confirmed.contains(&partition.replica.shard) => {
-                    partition.offsets(query.time_ms, deadline).await
+                    partition.offsets(query, deadline).await
                 }
                 Ok(_) => Err(rejections::elsewhere(None)),
                 Err(error) => Err(error),
@@ -42,17 +42,46 @@ impl ShardManager {
 }
 
 impl LedPartition {
-    async fn offsets(&self, time_ms: Option<i64>, deadline: Instant) -> Result<PartitionRead, Error> {
+    async fn offsets(&self, query: &PartitionQuery, deadline: Instant) -> Result<PartitionRead, Error> {
         let bounds = self.bounds()?;
         let mut read = PartitionRead { start_offset: bounds.first, end_offset: bounds.end, ..PartitionRead::default() };
-        if let Some(time_ms) = time_ms {
+        if query.time_ms.is_some() || query.finds_latest_time {
             let timed_out = || error(ErrorCode::NotReady, format!("partition {} is still being indexed", self.id));
             if Instant::now() >= deadline {
                 return Err(timed_out());
             }
-            read.found = timeout_at(deadline, self.find_time(bounds, time_ms)).await.map_err(|_| timed_out())??;
+            let search = async {
+                match query.time_ms {
+                    Some(time_ms) => self.find_time(bounds, time_ms).await,
+                    None => self.find_latest_time(bounds).await,
+                }
+            };
+            read.found = timeout_at(deadline, search).await.map_err(|_| timed_out())??;
         }
         Ok(read)
+    }
+
+    /// Returns the first event with the latest time. Like Kafka, it ignores times before 1970.
+    async fn find_latest_time(&self, bounds: OffsetBounds) -> Result<Option<EventPosition>, Error> {
+        let indexed = self.replica.segments.time_ms_max(self.id, Offset(bounds.start)).await;
+        let Some(mut high) = indexed.map_err(|cause| self.unreadable(&cause))? else { return Ok(None) };
+
+        // The index gives an upper bound, which is exact unless that event was removed. Then the rest is bisected.
+        let mut latest = None;
+        let mut low = 0;
+        let mut probe = high;
+        while low <= high {
+            match self.find_time(bounds, probe).await? {
+                Some(event) if event.time_ms >= high => return Ok(Some(event)),
+                Some(event) => {
+                    low = event.time_ms + 1;
+                    latest = Some(event);
+                }
+                None => high = probe - 1,
+            }
+            probe = low.midpoint(high);
+        }
+        Ok(latest)
     }
 
     /// Returns the first event whose own time is at least `time_ms`.

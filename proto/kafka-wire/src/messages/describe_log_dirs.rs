@@ -16,6 +16,7 @@ wire_structs! {
 
     struct DescribeLogDirsResponse {
         throttle_time_ms: i32,
+        error_code: ErrorCode [3..],
         results: Vec<DescribeLogDirsResult>,
     }
 
@@ -23,6 +24,8 @@ wire_structs! {
         error_code: ErrorCode,
         log_dir: String,
         topics: Vec<DescribeLogDirsTopic>,
+        total_bytes: i64 [4..] = -1,
+        usable_bytes: i64 [4..] = -1,
     }
 
     struct DescribeLogDirsTopic {

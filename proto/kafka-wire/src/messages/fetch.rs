@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 
-use crate::ErrorCode;
 use crate::field::wire_structs;
+use crate::{ErrorCode, Uuid};
 
 wire_structs! {
     struct FetchRequest {
-        replica_id: i32 = -1,
+        replica_id: i32 [..=14] = -1,
         max_wait_ms: i32,
         min_bytes: i32,
         max_bytes: i32 = i32::MAX,
@@ -21,7 +21,8 @@ wire_structs! {
     }
 
     struct FetchTopic {
-        topic: String,
+        topic: String [..=12],
+        topic_id: Uuid [13..],
         partitions: Vec<FetchPartition>,
     }
 
@@ -29,12 +30,14 @@ wire_structs! {
         partition: i32,
         current_leader_epoch: i32 [9..] = -1,
         fetch_offset: i64,
+        last_fetched_epoch: i32 [12..] = -1,
         log_start_offset: i64 [5..] = -1,
         partition_max_bytes: i32,
     }
 
     struct ForgottenTopic {
-        topic: String,
+        topic: String [..=12],
+        topic_id: Uuid [13..],
         partitions: Vec<i32>,
     }
 
@@ -47,7 +50,8 @@ wire_structs! {
     }
 
     struct FetchableTopicResponse {
-        topic: String,
+        topic: String [..=12],
+        topic_id: Uuid [13..],
         partitions: Vec<PartitionData>,
     }
 

@@ -1,19 +1,21 @@
 //! Metadata: lists brokers, topics and partition leaders.
 
-use crate::ErrorCode;
 use crate::field::wire_structs;
+use crate::{ErrorCode, Uuid};
 
 wire_structs! {
     struct MetadataRequest {
         /// Null selects all topics. Version 0 has no null, and uses an empty list for that.
         topics: Option<Vec<MetadataRequestTopic>>,
         allow_auto_topic_creation: bool [4..] = true,
-        include_cluster_authorized_operations: bool [8..],
+        include_cluster_authorized_operations: bool [8..=10],
         include_topic_authorized_operations: bool [8..],
     }
 
     struct MetadataRequestTopic {
-        name: String,
+        /// From version 12 on, an ID other than zero selects the topic.
+        topic_id: Uuid [10..],
+        name: Option<String>,
     }
 
     struct MetadataResponse {
@@ -22,7 +24,8 @@ wire_structs! {
         cluster_id: Option<String> [2..],
         controller_id: i32 [1..] = -1,
         topics: Vec<MetadataResponseTopic>,
-        cluster_authorized_operations: i32 [8..] = i32::MIN,
+        cluster_authorized_operations: i32 [8..=10] = i32::MIN,
+        error_code: ErrorCode [13..],
     }
 
     struct MetadataResponseBroker {
@@ -34,7 +37,9 @@ wire_structs! {
 
     struct MetadataResponseTopic {
         error_code: ErrorCode,
-        name: String,
+        /// Null only if a lookup by ID has failed.
+        name: Option<String>,
+        topic_id: Uuid [10..],
         is_internal: bool [1..],
         partitions: Vec<MetadataResponsePartition>,
         topic_authorized_operations: i32 [8..] = i32::MIN,
@@ -48,5 +53,12 @@ wire_structs! {
         replica_nodes: Vec<i32>,
         isr_nodes: Vec<i32>,
         offline_replicas: Vec<i32> [5..],
+    }
+}
+
+impl MetadataRequestTopic {
+    /// Selects a topic by its name.
+    pub fn named(name: impl Into<String>) -> Self {
+        Self { topic_id: Uuid::ZERO, name: Some(name.into()) }
     }
 }

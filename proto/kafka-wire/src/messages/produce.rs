@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use crate::ErrorCode;
 use crate::field::wire_structs;
+use crate::{ErrorCode, Uuid};
 
 wire_structs! {
     struct ProduceRequest {
@@ -15,7 +15,8 @@ wire_structs! {
     }
 
     struct TopicProduceData {
-        name: String,
+        name: String [..=12],
+        topic_id: Uuid [13..],
         partition_data: Vec<PartitionProduceData>,
     }
 
@@ -30,7 +31,8 @@ wire_structs! {
     }
 
     struct TopicProduceResponse {
-        name: String,
+        name: String [..=12],
+        topic_id: Uuid [13..],
         partition_responses: Vec<PartitionProduceResponse>,
     }
 

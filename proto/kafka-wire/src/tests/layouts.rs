@@ -6,11 +6,16 @@ use bytes::{Buf, Bytes};
 
 use super::encode;
 use crate::consumer::{Assignment, Subscription, TopicPartition};
+use crate::field::{Field, encode_tagged, wire_structs};
 use crate::messages::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
+use crate::messages::describe_topic_partitions::{Cursor, DescribeTopicPartitionsResponse};
 use crate::messages::fetch::{FetchResponse, FetchableTopicResponse, PartitionData};
 use crate::messages::leave_group::{LeaveGroupRequest, MemberIdentity};
 use crate::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use crate::{ApiKey, ErrorCode, Message, Reader, RequestHeader, decode_response, encode_request, encode_response};
+use crate::{
+    ApiKey, DecodeError, ErrorCode, Message, Reader, RequestHeader, Uuid, decode_response, encode_request,
+    encode_response,
+};
 
 /// Parses hexadecimal digits. Spaces separate fields.
 pub(super) fn hex(text: &str) -> Bytes {
@@ -19,7 +24,10 @@ pub(super) fn hex(text: &str) -> Bytes {
 }
 
 fn fetch_response(partitions: Vec<PartitionData>) -> FetchResponse {
-    FetchResponse { responses: vec![FetchableTopicResponse { topic: "t".into(), partitions }], ..Default::default() }
+    FetchResponse {
+        responses: vec![FetchableTopicResponse { topic: "t".into(), partitions, ..Default::default() }],
+        ..Default::default()
+    }
 }
 
 #[test]
@@ -67,7 +75,7 @@ fn header_of_an_unsupported_request_is_read_up_to_the_client_id() {
 #[test]
 fn every_api_is_advertised_with_its_versions() {
     let advertised = ApiVersionsResponse::advertised(ErrorCode::NONE).api_keys;
-    assert_eq!(advertised[0], ApiVersion { api_key: 0, min_version: 0, max_version: 8 });
+    assert_eq!(advertised[0], ApiVersion { api_key: 0, min_version: 0, max_version: 13 });
     let apis: Vec<_> = advertised.iter().filter_map(|api| ApiKey::from_code(api.api_key)).collect();
     assert_eq!(apis, ApiKey::ALL);
 }
@@ -78,7 +86,7 @@ fn produce_request_shares_its_records_with_the_input() {
     let request = ProduceRequest::decode(&mut Reader::new(input.clone()), 3).expect("a request");
 
     let partition_data = vec![PartitionProduceData { index: 2, records: Some(hex("aabbcc")) }];
-    let topic_data = vec![TopicProduceData { name: "t".into(), partition_data }];
+    let topic_data = vec![TopicProduceData { name: "t".into(), partition_data, ..Default::default() }];
     assert_eq!(request, ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 30_000, topic_data });
     let records = request.topic_data[0].partition_data[0].records.as_ref().expect("records");
     assert_eq!(records.as_ptr(), input[input.len() - 3..].as_ptr());
@@ -149,4 +157,47 @@ fn consumer_payloads_of_any_version_decode_as_their_known_prefix() {
     let assignment = Assignment { assigned_partitions, user_data: Some(Bytes::new()) };
     assert_eq!(Assignment::decode(hex("0063 00000001 0001 74 00000001 00000002 00000000 abcd")), Ok(assignment));
     assert_eq!(Assignment::decode(Bytes::new()), Ok(Assignment::default()));
+}
+
+#[test]
+fn nullable_struct_starts_with_a_marker() {
+    let mut response = DescribeTopicPartitionsResponse::default();
+    assert_eq!(encode(&response, 0), hex("00000000 01 ff 00"));
+    response.next_cursor = Some(Cursor { topic_name: "t".into(), partition_index: 2 });
+    assert_eq!(encode(&response, 0), hex("00000000 01 01 0274 00000002 00 00"));
+}
+
+#[test]
+fn fetch_response_replaces_the_name_with_an_id_in_version_13() {
+    let mut response = fetch_response(Vec::new());
+    response.responses[0].topic_id = Uuid([0xab; 16]);
+    assert_eq!(encode(&response, 12), hex("00000000 0000 00000000 02 0274 01 00 00"));
+    assert_eq!(encode(&response, 13), hex(&format!("00000000 0000 00000000 02 {} 01 00 00", "ab".repeat(16))));
+}
+
+wire_structs! {
+    #[allow(unreachable_pub, reason = "the macro declares public messages")]
+    struct Tagged {
+        plain: i8,
+    }
+    tagged {
+        0 => epoch: i64 [0..] = -1,
+        2 => names: Vec<String> [1..],
+    }
+}
+
+#[test]
+fn tagged_field_is_written_only_if_it_differs_from_its_default() {
+    assert_eq!(encode_tagged(&Tagged::default(), 1), hex("00 00"));
+    let value = Tagged { plain: 7, epoch: 5, names: vec!["a".into()] };
+    assert_eq!(encode_tagged(&value, 0), hex("07 01 00 08 0000000000000005"));
+    assert_eq!(encode_tagged(&value, 1), hex("07 02 00 08 0000000000000005 02 03 020261"));
+
+    let read = |input: &str| {
+        let mut reader = Reader::new(hex(input));
+        reader.flexible = true;
+        Tagged::read(&mut reader, 1)
+    };
+    assert_eq!(read("07 03 00 08 0000000000000005 01 01 ff 02 03 020261"), Ok(value));
+    assert_eq!(read("07 01 00 02 0000 000000000005"), Err(DecodeError::Truncated), "a field ends at its size");
 }

@@ -41,7 +41,7 @@ impl Connection {
 
     /// Sends all requests in their newest version before it reads the first response.
     async fn exchange<R: Request>(&mut self, requests: &[R], responses: &mut Vec<R::Response>) -> Result<()> {
-        let version = *R::KEY.versions().end();
+        let version = R::KEY.newest_version_with_names();
         let first_id = self.correlation_id;
         for request in requests {
             self.io.write_all(&encode_request(self.correlation_id, "sim", version, request).into_bytes()).await?;
@@ -147,7 +147,7 @@ async fn look_up(node: String, route: Route) -> Result<String> {
     match route {
         Route::AnyNode => Ok(node),
         Route::Leader(partition) => {
-            let topics = Some(vec![MetadataRequestTopic { name: TOPIC.into() }]);
+            let topics = Some(vec![MetadataRequestTopic::named(TOPIC)]);
             let request = MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() };
             let metadata = Connection::open(node).await?.call(request).await?;
             let mut partitions = metadata.topics.iter().flat_map(|topic| &topic.partitions);

@@ -176,7 +176,7 @@ async fn create_topic(workload: &Rc<KafkaWorkload>) {
     while ready < nodes {
         client.disconnect();
         let metadata = client.call(MetadataRequest::default()).await.unwrap_or_default();
-        if metadata.brokers.len() == nodes && metadata.topics.iter().any(|topic| topic.name == TOPIC) {
+        if metadata.brokers.len() == nodes && metadata.topics.iter().any(|topic| topic.name.as_deref() == Some(TOPIC)) {
             ready += 1;
         } else {
             ready = 0;

@@ -81,6 +81,6 @@ fn request(session: BatchProducer, partition: i32, records: &[RecordId]) -> Prod
         transactional_id: None,
         acks: -1,
         timeout_ms: REQUEST_TIMEOUT.as_millis() as i32 / 2,
-        topic_data: vec![TopicProduceData { name: TOPIC.into(), partition_data }],
+        topic_data: vec![TopicProduceData { name: TOPIC.into(), partition_data, ..Default::default() }],
     }
 }

@@ -23,7 +23,7 @@ impl KafkaClient {
             partition_max_bytes: FETCH_BYTES_MAX,
             ..Default::default()
         }];
-        let topics = vec![FetchTopic { topic: TOPIC.into(), partitions }];
+        let topics = vec![FetchTopic { topic: TOPIC.into(), partitions, ..Default::default() }];
         let request = FetchRequest { max_wait_ms: 500, min_bytes: 1, topics, ..Default::default() };
         loop {
             let began = now();
@@ -50,7 +50,7 @@ impl KafkaClient {
         let latest =
             ListOffsetsPartition { partition_index: partition, timestamp: LATEST_TIMESTAMP, ..Default::default() };
         let topics = vec![ListOffsetsTopic { name: TOPIC.into(), partitions: vec![latest] }];
-        let request = ListOffsetsRequest { replica_id: -1, isolation_level: 0, topics };
+        let request = ListOffsetsRequest { replica_id: -1, isolation_level: 0, topics, timeout_ms: 0 };
         loop {
             self.connect().await;
             let began = now();

@@ -57,7 +57,7 @@ impl KafkaProducer {
         writer.push(1, Some(value.as_bytes()), Some(value.as_bytes()), &[]);
         writer.finish(Some(self.0));
         let partition_data = vec![PartitionProduceData { index: 0, records: Some(batch.freeze()) }];
-        let topic_data = vec![TopicProduceData { name: TOPIC.into(), partition_data }];
+        let topic_data = vec![TopicProduceData { name: TOPIC.into(), partition_data, ..Default::default() }];
         let request = ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 1_500, topic_data };
         let response = call(request, |response| response.responses[0].partition_responses[0].error_code).await;
         let is_acknowledged = !response.responses[0].partition_responses[0].error_code.is_error();
@@ -78,7 +78,7 @@ impl KafkaConsumer {
         loop {
             let partition =
                 FetchPartition { fetch_offset: self.position, partition_max_bytes: 1 << 20, ..Default::default() };
-            let topics = vec![FetchTopic { topic: TOPIC.into(), partitions: vec![partition] }];
+            let topics = vec![FetchTopic { topic: TOPIC.into(), partitions: vec![partition], ..Default::default() }];
             let request = FetchRequest { max_wait_ms: 100, min_bytes: 1, topics, ..Default::default() };
             let response = call(request, |response| response.responses[0].partitions[0].error_code).await;
             let result = &response.responses[0].partitions[0];

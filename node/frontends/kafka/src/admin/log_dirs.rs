@@ -32,8 +32,8 @@ pub(crate) async fn describe_log_dirs(
 ) -> DescribeLogDirsResponse {
     let backends = &context.frontend.backends;
     if backends.access.check_known(&context.caller).is_err() {
-        // These versions have no error field. As in Kafka, an empty list means that the request was not authorized.
-        return DescribeLogDirsResponse::default();
+        // Versions below 3 have no error field. Their clients conclude this error from the empty list.
+        return DescribeLogDirsResponse { error_code: ErrorCode::CLUSTER_AUTHORIZATION_FAILED, ..Default::default() };
     }
     let view = context.view();
     let partitions = own_partitions(context, &view, request.topics);
@@ -58,9 +58,8 @@ pub(crate) async fn describe_log_dirs(
         partitions.sort_by_key(|partition| partition.partition_index);
         Some(DescribeLogDirsTopic { name: view.registry.topic_by_id(id)?.name.clone(), partitions })
     });
-    let result =
-        DescribeLogDirsResult { error_code: ErrorCode::NONE, log_dir: LOG_DIR.to_owned(), topics: topics.collect() };
-    DescribeLogDirsResponse { throttle_time_ms: 0, results: vec![result] }
+    let result = DescribeLogDirsResult { log_dir: LOG_DIR.to_owned(), topics: topics.collect(), ..Default::default() };
+    DescribeLogDirsResponse { results: vec![result], ..Default::default() }
 }
 
 /// Returns the requested partitions that the caller may see and that this broker is a replica of.

@@ -21,7 +21,7 @@ pub(crate) use describe_configs::describe_configs;
 pub(crate) use log_dirs::describe_log_dirs;
 use rejection::Rejection;
 pub(crate) use topics::{create_topics, default_topic, delete_topics, is_kafka_internal};
-pub(crate) use unsupported::{create_partitions, describe_acls};
+pub(crate) use unsupported::create_partitions;
 
 /// Kafka's codes for the kinds of resources that have settings.
 const TOPIC_RESOURCE: i8 = 2;

@@ -50,7 +50,7 @@ async fn create(context: &RequestContext, topics: Vec<CreatableTopic>, validate_
 
 /// Retries as a client does while a topic's state is not known yet.
 async fn describe(context: &RequestContext, names: Option<&[&str]>, may_create: bool) -> MetadataResponse {
-    let topics = names.map(|names| names.iter().map(|name| MetadataRequestTopic { name: (*name).into() }).collect());
+    let topics = names.map(|names| names.iter().map(|name| MetadataRequestTopic::named(*name)).collect());
     let request = MetadataRequest { topics, allow_auto_topic_creation: may_create, ..MetadataRequest::default() };
     let retrying = async {
         loop {
@@ -65,7 +65,11 @@ async fn describe(context: &RequestContext, names: Option<&[&str]>, may_create: 
 }
 
 fn summary(response: &MetadataResponse) -> Vec<(&str, ErrorCode, usize)> {
-    response.topics.iter().map(|topic| (topic.name.as_str(), topic.error_code, topic.partitions.len())).collect()
+    response
+        .topics
+        .iter()
+        .map(|topic| (topic.name.as_deref().unwrap(), topic.error_code, topic.partitions.len()))
+        .collect()
 }
 
 /// Returns the settings of a topic that are not defaults.

@@ -8,7 +8,6 @@ use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopicResult,
 };
-use weft_kafka_wire::messages::describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
 
 use crate::context::RequestContext;
 
@@ -24,14 +23,4 @@ pub(crate) fn create_partitions(
         error_message: Some(MESSAGE.to_owned()),
     });
     ready(CreatePartitionsResponse { throttle_time_ms: 0, results: results.collect() })
-}
-
-/// Responds like a Kafka cluster without an authorizer, from which tools conclude that there are no ACLs to manage.
-pub(crate) fn describe_acls(_: &RequestContext, _: DescribeAclsRequest) -> Ready<DescribeAclsResponse> {
-    const MESSAGE: &str = "Weft has roles instead of ACLs; manage them with `weft role` and `weft grant`";
-    ready(DescribeAclsResponse {
-        error_code: ErrorCode::SECURITY_DISABLED,
-        error_message: Some(MESSAGE.to_owned()),
-        ..DescribeAclsResponse::default()
-    })
 }

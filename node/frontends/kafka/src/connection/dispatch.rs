@@ -2,6 +2,7 @@
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use weft_kafka_wire::messages::describe_topic_partitions::DescribeTopicPartitionsRequest;
 use weft_kafka_wire::messages::fetch::FetchRequest;
 use weft_kafka_wire::messages::metadata::MetadataRequest;
 use weft_kafka_wire::messages::produce::ProduceRequest;
@@ -10,7 +11,7 @@ use weft_kafka_wire::{ApiKey, DecodeError, Message, Reader, encode_response};
 use super::responses::Response;
 use crate::context::RequestContext;
 use crate::produce::ProduceSession;
-use crate::{admin, fetch, groups, list_offsets, metadata, produce};
+use crate::{acls, admin, fetch, groups, list_offsets, metadata, produce};
 
 /// Returns the future of a request's response. A Produce request is submitted before this returns. Other handlers start when their
 /// future is first polled.
@@ -61,6 +62,8 @@ fn defer(
         }
         ApiKey::ListOffsets => handle!(list_offsets::list_offsets),
         ApiKey::Metadata => handle!(metadata::metadata),
+        ApiKey::DescribeCluster => handle!(metadata::describe_cluster),
+        ApiKey::DescribeTopicPartitions => handle!(metadata::describe_topic_partitions),
         ApiKey::InitProducerId => handle!(produce::init_producer_id),
         ApiKey::OffsetCommit => handle!(groups::offset_commit),
         ApiKey::OffsetFetch => handle!(groups::offset_fetch),
@@ -80,7 +83,9 @@ fn defer(
         ApiKey::AlterConfigs => handle!(admin::alter_configs),
         ApiKey::IncrementalAlterConfigs => handle!(admin::incremental_alter_configs),
         ApiKey::DescribeLogDirs => handle!(admin::describe_log_dirs),
-        ApiKey::DescribeAcls => handle!(admin::describe_acls),
+        ApiKey::DescribeAcls => handle!(acls::describe_acls),
+        ApiKey::CreateAcls => handle!(acls::create_acls),
+        ApiKey::DeleteAcls => handle!(acls::delete_acls),
         ApiKey::Produce | ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
             unreachable!("the connection handles {} before it defers a request", api.name())
         }
@@ -96,7 +101,11 @@ pub(super) fn can_report_denial(api: ApiKey, version: i16, mut body: Reader) -> 
         // A response for all topics has no place for an error, and an empty list would look like success.
         ApiKey::Metadata => MetadataRequest::decode(&mut body, version)
             .is_ok_and(|request| request.topics.is_some_and(|topics| version > 0 || !topics.is_empty())),
-        ApiKey::FindCoordinator
+        ApiKey::DescribeTopicPartitions => {
+            DescribeTopicPartitionsRequest::decode(&mut body, version).is_ok_and(|request| !request.topics.is_empty())
+        }
+        ApiKey::DescribeCluster
+        | ApiKey::FindCoordinator
         | ApiKey::InitProducerId
         | ApiKey::CreateTopics
         | ApiKey::DeleteTopics

@@ -16,25 +16,30 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 use weft_broker::forward::READ_BYTES_MAX;
 use weft_cluster_registry::access::Resource;
-use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::fetch::{FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse};
+use weft_kafka_wire::{ErrorCode, Uuid};
 use weft_net::budget::MemoryGrant;
 use weft_proto::internal::v1::PartitionQuery;
 use weft_proto::v1::Permission;
 use weft_telemetry::GaugeGuard;
 
 use crate::context::RequestContext;
+use crate::topic_ids::TopicIdResolver;
 use partition::{PartitionFetch, PartitionStatus};
 use space::ResponseSpace;
-use topics::{TopicResolver, UNAVAILABLE, read_error_code};
+use topics::{ResolvedTopic, TopicResolver, UNAVAILABLE, read_error_code};
 
 /// Upper limit of `max_wait_ms`. It bounds how long a waiting request holds memory.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The pause before a partition without a leader, or without memory, is read again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The first version that identifies topics by ID.
+const TOPIC_IDS_VERSION: i16 = 13;
 
 struct TopicFetch {
     name: String,
+    /// Zero if the request has names.
+    id: Uuid,
     partitions: Vec<PartitionFetch>,
 }
 
@@ -85,16 +90,26 @@ pub(crate) async fn fetch(context: &RequestContext, request: FetchRequest) -> (F
 /// Authorizes and looks up the topics. Ignores a partition that is listed again.
 async fn resolve(context: &RequestContext, requested: Vec<FetchTopic>) -> Vec<TopicFetch> {
     let resolver = TopicResolver::new(context);
+    let mut id_resolver = TopicIdResolver::new(context);
     let mut seen = BTreeSet::new();
     let mut topics = Vec::with_capacity(requested.len());
     for request in &requested {
-        let topic = match authorize(context, &request.topic) {
-            Ok(()) => resolver.resolve(&request.topic).await,
-            Err(code) => Err(code),
+        let mut name = request.topic.clone();
+        let topic = if context.version >= TOPIC_IDS_VERSION {
+            id_resolver.resolve(request.topic_id).await.and_then(|topic| {
+                name.clone_from(&topic.name);
+                authorize(context, &name).map(|()| ResolvedTopic::from(topic))
+            })
+        } else {
+            match authorize(context, &name) {
+                Ok(()) => resolver.resolve(&name).await,
+                Err(code) => Err(code),
+            }
         };
-        let partitions = request.partitions.iter().filter(|it| seen.insert((request.topic.as_str(), it.partition)));
+        let key = (request.topic.as_str(), request.topic_id);
+        let partitions = request.partitions.iter().filter(|it| seen.insert((key, it.partition)));
         let partitions = partitions.map(|partition| PartitionFetch::new(topic, partition)).collect();
-        topics.push(TopicFetch { name: request.topic.clone(), partitions });
+        topics.push(TopicFetch { name, id: request.topic_id, partitions });
     }
     topics
 }
@@ -178,6 +193,7 @@ impl PendingFetch<'_> {
     fn into_response(self) -> (FetchResponse, MemoryGrant) {
         let respond = |topic: TopicFetch| FetchableTopicResponse {
             topic: topic.name,
+            topic_id: topic.id,
             partitions: topic.partitions.into_iter().map(PartitionFetch::into_response).collect(),
         };
         let responses = self.topics.into_iter().map(respond).collect();

@@ -109,7 +109,8 @@ fn request_up_to(positions: &[(i32, i64)], partition_max_bytes: i32) -> FetchReq
         partition_max_bytes,
         ..FetchPartition::default()
     };
-    let topic = FetchTopic { topic: "t".into(), partitions: positions.iter().map(partition).collect() };
+    let topic =
+        FetchTopic { topic: "t".into(), partitions: positions.iter().map(partition).collect(), ..Default::default() };
     FetchRequest { min_bytes: 1, topics: vec![topic], ..FetchRequest::default() }
 }
 
@@ -149,7 +150,11 @@ async fn each_partition_fails_separately() {
     fixture.publish_events(0, 1).await;
     let mut request = request(&[(1, 1), (2, -1), (3, 0), (-1, 0), (0, 0)]);
     for name in ["missing", "not a name"] {
-        request.topics.push(FetchTopic { topic: name.into(), partitions: vec![FetchPartition::default()] });
+        request.topics.push(FetchTopic {
+            topic: name.into(),
+            partitions: vec![FetchPartition::default()],
+            ..Default::default()
+        });
     }
 
     // On an overloaded machine, confirming the leadership or a topic's absence can time out.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 use weft_kafka_wire::ErrorCode;
-use weft_proto::internal::v1::PartitionQuery;
+use weft_proto::internal::v1::{PartitionQuery, TopicRecord};
 use weft_proto::v1::Error;
 
 use crate::context::RequestContext;
@@ -37,16 +37,22 @@ impl TopicResolver<'_> {
     pub(crate) async fn resolve(&self, name: &str) -> Result<ResolvedTopic, ErrorCode> {
         let namespace = &self.context.namespace;
         if let Some(topic) = self.context.view().registry.topic(namespace, name) {
-            return Ok(ResolvedTopic { id: topic.id, partitions: topic.partitions });
+            return Ok(topic.into());
         }
         if Instant::now() >= self.deadline {
             return Err(UNAVAILABLE);
         }
         let lookup = self.context.frontend.backends.sessions.topic(namespace, name);
         match timeout_at(self.deadline, Box::pin(lookup)).await.map_err(|_| UNAVAILABLE)? {
-            Ok(topic) => Ok(ResolvedTopic { id: topic.id, partitions: topic.partitions }),
+            Ok(topic) => Ok((&topic).into()),
             Err(error) => Err(read_error_code(&error)),
         }
+    }
+}
+
+impl From<&TopicRecord> for ResolvedTopic {
+    fn from(topic: &TopicRecord) -> ResolvedTopic {
+        ResolvedTopic { id: topic.id, partitions: topic.partitions }
     }
 }
 

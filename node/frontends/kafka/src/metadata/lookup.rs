@@ -1,21 +1,18 @@
 //! Finds the topics of a Metadata request, and creates missing ones if that is allowed.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::time::Duration;
 
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::{State, names};
-use weft_kafka_wire::ErrorCode;
+use weft_kafka_wire::{ErrorCode, Uuid};
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{self, Permission};
 
 use crate::admin::{default_topic, is_kafka_internal};
 use crate::context::RequestContext;
+use crate::topic_ids::{TopicIdResolver, latest_registry};
 
-/// How long a lookup waits for the registry's leader. Clients need metadata most during a failover, so this is short.
-const READ_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of topics that one request creates. Clients retry for the others.
 const AUTO_CREATIONS_MAX: usize = 32;
 
@@ -88,6 +85,20 @@ pub(super) async fn named_topics(
     lookups
 }
 
+/// Looks up a topic by its UUID. An error does not reveal the topic's name.
+pub(super) async fn topic_by_uuid(
+    context: &RequestContext,
+    resolver: &mut TopicIdResolver<'_>,
+    uuid: Uuid,
+) -> Result<TopicLookup, ErrorCode> {
+    let topic = resolver.resolve(uuid).await.map_err(|code| match code {
+        ErrorCode::NOT_LEADER_OR_FOLLOWER => ErrorCode::LEADER_NOT_AVAILABLE,
+        code => code,
+    })?;
+    check_name(context, &topic.name)?;
+    Ok(TopicLookup { name: topic.name.clone(), result: Ok(topic.into()) })
+}
+
 fn check_name(context: &RequestContext, name: &str) -> Result<(), ErrorCode> {
     names::check_topic("topic", name).map_err(|_| ErrorCode::INVALID_TOPIC_EXCEPTION)?;
     let visible = context.frontend.backends.topics.check_visible(&context.caller, &context.namespace, name);
@@ -96,10 +107,6 @@ fn check_name(context: &RequestContext, name: &str) -> Result<(), ErrorCode> {
 
 fn find(context: &RequestContext, registry: &State, name: &str) -> Result<FoundTopic, ErrorCode> {
     registry.topic(&context.namespace, name).map(FoundTopic::from).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
-}
-
-async fn latest_registry(context: &RequestContext) -> Option<Arc<State>> {
-    tokio::time::timeout(READ_TIMEOUT, context.frontend.backends.topics.store().read()).await.ok()?.ok()
 }
 
 /// A topic that the caller may not create stays unknown. An authorization error would stop a consumer that is waiting for it.

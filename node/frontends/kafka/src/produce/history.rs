@@ -26,13 +26,13 @@ pub(super) enum BatchPosition {
     Unrelated,
 }
 
-/// The hash of a topic's name, which is the same for a recreated topic, and a partition.
+/// The hash of the name or ID by which a request identifies a topic, and a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PartitionKey(u64, i32);
 
 impl PartitionKey {
-    pub(super) fn new(topic: &str, partition: i32) -> PartitionKey {
-        PartitionKey(weft_batch::key_hash(topic.as_bytes()), partition)
+    pub(super) fn new(topic: &[u8], partition: i32) -> PartitionKey {
+        PartitionKey(weft_batch::key_hash(topic), partition)
     }
 }
 
@@ -93,7 +93,7 @@ mod tests {
             (1, 0, Unrelated),
         ] {
             let batch = Producer { id: 7, epoch, first_sequence };
-            assert_eq!(history.record(PartitionKey::new("t", 0), batch, 2), expected, "{batch:?}");
+            assert_eq!(history.record(PartitionKey::new(b"t", 0), batch, 2), expected, "{batch:?}");
         }
     }
 
@@ -101,7 +101,7 @@ mod tests {
     fn stays_within_the_memory_budget() {
         let mut history = SequenceHistory::new(&MemoryBudget::new(10 * ENTRY_BYTES, Default::default()));
         for partition in 0..100 {
-            history.record(PartitionKey::new("t", partition), Producer { id: 7, epoch: 0, first_sequence: 0 }, 1);
+            history.record(PartitionKey::new(b"t", partition), Producer { id: 7, epoch: 0, first_sequence: 0 }, 1);
             assert!(history.expected.len() <= 10);
         }
     }

@@ -7,10 +7,10 @@ use weft_api::checks;
 use weft_broker::sessions::{BatchPipeline, PendingReceipt, PipelinedBatch};
 use weft_cluster_registry::access::Resource;
 use weft_host::BoxFuture;
-use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::produce::{
     PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse,
 };
+use weft_kafka_wire::{ErrorCode, Uuid};
 use weft_proto::internal::v1::{Sequencing, TopicRecord};
 use weft_proto::v1::Permission;
 
@@ -18,6 +18,7 @@ use super::batch::{ProducedBatch, transactions_unsupported};
 use super::errors::ProduceError;
 use super::history::{BatchPosition, PartitionKey, SequenceHistory};
 use crate::context::RequestContext;
+use crate::topic_ids::TopicIdResolver;
 
 /// Kafka applies a request's timeout only to the wait for replicas, so a client may send one that no commit can meet.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
@@ -27,6 +28,8 @@ const REJECTION_THROTTLE_MAX: Duration = Duration::from_secs(5);
 const ERROR_MESSAGES_MAX: usize = 256;
 /// Batches of one request that are converted before other connections get a turn.
 const BATCHES_PER_TURN: usize = 32;
+/// The first version that identifies topics by ID.
+const TOPIC_IDS_VERSION: i16 = 13;
 
 /// The Produce state of one connection.
 #[derive(Default)]
@@ -58,8 +61,8 @@ struct QueuedBatch {
     position: Option<BatchPosition>,
 }
 
-/// A topic's name, and each partition with its queued batch or its error.
-type QueuedTopic = (String, Vec<(i32, Result<QueuedBatch, ProduceError>)>);
+/// A topic's name and ID as in the request, and each partition with its queued batch or its error.
+type QueuedTopic = (String, Uuid, Vec<(i32, Result<QueuedBatch, ProduceError>)>);
 
 impl ProduceSession {
     /// Queues a request's batches behind those of earlier requests, waiting for quota and memory as necessary. Returns the future
@@ -80,22 +83,25 @@ impl ProduceSession {
             RequestProgress { context, timeout, deadline, throttle: Duration::ZERO, batches: 0, rejections: 0 };
         let request_error = check_request(&request).err();
 
+        let mut resolver = TopicIdResolver::new(context);
         let mut topics = Vec::with_capacity(request.topic_data.len());
         for data in request.topic_data {
             let topic = match &request_error {
                 Some(error) => Err(error.clone()),
+                None if context.version >= TOPIC_IDS_VERSION => find_by_id(context, &mut resolver, data.topic_id).await,
                 None => find_topic(context, &data.name).await,
             };
+            let topic_key = if data.name.is_empty() { &data.topic_id.0[..] } else { data.name.as_bytes() };
             let mut partitions = Vec::with_capacity(data.partition_data.len());
             for partition in data.partition_data {
-                let queued = state.queue(&mut progress, &data.name, &topic, &partition).await;
+                let queued = state.queue(&mut progress, topic_key, &topic, &partition).await;
                 partitions.push((partition.index, queued.map_err(|error| progress.rejected(error))));
                 progress.batches += 1;
                 if progress.batches.is_multiple_of(BATCHES_PER_TURN) {
                     tokio::task::yield_now().await;
                 }
             }
-            topics.push((data.name, partitions));
+            topics.push((data.name, data.topic_id, partitions));
         }
         Box::pin(respond(topics, progress.throttle))
     }
@@ -105,12 +111,12 @@ impl SessionState {
     async fn queue(
         &mut self,
         progress: &mut RequestProgress<'_>,
-        topic_name: &str,
+        topic_key: &[u8],
         topic: &Result<TopicRecord, ProduceError>,
         data: &PartitionProduceData,
     ) -> Result<QueuedBatch, ProduceError> {
         // The history must see every batch, including those that are rejected below.
-        let key = PartitionKey::new(topic_name, data.index);
+        let key = PartitionKey::new(topic_key, data.index);
         let batch = ProducedBatch::read(data.records.as_deref().unwrap_or_default());
         let position = match &batch {
             Ok(batch) => batch.producer.map(|producer| self.history.record(key, producer, batch.count())),
@@ -190,6 +196,20 @@ async fn find_topic(context: &RequestContext, name: &str) -> Result<TopicRecord,
     Ok(sessions.topic(namespace, name).await?)
 }
 
+async fn find_by_id(
+    context: &RequestContext,
+    resolver: &mut TopicIdResolver<'_>,
+    uuid: Uuid,
+) -> Result<TopicRecord, ProduceError> {
+    let unknown = |code| ProduceError::new(code, "the node knows no topic with this ID; refresh the metadata");
+    let topic = resolver.resolve(uuid).await.map_err(unknown)?;
+    // The reason would reveal the topic's name.
+    let resource = Resource::Topic(&context.namespace, &topic.name);
+    let checked = context.frontend.backends.sessions.check(&context.caller, Permission::Publish, resource);
+    checked.map_err(|error| ProduceError::from(error).without_message())?;
+    Ok(topic.clone())
+}
+
 fn check_partition(topic: &TopicRecord, index: i32) -> Result<u32, ProduceError> {
     u32::try_from(index).ok().filter(|index| *index < topic.partitions).ok_or_else(|| {
         let TopicRecord { name, partitions, .. } = topic;
@@ -201,7 +221,7 @@ fn check_partition(topic: &TopicRecord, index: i32) -> Result<u32, ProduceError>
 
 async fn respond(topics: Vec<QueuedTopic>, throttle: Duration) -> ProduceResponse {
     let mut responses = Vec::with_capacity(topics.len());
-    for (name, partitions) in topics {
+    for (name, topic_id, partitions) in topics {
         let mut partition_responses = Vec::with_capacity(partitions.len());
         for (index, queued) in partitions {
             partition_responses.push(match base_offset(queued).await {
@@ -209,7 +229,7 @@ async fn respond(topics: Vec<QueuedTopic>, throttle: Duration) -> ProduceRespons
                 Err(error) => error.into_response(index),
             });
         }
-        responses.push(TopicProduceResponse { name, partition_responses });
+        responses.push(TopicProduceResponse { name, topic_id, partition_responses });
     }
     ProduceResponse { responses, throttle_time_ms: throttle.as_millis().try_into().unwrap_or(i32::MAX) }
 }

@@ -89,7 +89,7 @@ fn sequenced(epoch: i16, base_sequence: i32) -> Bytes {
 
 fn request(records: Bytes) -> ProduceRequest {
     let partition_data = vec![PartitionProduceData { index: 0, records: Some(records) }];
-    let topic_data = vec![TopicProduceData { name: "t".into(), partition_data }];
+    let topic_data = vec![TopicProduceData { name: "t".into(), partition_data, ..Default::default() }];
     ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 100_000, topic_data }
 }
 

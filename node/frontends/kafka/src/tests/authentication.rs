@@ -136,7 +136,7 @@ async fn a_client_without_credentials_gets_an_authorization_error_or_is_closed()
     let (server, _) = server_with_admin().await;
 
     let mut client = server.connect();
-    let topics = Some(vec![MetadataRequestTopic { name: "t".into() }]);
+    let topics = Some(vec![MetadataRequestTopic::named("t")]);
     let response = client.call(8, &MetadataRequest { topics, ..MetadataRequest::default() }).await;
     assert_eq!((response.brokers.len(), response.topics[0].error_code), (1, ErrorCode::TOPIC_AUTHORIZATION_FAILED));
     client.send(8, &produce_request(-1, b"value")).await;

@@ -17,7 +17,7 @@ async fn server_with_topic() -> TestServer {
 
 fn fetch_request(max_wait_ms: i32) -> FetchRequest {
     let partitions = vec![FetchPartition { partition_max_bytes: 1 << 20, ..FetchPartition::default() }];
-    let topics = vec![FetchTopic { topic: "t".into(), partitions }];
+    let topics = vec![FetchTopic { topic: "t".into(), partitions, ..Default::default() }];
     FetchRequest { max_wait_ms, min_bytes: 1, topics, ..FetchRequest::default() }
 }
 

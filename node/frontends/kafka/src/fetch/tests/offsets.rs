@@ -8,6 +8,10 @@ use crate::list_offsets::list_offsets;
 impl FetchFixture {
     /// Returns the error code, offset and timestamp for pairs of partition and timestamp.
     pub(super) async fn list_offsets(&self, targets: &[(i32, i64)]) -> Vec<(ErrorCode, i64, i64)> {
+        self.list_offsets_in(5, targets).await
+    }
+
+    async fn list_offsets_in(&self, version: i16, targets: &[(i32, i64)]) -> Vec<(ErrorCode, i64, i64)> {
         let partition = |&(partition_index, timestamp): &(i32, i64)| ListOffsetsPartition {
             partition_index,
             timestamp,
@@ -15,7 +19,7 @@ impl FetchFixture {
         };
         let topic = ListOffsetsTopic { name: "t".into(), partitions: targets.iter().map(partition).collect() };
         let request = ListOffsetsRequest { topics: vec![topic], ..ListOffsetsRequest::default() };
-        let response = list_offsets(&self.server.context(5), request).await;
+        let response = list_offsets(&self.server.context(version), request).await;
         response.topics[0].partitions.iter().map(|it| (it.error_code, it.offset, it.timestamp)).collect()
     }
 }
@@ -35,6 +39,20 @@ async fn finds_the_first_record_at_or_after_a_time_in_any_order() {
         let (offset, time_ms) = first.map_or((-1, -1), |offset| (offset as i64, times_ms[offset]));
         assert_eq!(fixture.list_offsets(&[(0, target)]).await, [(ErrorCode::NONE, offset, time_ms)], "at {target}");
     }
+}
+
+#[tokio::test]
+async fn finds_the_first_record_with_the_largest_timestamp() {
+    let fixture = FetchFixture::start().await;
+    for times_ms in [&[100, 90][..], &[50, 700, 700], &[700, 20]] {
+        fixture.publish(0, times_ms, 30_000, Compression::None).await;
+    }
+    fixture.publish(1, &[i64::MAX - 1, i64::MAX], 1, Compression::Lz4).await;
+    let expected = [(3, 700), (1, i64::MAX), (-1, -1)].map(|(offset, time_ms)| (ErrorCode::NONE, offset, time_ms));
+    assert_eq!(fixture.list_offsets_in(7, &[(0, -3), (1, -3), (2, -3)]).await, expected);
+
+    let without_tiers = [(ErrorCode::NONE, 0, -1), (ErrorCode::NONE, -1, -1)];
+    assert_eq!(fixture.list_offsets_in(10, &[(0, -4), (1, -5)]).await, without_tiers);
 }
 
 #[tokio::test]
