@@ -27,6 +27,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "weft/internal/v1/raft.proto",
         "weft/internal/v1/handlers.proto",
         "weft/internal/v1/health.proto",
+        "weft/internal/v1/outputs.proto",
         "weft/internal/v1/ownership.proto",
         "weft/internal/v1/kafka.proto",
         "weft/internal/v1/rates.proto",

@@ -19,7 +19,7 @@ pub(super) async fn prepare(sessions: &SessionManager, topic: &TopicRecord) -> R
     let registry = sessions.forwarder().view().registry.clone();
     registry.check_feature(topic, TopicFeature::Files)?;
     if !topic.holds_files && registry.level() >= FEATURE_RULES_LEVEL {
-        let mark = MarkTopic { topic: topic.id, holds_files: true, restored: false };
+        let mark = MarkTopic { topic: topic.id, holds_files: true, ..MarkTopic::default() };
         sessions.propose(&sessions.registry().node_caller(), Command::MarkTopic(mark)).await?;
     }
     Ok(CHUNK_BYTES.min(topic.event_bytes_max as usize - EVENT_OVERHEAD_BYTES))

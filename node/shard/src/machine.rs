@@ -366,6 +366,8 @@ pub(super) fn stat(replica: &ShardReplica, id: PartitionId) -> Option<PartitionS
         observers: replica.observers.of(id),
         schedules: schedules.map(|(id, progress)| progress.to_proto(id)).collect(),
         delayed: state.shard.delayed().count_of(id),
+        pending_outputs: None,
+        rewritten_below: partition.compaction().rewritten.0,
         acting_ms: replica.acting_ms(),
         event_bytes_max: partition.event_bytes_max(),
     })

@@ -74,6 +74,7 @@ async fn due_trims(replica: &Arc<ShardReplica>, ages: &mut Ages) -> Vec<TrimPart
                 partition: id.index,
                 start: start.0,
                 compacted_below: below.0,
+                ..TrimPartition::default()
             });
         }
     }

@@ -32,7 +32,7 @@ pub fn handle_result(body: &[u8], limits: Limits) -> Result<HandleResponse, Hand
         let mut fields = Fields::of(tree, Form::Plain)?;
         if let Some(TryAgain { reason, delay_ms }) = fields.take(THROWN, "again")? {
             let verdict = Verdict::Retry.into();
-            return Ok(Some(HandleResponse { verdict, delay_ms, reason, result: None }));
+            return Ok(Some(HandleResponse { verdict, delay_ms, reason, ..HandleResponse::default() }));
         }
         fields.take::<Option<HandleResponse>>(RETURNED, "the result")
     };

@@ -155,7 +155,7 @@ fn decodes_handler_responses() {
     let result = v1::HandleResponse { verdict: 3, reason: "r".into(), ..Default::default() };
     assert_eq!(answer(0, result.clone().write(Form::Plain).expect("a struct")), Ok(result));
     let again = Tree::Struct(vec![(1, Tree::Bytes("busy".into())), (2, Tree::I32(50))]);
-    let wanted = v1::HandleResponse { verdict: 2, reason: "busy".into(), delay_ms: 50, result: None };
+    let wanted = v1::HandleResponse { verdict: 2, reason: "busy".into(), delay_ms: 50, ..Default::default() };
     assert_eq!(answer(1, again), Ok(wanted));
     assert!(
         answer(0, Tree::I32(7)).is_err_and(|why| why.to_string().contains("the result is a value of the type I32"))

@@ -85,6 +85,7 @@ impl State {
             partitioner: command.partitioner,
             offset_floor,
             holds_files: false,
+            has_misplaced_keys: false,
         };
         self.put_topic(record.clone());
         Ok(Outcome::Topic(record))
@@ -117,6 +118,7 @@ impl State {
             return Err(error(ErrorCode::UnknownTopic, format!("there is no topic with ID {id}")));
         };
         record.holds_files |= command.holds_files;
+        record.has_misplaced_keys |= command.has_misplaced_keys;
         if command.restored && record.offset_floor == 0 {
             record.offset_floor = self.begin_restored_history();
         }

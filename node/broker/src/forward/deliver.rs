@@ -469,6 +469,7 @@ impl Leg {
             address: self.spec.caller.remote.map(|remote| remote.to_string()).unwrap_or_default(),
             filter: self.spec.filter.clone(),
             shared: self.spec.shared,
+            deletions_from: BTreeMap::new(),
             name: self.spec.name.clone(),
         }
     }

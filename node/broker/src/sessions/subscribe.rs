@@ -301,7 +301,8 @@ async fn open_subscription(
         topic: Some(records::topic(&topic)),
         group: Some(records::group(&group, &topic)),
         ack_deadline_ms,
-        offsets: BTreeMap::new(),
+        accepts_outputs: true,
+        ..SubscribeOpened::default()
     };
     Ok((subscription, opened))
 }

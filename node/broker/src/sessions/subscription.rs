@@ -424,6 +424,7 @@ impl Subscription {
                 self.settle(&frame.ranges);
                 self.ack(frame, whole);
             }
+            Some(subscribe_request::Frame::AckPublish(_)) => return invalid("this node does not accept outputs"),
             Some(subscribe_request::Frame::Nack(mut frame)) => {
                 self.settle(&frame.ranges);
                 for (shard, ranges) in self.by_shard(std::mem::take(&mut frame.ranges)).0 {

@@ -359,7 +359,13 @@ mod tests {
 
     #[test]
     fn fuzz_handler_responses() {
-        let one = HandleResponse { verdict: 3, reason: "r".into(), result: Some(Event::default()), delay_ms: 5 };
+        let one = HandleResponse {
+            verdict: 3,
+            reason: "r".into(),
+            result: Some(Event::default()),
+            delay_ms: 5,
+            outputs: Vec::new(),
+        };
         let batch = HandleBatchResponse { responses: vec![one.clone(), one.clone()] };
         weft_fuzz::run(&[one.encode_to_vec(), batch.encode_to_vec()], |input| {
             for method in ["Handle", "HandleBatch"] {

@@ -117,7 +117,7 @@ impl BackupAdmin {
         if is_known || self.store.view().registry.level() < HISTORY_LEVEL {
             return Ok(topic.offset_floor);
         }
-        let mark = MarkTopic { topic: topic.id, holds_files, restored: true };
+        let mark = MarkTopic { topic: topic.id, holds_files, restored: true, ..MarkTopic::default() };
         match self.store.run(caller, Command::MarkTopic(mark)).await? {
             Outcome::Topic(topic) => Ok(topic.offset_floor),
             _ => Err(unexpected()),

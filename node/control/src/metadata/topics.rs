@@ -374,6 +374,7 @@ fn partition(view: &ClusterView, id: PartitionId, stat: Option<&PartitionStat>) 
         end_offset: stat.map(|stat| stat.end_offset),
         bytes: stat.map(|stat| stat.bytes),
         delayed: stat.map(|stat| stat.delayed),
+        pending_outputs: stat.and_then(|stat| stat.pending_outputs),
         gaps: stat.map(inner_gaps).unwrap_or_default(),
     }
 }

@@ -426,7 +426,9 @@ fn message(
             Message::Sole { consumer, range: range(sole.event?), is_sole: sole.is_sole }
         }
         deliver_request::Frame::Leave(is_clean) => Message::Leave { consumer, lost: !is_clean },
-        deliver_request::Frame::Open(_) | deliver_request::Frame::Read(_) => return None,
+        deliver_request::Frame::Open(_) | deliver_request::Frame::Read(_) | deliver_request::Frame::AckPublish(_) => {
+            return None;
+        }
     })
 }
 

@@ -164,6 +164,8 @@ impl Round {
                     failed: std::mem::take(&mut part.failed).into_values().collect(),
                     redeliver: proto(&part.redeliver),
                     redrive: Vec::new(),
+                    outputs: Vec::new(),
+                    output_inputs: Vec::new(),
                     parked,
                     expired: proto(&part.expired),
                     results: std::mem::take(&mut part.results),

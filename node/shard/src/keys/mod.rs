@@ -55,7 +55,13 @@ impl ShardManager {
         let lookup = replica.latest_event(partition, KeyDigest::of(&query.key));
         let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
         let (latest, end) = lookup.map_err(|_| still_loading(partition))??;
-        Ok(GetKeyResponse { latest, partition: query.partition, end_offset: end.0, topic_id: query.topic })
+        Ok(GetKeyResponse {
+            latest,
+            partition: query.partition,
+            end_offset: end.0,
+            topic_id: query.topic,
+            ..GetKeyResponse::default()
+        })
     }
 }
 

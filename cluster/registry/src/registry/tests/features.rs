@@ -49,7 +49,9 @@ fn add(feature: TopicFeature, restored: bool) -> Command {
             let compatibility = Compatibility::Full.into();
             Command::SetSchema(SetSchema { topic: 1, after: 0, definition, compatibility, restored })
         }
-        TopicFeature::Files => Command::MarkTopic(MarkTopic { topic: 1, holds_files: true, restored }),
+        TopicFeature::Files => {
+            Command::MarkTopic(MarkTopic { topic: 1, holds_files: true, restored, ..MarkTopic::default() })
+        }
         TopicFeature::KeylessSchedule => scheduled(""),
         TopicFeature::DeadLetters => Command::CreateGroup(CreateGroup {
             topic: 2,

@@ -115,7 +115,7 @@ fn nothing_is_recorded_below_the_feature_level() {
 
 #[test]
 fn formats_do_not_change() {
-    let mark = Command::MarkTopic(MarkTopic { topic: 3, holds_files: true, restored: true });
+    let mark = Command::MarkTopic(MarkTopic { topic: 3, holds_files: true, restored: true, ..MarkTopic::default() });
     let mut log = cluster(7, HISTORY_LEVEL);
     for command in [create("b", 1), delete("b"), restore("a", 3), mark.clone()] {
         log.ok(command);
