@@ -16,6 +16,7 @@ pub mod shared_limits;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use prost::Message;
 use weft_broker::forward::Forwarder;
 use weft_broker::sessions::ReplyInboxes;
@@ -25,9 +26,7 @@ use weft_control::handlers::HandlerDispatcher;
 use weft_control::instances::InstanceManager;
 use weft_host::BoxFuture;
 use weft_link::{FrameParts, InboundHandler, Lane, LinkStream, Links};
-use weft_proto::internal::v1::{
-    ControlResponse, DeliverReply, Done, ForwardAnswer, ForwardAppend, control_response, forward_answer,
-};
+use weft_proto::internal::v1::{ControlResponse, DeliverReply, Done, ForwardAppend, control_response};
 use weft_proto::v1::Event;
 use weft_replicas::ReplicaManager;
 use weft_replicas::gossip::Gossip;
@@ -66,29 +65,10 @@ impl PeerDispatcher {
     /// Appends forwarded batches. They enter their shard's queue before this function returns, which preserves the
     /// order of requests.
     fn append(&self, body: Bytes) -> BoxFuture<'static, Result<FrameParts, String>> {
-        let mut append = match ForwardAppend::decode(body) {
-            Ok(append) => append,
-            Err(error) => return Box::pin(std::future::ready(Err(unreadable("append", &error)))),
-        };
-        let more = std::mem::take(&mut append.more);
-        let admit = |mut append: ForwardAppend| self.shards.append(&Caller::from_wire(append.caller.take()), append);
-        let outcomes = futures::future::join_all(std::iter::once(append).chain(more).map(admit));
-        Box::pin(async move {
-            let mut results = outcomes.await.into_iter().map(|outcome| match outcome {
-                Ok(appended) => ForwardAnswer {
-                    result: Some(forward_answer::Result::Receipt(appended.receipt)),
-                    more: Vec::new(),
-                    skipped: appended.skipped.map(|skipped| *skipped),
-                },
-                Err(error) => ForwardAnswer {
-                    result: Some(forward_answer::Result::Error(error)),
-                    more: Vec::new(),
-                    skipped: None,
-                },
-            });
-            let first = results.next().unwrap_or_default();
-            Ok(vec![ForwardAnswer { more: results.collect(), ..first }.encode_to_vec().into()])
-        })
+        match ForwardAppend::decode(body) {
+            Ok(frame) => Box::pin(self.shards.append_frame(frame).map(|answer| Ok(vec![answer]))),
+            Err(error) => Box::pin(std::future::ready(Err(unreadable("append", &error)))),
+        }
     }
 }
 

@@ -3,21 +3,20 @@
 use std::sync::Arc;
 
 use prost::Message;
-use tokio::sync::oneshot;
 use weft_batch::{Batch, Compression};
 use weft_cluster_base::errors::{error, over};
 use weft_cluster_base::ids::{GroupId, Millis, PartitionId, TopicId};
 use weft_cluster_events::rejections::{
-    bad_batch, delay_too_long, delay_with_handled, disk_full, invalid, keyless, outcome_unknown, overloaded,
+    bad_batch, delay_too_long, delay_with_handled, disk_full, invalid, keyless, overloaded,
 };
 use weft_cluster_events::shard::{
     Appended, DELAY_MS_MAX, SKIPPED_LEVEL, SkippedEvents, WRAPPING_SEQUENCES_LEVEL, is_shard,
 };
 use weft_cluster_registry::view::ClusterView;
-use weft_host::BoxFuture;
 use weft_proto::internal::v1::{Awaited, ForwardAppend, Sequencing, TopicRecord};
 use weft_proto::v1::{Ack, Error, ErrorCode, Event, Receipt};
 
+use super::append_group::AppendGroup;
 use super::queue::{Append, Work};
 use super::replica::ShardReplica;
 
@@ -26,11 +25,8 @@ const HANDLED_SINCE: u32 = 2;
 /// The feature level at which replicas deduplicate delayed events.
 const DEDUP_DELAYED_SINCE: u32 = 3;
 
-/// Validates a batch and queues it. Returns a future of its receipt, or an error if it can be rejected immediately.
-pub(super) fn append(
-    replica: &Arc<ShardReplica>,
-    append: ForwardAppend,
-) -> Result<BoxFuture<'static, Result<Appended, Error>>, Error> {
+/// Validates a batch, queues it and adds it to `group`. Returns an error instead if it can be rejected immediately.
+pub(super) fn append(replica: &Arc<ShardReplica>, append: ForwardAppend, group: &mut AppendGroup) -> Result<(), Error> {
     let leadership = replica.acting()?;
     let metrics = &replica.shared.metrics;
     let view = replica.shared.view();
@@ -53,9 +49,12 @@ pub(super) fn append(
     let admit = |(condition, batch)| super::conditions::admit(replica, partition, batch, accepted, condition);
     let condition = condition.map(admit).transpose()?;
     let skipped = append.skipped.map(Box::new);
-    let queued = accepted.then(|| Appended { receipt, skipped: skipped.clone() });
-    let (reply, outcome) = oneshot::channel();
-    let reply = (!accepted).then_some(reply);
+    let reply = if accepted {
+        group.push(Ok((Appended { receipt, skipped: skipped.clone() }, None)));
+        None
+    } else {
+        Some(group.push_pending())
+    };
     let plain_bytes = batch.as_ref().map_or(0, Batch::plain_len) as u64;
     let is_timed = batch.is_some_and(|batch| batch.header().log_time_ms != 0);
     let dedup_delayed = is_timed && view.registry.level() >= DEDUP_DELAYED_SINCE;
@@ -74,21 +73,14 @@ pub(super) fn append(
     });
     // Enqueue before returning, so that the order is that of the calls and not of the polls. A batch that must wait for
     // capacity keeps its position.
-    let slot = replica.queue.enter(work);
-    let stored = async move {
-        if let Some(queued) = queued {
-            return Ok(queued);
-        }
-        outcome.await.unwrap_or_else(|_| Err(outcome_unknown("the shard leader is shutting down")))
-    };
-    let Some(mut slot) = slot else { return Ok(Box::pin(stored)) };
+    let Some(mut slot) = replica.queue.enter(work) else { return Ok(()) };
     let replica = replica.clone();
-    Ok(Box::pin(async move {
+    group.wait_for_capacity(async move {
         let config = &replica.shared.config;
         let waited = tokio::time::timeout(config.queue_timeout, slot.admitted()).await;
         let full = replica.queue.is_full(bytes);
         if waited.is_ok() || !slot.cancel() {
-            return stored.await;
+            return Ok(());
         }
         replica.shared.metrics.overloaded.inc();
         let (limit, max) = match full {
@@ -96,7 +88,8 @@ pub(super) fn append(
             false => ("shards.queue_bytes_max", config.queue_bytes_max),
         };
         Err(overloaded(limit, max.as_u64())).inspect_err(weft_host::capacity::record)
-    }))
+    });
+    Ok(())
 }
 
 /// Validates an append. Returns its partition and the events to store, which are absent if all are skipped.

@@ -34,6 +34,7 @@ mod config;
 mod metrics;
 
 mod admission;
+mod append_group;
 mod queue;
 
 mod cache;
@@ -75,7 +76,6 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc::{Receiver, Sender};
 use tokio::sync::watch;
 use weft_cluster_base::caller::Caller;
-use weft_cluster_base::errors::reason;
 use weft_cluster_base::ids::{LogPosition, Millis, NodeId, PartitionId, RaftGroup, ShardId, TopicId};
 use weft_cluster_events::shard::Appended;
 use weft_cluster_registry::view::ClusterView;
@@ -95,6 +95,7 @@ pub use metrics::ShardMetrics;
 pub use read_query::{READ_BYTES_MAX, READ_PARTITIONS_MAX};
 pub use stalls::StallTracker;
 
+use append_group::AppendGroup;
 use cache::TailCache;
 use keys::KeyIndexes;
 use queue::QueueBudget;
@@ -267,22 +268,43 @@ impl ShardManager {
     /// The batch is queued before this function returns, so call it in the order of a producer's batches. The future resolves when the
     /// batch is committed or, with ACCEPTED, queued.
     pub fn append(&self, caller: &Caller, append: ForwardAppend) -> BoxFuture<'static, Result<Appended, v1::Error>> {
+        let mut group = AppendGroup::with_capacity(1);
+        self.admit(self.replica(ShardId(append.shard)).as_ref(), caller, append, &mut group);
+        Box::pin(group.into_single())
+    }
+
+    /// Like [`ShardManager::append`], for all batches of a forwarded frame. Resolves to the encoded `ForwardAnswer`.
+    pub fn append_frame(&self, mut frame: ForwardAppend) -> BoxFuture<'static, Bytes> {
+        let more = std::mem::take(&mut frame.more);
+        let replica = self.replica(ShardId(frame.shard));
+        let mut group = AppendGroup::with_capacity(1 + more.len());
+        for mut append in std::iter::once(frame).chain(more) {
+            let replica = replica.as_ref().filter(|replica| replica.shard == ShardId(append.shard));
+            self.admit(replica, &Caller::from_wire(append.caller.take()), append, &mut group);
+        }
+        Box::pin(group.into_encoded())
+    }
+
+    /// Adds a batch to `group`, and queues it unless it is rejected.
+    fn admit(
+        &self,
+        replica: Option<&Arc<ShardReplica>>,
+        caller: &Caller,
+        append: ForwardAppend,
+        group: &mut AppendGroup,
+    ) {
         let shard = append.shard;
-        let replica = self.replica(ShardId(shard));
-        let admit = |replica| Stage::Owner.run(|| admission::append(&replica, append));
-        match replica.ok_or_else(|| weft_cluster_events::rejections::elsewhere(None)).and_then(admit) {
-            Ok(outcome) => match self.inner.shared.tracer.follow(&caller.trace, SpanKind::Internal, || "append".into())
-            {
-                Some(span) => Box::pin(async move {
-                    let mut span = span.with("weft.shard", shard.to_string());
-                    outcome.await.inspect_err(|error| span.failed(reason(error.code())))
-                }),
-                None => outcome,
-            },
-            Err(error) => {
-                tracing::debug!(%caller, reason = error.message, "rejected a batch");
-                Box::pin(std::future::ready(Err(error)))
-            }
+        let admitted = match replica {
+            Some(replica) => Stage::Owner.run(|| admission::append(replica, append, group)),
+            None => Err(weft_cluster_events::rejections::elsewhere(None)),
+        };
+        if let Err(error) = admitted {
+            tracing::debug!(%caller, reason = error.message, "rejected a batch");
+            group.push(Err(error));
+        } else if let Some(span) =
+            self.inner.shared.tracer.follow(&caller.trace, SpanKind::Internal, || "append".into())
+        {
+            group.trace(span.with("weft.shard", shard.to_string()));
         }
     }
 

@@ -22,6 +22,7 @@ use weft_proto::internal::v1::{Append as AppendCommand, KafkaGroupError, ShardEn
 use weft_proto::v1::{Ack as AckLevel, Error, ErrorCode, Receipt, RestoreProgress};
 use weft_raft::{Command, CommittedProposal, Leadership, ProposeError, RaftReplica};
 
+use super::append_group::{AppendOutcome, Witnesses};
 use super::queue::{Ack, Append, KafkaGroupWrite, OutboxProgress, Restore, TimerWork, Trim, Work};
 use super::replica::ShardReplica;
 use super::settings::{self, SETTINGS_MAX};
@@ -332,7 +333,7 @@ impl Round {
             let error = rejections::outcome_unknown("the entry was applied as part of a snapshot");
             return self.works.into_iter().for_each(|work| work.reject(&error));
         };
-        let witnesses = Witnesses::new(view, &committed.fsynced);
+        let witnesses = Arc::new(Witnesses::new(view, &committed.fsynced));
         let mut appends = outcome.appends.into_iter();
         let mut acks = outcome.acks.into_iter();
         let mut restores = outcome.restores.into_iter();
@@ -353,7 +354,10 @@ impl Round {
                     }
                     let skipped = append.skipped.take();
                     let failure = append.condition.take().and_then(|condition| condition.failure);
-                    append.answer(|| receipt(result, skipped, &witnesses).map_err(|error| explained(error, failure)));
+                    append.answer(|| match receipt(result, skipped) {
+                        Ok(appended) => Ok((appended, Some(witnesses.clone()))),
+                        Err(error) => Err(explained(error, failure)),
+                    });
                 }
                 Work::Ack(ack) => {
                     metrics.acks.inc();
@@ -377,27 +381,8 @@ impl Round {
     }
 }
 
-/// The nodes and zones known to have fsynced a proposal.
-struct Witnesses {
-    nodes: Vec<String>,
-    zones: Vec<String>,
-}
-
-impl Witnesses {
-    fn new(view: &ClusterView, nodes: &[NodeId]) -> Self {
-        let zone = |node: &NodeId| {
-            let member = view.members.get(node).map(|member| member.zone.clone());
-            member.or_else(|| view.registry.node(*node).map(|record| record.zone.clone()))
-        };
-        let mut zones: Vec<String> = nodes.iter().filter_map(zone).collect();
-        zones.sort();
-        zones.dedup();
-        Witnesses { nodes: nodes.iter().map(|node| view.name_of(*node)).collect(), zones }
-    }
-}
-
-/// Returns the response to an append. `skipped` lists the events that the append itself skips.
-fn receipt(result: AppendResult, mut skipped: Option<Box<Skipped>>, witnesses: &Witnesses) -> Result<Appended, Error> {
+/// Returns the response to an append, without its witnesses. `skipped` lists the events that the append itself skips.
+fn receipt(result: AppendResult, mut skipped: Option<Box<Skipped>>) -> Result<Appended, Error> {
     let (partition, offset, count, epoch, duplicate, ticket) = match result {
         AppendResult::Stored(stored) => (stored.partition, stored.base_offset, stored.count, stored.epoch, false, None),
         AppendResult::Duplicate { partition, base_offset, count, epoch, ticket, skipped: original } => {
@@ -419,8 +404,8 @@ fn receipt(result: AppendResult, mut skipped: Option<Box<Skipped>>, witnesses: &
         count,
         epoch: epoch.0,
         ack: AckLevel::Committed.into(),
-        fsynced_nodes: witnesses.nodes.clone(),
-        fsynced_zones: witnesses.zones.clone(),
+        fsynced_nodes: Vec::new(),
+        fsynced_zones: Vec::new(),
         duplicate,
         ticket,
         handled: Vec::new(),
@@ -463,11 +448,10 @@ impl Work {
 
 impl Append {
     // Release the permit before responding, so that a caller who sees the response finds the capacity free.
-    fn answer(self, result: impl FnOnce() -> Result<Appended, Error>) {
+    fn answer(self, result: impl FnOnce() -> AppendOutcome) {
         drop(self.permit);
         if let Some(reply) = self.reply {
-            // The caller may have stopped waiting.
-            let _ = reply.send(result());
+            reply.send(result());
         }
     }
 }

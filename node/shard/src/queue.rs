@@ -7,7 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use weft_cluster_base::ids::PartitionId;
-use weft_cluster_events::shard::{Appended, Refusal};
+use weft_cluster_events::shard::Refusal;
 
 use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
@@ -17,6 +17,7 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::{Error, RestoreProgress};
 
+use super::append_group::AppendReply;
 use super::conditions::QueuedCondition;
 
 /// The bytes that an ack or another small command counts against the limits.
@@ -69,7 +70,7 @@ pub(super) struct Append {
     /// The events that use a sequence number but are not in `packed`.
     pub(super) skipped: Option<Box<Skipped>>,
     /// `None` with ACCEPTED, because the publisher does not wait for the commit.
-    pub(super) reply: Option<oneshot::Sender<Result<Appended, Error>>>,
+    pub(super) reply: Option<AppendReply>,
     /// `None` until the queue has capacity.
     pub(super) permit: Option<Permit>,
 }

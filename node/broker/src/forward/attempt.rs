@@ -17,6 +17,7 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::{Ack, Condition, Error};
 
 use super::Forwarder;
+use super::mailbox::ResultSlot;
 
 /// The publisher of a batch, and the consumer groups that it waits for.
 pub(super) struct Origin {
@@ -41,7 +42,8 @@ pub(super) struct Attempt {
     pub(super) node: Option<NodeId>,
     /// The shard leader according to the view.
     pub(super) owner: Option<Owner>,
-    pub(super) response: BoxFuture<'static, Result<Appended, Error>>,
+    /// The result, unless the batch was sent to another node. That node's result goes to the attempt's slot.
+    pub(super) response: Option<BoxFuture<'static, Result<Appended, Error>>>,
 }
 
 impl Forwarder {
@@ -50,7 +52,7 @@ impl Forwarder {
     pub(super) fn attempt(
         &self,
         origin: &Origin,
-        partition: PartitionId,
+        (partition, slot): (PartitionId, impl FnOnce() -> ResultSlot),
         (packed, options): (Bytes, AppendOptions),
         ack: Ack,
         timeout: Duration,
@@ -62,13 +64,13 @@ impl Forwarder {
         let node = redirect.map(|redirect| redirect.to).or(owner.map(|owner| owner.node));
         let shard = view.shard_of(partition);
         if let Err(error) = view.check_not_isolated() {
-            return Attempt { node: None, owner, response: Box::pin(std::future::ready(Err(error))) };
+            return Attempt { node: None, owner, response: Some(Box::pin(std::future::ready(Err(error)))) };
         }
         if let Some(shard) = shard.filter(|shard| !view.majority_has_disk_space(*shard)) {
             // Reject locally, because a leader that stalled while its disk filled may not respond, or may have lost its
             // leadership.
             let response = Box::pin(std::future::ready(Err(rejections::disk_full(&view, shard))));
-            return Attempt { node: None, owner, response };
+            return Attempt { node: None, owner, response: Some(response) };
         }
         let (Some(node), Some(shard)) = (node, shard) else {
             let error = match view.owner_out_of_reach(partition) {
@@ -76,7 +78,7 @@ impl Forwarder {
                 None => rejections::no_owner(partition),
             };
             let response = Box::pin(std::future::ready(Err(error)));
-            return Attempt { node: None, owner, response };
+            return Attempt { node: None, owner, response: Some(response) };
         };
         let mut append = ForwardAppend {
             shard: shard.0,
@@ -98,11 +100,12 @@ impl Forwarder {
             let outcome = tokio::time::timeout(timeout, self.inner.shards.append(&origin.caller, append));
             let timed_out = |_| Err(rejections::outcome_unknown("the request to the shard leader timed out"));
             let response = async move { outcome.await.unwrap_or_else(timed_out) };
-            return Attempt { node: Some(node), owner, response: Box::pin(response) };
+            return Attempt { node: Some(node), owner, response: Some(Box::pin(response)) };
         }
         self.inner.metrics.remote.inc();
         append.caller = origin.caller.to_wire();
-        Attempt { node: Some(node), owner, response: Box::pin(self.inner.frames.send(node, append, timeout)) }
+        self.inner.frames.send(node, append, timeout, slot());
+        Attempt { node: Some(node), owner, response: None }
     }
 
     /// Returns offsets, sizes and cursors of partitions, reflecting all commits before the call. Omits partitions whose leader did not

@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use prometheus_client::metrics::counter::Counter;
 use prost::Message;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::task::coop::unconstrained;
 use weft_cluster_base::errors;
 use weft_cluster_base::ids::NodeId;
@@ -19,6 +19,8 @@ use weft_host::{Stage, Tasks, Unordered};
 use weft_link::{FrameParts, Lane, LinkError, Links};
 use weft_proto::internal::v1::{ForwardAnswer, ForwardAppend, forward_answer};
 use weft_proto::v1::{Ack, Error, ErrorCode};
+
+use super::mailbox::ResultSlot;
 
 /// The first link protocol version that allows several batches in a frame.
 const MULTI_BATCH_PROTOCOL_MIN: u32 = 2;
@@ -38,15 +40,15 @@ pub(super) struct FrameQueue {
     queue: mpsc::UnboundedSender<Frame>,
 }
 
-/// Batches for one shard on one node, each with a channel for its result.
+/// Batches for one shard on one node, each with a slot for its result.
 struct Frame {
     node: NodeId,
     append: ForwardAppend,
     /// The total size of the batches.
     bytes: usize,
     timeout: Duration,
-    first: oneshot::Sender<Outcome>,
-    more: Vec<oneshot::Sender<Outcome>>,
+    first: ResultSlot,
+    more: Vec<ResultSlot>,
 }
 
 /// The task that sends frames.
@@ -69,24 +71,16 @@ impl FrameQueue {
         FrameQueue { queue }
     }
 
-    /// Sends a batch to `node`, after those of earlier calls, and waits up to `timeout` for its receipt.
-    pub(super) fn send(
-        &self,
-        node: NodeId,
-        append: ForwardAppend,
-        timeout: Duration,
-    ) -> impl Future<Output = Outcome> + use<> {
-        let (frame, outcome) = Frame::of(node, append, timeout);
-        // The send fails only during shutdown, which the returned future reports.
-        let _ = self.queue.send(frame);
-        async { outcome.await.unwrap_or_else(|_| Err(rejections::outcome_unknown("this node is shutting down"))) }
+    /// Sends a batch to `node`, after those of earlier calls. `slot` receives its result within `timeout`.
+    pub(super) fn send(&self, node: NodeId, append: ForwardAppend, timeout: Duration, slot: ResultSlot) {
+        // The send fails only during shutdown, which the dropped slot reports.
+        let _ = self.queue.send(Frame::of(node, append, timeout, slot));
     }
 }
 
 impl Frame {
-    fn of(node: NodeId, append: ForwardAppend, timeout: Duration) -> (Frame, oneshot::Receiver<Outcome>) {
-        let (first, outcome) = oneshot::channel();
-        (Frame { node, bytes: append.packed.len(), append, timeout, first, more: Vec::new() }, outcome)
+    fn of(node: NodeId, append: ForwardAppend, timeout: Duration, first: ResultSlot) -> Frame {
+        Frame { node, bytes: append.packed.len(), append, timeout, first, more: Vec::new() }
     }
 
     /// Whether `next`, a frame for the same leader, fits into this one and can share its response without being
@@ -150,9 +144,9 @@ impl Sender {
         }
     }
 
-    async fn send(&self, Frame { node, append, timeout, mut first, mut more, .. }: Frame) {
+    async fn send(&self, Frame { node, append, timeout, first, more, .. }: Frame) {
         let all_cancelled = async {
-            for waiter in std::iter::once(&mut first).chain(&mut more) {
+            for waiter in std::iter::once(&first).chain(&more) {
                 waiter.closed().await;
             }
         };
@@ -170,8 +164,7 @@ impl Sender {
         };
         let response = response.map_err(|error| failed(error, node, &name(), is_alive()));
         for (waiter, outcome) in std::iter::once(first).chain(more).zip(outcomes(response, name)) {
-            // The publisher may have stopped waiting.
-            let _ = waiter.send(outcome);
+            waiter.send(outcome);
         }
     }
 }
@@ -219,8 +212,10 @@ fn failed(error: LinkError, node: NodeId, name: &str, alive: bool) -> Error {
 #[cfg(test)]
 mod tests {
     use weft_cluster_base::caller::Caller;
+    use weft_cluster_base::ids::{PartitionId, TopicId};
     use weft_proto::v1::Receipt;
 
+    use super::super::mailbox::Mailbox;
     use super::*;
 
     /// Merges batches and returns each frame as the indexes of its batches. A batch is (node, shard, bytes, ack level,
@@ -231,9 +226,10 @@ mod tests {
             let packed = vec![0; bytes].into();
             let ack = ack.into();
             let append = ForwardAppend { shard, partition, packed, ack, ..ForwardAppend::default() };
-            let (frame, outcome) = Frame::of(NodeId(node), append, Duration::from_secs(seconds));
-            waiting.extend((bytes > 0).then_some(outcome));
-            frame
+            let mailbox = Mailbox::default();
+            let slot = mailbox.slot(PartitionId { topic: TopicId(1), index: partition }, 0);
+            waiting.extend((bytes > 0).then_some(mailbox));
+            Frame::of(NodeId(node), append, Duration::from_secs(seconds), slot)
         });
         let indexes = |frame: Frame| {
             assert_eq!(frame.more.len(), frame.append.more.len(), "each batch has a waiter");

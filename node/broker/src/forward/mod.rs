@@ -10,6 +10,7 @@ mod frames;
 mod handled;
 mod kafka_groups;
 mod keys;
+mod mailbox;
 mod metrics;
 mod observers;
 mod peer_requests;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use futures::{FutureExt, StreamExt};
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_stream::wrappers::WatchStream;
 use weft_cluster_base::caller::{Caller, Trace};
 use weft_cluster_base::ids::PartitionId;
@@ -20,13 +20,12 @@ use weft_proto::v1::{Ack, Condition, Error, Receipt};
 
 use super::Forwarder;
 use super::attempt::{AppendOptions, Origin};
+use super::mailbox::{FinishedAttempt, Mailbox};
 
 /// A batch's tag and its result.
 type TaggedResult<T> = (T, Result<Receipt, Error>);
 
-/// A finished attempt: its partition, its number and its result.
-type FinishedAttempt = (PartitionId, u64, Result<Appended, Error>);
-
+/// An attempt that was not sent to another node.
 struct InFlightAttempt {
     partition: PartitionId,
     attempt: u64,
@@ -65,7 +64,11 @@ pub struct BatchPublisher<T> {
     touched: Vec<PartitionId>,
     /// No window has a deadline before this.
     due: Option<Instant>,
+    /// Wakes the publisher at `due`. It is kept, because registering a timer takes a lock that all tasks share.
+    timer: Option<Pin<Box<Sleep>>>,
     attempts: Unordered<InFlightAttempt>,
+    /// Receives the results of attempts at other nodes.
+    mailbox: Mailbox,
     effects: Vec<Effect<T>>,
     results: Vec<TaggedResult<T>>,
 }
@@ -85,7 +88,9 @@ impl Forwarder {
             windows: BTreeMap::new(),
             touched: Vec::new(),
             due: None,
+            timer: None,
             attempts: Unordered::default(),
+            mailbox: Mailbox::default(),
             effects: Vec::new(),
             results: Vec::new(),
         }
@@ -163,19 +168,16 @@ impl<T> BatchPublisher<T> {
             if !self.results.is_empty() {
                 return std::mem::take(&mut self.results);
             }
-            let due = self.due;
-            let sleep = async {
-                match due {
-                    Some(at) => tokio::time::sleep_until(at).await,
-                    None => std::future::pending().await,
-                }
-            };
+            if self.timer.as_ref().map(|timer| timer.deadline()) != self.due {
+                self.timer = self.due.map(|due| Box::pin(sleep_until(due)));
+            }
             tokio::select! {
                 biased;
                 Some(ended) = self.attempts.next(), if !self.attempts.is_empty() => self.on_attempt_finished(ended),
+                () = self.mailbox.filled() => {}
                 // The stream of views ends when the node shuts down.
                 Some(view) = self.views.next() => self.on_view_changed(&view),
-                () = sleep => {}
+                Some(()) = OptionFuture::from(self.timer.as_mut()) => self.timer = None,
             }
         }
     }
@@ -186,7 +188,12 @@ impl<T> BatchPublisher<T> {
             self.touch_all();
         }
         loop {
-            while let Some(Some(ended)) = self.attempts.next().now_or_never() {
+            while !self.attempts.is_empty()
+                && let Some(Some(ended)) = self.attempts.next().now_or_never()
+            {
+                self.on_attempt_finished(ended);
+            }
+            for ended in self.mailbox.take() {
                 self.on_attempt_finished(ended);
             }
             if self.touched.is_empty() {
@@ -223,9 +230,12 @@ impl<T> BatchPublisher<T> {
             let origin = traced.as_ref().unwrap_or(&self.origin);
             let options = self.options_of.and_then(|options_of| options_of(window.tag_mut(attempt)?).cloned());
             let options = options.unwrap_or(AppendOptions { condition: self.condition, ..AppendOptions::default() });
-            let started = self.forward.attempt(origin, partition, (packed, options), ack, timeout, redirect);
+            let slot = || self.mailbox.slot(partition, attempt);
+            let started = self.forward.attempt(origin, (partition, slot), (packed, options), ack, timeout, redirect);
             window.sent(attempt, started.node, started.owner);
-            self.attempts.push(InFlightAttempt { partition, attempt, response: started.response });
+            if let Some(response) = started.response {
+                self.attempts.push(InFlightAttempt { partition, attempt, response });
+            }
         }
         self.due = self.due.into_iter().chain(window.next_deadline().map(Instant::from_std)).min();
     }
