@@ -9,6 +9,7 @@ use http::uri::Scheme;
 use tokio_util::sync::CancellationToken;
 use weft_cluster_base::connections::ConnectionHandle;
 use weft_host::{Connection, Io};
+use weft_net::forwarding::ForwardingCache;
 use weft_tls::ServerTls;
 
 use super::sniff::{FirstBytes, Protocol, sniff};
@@ -34,9 +35,15 @@ pub(super) struct Peer {
     pub(super) via: ConnectionHandle,
     /// With HTTP/2, cancelling this closes the connection gracefully.
     pub(super) closing: Option<Arc<CancellationToken>>,
+    pub(super) forwarding: ForwardingCache,
 }
 
 impl Peer {
+    fn new(remote: SocketAddr, is_encrypted: bool, certified: Option<Arc<str>>) -> Peer {
+        let via = ConnectionHandle::default();
+        Peer { remote, is_encrypted, certified, via, closing: None, forwarding: ForwardingCache::default() }
+    }
+
     /// Returns the URI scheme of this connection's requests.
     pub(super) fn scheme(&self) -> Scheme {
         if self.is_encrypted { Scheme::HTTPS } else { Scheme::HTTP }
@@ -61,8 +68,7 @@ pub(super) async fn detect_protocol(
     let Connection { mut io, remote } = connection;
     let (protocol, first) = sniff(&mut io).await.map_err(HandshakeError::Gone)?;
     let (Protocol::Tls, Some(tls)) = (protocol, tls) else {
-        let peer =
-            Peer { remote, is_encrypted: false, certified: None, via: ConnectionHandle::default(), closing: None };
+        let peer = Peer::new(remote, false, None);
         return Ok(DetectedConnection { io, peer, protocol, first });
     };
     let (mut io, certified) =
@@ -71,10 +77,5 @@ pub(super) async fn detect_protocol(
         (Protocol::Tls, first) => (Protocol::Unknown, first),
         known => known,
     };
-    Ok(DetectedConnection {
-        io,
-        peer: Peer { remote, is_encrypted: true, certified, via: ConnectionHandle::default(), closing: None },
-        protocol,
-        first,
-    })
+    Ok(DetectedConnection { io, peer: Peer::new(remote, true, certified), protocol, first })
 }

@@ -4,6 +4,8 @@
 //! where a body ends: it stops after each head until hyper reports the body's length, so the two cannot disagree about which
 //! bytes are a request. If the length is unknown, all remaining bytes of the connection pass unchanged.
 
+use std::io::BufRead;
+
 use bytes::{Buf, Bytes, BytesMut};
 use http::HeaderName;
 use tokio::io::ReadBuf;
@@ -57,7 +59,17 @@ impl RequestNormalizer {
 
     /// Takes bytes from the client and returns how many at their start can go to hyper as they are. It buffers the others.
     pub(super) fn receive(&mut self, bytes: &[u8]) -> usize {
-        let unchanged = if self.is_empty() { self.pass(bytes.len()) } else { 0 };
+        let unchanged = if !self.is_empty() {
+            0
+        } else if self.position == Position::RequestLine
+            && let Some(head_bytes) = plain_head_bytes(bytes)
+            && self.head_bytes + head_bytes <= self.head_bytes_max
+        {
+            self.position = Position::EndOfHead;
+            head_bytes
+        } else {
+            self.pass(bytes.len())
+        };
         self.input.extend_from_slice(&bytes[unchanged..]);
         unchanged
     }
@@ -187,6 +199,20 @@ impl RequestNormalizer {
     }
 }
 
+/// Returns the length of the head at the start of `bytes`, if it is complete and certainly needs no change. Most heads are.
+fn plain_head_bytes(bytes: &[u8]) -> Option<usize> {
+    let method_bytes = bytes.iter().position(|byte| !byte.is_ascii_uppercase()).filter(|bytes| *bytes > 0)?;
+    let target = bytes[method_bytes..].strip_prefix(b" /")?;
+    let is_plain = |byte: &u8| byte.is_ascii_graphic() && !matches!(byte, b'<' | b'>' | b'"' | b'`' | b'#');
+    let mut rest = target[target.iter().position(|byte| !is_plain(byte))?..].strip_prefix(b" HTTP/1.1\r\n")?;
+    while !rest.starts_with(b"\r\n") {
+        let name_bytes = rest.iter().position(|byte| !byte.is_ascii_alphanumeric() && *byte != b'-')?;
+        rest = rest[name_bytes..].strip_prefix(b":").filter(|_| name_bytes > 0)?;
+        rest.skip_until(b'\n').ok()?;
+    }
+    Some(bytes.len() - rest.len() + 2)
+}
+
 /// Returns the length of the scheme and authority in a request target.
 fn path_start(target: &[u8]) -> usize {
     if target.starts_with(b"/") {
@@ -221,6 +247,9 @@ mod tests {
         for piece in input.chunks(piece_bytes) {
             output.extend_from_slice(&piece[..normalizer.receive(piece)]);
             loop {
+                if normalizer.position == Position::EndOfHead && normalizer.output.is_empty() {
+                    changes.push(normalizer.head_parsed(body_bytes));
+                }
                 let mut space = [0; 50];
                 let mut buffer = ReadBuf::new(&mut space);
                 normalizer.read(&mut buffer);
@@ -228,9 +257,6 @@ mod tests {
                     break;
                 }
                 output.extend_from_slice(buffer.filled());
-                if normalizer.position == Position::EndOfHead && normalizer.output.is_empty() {
-                    changes.push(normalizer.head_parsed(body_bytes));
-                }
             }
         }
         (output, changes)
@@ -253,6 +279,21 @@ mod tests {
     }
 
     #[test]
+    fn passes_a_plain_head_without_copying_it() {
+        let head = b"POST /a?b=c HTTP/1.1\r\nHost: n\r\ncontent-length: 3\r\n\r\n";
+        assert_eq!(RequestNormalizer::new(head.len()).receive(&[&head[..], b"abc"].concat()), head.len());
+        assert_eq!(RequestNormalizer::new(head.len() - 1).receive(head), 0);
+        assert!((0..head.len()).all(|end| plain_head_bytes(&head[..end]).is_none()));
+        for index in 0..head.len() {
+            for byte in b"\0\t\n\r \"#:<>[`a1\x7f\xff" {
+                let mut changed = head.to_vec();
+                changed[index] = *byte;
+                assert_eq!(normalize(&changed, 1, Some(3)), normalize(&changed, 4_096, Some(3)), "{byte} at {index}");
+            }
+        }
+    }
+
+    #[test]
     fn keeps_ambiguous_headers_for_hyper_to_reject() {
         for line in ["content-length : 5", " content-length: 5", "content-length\x0b: 5", "x[]: 1\rcontent-length: 5"] {
             assert!(!is_ignored_header(line.as_bytes()), "{line:?}");
@@ -261,8 +302,10 @@ mod tests {
 
     #[test]
     fn fuzz_request_heads_in_any_pieces() {
-        let seeds =
-            [b"GET /a?q=\"<\xff HTTP/1.1\r\nhost: n\r\nx[]: 1\r\n\r\nabcPOST  http://h/` HTTP/1.0\n\nabc".to_vec()];
+        let seeds = [
+            b"GET /a?q=\"<\xff HTTP/1.1\r\nhost: n\r\nx[]: 1\r\n\r\nabcPOST  http://h/` HTTP/1.0\n\nabc".to_vec(),
+            b"GET /a?q=1 HTTP/1.1\r\nhost: n\r\nx-y: 1\r\n\r\nabcPUT / HTTP/1.1\r\n\r\nabc".to_vec(),
+        ];
         weft_fuzz::run(&seeds, |input| {
             assert_eq!(normalize(input, 1, Some(3)), normalize(input, 4_096, Some(3)));
         });

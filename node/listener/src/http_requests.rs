@@ -16,7 +16,6 @@ use http::header::{CONNECTION, HeaderValue};
 use http::{Request, Response, StatusCode, Version};
 use http_body::{Frame, SizeHint};
 use tokio::time::{Sleep, sleep};
-use tower::ServiceExt;
 use weft_api::{CloseConnection, Problem, over};
 use weft_net::http1::InterimResponses;
 use weft_net::http2::BodySendError;
@@ -91,7 +90,7 @@ where
     let mut request = request.map(|body| Body::new(TimeoutBody { body, within, timer: None }));
     request.extensions_mut().insert(caller);
     request.extensions_mut().insert(peer.scheme());
-    let Ok(mut response) = listener.http.clone().oneshot(request).await;
+    let mut response = (listener.http)(request, peer.forwarding.clone()).await;
     if response.extensions().get::<CloseConnection>().is_some() {
         match &peer.closing {
             Some(closing) => closing.cancel(),

@@ -49,6 +49,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
+use axum::body::Body;
 use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
@@ -61,6 +62,7 @@ use weft_auth::Authenticator;
 use weft_cluster_base::caller::Caller;
 use weft_host::{AcceptMetrics, Acceptor, BoxFuture, Connection, ConnectionPermit, Listener, Tasks, hang_up};
 use weft_net::budget::MemoryBudget;
+use weft_net::forwarding::ForwardingCache;
 use weft_tls::ServerTls;
 
 pub use config::ApiConfig;
@@ -76,6 +78,10 @@ use throttle::RejectionThrottle;
 pub type CallHandler =
     Arc<dyn Fn(Request<RecvStream>, SendResponse<Bytes>, Caller) -> BoxFuture<'static, ()> + Send + Sync>;
 
+/// Serves one non-gRPC request. The cache belongs to the request's connection.
+pub type HttpHandler =
+    Arc<dyn Fn(Request<Body>, ForwardingCache) -> BoxFuture<'static, http::Response<Body>> + Send + Sync>;
+
 /// Whether a request matches the route of a user's HTTP service.
 pub type HttpRouteMatcher = Arc<dyn Fn(&Uri, &HeaderMap) -> bool + Send + Sync>;
 
@@ -85,8 +91,8 @@ pub struct ClientRoutes {
     pub routes: Routes,
     /// The proxy for users' gRPC services.
     pub calls: CallHandler,
-    /// The router for non-gRPC requests. Each request has its `Caller` in its extensions.
-    pub http: axum::Router,
+    /// The handler for non-gRPC requests. Each request has its `Caller` in its extensions.
+    pub http: HttpHandler,
     /// Identifies requests for HTTP services among those whose paths look like gRPC paths.
     pub http_matcher: HttpRouteMatcher,
     /// Authenticates callers.
@@ -113,7 +119,7 @@ pub struct ClientListener {
 struct ListenerState {
     routes: Routes,
     calls: CallHandler,
-    http: axum::Router,
+    http: HttpHandler,
     http_matcher: HttpRouteMatcher,
     config: ApiConfig,
     metrics: ListenerMetrics,

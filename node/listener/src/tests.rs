@@ -106,6 +106,10 @@ impl TestServer {
                     upgrade.protocols(["chat"]).on_upgrade(echo_websocket)
                 }),
             );
+        let http: HttpHandler = Arc::new(move |request: Request<Body>, _| {
+            let response = tower::ServiceExt::oneshot(http.clone(), request);
+            Box::pin(async move { response.await.expect("a router never fails") })
+        });
         let budget = MemoryBudget::new(config.memory_max.as_u64(), prometheus_client::metrics::gauge::Gauge::default());
         let routes =
             ClientRoutes { routes: Routes::new(health), calls, http, http_matcher: Arc::new(|_, _| false), access };

@@ -4,6 +4,7 @@
 //!   limit.
 //! - [`endpoint`]: the `Dialer` opens connections to instances, with optional TLS, and detects the wire format of
 //!   Thrift servers. Calls and health checks share it, so a check fails whenever a call could not connect.
+//! - [`forwarding`]: the values of the `Forwarded` headers, cached for each connection.
 //! - [`http2`]: additions to the h2 crate. `MeteredIo` inspects the frames that h2 does not expose, `WriteBuffer`
 //!   coalesces writes, `SendBody` sends under flow control, and `SendWindow` keeps one unread stream from blocking a
 //!   connection.
@@ -14,5 +15,6 @@
 
 pub mod budget;
 pub mod endpoint;
+pub mod forwarding;
 pub mod http1;
 pub mod http2;

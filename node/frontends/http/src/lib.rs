@@ -40,6 +40,7 @@ use weft_net::budget::MemoryBudget;
 
 use events::EventsState;
 use files::FilesState;
+pub use proxy::HttpRouter;
 
 /// The backends and limits that HTTP handlers use. Cheap to clone.
 #[derive(Clone)]
@@ -95,7 +96,7 @@ pub fn call_router<S: Clone + Send + Sync + 'static>(state: HttpState) -> Router
 
 /// The router for all HTTP requests. Users' HTTP services take precedence over Weft's own paths, and unmatched requests get problem
 /// details. `origins` is `api.cors_origins`.
-pub fn router(state: HttpState, origins: &[String]) -> Router {
+pub fn router(state: HttpState, origins: &[String]) -> HttpRouter {
     let proxy = proxy::Proxy { calls: state.calls.clone(), tasks: state.tasks.clone() };
     let files = files::routes(state.transfers(), origins);
     let routes = Router::new()

@@ -17,7 +17,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use tokio::time::Instant;
-use weft_host::BoxFuture;
+use weft_host::{BoxFuture, Subtask};
 use weft_net::endpoint::OpenConnection;
 use weft_net::http1::{DEFAULT_IDLE_TIMEOUT, RESPONSE_HEADERS_MAX};
 use weft_telemetry::GaugeGuard;
@@ -33,6 +33,8 @@ pub(super) struct Connection {
     requests: SendRequest<RequestBody>,
     /// hyper's connection future. `None` once the connection has ended.
     driver: Option<BoxFuture<'static, hyper::Result<()>>>,
+    /// Skips the polls of `driver` for which nothing has woken it, which are most.
+    subtask: Subtask,
     rewriter: RequestLineRewriter,
     age: ConnectionAge,
     /// Set by the last response.
@@ -60,7 +62,14 @@ impl Connection {
             .handshake(TokioIo::new(InstanceIo { wire, rewriter: rewriter.clone() }))
             .await?;
         let driver: BoxFuture<'static, hyper::Result<()>> = Box::pin(connection.with_upgrades());
-        Ok(Connection { requests, driver: Some(driver), rewriter, age, idle_timeout: DEFAULT_IDLE_TIMEOUT })
+        Ok(Connection {
+            requests,
+            driver: Some(driver),
+            subtask: Subtask::default(),
+            rewriter,
+            age,
+            idle_timeout: DEFAULT_IDLE_TIMEOUT,
+        })
     }
 
     /// Returns whether the connection is too old for another request, or the instance may be about to close it.
@@ -75,7 +84,8 @@ impl Connection {
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) {
-        if self.driver.as_mut().is_some_and(|driver| driver.as_mut().poll(cx).is_ready()) {
+        let Some(driver) = &mut self.driver else { return };
+        if self.subtask.poll(cx, |cx| driver.as_mut().poll(cx)).is_ready() {
             // hyper reports any error to the request.
             self.driver = None;
         }

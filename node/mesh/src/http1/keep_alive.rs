@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use weft_net::http1::DEFAULT_IDLE_TIMEOUT;
 
 /// How long before the instance's timeout a connection is abandoned. The instance's timer starts earlier than this node's,
@@ -13,7 +13,8 @@ const IDLE_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
 /// Returns the idle timeout after a response with these headers, from `Keep-Alive: timeout=SECONDS` if present.
 pub(super) fn idle_timeout(headers: &HeaderMap) -> Duration {
-    let values = headers.get_all("keep-alive").iter().filter_map(|value| value.to_str().ok());
+    let values =
+        headers.get_all(const { HeaderName::from_static("keep-alive") }).iter().filter_map(|value| value.to_str().ok());
     let parameters = values.flat_map(|value| value.split([',', ';'])).filter_map(|parameter| parameter.split_once('='));
     let timeouts = parameters.filter(|(name, _)| name.trim().eq_ignore_ascii_case("timeout"));
     let seconds = timeouts.filter_map(|(_, seconds)| seconds.trim().trim_matches('"').parse().ok()).min();
@@ -24,7 +25,7 @@ pub(super) fn idle_timeout(headers: &HeaderMap) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use http::{HeaderName, HeaderValue};
+    use http::HeaderValue;
 
     use super::*;
 

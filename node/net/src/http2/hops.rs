@@ -35,7 +35,11 @@ pub fn read(headers: &HeaderMap) -> Result<u32, HopsError> {
 
 /// Encodes a hop count as a header value.
 pub fn write(count: u32) -> HeaderValue {
-    HeaderValue::from(count)
+    match count {
+        // The usual count, without an allocation.
+        1 => const { HeaderValue::from_static("1") },
+        _ => HeaderValue::from(count),
+    }
 }
 
 #[cfg(test)]

@@ -4,11 +4,12 @@
 
 use std::net::SocketAddr;
 
-use http::header::{COOKIE, FORWARDED, HOST, VIA};
+use http::header::{COOKIE, Entry, FORWARDED, HOST, VIA};
 use http::uri::Scheme;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, Version, request};
 use weft_api::error;
 use weft_mesh::{HttpRequest, remove_trusted_headers, strip_hop_by_hop};
+use weft_net::forwarding::ForwardingCache;
 use weft_net::http1::RawTarget;
 use weft_net::http2::hops;
 use weft_proto::v1::{Error, ErrorCode};
@@ -16,6 +17,8 @@ use weft_proto::v1::{Error, ErrorCode};
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+/// The number of headers that the proxy adds to a request.
+const ADDED_HEADERS: usize = 6;
 
 /// Rejects a request with a missing or ambiguous host, which the service might interpret differently from this node.
 ///
@@ -35,45 +38,50 @@ pub(super) fn check_host(version: Version, headers: &HeaderMap) -> Result<(), Er
 
 /// Rewrites a client's request headers for the service. `hops` is the number of passes through Weft, including this
 /// one. `switches` is true for a protocol upgrade.
-pub(super) fn to_service(head: request::Parts, remote: Option<SocketAddr>, hops: u32, switches: bool) -> HttpRequest {
+pub(super) fn to_service(
+    head: request::Parts,
+    remote: Option<SocketAddr>,
+    forwarding: &ForwardingCache,
+    hops: u32,
+    switches: bool,
+) -> HttpRequest {
     let request::Parts { method, uri, version, mut headers, extensions, .. } = head;
     strip_hop_by_hop(&mut headers, switches);
     remove_trusted_headers(&mut headers);
+    // A map that cannot grow by so many at once may still have space for the headers that are missing.
+    let _ = headers.try_reserve(ADDED_HEADERS);
     // The authority of an HTTP/2 request or an absolute URI overrides `Host`.
     if let Some(authority) = uri.authority().and_then(|authority| HeaderValue::from_str(authority.as_str()).ok()) {
         headers.insert(HOST, authority);
     }
     if headers.get_all(COOKIE).iter().nth(1).is_some() {
-        add(&mut headers, COOKIE, "; ", None);
+        join(&mut headers, COOKIE, "; ");
     }
     // On a plaintext connection, the URI's scheme can show that an earlier proxy terminated TLS.
     let is_encrypted = extensions.get() == Some(&Scheme::HTTPS);
     let scheme = if is_encrypted { "https" } else { uri.scheme_str().unwrap_or("http") };
     let host = headers.get(HOST).cloned();
-    if let Some(remote) = remote {
-        let ip = remote.ip().to_canonical();
-        let host = host.as_ref().and_then(|host| host.to_str().ok()).unwrap_or_default();
-        let host: String = host.chars().filter(|char| !['"', '\\'].contains(char)).collect();
-        let forwarded = match ip.is_ipv6() {
-            true => format!("for=\"[{ip}]\";host=\"{host}\";proto={scheme}"),
-            false => format!("for={ip};host=\"{host}\";proto={scheme}"),
-        };
-        add(&mut headers, FORWARDED_FOR, ", ", HeaderValue::try_from(ip.to_string()).ok());
-        add(&mut headers, FORWARDED, ", ", HeaderValue::try_from(forwarded).ok());
+    if let Some(values) = remote.and_then(|remote| forwarding.values(remote.ip(), host.as_ref(), scheme)) {
+        add(&mut headers, FORWARDED_FOR, values.address);
+        add(&mut headers, FORWARDED, values.forwarded);
     }
     // Keep the values set by a load balancer in front of the node.
     if let Some(host) = host {
         headers.entry(FORWARDED_HOST).or_insert(host);
     }
     let scheme = match scheme {
-        "http" => Ok(HeaderValue::from_static("http")),
+        "http" => Ok(const { HeaderValue::from_static("http") }),
+        "https" => Ok(const { HeaderValue::from_static("https") }),
         scheme => HeaderValue::from_str(scheme),
     };
     if let Ok(scheme) = scheme {
         headers.entry(FORWARDED_PROTO).or_insert(scheme);
     }
-    let via = if version == Version::HTTP_2 { "2 weft" } else { "1.1 weft" };
-    add(&mut headers, VIA, ", ", Some(HeaderValue::from_static(via)));
+    let via = match version {
+        Version::HTTP_2 => const { HeaderValue::from_static("2 weft") },
+        _ => const { HeaderValue::from_static("1.1 weft") },
+    };
+    add(&mut headers, VIA, via);
     headers.insert(hops::NAME, hops::write(hops));
     let path = uri.path_and_query().map(|path| Uri::from(path.clone()));
     let mut request = http::Request::new(());
@@ -85,19 +93,25 @@ pub(super) fn to_service(head: request::Parts, remote: Option<SocketAddr>, hops:
     HttpRequest(request)
 }
 
-/// Joins all values of the header `name` into one, and appends `more`.
-fn add(headers: &mut HeaderMap, name: HeaderName, between: &str, more: Option<HeaderValue>) {
-    let mut values: Vec<&[u8]> = headers.get_all(&name).iter().map(HeaderValue::as_bytes).collect();
-    let joined = match &more {
-        Some(more) if !values.is_empty() => {
-            values.push(more.as_bytes());
-            HeaderValue::from_bytes(&values.join(between.as_bytes())).ok()
+/// Appends `value` to the comma-separated list in the header `name`.
+fn add(headers: &mut HeaderMap, name: HeaderName, value: HeaderValue) {
+    match headers.entry(name) {
+        Entry::Vacant(entry) => {
+            entry.insert(value);
         }
-        Some(_) => more,
-        None => HeaderValue::from_bytes(&values.join(between.as_bytes())).ok(),
-    };
-    if let Some(value) = joined.filter(|value| !value.is_empty()) {
-        headers.insert(name, value);
+        Entry::Occupied(mut entry) => {
+            entry.append(value);
+            let name = entry.key().clone();
+            join(headers, name, ", ");
+        }
+    }
+}
+
+/// Joins all values of the header `name` into one.
+fn join(headers: &mut HeaderMap, name: HeaderName, between: &str) {
+    let values: Vec<&[u8]> = headers.get_all(&name).iter().map(HeaderValue::as_bytes).collect();
+    if let Ok(joined) = HeaderValue::from_bytes(&values.join(between.as_bytes())) {
+        headers.insert(name, joined);
     }
 }
 
@@ -125,7 +139,8 @@ mod tests {
             .header("via", "1.1 edge")
             .header("accept", "*/*");
         let (head, ()) = request.body(()).expect("a head").into_parts();
-        let HttpRequest(sent) = to_service(head, Some(([203, 0, 113, 9], 555).into()), 2, false);
+        let HttpRequest(sent) =
+            to_service(head, Some(([203, 0, 113, 9], 555).into()), &ForwardingCache::default(), 2, false);
         assert_eq!(sent.uri(), "/cart?x=1");
         let mut headers: Vec<String> =
             sent.headers().iter().map(|(name, value)| format!("{name}: {}", value.to_str().expect("text"))).collect();
@@ -161,7 +176,7 @@ mod tests {
     #[test]
     fn tls_request_is_forwarded_as_https() {
         let request = Request::builder().uri("/cart").extension(Scheme::HTTPS).body(()).expect("a head");
-        let HttpRequest(sent) = to_service(request.into_parts().0, None, 1, false);
+        let HttpRequest(sent) = to_service(request.into_parts().0, None, &ForwardingCache::default(), 1, false);
         assert_eq!(sent.headers()[FORWARDED_PROTO], "https");
     }
 }

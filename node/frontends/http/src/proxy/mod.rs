@@ -5,10 +5,8 @@ mod head;
 mod tests;
 mod upgrade;
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
 use axum::Router;
 use axum::body::Body;
@@ -18,12 +16,13 @@ use http::{HeaderMap, HeaderName, Method, StatusCode, Uri};
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
-use tower::{Service, ServiceExt};
+use tower::ServiceExt;
 use weft_api::{Problem, error};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::registry::names;
 use weft_host::{BoxFuture, Tasks};
 use weft_mesh::{CallError, CallProxy, CallSpec, HTTP_TIMEOUT, Http1Pool, HttpBodySource, HttpResponseSink, HttpRoute};
+use weft_net::forwarding::ForwardingCache;
 use weft_net::http1::InterimResponses;
 use weft_net::http2::hops;
 use weft_proto::v1::{Error, ErrorCode};
@@ -44,9 +43,8 @@ pub(super) struct Proxy {
 
 impl Proxy {
     /// Returns a router that proxies requests for users' services, and passes all others to `routes`.
-    pub(super) fn in_front_of(self, routes: Router) -> Router {
-        // A fallback service, because a route would add axum's own headers to the responses of users' services.
-        Router::new().fallback_service(ProxyService { proxy: Arc::new(self), routes })
+    pub(super) fn in_front_of(self, routes: Router) -> HttpRouter {
+        HttpRouter(Arc::new((self, routes)))
     }
 
     /// Finds the service that a request is for. Returns `None` if it is for the node itself.
@@ -59,19 +57,24 @@ impl Proxy {
         }
     }
 
-    async fn forward(&self, found: HttpRoute, request: Request) -> Result<Response, Problem> {
+    async fn forward(
+        &self,
+        found: HttpRoute,
+        request: Request,
+        forwarding: &ForwardingCache,
+    ) -> Result<Response, Problem> {
         let (mut head, mut body) = request.into_parts();
         head::check_host(head.version, &head.headers)?;
         let key = found.key.clone().map_err(|ambiguous| *ambiguous)?.map(|key| key.apply(&mut head.headers));
         let options = ProxyOptions::read(&head.headers, &head.method)?;
-        let caller = head.extensions.get::<Caller>().cloned().unwrap_or_else(Caller::anonymous);
+        let caller = head.extensions.remove::<Caller>().unwrap_or_else(Caller::anonymous);
         let pending_upgrade = upgrade::intercept(&mut head).map(|(client, upgraded_body)| {
             body = upgraded_body;
             client
         });
         let interim = head.extensions.remove::<InterimResponses>();
         self.calls.restrict_to_feature_level(&mut head.extensions);
-        let head = head::to_service(head, caller.remote, options.hops + 1, pending_upgrade.is_some());
+        let head = head::to_service(head, caller.remote, forwarding, options.hops + 1, pending_upgrade.is_some());
         let broken = Arc::<Mutex<Option<Problem>>>::default();
         let recorded = broken.clone();
         let body = body.map_err(move |error| *recorded.lock() = Some(broken_body(&error)));
@@ -120,30 +123,27 @@ impl Proxy {
     }
 }
 
-/// A service that tries the proxy first, then the node's own routes.
+/// Passes requests for users' services to the proxy, and all others to the node's own routes. Cheap to clone.
+///
+/// Proxied requests bypass axum, whose routing would cost each of them two path lookups and several allocations.
 #[derive(Clone)]
-struct ProxyService {
-    /// Shared, because the router clones its service for each request, and cloning `Tasks` takes locks.
-    proxy: Arc<Proxy>,
-    routes: Router,
-}
+pub struct HttpRouter(Arc<(Proxy, Router)>);
 
-impl Service<Request> for ProxyService {
-    type Response = Response;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Response, Infallible>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request) -> Self::Future {
-        let ProxyService { proxy, routes } = self.clone();
+impl HttpRouter {
+    /// Serves a request. `forwarding` belongs to its connection.
+    pub fn handle(&self, request: Request, forwarding: ForwardingCache) -> BoxFuture<'static, Response> {
+        let router = self.0.clone();
         Box::pin(async move {
+            let (proxy, routes) = &*router;
             match proxy.find(request.method(), request.uri(), request.headers()).await {
-                Ok(Some(found)) => Ok(proxy.forward(found, request).await.unwrap_or_else(IntoResponse::into_response)),
-                Ok(None) => routes.oneshot(request).await,
-                Err(error) => Ok(Problem::from(error).into_response()),
+                Ok(Some(found)) => {
+                    proxy.forward(found, request, &forwarding).await.unwrap_or_else(IntoResponse::into_response)
+                }
+                Ok(None) => {
+                    let Ok(response) = routes.clone().oneshot(request).await;
+                    response
+                }
+                Err(error) => Problem::from(error).into_response(),
             }
         })
     }

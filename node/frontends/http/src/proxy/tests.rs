@@ -13,13 +13,18 @@ use tower::ServiceExt;
 use weft_mesh::Http1Pool;
 use weft_mesh::http1_testing::serve;
 use weft_mesh::testing::{MeshTestNode, pair};
+use weft_net::forwarding::ForwardingCache;
 
 use super::Proxy;
 
 /// Builds a node's router, with a stub for Weft's own routes.
 fn routes(node: &MeshTestNode<Http1Pool>) -> Router {
     let own = Router::new().fallback(|| async { "Weft's own" });
-    Proxy { calls: node.calls.clone(), tasks: node.tasks.clone() }.in_front_of(own)
+    let router = Proxy { calls: node.calls.clone(), tasks: node.tasks.clone() }.in_front_of(own);
+    Router::new().fallback_service(tower::service_fn(move |request: Request<Body>| {
+        let response = router.handle(request, ForwardingCache::default());
+        async move { Ok::<_, std::convert::Infallible>(response.await) }
+    }))
 }
 
 async fn send(routes: &Router, request: http::request::Builder, body: &'static str) -> (StatusCode, String) {
