@@ -41,6 +41,8 @@ enum ErrorCode {
   UNAUTHENTICATED = 30,
   PERMISSION_DENIED = 31,
   CONDITION_FAILED = 32,
+  CALL_IN_PROGRESS = 33,
+  IDEMPOTENCY_KEY_REUSED = 34,
 }
 
 /** Whether a failed call may be retried. */

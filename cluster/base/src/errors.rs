@@ -78,7 +78,10 @@ pub enum Thrift {
 pub fn thrift_of(code: ErrorCode) -> Thrift {
     match code {
         ErrorCode::UnknownService => Thrift::UnknownMethod,
-        ErrorCode::InvalidArgument | ErrorCode::TooLarge | ErrorCode::SchemaMismatch => Thrift::ProtocolError,
+        ErrorCode::InvalidArgument
+        | ErrorCode::TooLarge
+        | ErrorCode::SchemaMismatch
+        | ErrorCode::IdempotencyKeyReused => Thrift::ProtocolError,
         _ => Thrift::InternalError,
     }
 }

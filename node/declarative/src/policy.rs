@@ -2,8 +2,8 @@
 
 use weft_cluster_registry::policy::{parse_subset, subset_name};
 use weft_proto::v1::{
-    CircuitBreaker, ConcurrencyLimit, HeaderRoute, KeyOwnership, Mirror, OutlierDetection, Policy, RateLimit,
-    RetryPolicy, SplitTarget, Subset, ZonePreference,
+    CircuitBreaker, ConcurrencyLimit, DurableCalls, HeaderRoute, KeyOwnership, Mirror, OutlierDetection, Policy,
+    RateLimit, RetryPolicy, SplitTarget, Subset, ZonePreference,
 };
 
 use super::syntax::{Flag, List, Map, Milliseconds, Number, Optional, Syntax, Table, Text, expected, text_of};
@@ -24,6 +24,7 @@ impl Section for Policy {
         fields.field("mirror", &mut self.mirror, &Optional(Table));
         fields.field("zone_preference", &mut self.zone_preference, &Switch);
         fields.field("ownership", &mut self.ownership, &Optional(Table));
+        fields.field("durable", &mut self.durable, &Optional(Table));
     }
 }
 
@@ -103,6 +104,17 @@ impl Section for KeyOwnership {
         fields.field("serial", &mut self.serial, &Flag);
         fields.field("slots", &mut self.slots, &Number);
         fields.field("drain_timeout", &mut self.drain_timeout_ms, &Milliseconds);
+    }
+}
+
+impl Section for DurableCalls {
+    fn visit(&mut self, fields: &mut Fields<'_>) {
+        fields.required("idempotency_window", &mut self.idempotency_window_ms, &Milliseconds);
+        fields.field("queue_ttl", &mut self.queue_ttl_ms, &Milliseconds);
+        fields.field("queue_disabled", &mut self.queue_disabled, &Flag);
+        fields.field("keys_max", &mut self.keys_max, &Number);
+        fields.field("caller_headers", &mut self.caller_headers, &List(Text));
+        self.caller_headers.iter_mut().for_each(|header| header.make_ascii_lowercase());
     }
 }
 

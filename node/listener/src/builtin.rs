@@ -38,6 +38,7 @@ const SERVICES: &[&str] = &[
     "weft.v1.Backups",
     "weft.v1.KafkaGroups",
     "weft.v1.Ownership",
+    "weft.v1.Calls",
     "weft.v1.Traffic",
     "grpc.health.v1.Health",
     "grpc.reflection.v1.ServerReflection",

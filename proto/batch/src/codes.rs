@@ -87,6 +87,8 @@ pub const TABLE: &[ErrorMapping] = {
         row(C::Unauthenticated, G::Unauthenticated, 401, R::Never),
         row(C::PermissionDenied, G::PermissionDenied, 403, R::Never),
         row(C::ConditionFailed, G::FailedPrecondition, 412, R::Never),
+        row(C::CallInProgress, G::Aborted, 409, R::Same),
+        row(C::IdempotencyKeyReused, G::InvalidArgument, 422, R::Never),
     ]
 };
 

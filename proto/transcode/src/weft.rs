@@ -66,6 +66,9 @@ pub const ROUTES: &[Route] = &[
         .named("DeregisterInstanceById", "Deregisters an instance by its ID."),
     Route::get("/v1/services/{service}/slots", "Ownership/DescribeSlots"),
     Route::get("/v1/instances/{instance}/slots:watch", "Ownership/WatchSlots"),
+    Route::post("/v1/calls", "Calls/SubmitCall"),
+    Route::get("/v1/calls/{id}", "Calls/GetCall"),
+    Route::delete("/v1/calls/{id}", "Calls/CancelCall"),
     Route::get("/v1/traffic", "Traffic/GetTraffic"),
     Route::get("/v1/services/{service}/traffic", "Traffic/GetTraffic")
         .named("GetServiceTraffic", "Returns the call statistics of a service, its subsets and its instances."),

@@ -21,7 +21,7 @@ pub use methods::{check_call, may_call_all};
 pub use token::{Token, is_token, without_secrets};
 
 use crate::registry::names::{namespace_or_default, shown};
-use crate::registry::{ADMIN, State};
+use crate::registry::{ADMIN, State, is_call_topic};
 use crate::view::ClusterView;
 
 /// The prefix of a group's name in a grant.
@@ -184,6 +184,8 @@ fn allows(role: &Role, wants: Permission, on: Resource<'_>) -> bool {
     let is_for_all = role.topics.is_empty() && role.services.is_empty();
     role.allows.contains(&wants.into())
         && match on {
+            // These hold the requests and responses of all callers.
+            Resource::Topic(_, name) if is_call_topic(name) => administers(role),
             Resource::Topic(namespace, name) => in_namespace(namespace) && (is_for_all || fits(&role.topics, name)),
             Resource::AnyTopic(namespace) => in_namespace(namespace) && (is_for_all || !role.topics.is_empty()),
             Resource::Service(namespace, name) => in_namespace(namespace) && (is_for_all || fits(&role.services, name)),

@@ -5,7 +5,7 @@ mod pattern;
 mod status;
 mod subset;
 
-use weft_proto::v1::{CircuitBreaker, KeyOwnership, OutlierDetection, Policy, RetryPolicy};
+use weft_proto::v1::{CircuitBreaker, DurableCalls, KeyOwnership, OutlierDetection, Policy, RetryPolicy};
 
 pub use header_match::{COOKIE, route_matches};
 pub use pattern::{CallTarget, MethodPattern, PatternError};
@@ -53,6 +53,11 @@ impl<'a> CallPolicy<'a> {
     /// Returns the retry policy.
     pub fn retry(&self) -> Option<&'a RetryPolicy> {
         self.section(|policy| policy.retry.as_ref())
+    }
+
+    /// Returns the settings of idempotency keys and queued calls, if they are enabled.
+    pub fn durable(&self) -> Option<&'a DurableCalls> {
+        self.section(|policy| policy.durable.as_ref())
     }
 
     /// Returns the method's timeout in milliseconds, which overrides the service's.

@@ -104,6 +104,7 @@ impl State {
         self.require_level(level.max(level_of(command)))?;
         if self.level >= FEATURE_RULES_LEVEL {
             self.check_feature_rules(command)?;
+            self.check_call_topics(command)?;
         }
         match command {
             Command::Bootstrap(_) => Err(failed_precondition("the cluster is already bootstrapped")),

@@ -77,6 +77,7 @@ pub(super) fn level_of(command: &Command) -> u32 {
         Command::CreateTopic(create) if create.dedup_window_ms > 0 || create.retention.is_some() => 2,
         Command::RegisterNode(register) if register.node.as_ref().is_some_and(|node| node.edge) => 2,
         Command::PutInstance(put) if thrift_transport(put) == Some(ThriftTransport::HeaderHttp) => 3,
+        Command::ConfigureService(service) if has_durable_settings(service) => super::DURABLE_CALLS,
         Command::ConfigureService(service) if has_isolation_settings(service) => CALL_ISOLATION,
         Command::ReleaseSlots(release) if !release.renewed.is_empty() => CALL_ISOLATION,
         Command::ConfigureService(service)
@@ -152,6 +153,11 @@ fn has_isolation_settings(command: &ConfigureService) -> bool {
     };
     let is_new_field = |field: &String| field == "split_fallback" || field == "ownership.drain_timeout_ms";
     command.policies.iter().chain(&command.policy).any(has_value) || command.policy_fields.iter().any(is_new_field)
+}
+
+fn has_durable_settings(command: &ConfigureService) -> bool {
+    command.policies.iter().chain(&command.policy).any(|policy| policy.durable.is_some())
+        || command.policy_fields.iter().any(|field| field.starts_with("durable"))
 }
 
 fn has_extended_event(create: &CreateSchedule) -> bool {

@@ -161,3 +161,16 @@ pub const WEIGHT_MAX: u32 = 10_000;
 pub const NAMESPACE_DEFAULT: &str = "default";
 /// The only pool of shards.
 pub const POOL_DEFAULT: &str = "default";
+
+/// Maximum body size of a call with an idempotency key or of a queued call, and of its response.
+pub const CALL_BYTES_MAX: usize = 1 << 20;
+/// Maximum length of an idempotency key.
+pub const IDEMPOTENCY_KEY_CHARS_MAX: usize = 255;
+/// The longest idempotency window, and the longest wait of a queued call: 30 days.
+pub const IDEMPOTENCY_WINDOW_MS_MAX: u32 = 30 * 24 * 3_600_000;
+/// The default number of idempotency keys that one service keeps.
+pub const IDEMPOTENCY_KEYS_DEFAULT: u32 = 2_000_000;
+/// Maximum number of headers that identify the caller of a durable call.
+pub const CALLER_HEADERS_MAX: usize = 8;
+/// How long a node's claim on an idempotency key lasts unless the node renews it.
+pub const CALL_CLAIM_LEASE_MS: u32 = 10_000;

@@ -18,6 +18,7 @@
 
 mod access;
 mod apply;
+mod call_topics;
 mod codec;
 mod drain;
 mod features;
@@ -56,6 +57,9 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::Role;
 
 pub use access::{ADMIN, check_principal};
+pub use call_topics::{
+    CALL_QUEUE_GROUP, DURABLE_CALLS, call_keys_topic, call_queue_topic, is_call_topic, queue_ttl_ms,
+};
 pub use codec::StateError;
 pub use features::{FEATURE_RULES_LEVEL, TopicFeature};
 pub use groups::dead_letter_topic;

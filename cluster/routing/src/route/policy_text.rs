@@ -2,8 +2,10 @@
 
 use weft_cluster_registry::policy::subset_name;
 use weft_cluster_registry::registry::limits::SLOTS_DEFAULT;
+use weft_cluster_registry::registry::queue_ttl_ms;
 use weft_proto::v1::{
-    CircuitBreaker, FaultInjection, HeaderRoute, OutlierDetection, Policy, RateLimit, RetryPolicy, SplitTarget, Subset,
+    CircuitBreaker, DurableCalls, FaultInjection, HeaderRoute, OutlierDetection, Policy, RateLimit, RetryPolicy,
+    SplitTarget, Subset,
 };
 
 use super::traffic::ZONE_AVAILABLE_PERCENT_DEFAULT;
@@ -41,6 +43,7 @@ pub fn describe_policy(policy: &Policy, now_ms: i64) -> Vec<(&'static str, Strin
         ("fault", policy.fault.as_ref().map(|injection| fault(injection, now_ms))),
         ("zone preference", zone),
         ("ownership", ownership),
+        ("durable calls", policy.durable.as_ref().map(durable)),
     ];
     sections.into_iter().filter_map(|(label, text)| Some((label, text?))).collect()
 }
@@ -97,6 +100,20 @@ fn circuit_breaker(breaker: &CircuitBreaker) -> String {
         or(breaker.failure_percent, 50),
         or(breaker.calls_min, 20),
     )
+}
+
+fn durable(durable: &DurableCalls) -> String {
+    let queue = match durable.queue_disabled {
+        true => "no queue".to_owned(),
+        false => format!("queued for up to {}", duration(queue_ttl_ms(durable).into())),
+    };
+    let parts = [
+        Some(format!("idempotency window {}", duration(durable.idempotency_window_ms.into()))),
+        Some(queue),
+        (durable.keys_max > 0).then(|| format!("at most {} keys", durable.keys_max)),
+        (!durable.caller_headers.is_empty()).then(|| format!("callers by {}", durable.caller_headers.join(" and "))),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
 fn rate_limit(limit: &RateLimit) -> String {

@@ -36,6 +36,8 @@ pub(crate) fn kafka_code(error: &Error) -> ErrorCode {
         | WeftCode::UnknownService
         | WeftCode::NoInstance
         | WeftCode::Loop
+        | WeftCode::CallInProgress
+        | WeftCode::IdempotencyKeyReused
         | WeftCode::NodeRefused
         | WeftCode::NoResponder => ErrorCode::UNKNOWN_SERVER_ERROR,
     }

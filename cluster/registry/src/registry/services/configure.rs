@@ -90,11 +90,15 @@ impl State {
         self.check_total_sizes(&previous, &record)?;
         self.check_subset_instances(known, &record, command)?;
         self.check_slots_total(&record)?;
-        if known.is_none() || command.set_routes || !command.grpc_services.is_empty() {
+        let has_new_names = known.is_none() || command.set_routes || !command.grpc_services.is_empty();
+        if has_new_names {
             self.check_holders(namespace, &record.name, &record.grpc_services)?;
-            self.forget_names(namespace, &record.name);
         }
 
+        self.provide_call_topics(&record)?;
+        if has_new_names {
+            self.forget_names(namespace, &record.name);
+        }
         self.put_service(record.clone());
         self.remove_service_if_unused(&record.namespace, &record.name);
         Ok(Outcome::Service(record))

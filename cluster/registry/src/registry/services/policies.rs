@@ -100,6 +100,7 @@ fn drop_defaults(policy: &mut Policy) -> bool {
     policy.retry.take_if(|section| section.encoded_len() == 0);
     policy.concurrency.take_if(|section| section.encoded_len() == 0);
     policy.ownership.take_if(|section| section.encoded_len() == 0);
+    policy.durable.take_if(|section| section.encoded_len() == 0);
     *policy != Policy { method: policy.method.clone(), ..Policy::default() }
 }
 

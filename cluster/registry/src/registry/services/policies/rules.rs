@@ -7,12 +7,12 @@ use weft_cluster_base::caller::ANONYMOUS;
 use weft_cluster_base::ids::Millis;
 use weft_proto::internal::v1::ServiceRecord;
 use weft_proto::v1::{
-    Balance, Error, FaultInjection, HeaderRoute, Policy, RateLimit, RetryPolicy, SplitTarget, Subset,
+    Balance, DurableCalls, Error, FaultInjection, HeaderRoute, Policy, RateLimit, RetryPolicy, SplitTarget, Subset,
 };
 
 use crate::policy::{MethodPattern, RetryStatuses, subset_name};
 use crate::registry::apply::invalid;
-use crate::registry::limits::{PRINCIPAL_CHARS_MAX, SLOTS_MAX};
+use crate::registry::limits::{CALLER_HEADERS_MAX, IDEMPOTENCY_WINDOW_MS_MAX, PRINCIPAL_CHARS_MAX, SLOTS_MAX};
 use crate::registry::names::{self, shown};
 use crate::registry::services::is_idempotent;
 
@@ -51,6 +51,9 @@ pub(super) fn check(service: &ServiceRecord, policy: &Policy, now: Option<Millis
     rules.check_header_routes(&policy.header_routes)?;
     if let Some(retry) = &policy.retry {
         rules.check_retry(retry)?;
+    }
+    if let Some(durable) = &policy.durable {
+        rules.check_durable(durable)?;
     }
     if let Some(mirror) = &policy.mirror {
         rules.check_subset("mirror.subset", &mirror.subset)?;
@@ -187,6 +190,32 @@ impl PolicyRules<'_> {
         )
     }
 
+    fn check_durable(&self, durable: &DurableCalls) -> Result<(), Error> {
+        if durable.idempotency_window_ms == 0 {
+            let problem = "the other settings need it: set it (--idempotency-window 1h), or remove them";
+            return self.reject("durable.idempotency_window_ms", problem);
+        }
+        let times = 1_000..=IDEMPOTENCY_WINDOW_MS_MAX;
+        self.within("durable.idempotency_window_ms", durable.idempotency_window_ms, times.clone())?;
+        if durable.queue_ttl_ms > 0 {
+            self.within("durable.queue_ttl_ms", durable.queue_ttl_ms, times)?;
+        }
+        let count = durable.caller_headers.len();
+        if count > CALLER_HEADERS_MAX {
+            return self
+                .reject("durable.caller_headers", format!("there are {count}: use at most {CALLER_HEADERS_MAX}"));
+        }
+        durable.caller_headers.iter().try_for_each(|header| self.check_header_name("durable.caller_headers", header))
+    }
+
+    fn check_header_name(&self, field: &str, header: &str) -> Result<(), Error> {
+        let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.');
+        if !header.is_empty() && header.bytes().all(is_allowed) {
+            return Ok(());
+        }
+        self.reject(field, format!("{} is not a header name: use lower-case letters, digits and - _ .", shown(header)))
+    }
+
     fn check_rate_limits(&self, limits: &[RateLimit]) -> Result<(), Error> {
         for (index, limit) in limits.iter().enumerate() {
             self.within("rate_limits.calls_per_second", limit.calls_per_second, 1..=100_000_000)?;
@@ -228,12 +257,7 @@ impl PolicyRules<'_> {
 
     fn check_header_routes(&self, routes: &[HeaderRoute]) -> Result<(), Error> {
         for (index, HeaderRoute { header, value, subset }) in routes.iter().enumerate() {
-            let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.');
-            if header.is_empty() || !header.bytes().all(is_allowed) {
-                let problem =
-                    format!("{} is not a header name: use lower-case letters, digits and - _ .", shown(header));
-                return self.reject("header_routes.header", problem);
-            }
+            self.check_header_name("header_routes.header", header)?;
             if header.starts_with("weft-") {
                 let problem =
                     format!("{} is reserved for Weft: use a header of your own, such as x-canary", shown(header));

@@ -343,6 +343,7 @@ fn policies_keep_their_bytes() {
         zone_preference: Some(ZonePreference { available_percent_min: 22 }),
         ownership: Some(KeyOwnership { serial: true, slots: 23, drain_timeout_ms: 0 }),
         split_fallback: None,
+        durable: None,
     };
     let command = ConfigureService {
         balance: Balance::Owned.into(),
