@@ -191,11 +191,13 @@ export class Client {
 
     /**
      * Closes consumers, observers and registrations, flushes the producers, and disconnects. Rejects, after
-     * disconnecting, only if an event from `Producer.push` failed and no flush has reported it. A handler must not await
-     * this, because it would wait for itself until the timeout.
+     * disconnecting, only if an event from `Producer.push` failed and no flush has reported it. If a handler awaits
+     * this, it resolves early, and closing continues when the handler has returned.
      */
     async close(options: CloseOptions = {}): Promise<void> {
-        await (this.closing ??= this.shutDown({ timeoutMs: closeTimeoutMs(options) }));
+        const closing = (this.closing ??= this.shutDown({ timeoutMs: closeTimeoutMs(options) }));
+        const consumers = [...this.resources].filter((resource) => resource instanceof Consumer);
+        await Promise.race([closing, ...consumers.map((consumer) => consumer.unlessAwaitedByHandler(closing))]);
     }
 
     /** Closes the client at the end of an `await using` block. */
@@ -205,8 +207,11 @@ export class Client {
 
     private async shutDown(options: CloseOptions): Promise<void> {
         const warn = (error: unknown) => this.connection.warn(`closing failed: ${toWeftError(error).message}`);
-        // A registration has the client's own timeout, so that a short timeout for handlers does not skip it.
-        const close = (resource: Closeable) => resource.close(resource instanceof Registration ? {} : options);
+        const close = (resource: Closeable) => {
+            if (resource instanceof Consumer) return resource.leave(options);
+            // A registration has the client's own timeout, so that a short timeout for handlers does not skip it.
+            return resource.close(resource instanceof Registration ? {} : options);
+        };
         await Promise.all([...this.resources].map((resource) => close(resource).catch(warn)));
         this.acceptsEvents = false;
         const producers = [...this.producers, ...this.sharedProducers.values()];

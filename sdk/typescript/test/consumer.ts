@@ -248,3 +248,19 @@ test("an observer resumes after its last event in each partition", async (contex
     call.write({ frame: { case: "end", value: true } });
     assert.ok((await last).done);
 });
+
+for (const target of ["consumer", "client"]) {
+    test(`a handler that awaits closing its ${target} returns, and its event is acked`, async (context) => {
+        const node = await FakeNode.start(context);
+        const client = await node.connect(context);
+        const consumer = client.consume("orders", { group: "billing" });
+        const done = consumer.run(async () => {
+            await new Promise(setImmediate);
+            await (target === "client" ? client : consumer).close();
+        });
+        const stream = await acceptSubscriber(node);
+        stream.deliver(["a"]);
+        assert.equal(await Promise.race([stream.read(), done.then(() => "left without an ack")]), "ack 0-0@1.1");
+        await done;
+    });
+}

@@ -18,6 +18,7 @@ import { errorTypeOf } from "../metrics.js";
 import type { Serializer } from "../serializer.js";
 import { runInTrace } from "../tracing.js";
 import type { Delivery, HeldDelivery } from "./delivery.js";
+import { HandlerMarker, SELF_CLOSE_GRACE_MS } from "./handler-marker.js";
 import {
     type BatchHandler,
     type BatchOptions,
@@ -74,6 +75,7 @@ interface Runner extends Required<BatchOptions> {
  */
 export class Consumer implements AsyncIterable<Delivery> {
     private readonly inbox = new Inbox();
+    private readonly marker = new HandlerMarker();
     private readonly settings: SubscriptionSettings;
     private subscriptions: Subscription[];
     private readonly concurrency: number;
@@ -218,12 +220,30 @@ export class Consumer implements AsyncIterable<Delivery> {
     }
 
     /**
-     * Lets running handlers finish, commits their acks, and returns the other deliveries to the group. A handler must
-     * not await this, because it would wait for itself until the timeout.
+     * Lets running handlers finish, commits their acks, and returns the other deliveries to the group. If one of its
+     * handlers awaits this, it resolves early, and `run` resolves when the consumer has left.
      */
     close(options: CloseOptions = {}): Promise<void> {
+        return this.unlessAwaitedByHandler(this.leave(options));
+    }
+
+    /** @internal */
+    leave(options: CloseOptions): Promise<void> {
         if (!this.isClosing) void this.shutDown(closeTimeoutMs(options));
         return this.closed.promise;
+    }
+
+    /**
+     * Waits for a shutdown that includes this consumer, unless one of its handlers would wait for itself.
+     *
+     * @internal
+     */
+    async unlessAwaitedByHandler(closing: Promise<void>): Promise<void> {
+        if (this.runningHandlers > 0 && this.marker.isOnStack) {
+            await waitAtMost(SELF_CLOSE_GRACE_MS, closing);
+            if (this.runningHandlers > 0) return;
+        }
+        await closing;
     }
 
     /** Closes the consumer at the end of an `await using` block. */
@@ -354,7 +374,7 @@ export class Consumer implements AsyncIterable<Delivery> {
         this.checkIdle();
     }
 
-    private async handle(runner: Runner, batch: Batch): Promise<void> {
+    private readonly handle = this.marker.mark(async (runner: Runner, batch: Batch): Promise<void> => {
         this.runningHandlers++;
         for (const delivery of batch) this.inbox.running.add(delivery);
         const { topic, partition, offset, attempt, startedAt = 0 } = batch[0];
@@ -377,7 +397,7 @@ export class Consumer implements AsyncIterable<Delivery> {
         for (const delivery of batch) this.inbox.onHandlerReturned(delivery);
         this.runningHandlers--;
         this.dispatch();
-    }
+    });
 }
 
 function subscriptionSettings(options: ConsumeOptions, concurrency: number): SubscriptionSettings {
