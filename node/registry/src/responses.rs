@@ -13,12 +13,16 @@ use weft_proto::internal::v1::{WatchEntry, WatchResponse};
 
 /// Recent entries kept for followers that resume.
 const TAIL_ENTRIES_MAX: usize = 1024;
+/// The total size of those entries. One entry can hold a large schema.
+const TAIL_BYTES_MAX: usize = 4 << 20;
 
 /// A cache of encoded responses for followers.
 #[derive(Default)]
 pub(super) struct ResponseCache {
     /// The newest entries, by index.
     tail: VecDeque<(u64, Bytes)>,
+    /// The total size of the frames in `tail`.
+    tail_bytes: usize,
     /// An encoded state that `tail` continues without a gap, and its index.
     state: Option<(u64, Bytes)>,
     /// The last encoded update for edge nodes, and the view that it was built from.
@@ -39,15 +43,17 @@ impl ResponseCache {
                 continue;
             }
             if last.is_none_or(|last| last + 1 != index) {
-                self.tail.clear();
+                self.clear_tail();
             }
-            self.tail.push_back((index, encoded(Item::Entry(entry))));
+            let frame = encoded(Item::Entry(entry));
+            self.tail_bytes += frame.len();
+            self.tail.push_back((index, frame));
         }
         if self.tail.back().is_none_or(|(last, _)| *last != applied) {
-            self.tail.clear();
+            self.clear_tail();
         }
-        while self.tail.len() > TAIL_ENTRIES_MAX {
-            self.tail.pop_front();
+        while self.tail.len() > TAIL_ENTRIES_MAX || self.tail_bytes > TAIL_BYTES_MAX {
+            self.tail_bytes -= self.tail.pop_front().map_or(0, |(_, frame)| frame.len());
         }
         self.state = self.state.take().filter(|(at, _)| self.covers_after(*at));
     }
@@ -85,6 +91,11 @@ impl ResponseCache {
         frame
     }
 
+    fn clear_tail(&mut self) {
+        self.tail.clear();
+        self.tail_bytes = 0;
+    }
+
     /// Whether the tail contains every entry after index `after`.
     fn covers_after(&self, after: u64) -> bool {
         self.tail.front().is_some_and(|(first, _)| *first <= after + 1)
@@ -97,7 +108,8 @@ fn encoded(item: Item) -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    use weft_proto::internal::v1::{LogId, RegistryState};
+    use weft_proto::internal::v1::registry_command::Command;
+    use weft_proto::internal::v1::{CreateTopic, LogId, RegistryCommand, RegistryEntry, RegistryState};
 
     use super::*;
 
@@ -142,6 +154,17 @@ mod tests {
         // Installing a snapshot skips entries.
         cache.publish(20, Vec::new());
         assert_eq!(fetch(&mut cache, 14, 20), (vec![-20], 21));
+    }
+
+    #[test]
+    fn the_tail_is_bounded_by_its_bytes() {
+        let name = "n".repeat(TAIL_BYTES_MAX / 3);
+        let command = Some(Command::CreateTopic(CreateTopic { name, ..CreateTopic::default() }));
+        let entry = Some(RegistryEntry { log_time_ms: 0, command: Some(RegistryCommand { level: 1, command }) });
+        let mut cache = ResponseCache::default();
+        cache.publish(5, (1..=5).map(|index| WatchEntry { index, term: 1, entry: entry.clone() }).collect());
+        assert_eq!(read(&cache.since(4, &state(5)).0), [4, 5]);
+        assert_eq!(read(&cache.since(3, &state(5)).0), [-5]);
     }
 
     #[test]
