@@ -7,7 +7,6 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use tracing_subscriber::EnvFilter;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use weft_kafka_wire::messages::metadata::MetadataRequest;
@@ -62,8 +61,6 @@ enum Command {
 pub(super) fn run(plan: Plan, membership: Membership, steps: Vec<Step>) -> Vec<String> {
     let plan = Plan { kafka_port: Some(PORT), ..plan };
     seeded(plan.seed, move || {
-        let logger = tracing_subscriber::fmt().with_env_filter(EnvFilter::new(log_filter())).without_time();
-        let _logger = tracing::subscriber::set_default(logger.with_test_writer().finish());
         let notes = History::default();
         let mut cluster = Cluster::new(&plan, notes.clone()).expect("a cluster");
         let addresses =
@@ -100,10 +97,6 @@ pub(super) fn run(plan: Plan, membership: Membership, steps: Vec<Step>) -> Vec<S
         assert!(history.logs.iter().all(|log| log.len() > 100), "seed {}: the producers made progress", plan.seed);
         notes
     })
-}
-
-fn log_filter() -> String {
-    std::env::var("RUST_LOG").unwrap_or_else(|_| "off".into())
 }
 
 async fn run_clients(
