@@ -341,6 +341,10 @@ impl Round {
         let metrics = &replica.shared.metrics;
         outcome.trimmed.iter().for_each(|trimmed| metrics.trimmed(trimmed));
         metrics.expired_producers.inc_by(outcome.expired_producers);
+        if outcome.evicted_active_producer {
+            let detail = "a partition evicts the sessions of active producers, so it cannot deduplicate their retries";
+            weft_host::capacity::reached(weft_cluster_events::shard::EVICTED_PRODUCER_LIMIT, detail);
+        }
         for work in self.works {
             match work {
                 Work::Append(mut append) => {

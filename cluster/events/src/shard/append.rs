@@ -190,7 +190,8 @@ impl State {
             ticket: None,
             skipped: Some(skipped.clone()),
         };
-        partition.producers.stored(skipped.producer(), kept, log_time);
+        let evicted_active = partition.producers.stored(skipped.producer(), kept, log_time);
+        self.evicted_active_producer |= evicted_active;
         AppendResult::Skipped { partition: id, epoch, skipped }
     }
 
@@ -200,7 +201,8 @@ impl State {
         let skipped = append.skipped.clone();
         let kept = KeptBatch { first_sequence: producer.first_sequence, count, base_offset, epoch, ticket, skipped };
         let log_time = self.log_time;
-        self.partition_mut(append.partition).producers.stored(producer, kept, log_time);
+        let evicted_active = self.partition_mut(append.partition).producers.stored(producer, kept, log_time);
+        self.evicted_active_producer |= evicted_active;
     }
 
     /// Assigns a batch the next offsets of a partition. Returns `None` if the partition is unknown or has no offsets

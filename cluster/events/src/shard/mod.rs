@@ -115,6 +115,8 @@ pub struct State {
     delayed: DelayedEvents,
     schedules: Schedules,
     awaited: AwaitedEvents,
+    /// Moves to the outcome at the end of each entry, so it is not stored.
+    evicted_active_producer: bool,
     seen: SeenIds,
     kafka_groups: GroupStore,
 }
@@ -182,6 +184,7 @@ impl State {
             self.drop_topic(TopicId(drop.topic), out);
         }
         out.dropped.extend(self.delayed.take_empty());
+        out.evicted_active_producer |= std::mem::take(&mut self.evicted_active_producer);
         Ok(())
     }
 

@@ -28,6 +28,8 @@ pub struct Outcome {
     pub trimmed: Vec<TrimmedPartition>,
     /// The number of producer sessions that expired.
     pub expired_producers: u64,
+    /// Whether a full partition evicted the session of a producer that wrote recently.
+    pub evicted_active_producer: bool,
 }
 
 /// A partition whose oldest events were deleted.

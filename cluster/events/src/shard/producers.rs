@@ -23,6 +23,9 @@ pub const PRODUCER_BATCHES_KEPT: usize = 16;
 /// Maximum number of producer sessions per partition. The least recently written one is evicted first.
 pub const PRODUCERS_PER_PARTITION_MAX: usize = 10_000;
 
+/// How long after its last batch a producer counts as active, because it may still resend that batch.
+const ACTIVE_MS: i64 = 600_000;
+
 /// The limit that a `SEQUENCE_GAP` error names if sequences wrap and the partition may have evicted the producer's session.
 pub const EVICTED_PRODUCER_LIMIT: &str = "producers_per_partition_max";
 
@@ -171,9 +174,10 @@ impl Producers {
         Refusal::over(ErrorCode::SequenceGap, EVICTED_PRODUCER_LIMIT, PRODUCERS_PER_PARTITION_MAX as u64, message)
     }
 
-    /// Records an applied batch, evicting another producer if necessary.
-    pub(super) fn stored(&mut self, batch: Producer, kept: KeptBatch, now: Millis) {
+    /// Records an applied batch, evicting another producer if necessary. Returns whether it evicted an active one.
+    pub(super) fn stored(&mut self, batch: Producer, kept: KeptBatch, now: Millis) -> bool {
         let id = ProducerId(batch.id);
+        let mut evicted_active = false;
         if let Some(session) = self.sessions.get_mut(&id).filter(|session| session.epoch == batch.epoch) {
             self.by_age.remove(&(session.newest(), id));
             self.by_age.insert((kept.base_offset, id));
@@ -184,10 +188,12 @@ impl Producers {
             session.last = now;
         } else {
             self.take(id);
-            self.evict_oldest();
+            evicted_active =
+                self.evict_oldest().is_some_and(|evicted| now.0.saturating_sub(evicted.last.0) < ACTIVE_MS);
             self.put(id, Session { epoch: batch.epoch, batches: [kept].into(), last: now });
         }
         assert_eq!(self.sessions.len(), self.by_age.len(), "each session has one age");
+        evicted_active
     }
 
     /// Returns the sessions that `expiry` deletes.
@@ -219,13 +225,15 @@ impl Producers {
         Some(session)
     }
 
-    /// Evicts sessions until one more fits.
-    fn evict_oldest(&mut self) {
+    /// Evicts sessions until one more fits, and returns the last of them.
+    fn evict_oldest(&mut self) -> Option<Session> {
+        let mut evicted = None;
         while self.sessions.len() >= PRODUCERS_PER_PARTITION_MAX
             && let Some((_, id)) = self.by_age.first().copied()
         {
-            self.take(id);
+            evicted = self.take(id);
         }
+        evicted
     }
 }
 

@@ -78,6 +78,7 @@ impl State {
                 .unwrap_or_default(),
             schedules: state.schedules.map(Schedules::from_proto).unwrap_or_default(),
             awaited: AwaitedEvents::from_proto(state.awaited),
+            evicted_active_producer: false,
             seen: SeenIds::from_proto(state.seen_ids),
             kafka_groups: GroupStore::from_proto(state.kafka_groups),
         })

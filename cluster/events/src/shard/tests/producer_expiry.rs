@@ -63,6 +63,20 @@ fn a_returning_producer_continues_or_gets_an_error() {
 }
 
 #[test]
+fn only_the_eviction_of_an_active_producer_is_reported() {
+    let mut bench = Bench::new();
+    let mut evicts_active = |now, ids: std::ops::RangeInclusive<u64>| {
+        bench.now = now;
+        let appends = ids.map(|id| append(from(id, 0, 0, 1))).collect();
+        bench.apply(ShardEntry { appends, ..ShardEntry::default() }).evicted_active_producer
+    };
+    let max = PRODUCERS_PER_PARTITION_MAX as u64;
+    assert!(!evicts_active(1_000, 1..=max));
+    assert!(evicts_active(2_000, max + 1..=max + 1));
+    assert!(!evicts_active(3_600_000, max + 2..=max + 2));
+}
+
+#[test]
 fn a_clock_jump_expires_no_session_that_wrote_since_the_previous_check() {
     let mut clock = ProducerExpiryClock::default();
     let mut check = |now, applied| clock.idle_before(Millis(now), Millis(applied), Duration::from_secs(10));
