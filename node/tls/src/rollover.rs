@@ -12,7 +12,7 @@ use rustls::pki_types::CertificateDer;
 use weft_host::{Disk, Host, OpenMode};
 use x509_parser::extensions::GeneralName;
 
-use crate::credentials::{HINT, authority_id, certificates, file_error, read_pem, unix_time};
+use crate::credentials::{HINT, authority_id, certificates, expiry_of, file_error, read_pem, unix_time};
 use crate::rustls_config::provider;
 use crate::{Authority, PkiError, roots_in, verify};
 
@@ -81,7 +81,9 @@ impl<'a> Rollover<'a> {
             let cert = out.join(format!("{name}.pem"));
             let key = out.join(format!("{name}.key"));
             let old = if disk.exists(&cert) { Some(chain(&*disk, &cert)?) } else { None };
-            if old.as_ref().is_some_and(|old| self.is_issued_by(&signer, old)) && disk.exists(&key) {
+            let is_current =
+                |old: &[CertificateDer<'_>]| self.is_issued_by(&signer, old) && expiry_of(&old[0]) > self.host.wall();
+            if old.as_deref().is_some_and(is_current) && disk.exists(&key) {
                 continue;
             }
             let old = old.or_else(|| chain(&*disk, &self.at(&format!("{name}.pem"))).ok());
@@ -168,8 +170,7 @@ impl<'a> Rollover<'a> {
         Ok(self.trusted_cas()?.swap_remove(0))
     }
 
-    /// Returns the names of the currently valid certificates in `directory` that a trusted CA has signed. Others are
-    /// ignored.
+    /// Returns the names of the certificates in `directory` that a trusted CA has signed, including expired ones.
     fn issued_names(&self, directory: &Path) -> Result<Vec<String>, PkiError> {
         let disk = self.host.disk();
         let trusted = self.trusted_cas()?.concat();
@@ -184,9 +185,9 @@ impl<'a> Rollover<'a> {
         Ok(names)
     }
 
-    /// Whether `chain` is a currently valid end-entity certificate that one of `authorities` has signed.
+    /// Whether `chain` is an end-entity certificate that one of `authorities` has signed. It may have expired.
     fn is_issued_by(&self, authorities: &str, chain: &[CertificateDer<'_>]) -> bool {
-        let now = unix_time(self.host.wall());
+        let now = unix_time(chain.iter().map(expiry_of).fold(self.host.wall(), Ord::min));
         roots_in(authorities).is_ok_and(|roots| verify(chain, &roots, &provider(), Some(now)).is_ok())
     }
 

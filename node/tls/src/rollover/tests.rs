@@ -10,6 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
+use weft_host::testing::{MemoryDisk, TestHost};
 
 use super::*;
 use crate::{ClientAuth, Credentials, HostClock, TlsConfig, load, server};
@@ -159,6 +160,21 @@ fn out_of_order_steps_fail_and_name_the_next_step() {
     assert_next_step(rollover.finish(&ca), "renew");
     renew(&["n2"]).expect("the other");
     rollover.finish(&ca).expect("all are new");
+}
+
+#[test]
+fn an_expired_certificate_is_reissued() {
+    let fixture = Fixture::new();
+    let ca = fixture.ca();
+    let authority = Authority::load(&OsDisk, &ca.join("ca.pem"), &ca.join("ca.key")).expect("valid credentials");
+    let earlier = TestHost::new(MemoryDisk::default(), 1);
+    let expired = authority.issue_for(&*earlier, "n3", &[], &[], VALID).expect("a good name");
+    expired.store(&OsDisk, &ca.join("n3.pem"), &ca.join("n3.key")).expect("new files");
+    assert!(expiry_of(&chain(&OsDisk, &ca.join("n3.pem")).expect("a certificate")[0]) < fixture.host.wall());
+
+    let rollover = Rollover::new(&*fixture.host, &ca);
+    rollover.begin().expect("a new authority");
+    assert_eq!(rollover.renew(&[], &ca, VALID).expect("all are reissued").1, ["n1", "n2", "n3"]);
 }
 
 #[test]
