@@ -20,7 +20,7 @@ type Event struct {
 	ContentType string
 	// Time is when the event occurred, with millisecond precision. Defaults to the time of publishing.
 	Time time.Time
-	// Headers may have 64 entries and 16 KiB, together with RawHeaders.
+	// Headers may have 64 entries and 16 KiB.
 	Headers map[string]string
 	// RawHeaders keep their order, may repeat a name, and have binary values.
 	RawHeaders []RawHeader

@@ -43,16 +43,16 @@ fn is_legal(record: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use weft_batch::{Envelope, KEY_BYTES_MAX};
+    use weft_batch::{ATTRIBUTE_BYTES_MAX, Envelope};
 
     use super::*;
 
     #[test]
     fn illegal_records_become_the_data_of_events_in_their_places() {
-        let legal = Event { key: "key".into(), ..Event::default() };
-        let long_key = Event { key: vec![b'k'; KEY_BYTES_MAX + 1].into(), ..Event::default() };
+        let legal = Event { key: "key".repeat(2_000).into(), ..Event::default() };
+        let long_id = Event { id: "i".repeat(ATTRIBUTE_BYTES_MAX + 1), ..Event::default() };
         let mut packer = Packer::new(Limits::default());
-        for record in [vec![0xff; 3], legal.encode_to_vec(), long_key.encode_to_vec()] {
+        for record in [vec![0xff; 3], legal.encode_to_vec(), long_id.encode_to_vec()] {
             let envelope = Envelope { key_hash: 0, time_delta_ms: 0, ttl_s: 0, type_hash: 0, len: 0 };
             packer.push_record(envelope, &record, 7).expect("it fits");
         }

@@ -9,7 +9,7 @@ mod thrift;
 
 use std::time::Duration;
 
-use weft_batch::{ATTRIBUTE_BYTES_MAX, HEADER_NAME_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, KEY_BYTES_MAX};
+use weft_batch::{ATTRIBUTE_BYTES_MAX, HEADER_NAME_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, RAW_HEADERS_MAX};
 use weft_cluster_base::filter::Filter;
 use weft_cluster_base::retention;
 use weft_cluster_events::shard::{AWAITED_MS_MAX, RESULT_BYTES_MAX};
@@ -110,9 +110,6 @@ pub fn event(event: &Event, event_bytes_max: u32) -> Result<(), Error> {
         let message = format!("the event has {bytes} bytes encoded; the topic's event_bytes_max is {event_bytes_max}");
         return Err(over(ErrorCode::TooLarge, "event_bytes_max", u64::from(event_bytes_max), message));
     }
-    if event.key.len() > KEY_BYTES_MAX {
-        return Err(too_long("key", event.key.len(), KEY_BYTES_MAX));
-    }
     let attributes = [
         ("id", &event.id),
         ("source", &event.source),
@@ -148,7 +145,12 @@ fn too_long(field: &str, bytes: usize, bytes_max: usize) -> Error {
 }
 
 fn headers(event: &Event) -> Result<(), Error> {
-    let count = weft_batch::counted_headers(event).count() + event.raw_headers.len();
+    if event.raw_headers.len() > RAW_HEADERS_MAX {
+        let count = event.raw_headers.len();
+        let message = format!("the event has {count} raw headers; at most {RAW_HEADERS_MAX} are allowed");
+        return Err(over(ErrorCode::TooLarge, "raw_headers_max", RAW_HEADERS_MAX as u64, message));
+    }
+    let count = weft_batch::counted_headers(event).count();
     if count > HEADERS_MAX {
         let message = format!("the event has {count} headers; at most {HEADERS_MAX} are allowed");
         return Err(over(ErrorCode::TooLarge, "headers_max", HEADERS_MAX as u64, message));
@@ -161,13 +163,7 @@ fn headers(event: &Event) -> Result<(), Error> {
             return Err(too_long("header name", name.len(), HEADER_NAME_BYTES_MAX));
         }
     }
-    let mut bytes: usize = weft_batch::counted_headers(event).map(|(name, value)| name.len() + value.len()).sum();
-    for raw in &event.raw_headers {
-        if raw.name.len() > HEADER_NAME_BYTES_MAX {
-            return Err(too_long("header name", raw.name.len(), HEADER_NAME_BYTES_MAX));
-        }
-        bytes += raw.name.len() + raw.value().len();
-    }
+    let bytes: usize = weft_batch::counted_headers(event).map(|(name, value)| name.len() + value.len()).sum();
     if bytes > HEADERS_BYTES_MAX {
         let message =
             format!("the event's headers have {bytes} bytes in total; at most {HEADERS_BYTES_MAX} are allowed");

@@ -2,7 +2,7 @@
 
 use weft_batch::{
     ATTRIBUTE_BYTES_MAX, BATCH_BYTES_MAX, BATCH_EVENTS_MAX, HEADER_NAME_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX,
-    KEY_BYTES_MAX,
+    KEY_BYTES_MAX, RAW_HEADERS_MAX,
 };
 use weft_cluster_events::delivery::ASIDE_EVENTS_MAX;
 use weft_cluster_events::shard::{
@@ -102,7 +102,7 @@ pub(super) const LIMITS: &[(&str, u64, &str)] = &[
     ("sequenced_batches_max", weft_cluster_events::shard::FRAME_BATCHES_MAX as u64, "Batches in a `batches` frame"),
     ("sequenced_events_max", weft_cluster_events::shard::SPAN_EVENTS_MAX as u64, "Events in an `EventBatch`"),
     ("sequenced_bytes_max", weft_cluster_events::shard::SPAN_BYTES_MAX as u64, "An `EventBatch` of several events"),
-    ("key_bytes_max", KEY_BYTES_MAX as u64, "An event's key"),
+    ("key_bytes_max", KEY_BYTES_MAX as u64, "A key in an HTTP header. Otherwise only the event's size limits its key"),
     (
         "id_bytes_max",
         ATTRIBUTE_BYTES_MAX as u64,
@@ -111,9 +111,10 @@ pub(super) const LIMITS: &[(&str, u64, &str)] = &[
     ("restore_batches_max", weft_batch::RESTORE_BATCHES_MAX as u64, "Batches in one request of a restore"),
     ("redrive_bytes_max", REDRIVE_BYTES_MAX as u64, "Retried dead-letter copies that await delivery in one shard"),
     ("key_queue_max", KEY_QUEUE_MAX as u64, "Calls waiting for one key of a serial service"),
-    ("headers_max", HEADERS_MAX as u64, "Headers of an event"),
-    ("header_name_bytes_max", HEADER_NAME_BYTES_MAX as u64, "The name of an event header"),
-    ("headers_bytes_max", HEADERS_BYTES_MAX as u64, "All headers of an event"),
+    ("headers_max", HEADERS_MAX as u64, "Entries in an event's `headers`"),
+    ("header_name_bytes_max", HEADER_NAME_BYTES_MAX as u64, "A name in an event's `headers`"),
+    ("headers_bytes_max", HEADERS_BYTES_MAX as u64, "All names and values in an event's `headers`"),
+    ("raw_headers_max", RAW_HEADERS_MAX as u64, "Entries in an event's `raw_headers`"),
     ("delayed_events_max", DELAYED_EVENTS_MAX as u64, "Pending delayed events per shard"),
 ];
 

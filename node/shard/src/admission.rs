@@ -6,12 +6,14 @@ use prost::Message;
 use weft_batch::{Batch, Compression};
 use weft_cluster_base::errors::{error, over};
 use weft_cluster_base::ids::{GroupId, Millis, PartitionId, TopicId};
+use weft_cluster_base::retention::compaction::Keyed;
 use weft_cluster_events::rejections::{
     bad_batch, delay_too_long, delay_with_handled, disk_full, invalid, keyless, overloaded,
 };
 use weft_cluster_events::shard::{
     Appended, DELAY_MS_MAX, SKIPPED_LEVEL, SkippedEvents, WRAPPING_SEQUENCES_LEVEL, is_shard,
 };
+use weft_cluster_registry::registry::LARGE_FIELDS;
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::{Awaited, ForwardAppend, Sequencing, TopicRecord};
 use weft_proto::v1::{Ack, Error, ErrorCode, Event, Receipt};
@@ -144,7 +146,7 @@ fn check(
     }
     check_times(view, replica, &batch)?;
     check_ids(topic, &batch)?;
-    check_keys(topic, &batch)?;
+    check_keys(view, topic, &batch)?;
     check_delay(view, replica, topic, append, &batch)?;
     Ok((partition, Some(batch)))
 }
@@ -230,14 +232,18 @@ fn first_with_id(batch: &Batch) -> Result<Option<u32>, Error> {
 }
 
 /// A compacted topic rejects events without a key, because compaction would never remove them. Dead letters, which a
-/// shard produces, are exempt and stored unchanged.
-fn check_keys(topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
+/// shard produces, are exempt and stored unchanged. From feature level 4 on, a zero-length key is a key, as in Kafka.
+fn check_keys(view: &ClusterView, topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
     let is_compacted = topic.retention.is_some_and(|retention| retention.compacted());
-    if is_compacted
-        && !batch.header().producer.is_some_and(is_shard)
-        && let Some(index) = batch.envelopes().position(|envelope| envelope.key_hash == 0)
-    {
-        return Err(caused_by(index as u32, keyless(&topic.name)));
+    let has_all_hashes = || batch.envelopes().all(|envelope| envelope.key_hash != 0);
+    if !is_compacted || batch.header().producer.is_some_and(is_shard) || has_all_hashes() {
+        return Ok(());
+    }
+    let has_empty_key = |record| view.registry.level() >= LARGE_FIELDS && Keyed::read(record).is_some();
+    for (envelope, (index, record)) in batch.envelopes().zip(batch.records().map_err(bad_batch)?) {
+        if envelope.key_hash == 0 && !has_empty_key(record) {
+            return Err(caused_by(index, keyless(&topic.name)));
+        }
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use weft_proto::v1::Event;
 
 use crate::{
     ATTRIBUTE_BYTES_MAX, BatchError, CORRELATION_ID, EVENT_BYTES_MAX, HEADER_NAME_BYTES_MAX, HEADERS_BYTES_MAX,
-    HEADERS_MAX, KEY_BYTES_MAX, REPLY_TO, parked,
+    HEADERS_MAX, KEY_BYTES_MAX, RAW_HEADERS_MAX, REPLY_TO, parked,
 };
 
 /// Checks an event against the limits of docs/reference/client-protocol.md and returns the bytes of its encoded record
@@ -14,7 +14,6 @@ use crate::{
 /// # Errors
 /// `Attribute` or `EventTooLarge` if a limit is exceeded, and `HeaderName` if a header name is empty.
 pub fn check_event(event: &Event) -> Result<usize, BatchError> {
-    at_most("key bytes", event.key.len(), KEY_BYTES_MAX)?;
     at_most("id bytes", event.id.len(), ATTRIBUTE_BYTES_MAX)?;
     at_most("source bytes", event.source.len(), ATTRIBUTE_BYTES_MAX)?;
     at_most("type bytes", event.r#type.len(), ATTRIBUTE_BYTES_MAX)?;
@@ -32,8 +31,6 @@ pub fn check_event(event: &Event) -> Result<usize, BatchError> {
     }
     if has_extended_fields(event) {
         check_extended_fields(event)?;
-        headers += event.raw_headers.len();
-        headers_bytes += event.raw_headers.iter().map(|raw| raw.name.len() + raw.value().len()).sum::<usize>();
     }
     at_most("headers", headers, HEADERS_MAX)?;
     at_most("header bytes", headers_bytes, HEADERS_BYTES_MAX)?;
@@ -49,6 +46,23 @@ pub fn has_extended_fields(event: &Event) -> bool {
     event.empty_key || event.null_data || !event.raw_headers.is_empty()
 }
 
+/// Whether an event needs feature level 4. Below it, a key has at most [`KEY_BYTES_MAX`], and `raw_headers` share the limits of
+/// `headers`.
+pub fn has_large_fields(event: &Event) -> bool {
+    if event.key.len() > KEY_BYTES_MAX {
+        return true;
+    }
+    let raw = &event.raw_headers;
+    let sizes = || {
+        let counted = counted_headers(event).map(|(name, value)| name.len() + value.len());
+        counted.chain(raw.iter().map(|raw| raw.name.len() + raw.value().len()))
+    };
+    !raw.is_empty()
+        && (sizes().count() > HEADERS_MAX
+            || sizes().sum::<usize>() > HEADERS_BYTES_MAX
+            || raw.iter().any(|raw| raw.name.len() > HEADER_NAME_BYTES_MAX))
+}
+
 fn check_extended_fields(event: &Event) -> Result<(), BatchError> {
     if event.empty_key {
         at_most("empty_key is set: key bytes", event.key.len(), 0)?;
@@ -56,7 +70,7 @@ fn check_extended_fields(event: &Event) -> Result<(), BatchError> {
     if event.null_data {
         at_most("null_data is set: data bytes", event.data.len(), 0)?;
     }
-    event.raw_headers.iter().try_for_each(|raw| at_most("header name bytes", raw.name.len(), HEADER_NAME_BYTES_MAX))
+    at_most("raw headers", event.raw_headers.len(), RAW_HEADERS_MAX)
 }
 
 /// Returns the entries of `headers` that count towards the limits: all but those that Weft adds to dead letters, requests and replies.
@@ -99,8 +113,11 @@ mod tests {
     }
 
     #[test]
-    fn raw_headers_share_the_limits_of_headers() {
-        for (event, is_legal) in [
+    fn large_fields_are_legal_and_never_pass_the_scan_unseen() {
+        for (event, is_small) in [
+            (Event { key: vec![1; KEY_BYTES_MAX].into(), ..Event::default() }, true),
+            (Event { key: vec![1; KEY_BYTES_MAX + 1].into(), ..Event::default() }, false),
+            (with_raw_headers(RAW_HEADERS_MAX, 0, 0), false),
             (with_raw_headers(HEADERS_MAX - 1, 0, 0), true),
             (with_raw_headers(HEADERS_MAX, 0, 0), false),
             (with_raw_headers(1, HEADER_NAME_BYTES_MAX, 0), true),
@@ -108,9 +125,11 @@ mod tests {
             (with_raw_headers(1, 1, HEADERS_BYTES_MAX - 3), true),
             (with_raw_headers(1, 1, HEADERS_BYTES_MAX - 2), false),
         ] {
-            assert_eq!(check_event(&event).is_ok(), is_legal);
-            assert_eq!(scan_record(&event.encode_to_vec()) == RecordScan::Valid, is_legal);
+            assert!(check_event(&event).is_ok());
+            assert_eq!(has_large_fields(&event), !is_small);
+            assert_eq!(scan_record(&event.encode_to_vec()) == RecordScan::Valid, is_small);
         }
+        assert!(check_event(&with_raw_headers(RAW_HEADERS_MAX + 1, 0, 0)).is_err());
         assert_eq!(scan_record(&with_raw_headers(10_000, 0, 0).encode_to_vec()), RecordScan::TooManyHeaders);
     }
 

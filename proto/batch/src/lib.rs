@@ -29,7 +29,7 @@ pub use batch::{Batch, Envelopes, Records, check};
 pub use compression::COMPRESSIONS;
 pub use envelope::{ENVELOPE_BYTES, Envelope, key_hash, type_hash};
 pub use error::BatchError;
-pub use event::{check_event, counted_headers, has_extended_fields, is_copy_of_largest};
+pub use event::{check_event, counted_headers, has_extended_fields, has_large_fields, is_copy_of_largest};
 pub use handler::{handler_name, is_webhook, service_and_method};
 pub use header::{HEADER_BYTES, Header, Producer, Stamp, VERSION};
 pub use packer::{Limits, Packer};
@@ -59,19 +59,22 @@ pub const TOMBSTONE: &str = "weft.tombstone";
 /// The header that holds an event's time in RFC 3339 form, where `time_ms` cannot. With it, a `time_ms` of 0 is the Unix epoch.
 pub const EXACT_TIME: &str = "weft-exact-time";
 
-/// Maximum length of a key.
+/// Maximum length of a key below feature level 4, and in an HTTP header. Otherwise only the event's size limits a key.
 pub const KEY_BYTES_MAX: usize = 4 << 10;
 
 /// Maximum length of `id`, `source`, `type`, `subject` and `datacontenttype`.
 pub const ATTRIBUTE_BYTES_MAX: usize = 4 << 10;
 
-/// Maximum number of headers in one event.
+/// Maximum number of entries in `raw_headers`. Each takes far more memory decoded than encoded.
+pub const RAW_HEADERS_MAX: usize = 1_024;
+
+/// Maximum number of entries in `headers`.
 pub const HEADERS_MAX: usize = 64;
 
-/// Maximum length of a header name.
+/// Maximum length of a name in `headers`.
 pub const HEADER_NAME_BYTES_MAX: usize = 128;
 
-/// Maximum total size of the header names and values of one event.
+/// Maximum total size of the names and values in `headers`.
 pub const HEADERS_BYTES_MAX: usize = 16 << 10;
 
 #[cfg(test)]

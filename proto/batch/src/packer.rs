@@ -7,7 +7,7 @@ use weft_proto::v1::{Compression, Event};
 use crate::compression::compress;
 use crate::{
     BATCH_BYTES_MAX, BATCH_EVENTS_MAX, BareEvent, BatchError, ENVELOPE_BYTES, EVENT_BYTES_MAX, Envelope, HEADER_BYTES,
-    Header, KEY_BYTES_MAX, Producer, check_event, key_hash, type_hash,
+    Header, Producer, check_event, key_hash, type_hash,
 };
 
 /// Field number of `time_ms` in `weft.v1.Event`.
@@ -108,9 +108,6 @@ impl Packer {
     /// # Errors
     /// As for [`Packer::push`].
     pub fn push_bare(&mut self, event: BareEvent<'_>) -> Result<(), BatchError> {
-        if event.key.len() > KEY_BYTES_MAX {
-            return Err(BatchError::Attribute { what: "key bytes", have: event.key.len(), max: KEY_BYTES_MAX });
-        }
         let bytes = event.encoded_len();
         if bytes > self.limits.event_bytes {
             return Err(BatchError::EventTooLarge { bytes, max: self.limits.event_bytes });

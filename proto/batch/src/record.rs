@@ -4,19 +4,21 @@ use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use weft_proto::v1::Event;
 
-use crate::{ATTRIBUTE_BYTES_MAX, HEADER_NAME_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, KEY_BYTES_MAX};
+use crate::{
+    ATTRIBUTE_BYTES_MAX, HEADER_NAME_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, KEY_BYTES_MAX, RAW_HEADERS_MAX,
+};
 
 /// Header entries that a record may have and still be decoded for an exact check. An entry of 2 bytes decodes to about 100.
-const DECODED_HEADERS_MAX: usize = 4 * HEADERS_MAX;
+const DECODED_HEADERS_MAX: usize = 4 * HEADERS_MAX + RAW_HEADERS_MAX;
 
 /// The result of [`scan_record`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordScan {
-    /// It decodes as an `Event` whose key, attributes and headers are within their limits.
+    /// It decodes as an `Event` whose key, attributes and headers are within the limits of every feature level.
     Valid,
     /// It is malformed, over a limit or unusual. Decoding it to find out which is cheap.
     Suspect,
-    /// It has far more than [`HEADERS_MAX`] headers.
+    /// It has far more headers than [`HEADERS_MAX`] and [`RAW_HEADERS_MAX`] allow.
     TooManyHeaders,
 }
 

@@ -158,7 +158,6 @@ fn events_over_a_limit_are_refused_by_name() {
         change(&mut event);
         check_event(&event).unwrap_err().to_string()
     };
-    assert_eq!(refused(&|e| e.key = vec![0; 4097].into()), "key bytes of 4097, at most 4096");
     assert_eq!(refused(&|e| e.subject = "s".repeat(5000)), "subject bytes of 5000, at most 4096");
     let many = |e: &mut Event| e.headers = (0..65).map(|i| (i.to_string(), String::new())).collect();
     assert_eq!(refused(&many), "headers of 65, at most 64");

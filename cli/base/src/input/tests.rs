@@ -180,7 +180,7 @@ fn json_lines_errors_name_their_cause_before_any_row() {
         (r#"{"data":"","kye":"k"}"#, "unknown field `kye`"),
         (r#"{"data":"","key":{}}"#, "`key` is not a string or a number"),
         (r#"{"data_base64":"*"}"#, "not base64"),
-        (&format!("{{\"data\":1}}\n{{\"data\":1,\"key\":\"{}\"}}", "k".repeat(5_000)), "row 2: "),
+        (&format!("{{\"data\":1}}\n{{\"data\":1,\"id\":\"{}\"}}", "i".repeat(5_000)), "row 2: "),
     ] {
         let error = error_of(text, Format::JsonLines);
         assert!(error.contains(cause), "{cause}: {error}");

@@ -94,12 +94,15 @@ pub struct Keyed {
     data: Bytes,
     #[prost(bytes = "bytes", tag = "5")]
     kind: Bytes,
+    /// As in Kafka, a zero-length key is a key.
+    #[prost(bool, tag = "130")]
+    empty_key: bool,
 }
 
 impl Keyed {
     /// Returns `None` if the record has no key or is not a valid event.
     pub fn read(record: Bytes) -> Option<Keyed> {
-        Keyed::decode(record).ok().filter(|event| !event.key.is_empty())
+        Keyed::decode(record).ok().filter(|event| !event.key.is_empty() || event.empty_key)
     }
 
     pub fn hash(&self) -> u128 {

@@ -4,6 +4,7 @@
 //! runs at its level, so no node receives a command that it cannot apply. `docs/operations/upgrades.md` lists the features
 //! of each level.
 
+use weft_batch::{has_extended_fields, has_large_fields};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{
     ConfigureGroup, ConfigureService, CreateGroup, CreateSchedule, GrantRole, PutInstance, RegistryCommand,
@@ -36,6 +37,9 @@ const PARTITIONERS: u32 = 3;
 
 /// The level from which an event can have `empty_key`, `null_data` and `raw_headers`. Older nodes would drop them.
 pub const EXTENDED_EVENTS: u32 = 3;
+
+/// The level from which only an event's size limits its key and its raw headers, and an empty key counts as a key for compaction.
+pub const LARGE_FIELDS: u32 = 4;
 
 /// The level from which nodes can serve Kafka clients, and topics can have any name that Kafka allows.
 pub const KAFKA: u32 = 3;
@@ -72,7 +76,8 @@ pub(super) fn level_of(command: &Command) -> u32 {
             KAFKA
         }
         Command::CreateTopic(create) if create.partitioner != 0 => PARTITIONERS,
-        Command::CreateSchedule(create) if has_extended_event(create) => EXTENDED_EVENTS,
+        Command::CreateSchedule(create) if scheduled_event(create).is_some_and(has_large_fields) => LARGE_FIELDS,
+        Command::CreateSchedule(create) if scheduled_event(create).is_some_and(has_extended_fields) => EXTENDED_EVENTS,
         // An older node would create the topic without its deduplication window or retention.
         Command::CreateTopic(create) if create.dedup_window_ms > 0 || create.retention.is_some() => 2,
         Command::RegisterNode(register) if register.node.as_ref().is_some_and(|node| node.edge) => 2,
@@ -160,8 +165,8 @@ fn has_durable_settings(command: &ConfigureService) -> bool {
         || command.policy_fields.iter().any(|field| field.starts_with("durable"))
 }
 
-fn has_extended_event(create: &CreateSchedule) -> bool {
-    create.schedule.as_ref().and_then(|schedule| schedule.event.as_ref()).is_some_and(weft_batch::has_extended_fields)
+fn scheduled_event(create: &CreateSchedule) -> Option<&weft_proto::v1::Event> {
+    create.schedule.as_ref()?.event.as_ref()
 }
 
 fn thrift_transport(put: &PutInstance) -> Option<ThriftTransport> {

@@ -65,7 +65,7 @@ pub use features::{FEATURE_RULES_LEVEL, TopicFeature};
 pub use groups::dead_letter_topic;
 pub use handlers::{HANDLE, HANDLE_BATCH, HandlerError, check_handler};
 pub use level::{
-    BACKUPS, CALL_ISOLATION, COMPRESSION, DECLARED_SERVICES, EXTENDED_EVENTS, HEALTH_REPORTS, IDS, KAFKA,
+    BACKUPS, CALL_ISOLATION, COMPRESSION, DECLARED_SERVICES, EXTENDED_EVENTS, HEALTH_REPORTS, IDS, KAFKA, LARGE_FIELDS,
     LEASE_HOLDERS, THRIFT_CLIENT_INFO, command,
 };
 pub use nodes::{gossips, holds_replicas, is_present, own_record, start_of};

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
-use weft_batch::{ATTRIBUTE_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, KEY_BYTES_MAX};
+use weft_batch::{ATTRIBUTE_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX};
 use weft_sdk::{Ack, ErrorCode, Event, Retention};
 
 use crate::behaviour::Break;
@@ -88,8 +88,7 @@ pub(super) async fn past_delivery_time_means_now(fixture: &Fixture) -> Result<()
 
 pub(super) async fn publish_enforces_limits(fixture: &Fixture) -> Result<()> {
     fixture.admin.topics().create_sized(&fixture.topic, 1, EVENT_BYTES_MAX).await?;
-    let limits: [(&str, usize, fn(usize) -> Event); 4] = [
-        ("key bytes", KEY_BYTES_MAX, |bytes| Event { key: "k".repeat(bytes).into(), ..named("a") }),
+    let limits: [(&str, usize, fn(usize) -> Event); 3] = [
         ("subject bytes", ATTRIBUTE_BYTES_MAX, |bytes| Event { subject: "s".repeat(bytes), ..named("a") }),
         ("header bytes", HEADERS_BYTES_MAX, |bytes| Event {
             headers: [("h".into(), "v".repeat(bytes - 1))].into(),
@@ -100,16 +99,21 @@ pub(super) async fn publish_enforces_limits(fixture: &Fixture) -> Result<()> {
             ..named("a")
         }),
     ];
-    // Kafka clients split a batch that is too large, so other limits have another code. A long subject remains a header.
+    // Only its size limits a Kafka record. What exceeds the other limits is kept in raw headers.
     let is_kafka = fixture.frontend.uses_kafka_records();
-    let code = if is_kafka { ErrorCode::InvalidArgument } else { ErrorCode::TooLarge };
-    let limits: Vec<_> = limits.into_iter().filter(|(name, ..)| !is_kafka || *name != "subject bytes").collect();
     for &(name, max, event) in &limits {
         fixture.publish(event(max)).await.map_err(|error| error.context(format!("{name} at the limit")))?;
-        expect_rejection(name, fixture.publish(event(max + 1)).await, code)?;
+        let outcome = fixture.publish(event(max + 1)).await;
+        if is_kafka {
+            outcome.map_err(|error| error.context(format!("{name} above the limit")))?;
+        } else {
+            expect_rejection(name, outcome, ErrorCode::TooLarge)?;
+        }
     }
+    let long_key = Event { key: "k".repeat(5_000).into(), ..named("a") };
+    fixture.publish(long_key).await.map_err(|error| error.context("a long key"))?;
     expect_rejection("event bytes", fixture.publish(oversized()).await, ErrorCode::TooLarge)?;
-    expect("stored events", fixture.stored_count().await?, limits.len() as u64)
+    expect("stored events", fixture.stored_count().await?, 1 + limits.len() as u64 * if is_kafka { 2 } else { 1 })
 }
 
 pub(super) async fn publish_rejects_invalid_requests(fixture: &Fixture) -> Result<()> {

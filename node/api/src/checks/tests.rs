@@ -27,7 +27,11 @@ fn events_are_checked_against_each_limit() {
             Event { data: vec![0; 2 << 20].into(), ..Default::default() },
             Some((ErrorCode::TooLarge, "event_bytes_max is 1048576")),
         ),
-        (Event { key: vec![0; 4097].into(), ..Default::default() }, Some((ErrorCode::TooLarge, "key has 4097 bytes"))),
+        (Event { key: vec![0; 4097].into(), ..Default::default() }, None),
+        (
+            Event { raw_headers: vec![Default::default(); 1_025], ..Default::default() },
+            Some((ErrorCode::TooLarge, "1025 raw headers")),
+        ),
         (Event { subject: "s".repeat(4097), ..Default::default() }, Some((ErrorCode::TooLarge, "subject has 4097"))),
         (Event { time_ms: -1, ..Default::default() }, None),
         (Event { time_ms: i64::MIN, ..Default::default() }, Some((ErrorCode::InvalidArgument, "before the year 0"))),

@@ -1,6 +1,6 @@
 //! Key lookups in compacted topics, for all frontends.
 
-use weft_batch::KEY_BYTES_MAX;
+use weft_batch::EVENT_BYTES_MAX;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::over;
 use weft_cluster_base::hashing::key_partition;
@@ -31,9 +31,10 @@ impl SessionManager {
             if request.key.is_empty() {
                 return Err(invalid("`key` is empty; specify the key to look up"));
             }
-            if request.key.len() > KEY_BYTES_MAX {
-                let message = format!("`key` has {} bytes; the maximum is {KEY_BYTES_MAX}", request.key.len());
-                return Err(over(ErrorCode::TooLarge, "key_bytes_max", KEY_BYTES_MAX as u64, message));
+            if request.key.len() > EVENT_BYTES_MAX {
+                let message =
+                    format!("`key` has {} bytes; no event has more than {EVENT_BYTES_MAX}", request.key.len());
+                return Err(over(ErrorCode::TooLarge, "event_bytes_max", EVENT_BYTES_MAX as u64, message));
             }
             let query = KeyQuery { topic: topic.id, partition: key_partition(&topic, &request.key), key: request.key };
             let response = self.inner.forward.get_key(query, self.inner.config.open_timeout).await;

@@ -1,7 +1,8 @@
 //! Pipelined publishing for frontends whose clients choose the partitions, and write to many topics on one connection.
 //!
 //! For each batch, the frontend authorizes the caller, calls [`BatchPipeline::admit`] and [`BatchPipeline::reserve`], packs the
-//! events, and calls [`BatchPipeline::publish`]. Batches are stored in that order per partition, with COMMITTED.
+//! events, and calls [`BatchPipeline::schema_violations`] and [`BatchPipeline::publish`]. Batches are stored in that order per
+//! partition, with COMMITTED.
 
 mod numbering;
 mod sender;
@@ -85,8 +86,14 @@ impl BatchPipeline {
     ///
     /// # Errors
     ///
-    /// `OVERLOADED` if the wait would be too long, or if the storage quota is reached.
-    pub async fn admit(&self, caller: &Caller, topic: &TopicRecord, bytes: usize) -> Result<Duration, Error> {
+    /// `OVERLOADED` if the quota does not admit the bytes by `deadline`, which defaults to `events.publish_timeout` from now.
+    pub async fn admit(
+        &self,
+        caller: &Caller,
+        topic: &TopicRecord,
+        bytes: usize,
+        deadline: Option<Instant>,
+    ) -> Result<Duration, Error> {
         let charged = EVENT_OVERHEAD_BYTES + bytes;
         // A full namespace accepts tombstones. `publish` checks whether the batch has anything else.
         let quota = self.sessions.quota(caller, &topic.namespace, charged, || is_compacted(topic));
@@ -94,7 +101,8 @@ impl BatchPipeline {
             return Ok(Duration::ZERO);
         }
         let began = Instant::now();
-        let wait = self.sessions.clone().capacity(caller.clone(), topic.namespace.clone(), (charged, 0), quota);
+        let wait =
+            self.sessions.clone().capacity_by(caller.clone(), topic.namespace.clone(), (charged, 0), quota, deadline);
         drop(wait.boxed().await?);
         Ok(began.elapsed())
     }
@@ -104,15 +112,14 @@ impl BatchPipeline {
         BatchMemory(self.reserve_from(&self.sessions.inner.budget, EVENT_OVERHEAD_BYTES + bytes).await)
     }
 
-    /// Validates a batch against the topic's schema and queues it. Waits while the connection has too many unacknowledged bytes.
+    /// Queues a batch. Waits while the connection has too many unacknowledged bytes.
     ///
     /// # Errors
     ///
-    /// `SCHEMA_MISMATCH` with the event's index, or `OVERLOADED` for the storage quota. Nothing is stored then.
+    /// `OVERLOADED` for the storage quota. Nothing is stored then.
     pub async fn publish(&self, topic: &TopicRecord, batch: PipelinedBatch) -> Result<PendingReceipt, Error> {
         let PipelinedBatch { partition, packed, sequencing, memory: BatchMemory(mut memory), timeout } = batch;
         self.check_storage_quota(topic, &packed)?;
-        self.check_schema(TopicId(topic.id), &packed).await?;
 
         let bytes = EVENT_OVERHEAD_BYTES + packed.len();
         memory.release(memory.bytes().saturating_sub(bytes));
@@ -155,15 +162,19 @@ impl BatchPipeline {
         Ok(())
     }
 
-    async fn check_schema(&self, topic: TopicId, packed: &Bytes) -> Result<(), Error> {
+    /// Validates a batch against its topic's schema. Returns an error with an `event_index` for each event that violates it, in order.
+    pub async fn schema_violations(&self, topic: &TopicRecord, packed: &Bytes) -> Vec<Error> {
+        let topic = TopicId(topic.id);
         if self.sessions.schema_of(topic).is_none() {
-            return Ok(());
+            return Vec::new();
         }
-        let plain = Batch::parse(packed.clone()).and_then(|batch| batch.plain()).map_err(bad_batch)?;
-        let validation = self.sessions.validate_batch(topic, &plain);
-        let mut violations = validation.finish().await;
+        let plain = match Batch::parse(packed.clone()).and_then(|batch| batch.plain()) {
+            Ok(plain) => plain,
+            Err(error) => return vec![bad_batch(error)],
+        };
+        let violations = self.sessions.validate_records(topic, &plain, false).finish().await;
         // Validation may have occupied this thread for milliseconds.
         tokio::task::yield_now().await;
-        violations.pop_first().map_or(Ok(()), |(index, error)| Err(records::in_batch(index, error)))
+        violations.into_iter().map(|(index, error)| records::in_batch(index, error)).collect()
     }
 }

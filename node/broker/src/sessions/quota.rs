@@ -133,14 +133,27 @@ impl SessionManager {
         self,
         caller: Caller,
         namespace: String,
+        bytes: (usize, usize),
+        quota: Result<Duration, Error>,
+    ) -> Result<OwnedSemaphorePermit, Error> {
+        self.capacity_by(caller, namespace, bytes, quota, None).await
+    }
+
+    /// Like [`SessionManager::capacity`]. A `deadline` replaces `events.publish_timeout` as the limit for repeating the request to
+    /// the quota.
+    pub(super) async fn capacity_by(
+        self,
+        caller: Caller,
+        namespace: String,
         (charged, reserved): (usize, usize),
         mut quota: Result<Duration, Error>,
+        deadline: Option<Instant>,
     ) -> Result<OwnedSemaphorePermit, Error> {
         let metrics = &self.inner.metrics;
         let wait_max = self.inner.config.publish_timeout;
         let waits = if quota == Ok(Duration::ZERO) { &metrics.publish_waits } else { &metrics.quota_waits };
         waits.inc();
-        let until = Instant::now() + wait_max;
+        let until = deadline.unwrap_or_else(|| Instant::now() + wait_max);
         let pause = loop {
             match quota {
                 Ok(pause) => break pause,

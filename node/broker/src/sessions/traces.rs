@@ -45,12 +45,14 @@ pub(super) fn begin_batch(tracer: &Tracer, topic: &str, packed: &Bytes) -> Optio
 /// Adds the trace context to an event that has none. A header that would exceed a limit of the event is omitted.
 pub(super) fn inject(trace: &Trace, event: &mut Event, event_bytes_max: u32) {
     let Some(parent) = trace.parent().filter(|_| !event.headers.contains_key(TRACEPARENT)) else { return };
+    // A trace must not make the event need a higher feature level.
+    let was_large = weft_batch::has_large_fields(event);
     for (name, value) in [(TRACEPARENT, parent), (TRACESTATE, trace.state())] {
         if value.is_empty() || event.headers.contains_key(name) {
             return;
         }
         event.headers.insert(name.to_owned(), value.to_owned());
-        if checks::event(event, event_bytes_max).is_err() {
+        if checks::event(event, event_bytes_max).is_err() || !was_large && weft_batch::has_large_fields(event) {
             event.headers.remove(name);
             return;
         }

@@ -97,9 +97,14 @@ impl SessionManager {
 
     /// Validates the events of a batch that has passed [`super::records::check`], up to the first invalid one.
     pub(super) fn validate_batch(&self, topic: TopicId, plain: &Batch) -> Validation {
+        self.validate_records(topic, plain, true)
+    }
+
+    /// Validates the events of an uncompressed batch. With `is_atomic`, it stops at the first invalid one.
+    pub(super) fn validate_records(&self, topic: TopicId, plain: &Batch, is_atomic: bool) -> Validation {
         let Some(schema) = self.schema_of(topic) else { return Validation::of(Violations::new()) };
         let records = plain.records().expect("it is not compressed");
-        self.validate(schema, records.map(|(_, record)| Event::decode(record).unwrap_or_default()), true)
+        self.validate(schema, records.map(|(_, record)| Event::decode(record).unwrap_or_default()), is_atomic)
     }
 
     fn validate<E: Borrow<Event>>(

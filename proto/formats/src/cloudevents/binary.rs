@@ -6,9 +6,10 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
+use weft_batch::KEY_BYTES_MAX;
 use weft_proto::v1::Event;
 
-use super::attributes::{AttributeError, EventBuilder, for_each_attribute};
+use super::attributes::{AttributeError, EventBuilder, KEY_BASE64, for_each_attribute};
 use super::{CloudEventError, DeliveredEvent};
 
 const PREFIX: &str = "ce-";
@@ -59,8 +60,14 @@ fn unescaped(quoted: &[u8]) -> Vec<u8> {
 }
 
 /// Writes the headers of a request or response whose body is `delivered.event.data`.
+///
+/// A key above [`KEY_BYTES_MAX`] is omitted, because a receiver would reject the whole message for its header size.
 pub fn write_headers(delivered: &DeliveredEvent, headers: &mut HeaderMap) {
+    let omits_key = delivered.event.key.len() > KEY_BYTES_MAX;
     for_each_attribute(delivered, |name, value| {
+        if omits_key && matches!(name, "partitionkey" | KEY_BASE64) {
+            return;
+        }
         let name = HeaderName::try_from(format!("{PREFIX}{name}"));
         let value = HeaderValue::try_from(utf8_percent_encode(value, ENCODED).to_string());
         if let (Ok(name), Ok(value)) = (name, value) {

@@ -297,6 +297,17 @@ proptest! {
 }
 
 #[test]
+fn binary_mode_omits_a_key_that_is_too_long_for_a_header() {
+    for (byte, name) in [(b'k', "ce-partitionkey"), (0xff, "ce-weftkeybase64")] {
+        for (bytes, is_sent) in [(weft_batch::KEY_BYTES_MAX, true), (weft_batch::KEY_BYTES_MAX + 1, false)] {
+            let mut headers = HeaderMap::new();
+            write_headers(&delivered(&Event { key: vec![byte; bytes].into(), ..Event::default() }), &mut headers);
+            assert_eq!(headers.contains_key(name), is_sent);
+        }
+    }
+}
+
+#[test]
 fn fuzz_cloudevents() {
     let structured = |document: &str| format!("content-type: application/cloudevents+json\n\n{document}");
     let mut seeds: Vec<Vec<u8>> = EXAMPLES.iter().map(|(document, _)| structured(document).into_bytes()).collect();

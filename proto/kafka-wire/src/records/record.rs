@@ -20,8 +20,13 @@ pub struct RecordHeader<'a> {
     pub value: Option<&'a [u8]>,
 }
 
+impl RecordHeader<'_> {
+    /// Stands for a name that is not UTF-8, which Kafka accepts. [`RecordHeaders::as_bytes`] has the original.
+    pub const BINARY_NAME: &'static str = "\u{fffd}";
+}
+
 /// The validated headers of a record, in order.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct RecordHeaders<'a> {
     bytes: &'a [u8],
     remaining: usize,
@@ -86,10 +91,21 @@ impl<'a> Iterator for Records<'a> {
     }
 }
 
-impl RecordHeaders<'_> {
-    /// Returns the encoded size of the remaining headers.
-    pub fn len_bytes(&self) -> usize {
-        self.bytes.len()
+impl<'a> RecordHeaders<'a> {
+    /// Validates the result of [`Self::as_bytes`].
+    pub fn parse(bytes: &'a [u8]) -> Option<RecordHeaders<'a>> {
+        let mut rest = bytes;
+        let mut remaining = 0;
+        while !rest.is_empty() {
+            header(&mut rest)?;
+            remaining += 1;
+        }
+        Some(RecordHeaders { bytes, remaining })
+    }
+
+    /// Returns the remaining headers as they are encoded in a record, without their count.
+    pub fn as_bytes(&self) -> &'a [u8] {
+        self.bytes
     }
 }
 
@@ -98,7 +114,8 @@ impl<'a> Iterator for RecordHeaders<'a> {
 
     fn next(&mut self) -> Option<RecordHeader<'a>> {
         self.remaining = self.remaining.checked_sub(1)?;
-        header(&mut self.bytes)
+        let (name, value) = header(&mut self.bytes)?;
+        Some(RecordHeader { name: std::str::from_utf8(name).unwrap_or(RecordHeader::BINARY_NAME), value })
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
@@ -108,9 +125,9 @@ impl<'a> Iterator for RecordHeaders<'a> {
 
 impl ExactSizeIterator for RecordHeaders<'_> {}
 
-fn header<'a>(bytes: &mut &'a [u8]) -> Option<RecordHeader<'a>> {
-    let name = std::str::from_utf8(nullable_bytes(bytes)??).ok()?;
-    Some(RecordHeader { name, value: nullable_bytes(bytes)? })
+/// Consumes a header, and returns its name and value.
+fn header<'a>(bytes: &mut &'a [u8]) -> Option<(&'a [u8], Option<&'a [u8]>)> {
+    Some((nullable_bytes(bytes)??, nullable_bytes(bytes)?))
 }
 
 /// Consumes a length and that many bytes. Returns `None` if they are malformed, and `Some(None)` for null.

@@ -163,7 +163,7 @@ fn rejects_damaged_batches() {
         (sealed(patched(at::COUNT, &1_i32.to_be_bytes())), RecordsError::Count),
         (sealed(patched(at::COUNT, &i32::MAX.to_be_bytes())), RecordsError::Count),
         (sealed(patched(at::COUNT, &(-1_i32).to_be_bytes())), RecordsError::Count),
-        (sealed(patched(batch.len() - 2, &[0xff])), RecordsError::Record(1)),
+        (sealed(patched(batch.len() - 1, &[2])), RecordsError::Record(1)),
     ] {
         assert_eq!(read(&damaged), Err(expected));
     }

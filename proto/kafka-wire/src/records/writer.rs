@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 
-use super::{BATCH_HEADER_BYTES, BatchProducer, MAGIC, RecordHeader, at, varint};
+use super::{BATCH_HEADER_BYTES, BatchProducer, MAGIC, RecordHeader, RecordHeaders, at, varint};
 
 const NO_PRODUCER: BatchProducer = BatchProducer { id: -1, epoch: -1, base_sequence: -1 };
 const NO_LEADER_EPOCH: i32 = -1;
@@ -39,6 +39,18 @@ impl<'a> BatchWriter<'a> {
     /// Appends a record at the next offset. A null key or value is `None`.
     #[inline]
     pub fn push(&mut self, timestamp: i64, key: Option<&[u8]>, value: Option<&[u8]>, headers: &[RecordHeader<'_>]) {
+        self.push_spliced(timestamp, key, value, (headers, &RecordHeaders::default(), &[]));
+    }
+
+    /// Like [`Self::push`], with encoded headers between two lists. They are copied without being decoded.
+    #[inline]
+    pub fn push_spliced(
+        &mut self,
+        timestamp: i64,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        (before, encoded, after): (&[RecordHeader<'_>], &RecordHeaders<'_>, &[RecordHeader<'_>]),
+    ) {
         if self.count == 0 {
             self.base_timestamp = timestamp;
             self.max_timestamp = timestamp;
@@ -50,7 +62,9 @@ impl<'a> BatchWriter<'a> {
         let offset_delta = i64::from(self.last_offset_delta);
 
         let header_len = |header: &RecordHeader<'_>| field_len(Some(header.name.as_bytes())) + field_len(header.value);
-        let headers_len = varint::len(headers.len() as i64) + headers.iter().map(header_len).sum::<usize>();
+        let header_count = (before.len() + encoded.len() + after.len()) as i64;
+        let listed_len: usize = before.iter().chain(after).map(header_len).sum();
+        let headers_len = varint::len(header_count) + listed_len + encoded.as_bytes().len();
         let deltas_len = varint::len(timestamp_delta) + varint::len(offset_delta);
         let length = 1 + deltas_len + field_len(key) + field_len(value) + headers_len;
 
@@ -58,7 +72,15 @@ impl<'a> BatchWriter<'a> {
         self.put_varints([length as i64, 0, timestamp_delta, offset_delta, length_of(key)]);
         self.out.extend_from_slice(key.unwrap_or_default());
         self.put_field(value);
-        self.put_varints([headers.len() as i64]);
+        self.put_varints([header_count]);
+        if header_count > 0 {
+            self.put_headers(before);
+            self.out.extend_from_slice(encoded.as_bytes());
+            self.put_headers(after);
+        }
+    }
+
+    fn put_headers(&mut self, headers: &[RecordHeader<'_>]) {
         for header in headers {
             self.put_field(Some(header.name.as_bytes()));
             self.put_field(header.value);

@@ -3,11 +3,13 @@
 use prost::Message;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
-use weft_batch::{ATTRIBUTE_BYTES_MAX, HEADER_NAME_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, KEY_BYTES_MAX};
+use weft_batch::{
+    ATTRIBUTE_BYTES_MAX, HEADER_NAME_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, KEY_BYTES_MAX, RAW_HEADERS_MAX,
+};
 use weft_sdk::{Event, RawHeader};
 
 /// The limit that an event reaches. Each run publishes all of them, in turn.
-const LIMITS: [fn(&mut Event, usize); 8] = [
+const LIMITS: [fn(&mut Event, usize); 9] = [
     |_, _| {},
     |event, _| fill_headers(event, HEADERS_MAX, 1_000),
     |event, _| fill_headers(event, 1, HEADERS_BYTES_MAX),
@@ -18,6 +20,11 @@ const LIMITS: [fn(&mut Event, usize); 8] = [
         event.headers.insert("n".repeat(HEADER_NAME_BYTES_MAX), String::new());
         let name = "r".repeat(HEADER_NAME_BYTES_MAX);
         event.raw_headers = [None, Some(vec![0xff].into())].map(|value| RawHeader { name: name.clone(), value }).into();
+    },
+    |event, _| {
+        event.key = [&event.key[..], &[b'k'; KEY_BYTES_MAX][..]].concat().into();
+        event.raw_headers = vec![RawHeader::default(); RAW_HEADERS_MAX];
+        event.raw_headers[0] = RawHeader { name: "trace".into(), value: Some(vec![b't'; 12 << 10].into()) };
     },
     pad_to,
     |event, bytes_max| pad_to(event, bytes_max - 100),

@@ -175,3 +175,15 @@ fn keeps_the_parts_of_files() {
     newest.add(&upload).unwrap();
     assert_eq!(newest.retained(&upload).unwrap(), [0..2, 3..6]);
 }
+
+#[test]
+fn a_zero_length_key_is_compacted_but_a_missing_one_is_not() {
+    let mut packer = Packer::new(Limits::default());
+    for empty_key in [true, false, true, false, false] {
+        packer.push(&Event { empty_key, ..Event::default() }, 1).unwrap();
+    }
+    let batch = Batch::parse(packer.finish(None, None).unwrap()).unwrap();
+    let mut newest = NewestOffsets::new(Offset(0));
+    newest.add(&batch).unwrap();
+    assert_eq!(newest.retained(&batch).unwrap().into_iter().flatten().collect::<Vec<_>>(), [1, 2, 3, 4]);
+}

@@ -82,7 +82,7 @@ impl PublishStream<'_> {
             // Decompression takes as long as many small frames, so it ends the turn.
             self.turn_events = EVENTS_PER_TURN;
         }
-        records::check(&batch)
+        records::check(&batch, &self.sessions.inner.forward.view().registry)
     }
 
     fn reject_packed(&mut self, batch: &PublishBatch, error: Error) {

@@ -76,13 +76,10 @@ async fn rejects_packed_records_that_are_not_legal_events() {
     let cases = [
         (NOT_AN_EVENT.to_vec(), ErrorCode::InvalidArgument, ""),
         (vec![0x1a, 1, 0xff], ErrorCode::InvalidArgument, ""),
-        (
-            Event { key: vec![1; 4_097].into(), ..Event::default() }.encode_to_vec(),
-            ErrorCode::TooLarge,
-            "key_bytes_max",
-        ),
+        (Event { id: "i".repeat(4_097), ..Event::default() }.encode_to_vec(), ErrorCode::TooLarge, "id_bytes_max"),
         (headers(65, 1), ErrorCode::TooLarge, "headers_max"),
         (headers(1_000, 1), ErrorCode::TooLarge, "headers_max"),
+        (headers(2_000, 1), ErrorCode::TooLarge, "headers_max"),
         (headers(1, 17_000), ErrorCode::TooLarge, "headers_bytes_max"),
     ];
     for compression in [Compression::None, Compression::Lz4, Compression::Zstd] {

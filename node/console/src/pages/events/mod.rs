@@ -214,7 +214,10 @@ fn event_details(stored: &StoredEvent) -> Markup {
     ];
     let headers = event.headers.iter().map(|(name, value)| (name.as_str(), value.clone()));
     let raw_headers = event.raw_headers.iter().map(|raw| {
-        (raw.name.as_str(), raw.value.as_ref().map_or_else(|| "null".to_owned(), |value| show::line(value, PREVIEW)))
+        (
+            &raw.name[..raw.name.floor_char_boundary(PREVIEW)],
+            raw.value.as_ref().map_or_else(|| "null".to_owned(), |value| show::line(value, PREVIEW)),
+        )
     });
     let headers = headers.chain(raw_headers);
     let rows: Vec<_> = attributes.into_iter().filter(|(_, value)| !value.is_empty()).chain(headers).collect();

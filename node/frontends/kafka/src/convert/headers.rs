@@ -3,13 +3,17 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-use weft_batch::{ATTRIBUTE_BYTES_MAX, EXACT_TIME, TOMBSTONE};
+use weft_batch::{
+    ATTRIBUTE_BYTES_MAX, EXACT_TIME, HEADER_NAME_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, RAW_HEADERS_MAX, TOMBSTONE,
+    counted_headers,
+};
 use weft_cluster_base::retention::compaction::is_tombstone;
 use weft_formats::cloudevents::{OPAQUE_DATA, is_extension, time_attribute};
-use weft_kafka_wire::records::RecordHeader;
+use weft_kafka_wire::records::{RecordHeader, RecordHeaders};
 use weft_proto::v1::{Event, RawHeader};
 use weft_telemetry::{TRACEPARENT, TRACESTATE};
+
+use super::raw_headers::{split_packed, to_entries};
 
 const PREFIX: &str = "ce_";
 const SPEC_VERSION: &str = "ce_specversion";
@@ -20,17 +24,24 @@ const SUBJECT: &str = "ce_subject";
 const TIME: &str = "ce_time";
 const CONTENT_TYPE: &str = "content-type";
 const VERSION_1: &str = "1.0";
+const ATTRIBUTES: [&str; 7] = [SPEC_VERSION, ID, SOURCE, TYPE, SUBJECT, TIME, CONTENT_TYPE];
 
 /// The headers of the record that an event converts to.
 pub(super) struct OutboundHeaders<'a> {
     raw: &'a [RawHeader],
+    /// Follow `raw`.
+    pub(super) packed: RecordHeaders<'a>,
     /// From the attributes and the header map.
     derived: Vec<(Cow<'a, str>, Cow<'a, str>)>,
 }
 
 impl<'a> OutboundHeaders<'a> {
     pub(super) fn of(event: &'a Event) -> OutboundHeaders<'a> {
-        let mut headers = OutboundHeaders { raw: &event.raw_headers, derived: Vec::new() };
+        let (raw, packed) = split_packed(&event.raw_headers);
+        let mut headers = OutboundHeaders { raw, packed, derived: Vec::new() };
+        let last_raw = headers.last_raw_values(event);
+        // Consumers read the last header of a name, so an earlier one must not stand in for a header that the node added.
+        let has_raw = |name: &str, value: &str| last_raw.get(name).is_some_and(|raw| *raw == Some(value.as_bytes()));
         // A null value already marks a tombstone.
         let event_type = if is_tombstone(event) { "" } else { event.r#type.as_str() };
         let is_cloud_event = !event.id.is_empty() && !event.source.is_empty() && !event_type.is_empty();
@@ -47,14 +58,15 @@ impl<'a> OutboundHeaders<'a> {
             (CONTENT_TYPE, Cow::Borrowed(event.datacontenttype.as_str())),
         ];
         for (name, value) in attributes {
-            if !value.is_empty() && !headers.has_raw("", name, &value) {
+            if !value.is_empty() && !has_raw(name, &value) {
                 headers.derived.push((name.into(), value));
             }
         }
 
         for (name, value) in &event.headers {
             let is_internal = name == EXACT_TIME || name == OPAQUE_DATA;
-            if is_internal || headers.has_raw("", name, value) || headers.has_raw(PREFIX, name, value) {
+            let has_raw_extension = || !last_raw.is_empty() && has_raw(&[PREFIX, name.as_str()].concat(), value);
+            if is_internal || has_raw(name, value) || has_raw_extension() {
                 continue;
             }
             // Tracing libraries for Kafka expect their headers without a prefix.
@@ -65,24 +77,35 @@ impl<'a> OutboundHeaders<'a> {
         headers
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = RecordHeader<'_>> {
-        let raw = self.raw.iter().map(|raw| RecordHeader { name: &raw.name, value: raw.value.as_deref() });
-        raw.chain(self.derived.iter().map(|(name, value)| RecordHeader { name, value: Some(value.as_bytes()) }))
+    /// Returns the headers that precede the packed ones.
+    pub(super) fn raw(&self) -> impl Iterator<Item = RecordHeader<'a>> + use<'a> {
+        let raw: &'a [RawHeader] = self.raw;
+        raw.iter().map(|raw| RecordHeader { name: &raw.name, value: raw.value.as_deref() })
     }
 
-    /// Whether the last raw header of this name has this value. Consumers read the last one, so an earlier one must not stand in
-    /// for a header that the node added.
-    fn has_raw(&self, prefix: &str, name: &str, value: &str) -> bool {
-        let last = self.raw.iter().rfind(|raw| raw.name.strip_prefix(prefix) == Some(name));
-        last.is_some_and(|raw| raw.value.as_deref() == Some(value.as_bytes()))
+    /// Returns the headers that follow the packed ones.
+    pub(super) fn derived(&self) -> impl Iterator<Item = RecordHeader<'_>> {
+        self.derived.iter().map(|(name, value)| RecordHeader { name, value: Some(value.as_bytes()) })
+    }
+
+    /// Returns the last raw value of each name that an attribute or an entry of the map could have.
+    fn last_raw_values(&self, event: &Event) -> BTreeMap<&'a str, Option<&'a [u8]>> {
+        let is_mapped = |name: &str| event.headers.contains_key(name);
+        let mut values = BTreeMap::new();
+        for RecordHeader { name, value } in self.raw().chain(self.packed.clone()) {
+            if ATTRIBUTES.contains(&name) || is_mapped(name) || name.strip_prefix(PREFIX).is_some_and(is_mapped) {
+                values.insert(name, value);
+            }
+        }
+        values
     }
 }
 
 /// Sets an event's attributes and headers from those of its record. All its other fields must be set already.
 ///
 /// Without `takes_id`, `ce_id` remains an ordinary header.
-pub(super) fn read_headers(headers: &[RecordHeader<'_>], takes_id: bool, event: &mut Event) {
-    let mut texts = last_text_values(headers);
+pub(super) fn read_headers(headers: &RecordHeaders<'_>, takes_id: bool, event: &mut Event) {
+    let mut texts = last_text_values(headers.clone());
     let is_cloud_event = texts.get(SPEC_VERSION) == Some(&VERSION_1);
     if is_cloud_event {
         texts.remove(SPEC_VERSION);
@@ -110,8 +133,32 @@ pub(super) fn read_headers(headers: &[RecordHeader<'_>], takes_id: bool, event: 
         }
     }
 
-    if !OutboundHeaders::of(event).iter().eq(headers.iter().copied()) {
-        event.raw_headers = raw_headers(headers);
+    trim_map(event);
+    if !OutboundHeaders::of(event).derived().eq(headers.clone()) {
+        event.raw_headers = to_entries(headers.clone(), RAW_HEADERS_MAX);
+    }
+}
+
+/// Removes the largest entries from the header map until it is within its limits. Filters and traces use small ones.
+fn trim_map(event: &mut Event) {
+    let sizes = || counted_headers(event).map(|(name, value)| (name.len() + value.len(), name));
+    let mut count = sizes().count();
+    let mut bytes: usize = sizes().map(|(bytes, _)| bytes).sum();
+    let fits = |count: usize, bytes: usize| count <= HEADERS_MAX && bytes <= HEADERS_BYTES_MAX;
+    if fits(count, bytes) {
+        return;
+    }
+
+    let is_needed = |name: &str| name == TRACEPARENT || name == EXACT_TIME;
+    let rank = |(size, name): (usize, &String)| (!is_needed(name) || size > ATTRIBUTE_BYTES_MAX, size, name.clone());
+    let mut entries: Vec<_> = sizes().map(rank).collect();
+    entries.sort_unstable();
+    while !fits(count, bytes)
+        && let Some((_, size, name)) = entries.pop()
+    {
+        event.headers.remove(&name);
+        count -= 1;
+        bytes -= size;
     }
 }
 
@@ -129,21 +176,17 @@ fn take_time(text: &str, event: &mut Event) -> bool {
     is_exact
 }
 
-pub(super) fn raw_headers(headers: &[RecordHeader<'_>]) -> Vec<RawHeader> {
-    let raw = |header: &RecordHeader<'_>| RawHeader {
-        name: header.name.to_owned(),
-        value: header.value.map(Bytes::copy_from_slice),
-    };
-    headers.iter().map(raw).collect()
-}
-
-/// Returns the last value of each name, if that value is UTF-8.
-fn last_text_values<'a>(headers: &[RecordHeader<'a>]) -> BTreeMap<&'a str, &'a str> {
+/// Returns the last value of each name that the map can hold, if that value is UTF-8. To bound memory, it ignores further names once
+/// it has `RAW_HEADERS_MAX`.
+fn last_text_values(headers: RecordHeaders<'_>) -> BTreeMap<&str, &str> {
+    let is_legal = |name: &str| (1..=HEADER_NAME_BYTES_MAX).contains(&name.len()) && name != RecordHeader::BINARY_NAME;
     let mut texts = BTreeMap::new();
-    for header in headers.iter().filter(|header| !header.name.is_empty()) {
+    for header in headers.filter(|header| is_legal(header.name)) {
         match header.value.and_then(|value| std::str::from_utf8(value).ok()) {
-            Some(text) => texts.insert(header.name, text),
-            None => texts.remove(header.name),
+            Some(text) if texts.len() < RAW_HEADERS_MAX || texts.contains_key(header.name) => {
+                texts.insert(header.name, text)
+            }
+            _ => texts.remove(header.name),
         };
     }
     texts

@@ -3,20 +3,20 @@
 use bytes::Bytes;
 use weft_api::checks;
 use weft_batch::{
-    BareEvent, BatchError, Compression, EXACT_TIME, HEADERS_BYTES_MAX, HEADERS_MAX, Limits, Packer, Producer, TOMBSTONE,
+    BareEvent, BatchError, Compression, EXACT_TIME, Envelope, KEY_BYTES_MAX, Limits, Packer, Producer, RAW_HEADERS_MAX,
+    TOMBSTONE, has_large_fields,
 };
 use weft_cluster_events::rejections::{bad_batch, invalid, keyless};
-use weft_kafka_wire::records::{Record, RecordBatch, RecordHeader, RecordsError};
+use weft_cluster_registry::registry::LARGE_FIELDS;
+use weft_kafka_wire::records::{Record, RecordBatch, RecordsError};
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, Event};
 
-use super::headers::{raw_headers, read_headers};
+use super::headers::read_headers;
+use super::raw_headers::{PACKED_HEADERS, to_entries};
 
 /// Marks a `time_ms` of 0 as a time, so that it is not replaced when the event is packed again as a dead letter.
 const UNIX_EPOCH: &str = "1970-01-01T00:00:00Z";
-/// Headers beyond this multiple of the limits are rejected before they are copied. Attributes and dead-letter headers do not
-/// count towards the limits, so the exact check needs the event.
-const HEADER_LIMITS_FACTOR: usize = 4;
 /// The most that a record without headers grows as an encoded event, unless it is a tombstone.
 const GROWTH_BYTES: usize = 8;
 
@@ -24,6 +24,8 @@ const GROWTH_BYTES: usize = 8;
 #[derive(Clone, Copy)]
 pub(crate) struct PackOptions<'a> {
     pub(crate) topic: &'a TopicRecord,
+    /// The cluster's feature level.
+    pub(crate) level: u32,
     pub(crate) producer: Option<Producer>,
     pub(crate) compression: Compression,
     /// Limits the decompressed records, and the packed batch before compression.
@@ -36,8 +38,14 @@ pub(crate) enum PackError {
     /// The batch exceeds [`PackOptions::bytes_max`].
     TooLarge,
     Malformed(RecordsError),
-    /// The error's `event_index` names the record at fault, if there is one.
-    Rejected(Error),
+    Rejected {
+        /// In order. Each error's `event_index` names the record at fault.
+        errors: Vec<Error>,
+        /// The batch with an empty event for each invalid record, so that the others can still be validated.
+        others: Bytes,
+    },
+    /// The producer's sequence numbers are out of range.
+    Unpackable(Error),
 }
 
 impl From<RecordsError> for PackError {
@@ -49,9 +57,9 @@ impl From<RecordsError> for PackError {
     }
 }
 
-/// Converts all records of a batch, or fails at the first invalid one.
+/// Converts all records of a batch, or reports all that are invalid.
 pub(crate) fn pack_records(batch: &RecordBatch<'_>, options: PackOptions<'_>) -> Result<Bytes, PackError> {
-    let PackOptions { topic, producer, compression, bytes_max } = options;
+    let PackOptions { topic, level, producer, compression, bytes_max } = options;
     let block = batch.decompress(bytes_max)?;
     let event_bytes = topic.event_bytes_max as usize;
     let mut packer = Packer::new(Limits { batch_bytes: bytes_max, event_bytes, compression, ..Limits::default() });
@@ -60,46 +68,46 @@ pub(crate) fn pack_records(batch: &RecordBatch<'_>, options: PackOptions<'_>) ->
     packer.reserve(count, bytes_max.min(block.len_bytes() + count * GROWTH_BYTES));
 
     let requires_key = topic.retention.is_some_and(|retention| retention.compacted());
+    let mut errors = Vec::new();
     for (record, index) in block.records().zip(0..) {
         let record = record?;
-        let rejected = |error: Error| PackError::Rejected(Error { event_index: Some(index), ..error });
-        if requires_key && record.key.is_none_or(<[u8]>::is_empty) {
-            return Err(rejected(keyless(&topic.name)));
-        }
-        // If the fast path fails, the general one reports why.
-        if bare_event(&record).is_some_and(|event| packer.push_bare(event).is_ok()) {
+        let is_keyless = record.key.is_none_or(|key| key.is_empty() && level < LARGE_FIELDS);
+        let event = if requires_key && is_keyless {
+            Err(keyless(&topic.name))
+        } else if bare_event(&record).is_some_and(|event| packer.push_bare(event).is_ok()) {
             continue;
-        }
-        let event = to_event(record, topic).map_err(rejected)?;
-        packer.push(&event, 0).map_err(|error| match error {
-            BatchError::Full => PackError::TooLarge,
-            error => rejected(bad_batch(error)),
-        })?;
+        } else {
+            // If the fast path fails, the general one reports why.
+            to_event(record, topic, level)
+        };
+        let error = match event.map(|event| packer.push(&event, 0)) {
+            Ok(Ok(())) => continue,
+            Ok(Err(BatchError::Full)) => return Err(PackError::TooLarge),
+            Ok(Err(error)) => bad_batch(error),
+            Err(error) => error,
+        };
+        errors.push(Error { event_index: Some(index), ..error });
+        packer.push_record(Envelope::default(), &[], 0).map_err(|_| PackError::TooLarge)?;
     }
-    packer.finish(None, producer).map_err(|error| PackError::Rejected(bad_batch(error)))
+    let packed = packer.finish(None, producer).map_err(|error| PackError::Unpackable(bad_batch(error)))?;
+    if errors.is_empty() { Ok(packed) } else { Err(PackError::Rejected { errors, others: packed }) }
 }
 
 /// Returns the record's event, if it needs no flag, attribute or header.
 fn bare_event<'a>(record: &Record<'a>) -> Option<BareEvent<'a>> {
     let event = BareEvent { key: record.key.unwrap_or_default(), data: record.value?, time_ms: record.timestamp };
-    let has_empty_key = record.key.is_some() && event.key.is_empty();
-    (record.headers.len() == 0 && !has_empty_key && (event.time_ms > 0 || event.time_ms == -1)).then_some(event)
+    let has_ordinary_key = record.key.is_none_or(|key| (1..=KEY_BYTES_MAX).contains(&key.len()));
+    (record.headers.len() == 0 && has_ordinary_key && (event.time_ms > 0 || event.time_ms == -1)).then_some(event)
 }
 
 /// Returns the record's event, checked against the limits.
-fn to_event(record: Record<'_>, topic: &TopicRecord) -> Result<Event, Error> {
-    let count = record.headers.len();
-    let bytes = record.headers.len_bytes();
-    if count > HEADER_LIMITS_FACTOR * HEADERS_MAX || bytes > HEADER_LIMITS_FACTOR * HEADERS_BYTES_MAX {
-        return Err(invalid(format!(
-            "the record has {count} headers with {bytes} bytes; at most {HEADERS_MAX} headers with {HEADERS_BYTES_MAX} \
-             bytes in total are allowed"
-        )));
-    }
-
+///
+/// Headers are stored in the most convenient form that fits. The last one adds only a few bytes, so a record is limited by its own
+/// size.
+fn to_event(record: Record<'_>, topic: &TopicRecord, level: u32) -> Result<Event, Error> {
     let key = record.key.unwrap_or_default();
     let is_tombstone = !key.is_empty() && record.value.is_none();
-    let mut event = Event {
+    let mut base = Event {
         key: Bytes::copy_from_slice(key),
         data: Bytes::copy_from_slice(record.value.unwrap_or_default()),
         r#type: if is_tombstone { TOMBSTONE.to_owned() } else { String::new() },
@@ -108,26 +116,41 @@ fn to_event(record: Record<'_>, topic: &TopicRecord) -> Result<Event, Error> {
         null_data: record.value.is_none(),
         ..Event::default()
     };
-    if event.time_ms == 0 {
-        event.headers.insert(EXACT_TIME.to_owned(), UNIX_EPOCH.to_owned());
+    if base.time_ms == 0 {
+        base.headers.insert(EXACT_TIME.to_owned(), UNIX_EPOCH.to_owned());
     }
-    let headers: Vec<RecordHeader<'_>> = record.headers.collect();
-    if !headers.is_empty() {
-        // On a deduplicating topic, an event with an ID needs a batch of its own, but a Kafka batch cannot be split.
-        read_headers(&headers, topic.dedup_window_ms == 0, &mut event);
+    let check = |event: &Event| checks::event(event, topic.event_bytes_max).and_then(|()| check_level(event, level));
+    if record.headers.len() == 0 {
+        return check(&base).map(|()| base);
     }
-    let check = |event: &Event| checks::event(event, topic.event_bytes_max);
+
+    // On a deduplicating topic, an event with an ID needs a batch of its own, but a Kafka batch cannot be split.
+    let mut event = base.clone();
+    read_headers(&record.headers, topic.dedup_window_ms == 0, &mut event);
     if check(&event).is_ok() {
         return Ok(event);
     }
 
-    // The header map and the raw headers share the limits, and only the raw headers are needed to restore the record.
-    event.raw_headers = raw_headers(&headers);
-    let is_epoch = event.time_ms == 0;
-    event.headers.retain(|name, _| is_epoch && name == EXACT_TIME);
-    if check(&event).is_err() {
-        event.headers.clear();
-        check(&event)?;
+    // Only the raw headers are needed to restore the record.
+    event.raw_headers = to_entries(record.headers.clone(), RAW_HEADERS_MAX);
+    for headers in [base.headers.clone(), Default::default()] {
+        event.headers = headers;
+        if check(&event).is_ok() {
+            return Ok(event);
+        }
     }
-    Ok(event)
+    base.raw_headers = to_entries(record.headers, 1);
+    check(&base).map(|()| base)
+}
+
+/// Rejects an event that a node of an earlier release would not restore from a backup, or would convert wrongly.
+fn check_level(event: &Event, level: u32) -> Result<(), Error> {
+    let is_packed = || event.raw_headers.last().is_some_and(|last| last.name == PACKED_HEADERS);
+    if level >= LARGE_FIELDS || !(has_large_fields(event) || is_packed()) {
+        return Ok(());
+    }
+    Err(invalid(format!(
+        "at feature level {level}, a record can have a key of 4 KiB, and 64 headers of 16 KiB in total with UTF-8 names of 128 \
+         bytes; upgrade all nodes, then run `weft cluster upgrade finalize`"
+    )))
 }

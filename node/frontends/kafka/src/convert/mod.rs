@@ -5,6 +5,7 @@
 mod headers;
 mod inbound;
 mod outbound;
+mod raw_headers;
 #[cfg(test)]
 mod tests;
 

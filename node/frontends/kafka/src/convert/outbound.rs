@@ -46,6 +46,7 @@ fn push_event(writer: &mut BatchWriter<'_>, event: &Event) {
     let is_null = event.null_data && event.data.is_empty() || is_tombstone(event);
     let value = (!is_null).then_some(&event.data[..]);
     let headers = OutboundHeaders::of(event);
-    let headers: Vec<RecordHeader<'_>> = headers.iter().collect();
-    writer.push(event.time_ms, key, value, &headers);
+    let raw: Vec<RecordHeader<'_>> = headers.raw().collect();
+    let derived: Vec<RecordHeader<'_>> = headers.derived().collect();
+    writer.push_spliced(event.time_ms, key, value, (&raw, &headers.packed, &derived));
 }

@@ -3,13 +3,15 @@
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 use weft_batch::{
-    BATCH_BYTES_MAX, Batch, Compression, EXACT_TIME, Envelope, HEADERS_MAX, Limits, Packer, TOMBSTONE, parked,
+    BATCH_BYTES_MAX, Batch, Compression, EXACT_TIME, Envelope, HEADERS_MAX, Limits, Packer, RAW_HEADERS_MAX, TOMBSTONE,
+    parked,
 };
 use weft_cluster_base::retention::compaction::is_tombstone;
-use weft_kafka_wire::records::{BatchWriter, Record, RecordBatch, RecordHeader};
+use weft_kafka_wire::records::{BatchWriter, Record, RecordBatch, RecordHeader, RecordHeaders};
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Event, Retention};
 
+use super::raw_headers::PACKED_HEADERS;
 use super::*;
 
 const TIME_MS: i64 = 1_700_000_000_000;
@@ -35,6 +37,10 @@ fn topic() -> TopicRecord {
 }
 
 fn pack(records: &[OwnedRecord], topic: &TopicRecord, bytes_max: usize) -> Result<Batch, PackError> {
+    pack_at(4, records, topic, bytes_max)
+}
+
+fn pack_at(level: u32, records: &[OwnedRecord], topic: &TopicRecord, bytes_max: usize) -> Result<Batch, PackError> {
     let mut bytes = BytesMut::new();
     let mut writer = BatchWriter::new(&mut bytes, 0);
     for record in records {
@@ -42,7 +48,7 @@ fn pack(records: &[OwnedRecord], topic: &TopicRecord, bytes_max: usize) -> Resul
         writer.push(record.timestamp, record.key.as_deref(), record.value.as_deref(), &headers.collect::<Vec<_>>());
     }
     writer.finish(None);
-    let options = PackOptions { topic, producer: None, compression: Compression::Lz4, bytes_max };
+    let options = PackOptions { topic, level, producer: None, compression: Compression::Lz4, bytes_max };
     pack_records(&RecordBatch::read(&mut &bytes[..]).unwrap(), options).map(|packed| Batch::parse(packed).unwrap())
 }
 
@@ -93,6 +99,8 @@ fn any_record() -> impl Strategy<Value = OwnedRecord> {
         "ce_traceparent",
         "ce_ce_id",
         "weft-opaque-data",
+        PACKED_HEADERS,
+        RecordHeader::BINARY_NAME,
         EXACT_TIME,
         parked::REASON,
     ];
@@ -179,7 +187,7 @@ fn the_map_has_the_last_text_value_of_each_header() {
 
 #[test]
 fn a_header_that_the_node_adds_comes_last() {
-    let record = with_headers(&[(parked::REASON, "real"), (parked::REASON, "forged")]);
+    let record = with_headers(&[(parked::REASON, "real"), (PACKED_HEADERS, ""), (parked::REASON, "forged")]);
     let mut event = to_event(&record, &topic());
     event.headers.insert(parked::REASON.to_owned(), "real".to_owned());
     assert_eq!(to_record(&event).headers.last(), record.headers.first());
@@ -192,33 +200,93 @@ fn a_tombstone_of_another_protocol_has_a_null_value() {
 }
 
 #[test]
-fn headers_that_do_not_fit_twice_are_stored_raw() {
+fn at_level_3_headers_that_do_not_fit_twice_are_stored_raw() {
     let headers = (0..HEADERS_MAX).rev().map(|index| (index.to_string(), Some(Vec::new()))).collect();
     let record = OwnedRecord { timestamp: 0, headers, ..with_headers(&[]) };
-    let batch = pack(std::slice::from_ref(&record), &topic(), BATCH_BYTES_MAX).unwrap();
+    let batch = pack_at(3, std::slice::from_ref(&record), &topic(), BATCH_BYTES_MAX).unwrap();
     assert!(batch.decode(0).unwrap().headers.is_empty());
     assert_eq!(unpack(&batch, 0), [(0, record)]);
 }
 
+fn compacted_topic() -> TopicRecord {
+    TopicRecord { retention: Some(Retention { compacted: Some(true), ..Retention::default() }), ..topic() }
+}
+
+/// Returns the index and the message of each invalid record.
+fn rejections(result: Result<Batch, PackError>) -> Vec<(u32, String)> {
+    let Err(PackError::Rejected { errors, .. }) = result else { panic!("the batch was not rejected") };
+    errors.into_iter().map(|error| (error.event_index.unwrap(), error.message)).collect()
+}
+
 #[test]
-fn an_invalid_record_rejects_its_batch() {
-    let retention = Some(Retention { compacted: Some(true), ..Retention::default() });
-    let topic = TopicRecord { retention, ..topic() };
+fn every_invalid_record_is_reported() {
     let valid = OwnedRecord { key: Some(b"k".to_vec()), ..with_headers(&[]) };
-    let with_count = |count: usize| OwnedRecord { headers: vec![("h".to_owned(), None); count], ..valid.clone() };
-    for (invalid, expected) in [
+    let cases = [
         (OwnedRecord { key: None, ..valid.clone() }, "needs a key"),
-        (OwnedRecord { key: Some(Vec::new()), ..valid.clone() }, "needs a key"),
-        (OwnedRecord { key: Some(vec![1; 4_097]), ..valid.clone() }, "key has 4097 bytes"),
         (OwnedRecord { value: Some(vec![1; 1 << 20]), ..valid.clone() }, "event_bytes_max"),
+        (OwnedRecord { headers: vec![("h".to_owned(), Some(vec![1; 1 << 20]))], ..valid.clone() }, "event_bytes_max"),
         (OwnedRecord { timestamp: i64::MIN, ..valid.clone() }, "before the year 0"),
-        (with_count(HEADERS_MAX + 1), "65 headers"),
-        (with_count(10_000), "10000 headers"),
-    ] {
-        let result = pack(&[valid.clone(), invalid], &topic, BATCH_BYTES_MAX);
-        let Err(PackError::Rejected(error)) = result else { panic!("expected an error with {expected:?}") };
-        assert!(error.message.contains(expected) && error.event_index == Some(1), "{error:?}");
+    ];
+    let records: Vec<_> = cases.iter().flat_map(|(invalid, _)| [valid.clone(), invalid.clone()]).collect();
+    let errors = rejections(pack(&records, &compacted_topic(), BATCH_BYTES_MAX));
+    assert_eq!(errors.iter().map(|(index, _)| *index).collect::<Vec<_>>(), [1, 3, 5, 7]);
+    for ((_, message), (_, expected)) in errors.iter().zip(cases) {
+        assert!(message.contains(expected), "{message}");
     }
+}
+
+#[test]
+fn only_its_size_limits_a_record_from_level_4_on() {
+    let keyed = OwnedRecord { key: Some(b"k".to_vec()), ..with_headers(&[]) };
+    let with = |headers: Vec<OwnedHeader>| OwnedRecord { headers, ..keyed.clone() };
+    let numbered = |count: usize| (0..count).map(|index| (index.to_string(), Some(b"v".to_vec()))).collect();
+    let almost_all = (1 << 20) - 100;
+    for record in [
+        OwnedRecord { key: Some(Vec::new()), ..keyed.clone() },
+        OwnedRecord { key: Some(vec![1; almost_all]), ..keyed.clone() },
+        with(vec![("trace".to_owned(), Some(vec![b'x'; almost_all]))]),
+        with(vec![("n".repeat(129), None)]),
+        with(vec![("n".repeat(almost_all), None)]),
+        with(numbered(HEADERS_MAX + 1)),
+        with(numbered(RAW_HEADERS_MAX)),
+        with(numbered(RAW_HEADERS_MAX + 1)),
+        with(vec![(String::new(), None); almost_all / 2]),
+    ] {
+        let records = std::slice::from_ref(&record);
+        let batch = pack(records, &compacted_topic(), BATCH_BYTES_MAX).unwrap();
+        let event = batch.decode(0).unwrap();
+        assert!(event.raw_headers.len() <= RAW_HEADERS_MAX && event.headers.len() <= HEADERS_MAX);
+        assert!(to_record(&event) == record, "a record with {} headers has changed", record.headers.len());
+
+        let (_, message) = rejections(pack_at(3, records, &compacted_topic(), BATCH_BYTES_MAX)).remove(0);
+        assert!(message.contains("upgrade finalize") || message.contains("needs a key"), "{message}");
+    }
+}
+
+#[test]
+fn small_headers_stay_in_the_map_beside_large_ones() {
+    let trace = "at line\n".repeat(3_000);
+    let record = with_headers(&[("stacktrace", &trace), ("tenant", "acme")]);
+    let event = to_event(&record, &topic());
+    assert_eq!(event.headers, [("tenant".to_owned(), "acme".to_owned())].into());
+    assert_eq!(event.raw_headers[0].value(), trace.as_bytes());
+}
+
+#[test]
+fn a_header_name_that_is_not_utf8_is_returned_unchanged() {
+    let headers = RecordHeaders::parse(b"\x02a\x02b\x04\xff\xfe\x01\x02c\x00").unwrap();
+    let mut sent = BytesMut::new();
+    let mut writer = BatchWriter::new(&mut sent, 0);
+    writer.push_spliced(TIME_MS, None, Some(b"v"), (&[], &headers, &[]));
+    writer.finish(None);
+
+    let topic = topic();
+    let options =
+        PackOptions { topic: &topic, level: 4, producer: None, compression: Compression::None, bytes_max: 4_096 };
+    let packed = pack_records(&RecordBatch::read(&mut &sent[..]).unwrap(), options).unwrap();
+    let mut received = BytesMut::new();
+    append_record_batch(&Batch::parse(packed).unwrap(), 0, &mut received).unwrap();
+    assert_eq!(received, sent);
 }
 
 #[test]

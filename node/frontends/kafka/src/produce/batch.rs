@@ -70,7 +70,7 @@ impl<'a> ProducedBatch<'a> {
         self.records.payload.len() + (self.count() as usize).min(BATCH_EVENTS_MAX) * weft_batch::ENVELOPE_BYTES
     }
 
-    /// Converts the records, and returns the packed batch with the memory that covers it.
+    /// Converts the records, validates them against the topic's schema, and returns the packed batch with the memory that covers it.
     ///
     /// The converted size is not known in advance. A first attempt reserves memory for a typical batch, and a second one for
     /// the largest.
@@ -78,6 +78,7 @@ impl<'a> ProducedBatch<'a> {
         &self,
         pipeline: &BatchPipeline,
         topic: &TopicRecord,
+        level: u32,
     ) -> Result<(Bytes, BatchMemory), ProduceError> {
         let count = self.count() as usize;
         if count > BATCH_EVENTS_MAX {
@@ -96,13 +97,16 @@ impl<'a> ProducedBatch<'a> {
         let mut bytes_max = (ATTEMPT_BYTES_MIN + expected_bytes).min(BATCH_BYTES_MAX);
         loop {
             let memory = pipeline.reserve(BUFFERS * bytes_max).await;
-            let options = PackOptions { topic, producer: self.producer, compression, bytes_max };
+            let options = PackOptions { topic, level, producer: self.producer, compression, bytes_max };
             let packed = pack_records(&self.records, options);
             if bytes_max > YIELD_BYTES {
                 tokio::task::yield_now().await;
             }
             match packed {
-                Ok(packed) => return Ok((packed, memory)),
+                Ok(packed) => {
+                    let violations = pipeline.schema_violations(topic, &packed).await;
+                    return ProduceError::of_records(violations).map_or(Ok((packed, memory)), Err);
+                }
                 Err(PackError::TooLarge) if bytes_max < BATCH_BYTES_MAX => bytes_max = BATCH_BYTES_MAX,
                 Err(PackError::TooLarge) => {
                     let message = format!(
@@ -111,7 +115,11 @@ impl<'a> ProducedBatch<'a> {
                     return Err(ProduceError::new(ErrorCode::MESSAGE_TOO_LARGE, message));
                 }
                 Err(PackError::Malformed(error)) => return Err(error.into()),
-                Err(PackError::Rejected(error)) => return Err(error.into()),
+                Err(PackError::Unpackable(error)) => return Err(error.into()),
+                Err(PackError::Rejected { mut errors, others }) => {
+                    errors.extend(pipeline.schema_violations(topic, &others).await);
+                    return Err(ProduceError::of_records(errors).expect("a rejected batch has an invalid record"));
+                }
             }
         }
     }

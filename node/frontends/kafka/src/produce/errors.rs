@@ -6,6 +6,7 @@ use weft_cluster_events::shard::{EVICTED_PRODUCER_LIMIT, NEW_PRODUCER_LIMIT};
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::produce::{BatchIndexAndErrorMessage, PartitionProduceResponse};
 use weft_kafka_wire::records::RecordsError;
+use weft_net::budget::MemoryGrant;
 use weft_proto::v1::{Error, ErrorCode as WeftCode};
 
 use super::history::BatchPosition;
@@ -15,20 +16,52 @@ use crate::errors::kafka_code;
 const RETRY_LATER: ErrorCode = ErrorCode::NOT_ENOUGH_REPLICAS;
 /// Longer messages are cut, because they can quote a client's input.
 const MESSAGE_CHARS_MAX: usize = 1_000;
+/// Further invalid records of a batch are reported without a message. Clients show that of the batch instead.
+const RECORD_MESSAGES_MAX: usize = 256;
+/// Maximum memory for the invalid records of one request. It suffices for a full batch in which all are invalid.
+const RECORD_ERRORS_BYTES_MAX: u64 = 4 << 20;
 
 /// The reason that a batch was not acknowledged.
 #[derive(Clone, Debug)]
 pub(super) struct ProduceError {
     code: ErrorCode,
     message: Option<String>,
-    /// The record that caused the rejection of its batch.
-    record_index: Option<u32>,
+    /// The records that caused the rejection of their batch.
+    records: Vec<BatchIndexAndErrorMessage>,
 }
 
 impl ProduceError {
     pub(super) fn new(code: ErrorCode, message: impl AsRef<str>) -> ProduceError {
-        let message = message.as_ref().chars().take(MESSAGE_CHARS_MAX).collect();
-        ProduceError { code, message: Some(message), record_index: None }
+        ProduceError { code, message: Some(shortened(message.as_ref())), records: Vec::new() }
+    }
+
+    /// Combines the errors of a batch's invalid records, if there are any. The first error of each record counts.
+    pub(super) fn of_records(mut errors: Vec<Error>) -> Option<ProduceError> {
+        errors.sort_by_key(|error| error.event_index);
+        errors.dedup_by_key(|error| error.event_index);
+        // As in Kafka, the size decides the code, so that Java splits the batch.
+        let cause = errors.iter().find(|error| code_of(error) == ErrorCode::MESSAGE_TOO_LARGE).or(errors.first())?;
+        let record = |(position, error): (usize, &Error)| {
+            Some(BatchIndexAndErrorMessage {
+                batch_index: error.event_index?.cast_signed(),
+                batch_index_error_message: (position < RECORD_MESSAGES_MAX).then(|| shortened(&error.message)),
+            })
+        };
+        let records = errors.iter().enumerate().filter_map(record).collect();
+        Some(ProduceError { records, ..ProduceError::new(code_of(cause), &cause.message) })
+    }
+
+    /// Charges the list of invalid records to `memory`. If that fails, only the first record is reported.
+    pub(super) fn within(mut self, memory: &mut MemoryGrant) -> ProduceError {
+        let size = |record: &BatchIndexAndErrorMessage| {
+            size_of_val(record) + record.batch_index_error_message.as_ref().map_or(0, String::len)
+        };
+        let bytes = self.records.iter().skip(1).map(size).sum::<usize>() as u64;
+        if bytes > 0 && (memory.bytes() + bytes > RECORD_ERRORS_BYTES_MAX || !memory.grow(bytes)) {
+            self.records.truncate(1);
+            self.records.shrink_to_fit();
+        }
+        self
     }
 
     /// Converts the outcome of a batch that reached its shard. `position` is absent unless the producer is idempotent.
@@ -38,15 +71,12 @@ impl ProduceError {
             (WeftCode::SequenceGap | WeftCode::ProducerFenced, Some(BatchPosition::Successor)) => {
                 ProduceError::new(RETRY_LATER, "the batch follows one that the partition does not have; send it again")
             }
-            // The topic was recreated, or the producer's first batch is late. A resend is accepted and cannot be a duplicate.
-            // UNKNOWN_PRODUCER_ID would be fatal to librdkafka if it has retried the batch before.
-            (WeftCode::SequenceGap, _) if error.limit == NEW_PRODUCER_LIMIT => {
+            // The topic was recreated, the producer's first batch is late, or the shard has forgotten the producer. A resend is
+            // accepted. After UNKNOWN_PRODUCER_ID, kafka-python would drop the batch, and librdkafka may stop.
+            (WeftCode::SequenceGap, _)
+                if [NEW_PRODUCER_LIMIT, EVICTED_PRODUCER_LIMIT].contains(&error.limit.as_str()) =>
+            {
                 ProduceError::new(RETRY_LATER, error.message)
-            }
-            // The shard has evicted the producer's state. On UNKNOWN_PRODUCER_ID, librdkafka starts a new epoch. The
-            // Java client resends the batch once it is its oldest, because the response's `log_start_offset` is -1.
-            (WeftCode::SequenceGap, _) if error.limit == EVICTED_PRODUCER_LIMIT => {
-                ProduceError::new(ErrorCode::UNKNOWN_PRODUCER_ID, error.message)
             }
             // The sequence numbers are used, but the shard cannot confirm that it was by this batch.
             (WeftCode::FailedPrecondition, Some(_)) => {
@@ -56,39 +86,39 @@ impl ProduceError {
         }
     }
 
-    pub(super) fn without_message(self) -> ProduceError {
+    pub(super) fn without_message(mut self) -> ProduceError {
+        self.records.iter_mut().for_each(|record| record.batch_index_error_message = None);
         ProduceError { message: None, ..self }
     }
 
     pub(super) fn into_response(self, partition: i32) -> PartitionProduceResponse {
-        let record_error = |index| BatchIndexAndErrorMessage {
-            batch_index: index as i32,
-            batch_index_error_message: self.message.clone(),
-        };
         PartitionProduceResponse {
             index: partition,
             error_code: self.code,
-            record_errors: self.record_index.into_iter().map(record_error).collect(),
+            record_errors: self.records,
             error_message: self.message,
             ..PartitionProduceResponse::default()
         }
     }
 }
 
+fn shortened(message: &str) -> String {
+    message.chars().take(MESSAGE_CHARS_MAX).collect()
+}
+
+fn code_of(error: &Error) -> ErrorCode {
+    match error.code() {
+        WeftCode::InvalidArgument | WeftCode::FailedPrecondition => ErrorCode::INVALID_RECORD,
+        WeftCode::Overloaded => RETRY_LATER,
+        // The batch may be stored, and a permanent error would make the client renumber those behind it.
+        WeftCode::Internal | WeftCode::Unspecified => ErrorCode::REQUEST_TIMED_OUT,
+        _ => kafka_code(error),
+    }
+}
+
 impl From<Error> for ProduceError {
     fn from(error: Error) -> ProduceError {
-        let code = match error.code() {
-            WeftCode::InvalidArgument | WeftCode::FailedPrecondition => ErrorCode::INVALID_RECORD,
-            // Java splits the batch and retries after MESSAGE_TOO_LARGE, which cannot help with a key or with headers.
-            WeftCode::TooLarge if error.event_index.is_some() && error.limit != "event_bytes_max" => {
-                ErrorCode::INVALID_RECORD
-            }
-            WeftCode::Overloaded => RETRY_LATER,
-            // The batch may be stored, and a permanent error would make the client renumber those behind it.
-            WeftCode::Internal | WeftCode::Unspecified => ErrorCode::REQUEST_TIMED_OUT,
-            _ => kafka_code(&error),
-        };
-        ProduceError { record_index: error.event_index, ..ProduceError::new(code, error.message) }
+        ProduceError::of_records(vec![error]).expect("the list has an error")
     }
 }
 
@@ -125,7 +155,7 @@ mod tests {
             (&gap, Resend, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER),
             (&gap, Unrelated, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER),
             (&unknown, Successor, RETRY_LATER),
-            (&unknown, Unrelated, ErrorCode::UNKNOWN_PRODUCER_ID),
+            (&unknown, Unrelated, RETRY_LATER),
             (&new, Unrelated, RETRY_LATER),
             (&fenced, Successor, RETRY_LATER),
             (&fenced, Resend, ErrorCode::INVALID_PRODUCER_EPOCH),

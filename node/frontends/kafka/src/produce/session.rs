@@ -11,6 +11,7 @@ use weft_kafka_wire::messages::produce::{
     PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse,
 };
 use weft_kafka_wire::{ErrorCode, Uuid};
+use weft_net::budget::MemoryGrant;
 use weft_proto::internal::v1::{Sequencing, TopicRecord};
 use weft_proto::v1::Permission;
 
@@ -24,6 +25,8 @@ use crate::topic_ids::TopicIdResolver;
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// The longest throttle time that is sent to a rejected client. The quota may be raised in the meantime.
 const REJECTION_THROTTLE_MAX: Duration = Duration::from_secs(5);
+/// How often a request with acks=0 checks whether it may go on waiting for its quota.
+const INTERRUPTION_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of rejected batches per request whose errors have a message.
 const ERROR_MESSAGES_MAX: usize = 256;
 /// Batches of one request that are converted before other connections get a turn.
@@ -54,6 +57,10 @@ struct RequestProgress<'a> {
     throttle: Duration,
     batches: usize,
     rejections: usize,
+    /// Whether the client would learn of a rejection, and could retry.
+    expects_response: bool,
+    /// Covers the lists of invalid records.
+    memory: MemoryGrant,
 }
 
 struct QueuedBatch {
@@ -78,9 +85,17 @@ impl ProduceSession {
             history: SequenceHistory::new(&backends.memory),
         });
         let timeout = timeout(context, &request);
-        let deadline = Instant::now() + timeout;
-        let mut progress =
-            RequestProgress { context, timeout, deadline, throttle: Duration::ZERO, batches: 0, rejections: 0 };
+        let expects_response = request.acks != 0;
+        let mut progress = RequestProgress {
+            context,
+            timeout,
+            deadline: Instant::now() + if expects_response { timeout } else { context.frontend.config.idle_timeout },
+            throttle: Duration::ZERO,
+            batches: 0,
+            rejections: 0,
+            expects_response,
+            memory: backends.memory.grant(),
+        };
         let request_error = check_request(&request).err();
 
         let mut resolver = TopicIdResolver::new(context);
@@ -103,7 +118,7 @@ impl ProduceSession {
             }
             topics.push((data.name, data.topic_id, partitions));
         }
-        Box::pin(respond(topics, progress.throttle))
+        Box::pin(respond(topics, progress.throttle, progress.memory))
     }
 }
 
@@ -130,7 +145,8 @@ impl SessionState {
         let batch = batch?;
 
         progress.admit(&self.pipeline, topic, batch.quota_bytes()).await?;
-        let (packed, memory) = batch.pack(&self.pipeline, topic).await?;
+        let level = progress.context.view().registry.level();
+        let (packed, memory) = batch.pack(&self.pipeline, topic, level).await?;
         // Like Kafka, a partition that has forgotten a producer lets it continue. Only the producer's oldest batch may do so,
         // or it would overtake the earlier ones.
         let is_oldest = position == Some(BatchPosition::Resend);
@@ -146,7 +162,13 @@ impl RequestProgress<'_> {
             let message = "the request timed out while its earlier batches waited for quota or memory";
             return Err(ProduceError::new(ErrorCode::REQUEST_TIMED_OUT, message));
         }
-        match pipeline.admit(&self.context.caller, topic, bytes).await {
+        // A rejection would lose the records of a producer with acks=0. While it waits, its connection is not read.
+        let admitted = tokio::select! {
+            biased;
+            admitted = pipeline.admit(&self.context.caller, topic, bytes, (!self.expects_response).then_some(self.deadline)) => admitted,
+            error = interruption(self.context), if !self.expects_response => return Err(error),
+        };
+        match admitted {
             Ok(waited) => {
                 self.throttle = self.throttle.max(waited);
                 Ok(())
@@ -163,7 +185,20 @@ impl RequestProgress<'_> {
     fn rejected(&mut self, error: ProduceError) -> ProduceError {
         self.context.frontend.backends.sessions.metrics().errors.inc();
         self.rejections += 1;
+        let error = error.within(&mut self.memory);
         if self.rejections > ERROR_MESSAGES_MAX { error.without_message() } else { error }
+    }
+}
+
+/// Resolves when a request must stop waiting for its quota: at shutdown, or if other clients need the memory that it holds.
+async fn interruption(context: &RequestContext) -> ProduceError {
+    let frontend = &context.frontend;
+    let memory = &frontend.backends.memory;
+    loop {
+        tokio::time::sleep(INTERRUPTION_INTERVAL).await;
+        if frontend.stop.is_cancelled() || memory.left() < memory.bytes_max() / 3 {
+            return ProduceError::new(ErrorCode::REQUEST_TIMED_OUT, "the node cannot wait longer for the quota");
+        }
     }
 }
 
@@ -219,7 +254,7 @@ fn check_partition(topic: &TopicRecord, index: i32) -> Result<u32, ProduceError>
     })
 }
 
-async fn respond(topics: Vec<QueuedTopic>, throttle: Duration) -> ProduceResponse {
+async fn respond(topics: Vec<QueuedTopic>, throttle: Duration, _memory: MemoryGrant) -> ProduceResponse {
     let mut responses = Vec::with_capacity(topics.len());
     for (name, topic_id, partitions) in topics {
         let mut partition_responses = Vec::with_capacity(partitions.len());

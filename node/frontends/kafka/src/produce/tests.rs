@@ -142,7 +142,7 @@ async fn producers_continue_in_a_recreated_topic() {
 }
 
 #[tokio::test]
-async fn a_schema_violation_rejects_the_whole_batch_and_names_the_record() {
+async fn a_schema_violation_rejects_the_whole_batch_and_names_every_invalid_record() {
     let mut fixture = Fixture::start().await;
     fixture.require_integers().await;
     let invalid = batch(Some(BatchProducer { id: 7, epoch: 0, base_sequence: 2 }), &["1", "null"]);
@@ -154,6 +154,37 @@ async fn a_schema_violation_rejects_the_whole_batch_and_names_the_record() {
     assert_eq!(codes, [ErrorCode::NONE, invalid, ErrorCode::NOT_ENOUGH_REPLICAS, invalid, ErrorCode::NONE]);
     assert_eq!(partition(&responses[1]).record_errors[0].batch_index, 1);
     assert_eq!(partition(&responses[4]).base_offset, 2);
+
+    let oversized = "1".repeat(1 << 20);
+    let cases = [
+        (vec!["a", "1", "b"], invalid, vec![0, 2]),
+        (vec!["a", &oversized, "1", "b"], ErrorCode::MESSAGE_TOO_LARGE, vec![0, 1, 3]),
+        (vec!["a"; 1_000], invalid, (0..1_000).collect()),
+    ];
+    for (values, code, indexes) in cases {
+        let response = fixture.pipeline(vec![request(batch(None, &values))]).await.remove(0);
+        let reported: Vec<i32> = partition(&response).record_errors.iter().map(|error| error.batch_index).collect();
+        assert_eq!((partition(&response).error_code, reported), (code, indexes));
+    }
+}
+
+#[tokio::test]
+async fn a_producer_without_acks_waits_for_its_quota() {
+    let mut fixture = Fixture::start().await;
+    let set = |publish_bytes_per_second| {
+        Command::SetQuota(SetQuota { quota: Some(Quota { publish_bytes_per_second, ..Quota::default() }) })
+    };
+    fixture.apply(set(1), |registry| registry.quota("default").is_some()).await;
+    let Fixture { server, session, .. } = &mut fixture;
+    let context = server.context(8);
+    let unacknowledged = || ProduceRequest { acks: 0, ..request(batch(None, &["1"])) };
+    assert_eq!(partition(&session.submit(&context, unacknowledged()).await.await).base_offset, 0);
+
+    // The next batch would have to wait for minutes, so a producer with acks is rejected at once.
+    let mut waiting = Box::pin(session.submit(&context, unacknowledged()));
+    assert!(futures::poll!(&mut waiting).is_pending());
+    server.node.propose(set(1 << 20)).await;
+    assert_eq!(partition(&waiting.await.await).base_offset, 1);
 }
 
 #[tokio::test]

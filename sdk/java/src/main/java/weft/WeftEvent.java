@@ -153,7 +153,7 @@ public record WeftEvent(Event proto) {
       this.proto = proto;
     }
 
-    /** Sets the key, of at most 4 KiB. Events with the same key are delivered in order. */
+    /** Sets the key. Events with the same key are delivered in order. */
     public Builder key(String key) {
       Objects.requireNonNull(key, "the key is null; use an empty string for no key");
       proto.setKey(ByteString.copyFromUtf8(key)).clearEmptyKey();
