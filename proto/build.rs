@@ -31,6 +31,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "weft/internal/v1/outputs.proto",
         "weft/internal/v1/ownership.proto",
         "weft/internal/v1/kafka.proto",
+        "weft/internal/v1/kafka_consumer.proto",
         "weft/internal/v1/rates.proto",
         "weft/internal/v1/traffic.proto",
         "weft/internal/v1/registry.proto",

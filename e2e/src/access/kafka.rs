@@ -69,7 +69,8 @@ async fn connect(probe: &Probe) -> Result<KafkaConnection> {
 }
 
 async fn reconnect(probe: &Probe) -> Result<()> {
-    let response = connect(probe).await?.call(&FindCoordinatorRequest { key: GROUP.into(), key_type: 0 }).await?;
+    let response =
+        connect(probe).await?.call(&FindCoordinatorRequest { key: GROUP.into(), ..Default::default() }).await?;
     KafkaError::check(response.error_code, response.error_message)
 }
 

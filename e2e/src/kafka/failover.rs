@@ -59,7 +59,7 @@ fn start_consumer(kafka: &Endpoint<'_>) -> Result<Job> {
 
 /// Returns the index of the node that coordinates the group.
 async fn find_coordinator(addresses: &[String]) -> Result<usize> {
-    let request = FindCoordinatorRequest { key: GROUP.into(), key_type: 0 };
+    let request = FindCoordinatorRequest { key: GROUP.into(), ..Default::default() };
     let response = KafkaConnection::connect(&addresses[0]).await?.call(&request).await?;
     let address = format!("{}:{}", response.host, response.port);
     addresses.iter().position(|it| *it == address).with_context(|| format!("unknown coordinator: {response:?}"))

@@ -54,7 +54,7 @@ mod tests {
     fn golden_kafka_progress() {
         let query = KafkaListQuery { with_offsets: true, ..KafkaListQuery::default() };
         assert_eq!(query.encode_to_vec(), [0x18, 0x01]);
-        let offsets = vec![KafkaOffset { topic: 1, partition: 2, offset: 3, metadata: String::new() }];
+        let offsets = vec![KafkaOffset { topic: 1, partition: 2, offset: 3, ..KafkaOffset::default() }];
         let listing = KafkaGroupListing { offsets, ..KafkaGroupListing::default() };
         assert_eq!(listing.encode_to_vec(), [0x3a, 0x06, 0x08, 0x01, 0x10, 0x02, 0x18, 0x03]);
     }

@@ -91,10 +91,13 @@ macro_rules! apis {
 }
 
 impl ApiKey {
-    /// Returns the newest version for a client that knows no topic IDs. Later versions of Produce and Fetch have no topic names.
+    /// Returns the newest version for a client that knows no topic IDs. Later versions of Produce and Fetch have no topic names,
+    /// and those of FindCoordinator and OffsetFetch have a list in place of the group's name.
     pub const fn newest_version_with_names(self) -> i16 {
         match self {
             Self::Produce | Self::Fetch => 12,
+            Self::FindCoordinator => 3,
+            Self::OffsetFetch => 7,
             _ => *self.versions().end(),
         }
     }
@@ -124,15 +127,15 @@ apis! {
     Fetch = 1, 4..=18, flexible from 12 => fetch::{FetchRequest, FetchResponse};
     ListOffsets = 2, 1..=10, flexible from 6 => list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
     Metadata = 3, 0..=13, flexible from 9 => metadata::{MetadataRequest, MetadataResponse};
-    OffsetCommit = 8, 2..=7 => offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
-    OffsetFetch = 9, 1..=5 => offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
-    FindCoordinator = 10, 0..=2 => find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
-    JoinGroup = 11, 0..=5 => join_group::{JoinGroupRequest, JoinGroupResponse};
-    Heartbeat = 12, 0..=3 => heartbeat::{HeartbeatRequest, HeartbeatResponse};
-    LeaveGroup = 13, 0..=3 => leave_group::{LeaveGroupRequest, LeaveGroupResponse};
-    SyncGroup = 14, 0..=3 => sync_group::{SyncGroupRequest, SyncGroupResponse};
-    DescribeGroups = 15, 0..=4 => describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
-    ListGroups = 16, 0..=2 => list_groups::{ListGroupsRequest, ListGroupsResponse};
+    OffsetCommit = 8, 2..=9, flexible from 8 => offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
+    OffsetFetch = 9, 1..=9, flexible from 6 => offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
+    FindCoordinator = 10, 0..=6, flexible from 3 => find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
+    JoinGroup = 11, 0..=9, flexible from 6 => join_group::{JoinGroupRequest, JoinGroupResponse};
+    Heartbeat = 12, 0..=4, flexible from 4 => heartbeat::{HeartbeatRequest, HeartbeatResponse};
+    LeaveGroup = 13, 0..=5, flexible from 4 => leave_group::{LeaveGroupRequest, LeaveGroupResponse};
+    SyncGroup = 14, 0..=5, flexible from 4 => sync_group::{SyncGroupRequest, SyncGroupResponse};
+    DescribeGroups = 15, 0..=6, flexible from 5 => describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
+    ListGroups = 16, 0..=5, flexible from 3 => list_groups::{ListGroupsRequest, ListGroupsResponse};
     SaslHandshake = 17, 0..=1 => sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
     ApiVersions = 18, 0..=4, flexible from 3 => api_versions::{ApiVersionsRequest, ApiVersionsResponse};
     CreateTopics = 19, 2..=4 => create_topics::{CreateTopicsRequest, CreateTopicsResponse};
@@ -148,11 +151,15 @@ apis! {
     SaslAuthenticate = 36, 0..=2, flexible from 2
         => sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
     CreatePartitions = 37, 0..=1 => create_partitions::{CreatePartitionsRequest, CreatePartitionsResponse};
-    DeleteGroups = 42, 0..=1 => delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
+    DeleteGroups = 42, 0..=2, flexible from 2 => delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
     IncrementalAlterConfigs = 44, 0..=0
         => incremental_alter_configs::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
     OffsetDelete = 47, 0..=0 => offset_delete::{OffsetDeleteRequest, OffsetDeleteResponse};
     DescribeCluster = 60, 0..=2, flexible from 0 => describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
+    ConsumerGroupHeartbeat = 68, 0..=1, flexible from 0
+        => consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
+    ConsumerGroupDescribe = 69, 0..=1, flexible from 0
+        => consumer_group_describe::{ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse};
     DescribeTopicPartitions = 75, 0..=0, flexible from 0
         => describe_topic_partitions::{DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse};
 }

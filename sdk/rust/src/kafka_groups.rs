@@ -40,7 +40,7 @@ impl Client {
 }
 
 impl KafkaGroups {
-    /// Lists the groups whose topics the caller may subscribe to, by name. The namespace `*` selects all namespaces.
+    /// Lists the groups that have a topic that the caller may subscribe to, by name. The namespace `*` selects all namespaces.
     ///
     /// # Errors
     ///
@@ -57,7 +57,8 @@ impl KafkaGroups {
     ///
     /// # Errors
     ///
-    /// `UnknownGroup`, or `PermissionDenied` without permission to subscribe to all of the group's topics.
+    /// `UnknownGroup`, or `PermissionDenied` without permission to subscribe to any of the group's topics. The offsets of topics
+    /// that the caller may not subscribe to are omitted.
     pub async fn describe(&self, group: &str) -> Result<KafkaGroup, Error> {
         let request =
             DescribeKafkaGroupRequest { name: group.to_owned(), namespace: self.client.namespace().to_owned() };

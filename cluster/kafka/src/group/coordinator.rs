@@ -7,13 +7,13 @@ use weft_cluster_base::ids::Epoch;
 use weft_proto::internal::v1::kafka_group_command::Command;
 use weft_proto::internal::v1::kafka_group_request::Request;
 use weft_proto::internal::v1::{
-    KafkaCommit, KafkaGroupCommand, KafkaGroupError, KafkaGroupRequest, KafkaGroupResponse, KafkaStamp,
+    KafkaCommit, KafkaExpire, KafkaGroupCommand, KafkaGroupError, KafkaGroupRequest, KafkaGroupResponse, KafkaStamp,
 };
 
 use super::group::ActiveGroup;
-use super::limits::{MEMBERS_BYTES_MAX, SHARD_MEMBERS_BYTES_MAX};
+use super::limits::{MEMBERS_BYTES_MAX, ShardLimits};
 use super::store::key_bytes;
-use super::{GroupKey, GroupStore, offsets, response_with};
+use super::{EXTENDED_GROUPS_LEVEL, GroupKey, GroupStore, offsets, response_with};
 
 /// Identifies a request until it has a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +38,7 @@ pub struct CoordinatorEffects {
 #[derive(Debug)]
 pub struct Coordinator {
     epoch: Epoch,
+    has_raised_limits: bool,
     /// The groups with members or pending members. Only the store holds the others.
     groups: BTreeMap<GroupKey, TrackedGroup>,
     timers: BTreeSet<(Instant, GroupKey)>,
@@ -58,12 +59,31 @@ struct TrackedGroup {
 impl Coordinator {
     /// Takes over the groups of a shard, whose state must include everything committed before this epoch.
     pub fn new(now: Instant, epoch: Epoch, store: &GroupStore) -> Self {
-        let mut coordinator =
-            Coordinator { epoch, groups: BTreeMap::new(), timers: BTreeSet::new(), touched: BTreeSet::new(), bytes: 0 };
+        let mut coordinator = Coordinator {
+            epoch,
+            has_raised_limits: false,
+            groups: BTreeMap::new(),
+            timers: BTreeSet::new(),
+            touched: BTreeSet::new(),
+            bytes: 0,
+        };
         for (key, membership) in store.memberships().filter(|(_, membership)| !membership.is_empty()) {
             coordinator.track(key.clone(), ActiveGroup::new(now, membership.clone()));
         }
         coordinator
+    }
+
+    /// Sets the cluster's feature level, which selects the limits.
+    pub fn set_level(&mut self, level: u32) {
+        self.has_raised_limits = level >= EXTENDED_GROUPS_LEVEL;
+    }
+
+    /// Returns the command that evicts idle groups, and their number, if the shard is nearly full.
+    pub fn eviction(&self, store: &GroupStore) -> Option<(KafkaGroupCommand, usize)> {
+        let evicted = self.has_raised_limits.then(|| store.evictions()).filter(|evicted| !evicted.is_empty())?;
+        let count = evicted.len();
+        let command = Some(Command::Expire(KafkaExpire { evicted, ..KafkaExpire::default() }));
+        Some((KafkaGroupCommand { epoch: self.epoch.0, command, ..KafkaGroupCommand::default() }, count))
     }
 
     /// Returns when the next round must run, even without requests.
@@ -71,7 +91,8 @@ impl Coordinator {
         self.timers.first().map(|(deadline, _)| *deadline)
     }
 
-    /// Handles a request other than `describe`, which [`GroupStore::describe`] serves. Commits and deletions need a `stamp`.
+    /// Handles a request other than `describe`, which [`GroupStore::describe`] serves. Commits and deletions need a `stamp`, and
+    /// so does a heartbeat that [reports a change](super::reports_change).
     pub fn handle(
         &mut self,
         now: Instant,
@@ -96,7 +117,7 @@ impl Coordinator {
                 let result = tracked.and_then(|tracked| tracked.group.heartbeat(now, &sender));
                 return effects.responses.push((id, response_with(result.err().unwrap_or_default())));
             }
-            Some(request) => return self.change_membership(now, store, key, (id, request), effects),
+            Some(request) => return self.change_membership(now, store, key, (id, request, stamp), effects),
         };
         match command {
             Ok(command) => {
@@ -120,6 +141,10 @@ impl Coordinator {
             }
         }
         for key in std::mem::take(&mut self.touched) {
+            if let Some(mut group) = self.untrack(&key) {
+                group.settle(now, effects);
+                self.track(key.clone(), group);
+            }
             self.replicate(&key, effects);
             if self.groups.get(&key).is_some_and(|tracked| tracked.group.is_idle()) {
                 self.untrack(&key);
@@ -145,29 +170,34 @@ impl Coordinator {
             (None, None) if !sender.member_id.is_empty() => return Err(KafkaGroupError::UnknownMemberId),
             (None, None) => {}
         }
-        let fits = offsets::is_within_limits(&commit.offsets) && store.has_capacity_for(key, 0);
+        let fits = offsets::is_within_limits(&commit.offsets) && store.has_capacity_for(key, 0, self.limits());
         if fits { Ok(()) } else { Err(KafkaGroupError::InvalidCommitOffsetSize) }
     }
 
-    /// Handles a join, sync or leave.
+    /// Handles a join, sync or leave, or a heartbeat of the consumer protocol.
     fn change_membership(
         &mut self,
         now: Instant,
         store: &GroupStore,
         key: GroupKey,
-        (id, request): (RequestId, Request),
+        (id, request, stamp): (RequestId, Request, Option<KafkaStamp>),
         effects: &mut CoordinatorEffects,
     ) {
         let stored = || store.membership(&key).cloned().unwrap_or_default();
         let mut group = self.untrack(&key).unwrap_or_else(|| ActiveGroup::new(now, stored()));
         let bytes = group.bytes();
-        let shard_capacity = SHARD_MEMBERS_BYTES_MAX.saturating_sub(self.bytes + key_bytes(&key) + bytes);
+        let shard_capacity = self.limits().members_bytes.saturating_sub(self.bytes + key_bytes(&key) + bytes);
         let capacity = shard_capacity.min(MEMBERS_BYTES_MAX.saturating_sub(bytes));
         let result = match request {
-            Request::Join(_) if !store.has_capacity_for(&key, self.touched.len()) => {
+            Request::Join(_) | Request::ConsumerHeartbeat(_)
+                if !store.has_capacity_for(&key, self.touched.len(), self.limits()) =>
+            {
                 Err(KafkaGroupError::GroupMaxSizeReached)
             }
             Request::Join(join) => group.join(now, id, join, capacity, effects),
+            Request::ConsumerHeartbeat(heartbeat) => {
+                group.consumer_heartbeat(now, id, (heartbeat, stamp), capacity, effects)
+            }
             Request::Sync(sync) => group.sync(now, id, sync, capacity, effects),
             Request::Leave(leave) => {
                 let left = group.leave(now, &leave.members, effects);
@@ -184,6 +214,10 @@ impl Coordinator {
         }
     }
 
+    fn limits(&self) -> ShardLimits {
+        ShardLimits::new(self.has_raised_limits)
+    }
+
     fn replicate(&mut self, key: &GroupKey, effects: &mut CoordinatorEffects) {
         if let Some(changes) = self.groups.get_mut(key).and_then(|tracked| tracked.group.take_changes()) {
             effects.commands.push((None, self.command(key.clone(), None, Command::Update(changes))));
@@ -192,7 +226,14 @@ impl Coordinator {
 
     fn command(&self, key: GroupKey, stamp: Option<KafkaStamp>, command: Command) -> KafkaGroupCommand {
         let GroupKey { namespace, group } = key;
-        KafkaGroupCommand { epoch: self.epoch.0, namespace, group, stamp, command: Some(command) }
+        KafkaGroupCommand {
+            epoch: self.epoch.0,
+            namespace,
+            group,
+            stamp,
+            command: Some(command),
+            has_raised_limits: self.has_raised_limits,
+        }
     }
 
     fn track(&mut self, key: GroupKey, group: ActiveGroup) {

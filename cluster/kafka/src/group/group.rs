@@ -9,6 +9,7 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::KafkaGroupState;
 
+use super::consumer::ConsumerScratch;
 use super::limits::MEMBER_OVERHEAD_BYTES;
 use super::membership::{Membership, member_bytes};
 use super::{CoordinatorEffects, RequestId, response_with};
@@ -23,6 +24,7 @@ pub(super) struct ActiveGroup {
     /// When members are removed that have not rejoined or, after the join phase, not synced.
     pub(super) deadline: Option<Instant>,
     pub(super) initial_delay: Option<InitialDelay>,
+    pub(super) scratch: ConsumerScratch,
     /// Set if the membership has changes to replicate: the IDs of added, changed and removed members.
     changes: Option<BTreeSet<String>>,
 }
@@ -36,6 +38,8 @@ pub(super) struct MemberSession {
     pub(super) waiting: Option<RequestId>,
     /// The member has not yet requested its assignment in this generation.
     pub(super) must_sync: bool,
+    /// In the consumer protocol: when the member is removed unless it has released its revoked partitions.
+    pub(super) revoke_by: Option<Instant>,
 }
 
 /// Postpones the first generation, so that members that start together need only one rebalance.
@@ -48,7 +52,9 @@ pub(super) struct InitialDelay {
 impl MemberSession {
     fn new(now: Instant, member: &KafkaMemberRecord) -> Self {
         let timeout = Duration::from_millis(member.session_timeout_ms.into());
-        MemberSession { timeout, expires: now + timeout, waiting: None, must_sync: false }
+        let is_revoking = member.consumer.as_ref().is_some_and(|state| state.revoking.is_some());
+        let revoke_by = is_revoking.then(|| now + Duration::from_millis(member.rebalance_timeout_ms.into()));
+        MemberSession { timeout, expires: now + timeout, waiting: None, must_sync: false, revoke_by }
     }
 
     pub(super) fn wait(&mut self, request: RequestId, effects: &mut CoordinatorEffects) {
@@ -67,8 +73,9 @@ impl MemberSession {
 impl ActiveGroup {
     /// Continues from a stored membership. All timeouts restart.
     pub(super) fn new(now: Instant, membership: Membership) -> Self {
-        let must_sync = membership.state == KafkaGroupState::CompletingRebalance;
-        let is_rebalancing = must_sync || membership.state == KafkaGroupState::PreparingRebalance;
+        let is_classic = membership.consumer.is_none();
+        let must_sync = is_classic && membership.state == KafkaGroupState::CompletingRebalance;
+        let is_rebalancing = must_sync || (is_classic && membership.state == KafkaGroupState::PreparingRebalance);
         let session = |member: &KafkaMemberRecord| {
             (member.member_id.clone(), MemberSession { must_sync, ..MemberSession::new(now, member) })
         };
@@ -77,6 +84,7 @@ impl ActiveGroup {
             pending: BTreeMap::new(),
             deadline: is_rebalancing.then(|| now + rebalance_timeout(&membership)),
             initial_delay: None,
+            scratch: ConsumerScratch::default(),
             changes: None,
             membership,
         }
@@ -95,6 +103,7 @@ impl ActiveGroup {
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let sessions = self.sessions.values().filter(|session| session.waiting.is_none());
         let expiries = sessions.map(|session| session.expires).chain(self.pending.values().copied());
+        let expiries = expiries.chain(self.sessions.values().filter_map(|session| session.revoke_by));
         expiries.chain(self.deadline).chain(self.initial_delay.as_ref().map(|delay| delay.until)).min()
     }
 
@@ -108,7 +117,8 @@ impl ActiveGroup {
                 None => removed.push(member_id),
             }
         }
-        Some(self.membership.record(members, removed))
+        let subscriptions = std::mem::take(&mut self.scratch.changed_subscriptions);
+        Some(self.membership.record(members, removed, |id| subscriptions.contains(&id)))
     }
 
     /// Restarts a member's session timeout.
@@ -138,6 +148,11 @@ impl ActiveGroup {
     ) -> Result<(), KafkaGroupError> {
         let sender = sync.member.unwrap_or_default();
         self.heartbeat(now, &sender)?;
+        if sync.protocol_type.is_some_and(|name| name != self.membership.protocol_type)
+            || sync.protocol.is_some_and(|name| name != self.membership.protocol)
+        {
+            return Err(KafkaGroupError::InconsistentGroupProtocol);
+        }
         let is_completing = self.membership.state == KafkaGroupState::CompletingRebalance;
         if is_completing && sender.member_id == self.membership.leader {
             self.assign(sync.assignments, capacity)?;
@@ -205,7 +220,9 @@ impl ActiveGroup {
         let is_joining = self.membership.state == KafkaGroupState::PreparingRebalance;
         let sync_is_over = !is_joining && self.deadline.take_if(|deadline| *deadline <= now).is_some();
         let has_failed = |session: &MemberSession| {
-            (session.waiting.is_none() && session.expires <= now) || (sync_is_over && session.must_sync)
+            (session.waiting.is_none() && session.expires <= now)
+                || (sync_is_over && session.must_sync)
+                || session.revoke_by.is_some_and(|deadline| deadline <= now)
         };
         let failed = self.sessions.iter().filter(|(_, session)| has_failed(session));
         let failed: Vec<String> = failed.map(|(member_id, _)| member_id.clone()).collect();
@@ -218,7 +235,14 @@ impl ActiveGroup {
     }
 
     fn after_removals(&mut self, now: Instant, members_before: usize, effects: &mut CoordinatorEffects) {
-        if self.membership.len() < members_before {
+        let has_lost_members = self.membership.len() < members_before;
+        if self.membership.consumer.is_some() {
+            if has_lost_members {
+                self.advance_generation();
+            }
+            return;
+        }
+        if has_lost_members {
             self.start_rebalance(now, effects);
         }
         self.try_complete_join(now, effects);
@@ -230,12 +254,13 @@ impl ActiveGroup {
         if let Some(previous) = self.sessions.get(&member.member_id) {
             session.waiting = previous.waiting;
             session.must_sync = previous.must_sync;
+            session.revoke_by = previous.revoke_by;
         }
         self.sessions.insert(member.member_id.clone(), session);
         self.store_member(member);
     }
 
-    fn store_member(&mut self, member: KafkaMemberRecord) {
+    pub(super) fn store_member(&mut self, member: KafkaMemberRecord) {
         if self.membership.member(&member.member_id) != Some(&member) {
             self.changes.get_or_insert_default().insert(member.member_id.clone());
             self.membership.put(member);
@@ -252,6 +277,10 @@ impl ActiveGroup {
 
     pub(super) fn set_state(&mut self, state: KafkaGroupState) {
         self.membership.state = state;
+        self.mark_changed();
+    }
+
+    pub(super) fn mark_changed(&mut self) {
         self.changes.get_or_insert_default();
     }
 }

@@ -27,6 +27,9 @@ impl ActiveGroup {
         capacity: usize,
         effects: &mut CoordinatorEffects,
     ) -> Result<(), KafkaGroupError> {
+        if self.membership.consumer.is_some() && !self.membership.is_empty() {
+            return Err(KafkaGroupError::InconsistentGroupProtocol);
+        }
         let sender = join.member.take().unwrap_or_default();
         let is_first = sender.member_id.is_empty();
         let member_id = if is_first { join.new_member_id.clone() } else { sender.member_id.clone() };
@@ -38,6 +41,10 @@ impl ActiveGroup {
             return Err(KafkaGroupError::GroupMaxSizeReached);
         }
         let needs_member_id = is_first && sender.instance_id.is_empty() && join.requires_member_id;
+        let can_skip_assignment = join.can_skip_assignment;
+        // A repeated join finds its own record, so it does not start a second rebalance.
+        let must_rebalance =
+            join.assignment_is_outdated && previous.as_ref().is_some_and(|it| it.member_id != member_id);
         let protocol_type = std::mem::take(&mut join.protocol_type);
         let member = member_record(member_id.clone(), sender.instance_id, join, previous.as_ref());
         let released = previous.as_ref().map_or(0, member_bytes) + usize::from(is_pending) * pending_bytes(&member_id);
@@ -57,8 +64,9 @@ impl ActiveGroup {
         }
         self.pending.remove(&member_id);
         self.membership.protocol_type = protocol_type;
-        if self.admit(now, member, previous.as_ref(), is_first, effects) {
-            effects.responses.push((request, joined(&self.membership, &member_id)));
+        self.membership.consumer = None;
+        if self.admit(now, member, previous.as_ref(), is_first, effects) && !must_rebalance {
+            effects.responses.push((request, joined(&self.membership, &member_id, can_skip_assignment)));
             return Ok(());
         }
 
@@ -196,7 +204,7 @@ impl ActiveGroup {
         effects.rebalances += 1;
         for (member_id, session) in &mut self.sessions {
             session.must_sync = true;
-            session.respond(now, joined(&self.membership, member_id), effects);
+            session.respond(now, joined(&self.membership, member_id, false), effects);
         }
     }
 }
@@ -223,21 +231,26 @@ fn member_record(
         protocols: join.protocols,
         assignment: previous.map(|previous| previous.assignment.clone()).unwrap_or_default(),
         previous_id: previous_id.unwrap_or_default(),
+        consumer: None,
     }
 }
 
-fn joined(membership: &Membership, member_id: &str) -> KafkaGroupResponse {
+fn joined(membership: &Membership, member_id: &str, can_skip_assignment: bool) -> KafkaGroupResponse {
     let mut joined = KafkaJoined {
         generation: membership.generation,
         protocol: membership.protocol.clone(),
         leader: membership.leader.clone(),
         member_id: member_id.to_owned(),
-        members: Vec::new(),
+        ..KafkaJoined::default()
     };
     if let Some(leader) = membership.member(member_id).filter(|_| member_id == membership.leader) {
         match membership.state {
-            // A stable group would ignore new assignments, so the response to a restarted static leader names its
-            // former ID as leader.
+            // A restarted static leader must go on watching the members' topics, but a stable group would ignore its assignments.
+            KafkaGroupState::Stable if can_skip_assignment => {
+                joined.members = membership.describe();
+                joined.skip_assignment = true;
+            }
+            // Older clients would assign, so their response names their former ID as leader.
             KafkaGroupState::Stable => joined.leader.clone_from(&leader.previous_id),
             _ => joined.members = membership.describe(),
         }

@@ -1,14 +1,16 @@
 //! A group's generation and members. The coordinator changes its own copy, and replicates the changes to the shard's state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use prost::Message;
 use weft_proto::internal::v1::{
-    KafkaGroupError, KafkaMemberDescription, KafkaMemberRecord, KafkaMemberRef, KafkaMembershipRecord, KafkaProtocol,
+    KafkaConsumerGroupRecord, KafkaGroupError, KafkaMemberDescription, KafkaMemberRecord, KafkaMemberRef,
+    KafkaMembershipRecord, KafkaProtocol,
 };
 use weft_proto::v1::KafkaGroupState;
 
+use super::consumer::subscription_bytes;
 use super::limits::MEMBER_OVERHEAD_BYTES;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -21,10 +23,13 @@ pub(super) struct Membership {
     pub(super) protocol: String,
     /// The member that assigns partitions in the current generation. It may have left since.
     pub(super) leader: String,
+    /// Set if the group uses the consumer protocol, or used it last.
+    pub(super) consumer: Option<KafkaConsumerGroupRecord>,
     members: BTreeMap<String, KafkaMemberRecord>,
     /// The member IDs of static members, by instance ID.
     instances: BTreeMap<String, String>,
     bytes: usize,
+    subscriptions_bytes: usize,
 }
 
 impl Default for Membership {
@@ -35,9 +40,11 @@ impl Default for Membership {
             protocol_type: String::new(),
             protocol: String::new(),
             leader: String::new(),
+            consumer: None,
             members: BTreeMap::new(),
             instances: BTreeMap::new(),
             bytes: 0,
+            subscriptions_bytes: 0,
         }
     }
 }
@@ -53,7 +60,7 @@ impl Membership {
 
     /// Returns the size that counts against the limits.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.subscriptions_bytes
     }
 
     pub(super) fn members(&self) -> impl Iterator<Item = &KafkaMemberRecord> {
@@ -90,6 +97,17 @@ impl Membership {
         }
     }
 
+    /// Removes the subscriptions that have no member, and recounts the size of the others.
+    pub(super) fn prune_subscriptions(&mut self) {
+        self.subscriptions_bytes = 0;
+        if let Some(group) = &mut self.consumer {
+            let used: BTreeSet<u32> =
+                self.members.values().filter_map(|it| Some(it.consumer.as_ref()?.subscription)).collect();
+            group.subscriptions.retain(|id, _| used.contains(id));
+            self.subscriptions_bytes = group.subscriptions.values().map(subscription_bytes).sum();
+        }
+    }
+
     /// Returns the member that sent a request, in any generation.
     pub(super) fn identify(&self, sender: &KafkaMemberRef) -> Result<&KafkaMemberRecord, KafkaGroupError> {
         if sender.instance_id.is_empty() {
@@ -102,9 +120,11 @@ impl Membership {
         }
     }
 
-    /// Checks that a request comes from a member in the current generation.
+    /// Checks that a request comes from a member of the classic protocol in the current generation.
     pub(super) fn check_generation(&self, sender: &KafkaMemberRef) -> Result<(), KafkaGroupError> {
-        self.identify(sender)?;
+        if self.identify(sender)?.consumer.is_some() {
+            return Err(KafkaGroupError::UnknownMemberId);
+        }
         if sender.generation == self.generation { Ok(()) } else { Err(KafkaGroupError::IllegalGeneration) }
     }
 
@@ -112,6 +132,11 @@ impl Membership {
     pub(super) fn check_commit(&self, sender: &KafkaMemberRef) -> Result<(), KafkaGroupError> {
         if self.is_empty() && sender.generation < 0 && sender.member_id.is_empty() {
             return Ok(());
+        }
+        if let Some(state) = &self.identify(sender)?.consumer {
+            // A commit may overlap a heartbeat that raises the epoch. That is harmless unless the member has released partitions.
+            let is_current = (state.commit_epoch_min..=state.epoch).contains(&sender.generation);
+            return if is_current { Ok(()) } else { Err(KafkaGroupError::StaleMemberEpoch) };
         }
         self.check_generation(sender)?;
         match self.state {
@@ -142,7 +167,7 @@ impl Membership {
         winner.map(|(name, _)| name.to_owned()).unwrap_or_default()
     }
 
-    /// Describes the members. Assignments are included only while the group is stable.
+    /// Describes the members. In the classic protocol, assignments are included only while the group is stable.
     pub(super) fn describe(&self) -> Vec<KafkaMemberDescription> {
         let describe = |member: &KafkaMemberRecord| {
             let protocol = offer(member, &self.protocol).or(member.protocols.first());
@@ -156,13 +181,27 @@ impl Membership {
                     KafkaGroupState::Stable => member.assignment.clone(),
                     _ => Bytes::new(),
                 },
+                consumer: member.consumer.clone(),
             }
         };
         self.members().map(describe).collect()
     }
 
-    /// Returns a record with the given members.
-    pub(super) fn record(&self, members: Vec<KafkaMemberRecord>, removed: Vec<String>) -> KafkaMembershipRecord {
+    /// Returns the state of the consumer protocol with the selected subscriptions.
+    pub(super) fn consumer_record(&self, is_selected: impl Fn(u32) -> bool) -> Option<KafkaConsumerGroupRecord> {
+        let group = self.consumer.as_ref()?;
+        let selected = group.subscriptions.iter().filter(|(id, _)| is_selected(**id));
+        let subscriptions = selected.map(|(id, subscription)| (*id, subscription.clone())).collect();
+        Some(KafkaConsumerGroupRecord { assignment_epoch: group.assignment_epoch, subscriptions })
+    }
+
+    /// Returns a record with the given members and the selected subscriptions.
+    pub(super) fn record(
+        &self,
+        members: Vec<KafkaMemberRecord>,
+        removed: Vec<String>,
+        is_selected: impl Fn(u32) -> bool,
+    ) -> KafkaMembershipRecord {
         KafkaMembershipRecord {
             state: self.state.into(),
             generation: self.generation,
@@ -171,6 +210,7 @@ impl Membership {
             leader: self.leader.clone(),
             members,
             removed,
+            consumer: self.consumer_record(is_selected),
         }
     }
 
@@ -188,6 +228,12 @@ impl Membership {
         self.protocol_type = record.protocol_type;
         self.protocol = record.protocol;
         self.leader = record.leader;
+        let mut subscriptions = self.consumer.take().unwrap_or_default().subscriptions;
+        self.consumer = record.consumer.map(|changes| {
+            subscriptions.extend(changes.subscriptions);
+            KafkaConsumerGroupRecord { assignment_epoch: changes.assignment_epoch, subscriptions }
+        });
+        self.prune_subscriptions();
     }
 }
 

@@ -1,4 +1,4 @@
-//! Consumer groups of Kafka clients, with Kafka's classic group protocol.
+//! Consumer groups of Kafka clients, with Kafka's classic protocol (`join`) or its consumer protocol (`consumer`).
 //!
 //! A group belongs to the shard that its name hashes to. The shard's replicated state holds the group's membership and committed
 //! offsets ([`GroupStore`]). The shard leader runs a [`Coordinator`], which adds what need not survive a failover: timers and waiting
@@ -7,7 +7,9 @@
 //! Every change of membership is replicated before a client can see it. A new leader therefore continues even a rebalance in
 //! progress, and a generation number never has two meanings.
 
+mod consumer;
 mod coordinator;
+mod eviction;
 mod group;
 mod join;
 mod limits;
@@ -21,11 +23,17 @@ use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::{KafkaGroupError, KafkaGroupResponse};
 use xxhash_rust::xxh3::xxh3_64;
 
+pub use consumer::{AWAY_EPOCH, JOIN_EPOCH, reports_change};
 pub use coordinator::{Coordinator, CoordinatorEffects, RequestId};
-pub use limits::{
-    GROUP_ID_BYTES_MAX, GROUPS_MAX, MEMBERS_BYTES_MAX, MEMBERS_MAX, OFFSET_METADATA_BYTES_MAX, OFFSETS_BYTES_MAX,
-};
+pub use limits::{GROUP_ID_BYTES_MAX, MEMBERS_BYTES_MAX, MEMBERS_MAX, OFFSET_METADATA_BYTES_MAX, OFFSETS_BYTES_MAX};
 pub use store::GroupStore;
+
+/// The feature level from which groups can use the consumer protocol, store leader epochs and principals, and have the raised
+/// limits with eviction.
+pub const EXTENDED_GROUPS_LEVEL: u32 = 4;
+
+/// The protocol type of consumers, as opposed to Kafka Connect workers, for example.
+const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
 
 /// Identifies a group in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

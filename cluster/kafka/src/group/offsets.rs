@@ -22,6 +22,7 @@ pub(super) struct CommittedOffsets {
 struct CommittedOffset {
     offset: i64,
     metadata: String,
+    leader_epoch: Option<i32>,
     stamp: KafkaStamp,
 }
 
@@ -32,7 +33,13 @@ impl CommittedOffset {
 
     fn to_proto(&self, partition: PartitionId) -> KafkaOffset {
         let metadata = self.metadata.clone();
-        KafkaOffset { topic: partition.topic.0, partition: partition.index, offset: self.offset, metadata }
+        KafkaOffset {
+            topic: partition.topic.0,
+            partition: partition.index,
+            offset: self.offset,
+            metadata,
+            leader_epoch: self.leader_epoch,
+        }
     }
 }
 
@@ -83,7 +90,12 @@ impl CommittedOffsets {
             return;
         }
         self.bytes += offset_bytes(&offset.metadata);
-        let committed = CommittedOffset { offset: offset.offset, metadata: offset.metadata, stamp };
+        let committed = CommittedOffset {
+            offset: offset.offset,
+            metadata: offset.metadata,
+            leader_epoch: offset.leader_epoch,
+            stamp,
+        };
         if let Some(replaced) = self.offsets.insert(partition, committed) {
             self.bytes -= offset_bytes(&replaced.metadata);
         }

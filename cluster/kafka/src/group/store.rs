@@ -12,15 +12,12 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::ErrorCode;
 
 use super::limits::{
-    GROUP_ID_BYTES_MAX, GROUP_OVERHEAD_BYTES, GROUPS_MAX, OFFSETS_BYTES_MAX, OFFSETS_RETENTION_MS,
-    SHARD_OFFSETS_BYTES_MAX, UNUSED_RETENTION_MS,
+    GROUP_ID_BYTES_MAX, GROUP_OVERHEAD_BYTES, OFFSETS_BYTES_MAX, OFFSETS_RETENTION_MS, PRINCIPALS_MAX, ShardLimits,
+    UNUSED_RETENTION_MS,
 };
 use super::membership::Membership;
 use super::offsets::CommittedOffsets;
-use super::{GroupKey, response_with};
-
-/// The protocol type of consumers, as opposed to Kafka Connect workers, for example.
-const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
+use super::{CONSUMER_PROTOCOL_TYPE, GroupKey, response_with};
 
 /// The membership and committed offsets of all groups of a shard.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -38,12 +35,32 @@ struct StoredGroup {
     offsets: CommittedOffsets,
     /// The log time of the last commit or change of membership.
     active: Millis,
+    /// The last few principals that have committed offsets, the most recent one last.
+    principals: Vec<String>,
 }
 
 impl StoredGroup {
+    /// Returns whether nothing but its retention time keeps the group.
+    fn is_idle(&self) -> bool {
+        self.membership.is_empty()
+    }
+
     fn has_expired(&self, now: Millis) -> bool {
         let retention_ms = if self.offsets.is_empty() { UNUSED_RETENTION_MS } else { OFFSETS_RETENTION_MS };
-        self.membership.is_empty() && now.0.saturating_sub(self.active.0) >= retention_ms
+        self.is_idle() && now.0.saturating_sub(self.active.0) >= retention_ms
+    }
+
+    fn remember(&mut self, principal: String) {
+        if !principal.is_empty() {
+            self.principals.retain(|other| *other != principal);
+            self.principals.push(principal);
+            self.principals.drain(..self.principals.len().saturating_sub(PRINCIPALS_MAX));
+        }
+    }
+
+    /// Returns the size without the members.
+    fn offsets_bytes(&self, key: &GroupKey) -> usize {
+        key_bytes(key) + self.offsets.bytes() + self.principals.iter().map(String::len).sum::<usize>()
     }
 
     fn listing(&self, key: &GroupKey) -> KafkaGroupListing {
@@ -55,6 +72,7 @@ impl StoredGroup {
             members: u32::try_from(self.membership.len()).unwrap_or(u32::MAX),
             topics: self.offsets.topics().map(|topic| topic.0).collect(),
             offsets: Vec::new(),
+            uses_consumer_protocol: self.membership.consumer.is_some(),
         }
     }
 }
@@ -83,7 +101,7 @@ impl GroupStore {
     /// Returns the response to a `describe` request.
     pub fn describe(&self, namespace: &str, group: &str, parts: KafkaDescribe) -> KafkaGroupResponse {
         let key = GroupKey { namespace: namespace.to_owned(), group: group.to_owned() };
-        let Some(StoredGroup { membership, offsets, .. }) = self.groups.get(&key) else {
+        let Some(StoredGroup { membership, offsets, principals, .. }) = self.groups.get(&key) else {
             return response_with(KafkaGroupError::GroupIdNotFound);
         };
         let description = KafkaGroupDescription {
@@ -93,6 +111,8 @@ impl GroupStore {
             generation: membership.generation,
             members: if parts.members { membership.describe() } else { Vec::new() },
             offsets: if parts.offsets { offsets.list() } else { Vec::new() },
+            consumer: membership.consumer_record(|_| parts.members),
+            principals: principals.clone(),
         };
         KafkaGroupResponse { description: Some(description), ..KafkaGroupResponse::default() }
     }
@@ -115,7 +135,8 @@ impl GroupStore {
         if deleted.is_empty() && !self.groups.values().any(|group| group.has_expired(now)) {
             return None;
         }
-        let command = Some(Command::Expire(KafkaExpire { deleted_topics: deleted.into_iter().collect() }));
+        let command =
+            Some(Command::Expire(KafkaExpire { deleted_topics: deleted.into_iter().collect(), evicted: Vec::new() }));
         Some(KafkaGroupCommand { epoch: epoch.0, command, ..KafkaGroupCommand::default() })
     }
 
@@ -127,12 +148,13 @@ impl GroupStore {
         }
         let key = GroupKey { namespace: command.namespace, group: command.group };
         let stamp = command.stamp.unwrap_or_default();
+        let limits = ShardLimits::new(command.has_raised_limits);
         match command.command {
             Some(Command::Update(record)) => self.change(key, |group| {
                 group.membership.update(record);
                 group.active = now;
             }),
-            Some(Command::Commit(commit)) => return self.commit(key, commit, stamp, now),
+            Some(Command::Commit(commit)) => return self.commit(key, commit, stamp, now, limits),
             Some(Command::Delete(_)) => return self.delete(key, None, stamp),
             Some(Command::DeleteOffsets(delete)) => return self.delete(key, Some(delete.offsets), stamp),
             Some(Command::Expire(expire)) => self.expire(&expire, now),
@@ -146,9 +168,14 @@ impl GroupStore {
         let record = |(key, group): (&GroupKey, &StoredGroup)| KafkaGroupRecord {
             namespace: key.namespace.clone(),
             group: key.group.clone(),
-            membership: Some(group.membership.record(group.membership.members().cloned().collect(), Vec::new())),
+            membership: Some(group.membership.record(
+                group.membership.members().cloned().collect(),
+                Vec::new(),
+                |_| true,
+            )),
             offsets: group.offsets.to_proto(),
             active_ms: group.active.0,
+            principals: group.principals.clone(),
         };
         self.groups.iter().map(record).collect()
     }
@@ -161,6 +188,7 @@ impl GroupStore {
                 group.membership.update(record.membership.unwrap_or_default());
                 group.offsets = CommittedOffsets::from_proto(record.offsets);
                 group.active = Millis(record.active_ms);
+                group.principals = record.principals;
             });
         }
         store
@@ -174,11 +202,22 @@ impl GroupStore {
         self.groups.iter().map(|(key, group)| (key, &group.membership))
     }
 
+    /// Returns the size of all groups without their members.
+    pub(super) fn offsets_bytes(&self) -> usize {
+        self.offsets_bytes
+    }
+
+    /// Returns the groups that can be evicted, each with the log time of its last activity and its size.
+    pub(super) fn idle_groups(&self) -> impl Iterator<Item = (&GroupKey, Millis, usize)> {
+        let idle = self.groups.iter().filter(|(_, group)| group.is_idle());
+        idle.map(|(key, group)| (key, group.active, group.offsets_bytes(key)))
+    }
+
     /// Returns whether a group exists, or can be created in addition to `unapplied` others.
-    pub(super) fn has_capacity_for(&self, key: &GroupKey, unapplied: usize) -> bool {
+    pub(super) fn has_capacity_for(&self, key: &GroupKey, unapplied: usize, limits: ShardLimits) -> bool {
         let fits = key.group.len() <= GROUP_ID_BYTES_MAX
-            && self.groups.len() + unapplied < GROUPS_MAX
-            && self.offsets_bytes + key_bytes(key) <= SHARD_OFFSETS_BYTES_MAX;
+            && self.groups.len() + unapplied < limits.groups
+            && self.offsets_bytes + key_bytes(key) <= limits.offsets_bytes;
         fits || self.groups.contains_key(key)
     }
 
@@ -188,6 +227,7 @@ impl GroupStore {
         commit: KafkaCommit,
         stamp: KafkaStamp,
         now: Millis,
+        limits: ShardLimits,
     ) -> Result<KafkaGroupError, Refusal> {
         let absent = StoredGroup::default();
         let group = self.groups.get(&key).unwrap_or(&absent);
@@ -198,13 +238,14 @@ impl GroupStore {
         // A full shard still accepts commits that only replace offsets.
         let growth = group.offsets.growth(&commit.offsets);
         let overflows =
-            group.offsets.bytes() + growth > OFFSETS_BYTES_MAX || self.offsets_bytes + growth > SHARD_OFFSETS_BYTES_MAX;
-        if !self.has_capacity_for(&key, 0) || (growth > 0 && overflows) {
+            group.offsets.bytes() + growth > OFFSETS_BYTES_MAX || self.offsets_bytes + growth > limits.offsets_bytes;
+        if !self.has_capacity_for(&key, 0, limits) || (growth > 0 && overflows) {
             return Ok(KafkaGroupError::InvalidCommitOffsetSize);
         }
 
         self.change(key, |group| {
             commit.offsets.into_iter().for_each(|offset| group.offsets.commit(offset, stamp));
+            group.remember(commit.principal);
             group.active = now;
         });
         Ok(KafkaGroupError::None)
@@ -236,6 +277,12 @@ impl GroupStore {
     }
 
     fn expire(&mut self, expire: &KafkaExpire, now: Millis) {
+        for evicted in &expire.evicted {
+            let key = GroupKey { namespace: evicted.namespace.clone(), group: evicted.group.clone() };
+            if self.groups.get(&key).is_some_and(|group| group.is_idle() && group.active.0 == evicted.active_ms) {
+                self.take(&key);
+            }
+        }
         let deleted: BTreeSet<TopicId> = expire.deleted_topics.iter().copied().map(TopicId).collect();
         for (key, mut group) in std::mem::take(self).groups {
             group.offsets.delete_topics(&deleted);
@@ -256,14 +303,14 @@ impl GroupStore {
         let Some(group) = self.groups.remove(key) else { return StoredGroup::default() };
         self.members -= group.membership.len();
         self.members_bytes -= group.membership.bytes();
-        self.offsets_bytes -= key_bytes(key) + group.offsets.bytes();
+        self.offsets_bytes -= group.offsets_bytes(key);
         group
     }
 
     fn insert(&mut self, key: GroupKey, group: StoredGroup) {
         self.members += group.membership.len();
         self.members_bytes += group.membership.bytes();
-        self.offsets_bytes += key_bytes(&key) + group.offsets.bytes();
+        self.offsets_bytes += group.offsets_bytes(&key);
         self.groups.insert(key, group);
     }
 }

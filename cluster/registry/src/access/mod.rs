@@ -75,6 +75,15 @@ pub fn may_see_topic(view: &ClusterView, caller: &Caller, namespace: &str, name:
     permissions.into_iter().any(|wants| permits(view, caller, wants, Resource::Topic(namespace, name)))
 }
 
+/// Returns a caller's principal and then its groups, or nothing if access is not enforced. Callers with equal results have equal
+/// permissions.
+pub fn identity(view: &ClusterView, caller: &Caller) -> Vec<String> {
+    if !view.enforces_access {
+        return Vec::new();
+    }
+    [&[caller.principal.to_string()][..], groups(view, caller).unwrap_or_default()].concat()
+}
+
 /// Authorizes reading metadata: names, settings and positions. Any role allows this.
 ///
 /// # Errors

@@ -8,7 +8,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{NodeId, ShardId};
-use weft_cluster_kafka::group::{coordinator_shard, response_with};
+use weft_cluster_kafka::group::{coordinator_shard, reports_change, response_with};
 use weft_cluster_registry::registry::KAFKA;
 use weft_link::Lane;
 use weft_proto::internal::v1::kafka_group_request::Request;
@@ -54,7 +54,7 @@ impl Forwarder {
     /// # Errors
     ///
     /// `NO_OWNER` if no coordinator responds within `timeout`, or `NOT_READY` if a write conflicts with another during a failover.
-    /// The client can retry after both.
+    /// `OUTCOME_UNKNOWN` if the response to a heartbeat of the consumer protocol was lost. The client can retry after all three.
     pub async fn kafka_group(
         &self,
         request: KafkaGroupRequest,
@@ -101,8 +101,13 @@ impl Forwarder {
             }));
         }
 
+        // A consumer that has missed a response must learn of it, so that it reports its partitions again.
+        let (needs_stamp, is_repeatable) = match &request.request {
+            Some(Request::ConsumerHeartbeat(heartbeat)) => (reports_change(heartbeat), false),
+            _ => (writes_offsets, true),
+        };
         let mut request = KafkaPeerRequest { group: Some(request), ..KafkaPeerRequest::default() };
-        while writes_offsets && request.stamp.is_none() {
+        while needs_stamp && request.stamp.is_none() {
             let query = KafkaPeerRequest { stamp_shard: Some(shard.0), ..KafkaPeerRequest::default() };
             request.stamp = self.request_coordinator(shard, query).await.ok().and_then(|response| response.stamp);
         }
@@ -113,9 +118,10 @@ impl Forwarder {
                     let was_deleted = deletes_group && response.error() == KafkaGroupError::GroupIdNotFound;
                     return Ok(if was_deleted && may_have_applied { KafkaGroupResponse::default() } else { response });
                 }
+                Ok(None) if !is_repeatable => return Err(interrupted()),
                 Ok(None) => may_have_applied = true,
                 Err(error) => match error.code() {
-                    ErrorCode::OutcomeUnknown => may_have_applied = true,
+                    ErrorCode::OutcomeUnknown if is_repeatable => may_have_applied = true,
                     ErrorCode::NotOwner | ErrorCode::NoOwner => {}
                     _ => return Err(error),
                 },

@@ -114,8 +114,10 @@ impl<'a> Driver<'a> {
 
     async fn round(&mut self, requests: Vec<QueuedRequest>) -> Result<(), Error> {
         let now = Instant::now();
-        let only_heartbeats =
-            requests.iter().all(|queued| matches!(queued.request.request, Some(Request::Heartbeat(_))));
+        let only_heartbeats = requests.iter().all(|queued| {
+            matches!(queued.request.request, Some(Request::Heartbeat(_) | Request::ConsumerHeartbeat(_)))
+        });
+        self.coordinator.set_level(self.replica.shared.view().registry.level());
         let mut effects = CoordinatorEffects::default();
         let mut reservations = Vec::with_capacity(requests.len());
         for QueuedRequest { request, stamp, reply, reservation } in requests {
@@ -131,12 +133,19 @@ impl<'a> Driver<'a> {
             self.next_expiry = now + EXPIRY_INTERVAL;
             effects.commands.extend(self.expiry().map(|command| (None, command)));
         }
+        if !effects.commands.is_empty() {
+            effects.commands.extend(self.eviction().map(|command| (None, command)));
+        }
         for id in effects.replaced {
             self.replies.remove(&id);
         }
 
-        // A deposed leader must not make a client rejoin or give up. A successful heartbeat changes nothing, so it needs less proof.
-        let all_succeed = effects.responses.iter().all(|(_, response)| response.error() == KafkaGroupError::None);
+        // A deposed leader must not make a client rejoin or give up. A successful heartbeat without an assignment changes nothing,
+        // so it needs less proof.
+        let all_succeed = effects.responses.iter().all(|(_, response)| {
+            response.error() == KafkaGroupError::None
+                && response.consumer.as_ref().is_none_or(|it| it.assignment.is_none())
+        });
         let leadership = if !effects.commands.is_empty() {
             self.write(effects.commands).await?;
             Ok(())
@@ -159,6 +168,16 @@ impl<'a> Driver<'a> {
         let previous = self.replica.state().shard.log_time();
         let now = self.replica.log_time(previous);
         self.replica.state().shard.kafka_groups().expiry(self.epoch, now, &|topic| view.registry.topic_gone(topic))
+    }
+
+    fn eviction(&self) -> Option<KafkaGroupCommand> {
+        let (command, groups) = self.coordinator.eviction(self.replica.state().shard.kafka_groups())?;
+        tracing::warn!(shard = %self.replica.shard, groups, "evicting the longest-idle Kafka groups with their offsets");
+        weft_host::capacity::reached(
+            "kafka_groups_retained_max",
+            "a shard is full of Kafka groups, so the longest-idle ones without members lose their offsets",
+        );
+        Some(command)
     }
 
     /// Commits commands in order, and responds to their requests.

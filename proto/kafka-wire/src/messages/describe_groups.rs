@@ -18,6 +18,7 @@ wire_structs! {
 
     struct DescribedGroup {
         error_code: ErrorCode,
+        error_message: Option<String> [6..],
         group_id: String,
         group_state: String,
         protocol_type: String,

@@ -15,6 +15,7 @@ wire_structs! {
         group_instance_id: Option<String> [5..],
         protocol_type: String,
         protocols: Vec<JoinGroupRequestProtocol>,
+        reason: Option<String> [8..],
     }
 
     struct JoinGroupRequestProtocol {
@@ -26,8 +27,12 @@ wire_structs! {
         throttle_time_ms: i32 [2..],
         error_code: ErrorCode,
         generation_id: i32 = -1,
-        protocol_name: String,
+        protocol_type: Option<String> [7..],
+        /// May be null only from version 7 on.
+        protocol_name: Option<String> = Some(String::new()),
         leader: String,
+        /// The leader keeps the current assignment, and only watches the members' topics.
+        skip_assignment: bool [9..],
         member_id: String,
         /// Empty except in the response to the group's leader.
         members: Vec<JoinGroupResponseMember>,

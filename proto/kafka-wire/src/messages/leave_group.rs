@@ -13,6 +13,7 @@ wire_structs! {
     struct MemberIdentity {
         member_id: String,
         group_instance_id: Option<String>,
+        reason: Option<String> [5..],
     }
 
     struct LeaveGroupResponse {

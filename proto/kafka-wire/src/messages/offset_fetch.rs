@@ -5,8 +5,19 @@ use crate::field::wire_structs;
 
 wire_structs! {
     struct OffsetFetchRequest {
-        group_id: String,
+        group_id: String [0..=7],
         /// From version 2, null selects all committed offsets.
+        topics: Option<Vec<OffsetFetchRequestTopic>> [0..=7],
+        groups: Vec<OffsetFetchRequestGroup> [8..],
+        /// An offset that an open transaction may still change is reported as `UNSTABLE_OFFSET_COMMIT`.
+        require_stable: bool [7..],
+    }
+
+    struct OffsetFetchRequestGroup {
+        group_id: String,
+        member_id: Option<String> [9..],
+        member_epoch: i32 [9..] = -1,
+        /// Null selects all committed offsets.
         topics: Option<Vec<OffsetFetchRequestTopic>>,
     }
 
@@ -17,9 +28,16 @@ wire_structs! {
 
     struct OffsetFetchResponse {
         throttle_time_ms: i32 [3..],
-        topics: Vec<OffsetFetchResponseTopic>,
+        topics: Vec<OffsetFetchResponseTopic> [0..=7],
         /// Version 1 can report an error only on each partition.
-        error_code: ErrorCode [2..],
+        error_code: ErrorCode [2..=7],
+        groups: Vec<OffsetFetchResponseGroup> [8..],
+    }
+
+    struct OffsetFetchResponseGroup {
+        group_id: String,
+        topics: Vec<OffsetFetchResponseTopic>,
+        error_code: ErrorCode,
     }
 
     struct OffsetFetchResponseTopic {

@@ -11,6 +11,8 @@ wire_structs! {
         generation_id: i32,
         member_id: String,
         group_instance_id: Option<String> [3..],
+        protocol_type: Option<String> [5..],
+        protocol_name: Option<String> [5..],
         /// Empty except in the request of the group's leader.
         assignments: Vec<SyncGroupRequestAssignment>,
     }
@@ -23,6 +25,8 @@ wire_structs! {
     struct SyncGroupResponse {
         throttle_time_ms: i32 [1..],
         error_code: ErrorCode,
+        protocol_type: Option<String> [5..],
+        protocol_name: Option<String> [5..],
         assignment: Bytes,
     }
 }

@@ -110,7 +110,7 @@ fn fetch_response_gains_fields_with_its_version() {
 
 #[test]
 fn leave_group_request_replaces_a_field_in_version_3() {
-    let members = vec![MemberIdentity { member_id: "b".into(), group_instance_id: None }];
+    let members = vec![MemberIdentity { member_id: "b".into(), ..Default::default() }];
     let request = LeaveGroupRequest { group_id: "g".into(), member_id: "a".into(), members };
     assert_eq!(encode(&request, 2), hex("0001 67 0001 61"));
     assert_eq!(encode(&request, 3), hex("0001 67 00000001 0001 62 ffff"));

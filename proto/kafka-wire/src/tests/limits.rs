@@ -45,7 +45,7 @@ fn rejects_false_varints_and_tagged_fields() {
 fn element_limit_covers_all_arrays_together() {
     let request = |partitions: usize| {
         let topic = OffsetFetchRequestTopic { name: "t".into(), partition_indexes: vec![0; partitions] };
-        encode(&OffsetFetchRequest { group_id: "g".into(), topics: Some(vec![topic; 2]) }, 5)
+        encode(&OffsetFetchRequest { group_id: "g".into(), topics: Some(vec![topic; 2]), ..Default::default() }, 5)
     };
     let mut reader = Reader::new(request(ELEMENTS_MAX / 2 - 1));
     assert!(OffsetFetchRequest::decode(&mut reader, 5).is_ok());

@@ -156,7 +156,7 @@ async fn look_up(node: String, route: Route) -> Result<String> {
             Ok(format!("{}:{}", broker.host, broker.port))
         }
         Route::Coordinator => {
-            let request = FindCoordinatorRequest { key: GROUP.into(), key_type: 0 };
+            let request = FindCoordinatorRequest { key: GROUP.into(), ..Default::default() };
             let broker = Connection::open(node).await?.call(request).await?;
             ensure!(!broker.error_code.is_error(), "{}", broker.error_code);
             Ok(format!("{}:{}", broker.host, broker.port))

@@ -77,6 +77,7 @@ impl GroupConsumer {
                 group_instance_id: self.member.instance_id.clone(),
                 protocol_type: PROTOCOL_TYPE.into(),
                 protocols: vec![JoinGroupRequestProtocol { name: "rotate".into(), metadata }],
+                reason: None,
             };
             let mut responses = self.coordinator.pipeline(&[request], REBALANCE_TIMEOUT + REQUEST_TIMEOUT).await;
             let Some(response) = responses.pop() else { continue };
@@ -95,6 +96,8 @@ impl GroupConsumer {
             member_id: self.member.id.clone(),
             group_instance_id: self.member.instance_id.clone(),
             assignments: assign(&joined),
+            protocol_type: joined.protocol_type,
+            protocol_name: joined.protocol_name,
         };
         loop {
             let began = now();
@@ -129,7 +132,7 @@ impl GroupConsumer {
     async fn restart(&mut self) {
         let member_id = std::mem::take(&mut self.member.id);
         if self.member.instance_id.is_none() {
-            let members = vec![MemberIdentity { member_id, group_instance_id: None }];
+            let members = vec![MemberIdentity { member_id, ..Default::default() }];
             self.coordinator.call(LeaveGroupRequest { group_id: GROUP.into(), members, ..Default::default() }).await;
         }
         self.coordinator.disconnect();

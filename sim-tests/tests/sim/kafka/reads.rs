@@ -66,7 +66,7 @@ impl KafkaClient {
     /// Returns the group's committed offset, or -1 if it has none.
     pub(super) async fn committed_offset(&mut self, partition: i32) -> i64 {
         let topics = Some(vec![OffsetFetchRequestTopic { name: TOPIC.into(), partition_indexes: vec![partition] }]);
-        let request = OffsetFetchRequest { group_id: GROUP.into(), topics };
+        let request = OffsetFetchRequest { group_id: GROUP.into(), topics, ..Default::default() };
         loop {
             self.connect().await;
             let began = now();

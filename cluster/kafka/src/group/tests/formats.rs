@@ -22,6 +22,7 @@ fn entry() -> ShardEntry {
         protocols: protocols(&["range"]),
         assignment: "all".into(),
         previous_id: "a".into(),
+        consumer: None,
     };
     let update = KafkaMembershipRecord {
         state: Phase::Stable.into(),
@@ -31,14 +32,15 @@ fn entry() -> ShardEntry {
         leader: "b".into(),
         members: vec![member],
         removed: vec!["a".into()],
+        consumer: None,
     };
     let offsets = vec![KafkaOffset { metadata: "note".into(), ..offset(2, 1_000) }, offset(3, 4)];
     let commands = [
         Command::Update(update),
-        Command::Commit(KafkaCommit { member: Some(instance("b", "host", 3)), offsets }),
+        Command::Commit(KafkaCommit { member: Some(instance("b", "host", 3)), offsets, ..Default::default() }),
         Command::Delete(KafkaDeleteGroup {}),
         Command::DeleteOffsets(KafkaDeleteOffsets { offsets: vec![offset(3, 0)] }),
-        Command::Expire(KafkaExpire { deleted_topics: vec![9] }),
+        Command::Expire(KafkaExpire { deleted_topics: vec![9], ..Default::default() }),
     ];
     let command = |command| KafkaGroupCommand {
         epoch: 7,
@@ -46,6 +48,7 @@ fn entry() -> ShardEntry {
         group: "billing".into(),
         stamp: Some(KafkaStamp { epoch: 7, sequence: 8 }),
         command: Some(command),
+        ..KafkaGroupCommand::default()
     };
     ShardEntry { log_time_ms: 5_000, kafka_groups: commands.map(command).into(), ..ShardEntry::default() }
 }

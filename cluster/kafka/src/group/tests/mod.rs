@@ -227,7 +227,7 @@ fn rejoin(id: &str) -> KafkaJoin {
 /// Returns a sync that assigns each of these members its own ID.
 fn sync(sender: KafkaMemberRef, ids: &[&str]) -> Request {
     let assignments = ids.iter().map(|id| ((*id).to_owned(), Bytes::from((*id).to_owned()))).collect();
-    Request::Sync(KafkaSync { member: Some(sender), assignments })
+    Request::Sync(KafkaSync { member: Some(sender), assignments, ..Default::default() })
 }
 
 fn leave(sender: KafkaMemberRef) -> Request {
@@ -235,9 +235,9 @@ fn leave(sender: KafkaMemberRef) -> Request {
 }
 
 fn offset(partition: u32, offset: i64) -> KafkaOffset {
-    KafkaOffset { topic: 1, partition, offset, metadata: String::new() }
+    KafkaOffset { topic: 1, partition, offset, ..Default::default() }
 }
 
 fn commit(sender: KafkaMemberRef, offsets: Vec<KafkaOffset>) -> Request {
-    Request::Commit(KafkaCommit { member: Some(sender), offsets })
+    Request::Commit(KafkaCommit { member: Some(sender), offsets, ..Default::default() })
 }

@@ -174,7 +174,7 @@ fn full_groups_and_shards_accept_only_commits_that_replace_offsets() {
 #[test]
 fn a_shard_holds_a_limited_number_of_groups() {
     let mut shard = Shard::new();
-    for index in 0..GROUPS_MAX {
+    for index in 0..limits::ShardLimits::new(false).groups {
         shard.group = index.to_string();
         assert_eq!(shard.call(standalone(vec![offset(0, 1)])).error(), Code::None);
     }

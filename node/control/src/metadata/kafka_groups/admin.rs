@@ -8,7 +8,7 @@ use weft_broker::forward::Forwarder;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::history;
 use weft_cluster_base::ids::{PartitionId, TopicId};
-use weft_cluster_registry::registry::names;
+use weft_cluster_registry::registry::{State, names};
 use weft_host::BoxFuture;
 use weft_kafka_wire::consumer::{self, Assignment};
 use weft_proto::internal::v1::kafka_group_request::Request;
@@ -18,14 +18,23 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::{self, ErrorCode};
 
-use super::authorization::{knows_topics, topic_names};
+use super::authorization::{knows_topics, topic_ids, topic_names};
 use super::{COORDINATOR_TIMEOUT, KafkaGroupAdmin, KafkaGroupId, unexpected_response};
 
 /// How long to wait for the end offsets of partitions before their lag is reported as unknown.
 const END_OFFSETS_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A group in a list.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ListedKafkaGroup {
+    /// Has only the topics that the caller may subscribe to.
+    pub summary: v1::KafkaGroupSummary,
+    /// Whether the group's members use `group.protocol=consumer`, or its last ones did.
+    pub uses_consumer_protocol: bool,
+}
+
 impl KafkaGroupAdmin {
-    /// Lists a namespace's groups by name, or those of all namespaces with `*`. Omits groups that have offsets for a topic that
+    /// Lists a namespace's groups by name, or those of all namespaces with `*`. Omits groups that have offsets only for topics that
     /// the caller may not subscribe to.
     ///
     /// # Errors
@@ -35,6 +44,20 @@ impl KafkaGroupAdmin {
         caller: &'a Caller,
         namespace: &'a str,
     ) -> BoxFuture<'a, Result<Vec<v1::KafkaGroupSummary>, v1::Error>> {
+        Box::pin(async move {
+            Ok(self.list_with_protocols(caller, namespace).await?.into_iter().map(|it| it.summary).collect())
+        })
+    }
+
+    /// Lists groups like [`Self::list`], and tells the two group protocols apart.
+    ///
+    /// # Errors
+    /// As for [`Self::list`].
+    pub fn list_with_protocols<'a>(
+        &'a self,
+        caller: &'a Caller,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<ListedKafkaGroup>, v1::Error>> {
         Box::pin(async move {
             self.check_available()?;
             let namespace = (namespace != names::ALL_NAMESPACES).then(|| names::namespace_or_default(namespace));
@@ -49,16 +72,23 @@ impl KafkaGroupAdmin {
             let ids = || listings.iter().flat_map(|listing| listing.topics.iter().copied());
             let registry = self.store.with(|registry| knows_topics(registry, ids())).await?;
 
-            let summaries = listings.into_iter().map(|listing| v1::KafkaGroupSummary {
-                topics: topic_names(&registry, listing.topics.into_iter()).into_iter().collect(),
-                name: listing.group,
-                namespace: listing.namespace,
-                state: listing.state,
-                protocol_type: listing.protocol_type,
-                members: listing.members,
-            });
-            let mut groups: Vec<_> = summaries.filter(|it| self.may_list(caller, &it.namespace, &it.topics)).collect();
-            groups.sort_by(|one, other| (&one.namespace, &one.name).cmp(&(&other.namespace, &other.name)));
+            let mut groups = Vec::new();
+            for listing in listings {
+                let mut topics = Vec::from_iter(topic_names(&registry, listing.topics.into_iter()));
+                if !self.may_list(caller, &listing.namespace, &topics) {
+                    continue;
+                }
+                topics.retain(|topic| self.may_subscribe(caller, &listing.namespace, topic));
+                let summary = v1::KafkaGroupSummary {
+                    topics,
+                    name: listing.group,
+                    namespace: listing.namespace,
+                    state: listing.state,
+                    protocol_type: listing.protocol_type,
+                    members: listing.members,
+                };
+                groups.push(ListedKafkaGroup { summary, uses_consumer_protocol: listing.uses_consumer_protocol });
+            }
             Ok(groups)
         })
     }
@@ -66,7 +96,7 @@ impl KafkaGroupAdmin {
     /// Returns a group as its coordinator holds it, or `None` if it does not exist.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED` for a topic of the group.
+    /// `PERMISSION_DENIED` for the group.
     pub fn describe_raw<'a>(
         &'a self,
         caller: &'a Caller,
@@ -78,7 +108,7 @@ impl KafkaGroupAdmin {
     /// Returns a group with its members' assignments, its offsets and their lag.
     ///
     /// # Errors
-    /// `UNKNOWN_GROUP`, or `PERMISSION_DENIED` for a topic of the group.
+    /// `UNKNOWN_GROUP`, or `PERMISSION_DENIED` for the group.
     pub fn describe<'a>(
         &'a self,
         caller: &'a Caller,
@@ -86,9 +116,12 @@ impl KafkaGroupAdmin {
     ) -> BoxFuture<'a, Result<v1::KafkaGroup, v1::Error>> {
         Box::pin(async move {
             let description = self.describe_raw(caller, group).await?.ok_or_else(|| unknown_group(group))?;
-            let KafkaGroupDescription { state, protocol_type, protocol, generation, members, offsets } = description;
-            let registry =
-                self.store.with(|registry| knows_topics(registry, offsets.iter().map(|it| it.topic))).await?;
+            let registry = self.store.with(|registry| knows_topics(registry, topic_ids(&description))).await?;
+            let KafkaGroupDescription { state, protocol_type, mut protocol, generation, members, offsets, .. } =
+                description;
+            if description.consumer.is_some() {
+                protocol.insert_str(0, "server/");
+            }
             let ranges = offset_ranges(&self.forward, caller, offsets.iter().map(partition_of).collect()).await;
 
             let with_lag = |offset: KafkaOffset| {
@@ -108,7 +141,7 @@ impl KafkaGroupAdmin {
                 name: group.name.to_owned(),
                 namespace: group.namespace.to_owned(),
                 state,
-                members: members.into_iter().map(|member| public_member(&protocol_type, member)).collect(),
+                members: members.into_iter().map(|member| public_member(&registry, &protocol_type, member)).collect(),
                 protocol_type,
                 protocol,
                 generation,
@@ -168,7 +201,7 @@ impl KafkaGroupAdmin {
     /// `UNKNOWN_GROUP`, `PERMISSION_DENIED` for a topic of the group, or `FAILED_PRECONDITION` if the group has members.
     pub fn delete<'a>(&'a self, caller: &'a Caller, group: KafkaGroupId<'a>) -> BoxFuture<'a, Result<(), v1::Error>> {
         Box::pin(async move {
-            self.check_group(caller, "delete Kafka group", group).await?;
+            self.check_deletion(caller, group).await?;
             match self.send(group, Request::Delete(KafkaDeleteGroup {}), COORDINATOR_TIMEOUT).await?.error() {
                 KafkaGroupError::None => Ok(()),
                 KafkaGroupError::NonEmptyGroup => Err(has_members(group)),
@@ -211,7 +244,7 @@ pub(super) async fn offset_ranges(
     stats.into_iter().map(|it| (PartitionId { topic: TopicId(it.topic), index: it.partition }, it)).collect()
 }
 
-fn public_member(protocol_type: &str, member: KafkaMemberDescription) -> v1::KafkaGroupMember {
+fn public_member(registry: &State, protocol_type: &str, member: KafkaMemberDescription) -> v1::KafkaGroupMember {
     let KafkaMemberDescription { member_id, instance_id, client_id, client_host, assignment, .. } = member;
     let assignment = (protocol_type == consumer::PROTOCOL_TYPE).then(|| Assignment::decode(assignment).ok()).flatten();
     let topics = assignment.into_iter().flat_map(|assignment| assignment.assigned_partitions);
@@ -219,5 +252,18 @@ fn public_member(protocol_type: &str, member: KafkaMemberDescription) -> v1::Kaf
         topic: topic.topic,
         partitions: topic.partitions.into_iter().filter_map(|index| u32::try_from(index).ok()).collect(),
     });
-    v1::KafkaGroupMember { member_id, instance_id, client_id, client_host, assignments: assignments.collect() }
+    let assigned =
+        member.consumer.and_then(|state| state.assigned).unwrap_or_default().topics.into_iter().filter_map(|it| {
+            Some(v1::KafkaAssignment {
+                topic: registry.topic_by_id(TopicId(it.topic))?.name.clone(),
+                partitions: it.partitions,
+            })
+        });
+    v1::KafkaGroupMember {
+        member_id,
+        instance_id,
+        client_id,
+        client_host,
+        assignments: assignments.chain(assigned).collect(),
+    }
 }

@@ -3,17 +3,23 @@
 //! | Request | Requires permission to subscribe to |
 //! |---|---|
 //! | any | at least one topic of the namespace |
-//! | read, commit or delete an offset | its topic |
-//! | join | the topics of the member's subscription |
-//! | describe, delete, or act without a member ID | every topic that the group's members or offsets refer to |
+//! | commit or delete an offset | its topic |
+//! | join | at least one topic of the member's subscription |
+//! | join, describe, or act without a member ID | at least one topic that the group's members or offsets refer to |
+//! | delete the group | every such topic |
 //!
-//! A member ID is random, and only a caller that may describe the group can learn it. It therefore proves that the last check
-//! has passed, which saves a read of the group for each commit and heartbeat.
+//! One topic is enough because each offset and each fetch is authorized by its own topic. A principal that has committed offsets
+//! needs none, so an application keeps its group when its role moves to other topics.
+//!
+//! A member ID is random, and only a caller that may describe the group can learn it. It therefore proves that the check of the
+//! group has passed, which saves a read of the group for each commit and heartbeat.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use weft_cluster_base::caller::Caller;
+use weft_cluster_base::caller::{ANONYMOUS, Caller};
 use weft_cluster_base::ids::TopicId;
+use weft_cluster_kafka::group::EXTENDED_GROUPS_LEVEL;
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::State;
 use weft_kafka_wire::consumer::{self, Subscription};
@@ -33,7 +39,7 @@ impl KafkaGroupAdmin {
     }
 
     /// Checks that a caller may subscribe to all of `topics`. A denial is audited as `action` on the group.
-    pub(super) fn check_topics(
+    fn check_topics(
         &self,
         caller: &Caller,
         action: &str,
@@ -50,7 +56,21 @@ impl KafkaGroupAdmin {
         })
     }
 
-    /// Reads a group's members and offsets, if the caller may subscribe to every topic that they refer to.
+    /// Checks that a caller may subscribe to at least one of `topics`, if there are any.
+    pub(super) fn check_any_topic(
+        &self,
+        caller: &Caller,
+        action: &str,
+        group: KafkaGroupId<'_>,
+        topics: &BTreeSet<String>,
+    ) -> Result<(), v1::Error> {
+        if topics.iter().any(|topic| self.may_subscribe(caller, group.namespace, topic)) {
+            return Ok(());
+        }
+        self.check_topics(caller, action, group, topics)
+    }
+
+    /// Reads a group's members, and its offsets for the topics that the caller may subscribe to.
     pub(super) async fn read_authorized(
         &self,
         caller: &Caller,
@@ -58,17 +78,48 @@ impl KafkaGroupAdmin {
         group: KafkaGroupId<'_>,
     ) -> Result<Option<KafkaGroupDescription>, v1::Error> {
         self.check_namespace(caller, group)?;
-        let Some(description) = self.read(group, KafkaDescribe { members: true, offsets: true }).await? else {
+        let Some(mut description) = self.read(group, KafkaDescribe { members: true, offsets: true }).await? else {
             return Ok(None);
         };
         if self.is_enforced() {
-            let ids = || description.offsets.iter().map(|offset| offset.topic);
-            let registry = self.store.with(|registry| knows_topics(registry, ids())).await?;
-            let mut topics = subscribed_topics(&description);
-            topics.extend(topic_names(&registry, ids()));
-            self.check_topics(caller, action, group, &topics)?;
+            let (registry, topics) = self.used_topics(&description).await?;
+            if !description.principals.iter().any(|principal| **principal == *caller.principal) {
+                self.check_any_topic(caller, action, group, &topics)?;
+            }
+            let permitted = topics.iter().filter(|name| self.may_subscribe(caller, group.namespace, name));
+            let ids: BTreeSet<u32> =
+                permitted.filter_map(|name| Some(registry.topic(group.namespace, name)?.id)).collect();
+            description.offsets.retain(|offset| ids.contains(&offset.topic));
+            // A token that expired during the read must not yield a group without offsets.
+            self.check_namespace(caller, group)?;
         }
         Ok(Some(description))
+    }
+
+    /// Checks that a caller may subscribe to every topic of a group.
+    pub(super) async fn check_deletion(&self, caller: &Caller, group: KafkaGroupId<'_>) -> Result<(), v1::Error> {
+        self.check_namespace(caller, group)?;
+        if self.is_enforced()
+            && let Some(description) = self.read(group, KafkaDescribe { members: true, offsets: true }).await?
+        {
+            let (_, topics) = self.used_topics(&description).await?;
+            self.check_topics(caller, "delete Kafka group", group, &topics)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the topics that a group's members or offsets refer to, and a registry that knows them.
+    async fn used_topics(&self, group: &KafkaGroupDescription) -> Result<(Arc<State>, BTreeSet<String>), v1::Error> {
+        let registry = self.store.with(|registry| knows_topics(registry, topic_ids(group))).await?;
+        let mut topics = subscribed_topics(&registry, group);
+        topics.extend(topic_names(&registry, topic_ids(group)));
+        Ok((registry, topics))
+    }
+
+    /// Returns the principal for a group to remember with a commit, or an empty string.
+    pub(super) fn committing_principal(&self, caller: &Caller) -> String {
+        let is_stored = self.is_enforced() && self.store.view().registry.level() >= EXTENDED_GROUPS_LEVEL;
+        if is_stored && *caller.principal != *ANONYMOUS { caller.principal.to_string() } else { String::new() }
     }
 
     /// Authorizes a request that can disturb the whole group. Without access control, this does not read the group.
@@ -102,9 +153,12 @@ impl KafkaGroupAdmin {
 
     /// Returns whether a list shows the caller a group that has offsets for `topics`.
     pub fn may_list(&self, caller: &Caller, namespace: &str, topics: &[String]) -> bool {
-        let view = self.store.view();
-        let permits = |on: Resource<'_>| access::permits(&view, caller, Permission::Subscribe, on);
-        permits(Resource::AnyTopic(namespace)) && topics.iter().all(|topic| permits(Resource::Topic(namespace, topic)))
+        access::permits(&self.store.view(), caller, Permission::Subscribe, Resource::AnyTopic(namespace))
+            && (topics.is_empty() || topics.iter().any(|topic| self.may_subscribe(caller, namespace, topic)))
+    }
+
+    pub(super) fn may_subscribe(&self, caller: &Caller, namespace: &str, topic: &str) -> bool {
+        access::permits(&self.store.view(), caller, Permission::Subscribe, Resource::Topic(namespace, topic))
     }
 
     pub(super) fn is_enforced(&self) -> bool {
@@ -121,8 +175,18 @@ pub(super) fn subscription_topics(protocol_type: &str, metadata: &bytes::Bytes) 
 }
 
 /// Returns the topics that a group's members subscribe to.
-pub(super) fn subscribed_topics(group: &KafkaGroupDescription) -> BTreeSet<String> {
-    group.members.iter().flat_map(|member| subscription_topics(&group.protocol_type, &member.metadata)).collect()
+pub(super) fn subscribed_topics(registry: &State, group: &KafkaGroupDescription) -> BTreeSet<String> {
+    let subscriptions = || group.consumer.iter().flat_map(|consumer| consumer.subscriptions.values());
+    let mut topics = topic_names(registry, subscriptions().flat_map(|it| it.topics.keys().copied()));
+    topics.extend(subscriptions().flat_map(|subscription| subscription.names.iter().cloned()));
+    topics.extend(group.members.iter().flat_map(|member| subscription_topics(&group.protocol_type, &member.metadata)));
+    topics
+}
+
+/// Returns the IDs of the topics that a group's offsets or, in the consumer protocol, its subscriptions refer to.
+pub(super) fn topic_ids(group: &KafkaGroupDescription) -> impl Iterator<Item = u32> {
+    let subscriptions = group.consumer.iter().flat_map(|consumer| consumer.subscriptions.values());
+    group.offsets.iter().map(|offset| offset.topic).chain(subscriptions.flat_map(|it| it.topics.keys().copied()))
 }
 
 /// Returns whether each topic either exists or was deleted, and none is newer than this state.

@@ -5,10 +5,13 @@ use std::time::Duration;
 use weft_cluster_base::caller::Caller;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::kafka_group_request::Request;
-use weft_proto::internal::v1::{KafkaGroupError, KafkaGroupResponse, KafkaJoin, KafkaLeave, KafkaMemberRef, KafkaSync};
+use weft_proto::internal::v1::{
+    KafkaDescribe, KafkaGroupError, KafkaGroupResponse, KafkaJoin, KafkaLeave, KafkaMemberRef, KafkaSync,
+};
 use weft_proto::v1;
 
 use super::authorization::subscription_topics;
+use super::restarts::is_assignment_outdated;
 use super::{COORDINATOR_TIMEOUT, KafkaGroupAdmin, KafkaGroupId};
 
 /// How long a member waits for the group leader's assignment before it has to join again. It is Kafka's default rebalance timeout.
@@ -18,12 +21,12 @@ impl KafkaGroupAdmin {
     /// Joins a group, and waits until all members have joined the new generation.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED` for a topic of the subscription or of the group.
+    /// `PERMISSION_DENIED` for all topics of the subscription, or for the group.
     pub fn join<'a>(
         &'a self,
         caller: &'a Caller,
         group: KafkaGroupId<'a>,
-        join: KafkaJoin,
+        mut join: KafkaJoin,
     ) -> BoxFuture<'a, Result<KafkaGroupResponse, v1::Error>> {
         Box::pin(async move {
             const ACTION: &str = "join Kafka group";
@@ -33,7 +36,16 @@ impl KafkaGroupAdmin {
                 let protocols = join.protocols.iter();
                 let topics =
                     protocols.flat_map(|protocol| subscription_topics(&join.protocol_type, &protocol.metadata));
-                self.check_topics(caller, ACTION, group, &topics.collect())?;
+                self.check_any_topic(caller, ACTION, group, &topics.collect())?;
+            }
+            let may_be_restart =
+                join.member.as_ref().is_some_and(|it| it.member_id.is_empty() && !it.instance_id.is_empty());
+            if may_be_restart
+                && let Some(current) = self.read(group, KafkaDescribe { members: true, offsets: false }).await?
+            {
+                let view = self.store.view();
+                let partitions_of = |topic: &str| view.registry.topic(group.namespace, topic).map(|it| it.partitions);
+                join.assignment_is_outdated = is_assignment_outdated(&current, &join, partitions_of);
             }
 
             let wait_ms = join.rebalance_timeout_ms.max(join.session_timeout_ms).max(0);

@@ -2,9 +2,12 @@
 
 mod admin;
 mod authorization;
+mod consumer;
 mod lag;
 mod members;
 mod offsets;
+mod pattern;
+mod restarts;
 mod seek;
 #[cfg(test)]
 mod tests;
@@ -23,9 +26,11 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::{self, ErrorCode};
 
 use super::MetadataStore;
-pub use admin::kafka_lag;
+pub use admin::{ListedKafkaGroup, kafka_lag};
+pub use consumer::HeartbeatError;
 pub use lag::KafkaLagExporter;
 pub use offsets::{CommittedOffsets, ConsumableTopic};
+pub use pattern::PatternError;
 
 /// How long a request waits for a coordinator, failover included. It is shorter than the default timeouts of all clients.
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(5);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_api::error;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::TopicId;
-use weft_cluster_kafka::group::OFFSET_METADATA_BYTES_MAX;
+use weft_cluster_kafka::group::{EXTENDED_GROUPS_LEVEL, OFFSET_METADATA_BYTES_MAX};
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::names;
 use weft_host::BoxFuture;
@@ -19,7 +19,7 @@ use weft_proto::v1::{self, ErrorCode, Permission};
 use super::authorization::{knows_topics, subscribed_topics};
 use super::{COORDINATOR_TIMEOUT, KafkaGroupAdmin, KafkaGroupId};
 
-/// Offsets by topic name and partition. A topic that the caller may not read has the denial instead.
+/// Offsets by topic name and partition. A topic on which the caller has no permission has the denial instead.
 pub type CommittedOffsets = BTreeMap<String, Result<BTreeMap<u32, KafkaOffset>, v1::Error>>;
 
 /// An existing topic that the caller may subscribe to.
@@ -45,7 +45,7 @@ impl ConsumableTopic {
                 format!("the offset's metadata has {} bytes: use at most {OFFSET_METADATA_BYTES_MAX}", metadata.len());
             return Err(error(ErrorCode::TooLarge, message));
         }
-        Ok(KafkaOffset { topic: self.id, partition, offset, metadata })
+        Ok(KafkaOffset { topic: self.id, partition, offset, metadata, ..KafkaOffset::default() })
     }
 }
 
@@ -82,19 +82,22 @@ impl KafkaGroupAdmin {
     /// Commits all offsets or none. They must come from [`ConsumableTopic::offset`].
     ///
     /// # Errors
-    /// `PERMISSION_DENIED` for a topic of the group, unless the caller is a member.
+    /// `PERMISSION_DENIED` for the group, unless the caller is a member.
     pub fn commit<'a>(
         &'a self,
         caller: &'a Caller,
         group: KafkaGroupId<'a>,
         member: KafkaMemberRef,
-        offsets: Vec<KafkaOffset>,
+        mut offsets: Vec<KafkaOffset>,
     ) -> BoxFuture<'a, Result<KafkaGroupError, v1::Error>> {
         Box::pin(async move {
-            // An outsider's offset would add a topic to the group, and lock out the members that may not subscribe to it.
+            // An outsider's offset would add its topic to the group, and so admit the outsider.
             let member_id = if member.generation < 0 { "" } else { &member.member_id };
             self.check_member(caller, "commit offsets of Kafka group", group, member_id).await?;
-            let commit = KafkaCommit { member: Some(member), offsets };
+            if self.store.view().registry.level() < EXTENDED_GROUPS_LEVEL {
+                offsets.iter_mut().for_each(|offset| offset.leader_epoch = None);
+            }
+            let commit = KafkaCommit { member: Some(member), offsets, principal: self.committing_principal(caller) };
             Ok(self.send(group, Request::Commit(commit), COORDINATOR_TIMEOUT).await?.error())
         })
     }
@@ -134,7 +137,11 @@ impl KafkaGroupAdmin {
             };
             let topics: BTreeSet<&str> = topics.iter().copied().collect();
             let read = |name: &str| {
-                let permitted = self.store.check(caller, Permission::Subscribe, Resource::Topic(group.namespace, name));
+                // A consumer starts none of its partitions until it has the offsets of all, and a pattern matches every visible topic.
+                let permitted = match access::may_see_topic(&self.store.view(), caller, group.namespace, name) {
+                    true => Ok(()),
+                    false => self.store.check(caller, Permission::Subscribe, Resource::Topic(group.namespace, name)),
+                };
                 (name.to_owned(), permitted.map(|()| by_topic.remove(name).unwrap_or_default()))
             };
             Ok(topics.into_iter().map(read).collect())
@@ -162,7 +169,7 @@ impl KafkaGroupAdmin {
             }
             let registry =
                 self.store.with(|registry| knows_topics(registry, offsets.iter().map(|it| it.topic))).await?;
-            let subscribed = subscribed_topics(&description);
+            let subscribed = subscribed_topics(&registry, &description);
             let subscribed: BTreeSet<u32> =
                 subscribed.iter().filter_map(|name| Some(registry.topic(group.namespace, name)?.id)).collect();
             offsets.retain(|offset| !subscribed.contains(&offset.topic));

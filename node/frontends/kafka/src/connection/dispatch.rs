@@ -73,6 +73,8 @@ fn defer(
         ApiKey::SyncGroup => handle!(groups::sync_group),
         ApiKey::Heartbeat => handle!(groups::heartbeat),
         ApiKey::LeaveGroup => handle!(groups::leave_group),
+        ApiKey::ConsumerGroupHeartbeat => handle!(groups::consumer_group_heartbeat),
+        ApiKey::ConsumerGroupDescribe => handle!(groups::consumer_group_describe),
         ApiKey::DescribeGroups => handle!(groups::describe_groups),
         ApiKey::ListGroups => handle!(groups::list_groups),
         ApiKey::DeleteGroups => handle!(groups::delete_groups),

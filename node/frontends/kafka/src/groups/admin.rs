@@ -17,9 +17,11 @@ use super::{backend, group_id, nullable};
 use crate::context::RequestContext;
 
 /// Number of groups of one request that are processed concurrently.
-const CONCURRENT_GROUPS: usize = 16;
-/// The bits of the ACL operations READ, DELETE and DESCRIBE. A caller that may describe a group may do all three.
-const ALL_GROUP_OPERATIONS: i32 = (1 << 3) | (1 << 6) | (1 << 8);
+pub(super) const CONCURRENT_GROUPS: usize = 16;
+/// The bits of the ACL operations READ, DELETE and DESCRIBE. A caller that may describe a group is reported to have all three.
+pub(super) const ALL_GROUP_OPERATIONS: i32 = (1 << 3) | (1 << 6) | (1 << 8);
+/// The first DescribeGroups version in which a missing group is an error.
+const NOT_FOUND_VERSION: i16 = 6;
 
 pub(crate) async fn describe_groups(
     context: &RequestContext,
@@ -28,7 +30,7 @@ pub(crate) async fn describe_groups(
     let include_operations = request.include_authorized_operations;
     let describe_one = |group_id: String| async move {
         match describe(context, &group_id).await {
-            Ok(group) if include_operations => {
+            Ok(group) if include_operations && !group.error_code.is_error() => {
                 DescribedGroup { group_id, authorized_operations: ALL_GROUP_OPERATIONS, ..group }
             }
             Ok(group) => DescribedGroup { group_id, ..group },
@@ -42,18 +44,33 @@ pub(crate) async fn describe_groups(
 async fn describe(context: &RequestContext, name: &str) -> Result<DescribedGroup, ErrorCode> {
     let group = group_id(context, name)?;
     let description = backend(context).describe_raw(&context.caller, group).await.map_err(group_code)?;
-    // In these versions, a group that does not exist is "Dead" and not an error.
-    Ok(described_group(description.unwrap_or_default()))
+    // As in Kafka, only ConsumerGroupDescribe finds a group that uses the consumer protocol.
+    let Some(description) = description.filter(|group| group.consumer.is_none()) else {
+        let mut dead = described_group(KafkaGroupDescription::default());
+        if context.version >= NOT_FOUND_VERSION {
+            dead.error_code = ErrorCode::GROUP_ID_NOT_FOUND;
+            dead.error_message = Some(format!("there is no group {name} with the classic protocol"));
+        }
+        return Ok(dead);
+    };
+    Ok(described_group(description))
+}
+
+/// Returns Kafka's name for the state of a group.
+pub(super) fn state_name(state: KafkaGroupState, uses_consumer_protocol: bool) -> &'static str {
+    match (state, uses_consumer_protocol) {
+        (KafkaGroupState::Unspecified, _) => "Dead",
+        (KafkaGroupState::Empty, _) => "Empty",
+        (KafkaGroupState::PreparingRebalance, false) => "PreparingRebalance",
+        (KafkaGroupState::PreparingRebalance, true) => "Assigning",
+        (KafkaGroupState::CompletingRebalance, false) => "CompletingRebalance",
+        (KafkaGroupState::CompletingRebalance, true) => "Reconciling",
+        (KafkaGroupState::Stable, _) => "Stable",
+    }
 }
 
 fn described_group(group: KafkaGroupDescription) -> DescribedGroup {
-    let state = match group.state() {
-        KafkaGroupState::Unspecified => "Dead",
-        KafkaGroupState::Empty => "Empty",
-        KafkaGroupState::PreparingRebalance => "PreparingRebalance",
-        KafkaGroupState::CompletingRebalance => "CompletingRebalance",
-        KafkaGroupState::Stable => "Stable",
-    };
+    let state = state_name(group.state(), false);
     // As in Kafka, the protocol and its payloads are reported only once the members have agreed on them.
     let is_stable = group.state() == KafkaGroupState::Stable;
     let if_stable = |payload: Bytes| if is_stable { payload } else { Bytes::new() };
@@ -93,7 +110,7 @@ async fn delete(context: &RequestContext, name: &str) -> Result<(), ErrorCode> {
 }
 
 /// Removes repeated IDs and keeps the order. Otherwise a small request could have a large group described many times.
-fn distinct(mut groups: Vec<String>) -> Vec<String> {
+pub(super) fn distinct(mut groups: Vec<String>) -> Vec<String> {
     let mut seen = BTreeSet::new();
     groups.retain(|group| seen.insert(group.clone()));
     groups

@@ -46,5 +46,9 @@ pub(super) fn coordinator_code(error: KafkaGroupError) -> ErrorCode {
         KafkaGroupError::NonEmptyGroup => ErrorCode::NON_EMPTY_GROUP,
         KafkaGroupError::GroupIdNotFound => ErrorCode::GROUP_ID_NOT_FOUND,
         KafkaGroupError::InvalidCommitOffsetSize => ErrorCode::INVALID_COMMIT_OFFSET_SIZE,
+        KafkaGroupError::FencedMemberEpoch => ErrorCode::FENCED_MEMBER_EPOCH,
+        KafkaGroupError::UnreleasedInstanceId => ErrorCode::UNRELEASED_INSTANCE_ID,
+        KafkaGroupError::StaleMemberEpoch => ErrorCode::STALE_MEMBER_EPOCH,
+        KafkaGroupError::Overtaken => ErrorCode::NOT_COORDINATOR,
     }
 }

@@ -18,6 +18,8 @@ use crate::context::RequestContext;
 
 /// The first JoinGroup version whose clients understand MEMBER_ID_REQUIRED.
 const MEMBER_ID_REQUIRED_VERSION: i16 = 4;
+/// The first JoinGroup version that can tell a group leader to keep the current assignment.
+const SKIP_ASSIGNMENT_VERSION: i16 = 9;
 /// The first LeaveGroup version that has a list of members.
 const BATCHED_LEAVE_VERSION: i16 = 3;
 /// A member ID starts with at most this many bytes of the instance ID or client ID. Longer client IDs are cut to this, too.
@@ -25,6 +27,7 @@ const NAME_BYTES_MAX: usize = 200;
 
 pub(crate) async fn join_group(context: &RequestContext, request: JoinGroupRequest) -> JoinGroupResponse {
     let own_id = request.member_id.clone();
+    let protocol_type = Some(request.protocol_type.clone());
     let (error_code, joined) = match join(context, request).await {
         Ok(response) => (coordinator_code(response.error()), response.joined.unwrap_or_default()),
         Err(code) => (code, KafkaJoined::default()),
@@ -40,7 +43,9 @@ pub(crate) async fn join_group(context: &RequestContext, request: JoinGroupReque
     });
     JoinGroupResponse {
         generation_id: joined.generation,
-        protocol_name: joined.protocol,
+        protocol_type,
+        protocol_name: Some(joined.protocol),
+        skip_assignment: joined.skip_assignment,
         leader: joined.leader,
         member_id: joined.member_id,
         members: members.collect(),
@@ -58,7 +63,7 @@ async fn join(context: &RequestContext, request: JoinGroupRequest) -> Result<Kaf
     let join = KafkaJoin {
         member: Some(KafkaMemberRef { member_id: request.member_id, instance_id, generation: -1 }),
         client_id: truncated(&context.client_id).to_owned(),
-        client_host: context.caller.remote.map(|remote| remote.ip().to_canonical().to_string()).unwrap_or_default(),
+        client_host: client_host(context),
         session_timeout_ms: request.session_timeout_ms,
         rebalance_timeout_ms: match request.rebalance_timeout_ms {
             ..0 => request.session_timeout_ms,
@@ -68,19 +73,25 @@ async fn join(context: &RequestContext, request: JoinGroupRequest) -> Result<Kaf
         protocols: protocols.collect(),
         requires_member_id: context.version >= MEMBER_ID_REQUIRED_VERSION,
         new_member_id,
+        can_skip_assignment: context.version >= SKIP_ASSIGNMENT_VERSION,
+        assignment_is_outdated: false,
     };
     until_shutdown(context, Box::pin(backend(context).join(&context.caller, group, join))).await
 }
 
+pub(super) fn client_host(context: &RequestContext) -> String {
+    context.caller.remote.map(|remote| remote.ip().to_canonical().to_string()).unwrap_or_default()
+}
+
 /// Returns an unguessable ID, in Kafka's format: a prefix and a UUID.
-fn new_member_id(context: &RequestContext, prefix: &str) -> String {
+pub(super) fn new_member_id(context: &RequestContext, prefix: &str) -> String {
     let mut random = [0; 16];
     context.frontend.backends.host.entropy(&mut random);
     let hex = format!("{:032x}", u128::from_be_bytes(random));
     [truncated(prefix), &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
 }
 
-fn truncated(name: &str) -> &str {
+pub(super) fn truncated(name: &str) -> &str {
     &name[..name.floor_char_boundary(NAME_BYTES_MAX)]
 }
 
@@ -97,18 +108,26 @@ async fn until_shutdown(
 }
 
 pub(crate) async fn sync_group(context: &RequestContext, request: SyncGroupRequest) -> SyncGroupResponse {
+    // The coordinator has checked that these are the group's.
+    let protocol_type = request.protocol_type.clone();
+    let protocol_name = request.protocol_name.clone();
     let (error_code, assignment) = match sync(context, request).await {
         Ok(response) => (coordinator_code(response.error()), response.assignment),
         Err(code) => (code, Bytes::new()),
     };
-    SyncGroupResponse { error_code, assignment, ..SyncGroupResponse::default() }
+    SyncGroupResponse { error_code, protocol_type, protocol_name, assignment, ..SyncGroupResponse::default() }
 }
 
 async fn sync(context: &RequestContext, request: SyncGroupRequest) -> Result<KafkaGroupResponse, ErrorCode> {
     let group = group_id(context, &request.group_id)?;
     let member = member_ref(request.member_id, request.group_instance_id, request.generation_id);
     let assignments = request.assignments.into_iter().map(|it| (it.member_id, Bytes::copy_from_slice(&it.assignment)));
-    let sync = KafkaSync { member: Some(member), assignments: assignments.collect() };
+    let sync = KafkaSync {
+        member: Some(member),
+        assignments: assignments.collect(),
+        protocol_type: request.protocol_type,
+        protocol: request.protocol_name,
+    };
     until_shutdown(context, Box::pin(backend(context).sync(&context.caller, group, sync))).await
 }
 
@@ -127,7 +146,7 @@ pub(crate) async fn leave_group(context: &RequestContext, request: LeaveGroupReq
     let is_batched = context.version >= BATCHED_LEAVE_VERSION;
     let members = match is_batched {
         true => request.members,
-        false => vec![MemberIdentity { member_id: request.member_id, group_instance_id: None }],
+        false => vec![MemberIdentity { member_id: request.member_id, ..MemberIdentity::default() }],
     };
     let (error_code, members) = match leave(context, &request.group_id, members).await {
         Ok(members) if is_batched => (ErrorCode::NONE, members),

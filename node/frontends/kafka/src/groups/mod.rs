@@ -1,6 +1,7 @@
 //! The consumer group APIs. `weft_control::metadata::kafka_groups` authorizes each request and sends it to the coordinator.
 
 mod admin;
+mod consumer;
 mod discovery;
 mod errors;
 mod membership;
@@ -13,6 +14,7 @@ use weft_kafka_wire::ErrorCode;
 
 use crate::context::RequestContext;
 pub(crate) use admin::{delete_groups, describe_groups};
+pub(crate) use consumer::{consumer_group_describe, consumer_group_heartbeat};
 pub(crate) use discovery::{find_coordinator, list_groups};
 pub(crate) use membership::{heartbeat, join_group, leave_group, sync_group};
 pub(crate) use offsets::{offset_commit, offset_delete, offset_fetch};
@@ -25,7 +27,7 @@ fn group_id<'a>(context: &'a RequestContext, name: &'a str) -> Result<KafkaGroup
     KafkaGroupId::new(&context.namespace, name).map_err(|_| ErrorCode::INVALID_GROUP_ID)
 }
 
-/// Converts a `group.instance.id`, which is empty between nodes unless the member is static.
-fn nullable(instance_id: String) -> Option<String> {
-    (!instance_id.is_empty()).then_some(instance_id)
+/// Converts a text that is empty between nodes if it is absent, such as a `group.instance.id`.
+fn nullable(text: String) -> Option<String> {
+    (!text.is_empty()).then_some(text)
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::StreamExt;
 use weft_control::metadata::kafka_groups::{CommittedOffsets, ConsumableTopic};
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::offset_commit::{
@@ -11,15 +12,20 @@ use weft_kafka_wire::messages::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteResponse, OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
 };
 use weft_kafka_wire::messages::offset_fetch::{
-    OffsetFetchRequest, OffsetFetchResponse, OffsetFetchResponsePartition, OffsetFetchResponseTopic,
+    OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchResponse,
+    OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponseTopic,
 };
 use weft_proto::internal::v1::KafkaOffset;
 use weft_proto::v1::Error;
 
+use super::admin::CONCURRENT_GROUPS;
 use super::errors::{coordinator_code, group_code, offset_fetch_code, partition_code};
 use super::membership::member_ref;
 use super::{backend, group_id};
 use crate::context::RequestContext;
+
+/// The first OffsetFetch version that has a list of groups.
+const BATCHED_FETCH_VERSION: i16 = 8;
 
 pub(crate) async fn offset_commit(context: &RequestContext, request: OffsetCommitRequest) -> OffsetCommitResponse {
     let mut rejections = Vec::new();
@@ -50,7 +56,8 @@ async fn commit(
             let metadata = partition.committed_metadata.clone().unwrap_or_default();
             let offset = validate(topic, partition.partition_index, partition.committed_offset, metadata);
             rejections.push(offset.as_ref().err().copied());
-            offsets.extend(offset);
+            let leader_epoch = Some(partition.committed_leader_epoch).filter(|epoch| *epoch >= 0);
+            offsets.extend(offset.map(|offset| KafkaOffset { leader_epoch, ..offset }));
         }
     }
     if offsets.is_empty() {
@@ -73,8 +80,28 @@ fn validate(
 }
 
 pub(crate) async fn offset_fetch(context: &RequestContext, request: OffsetFetchRequest) -> OffsetFetchResponse {
+    if context.version < BATCHED_FETCH_VERSION {
+        return fetch_group(context, &request.group_id, request.topics).await;
+    }
+    // The member epoch is not checked. A read harms nobody, and some clients reset their offsets after STALE_MEMBER_EPOCH.
+    let mut requested = request.groups;
+    let mut seen = BTreeSet::new();
+    requested.retain(|group| seen.insert(group.group_id.clone()));
+    let fetch_one = |group: OffsetFetchRequestGroup| async move {
+        let OffsetFetchResponse { topics, error_code, .. } = fetch_group(context, &group.group_id, group.topics).await;
+        OffsetFetchResponseGroup { group_id: group.group_id, topics, error_code }
+    };
+    let groups = futures::stream::iter(requested).map(fetch_one).buffered(CONCURRENT_GROUPS);
+    OffsetFetchResponse { groups: groups.collect().await, ..OffsetFetchResponse::default() }
+}
+
+async fn fetch_group(
+    context: &RequestContext,
+    name: &str,
+    topics: Option<Vec<OffsetFetchRequestTopic>>,
+) -> OffsetFetchResponse {
     // Duplicates are merged, because each one would repeat up to 4 KiB of metadata.
-    let requested = request.topics.map(|topics| {
+    let requested = topics.map(|topics| {
         let mut partitions = BTreeMap::<String, BTreeSet<i32>>::new();
         for topic in topics {
             partitions.entry(topic.name).or_default().extend(topic.partition_indexes);
@@ -82,7 +109,7 @@ pub(crate) async fn offset_fetch(context: &RequestContext, request: OffsetFetchR
         partitions
     });
     let names: Option<Vec<&str>> = requested.as_ref().map(|topics| topics.keys().map(String::as_str).collect());
-    let committed = match group_id(context, &request.group_id) {
+    let committed = match group_id(context, name) {
         Ok(group) => {
             backend(context).committed(&context.caller, group, names.as_deref()).await.map_err(offset_fetch_code)
         }
@@ -110,8 +137,9 @@ pub(super) fn fetch_response(
         let partitions = indexes.into_iter().map(|partition_index| {
             let absent = OffsetFetchResponsePartition { partition_index, ..OffsetFetchResponsePartition::default() };
             match offsets.map(|offsets| offsets?.get(&u32::try_from(partition_index).ok()?)) {
-                Ok(Some(KafkaOffset { offset, metadata, .. })) => OffsetFetchResponsePartition {
+                Ok(Some(KafkaOffset { offset, metadata, leader_epoch, .. })) => OffsetFetchResponsePartition {
                     committed_offset: *offset,
+                    committed_leader_epoch: leader_epoch.unwrap_or(-1),
                     metadata: Some(metadata.clone()),
                     ..absent
                 },

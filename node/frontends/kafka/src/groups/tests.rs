@@ -57,7 +57,7 @@ async fn commit(context: &RequestContext, member: (&str, i32), offsets: &[(&str,
 async fn fetch(context: &RequestContext, partitions: Option<&[i32]>) -> Vec<(i32, i64, ErrorCode)> {
     let topics =
         partitions.map(|it| vec![OffsetFetchRequestTopic { name: "t".into(), partition_indexes: it.to_vec() }]);
-    fetched(&offset_fetch(context, OffsetFetchRequest { group_id: GROUP.into(), topics }).await)
+    fetched(&offset_fetch(context, OffsetFetchRequest { group_id: GROUP.into(), topics, ..Default::default() }).await)
 }
 
 fn fetched(response: &OffsetFetchResponse) -> Vec<(i32, i64, ErrorCode)> {
@@ -115,6 +115,7 @@ async fn a_member_joins_commits_and_leaves() {
         member_id: member_id.clone(),
         group_instance_id: None,
         assignments: vec![SyncGroupRequestAssignment { member_id: member_id.clone(), assignment: assignment.clone() }],
+        ..SyncGroupRequest::default()
     };
     assert_eq!(sync_group(context, sync).await.assignment, assignment);
     let beat = HeartbeatRequest {
@@ -130,11 +131,11 @@ async fn a_member_joins_commits_and_leaves() {
     let group = describe(context).await;
     assert_eq!([group.group_state, group.protocol_data], ["Stable", "range"]);
     assert_eq!((&*group.members[0].client_host, &group.members[0].member_assignment), ("/127.0.0.1", &assignment));
-    assert_eq!(list_groups(context, ListGroupsRequest {}).await.groups[0].group_id, GROUP);
+    assert_eq!(list_groups(context, ListGroupsRequest::default()).await.groups[0].group_id, GROUP);
     assert_eq!(delete(context).await, ErrorCode::NON_EMPTY_GROUP);
     assert_eq!(delete_offset(context).await, ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC);
 
-    let members = vec![MemberIdentity { member_id: member_id.clone(), group_instance_id: None }];
+    let members = vec![MemberIdentity { member_id: member_id.clone(), ..Default::default() }];
     let leave = LeaveGroupRequest { group_id: GROUP.into(), member_id, members };
     assert_eq!(leave_group(&server.context(3), leave.clone()).await.members[0].error_code, ErrorCode::NONE);
     assert_eq!(leave_group(&server.context(2), leave).await.error_code, ErrorCode::UNKNOWN_MEMBER_ID);
@@ -161,7 +162,9 @@ async fn commits_the_valid_partitions_of_a_request() {
 async fn finds_coordinators_only_for_groups() {
     let server = TestServer::start(KafkaConfig::default()).await;
     let context = balanced(&server, 2);
-    let find = |key: &str, key_type| find_coordinator(&context, FindCoordinatorRequest { key: key.into(), key_type });
+    let find = |key: &str, key_type| {
+        find_coordinator(&context, FindCoordinatorRequest { key: key.into(), key_type, ..Default::default() })
+    };
     let found = find(GROUP, 0).await;
     assert_eq!((found.error_code, &*found.host, found.port), (ErrorCode::NONE, "kafka.example", 9092));
     assert_eq!(find("", 0).await.error_code, ErrorCode::INVALID_GROUP_ID);
@@ -177,7 +180,7 @@ async fn denies_a_client_without_a_role() {
     let server = TestServer::start_with_access_control(KafkaConfig::default()).await;
     server.node.topic(1).await;
     let context = &balanced(&server, 2);
-    let find = FindCoordinatorRequest { key: GROUP.into(), key_type: 0 };
+    let find = FindCoordinatorRequest { key: GROUP.into(), ..Default::default() };
     assert_eq!(find_coordinator(context, find).await.error_code, DENIED);
     assert_eq!(join_group(context, join_request()).await.error_code, DENIED);
     assert_eq!(commit(context, ("", -1), &[("t", 0, "")]).await, [DENIED]);

@@ -1,0 +1,53 @@
+//! ConsumerGroupDescribe: returns the state and the members of groups whose coordinator assigns the partitions (KIP-848).
+
+use crate::field::wire_structs;
+use crate::{ErrorCode, Uuid};
+
+wire_structs! {
+    struct ConsumerGroupDescribeRequest {
+        group_ids: Vec<String>,
+        include_authorized_operations: bool,
+    }
+
+    struct ConsumerGroupDescribeResponse {
+        throttle_time_ms: i32,
+        groups: Vec<DescribedConsumerGroup>,
+    }
+
+    struct DescribedConsumerGroup {
+        error_code: ErrorCode,
+        error_message: Option<String>,
+        group_id: String,
+        group_state: String,
+        group_epoch: i32,
+        assignment_epoch: i32,
+        assignor_name: String,
+        members: Vec<DescribedConsumer>,
+        authorized_operations: i32 = i32::MIN,
+    }
+
+    struct DescribedConsumer {
+        member_id: String,
+        instance_id: Option<String>,
+        rack_id: Option<String>,
+        member_epoch: i32,
+        client_id: String,
+        client_host: String,
+        subscribed_topic_names: Vec<String>,
+        subscribed_topic_regex: Option<String>,
+        assignment: DescribedAssignment,
+        target_assignment: DescribedAssignment,
+        /// 0 for a member that uses the classic protocol, 1 for one that uses ConsumerGroupHeartbeat.
+        member_type: i8 [1..] = -1,
+    }
+
+    struct DescribedAssignment {
+        topic_partitions: Vec<DescribedTopicPartitions>,
+    }
+
+    struct DescribedTopicPartitions {
+        topic_id: Uuid,
+        topic_name: String,
+        partitions: Vec<i32>,
+    }
+}
