@@ -137,6 +137,8 @@ async fn describe(
     }
     // A shard leader reports a partition's end offset and its group cursors atomically, so no cursor is past the end.
     let answered = describe_fully(client, &topic.name).await?;
+    // The topic may have gained partitions since it was listed.
+    let topic = answered.topic.as_ref().filter(|current| current.id == topic.id).unwrap_or(topic);
     let groups = answered.groups.iter().filter_map(|described| {
         let group = described.group.as_ref()?;
         let is_its = |handler: &&Handler| (&handler.topic, &handler.group) == (&topic.name, &group.name);

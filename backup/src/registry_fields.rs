@@ -10,7 +10,8 @@ use prost_reflect::{Kind, MessageDescriptor};
 const BACKED_UP: &[(&str, &str)] = &[
     ("RegistryState", "topics groups services schedules schemas roles grants quotas"),
     ("TopicRecord", "id namespace name partitions event_bytes_max dedup_window_ms retention former_ids partitioner"),
-    ("Retention", "age_ms partition_bytes acked compacted compact_after_ms tombstones_ms"),
+    ("TopicRecord", "earlier_partitions event_bytes_peak kafka_settings"),
+    ("Retention", "age_ms partition_bytes acked compacted compact_after_ms compact_within_ms tombstones_ms"),
     ("GroupRecord", "topic name ack_deadline_ms settings handler"),
     ("GroupSettings", "ack_deadline_ms max_deliveries backoff_first_ms backoff_max_ms backoff_factor backoff_jitter"),
     ("GroupSettings", "max_in_flight order paused dead_letter_topic filter accept"),
@@ -74,6 +75,7 @@ const EXCLUDED: &[(&str, &str, &str)] = &[
     ("ServiceRecord", "declaration", "service discovery declares the service again"),
     ("ScheduleRecord", "id", INTERNAL_ID),
     ("ScheduleRecord", "since_ms", "ticks between the backup and the restore are skipped"),
+    ("ScheduleRecord", "partitions", "a restored schedule uses the topic's current partition count"),
     ("Schedule", "created_ms", CREATION_TIME),
     ("SchemaVersion", "id", INTERNAL_ID),
     ("SchemaVersion", "created_ms", CREATION_TIME),

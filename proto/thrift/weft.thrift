@@ -196,7 +196,7 @@ struct ObserveRequest {
   1: string topic,
   /**
    * The offset to resume from in each partition: `offsets` of the previous response. Only these partitions are
-   * read. */
+   * read, unless they include all with which the topic was created. Added partitions are then read too. */
   2: map<i32, i64> offsets,
   /** The start position in all partitions, if `offsets` is empty. Defaults to NOW. */
   3: StartAt start,
@@ -233,11 +233,13 @@ struct Retention {
    * How long to keep tombstones (events of type weft.tombstone, which delete a key), in milliseconds. Defaults to
    * one day. */
   6: optional i64 tombstones_ms,
+  /** Time after which an event is compacted even if little new data has arrived, in milliseconds. */
+  7: optional i64 compact_within_ms,
 }
 
 struct Topic {
   1: string name,
-  /** Number of partitions: 1 to 1,024. Defaults to 8 and cannot be changed later. */
+  /** Number of partitions: 1 to 1,024. Defaults to 8. */
   2: i32 partitions,
   /** Maximum size of an event in bytes: at most 8 MiB. Defaults to 1 MiB. */
   3: i32 event_bytes_max,
@@ -594,6 +596,12 @@ service Weft {
   /** Lists the topics of a namespace, which defaults to `default`. */
   list<Topic> listTopics(1: string name_space) throws (1: WeftError error),
   Topic configureTopic(1: string topic, 2: i32 dedup_window_ms) throws (1: WeftError error),
+  /**
+   * Raises a topic's partition count to `total`. Most keys then map to another partition. Fails if the topic is
+   * compacted, deduplicates or stores files. */
+  Topic addPartitions(1: string topic, 2: i32 total) throws (1: WeftError error),
+  /** Deletes the events of a partition before an offset, or all of them with -1. Returns the first retained offset. */
+  i64 truncateTopic(1: string topic, 2: i32 partition, 3: i64 before_offset) throws (1: WeftError error),
   /** Deletes a topic and its events. */
   void deleteTopic(1: string topic) throws (1: WeftError error),
 

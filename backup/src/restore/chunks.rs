@@ -25,6 +25,25 @@ pub(super) async fn read_object(
     run_blocking(move || object.check(&bytes).and_then(|()| batches(bytes))).await.map_err(damaged)
 }
 
+/// Returns the batches of an object without the events below `start`. After a truncation, that can be within a batch.
+pub(super) async fn read_retained(
+    location: &BackupLocation,
+    directory: &str,
+    partition: u32,
+    object: &Object,
+    start: u64,
+) -> Result<Vec<Batch>, Error> {
+    let mut batches = read_object(location, directory, partition, object).await?;
+    batches.retain(|batch| batch.header().end_offset() > start);
+    if let Some(first) = batches.first_mut().filter(|first| first.header().base_offset < start) {
+        let deleted = u32::try_from(start - first.header().base_offset).expect("less than the batch's count");
+        let parts = first.parts(std::slice::from_ref(&(deleted..first.count())));
+        let rest = parts.and_then(|mut parts| Batch::parse(parts.remove(0)));
+        *first = rest.map_err(|error| Error::Damaged(format!("{directory}, partition {partition}: {error}")))?;
+    }
+    Ok(batches)
+}
+
 /// Collects consecutive batches into requests.
 #[derive(Default)]
 pub(super) struct Chunker {

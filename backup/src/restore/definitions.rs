@@ -57,9 +57,10 @@ pub(super) async fn settings(target: &TopicRestore, has_all_groups: bool) -> Res
     {
         refused.push(format!("retention of acked events in topic {name}: one of its groups is missing"));
     }
-    // An existing topic may have a higher event size limit than the backup, and the limit cannot be lowered.
-    let change =
-        v1::ConfigureTopicRequest { name: target.name.clone(), event_bytes_max: None, restored: true, ..settings };
+    // An existing topic keeps a higher event size limit, unless the backup's was lowered.
+    let event_bytes_max = settings.event_bytes_max.filter(|_| target.settings.event_bytes_peak > 0);
+    let name = target.name.clone();
+    let change = v1::ConfigureTopicRequest { name, event_bytes_max, partitions: None, restored: true, ..settings };
     refused.extend(refusal(format!("settings of topic {name}"), topics.change(change).await));
     Ok(refused)
 }

@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 use weft_batch::{Batch, BatchError};
 use weft_sdk::{Client, CreateTopicRequest, ErrorCode, Producer, StartAt, TopicDescription};
 
-use super::chunks::read_object;
+use super::chunks::read_retained;
 use super::plan::TopicRestore;
 use super::{CopyStats, illegal, retry_unknown_outcome};
 use crate::definitions::describe_fully;
@@ -60,6 +60,7 @@ pub(super) async fn copy(
             location: location.clone(),
             directory: target.directory.clone(),
             partition: number,
+            start: partition.start.unwrap_or(0),
             event_bytes_max: settings.event_bytes_max,
             stored: stored.get(&number).copied().unwrap_or(0),
             producer: producer.clone(),
@@ -132,6 +133,8 @@ struct PartitionRepublish {
     location: BackupLocation,
     directory: String,
     partition: u32,
+    /// The first retained offset. The first object can hold deleted events.
+    start: u64,
     event_bytes_max: u32,
     /// The number of events that an earlier attempt stored.
     stored: u64,
@@ -145,7 +148,11 @@ impl PartitionRepublish {
         let mut number = 0;
         let mut replaced = 0;
         for object in objects {
-            let count = object.events();
+            let count = if object.first < self.start {
+                self.batches(&object).await?.iter().map(|batch| u64::from(batch.count())).sum()
+            } else {
+                object.events()
+            };
             if number + count > self.stored {
                 replaced += self.object(&object, number).await?;
             }
@@ -154,9 +161,13 @@ impl PartitionRepublish {
         Ok((self.partition, CopyStats { events: number, replaced, ..CopyStats::default() }))
     }
 
+    async fn batches(&self, object: &Object) -> Result<Vec<Batch>, Error> {
+        read_retained(&self.location, &self.directory, self.partition, object, self.start).await
+    }
+
     /// Publishes an object whose first event has the sequence number `number`. Returns the number of replaced records.
     async fn object(&self, object: &Object, mut number: u64) -> Result<u64, Error> {
-        let batches = read_object(&self.location, &self.directory, self.partition, object).await?;
+        let batches = self.batches(object).await?;
         let event_bytes_max = self.event_bytes_max;
         let checked: Result<Vec<(Batch, u64)>, BatchError> =
             run_blocking(move || batches.into_iter().map(|batch| illegal::replace(batch, event_bytes_max)).collect())

@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use weft_proto::v1::{GroupCursor, RestoreChunk, RestoreProgress, RestoreTopicRequest, Topic};
 use weft_sdk::{Client, ErrorCode, TopicDescription};
 
-use super::chunks::{Chunker, read_object};
+use super::chunks::{Chunker, read_object, read_retained};
 use super::plan::{Method, TopicRestore};
 use super::{CopyStats, retry_unknown_outcome};
 use crate::definitions::describe_fully;
@@ -32,6 +32,7 @@ pub(super) async fn create_topics(client: &Client, targets: &[TopicRestore]) -> 
         let request = RestoreTopicRequest {
             name: target.name.clone(),
             partitions: target.settings.partitions,
+            earlier_partitions: target.settings.earlier_partitions.clone(),
             event_bytes_max: target.settings.event_bytes_max,
             partitioner: target.settings.partitioner,
             former_ids: [&[target.source.id][..], &target.source.former_ids].concat(),
@@ -64,7 +65,9 @@ pub(super) async fn can_resume(target: &TopicRestore, described: &TopicDescripti
             progress => progress?,
         };
         // The last steps of a restore start delayed events and schedules, which publish on their own.
-        let publishes = progress.delayed > 0 || target.source.ticks.values().any(|it| it.partition == held.partition);
+        let schedules_move = !target.settings.earlier_partitions.is_empty();
+        let has_schedule = target.source.ticks.values().any(|it| it.partition == held.partition || schedules_move);
+        let publishes = progress.delayed > 0 || has_schedule;
         if held.end_offset() > progress.end_offset && !(publishes && progress.end_offset >= saved.end) {
             return Err(target.foreign_events(held.partition));
         }
@@ -143,12 +146,10 @@ impl PartitionRestore<'_> {
                 copied.before += object.events();
                 continue;
             }
-            for batch in &read_object(self.location, &self.target.directory, self.index, object).await? {
-                let first = batch.header().base_offset.max(start);
-                let end = batch.header().end_offset();
-                copied.events += end.saturating_sub(first);
-                if end <= from {
-                    copied.before += end.saturating_sub(first);
+            for batch in &read_retained(self.location, &self.target.directory, self.index, object, start).await? {
+                copied.events += u64::from(batch.count());
+                if batch.header().end_offset() <= from {
+                    copied.before += u64::from(batch.count());
                     continue;
                 }
                 copied.oldest_ms.get_or_insert(batch.header().log_time_ms);

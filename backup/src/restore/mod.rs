@@ -203,7 +203,7 @@ fn has_gaps(partition: &Partition) -> bool {
         .objects
         .iter()
         .all(|object| std::mem::replace(&mut next, object.end) == object.first && object.missing == 0);
-    !dense || partition.objects.is_empty() && partition.end > 0
+    !dense || partition.start.is_some_and(|start| start > 0) || partition.objects.is_empty() && partition.end > 0
 }
 
 /// Warns if retention is about to delete events that were just restored.

@@ -95,6 +95,8 @@ impl RestorePlan {
             let directory = location::topic(&head.cluster, source.id);
             let mut settings: v1::Topic = read(&source.settings).map_err(Error::Damaged)?;
             settings.retention = settings.retention.filter(|_| !options.no_retention);
+            // Events can be larger than a lowered limit, so that is restored after them.
+            settings.event_bytes_max = settings.event_bytes_max.max(settings.event_bytes_peak);
             let source_id = source_id(&head.id, &directory);
             let client = client.in_namespace(&namespace);
             let mut target = TopicRestore { client, name, source, directory, settings, source_id, method };
@@ -270,7 +272,9 @@ async fn check_existing_topic(
              delete the topic, or restore it under another name with --as or --prefix"
         )));
     }
-    let max = described.topic.as_ref().map_or(0, |topic| topic.event_bytes_max);
+    // Republished events must pass the current limit. Others may be as large as any that the topic has accepted.
+    let peak = |topic: &v1::Topic| if target.method == Method::Exact { topic.event_bytes_peak } else { 0 };
+    let max = described.topic.as_ref().map_or(0, |topic| topic.event_bytes_max.max(peak(topic)));
     if max < topic.event_bytes_max {
         let message = format!(
             "topic {name} accepts events of up to {max} bytes, but {} in the backup: delete it, or restore under \

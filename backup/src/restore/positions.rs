@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::chunks::read_object;
+use super::chunks::read_retained;
 use super::events::first_republished_offset;
 use super::plan::{Method, TopicRestore};
 use crate::BackupLocation;
@@ -34,7 +34,7 @@ pub(super) async fn of_topic(target: &TopicRestore, location: &BackupLocation) -
             false => SavedOffsets::default(),
         };
         let mut redeliveries = partition.redeliveries.clone();
-        let is_retained = |offset: &u64| *offset >= partition.start.unwrap_or(0) && saved.contains(*offset);
+        let is_retained = |offset: &u64| saved.contains(*offset);
         redeliveries.values_mut().for_each(|offsets| offsets.retain(is_retained));
 
         let numbering = match republished {
@@ -58,12 +58,13 @@ async fn saved_offsets(
     partition: &Partition,
 ) -> Result<SavedOffsets, Error> {
     let mut saved = SavedOffsets::default();
-    for object in &partition.objects {
+    let start = partition.start.unwrap_or(0);
+    for object in partition.objects.iter().filter(|object| object.end > start) {
         if object.missing == 0 {
-            saved.push(object.first..object.end);
+            saved.push(object.first.max(start)..object.end);
             continue;
         }
-        for batch in read_object(location, &target.directory, index, object).await? {
+        for batch in read_retained(location, &target.directory, index, object, start).await? {
             saved.push(batch.header().base_offset..batch.header().end_offset());
         }
     }

@@ -64,7 +64,7 @@ pub use tap::Tap;
 pub use target::TargetFlags;
 pub use thrift::{Thrift, ThriftCall};
 pub use tls::TlsFlags;
-pub use topic::{RetentionFlags, Topic};
+pub use topic::{RetentionFlags, Topic, TruncateTopic};
 
 /// A service mesh and an event bus in one binary.
 #[derive(Debug, Parser)]

@@ -15,16 +15,21 @@ pub(super) fn from_flags(flags: RetentionFlags) -> Retention {
         compacted: flags.compacted,
         compact_after_ms: flags.compact_after,
         tombstones_ms: flags.tombstones,
+        compact_within_ms: flags.compact_within,
     }
 }
 
 pub(super) fn json(topic: &Topic) -> Value {
-    let Retention { age_ms, partition_bytes, acked, compacted, compact_after_ms, tombstones_ms } =
+    let Retention { age_ms, partition_bytes, acked, compacted, compact_after_ms, tombstones_ms, compact_within_ms } =
         topic.retention.unwrap_or_default();
-    json!({
+    let mut json = json!({
         "age_ms": age_ms, "partition_bytes": partition_bytes, "acked": acked.unwrap_or(false),
         "compacted": compacted.unwrap_or(false), "compact_after_ms": compact_after_ms, "tombstones_ms": tombstones_ms,
-    })
+    });
+    if let Some(ms) = compact_within_ms {
+        json["compact_within_ms"] = ms.into();
+    }
+    json
 }
 
 /// Describes a topic's retention as a verb phrase, such as "keeps all events".

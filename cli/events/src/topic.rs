@@ -4,14 +4,16 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
-use weft_cli_base::args::Topic as Command;
+use weft_cli_base::args::{Topic as Command, TruncateTopic};
 use weft_cli_base::encode;
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::{Output, duration, plural};
 use weft_cli_base::server::Target;
 use weft_cluster_base::history;
-use weft_proto::v1::{GroupMember, Observer};
-use weft_sdk::{Client, CreateTopicRequest, ErrorCode, Partitioner, Retention, StartAt, Topic, TopicDescription};
+use weft_proto::v1::{ConfigureTopicRequest, GroupMember, Observer};
+use weft_sdk::{
+    Client, CreateTopicRequest, ErrorCode, Partitioner, Retention, StartAt, Topic, TopicDescription, TruncatedPartition,
+};
 
 use super::owners::OwnerMonitor;
 use super::retention;
@@ -44,23 +46,31 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
             let sentence = format!("created topic {} with {}", topic.name, plural(topic.partitions, "partition"));
             output.print_result(&topic_json(&topic), sentence)
         }
-        Command::Configure { name, event_bytes_max, dedup_window, retention: flags } => {
-            let mut topic = Topic::default();
+        Command::Configure { name, partitions, event_bytes_max, dedup_window, retention: flags } => {
+            let retention = Some(retention::from_flags(flags)).filter(|retention| *retention != Retention::default());
+            let request = ConfigureTopicRequest {
+                name: name.clone(),
+                partitions,
+                event_bytes_max,
+                dedup_window_ms: dedup_window,
+                retention,
+                ..ConfigureTopicRequest::default()
+            };
+            let topic = client.topics().change(request).await?;
             let mut changes = Vec::new();
-            if let Some(bytes) = event_bytes_max {
-                topic = client.topics().event_bytes_max(&name, bytes).await?;
+            if partitions.is_some() {
+                changes.push(format!("has {}", plural(topic.partitions, "partition")));
+            }
+            if event_bytes_max.is_some() {
                 changes.push(format!("accepts events of up to {}", size(&topic)));
             }
-            if let Some(ms) = dedup_window {
-                topic = client.topics().dedup_window(&name, Duration::from_millis(u64::from(ms))).await?;
+            if dedup_window.is_some() {
                 changes.push(match topic.dedup_window_ms {
                     0 => "does not deduplicate events".to_owned(),
                     _ => format!("deduplicates events by ID for {}", window(&topic)),
                 });
             }
-            let requested = retention::from_flags(flags);
-            if requested != Retention::default() {
-                topic = client.topics().retention(&name, requested).await?;
+            if retention.is_some() {
                 changes.push(retention::text(&topic));
                 retention::warn(&client, &topic).await?;
             }
@@ -73,9 +83,10 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
         }
         Command::Observers { name } => observers(&client.topics().describe(&name).await?.observers, output),
         Command::Dump { name, partition } => dump(&client, &name, partition, output).await,
+        Command::Truncate(arguments) => truncate(&client, arguments, output).await,
         Command::Delete { name, yes } => {
-            if !yes {
-                confirm_delete(&client, &name, output).await?;
+            if !yes && can_prompt(output) {
+                confirm_delete(&client, &name).await?;
             }
             client.topics().delete(&name).await?;
             output.print_result(&json!({"deleted": name}), format_args!("deleted topic {name}"))
@@ -118,12 +129,36 @@ fn differs(topic: &Topic, request: &CreateTopicRequest) -> String {
     }
 }
 
-/// Asks for confirmation before deleting a topic. Skips the prompt with `--json` or without a terminal, so that scripts
-/// do not block.
-async fn confirm_delete(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
-    if output.json || !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
-        return Ok(());
+async fn truncate(client: &Client, arguments: TruncateTopic, output: &mut Output) -> Result<(), Failure> {
+    let TruncateTopic { name, before_offset, before_time, partition, yes, .. } = arguments;
+    let (before, events) = match (before_offset, before_time) {
+        (Some(offset), _) => (StartAt::Offset(offset), format!("the events below offset {offset}")),
+        (None, Some(time)) => (StartAt::Time(time.ms()), "the events stored before that time".to_owned()),
+        (None, None) => (StartAt::Now, "all events".to_owned()),
+    };
+    if !yes && can_prompt(output) {
+        let scope = partition.map_or_else(String::new, |partition| format!("partition {partition} of "));
+        confirm(&format!("delete {events} from {scope}topic {name}?"), &format!("topic {name} was not truncated"))
+            .await?;
     }
+
+    let truncated = client.topics().truncate(&name, partition, before).await?;
+    if output.json {
+        let entry = |it: &TruncatedPartition| json!({"partition": it.partition, "start_offset": it.start_offset});
+        return output.line(Value::from_iter(truncated.iter().map(entry)));
+    }
+    output.line(format_args!("truncated topic {name}:\n"))?;
+    let row = |it: &TruncatedPartition| vec![it.partition.to_string(), it.start_offset.to_string()];
+    output.table(&["partition", "start"], truncated.iter().map(row).collect())
+}
+
+/// There is no prompt with `--json` or without a terminal, so that scripts do not block.
+fn can_prompt(output: &Output) -> bool {
+    !output.json && std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
+}
+
+/// Asks for confirmation before deleting a topic.
+async fn confirm_delete(client: &Client, name: &str) -> Result<(), Failure> {
     let description = client.topics().describe(name).await?;
     let events: u64 = description
         .partitions
@@ -131,11 +166,17 @@ async fn confirm_delete(client: &Client, name: &str, output: &Output) -> Result<
         .map(|partition| history::count(partition.start_offset()..partition.end_offset(), &partition.gaps))
         .sum();
     let groups = plural(description.groups.len(), "consumer group");
-    eprint!("delete topic {name} with {} and {groups}? [y/N] ", plural(events, "event"));
+    let question = format!("delete topic {name} with {} and {groups}?", plural(events, "event"));
+    confirm(&question, &format!("topic {name} was not deleted")).await
+}
+
+/// Fails with the message `declined` unless the user answers yes.
+async fn confirm(question: &str, declined: &str) -> Result<(), Failure> {
+    eprint!("{question} [y/N] ");
     let answer = tokio::task::spawn_blocking(|| std::io::stdin().lines().next()).await;
     match answer {
         Ok(Some(Ok(line))) if is_yes(&line) => Ok(()),
-        _ => Err(Failure::failed(format!("topic {name} was not deleted; use --yes to skip the confirmation"))),
+        _ => Err(Failure::failed(format!("{declined}; use --yes to skip the confirmation"))),
     }
 }
 
@@ -151,6 +192,12 @@ fn topic_json(topic: &Topic) -> Value {
     });
     if topic.partitioner() == Partitioner::Murmur2 {
         json["partitioner"] = "murmur2".into();
+    }
+    if !topic.earlier_partitions.is_empty() {
+        json["earlier_partitions"] = json!(topic.earlier_partitions);
+    }
+    if !topic.kafka_settings.is_empty() {
+        json["kafka_settings"] = json!(topic.kafka_settings);
     }
     json
 }

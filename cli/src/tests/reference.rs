@@ -167,7 +167,7 @@ fn every_visible_argument_is_explained() {
 fn rows_show_values_and_defaults() {
     let page = page();
     for expected in [
-        "| `--partitions PARTITIONS` | Number of partitions, 1 to 1,024. Cannot be changed later. Default: `8`. |",
+        "| `--partitions PARTITIONS` | Number of partitions, 1 to 1,024. Default: `8`. |",
         "| `--yes`, `-y` | Do not prompt for confirmation. |",
         "Values: `weft`, `murmur2`. Default: `weft`.",
         "Requires `--tls-key`. Environment variable: `WEFT_TLS_CERT`.",

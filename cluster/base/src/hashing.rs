@@ -13,6 +13,19 @@ pub fn key_partition(topic: &TopicRecord, key: &[u8]) -> u32 {
     partition_with(topic.partitioner(), key, topic.partitions)
 }
 
+/// Whether a key belongs to a partition, with the topic's current partition count or an earlier one. A producer keeps the partition
+/// that it has chosen for an event, and may never learn of added partitions.
+pub fn is_key_partition(topic: &TopicRecord, key: &[u8], partition: u32) -> bool {
+    let mut earlier = topic.earlier_partitions.iter().filter(|count| **count > partition);
+    key_partition(topic, key) == partition
+        || earlier.any(|count| partition_with(topic.partitioner(), key, *count) == partition)
+}
+
+/// The partition count with which a topic was created.
+pub fn original_partitions(topic: &TopicRecord) -> u32 {
+    topic.earlier_partitions.first().copied().unwrap_or(topic.partitions)
+}
+
 /// The shard of a partition: the leading bits of xxh3(topic ‖ index), both little-endian u32, so that a
 /// later split of a shard divides its own range. `shards` must be a power of two.
 pub fn shard_of(partition: PartitionId, shards: u32) -> ShardId {

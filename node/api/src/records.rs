@@ -23,6 +23,9 @@ pub fn topic(record: &TopicRecord) -> Topic {
         dedup_window_ms: record.dedup_window_ms,
         retention: record.retention,
         partitioner: record.partitioner,
+        earlier_partitions: record.earlier_partitions.clone(),
+        event_bytes_peak: record.event_bytes_peak,
+        kafka_settings: record.kafka_settings.clone(),
     }
 }
 

@@ -84,6 +84,7 @@ async fn dispatch(dispatcher: &PeerDispatcher, from: NodeId, request: Request) -
             let caller = Caller::from_wire(settle.caller.clone());
             Response::Settle(SettleAnswer { events: shards.settle(&caller, settle).await? })
         }
+        Request::Truncate(request) => Response::Truncated(shards.truncate(request).await?),
         Request::Ticket(query) => {
             Response::Ticket(shards.ticket(&Caller::from_wire(query.caller.clone()), query).await?)
         }
@@ -231,6 +232,20 @@ mod tests {
         ];
         let frames = frames.map(|frame| DeliverRequest { frame: Some(frame) }.encode_to_vec());
         weft_fuzz::golden("control-dead-letters", &[requests.concat(), frames.concat()].concat());
+    }
+
+    #[test]
+    fn truncations_do_not_change() {
+        use weft_proto::internal::v1::TruncatePartition;
+        use weft_proto::internal::v1::truncate_partition::Before;
+
+        let requests = [None, Some(Before::Offset(0)), Some(Before::TimeMs(9))].map(|before| {
+            let request = Request::Truncate(TruncatePartition { topic: 3, partition: 4, before });
+            ControlRequest { request: Some(request) }.encode_to_vec()
+        });
+        let truncated = Response::Truncated(v1::TruncatedPartition { partition: 4, start_offset: 7 });
+        let response = ControlResponse { response: Some(truncated) }.encode_to_vec();
+        weft_fuzz::golden("control-truncate", &[requests.concat(), response].concat());
     }
 
     #[test]

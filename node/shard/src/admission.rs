@@ -103,11 +103,9 @@ fn check(
     let id = TopicId(append.topic);
     let Some(topic) = view.registry.topic_by_id(id) else { return Err(unknown_topic(view, id)) };
     if append.partition >= topic.partitions {
-        let message = format!(
-            "topic {} has a partition count of {}, so partition {} does not exist",
-            topic.name, topic.partitions, append.partition
-        );
-        return Err(error(ErrorCode::UnknownPartition, message));
+        // The sender has checked the partition, so its copy of the registry is ahead of this one.
+        let message = format!("this node does not know partition {} of topic {} yet", append.partition, topic.name);
+        return Err(error(ErrorCode::NotReady, message));
     }
     if append.ack() == Ack::Handled {
         view.registry.require_level(HANDLED_SINCE)?;

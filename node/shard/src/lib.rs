@@ -56,6 +56,7 @@ mod state_gauges;
 mod tickets;
 mod timer;
 mod topic_metrics;
+mod truncation;
 
 mod backlog;
 mod backup;

@@ -64,7 +64,9 @@ fn add_topic(entry: &mut ShardEntry, registry: &registry::State, shard: ShardId,
     let ours: Vec<PartitionId> = registry.partitions_of_topic(shard, id).collect();
     for partition in &ours {
         let known = state.partition(*partition);
-        let TopicRecord { event_bytes_max, dedup_window_ms, retention, offset_floor, .. } = *record;
+        let TopicRecord { dedup_window_ms, retention, offset_floor, .. } = *record;
+        // Only admission enforces a lowered limit. Delayed events and schedules that were accepted earlier must still be stored.
+        let event_bytes_max = record.event_bytes_max.max(record.event_bytes_peak);
         let differs = |known: &Partition| {
             event_bytes_max != 0 && known.event_bytes_max() != event_bytes_max
                 || known.dedup_window_ms() != dedup_window_ms
@@ -76,6 +78,7 @@ fn add_topic(entry: &mut ShardEntry, registry: &registry::State, shard: ShardId,
             entry.put_partitions.push(put);
         }
     }
+    // An added partition gets its groups in the entry that creates it, so even those that start at "now" miss none of its events.
     for group in registry.groups_of(id) {
         let settings = group.settings.clone().unwrap_or_default();
         let has = |partition: &PartitionId| state.partition(*partition)?.group(GroupId(group.id));

@@ -87,7 +87,7 @@ fn open(browse: BrowseRequest<'_>) -> SubscribeOpen {
         BrowseStart::Time(time_ms) => SubscribeOpen { start: StartAt::Time.into(), time_ms, ..open },
         BrowseStart::Offsets(offsets) => {
             let offsets = offsets.into_iter().collect();
-            SubscribeOpen { start: StartAt::Offset.into(), offsets, ..open }
+            SubscribeOpen { start: StartAt::Offset.into(), offsets, all_partitions: Some(false), ..open }
         }
     }
 }

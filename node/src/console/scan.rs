@@ -33,6 +33,7 @@ async fn read(opener: &SubscriptionOpener, caller: Caller, scan: &ScanRequest<'_
         namespace: scan.namespace.to_owned(),
         start: StartAt::Offset.into(),
         offsets: [(scan.partition, scan.offsets.start)].into(),
+        all_partitions: Some(false),
         until_end: true,
         ..SubscribeOpen::default()
     };

@@ -215,7 +215,7 @@ records! {
     }
     "Observed" Observed { 1 events, 2 offsets }
     "Retention" v1::Retention {
-        1 age_ms, 2 partition_bytes, 3 acked, 4 compacted, 5 compact_after_ms, 6 tombstones_ms,
+        1 age_ms, 2 partition_bytes, 3 acked, 4 compacted, 5 compact_after_ms, 6 tombstones_ms, 7 compact_within_ms,
     }
     "Topic" v1::Topic { 1 name, 2 partitions, 3 event_bytes_max, 4 dedup_window_ms, 5 created_ms, 6 retention }
     "Partition" v1::PartitionDescription {

@@ -105,6 +105,8 @@ service! {
     "describeTopic" describe_topic(1 topic: String) -> TopicDescription;
     "listTopics" list_topics(1 name_space: String) -> Vec<v1::Topic>;
     "configureTopic" configure_topic(1 topic: String, 2 dedup_window_ms: u32) -> v1::Topic;
+    "addPartitions" add_partitions(1 topic: String, 2 total: u32) -> v1::Topic;
+    "truncateTopic" truncate_topic(1 topic: String, 2 partition: u32, 3 before_offset: i64) -> u64;
     "deleteTopic" delete_topic(1 topic: String) -> ();
     "createGroup" create_group(1 group: v1::Group) -> v1::Group;
     "describeGroup" describe_group(1 topic: String, 2 group: String) -> v1::GroupDescription;

@@ -137,7 +137,7 @@ pub use weft_proto::v1::{
     CircuitBreaker, ConcurrencyLimit, ConfigureServiceRequest, FaultInjection, HeaderRoute, KeyOwnership, Mirror,
     OutlierDetection, Policy, RateLimit, RetryPolicy, SplitTarget, Subset, ZonePreference,
 };
-pub use weft_proto::v1::{CreateTopicRequest, Partitioner, RawHeader};
+pub use weft_proto::v1::{CreateTopicRequest, Partitioner, RawHeader, TruncatedPartition};
 pub use weft_proto::v1::{ListDecisionsResponse as Decisions, health_check, schedule, schema_definition};
 
 /// Creates an event with a key and data, leaving all other attributes empty.

@@ -5,11 +5,12 @@ use std::time::Duration;
 use weft_proto::v1::topics_client::TopicsClient;
 use weft_proto::v1::{
     ConfigureTopicRequest, CreateTopicRequest, DeleteTopicRequest, DescribeTopicRequest, ListTopicsRequest,
-    Partitioner, Retention, Topic, TopicDescription,
+    Partitioner, Retention, Topic, TopicDescription, TruncateTopicRequest, TruncatedPartition,
 };
 
 use crate::client::{Client, LIST_BYTES_MAX};
 use crate::error::{Error, ErrorCode};
+use crate::subscriber::StartAt;
 
 /// Manages the topics in the client's namespace. Created by [`Client::topics`].
 ///
@@ -42,7 +43,7 @@ impl Topics {
 
     /// Creates a topic with 1 to 1,024 partitions; 0 selects the default, 8.
     ///
-    /// The partition count cannot be changed later. The name has 1 to 249 characters from `a-z A-Z 0-9 . _ -`.
+    /// The name has 1 to 249 characters from `a-z A-Z 0-9 . _ -`.
     ///
     /// # Errors
     ///
@@ -160,17 +161,91 @@ impl Topics {
         self.change(ConfigureTopicRequest { name: name.into(), retention, ..Default::default() }).await
     }
 
-    /// Raises a topic's maximum encoded event size, to at most 8 MiB.
+    /// Sets a topic's maximum encoded event size, to at most 8 MiB. Stored and delayed events are not affected.
     ///
-    /// Existing producers keep the old limit until they are reopened.
+    /// Existing producers keep a lower limit until they are reopened.
     ///
     /// # Errors
     ///
     /// - `UnknownTopic` if the topic does not exist.
-    /// - `InvalidArgument` if the value is below the current limit or above 8 MiB.
+    /// - `InvalidArgument` if the value is 0 or above 8 MiB.
     pub async fn event_bytes_max(&self, name: &str, event_bytes_max: u32) -> Result<Topic, Error> {
         let event_bytes_max = Some(event_bytes_max);
         self.change(ConfigureTopicRequest { name: name.into(), event_bytes_max, ..Default::default() }).await
+    }
+
+    /// Adds partitions to a topic until it has `count`, at most 1,024. Open producers, consumers and observers follow.
+    ///
+    /// Most keys then map to another partition, so a key's new events can be delivered before its older ones.
+    ///
+    /// # Errors
+    ///
+    /// - `UnknownTopic` if the topic does not exist.
+    /// - `InvalidArgument` if `count` is below the current count.
+    /// - `FailedPrecondition` if the topic is compacted, deduplicates or stores files.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+    /// let topic = client.topics().partitions("orders", 16).await?;
+    /// assert_eq!(topic.partitions, 16);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn partitions(&self, name: &str, count: u32) -> Result<Topic, Error> {
+        self.change(ConfigureTopicRequest { name: name.into(), partitions: Some(count), ..Default::default() }).await
+    }
+
+    /// Deletes the events before a position, in one partition or in all. Returns the first retained offsets.
+    ///
+    /// `before` is [`StartAt::Offset`], [`StartAt::Time`], or [`StartAt::Now`] for all events. Groups that are behind skip ahead.
+    ///
+    /// # Errors
+    ///
+    /// - `UnknownTopic` or `UnknownPartition` if either does not exist.
+    /// - `InvalidArgument` if an offset is past the end, or lacks `partition` although the topic has several.
+    ///
+    /// After any other error, some partitions may be truncated.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+    /// use weft_sdk::StartAt;
+    ///
+    /// client.topics().truncate("orders", Some(0), StartAt::Offset(1_000)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn truncate(
+        &self,
+        name: &str,
+        partition: Option<u32>,
+        before: StartAt,
+    ) -> Result<Vec<TruncatedPartition>, Error> {
+        let namespace = self.client.namespace().to_owned();
+        let mut request = TruncateTopicRequest { name: name.into(), namespace, partition, ..Default::default() };
+        let truncate = |channel, request| async move { TopicsClient::new(channel).truncate_topic(request).await };
+        let response = match before {
+            StartAt::Now => {
+                request.set_before(weft_proto::v1::StartAt::Now);
+                // A retry would also delete the events that were published since the first attempt.
+                self.client.rpc_once("truncate a topic", request, truncate).await?
+            }
+            StartAt::Offset(offset) => {
+                request.set_before(weft_proto::v1::StartAt::Offset);
+                self.client.rpc("truncate a topic", TruncateTopicRequest { offset, ..request }, truncate).await?
+            }
+            StartAt::Time(time_ms) => {
+                request.set_before(weft_proto::v1::StartAt::Time);
+                self.client.rpc("truncate a topic", TruncateTopicRequest { time_ms, ..request }, truncate).await?
+            }
+            StartAt::Earliest | StartAt::Last(_) => {
+                return Err(Error::invalid("a topic can be truncated only before an offset, a time or its end"));
+            }
+        };
+        Ok(response.partitions)
     }
 
     /// Changes the settings that are present in `change`. Its `namespace` is replaced with the client's.
@@ -180,12 +255,15 @@ impl Topics {
     /// - `UnknownTopic` if the topic does not exist.
     /// - `InvalidArgument` if a setting is invalid.
     pub async fn change(&self, change: ConfigureTopicRequest) -> Result<Topic, Error> {
+        let partitions = change.partitions;
         let request = ConfigureTopicRequest { namespace: self.client.namespace().to_owned(), ..change };
-        self.client
-            .rpc("configure a topic", request, |channel, request| async move {
-                TopicsClient::new(channel).configure_topic(request).await
-            })
-            .await
+        let configure = |channel, request| async move { TopicsClient::new(channel).configure_topic(request).await };
+        let topic: Topic = self.client.rpc("configure a topic", request, configure).await?;
+        if partitions.is_some_and(|count| count > topic.partitions) {
+            let message = format!("the node is too old to add partitions to topic {}; upgrade the cluster", topic.name);
+            return Err(Error::refused(ErrorCode::FeatureLevel, message));
+        }
+        Ok(topic)
     }
 
     /// Returns a topic with its partitions, groups and observers.

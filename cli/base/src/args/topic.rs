@@ -2,7 +2,8 @@
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::{parse_ms, parse_size};
+use super::subscribe::parse_since;
+use super::{Since, parse_ms, parse_size};
 
 #[derive(Debug, Subcommand)]
 pub enum Topic {
@@ -14,7 +15,7 @@ pub enum Topic {
     Create {
         /// Topic name: 1 to 249 letters, digits, dots, underscores or hyphens.
         name: String,
-        /// Number of partitions, 1 to 1,024. Cannot be changed later.
+        /// Number of partitions, 1 to 1,024.
         #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1024))]
         partitions: u32,
         /// Maximum event size, including key and headers, up to 8MiB.
@@ -33,22 +34,28 @@ pub enum Topic {
         #[command(flatten)]
         retention: RetentionFlags,
     },
-    /// Change a topic's retention, size limit or deduplication window.
+    /// Change a topic's retention, partition count, size limit or deduplication window.
     ///
     /// Settings that you omit are not changed.
     #[command(
         visible_alias = "alter",
         after_help = "Examples:
   weft topic configure orders --dedup-window 10m
+  weft topic configure clicks --partitions 16
   weft topic configure orders --retention 30d --event-bytes-max 4MiB",
         group = clap::ArgGroup::new("settings").required(true).multiple(true).args([
             "event_bytes_max", "dedup_window", "age", "bytes", "acked", "compacted", "compact_after", "tombstones",
+            "compact_within", "partitions",
         ])
     )]
     Configure {
         /// Topic name.
         name: String,
-        /// Maximum event size, including key and headers, up to 8MiB. Can only be increased.
+        /// Add partitions up to this count, at most 1,024. Most keys move to another partition, so a key's new events can
+        /// be delivered before its older ones.
+        #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1024))]
+        partitions: Option<u32>,
+        /// Maximum event size, including key and headers, up to 8MiB. Stored events are not affected.
         #[arg(long, value_name = "SIZE", value_parser = parse_size)]
         event_bytes_max: Option<u32>,
         /// Deduplication window, up to 1d. An event is dropped if an event with the same ID was stored within this
@@ -81,6 +88,14 @@ A key that is not UTF-8 is printed as key_base64.")]
         #[arg(long)]
         partition: Option<u32>,
     },
+    /// Delete a topic's oldest events, up to an offset, a time or the end.
+    ///
+    /// Consumer groups that are behind skip the deleted events. Prompts for confirmation when run on a terminal.
+    #[command(after_help = "Examples:
+  weft topic truncate orders --partition 0 --before-offset 1000
+  weft topic truncate orders --before-time 30d
+  weft topic truncate orders --all")]
+    Truncate(TruncateTopic),
     /// Delete a topic and its events.
     ///
     /// Prompts for confirmation when run on a terminal.
@@ -91,6 +106,29 @@ A key that is not UTF-8 is printed as key_base64.")]
         #[arg(long, short)]
         yes: bool,
     },
+}
+
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("before").required(true).args(["before_offset", "before_time", "all"]))]
+pub struct TruncateTopic {
+    /// Topic name.
+    pub name: String,
+    /// Delete the events below this offset. Requires --partition if the topic has several.
+    #[arg(long, value_name = "OFFSET")]
+    pub before_offset: Option<u64>,
+    /// Delete the events stored before this time: a duration ago, such as 30d, or a UTC time, such as
+    /// 2026-03-01T08:00:00Z.
+    #[arg(long, value_name = "AGO|DATE", value_parser = parse_since)]
+    pub before_time: Option<Since>,
+    /// Delete all stored events. Delayed events that are not yet due are kept.
+    #[arg(long)]
+    pub all: bool,
+    /// Truncate only this partition. Default: all partitions.
+    #[arg(long)]
+    pub partition: Option<u32>,
+    /// Do not prompt for confirmation.
+    #[arg(long, short)]
+    pub yes: bool,
 }
 
 /// Retention settings. An event is deleted as soon as any of them allows it.
@@ -115,6 +153,10 @@ pub struct RetentionFlags {
     /// With --compacted: minimum age before an event is compacted, such as 1h. Default for a new topic: 0s.
     #[arg(long, value_name = "TIME", value_parser = parse_age)]
     pub compact_after: Option<u64>,
+    /// With --compacted: age at which an event is compacted even if little new data has arrived, such as 6h. 0s selects
+    /// the default, 1d after --compact-after.
+    #[arg(long, value_name = "TIME", value_parser = parse_age)]
+    pub compact_within: Option<u64>,
     /// With --compacted: how long to keep tombstones (deletion markers), 1s to 10 years. 0s selects the default, 1d.
     #[arg(long, value_name = "TIME", value_parser = parse_age)]
     pub tombstones: Option<u64>,

@@ -3,8 +3,8 @@
 use weft_batch::handler_name;
 use weft_cli_base::failure::Failure;
 use weft_declarative::handler_method;
+use weft_proto::internal::v1::ConfigureService;
 use weft_proto::internal::v1::registry_command::Command;
-use weft_proto::internal::v1::{ConfigureService, ConfigureTopic};
 use weft_proto::v1::{self, ConfigureServiceRequest, ConfigureTopicRequest};
 use weft_sdk::handlers::Binding;
 use weft_sdk::{Client, StartAt};
@@ -32,13 +32,22 @@ async fn send(client: &Client, plan: &Plan, command: Command) -> Result<(), Fail
                 dedup_window_ms: create.dedup_window_ms,
                 retention: create.retention,
                 partitioner: create.partitioner,
+                kafka_settings: create.kafka_settings,
             };
             client.topics().create_from(request).await?;
         }
         Command::ConfigureTopic(change) => {
-            let ConfigureTopic { namespace, name, dedup_window_ms, event_bytes_max, retention, restored } = change;
-            let request =
-                ConfigureTopicRequest { name, namespace, dedup_window_ms, event_bytes_max, retention, restored };
+            let request = ConfigureTopicRequest {
+                name: change.name,
+                namespace: change.namespace,
+                dedup_window_ms: change.dedup_window_ms,
+                event_bytes_max: change.event_bytes_max,
+                retention: change.retention,
+                restored: change.restored,
+                partitions: change.partitions,
+                kafka_settings: change.kafka_settings,
+                removed_kafka_settings: change.removed_kafka_settings,
+            };
             client.topics().change(request).await?;
         }
         Command::SetSchema(set) => {

@@ -163,6 +163,8 @@ impl Loader<'_> {
                 dedup_window_ms,
                 retention,
                 partitioner: topic.partitioner,
+                earlier_partitions: topic.earlier_partitions,
+                kafka_settings: topic.kafka_settings,
                 ..TopicRecord::default()
             });
         }
@@ -219,7 +221,12 @@ impl Loader<'_> {
             }
             let id = self.state.next_schedule_id;
             self.state.next_schedule_id += 1;
-            self.state.schedules.push(ScheduleRecord { id, topic: *topic, schedule: Some(schedule), since_ms: 0 });
+            self.state.schedules.push(ScheduleRecord {
+                id,
+                topic: *topic,
+                schedule: Some(schedule),
+                ..Default::default()
+            });
         }
         Ok(())
     }

@@ -141,11 +141,8 @@ fn errors_name_the_line_the_field_and_the_remedy() {
             "f:5: topic a: retention.age_ms is 1",
         ),
         ("[[topics]]\nname = 'a'\n[[topics]]\nname = 'a'", "f:3: topic a: it is also defined at f:1"),
-        ("[[topics]]\nname = 'orders'\npartitions = 3", "f:3: topic orders: partitions is 2 and cannot be changed"),
-        (
-            "[[topics]]\nname = 'orders'\nevent_bytes_max = 100",
-            "f:3: topic orders: event_bytes_max is 2097152 and cannot",
-        ),
+        ("[[topics]]\nname = 'orders'\npartitions = 1", "f:3: topic orders: partitions is 2 and cannot be lowered"),
+        ("[[topics]]\nname = 'orders'\nevent_bytes_max = '9MiB'", "f:3: topic orders: event_bytes_max is 9437184"),
         (
             "[[groups]]\nname = 'g'\ntopic = 'ordres'",
             "f:3: group ordres/g: topic \"ordres\" does not exist; did you mean",

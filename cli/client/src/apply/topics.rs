@@ -1,9 +1,11 @@
 //! The `[[topics]]` entries of a file.
 
+use std::collections::BTreeMap;
+
 use weft_cluster_base::retention;
 use weft_cluster_registry::registry::State;
 use weft_cluster_registry::registry::limits::{EVENT_BYTES_DEFAULT, PARTITIONS_DEFAULT};
-use weft_declarative::syntax::{Choice, Flag, Milliseconds, Number, Optional, Size, Table, Text};
+use weft_declarative::syntax::{Choice, Flag, Map, Milliseconds, Number, Optional, Size, Table, Text};
 use weft_declarative::{Entries, Fields, Section, write_section};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{ConfigureTopic, CreateTopic, TopicRecord};
@@ -17,14 +19,16 @@ const PARTITIONERS: Choice =
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct TopicEntry {
     name: String,
-    /// Fixed, so `None` accepts the count of an existing topic.
+    /// Cannot be lowered, so `None` accepts the count of an existing topic.
     partitions: Option<u32>,
     /// Fixed, so `None` accepts the partitioner of an existing topic.
     partitioner: Option<i32>,
-    /// Cannot be lowered, so `None` accepts the limit of an existing topic.
+    /// `None` accepts the limit of an existing topic.
     event_bytes_max: Option<u32>,
     dedup_window_ms: u32,
     retention: RetentionEntry,
+    /// Applications set these through Kafka's API, so `None` accepts those of an existing topic.
+    kafka_settings: Option<BTreeMap<String, String>>,
 }
 
 impl Section for TopicEntry {
@@ -35,6 +39,7 @@ impl Section for TopicEntry {
         fields.field("event_bytes_max", &mut self.event_bytes_max, &Optional(Size));
         fields.field("dedup_window", &mut self.dedup_window_ms, &Milliseconds);
         fields.field("retention", &mut self.retention, &Table);
+        fields.field("kafka_settings", &mut self.kafka_settings, &Optional(Map(Text)));
     }
 }
 
@@ -45,6 +50,7 @@ struct RetentionEntry {
     acked: bool,
     compacted: bool,
     compact_after_ms: u64,
+    compact_within_ms: u64,
     tombstones_ms: u64,
 }
 
@@ -55,6 +61,7 @@ impl Section for RetentionEntry {
         fields.field("acked", &mut self.acked, &Flag);
         fields.field("compacted", &mut self.compacted, &Flag);
         fields.field("compact_after", &mut self.compact_after_ms, &Milliseconds);
+        fields.field("compact_within", &mut self.compact_within_ms, &Milliseconds);
         fields.field("tombstones", &mut self.tombstones_ms, &Milliseconds);
     }
 }
@@ -74,8 +81,10 @@ impl TopicEntry {
                 acked: retention.acked(),
                 compacted: retention.compacted(),
                 compact_after_ms: retention.compact_after_ms(),
+                compact_within_ms: retention.compact_within_ms(),
                 tombstones_ms: retention.tombstones_ms(),
             },
+            kafka_settings: Some(record.kafka_settings.clone()).filter(|settings| !settings.is_empty()),
         }
     }
 
@@ -87,6 +96,7 @@ impl TopicEntry {
             acked: Some(self.retention.acked),
             compacted: Some(self.retention.compacted),
             compact_after_ms: Some(self.retention.compact_after_ms),
+            compact_within_ms: Some(self.retention.compact_within_ms),
             tombstones_ms: Some(self.retention.tombstones_ms),
         }
     }
@@ -115,29 +125,32 @@ impl Resource for TopicEntry {
                 dedup_window_ms: self.dedup_window_ms,
                 retention: retention::changed(None, Some(self.retention())),
                 partitioner: self.partitioner.unwrap_or_default(),
+                kafka_settings: self.kafka_settings.clone().unwrap_or_default(),
                 ..CreateTopic::default()
             })]);
         };
-        if let Some(partitions) = self.partitions.filter(|partitions| *partitions != current.partitions) {
-            let count = current.partitions;
-            return Err(invalid(format!(
-                "partitions is {count} and cannot be changed to {partitions}; keep {count}, or create another topic"
-            )));
-        }
         if self.partitioner.is_some_and(|partitioner| partitioner != current.partitioner) {
             return Err(invalid("partitioner cannot be changed; remove the setting, or create another topic"));
         }
 
+        let unchanged =
+            ConfigureTopic { namespace: context.namespace.to_owned(), name: self.name.clone(), ..Default::default() };
+        let stored = &current.kafka_settings;
+        let wanted = self.kafka_settings.as_ref().unwrap_or(stored);
         let command = ConfigureTopic {
-            namespace: context.namespace.to_owned(),
-            name: self.name.clone(),
+            partitions: self.partitions.filter(|partitions| *partitions != current.partitions),
             dedup_window_ms: Some(self.dedup_window_ms).filter(|window_ms| *window_ms != current.dedup_window_ms),
             event_bytes_max: self.event_bytes_max.filter(|bytes| *bytes != current.event_bytes_max),
             retention: (self.retention != TopicEntry::of(current).retention).then(|| self.retention()),
-            restored: false,
+            kafka_settings: wanted
+                .clone()
+                .into_iter()
+                .filter(|(name, value)| stored.get(name) != Some(value))
+                .collect(),
+            removed_kafka_settings: stored.keys().filter(|name| !wanted.contains_key(*name)).cloned().collect(),
+            ..unchanged.clone()
         };
-        let has_changes =
-            command.dedup_window_ms.is_some() || command.event_bytes_max.is_some() || command.retention.is_some();
+        let has_changes = command != unchanged;
         Ok(Vec::from_iter(has_changes.then_some(Command::ConfigureTopic(command))))
     }
 }

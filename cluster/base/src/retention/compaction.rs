@@ -41,10 +41,17 @@ pub fn is_tombstone(event: &Event) -> bool {
 }
 
 /// Returns the time after which a compacted partition starts a new segment, in milliseconds. `None` if it is not
-/// compacted, or has an age limit.
+/// compacted, or leaves that to its age limit.
 pub(super) fn segment_ms(retention: &Retention) -> Option<u64> {
     let segment_ms = SEGMENT_MS.max(retention.compact_after_ms() / SEGMENTS_PER_LIMIT);
-    (retention.compacted() && retention.age_ms() == 0).then_some(segment_ms)
+    let segment_ms = (retention.age_ms() == 0).then_some(segment_ms);
+    segment_ms.into_iter().chain(half_deadline_ms(retention)).min().filter(|_| retention.compacted())
+}
+
+/// Returns half of `compact_within_ms`, if it is set. An event spends up to one half in the last segment, and the other waiting for
+/// more data.
+fn half_deadline_ms(retention: &Retention) -> Option<u64> {
+    (retention.compact_within_ms() > 0).then(|| retention.compact_within_ms() / 2)
 }
 
 /// Returns the size up to which adjacent small segments may be merged. It is unlimited if only compaction deletes
@@ -81,6 +88,7 @@ pub fn due(retention: &Retention, now: Millis, compacted: Offset, segments: &[Se
     let beside: u64 = done.iter().map(|segment| segment.bytes).sum();
     let enough = new.iter().map(|segment| segment.bytes).sum::<u64>() >= beside;
     let wait = retention.compact_after_ms().saturating_add(WAIT_MS_MAX);
+    let wait = wait.min(half_deadline_ms(retention).unwrap_or(u64::MAX));
     let has_waited = first.newest.is_some_and(|newest| is_older(wait, now, newest));
     (enough || has_waited).then_some(last.end)
 }

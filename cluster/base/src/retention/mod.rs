@@ -117,6 +117,7 @@ pub fn changed(retention: Option<Retention>, change: Option<Retention>) -> Optio
         compacted: new.compacted.or(old.compacted).filter(|compacted| *compacted),
         compact_after_ms: new.compact_after_ms.or(old.compact_after_ms).filter(|ms| *ms > 0),
         tombstones_ms: new.tombstones_ms.or(old.tombstones_ms).filter(|ms| *ms > 0),
+        compact_within_ms: new.compact_within_ms.or(old.compact_within_ms).filter(|ms| *ms > 0),
     };
     (all != Retention::default()).then_some(all)
 }
@@ -154,6 +155,14 @@ pub fn check(retention: &Retention) -> Result<(), RetentionError> {
     if tombstones != 0 && !(AGE_MS_MIN..=AGE_MS_MAX).contains(&tombstones) {
         return Err(RetentionError(format!(
             "retention.tombstones_ms is {tombstones}: use {AGE_MS_MIN} (1 s) to {AGE_MS_MAX} (10 years), or 0 for a day"
+        )));
+    }
+    let within = retention.compact_within_ms();
+    let within_min = after.max(AGE_MS_MIN);
+    if within != 0 && !(within_min..=AGE_MS_MAX).contains(&within) {
+        return Err(RetentionError(format!(
+            "retention.compact_within_ms is {within}: use {within_min} (1 s, and at least compact_after_ms) to \
+             {AGE_MS_MAX} (10 years), or 0 for the default"
         )));
     }
     if bytes != 0 && bytes < PARTITION_BYTES_MIN {

@@ -88,6 +88,27 @@ fn segments_end_at_an_eighth_of_each_limit() {
 }
 
 #[test]
+fn a_compaction_deadline_ends_segments_and_the_wait_for_more_data() {
+    let patient = Retention { compacted: Some(true), ..Retention::default() };
+    let prompt = Retention { compact_within_ms: Some(10_000), ..patient };
+    for retention in [prompt, Retention { age_ms: Some(AGE_MS_MAX), ..prompt }] {
+        let mut fill = SegmentFill::default();
+        assert_eq!([0, 4_999, 5_000].map(|now| fill.add(&retention, Millis(now), 1)), [true, false, true]);
+    }
+
+    let segment = |end, bytes| Segment { end: Offset(end), bytes, newest: Some(Millis(0)) };
+    let segments = [segment(100, 1_000), segment(101, 1), segment(102, 1)];
+    let due = |retention, now| compaction::due(&retention, Millis(now), Offset(100), &segments);
+    assert_eq!([due(patient, 5_000), due(prompt, 4_999), due(prompt, 5_000)], [None, None, Some(Offset(101))]);
+    let protected = Retention { compact_after_ms: Some(9_000), ..prompt };
+    assert_eq!([due(protected, 8_999), due(protected, 9_000)], [None, Some(Offset(101))]);
+
+    assert_eq!(check(&protected), Ok(()));
+    assert!(check(&Retention { compact_after_ms: Some(10_001), ..prompt }).is_err());
+    assert!(check(&Retention { compact_within_ms: Some(999), ..patient }).is_err());
+}
+
+#[test]
 fn a_change_keeps_unspecified_limits() {
     let all = Retention {
         age_ms: Some(5_000),
@@ -96,6 +117,7 @@ fn a_change_keeps_unspecified_limits() {
         compacted: Some(true),
         compact_after_ms: Some(60_000),
         tombstones_ms: Some(1_000),
+        compact_within_ms: Some(120_000),
     };
     assert_eq!(changed(None, None), None);
     assert_eq!(changed(None, Some(by_age(0))), None);
@@ -109,6 +131,7 @@ fn a_change_keeps_unspecified_limits() {
         compacted: Some(false),
         compact_after_ms: Some(0),
         tombstones_ms: Some(0),
+        compact_within_ms: Some(0),
     };
     assert_eq!(changed(Some(all), Some(off)), None);
 }

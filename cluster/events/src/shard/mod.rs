@@ -35,7 +35,7 @@
 //!
 //! **Retention.** The leader proposes a new start offset. `apply` ignores it if the outbox still needs an earlier
 //! event, or if a seek or a settings change has invalidated it. Groups that are behind skip ahead, and count the events
-//! as missed.
+//! as missed. A truncation is the same command, at any offset and whatever the settings are.
 //!
 //! **Snapshots.** [`State::to_proto`] and [`State::from_proto`] must round-trip exactly, including eviction order, or a
 //! restored replica diverges.

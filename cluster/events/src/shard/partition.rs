@@ -97,6 +97,7 @@ static KEEP_ALL: Retention = Retention {
     compacted: None,
     compact_after_ms: None,
     tombstones_ms: None,
+    compact_within_ms: None,
 };
 
 impl Default for Partition {

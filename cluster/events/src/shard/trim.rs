@@ -46,7 +46,8 @@ impl State {
         let start = Offset(trim.start);
         let is_needed = self.outbox.first_of(id).is_some_and(|needed| needed < start);
         let Some(partition) = self.partitions.get_mut(&id) else { return };
-        if start <= partition.start() || start > partition.end() || is_needed || !partition.allows_trim(start) {
+        let is_allowed = trim.is_requested || partition.allows_trim(start);
+        if start <= partition.start() || start > partition.end() || is_needed || !is_allowed {
             return;
         }
         let events = history::count(partition.start().0..start.0, &partition.sparse.gaps);

@@ -10,6 +10,7 @@ use weft_proto::v1::{Error, Retention, Schedule};
 
 use super::apply::failed_precondition;
 use super::limits::FILE_EVENT_BYTES_MIN;
+use super::topics::configured;
 use super::{State, dead_letter_topic, names};
 
 /// The feature level from which `apply` enforces the rules. Below it, older replicas would accept what newer ones reject, so
@@ -31,17 +32,34 @@ pub enum TopicFeature {
     KeylessSchedule,
     /// The topic is a group's dead-letter topic.
     DeadLetters,
+    /// The topic has a deduplication window.
+    Deduplication,
+    /// The topic has gained partitions, so a key's events can be in several.
+    AddedPartitions,
 }
 
 /// The features that exclude each other, with the reason and the remedy. `docs/events/topic-features.md` has the same table.
-pub(super) const CONFLICTS: [(TopicFeature, TopicFeature, &str); 5] = {
-    use TopicFeature::{Compaction, DeadLetters, Files, KeylessSchedule, Schema, SmallEvents};
+pub(super) const CONFLICTS: [(TopicFeature, TopicFeature, &str); 8] = {
+    use TopicFeature::{
+        AddedPartitions, Compaction, DeadLetters, Deduplication, Files, KeylessSchedule, Schema, SmallEvents,
+    };
     [
         (Compaction, Files, "a file's chunks all have the same key; use a separate topic for files"),
         (Schema, Files, "a file's chunks would violate the schema; use a separate topic for files"),
         (SmallEvents, Files, "files need an event_bytes_max of 64 KiB or more; use a separate topic for files"),
         (Compaction, KeylessSchedule, "every event of a compacted topic needs a key; give the schedule's event a key"),
         (Compaction, DeadLetters, "compaction would delete unprocessed dead letters; use another dead-letter topic"),
+        (
+            AddedPartitions,
+            Compaction,
+            "compaction and key lookups need all events of a key in one partition; create a new topic",
+        ),
+        (
+            AddedPartitions,
+            Deduplication,
+            "a duplicate could go to another partition than its original; create a new topic",
+        ),
+        (AddedPartitions, Files, "a file is looked up in the partition of its key; use a separate topic for files"),
     ]
 };
 
@@ -55,6 +73,8 @@ impl TopicFeature {
             TopicFeature::Files => "store files",
             TopicFeature::KeylessSchedule => "have a schedule without a key",
             TopicFeature::DeadLetters => "be a dead-letter topic",
+            TopicFeature::Deduplication => "deduplicate events",
+            TopicFeature::AddedPartitions => "gain partitions",
         }
     }
 }
@@ -74,10 +94,10 @@ impl State {
                 let exists = self.topic(&new.namespace, &new.name).is_some();
                 check((!exists).then_some(&new), TopicFeature::Compaction)
             }
-            Command::ConfigureTopic(change) if is_compacted(change.retention) && !change.restored => {
-                let topic = self.topic(&change.namespace, &change.name);
-                check(topic.filter(|topic| !is_compacted(topic.retention)), TopicFeature::Compaction)
-            }
+            Command::ConfigureTopic(change) if !change.restored => match self.topic(&change.namespace, &change.name) {
+                Some(topic) => self.check_added_settings(topic, &configured(topic, change)),
+                None => Ok(()),
+            },
             Command::SetSchema(set) if self.schema_of(TopicId(set.topic)).is_none() && !set.restored => {
                 check(by_id(set.topic), TopicFeature::Schema)
             }
@@ -94,6 +114,17 @@ impl State {
             Command::ConfigureGroup(change) => check(self.changed_dead_letter_topic(change), TopicFeature::DeadLetters),
             _ => Ok(()),
         }
+    }
+
+    /// Checks the features that a change adds against those that the topic has afterwards.
+    fn check_added_settings(&self, before: &TopicRecord, after: &TopicRecord) -> Result<(), Error> {
+        if after.partitions > before.partitions {
+            self.check_feature(after, TopicFeature::AddedPartitions)?;
+        }
+        let settings = [TopicFeature::Compaction, TopicFeature::Deduplication, TopicFeature::SmallEvents];
+        let has = |topic, feature| self.describe_feature(topic, feature).is_some();
+        let mut added = settings.into_iter().filter(|feature| has(after, *feature) && !has(before, *feature));
+        added.try_for_each(|feature| self.check_feature(after, feature))
     }
 
     /// Checks that a topic can have a feature in addition to its others.
@@ -127,6 +158,11 @@ impl State {
             TopicFeature::SmallEvents => (topic.event_bytes_max < FILE_EVENT_BYTES_MIN)
                 .then(|| format!("it limits events to {} bytes", topic.event_bytes_max)),
             TopicFeature::Files => topic.holds_files.then(|| "it stores files".to_owned()),
+            TopicFeature::Deduplication => (topic.dedup_window_ms > 0).then(|| "it deduplicates events".to_owned()),
+            TopicFeature::AddedPartitions => {
+                let original = topic.earlier_partitions.first()?;
+                Some(format!("its partition count was raised from {original} to {}", topic.partitions))
+            }
             TopicFeature::KeylessSchedule => {
                 let mut schedules = self.schedules_of(id).filter_map(|record| record.schedule.as_ref());
                 let keyless = schedules.find(|schedule| is_keyless(schedule))?;

@@ -9,7 +9,7 @@ use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{
     ConfigureGroup, ConfigureService, CreateGroup, CreateSchedule, GrantRole, PutInstance, RegistryCommand,
 };
-use weft_proto::v1::{Balance, GroupSettings, Partitioner, Policy, ThriftTransport};
+use weft_proto::v1::{Balance, GroupSettings, Partitioner, Policy, Retention, ThriftTransport};
 
 use super::names;
 
@@ -51,6 +51,10 @@ pub const HEALTH_REPORTS: u32 = 4;
 /// nodes can use each other's spare rate.
 pub const CALL_ISOLATION: u32 = 4;
 
+/// The level from which a topic can be truncated, gain partitions, lower its size limit, and have Kafka settings or a compaction
+/// deadline.
+pub const TOPIC_CHANGES: u32 = 4;
+
 /// Prepares a command for proposal, and tags it with the feature level that it needs.
 pub fn command(mut command: Command) -> RegistryCommand {
     if let Command::CreateGroup(CreateGroup { settings: Some(settings), ack_deadline_ms, .. }) = &mut command {
@@ -68,6 +72,20 @@ pub fn command(mut command: Command) -> RegistryCommand {
 /// Returns the lowest feature level at which all nodes understand a command.
 pub(super) fn level_of(command: &Command) -> u32 {
     match command {
+        Command::CreateTopic(create)
+            if !create.earlier_partitions.is_empty()
+                || !create.kafka_settings.is_empty()
+                || has_compaction_deadline(create.retention) =>
+        {
+            TOPIC_CHANGES
+        }
+        Command::ConfigureTopic(change)
+            if change.partitions.is_some()
+                || !change.kafka_settings.is_empty()
+                || has_compaction_deadline(change.retention) =>
+        {
+            TOPIC_CHANGES
+        }
         Command::CreateTopic(create) if !create.former_ids.is_empty() => BACKUPS,
         Command::CreateTopic(create) if names::is_extended_topic(&create.name) => KAFKA,
         Command::GrantRole(GrantRole { grant: Some(grant), .. })
@@ -150,6 +168,10 @@ pub(super) fn level_of(command: &Command) -> u32 {
         | Command::SetQuota(_)
         | Command::BytesStored(_) => 2,
     }
+}
+
+fn has_compaction_deadline(retention: Option<Retention>) -> bool {
+    retention.is_some_and(|retention| retention.compact_within_ms() > 0)
 }
 
 fn has_isolation_settings(command: &ConfigureService) -> bool {

@@ -31,6 +31,8 @@ pub const PARTITIONS_TOTAL_MAX: u64 = 1_000_000;
 pub const EVENT_BYTES_MAX: u32 = 8 << 20;
 /// Default `event_bytes_max` of a topic: 1 MiB.
 pub const EVENT_BYTES_DEFAULT: u32 = 1 << 20;
+/// Bytes of the names and values of a topic's Kafka settings: 4 KiB.
+pub const KAFKA_SETTINGS_BYTES_MAX: usize = 4 << 10;
 /// The lowest `event_bytes_max` of a topic that stores files: 64 KiB.
 pub const FILE_EVENT_BYTES_MIN: u32 = 64 << 10;
 /// The longest deduplication window of a topic: one day, in milliseconds.

@@ -66,7 +66,7 @@ pub use groups::dead_letter_topic;
 pub use handlers::{HANDLE, HANDLE_BATCH, HandlerError, check_handler};
 pub use level::{
     BACKUPS, CALL_ISOLATION, COMPRESSION, DECLARED_SERVICES, EXTENDED_EVENTS, HEALTH_REPORTS, IDS, KAFKA, LARGE_FIELDS,
-    LEASE_HOLDERS, THRIFT_CLIENT_INFO, command,
+    LEASE_HOLDERS, THRIFT_CLIENT_INFO, TOPIC_CHANGES, command,
 };
 pub use nodes::{gossips, holds_replicas, is_present, own_record, start_of};
 pub use release_1::{effective_ack_deadline_ms, migrate_group, stored_group_settings};

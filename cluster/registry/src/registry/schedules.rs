@@ -5,7 +5,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use prost::Message;
 use weft_cluster_base::errors::error;
-use weft_cluster_base::hashing::key_partition;
+use weft_cluster_base::hashing::partition_with;
 use weft_cluster_base::ids::{PartitionId, ScheduleId, TopicId};
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{CreateSchedule, DeleteSchedule, PauseSchedule, ScheduleRecord, TopicRecord};
@@ -69,7 +69,7 @@ impl State {
         self.next_schedule_id = id.checked_add(1).ok_or_else(|| full("schedule ids", u32::MAX))?;
         let now = self.log_time.0;
         let schedule = Schedule { namespace, topic: topic_name, created_ms: now, ..schedule };
-        let record = ScheduleRecord { id, topic: topic.0, schedule: Some(schedule), since_ms: now };
+        let record = ScheduleRecord { id, topic: topic.0, schedule: Some(schedule), since_ms: now, partitions: 0 };
         self.put_schedule(record.clone());
         Ok(Outcome::Schedule(record))
     }
@@ -93,6 +93,14 @@ impl State {
         let record = record.ok_or_else(|| unknown(&command.namespace, &command.name))?;
         self.drop_schedule(&record);
         DONE
+    }
+
+    /// Keeps a topic's schedules in their partitions when it grows beyond `partitions`. Only that shard knows their progress.
+    pub(super) fn pin_schedules_of(&mut self, topic: TopicId, partitions: u32) {
+        let unpinned: Vec<_> = self.schedules_of(topic).filter(|record| record.partitions == 0).cloned().collect();
+        for record in unpinned {
+            self.put_schedule(ScheduleRecord { partitions, ..record });
+        }
     }
 
     pub(super) fn drop_schedules_of(&mut self, topic: TopicId) {
@@ -167,5 +175,6 @@ pub fn schedule_partition(record: &ScheduleRecord, topic: &TopicRecord) -> Parti
     let key = schedule.and_then(|schedule| schedule.event.as_ref()).map(|event| &event.key[..]);
     let name = schedule.map_or(&b""[..], |schedule| schedule.name.as_bytes());
     let key = key.filter(|key| !key.is_empty()).unwrap_or(name);
-    PartitionId { topic: TopicId(record.topic), index: key_partition(topic, key) }
+    let partitions = if record.partitions == 0 { topic.partitions } else { record.partitions };
+    PartitionId { topic: TopicId(record.topic), index: partition_with(topic.partitioner(), key, partitions) }
 }

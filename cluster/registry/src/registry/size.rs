@@ -1,6 +1,6 @@
 //! Limits the registry's total size.
 //!
-//! The limits on the number of records bound most tables. Instances, schedules and services can be so large that their number does not.
+//! The limits on the number of records bound most tables. Topics, instances, schedules and services can be so large that their number does not.
 
 use prost::Message;
 use weft_proto::internal::v1::PutInstance;
@@ -22,6 +22,8 @@ impl State {
         }
         let added_bytes = match command {
             Command::PutInstance(put) => put.encoded_len().saturating_sub(self.replaced_bytes(put).unwrap_or(0)),
+            Command::CreateTopic(create) => create.encoded_len(),
+            Command::ConfigureTopic(configure) => configure.encoded_len(),
             Command::CreateSchedule(create) => create.encoded_len(),
             Command::ConfigureService(configure) => configure.encoded_len(),
             _ => 0,

@@ -1,6 +1,6 @@
 //! Topics.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -10,11 +10,11 @@ use weft_cluster_base::ids::{GroupId, PartitionId, TopicId};
 use weft_cluster_base::{hashing, retention};
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{ConfigureTopic, CreateTopic, DeleteTopic, MarkTopic, TopicRecord};
-use weft_proto::v1::{ErrorCode, Partitioner};
+use weft_proto::v1::{Error, ErrorCode, Partitioner};
 
 use super::apply::{CommandResult, DONE, full, invalid};
-use super::limits::{PARTITIONS_TOTAL_MAX, POOL_DEFAULT, TOPICS_MAX};
-use super::{State, names};
+use super::limits::{KAFKA_SETTINGS_BYTES_MAX, PARTITIONS_TOTAL_MAX, POOL_DEFAULT, TOPICS_MAX};
+use super::{State, TOPIC_CHANGES, names};
 
 /// The number of former IDs that a topic keeps.
 const FORMER_IDS_MAX: usize = 16;
@@ -50,6 +50,11 @@ impl State {
         names::check_topic_sizes(command.partitions, command.event_bytes_max).map_err(invalid)?;
         names::check_dedup_window(command.dedup_window_ms).map_err(invalid)?;
         retention::check(&command.retention.unwrap_or_default()).map_err(invalid)?;
+        check_kafka_settings(&command.kafka_settings)?;
+        let counts = [&0].into_iter().chain(&command.earlier_partitions).chain([&command.partitions]);
+        if !counts.is_sorted_by(|earlier, later| earlier < later) {
+            return Err(invalid("earlier_partitions must ascend from at least 1 to less than partitions"));
+        }
         if Partitioner::try_from(command.partitioner).is_err() {
             return Err(invalid(format!("partitioner is {}; use WEFT or MURMUR2", command.partitioner)));
         }
@@ -86,6 +91,9 @@ impl State {
             offset_floor,
             holds_files: false,
             has_misplaced_keys: false,
+            earlier_partitions: command.earlier_partitions.clone(),
+            event_bytes_peak: 0,
+            kafka_settings: command.kafka_settings.clone(),
         };
         self.put_topic(record.clone());
         Ok(Outcome::Topic(record))
@@ -97,17 +105,27 @@ impl State {
         let Some(topic) = self.topic(namespace, &command.name) else {
             return Err(error(ErrorCode::UnknownTopic, format!("there is no topic {namespace}/{}", command.name)));
         };
-        let dedup_window_ms = command.dedup_window_ms.unwrap_or(topic.dedup_window_ms);
-        names::check_dedup_window(dedup_window_ms).map_err(invalid)?;
-        let event_bytes_max = command.event_bytes_max.unwrap_or(topic.event_bytes_max);
-        names::check_topic_sizes(topic.partitions, event_bytes_max).map_err(invalid)?;
-        if event_bytes_max < topic.event_bytes_max {
-            let now = topic.event_bytes_max;
-            return Err(invalid(format!("event_bytes_max is {now} and cannot be lowered to {event_bytes_max}")));
+        let record = configured(topic, command);
+        names::check_dedup_window(record.dedup_window_ms).map_err(invalid)?;
+        names::check_topic_sizes(record.partitions, record.event_bytes_max).map_err(invalid)?;
+        retention::check(&record.retention.unwrap_or_default()).map_err(invalid)?;
+        check_kafka_settings(&record.kafka_settings)?;
+        if record.event_bytes_max < topic.event_bytes_max {
+            self.require_level(TOPIC_CHANGES)?;
         }
-        let retention = retention::changed(topic.retention, command.retention);
-        retention::check(&retention.unwrap_or_default()).map_err(invalid)?;
-        let record = TopicRecord { event_bytes_max, dedup_window_ms, retention, ..topic.clone() };
+        let before = topic.partitions;
+        let Some(added) = record.partitions.checked_sub(before) else {
+            let requested = record.partitions;
+            return Err(invalid(format!("partitions is {before} and cannot be lowered to {requested}")));
+        };
+        if self.partitions_total + u64::from(added) > PARTITIONS_TOTAL_MAX {
+            return Err(full("partitions", PARTITIONS_TOTAL_MAX));
+        }
+
+        if added > 0 {
+            self.pin_schedules_of(TopicId(record.id), before);
+        }
+        self.place_partitions(&record, before);
         self.topics.insert(TopicId(record.id), Arc::new(record.clone()));
         Ok(Outcome::Topic(record))
     }
@@ -163,13 +181,48 @@ impl State {
     pub(super) fn put_topic(&mut self, topic: TopicRecord) {
         let id = TopicId(topic.id);
         self.topic_names.entry(topic.namespace.clone()).or_default().insert(topic.name.clone(), id);
-        for partition in partitions(&topic) {
-            let shard = hashing::shard_of(partition, self.shards_total);
-            self.shard_partitions.entry(shard).or_default().insert(partition);
-        }
-        self.partitions_total += u64::from(topic.partitions);
+        self.place_partitions(&topic, 0);
         self.topics.insert(id, Arc::new(topic));
     }
+
+    /// Adds a topic's partitions from index `first` on to their shards.
+    fn place_partitions(&mut self, topic: &TopicRecord, first: u32) {
+        for partition in partitions(topic).skip(first as usize) {
+            let shard = hashing::shard_of(partition, self.shards_total);
+            self.shard_partitions.entry(shard).or_default().insert(partition);
+            self.partitions_total += 1;
+        }
+    }
+}
+
+/// Returns the record that a command would give a topic, without validating it.
+pub(super) fn configured(topic: &TopicRecord, command: &ConfigureTopic) -> TopicRecord {
+    let mut record = topic.clone();
+    record.dedup_window_ms = command.dedup_window_ms.unwrap_or(topic.dedup_window_ms);
+    record.retention = retention::changed(topic.retention, command.retention);
+
+    record.event_bytes_max = command.event_bytes_max.unwrap_or(topic.event_bytes_max);
+    let peak = topic.event_bytes_max.max(topic.event_bytes_peak);
+    record.event_bytes_peak = if peak > record.event_bytes_max { peak } else { 0 };
+
+    record.partitions = command.partitions.unwrap_or(topic.partitions);
+    if record.partitions > topic.partitions {
+        record.earlier_partitions.push(topic.partitions);
+    }
+
+    for name in &command.removed_kafka_settings {
+        record.kafka_settings.remove(name);
+    }
+    record.kafka_settings.extend(command.kafka_settings.clone());
+    record
+}
+
+fn check_kafka_settings(settings: &BTreeMap<String, String>) -> Result<(), Error> {
+    let bytes: usize = settings.iter().map(|(name, value)| name.len() + value.len()).sum();
+    if bytes > KAFKA_SETTINGS_BYTES_MAX {
+        return Err(invalid(format!("the Kafka settings have {bytes} bytes: use at most {KAFKA_SETTINGS_BYTES_MAX}")));
+    }
+    settings.keys().try_for_each(|name| names::check("Kafka setting", name).map_err(invalid))
 }
 
 /// Returns the records that were added, changed or removed.

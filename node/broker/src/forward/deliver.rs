@@ -67,15 +67,19 @@ pub struct DeliveryStreams {
     // Must be dropped before `legs`: an aborted leg must not first see its request channel close, which means a
     // graceful leave.
     _stop: DropGuard,
+    stop: CancellationToken,
     legs: Vec<LegHandle>,
     /// Maps each partition to its index in `legs`.
     shards: BTreeMap<u32, usize>,
     /// The budget for queued requests, in ranges.
     ranges: Arc<Semaphore>,
     pub(super) frames: mpsc::Receiver<(usize, deliver_response::Frame)>,
+    /// For legs that are added later. It is weak, so that `frames` ends with the last leg.
+    frames_in: mpsc::WeakSender<(usize, deliver_response::Frame)>,
 }
 
 struct LegHandle {
+    shard: ShardId,
     /// `None` once the subscriber is leaving. The queue is bounded by `DeliveryStreams::ranges`.
     requests: Option<mpsc::UnboundedSender<Request>>,
     grants: Arc<Mutex<Grants>>,
@@ -105,23 +109,44 @@ impl Forwarder {
     ///
     /// Frames of one partition arrive in order. `gone` is passed on only if the next events no longer exist.
     pub fn deliver(&self, spec: &DeliverySpec) -> DeliveryStreams {
+        let stop = CancellationToken::new();
+        let (frames_in, frames) = mpsc::channel(FRAMES_WAITING_MAX);
+        let mut streams = DeliveryStreams {
+            _stop: stop.clone().drop_guard(),
+            stop,
+            legs: Vec::new(),
+            shards: BTreeMap::new(),
+            ranges: Arc::new(Semaphore::new(SUBSCRIPTION_RANGES_MAX)),
+            frames,
+            frames_in: frames_in.downgrade(),
+        };
+        self.deliver_more(&mut streams, spec);
+        streams
+    }
+
+    /// Extends `streams` to those partitions of `spec` that they do not have yet.
+    ///
+    /// A leader delivers all of a group's partitions on one stream, so a consumer gets a new stream only for a new shard.
+    pub(crate) fn deliver_more(&self, streams: &mut DeliveryStreams, spec: &DeliverySpec) {
+        let Some(frames_in) = streams.frames_in.upgrade() else { return };
         let view = self.view();
         let mut shards = BTreeMap::<ShardId, BTreeMap<u32, u64>>::new();
-        for (index, offset) in &spec.partitions {
+        for (index, offset) in spec.partitions.iter().filter(|(index, _)| !streams.shards.contains_key(*index)) {
             let partition = PartitionId { topic: spec.topic, index: *index };
             // Topics exist only in a bootstrapped cluster, so the shard is known.
             if let Some(shard) = view.shard_of(partition) {
                 shards.entry(shard).or_default().insert(*index, *offset);
             }
         }
-        let stop = CancellationToken::new();
-        let (frames_in, frames) = mpsc::channel(FRAMES_WAITING_MAX);
-        let mut legs = Vec::with_capacity(shards.len());
-        let mut by_partition = BTreeMap::new();
-        for partitions in shards.into_values() {
+        for (shard, partitions) in shards {
+            if let Some(leg) = spec.group.and_then(|_| streams.legs.iter().position(|leg| leg.shard == shard)) {
+                partitions.into_keys().for_each(|partition| streams.attach(partition, leg));
+                continue;
+            }
+            let index = streams.legs.len();
             let (requests, requests_out) = mpsc::unbounded_channel();
             let grants = Arc::<Mutex<Grants>>::default();
-            by_partition.extend(partitions.keys().map(|index| (*index, legs.len())));
+            streams.shards.extend(partitions.keys().map(|partition| (*partition, index)));
             let allowance_bytes = i64::try_from(spec.allowance_bytes).unwrap_or(i64::MAX);
             let progress = Progress {
                 next: partitions,
@@ -131,27 +156,32 @@ impl Forwarder {
                 is_lost: false,
             };
             let progress = Arc::new(Mutex::new(progress));
-            legs.push(LegHandle { requests: Some(requests), grants: grants.clone(), progress: progress.clone() });
+            let requests = Some(requests);
+            streams.legs.push(LegHandle { shard, requests, grants: grants.clone(), progress: progress.clone() });
             let leg = Leg {
                 forward: self.clone(),
                 view: self.inner.view.clone(),
-                index: legs.len() - 1,
+                index,
                 spec: spec.clone(),
                 frames: frames_in.clone(),
                 grants,
                 progress,
             };
-            let stop = stop.clone();
+            let stop = streams.stop.clone();
             self.inner.tasks.spawn("deliver leg", async move {
                 stop.run_until_cancelled(leg.run(requests_out)).await;
             });
         }
-        let ranges = Arc::new(Semaphore::new(SUBSCRIPTION_RANGES_MAX));
-        DeliveryStreams { _stop: stop.drop_guard(), legs, shards: by_partition, ranges, frames }
     }
 }
 
 impl DeliveryStreams {
+    /// Records that a consumer receives an added partition from one of its shards.
+    pub(crate) fn attach(&mut self, partition: u32, shard: usize) {
+        self.shards.insert(partition, shard);
+        self.legs[shard].progress.lock().next.insert(partition, 0);
+    }
+
     /// Returns the number of shards involved.
     pub fn shards(&self) -> usize {
         self.legs.len()

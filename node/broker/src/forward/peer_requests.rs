@@ -12,8 +12,10 @@ use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{NodeId, PartitionId, TopicId};
 use weft_cluster_events::rejections;
 use weft_link::Lane;
-use weft_proto::internal::v1::{AskTicket, ControlResponse, DeliverReply, Settle, control_request, control_response};
-use weft_proto::v1::{Error, ErrorCode, Ticket};
+use weft_proto::internal::v1::{
+    AskTicket, ControlResponse, DeliverReply, Settle, TruncatePartition, control_request, control_response,
+};
+use weft_proto::v1::{Error, ErrorCode, Ticket, TruncatedPartition};
 
 use super::Forwarder;
 
@@ -37,6 +39,16 @@ impl Forwarder {
     ) -> Result<u64, Error> {
         let attempt = |owner, until| self.settle_at(owner, caller, &settle, until).boxed();
         self.retry_at_leader(partition, timeout, attempt).await
+    }
+
+    /// Deletes the oldest events of a partition.
+    ///
+    /// # Errors
+    ///
+    /// The leader's error, or `NO_OWNER` if no leader responds within `timeout`.
+    pub async fn truncate(&self, request: TruncatePartition, timeout: Duration) -> Result<TruncatedPartition, Error> {
+        let partition = PartitionId { topic: TopicId(request.topic), index: request.partition };
+        self.retry_at_leader(partition, timeout, |owner, until| self.truncate_at(owner, request, until).boxed()).await
     }
 
     /// Returns the status of a delayed event, and cancels it if requested. Idempotent.
@@ -105,6 +117,21 @@ impl Forwarder {
         let settle = Settle { caller: caller.to_wire(), ..settle.clone() };
         match self.control(owner, control_request::Request::Settle(settle), until).await? {
             control_response::Response::Settle(response) => Ok(response.events),
+            _ => Err(unexpected()),
+        }
+    }
+
+    async fn truncate_at(
+        &self,
+        owner: NodeId,
+        request: TruncatePartition,
+        until: Instant,
+    ) -> Result<TruncatedPartition, Error> {
+        if owner == self.inner.links.me().id {
+            return with_deadline(until, self.inner.shards.truncate(request)).await;
+        }
+        match self.control(owner, control_request::Request::Truncate(request), until).await? {
+            control_response::Response::Truncated(truncated) => Ok(truncated),
             _ => Err(unexpected()),
         }
     }

@@ -16,6 +16,11 @@ impl CreditSplit {
         CreditSplit { held: vec![share; shards] }
     }
 
+    /// Adds shards, each with `share`, until there are at least `shards`.
+    pub(super) fn grow(&mut self, shards: usize, share: u64) {
+        self.held.resize(shards.max(self.held.len()), share);
+    }
+
     /// Records that a shard has used credit.
     pub(super) fn used(&mut self, shard: usize, credit: u64) {
         self.held[shard] = self.held[shard].saturating_sub(credit);

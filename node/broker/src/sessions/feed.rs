@@ -81,6 +81,11 @@ impl ObserverFeed {
         }
     }
 
+    /// Adds partitions, which are read from their first event.
+    pub(super) fn add_partitions(&mut self, partitions: impl Iterator<Item = u32>) {
+        self.spec.partitions.extend(partitions.map(|partition| (partition, 0)));
+    }
+
     /// Buffers a batch for the client. During a pause, drops it and records where to reread.
     pub(super) fn hold(&mut self, shard: usize, frame: PackedFrame) {
         if self.paused {

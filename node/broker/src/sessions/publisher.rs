@@ -226,7 +226,7 @@ impl<'a> PublishStream<'a> {
             sessions,
             ack,
             producer: Producer { id: open.producer_id, epoch: open.producer_epoch, first_sequence: 0 },
-            watch: open.watch_settings.then(|| SettingsWatch::new(sessions)),
+            watch: open.watch_settings.then(|| SettingsWatch::new(sessions, open.follows_partitions)),
             heartbeat,
             publisher: publisher.traced_by(PendingBatch::trace).with_options(PendingBatch::options).waits_for(groups),
             caller,

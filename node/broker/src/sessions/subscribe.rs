@@ -11,6 +11,7 @@ use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
 use weft_api::{HeartbeatTimer, ProtocolError, checks, records};
 use weft_cluster_base::caller::Caller;
+use weft_cluster_base::hashing::original_partitions;
 use weft_cluster_base::ids::{GroupId, Millis, PartitionId, TopicId};
 use weft_cluster_events::delivery::{ClientEpochs, Config};
 use weft_cluster_events::observer_start::start_offset;
@@ -29,7 +30,7 @@ use super::credit::CreditSplit;
 use super::feed::{self, ObserverFeed};
 use super::plain_events::PlainEvents;
 use super::prefetch::PrefetchWindow;
-use super::subscription::Subscription;
+use super::subscription::{Subscription, WholeTopic};
 use super::subscription_watch::SubscriptionWatch;
 use super::{SessionManager, first_frame};
 use crate::forward::DeliverySpec;
@@ -110,6 +111,8 @@ async fn relay<E: ProtocolError>(
     loop {
         // Settings are checked outside the `select!`, because a busy stream starves its last branches.
         if let Some(settings) = watch.check().map_err(E::from_api_error)? {
+            let partitions = settings.topic.as_ref().map_or(0, |topic| topic.partitions);
+            subscription.follow_partitions(&sessions.inner.forward, partitions);
             subscription.settings_changed(settings);
         }
         if !sessions.inner.is_open {
@@ -292,6 +295,7 @@ async fn open_subscription(
     let ack_deadline = Duration::from_millis(ack_deadline_ms.into());
     let mut subscription = Subscription::new(deliveries, &spec, credit, ack_deadline, metrics);
     subscription.client_epochs = ClientEpochs::of(&topic);
+    subscription.whole_topic = Some(WholeTopic::new(&spec, subscription.deliveries.shards()));
     subscription.window = (open.prefetch > 0).then(|| PrefetchWindow::new(open.prefetch, open.prefetch_bytes));
     if group.start == StartAt::Now as u32 && is_new(&group, &sessions.inner.forward.view().registry) {
         // A group that starts at "now" starts once every shard has it. An event published before then could be missed.
@@ -331,8 +335,9 @@ fn check_flow_control(open: &SubscribeOpen) -> Result<(), Error> {
 async fn find_topic(sessions: &SessionManager, caller: &Caller, open: &SubscribeOpen) -> Result<TopicRecord, Error> {
     let mut topic = sessions.topic(&open.namespace, &open.topic).await?;
     sessions.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &topic.name))?;
-    if open.topic_id > topic.id {
-        // IDs only grow, so another node may have seen the topic recreated before this one.
+    let is_unknown = |index: &u32| *index >= topic.partitions;
+    if open.topic_id > topic.id || open.partition.iter().chain(open.offsets.keys()).any(is_unknown) {
+        // IDs and partition counts only grow, so another node may have seen a change before this one.
         let registry = sessions.inner.registry.read(sessions.inner.config.open_timeout).await?;
         topic = registry.topic(&open.namespace, &open.topic).cloned().unwrap_or(topic);
     }
@@ -398,22 +403,27 @@ async fn observe(
         .map_err(|_| weft_api::error(ErrorCode::InvalidArgument, format!("start is {}; use 0 to 5", open.start)))?;
     let since = (start == StartAt::Time).then_some(Millis(open.time_ms));
     let stats = stats(sessions, &caller, &partitions, since).await?;
-    let begin = |stat: &PartitionStat| Ok((stat.partition, start_offset(&open, stat)?));
+    let is_unlisted = |partition: u32| !open.offsets.is_empty() && !open.offsets.contains_key(&partition);
+    let begin = |stat: &PartitionStat| {
+        Ok((stat.partition, if is_unlisted(stat.partition) { stat.start_offset } else { start_offset(&open, stat)? }))
+    };
     let offsets: BTreeMap<u32, u64> = stats.iter().map(begin).collect::<Result<_, Error>>()?;
     let credit = if open.credit == 0 { OBSERVER_CREDIT_DEFAULT } else { open.credit.min(OBSERVER_CREDIT_MAX) };
     let begins = offsets.clone();
     // Retention may advance the start offset before the leader opens the stream, so send 0, which means the earliest
     // offset.
-    let from = match start {
-        StartAt::Earliest => offsets.into_keys().map(|partition| (partition, 0)).collect(),
-        _ => offsets,
-    };
+    let from = offsets.into_iter().map(|(partition, offset)| {
+        (partition, if start == StartAt::Earliest || is_unlisted(partition) { 0 } else { offset })
+    });
+    let from = from.collect();
+    let follows_partitions = observes_whole_topic(&open, &topic) && !open.until_end;
     let spec = spec(sessions, caller, &topic, from, None, consumer, |shards| feed::initial_credit(sessions, shards));
     // An observer that reads until the end cannot use a shared feed, which continues past the end.
     let live_from = (!open.until_end).then(|| stats.iter().map(|stat| (stat.partition, stat.end_offset)).collect());
     let spec = DeliverySpec { filter: open.filter, name: open.name.clone(), live_from, ..spec };
     let deliveries = sessions.inner.forward.deliver(&spec);
     let mut subscription = Subscription::new(deliveries, &spec, credit, Duration::ZERO, metrics);
+    subscription.whole_topic = follows_partitions.then(|| WholeTopic::new(&spec, subscription.deliveries.shards()));
     subscription.compressions = open.compressions;
     subscription.plain = open.plain.then(|| PlainEvents::new(sessions.inner.metrics.unreadable.clone()));
     subscription.name_guard = (!open.name.is_empty()).then(|| sessions.inner.names.register(spec.topic, open.name));
@@ -424,6 +434,13 @@ async fn observe(
     }
     let opened = SubscribeOpened { topic: Some(records::topic(&topic)), offsets: begins, ..SubscribeOpened::default() };
     Ok((subscription, opened))
+}
+
+/// Whether an observer reads all partitions, including added ones.
+fn observes_whole_topic(open: &SubscribeOpen, topic: &TopicRecord) -> bool {
+    // Clients of release 3, and those that resume with a token, cannot specify it. They list every partition that they know.
+    let lists_all = || (0..original_partitions(topic)).all(|partition| open.offsets.contains_key(&partition));
+    open.partition.is_none() && (open.offsets.is_empty() || open.all_partitions.unwrap_or_else(lists_all))
 }
 
 fn observed(open: &SubscribeOpen, topic: &TopicRecord) -> Result<Vec<PartitionId>, Error> {
@@ -438,9 +455,9 @@ fn observed(open: &SubscribeOpen, topic: &TopicRecord) -> Result<Vec<PartitionId
         return Err(weft_api::error(ErrorCode::UnknownPartition, message));
     }
     match open.partition {
-        None if !open.offsets.is_empty() => Ok(open.offsets.keys().copied().map(id).collect()),
+        None if !observes_whole_topic(open, topic) => Ok(open.offsets.keys().copied().map(id).collect()),
         Some(index) => Ok(vec![id(index)]),
-        None if open.start() == StartAt::Offset && topic.partitions > 1 => {
+        None if open.start() == StartAt::Offset && open.offsets.is_empty() && topic.partitions > 1 => {
             let message = "an offset applies to one partition; specify the partition";
             Err(weft_api::error(ErrorCode::InvalidArgument, message))
         }

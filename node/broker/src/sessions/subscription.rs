@@ -1,5 +1,6 @@
 //! The state of a subscription: credit, in-flight acks, epochs and end offsets.
 
+mod added_partitions;
 mod observer;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -25,6 +26,7 @@ use super::observer_names::ObserverNameGuard;
 use super::plain_events::PlainEvents;
 use super::prefetch::PrefetchWindow;
 use crate::forward::{DeliverySpec, DeliveryStreams, allowance_cost};
+pub(super) use added_partitions::WholeTopic;
 
 /// With this many responses queued for the client, no more frames are read from the shards.
 const OUTBOX_MAX: usize = 64;
@@ -89,6 +91,8 @@ pub(super) struct Subscription {
     pub(super) name_guard: Option<ObserverNameGuard>,
     /// The error that ends an observer whose next events were deleted before it read them.
     pub(super) missed: Option<Error>,
+    /// Set for a subscriber of the whole topic.
+    pub(super) whole_topic: Option<WholeTopic>,
 }
 
 /// A client's ack frame that is waiting for confirmation from one or more shards.
@@ -158,6 +162,7 @@ impl Subscription {
             compressions: Vec::new(),
             name_guard: None,
             missed: None,
+            whole_topic: None,
         }
     }
 
@@ -575,6 +580,7 @@ impl Subscription {
         }
         let count = frame.deliveries.len() as u64;
         self.split.used(shard, count);
+        self.attach_unknown_partitions(shard, &frame.deliveries);
         let epochs = &self.epochs;
         let current = |delivery: &Delivery| epochs.get(&delivery.partition).is_none_or(|now| *now <= delivery.epoch);
         let (current, stale): (Vec<_>, Vec<_>) = frame.deliveries.into_iter().partition(current);

@@ -55,8 +55,9 @@ impl SubscriptionWatch {
             return Err(weft_api::error(ErrorCode::UnknownGroup, "the group was deleted"));
         }
 
-        // This node's view may not have a new topic or group yet.
-        let Some(record) = registry.topic_by_id(topic_id) else { return Ok(None) };
+        // This node's view may not have a new topic, partition or group yet.
+        let record = registry.topic_by_id(topic_id).filter(|record| record.partitions >= self.topic.partitions);
+        let Some(record) = record else { return Ok(None) };
         let topic = records::topic(record);
         let group = group_id.and_then(|id| registry.group_by_id(id)).map(|group| records::group(group, record));
         if group.is_some() != group_id.is_some() || (topic == self.topic && group == self.group) {

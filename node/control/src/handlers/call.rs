@@ -252,7 +252,7 @@ mod tests {
     fn spec(method: &str) -> PushSpec {
         PushSpec {
             topic: TopicId(1),
-            partitions: vec![0],
+            first_partition: 0,
             group: GroupId(2),
             handler: HandlerRecord { service: "shop.Billing".into(), method: method.into(), structured: false },
             namespace: "default".into(),

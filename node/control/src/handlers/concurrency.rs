@@ -86,7 +86,7 @@ impl Callee {
             calls: free.calls.saturating_sub(has.calls),
             bytes: free.bytes.saturating_sub(has.bytes),
         });
-        let part = (spec.group, spec.partitions.first().copied().unwrap_or_default());
+        let part = (spec.group, spec.first_partition);
         let has = parts.get(&part).copied().unwrap_or_default();
         // This shard's usage counts twice: once in the group's total, and once against the capacity that is left for
         // the group.
@@ -150,7 +150,7 @@ mod tests {
     fn spec(service: &str) -> PushSpec {
         PushSpec {
             topic: TopicId(1),
-            partitions: vec![0],
+            first_partition: 0,
             group: GroupId(1),
             handler: HandlerRecord { service: service.into(), ..HandlerRecord::default() },
             namespace: "default".into(),
@@ -165,7 +165,7 @@ mod tests {
         let callee = limiter.callee(&spec("thrift:Billing"));
         let shared = callee.clone();
         let take = move |group, partition, instances| {
-            let spec = PushSpec { group: GroupId(group), partitions: vec![partition], ..spec("thrift:Billing") };
+            let spec = PushSpec { group: GroupId(group), first_partition: partition, ..spec("thrift:Billing") };
             shared.try_acquire(&spec, instances)
         };
         (callee, take)

@@ -120,11 +120,12 @@ impl DispatcherState {
     }
 }
 
-/// Describes one push task: a group, its handler, and its topic's partitions on one shard.
+/// Describes one push task: a group and its handler, on one shard.
 #[derive(Clone, Debug, PartialEq)]
 struct PushSpec {
     topic: TopicId,
-    partitions: Vec<u32>,
+    /// The topic's first partition on the shard. The leader delivers from all of them, including those that are added later.
+    first_partition: u32,
     group: GroupId,
     handler: HandlerRecord,
     namespace: String,
@@ -352,16 +353,15 @@ fn wanted(view: &ClusterView) -> BTreeMap<(GroupId, ShardId), PushSpec> {
                 .shard_of(partition)
                 .filter(|shard| view.owner_of_shard(*shard).is_some_and(|owner| owner.node == view.me));
             let Some(shard) = here else { continue };
-            let spec = wanted.entry((group, shard)).or_insert_with(|| PushSpec {
+            wanted.entry((group, shard)).or_insert_with(|| PushSpec {
                 topic,
-                partitions: Vec::new(),
+                first_partition: index,
                 group,
                 handler: handler.clone(),
                 namespace: record.namespace.clone(),
                 topic_name: record.name.clone(),
                 group_name: name.clone(),
             });
-            spec.partitions.push(index);
         }
     }
     wanted

@@ -200,7 +200,7 @@ impl PushTask {
         let limits = CallLimits::of(&self.spec.handler.method);
         let open = DeliverOpen {
             topic: self.spec.topic.0,
-            partitions: self.spec.partitions.clone(),
+            partitions: vec![self.spec.first_partition],
             group: self.spec.group.0,
             consumer: shared.host.random_id(),
             credit: limits.credit,

@@ -67,15 +67,14 @@ impl BackupAdmin {
         Box::pin(async move {
             self.store.settled()?;
             self.store.check(caller, Permission::Admin, Resource::Cluster)?;
-            let v1::RestoreTopicRequest { name, namespace, partitions, event_bytes_max, former_ids, partitioner } =
-                request;
             let create = CreateTopic {
-                namespace,
-                name,
-                partitions,
-                event_bytes_max,
-                former_ids,
-                partitioner,
+                namespace: request.namespace,
+                name: request.name,
+                partitions: request.partitions,
+                earlier_partitions: request.earlier_partitions,
+                event_bytes_max: request.event_bytes_max,
+                former_ids: request.former_ids,
+                partitioner: request.partitioner,
                 ..Default::default()
             };
             match self.store.change(caller, Command::CreateTopic(create)).await? {
@@ -106,6 +105,7 @@ impl BackupAdmin {
                 Some(ticks) => Some(self.schedule_progress(&topic, partition, &ticks).await?),
                 None => None,
             };
+            let partition = schedule.as_ref().map_or(partition, |schedule| schedule.partition);
             let command = RestoreCommand { topic: topic.id, partition, chunk: Some(chunk), schedule, offset_floor };
             self.forward.restore(command, CHANGE_TIMEOUT).await
         })
@@ -130,12 +130,15 @@ impl BackupAdmin {
         partition: u32,
         saved: &v1::RestoredTicks,
     ) -> Result<ScheduleProgress, v1::Error> {
-        let id_in = |registry: &State| {
+        let find = |registry: &State| {
             let record = registry.schedule(&topic.namespace, &saved.schedule)?;
-            (record.topic == topic.id && schedule_partition(record, topic).index == partition).then_some(record.id)
+            let current = schedule_partition(record, topic).index;
+            // A schedule that was created before its topic gained partitions is restored with the current count.
+            let may_have_moved = !topic.earlier_partitions.is_empty();
+            (record.topic == topic.id && (current == partition || may_have_moved)).then_some((record.id, current))
         };
-        let registry = self.store.with(|registry| id_in(registry).is_some()).await?;
-        let Some(schedule) = id_in(&registry) else {
+        let registry = self.store.with(|registry| find(registry).is_some()).await?;
+        let Some((schedule, partition)) = find(&registry) else {
             let message =
                 format!("no schedule {:?} publishes to partition {partition} of topic {}", saved.schedule, topic.name);
             return Err(error(ErrorCode::NotFound, message));

@@ -4,6 +4,7 @@ mod dry_run;
 mod groups;
 mod retry;
 mod seek;
+mod truncate;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{
     ConfigureTopic, CreateTopic, DeleteTopic, ObserverRecord, ObserverStat, PartitionStat, Settle, TopicRecord,
+    TruncatePartition,
 };
 use weft_proto::v1::{self, ErrorCode};
 
@@ -58,6 +60,8 @@ pub trait PartitionOwners: Send + Sync + 'static {
         settle: Settle,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<u64, v1::Error>>;
+    /// Deletes the oldest events of a partition at its leader.
+    fn truncate(&self, request: TruncatePartition) -> BoxFuture<'_, Result<v1::TruncatedPartition, v1::Error>>;
     /// Returns the batch that holds an offset below the partition's end. If the event was removed, returns a later batch or `None`.
     fn read<'a>(
         &'a self,
@@ -93,6 +97,10 @@ impl PartitionOwners for Forwarder {
         timeout: Duration,
     ) -> BoxFuture<'a, Result<u64, v1::Error>> {
         Box::pin(Forwarder::settle(self, caller, partition, settle, timeout))
+    }
+
+    fn truncate(&self, request: TruncatePartition) -> BoxFuture<'_, Result<v1::TruncatedPartition, v1::Error>> {
+        Box::pin(Forwarder::truncate(self, request, CHANGE_TIMEOUT))
     }
 
     fn read<'a>(
@@ -181,12 +189,12 @@ impl TopicAdmin {
     ) -> BoxFuture<'a, Result<v1::Topic, v1::Error>> {
         Box::pin(async move {
             self.store.settled()?;
-            let changes_size_limit = request.event_bytes_max.is_some();
+            let concerns_owners = request.event_bytes_max.is_some() || request.partitions.is_some();
             let restored = request.restored && self.store.may_restore(caller);
             let command = configure_command(v1::ConfigureTopicRequest { restored, ..request })?;
             let Outcome::Topic(record) = self.store.change(caller, command).await? else { return Err(unexpected()) };
-            if changes_size_limit {
-                // Clients do not retry an event that an owner has rejected as too large.
+            if concerns_owners {
+                // Clients do not retry an event that an owner has rejected as too large, and expect new partitions to be ready.
                 self.await_owners(caller, &record).await;
             }
             Ok(topic(&record))
@@ -305,20 +313,23 @@ fn create_command(request: v1::CreateTopicRequest) -> Result<Command, v1::Error>
         dedup_window_ms: request.dedup_window_ms,
         retention: request.retention,
         partitioner: request.partitioner,
+        kafka_settings: request.kafka_settings,
         ..CreateTopic::default()
     }))
 }
 
 fn configure_command(request: v1::ConfigureTopicRequest) -> Result<Command, v1::Error> {
-    let v1::ConfigureTopicRequest { name, namespace, dedup_window_ms, event_bytes_max, retention, restored } = request;
-    checks::topic(&namespace, &name)?;
+    checks::topic(&request.namespace, &request.name)?;
     Ok(Command::ConfigureTopic(ConfigureTopic {
-        namespace,
-        name,
-        dedup_window_ms,
-        event_bytes_max,
-        retention,
-        restored,
+        namespace: request.namespace,
+        name: request.name,
+        dedup_window_ms: request.dedup_window_ms,
+        event_bytes_max: request.event_bytes_max,
+        retention: request.retention,
+        restored: request.restored,
+        partitions: request.partitions,
+        kafka_settings: request.kafka_settings,
+        removed_kafka_settings: request.removed_kafka_settings,
     }))
 }
 

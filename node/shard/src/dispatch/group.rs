@@ -106,8 +106,8 @@ pub(super) async fn run(
                 if !task.configure() {
                     return;
                 }
+                task.open();
                 task.trim();
-                task.load_new_redrives();
             }
             count = inputs.recv_many(&mut messages, INPUTS_PER_TURN) => {
                 if count == 0 {
@@ -162,7 +162,8 @@ struct DispatchTask {
     replies: BTreeMap<u64, (ConsumerId, Bytes, oneshot::Sender<Vec<AckRefusal>>)>,
     tokens: u64,
     notify: Arc<Notify>,
-    readers: Vec<Reader>,
+    /// The open partitions.
+    readers: BTreeMap<u32, Reader>,
     flow: Flow,
     /// This group's counter of dead letters.
     parked_metric: Counter,
@@ -194,14 +195,14 @@ impl DispatchTask {
             replies: BTreeMap::new(),
             tokens: 0,
             notify: Arc::new(Notify::new()),
-            readers: Vec::new(),
+            readers: BTreeMap::new(),
             flow,
             parked_metric,
             replica,
         }
     }
 
-    /// Opens all partitions of the topic that have the group.
+    /// Opens the partitions of the topic that have the group and are not open yet.
     fn open(&mut self) {
         let partitions: Vec<PartitionId> = {
             let state = self.replica.state();
@@ -209,8 +210,10 @@ impl DispatchTask {
             of_topic.filter(|(_, partition)| partition.group(self.group).is_some()).map(|(id, _)| id).collect()
         };
         for id in partitions {
-            self.readers.push(self.replica.listen(id, &self.notify));
-            self.open_at_cursor(id);
+            if !self.readers.contains_key(&id.index) {
+                self.readers.insert(id.index, self.replica.listen(id, &self.notify));
+                self.open_at_cursor(id);
+            }
         }
         self.load_new_redrives();
     }

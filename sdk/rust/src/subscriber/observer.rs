@@ -31,7 +31,8 @@ const CREDENTIALS_PAUSE: Duration = Duration::from_millis(500);
 
 /// An ephemeral subscriber that reads a topic without a group or acks. Created by [`SubscriberBuilder::observe`].
 ///
-/// If its node fails, the observer resumes from the same position on another node.
+/// If its node fails, the observer resumes from the same position on another node. Partitions that the topic gains are read from
+/// their first event.
 ///
 /// # Examples
 ///
@@ -60,6 +61,8 @@ pub struct Observer {
     next_feed: u64,
     /// The next offset of each partition.
     positions: BTreeMap<u32, u64>,
+    /// Whether one feed resumes all partitions, including added ones. Otherwise each partition gets its own feed.
+    resumes_whole_topic: bool,
     /// The end offset of each partition when the observer opened, if known.
     ended: BTreeMap<u32, u64>,
     current: Option<Current>,
@@ -149,6 +152,7 @@ impl Observer {
                 held.iter().map(|(index, held)| (*index, held.end.saturating_sub(count).max(held.start))).collect()
             }),
             ended: held.iter().map(|(index, held)| (*index, held.end)).collect(),
+            resumes_whole_topic: false,
             template: template.clone(),
             feeds: SelectAll::new(),
             open: BTreeMap::new(),
@@ -293,7 +297,7 @@ impl Observer {
         Ok(Some(ObservedBatch { partition: frame.partition, from_offset, batch, places: frame.places }))
     }
 
-    /// Schedules a lost feed for reopening, as one feed per partition, because each has its own offset.
+    /// Schedules a lost feed for reopening.
     fn resume(&mut self, feed: u64, error: Error) -> Result<(), Error> {
         let Some(state) = self.open.remove(&feed) else { return Ok(()) };
         let error = state.connection.channel.classify(error);
@@ -304,6 +308,13 @@ impl Observer {
         self.client.fail_over_on(&state.connection, &error);
         self.backoff_until = Some(Instant::now() + self.client.backoff(self.tries));
         self.tries = self.tries.saturating_add(1);
+        if state.partition.is_none() && self.resumes_whole_topic {
+            let mut open = SubscribeOpen { offset: 0, all_partitions: Some(true), ..self.template.clone() };
+            open.set_start(StartAt::Offset);
+            open.offsets.clone_from(&self.positions);
+            self.reopen.push_back(open);
+            return Ok(());
+        }
         let partitions = match state.partition {
             Some(partition) => partition..partition + 1,
             None => 0..self.topic.partitions,
@@ -369,12 +380,24 @@ impl Observer {
             let mut responses = events.subscribe(ReceiverStream::new(frames)).await?.into_inner();
             // The first response is `opened` or an error.
             match responses.message().await? {
-                Some(_) => Ok(responses),
+                Some(first) => Ok((first.frame, responses)),
                 None => Err(tonic::Status::unavailable("the node ended the subscription")),
             }
         };
         let opened = tokio::time::timeout(OPEN_TIMEOUT, opening).await;
-        let responses = opened.map_err(|_| Error::Lost(format!("{}: no response", connection.address).into()))??;
+        let (first, responses) =
+            opened.map_err(|_| Error::Lost(format!("{}: no response", connection.address).into()))??;
+        // Nodes of release 1 neither report nor accept the offsets of several partitions.
+        if let Some(Frame::Opened(opened)) = first
+            && partition.is_none()
+            && !self.template.until_end
+            && !opened.offsets.is_empty()
+        {
+            self.resumes_whole_topic = true;
+            for (partition, offset) in opened.offsets {
+                self.positions.entry(partition).or_insert(offset);
+            }
+        }
         let number = self.next_feed;
         self.next_feed += 1;
         let ended = (number, Err(tonic::Status::unavailable("the node ended the subscription")));

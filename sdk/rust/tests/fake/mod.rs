@@ -186,6 +186,13 @@ impl Topics for FakeService {
         Err(Status::unimplemented("nothing is measured"))
     }
 
+    async fn truncate_topic(
+        &self,
+        _: Request<TruncateTopicRequest>,
+    ) -> Result<Response<TruncateTopicResponse>, Status> {
+        Err(Status::unimplemented("the log only grows"))
+    }
+
     async fn seek_group(&self, _: Request<SeekGroupRequest>) -> Result<Response<SeekGroupResponse>, Status> {
         Err(Status::unimplemented("groups stay where they are"))
     }

@@ -9,9 +9,11 @@ use super::*;
 use crate::registry::features::CONFLICTS;
 
 /// The features that a command can add to an existing topic.
-const ADDED: [TopicFeature; 5] = {
-    use TopicFeature::{Compaction, DeadLetters, Files, KeylessSchedule, Schema};
-    [Compaction, Schema, Files, KeylessSchedule, DeadLetters]
+const ADDED: [TopicFeature; 8] = {
+    use TopicFeature::{
+        AddedPartitions, Compaction, DeadLetters, Deduplication, Files, KeylessSchedule, Schema, SmallEvents,
+    };
+    [Compaction, Schema, Files, KeylessSchedule, DeadLetters, SmallEvents, Deduplication, AddedPartitions]
 };
 
 fn compacted() -> Option<Retention> {
@@ -39,11 +41,14 @@ fn scheduled(key: &'static str) -> Command {
 
 /// Returns the command that gives the topic `t` a feature.
 fn add(feature: TopicFeature, restored: bool) -> Command {
+    let change = ConfigureTopic { name: "t".into(), restored, ..ConfigureTopic::default() };
     match feature {
-        TopicFeature::Compaction => {
-            let name = "t".into();
-            Command::ConfigureTopic(ConfigureTopic { name, retention: compacted(), restored, ..Default::default() })
+        TopicFeature::Compaction => Command::ConfigureTopic(ConfigureTopic { retention: compacted(), ..change }),
+        TopicFeature::SmallEvents => Command::ConfigureTopic(ConfigureTopic { event_bytes_max: Some(1_024), ..change }),
+        TopicFeature::Deduplication => {
+            Command::ConfigureTopic(ConfigureTopic { dedup_window_ms: Some(1_000), ..change })
         }
+        TopicFeature::AddedPartitions => Command::ConfigureTopic(ConfigureTopic { partitions: Some(2), ..change }),
         TopicFeature::Schema => {
             let definition = Some(SchemaDefinition { kind: Some(Kind::JsonSchema("{}".into())) });
             let compatibility = Compatibility::Full.into();
@@ -59,7 +64,6 @@ fn add(feature: TopicFeature, restored: bool) -> Command {
             settings: parking_in("t"),
             ..Default::default()
         }),
-        TopicFeature::SmallEvents => unreachable!("the limit cannot be lowered"),
     }
 }
 
@@ -125,6 +129,18 @@ fn conflicts_from_before_the_upgrade_stay_and_block_no_other_change() {
     log.ok(add(TopicFeature::Compaction, false));
     log.ok(add(TopicFeature::DeadLetters, false));
     log.ok(Command::ConfigureGroup(ConfigureGroup { topic: 2, name: "g".into(), settings: parking_in("t") }));
+}
+
+#[test]
+fn the_settings_of_one_change_are_checked_together() {
+    let mut log = with_topics(FEATURE_RULES_LEVEL);
+    let grow = |dedup_window_ms| {
+        let name = "t".into();
+        Command::ConfigureTopic(ConfigureTopic { name, partitions: Some(2), dedup_window_ms, ..Default::default() })
+    };
+    log.refused_with(grow(Some(1_000)), ErrorCode::FailedPrecondition, "it deduplicates events");
+    log.ok(add(TopicFeature::Deduplication, false));
+    log.ok(grow(Some(0)));
 }
 
 #[test]

@@ -167,7 +167,7 @@ fn schedule() -> Schedule {
 /// Pins the stored format of schedules.
 #[test]
 fn schedules_do_not_change() {
-    let record = ScheduleRecord { id: 3, topic: 1, schedule: Some(schedule()), since_ms: 8 };
+    let record = ScheduleRecord { id: 3, topic: 1, schedule: Some(schedule()), since_ms: 8, partitions: 0 };
     let state = RegistryState { schedules: vec![record], next_schedule_id: 4, ..RegistryState::default() };
     let commands = of_growth().into_iter().skip(2).map(entry).collect::<Vec<_>>().concat();
     golden("registry-schedules", &[commands, state.encode_to_vec()].concat());

@@ -58,7 +58,7 @@ fn the_largest_event_of_a_topic_may_grow() {
     log.ok(resize(8 << 20));
     log.ok(configure("a", Some(5)));
     assert_eq!(max(&log), 8 << 20);
-    log.refused_with(resize(was), ErrorCode::InvalidArgument, "event_bytes_max is 8388608 and cannot be lowered");
+    log.refused_with(resize(was), ErrorCode::FeatureLevel, "needs feature level 4");
     log.refused_with(resize((8 << 20) + 1), ErrorCode::InvalidArgument, "use 1 to 8388608");
     check(&log.state);
 }

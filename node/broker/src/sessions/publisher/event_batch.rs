@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 use weft_batch::{BATCH_BYTES_MAX, Compression, Limits, Packer, Producer};
 use weft_cluster_base::caller::Trace;
-use weft_cluster_base::hashing::key_partition;
+use weft_cluster_base::hashing::{is_key_partition, key_partition};
 use weft_cluster_base::ids::Millis;
 use weft_cluster_events::key_index::{CONDITION_FAILED_MESSAGE, check_conditional};
 use weft_cluster_events::rejections::{bad_batch, delay_too_long, delay_with_handled, invalid};
@@ -123,13 +123,11 @@ impl BatchRules<'_> {
     fn check_event(&self, event: &Event, partition: u32, span: u32) -> Result<(), Error> {
         check_event(self.topic, event)?;
         check_level(self.registry, event)?;
-        if !event.key.is_empty() {
+        if !event.key.is_empty() && !is_key_partition(self.topic, &event.key, partition) {
             let required = key_partition(self.topic, &event.key);
-            if required != partition {
-                return Err(invalid(format!(
-                    "the event's key belongs to partition {required}, not {partition}; use the topic's partitioner"
-                )));
-            }
+            return Err(invalid(format!(
+                "the event's key belongs to partition {required}, not {partition}; use the topic's partitioner"
+            )));
         }
         let is_deduplicated = self.topic.dedup_window_ms > 0 && !event.id.is_empty();
         if is_deduplicated && span > 1 {

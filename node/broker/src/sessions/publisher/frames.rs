@@ -70,6 +70,9 @@ impl PublishStream<'_> {
 
     /// Checks a batch's partition and records, and returns it without compression. The shard leader checks the rest.
     fn check_packed(&mut self, batch: &PublishBatch) -> Result<Batch, Error> {
+        if batch.partition >= self.topic.partitions {
+            self.follow_settings(&self.sessions.inner.forward.view());
+        }
         check_partition(&self.topic, batch.partition)?;
         let bytes = batch.packed.len();
         if bytes > BATCH_BYTES_MAX {

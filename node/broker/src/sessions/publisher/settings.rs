@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tokio::sync::watch;
+use weft_cluster_base::hashing::original_partitions;
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::view::ClusterView;
@@ -17,11 +18,13 @@ pub(super) struct SettingsWatch {
     views: watch::Receiver<Arc<ClusterView>>,
     /// The settings that the client was sent last.
     reported: Option<Topic>,
+    /// Whether the client can handle a partition count that grows. Some producers of release 3 would crash.
+    follows_partitions: bool,
 }
 
 impl SettingsWatch {
-    pub(super) fn new(sessions: &SessionManager) -> SettingsWatch {
-        SettingsWatch { views: sessions.inner.registry.view(), reported: None }
+    pub(super) fn new(sessions: &SessionManager, follows_partitions: bool) -> SettingsWatch {
+        SettingsWatch { views: sessions.inner.registry.view(), reported: None, follows_partitions }
     }
 
     /// Waits until the settings may have changed. Never resolves without a watch. Cancel-safe.
@@ -38,10 +41,10 @@ impl SettingsWatch {
 /// Looks up the topic of an `open` frame.
 pub(super) async fn find_topic(sessions: &SessionManager, open: &PublishOpen) -> Result<TopicRecord, Error> {
     let topic = sessions.topic(&open.namespace, &open.topic).await?;
-    if topic.id >= open.topic_id {
+    if topic.id >= open.topic_id && topic.partitions >= open.known_partitions {
         return Ok(topic);
     }
-    // IDs only increase, so this node's copy of the registry may be behind the client's knowledge.
+    // IDs and partition counts only increase, so this node's copy of the registry may be behind the client's knowledge.
     let registry = sessions.inner.registry.read(sessions.inner.config.open_timeout).await?;
     registry.topic(&open.namespace, &open.topic).cloned().ok_or_else(|| deleted(&topic))
 }
@@ -65,10 +68,9 @@ fn deleted(topic: &TopicRecord) -> Error {
 impl PublishStream<'_> {
     /// Applies the topic's current settings. A stream can outlive a change, such as a new deduplication window.
     pub(super) fn follow_settings(&mut self, view: &ClusterView) {
-        let Some(topic) = view.registry.topic_by_id(TopicId(self.topic.id)).filter(|topic| **topic != self.topic)
-        else {
-            return;
-        };
+        // The view can be older than the record with which the stream opened.
+        let is_newer = |topic: &&TopicRecord| **topic != self.topic && topic.partitions >= self.topic.partitions;
+        let Some(topic) = view.registry.topic_by_id(TopicId(self.topic.id)).filter(is_newer) else { return };
         for partition in self.packing.partitions() {
             self.send_packed(partition);
         }
@@ -88,7 +90,12 @@ impl PublishStream<'_> {
             return Err(deleted(&self.topic));
         }
         self.follow_settings(&view);
-        let topic = Some(weft_api::records::topic(&self.topic));
+        let mut topic = weft_api::records::topic(&self.topic);
+        if self.watch.as_ref().is_some_and(|watch| !watch.follows_partitions) {
+            topic.partitions = original_partitions(&self.topic);
+            topic.earlier_partitions.clear();
+        }
+        let topic = Some(topic);
         let Some(watch) = self.watch.as_mut().filter(|watch| watch.reported != topic) else { return Ok(None) };
         self.sessions.check(
             &self.caller,

@@ -19,7 +19,7 @@ use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{
     CreateGroup, CreateTopic, GroupStat, NodeRecord, PartitionStat, PlanSeats, PlanShards, PlannedShard, RegisterNode,
-    SeatsTaken, Settle,
+    SeatsTaken, Settle, TruncatePartition,
 };
 use weft_proto::v1::cluster_client::ClusterClient;
 use weft_proto::v1::{ErrorCode, Retry};
@@ -59,6 +59,10 @@ impl backend::ClusterBackend for Fake {
 
 /// Each partition holds 12 events, and its groups have handled none.
 impl PartitionOwners for Fake {
+    fn truncate(&self, request: TruncatePartition) -> BoxFuture<'_, Result<v1::TruncatedPartition, v1::Error>> {
+        Box::pin(std::future::ready(Ok(v1::TruncatedPartition { partition: request.partition, start_offset: 0 })))
+    }
+
     fn read<'a>(
         &'a self,
         _: &'a Caller,

@@ -45,6 +45,11 @@ impl topics_server::Topics for TopicsService {
         self.0.configure(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 
+    async fn truncate_topic(&self, request: Request<v1::TruncateTopicRequest>) -> RpcResult<v1::TruncateTopicResponse> {
+        let partitions = self.0.truncate(&caller(&request), request.into_inner()).await.map_err(status)?;
+        Ok(Response::new(v1::TruncateTopicResponse { partitions }))
+    }
+
     async fn delete_topic(&self, request: Request<v1::DeleteTopicRequest>) -> RpcResult<v1::DeleteTopicResponse> {
         self.0.delete(&caller(&request), request.into_inner()).await.map_err(status)?;
         Ok(Response::new(v1::DeleteTopicResponse {}))

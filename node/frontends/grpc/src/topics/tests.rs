@@ -14,6 +14,7 @@ use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{
     CreateGroup, FlowCounts, GroupMember, GroupStat, NodeRecord, PartitionStat, RegisterNode, SetFeatureLevel, Settle,
+    TruncatePartition,
 };
 use weft_proto::v1::topics_client::TopicsClient;
 use weft_proto::v1::{ErrorCode, Retry};
@@ -29,6 +30,10 @@ struct FakeOwners {
 }
 
 impl PartitionOwners for FakeOwners {
+    fn truncate(&self, request: TruncatePartition) -> BoxFuture<'_, Result<v1::TruncatedPartition, v1::Error>> {
+        Box::pin(std::future::ready(Ok(v1::TruncatedPartition { partition: request.partition, start_offset: 0 })))
+    }
+
     fn read<'a>(
         &'a self,
         _: &'a Caller,

@@ -26,12 +26,15 @@ const CREDIT_BYTES: u64 = 64 << 10;
 pub(super) fn open(context: &RequestContext, start: StartAt) -> Result<SubscribeOpen, Problem> {
     let QualifiedName { namespace, name: topic } = context.topic();
     let text = |name| context.get(name).unwrap_or_default().to_owned();
+    let partition = context.number("partition", 0..=u32::MAX)?;
     let open = SubscribeOpen {
         topic,
         namespace,
         start: start.into(),
         credit: CREDIT_BYTES,
-        partition: context.number("partition", 0..=u32::MAX)?,
+        partition,
+        // A resume token replaces `partition`, and must not widen the subscription.
+        all_partitions: partition.map(|_| false),
         filter: text("filter"),
         name: text("name"),
         ..SubscribeOpen::default()

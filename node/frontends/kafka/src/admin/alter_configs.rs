@@ -149,6 +149,7 @@ fn configure_request(topic: &TopicRecord, wanted: TopicConfig) -> Result<Configu
         compacted: new.compacted.filter(|_| new.compacted != old.compacted),
         compact_after_ms: changed(old.compact_after_ms, new.compact_after_ms),
         tombstones_ms: changed(old.tombstones_ms, new.tombstones_ms),
+        compact_within_ms: None,
     };
     Ok(ConfigureTopicRequest {
         namespace: topic.namespace.clone(),
@@ -156,6 +157,6 @@ fn configure_request(topic: &TopicRecord, wanted: TopicConfig) -> Result<Configu
         dedup_window_ms: None,
         event_bytes_max: Some(wanted.event_bytes_max).filter(|bytes| *bytes != current.event_bytes_max),
         retention: Some(retention),
-        restored: false,
+        ..ConfigureTopicRequest::default()
     })
 }

@@ -167,6 +167,7 @@ impl Weft for ApiSession {
             dedup_window_ms,
             retention,
             partitioner,
+            ..Default::default()
         };
         self.api.topics.create(&self.caller, request).await.map(|topic| self.names.topic(topic))
     }
@@ -192,6 +193,28 @@ impl Weft for ApiSession {
         let dedup_window_ms = Some(dedup_window_ms);
         let request = v1::ConfigureTopicRequest { name, namespace, dedup_window_ms, ..Default::default() };
         self.api.topics.configure(&self.caller, request).await.map(|topic| self.names.topic(topic))
+    }
+
+    async fn add_partitions(&mut self, topic: String, total: u32) -> Result<v1::Topic, Error> {
+        let QualifiedName { namespace, name } = self.names.read(&topic);
+        let request = v1::ConfigureTopicRequest { name, namespace, partitions: Some(total), ..Default::default() };
+        self.api.topics.configure(&self.caller, request).await.map(|topic| self.names.topic(topic))
+    }
+
+    async fn truncate_topic(&mut self, topic: String, partition: u32, before_offset: i64) -> Result<u64, Error> {
+        let QualifiedName { namespace, name } = self.names.read(&topic);
+        let (before, offset) = match u64::try_from(before_offset) {
+            Ok(offset) => (v1::StartAt::Offset.into(), offset),
+            Err(_) if before_offset == -1 => (v1::StartAt::Now.into(), 0),
+            Err(_) => {
+                let message = format!("before_offset is {before_offset}; use an offset, or -1 for the end");
+                return Err(weft_api::error(v1::ErrorCode::InvalidArgument, message));
+            }
+        };
+        let partition = Some(partition);
+        let request = v1::TruncateTopicRequest { name, namespace, partition, before, offset, time_ms: 0 };
+        let truncated = self.api.topics.truncate(&self.caller, request).await?;
+        Ok(truncated.first().map_or(0, |partition| partition.start_offset))
     }
 
     async fn delete_topic(&mut self, topic: String) -> Result<(), Error> {

@@ -110,6 +110,7 @@ impl TopicConfig {
             age_ms: Some(self.age_ms),
             partition_bytes: Some(self.partition_bytes),
             acked: None,
+            compact_within_ms: None,
             compacted: Some(self.compacts),
             compact_after_ms: Some(self.compact_after_ms),
             tombstones_ms: Some(if self.tombstones_ms == TOMBSTONES_MS_DEFAULT { 0 } else { self.tombstones_ms }),
