@@ -83,7 +83,7 @@ impl World {
             }
             (None, NextRequest::Sync) => {
                 let assignments = client.followers.iter().map(|id| (id.clone(), Bytes::from(unique.clone())));
-                Request::Sync(KafkaSync { member, assignments: assignments.collect() })
+                Request::Sync(KafkaSync { member, assignments: assignments.collect(), ..Default::default() })
             }
             (None, NextRequest::Heartbeat) => Request::Heartbeat(self.sender(index)),
         };
@@ -104,7 +104,7 @@ impl World {
         let before = self.shard.describe().unwrap_or_default();
         self.sent.push((request.clone(), stamp));
         let id = self.shard.round(vec![(request.clone(), stamp)])[0];
-        let Request::Commit(KafkaCommit { member: Some(sender), offsets }) = request else { return };
+        let Request::Commit(KafkaCommit { member: Some(sender), offsets, .. }) = request else { return };
         let Ok(response) = &self.shard.responses[&id] else {
             return assert!(stamp.epoch < self.shard.term, "only a commit that spans a failover is rejected");
         };

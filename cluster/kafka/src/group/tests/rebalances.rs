@@ -197,7 +197,7 @@ fn limits_reject_members_assignments_and_groups() {
     let mut shard = Shard::stable(&[first_join("a")]);
     let assignments = BTreeMap::from([("a".to_owned(), Bytes::from(vec![0; MEMBERS_BYTES_MAX]))]);
     shard.call(Request::Join(rejoin("a")));
-    let oversized = Request::Sync(KafkaSync { member: Some(member("a", 2)), assignments });
+    let oversized = Request::Sync(KafkaSync { member: Some(member("a", 2)), assignments, ..Default::default() });
     assert_eq!(shard.call(oversized).error(), Code::GroupMaxSizeReached);
 
     for index in 1..MEMBERS_MAX {
