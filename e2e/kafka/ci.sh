@@ -141,9 +141,10 @@ kcat)
 franz-go) exec "$build/go/client" "${@:2}" ;;
 go) exec go -C "$here/go" "${@:2}" ;;
 prepare-broker) prepare_broker ;;
+differential) exec python3 -B "$here/differential/compare_brokers.py" "$build/broker" "${@:2}" ;;
 broker) broker "${@:2}" ;;
 *)
-    echo "usage: ci.sh prepare | prepare-broker | lint | java|connect|python|node|kcat|franz-go|go ARGUMENT... | broker DIRECTORY PORT" >&2
+    echo "usage: ci.sh prepare | prepare-broker | lint | java|connect|python|node|kcat|franz-go|go|differential ARGUMENT... | broker DIRECTORY PORT" >&2
     exit 2
     ;;
 esac

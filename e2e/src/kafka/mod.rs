@@ -9,6 +9,7 @@ mod commands;
 mod connect;
 pub(crate) mod connection;
 mod crossing;
+mod differential;
 mod endpoint;
 mod failover;
 mod franz_go;
@@ -48,6 +49,8 @@ enum PartName {
     Backup,
     Failover,
     /// Runs only if it is named.
+    Differential,
+    /// Runs only if it is named.
     FranzGo,
     /// Runs only if it is named.
     Connect,
@@ -62,6 +65,8 @@ pub(crate) enum Break {
     Partitioner,
     /// A record that should violate a schema conforms to it.
     Schema,
+    /// Weft has records that Apache Kafka has not.
+    Stray,
     /// An acknowledged record is missing from the log.
     Loss,
     /// A batch is retried without its producer ID.
@@ -89,10 +94,11 @@ impl Args {
             _ if !self.only.is_empty() => self.only.clone(),
             Some(Break::Commit) => vec![PartName::Clients],
             Some(Break::Partitioner) => vec![PartName::Crossing],
+            Some(Break::Stray) => vec![PartName::Differential],
             Some(Break::Schema) => vec![PartName::Policies],
             Some(Break::Loss | Break::Idempotence | Break::Rebalance) => vec![PartName::Failover],
             None => {
-                let all = PartName::value_variants().iter().copied();
+                let all = PartName::value_variants().iter().copied().filter(|part| *part != PartName::Differential);
                 all.filter(|part| !matches!(part, PartName::FranzGo | PartName::Connect)).collect()
             }
         }
@@ -160,6 +166,7 @@ async fn check_weft(jobs: &JobRunner, cluster: &mut Cluster, args: &Args, report
         let part: Option<Part<'_>> = match name {
             PartName::Crossing => Some(Box::pin(crossing::check(&kafka, &weft, fault))),
             PartName::Policies => Some(Box::pin(policies::check(&kafka, &server, fault))),
+            PartName::Differential => Some(Box::pin(differential::check(jobs, fault))),
             PartName::Unsupported => Some(Box::pin(unsupported::check(&kafka))),
             PartName::BadInput => Some(Box::pin(bad_input::check(&kafka, cluster))),
             PartName::Security => Some(Box::pin(security::check(jobs))),

@@ -176,6 +176,12 @@ pub(super) const LONG_CHECKS: [Check; 4] = [
     Check::new("upgrade", Exclusive, &[("abrupt", CALLS_FAILED)]).reading(&["compat/releases"]),
 ];
 
+/// The comparison with Apache Kafka.
+pub(super) const KAFKA_DIFFERENTIAL: Check =
+    Check::new("kafka --only differential", Heavy, &[("stray", "has an undocumented difference")])
+        .in_module("kafka")
+        .reading(&["docs/reference/kafka.md", "bench/kafka"]);
+
 /// The cheapest family of `weft-e2e limits`, which also runs with a fault.
 pub(super) const LIMITS: Check =
     Check::new("limits --only roles", Exclusive, &[("early", "after the restore, n1 reports 0")])
