@@ -28,6 +28,7 @@ use super::responses::{QueuedRequest, Response};
 use crate::context::RequestContext;
 use crate::produce::ProduceSession;
 use crate::sasl::Mechanism;
+use crate::topic_ids::withhold_id_versions;
 
 /// Maximum number of requests that await their response on one connection. Further requests are not read.
 pub(super) const QUEUED_REQUESTS_MAX: usize = 1_024;
@@ -102,14 +103,16 @@ impl RequestReader<'_> {
                 return Err(CloseReason::UnsupportedApi { api_key, version });
             }
             // The body of an unknown version cannot be parsed. Every client can read a response of version 0.
-            let response = ApiVersionsResponse::advertised(ErrorCode::UNSUPPORTED_VERSION);
+            let mut response = ApiVersionsResponse::advertised(ErrorCode::UNSUPPORTED_VERSION);
+            withhold_id_versions(&mut response, frontend.backends.view.borrow().registry.level());
             frontend.metrics.count_request(ApiKey::ApiVersions);
             return self.respond(ApiKey::ApiVersions, encode_response(correlation_id, 0, &response)).await;
         };
         frontend.metrics.count_request(api);
         match api {
             ApiKey::ApiVersions => {
-                let response = ApiVersionsResponse::advertised(ErrorCode::NONE);
+                let mut response = ApiVersionsResponse::advertised(ErrorCode::NONE);
+                withhold_id_versions(&mut response, frontend.backends.view.borrow().registry.level());
                 return self.respond(api, encode_response(correlation_id, version, &response)).await;
             }
             ApiKey::SaslHandshake => return self.sasl_handshake(correlation_id, version, body).await,
