@@ -92,12 +92,13 @@ macro_rules! apis {
 
 impl ApiKey {
     /// Returns the newest version for a client that knows no topic IDs. Later versions of Produce and Fetch have no topic names,
-    /// and those of FindCoordinator and OffsetFetch have a list in place of the group's name.
+    /// those of FindCoordinator and OffsetFetch have a list in place of the group's name, and DeleteTopics has another list.
     pub const fn newest_version_with_names(self) -> i16 {
         match self {
             Self::Produce | Self::Fetch => 12,
             Self::FindCoordinator => 3,
             Self::OffsetFetch => 7,
+            Self::DeleteTopics => 5,
             _ => *self.versions().end(),
         }
     }
@@ -138,21 +139,23 @@ apis! {
     ListGroups = 16, 0..=5, flexible from 3 => list_groups::{ListGroupsRequest, ListGroupsResponse};
     SaslHandshake = 17, 0..=1 => sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
     ApiVersions = 18, 0..=4, flexible from 3 => api_versions::{ApiVersionsRequest, ApiVersionsResponse};
-    CreateTopics = 19, 2..=4 => create_topics::{CreateTopicsRequest, CreateTopicsResponse};
-    DeleteTopics = 20, 1..=3 => delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
+    CreateTopics = 19, 2..=7, flexible from 5 => create_topics::{CreateTopicsRequest, CreateTopicsResponse};
+    DeleteTopics = 20, 1..=6, flexible from 4 => delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
+    DeleteRecords = 21, 0..=2, flexible from 2 => delete_records::{DeleteRecordsRequest, DeleteRecordsResponse};
     InitProducerId = 22, 0..=1 => init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
     DescribeAcls = 29, 0..=3, flexible from 2 => acls::{DescribeAclsRequest, DescribeAclsResponse};
     CreateAcls = 30, 0..=3, flexible from 2 => acls::{CreateAclsRequest, CreateAclsResponse};
     DeleteAcls = 31, 0..=3, flexible from 2 => acls::{DeleteAclsRequest, DeleteAclsResponse};
-    DescribeConfigs = 32, 1..=3 => describe_configs::{DescribeConfigsRequest, DescribeConfigsResponse};
-    AlterConfigs = 33, 0..=1 => alter_configs::{AlterConfigsRequest, AlterConfigsResponse};
+    DescribeConfigs = 32, 1..=4, flexible from 4 => describe_configs::{DescribeConfigsRequest, DescribeConfigsResponse};
+    AlterConfigs = 33, 0..=2, flexible from 2 => alter_configs::{AlterConfigsRequest, AlterConfigsResponse};
     DescribeLogDirs = 35, 0..=4, flexible from 2
         => describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
     SaslAuthenticate = 36, 0..=2, flexible from 2
         => sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
-    CreatePartitions = 37, 0..=1 => create_partitions::{CreatePartitionsRequest, CreatePartitionsResponse};
+    CreatePartitions = 37, 0..=3, flexible from 2
+        => create_partitions::{CreatePartitionsRequest, CreatePartitionsResponse};
     DeleteGroups = 42, 0..=2, flexible from 2 => delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
-    IncrementalAlterConfigs = 44, 0..=0
+    IncrementalAlterConfigs = 44, 0..=1, flexible from 1
         => incremental_alter_configs::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
     OffsetDelete = 47, 0..=0 => offset_delete::{OffsetDeleteRequest, OffsetDeleteResponse};
     DescribeCluster = 60, 0..=2, flexible from 0 => describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};

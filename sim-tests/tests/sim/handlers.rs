@@ -133,7 +133,7 @@ fn is_done(group: &GroupDescription) -> bool {
 
 async fn client(shared: WorkloadContext, seen: HandledEvents, target: Target) -> turmoil::Result {
     let client: Client = shared.connect_with_retry(0).await;
-    while client.topics().create(TOPIC, PARTITIONS).await.is_err() {
+    while client.topics().create(TOPIC, 1).await.is_err() {
         sleep(ms(100)).await;
     }
     let address = format!("{}:{PORT}", turmoil::lookup(BILLING));
@@ -150,6 +150,9 @@ async fn client(shared: WorkloadContext, seen: HandledEvents, target: Target) ->
     {
         sleep(ms(100)).await;
     }
+    // The handler follows partitions that are added after it has started.
+    sleep(ms(200)).await;
+    client.topics().partitions(TOPIC, PARTITIONS).await?;
     let producer = client.producer(TOPIC).linger(ms(1)).open().await?;
     shared.phase.send_replace(Phase::Storm);
     for number in 0..EVENTS {

@@ -1,6 +1,7 @@
 //! Simulation scenarios with chosen faults, and tests of the simulator itself.
 
 mod access;
+mod added_partitions;
 mod bystanders;
 mod call_stats;
 mod calls;
@@ -50,6 +51,7 @@ mod survivors;
 mod thrift;
 mod timers;
 mod transfers;
+mod truncation;
 mod upgrades;
 mod uploads;
 mod voters;

@@ -143,7 +143,7 @@ async fn client(shared: WorkloadContext, kept_bytes: u64) -> turmoil::Result {
 }
 
 /// A node's segment files, by partition and first offset.
-fn segments(node: &NodeControl) -> BTreeMap<(String, String), Vec<u8>> {
+pub(crate) fn segments(node: &NodeControl) -> BTreeMap<(String, String), Vec<u8>> {
     let mut found = BTreeMap::new();
     let text = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
     for (path, _) in node.disk.files() {

@@ -36,10 +36,10 @@ pub(super) const KUBERNETES: &str = "kubernetes-services";
 /// What `cargo xtask test` runs: a sample of the simulation, and one short check with a real client for each protocol and SDK.
 pub(super) const SAMPLE: Area = Area {
     // The omitted modules take two thirds of the time.
-    scenarios: "access bystanders call_stats catch_up combinations commands compaction dead_letters drain edges event_batches \
+    scenarios: "access added_partitions bystanders call_stats catch_up combinations commands compaction dead_letters drain edges event_batches \
                 failing_instances feeds filters host http instances isolation kafka key_value loops observers old_disks overload \
                 owned_serial prefetch probing proposals quotas requests restores retention schemas services slot_watch slow \
-                sockets splits stale_reads survivors timers transfers upgrades",
+                sockets splits stale_reads survivors timers transfers truncation upgrades",
     seeds: true,
     checks: &["command-line", "kafka --only clients", "thrift", "http", "web", "grpc", "sdk --only interop,kill"],
     sdks: ALL_SDKS,
@@ -82,15 +82,15 @@ pub(super) const AREAS: &[Area] = &[
     // Events.
     Area {
         paths: &["node/shard", "cluster/events"],
-        scenarios: "combinations compaction dead_letters event_batches feeds filters groups kafka key_value observers prefetch \
-                    restores retention proposals survivors timers transfers work",
+        scenarios: "added_partitions combinations compaction dead_letters event_batches feeds filters groups kafka key_value observers prefetch \
+                    restores retention proposals survivors timers transfers truncation work",
         seeds: true,
         checks: &["behaviour", "work", "retention", FLIGHTS],
         ..NONE
     },
     Area {
         paths: &["node/broker"],
-        scenarios: "dead_letters event_batches feeds groups observers prefetch quotas requests schemas uploads work",
+        scenarios: "added_partitions dead_letters event_batches feeds groups observers prefetch quotas requests schemas uploads work",
         checks: &["behaviour", "work"],
         ..NONE
     },

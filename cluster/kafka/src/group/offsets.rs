@@ -23,6 +23,8 @@ struct CommittedOffset {
     offset: i64,
     metadata: String,
     leader_epoch: Option<i32>,
+    /// The value of the first commit.
+    topic_partitions: u32,
     stamp: KafkaStamp,
 }
 
@@ -39,6 +41,7 @@ impl CommittedOffset {
             offset: self.offset,
             metadata,
             leader_epoch: self.leader_epoch,
+            topic_partitions: self.topic_partitions,
         }
     }
 }
@@ -86,7 +89,8 @@ impl CommittedOffsets {
 
     pub(super) fn commit(&mut self, offset: KafkaOffset, stamp: KafkaStamp) {
         let partition = partition_of(&offset);
-        if self.offsets.get(&partition).is_some_and(|current| current.is_newer(stamp)) {
+        let current = self.offsets.get(&partition);
+        if current.is_some_and(|current| current.is_newer(stamp)) {
             return;
         }
         self.bytes += offset_bytes(&offset.metadata);
@@ -94,6 +98,7 @@ impl CommittedOffsets {
             offset: offset.offset,
             metadata: offset.metadata,
             leader_epoch: offset.leader_epoch,
+            topic_partitions: current.map_or(offset.topic_partitions, |current| current.topic_partitions),
             stamp,
         };
         if let Some(replaced) = self.offsets.insert(partition, committed) {

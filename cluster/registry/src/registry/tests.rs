@@ -11,6 +11,7 @@ mod kafka;
 mod release_1;
 mod schedules;
 mod schemas;
+mod topic_changes;
 mod topics;
 mod work;
 

@@ -1,7 +1,7 @@
 //! CreateTopics: creates topics.
 
-use crate::ErrorCode;
 use crate::field::wire_structs;
+use crate::{ErrorCode, Uuid};
 
 wire_structs! {
     struct CreateTopicsRequest {
@@ -36,7 +36,19 @@ wire_structs! {
 
     struct CreatableTopicResult {
         name: String,
+        topic_id: Uuid [7..],
         error_code: ErrorCode,
         error_message: Option<String>,
+        num_partitions: i32 [5..] = -1,
+        replication_factor: i16 [5..] = -1,
+        configs: Option<Vec<CreatableTopicConfigs>> [5..] = Some(Vec::new()),
+    }
+
+    struct CreatableTopicConfigs {
+        name: String,
+        value: Option<String>,
+        read_only: bool,
+        config_source: i8 = -1,
+        is_sensitive: bool,
     }
 }

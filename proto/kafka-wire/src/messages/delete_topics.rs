@@ -1,12 +1,19 @@
 //! DeleteTopics: deletes topics.
 
-use crate::ErrorCode;
 use crate::field::wire_structs;
+use crate::{ErrorCode, Uuid};
 
 wire_structs! {
     struct DeleteTopicsRequest {
-        topic_names: Vec<String>,
+        topics: Vec<DeleteTopicState> [6..],
+        topic_names: Vec<String> [..6],
         timeout_ms: i32,
+    }
+
+    /// Has either a name or an ID.
+    struct DeleteTopicState {
+        name: Option<String>,
+        topic_id: Uuid,
     }
 
     struct DeleteTopicsResponse {
@@ -15,7 +22,10 @@ wire_structs! {
     }
 
     struct DeletableTopicResult {
-        name: String,
+        /// Can be null from version 6 on.
+        name: Option<String>,
+        topic_id: Uuid [6..],
         error_code: ErrorCode,
+        error_message: Option<String> [5..],
     }
 }

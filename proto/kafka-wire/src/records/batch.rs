@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use super::{BATCH_HEADER_BYTES, Codec, MAGIC, Records, RecordsError, at};
 
 const CODEC_BITS: u16 = 0b111;
+pub(super) const APPEND_TIME_BIT: u16 = 1 << 3;
 const TRANSACTIONAL_BIT: u16 = 1 << 4;
 const CONTROL_BIT: u16 = 1 << 5;
 
@@ -26,6 +27,8 @@ pub struct RecordBatch<'a> {
     pub max_timestamp: i64,
     /// Absent unless the producer is idempotent.
     pub producer: Option<BatchProducer>,
+    /// Whether `max_timestamp` is the broker's time, and applies to all records.
+    pub has_append_time: bool,
     pub is_transactional: bool,
     /// Whether the batch holds transaction markers.
     pub is_control: bool,
@@ -73,6 +76,7 @@ impl<'a> RecordBatch<'a> {
             base_timestamp: i64::from_be_bytes(field(header, at::BASE_TIMESTAMP)),
             max_timestamp: i64::from_be_bytes(field(header, at::MAX_TIMESTAMP)),
             producer: (producer.id >= 0).then_some(producer),
+            has_append_time: attributes & APPEND_TIME_BIT != 0,
             is_transactional: attributes & TRANSACTIONAL_BIT != 0,
             is_control: attributes & CONTROL_BIT != 0,
             codec: Codec::from_id((attributes & CODEC_BITS) as u8)?,

@@ -2,6 +2,7 @@
 
 use bytes::BytesMut;
 
+use super::batch::APPEND_TIME_BIT;
 use super::{BATCH_HEADER_BYTES, BatchProducer, MAGIC, RecordHeader, RecordHeaders, at, varint};
 
 const NO_PRODUCER: BatchProducer = BatchProducer { id: -1, epoch: -1, base_sequence: -1 };
@@ -22,6 +23,17 @@ pub struct BatchWriter<'a> {
 /// Appends a batch without records that spans offsets which compaction has removed. A consumer continues after them.
 pub fn append_empty_batch(base_offset: i64, last_offset_delta: i32, out: &mut BytesMut) {
     BatchWriter { last_offset_delta, ..BatchWriter::new(out, base_offset) }.finish(None);
+}
+
+/// Changes the timestamp type of finished batches to LogAppendTime. Consumers then give all records of a batch its latest timestamp.
+pub fn mark_append_time(mut batches: &mut [u8]) {
+    while let Some(length) = batches.get(at::LENGTH..).and_then(<[u8]>::first_chunk::<4>).copied() {
+        let (batch, rest) = batches.split_at_mut(at::LEADER_EPOCH + u32::from_be_bytes(length) as usize);
+        batch[at::ATTRIBUTES + 1] |= APPEND_TIME_BIT.to_be_bytes()[1];
+        let crc = crc32c::crc32c(&batch[at::ATTRIBUTES..]);
+        batch[at::CRC..at::ATTRIBUTES].copy_from_slice(&crc.to_be_bytes());
+        batches = rest;
+    }
 }
 
 impl<'a> BatchWriter<'a> {

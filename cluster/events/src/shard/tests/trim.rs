@@ -54,6 +54,18 @@ fn a_trim_advances_the_cursor_and_counts_missed_events() {
 }
 
 #[test]
+fn only_a_requested_trim_applies_without_a_retention_policy() {
+    let mut bench = begun(10);
+    assert!(bench.apply(to(5)).trimmed.is_empty());
+    let mut requested = to(5);
+    requested.trims[0].is_requested = true;
+    golden("shard-command-truncation", &requested.encode_to_vec());
+    bench.apply(requested);
+    assert_eq!((bench.home().start(), bench.cursor(), missed(&bench)), (Offset(5), (5, vec![]), 3));
+    assert_eq!(State::from_proto(bench.state.to_proto()).unwrap(), bench.state);
+}
+
+#[test]
 fn the_retention_index_lists_only_non_empty_partitions_with_a_policy() {
     let mut bench = Bench::new();
     let found = |bench: &Bench| {

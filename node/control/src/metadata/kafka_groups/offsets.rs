@@ -27,6 +27,7 @@ pub type CommittedOffsets = BTreeMap<String, Result<BTreeMap<u32, KafkaOffset>, 
 pub struct ConsumableTopic {
     id: u32,
     pub(super) partitions: u32,
+    has_added_partitions: bool,
 }
 
 impl ConsumableTopic {
@@ -45,7 +46,8 @@ impl ConsumableTopic {
                 format!("the offset's metadata has {} bytes: use at most {OFFSET_METADATA_BYTES_MAX}", metadata.len());
             return Err(error(ErrorCode::TooLarge, message));
         }
-        Ok(KafkaOffset { topic: self.id, partition, offset, metadata, ..KafkaOffset::default() })
+        let topic_partitions = if self.has_added_partitions { self.partitions } else { 0 };
+        Ok(KafkaOffset { topic: self.id, partition, offset, metadata, topic_partitions, ..KafkaOffset::default() })
     }
 }
 
@@ -73,7 +75,8 @@ impl KafkaGroupAdmin {
                     error(ErrorCode::UnknownTopic, format!("there is no topic {topic}"))
                 };
                 let record = registry.topic(namespace, name).ok_or_else(unknown)?;
-                Ok(ConsumableTopic { id: record.id, partitions: record.partitions })
+                let has_added_partitions = !record.earlier_partitions.is_empty();
+                Ok(ConsumableTopic { id: record.id, partitions: record.partitions, has_added_partitions })
             };
             Ok(topics.iter().map(find).collect())
         })

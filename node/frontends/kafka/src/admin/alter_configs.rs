@@ -1,13 +1,11 @@
 //! The AlterConfigs and IncrementalAlterConfigs APIs.
 
-use weft_cluster_registry::access::Resource;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::{alter_configs as full, incremental_alter_configs as incremental};
-use weft_proto::internal::v1::TopicRecord;
-use weft_proto::v1::{ConfigureTopicRequest, Permission, Retention};
 
-use super::rejection::{Rejection, check_topic_name};
-use super::topic_config::{ConfigEdit, ConfigOperation, MAX_MESSAGE_BYTES, PARTITIONER, TopicConfig};
+use super::rejection::Rejection;
+use super::topic_config::{ConfigEdit, ConfigOperation, EditRules, TopicConfig};
+use super::topics::administered_topic;
 use super::{Distinct, TOPIC_RESOURCE, distinct, run_changes};
 use crate::context::RequestContext;
 
@@ -105,58 +103,17 @@ async fn alter(
         let message = "only topics can be configured through Kafka's API; configure nodes in their configuration file";
         return Err(Rejection::new(ErrorCode::INVALID_REQUEST, message));
     }
-    let name = alteration.name;
-    check_topic_name(name)?;
-    let admin = &context.frontend.backends.topics;
-    // Authorized first, because the errors below reveal the topic's settings.
-    admin.store().check(&context.caller, Permission::Admin, Resource::Topic(&context.namespace, name))?;
-
-    let registry = admin.store().read().await?;
-    let topic = registry.topic(&context.namespace, name);
-    let topic = topic.ok_or_else(|| Rejection::unknown_topic(&context.namespace, name))?;
-    let current = TopicConfig::of(topic);
-    let base = if alteration.resets_others { current.reset() } else { current };
+    let topic = administered_topic(context, alteration.name).await?;
+    let rules = EditRules::new(&context.view().registry, &context.client_id);
+    let current = TopicConfig::of(&topic);
+    let base = if alteration.resets_others { current.reset(rules) } else { current };
     let edits = alteration.edits.as_ref().map_err(Rejection::clone)?;
-    let request = configure_request(topic, base.edited(edits, registry.replication())?)?;
+    let request = base.edited(edits, rules)?.configure_request(&topic, rules)?;
+    let admin = &context.frontend.backends.topics;
     if validate_only {
         admin.validate_configure(&context.caller, request).await?;
     } else {
         admin.configure(&context.caller, request).await?;
     }
     Ok(())
-}
-
-/// Returns a request with only the settings that differ, so that it does not undo a concurrent change to the others.
-fn configure_request(topic: &TopicRecord, wanted: TopicConfig) -> Result<ConfigureTopicRequest, Rejection> {
-    let current = TopicConfig::of(topic);
-    if wanted.partitioner != current.partitioner {
-        let message = format!("{PARTITIONER} cannot be changed, because keys would move; create a new topic");
-        return Err(Rejection::invalid_config(message));
-    }
-    if wanted.event_bytes_max < current.event_bytes_max {
-        let bytes = current.event_bytes_max;
-        let message = format!("{MAX_MESSAGE_BYTES} is {bytes} and cannot be lowered; keep it, or create a new topic");
-        return Err(Rejection::invalid_config(message));
-    }
-
-    let old = current.retention();
-    let new = wanted.retention();
-    let changed = |old: Option<u64>, new: Option<u64>| new.filter(|_| new != old);
-    let retention = Retention {
-        age_ms: changed(old.age_ms, new.age_ms),
-        partition_bytes: changed(old.partition_bytes, new.partition_bytes),
-        acked: None,
-        compacted: new.compacted.filter(|_| new.compacted != old.compacted),
-        compact_after_ms: changed(old.compact_after_ms, new.compact_after_ms),
-        tombstones_ms: changed(old.tombstones_ms, new.tombstones_ms),
-        compact_within_ms: None,
-    };
-    Ok(ConfigureTopicRequest {
-        namespace: topic.namespace.clone(),
-        name: topic.name.clone(),
-        dedup_window_ms: None,
-        event_bytes_max: Some(wanted.event_bytes_max).filter(|bytes| *bytes != current.event_bytes_max),
-        retention: Some(retention),
-        ..ConfigureTopicRequest::default()
-    })
 }

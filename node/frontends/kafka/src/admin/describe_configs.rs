@@ -11,26 +11,12 @@ use weft_kafka_wire::messages::describe_configs::{
 };
 
 use super::rejection::{Rejection, check_topic_name};
-use super::topic_config::{CLEANUP_POLICY, MAX_MESSAGE_BYTES, PARTITIONER, TopicConfig};
+use super::topic_config::{DescribedSetting, TopicConfig, ValueSource, ValueType};
 use super::{BROKER_RESOURCE, TOPIC_RESOURCE, distinct};
 use crate::brokers::BrokerDirectory;
 use crate::context::RequestContext;
 
-// Kafka's codes for the origin of a value.
-const SOURCE_TOPIC: i8 = 1;
-const SOURCE_STATIC_BROKER: i8 = 4;
-const SOURCE_DEFAULT: i8 = 5;
-
-// Kafka's codes for the type of a value.
-const TYPE_BOOLEAN: i8 = 1;
-const TYPE_STRING: i8 = 2;
-const TYPE_INT: i8 = 3;
-const TYPE_LONG: i8 = 5;
-const TYPE_LIST: i8 = 7;
-
-type Setting = DescribeConfigsResourceResult;
-
-/// Returns the settings of topics and brokers. Settings that Weft ignores are omitted, or have the value that describes Weft.
+/// Returns the settings of topics and brokers.
 pub(crate) async fn describe_configs(
     context: &RequestContext,
     request: DescribeConfigsRequest,
@@ -68,62 +54,37 @@ impl ConfigDescriber<'_> {
                 Err(Rejection::new(ErrorCode::INVALID_REQUEST, message))
             }
         };
-        let mut configs = Vec::new();
+        let mut configs: Vec<DescribedSetting> = Vec::new();
         let (error_code, error_message) = Rejection::fields(described.map(|settings| configs = settings));
 
         // As in Kafka, an empty list of keys selects all settings.
         if let Some(keys) = configuration_keys.filter(|keys| !keys.is_empty()) {
             configs.retain(|setting| keys.contains(&setting.name));
         }
-        if include_synonyms {
-            for setting in &mut configs {
-                let Setting { name, value, config_source: source, .. } = setting.clone();
-                setting.synonyms.push(DescribeConfigsSynonym { name, value, source });
-            }
-        }
+        let configs = configs.into_iter().map(|setting| entry(setting, include_synonyms)).collect();
         DescribeConfigsResult { error_code, error_message, resource_type, resource_name, configs }
     }
 
-    fn topic(&self, name: &str) -> Result<Vec<Setting>, Rejection> {
+    fn topic(&self, name: &str) -> Result<Vec<DescribedSetting>, Rejection> {
         let RequestContext { frontend, caller, namespace, .. } = self.context;
         check_topic_name(name)?;
         frontend.backends.topics.check_visible(caller, namespace, name)?;
         let topic = self.registry.topic(namespace, name).ok_or_else(|| Rejection::unknown_topic(namespace, name))?;
-
-        let mut settings = Vec::new();
-        for ((name, value), (_, default)) in
-            TopicConfig::of(topic).values().into_iter().zip(TopicConfig::default().values())
-        {
-            let source = if value == default { SOURCE_DEFAULT } else { SOURCE_TOPIC };
-            let value_type = match name {
-                CLEANUP_POLICY => TYPE_LIST,
-                MAX_MESSAGE_BYTES => TYPE_INT,
-                PARTITIONER => TYPE_STRING,
-                _ => TYPE_LONG,
-            };
-            // Tools that copy a topic to Kafka skip read-only settings. Kafka would reject this one.
-            settings.push(Setting { read_only: name == PARTITIONER, ..setting(name, &value, value_type, source) });
-        }
-        let constants = [
-            ("min.insync.replicas", &*self.majority(), TYPE_INT),
-            ("compression.type", "producer", TYPE_STRING),
-            ("message.timestamp.type", "CreateTime", TYPE_STRING),
-            ("unclean.leader.election.enable", "false", TYPE_BOOLEAN),
-            ("flush.messages", "1", TYPE_LONG),
-        ]
-        .map(|(name, value, value_type)| setting(name, value, value_type, SOURCE_DEFAULT));
-        settings.extend(constants);
-        Ok(settings)
+        Ok(TopicConfig::of(topic).describe(self.majority()))
     }
 
     /// Any node responds for any broker, with its own settings.
-    fn broker(&self, name: &str) -> Result<Vec<Setting>, Rejection> {
+    fn broker(&self, name: &str) -> Result<Vec<DescribedSetting>, Rejection> {
         let RequestContext { frontend, caller, .. } = self.context;
         let known = frontend.backends.access.check_known(caller);
         known.map_err(|error| Rejection::new(ErrorCode::CLUSTER_AUTHORIZATION_FAILED, error.message))?;
+        let retention = DescribedSetting {
+            source: ValueSource::ClusterDefault,
+            ..broker_setting(("log.retention.ms", "-1".to_owned(), ValueType::Long))
+        };
         if name.is_empty() {
-            // The empty name selects the dynamic defaults of all brokers, and there are none.
-            return Ok(Vec::new());
+            // The empty name selects the defaults of all brokers.
+            return Ok(vec![retention]);
         }
         if !self.broker_ids.contains(name) {
             let message = format!("there is no broker {}; use an ID from the cluster's metadata", names::shown(name));
@@ -133,33 +94,42 @@ impl ConfigDescriber<'_> {
         let config = &frontend.config;
         let partitions = if config.default_partitions == 0 { PARTITIONS_DEFAULT } else { config.default_partitions };
         let settings = [
-            ("broker.id", name.to_owned(), TYPE_INT),
-            ("node.id", name.to_owned(), TYPE_INT),
-            ("auto.create.topics.enable", config.auto_create_topics.to_string(), TYPE_BOOLEAN),
-            ("delete.topic.enable", true.to_string(), TYPE_BOOLEAN),
-            ("num.partitions", partitions.to_string(), TYPE_INT),
-            ("default.replication.factor", self.replication_factor.to_string(), TYPE_INT),
-            ("min.insync.replicas", self.majority(), TYPE_INT),
-            ("log.cleanup.policy", "delete".to_owned(), TYPE_LIST),
-            ("log.retention.ms", "-1".to_owned(), TYPE_LONG),
-            ("log.retention.bytes", "-1".to_owned(), TYPE_LONG),
-            ("message.max.bytes", EVENT_BYTES_DEFAULT.to_string(), TYPE_INT),
-            ("socket.request.max.bytes", config.request_bytes_max.as_u64().to_string(), TYPE_INT),
-            ("fetch.max.bytes", config.fetch_bytes_max.as_u64().to_string(), TYPE_INT),
-            ("connections.max.idle.ms", config.idle_timeout.as_millis().to_string(), TYPE_LONG),
+            ("broker.id", name.to_owned(), ValueType::Int),
+            ("node.id", name.to_owned(), ValueType::Int),
+            ("auto.create.topics.enable", config.auto_create_topics.to_string(), ValueType::Boolean),
+            ("delete.topic.enable", true.to_string(), ValueType::Boolean),
+            ("num.partitions", partitions.to_string(), ValueType::Int),
+            ("default.replication.factor", self.replication_factor.to_string(), ValueType::Int),
+            ("min.insync.replicas", self.majority().to_string(), ValueType::Int),
+            ("log.cleanup.policy", "delete".to_owned(), ValueType::List),
+            ("log.retention.bytes", "-1".to_owned(), ValueType::Long),
+            ("message.max.bytes", EVENT_BYTES_DEFAULT.to_string(), ValueType::Int),
+            ("socket.request.max.bytes", config.request_bytes_max.as_u64().to_string(), ValueType::Int),
+            ("fetch.max.bytes", config.fetch_bytes_max.as_u64().to_string(), ValueType::Int),
+            ("connections.max.idle.ms", config.idle_timeout.as_millis().to_string(), ValueType::Long),
         ];
-        let fixed = |(name, value, value_type): (&str, String, i8)| Setting {
-            read_only: true,
-            ..setting(name, &value, value_type, SOURCE_STATIC_BROKER)
-        };
-        Ok(settings.map(fixed).into())
+        Ok(settings.into_iter().map(broker_setting).chain([retention]).collect())
     }
 
-    fn majority(&self) -> String {
-        (self.replication_factor / 2 + 1).to_string()
+    fn majority(&self) -> u32 {
+        self.replication_factor / 2 + 1
     }
 }
 
-fn setting(name: &str, value: &str, config_type: i8, config_source: i8) -> Setting {
-    Setting { name: name.to_owned(), value: Some(value.to_owned()), config_source, config_type, ..Setting::default() }
+fn broker_setting((name, value, value_type): (&str, String, ValueType)) -> DescribedSetting {
+    DescribedSetting { name: name.to_owned(), value, value_type, source: ValueSource::StaticBroker, is_read_only: true }
+}
+
+fn entry(setting: DescribedSetting, include_synonyms: bool) -> DescribeConfigsResourceResult {
+    let DescribedSetting { name, value, value_type, source, is_read_only } = setting;
+    let synonym = || DescribeConfigsSynonym { name: name.clone(), value: Some(value.clone()), source: source as i8 };
+    DescribeConfigsResourceResult {
+        synonyms: Vec::from_iter(include_synonyms.then(synonym)),
+        name,
+        value: Some(value),
+        read_only: is_read_only,
+        config_source: source as i8,
+        config_type: value_type as i8,
+        ..DescribeConfigsResourceResult::default()
+    }
 }

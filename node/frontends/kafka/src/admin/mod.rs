@@ -1,12 +1,13 @@
 //! Kafka's APIs for the administration of topics.
 
 mod alter_configs;
+mod create_partitions;
+mod delete_records;
 mod describe_configs;
 mod log_dirs;
 mod rejection;
 mod topic_config;
 mod topics;
-mod unsupported;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,11 +18,13 @@ use tokio::time::Instant;
 use weft_kafka_wire::ErrorCode;
 
 pub(crate) use alter_configs::{alter_configs, incremental_alter_configs};
+pub(crate) use create_partitions::create_partitions;
+pub(crate) use delete_records::delete_records;
 pub(crate) use describe_configs::describe_configs;
 pub(crate) use log_dirs::describe_log_dirs;
 use rejection::Rejection;
+pub(crate) use topic_config::uses_append_time;
 pub(crate) use topics::{create_topics, default_topic, delete_topics, is_kafka_internal};
-pub(crate) use unsupported::create_partitions;
 
 /// Kafka's codes for the kinds of resources that have settings.
 const TOPIC_RESOURCE: i8 = 2;
@@ -33,12 +36,15 @@ const CHANGES_IN_FLIGHT_MAX: usize = 256;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A change to one resource.
-type Change<'a> = BoxFuture<'a, Result<(), Rejection>>;
+type Change<'a, T> = BoxFuture<'a, Result<T, Rejection>>;
 
 /// Runs the changes of a request, and returns their results in order. Changes are created only as they start.
-async fn run_changes<'a>(count: usize, change: &(dyn Fn(usize) -> Change<'a> + Sync)) -> Vec<Result<(), Rejection>> {
+async fn run_changes<'a, T: Send + 'a>(
+    count: usize,
+    change: &(dyn Fn(usize) -> Change<'a, T> + Sync),
+) -> Vec<Result<T, Rejection>> {
     let deadline = Instant::now() + REQUEST_TIMEOUT;
-    let start = |index| -> Change<'a> {
+    let start = |index| -> Change<'a, T> {
         if Instant::now() < deadline {
             return change(index);
         }

@@ -27,9 +27,9 @@ impl Rejection {
     }
 
     /// Returns the error code and message of a response entry.
-    pub(super) fn fields(result: Result<(), Rejection>) -> (ErrorCode, Option<String>) {
+    pub(super) fn fields<T>(result: Result<T, Rejection>) -> (ErrorCode, Option<String>) {
         match result {
-            Ok(()) => (ErrorCode::NONE, None),
+            Ok(_) => (ErrorCode::NONE, None),
             Err(rejection) => (rejection.code, Some(rejection.message)),
         }
     }

@@ -1,16 +1,18 @@
 //! Tests of Metadata and topic administration against a single node.
 
+mod records;
+
 use std::sync::Arc;
 
 use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_registry::view::ClusterView;
-use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
-use weft_kafka_wire::messages::delete_topics::DeleteTopicsRequest;
+use weft_kafka_wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use weft_kafka_wire::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use weft_kafka_wire::messages::describe_log_dirs::DescribeLogDirsRequest;
 use weft_kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
 use weft_kafka_wire::messages::{alter_configs as full, incremental_alter_configs as incremental};
+use weft_kafka_wire::{ErrorCode, Uuid};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{GrantRole, SetRole};
 use weft_proto::v1::{Grant, Partitioner, Permission, Role};
@@ -96,7 +98,7 @@ async fn set(context: &RequestContext, topic: &str, setting: (&str, &str), valid
 }
 
 async fn delete(context: &RequestContext, name: &str) -> ErrorCode {
-    let request = DeleteTopicsRequest { topic_names: vec![name.into()], timeout_ms: 0 };
+    let request = DeleteTopicsRequest { topic_names: vec![name.into()], ..DeleteTopicsRequest::default() };
     delete_topics(context, request).await.responses[0].error_code
 }
 
@@ -111,7 +113,7 @@ async fn creates_configures_and_deletes_topics() {
         topic("a b", 1, &[]),
         topic("empty", 0, &[]),
         topic("__consumer_offsets", 1, &[]),
-        topic("stamped", 1, &[("message.timestamp.type", "LogAppendTime")]),
+        topic("stamped", 1, &[("message.timestamp.type", "Sundial")]),
     ];
     let expected = [
         ErrorCode::NONE,
@@ -131,19 +133,44 @@ async fn creates_configures_and_deletes_topics() {
 
     assert_eq!(set(context, "_schemas", ("retention.bytes", "100000"), true).await, ErrorCode::NONE);
     assert_eq!(set(context, "_schemas", ("max.message.bytes", "2000000"), false).await, ErrorCode::NONE);
-    for fixed in [("max.message.bytes", "1000"), ("weft.partitioner", "weft")] {
-        assert_eq!(set(context, "_schemas", fixed, false).await, ErrorCode::INVALID_CONFIG);
-    }
+    assert_eq!(set(context, "_schemas", ("weft.partitioner", "weft"), false).await, ErrorCode::INVALID_CONFIG);
     assert_eq!(overrides(context, "_schemas").await.unwrap(), ["retention.ms=60000", "max.message.bytes=2000000"]);
 
     let resource =
         full::AlterConfigsResource { resource_type: TOPIC_RESOURCE, resource_name: "_schemas".into(), configs: vec![] };
     alter_configs(context, full::AlterConfigsRequest { resources: vec![resource], validate_only: false }).await;
-    assert_eq!(overrides(context, "_schemas").await.unwrap(), ["max.message.bytes=2000000"]);
+    assert_eq!(overrides(context, "_schemas").await, Ok(Vec::new()));
 
     assert_eq!(delete(context, "_schemas").await, ErrorCode::NONE);
     assert_eq!(delete(context, "_schemas").await, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     assert_eq!(overrides(context, "_schemas").await, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
+}
+
+#[tokio::test]
+async fn creation_returns_the_id_by_which_only_that_topic_is_deleted() {
+    let server = TestServer::start(KafkaConfig::default()).await;
+    let context = &context_of(&server, Caller::anonymous()).await;
+    let create = async || {
+        let request =
+            CreateTopicsRequest { topics: vec![topic("t", -1, &[("segment.ms", "7")])], ..Default::default() };
+        create_topics(context, request).await.topics.remove(0)
+    };
+    let delete = async |name: Option<&str>, topic_id| {
+        let topics = vec![DeleteTopicState { name: name.map(str::to_owned), topic_id }];
+        let result =
+            delete_topics(context, DeleteTopicsRequest { topics, ..Default::default() }).await.responses.remove(0);
+        (result.error_code, result.name)
+    };
+
+    let first = create().await;
+    let own = first.configs.iter().flatten().filter(|setting| setting.config_source == 1);
+    assert_eq!(own.map(|setting| setting.name.as_str()).collect::<Vec<_>>(), ["segment.ms"]);
+    assert_eq!((first.num_partitions, first.replication_factor), (8, 1));
+    assert_eq!(delete(Some("t"), first.topic_id).await.0, ErrorCode::INVALID_REQUEST);
+    assert_eq!(delete(None, first.topic_id).await, (ErrorCode::NONE, Some("t".into())));
+    assert_ne!(create().await.topic_id, first.topic_id);
+    assert_eq!(delete(None, first.topic_id).await, (ErrorCode::UNKNOWN_TOPIC_ID, None));
+    assert_eq!(delete(Some("t"), Uuid::ZERO).await.0, ErrorCode::NONE);
 }
 
 #[tokio::test]
@@ -215,6 +242,8 @@ async fn roles_limit_describing_creating_and_altering() {
         assert_eq!(set(alice, "readable", ("retention.ms", "1000"), validate_only).await, denied);
     }
     assert_eq!(delete(alice, "readable").await, denied);
+    assert_eq!(records::grow(alice, "readable", 2, false).await, denied);
+    assert_eq!(records::truncate(alice, "readable", 0, -1).await, Err(denied));
     assert_eq!(overrides(alice, "secret").await, Err(denied));
     let log_dirs = describe_log_dirs(alice, DescribeLogDirsRequest::default()).await;
     let sized: Vec<&str> = log_dirs.results[0].topics.iter().map(|topic| topic.name.as_str()).collect();

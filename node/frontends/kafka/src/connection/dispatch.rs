@@ -80,6 +80,7 @@ fn defer(
         ApiKey::DeleteGroups => handle!(groups::delete_groups),
         ApiKey::CreateTopics => handle!(admin::create_topics),
         ApiKey::DeleteTopics => handle!(admin::delete_topics),
+        ApiKey::DeleteRecords => handle!(admin::delete_records),
         ApiKey::CreatePartitions => handle!(admin::create_partitions),
         ApiKey::DescribeConfigs => handle!(admin::describe_configs),
         ApiKey::AlterConfigs => handle!(admin::alter_configs),

@@ -27,6 +27,8 @@ pub(crate) struct PackOptions<'a> {
     /// The cluster's feature level.
     pub(crate) level: u32,
     pub(crate) producer: Option<Producer>,
+    /// Replaces the records' timestamps.
+    pub(crate) append_time_ms: Option<i64>,
     pub(crate) compression: Compression,
     /// Limits the decompressed records, and the packed batch before compression.
     pub(crate) bytes_max: usize,
@@ -59,7 +61,7 @@ impl From<RecordsError> for PackError {
 
 /// Converts all records of a batch, or reports all that are invalid.
 pub(crate) fn pack_records(batch: &RecordBatch<'_>, options: PackOptions<'_>) -> Result<Bytes, PackError> {
-    let PackOptions { topic, level, producer, compression, bytes_max } = options;
+    let PackOptions { topic, level, producer, append_time_ms, compression, bytes_max } = options;
     let block = batch.decompress(bytes_max)?;
     let event_bytes = topic.event_bytes_max as usize;
     let mut packer = Packer::new(Limits { batch_bytes: bytes_max, event_bytes, compression, ..Limits::default() });
@@ -70,7 +72,8 @@ pub(crate) fn pack_records(batch: &RecordBatch<'_>, options: PackOptions<'_>) ->
     let requires_key = topic.retention.is_some_and(|retention| retention.compacted());
     let mut errors = Vec::new();
     for (record, index) in block.records().zip(0..) {
-        let record = record?;
+        let mut record = record?;
+        record.timestamp = append_time_ms.unwrap_or(record.timestamp);
         let is_keyless = record.key.is_none_or(|key| key.is_empty() && level < LARGE_FIELDS);
         let event = if requires_key && is_keyless {
             Err(keyless(&topic.name))

@@ -48,7 +48,8 @@ fn pack_at(level: u32, records: &[OwnedRecord], topic: &TopicRecord, bytes_max: 
         writer.push(record.timestamp, record.key.as_deref(), record.value.as_deref(), &headers.collect::<Vec<_>>());
     }
     writer.finish(None);
-    let options = PackOptions { topic, level, producer: None, compression: Compression::Lz4, bytes_max };
+    let options =
+        PackOptions { topic, level, producer: None, append_time_ms: None, compression: Compression::Lz4, bytes_max };
     pack_records(&RecordBatch::read(&mut &bytes[..]).unwrap(), options).map(|packed| Batch::parse(packed).unwrap())
 }
 
@@ -281,8 +282,14 @@ fn a_header_name_that_is_not_utf8_is_returned_unchanged() {
     writer.finish(None);
 
     let topic = topic();
-    let options =
-        PackOptions { topic: &topic, level: 4, producer: None, compression: Compression::None, bytes_max: 4_096 };
+    let options = PackOptions {
+        topic: &topic,
+        level: 4,
+        producer: None,
+        append_time_ms: None,
+        compression: Compression::None,
+        bytes_max: 4_096,
+    };
     let packed = pack_records(&RecordBatch::read(&mut &sent[..]).unwrap(), options).unwrap();
     let mut received = BytesMut::new();
     append_record_batch(&Batch::parse(packed).unwrap(), 0, &mut received).unwrap();

@@ -4,7 +4,7 @@ use bytes::BytesMut;
 use weft_batch::Batch;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::fetch::{FetchPartition, PartitionData};
-use weft_kafka_wire::records::append_empty_batch;
+use weft_kafka_wire::records::{append_empty_batch, mark_append_time};
 use weft_proto::internal::v1::{PartitionQuery, PartitionRead};
 
 use super::space::ResponseSpace;
@@ -37,6 +37,7 @@ pub(super) struct PartitionFetch {
     start_offset: u64,
     end_offset: u64,
     records: BytesMut,
+    uses_append_time: bool,
 }
 
 impl PartitionFetch {
@@ -54,6 +55,7 @@ impl PartitionFetch {
             start_offset: 0,
             end_offset: 0,
             records: BytesMut::new(),
+            uses_append_time: topic.is_ok_and(|topic| topic.uses_append_time),
         }
     }
 
@@ -109,6 +111,10 @@ impl PartitionFetch {
             if let Err(error) = append_record_batch(&batch, self.query.offset, &mut self.records) {
                 self.records.truncate(before);
                 return Err(self.unreadable(&error));
+            }
+            // A batch with several times is from another protocol, or older than the setting. Marking it would change them.
+            if self.uses_append_time && batch.header().min_time_ms == batch.header().max_time_ms {
+                mark_append_time(&mut self.records[before..]);
             }
             self.accept(before, batch.header().end_offset(), space)?;
             if self.records.len() - yielded_at >= YIELD_BYTES {

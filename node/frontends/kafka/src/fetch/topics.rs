@@ -7,6 +7,7 @@ use weft_kafka_wire::ErrorCode;
 use weft_proto::internal::v1::{PartitionQuery, TopicRecord};
 use weft_proto::v1::Error;
 
+use crate::admin::uses_append_time;
 use crate::context::RequestContext;
 use crate::errors::kafka_code;
 
@@ -27,6 +28,7 @@ pub(crate) struct TopicResolver<'a> {
 pub(crate) struct ResolvedTopic {
     id: u32,
     partitions: u32,
+    pub(super) uses_append_time: bool,
 }
 
 impl TopicResolver<'_> {
@@ -52,7 +54,7 @@ impl TopicResolver<'_> {
 
 impl From<&TopicRecord> for ResolvedTopic {
     fn from(topic: &TopicRecord) -> ResolvedTopic {
-        ResolvedTopic { id: topic.id, partitions: topic.partitions }
+        ResolvedTopic { id: topic.id, partitions: topic.partitions, uses_append_time: uses_append_time(topic) }
     }
 }
 

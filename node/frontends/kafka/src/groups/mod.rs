@@ -1,5 +1,6 @@
 //! The consumer group APIs. `weft_control::metadata::kafka_groups` authorizes each request and sends it to the coordinator.
 
+mod added_partitions;
 mod admin;
 mod consumer;
 mod discovery;

@@ -18,6 +18,7 @@ use weft_kafka_wire::messages::offset_fetch::{
 use weft_proto::internal::v1::KafkaOffset;
 use weft_proto::v1::Error;
 
+use super::added_partitions::start_added_partitions;
 use super::admin::CONCURRENT_GROUPS;
 use super::errors::{coordinator_code, group_code, offset_fetch_code, partition_code};
 use super::membership::member_ref;
@@ -114,6 +115,12 @@ async fn fetch_group(
             backend(context).committed(&context.caller, group, names.as_deref()).await.map_err(offset_fetch_code)
         }
         Err(code) => Err(code),
+    };
+    let committed = match (committed, &requested) {
+        (Ok(committed), Some(requested)) => {
+            start_added_partitions(context, requested, committed).await.map_err(offset_fetch_code)
+        }
+        (committed, _) => committed,
     };
     fetch_response(requested, committed)
 }

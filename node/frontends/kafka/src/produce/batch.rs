@@ -79,6 +79,7 @@ impl<'a> ProducedBatch<'a> {
         pipeline: &BatchPipeline,
         topic: &TopicRecord,
         level: u32,
+        append_time_ms: Option<i64>,
     ) -> Result<(Bytes, BatchMemory), ProduceError> {
         let count = self.count() as usize;
         if count > BATCH_EVENTS_MAX {
@@ -97,7 +98,7 @@ impl<'a> ProducedBatch<'a> {
         let mut bytes_max = (ATTEMPT_BYTES_MIN + expected_bytes).min(BATCH_BYTES_MAX);
         loop {
             let memory = pipeline.reserve(BUFFERS * bytes_max).await;
-            let options = PackOptions { topic, level, producer: self.producer, compression, bytes_max };
+            let options = PackOptions { topic, level, producer: self.producer, append_time_ms, compression, bytes_max };
             let packed = pack_records(&self.records, options);
             if bytes_max > YIELD_BYTES {
                 tokio::task::yield_now().await;

@@ -18,6 +18,7 @@ use weft_proto::v1::Permission;
 use super::batch::{ProducedBatch, transactions_unsupported};
 use super::errors::ProduceError;
 use super::history::{BatchPosition, PartitionKey, SequenceHistory};
+use crate::admin::uses_append_time;
 use crate::context::RequestContext;
 use crate::topic_ids::TopicIdResolver;
 
@@ -66,6 +67,8 @@ struct RequestProgress<'a> {
 struct QueuedBatch {
     receipt: PendingReceipt,
     position: Option<BatchPosition>,
+    /// The timestamp of all records, if the topic has replaced theirs.
+    append_time_ms: Option<i64>,
 }
 
 /// A topic's name and ID as in the request, and each partition with its queued batch or its error.
@@ -146,13 +149,14 @@ impl SessionState {
 
         progress.admit(&self.pipeline, topic, batch.quota_bytes()).await?;
         let level = progress.context.view().registry.level();
-        let (packed, memory) = batch.pack(&self.pipeline, topic, level).await?;
+        let append_time_ms = uses_append_time(topic).then(|| progress.context.frontend.backends.host.wall().0);
+        let (packed, memory) = batch.pack(&self.pipeline, topic, level, append_time_ms).await?;
         // Like Kafka, a partition that has forgotten a producer lets it continue. Only the producer's oldest batch may do so,
         // or it would overtake the earlier ones.
         let is_oldest = position == Some(BatchPosition::Resend);
         let sequencing = if is_oldest { Sequencing::WrappingOldest } else { Sequencing::Wrapping };
         let batch = PipelinedBatch { partition, packed, sequencing, memory, timeout: progress.timeout };
-        Ok(QueuedBatch { receipt: self.pipeline.publish(topic, batch).await?, position })
+        Ok(QueuedBatch { receipt: self.pipeline.publish(topic, batch).await?, position, append_time_ms })
     }
 }
 
@@ -259,8 +263,11 @@ async fn respond(topics: Vec<QueuedTopic>, throttle: Duration, _memory: MemoryGr
     for (name, topic_id, partitions) in topics {
         let mut partition_responses = Vec::with_capacity(partitions.len());
         for (index, queued) in partitions {
+            let log_append_time_ms = queued.as_ref().ok().and_then(|batch| batch.append_time_ms).unwrap_or(-1);
             partition_responses.push(match base_offset(queued).await {
-                Ok(base_offset) => PartitionProduceResponse { index, base_offset, ..Default::default() },
+                Ok(base_offset) => {
+                    PartitionProduceResponse { index, base_offset, log_append_time_ms, ..Default::default() }
+                }
                 Err(error) => error.into_response(index),
             });
         }
@@ -270,7 +277,7 @@ async fn respond(topics: Vec<QueuedTopic>, throttle: Duration, _memory: MemoryGr
 }
 
 async fn base_offset(queued: Result<QueuedBatch, ProduceError>) -> Result<i64, ProduceError> {
-    let QueuedBatch { receipt, position } = queued?;
+    let QueuedBatch { receipt, position, .. } = queued?;
     let receipt = receipt.outcome().await.map_err(|error| ProduceError::from_outcome(error, position))?;
     // A receipt without an offset belongs to a delayed or skipped batch of another client with the same producer ID.
     let offset = receipt.offset.ok_or_else(|| {

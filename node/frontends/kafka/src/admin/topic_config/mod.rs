@@ -1,244 +1,253 @@
 //! Translates between Kafka's topic settings and Weft's.
+//!
+//! A topic stores the values that Kafka clients have set, so that they read back unchanged. Weft's own settings determine its
+//! behaviour. If those were changed through another API, they are reported instead of the stored values.
 
-mod unmapped;
+mod definitions;
+mod edits;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use weft_cluster_base::retention::compaction::TOMBSTONES_MS_DEFAULT;
 use weft_cluster_base::retention::{AGE_MS_MAX, AGE_MS_MIN, PARTITION_BYTES_MIN};
-use weft_cluster_registry::registry::limits::{EVENT_BYTES_DEFAULT, EVENT_BYTES_MAX};
-use weft_cluster_registry::registry::names::shown;
-use weft_kafka_wire::ErrorCode;
+use weft_cluster_registry::registry::limits::EVENT_BYTES_MAX;
 use weft_proto::internal::v1::TopicRecord;
-use weft_proto::v1::{Partitioner, Retention};
+use weft_proto::v1::{ConfigureTopicRequest, CreateTopicRequest, Partitioner, Retention};
 
 use super::rejection::Rejection;
+pub(super) use definitions::ValueType;
+use definitions::{
+    CLEANUP_POLICY, DEFINITIONS, DELETE_RETENTION_MS, Definition, LOG_APPEND_TIME, MAX_COMPACTION_LAG_MS,
+    MAX_MESSAGE_BYTES, MIN_COMPACTION_LAG_MS, MIN_INSYNC_REPLICAS, PARTITIONER, RETENTION_BYTES, RETENTION_MS,
+    TIMESTAMP_TYPE, UNLIMITED,
+};
+pub(super) use edits::{ConfigEdit, ConfigOperation, EditRules};
 
-pub(super) const CLEANUP_POLICY: &str = "cleanup.policy";
-pub(super) const RETENTION_MS: &str = "retention.ms";
-pub(super) const RETENTION_BYTES: &str = "retention.bytes";
-pub(super) const DELETE_RETENTION_MS: &str = "delete.retention.ms";
-pub(super) const MIN_COMPACTION_LAG_MS: &str = "min.compaction.lag.ms";
-pub(super) const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
-pub(super) const PARTITIONER: &str = "weft.partitioner";
+/// The longest time for which compaction waits for more data by default: one day.
+const COMPACTION_WAIT_MS: u64 = 86_400_000;
 
-/// A change to one setting.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ConfigEdit<'a> {
-    pub(super) name: &'a str,
-    pub(super) operation: ConfigOperation,
-    pub(super) value: Option<&'a str>,
-}
-
-/// The operation that a `ConfigEdit` applies to its setting.
+/// Kafka's codes for the origin of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ConfigOperation {
-    Set,
-    /// Restores the default.
-    Delete,
-    /// Adds items to a list.
-    Append,
-    /// Removes items from a list.
-    Subtract,
+pub(super) enum ValueSource {
+    Topic = 1,
+    ClusterDefault = 3,
+    StaticBroker = 4,
+    Default = 5,
 }
 
-impl<'a> ConfigEdit<'a> {
-    pub(super) fn set(name: &'a str, value: Option<&'a str>) -> ConfigEdit<'a> {
-        ConfigEdit { name, operation: ConfigOperation::Set, value }
-    }
+/// A setting as it is reported to clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct DescribedSetting {
+    pub(super) name: String,
+    pub(super) value: String,
+    pub(super) value_type: ValueType,
+    pub(super) source: ValueSource,
+    pub(super) is_read_only: bool,
 }
 
-/// The settings of a topic that have a counterpart in Kafka.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Returns whether a topic replaces the timestamps of Kafka producers with the time at which it receives their records.
+pub(crate) fn uses_append_time(topic: &TopicRecord) -> bool {
+    topic.kafka_settings.get(TIMESTAMP_TYPE).is_some_and(|value| value == LOG_APPEND_TIME)
+}
+
+/// A topic's settings in Kafka's terms.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct TopicConfig {
-    compacts: bool,
-    /// Whether `age_ms` and `partition_bytes` apply. Kafka ignores both if the cleanup policy is only `compact`.
-    deletes: bool,
-    /// 0 means no limit.
-    age_ms: u64,
-    /// 0 means no limit.
-    partition_bytes: u64,
-    compact_after_ms: u64,
-    tombstones_ms: u64,
-    pub(super) event_bytes_max: u32,
-    pub(super) partitioner: Partitioner,
-}
-
-impl Default for TopicConfig {
-    fn default() -> TopicConfig {
-        TopicConfig {
-            compacts: false,
-            deletes: true,
-            age_ms: 0,
-            partition_bytes: 0,
-            compact_after_ms: 0,
-            tombstones_ms: TOMBSTONES_MS_DEFAULT,
-            event_bytes_max: EVENT_BYTES_DEFAULT,
-            partitioner: Partitioner::Murmur2,
-        }
-    }
+    /// The settings that the topic sets itself, even if to their defaults.
+    overrides: BTreeMap<String, String>,
 }
 
 impl TopicConfig {
     /// Returns a topic's current settings.
     pub(super) fn of(topic: &TopicRecord) -> TopicConfig {
-        let retention = topic.retention.unwrap_or_default();
-        TopicConfig {
-            compacts: retention.compacted(),
-            deletes: !retention.compacted() || retention.age_ms() > 0 || retention.partition_bytes() > 0,
-            age_ms: retention.age_ms(),
-            partition_bytes: retention.partition_bytes(),
-            compact_after_ms: retention.compact_after_ms(),
-            tombstones_ms: retention.tombstones_ms.filter(|ms| *ms > 0).unwrap_or(TOMBSTONES_MS_DEFAULT),
-            event_bytes_max: topic.event_bytes_max,
-            partitioner: if topic.partitioner() == Partitioner::Murmur2 {
-                Partitioner::Murmur2
-            } else {
-                Partitioner::Weft
-            },
-        }
-    }
-
-    /// Returns the defaults, except for the settings that cannot return to theirs.
-    pub(super) fn reset(self) -> TopicConfig {
-        TopicConfig { event_bytes_max: self.event_bytes_max, partitioner: self.partitioner, ..TopicConfig::default() }
-    }
-
-    /// Returns the retention policy. `acked` has no counterpart in Kafka and is absent, so a change keeps it.
-    pub(super) fn retention(&self) -> Retention {
-        Retention {
-            age_ms: Some(self.age_ms),
-            partition_bytes: Some(self.partition_bytes),
-            acked: None,
-            compact_within_ms: None,
-            compacted: Some(self.compacts),
-            compact_after_ms: Some(self.compact_after_ms),
-            tombstones_ms: Some(if self.tombstones_ms == TOMBSTONES_MS_DEFAULT { 0 } else { self.tombstones_ms }),
-        }
-    }
-
-    /// Returns the names and values of the settings as Kafka writes them.
-    pub(super) fn values(&self) -> [(&'static str, String); 7] {
-        let limit = |value: u64| if value == 0 { "-1".to_owned() } else { value.to_string() };
-        let policy = match (self.compacts, self.deletes) {
-            (true, true) => "compact,delete",
-            (true, false) => "compact",
-            (false, _) => "delete",
-        };
-        let partitioner = if self.partitioner == Partitioner::Murmur2 { "murmur2" } else { "weft" };
-        [
-            (CLEANUP_POLICY, policy.to_owned()),
-            (RETENTION_MS, limit(self.age_ms)),
-            (RETENTION_BYTES, limit(self.partition_bytes)),
-            (DELETE_RETENTION_MS, self.tombstones_ms.to_string()),
-            (MIN_COMPACTION_LAG_MS, self.compact_after_ms.to_string()),
-            (MAX_MESSAGE_BYTES, self.event_bytes_max.to_string()),
-            (PARTITIONER, partitioner.to_owned()),
-        ]
-    }
-
-    /// Applies the edits of one request. `replication` is the cluster's replication factor.
-    pub(super) fn edited(mut self, edits: &[ConfigEdit<'_>], replication: u32) -> Result<TopicConfig, Rejection> {
-        let mut names = BTreeSet::new();
-        for edit in edits {
-            if !names.insert(edit.name) {
-                let message = format!("the setting {} appears twice; set it once", shown(edit.name));
-                return Err(Rejection::new(ErrorCode::INVALID_REQUEST, message));
-            }
-            self.apply(edit, replication)?;
-        }
-        if self.deletes {
-            return Ok(self);
-        }
-        // A topic without limits does not record whether its policy was `compact` or `compact,delete`.
-        if (self.age_ms > 0 || self.partition_bytes > 0) && !names.contains(CLEANUP_POLICY) {
-            return Err(Rejection::invalid_config(
-                "retention.ms and retention.bytes have no effect with cleanup.policy=compact; set \
-                 cleanup.policy=compact,delete in the same request",
-            ));
-        }
-        Ok(TopicConfig { age_ms: 0, partition_bytes: 0, ..self })
-    }
-
-    fn apply(&mut self, edit: &ConfigEdit<'_>, replication: u32) -> Result<(), Rejection> {
-        let ConfigEdit { name, operation, value } = *edit;
-        if operation == ConfigOperation::Delete {
-            return match TopicConfig::default().values().into_iter().find(|(known, _)| *known == name) {
-                Some((_, default)) => self.set(name, &default, replication),
-                None => unmapped::check_name(name),
+        let mut config = TopicConfig { overrides: topic.kafka_settings.clone() };
+        let actual = topic.retention.unwrap_or_default();
+        let has_limit = actual.age_ms() > 0 || actual.partition_bytes() > 0;
+        if config.has_policy("compact") != actual.compacted() || (has_limit && !config.has_policy("delete")) {
+            let policy = match (actual.compacted(), has_limit) {
+                (true, true) => "compact,delete",
+                (true, false) => "compact",
+                (false, _) => "delete",
             };
+            config.overrides.insert(CLEANUP_POLICY.to_owned(), policy.to_owned());
         }
-        let Some(value) = value.map(str::trim) else {
-            return Err(Rejection::invalid_config(format!("the setting {} is null; give it a value", shown(name))));
+
+        let implied = config.retention();
+        let tombstones_ms =
+            |it: Retention| if it.tombstones_ms() == 0 { TOMBSTONES_MS_DEFAULT } else { it.tombstones_ms() };
+        // Each setting with its implied value, its actual value, and Kafka's spelling of 0.
+        let numbers = [
+            (RETENTION_MS, implied.age_ms(), actual.age_ms(), "-1"),
+            (RETENTION_BYTES, implied.partition_bytes(), actual.partition_bytes(), "-1"),
+            (DELETE_RETENTION_MS, tombstones_ms(implied), tombstones_ms(actual), "0"),
+            (MIN_COMPACTION_LAG_MS, implied.compact_after_ms(), actual.compact_after_ms(), "0"),
+            (MAX_COMPACTION_LAG_MS, implied.compact_within_ms(), actual.compact_within_ms(), UNLIMITED),
+            (MAX_MESSAGE_BYTES, config.event_bytes_max().into(), topic.event_bytes_max.into(), "0"),
+        ];
+        for (name, implied, actual, zero) in numbers {
+            if implied != actual {
+                config
+                    .overrides
+                    .insert(name.to_owned(), if actual == 0 { zero.to_owned() } else { actual.to_string() });
+            }
+        }
+        config.overrides.remove(PARTITIONER);
+        if topic.partitioner() != Partitioner::Murmur2 {
+            config.overrides.insert(PARTITIONER.to_owned(), "weft".to_owned());
+        }
+        config
+    }
+
+    /// Whether only compaction may delete the topic's records.
+    pub(super) fn is_only_compacted(&self) -> bool {
+        self.has_policy("compact") && !self.has_policy("delete")
+    }
+
+    /// Returns all settings. `majority` is the number of replicas that have an acknowledged record.
+    pub(super) fn describe(&self, majority: u32) -> Vec<DescribedSetting> {
+        let known = DEFINITIONS.iter().filter_map(|definition| self.describe_known(definition, majority));
+        let unknown = self.overrides.iter().filter(|(name, _)| definitions::find(name).is_none());
+        let unknown = unknown.map(|(name, value)| DescribedSetting {
+            name: name.clone(),
+            value: value.clone(),
+            value_type: ValueType::String,
+            source: ValueSource::Topic,
+            is_read_only: false,
+        });
+        known.chain(unknown).collect()
+    }
+
+    fn describe_known(&self, definition: &Definition, majority: u32) -> Option<DescribedSetting> {
+        let name = definition.name;
+        let (value, source) = match (self.overrides.get(name), name) {
+            (Some(value), _) => (value.clone(), ValueSource::Topic),
+            // MirrorMaker does not copy a built-in default, and Kafka's would delete the copied records after 7 days.
+            (None, RETENTION_MS) => (definition.default?.to_owned(), ValueSource::ClusterDefault),
+            (None, MIN_INSYNC_REPLICAS) => (majority.to_string(), ValueSource::Default),
+            (None, _) => (definition.default?.to_owned(), ValueSource::Default),
         };
-        match operation {
-            ConfigOperation::Append | ConfigOperation::Subtract if name == CLEANUP_POLICY => {
-                self.change_policy(value, operation == ConfigOperation::Append)
-            }
-            ConfigOperation::Append | ConfigOperation::Subtract => {
-                Err(Rejection::invalid_config(format!("the setting {} is not a list; set its value", shown(name))))
-            }
-            _ => self.set(name, value, replication),
+        // Tools that copy a topic to Kafka skip read-only settings. Kafka would reject this one.
+        let is_read_only = name == PARTITIONER;
+        Some(DescribedSetting {
+            name: name.to_owned(),
+            value,
+            value_type: definition.value_type(),
+            source,
+            is_read_only,
+        })
+    }
+
+    /// Returns the request that creates a topic with these settings, and otherwise like `base`.
+    pub(super) fn create_request(&self, base: CreateTopicRequest, rules: EditRules) -> CreateTopicRequest {
+        CreateTopicRequest {
+            event_bytes_max: self.event_bytes_max(),
+            retention: Some(self.storable_retention(rules)),
+            partitioner: self.partitioner().into(),
+            kafka_settings: self.storable_settings(rules),
+            ..base
         }
     }
 
-    /// A retention limit outside Weft's range is rounded in the direction that keeps events longer.
-    fn set(&mut self, name: &str, value: &str, replication: u32) -> Result<(), Rejection> {
-        match name {
-            CLEANUP_POLICY => {
-                self.compacts = false;
-                self.deletes = false;
-                self.change_policy(value, true)?;
-            }
-            RETENTION_MS => {
-                let limit = u64::try_from(integer(name, value, -1)?).ok().filter(|ms| *ms <= AGE_MS_MAX);
-                self.age_ms = limit.map_or(0, |ms| ms.max(AGE_MS_MIN));
-            }
-            RETENTION_BYTES => {
-                let limit = u64::try_from(integer(name, value, -1)?).ok();
-                self.partition_bytes = limit.map_or(0, |bytes| bytes.max(PARTITION_BYTES_MIN));
-            }
-            DELETE_RETENTION_MS => {
-                self.tombstones_ms = integer(name, value, 0)?.unsigned_abs().clamp(AGE_MS_MIN, AGE_MS_MAX);
-            }
-            MIN_COMPACTION_LAG_MS => self.compact_after_ms = integer(name, value, 0)?.unsigned_abs().min(AGE_MS_MAX),
-            MAX_MESSAGE_BYTES => {
-                // Applications commonly declare 10 MB and could not start. A record that really exceeds the limit gets an error.
-                let bytes = u32::try_from(integer(name, value, 1)?).unwrap_or(u32::MAX);
-                self.event_bytes_max = bytes.min(EVENT_BYTES_MAX);
-            }
-            PARTITIONER => {
-                self.partitioner = match value {
-                    "murmur2" => Partitioner::Murmur2,
-                    "weft" => Partitioner::Weft,
-                    _ => return Err(invalid_value(name, value, "use murmur2 or weft")),
-                };
-            }
-            _ => unmapped::check(name, value, replication)?,
+    /// Returns the request that gives a topic these settings. It has only those that differ, so that it does not undo a concurrent
+    /// change to the others.
+    pub(super) fn configure_request(
+        &self,
+        topic: &TopicRecord,
+        rules: EditRules,
+    ) -> Result<ConfigureTopicRequest, Rejection> {
+        if (self.partitioner() == Partitioner::Murmur2) != (topic.partitioner() == Partitioner::Murmur2) {
+            let message = format!("{PARTITIONER} cannot be changed, because keys would move; create a new topic");
+            return Err(Rejection::invalid_config(message));
         }
-        Ok(())
+        let old = topic.retention.unwrap_or_default();
+        let new = self.storable_retention(rules);
+        let changed = |old: u64, new: Option<u64>| new.filter(|new| *new != old);
+        let retention = Retention {
+            age_ms: changed(old.age_ms(), new.age_ms),
+            partition_bytes: changed(old.partition_bytes(), new.partition_bytes),
+            acked: None,
+            compacted: new.compacted.filter(|compacted| *compacted != old.compacted()),
+            compact_after_ms: changed(old.compact_after_ms(), new.compact_after_ms),
+            compact_within_ms: changed(old.compact_within_ms(), new.compact_within_ms),
+            tombstones_ms: changed(old.tombstones_ms(), new.tombstones_ms),
+        };
+
+        let stored = &topic.kafka_settings;
+        let mut kafka_settings = self.storable_settings(rules);
+        let removed_kafka_settings =
+            stored.keys().filter(|name| !kafka_settings.contains_key(*name)).cloned().collect();
+        kafka_settings.retain(|name, value| stored.get(name) != Some(&*value));
+        Ok(ConfigureTopicRequest {
+            namespace: topic.namespace.clone(),
+            name: topic.name.clone(),
+            event_bytes_max: Some(self.event_bytes_max()).filter(|bytes| *bytes != topic.event_bytes_max),
+            retention: Some(retention),
+            kafka_settings,
+            removed_kafka_settings,
+            ..ConfigureTopicRequest::default()
+        })
     }
 
-    /// Enables or disables the policies in a comma-separated list.
-    fn change_policy(&mut self, list: &str, is_enabled: bool) -> Result<(), Rejection> {
-        for policy in list.split(',').map(str::trim).filter(|policy| !policy.is_empty()) {
-            match policy {
-                "compact" => self.compacts = is_enabled,
-                "delete" => self.deletes = is_enabled,
-                _ => return Err(invalid_value(CLEANUP_POLICY, list, "use delete, compact or both")),
-            }
+    /// Returns the settings to store. If the cluster cannot store any, only one that has an effect remains, and gets the request
+    /// rejected.
+    fn storable_settings(&self, rules: EditRules) -> BTreeMap<String, String> {
+        let mut settings = self.overrides.clone();
+        settings.remove(PARTITIONER);
+        settings.retain(|name, value| rules.can_store || (name == TIMESTAMP_TYPE && value == LOG_APPEND_TIME));
+        settings
+    }
+
+    /// If the cluster cannot store a compaction deadline, omits one that the default satisfies.
+    fn storable_retention(&self, rules: EditRules) -> Retention {
+        let retention = self.retention();
+        let compact_within_ms = retention.compact_within_ms.filter(|ms| rules.can_store || *ms < COMPACTION_WAIT_MS);
+        Retention { compact_within_ms, ..retention }
+    }
+
+    /// Returns the retention policy. A limit outside Weft's range is rounded in the direction that keeps events longer. `acked` has
+    /// no counterpart in Kafka and is absent, so a change keeps it.
+    fn retention(&self) -> Retention {
+        let limit = |name| u64::try_from(self.integer(name)).ok().filter(|_| self.has_policy("delete"));
+        let duration = |name| u64::try_from(self.integer(name)).unwrap_or(0);
+        let compact_after_ms = duration(MIN_COMPACTION_LAG_MS).min(AGE_MS_MAX);
+        let compact_within_ms = duration(MAX_COMPACTION_LAG_MS).max(compact_after_ms).max(AGE_MS_MIN);
+        let tombstones_ms = duration(DELETE_RETENTION_MS).clamp(AGE_MS_MIN, AGE_MS_MAX);
+        Retention {
+            age_ms: Some(limit(RETENTION_MS).filter(|ms| *ms <= AGE_MS_MAX).map_or(0, |ms| ms.max(AGE_MS_MIN))),
+            partition_bytes: Some(limit(RETENTION_BYTES).map_or(0, |bytes| bytes.max(PARTITION_BYTES_MIN))),
+            acked: None,
+            compacted: Some(self.has_policy("compact")),
+            compact_after_ms: Some(compact_after_ms),
+            compact_within_ms: Some(if compact_within_ms > AGE_MS_MAX { 0 } else { compact_within_ms }),
+            tombstones_ms: Some(if tombstones_ms == TOMBSTONES_MS_DEFAULT { 0 } else { tombstones_ms }),
         }
-        Ok(())
+    }
+
+    /// Applications commonly declare 10 MB and could not start, so the value is capped. A record above the cap gets an error.
+    fn event_bytes_max(&self) -> u32 {
+        u32::try_from(self.integer(MAX_MESSAGE_BYTES)).unwrap_or(u32::MAX).clamp(1, EVENT_BYTES_MAX)
+    }
+
+    fn partitioner(&self) -> Partitioner {
+        if self.value(PARTITIONER) == "weft" { Partitioner::Weft } else { Partitioner::Murmur2 }
+    }
+
+    fn has_policy(&self, policy: &str) -> bool {
+        definitions::items(self.value(CLEANUP_POLICY)).any(|item| item == policy)
+    }
+
+    fn value(&self, name: &str) -> &str {
+        self.overrides.get(name).map_or_else(|| default_of(name), String::as_str)
+    }
+
+    /// A value that another API has stored can be anything. If it is not a number, the default applies.
+    fn integer(&self, name: &str) -> i64 {
+        self.value(name).parse().or_else(|_| default_of(name).parse()).unwrap_or(0)
     }
 }
 
-fn integer(name: &str, value: &str, min: i64) -> Result<i64, Rejection> {
-    let parsed = value.parse().ok().filter(|number| *number >= min);
-    parsed.ok_or_else(|| invalid_value(name, value, &format!("use an integer of at least {min}")))
-}
-
-fn invalid_value(name: &str, value: &str, remedy: &str) -> Rejection {
-    Rejection::invalid_config(format!("{name} is {}; {remedy}", shown(value)))
+fn default_of(name: &str) -> &'static str {
+    definitions::find(name).and_then(|definition| definition.default).unwrap_or_default()
 }
 
 #[cfg(test)]
