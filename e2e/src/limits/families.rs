@@ -234,7 +234,8 @@ impl Contents {
 
     /// Writes one event to each partition, as a new producer.
     async fn produce(&self, client: &Client) -> Result<(), Error> {
-        let producer = client.producer(TOPIC).open().await?;
+        // The producers of one client would share a session.
+        let producer = client.in_namespace(client.namespace()).producer(TOPIC).open().await?;
         let topic = producer.topic();
         let mut has_event = vec![false; topic.partitions as usize];
         for key in (0_u32..1_000_000).map(|number| number.to_string()) {

@@ -161,8 +161,9 @@ async fn small_publishers(shared: WorkloadContext) -> turmoil::Result {
     for (node, server) in shared.servers.iter().enumerate() {
         publish(channel(server).await?, 1).await?;
         let client = shared.connect_with_retry(node).await;
-        for _ in 0..PRODUCERS {
-            producers.push(client.producer(TOPIC).open().await?);
+        for number in 0..PRODUCERS {
+            // Different settings give each producer its own stream and batches.
+            producers.push(client.producer(TOPIC).batch_bytes(1_000 + number).open().await?);
         }
     }
     shared.phase.send_replace(Phase::Storm);

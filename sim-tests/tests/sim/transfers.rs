@@ -148,7 +148,8 @@ async fn client_of_an_idle_producer(shared: WorkloadContext) -> turmoil::Result 
     let client = connect_when_ready(&shared, 1).await;
     client.topics().create(TOPIC, 1).await?;
     let idle = client.producer(TOPIC).open().await?;
-    let busy = client.producer(TOPIC).open().await?;
+    // Other settings give this producer its own session.
+    let busy = client.producer(TOPIC).linger(ms(1)).open().await?;
     idle.send(weft_sdk::event("idle", "first")).await?.await?;
     shared.phase.send_replace(Phase::Storm);
 

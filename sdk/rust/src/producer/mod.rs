@@ -1,32 +1,32 @@
 //! The idempotent producer. It batches events per partition, pipelines the batches, and retries them across failovers,
 //! so that each event is stored once and in order.
 
+mod account;
 mod partition_queue;
 mod pool;
 mod sender;
+mod session;
 mod single;
 mod state;
 
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{OnceCell, oneshot};
 use weft_batch::Batch;
-use weft_common::rng::SeededRng;
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::{Ack, Compression, Event, Handled, OpenProducerRequest, Receipt, Topic};
 
 use self::partition_queue::{Identity, Reply};
 pub(crate) use self::pool::ProducerPool;
-use self::state::{Finished, ProducerState};
-use crate::client::{Client, Clock};
+use self::session::{Membership, SessionSpec};
+use self::state::ProducerState;
+use crate::client::Client;
 use crate::error::Error;
-use crate::telemetry::{self, Metrics};
+use crate::telemetry;
 
 /// The epoch of a new producer ID.
 const FIRST_SESSION: u32 = 1;
@@ -41,10 +41,9 @@ pub struct ProducerBuilder {
     client: Client,
     topic: String,
     settings: Settings,
-    watch_settings: bool,
 }
 
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub(crate) struct Settings {
     name: String,
     first_session: bool,
@@ -73,13 +72,13 @@ impl ProducerBuilder {
             in_flight_bytes_max: 32 << 20,
             timeout: Duration::from_secs(120),
         };
-        ProducerBuilder { client, topic: topic.to_owned(), settings, watch_settings: false }
+        ProducerBuilder { client, topic: topic.to_owned(), settings }
     }
 
     /// Names the producer, so that it keeps its identity across restarts.
     ///
     /// The same name gets the same ID and the next epoch, which fences the previous session. By default, a producer has
-    /// no name and gets a new ID.
+    /// no name, and shares a new ID with the client's other such producers; see [`Producer`].
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.settings.name = name.into();
         self
@@ -197,28 +196,15 @@ impl ProducerBuilder {
         if self.settings.first_session {
             identity.epoch = FIRST_SESSION;
         }
-        let rng = SeededRng::new(self.client.roll());
-        let keyless = self.client.roll();
         // Time spent waiting for groups must not count against the retry timeout.
         let timeout = self.settings.timeout + self.settings.handled_timeout;
         let compression = Some(self.settings.compression).filter(|wanted| compressions.contains(&(*wanted).into()));
         let settings = Settings { timeout, compression: compression.unwrap_or_default(), ..self.settings };
-        let state = ProducerState::new(&topic, identity, keyless, rng, settings.clone());
-        let shared = Arc::new(ProducerShared {
-            state: Mutex::new(state),
-            capacity: Notify::new(),
-            work: Notify::new(),
-            progress: Notify::new(),
-            clock: self.client.clock(),
-            metrics: self.client.metrics().clone(),
-            topic,
-            id: identity.id,
-            compressions,
-            watch_settings: self.watch_settings,
-            is_outdated: AtomicBool::new(false),
-        });
-        tokio::spawn(sender::run(self.client, shared.clone(), settings));
-        Ok(Producer { owner: Arc::new(CloseGuard(shared)) })
+        let membership =
+            SessionSpec { topic: topic.clone(), settings, identity, compressions }.join_or_start(&self.client);
+        Ok(Producer {
+            inner: Arc::new(ProducerInner { client: self.client, topic, membership, copier: OnceCell::new() }),
+        })
     }
 }
 
@@ -242,6 +228,11 @@ async fn open_identity(client: &Client, name: &str) -> Result<(Identity, Vec<i32
 /// [`ProducerBuilder::timeout`] expired or the cluster has forgotten the producer, every event that may have been
 /// stored fails with `OutcomeUnknown`. Sending such an event again can create a duplicate. Events that were certainly
 /// not stored are sent under a new producer ID; a named producer terminates instead.
+///
+/// If the topic gains partitions, later events are spread over all of them, so their keys can move.
+///
+/// A client's unnamed producers with equal topic and settings share one ID, one stream and their batches, unless they use
+/// `Ack::Handled`. Each still has its own buffer limit, flushes, counts and errors.
 ///
 /// Call [`Producer::close`] when you are done. Dropping the last clone still sends the buffered events, but does not
 /// wait for them or report their failures.
@@ -269,55 +260,15 @@ async fn open_identity(client: &Client, name: &str) -> Result<(Identity, Vec<i32
 /// ```
 #[derive(Clone)]
 pub struct Producer {
-    owner: Arc<CloseGuard>,
+    inner: Arc<ProducerInner>,
 }
 
-/// Closes the producer when its last clone is dropped.
-struct CloseGuard(Arc<ProducerShared>);
-
-impl Drop for CloseGuard {
-    fn drop(&mut self) {
-        self.0.lock().closing = true;
-        self.0.work.notify_one();
-    }
-}
-
-pub(crate) struct ProducerShared {
-    state: Mutex<ProducerState>,
-    /// Notified when in-flight bytes are released.
-    capacity: Notify,
-    /// Wakes the sender task.
-    work: Notify,
-    /// Notified when batches complete.
-    progress: Notify,
-    clock: Clock,
-    metrics: Arc<Metrics>,
+struct ProducerInner {
+    client: Client,
     topic: Topic,
-    /// The ID that the producer was opened with.
-    id: u64,
-    /// The compressions that the cluster supports.
-    compressions: Vec<i32>,
-    /// Whether the node should report changes and the deletion of the topic.
-    watch_settings: bool,
-    /// The settings that govern packing have changed since `topic` was read.
-    is_outdated: AtomicBool,
-}
-
-impl ProducerShared {
-    fn lock(&self) -> MutexGuard<'_, ProducerState> {
-        self.state.lock()
-    }
-
-    /// Resolves the receipt futures of finished batches, and wakes waiting callers.
-    fn complete(&self, finished: Finished) {
-        for (batch, result) in finished {
-            self.metrics.sent(&self.topic.name, batch.count().into(), result.as_ref().err());
-            self.metrics.send_took(&self.topic.name, batch.sealed, result.as_ref().err());
-            batch.complete(result);
-        }
-        self.capacity.notify_waiters();
-        self.progress.notify_waiters();
-    }
+    membership: Membership,
+    /// Replaces a shared session once the producer copies, because a copy chooses its own sequence numbers.
+    copier: OnceCell<Membership>,
 }
 
 /// Counts of a producer's completed events since it was opened.
@@ -332,14 +283,18 @@ pub struct Published {
 }
 
 impl Producer {
-    /// Returns the topic, as it was when the producer opened.
-    pub fn topic(&self) -> &Topic {
-        &self.owner.0.topic
+    fn membership(&self) -> &Membership {
+        self.inner.copier.get().unwrap_or(&self.inner.membership)
     }
 
-    /// Returns the ID that the producer was opened with. It appears in the headers of stored batches.
+    /// Returns the topic, as it was when the producer opened.
+    pub fn topic(&self) -> &Topic {
+        &self.inner.topic
+    }
+
+    /// Returns the ID that the producer's session was opened with. It appears in the headers of stored batches.
     pub fn id(&self) -> u64 {
-        self.owner.0.id
+        self.membership().session.id
     }
 
     /// Buffers an event for sending, and returns a future that resolves to its receipt.
@@ -383,48 +338,53 @@ impl Producer {
     /// - `Closed` if the producer is closed, or the error that terminated it. The first batch that is rejected or times
     ///   out terminates it.
     pub async fn copy(&self, partition: u32, first_sequence: u64, batch: &Batch) -> Result<(), Error> {
-        let shared = &self.owner.0;
-        let batch = match shared.compressions.contains(&batch.header().compression.into()) {
+        let is_exclusive = self.membership().session.lock().reserve_for_copy();
+        if !is_exclusive {
+            self.inner.copier.get_or_try_init(|| self.start_own_session()).await?;
+        }
+        let membership = self.membership();
+        let batch = match membership.session.compressions.contains(&batch.header().compression.into()) {
             true => batch.clone(),
             false => batch.plain().map_err(|error| Error::invalid(error.to_string()))?,
         };
-        self.wait_for_capacity().await.copy(partition, first_sequence, &batch)?;
-        shared.work.notify_one();
+        let account = membership.account;
+        let copy = |state: &mut ProducerState| {
+            state.has_capacity(account).then(|| state.copy(account, partition, first_sequence, &batch))
+        };
+        membership.wait_for(copy).await?;
+        membership.session.work.notify_one();
         Ok(())
     }
 
-    async fn enqueue(&self, mut event: Event, reply: Option<Reply>) -> Result<(), Error> {
-        let shared = &self.owner.0;
-        telemetry::inject(&mut event, Some(shared.topic.event_bytes_max));
-        if self.wait_for_capacity().await.push(&event, reply, (shared.clock)())? {
-            shared.work.notify_one();
-        }
-        Ok(())
+    async fn start_own_session(&self) -> Result<Membership, Error> {
+        let ProducerInner { client, topic, membership, .. } = &*self.inner;
+        membership.session.lock().check_open(membership.account)?;
+        let (identity, compressions) = open_identity(client, "").await?;
+        let settings = membership.session.settings.clone();
+        let own = SessionSpec { topic: topic.clone(), settings, identity, compressions }.start(client);
+        membership.close();
+        Ok(own)
     }
 
-    /// Locks the state once it has capacity for more events, or the producer has terminated.
-    async fn wait_for_capacity(&self) -> MutexGuard<'_, ProducerState> {
-        let shared = &self.owner.0;
-        loop {
-            let released = shared.capacity.notified();
-            tokio::pin!(released);
-            {
-                let state = shared.lock();
-                if state.has_capacity() || state.ended.is_some() {
-                    return state;
-                }
-                // Register under the lock, so that a notification between the check and the wait is not lost.
-                released.as_mut().enable();
-            }
-            released.await;
+    async fn enqueue(&self, mut event: Event, mut reply: Option<Reply>) -> Result<(), Error> {
+        let membership = self.membership();
+        let Membership { session, account } = membership;
+        telemetry::inject(&mut event, Some(session.topic.event_bytes_max));
+        let push = |state: &mut ProducerState| {
+            state.has_capacity(*account).then(|| state.push(*account, &event, reply.take(), (session.clock)()))
+        };
+        if membership.wait_for(push).await? {
+            session.work.notify_one();
         }
+        Ok(())
     }
 
     /// Returns the first failure since the last flush, if one has occurred so far.
     ///
     /// Use it to detect errors in a long run of [`Producer::push`] calls without flushing.
     pub fn failure(&self) -> Option<Error> {
-        self.owner.0.lock().failure()
+        let Membership { session, account } = self.membership();
+        session.lock().account(*account).first_error.clone()
     }
 
     /// Waits until the producer terminates, and returns the reason. It then accepts no more events.
@@ -432,31 +392,21 @@ impl Producer {
     /// This happens if its topic is deleted, a newer producer with the same name fences it, or a token that is not
     /// [followed](crate::Token::follow) is revoked.
     pub async fn ended(&self) -> Error {
-        let shared = &self.owner.0;
-        loop {
-            let progress = shared.progress.notified();
-            tokio::pin!(progress);
-            {
-                let state = shared.lock();
-                if let Some(error) = &state.ended {
-                    return error.clone();
-                }
-                progress.as_mut().enable();
-            }
-            progress.await;
-        }
+        let membership = self.membership();
+        membership.wait_for(|state| state.termination(membership.account)).await
     }
 
     /// Returns the counts of completed events since the producer was opened.
     pub fn published(&self) -> Published {
-        self.owner.0.lock().counts()
+        let Membership { session, account } = self.membership();
+        session.lock().account(*account).counts
     }
 
     /// Returns the error that is currently causing retries, if any, for showing to a user.
     ///
     /// Some errors, such as `DiskFull`, last until an operator intervenes.
     pub fn waits_for(&self) -> Option<Error> {
-        self.owner.0.lock().waits_for()
+        self.membership().session.lock().waits_for()
     }
 
     /// Sends all buffered events, and waits until every event accepted before this call has completed.
@@ -467,21 +417,14 @@ impl Producer {
     ///
     /// The first failure since the last flush.
     pub async fn flush(&self) -> Result<Published, Error> {
-        let shared = &self.owner.0;
-        let generation = shared.lock().seal_all();
-        shared.work.notify_one();
-        loop {
-            let progress = shared.progress.notified();
-            tokio::pin!(progress);
-            {
-                let mut state = shared.lock();
-                if state.is_flushed(generation) {
-                    return state.report();
-                }
-                progress.as_mut().enable();
-            }
-            progress.await;
-        }
+        let membership = self.membership();
+        let generation = membership.session.lock().begin_flush(membership.account);
+        membership.session.work.notify_one();
+        let report = |state: &mut ProducerState| {
+            let account = state.account(membership.account);
+            account.is_flushed(generation).then(|| account.report())
+        };
+        membership.wait_for(report).await
     }
 
     /// Flushes and closes the producer. From then on, `send` and `push` fail on all clones.
@@ -490,7 +433,7 @@ impl Producer {
     ///
     /// See [`Producer::flush`].
     pub async fn close(&self) -> Result<Published, Error> {
-        self.owner.0.lock().closing = true;
+        self.membership().close();
         self.flush().await
     }
 }

@@ -12,6 +12,7 @@ use weft_batch::{BatchError, HEADER_BYTES, Header, Limits, Packer, Producer, Sta
 use weft_proto::v1::{Event, Receipt};
 
 use super::EventReceipt;
+use super::account::{AccountId, Origin, Share, split_shares};
 use crate::error::{Error, ErrorCode, Retry};
 
 /// The send window: the maximum span from a partition's oldest unacknowledged batch to its newest sent one, counting
@@ -37,10 +38,8 @@ pub(crate) struct Batch {
     packed: Bytes,
     first_sequence: u64,
     count: u32,
-    /// The bytes that it counts against `in_flight_bytes_max`.
-    pub(crate) bytes: usize,
-    /// The flush generation that it belongs to.
-    pub(crate) generation: u64,
+    /// The origins of its events, in order.
+    pub(crate) shares: Vec<Share>,
     /// The index and reply channel of each event that needs a receipt.
     replies: Vec<(u32, Reply)>,
     pub(crate) sealed: Instant,
@@ -63,6 +62,10 @@ impl Batch {
     /// Returns whether an attempt had an unknown outcome, or has no response yet.
     pub(crate) fn may_be_stored(&self) -> bool {
         self.unknown || self.request.is_some()
+    }
+
+    fn has_several_producers(&self) -> bool {
+        self.shares.windows(2).any(|pair| pair[0].origin.account != pair[1].origin.account)
     }
 
     /// Resolves each event's future with its receipt or with the error.
@@ -100,8 +103,8 @@ pub(crate) enum Outcome {
     Done,
     /// The batch stays queued.
     Retry,
-    /// The batch was split in two, because some of its events may be acceptable. Holds their flush generation.
-    Split(u64),
+    /// The batch was split in two, because some of its events may be acceptable.
+    Split,
     /// The whole producer must terminate.
     Fatal,
 }
@@ -111,7 +114,7 @@ pub(crate) struct PartitionQueue {
     pub(crate) partition: u32,
     packer: Packer,
     replies: Vec<(u32, Reply)>,
-    open_bytes: usize,
+    shares: Vec<Share>,
     opened: Instant,
     queue: VecDeque<Batch>,
     /// The number of batches at the front of `queue` that were sent since the last rewind.
@@ -131,7 +134,7 @@ impl PartitionQueue {
             partition,
             packer: Packer::new(limits),
             replies: Vec::new(),
-            open_bytes: 0,
+            shares: Vec::new(),
             opened: now,
             queue: VecDeque::new(),
             sent: 0,
@@ -156,14 +159,14 @@ impl PartitionQueue {
         event: &Event,
         reply: Option<Reply>,
         now_ms: i64,
-        generation: u64,
+        origin: Origin,
     ) -> Result<Pushed, BatchError> {
         let mut sealed = false;
         let mut before = self.packer.len_bytes();
         let mut wake = self.packer.is_empty();
         match self.packer.push(event, now_ms) {
             Err(BatchError::Full) => {
-                sealed = self.seal(generation, Instant::now());
+                sealed = self.seal(Instant::now());
                 wake = true;
                 before = self.packer.len_bytes();
                 self.packer.push(event, now_ms)?;
@@ -178,12 +181,23 @@ impl PartitionQueue {
             self.replies.push((index, reply));
         }
         let bytes = self.packer.len_bytes() - before;
-        self.open_bytes += bytes;
+        match self.shares.last_mut().filter(|last| last.origin == origin) {
+            Some(last) => {
+                last.events += 1;
+                last.bytes += bytes;
+            }
+            None => self.shares.push(Share { origin, events: 1, bytes }),
+        }
         Ok(Pushed { bytes, wake, sealed })
     }
 
+    /// Returns whether the open batch has an event of this producer.
+    pub(crate) fn is_gathering_for(&self, account: AccountId) -> bool {
+        self.shares.iter().any(|share| share.origin.account == account)
+    }
+
     /// Seals the open batch and assigns its sequence numbers. Returns `false` if there is no open batch.
-    pub(crate) fn seal(&mut self, generation: u64, now: Instant) -> bool {
+    pub(crate) fn seal(&mut self, now: Instant) -> bool {
         if self.packer.is_empty() {
             return false;
         }
@@ -191,9 +205,9 @@ impl PartitionQueue {
         let producer = Producer { id, epoch, first_sequence: self.next_sequence };
         let packed = self.packer.finish(None, Some(producer)).expect("it has events, and 2^64 numbers do not run out");
         let count = Header::read(&packed).expect("the packer has just written it").count;
-        let bytes = std::mem::take(&mut self.open_bytes);
+        let shares = std::mem::take(&mut self.shares);
         let replies = std::mem::take(&mut self.replies);
-        self.enqueue(packed, count, bytes, replies, generation, now);
+        self.enqueue(packed, count, shares, replies, now);
         true
     }
 
@@ -203,7 +217,7 @@ impl PartitionQueue {
         &mut self,
         batch: &weft_batch::Batch,
         first_sequence: u64,
-        generation: u64,
+        origin: Origin,
         now: Instant,
     ) -> Option<usize> {
         // The first batch may start anywhere, because only the caller knows where an earlier copy stopped.
@@ -219,26 +233,18 @@ impl PartitionQueue {
         let producer = Some(Producer { id, epoch, first_sequence });
         let packed = with_header(batch.bytes(), Header { producer, ..batch.header().stamped(UNSTORED) });
         let bytes = packed.len();
-        self.enqueue(packed, batch.count(), bytes, Vec::new(), generation, now);
+        let share = Share { origin, events: batch.count(), bytes };
+        self.enqueue(packed, batch.count(), vec![share], Vec::new(), now);
         Some(bytes)
     }
 
-    fn enqueue(
-        &mut self,
-        packed: Bytes,
-        count: u32,
-        bytes: usize,
-        replies: Vec<(u32, Reply)>,
-        generation: u64,
-        now: Instant,
-    ) {
+    fn enqueue(&mut self, packed: Bytes, count: u32, shares: Vec<Share>, replies: Vec<(u32, Reply)>, now: Instant) {
         self.queue.push_back(Batch {
             number: self.next_number,
             packed,
             first_sequence: self.next_sequence,
             count,
-            bytes,
-            generation,
+            shares,
             replies,
             sealed: now,
             request: None,
@@ -250,12 +256,11 @@ impl PartitionQueue {
         self.next_number += 1;
     }
 
-    /// Returns the next batch that is due, and records it as sent with the ID `request`. A batch that this call seals
-    /// belongs to `generation`.
+    /// Returns the next batch that is due, and records it as sent with the ID `request`.
     ///
     /// While an earlier batch is unacknowledged, the open batch waits up to `linger` for more events. Otherwise it is
     /// sent immediately.
-    pub(crate) fn next(&mut self, request: u64, now: Instant, linger: Duration, generation: u64) -> Option<Next> {
+    pub(crate) fn next(&mut self, request: u64, now: Instant, linger: Duration) -> Option<Bytes> {
         if let Mode::BackingOff(until) = self.mode
             && now >= until
         {
@@ -264,13 +269,11 @@ impl PartitionQueue {
         if self.mode != Mode::Flowing || !self.is_window_open() {
             return None;
         }
-        let mut sealed = false;
         if self.sent == self.queue.len() {
             let due = self.queue.is_empty() || now >= self.opened + linger;
-            if !due || !self.seal(generation, now) {
+            if !due || !self.seal(now) {
                 return None;
             }
-            sealed = true;
         }
         let first = self.sent == 0;
         let batch = &mut self.queue[self.sent];
@@ -281,7 +284,7 @@ impl PartitionQueue {
         batch.request = Some((request, now));
         batch.was_first = first;
         self.sent += 1;
-        Some(Next { packed: batch.packed.clone(), sealed })
+        Some(batch.packed.clone())
     }
 
     /// Returns when the backoff or the linger time ends, so that `next` may have a batch.
@@ -352,12 +355,13 @@ impl PartitionQueue {
             self.back_off_if_drained();
             return (Outcome::Retry, None);
         }
-        if matches!(error.code(), ErrorCode::SchemaMismatch | ErrorCode::TooLarge)
-            && self.queue[position].count > 1
-            && let Some(generation) = self.split(position)
-        {
+        // One producer's invalid event must not fail the events of another.
+        let batch = &self.queue[position];
+        let is_divisible =
+            matches!(error.code(), ErrorCode::SchemaMismatch | ErrorCode::TooLarge) || batch.has_several_producers();
+        if is_divisible && batch.count > 1 && self.split(position) {
             self.back_off_if_drained();
-            return (Outcome::Split(generation), None);
+            return (Outcome::Split, None);
         }
         let taken = self.take(position);
         self.back_off_if_drained();
@@ -365,10 +369,12 @@ impl PartitionQueue {
     }
 
     /// Halves a batch that is certainly not stored, so that repeated splits isolate the invalid event. Events keep
-    /// their sequence numbers. Returns the flush generation, or `None` for a copied batch that cannot be decompressed.
-    fn split(&mut self, position: usize) -> Option<u64> {
+    /// their sequence numbers. Returns `false` for a copied batch that cannot be decompressed.
+    fn split(&mut self, position: usize) -> bool {
         let batch = &mut self.queue[position];
-        let parsed = weft_batch::Batch::parse(batch.packed.clone()).and_then(|batch| batch.plain()).ok()?;
+        let Ok(parsed) = weft_batch::Batch::parse(batch.packed.clone()).and_then(|batch| batch.plain()) else {
+            return false;
+        };
         let half = batch.count / 2;
         let [first, second] = [0..half, half..batch.count].map(|part| repacked(&parsed, part));
         let (before, mut after): (Vec<_>, Vec<_>) =
@@ -379,8 +385,7 @@ impl PartitionQueue {
             packed: second,
             first_sequence: batch.first_sequence + u64::from(half),
             count: batch.count - half,
-            bytes: batch.bytes - batch.bytes / 2,
-            generation: batch.generation,
+            shares: split_shares(&mut batch.shares, half),
             replies: after,
             sealed: batch.sealed,
             request: None,
@@ -389,13 +394,11 @@ impl PartitionQueue {
             renumber: true,
         };
         (batch.packed, batch.replies, batch.count, batch.renumber) = (first, before, half, true);
-        batch.bytes /= 2;
-        let generation = batch.generation;
         self.queue.range_mut(position + 1..).for_each(|batch| batch.number += 1);
         self.queue.insert(position + 1, later);
         self.next_number += 1;
         self.sent += 1;
-        Some(generation)
+        true
     }
 
     /// Removes a batch that is certainly not stored. Later batches shift down to reuse its sequence numbers, unless
@@ -526,8 +529,8 @@ impl PartitionQueue {
     }
 
     /// Removes all batches, including the open one.
-    pub(crate) fn drain(&mut self, generation: u64, now: Instant) -> Vec<Batch> {
-        self.seal(generation, now);
+    pub(crate) fn drain(&mut self, now: Instant) -> Vec<Batch> {
+        self.seal(now);
         self.sent = 0;
         self.queue.drain(..).collect()
     }
@@ -545,13 +548,6 @@ pub(crate) struct Pushed {
     /// Whether to wake the sender task.
     pub(crate) wake: bool,
     /// Whether the previous batch was full and has been sealed.
-    pub(crate) sealed: bool,
-}
-
-/// A batch to send.
-pub(crate) struct Next {
-    pub(crate) packed: Bytes,
-    /// Whether this call sealed it.
     pub(crate) sealed: bool,
 }
 

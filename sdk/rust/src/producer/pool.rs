@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use weft_proto::v1::{Ack, Event};
 
+use super::session::SharedSessions;
 use super::single::IdleSessions;
-use super::{Pending, Producer, ProducerBuilder};
+use super::{Pending, Producer};
 use crate::client::Client;
 use crate::error::Error;
 
@@ -19,6 +19,7 @@ type ProducerSlot = Arc<tokio::sync::Mutex<Option<Producer>>>;
 pub(crate) struct ProducerPool {
     slots: Mutex<BTreeMap<(String, Ack), ProducerSlot>>,
     pub(super) idle_sessions: IdleSessions,
+    pub(super) shared_sessions: SharedSessions,
 }
 
 impl ProducerPool {
@@ -29,16 +30,11 @@ impl ProducerPool {
             return slot.clone();
         }
         // Topics that do not exist, or no longer do, must not accumulate.
-        let is_running = |producer: &Producer| producer.owner.0.lock().ended.is_none();
+        let is_running = |producer: &Producer| producer.membership().session.lock().ended.is_none();
         let is_open = |slot: &ProducerSlot| slot.try_lock().is_ok_and(|it| it.as_ref().is_some_and(is_running));
         slots.retain(|_, slot| Arc::strong_count(slot) > 1 || is_open(slot));
         slots.entry(key).or_default().clone()
     }
-}
-
-fn is_current(producer: &Producer) -> bool {
-    let shared = &producer.owner.0;
-    !shared.is_outdated.load(Ordering::Relaxed) && shared.lock().ended.is_none()
 }
 
 impl Client {
@@ -73,15 +69,14 @@ impl Client {
         let slot = self.producers().slot(topic, ack);
         let mut slot = slot.lock().await;
         if let Some(producer) = &*slot {
-            if is_current(producer) {
+            if producer.membership().session.is_current() {
                 return producer.send(event).await;
             }
             // Its events must be stored before later ones. Their failures are reported through their receipts.
             let _ = producer.close().await;
         }
         // A producer that held this client would keep the pool, and so itself, alive.
-        let builder = self.in_namespace(self.namespace()).producer(topic).ack(ack);
-        let producer = ProducerBuilder { watch_settings: true, ..builder }.open().await?;
+        let producer = self.in_namespace(self.namespace()).producer(topic).ack(ack).open().await?;
         slot.insert(producer).send(event).await
     }
 }

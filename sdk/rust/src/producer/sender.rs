@@ -1,4 +1,4 @@
-//! The producer's task: one publish stream at a time, to whichever node the client is connected to.
+//! A session's task: one publish stream at a time, to whichever node the client is connected to.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::publish_stream_request::Frame;
 use weft_proto::v1::{PublishAnswer, PublishOpen, PublishStreamRequest, PublishStreamResponse, publish_answer};
 
-use super::{ProducerShared, Settings, open_identity};
+use super::open_identity;
+use super::session::Session;
 use crate::client::{Client, MESSAGE_BYTES_MAX};
 use crate::error::{Error, ErrorCode, Retry};
 use crate::manager::Connection;
@@ -27,9 +28,12 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often to check for expired batches while no node is reachable.
 const SEARCH_TICK: Duration = Duration::from_millis(500);
 
-/// Runs until the producer terminates, or is closed and all its events have completed.
-pub(super) async fn run(client: Client, shared: Arc<ProducerShared>, settings: Settings) {
-    let mut sender = Sender { client, shared, settings, last_error: None, tries: 0 };
+/// Starts the task. It runs until the session terminates, or all its producers are closed and their events have completed.
+pub(super) fn spawn(client: Client, session: Arc<Session>) {
+    tokio::spawn(run(Sender { client, session, last_error: None, tries: 0 }));
+}
+
+async fn run(mut sender: Sender) {
     while let Some(connection) = sender.next_connection().await {
         let ended = match sender.open(&connection).await {
             Ok(stream) => sender.serve(&connection, stream).await,
@@ -44,10 +48,19 @@ pub(super) async fn run(client: Client, shared: Arc<ProducerShared>, settings: S
 
 struct Sender {
     client: Client,
-    shared: Arc<ProducerShared>,
-    settings: Settings,
+    session: Arc<Session>,
     last_error: Option<Error>,
     tries: u32,
+}
+
+impl Drop for Sender {
+    fn drop(&mut self) {
+        self.client.producers().shared_sessions.remove(&self.session);
+        // The task's runtime has shut down. Producers on other runtimes must not wait for it.
+        if !self.is_finished() {
+            self.end(Error::Closed);
+        }
+    }
 }
 
 struct Stream {
@@ -84,13 +97,15 @@ impl Sender {
     async fn open(&mut self, connection: &Connection) -> Result<Stream, Error> {
         let (requests, frames) = mpsc::channel(FRAMES_AHEAD);
         let open = PublishOpen {
-            topic: self.shared.topic.name.clone(),
+            topic: self.session.topic.name.clone(),
             namespace: self.client.namespace().to_owned(),
-            ack: self.settings.ack.into(),
-            groups: self.settings.groups.clone(),
-            handled_timeout_ms: u32::try_from(self.settings.handled_timeout.as_millis()).unwrap_or(u32::MAX),
-            topic_id: self.shared.topic.id,
-            watch_settings: self.shared.watch_settings,
+            ack: self.session.settings.ack.into(),
+            groups: self.session.settings.groups.clone(),
+            handled_timeout_ms: u32::try_from(self.session.settings.handled_timeout.as_millis()).unwrap_or(u32::MAX),
+            topic_id: self.session.topic.id,
+            watch_settings: true,
+            follows_partitions: true,
+            known_partitions: self.session.lock().partitions(),
             ..PublishOpen::default()
         };
         let first = requests.try_send(PublishStreamRequest { frame: Some(Frame::Open(open)) });
@@ -131,7 +146,7 @@ impl Sender {
                         slot.send(frames.pop_front().expect("it is not empty"));
                     }
                 }
-                () = self.shared.work.notified() => {}
+                () = self.session.work.notified() => {}
                 () = until(deadline) => self.check_timeout()?,
             }
         }
@@ -139,7 +154,7 @@ impl Sender {
 
     /// Moves the due batches into `frames`, and returns the next deadline.
     fn gather(&self, frames: &mut VecDeque<PublishStreamRequest>) -> Option<Instant> {
-        let mut state = self.shared.lock();
+        let mut state = self.session.lock();
         let batches = state.due(Instant::now());
         frames.extend(batches.into_iter().map(|batch| PublishStreamRequest { frame: Some(Frame::Batch(batch)) }));
         let answer = state.waiting_since().map(|since| since + self.response_timeout());
@@ -153,10 +168,8 @@ impl Sender {
     ) -> Result<(), Error> {
         let Some(response) = response else { return Err(Error::Lost("the node ended the publish stream".into())) };
         if let Some(topic) = response.opened.and_then(|opened| opened.topic) {
-            let known = &self.shared.topic;
-            let has_changed =
-                topic.event_bytes_max != known.event_bytes_max || topic.dedup_window_ms != known.dedup_window_ms;
-            self.shared.is_outdated.store(has_changed, Ordering::Relaxed);
+            self.session.is_outdated.store(!self.session.packs_for(&topic), Ordering::Relaxed);
+            self.session.lock().grow(topic.partitions);
         }
         if response.answers.is_empty() {
             return Ok(());
@@ -167,13 +180,13 @@ impl Sender {
         self.tries = 0;
         let mut finished = Vec::new();
         let elsewhere = {
-            let mut state = self.shared.lock();
+            let mut state = self.session.lock();
             for answer in response.answers {
                 state.handle_answer(answer, &mut finished);
             }
             state.take_failover_reason()
         };
-        self.shared.complete(finished);
+        self.session.complete(finished);
         match elsewhere {
             Some(error) => Err(Error::Lost(format!("the node could not reach a shard owner: {error}").into())),
             None => Ok(()),
@@ -181,11 +194,11 @@ impl Sender {
     }
 
     fn response_timeout(&self) -> Duration {
-        RESPONSE_TIMEOUT + self.settings.handled_timeout
+        RESPONSE_TIMEOUT + self.session.settings.handled_timeout
     }
 
     fn check_timeout(&self) -> Result<(), Error> {
-        let waiting = self.shared.lock().waiting_since();
+        let waiting = self.session.lock().waiting_since();
         match waiting {
             Some(since) if since.elapsed() >= self.response_timeout() => {
                 Err(Error::Lost(format!("no response to a batch in {:?}", self.response_timeout()).into()))
@@ -199,8 +212,8 @@ impl Sender {
     /// itself.
     async fn renew_identities(&mut self) -> Result<(), Error> {
         loop {
-            let Some(index) = self.shared.lock().needing_identity() else { return Ok(()) };
-            if !self.settings.name.is_empty() {
+            let Some(index) = self.session.lock().needing_identity() else { return Ok(()) };
+            if !self.session.settings.name.is_empty() {
                 let message = "earlier events are missing: this named producer's sequence cannot continue";
                 self.end(Error::unknown(message));
                 return Ok(());
@@ -208,12 +221,12 @@ impl Sender {
             // This request is not on the stream, so its error says nothing about the batches in flight there.
             let opened = open_identity(&self.client, "").await;
             let (identity, _) =
-                opened.inspect_err(|error| self.shared.lock().lost(&Error::Lost(error.to_string().into())))?;
+                opened.inspect_err(|error| self.session.lock().lost(&Error::Lost(error.to_string().into())))?;
             let mut finished = Vec::new();
-            self.shared.lock().renumber(index, identity, &mut finished);
+            self.session.lock().renumber(index, identity, &mut finished);
             let unknown = finished.len();
             tracing::warn!(partition = index, unknown, "a new producer id: the outcome of earlier batches is unknown");
-            self.shared.complete(finished);
+            self.session.complete(finished);
         }
     }
 
@@ -221,7 +234,7 @@ impl Sender {
     /// is finished.
     async fn handle_stream_error(&mut self, connection: &Connection, error: Error) -> bool {
         tracing::debug!(%error, address = %connection.address, "the publish stream ended");
-        self.shared.lock().lost(&error);
+        self.session.lock().lost(&error);
         if error.code() == ErrorCode::PermissionDenied && !self.client.is_interactive() {
             return self.fail_pending(&error).await;
         }
@@ -245,34 +258,34 @@ impl Sender {
     async fn fail_pending(&self, error: &Error) -> bool {
         let mut finished = Vec::new();
         let is_open = {
-            let mut state = self.shared.lock();
+            let mut state = self.session.lock();
             state.fail_pending(error, &mut finished);
-            !state.closing && state.ended.is_none()
+            !state.is_closing() && state.ended.is_none()
         };
-        self.shared.complete(finished);
+        self.session.complete(finished);
         if is_open {
-            self.shared.work.notified().await;
+            self.session.work.notified().await;
         }
         is_open
     }
 
     fn expire(&self) {
         let mut finished = Vec::new();
-        self.shared.lock().expire(Instant::now(), self.last_error.as_ref(), &mut finished);
+        self.session.lock().expire(Instant::now(), self.last_error.as_ref(), &mut finished);
         if !finished.is_empty() {
-            self.shared.complete(finished);
+            self.session.complete(finished);
         }
     }
 
     fn end(&self, error: Error) {
         let mut finished = Vec::new();
-        self.shared.lock().end(error, &mut finished);
-        self.shared.complete(finished);
+        self.session.lock().end(error, &mut finished);
+        self.session.complete(finished);
     }
 
     fn is_finished(&self) -> bool {
-        let state = self.shared.lock();
-        state.ended.is_some() || state.closing && state.is_idle()
+        let state = self.session.lock();
+        state.ended.is_some() || state.is_closing() && state.is_idle()
     }
 }
 

@@ -1,4 +1,4 @@
-//! The producer's state across all partitions: routing, memory accounting, flushes and counts.
+//! A session's state across all partitions and producers: routing, retries and results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,8 +10,9 @@ use weft_common::rng::SeededRng;
 use weft_proto::v1::publish_answer::Result as Answered;
 use weft_proto::v1::{Ack, Event, PublishAnswer, PublishBatch, Receipt, Topic};
 
+use super::Settings;
+use super::account::{Account, AccountId, Origin};
 use super::partition_queue::{Batch, Identity, Outcome, PartitionQueue, Reply};
-use super::{Published, Settings};
 use crate::error::{Error, ErrorCode, Retry};
 
 /// The delay before a rejected batch is resent.
@@ -24,6 +25,9 @@ pub(crate) type Finished = Vec<(Batch, Result<Receipt, Error>)>;
 
 pub(crate) struct ProducerState {
     queues: Vec<PartitionQueue>,
+    /// The limits and the identity with which a partition's queue starts.
+    limits: Limits,
+    identity: Identity,
     /// The partitions that have buffered or queued events.
     active: BTreeSet<usize>,
     /// The partition of each request in flight, by request ID.
@@ -31,16 +35,13 @@ pub(crate) struct ProducerState {
     next_request: u64,
     /// The partition that receives keyless events until its batch is full.
     keyless: usize,
-    /// Whether the topic has a deduplication window.
-    deduplicates: bool,
     partitioner: crate::Partitioner,
-    /// Bytes of the events that have not completed.
-    bytes: usize,
-    /// The current flush generation, and the number of incomplete batches in each generation.
-    generation: u64,
-    unanswered: BTreeMap<u64, usize>,
-    counts: Published,
-    first_error: Option<Error>,
+    /// The producers that have not been dropped.
+    accounts: BTreeMap<AccountId, Account>,
+    /// The producer that joined last.
+    last_account: AccountId,
+    /// The number of producers that are not closed.
+    open_accounts: usize,
     /// The latest error that caused a retry, until the next receipt.
     waits_for: Option<Error>,
     /// Set if the connected node could not reach a shard leader, so another node should be tried.
@@ -48,15 +49,14 @@ pub(crate) struct ProducerState {
     /// Whether the producer copies batches from another log. Their sequence numbers record the copy's progress, so no
     /// batch may shift into the numbers of a failed one: a resumed copy would skip some events and duplicate others.
     copies: bool,
-    /// No more events are accepted.
-    pub(crate) closing: bool,
-    /// Why the producer has ended.
+    /// Why the session has ended.
     pub(crate) ended: Option<Error>,
     rng: SeededRng,
     settings: Settings,
 }
 
 impl ProducerState {
+    /// Creates the state with one producer, which has the default [`AccountId`].
     pub(crate) fn new(
         topic: &Topic,
         identity: Identity,
@@ -69,106 +69,156 @@ impl ProducerState {
         let batch_bytes = settings.batch_bytes;
         let compression = settings.compression;
         let limits = Limits { batch_bytes, event_bytes, ids_alone, compression, ..Limits::default() };
-        let now = Instant::now();
-        let queue = |index| match PartitionQueue::new(index, limits, identity, now) {
-            queue if settings.ack == Ack::Accepted => queue.with_gaps(),
-            queue => queue,
-        };
-        let queues: Vec<PartitionQueue> = (0..topic.partitions).map(queue).collect();
-        ProducerState {
-            keyless: usize::try_from(keyless % queues.len() as u64).expect("below the number of queues"),
-            deduplicates: ids_alone,
+        let mut state = ProducerState {
+            queues: Vec::new(),
+            limits,
+            identity,
+            keyless: usize::try_from(keyless % u64::from(topic.partitions)).expect("below the number of partitions"),
             partitioner: topic.partitioner(),
-            queues,
             active: BTreeSet::new(),
             in_flight: BTreeMap::new(),
             next_request: 1,
-            bytes: 0,
-            generation: 0,
-            unanswered: BTreeMap::new(),
-            counts: Published::default(),
-            first_error: None,
+            accounts: BTreeMap::from([(AccountId::default(), Account::default())]),
+            last_account: AccountId::default(),
+            open_accounts: 1,
             waits_for: None,
             failover_reason: None,
             copies: false,
-            closing: false,
             ended: None,
             rng,
             settings,
+        };
+        state.grow(topic.partitions);
+        state
+    }
+
+    /// Returns the highest partition count that the topic is known to have.
+    pub(crate) fn partitions(&self) -> u32 {
+        u32::try_from(self.queues.len()).expect("made from a u32")
+    }
+
+    /// Adds the partitions that the topic has gained. Buffered events keep theirs, because they may be stored there.
+    pub(crate) fn grow(&mut self, partitions: u32) {
+        for index in self.partitions()..partitions {
+            let queue = PartitionQueue::new(index, self.limits, self.identity, Instant::now());
+            self.queues.push(if self.settings.ack == Ack::Accepted { queue.with_gaps() } else { queue });
         }
     }
 
-    /// Returns whether the in-flight bytes are below their limit.
-    pub(crate) fn has_capacity(&self) -> bool {
-        self.bytes < self.settings.in_flight_bytes_max
+    /// Adds a producer, unless the session is about to end or belongs to a copy.
+    pub(crate) fn join(&mut self) -> Option<AccountId> {
+        if self.ended.is_some() || self.is_closing() || self.copies {
+            return None;
+        }
+        self.last_account.0 += 1;
+        self.open_accounts += 1;
+        self.accounts.insert(self.last_account, Account::default());
+        Some(self.last_account)
+    }
+
+    /// Returns whether the session has only ever had one producer. If so, no other can join it from now on.
+    pub(crate) fn reserve_for_copy(&mut self) -> bool {
+        self.copies = self.last_account == AccountId::default();
+        self.copies
+    }
+
+    pub(crate) fn account(&mut self, id: AccountId) -> &mut Account {
+        self.accounts.get_mut(&id).expect("an account exists until its producer is dropped")
+    }
+
+    /// Stops accepting a producer's events.
+    pub(crate) fn close(&mut self, id: AccountId) {
+        if !std::mem::replace(&mut self.account(id).is_closed, true) {
+            self.open_accounts -= 1;
+        }
+    }
+
+    /// Forgets a dropped producer. Its buffered events are still sent.
+    pub(crate) fn leave(&mut self, id: AccountId) {
+        self.close(id);
+        self.accounts.remove(&id);
+    }
+
+    /// Returns whether all producers are closed.
+    pub(crate) fn is_closing(&self) -> bool {
+        self.open_accounts == 0
+    }
+
+    /// Returns whether a producer's in-flight bytes are below their limit.
+    pub(crate) fn has_capacity(&mut self, id: AccountId) -> bool {
+        self.account(id).bytes < self.settings.in_flight_bytes_max
+    }
+
+    /// Returns why the session has ended, if it has. The producer's next flush then reports that too.
+    pub(crate) fn termination(&mut self, id: AccountId) -> Option<Error> {
+        let error = self.ended.clone()?;
+        self.account(id).first_error.get_or_insert_with(|| error.clone());
+        Some(error)
+    }
+
+    /// Returns the origin of a producer's next event, or why it accepts none.
+    pub(crate) fn check_open(&mut self, id: AccountId) -> Result<Origin, Error> {
+        if let Some(error) = self.termination(id) {
+            return Err(error);
+        }
+        let account = self.account(id);
+        if account.is_closed { Err(Error::Closed) } else { Ok(Origin { account: id, generation: account.generation }) }
     }
 
     /// Packs an event into its partition. Returns whether to wake the sender task.
-    pub(crate) fn push(&mut self, event: &Event, reply: Option<Reply>, now_ms: i64) -> Result<bool, Error> {
-        if let Some(error) = &self.ended {
-            return Err(error.clone());
-        }
-        if self.closing {
-            return Err(Error::Closed);
-        }
-        let partitions = u32::try_from(self.queues.len()).expect("made from a u32");
-        let required = hashing::required_partition(event, self.partitioner, partitions, self.deduplicates);
+    pub(crate) fn push(
+        &mut self,
+        id: AccountId,
+        event: &Event,
+        reply: Option<Reply>,
+        now_ms: i64,
+    ) -> Result<bool, Error> {
+        let origin = self.check_open(id)?;
+        let required = hashing::required_partition(event, self.partitioner, self.partitions(), self.limits.ids_alone);
         let index = required.map_or(self.keyless, |partition| partition as usize);
-        let pushed =
-            self.queues[index].push(event, reply, now_ms, self.generation).map_err(|error| unpackable(&error))?;
-        self.note_sealed(usize::from(pushed.sealed));
+        let pushed = self.queues[index].push(event, reply, now_ms, origin).map_err(|error| unpackable(&error))?;
         if required.is_none() && pushed.sealed {
             self.keyless = (index + 1) % self.queues.len();
         }
-        self.bytes += pushed.bytes;
+        self.account(id).add(1, pushed.bytes);
         if pushed.wake {
             self.active.insert(index);
         }
         Ok(pushed.wake)
     }
 
-    /// Queues a batch from another log, starting at `first_sequence`.
-    pub(crate) fn copy(&mut self, partition: u32, first_sequence: u64, batch: &weft_batch::Batch) -> Result<(), Error> {
-        if let Some(error) = &self.ended {
-            return Err(error.clone());
-        }
-        if self.closing {
-            return Err(Error::Closed);
-        }
+    /// Queues a batch from another log, starting at `first_sequence`. Requires [`ProducerState::reserve_for_copy`].
+    pub(crate) fn copy(
+        &mut self,
+        id: AccountId,
+        partition: u32,
+        first_sequence: u64,
+        batch: &weft_batch::Batch,
+    ) -> Result<(), Error> {
+        let origin = self.check_open(id)?;
         let index = partition as usize;
         let queue = self.queues.get_mut(index);
         let queue = queue.ok_or_else(|| Error::invalid(format!("the topic has no partition {partition}")))?;
-        let bytes = queue.copy(batch, first_sequence, self.generation, Instant::now()).ok_or_else(|| {
+        let bytes = queue.copy(batch, first_sequence, origin, Instant::now()).ok_or_else(|| {
             Error::invalid(format!("{first_sequence} is not the next sequence number of partition {partition}"))
         })?;
         self.copies = true;
-        self.note_sealed(1);
-        self.bytes += bytes;
+        self.account(id).add(batch.count(), bytes);
         self.active.insert(index);
         Ok(())
     }
 
-    fn note_sealed(&mut self, batches: usize) {
-        if batches > 0 {
-            *self.unanswered.entry(self.generation).or_default() += batches;
-        }
-    }
-
-    /// Seals all open batches and starts a new flush generation. Returns the generation that ended.
-    pub(crate) fn seal_all(&mut self) -> u64 {
+    /// Seals the open batches that hold a producer's events, and starts its next flush generation. Returns the one that ended.
+    pub(crate) fn begin_flush(&mut self, id: AccountId) -> u64 {
         let now = Instant::now();
-        let mut sealed = 0;
         for index in &self.active {
-            sealed += usize::from(self.queues[*index].seal(self.generation, now));
+            if self.queues[*index].is_gathering_for(id) {
+                self.queues[*index].seal(now);
+            }
         }
-        self.note_sealed(sealed);
-        self.generation += 1;
-        self.generation - 1
-    }
-
-    /// Returns whether every batch up to and including `generation` has completed.
-    pub(crate) fn is_flushed(&self, generation: u64) -> bool {
-        self.unanswered.first_key_value().is_none_or(|(first, _)| *first > generation)
+        let account = self.account(id);
+        account.generation += 1;
+        account.generation - 1
     }
 
     /// Returns whether no event is buffered, queued or in flight.
@@ -176,27 +226,9 @@ impl ProducerState {
         self.active.is_empty()
     }
 
-    /// Returns the first error since the last call, or else the counts.
-    pub(crate) fn report(&mut self) -> Result<Published, Error> {
-        match self.first_error.take() {
-            None => Ok(self.counts),
-            Some(error) => Err(error),
-        }
-    }
-
-    /// Returns the counts of completed events.
-    pub(crate) fn counts(&self) -> Published {
-        self.counts
-    }
-
     /// Returns the error that is currently causing retries.
     pub(crate) fn waits_for(&self) -> Option<Error> {
         self.waits_for.clone()
-    }
-
-    /// The first error since the last report.
-    pub(crate) fn failure(&self) -> Option<Error> {
-        self.first_error.clone()
     }
 
     /// The batches that are due now.
@@ -206,14 +238,11 @@ impl ProducerState {
         for index in active {
             let queue = &mut self.queues[index];
             let partition = queue.partition;
-            let mut sealed = 0;
-            while let Some(next) = queue.next(self.next_request, now, self.settings.linger, self.generation) {
-                sealed += usize::from(next.sealed);
+            while let Some(packed) = queue.next(self.next_request, now, self.settings.linger) {
                 self.in_flight.insert(self.next_request, index);
-                batches.push(PublishBatch { request_id: self.next_request, partition, packed: next.packed });
+                batches.push(PublishBatch { request_id: self.next_request, partition, packed });
                 self.next_request += 1;
             }
-            self.note_sealed(sealed);
         }
         batches
     }
@@ -246,7 +275,11 @@ impl ProducerState {
                 }
                 return;
             }
-            Some(Answered::Error(error)) => {
+            Some(Answered::Error(mut error)) => {
+                // Partitions are never removed, so the node has yet to learn of this one.
+                if error.code() == ErrorCode::UnknownPartition {
+                    error.set_retry(weft_proto::v1::Retry::Same);
+                }
                 rest = Duration::from_millis(error.retry_after_ms.into()).min(RETRY_AFTER_MAX);
                 Error::from(error)
             }
@@ -263,8 +296,8 @@ impl ProducerState {
             }
             (Outcome::Done, Some(batch)) => self.fail(index, batch, error, finished),
             // Half a batch would be stored.
-            (Outcome::Split(_), _) if self.copies => self.end(error, finished),
-            (Outcome::Split(generation), _) => *self.unanswered.entry(generation).or_default() += 1,
+            (Outcome::Split, _) if self.copies => self.end(error, finished),
+            (Outcome::Split, _) => {}
             (Outcome::Done | Outcome::Retry, _) => {
                 tracing::debug!(%error, partition = index, "retrying a batch");
                 if is_leader_unreachable(&error) {
@@ -293,9 +326,9 @@ impl ProducerState {
 
     /// Fails all events with `error` after the stream was lost. The producer stays usable, unless it copies.
     pub(crate) fn fail_pending(&mut self, error: &Error, finished: &mut Finished) {
-        self.seal_all();
         let now = Instant::now();
         for index in self.active.clone() {
+            self.queues[index].seal(now);
             while let Some((batch, _)) = self.queues[index].expire(now) {
                 let error = error_of(&batch, error);
                 self.fail(index, batch, error, finished);
@@ -348,45 +381,37 @@ impl ProducerState {
         self.retire(index);
     }
 
-    /// Ends the producer: batches that are certainly not stored fail with `error`, and the others with an unknown outcome.
+    /// Ends the session: batches that are certainly not stored fail with `error`, and the others with an unknown outcome.
     pub(crate) fn end(&mut self, error: Error, finished: &mut Finished) {
         self.in_flight.clear();
         let now = Instant::now();
         for index in std::mem::take(&mut self.active) {
-            let batches = self.queues[index].drain(self.generation, now);
+            let batches = self.queues[index].drain(now);
             for batch in batches {
                 let error = error_of(&batch, &error);
                 self.count(&batch, Some(&error));
                 finished.push((batch, Err(error)));
             }
         }
-        self.unanswered.clear();
-        self.bytes = 0;
-        self.first_error.get_or_insert_with(|| error.clone());
+        // Deleting a topic is no failure of a producer whose events have all completed.
+        if error.code() != ErrorCode::UnknownTopic {
+            for account in self.accounts.values_mut() {
+                account.first_error.get_or_insert_with(|| error.clone());
+            }
+        }
         self.ended = Some(error);
     }
 
     fn finish(&mut self, index: usize, batch: Batch, result: Result<Receipt, Error>, finished: &mut Finished) {
         self.count(&batch, result.as_ref().err());
-        self.bytes -= batch.bytes;
-        if let Some(left) = self.unanswered.get_mut(&batch.generation) {
-            *left -= 1;
-            if *left == 0 {
-                self.unanswered.remove(&batch.generation);
-            }
-        }
         self.retire(index);
         finished.push((batch, result));
     }
 
     fn count(&mut self, batch: &Batch, error: Option<&Error>) {
-        let count = u64::from(batch.count());
-        match error {
-            None => self.counts.events += count,
-            Some(error) => {
-                let unknown = error.code() == ErrorCode::OutcomeUnknown;
-                *if unknown { &mut self.counts.unknown } else { &mut self.counts.failed } += count;
-                self.first_error.get_or_insert_with(|| error.clone());
+        for share in &batch.shares {
+            if let Some(account) = self.accounts.get_mut(&share.origin.account) {
+                account.complete(share, error);
             }
         }
     }
@@ -431,150 +456,4 @@ fn unpackable(error: &BatchError) -> Error {
 }
 
 #[cfg(test)]
-mod tests {
-    use weft_batch::Packer;
-    use weft_proto::v1;
-
-    use super::*;
-
-    const TIMEOUT: Duration = Duration::from_secs(5);
-
-    fn producer(partitions: u32) -> ProducerState {
-        let settings = Settings {
-            name: "copy".into(),
-            first_session: true,
-            ack: v1::Ack::Committed,
-            groups: Vec::new(),
-            handled_timeout: Duration::ZERO,
-            linger: Duration::ZERO,
-            batch_bytes: 1 << 10,
-            compression: v1::Compression::None,
-            in_flight_bytes_max: 1 << 20,
-            timeout: TIMEOUT,
-        };
-        let topic = Topic { partitions, event_bytes_max: 1 << 10, ..Topic::default() };
-        ProducerState::new(&topic, Identity { id: 1, epoch: 1 }, 0, SeededRng::new(1), settings)
-    }
-
-    /// A producer with one event in flight on each of two partitions, and a third event that is not sent yet.
-    fn sending() -> (ProducerState, Vec<PublishBatch>) {
-        let mut state = producer(2);
-        for partition in 0..2 {
-            state.keyless = partition;
-            state.push(&Event::default(), None, 1).expect("an empty event fits");
-        }
-        let sent = state.due(Instant::now());
-        assert_eq!(sent.len(), 2);
-        state.push(&Event::default(), None, 1).expect("an empty event fits");
-        (state, sent)
-    }
-
-    fn error_codes(finished: &Finished) -> Vec<ErrorCode> {
-        finished.iter().filter_map(|(_, result)| result.as_ref().err()).map(Error::code).collect()
-    }
-
-    /// A producer that copies three batches of two events each.
-    fn copying() -> ProducerState {
-        let mut state = producer(1);
-        let mut packer = Packer::new(Limits::default());
-        (0..2).for_each(|_| packer.push(&Event::default(), 1).expect("an empty event fits"));
-        let packed = packer.finish(None, None).expect("it has events");
-        let batch = weft_batch::Batch::parse(packed).expect("packed here");
-        for first_sequence in [0, 2, 4] {
-            state.copy(0, first_sequence, &batch).expect("it is the next");
-        }
-        state
-    }
-
-    #[test]
-    fn fencing_leaves_other_batches_in_flight_unknown() {
-        let (mut state, sent) = sending();
-        let mut finished = Finished::new();
-        let fenced = ErrorCode::ProducerFenced;
-        let error = v1::Error { code: fenced.into(), retry: v1::Retry::Never.into(), ..v1::Error::default() };
-        let result = Some(Answered::Error(error));
-        let answer = PublishAnswer { request_id: sent[0].request_id, result, ..Default::default() };
-        state.handle_answer(answer, &mut finished);
-        assert_eq!(error_codes(&finished), [fenced, ErrorCode::OutcomeUnknown, fenced]);
-        assert_eq!(state.counts(), Published { events: 0, failed: 2, unknown: 1 });
-    }
-
-    #[test]
-    fn only_a_rejection_proves_that_batches_in_flight_are_not_stored() {
-        for (cause, in_flight, unknown) in [
-            (ErrorCode::TooLarge, ErrorCode::OutcomeUnknown, 2),
-            (ErrorCode::Unauthenticated, ErrorCode::Unauthenticated, 0),
-            (ErrorCode::UnknownTopic, ErrorCode::UnknownTopic, 0),
-        ] {
-            let (mut state, _) = sending();
-            let mut finished = Finished::new();
-            let error = Error::refused(cause, "the stream ended");
-            state.lost(&error);
-            state.end(error, &mut finished);
-            assert_eq!(error_codes(&finished), [in_flight, in_flight, cause]);
-            assert_eq!(state.counts(), Published { events: 0, failed: 3 - unknown, unknown }, "{cause:?}");
-        }
-    }
-
-    #[test]
-    fn a_denied_producer_reuses_the_sequence_numbers_of_its_failed_events() {
-        let (mut state, _) = sending();
-        let mut finished = Finished::new();
-        let denied = Error::refused(ErrorCode::PermissionDenied, "no role allows it");
-        state.lost(&denied);
-        state.fail_pending(&denied, &mut finished);
-        assert_eq!(error_codes(&finished), [ErrorCode::PermissionDenied; 3]);
-        assert!(state.is_idle() && state.is_flushed(u64::MAX));
-
-        state.push(&Event::default(), None, 1).expect("the producer is still open");
-        let header = weft_batch::Header::read(&state.due(Instant::now())[0].packed).expect("the packer wrote it");
-        assert_eq!(header.producer.map(|producer| producer.first_sequence), Some(0));
-    }
-
-    #[test]
-    fn a_copy_ends_with_the_first_batch_that_is_refused() {
-        for code in [ErrorCode::TooLarge, ErrorCode::SchemaMismatch] {
-            let mut state = copying();
-            let mut finished = Finished::new();
-            let sent = state.due(Instant::now());
-            assert_eq!(sent.len(), 3);
-            let refused = v1::Error { code: code.into(), retry: v1::Retry::Never.into(), ..v1::Error::default() };
-            let result = Some(Answered::Error(refused));
-            state.handle_answer(
-                PublishAnswer { request_id: sent[0].request_id, result, ..Default::default() },
-                &mut finished,
-            );
-            assert_eq!(state.ended.as_ref().map(Error::code), Some(code), "nothing moves up into its numbers");
-            assert!(state.is_idle() && state.due(Instant::now()).is_empty());
-        }
-    }
-
-    #[test]
-    fn overloaded_batch_waits_for_retry_after() {
-        for (retry_after_ms, rest) in [(3_000, Duration::from_secs(3)), (90_000, RETRY_AFTER_MAX)] {
-            let mut state = copying();
-            let mut finished = Finished::new();
-            let began = Instant::now();
-            for PublishBatch { request_id, .. } in state.due(began) {
-                let code = ErrorCode::Overloaded.into();
-                let retry = v1::Retry::Same.into();
-                let refusal = v1::Error { code, retry, retry_after_ms, ..v1::Error::default() };
-                state.handle_answer(
-                    PublishAnswer { request_id, result: Some(Answered::Error(refusal)), ..Default::default() },
-                    &mut finished,
-                );
-            }
-            assert!(state.due(began + rest - Duration::from_millis(1)).is_empty());
-            assert_eq!((state.due(Instant::now() + rest).len(), finished.len()), (3, 0));
-        }
-    }
-
-    #[test]
-    fn a_copy_ends_with_the_first_batch_that_times_out() {
-        let mut state = copying();
-        let mut finished = Finished::new();
-        state.expire(Instant::now() + TIMEOUT, None, &mut finished);
-        assert!(state.ended.is_some() && state.is_idle());
-        assert_eq!(finished.len(), 3, "each batch completes once");
-    }
-}
+mod tests;

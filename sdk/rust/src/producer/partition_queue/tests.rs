@@ -17,14 +17,14 @@ fn queue(batches: u64) -> PartitionQueue {
 }
 
 fn push(queue: &mut PartitionQueue) {
-    queue.push(&Event::default(), None, 1, 0).expect("an empty event fits");
-    assert!(queue.seal(0, Instant::now()));
+    queue.push(&Event::default(), None, 1, Origin::default()).expect("an empty event fits");
+    assert!(queue.seal(Instant::now()));
 }
 
 /// Sends all due batches with request IDs from `from` on, and returns the producer ID and first sequence of each.
 fn send(queue: &mut PartitionQueue, from: u64) -> Vec<(u64, u64)> {
     let producer = |packed: &Bytes| Header::read(packed).expect("packed here").producer.expect("it is numbered");
-    let next = |request| queue.next(request, Instant::now(), Duration::ZERO, 0).map(|next| producer(&next.packed));
+    let next = |request| queue.next(request, Instant::now(), Duration::ZERO).map(|packed| producer(&packed));
     (from..).map_while(next).map(|producer| (producer.id, producer.first_sequence)).collect()
 }
 
@@ -118,17 +118,17 @@ fn schema_mismatch_fails_only_the_invalid_event() {
     for number in 0..5 {
         let (reply, result) = oneshot::channel();
         let event = Event { data: vec![number].into(), deliver_at_ms: 9_000, ..Event::default() };
-        queue.push(&event, Some(reply), 1, 0).expect("it fits");
+        queue.push(&event, Some(reply), 1, Origin::default()).expect("it fits");
         waiting.push(result);
     }
-    assert!(queue.seal(0, Instant::now()));
+    assert!(queue.seal(Instant::now()));
     push(&mut queue);
     let mut stored = Vec::new();
     let mut refused = 0;
     let mut request = 0;
     while !queue.is_idle() {
-        let next = queue.next(request, Instant::now(), Duration::ZERO, 0).expect("all before it is answered");
-        let batch = weft_batch::Batch::parse(next.packed).expect("a whole batch");
+        let next = queue.next(request, Instant::now(), Duration::ZERO).expect("all before it is answered");
+        let batch = weft_batch::Batch::parse(next).expect("a whole batch");
         batch.check_body().expect("its sum is right");
         let events: Vec<Event> = (0..batch.count()).map(|index| batch.decode(index).expect("an event")).collect();
         let first = batch.header().producer.expect("it is numbered").first_sequence;
@@ -169,10 +169,10 @@ fn invalid_events_cause_no_backoff() {
         for number in 0..EVENTS {
             let (reply, result) = oneshot::channel();
             let event = Event { data: vec![number].into(), ..Event::default() };
-            queue.push(&event, Some(reply), 1, 0).expect("it fits");
+            queue.push(&event, Some(reply), 1, Origin::default()).expect("it fits");
             waiting.push(result);
             if number % 20 == 19 {
-                assert!(queue.seal(0, now));
+                assert!(queue.seal(now));
             }
         }
         let mut stored = Vec::new();
@@ -180,8 +180,8 @@ fn invalid_events_cause_no_backoff() {
         while !queue.is_idle() {
             let first_request = request;
             let mut sent = Vec::new();
-            while let Some(next) = queue.next(request, now, Duration::ZERO, 0) {
-                sent.push(weft_batch::Batch::parse(next.packed).expect("a whole batch"));
+            while let Some(next) = queue.next(request, now, Duration::ZERO) {
+                sent.push(weft_batch::Batch::parse(next).expect("a whole batch"));
                 request += 1;
             }
             assert!(!sent.is_empty(), "all is answered, and nothing is sent");
@@ -239,10 +239,10 @@ fn copy_uses_the_given_sequence_and_clears_the_stamp() {
     let stored = weft_batch::Batch::parse(stored.into()).expect("as a shard stores it");
 
     let mut queue = PartitionQueue::new(2, Limits::default(), OLD, Instant::now());
-    assert!(queue.copy(&stored, 40, 0, Instant::now()).is_some(), "the first may have any number");
-    assert!(queue.copy(&stored, 40, 0, Instant::now()).is_none(), "the next may not");
-    assert!(queue.copy(&stored, 41, 0, Instant::now()).is_some());
-    let sent = queue.next(1, Instant::now(), Duration::ZERO, 0).expect("it is due").packed;
+    assert!(queue.copy(&stored, 40, Origin::default(), Instant::now()).is_some(), "the first may have any number");
+    assert!(queue.copy(&stored, 40, Origin::default(), Instant::now()).is_none(), "the next may not");
+    assert!(queue.copy(&stored, 41, Origin::default(), Instant::now()).is_some());
+    let sent = queue.next(1, Instant::now(), Duration::ZERO).expect("it is due");
     let header = Header::read(&sent).expect("a batch");
     assert_eq!(header.producer, Some(Producer { id: OLD.id, epoch: OLD.epoch, first_sequence: 40 }));
     assert_eq!(header.stamped(UNSTORED), header, "a log time would delay it");
