@@ -21,14 +21,20 @@ const JOURNAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// first figure.
 pub(crate) async fn settled_cluster(nodes: usize, variables: &[(&str, &str)]) -> Result<Cluster> {
     let cluster = Cluster::start_with(nodes, variables).await?;
+    wait_for_journal(&cluster).await?;
+    Ok(cluster)
+}
+
+/// Waits until all nodes have pre-written their journal.
+pub(crate) async fn wait_for_journal(cluster: &Cluster) -> Result<()> {
     let began = Instant::now();
-    for node in 0..nodes {
+    for node in 0..cluster.names().len() {
         while cluster.metric(node, "weft_storage_slots").await? < f64::from(JOURNAL_FILES) {
             ensure!(began.elapsed() < JOURNAL_TIMEOUT, "the journal is not pre-written after {JOURNAL_TIMEOUT:?}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
-    Ok(cluster)
+    Ok(())
 }
 
 /// Creates a topic and returns its name.

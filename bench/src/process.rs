@@ -52,6 +52,25 @@ pub(crate) fn resident_bytes(pid: u32) -> Result<u64> {
     Ok(pages * rustix::param::page_size() as u64)
 }
 
+/// Returns the total bytes that `pids` have sent to disks, or to the page cache on their way there.
+pub(crate) fn written_bytes(pids: &[u32]) -> Result<u64> {
+    pids.iter().map(|pid| count(Path::new(&format!("/proc/{pid}/io")), &["write_bytes:"])).sum()
+}
+
+/// Returns whether all threads of `pids` sleep: none runs, or waits for a CPU or a disk.
+pub(crate) fn is_idle(pids: &[u32]) -> Result<bool> {
+    for pid in pids {
+        for thread in fs::read_dir(format!("/proc/{pid}/task")).with_context(|| format!("list the threads of {pid}"))? {
+            // A thread that has exited since it was listed was not asleep.
+            let stat = read(&thread?.path().join("stat")).unwrap_or_default();
+            if !stat.rsplit(')').next().is_some_and(|fields| fields.starts_with(" S")) {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
+}
+
 /// Raises the open-file limit to the hard limit. Many systems default to 1,024.
 pub(crate) fn allow_all_descriptors() -> Result<()> {
     let most = getrlimit(Resource::Nofile).maximum;

@@ -86,6 +86,11 @@ impl Cluster {
         Cluster::start_as(count, variables, &[], wrapper, None).await
     }
 
+    /// Like `start_wrapped`, but does not wait until the cluster is healthy.
+    pub fn launch_wrapped(count: usize, variables: &[(&str, &str)], wrapper: &[&str]) -> Result<Cluster> {
+        Cluster::launch(count, variables, &[], wrapper, None)
+    }
+
     /// Like `start_with`, with these data directories for the first nodes.
     pub async fn start_at(count: usize, variables: &[(&str, &str)], directories: &[PathBuf]) -> Result<Cluster> {
         Cluster::start_as(count, variables, directories, &[], None).await
@@ -112,6 +117,18 @@ impl Cluster {
         wrapper: &[&str],
         other: Option<&Path>,
     ) -> Result<Cluster> {
+        let mut cluster = Cluster::launch(count, variables, directories, wrapper, other)?;
+        cluster.wait_healthy(HEALTHY_MAX).await?;
+        Ok(cluster)
+    }
+
+    fn launch(
+        count: usize,
+        variables: &[(&str, &str)],
+        directories: &[PathBuf],
+        wrapper: &[&str],
+        other: Option<&Path>,
+    ) -> Result<Cluster> {
         let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let dir = TempDir::with_prefix("weft-e2e-").context("create a directory for the nodes")?;
         let directories = directories.to_vec();
@@ -128,7 +145,7 @@ impl Cluster {
             relays: Vec::new(),
         };
         weft(&["ca", "init", "--dir", &cluster.ca()?])?;
-        cluster.grow(count).await?;
+        cluster.add(count)?;
         Ok(cluster)
     }
 

@@ -23,7 +23,7 @@ use crate::{http1, table, targets};
 pub(crate) use self::grpc::SERVICE;
 pub(crate) use self::load::{callers, callers_over};
 pub(crate) use self::proxies::{Process, installed, start_echo};
-pub(crate) use self::routes::start_behind;
+pub(crate) use self::routes::{start_behind, start_echo_behind};
 pub(crate) use self::thrift::{Wire, call as thrift_call, read_head};
 
 /// How long a route may take to finish its last calls after the measured time.

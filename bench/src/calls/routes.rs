@@ -105,11 +105,16 @@ fn register(node: &str, echo: &str, protocol: Protocol) -> Result<()> {
 
 /// Starts a gRPC echo server whose home is the first node. Dropping the result kills the server.
 pub(crate) async fn start_behind(cluster: &Cluster) -> Result<Process> {
-    let (echo, address) = start_echo(Protocol::Grpc)?;
+    start_echo_behind(cluster, Protocol::Grpc).await
+}
+
+/// Like [`start_behind`], for gRPC or HTTP/1.1.
+pub(crate) async fn start_echo_behind(cluster: &Cluster, protocol: Protocol) -> Result<Process> {
+    let (echo, address) = start_echo(protocol)?;
     let nodes = cluster.addresses();
-    register(&nodes[0], &address, Protocol::Grpc)?;
+    register(&nodes[0], &address, protocol)?;
     for node in &nodes {
-        wait_until_ready(node, Protocol::Grpc).await?;
+        wait_until_ready(node, protocol).await?;
     }
     Ok(echo)
 }

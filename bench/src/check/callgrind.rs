@@ -12,7 +12,7 @@ use super::pieces::{COUNTED, PIECES, TURNS};
 use super::{Measurement, stdout_of};
 
 /// A working Callgrind installation.
-pub(super) struct Callgrind {
+pub(crate) struct Callgrind {
     /// Where its package is unpacked, if it is not installed.
     unpacked: Option<PathBuf>,
 }
@@ -23,7 +23,7 @@ impl Callgrind {
     ///
     /// # Errors
     /// Fails if no working Valgrind is available.
-    pub(super) fn find() -> Result<Callgrind> {
+    pub(crate) fn find() -> Result<Callgrind> {
         let directory = in_target("bench-valgrind")?;
         let own = || Callgrind { unpacked: Some(directory.clone()) };
         if let Some(found) = [own(), Callgrind { unpacked: None }].into_iter().find(|it| it.version().is_some()) {
@@ -70,11 +70,25 @@ impl Callgrind {
         Ok(counts)
     }
 
+    /// Returns the path of one of Valgrind's programs.
+    pub(crate) fn program(&self, name: &str) -> PathBuf {
+        self.unpacked.as_ref().map_or(name.into(), |directory| directory.join("usr/bin").join(name))
+    }
+
+    /// Returns the command line that runs Callgrind, to which options and a program are appended.
+    pub(crate) fn wrapper(&self) -> Vec<String> {
+        let mut words = vec!["env".to_owned()];
+        words.extend(
+            self.unpacked.iter().map(|directory| format!("VALGRIND_LIB={}/usr/libexec/valgrind", directory.display())),
+        );
+        words.extend([self.program("valgrind").display().to_string(), "--tool=callgrind".into(), "--quiet".into()]);
+        words
+    }
+
     fn command(&self) -> Command {
-        let program = self.unpacked.as_ref().map_or("valgrind".into(), |directory| directory.join("usr/bin/valgrind"));
-        let mut command = Command::new(program);
-        command.envs(self.unpacked.iter().map(|directory| ("VALGRIND_LIB", directory.join("usr/libexec/valgrind"))));
-        command.args(["--tool=callgrind", "--quiet"]);
+        let words = self.wrapper();
+        let mut command = Command::new(&words[0]);
+        command.args(&words[1..]);
         command
     }
 }

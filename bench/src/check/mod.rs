@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use weft_e2e::machine::in_ci;
 
-use self::callgrind::Callgrind;
+pub(crate) use self::callgrind::Callgrind;
 use crate::figure::Figure;
 use crate::table;
 
@@ -65,7 +65,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let callgrind = match Callgrind::find() {
         Ok(callgrind) => callgrind,
         Err(error) if args.bless => return Err(error),
-        Err(error) => return skip(&format!("{error:#}")),
+        Err(error) => return skip(&format!("{error:#}"), HOW_TO_BLESS),
     };
     let here = conditions(&callgrind);
     let measured = callgrind.count(args.broken.is_some())?;
@@ -83,7 +83,9 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
             eprintln!("the baseline is for another C library or valgrind, so library calls are not compared");
             (OWN, measured.own)
         }
-        Comparison::None(differences) => return skip(&format!("the baseline is for another build: {differences}")),
+        Comparison::None(differences) => {
+            return skip(&format!("the baseline is for another build: {differences}"), HOW_TO_BLESS);
+        }
     };
     let blessed: Counts = serde_json::from_value(baseline[section].take())
         .with_context(|| format!("the baseline has no {section:?}; {HOW_TO_BLESS}"))?;
@@ -96,8 +98,9 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     bail!("the instruction counts exceed the baseline; if that is intended, {HOW_TO_BLESS}")
 }
 
-fn skip(why: &str) -> Result<ExitCode> {
-    ensure!(!in_ci(), "cannot skip the check when CI=true: {why}; {HOW_TO_BLESS}");
+/// Reports a check that cannot run here. In CI, that is an error.
+pub(crate) fn skip(why: &str, remedy: &str) -> Result<ExitCode> {
+    ensure!(!in_ci(), "cannot skip the check when CI=true: {why}; {remedy}");
     eprintln!("SKIPPED: {why}");
     Ok(ExitCode::from(SKIPPED))
 }
@@ -125,7 +128,7 @@ fn comparison(blessed: &Value, here: &Value) -> Comparison {
 
 /// Returns everything other than the code that affects the counts. This includes the CPU's features, by which the C
 /// library picks its allocation and copy routines.
-fn conditions(callgrind: &Callgrind) -> Value {
+pub(crate) fn conditions(callgrind: &Callgrind) -> Value {
     let has_avx2 = fs::read_to_string("/proc/cpuinfo").is_ok_and(|flags| flags.contains(" avx2"));
     let mut conditions = json!({
         "architecture": format!("{}{}", std::env::consts::ARCH, if has_avx2 { " with AVX2" } else { "" }),

@@ -20,6 +20,7 @@ use crate::events::settled_cluster;
 use crate::figure::Figure;
 use crate::parts::{Parts, with_timeout};
 use crate::rounds::{Ratio, Rounds};
+use crate::spine::single::Publishers;
 use crate::spine::{bulk, idle, latency, single};
 use crate::table;
 use crate::time::Time;
@@ -37,19 +38,20 @@ enum Row {
     Idle,
     OneAtATime,
     EndToEnd,
-    Single { event_bytes: usize, publishers: usize },
+    Single { event_bytes: usize, publishers: Publishers },
     Bulk { event_bytes: usize },
 }
 
 /// Workloads that leave the disk busy come last.
-const ROWS: [Row; 9] = [
+const ROWS: [Row; 10] = [
     Row::Idle,
     Row::OneAtATime,
     Row::EndToEnd,
-    Row::Single { event_bytes: 128, publishers: 1 },
-    Row::Single { event_bytes: 128, publishers: 64 },
-    Row::Single { event_bytes: 1 << 10, publishers: 1 },
-    Row::Single { event_bytes: 16 << 10, publishers: 1 },
+    Row::Single { event_bytes: 128, publishers: Publishers::ONE },
+    Row::Single { event_bytes: 128, publishers: Publishers::SHARED },
+    Row::Single { event_bytes: 128, publishers: Publishers::SEPARATE },
+    Row::Single { event_bytes: 1 << 10, publishers: Publishers::ONE },
+    Row::Single { event_bytes: 16 << 10, publishers: Publishers::ONE },
     Row::Bulk { event_bytes: 128 },
     Row::Bulk { event_bytes: 1 << 10 },
 ];
@@ -213,7 +215,7 @@ async fn measure_nats(nats: &Nats, row: Row, time: Duration) -> Result<Figure> {
         Row::OneAtATime => nats.single(latency::EVENT_BYTES, (1, 1), time).await,
         Row::EndToEnd => nats.end_to_end(time).await,
         Row::Single { event_bytes, publishers } => {
-            nats.single(event_bytes, (single::connections(publishers), single::IN_FLIGHT), time).await
+            nats.single(event_bytes, (publishers.clients, single::IN_FLIGHT), time).await
         }
         Row::Bulk { .. } => bail!("NATS has no batches"),
     }

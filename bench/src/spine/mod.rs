@@ -46,7 +46,7 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     parts.run(latency::STREAM, time, || latency::stream(&cluster, &client, time)).await;
     parts.run(latency::END_TO_END, time, || latency::end_to_end(&cluster, &client, time)).await;
     for event_bytes in EVENT_BYTES {
-        for publishers in [1, 64] {
+        for publishers in [single::Publishers::ONE, single::Publishers::SHARED] {
             let part = || single::single(&cluster, event_bytes, publishers, time);
             parts.run(&single::name(event_bytes, publishers), time, part).await;
         }

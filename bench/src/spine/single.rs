@@ -19,36 +19,51 @@ use crate::parts::waits_for;
 
 /// Publishes in flight, over all publishers.
 pub(crate) const IN_FLIGHT: usize = 1_000;
-const CONNECTIONS_MAX: usize = 8;
 
-pub(crate) fn name(event_bytes: usize, publishers: usize) -> String {
-    format!("single {}, {publishers} publishers", size(event_bytes)).replace(" 1 publishers", " 1 publisher")
+/// The producers of a workload, and the clients over which they are spread. Each client has one connection.
+#[derive(Clone, Copy)]
+pub(crate) struct Publishers {
+    producers: usize,
+    pub(crate) clients: usize,
 }
 
-/// Returns the number of connections that the publishers share, in every system.
-pub(crate) fn connections(publishers: usize) -> usize {
-    publishers.min(CONNECTIONS_MAX)
+impl Publishers {
+    pub(crate) const ONE: Publishers = Publishers { producers: 1, clients: 1 };
+    /// The producers of each client share a stream.
+    pub(crate) const SHARED: Publishers = Publishers { producers: 64, clients: 8 };
+    pub(crate) const SEPARATE: Publishers = Publishers { producers: 64, clients: 64 };
 }
 
-/// `publishers` producers, each with a stream of its own, share 1,000 publishes in flight. The first fifth of the time
-/// warms up and is not counted.
-pub(crate) async fn single(cluster: &Cluster, event_bytes: usize, publishers: usize, time: Duration) -> Result<Figure> {
+pub(crate) fn name(event_bytes: usize, Publishers { producers, clients }: Publishers) -> String {
+    match producers {
+        1 => format!("single {}, 1 publisher", size(event_bytes)),
+        _ => format!("single {}, {producers} publishers in {clients} clients", size(event_bytes)),
+    }
+}
+
+/// The producers share 1,000 publishes in flight. The first fifth of the time warms up and is not counted.
+pub(crate) async fn single(
+    cluster: &Cluster,
+    event_bytes: usize,
+    publishers: Publishers,
+    time: Duration,
+) -> Result<Figure> {
     quiet_disk().await?;
     waits_for("receipts");
     let mut clients = Vec::new();
-    for _ in 0..connections(publishers) {
+    for _ in 0..publishers.clients {
         clients.push(Client::connect(cluster.addresses()).await?);
     }
     let topic = topic(&clients[0], &unique_name("single")).await?;
     let events = Arc::new(Events::of(event_bytes));
     let mut producers = Vec::new();
-    for client in clients.iter().cycle().take(publishers) {
+    for client in clients.iter().cycle().take(publishers.producers) {
         producers.push(client.producer(&topic).open().await?);
     }
     let begin = Instant::now() + time / 5;
     let mut running = JoinSet::new();
     for (producer, publisher) in producers.into_iter().zip(0u64..) {
-        let in_flight = (IN_FLIGHT / publishers).max(1);
+        let in_flight = (IN_FLIGHT / publishers.producers).max(1);
         running.spawn(publish(producer, events.clone(), publisher * 101, in_flight, begin, begin + time));
     }
     tokio::time::sleep_until(begin.into()).await;

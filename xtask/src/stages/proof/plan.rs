@@ -25,6 +25,7 @@ pub(super) fn stages(first_seed: u64, seed_minutes: u32) -> Result<Vec<Stage>> {
     let opentelemetry = xtask("opentelemetry feature", Heavy, &["step", "opentelemetry"]).after(BUILD_BINARIES);
     stages.push(opentelemetry.inputs(Inputs::new(&["weft-sdk"], &[])));
     stages.extend(simulation(first_seed, seed_minutes)?);
+    stages.extend(operation_counts());
     stages.extend(artifacts());
     stages.extend(LONG_CHECKS.iter().flat_map(system));
     Ok(stages)
@@ -74,6 +75,14 @@ fn end_to_end() -> Vec<Stage> {
     let [build, check] = plan::kubernetes();
     stages.extend([build.inputs(Inputs::new(&["weft-cli"], &[])), check.inputs(product_and_checks(&[]))]);
     stages
+}
+
+/// The work per operation of a release build, against `bench/counts.json`.
+fn operation_counts() -> [Stage; 2] {
+    let stage = xtask("bench counts", Exclusive, &["bench", "counts", "--check"]).timeout_minutes(LONG_MINUTES);
+    let mut fault = stage.with_fault("slower", "instructions, up from");
+    fault.args.extend(["--only".into(), "call".into()]);
+    [stage.inputs(Inputs::new(&["weft-cli", "weft-bench"], &[])), fault.inputs(Inputs::new(&[], &["bench/src/counts"]))]
 }
 
 fn artifacts() -> Vec<Stage> {
