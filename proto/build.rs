@@ -32,6 +32,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "weft/internal/v1/ownership.proto",
         "weft/internal/v1/kafka.proto",
         "weft/internal/v1/kafka_consumer.proto",
+        "weft/internal/v1/transactions.proto",
         "weft/internal/v1/rates.proto",
         "weft/internal/v1/traffic.proto",
         "weft/internal/v1/registry.proto",

@@ -11,11 +11,13 @@ use weft_proto::v1::{Error, ErrorCode, StartAt, SubscribeOpen};
 /// `OFFSET_TRIMMED` if the offset was deleted, or `INVALID_ARGUMENT` if it is past the end.
 pub fn start_offset(open: &SubscribeOpen, stat: &PartitionStat) -> Result<u64, Error> {
     let PartitionStat { partition, start_offset, end_offset, gaps, .. } = stat;
+    // An observer must not start within an open transaction, or it would see only a part of it.
+    let stable_offset = stat.stable_offset.unwrap_or(*end_offset);
     let offset = match open.start() {
-        StartAt::Unspecified | StartAt::Now => *end_offset,
+        StartAt::Unspecified | StartAt::Now => stable_offset,
         StartAt::Earliest => *start_offset,
         StartAt::Offset => open.offsets.get(partition).copied().unwrap_or(open.offset),
-        StartAt::Last => history::step_back(*end_offset, open.offset, gaps).max(*start_offset),
+        StartAt::Last => history::step_back(stable_offset, open.offset, gaps).max(*start_offset),
         StartAt::Time => stat.since_offset,
     };
     if (*start_offset..=*end_offset).contains(&offset) || history::is_in_gap(offset, gaps) {

@@ -49,6 +49,7 @@ mod tests {
             next_offset: 3,
             is_out_of_range: true,
             found: Some(EventPosition { offset: 4, time_ms: 5 }),
+            ..PartitionRead::default()
         };
         let response = ReadResponse { partitions: vec![read] }.encode_to_vec();
         weft_fuzz::golden("deliver-read", &[requests.concat(), response].concat());

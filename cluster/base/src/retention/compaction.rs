@@ -157,6 +157,11 @@ impl NewestOffsets {
         Ok(self.offsets.len() < KEYS_MAX)
     }
 
+    /// Extends the range past a batch whose events supersede nothing, because its transaction was aborted.
+    pub fn skip(&mut self, batch: &Batch) {
+        self.end = Offset(batch.header().end_offset());
+    }
+
     /// The offset after the last event of the range.
     pub fn end(&self) -> Offset {
         self.end

@@ -43,6 +43,11 @@ impl KeyChanges {
         KeyChanges { changes: Vec::new(), end: from }
     }
 
+    /// Covers the offsets below `end` without further changes.
+    pub fn skip_to(&mut self, end: Offset) {
+        self.end = self.end.max(end);
+    }
+
     /// Adds the events of the next stored batch, except those already covered.
     ///
     /// # Errors

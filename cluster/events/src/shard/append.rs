@@ -110,9 +110,19 @@ impl State {
         let partition = self.partitions.get(&id).ok_or_else(|| Refusal::unknown_partition(id))?;
         let next_offset = partition.next_offset();
         let epoch = Epoch(at.term);
+        let is_transactional = matches!(append.sequencing, Sequencing::Transactional | Sequencing::TransactionalOldest);
+        let originals_from = match is_transactional || partition.transactions.is_some() {
+            true => partition.check_transaction(append.span().map(|(producer, _)| producer), is_transactional)?,
+            false => Offset(0),
+        };
         if let Some((producer, span)) = append.span()
             && let Some(original) = partition.producers.find(producer, span, append.accepted, append.sequencing)?
         {
+            // The earlier transaction may be aborted, so its receipt must not acknowledge a batch of this one.
+            if original.base_offset < originals_from {
+                let message = format!("sequence {} belongs to an earlier transaction", producer.first_sequence);
+                return Err(Refusal::new(ErrorCode::FailedPrecondition, message));
+            }
             return Ok(AppendResult::Duplicate {
                 partition: id,
                 base_offset: original.base_offset,
@@ -136,7 +146,7 @@ impl State {
         // A shard's producer publishes dead letters. They are copies with the ID of their original, so they are not
         // deduplicated.
         let deduplicates = window_ms > 0 && !producer.is_some_and(is_shard) && (!is_delayed || append.dedup_delayed);
-        let key = deduplicates.then(|| seen::key_of(batch)).flatten();
+        let key = (deduplicates && !is_transactional).then(|| seen::key_of(batch)).flatten();
         if let Some(first) = key.and_then(|key| self.seen.find(id, key, log_time, window_ms)) {
             self.use_sequences(append, first.offset, first.epoch, first.ticket);
             return Ok(AppendResult::Duplicate {
@@ -169,6 +179,9 @@ impl State {
         }
         self.use_sequences(append, next_offset, epoch, None);
         let stored = self.store(at, id, batch).expect("`admit` accepted the batch");
+        if is_transactional && let Some(producer) = producer {
+            self.partition_mut(id).add_to_transaction(producer.id, stored.base_offset);
+        }
         if let Some(key) = key {
             self.seen.remember_stored(id, key, stored.base_offset, stored.epoch, log_time);
         }
@@ -215,7 +228,8 @@ impl State {
         base_offset.0.checked_add(u64::from(count)).filter(|end| *end < u64::MAX)?;
         let bytes = u64::from(batch.header().len);
         let retention = *partition.retention();
-        let begins_segment = partition.filling.add(&retention, log_time, bytes);
+        let follows_aborts = partition.transactions.as_mut().is_some_and(|it| it.take_segment_break());
+        let begins_segment = partition.filling.add(&retention, log_time, bytes) || follows_aborts;
         let was_limited = partition.is_subject_to_retention();
         let follows_gap = partition.skip_to_floor();
         partition.extend(count);

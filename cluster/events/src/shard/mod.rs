@@ -9,8 +9,8 @@
 //! **Determinism.** `apply` sees only the state, the entry and its log position, never the registry or a clock. Log
 //! time comes from the entry and never decreases. Replicas of different versions must reach the same state, so every
 //! limit that `apply` enforces, and every text that it stores, is part of the replication protocol. New behaviour needs
-//! a new field, which leaders set only from a new feature level. Only [`Compaction::rewritten`] may differ between
-//! replicas.
+//! a new field, which leaders set only from a new feature level. Only [`Compaction::rewritten`] and [`AbortedRanges`] may
+//! differ between replicas.
 //!
 //! **Errors.** All batches of an entry are verified before anything changes. A corrupt one returns [`ApplyError`], and
 //! the replica must stop. An invalid command gets a [`Refusal`] or is ignored, identically on all replicas, and the
@@ -37,6 +37,9 @@
 //! event, or if a seek or a settings change has invalidated it. Groups that are behind skip ahead, and count the events
 //! as missed. A truncation is the same command, at any offset and whatever the settings are.
 //!
+//! **Transactions.** A Kafka transaction is opened in a partition before its batches are accepted. Retention and compaction stop
+//! at [`Partition::stable_offset`]. See [`weft_cluster_kafka::transaction`].
+//!
 //! **Snapshots.** [`State::to_proto`] and [`State::from_proto`] must round-trip exactly, including eviction order, or a
 //! restored replica diverges.
 
@@ -49,6 +52,7 @@ mod outbox;
 mod outcome;
 pub mod parked;
 mod partition;
+mod partition_transactions;
 mod producers;
 mod redrive;
 mod restore;
@@ -58,6 +62,7 @@ mod skipped;
 mod snapshot;
 mod sparse;
 mod timed;
+mod transactions;
 mod trim;
 
 use std::collections::btree_map::Entry;
@@ -79,6 +84,7 @@ pub use delayed::{DELAY_MS_MAX, DELAYED_EVENTS_MAX, DelayedEvents, DueEvent, Tic
 pub use outbox::{OUTBOX_RECORDS_MAX, Outbox, is_shard, producer};
 pub use outcome::{AppendResult, Outcome, Refusal, StoredBatch, TrimmedPartition};
 pub use partition::{Compaction, EVENT_BYTES_MAX_DEFAULT, Group, Partition, PendingRetry};
+pub use partition_transactions::{ABORTS_PER_SEGMENT, AbortedRanges, PartitionTransactions};
 pub use producers::{
     EVICTED_PRODUCER_LIMIT, NEW_PRODUCER_LIMIT, PRODUCER_BATCHES_KEPT, PRODUCER_EXPIRY_LEVEL,
     PRODUCERS_PER_PARTITION_MAX, ProducerExpiryClock, WRAPPING_SEQUENCES_LEVEL, compare_wrapping_sequences,
@@ -92,6 +98,7 @@ pub use skipped::{Appended, FRAME_BATCHES_MAX, SKIPPED_LEVEL, SPAN_BYTES_MAX, SP
 pub use snapshot::StateError;
 
 use seen::SeenIds;
+use transactions::ShardTransactions;
 
 /// Maximum number of remembered deleted topics, which a late `PutPartition` must not recreate. The lowest IDs are
 /// evicted first.
@@ -119,6 +126,7 @@ pub struct State {
     evicted_active_producer: bool,
     seen: SeenIds,
     kafka_groups: GroupStore,
+    transactions: ShardTransactions,
 }
 
 impl State {
@@ -160,6 +168,10 @@ impl State {
         }
         for command in entry.kafka_groups {
             out.kafka_groups.push(self.kafka_groups.apply(Epoch(at.term), self.log_time, command));
+        }
+        for command in &entry.transactions {
+            let result = self.apply_transaction(command, out);
+            out.transactions.push(result);
         }
         for trim in &entry.trims {
             self.trim(trim, out);
@@ -333,6 +345,7 @@ impl State {
         self.schedules.drop_topic(topic);
         self.awaited.drop_topic(topic);
         self.seen.drop_topic(topic);
+        self.transactions.drop_topic(topic);
         self.dropped_topics.insert(topic);
         while self.dropped_topics.len() > DROPPED_TOPICS_MAX {
             self.dropped_topics.pop_first();

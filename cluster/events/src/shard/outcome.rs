@@ -3,7 +3,7 @@
 use bytes::Bytes;
 pub use weft_cluster_base::errors::Refusal;
 use weft_cluster_base::ids::{Epoch, Offset, PartitionId};
-use weft_proto::internal::v1::{KafkaGroupError, Skipped};
+use weft_proto::internal::v1::{KafkaGroupError, Skipped, TransactionResult};
 
 use super::RestoreOutcome;
 
@@ -18,6 +18,10 @@ pub struct Outcome {
     pub restores: Vec<Result<RestoreOutcome, Refusal>>,
     /// For each Kafka group command of the entry, in its order.
     pub kafka_groups: Vec<Result<KafkaGroupError, Refusal>>,
+    /// For each transaction command of the entry, in its order.
+    pub transactions: Vec<TransactionResult>,
+    /// Partitions in which a transaction was opened or closed.
+    pub transactional: Vec<PartitionId>,
     /// The batches of delayed events and schedule ticks that became due.
     pub timed: Vec<StoredBatch>,
     /// Partitions that are new.

@@ -11,6 +11,7 @@ use weft_proto::v1::{ErrorCode, GroupSettings, Retention, StartAt};
 use super::Refusal;
 use super::cursor::{CURSOR_RANGES_MAX, Cursor};
 use super::gaps::cursor_at;
+use super::partition_transactions::PartitionTransactions;
 use super::producers::Producers;
 use super::sparse::Sparse;
 use crate::delivery::{ASIDE_EVENTS_MAX, LOOKAHEAD_EVENTS_MAX, REDELIVERED_MAX};
@@ -31,6 +32,7 @@ pub struct Partition {
     pub(super) filling: SegmentFill,
     pub(super) sparse: Sparse,
     pub(super) producers: Producers,
+    pub(super) transactions: Option<Box<PartitionTransactions>>,
     pub(super) groups: BTreeMap<GroupId, Group>,
 }
 
@@ -111,6 +113,7 @@ impl Default for Partition {
             filling: SegmentFill::default(),
             sparse: Sparse::default(),
             producers: Producers::default(),
+            transactions: None,
             groups: BTreeMap::new(),
         }
     }
@@ -152,7 +155,8 @@ impl Partition {
 
     /// Returns the offset from which the log has no gaps.
     pub fn contiguous_from(&self) -> Offset {
-        self.start.max(self.sparse.compaction.below).max(Offset(self.sparse.gaps.last().map_or(0, |gap| gap.end)))
+        let after_gaps = Offset(self.sparse.gaps.last().map_or(0, |gap| gap.end));
+        self.start.max(self.sparse.compaction.below).max(after_gaps).max(self.purgeable_below())
     }
 
     /// Returns the offset below which all groups have finished, or `None` if there is no group.
@@ -199,7 +203,7 @@ impl Partition {
     /// Creates a cursor for a new group. An existing group keeps its cursor and gets the new settings.
     pub(super) fn put_group(&mut self, put: &PutGroup) {
         let now = put.start == StartAt::Now as u32;
-        let start = if now { self.end } else { self.start };
+        let start = if now { self.stable_offset() } else { self.start };
         let new = || Group { cursor: cursor_at(start.0, &self.sparse.gaps), ..Group::default() };
         let group = self.groups.entry(GroupId(put.group)).or_insert_with(new);
         group.settings = stored_group_settings(put.settings.clone(), put.ack_deadline_ms);
@@ -217,6 +221,7 @@ impl Partition {
         self.groups.values_mut().for_each(|group| group.trim(start));
         self.start = start;
         self.sparse.gaps.retain(|gap| gap.end > start.0);
+        self.transactions.iter_mut().for_each(|transactions| transactions.trim(start));
         if start == self.end {
             self.filling = SegmentFill::default();
         }

@@ -71,6 +71,8 @@ pub(super) struct Session {
     pub(super) batches: VecDeque<KeptBatch>,
     /// Log time of the newest.
     pub(super) last: Millis,
+    /// The session has batches in an open transaction, so it is neither evicted nor expired.
+    pub(super) is_pinned: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -87,7 +89,7 @@ pub(super) struct KeptBatch {
 }
 
 impl Session {
-    fn next_sequence(&self) -> u64 {
+    pub(super) fn next_sequence(&self) -> u64 {
         self.batches.back().map_or(0, |batch| batch.first_sequence + u64::from(batch.count))
     }
 
@@ -121,8 +123,10 @@ impl Producers {
             return Err(Refusal::new(ErrorCode::ProducerFenced, message));
         }
         match sequencing {
-            Sequencing::Wrapping if session.is_none() && first != 0 => return Err(self.unknown_producer(id, first)),
-            Sequencing::WrappingOldest if session.is_none() => return Ok(None),
+            Sequencing::Wrapping | Sequencing::Transactional if session.is_none() && first != 0 => {
+                return Err(self.unknown_producer(id, first));
+            }
+            Sequencing::WrappingOldest | Sequencing::TransactionalOldest if session.is_none() => return Ok(None),
             _ => {}
         }
 
@@ -190,7 +194,7 @@ impl Producers {
             self.take(id);
             evicted_active =
                 self.evict_oldest().is_some_and(|evicted| now.0.saturating_sub(evicted.last.0) < ACTIVE_MS);
-            self.put(id, Session { epoch: batch.epoch, batches: [kept].into(), last: now });
+            self.put(id, Session { epoch: batch.epoch, batches: [kept].into(), last: now, is_pinned: false });
         }
         assert_eq!(self.sessions.len(), self.by_age.len(), "each session has one age");
         evicted_active
@@ -202,8 +206,14 @@ impl Producers {
         older.map(|(_, id)| *id).filter(move |id| {
             // A shard retries its dead letters for as long as it takes.
             let retries_for_ever = is_shard(Producer { id: id.0, epoch: 0, first_sequence: 0 });
-            !retries_for_ever && self.sessions[id].last.0 < expiry.before_ms
+            !retries_for_ever && !self.sessions[id].is_pinned && self.sessions[id].last.0 < expiry.before_ms
         })
+    }
+
+    pub(super) fn pin(&mut self, id: ProducerId, is_pinned: bool) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.is_pinned = is_pinned;
+        }
     }
 
     pub(super) fn knows(&self, id: ProducerId) -> bool {
@@ -229,7 +239,7 @@ impl Producers {
     fn evict_oldest(&mut self) -> Option<Session> {
         let mut evicted = None;
         while self.sessions.len() >= PRODUCERS_PER_PARTITION_MAX
-            && let Some((_, id)) = self.by_age.first().copied()
+            && let Some((_, id)) = self.by_age.iter().find(|(_, id)| !self.sessions[id].is_pinned).copied()
         {
             evicted = self.take(id);
         }

@@ -11,10 +11,12 @@ use weft_proto::internal::v1::{
 };
 
 use super::partition::{Compaction, Group, PendingRetry, boxed};
+use super::partition_transactions::PartitionTransactions;
 use super::producers::{KeptBatch, Producers, Session};
 use super::seen::SeenIds;
 use super::skipped::detached;
 use super::sparse::{Sparse, SparseState};
+use super::transactions::ShardTransactions;
 use super::{AwaitedEvents, Cursor, DelayedEvents, Outbox, Partition, Redrives, Schedules, State};
 
 /// A stored state violates an invariant.
@@ -41,6 +43,7 @@ impl State {
             awaited: self.awaited.to_proto(),
             seen_ids: self.seen.to_proto(),
             kafka_groups: self.kafka_groups.to_proto(),
+            transactions: self.transactions.to_proto(),
         }
     }
 
@@ -63,6 +66,10 @@ impl State {
             }
         }
         let delayed = state.delayed.map(DelayedEvents::from_proto).transpose();
+        let transactions = ShardTransactions::from_proto(
+            state.transactions,
+            partitions.iter().map(|(id, partition)| (*id, &**partition)),
+        );
         Ok(State {
             applied: state.applied.map(|at| LogPosition { term: at.term, index: at.index }),
             membership: state.membership,
@@ -81,6 +88,7 @@ impl State {
             evicted_active_producer: false,
             seen: SeenIds::from_proto(state.seen_ids),
             kafka_groups: GroupStore::from_proto(state.kafka_groups),
+            transactions,
         })
     }
 }
@@ -123,6 +131,7 @@ fn partition_to_proto(id: PartitionId, partition: &Partition, restore: Option<&R
         producers: producers.collect(),
         cursors: cursors.collect(),
         restore: restore.copied(),
+        transactions: partition.transactions().map(PartitionTransactions::to_proto),
     }
 }
 
@@ -156,6 +165,12 @@ fn partition_from_proto(state: PartitionState) -> Result<Partition, &'static str
         }
         producers.put(id, session);
     }
+    for open in state.transactions.iter().flat_map(|transactions| &transactions.open) {
+        if open.first_offset.is_some_and(|first| first >= state.end_offset) {
+            return Err("an open transaction");
+        }
+        producers.pin(ProducerId(open.producer.unwrap_or_default().id), open.first_offset.is_some());
+    }
     let mut groups = BTreeMap::new();
     for cursor in state.cursors {
         let id = GroupId(cursor.group);
@@ -180,6 +195,7 @@ fn partition_from_proto(state: PartitionState) -> Result<Partition, &'static str
             },
         }),
         producers,
+        transactions: state.transactions.map(|state| Box::new(PartitionTransactions::from_proto(state))),
         groups,
     })
 }
@@ -197,7 +213,7 @@ fn session_from_proto(state: ProducerState) -> Result<(ProducerId, Session), &'s
         })
     });
     let batches = batches.collect::<Result<_, &'static str>>()?;
-    Ok((ProducerId(state.id), Session { epoch: state.epoch, batches, last: Millis(state.last_ms) }))
+    Ok((ProducerId(state.id), Session { epoch: state.epoch, batches, last: Millis(state.last_ms), is_pinned: false }))
 }
 
 fn group_from_proto(state: CursorState, end: u64) -> Result<Group, &'static str> {

@@ -25,6 +25,7 @@ mod restore;
 mod retries;
 mod skipped;
 mod timed;
+mod transactions;
 mod trim;
 mod work;
 

@@ -14,7 +14,9 @@ impl State {
         let partition = self.partition(id)?;
         let start = partition.start();
         let acked_below = partition.acked_below();
-        Some(RetentionInput { start, segments, acked_below, needed: self.outbox().first_of(id) })
+        let undecided = Some(partition.stable_offset()).filter(|stable| *stable < partition.end());
+        let needed = self.outbox().first_of(id).into_iter().chain(undecided).min();
+        Some(RetentionInput { start, segments, acked_below, needed })
     }
 
     /// Returns the range that this replica must still compact, from `rewritten` to `below`, or `None` if it is empty.
@@ -47,7 +49,7 @@ impl State {
         let is_needed = self.outbox.first_of(id).is_some_and(|needed| needed < start);
         let Some(partition) = self.partitions.get_mut(&id) else { return };
         let is_allowed = trim.is_requested || partition.allows_trim(start);
-        if start <= partition.start() || start > partition.end() || is_needed || !is_allowed {
+        if start <= partition.start() || start > partition.stable_offset() || is_needed || !is_allowed {
             return;
         }
         let events = history::count(partition.start().0..start.0, &partition.sparse.gaps);
@@ -67,8 +69,9 @@ impl State {
             return;
         };
         let retention = *partition.retention();
+        let stable = partition.stable_offset();
         let known = &mut partition.sparse.compaction;
-        if below <= known.below || below > partition.end {
+        if below <= known.below || below > stable {
             return;
         }
         known.below = below;

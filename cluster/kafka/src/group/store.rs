@@ -1,5 +1,7 @@
 //! The replicated state of a shard's Kafka groups.
 
+mod transactional;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_cluster_base::errors::Refusal;

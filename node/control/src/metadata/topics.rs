@@ -383,6 +383,7 @@ fn partition(view: &ClusterView, id: PartitionId, stat: Option<&PartitionStat>) 
         replicas: shard.into_iter().flat_map(|shard| view.replicas_of(shard)).map(|node| view.name_of(node)).collect(),
         start_offset: stat.map(|stat| stat.start_offset),
         end_offset: stat.map(|stat| stat.end_offset),
+        stable_offset: stat.and_then(|stat| stat.stable_offset),
         bytes: stat.map(|stat| stat.bytes),
         delayed: stat.map(|stat| stat.delayed),
         pending_outputs: stat.and_then(|stat| stat.pending_outputs),

@@ -1,0 +1,62 @@
+//! The part that a group plays in transactions. `crate::transaction::PendingOffsets` holds the offsets until the decision.
+
+use weft_cluster_base::ids::Millis;
+use weft_proto::internal::v1::{KafkaGroupError, KafkaOffsetRecord, StageOffsets};
+
+use super::{GroupKey, GroupStore, OFFSETS_BYTES_MAX, SHARD_OFFSETS_BYTES_MAX, StoredGroup};
+use crate::group::offsets::is_within_limits;
+
+impl GroupStore {
+    /// Whether one of the offsets was committed in a later epoch than that of the stamp.
+    pub(crate) fn has_later_epoch(&self, namespace: &str, stage: &StageOffsets) -> bool {
+        let group = self.groups.get(&key(namespace, &stage.group));
+        group.is_some_and(|group| group.offsets.check_epoch(&stage.offsets, stage.stamp.unwrap_or_default()).is_err())
+    }
+
+    /// Checks the member and the limits for a transaction's offsets, and postpones the group's expiry.
+    ///
+    /// Unlike an ordinary commit, this one may name no member even if the group has some, because older producers cannot.
+    pub(crate) fn admit_pending(
+        &mut self,
+        now: Millis,
+        namespace: &str,
+        stage: &StageOffsets,
+    ) -> Result<(), KafkaGroupError> {
+        let key = key(namespace, &stage.group);
+        let absent = StoredGroup::default();
+        let group = self.groups.get(&key).unwrap_or(&absent);
+        if let Some(member) =
+            stage.member.as_ref().filter(|member| member.generation >= 0 || !member.member_id.is_empty())
+        {
+            group.membership.check_generation(member)?;
+        }
+        let growth = group.offsets.growth(&stage.offsets);
+        let overflows =
+            group.offsets.bytes() + growth > OFFSETS_BYTES_MAX || self.offsets_bytes + growth > SHARD_OFFSETS_BYTES_MAX;
+        if !is_within_limits(&stage.offsets) || !self.has_capacity_for(&key, 0) || (growth > 0 && overflows) {
+            return Err(KafkaGroupError::InvalidCommitOffsetSize);
+        }
+        self.change(key, |group| group.active = now);
+        Ok(())
+    }
+
+    /// Stores the offsets of a committed transaction. This cannot fail, so it may exceed the limits by the size of the pending offsets.
+    pub(crate) fn commit_pending(
+        &mut self,
+        now: Millis,
+        namespace: &str,
+        group: &str,
+        offsets: Vec<KafkaOffsetRecord>,
+    ) {
+        self.change(key(namespace, group), |group| {
+            for record in offsets {
+                group.offsets.commit(record.offset.unwrap_or_default(), record.stamp.unwrap_or_default());
+            }
+            group.active = now;
+        });
+    }
+}
+
+fn key(namespace: &str, group: &str) -> GroupKey {
+    GroupKey { namespace: namespace.to_owned(), group: group.to_owned() }
+}
