@@ -74,7 +74,7 @@ impl PeerDispatcher {
 
 impl PeerDispatcher {
     /// Serves a request on the deliver lane: a reply to a request-reply event published through this node, a
-    /// publisher's query for the `HANDLED` result, a Kafka group request, a key lookup, or a backup request.
+    /// publisher's query for the `HANDLED` result, a request of a Kafka group or transaction, a key lookup, or a backup request.
     async fn reply(self, body: Bytes) -> Result<FrameParts, String> {
         let reply = DeliverReply::decode(body).map_err(|error| unreadable("reply", &error))?;
         if let Some(mut awaited) = reply.await_handled {
@@ -86,6 +86,9 @@ impl PeerDispatcher {
         }
         if let Some(request) = reply.kafka {
             return Ok(vec![Box::pin(self.shards.serve_kafka_groups(request)).await.encode_to_vec().into()]);
+        }
+        if let Some(request) = reply.transactions {
+            return Ok(vec![Box::pin(self.shards.serve_transactions(request)).await.encode_to_vec().into()]);
         }
         if let Some(query) = reply.key {
             let response = self.shards.get_key(query).await;

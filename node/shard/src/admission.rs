@@ -115,8 +115,12 @@ fn check(
     if view.shard_of(partition) != Some(replica.shard) {
         return Err(invalid(format!("partition {partition} does not belong to shard {}", replica.shard)));
     }
-    if append.sequencing() != Sequencing::Strict {
-        check_sender_level(view, WRAPPING_SEQUENCES_LEVEL)?;
+    match append.sequencing() {
+        Sequencing::Strict => {}
+        Sequencing::Wrapping | Sequencing::WrappingOldest => check_sender_level(view, WRAPPING_SEQUENCES_LEVEL)?,
+        Sequencing::Transactional | Sequencing::TransactionalOldest => {
+            check_sender_level(view, weft_cluster_kafka::transaction::TRANSACTIONS_LEVEL)?;
+        }
     }
     if append.packed.is_empty() && append.skipped.is_some() {
         return check_skipped(view, append, None).map(|()| (partition, None));

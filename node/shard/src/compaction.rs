@@ -11,10 +11,11 @@ use bytes::Bytes;
 use weft_batch::{Batch, BatchError};
 use weft_cluster_base::ids::{Offset, PartitionId};
 use weft_cluster_base::retention::compaction::{NewestOffsets, join_bytes};
-use weft_cluster_events::shard::Compaction;
+use weft_cluster_events::shard::{AbortedRanges, Compaction};
 use weft_host::instants::interval;
 use weft_storage::Rewrite;
 
+use super::purge::{self, aborted_below};
 use super::replica::ShardReplica;
 
 /// Bytes read at a time.
@@ -37,6 +38,7 @@ pub(super) async fn run(replica: Arc<ShardReplica>) {
                 tracing::debug!(partition = %id, %error, "compaction failed; retrying at the next interval");
             }
         }
+        purge::run(&replica).await;
     }
 }
 
@@ -46,15 +48,22 @@ async fn compact(replica: &Arc<ShardReplica>, id: PartitionId) -> io::Result<()>
         let Some((wanted, snapshots)) = compaction_target(replica, id) else { return Ok(()) };
         // One pass at a time across all shards, because each holds its keys in memory.
         let _turn = replica.shared.compacting.lock().await;
-        let newest = gather(replica, id, &wanted).await?;
+        let aborted = Arc::new(aborted_below(replica, id, Offset(u64::MAX)));
+        let newest = gather(replica, id, &wanted, &aborted).await?;
         let done = newest.end();
         if done <= wanted.rewritten {
             return Ok(());
         }
         let rewrite = Rewrite {
             partition: id,
+            from: Offset(0),
             below: done,
-            retain: Arc::new(move |batch: &Batch| newest.retained(batch)),
+            retain: Arc::new(move |batch: &Batch| {
+                match batch.header().end_offset() <= done.0 && aborted.contains(batch.header()) {
+                    true => Ok(Vec::new()),
+                    false => newest.retained(batch),
+                }
+            }),
             join_bytes: replica.state().shard.partition(id).map_or(0, |partition| join_bytes(partition.retention())),
             bytes_per_second: replica.shared.config.compaction_bytes_per_second.as_u64(),
             snapshots,
@@ -83,7 +92,12 @@ fn compaction_target(replica: &ShardReplica, id: PartitionId) -> Option<(Compact
 }
 
 /// Finds the newest offset of each key among the events not yet compacted, stopping at the limit on keys.
-async fn gather(replica: &Arc<ShardReplica>, id: PartitionId, wanted: &Compaction) -> io::Result<NewestOffsets> {
+async fn gather(
+    replica: &Arc<ShardReplica>,
+    id: PartitionId,
+    wanted: &Compaction,
+    aborted: &Arc<AbortedRanges>,
+) -> io::Result<NewestOffsets> {
     let mut newest = NewestOffsets::new(wanted.tombstones_below);
     let mut next = wanted.rewritten;
     let below = wanted.below;
@@ -91,7 +105,9 @@ async fn gather(replica: &Arc<ShardReplica>, id: PartitionId, wanted: &Compactio
         let batches = replica.segments.read(id, next, READ_BYTES_MAX).await?;
         let bytes: usize = batches.iter().map(Bytes::len).sum();
         // Run on a blocking thread, because scanning this many events is slow, especially if they are compressed.
-        let (noted, ends) = replica.shared.host.run_blocking(move || index_keys(newest, batches, below)).await?;
+        let aborted = aborted.clone();
+        let (noted, ends) =
+            replica.shared.host.run_blocking(move || index_keys(newest, batches, below, &aborted)).await?;
         newest = noted;
         if ends || newest.end() <= next {
             break;
@@ -104,11 +120,21 @@ async fn gather(replica: &Arc<ShardReplica>, id: PartitionId, wanted: &Compactio
 }
 
 /// Adds the keys of the batches that end at or before `below`. Also returns whether the pass is complete.
-fn index_keys(mut newest: NewestOffsets, batches: Vec<Bytes>, below: Offset) -> io::Result<(NewestOffsets, bool)> {
+fn index_keys(
+    mut newest: NewestOffsets,
+    batches: Vec<Bytes>,
+    below: Offset,
+    aborted: &AbortedRanges,
+) -> io::Result<(NewestOffsets, bool)> {
     let damaged = |error: BatchError| io::Error::new(io::ErrorKind::InvalidData, error);
     for batch in batches {
         let batch = Batch::parse(batch).map_err(damaged)?;
-        if batch.header().end_offset() > below.0 || !newest.add(&batch).map_err(damaged)? {
+        if batch.header().end_offset() > below.0 {
+            return Ok((newest, true));
+        }
+        if aborted.contains(batch.header()) {
+            newest.skip(&batch);
+        } else if !newest.add(&batch).map_err(damaged)? {
             return Ok((newest, true));
         }
     }

@@ -20,6 +20,7 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::{Error, ErrorCode, PackedFrame};
 
 use super::replica::{Reader, ShardReplica};
+use super::stable::StableRead;
 
 /// The maximum bytes read from one partition before moving on to the next.
 const READ_BYTES_MAX: usize = 1 << 20;
@@ -125,16 +126,16 @@ pub(super) async fn serve(
         for cursor in &mut cursors {
             let Some(bytes_max) = usize::try_from(credit).ok().filter(|credit| *credit > 0) else { break };
             let bytes_max = bytes_max.min(READ_BYTES_MAX);
-            let batches = replica.read(cursor.partition, cursor.next, bytes_max).await;
-            let batches = batches.map_err(|error| unreadable(cursor.partition, &error))?;
+            let stable = replica.read_stable(cursor.partition, cursor.next, bytes_max).await;
+            let mut stable = stable.map_err(|error| unreadable(cursor.partition, &error))?;
             let mut skipped =
-                skip_deleted(&replica, cursor, &batches, open.shared)? || std::mem::take(&mut cursor.starts_later);
-            for packed in batches {
+                skip_deleted(&replica, cursor, &stable, open.shared)? || std::mem::take(&mut cursor.starts_later);
+            for packed in std::mem::take(&mut stable.batches) {
                 let (header, places) = inspect_batch(&packed, filter.as_ref())?;
                 let from_offset = std::mem::replace(&mut cursor.next, header.end_offset());
                 cursor.registration.next.store(cursor.next, Ordering::Relaxed);
                 read = true;
-                skipped = filter.is_some() && places.is_empty();
+                skipped = (filter.is_some() && places.is_empty()) || stable.is_aborted(header.base_offset);
                 if skipped {
                     continue;
                 }
@@ -146,6 +147,7 @@ pub(super) async fn serve(
             }
             // Report the position after skipped events, so that the observer resumes there with another leader, and so
             // that an observer that reads to the end sees that it has arrived.
+            read |= skipped && stable.stable_offset.is_some();
             let passed =
                 PackedFrame { partition: cursor.partition.index, from_offset: cursor.next, ..PackedFrame::default() };
             if skipped && !send(responses, passed).await {
@@ -186,10 +188,13 @@ fn inspect_batch(packed: &Bytes, filter: Option<&Filter>) -> Result<(Header, Vec
 ///
 /// # Errors
 /// `OFFSET_TRIMMED` if retention deleted them and the observer must be notified of the gap. See `start_offset`.
-fn skip_deleted(replica: &ShardReplica, cursor: &mut Cursor, batches: &[Bytes], shared: bool) -> Result<bool, Error> {
-    let begins = match batches.first().and_then(|first| Header::read(first).ok()) {
+fn skip_deleted(replica: &ShardReplica, cursor: &mut Cursor, read: &StableRead, shared: bool) -> Result<bool, Error> {
+    let begins = match read.batches.first().and_then(|first| Header::read(first).ok()) {
         Some(first) => first.base_offset,
-        None if cursor.next < replica.end(cursor.partition) => replica.start(cursor.partition),
+        None if cursor.next < replica.end(cursor.partition) => {
+            let start = replica.start(cursor.partition);
+            read.stable_offset.filter(|_| start <= cursor.next).unwrap_or(start)
+        }
         None => return Ok(false),
     };
     if begins <= cursor.next {

@@ -25,7 +25,8 @@
 //!   be lost.
 //! - Readers see only committed events. A read that must reflect all earlier commits first confirms leadership with a
 //!   quorum (`readpoint`).
-//! - A gap in a partition's offsets is valid only where retention or compaction deleted events. Any other gap is
+//! - Subscribers read up to the stable offset of Kafka transactions, and skip aborted batches (`stable`).
+//! - A gap in a partition's offsets is valid only where retention, compaction or `purge` deleted events. Any other gap is
 //!   reported as corruption, because a consumer group would count it as processed.
 //! - Dispatch state lives in memory for one epoch and is rebuilt from the committed cursors, so delivery is at least
 //!   once. An ack is confirmed only after it is committed.
@@ -40,6 +41,7 @@ mod queue;
 mod cache;
 mod readpoint;
 mod replica;
+mod stable;
 
 mod machine;
 
@@ -49,6 +51,7 @@ mod keys;
 mod owner;
 mod producer_expiry;
 mod progress;
+mod purge;
 mod retention;
 mod settings;
 mod stalls;
@@ -67,6 +70,7 @@ mod handled;
 mod kafka_groups;
 mod outbox;
 mod read_query;
+mod transactions;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -95,6 +99,7 @@ pub use dispatch::delivery_cost;
 pub use metrics::ShardMetrics;
 pub use read_query::{READ_BYTES_MAX, READ_PARTITIONS_MAX};
 pub use stalls::StallTracker;
+pub use transactions::TransactionClient;
 
 use append_group::AppendGroup;
 use cache::TailCache;
@@ -121,6 +126,8 @@ struct ShardContext {
     stalls: StallTracker,
     /// Held while a partition is compacted, so that only one compaction runs at a time.
     compacting: tokio::sync::Mutex<()>,
+    /// Limits the requests of Kafka transactions that are in flight to other nodes.
+    transaction_window: tokio::sync::Semaphore,
 }
 
 impl ShardContext {
@@ -199,6 +206,7 @@ impl ShardManager {
             outboxes,
             stalls,
             compacting,
+            transaction_window: tokio::sync::Semaphore::new(transactions::WINDOW_BYTES_MAX),
         };
         ShardManager {
             inner: Arc::new(Inner { shared: Arc::new(shared), replicas: Mutex::default(), stamps: Mutex::default() }),
@@ -250,6 +258,10 @@ impl ShardManager {
         spawn_until_stopped("shard retention", Box::pin(retention::run(replica.clone())));
         spawn_until_stopped("producer expiry", Box::pin(producer_expiry::run(replica.clone())));
         spawn_until_stopped("shard compaction", Box::pin(compaction::run(replica.clone())));
+        spawn_until_stopped(
+            "transaction timeouts",
+            Box::pin(transactions::supervise(self.transactions(), replica.clone())),
+        );
         tasks.spawn("shard owner", async move {
             replica.gone.run_until_cancelled(Stage::Owner.of(owner::run(replica.clone()))).await;
             owner::leave(&replica);

@@ -174,7 +174,15 @@ impl StateMachine for Machine {
         state.shard.apply(at, entry, &mut outcome).map_err(|error| unreadable(error.to_string()))?;
         assert_eq!(state.shard.applied(), Some(at), "the state must be at the entry whose events are stored");
         self.store(&outcome)?;
+        for id in &outcome.transactional {
+            replica.mark_transactional(*id);
+            // Publishing the unchanged end wakes the readers that wait at the stable offset.
+            self.ends.extend(state.shard.partition(*id).map(|partition| (*id, partition.end())));
+        }
         drop(state);
+        if !outcome.transactions.is_empty() {
+            replica.transactions_changed.notify_one();
+        }
         if timed || outcome.appends.iter().any(|append| matches!(append, AppendResult::Delayed { .. })) {
             replica.timers.send_replace(());
         }
@@ -256,6 +264,7 @@ impl StateMachine for Machine {
                 state.installing = false;
                 committed?;
                 state.shard = received;
+                self.replica.purges.fetch_add(1, std::sync::atomic::Ordering::Release);
                 state.frozen = Some(at);
             }
             self.ends.clear();
@@ -358,6 +367,7 @@ pub(super) fn stat(replica: &ShardReplica, id: PartitionId) -> Option<PartitionS
         partition: id.index,
         start_offset: partition.first_offset().0,
         end_offset: partition.end().0,
+        stable_offset: partition.reported_stable_offset(),
         gaps: partition.gaps(),
         bytes,
         epoch: 0,

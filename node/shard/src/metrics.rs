@@ -8,6 +8,7 @@ use weft_cluster_events::shard::TrimmedPartition;
 use super::kafka_groups::KafkaGroupMetrics;
 use super::state_gauges::StateGauges;
 use super::topic_metrics::TopicMetrics;
+use super::transactions::TransactionMetrics;
 
 /// Metrics of shard leaders. Cheap to clone.
 #[derive(Clone)]
@@ -81,6 +82,7 @@ pub struct ShardMetrics {
     /// Metrics by topic and group.
     pub(super) by_topic: TopicMetrics,
     pub(super) kafka_groups: KafkaGroupMetrics,
+    pub(super) transactions: TransactionMetrics,
 }
 
 impl ShardMetrics {
@@ -124,6 +126,7 @@ impl ShardMetrics {
             observers: Gauge::default(),
             by_topic: TopicMetrics::new(label_sets_max),
             kafka_groups: KafkaGroupMetrics::default(),
+            transactions: TransactionMetrics::default(),
         }
     }
 
@@ -215,6 +218,7 @@ impl ShardMetrics {
         self.state_gauges.register(registry);
         self.by_topic.register(registry);
         self.kafka_groups.register(registry);
+        self.transactions.register(registry);
         let mut histogram = |name: &str, help: &str, histogram: &Histogram| {
             registry.register(name, help, histogram.clone());
         };

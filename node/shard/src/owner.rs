@@ -231,6 +231,7 @@ impl Owner {
                 }
                 Work::Restore(restore) => entry.restores.push(restore.command.clone()),
                 Work::KafkaGroups(write) => entry.kafka_groups.extend_from_slice(&write.commands),
+                Work::Transaction(write) => entry.transactions.push(write.command.clone()),
             }
         }
         let registry = view.registry.clone();
@@ -338,6 +339,7 @@ impl Round {
         let mut acks = outcome.acks.into_iter();
         let mut restores = outcome.restores.into_iter();
         let mut kafka_groups = outcome.kafka_groups.into_iter();
+        let mut transactions = outcome.transactions.into_iter();
         let metrics = &replica.shared.metrics;
         outcome.trimmed.iter().for_each(|trimmed| metrics.trimmed(trimmed));
         metrics.expired_producers.inc_by(outcome.expired_producers);
@@ -378,6 +380,7 @@ impl Round {
                     let results = kafka_groups.by_ref().take(write.commands.len()).collect();
                     write.answer(Ok(results));
                 }
+                Work::Transaction(write) => write.answer(Ok(transactions.next().expect("a result for each command"))),
             }
         }
         assert!(appends.next().is_none(), "each append outcome must have a work item");
@@ -446,6 +449,7 @@ impl Work {
             Work::Trim(trim) => trim.answer(Err(error.clone())),
             Work::Restore(restore) => restore.answer(Err(error.clone())),
             Work::KafkaGroups(write) => write.answer(Err(error.clone())),
+            Work::Transaction(write) => write.answer(Err(error.clone())),
         }
     }
 }

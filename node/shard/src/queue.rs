@@ -13,7 +13,7 @@ use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 use weft_proto::internal::v1::{
     AckCommand, Awaited, ExpireProducers, KafkaGroupCommand, KafkaGroupError, OutboxRoute, OutboxSent, RestoreCommand,
-    Skipped, TimedCommands, TrimPartition,
+    Skipped, TimedCommands, TransactionCommand, TransactionResult, TrimPartition,
 };
 use weft_proto::v1::{Error, RestoreProgress};
 
@@ -51,6 +51,7 @@ pub(super) enum Work {
     Trim(Trim),
     Restore(Restore),
     KafkaGroups(KafkaGroupWrite),
+    Transaction(Box<TransactionWrite>),
 }
 
 /// A validated batch.
@@ -135,6 +136,17 @@ pub(super) struct KafkaGroupWrite {
     pub(super) permit: Option<Permit>,
 }
 
+/// A command of a Kafka transaction.
+pub(super) struct TransactionWrite {
+    pub(super) command: TransactionCommand,
+    /// Its encoded size.
+    pub(super) bytes: usize,
+    /// Receives the result once the command is applied.
+    pub(super) reply: oneshot::Sender<Result<TransactionResult, Error>>,
+    /// `None` until the queue has capacity.
+    pub(super) permit: Option<Permit>,
+}
+
 impl Work {
     pub(super) fn is_conditional(&self) -> bool {
         matches!(self, Work::Append(append) if append.condition.is_some())
@@ -148,6 +160,7 @@ impl Work {
             Work::Timed(timed) => ACK_BYTES + timed.packed_bytes(),
             Work::Restore(restore) => restore.bytes.max(ACK_BYTES),
             Work::KafkaGroups(write) => write.bytes.clamp(ACK_BYTES, weft_batch::BATCH_BYTES_MAX),
+            Work::Transaction(write) => write.bytes.clamp(ACK_BYTES, weft_batch::BATCH_BYTES_MAX),
         }
     }
 
@@ -160,6 +173,7 @@ impl Work {
             Work::Trim(trim) => &mut trim.permit,
             Work::Restore(restore) => &mut restore.permit,
             Work::KafkaGroups(write) => &mut write.permit,
+            Work::Transaction(write) => &mut write.permit,
         }
     }
 }

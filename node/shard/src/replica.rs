@@ -3,7 +3,7 @@
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use weft_cluster_base::ids::{Epoch, LogPosition, Millis, Offset, PartitionId, ShardId};
 use weft_cluster_events::rejections;
@@ -39,6 +39,8 @@ pub(super) struct ReplicaState {
 pub(super) struct Tail {
     /// The offset after the last event that may be read.
     end: AtomicU64,
+    /// Set before `end` covers any batch of a Kafka transaction. Until then, readers need not consult the shard's state.
+    is_transactional: AtomicBool,
     readers: AtomicUsize,
     /// One entry for each `Reader`.
     notifies: Mutex<Vec<Arc<Notify>>>,
@@ -60,6 +62,10 @@ pub(super) struct ShardReplica {
     pub(super) timers: watch::Sender<()>,
     /// Signals that groups may have finished events that publishers are waiting for.
     pub(super) settled: watch::Sender<()>,
+    /// Signals that a Kafka transaction may have become active.
+    pub(super) transactions_changed: Notify,
+    /// Incremented, under the state lock, whenever the state forgets aborted ranges other than by retention.
+    pub(super) purges: AtomicU64,
     /// Outcomes that were reported to publishers. The next proposal deletes them from the state.
     pub(super) reported_outcomes: Mutex<Vec<HandledTold>>,
     /// Cancelled when the replica leaves this node.
@@ -87,6 +93,8 @@ impl ShardReplica {
             groups_changed: watch::Sender::new(()),
             timers: watch::Sender::new(()),
             settled: watch::Sender::new(()),
+            transactions_changed: Notify::new(),
+            purges: AtomicU64::new(0),
             reported_outcomes: Mutex::default(),
             gone: CancellationToken::new(),
             state: Mutex::new(state),
@@ -189,6 +197,9 @@ impl ShardReplica {
     pub(super) fn reload(&self) {
         let ends: Vec<_> = {
             let state = self.state();
+            let transactional = state.shard.partitions().filter(|(_, partition)| partition.transactions().is_some());
+            transactional.for_each(|(id, _)| self.mark_transactional(id));
+            self.transactions_changed.notify_one();
             let tails = self.tails();
             let ends = state.shard.partitions().map(|(id, partition)| (id, partition.end()));
             // Allocate no tail for partitions that were never written or read. There may be hundreds of thousands.
@@ -218,6 +229,23 @@ impl ShardReplica {
         self.tails().get(&partition).map_or(0, |tail| tail.end.load(Ordering::Acquire))
     }
 
+    /// Returns [`ShardReplica::end`], and whether the events before it may include some of a Kafka transaction.
+    pub(super) fn readable_end(&self, partition: PartitionId) -> (u64, bool) {
+        let load = |tail: &Arc<Tail>| (tail.end.load(Ordering::Acquire), tail.is_transactional.load(Ordering::Acquire));
+        self.tails().get(&partition).map_or((0, false), load)
+    }
+
+    /// Returns the partitions that Kafka transactions have used.
+    pub(super) fn transactional_partitions(&self) -> Vec<PartitionId> {
+        let tails = self.tails();
+        tails.iter().filter(|(_, tail)| tail.is_transactional.load(Ordering::Relaxed)).map(|(id, _)| *id).collect()
+    }
+
+    /// Makes the partition's readers check for open and aborted transactions.
+    pub(super) fn mark_transactional(&self, partition: PartitionId) {
+        self.tail(partition).is_transactional.store(true, Ordering::Release);
+    }
+
     /// The first offset that retention has not deleted.
     pub(super) fn start(&self, partition: PartitionId) -> u64 {
         self.state().shard.partition(partition).map_or(0, |partition| partition.start().0)
@@ -238,13 +266,25 @@ impl ShardReplica {
 
     /// Reads whole committed batches, starting with the one that contains `from`, up to `bytes_max` but at least one.
     /// Skips events deleted by retention or compaction. The result is empty at the end of the partition.
+    ///
+    /// The batches can belong to open and aborted Kafka transactions. Subscribers must use [`ShardReplica::read_stable`].
     pub(super) async fn read(
         self: &Arc<Self>,
         partition: PartitionId,
         from: u64,
         bytes_max: usize,
     ) -> io::Result<Vec<Bytes>> {
-        let end = self.end(partition);
+        self.read_below(partition, from, self.end(partition), bytes_max).await
+    }
+
+    /// Like [`ShardReplica::read`], up to `end`, which must not exceed the partition's readable end.
+    pub(super) async fn read_below(
+        self: &Arc<Self>,
+        partition: PartitionId,
+        from: u64,
+        end: u64,
+        bytes_max: usize,
+    ) -> io::Result<Vec<Bytes>> {
         if from >= end {
             return Ok(Vec::new());
         }

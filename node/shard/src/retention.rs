@@ -64,6 +64,9 @@ async fn due_trims(replica: &Arc<ShardReplica>, ages: &mut Ages) -> Vec<TrimPart
             tracing::warn!(partition = %id, %error, "cannot read event timestamps; retention skips this partition");
             continue;
         }
+        // Neither age nor compaction applies to a segment with undecided events.
+        let stable = Offset(replica.stable_end(id));
+        segments.iter_mut().filter(|segment| segment.end > stable).for_each(|segment| segment.newest = None);
         let compacted = replica.state().shard.partition(id).map(|partition| partition.compaction().below);
         let below = compaction::due(&retention, now, compacted.unwrap_or_default(), &segments).unwrap_or_default();
         let Some(held) = replica.state().shard.retention_input(id, segments) else { continue };

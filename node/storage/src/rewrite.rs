@@ -29,6 +29,8 @@ pub type RetainFilter = Arc<dyn Fn(&Batch) -> Result<Vec<Range<u32>>, BatchError
 #[derive(Clone)]
 pub struct Rewrite {
     pub partition: PartitionId,
+    /// Only segments that start at or after this offset are rewritten.
+    pub from: Offset,
     /// Only segments that start before this offset are rewritten. The partition's last segment never is, because it
     /// still grows.
     pub below: Offset,
@@ -58,7 +60,7 @@ impl Segments {
         let files = Arc::clone(self.files()?);
         // Closed segments must have no buffered batches.
         self.flush().await?;
-        let mut from = Offset(0);
+        let mut from = rewrite.from;
         loop {
             let old = files.closed(rewrite.partition, from, rewrite.below, rewrite.join_bytes);
             let Some(last) = old.last().map(|last| last.base) else {

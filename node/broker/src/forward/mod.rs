@@ -33,7 +33,7 @@ pub use config::ForwardConfig;
 pub use deliver::{DeliverySpec, DeliveryStreams, allowance_cost, end_of};
 pub use metrics::ForwardMetrics;
 pub use publish::BatchPublisher;
-pub use weft_shard::READ_BYTES_MAX;
+pub use weft_shard::{READ_BYTES_MAX, TransactionClient};
 
 use fanout::SharedFeeds;
 use frames::FrameQueue;
@@ -99,6 +99,11 @@ impl Forwarder {
             coordinator_windows,
         };
         Forwarder { inner: Arc::new(inner) }
+    }
+
+    /// Returns the handle for the operations of Kafka transactions.
+    pub fn transactions(&self) -> TransactionClient {
+        self.inner.shards.transactions()
     }
 
     /// Returns the metrics.

@@ -429,7 +429,7 @@ async fn observe(
     subscription.name_guard = (!open.name.is_empty()).then(|| sessions.inner.names.register(spec.topic, open.name));
     subscription.feed = Some(ObserverFeed::new(sessions, spec));
     if open.until_end {
-        let ends = stats.iter().map(|stat| (stat.partition, stat.end_offset));
+        let ends = stats.iter().map(|stat| (stat.partition, stat.stable_offset.unwrap_or(stat.end_offset)));
         subscription.end_at(ends.filter(|(partition, end)| begins[partition] < *end).collect());
     }
     let opened = SubscribeOpened { topic: Some(records::topic(&topic)), offsets: begins, ..SubscribeOpened::default() };

@@ -40,7 +40,7 @@ impl ShardManager {
             let state = replica.state();
             let not_here = || error(ErrorCode::NotReady, format!("partition {id} is not in this shard yet"));
             let partition = state.shard.partition(id).ok_or_else(not_here)?;
-            export.end_offset = partition.end().0;
+            export.end_offset = partition.stable_offset().0;
             if query.from_ticket == 0 {
                 export.redeliveries = redeliveries(&state.shard, id, partition);
             }

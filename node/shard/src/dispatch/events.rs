@@ -60,7 +60,7 @@ impl Events {
 
     /// Reads the next batches, starting with the one that contains or follows `from`, and returns the outlines of their
     /// events in order. Also returns the first batch's base offset, or `from` if that is lower. There are no outlines
-    /// at the end of the partition. Events that do not match `filter` are marked as skipped.
+    /// at the end of the partition. Events that are aborted or do not match `filter` are marked as skipped.
     pub(super) async fn outlines(
         &mut self,
         partition: u32,
@@ -73,17 +73,18 @@ impl Events {
         let mut base = from;
         let mut next = from;
         let mut all = Vec::new();
-        for batch in self.read(id, from).await? {
+        for (batch, is_aborted) in self.read(id, from).await?.0 {
             let stored = Millis(batch.header().log_time_ms);
             let outline = |envelope: Envelope| EventSummary {
                 gap_before: 0,
                 key_hash: envelope.key_hash,
                 bytes: delivery_cost(envelope.len),
                 expires: expires(stored, envelope.ttl_s, clock),
-                skipped: filter.is_some(),
+                skipped: filter.is_some() || is_aborted,
             };
             let mut events: Vec<EventSummary> = batch.envelopes().map(outline).collect();
-            let wanted = filter.map(|filter| filter.pick(&batch)).transpose().map_err(damaged)?;
+            let wanted =
+                filter.filter(|_| !is_aborted).map(|filter| filter.pick(&batch)).transpose().map_err(damaged)?;
             for index in wanted.unwrap_or_default() {
                 events[index as usize].skipped = false;
             }
@@ -94,7 +95,9 @@ impl Events {
             events[0].gap_before = begins - next;
             next = batch.header().end_offset();
             all.append(&mut events);
-            self.insert(partition, &batch)?;
+            if !is_aborted {
+                self.insert(partition, &batch)?;
+            }
         }
         Ok((base, all))
     }
@@ -114,9 +117,11 @@ impl Events {
             return Ok(Some(event));
         }
         let id = PartitionId { topic: self.topic, index: partition };
-        let batches = self.read(id, offset).await?;
-        let is_gone = batches.first().is_some_and(|next| offset < next.header().base_offset);
-        for batch in &batches {
+        let (batches, is_transactional) = self.read(id, offset).await?;
+        let is_gone = batches
+            .first()
+            .map_or(is_transactional, |(next, is_aborted)| *is_aborted || offset < next.header().base_offset);
+        for (batch, _) in batches.iter().filter(|(_, is_aborted)| !is_aborted) {
             self.insert(partition, batch)?;
         }
         let event = self.cached(partition, offset);
@@ -126,20 +131,23 @@ impl Events {
         Ok(event)
     }
 
-    /// Reads the next batches and decompresses them, because their events are delivered individually.
-    async fn read(&self, id: PartitionId, from: u64) -> io::Result<Vec<Batch>> {
+    /// Reads the next batches and decompresses them, because their events are delivered individually. Returns each
+    /// with whether it is aborted, and whether transactions use the partition.
+    async fn read(&self, id: PartitionId, from: u64) -> io::Result<(Vec<(Batch, bool)>, bool)> {
+        let mut read = self.replica.read_stable(id, from, READ_BYTES_MAX).await?;
         let mut batches = Vec::new();
         let mut bytes = 0;
-        for stored in self.replica.read(id, from, READ_BYTES_MAX).await? {
+        for stored in std::mem::take(&mut read.batches) {
             let batch = Batch::parse(stored).map_err(damaged)?;
             bytes += batch.plain_len();
             // Reading more than the cache holds would evict the requested event.
             if bytes > CACHED_BYTES_MAX && !batches.is_empty() {
                 break;
             }
-            batches.push(batch.plain().map_err(damaged)?);
+            let is_aborted = read.is_aborted(batch.header().base_offset);
+            batches.push((if is_aborted { batch } else { batch.plain().map_err(damaged)? }, is_aborted));
         }
-        Ok(batches)
+        Ok((batches, read.stable_offset.is_some()))
     }
 
     fn cached(&self, partition: u32, offset: u64) -> Option<CachedEvent> {

@@ -19,7 +19,7 @@ pub(super) async fn seek(
     settle: &Settle,
 ) -> Result<u64, Error> {
     let start = replica.start(id);
-    let end = replica.end(id);
+    let end = replica.stable_end(id);
     let offset = match settle.seek_ms {
         Some(since) => {
             let found = replica.seek(id, start, Millis(since)).await;

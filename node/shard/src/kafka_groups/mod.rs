@@ -108,7 +108,7 @@ impl ShardManager {
         tokio::time::timeout(timeout, submit(&replica, request, stamp)).await.ok().transpose()
     }
 
-    fn kafka_stamp(&self, shard: ShardId) -> Result<KafkaStamp, Error> {
+    pub(super) fn kafka_stamp(&self, shard: ShardId) -> Result<KafkaStamp, Error> {
         let replica = self.replica(shard).ok_or_else(|| rejections::elsewhere(None))?;
         let epoch = replica.acting()?.epoch.0;
         Ok(KafkaStamp { epoch, sequence: replica.kafka_coordinator.stamps.fetch_add(1, Ordering::Relaxed) })
@@ -183,7 +183,7 @@ async fn submit(
 }
 
 /// Checks that this node led the shard until recently. Unlike a read point, this does not wake a healthy quiescent shard.
-async fn check_leadership(replica: &ShardReplica) -> Result<(), Error> {
+pub(super) async fn check_leadership(replica: &ShardReplica) -> Result<(), Error> {
     replica.acting()?;
     let view = replica.shared.view();
     let reachable = view.replicas_of(replica.shard).filter(|node| view.usable(*node)).count();

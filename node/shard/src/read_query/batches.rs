@@ -11,6 +11,7 @@ use weft_proto::v1::{Error, ErrorCode};
 
 use super::{LedPartition, OffsetBounds, READ_BYTES_MAX, confirm_shards};
 use crate::ShardManager;
+use crate::stable::StableRead;
 
 /// The space that remains in a response.
 struct ResponseSpace {
@@ -66,6 +67,7 @@ impl LedPartition {
         let mut read = PartitionRead {
             start_offset: bounds.start,
             end_offset: bounds.end,
+            stable_offset: bounds.stable,
             next_offset: query.offset,
             ..PartitionRead::default()
         };
@@ -75,14 +77,14 @@ impl LedPartition {
         }
 
         // The applied state is briefly ahead of the segments.
-        let readable_end = self.replica.end(self.id);
+        let readable_end = self.readable_end(query);
         let mut partition_bytes = query.bytes_max;
         while read.next_offset < readable_end {
             let bytes_max = partition_bytes.min(space.bytes);
             if bytes_max == 0 && !space.is_empty {
                 break;
             }
-            let batches = self.batches_from(read.next_offset, readable_end, bytes_max).await?;
+            let (batches, stable) = self.batches_from(query, read.next_offset, readable_end, bytes_max).await?;
             if batches.is_empty() {
                 read.next_offset = readable_end;
             }
@@ -99,20 +101,40 @@ impl LedPartition {
                 partition_bytes = partition_bytes.saturating_sub(bytes);
                 *space = ResponseSpace { bytes: space.bytes.saturating_sub(bytes), is_empty: false };
                 read.next_offset = batch.header().end_offset();
-                read.batches.push(batch.bytes().clone());
+                // Aborted batches are charged too, which bounds the work for a long run of them.
+                if !stable.is_aborted(batch.header().base_offset) {
+                    read.batches.push(batch.bytes().clone());
+                }
             }
             // Reading again is worthwhile only if the last read stopped early, at the end of a cache or of a file.
             if !read.batches.is_empty() && partition_bytes.min(space.bytes) < bytes_max / 2 {
                 break;
             }
         }
-        read.end_offset = readable_end.max(read.next_offset);
+        if query.is_committed_only && read.stable_offset.is_some() {
+            read.stable_offset = Some(self.readable_end(query));
+            read.end_offset = self.replica.end(self.id).max(read.next_offset);
+        } else {
+            read.end_offset = readable_end.max(read.next_offset);
+            read.stable_offset = read.stable_offset.map(|stable| stable.min(read.end_offset));
+        }
         Ok(read)
     }
 
     /// Reads at least one batch from `from` on, unless compaction has removed all events from there to `end`.
-    pub(super) async fn batches_from(&self, from: u64, end: u64, bytes_max: u64) -> Result<Vec<Batch>, Error> {
-        let stored = self.replica.read(self.id, from, usize::try_from(bytes_max).unwrap_or(usize::MAX)).await;
+    /// Also returns which of them the query must skip as aborted.
+    pub(super) async fn batches_from(
+        &self,
+        query: &PartitionQuery,
+        from: u64,
+        end: u64,
+        bytes_max: u64,
+    ) -> Result<(Vec<Batch>, StableRead), Error> {
+        let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
+        let stored = match query.is_committed_only {
+            true => self.replica.read_stable(self.id, from, bytes_max).await,
+            false => self.replica.read(self.id, from, bytes_max).await.map(StableRead::unfiltered),
+        };
 
         // Checked after the read, so that events that were deleted meanwhile are not mistaken for a gap from compaction.
         let bounds = self.bounds()?;
@@ -120,11 +142,12 @@ impl LedPartition {
             return Err(error(ErrorCode::NotReady, format!("retention trimmed partition {} during a read", self.id)));
         }
         let corrupt = |cause: String| self.unreadable(&io::Error::new(io::ErrorKind::InvalidData, cause));
-        let stored = stored.map_err(|cause| self.unreadable(&cause))?;
+        let mut read = stored.map_err(|cause| self.unreadable(&cause))?;
+        let stored = std::mem::take(&mut read.batches);
         if stored.is_empty() && bounds.whole_from < end {
             return Err(corrupt(format!("events {from} to {} are missing", end - 1)));
         }
         let parse = |bytes: Bytes| Batch::parse(bytes).map_err(|cause| corrupt(cause.to_string()));
-        stored.into_iter().map(parse).collect()
+        Ok((stored.into_iter().map(parse).collect::<Result<_, _>>()?, read))
     }
 }

@@ -31,6 +31,8 @@ struct OffsetBounds {
     /// The first offset that is not in a gap.
     first: u64,
     end: u64,
+    /// The stable offset, if Kafka transactions use the partition.
+    stable: Option<u64>,
     /// The offset that the next event gets. A reader from an earlier history can be between `end` and this offset.
     next: u64,
     /// No event is missing from this offset on.
@@ -76,11 +78,11 @@ impl ShardManager {
             partition.bounds().ok()?;
             let reader = partition.replica.listen(partition.id, &notify);
             shards.entry(partition.replica.shard).or_insert_with(|| partition.replica.clone().deposed().boxed());
-            partitions.push((partition, query.offset, reader));
+            partitions.push((partition, *query, reader));
         }
 
-        let has_news = |(partition, offset, _): &(LedPartition, u64, _)| {
-            partition.replica.end(partition.id) > *offset || partition.bounds().is_err()
+        let has_news = |(partition, query, _): &(LedPartition, PartitionQuery, _)| {
+            partition.readable_end(query) > query.offset || partition.bounds().is_err()
         };
         let news = async {
             while !partitions.iter().any(has_news) {
@@ -117,6 +119,7 @@ impl LedPartition {
                 start: partition.start().0,
                 first: partition.first_offset().0,
                 end: partition.end().0,
+                stable: partition.reported_stable_offset(),
                 next: partition.next_offset().0,
                 whole_from: partition.contiguous_from().0,
             }),
@@ -125,6 +128,11 @@ impl LedPartition {
             }
             None => Err(error(ErrorCode::NotReady, format!("the shard does not have partition {id} yet"))),
         }
+    }
+
+    /// Returns the offset up to which a query may read.
+    fn readable_end(&self, query: &PartitionQuery) -> u64 {
+        if query.is_committed_only { self.replica.stable_end(self.id) } else { self.replica.end(self.id) }
     }
 
     fn unreadable(&self, cause: &io::Error) -> Error {

@@ -44,7 +44,12 @@ impl ShardManager {
 impl LedPartition {
     async fn offsets(&self, query: &PartitionQuery, deadline: Instant) -> Result<PartitionRead, Error> {
         let bounds = self.bounds()?;
-        let mut read = PartitionRead { start_offset: bounds.first, end_offset: bounds.end, ..PartitionRead::default() };
+        let mut read = PartitionRead {
+            start_offset: bounds.first,
+            end_offset: bounds.end,
+            stable_offset: bounds.stable,
+            ..PartitionRead::default()
+        };
         if query.time_ms.is_some() || query.finds_latest_time {
             let timed_out = || error(ErrorCode::NotReady, format!("partition {} is still being indexed", self.id));
             if Instant::now() >= deadline {
@@ -52,8 +57,8 @@ impl LedPartition {
             }
             let search = async {
                 match query.time_ms {
-                    Some(time_ms) => self.find_time(bounds, time_ms).await,
-                    None => self.find_latest_time(bounds).await,
+                    Some(time_ms) => self.find_time(query, bounds, time_ms).await,
+                    None => self.find_latest_time(query, bounds).await,
                 }
             };
             read.found = timeout_at(deadline, search).await.map_err(|_| timed_out())??;
@@ -62,7 +67,11 @@ impl LedPartition {
     }
 
     /// Returns the first event with the latest time. Like Kafka, it ignores times before 1970.
-    async fn find_latest_time(&self, bounds: OffsetBounds) -> Result<Option<EventPosition>, Error> {
+    async fn find_latest_time(
+        &self,
+        query: &PartitionQuery,
+        bounds: OffsetBounds,
+    ) -> Result<Option<EventPosition>, Error> {
         let indexed = self.replica.segments.time_ms_max(self.id, Offset(bounds.start)).await;
         let Some(mut high) = indexed.map_err(|cause| self.unreadable(&cause))? else { return Ok(None) };
 
@@ -71,7 +80,7 @@ impl LedPartition {
         let mut low = 0;
         let mut probe = high;
         while low <= high {
-            match self.find_time(bounds, probe).await? {
+            match self.find_time(query, bounds, probe).await? {
                 Some(event) if event.time_ms >= high => return Ok(Some(event)),
                 Some(event) => {
                     low = event.time_ms + 1;
@@ -85,15 +94,21 @@ impl LedPartition {
     }
 
     /// Returns the first event whose own time is at least `time_ms`.
-    async fn find_time(&self, bounds: OffsetBounds, time_ms: i64) -> Result<Option<EventPosition>, Error> {
-        let end = self.replica.end(self.id);
+    async fn find_time(
+        &self,
+        query: &PartitionQuery,
+        bounds: OffsetBounds,
+        time_ms: i64,
+    ) -> Result<Option<EventPosition>, Error> {
+        let end = self.readable_end(query);
         let mut from = bounds.start;
         while from < end {
             let candidate = self.replica.segments.seek_time(self.id, Offset(from), time_ms).await;
             let candidate = candidate.map_err(|cause| self.unreadable(&cause))?;
             let Some(Offset(first)) = candidate.filter(|offset| offset.0 < end) else { break };
-            let batches = self.batches_from(first, end, SEARCH_READ_BYTES).await?;
+            let (mut batches, stable) = self.batches_from(query, first, end, SEARCH_READ_BYTES).await?;
             from = batches.last().map_or(end, |batch| batch.header().end_offset());
+            batches.retain(|batch| !stable.is_aborted(batch.header().base_offset));
 
             // A batch's time range can be wider than that of its events, because compaction keeps the header.
             let search = move || batches.iter().find_map(|batch| first_match(batch, first, time_ms).transpose());

@@ -25,7 +25,8 @@ async fn rewrite(segments: &Segments, below: u64, join_bytes: u64, retain: Retai
     let partition = partition(PART);
     let below = Offset(below);
     let snapshots = segments.snapshots();
-    let rewrite = Rewrite { partition, below, retain, join_bytes, bytes_per_second: u64::MAX, snapshots };
+    let rewrite =
+        Rewrite { partition, from: Offset(0), below, retain, join_bytes, bytes_per_second: u64::MAX, snapshots };
     assert!(segments.rewrite(&rewrite).await.unwrap(), "no snapshot was installed");
 }
 
