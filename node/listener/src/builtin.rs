@@ -37,6 +37,7 @@ const SERVICES: &[&str] = &[
     "weft.v1.Access",
     "weft.v1.Backups",
     "weft.v1.KafkaGroups",
+    "weft.v1.KafkaTransactions",
     "weft.v1.Ownership",
     "weft.v1.Calls",
     "weft.v1.Traffic",

@@ -147,7 +147,6 @@ pub(super) async fn serve(
             }
             // Report the position after skipped events, so that the observer resumes there with another leader, and so
             // that an observer that reads to the end sees that it has arrived.
-            read |= skipped && stable.stable_offset.is_some();
             let passed =
                 PackedFrame { partition: cursor.partition.index, from_offset: cursor.next, ..PackedFrame::default() };
             if skipped && !send(responses, passed).await {

@@ -16,6 +16,8 @@ struct RetainedRange {
     /// The first offset that is not in a gap.
     first: u64,
     end: u64,
+    /// The first offset of any open Kafka transaction, or else the end.
+    stable: u64,
     /// The offset that the next event gets.
     next: u64,
 }
@@ -25,7 +27,8 @@ impl ShardManager {
     ///
     /// # Errors
     ///
-    /// `NOT_OWNER`, `OUTCOME_UNKNOWN`, `INVALID_ARGUMENT` for an offset past the end, or `NOT_READY` while one of the events awaits
+    /// `NOT_OWNER`, `OUTCOME_UNKNOWN`, `INVALID_ARGUMENT` for an offset past the end, `FAILED_PRECONDITION` for one past
+    /// the stable offset, or `NOT_READY` while one of the events awaits
     /// copying to a dead-letter topic.
     pub async fn truncate(&self, request: TruncatePartition) -> Result<TruncatedPartition, Error> {
         let id = PartitionId { topic: TopicId(request.topic), index: request.partition };
@@ -35,6 +38,13 @@ impl ShardManager {
         let before = retained(&replica, id)?;
         let start = match request.before {
             None => before.end,
+            Some(Before::Offset(offset)) if offset <= before.next && offset.min(before.end) > before.stable => {
+                let message = format!(
+                    "partition {} has an open Kafka transaction from offset {} on; truncate up to there, or after it has ended",
+                    id.index, before.stable
+                );
+                return Err(error(ErrorCode::FailedPrecondition, message));
+            }
             Some(Before::Offset(offset)) if offset <= before.next => offset.min(before.end),
             Some(Before::Offset(offset)) => {
                 let message =
@@ -48,6 +58,8 @@ impl ShardManager {
             }
         };
 
+        // Deleting a part of an open transaction would let its readers see only the rest.
+        let start = start.min(before.stable);
         if start > before.start {
             let trim = TrimPartition {
                 topic: request.topic,
@@ -82,6 +94,7 @@ fn retained(replica: &ShardReplica, id: PartitionId) -> Result<RetainedRange, Er
         start: partition.start().0,
         first: partition.first_offset().0,
         end: partition.end().0,
+        stable: partition.stable_offset().0,
         next: partition.next_offset().0,
     })
 }

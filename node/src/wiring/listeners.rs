@@ -13,6 +13,7 @@ use weft_frontend_grpc::cluster::ClusterService;
 use weft_frontend_grpc::events::EventsService;
 use weft_frontend_grpc::handlers::HandlersService;
 use weft_frontend_grpc::kafka_groups::KafkaGroupsService;
+use weft_frontend_grpc::kafka_transactions::KafkaTransactionsService;
 use weft_frontend_grpc::ownership::OwnershipService;
 use weft_frontend_grpc::proxy::{self, GrpcProxy};
 use weft_frontend_grpc::schedules::SchedulesService;
@@ -83,6 +84,7 @@ fn own_services(context: NodeContext<'_>, peers: &Peers, planes: &DataPlanes, ap
         .into_routes(message_bytes_max)
         .add_service(TopicsService::new(api.topics.clone()).service())
         .add_service(KafkaGroupsService::new(api.kafka_groups.clone()).service())
+        .add_service(KafkaTransactionsService::new(api.kafka_groups.transactions()).service())
         .add_service(BackupsService::new(api.backups.clone()).service(message_bytes_max))
         .add_service(SchedulesService::new(api.schedules.clone()).service())
         .add_service(SchemasService::new(api.schemas.clone()).service())

@@ -142,7 +142,13 @@ apis! {
     CreateTopics = 19, 2..=7, flexible from 5 => create_topics::{CreateTopicsRequest, CreateTopicsResponse};
     DeleteTopics = 20, 1..=6, flexible from 4 => delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
     DeleteRecords = 21, 0..=2, flexible from 2 => delete_records::{DeleteRecordsRequest, DeleteRecordsResponse};
-    InitProducerId = 22, 0..=1 => init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+    InitProducerId = 22, 0..=5, flexible from 2 => init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+    // Later versions are for requests between brokers.
+    AddPartitionsToTxn = 24, 0..=3, flexible from 3
+        => transactions::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
+    AddOffsetsToTxn = 25, 0..=4, flexible from 3 => transactions::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
+    EndTxn = 26, 0..=5, flexible from 3 => transactions::{EndTxnRequest, EndTxnResponse};
+    TxnOffsetCommit = 28, 0..=5, flexible from 3 => transactions::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
     DescribeAcls = 29, 0..=3, flexible from 2 => acls::{DescribeAclsRequest, DescribeAclsResponse};
     CreateAcls = 30, 0..=3, flexible from 2 => acls::{CreateAclsRequest, CreateAclsResponse};
     DeleteAcls = 31, 0..=3, flexible from 2 => acls::{DeleteAclsRequest, DeleteAclsResponse};
@@ -159,6 +165,12 @@ apis! {
         => incremental_alter_configs::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
     OffsetDelete = 47, 0..=0 => offset_delete::{OffsetDeleteRequest, OffsetDeleteResponse};
     DescribeCluster = 60, 0..=2, flexible from 0 => describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
+    DescribeProducers = 61, 0..=0, flexible from 0
+        => transaction_admin::{DescribeProducersRequest, DescribeProducersResponse};
+    DescribeTransactions = 65, 0..=0, flexible from 0
+        => transaction_admin::{DescribeTransactionsRequest, DescribeTransactionsResponse};
+    ListTransactions = 66, 0..=1, flexible from 0
+        => transaction_admin::{ListTransactionsRequest, ListTransactionsResponse};
     ConsumerGroupHeartbeat = 68, 0..=1, flexible from 0
         => consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
     ConsumerGroupDescribe = 69, 0..=1, flexible from 0

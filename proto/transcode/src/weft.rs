@@ -40,6 +40,8 @@ pub const ROUTES: &[Route] = &[
     Route::get("/v1/kafka-groups/{name}", "KafkaGroups/DescribeKafkaGroup"),
     Route::post("/v1/kafka-groups/{name}/offsets", "KafkaGroups/SetKafkaGroupOffsets"),
     Route::delete("/v1/kafka-groups/{name}", "KafkaGroups/DeleteKafkaGroup"),
+    Route::get("/v1/kafka-transactions", "KafkaTransactions/ListKafkaTransactions"),
+    Route::post("/v1/kafka-transactions/{transactional_id}:abort", "KafkaTransactions/AbortKafkaTransaction"),
     Route::put("/v1/topics/{topic}/groups/{group}/handler", "Handlers/BindHandler"),
     Route::delete("/v1/topics/{topic}/groups/{group}/handler", "Handlers/UnbindHandler"),
     Route::get("/v1/handlers", "Handlers/ListHandlers"),

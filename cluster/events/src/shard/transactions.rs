@@ -65,7 +65,7 @@ impl State {
     pub fn open_transactions(&self) -> impl Iterator<Item = (TransactionParticipant, &OpenTransactionState)> {
         let partitions = self.transactions.open_partitions.iter().flat_map(|id| {
             let open = self.partition(*id).and_then(Partition::transactions).into_iter().flat_map(|it| it.open());
-            open.map(|open| {
+            open.map(move |open| {
                 (TransactionParticipant { topic: id.topic.0, partition: id.index, ..Default::default() }, open)
             })
         });

@@ -106,7 +106,7 @@ impl PendingOffsets {
         if self.bytes - replaced_bytes + commit_bytes(&key, &commit) > SHARD_PENDING_BYTES_MAX {
             return result_with(TransactionError::Full);
         }
-        if let Err(error) = groups.admit_pending(now, &command.namespace, stage) {
+        if let Err(error) = groups.admit_pending(now, command, stage) {
             return TransactionResult { group_error: error.into(), ..TransactionResult::default() };
         }
         self.take(&key);

@@ -8,6 +8,7 @@ pub mod backups;
 pub mod cluster;
 pub mod handlers;
 pub mod kafka_groups;
+pub mod kafka_transactions;
 mod member_watch;
 pub mod ownership;
 pub mod schedules;

@@ -21,6 +21,7 @@ pub mod handlers;
 mod health;
 pub mod in_process;
 pub mod kafka_groups;
+pub mod kafka_transactions;
 pub mod ownership;
 pub mod proxy;
 pub mod reflection;

@@ -32,6 +32,9 @@ pub struct KafkaConfig {
     pub request_bytes_max: ByteSize,
     /// Maximum size of the records in a Fetch response. The first batch is sent even if it is larger.
     pub fetch_bytes_max: ByteSize,
+    /// The longest `transaction.timeout.ms` that a producer may set. An abandoned transaction blocks readers until its timeout.
+    #[serde(with = "humantime_serde")]
+    pub transaction_timeout_max: Duration,
     /// TLS on the Kafka ports.
     pub tls: ServerTlsConfig,
     /// TLS on `load_balancer_listen`. If it has a certificate, it replaces `tls` on that port.
@@ -84,6 +87,8 @@ impl Default for KafkaConfig {
             default_partitions: 0,
             request_bytes_max: ByteSize::mib(17),
             fetch_bytes_max: ByteSize::mib(16),
+            // Flink's default timeout, which exceeds the 15 minutes that a Kafka broker allows.
+            transaction_timeout_max: Duration::from_secs(3_600),
             tls: ServerTlsConfig::default(),
             load_balancer_tls: ServerTlsConfig::default(),
             connections_max: 10_000,

@@ -33,6 +33,7 @@ mod sasl;
 #[cfg(test)]
 mod tests;
 mod topic_ids;
+mod transactions;
 
 pub use config::{KafkaConfig, KafkaPort};
 pub use context::KafkaBackends;

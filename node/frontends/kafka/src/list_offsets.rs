@@ -13,6 +13,7 @@ use weft_kafka_wire::messages::list_offsets::{
 use weft_proto::internal::v1::{PartitionQuery, PartitionRead};
 
 use crate::context::RequestContext;
+use crate::fetch::READ_COMMITTED;
 use crate::fetch::topics::{ResolvedTopic, TopicResolver, UNAVAILABLE, read_error_code};
 
 /// The feature level from which leaders find the largest timestamp. Earlier ones would report an empty partition.
@@ -55,7 +56,11 @@ pub(crate) async fn list_offsets(context: &RequestContext, request: ListOffsetsR
             let is_repeated = mentions[&(topic.name.as_str(), partition.partition_index)] > 1;
             let resolved = if is_repeated { Err(ErrorCode::INVALID_REQUEST) } else { resolved };
             match partition_query(context, resolved, partition) {
-                Ok(query) => lookups.push(OffsetLookup { query, timestamp: partition.timestamp, response }),
+                Ok(query) => {
+                    let query =
+                        PartitionQuery { is_committed_only: request.isolation_level == READ_COMMITTED, ..query };
+                    lookups.push(OffsetLookup { query, timestamp: partition.timestamp, response });
+                }
                 Err(code) => response.error_code = code,
             }
         }
@@ -105,6 +110,9 @@ impl OffsetLookup<'_> {
     fn complete(&mut self, read: &PartitionRead) {
         self.response.error_code = ErrorCode::NONE;
         match (self.timestamp, read.found) {
+            (LATEST, _) if self.query.is_committed_only => {
+                self.response.offset = read.stable_offset.unwrap_or(read.end_offset).cast_signed();
+            }
             (LATEST, _) => self.response.offset = read.end_offset.cast_signed(),
             (EARLIEST | EARLIEST_LOCAL, _) => self.response.offset = read.start_offset.cast_signed(),
             (_, Some(event)) => {

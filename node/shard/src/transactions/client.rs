@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::{BoxFuture, join_all};
 use weft_cluster_base::errors::error;
-use weft_cluster_base::ids::ShardId;
+use weft_cluster_base::ids::{Millis, ShardId};
 use weft_cluster_kafka::group;
 use weft_cluster_kafka::transaction::{coordinator_shard, decision, result_with};
 use weft_proto::internal::v1::transaction_command::Command;
@@ -41,6 +41,11 @@ pub struct TransactionClient {
 impl TransactionClient {
     pub(super) fn new(shards: ShardManager) -> TransactionClient {
         TransactionClient { shards }
+    }
+
+    /// Returns this node's wall clock, from which the age of a transaction is estimated.
+    pub fn now(&self) -> Millis {
+        self.shards.inner.shared.host.wall()
     }
 
     /// Runs an `init`, `add`, `end` or `abort` command at its coordinator, and passes its effect on to the participants.

@@ -35,3 +35,5 @@ pub mod produce;
 pub mod sasl_authenticate;
 pub mod sasl_handshake;
 pub mod sync_group;
+pub mod transaction_admin;
+pub mod transactions;

@@ -6,8 +6,8 @@ use super::{BATCH_HEADER_BYTES, Codec, MAGIC, Records, RecordsError, at};
 
 const CODEC_BITS: u16 = 0b111;
 pub(super) const APPEND_TIME_BIT: u16 = 1 << 3;
-const TRANSACTIONAL_BIT: u16 = 1 << 4;
-const CONTROL_BIT: u16 = 1 << 5;
+pub(super) const TRANSACTIONAL_BIT: u16 = 1 << 4;
+pub(super) const CONTROL_BIT: u16 = 1 << 5;
 
 /// The position of a batch in the sequence of an idempotent producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,6 +107,19 @@ impl RecordBlock<'_> {
 
     pub fn records(&self) -> Records<'_> {
         Records::new(&self.batch, &self.bytes)
+    }
+}
+
+impl BatchProducer {
+    /// Reads the producer from the header of the first batch in `bytes`, without verifying the batch.
+    pub fn peek(bytes: &[u8]) -> Option<BatchProducer> {
+        let header = bytes.first_chunk().filter(|header: &&[u8; BATCH_HEADER_BYTES]| header[at::MAGIC] == MAGIC)?;
+        let producer = BatchProducer {
+            id: i64::from_be_bytes(field(header, at::PRODUCER_ID)),
+            epoch: i16::from_be_bytes(field(header, at::PRODUCER_EPOCH)),
+            base_sequence: i32::from_be_bytes(field(header, at::BASE_SEQUENCE)),
+        };
+        (producer.id >= 0).then_some(producer)
     }
 }
 

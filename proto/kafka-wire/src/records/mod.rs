@@ -14,7 +14,7 @@ mod writer;
 pub use batch::{BatchProducer, RecordBatch, RecordBlock};
 pub use codec::Codec;
 pub use record::{Record, RecordHeader, RecordHeaders, Records};
-pub use writer::{BatchWriter, append_empty_batch, mark_append_time};
+pub use writer::{BatchWriter, append_commit_marker, append_empty_batch, mark_append_time};
 
 /// The size of a batch's header in bytes.
 pub const BATCH_HEADER_BYTES: usize = 61;

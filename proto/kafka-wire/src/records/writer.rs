@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 
-use super::batch::APPEND_TIME_BIT;
+use super::batch::{APPEND_TIME_BIT, CONTROL_BIT, TRANSACTIONAL_BIT};
 use super::{BATCH_HEADER_BYTES, BatchProducer, MAGIC, RecordHeader, RecordHeaders, at, varint};
 
 const NO_PRODUCER: BatchProducer = BatchProducer { id: -1, epoch: -1, base_sequence: -1 };
@@ -34,6 +34,15 @@ pub fn mark_append_time(mut batches: &mut [u8]) {
         batch[at::CRC..at::ATTRIBUTES].copy_from_slice(&crc.to_be_bytes());
         batches = rest;
     }
+}
+
+/// Appends a COMMIT marker that belongs to no transaction. A consumer continues after it. Unlike an empty batch, it also advances the
+/// position that librdkafka and kafkajs report.
+pub fn append_commit_marker(offset: i64, out: &mut BytesMut) {
+    let mut writer = BatchWriter::new(out, offset);
+    // The key has a version and the type COMMIT. The value has a version and the coordinator's epoch.
+    writer.push(0, Some(&[0, 0, 0, 1]), Some(&[0; 6]), &[]);
+    writer.finish_with(TRANSACTIONAL_BIT | CONTROL_BIT, BatchProducer { id: 0, epoch: 0, base_sequence: -1 });
 }
 
 impl<'a> BatchWriter<'a> {
@@ -104,7 +113,15 @@ impl<'a> BatchWriter<'a> {
     /// # Panics
     /// If the batch has 2 GiB or more.
     pub fn finish(self, producer: Option<BatchProducer>) {
-        let producer = producer.unwrap_or(NO_PRODUCER);
+        self.finish_with(0, producer.unwrap_or(NO_PRODUCER));
+    }
+
+    /// Like [`BatchWriter::finish`], for a batch of the producer's open transaction.
+    pub fn finish_transactional(self, producer: BatchProducer) {
+        self.finish_with(TRANSACTIONAL_BIT, producer);
+    }
+
+    fn finish_with(self, attributes: u16, producer: BatchProducer) {
         let batch = &mut self.out[self.start..];
         let length = i32::try_from(batch.len() - at::LEADER_EPOCH).expect("a batch has less than 2 GiB");
         let mut put = |position: usize, field: &[u8]| batch[position..position + field.len()].copy_from_slice(field);
@@ -112,6 +129,7 @@ impl<'a> BatchWriter<'a> {
         put(at::LENGTH, &length.to_be_bytes());
         put(at::LEADER_EPOCH, &NO_LEADER_EPOCH.to_be_bytes());
         put(at::MAGIC, &[MAGIC]);
+        put(at::ATTRIBUTES, &attributes.to_be_bytes());
         put(at::LAST_OFFSET_DELTA, &self.last_offset_delta.to_be_bytes());
         put(at::BASE_TIMESTAMP, &self.base_timestamp.to_be_bytes());
         put(at::MAX_TIMESTAMP, &self.max_timestamp.to_be_bytes());

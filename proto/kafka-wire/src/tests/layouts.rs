@@ -55,7 +55,7 @@ fn compact_length_of_128_takes_two_bytes() {
 #[test]
 fn api_versions_response_header_is_never_flexible() {
     let api_keys = vec![ApiVersion { api_key: 1, min_version: 4, max_version: 11 }];
-    let response = ApiVersionsResponse { error_code: ErrorCode::UNSUPPORTED_VERSION, api_keys, throttle_time_ms: 0 };
+    let response = ApiVersionsResponse { error_code: ErrorCode::UNSUPPORTED_VERSION, api_keys, ..Default::default() };
     assert_eq!(encode_response(7, 0, &response).into_bytes(), hex("00000010 00000007 0023 00000001 0001 0004 000b"));
 
     let frame = encode_response(7, 3, &response).into_bytes();

@@ -1,9 +1,9 @@
 //! The part that a group plays in transactions. `crate::transaction::PendingOffsets` holds the offsets until the decision.
 
 use weft_cluster_base::ids::Millis;
-use weft_proto::internal::v1::{KafkaGroupError, KafkaOffsetRecord, StageOffsets};
+use weft_proto::internal::v1::{KafkaGroupError, KafkaOffsetRecord, StageOffsets, TransactionCommand};
 
-use super::{GroupKey, GroupStore, OFFSETS_BYTES_MAX, SHARD_OFFSETS_BYTES_MAX, StoredGroup};
+use super::{GroupKey, GroupStore, OFFSETS_BYTES_MAX, ShardLimits, StoredGroup};
 use crate::group::offsets::is_within_limits;
 
 impl GroupStore {
@@ -19,24 +19,34 @@ impl GroupStore {
     pub(crate) fn admit_pending(
         &mut self,
         now: Millis,
-        namespace: &str,
+        command: &TransactionCommand,
         stage: &StageOffsets,
     ) -> Result<(), KafkaGroupError> {
-        let key = key(namespace, &stage.group);
+        let key = key(&command.namespace, &stage.group);
         let absent = StoredGroup::default();
         let group = self.groups.get(&key).unwrap_or(&absent);
         if let Some(member) =
             stage.member.as_ref().filter(|member| member.generation >= 0 || !member.member_id.is_empty())
         {
-            group.membership.check_generation(member)?;
+            match group.membership.check_commit(member) {
+                // The member has not learned its new assignment yet, so it still owns what it has processed.
+                Ok(()) | Err(KafkaGroupError::RebalanceInProgress) => {}
+                // Producers do not know the error of the consumer protocol.
+                Err(KafkaGroupError::StaleMemberEpoch) => return Err(KafkaGroupError::IllegalGeneration),
+                Err(error) => return Err(error),
+            }
         }
+        let limits = ShardLimits::new(true);
         let growth = group.offsets.growth(&stage.offsets);
         let overflows =
-            group.offsets.bytes() + growth > OFFSETS_BYTES_MAX || self.offsets_bytes + growth > SHARD_OFFSETS_BYTES_MAX;
-        if !is_within_limits(&stage.offsets) || !self.has_capacity_for(&key, 0) || (growth > 0 && overflows) {
+            group.offsets.bytes() + growth > OFFSETS_BYTES_MAX || self.offsets_bytes + growth > limits.offsets_bytes;
+        if !is_within_limits(&stage.offsets) || !self.has_capacity_for(&key, 0, limits) || (growth > 0 && overflows) {
             return Err(KafkaGroupError::InvalidCommitOffsetSize);
         }
-        self.change(key, |group| group.active = now);
+        self.change(key, |group| {
+            group.remember(command.principal.clone());
+            group.active = now;
+        });
         Ok(())
     }
 

@@ -117,7 +117,7 @@ impl KafkaGroupAdmin {
     }
 
     /// Returns the principal for a group to remember with a commit, or an empty string.
-    pub(super) fn committing_principal(&self, caller: &Caller) -> String {
+    pub(crate) fn committing_principal(&self, caller: &Caller) -> String {
         let is_stored = self.is_enforced() && self.store.view().registry.level() >= EXTENDED_GROUPS_LEVEL;
         if is_stored && *caller.principal != *ANONYMOUS { caller.principal.to_string() } else { String::new() }
     }
@@ -137,7 +137,7 @@ impl KafkaGroupAdmin {
     }
 
     /// Authorizes a request by its member ID, which the coordinator verifies. Without one, checks the whole group.
-    pub(super) async fn check_member(
+    pub(crate) async fn check_member(
         &self,
         caller: &Caller,
         action: &str,

@@ -26,6 +26,7 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::{self, ErrorCode};
 
 use super::MetadataStore;
+use super::kafka_transactions::KafkaTransactionAdmin;
 pub use admin::{ListedKafkaGroup, kafka_lag};
 pub use consumer::HeartbeatError;
 pub use lag::KafkaLagExporter;
@@ -78,6 +79,11 @@ impl KafkaGroupAdmin {
     /// Creates the API on top of `store`.
     pub fn new(store: MetadataStore, forward: Forwarder) -> KafkaGroupAdmin {
         KafkaGroupAdmin { store, forward }
+    }
+
+    /// Returns the API for Kafka transactions, which commit the offsets of groups too.
+    pub fn transactions(&self) -> KafkaTransactionAdmin {
+        KafkaTransactionAdmin::new(self.store.clone(), &self.forward, self.clone())
     }
 
     fn check_available(&self) -> Result<(), v1::Error> {

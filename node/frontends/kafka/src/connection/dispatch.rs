@@ -11,7 +11,7 @@ use weft_kafka_wire::{ApiKey, DecodeError, Message, Reader, encode_response};
 use super::responses::Response;
 use crate::context::RequestContext;
 use crate::produce::ProduceSession;
-use crate::{acls, admin, fetch, groups, list_offsets, metadata, produce};
+use crate::{acls, admin, fetch, groups, list_offsets, metadata, produce, transactions};
 
 /// Returns the future of a request's response. A Produce request is submitted before this returns. Other handlers start when their
 /// future is first polled.
@@ -65,6 +65,13 @@ fn defer(
         ApiKey::DescribeCluster => handle!(metadata::describe_cluster),
         ApiKey::DescribeTopicPartitions => handle!(metadata::describe_topic_partitions),
         ApiKey::InitProducerId => handle!(produce::init_producer_id),
+        ApiKey::AddPartitionsToTxn => handle!(transactions::add_partitions_to_txn),
+        ApiKey::AddOffsetsToTxn => handle!(transactions::add_offsets_to_txn),
+        ApiKey::TxnOffsetCommit => handle!(transactions::txn_offset_commit),
+        ApiKey::EndTxn => handle!(transactions::end_txn),
+        ApiKey::DescribeProducers => handle!(transactions::describe_producers),
+        ApiKey::DescribeTransactions => handle!(transactions::describe_transactions),
+        ApiKey::ListTransactions => handle!(transactions::list_transactions),
         ApiKey::OffsetCommit => handle!(groups::offset_commit),
         ApiKey::OffsetFetch => handle!(groups::offset_fetch),
         ApiKey::OffsetDelete => handle!(groups::offset_delete),

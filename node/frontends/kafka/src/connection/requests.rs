@@ -111,7 +111,7 @@ impl RequestReader<'_> {
         frontend.metrics.count_request(api);
         match api {
             ApiKey::ApiVersions => {
-                let mut response = ApiVersionsResponse::advertised(ErrorCode::NONE);
+                let mut response = crate::transactions::api_versions(&frontend.backends.view.borrow());
                 withhold_id_versions(&mut response, frontend.backends.view.borrow().registry.level());
                 return self.respond(api, encode_response(correlation_id, version, &response)).await;
             }

@@ -33,6 +33,8 @@ use topics::{ResolvedTopic, TopicResolver, UNAVAILABLE, read_error_code};
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The pause before a partition without a leader, or without memory, is read again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The isolation level that excludes open and aborted transactions.
+pub(crate) const READ_COMMITTED: i8 = 1;
 /// The first version that identifies topics by ID.
 const TOPIC_IDS_VERSION: i16 = 13;
 
@@ -64,7 +66,10 @@ pub(crate) async fn fetch(context: &RequestContext, request: FetchRequest) -> (F
     let unsigned = |value: i32| u64::try_from(value).unwrap_or(0);
     let deadline = Instant::now() + Duration::from_millis(unsigned(request.max_wait_ms)).min(WAIT_MAX);
     let bytes_max = unsigned(request.max_bytes).min(frontend.config.fetch_bytes_max.as_u64());
-    let topics = resolve(context, request.topics).await;
+    let mut topics = resolve(context, request.topics).await;
+    if request.isolation_level == READ_COMMITTED {
+        topics.iter_mut().flat_map(|topic| &mut topic.partitions).for_each(|it| it.query.is_committed_only = true);
+    }
     let mut fetch = PendingFetch { context, topics, space: ResponseSpace::new(grant, bytes_max) };
     loop {
         fetch.read().await;

@@ -4,7 +4,7 @@ use bytes::BytesMut;
 use weft_batch::Batch;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::fetch::{FetchPartition, PartitionData};
-use weft_kafka_wire::records::{append_empty_batch, mark_append_time};
+use weft_kafka_wire::records::{append_commit_marker, append_empty_batch, mark_append_time};
 use weft_proto::internal::v1::{PartitionQuery, PartitionRead};
 
 use super::space::ResponseSpace;
@@ -36,6 +36,7 @@ pub(super) struct PartitionFetch {
     pub(super) status: PartitionStatus,
     start_offset: u64,
     end_offset: u64,
+    stable_offset: u64,
     records: BytesMut,
     uses_append_time: bool,
 }
@@ -54,6 +55,7 @@ impl PartitionFetch {
             status: query.map_or_else(PartitionStatus::Failed, |_| PartitionStatus::Unavailable),
             start_offset: 0,
             end_offset: 0,
+            stable_offset: 0,
             records: BytesMut::new(),
             uses_append_time: topic.is_ok_and(|topic| topic.uses_append_time),
         }
@@ -80,8 +82,10 @@ impl PartitionFetch {
         }
         self.start_offset = read.start_offset;
         self.end_offset = read.end_offset;
+        self.stable_offset = read.stable_offset.unwrap_or(read.end_offset);
+        let readable_end = if self.query.is_committed_only { self.stable_offset } else { self.end_offset };
         self.status = match self.convert(read, stored_bytes, space).await {
-            Ok(()) if self.query.offset < self.end_offset => PartitionStatus::Limited,
+            Ok(()) if self.query.offset < readable_end => PartitionStatus::Limited,
             Ok(()) => PartitionStatus::AtEnd,
             Err(status) => status,
         };
@@ -123,6 +127,12 @@ impl PartitionFetch {
             }
         }
 
+        // The last records were aborted. Some clients report a position past them only after a marker.
+        if self.query.offset < read.next_offset && read.stable_offset.is_some() {
+            let before = self.records.len();
+            append_commit_marker((read.next_offset - 1).cast_signed(), &mut self.records);
+            self.accept(before, read.next_offset, space)?;
+        }
         // Compaction removed the last events. As in Kafka, an empty batch moves the client past them.
         if self.query.offset < read.next_offset {
             let last_offset_delta = i32::try_from(read.next_offset - 1 - self.query.offset).unwrap_or(i32::MAX - 1);
@@ -165,8 +175,8 @@ impl PartitionFetch {
             partition_index: self.index,
             error_code,
             high_watermark: offset(self.end_offset),
-            // There are no transactions, so `read_committed` reads to the end.
-            last_stable_offset: offset(self.end_offset),
+            // No aborted transactions are listed, because a `read_committed` response does not have their records.
+            last_stable_offset: offset(self.stable_offset),
             log_start_offset: offset(self.start_offset),
             records: Some(self.records.freeze()),
             ..PartitionData::default()

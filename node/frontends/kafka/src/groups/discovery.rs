@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use weft_cluster_base::ids::ShardId;
 use weft_cluster_kafka::group::coordinator_shard;
 use weft_control::metadata::kafka_groups::{KafkaGroupId, ListedKafkaGroup};
 use weft_kafka_wire::ErrorCode;
@@ -38,19 +39,21 @@ pub(crate) async fn find_coordinator(
 }
 
 fn coordinator(context: &RequestContext, key_type: i8, key: &str) -> Result<Broker, (ErrorCode, String)> {
-    match key_type {
-        KEY_TYPE_GROUP => {}
-        // This is the only code that makes all clients fail at once. librdkafka retries UNSUPPORTED_VERSION.
-        KEY_TYPE_TRANSACTION => {
-            let message =
-                "Weft does not support Kafka transactions: remove transactional.id from the producer's settings";
-            return Err((ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, message.to_owned()));
-        }
+    let shard = match key_type {
+        KEY_TYPE_GROUP => group_shard(context, key)?,
+        KEY_TYPE_TRANSACTION => crate::transactions::coordinator_shard(context, key)?,
         other => {
-            let message = format!("key_type {other} is not supported: use 0, for a consumer group");
+            let message =
+                format!("key_type {other} is not supported: use 0 for a consumer group, or 1 for a transaction");
             return Err((ErrorCode::INVALID_REQUEST, message));
         }
-    }
+    };
+    let unavailable =
+        || (ErrorCode::COORDINATOR_NOT_AVAILABLE, "no node with a Kafka listener is available".to_owned());
+    shard.and_then(|shard| broker_for_shard(context, &context.view(), shard)).ok_or_else(unavailable)
+}
+
+fn group_shard(context: &RequestContext, key: &str) -> Result<Option<ShardId>, (ErrorCode, String)> {
     let group =
         KafkaGroupId::new(&context.namespace, key).map_err(|error| (ErrorCode::INVALID_GROUP_ID, error.message))?;
     backend(context).check_namespace(&context.caller, group).map_err(|error| {
@@ -60,12 +63,7 @@ fn coordinator(context: &RequestContext, key_type: i8, key: &str) -> Result<Brok
             code => (code, message),
         }
     })?;
-
-    let view = context.view();
-    let shard = coordinator_shard(&view, &context.namespace, key);
-    let unavailable =
-        || (ErrorCode::COORDINATOR_NOT_AVAILABLE, "no node with a Kafka listener is available".to_owned());
-    shard.and_then(|shard| broker_for_shard(context, &view, shard)).ok_or_else(unavailable)
+    Ok(coordinator_shard(&context.view(), &context.namespace, key))
 }
 
 /// Lists the groups for which this broker is advertised. Clients query every broker, and some do not remove duplicates.

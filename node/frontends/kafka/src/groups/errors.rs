@@ -5,7 +5,7 @@ use weft_proto::internal::v1::KafkaGroupError;
 use weft_proto::v1::{Error, ErrorCode as WeftCode};
 
 /// Returns the code for a request that failed as a whole.
-pub(super) fn group_code(error: Error) -> ErrorCode {
+pub(crate) fn group_code(error: Error) -> ErrorCode {
     match error.code() {
         WeftCode::Unauthenticated | WeftCode::PermissionDenied => ErrorCode::GROUP_AUTHORIZATION_FAILED,
         WeftCode::UnknownGroup => ErrorCode::GROUP_ID_NOT_FOUND,
@@ -24,7 +24,7 @@ pub(super) fn offset_fetch_code(error: Error) -> ErrorCode {
 }
 
 /// Returns the code for a topic or partition that was rejected while the rest of the request proceeds.
-pub(super) fn partition_code(error: &Error) -> ErrorCode {
+pub(crate) fn partition_code(error: &Error) -> ErrorCode {
     match error.code() {
         WeftCode::TooLarge => ErrorCode::OFFSET_METADATA_TOO_LARGE,
         _ => crate::errors::kafka_code(error),
@@ -32,7 +32,7 @@ pub(super) fn partition_code(error: &Error) -> ErrorCode {
 }
 
 /// Returns the code for a coordinator's decision.
-pub(super) fn coordinator_code(error: KafkaGroupError) -> ErrorCode {
+pub(crate) fn coordinator_code(error: KafkaGroupError) -> ErrorCode {
     match error {
         KafkaGroupError::None => ErrorCode::NONE,
         KafkaGroupError::UnknownMemberId => ErrorCode::UNKNOWN_MEMBER_ID,

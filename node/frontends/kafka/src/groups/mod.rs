@@ -4,7 +4,7 @@ mod added_partitions;
 mod admin;
 mod consumer;
 mod discovery;
-mod errors;
+pub(crate) mod errors;
 mod membership;
 mod offsets;
 #[cfg(test)]

@@ -24,6 +24,7 @@ use super::errors::{coordinator_code, group_code, offset_fetch_code, partition_c
 use super::membership::member_ref;
 use super::{backend, group_id};
 use crate::context::RequestContext;
+use crate::transactions::{mark_unstable, pending_offsets};
 
 /// The first OffsetFetch version that has a list of groups.
 const BATCHED_FETCH_VERSION: i16 = 8;
@@ -82,14 +83,16 @@ fn validate(
 
 pub(crate) async fn offset_fetch(context: &RequestContext, request: OffsetFetchRequest) -> OffsetFetchResponse {
     if context.version < BATCHED_FETCH_VERSION {
-        return fetch_group(context, &request.group_id, request.topics).await;
+        return fetch_group(context, &request.group_id, request.topics, request.require_stable).await;
     }
     // The member epoch is not checked. A read harms nobody, and some clients reset their offsets after STALE_MEMBER_EPOCH.
+    let require_stable = request.require_stable;
     let mut requested = request.groups;
     let mut seen = BTreeSet::new();
     requested.retain(|group| seen.insert(group.group_id.clone()));
     let fetch_one = |group: OffsetFetchRequestGroup| async move {
-        let OffsetFetchResponse { topics, error_code, .. } = fetch_group(context, &group.group_id, group.topics).await;
+        let OffsetFetchResponse { topics, error_code, .. } =
+            fetch_group(context, &group.group_id, group.topics, require_stable).await;
         OffsetFetchResponseGroup { group_id: group.group_id, topics, error_code }
     };
     let groups = futures::stream::iter(requested).map(fetch_one).buffered(CONCURRENT_GROUPS);
@@ -100,6 +103,7 @@ async fn fetch_group(
     context: &RequestContext,
     name: &str,
     topics: Option<Vec<OffsetFetchRequestTopic>>,
+    require_stable: bool,
 ) -> OffsetFetchResponse {
     // Duplicates are merged, because each one would repeat up to 4 KiB of metadata.
     let requested = topics.map(|topics| {
@@ -110,7 +114,8 @@ async fn fetch_group(
         partitions
     });
     let names: Option<Vec<&str>> = requested.as_ref().map(|topics| topics.keys().map(String::as_str).collect());
-    let committed = match group_id(context, name) {
+    let pending = if require_stable { pending_offsets(context, name).await } else { Ok(BTreeSet::new()) };
+    let committed = match pending.as_ref().map_err(|code| *code).and(group_id(context, name)) {
         Ok(group) => {
             backend(context).committed(&context.caller, group, names.as_deref()).await.map_err(offset_fetch_code)
         }
@@ -122,7 +127,9 @@ async fn fetch_group(
         }
         (committed, _) => committed,
     };
-    fetch_response(requested, committed)
+    let mut response = fetch_response(requested, committed);
+    mark_unstable(&mut response, &pending.unwrap_or_default());
+    response
 }
 
 /// A failure is repeated on every partition, because a client takes a partition without an error for "no committed offset", and

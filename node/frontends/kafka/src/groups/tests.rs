@@ -169,9 +169,7 @@ async fn finds_coordinators_only_for_groups() {
     assert_eq!((found.error_code, &*found.host, found.port), (ErrorCode::NONE, "kafka.example", 9092));
     assert_eq!(find("", 0).await.error_code, ErrorCode::INVALID_GROUP_ID);
     assert_eq!(find(GROUP, 2).await.error_code, ErrorCode::INVALID_REQUEST);
-    let transaction = find("payments", 1).await;
-    assert_eq!(transaction.error_code, ErrorCode(53));
-    assert!(transaction.error_message.is_some_and(|message| message.contains("transactional.id")));
+    assert_eq!(find("payments", 1).await, found);
 }
 
 #[tokio::test]

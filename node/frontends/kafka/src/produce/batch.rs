@@ -22,12 +22,6 @@ const BUFFERS: usize = 4;
 /// An attempt above this size is followed by a yield to other connections.
 const YIELD_BYTES: usize = 1 << 20;
 
-/// Returns the error for any part of a transaction.
-pub(super) fn transactions_unsupported() -> ProduceError {
-    let message = "Weft does not support transactions; remove transactional.id from the producer's configuration";
-    ProduceError::new(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, message)
-}
-
 /// A record batch whose header is valid in a Produce request.
 pub(super) struct ProducedBatch<'a> {
     records: RecordBatch<'a>,
@@ -47,8 +41,8 @@ impl<'a> ProducedBatch<'a> {
         if records.is_control {
             return Err(invalid("clients cannot write control batches"));
         }
-        if records.is_transactional {
-            return Err(transactions_unsupported());
+        if records.is_transactional && records.producer.is_none() {
+            return Err(invalid("a transactional batch must have a producer ID"));
         }
         if records.count == 0 || i64::from(records.last_offset_delta) + 1 != i64::from(records.count) {
             return Err(RecordsError::Count.into());
@@ -59,6 +53,10 @@ impl<'a> ProducedBatch<'a> {
             })
         });
         Ok(ProducedBatch { records, producer: producer.transpose()? })
+    }
+
+    pub(super) fn is_transactional(&self) -> bool {
+        self.records.is_transactional
     }
 
     pub(super) fn count(&self) -> u32 {

@@ -13,7 +13,7 @@ use super::history::BatchPosition;
 use crate::errors::kafka_code;
 
 /// All clients retry a batch after this code, and regard it as not stored.
-const RETRY_LATER: ErrorCode = ErrorCode::NOT_ENOUGH_REPLICAS;
+pub(super) const RETRY_LATER: ErrorCode = ErrorCode::NOT_ENOUGH_REPLICAS;
 /// Longer messages are cut, because they can quote a client's input.
 const MESSAGE_CHARS_MAX: usize = 1_000;
 /// Further invalid records of a batch are reported without a message. Clients show that of the batch instead.
@@ -84,6 +84,11 @@ impl ProduceError {
             }
             _ => error.into(),
         }
+    }
+
+    /// Whether the same request could succeed a moment later.
+    pub(super) fn is_transient(&self) -> bool {
+        !matches!(self.code, ErrorCode::TOPIC_AUTHORIZATION_FAILED | ErrorCode::INVALID_TOPIC_EXCEPTION)
     }
 
     pub(super) fn without_message(mut self) -> ProduceError {

@@ -4,6 +4,7 @@
 //! COMMITTED, whatever `acks` the client asks for.
 
 mod batch;
+mod enlist;
 mod errors;
 mod history;
 mod producer_id;

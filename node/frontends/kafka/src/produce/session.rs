@@ -5,22 +5,26 @@ use std::time::Duration;
 use tokio::time::Instant;
 use weft_api::checks;
 use weft_broker::sessions::{BatchPipeline, PendingReceipt, PipelinedBatch};
+use weft_cluster_kafka::transaction::TRANSACTIONS_LEVEL;
 use weft_cluster_registry::access::Resource;
 use weft_host::BoxFuture;
 use weft_kafka_wire::messages::produce::{
-    PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse,
+    PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData,
+    TopicProduceResponse,
 };
 use weft_kafka_wire::{ErrorCode, Uuid};
 use weft_net::budget::MemoryGrant;
 use weft_proto::internal::v1::{Sequencing, TopicRecord};
 use weft_proto::v1::Permission;
 
-use super::batch::{ProducedBatch, transactions_unsupported};
+use super::batch::ProducedBatch;
+use super::enlist::{ADDS_PARTITIONS_VERSION, EnlistedPartitions};
 use super::errors::ProduceError;
 use super::history::{BatchPosition, PartitionKey, SequenceHistory};
 use crate::admin::uses_append_time;
 use crate::context::RequestContext;
 use crate::topic_ids::TopicIdResolver;
+use crate::transactions::UNAVAILABLE_MESSAGE;
 
 /// Kafka applies a request's timeout only to the wait for replicas, so a client may send one that no commit can meet.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
@@ -45,6 +49,7 @@ pub(crate) struct ProduceSession {
 struct SessionState {
     pipeline: BatchPipeline,
     history: SequenceHistory,
+    enlisted: EnlistedPartitions,
 }
 
 /// The state of a request whose batches are being queued.
@@ -60,6 +65,8 @@ struct RequestProgress<'a> {
     rejections: usize,
     /// Whether the client would learn of a rejection, and could retry.
     expects_response: bool,
+    /// Whether the request has a transactional ID.
+    is_transactional: bool,
     /// Covers the lists of invalid records.
     memory: MemoryGrant,
 }
@@ -86,9 +93,11 @@ impl ProduceSession {
         let state = self.state.get_or_insert_with(|| SessionState {
             pipeline: backends.sessions.pipeline(&context.caller, &backends.tasks),
             history: SequenceHistory::new(&backends.memory),
+            enlisted: EnlistedPartitions::default(),
         });
         let timeout = timeout(context, &request);
         let expects_response = request.acks != 0;
+        let transactional_id = request.transactional_id.as_deref().filter(|id| !id.is_empty());
         let mut progress = RequestProgress {
             context,
             timeout,
@@ -97,17 +106,22 @@ impl ProduceSession {
             batches: 0,
             rejections: 0,
             expects_response,
+            is_transactional: transactional_id.is_some(),
             memory: backends.memory.grant(),
         };
-        let request_error = check_request(&request).err();
+        let mut request_error = check_request(context, &request).err();
+        if let Some(id) =
+            transactional_id.filter(|_| request_error.is_none() && context.version >= ADDS_PARTITIONS_VERSION)
+        {
+            request_error = Box::pin(state.enlisted.enlist(context, id, &request)).await.err();
+        }
 
         let mut resolver = TopicIdResolver::new(context);
         let mut topics = Vec::with_capacity(request.topic_data.len());
         for data in request.topic_data {
             let topic = match &request_error {
                 Some(error) => Err(error.clone()),
-                None if context.version >= TOPIC_IDS_VERSION => find_by_id(context, &mut resolver, data.topic_id).await,
-                None => find_topic(context, &data.name).await,
+                None => resolve_topic(context, &mut resolver, &data).await,
             };
             let topic_key = if data.name.is_empty() { &data.topic_id.0[..] } else { data.name.as_bytes() };
             let mut partitions = Vec::with_capacity(data.partition_data.len());
@@ -146,6 +160,10 @@ impl SessionState {
         let topic = topic.as_ref().map_err(ProduceError::clone)?;
         let partition = check_partition(topic, data.index)?;
         let batch = batch?;
+        if batch.is_transactional() != progress.is_transactional {
+            let message = "a batch must be transactional if and only if its request has a transactional ID";
+            return Err(ProduceError::new(ErrorCode::INVALID_TXN_STATE, message));
+        }
 
         progress.admit(&self.pipeline, topic, batch.quota_bytes()).await?;
         let level = progress.context.view().registry.level();
@@ -154,7 +172,12 @@ impl SessionState {
         // Like Kafka, a partition that has forgotten a producer lets it continue. Only the producer's oldest batch may do so,
         // or it would overtake the earlier ones.
         let is_oldest = position == Some(BatchPosition::Resend);
-        let sequencing = if is_oldest { Sequencing::WrappingOldest } else { Sequencing::Wrapping };
+        let sequencing = match (progress.is_transactional, is_oldest) {
+            (false, false) => Sequencing::Wrapping,
+            (false, true) => Sequencing::WrappingOldest,
+            (true, false) => Sequencing::Transactional,
+            (true, true) => Sequencing::TransactionalOldest,
+        };
         let batch = PipelinedBatch { partition, packed, sequencing, memory, timeout: progress.timeout };
         Ok(QueuedBatch { receipt: self.pipeline.publish(topic, batch).await?, position, append_time_ms })
     }
@@ -214,15 +237,28 @@ fn timeout(context: &RequestContext, request: &ProduceRequest) -> Duration {
     Duration::from_millis(request.timeout_ms.try_into().unwrap_or(0)).max(TIMEOUT_MIN).min(timeout_max)
 }
 
-fn check_request(request: &ProduceRequest) -> Result<(), ProduceError> {
-    if request.transactional_id.as_ref().is_some_and(|id| !id.is_empty()) {
-        return Err(transactions_unsupported());
+fn check_request(context: &RequestContext, request: &ProduceRequest) -> Result<(), ProduceError> {
+    if request.transactional_id.as_ref().is_some_and(|id| !id.is_empty())
+        && context.view().registry.level() < TRANSACTIONS_LEVEL
+    {
+        return Err(ProduceError::new(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, UNAVAILABLE_MESSAGE));
     }
     if !(-1..=1).contains(&request.acks) {
         let message = format!("acks is {}; use all (-1), 1 or 0", request.acks);
         return Err(ProduceError::new(ErrorCode::INVALID_REQUIRED_ACKS, message));
     }
     Ok(())
+}
+
+pub(super) async fn resolve_topic(
+    context: &RequestContext,
+    resolver: &mut TopicIdResolver<'_>,
+    data: &TopicProduceData,
+) -> Result<TopicRecord, ProduceError> {
+    match context.version >= TOPIC_IDS_VERSION {
+        true => find_by_id(context, resolver, data.topic_id).await,
+        false => find_topic(context, &data.name).await,
+    }
 }
 
 /// Authorizes the caller before the lookup, so that the error does not reveal whether the topic exists.
@@ -249,7 +285,7 @@ async fn find_by_id(
     Ok(topic.clone())
 }
 
-fn check_partition(topic: &TopicRecord, index: i32) -> Result<u32, ProduceError> {
+pub(super) fn check_partition(topic: &TopicRecord, index: i32) -> Result<u32, ProduceError> {
     u32::try_from(index).ok().filter(|index| *index < topic.partitions).ok_or_else(|| {
         let TopicRecord { name, partitions, .. } = topic;
         let message =

@@ -229,7 +229,7 @@ async fn invalid_requests_store_nothing() {
     let transactional = ProduceRequest { transactional_id: Some("x".into()), ..to("t", 0) };
     let unassigned = BatchProducer { id: 0, epoch: 0, base_sequence: 0 };
     let (requests, expected): (Vec<_>, Vec<_>) = [
-        (transactional, ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED),
+        (transactional, ErrorCode::INVALID_TXN_STATE),
         (ProduceRequest { acks: 2, ..to("t", 0) }, ErrorCode::INVALID_REQUIRED_ACKS),
         (to("t", 1), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
         (to("t", -1), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
@@ -254,7 +254,7 @@ async fn invalid_requests_store_nothing() {
 }
 
 #[tokio::test]
-async fn producer_ids_are_distinct_and_not_transactional() {
+async fn producer_ids_are_distinct_and_transactions_need_a_timeout() {
     let server = TestServer::start(KafkaConfig::default()).await;
     let context = server.context(1);
     let first = init_producer_id(&context, InitProducerIdRequest::default()).await;
@@ -262,5 +262,5 @@ async fn producer_ids_are_distinct_and_not_transactional() {
     assert!(0 < first.producer_id && first.producer_id < second.producer_id, "{first:?} {second:?}");
 
     let request = InitProducerIdRequest { transactional_id: Some("x".into()), ..InitProducerIdRequest::default() };
-    assert_eq!(init_producer_id(&context, request).await.error_code, ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
+    assert_eq!(init_producer_id(&context, request).await.error_code, ErrorCode::INVALID_TRANSACTION_TIMEOUT);
 }

@@ -1,0 +1,77 @@
+//! Adds the partitions of a Produce request to their producer's transaction, for clients that leave this to the broker (KIP-890).
+
+use std::collections::BTreeSet;
+
+use weft_cluster_base::ids::{PartitionId, TopicId};
+use weft_kafka_wire::ErrorCode;
+use weft_kafka_wire::messages::produce::ProduceRequest;
+use weft_kafka_wire::records::BatchProducer;
+
+use super::errors::{ProduceError, RETRY_LATER};
+use super::session::{check_partition, resolve_topic};
+use crate::context::RequestContext;
+use crate::topic_ids::TopicIdResolver;
+use crate::transactions::{backend, check_outcome, session};
+
+/// The first version of Produce that adds partitions.
+pub(super) const ADDS_PARTITIONS_VERSION: i16 = 12;
+
+/// The partitions that a connection has added to its latest transaction. The limit of a transaction's participants bounds them.
+#[derive(Default)]
+pub(super) struct EnlistedPartitions {
+    /// Identifies the transaction, because each one has a new epoch.
+    producer: (i64, i16),
+    partitions: BTreeSet<PartitionId>,
+}
+
+impl EnlistedPartitions {
+    /// Adds the request's new partitions in one step. Ignores invalid ones, whose batches are rejected later.
+    pub(super) async fn enlist(
+        &mut self,
+        context: &RequestContext,
+        transactional_id: &str,
+        request: &ProduceRequest,
+    ) -> Result<(), ProduceError> {
+        let Some(BatchProducer { id, epoch, .. }) = first_producer(request) else {
+            return Ok(());
+        };
+        if self.producer != (id, epoch) {
+            *self = EnlistedPartitions { producer: (id, epoch), partitions: BTreeSet::new() };
+        }
+        let mut resolver = TopicIdResolver::new(context);
+        let mut new: Vec<PartitionId> = Vec::new();
+        for data in &request.topic_data {
+            let topic = match resolve_topic(context, &mut resolver, data).await {
+                Ok(topic) => topic,
+                // The second lookup could succeed, and its batch would then be fenced.
+                Err(error) if error.is_transient() => return Err(error),
+                Err(_) => continue,
+            };
+            let indexes = data.partition_data.iter().filter_map(|data| check_partition(&topic, data.index).ok());
+            let partitions = indexes.map(|index| PartitionId { topic: TopicId(topic.id), index });
+            new.extend(partitions.filter(|partition| !self.partitions.contains(partition)));
+        }
+        if new.is_empty() {
+            return Ok(());
+        }
+
+        let session = session(context, transactional_id, id, epoch).map_err(rejection)?;
+        let outcome = backend(context).add_partitions(session, &new).await;
+        check_outcome(outcome, false).map_err(rejection)?;
+        self.partitions.extend(new);
+        Ok(())
+    }
+}
+
+fn first_producer(request: &ProduceRequest) -> Option<BatchProducer> {
+    let mut batches = request.topic_data.iter().flat_map(|topic| &topic.partition_data);
+    batches.find_map(|data| BatchProducer::peek(data.records.as_deref()?))
+}
+
+fn rejection(code: ErrorCode) -> ProduceError {
+    let code = match code {
+        ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_LOAD_IN_PROGRESS => RETRY_LATER,
+        code => code,
+    };
+    ProduceError::new(code, "the transaction's coordinator has not added the partition")
+}
