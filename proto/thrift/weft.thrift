@@ -478,6 +478,26 @@ enum Verdict {
    * The event will be handled asynchronously. Call finishEvent within the group's ack deadline. Passing ACCEPTED to
    * finishEvent restarts the deadline. */
   ACCEPTED = 4,
+  /** Like HANDLED, and `outputs` are published exactly once if the ack takes effect. Requires feature level 4. */
+  PUBLISH = 5,
+}
+
+/** An event that is published when an ack takes effect. */
+struct Output {
+  1: string topic,
+  2: Event event,
+  /** Defaults to the namespace of the acked event's topic. */
+  3: string name_space,
+}
+
+/** An ack with the events that it publishes. */
+struct AckPublish {
+  /** The tokens of the events to ack, which must be in one partition. */
+  1: list<string> tokens,
+  /** At most 1,000. */
+  2: list<Output> outputs,
+  /** Up to 4 KiB for publishers that wait with HANDLED. */
+  3: binary result,
 }
 
 struct HandleResult {
@@ -488,6 +508,8 @@ struct HandleResult {
   3: string reason,
   /** With HANDLED, a reply to the requester, if there is one. */
   4: optional Event result,
+  /** With PUBLISH, the events to publish. With any other verdict, they make the result invalid. */
+  5: list<Output> outputs,
 }
 
 /** Equivalent to a RETRY result, as is any other failure of a handler. */
@@ -579,6 +601,10 @@ service Weft {
   void ack(1: list<string> tokens) throws (1: WeftError error),
   /** Like ack, with a result of up to 4 KiB for publishers that wait with HANDLED. */
   void ackWithResult(1: list<string> tokens, 2: binary result) throws (1: WeftError error),
+  /**
+   * Acks events of one group, and publishes each ack's outputs exactly once if it takes effect. Throws the error of the
+   * first ack that does not; the others still do. It is safe to retry. Requires feature level 4. */
+  void ackAndPublish(1: list<AckPublish> acks) throws (1: WeftError error),
   /** Nacks events so that they are redelivered after `delay_ms`. 0 selects the group's backoff. */
   void nack(1: list<string> tokens, 2: i32 delay_ms, 3: string reason) throws (1: WeftError error),
   /** Moves events to the group's dead-letter topic. */

@@ -1,9 +1,11 @@
 //! Resolves the position at which an observer starts in a partition.
 
+use std::collections::BTreeMap;
+
 use weft_cluster_base::errors::error;
 use weft_cluster_base::history;
 use weft_proto::internal::v1::PartitionStat;
-use weft_proto::v1::{Error, ErrorCode, StartAt, SubscribeOpen};
+use weft_proto::v1::{Error, ErrorCode, StartAt, SubscribeOpen, Watch};
 
 /// Returns the first offset that an observer reads. From an offset in a gap, it continues with the first event after the gap.
 ///
@@ -32,6 +34,21 @@ pub fn start_offset(open: &SubscribeOpen, stat: &PartitionStat) -> Result<u64, E
          recreated, so start from earliest or latest"
     );
     Err(error(ErrorCode::InvalidArgument, message))
+}
+
+/// Returns the state of a watch that starts at `offsets`. `given` is its state on an earlier stream, or empty.
+///
+/// A watch from the earliest event needs no tombstone whose values compaction has already removed. Any other may have seen every value
+/// before its start.
+pub fn watch_of(given: &Watch, start: StartAt, stats: &[PartitionStat], offsets: &BTreeMap<u32, u64>) -> Watch {
+    let deletions_from = |stat: &PartitionStat| {
+        let new = match start {
+            StartAt::Earliest => stat.rewritten_below,
+            _ => offsets.get(&stat.partition).copied().unwrap_or_default(),
+        };
+        (stat.partition, given.deletions_from.get(&stat.partition).copied().unwrap_or(new))
+    };
+    Watch { deletions_from: stats.iter().map(deletions_from).collect() }
 }
 
 #[cfg(test)]

@@ -7,8 +7,9 @@ use tonic::Status;
 use weft_api::checks::{ACK_RANGES_MAX, PUBLISH_EVENTS_MAX, REQUEST_BYTES_MAX};
 use weft_api::{error, over, status};
 use weft_batch::{HEADERS_MAX, RESTORE_BATCHES_MAX};
+use weft_cluster_events::outputs::{ACK_OUTPUTS_MAX, FRAME_OUTPUTS_MAX};
 use weft_cluster_events::shard::{FRAME_BATCHES_MAX, SPAN_EVENTS_MAX};
-use weft_cluster_registry::registry::limits::GROUPS_PER_TOPIC_MAX;
+use weft_cluster_registry::registry::limits::{GROUPS_PER_TOPIC_MAX, PARTITIONS_MAX};
 use weft_net::budget::{MemoryBudget, MemoryGrant};
 use weft_proto::v1::ErrorCode;
 
@@ -34,7 +35,7 @@ const fn rule(fields: &'static [u32], limit: &'static str, max: usize) -> Rule {
 
 const HEADERS_TOTAL_MAX: usize = PUBLISH_EVENTS_MAX * HEADERS_MAX;
 /// Maximum number of rules for one method.
-const RULES_MAX: usize = 8;
+const RULES_MAX: usize = 9;
 const PUBLISH: &[Rule] = &[
     rule(&[4], "publish_events_max", PUBLISH_EVENTS_MAX),
     rule(&[4, 9], "headers_max", HEADERS_TOTAL_MAX),
@@ -63,7 +64,14 @@ const SUBSCRIBE: &[Rule] = &[
     rule(&[3, 2], "ack_ranges_max", ACK_RANGES_MAX),
     rule(&[4, 1], "ack_ranges_max", ACK_RANGES_MAX),
     rule(&[5, 1], "ack_ranges_max", ACK_RANGES_MAX),
+    rule(&[6, 2], "ack_ranges_max", ACK_RANGES_MAX),
+    rule(&[6, 2, 1], "ack_ranges_max", ACK_RANGES_MAX),
+    rule(&[6, 2, 2], "frame_outputs_max", FRAME_OUTPUTS_MAX),
+    rule(&[6, 2, 2, 3, 9], "headers_max", FRAME_OUTPUTS_MAX * HEADERS_MAX),
+    rule(&[6, 2, 2, 3, 132], "headers_max", FRAME_OUTPUTS_MAX * HEADERS_MAX),
+    rule(&[1, 170, 1], "partitions_max", PARTITIONS_MAX as usize),
 ];
+const FINISH_EVENT: &[Rule] = &[rule(&[2, 5], "ack_outputs_max", ACK_OUTPUTS_MAX)];
 
 /// Tracks message boundaries in a request body, and checks each message against the limits.
 pub(super) struct MessageLimiter {
@@ -89,6 +97,7 @@ impl MessageLimiter {
             Some("Request") => REQUEST,
             Some("Reply") => REPLY,
             None if path == RESTORE_PATH => RESTORE,
+            None if path == "/weft.v1.Handlers/FinishEvent" => FINISH_EVENT,
             _ => &[],
         };
         let (limit, bytes_max) = match path.starts_with(EVENTS) || path == RESTORE_PATH {

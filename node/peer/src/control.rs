@@ -90,7 +90,7 @@ async fn dispatch(dispatcher: &PeerDispatcher, from: NodeId, request: Request) -
         }
         Request::FinishEvent(finish) => {
             let request = finish.request.unwrap_or_default();
-            handlers.finish_here(&Caller::from_wire(finish.caller), request).await.map(|()| done)?
+            handlers.finish_here(&Caller::from_wire(finish.caller), request, finish.outputs).await.map(|()| done)?
         }
         Request::FeedMembers(query) => {
             let members = forward.feed_members(TopicId(query.topic));
@@ -164,7 +164,7 @@ mod tests {
             response: Some(HandleResponse { verdict: Verdict::Handled.into(), ..HandleResponse::default() }),
         };
         let of_handlers = [
-            Request::FinishEvent(FinishEvent { request: Some(finish), caller: caller_of_handlers }),
+            Request::FinishEvent(FinishEvent { request: Some(finish), caller: caller_of_handlers, outputs: Vec::new() }),
             Request::HandlerStats(HandlerStats {}),
             Request::FeedMembers(FeedMembers { topic: 3 }),
         ];

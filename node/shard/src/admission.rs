@@ -11,7 +11,7 @@ use weft_cluster_events::rejections::{
     bad_batch, delay_too_long, delay_with_handled, disk_full, invalid, keyless, overloaded,
 };
 use weft_cluster_events::shard::{
-    Appended, DELAY_MS_MAX, SKIPPED_LEVEL, SkippedEvents, WRAPPING_SEQUENCES_LEVEL, is_shard,
+    Appended, DELAY_MS_MAX, SKIPPED_LEVEL, SkippedEvents, WRAPPING_SEQUENCES_LEVEL, is_output_producer, is_shard,
 };
 use weft_cluster_registry::registry::LARGE_FIELDS;
 use weft_cluster_registry::view::ClusterView;
@@ -209,7 +209,9 @@ fn check_delay(
 /// batch, so the batch must not be compressed.
 fn check_ids(topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
     let is_plain = batch.header().compression == Compression::None;
-    if topic.dedup_window_ms == 0 || batch.count() == 1 && is_plain {
+    // Outputs may have been packed before the topic began to deduplicate, and cannot be rejected any more.
+    let is_output = || batch.header().producer.is_some_and(|producer| is_output_producer(producer.id));
+    if topic.dedup_window_ms == 0 || batch.count() == 1 && is_plain || is_output() {
         return Ok(());
     }
     match first_with_id(batch)? {

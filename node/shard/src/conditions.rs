@@ -1,4 +1,4 @@
-//! The shard leader's evaluation of conditional publishes.
+//! The shard leader's evaluation of conditional publishes, and of the tombstones of expired keys.
 //!
 //! The leader evaluates conditions in queue order against the applied state, while it has no proposal in flight. Each verdict names
 //! the next log index, and replicas reject it at any other. A verdict therefore takes effect only in the state that it was computed
@@ -7,10 +7,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 use weft_batch::{Batch, key_hash};
+use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::PartitionId;
-use weft_cluster_events::key_index::{KeyDigest, check_conditional, holds};
+use weft_cluster_events::key_index::{ExpiryCause, KeyDigest, StoredKey, check_conditional, holds};
 use weft_cluster_events::rejections::{bad_batch, elsewhere, invalid};
 use weft_proto::internal::v1::ConditionVerdict;
 use weft_proto::v1::{Ack, Condition, Error, ErrorCode};
@@ -19,12 +21,19 @@ use super::keys::{LOAD_WAIT_MAX, still_loading};
 use super::queue::{Append, Work};
 use super::replica::ShardReplica;
 
+/// What must hold for a batch to be stored.
+enum Check {
+    /// A client's condition on the key of the batch's only event.
+    Publish { condition: Condition, key: Bytes },
+    /// The batch has tombstones for these values. Those of keys that have changed are dropped.
+    Expiry { keys: Vec<StoredKey>, cause: ExpiryCause },
+}
+
 /// The condition of a queued batch.
 pub(super) struct QueuedCondition {
-    condition: Condition,
-    key: KeyDigest,
-    /// The key's hash in batch envelopes.
-    envelope_hash: u64,
+    check: Check,
+    /// The hashes of its keys in batch envelopes.
+    envelope_hashes: Vec<u64>,
     /// Void until the condition is evaluated.
     pub(super) verdict: ConditionVerdict,
     /// Why the condition cannot be evaluated. The batch is proposed anyway, because it may be a duplicate that has a receipt.
@@ -55,12 +64,38 @@ pub(super) fn admit(
         return Err(still_loading(partition));
     }
     Ok(Box::new(QueuedCondition {
-        condition,
-        key: KeyDigest::of(&event.key),
-        envelope_hash: key_hash(&event.key),
+        envelope_hashes: vec![key_hash(&event.key)],
+        check: Check::Publish { condition, key: Bytes::copy_from_slice(&event.key) },
         verdict: ConditionVerdict::default(),
         failure: None,
     }))
+}
+
+/// Returns the append of `packed`, which has the tombstones of `keys`.
+pub(super) fn tombstone_append(
+    partition: PartitionId,
+    packed: Bytes,
+    keys: Vec<StoredKey>,
+    cause: ExpiryCause,
+) -> Append {
+    let condition = QueuedCondition {
+        envelope_hashes: keys.iter().map(|stored| key_hash(&stored.key)).collect(),
+        check: Check::Expiry { keys, cause },
+        verdict: ConditionVerdict::default(),
+        failure: None,
+    };
+    Append {
+        partition,
+        plain_bytes: packed.len() as u64,
+        packed,
+        awaited: None,
+        dedup_delayed: false,
+        sequencing: 0,
+        condition: Some(Box::new(condition)),
+        skipped: None,
+        reply: None,
+        permit: None,
+    }
 }
 
 /// Evaluates the conditions in `works`, and returns the work for the next proposal. No proposal may be in flight.
@@ -69,14 +104,14 @@ pub(super) fn admit(
 pub(super) async fn evaluate(replica: &Arc<ShardReplica>, works: Vec<Work>) -> Vec<Work> {
     let log_index = replica.state().shard.applied().map_or(0, |applied| applied.index + 1);
     let deadline = Instant::now() + LOAD_WAIT_MAX;
-    let conditional_keys: BTreeSet<_> = works.iter().filter_map(conditional_key).collect();
-    let mut written_keys = BTreeSet::new();
+    let conditional_keys: BTreeSet<_> = works.iter().flat_map(checked_keys).collect();
+    let mut written_keys = BTreeSet::<(PartitionId, u64)>::new();
     let mut proposal = Vec::with_capacity(works.len());
     let mut works = works.into_iter();
     while let Some(mut work) = works.next() {
         // Replicas apply an entry's restores before its appends, so a restore gets an entry without conditions.
         let is_restore = matches!(work, Work::Restore(_));
-        let is_affected = conditional_key(&work).is_some_and(|key| written_keys.contains(&key));
+        let is_affected = checked_keys(&work).any(|key| written_keys.contains(&key));
         if is_affected || (is_restore && !proposal.is_empty()) {
             replica.queue.put_back(std::iter::once(work).chain(works).collect());
             break;
@@ -87,17 +122,16 @@ pub(super) async fn evaluate(replica: &Arc<ShardReplica>, works: Vec<Work>) -> V
         }
         if let Work::Append(append) = &mut work {
             let partition = append.partition;
-            if let Some(queued) = &mut append.condition {
-                let latest = timeout_at(deadline, replica.latest_offset(partition, queued.key)).await;
-                match latest.unwrap_or_else(|_| Err(still_loading(partition))) {
-                    Ok(latest) => {
-                        queued.verdict = ConditionVerdict { log_index, holds: holds(&queued.condition, latest) }
-                    }
-                    Err(error) if error.code() == ErrorCode::NotReady => {
-                        work.reject(&error);
-                        continue;
-                    }
-                    Err(error) => queued.failure = Some(error),
+            let decided = timeout_at(deadline, decide(replica, append, log_index)).await;
+            match decided.unwrap_or_else(|_| Err(still_loading(partition))) {
+                Ok(None) => {}
+                Ok(Some(tombstone)) => {
+                    written_keys.extend(keys_written_by(&tombstone));
+                    proposal.push(Work::Append(tombstone));
+                }
+                Err(error) => {
+                    work.reject(&error);
+                    continue;
                 }
             }
             written_keys.extend(keys_written_by(append).filter(|key| conditional_keys.contains(key)));
@@ -107,9 +141,59 @@ pub(super) async fn evaluate(replica: &Arc<ShardReplica>, works: Vec<Work>) -> V
     proposal
 }
 
-fn conditional_key(work: &Work) -> Option<(PartitionId, u64)> {
-    let Work::Append(append) = work else { return None };
-    append.condition.as_ref().map(|queued| (append.partition, queued.envelope_hash))
+/// Sets the verdict of an append that has a condition. If its key has expired, returns the tombstone that must precede it.
+///
+/// # Errors
+///
+/// The append must not be proposed.
+async fn decide(replica: &Arc<ShardReplica>, append: &mut Append, log_index: u64) -> Result<Option<Append>, Error> {
+    let partition = append.partition;
+    let Some(queued) = append.condition.as_deref_mut() else { return Ok(None) };
+    let approved = ConditionVerdict { log_index, holds: true };
+    match &queued.check {
+        Check::Expiry { keys, cause } => {
+            let unchanged = replica.unchanged_keys(partition, keys).await?;
+            if unchanged.is_empty() {
+                return Err(error(ErrorCode::ConditionFailed, "the keys have changed"));
+            }
+            if unchanged.len() < keys.len() {
+                append.packed = replica.pack_tombstones(partition, &unchanged, *cause)?;
+            }
+            replica.shared.metrics.expired_keys.inc_by(unchanged.len() as u64);
+            queued.verdict = approved;
+            Ok(None)
+        }
+        Check::Publish { condition, key } => {
+            let position = match replica.latest_position(partition, KeyDigest::of(key)).await {
+                Ok(position) => position,
+                Err(error) if error.code() == ErrorCode::NotReady => return Err(error),
+                Err(error) => {
+                    queued.failure = Some(error);
+                    return Ok(None);
+                }
+            };
+            let Some(offset) = replica.expired_offset(&position) else {
+                queued.verdict = ConditionVerdict { log_index, holds: holds(condition, position.latest) };
+                return Ok(None);
+            };
+            let keys = vec![StoredKey { key: key.clone(), offset }];
+            let packed = replica.pack_tombstones(partition, &keys, ExpiryCause::Ttl)?;
+            let mut tombstone = tombstone_append(partition, packed, keys, ExpiryCause::Ttl);
+            tombstone.condition.iter_mut().for_each(|condition| condition.verdict = approved);
+            replica.shared.metrics.expired_keys.inc();
+            queued.verdict = ConditionVerdict { log_index, holds: holds(condition, None) };
+            Ok(Some(tombstone))
+        }
+    }
+}
+
+/// Returns the keys that the condition of some work depends on, by their envelope hashes.
+fn checked_keys(work: &Work) -> impl Iterator<Item = (PartitionId, u64)> {
+    let append = if let Work::Append(append) = work { Some(append) } else { None };
+    append.into_iter().flat_map(|append| {
+        let hashes = append.condition.iter().flat_map(|queued| &queued.envelope_hashes);
+        hashes.map(move |hash| (append.partition, *hash))
+    })
 }
 
 /// Returns the keys that a batch may write, by their envelope hashes.

@@ -46,6 +46,9 @@ pub struct ShardConfig {
     pub compaction_bytes_per_second: ByteSize,
     /// Maximum memory of the key indexes that serve key lookups and conditional publishes, across all partitions.
     pub key_index_bytes_max: ByteSize,
+    /// Bytes of outputs that one shard holds until they are stored in their topics. At the limit, acks with outputs are rejected as
+    /// overloaded.
+    pub outputs_bytes_max: ByteSize,
 }
 
 impl Default for ShardConfig {
@@ -61,6 +64,7 @@ impl Default for ShardConfig {
             producers_kept: 8,
             compaction_bytes_per_second: ByteSize::mib(16),
             key_index_bytes_max: ByteSize::mib(256),
+            outputs_bytes_max: ByteSize::mib(8),
         }
     }
 }
@@ -109,6 +113,9 @@ impl ShardConfig {
                 "shards.compaction_bytes_per_second",
                 format!("is {bytes}; use at least {min}"),
             ));
+        }
+        if self.outputs_bytes_max == ByteSize(0) {
+            return Err(InvalidSetting::new("shards.outputs_bytes_max", "is 0; use at least 1 byte".to_owned()));
         }
         if self.key_index_bytes_max < KEY_INDEX_BYTES_MIN {
             let bytes = self.key_index_bytes_max;

@@ -30,6 +30,8 @@ struct Cursor {
     next: u64,
     /// Whether the feed starts after the requested offset, which must be reported to an observer that reads to the end.
     starts_later: bool,
+    /// For a watch, the first offset at which it must not miss a tombstone.
+    deletions_from: Option<u64>,
     _reader: Reader,
     registration: ObserverRegistration,
 }
@@ -128,6 +130,7 @@ pub(super) async fn serve(
             let bytes_max = bytes_max.min(READ_BYTES_MAX);
             let stable = replica.read_stable(cursor.partition, cursor.next, bytes_max).await;
             let mut stable = stable.map_err(|error| unreadable(cursor.partition, &error))?;
+            check_deletions(&replica, cursor, &stable.batches)?;
             let mut skipped =
                 skip_deleted(&replica, cursor, &stable, open.shared)? || std::mem::take(&mut cursor.starts_later);
             for packed in std::mem::take(&mut stable.batches) {
@@ -183,6 +186,26 @@ fn inspect_batch(packed: &Bytes, filter: Option<&Filter>) -> Result<(Header, Vec
     Ok((*batch.header(), filter.pick(&batch).map_err(corrupt)?))
 }
 
+/// Ends a watch whose next batches have a gap in which compaction may have removed a tombstone that it needs.
+fn check_deletions(replica: &ShardReplica, cursor: &Cursor, batches: &[Bytes]) -> Result<(), Error> {
+    let Some(from) = cursor.deletions_from else { return Ok(()) };
+    let removed_below = replica.state().shard.partition(cursor.partition).map(|it| it.compaction().tombstones_below);
+    let removed_below = removed_below.unwrap_or_default().0;
+    let mut next = cursor.next;
+    for header in batches.iter().filter_map(|batch| Header::read(batch).ok()) {
+        if next.max(from) < header.base_offset.min(removed_below) {
+            let message = format!(
+                "the watch may have missed the deletion of a key: compaction has removed the tombstones of partition {} below offset \
+                 {removed_below}; discard what it has received, and watch again from the start",
+                cursor.partition.index
+            );
+            return Err(error(ErrorCode::OffsetTrimmed, message));
+        }
+        next = header.end_offset();
+    }
+    Ok(())
+}
+
 /// Moves the cursor past events that were deleted before they were read. Returns whether there were any.
 ///
 /// # Errors
@@ -232,7 +255,10 @@ fn cursors(
         let partition = PartitionId { topic: TopicId(open.topic), index: *index };
         let next = start_offset(partition, *requested, replica.start(partition), open.shared)?;
         let registration = ObserverRegistration::new(replica, partition, next, member.clone(), open.shared);
+        // This replica may still hold superseded values that the leader at the start of the watch did not.
+        let rewritten = || replica.state().shard.partition(partition).map_or(0, |it| it.compaction().rewritten.0);
         Ok(Cursor {
+            deletions_from: open.deletions_from.get(index).map(|from| rewritten().min(*from)),
             partition,
             next,
             starts_later: next > *requested,

@@ -69,10 +69,11 @@ pub mod fetch;
 mod handled;
 mod kafka_groups;
 mod outbox;
+mod outputs;
 mod read_query;
 mod transactions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
@@ -97,6 +98,7 @@ use weft_telemetry::{GaugeGuard, SpanKind, Telemetry, Tracer};
 pub use config::ShardConfig;
 pub use dispatch::delivery_cost;
 pub use metrics::ShardMetrics;
+pub use outputs::ShardOutputs;
 pub use read_query::{READ_BYTES_MAX, READ_PARTITIONS_MAX};
 pub use stalls::StallTracker;
 pub use transactions::TransactionClient;
@@ -121,8 +123,10 @@ struct ShardContext {
     keys: KeyIndexes,
     /// The byte limit for queued work across all shards.
     queue_budget: Arc<QueueBudget>,
-    /// Signals that an outbox has records to publish.
+    /// Signals that a shard has dead letters or outputs to publish.
     outboxes: watch::Sender<()>,
+    /// Compacted topics with a misplaced key that the registry does not know of.
+    misplaced_keys: watch::Sender<BTreeSet<TopicId>>,
     stalls: StallTracker,
     /// Held while a partition is compacted, so that only one compaction runs at a time.
     compacting: tokio::sync::Mutex<()>,
@@ -204,6 +208,7 @@ impl ShardManager {
             keys,
             queue_budget,
             outboxes,
+            misplaced_keys: watch::Sender::default(),
             stalls,
             compacting,
             transaction_window: tokio::sync::Semaphore::new(transactions::WINDOW_BYTES_MAX),
@@ -256,6 +261,7 @@ impl ShardManager {
         };
         spawn_until_stopped("shard timer", Box::pin(timer::run(replica.clone())));
         spawn_until_stopped("shard retention", Box::pin(retention::run(replica.clone())));
+        spawn_until_stopped("key expiry", Box::pin(keys::sweeper::run(replica.clone())));
         spawn_until_stopped("producer expiry", Box::pin(producer_expiry::run(replica.clone())));
         spawn_until_stopped("shard compaction", Box::pin(compaction::run(replica.clone())));
         spawn_until_stopped(

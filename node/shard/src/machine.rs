@@ -168,6 +168,8 @@ impl StateMachine for Machine {
         let settles = trims || !entry.acks.is_empty() || !entry.drop_groups.is_empty() || !entry.drop_topics.is_empty();
         let concerns_groups = trims || !entry.put_groups.is_empty() || !entry.outbox_sent.is_empty();
         let concerns_groups = concerns_groups || entry.acks.iter().any(|ack| !ack.redrive.is_empty());
+        let has_outputs = entry.acks.iter().any(|ack| !ack.outputs.is_empty());
+        let has_settings = !entry.put_partitions.is_empty();
         let mut outcome = Outcome::default();
         let replica = self.replica.clone();
         let mut state = replica.state();
@@ -179,7 +181,15 @@ impl StateMachine for Machine {
             // Publishing the unchanged end wakes the readers that wait at the stable offset.
             self.ends.extend(state.shard.partition(*id).map(|partition| (*id, partition.end())));
         }
+        let is_compacted = |id: &PartitionId| state.shard.partition(*id).is_some_and(|it| it.retention().compacted());
+        let has_keys = state.shard.partitions_with_retention().next().is_some() && self.ends.keys().any(is_compacted);
         drop(state);
+        if has_keys || has_settings {
+            replica.keys_changed.notify_one();
+        }
+        if has_outputs {
+            replica.announce_outputs();
+        }
         if !outcome.transactions.is_empty() {
             replica.transactions_changed.notify_one();
         }
@@ -376,7 +386,7 @@ pub(super) fn stat(replica: &ShardReplica, id: PartitionId) -> Option<PartitionS
         observers: replica.observers.of(id),
         schedules: schedules.map(|(id, progress)| progress.to_proto(id)).collect(),
         delayed: state.shard.delayed().count_of(id),
-        pending_outputs: None,
+        pending_outputs: state.shard.outputs().pending_of(id),
         rewritten_below: partition.compaction().rewritten.0,
         acting_ms: replica.acting_ms(),
         event_bytes_max: partition.event_bytes_max(),

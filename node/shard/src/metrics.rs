@@ -65,6 +65,8 @@ pub struct ShardMetrics {
     pub schedule_ticks: Counter,
     /// Events that groups skipped because their TTL had expired.
     pub expired: Counter,
+    /// Keys that were deleted because their TTL had ended, or by retention.
+    pub(super) expired_keys: Counter,
     /// Events skipped by group filters.
     pub skipped: Counter,
     /// Producer sessions that expired.
@@ -117,6 +119,7 @@ impl ShardMetrics {
             delayed_delivered: Counter::default(),
             schedule_ticks: Counter::default(),
             expired: Counter::default(),
+            expired_keys: Counter::default(),
             skipped: Counter::default(),
             expired_producers: Counter::default(),
             trimmed: Counter::default(),
@@ -191,6 +194,7 @@ impl ShardMetrics {
         add("weft_shard_delayed_delivered", "Number of delayed events published when due", &self.delayed_delivered);
         add("weft_shard_schedule_ticks", "Number of schedule ticks published", &self.schedule_ticks);
         add("weft_shard_expired", "Number of events that groups skipped because their TTL had expired", &self.expired);
+        add("weft_shard_expired_keys", "Number of keys deleted because of their TTL or retention", &self.expired_keys);
         add("weft_shard_skipped", "Number of events skipped by consumer group filters", &self.skipped);
         add("weft_shard_trimmed_events", "Number of events deleted by retention", &self.trimmed);
         add(

@@ -52,7 +52,7 @@ impl ShardManager {
         let replica = self.replica(shard).ok_or_else(|| rejections::elsewhere(None))?;
         replica.acting()?;
         let (reply, outcome) = oneshot::channel();
-        let work = OutboxProgress { routes, sent: OutboxSent { ids: sent }, reply, permit: None };
+        let work = OutboxProgress { routes, sent: OutboxSent { ids: sent }, outputs: Vec::new(), reply, permit: None };
         // Dropping the slot would remove the command from the queue.
         let _slot = replica.queue.enter(Work::Outbox(work));
         outcome.await.unwrap_or_else(|_| Err(rejections::outcome_unknown("the shard leader is shutting down")))

@@ -192,7 +192,7 @@ impl Owner {
                 let shard = self.replica.shard;
                 settings = settings::add(&mut entry, &view.registry, settled.as_deref(), shard, &state.shard);
                 self.topics = TopicCounterCache::default();
-                if state.shard.outbox().records().len() > 0 {
+                if state.shard.outbox().records().len() > 0 || state.shard.outputs().events() > 0 {
                     // These records were left by a previous leader, or were waiting for a topic that may now exist.
                     self.replica.shared.outboxes.send_replace(());
                 }
@@ -222,7 +222,8 @@ impl Owner {
                 Work::Ack(ack) => entry.acks.push(ack.command.clone()),
                 Work::Outbox(outbox) => {
                     entry.outbox_routes.extend(outbox.routes.iter().cloned());
-                    entry.outbox_sent.push(outbox.sent.clone());
+                    entry.outbox_sent.extend((!outbox.sent.ids.is_empty()).then(|| outbox.sent.clone()));
+                    entry.output_progress.extend_from_slice(&outbox.outputs);
                 }
                 Work::Timed(timed) => timed.add_to(&mut entry),
                 Work::Trim(trim) => {

@@ -12,7 +12,7 @@ use weft_cluster_events::shard::Refusal;
 use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 use weft_proto::internal::v1::{
-    AckCommand, Awaited, ExpireProducers, KafkaGroupCommand, KafkaGroupError, OutboxRoute, OutboxSent, RestoreCommand,
+    AckCommand, Awaited, ExpireProducers, KafkaGroupCommand, KafkaGroupError, OutboxRoute, OutboxSent, OutputProgress, RestoreCommand,
     Skipped, TimedCommands, TransactionCommand, TransactionResult, TrimPartition,
 };
 use weft_proto::v1::{Error, RestoreProgress};
@@ -85,10 +85,11 @@ pub(super) struct Ack {
     pub(super) permit: Option<Permit>,
 }
 
-/// Newly assigned routes and published records of the shard's outbox.
+/// Newly assigned routes and published records of the shard's outbox, and the progress of its outputs.
 pub(super) struct OutboxProgress {
     pub(super) routes: Vec<OutboxRoute>,
     pub(super) sent: OutboxSent,
+    pub(super) outputs: Vec<OutputProgress>,
     /// Receives the result once the command is committed.
     pub(super) reply: oneshot::Sender<Result<(), Error>>,
     /// `None` until the queue has capacity.
@@ -156,7 +157,8 @@ impl Work {
         match self {
             Work::Append(append) if append.packed.is_empty() => ACK_BYTES,
             Work::Append(append) => append.packed.len(),
-            Work::Ack(_) | Work::Outbox(_) | Work::Trim(_) => ACK_BYTES,
+            Work::Ack(ack) => ACK_BYTES + ack.command.outputs.iter().map(|batch| batch.packed.len()).sum::<usize>(),
+            Work::Outbox(_) | Work::Trim(_) => ACK_BYTES,
             Work::Timed(timed) => ACK_BYTES + timed.packed_bytes(),
             Work::Restore(restore) => restore.bytes.max(ACK_BYTES),
             Work::KafkaGroups(write) => write.bytes.clamp(ACK_BYTES, weft_batch::BATCH_BYTES_MAX),

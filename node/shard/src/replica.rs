@@ -60,6 +60,10 @@ pub(super) struct ShardReplica {
     pub(super) groups_changed: watch::Sender<()>,
     /// Signals a change to the delayed events or schedules.
     pub(super) timers: watch::Sender<()>,
+    /// Signals new outputs of acks.
+    pub(super) outputs: watch::Sender<()>,
+    /// Signals that a compacted partition has new events, or that a partition's settings have changed.
+    pub(super) keys_changed: Notify,
     /// Signals that groups may have finished events that publishers are waiting for.
     pub(super) settled: watch::Sender<()>,
     /// Signals that a Kafka transaction may have become active.
@@ -92,6 +96,8 @@ impl ShardReplica {
             kafka_coordinator: CoordinatorSlot::default(),
             groups_changed: watch::Sender::new(()),
             timers: watch::Sender::new(()),
+            outputs: watch::Sender::new(()),
+            keys_changed: Notify::new(),
             settled: watch::Sender::new(()),
             transactions_changed: Notify::new(),
             purges: AtomicU64::new(0),

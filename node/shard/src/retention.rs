@@ -18,6 +18,7 @@ use weft_proto::internal::v1::{ExpireProducers, TrimPartition};
 use weft_proto::v1::{Error, Retention};
 
 use super::kafka_groups;
+use super::keys::expiry::{RetentionTombstones, delete_keys_below};
 use super::queue::{Trim, Work};
 use super::replica::ShardReplica;
 
@@ -27,15 +28,17 @@ type Ages = BTreeMap<(PartitionId, Offset), Millis>;
 /// Periodically applies retention to all partitions that have a limit, until the replica stops.
 pub(super) async fn run(replica: Arc<ShardReplica>) {
     let mut ages = Ages::new();
+    let mut tombstones = BTreeMap::new();
     let mut checks = interval(replica.shared.config.retention_interval);
     loop {
         checks.tick().await;
         if replica.acting().is_err() {
             ages.clear();
+            tombstones.clear();
             continue;
         }
         kafka_groups::resume(&replica);
-        let trims = due_trims(&replica, &mut ages).await;
+        let trims = due_trims(&replica, &mut ages, &mut tombstones).await;
         if !trims.is_empty()
             && let Err(error) = commit(&replica, trims, None).await
         {
@@ -44,13 +47,18 @@ pub(super) async fn run(replica: Arc<ShardReplica>) {
     }
 }
 
-/// Returns the partitions whose start offset or compaction target can advance.
-async fn due_trims(replica: &Arc<ShardReplica>, ages: &mut Ages) -> Vec<TrimPartition> {
+/// Returns the partitions whose start offset or compaction target can advance. The keys that they would lose are deleted first.
+async fn due_trims(
+    replica: &Arc<ShardReplica>,
+    ages: &mut Ages,
+    tombstones: &mut BTreeMap<PartitionId, RetentionTombstones>,
+) -> Vec<TrimPartition> {
     let (limited, log_time) = {
         let state = replica.state();
         let limited = state.shard.partitions_with_retention().map(|(id, partition)| (id, *partition.retention()));
         (limited.collect::<Vec<_>>(), state.shard.log_time())
     };
+    tombstones.retain(|id, _| limited.binary_search_by_key(id, |(id, _)| *id).is_ok());
     if limited.is_empty() {
         return Vec::new();
     }
@@ -69,8 +77,26 @@ async fn due_trims(replica: &Arc<ShardReplica>, ages: &mut Ages) -> Vec<TrimPart
         segments.iter_mut().filter(|segment| segment.end > stable).for_each(|segment| segment.newest = None);
         let compacted = replica.state().shard.partition(id).map(|partition| partition.compaction().below);
         let below = compaction::due(&retention, now, compacted.unwrap_or_default(), &segments).unwrap_or_default();
+        let bytes: u64 = segments.iter().map(|segment| segment.bytes).sum();
+        if retention.compacted()
+            && (1..bytes).contains(&retention.partition_bytes())
+            && let Err(error) = tombstones.entry(id).or_default().discount(replica, id, &mut segments).await
+        {
+            tracing::warn!(partition = %id, %error, "cannot read tombstones; retention skips this partition");
+            continue;
+        }
         let Some(held) = replica.state().shard.retention_input(id, segments) else { continue };
-        let start = retention::start(&retention, now, &held);
+        let mut start = retention::start(&retention, now, &held);
+        if start > held.start && retention.compacted() {
+            let subject = format!("deletions of old keys in partition {id}");
+            match delete_keys_below(replica, id, start).await {
+                Ok(()) => replica.shared.stalls.recovered(&subject),
+                Err(error) => {
+                    replica.shared.stalls.failed(&subject, &error.message);
+                    start = held.start;
+                }
+            }
+        }
         if start > held.start || below > Offset(0) {
             trims.push(TrimPartition {
                 topic: id.topic.0,

@@ -11,6 +11,8 @@ pub(super) struct StateGauges {
     awaited: Gauge,
     ids: Gauge,
     outbox: Gauge,
+    outputs: Gauge,
+    output_bytes: Gauge,
     /// Set by the stall tracker.
     pub(super) stalls: Gauge,
 }
@@ -31,32 +33,48 @@ impl StateGauges {
             &self.outbox,
         );
         gauge(
+            "weft_shard_output_events",
+            "Number of outputs of acks that are not stored in their topics yet",
+            &self.outputs,
+        );
+        gauge(
+            "weft_shard_output_bytes",
+            "Bytes of outputs of acks that are not stored in their topics yet",
+            &self.output_bytes,
+        );
+        gauge(
             "weft_shard_blocked_queues",
-            "Number of queues of dead letters, delayed events or deliveries that keep failing, as listed in the cluster status",
+            "Number of queues of dead letters, outputs, delayed events or deliveries that keep failing, as listed in the cluster status",
             &self.stalls,
         );
     }
 
-    fn all(&self) -> [&Gauge; 4] {
-        [&self.delayed, &self.awaited, &self.ids, &self.outbox]
+    fn all(&self) -> [&Gauge; 6] {
+        [&self.delayed, &self.awaited, &self.ids, &self.outbox, &self.outputs, &self.output_bytes]
     }
 }
 
 /// One shard's contribution to the gauges while this node leads it. Dropping it subtracts the contribution.
 pub(super) struct ShardGaugeShare {
     gauges: StateGauges,
-    counts: [i64; 4],
+    counts: [i64; 6],
 }
 
 impl ShardGaugeShare {
     pub(super) fn new(gauges: StateGauges) -> ShardGaugeShare {
-        ShardGaugeShare { gauges, counts: [0; 4] }
+        ShardGaugeShare { gauges, counts: [0; 6] }
     }
 
     /// Updates the contribution from the shard's state.
     pub(super) fn update(&mut self, shard: &State) {
-        let counts =
-            [shard.delayed().len(), shard.awaited().count(), shard.known_ids(), shard.outbox().records().len()];
+        let counts = [
+            shard.delayed().len(),
+            shard.awaited().count(),
+            shard.known_ids(),
+            shard.outbox().records().len(),
+            shard.outputs().events(),
+            shard.outputs().bytes(),
+        ];
         self.set(counts.map(|count| i64::try_from(count).unwrap_or(i64::MAX)));
         if shard.forgets_ids_early() {
             let detail = "a shard forgets event IDs before their deduplication window ends, so it can store duplicates";
@@ -66,10 +84,10 @@ impl ShardGaugeShare {
 
     /// Removes the contribution, because this node does not lead the shard.
     pub(super) fn clear(&mut self) {
-        self.set([0; 4]);
+        self.set([0; 6]);
     }
 
-    fn set(&mut self, counts: [i64; 4]) {
+    fn set(&mut self, counts: [i64; 6]) {
         for ((gauge, new), old) in self.gauges.all().into_iter().zip(counts).zip(self.counts) {
             gauge.inc_by(new - old);
         }

@@ -1,12 +1,13 @@
 //! Truncation: deletes a partition's events up to an exact offset, at a client's request.
 
 use weft_cluster_base::errors::error;
-use weft_cluster_base::ids::{Millis, PartitionId, TopicId};
+use weft_cluster_base::ids::{Millis, Offset, PartitionId, TopicId};
 use weft_cluster_events::rejections;
 use weft_proto::internal::v1::truncate_partition::Before;
 use weft_proto::internal::v1::{TrimPartition, TruncatePartition};
 use weft_proto::v1::{Error, ErrorCode, TruncatedPartition};
 
+use super::keys::expiry::delete_keys_below;
 use super::replica::ShardReplica;
 use super::{ShardManager, retention};
 
@@ -61,6 +62,7 @@ impl ShardManager {
         // Deleting a part of an open transaction would let its readers see only the rest.
         let start = start.min(before.stable);
         if start > before.start {
+            delete_keys_below(&replica, id, Offset(start)).await?;
             let trim = TrimPartition {
                 topic: request.topic,
                 partition: id.index,

@@ -117,13 +117,15 @@ impl DataPlanes {
         Ok(planes)
     }
 
-    /// Starts the tasks that push events out of the shards: outbox records to their topics, and the events of groups to
+    /// Starts the tasks that push events out of the shards: dead letters and outputs to their topics, and the events of groups to
     /// their handlers.
     fn start_push_delivery(&self, context: NodeContext<'_>, registry: &RegistryHandle) {
         let NodeContext { config, host, tasks, name, metrics, .. } = context;
         let DataPlanes { shards, calls, handlers, forward, sessions, .. } = self;
         let outbox = outbox::start(shards.clone(), forward.clone(), registry.clone(), name, tasks);
         let for_clients = tasks.for_clients();
+        let outputs = weft_broker::outputs::start(shards.clone(), forward.clone(), registry.clone(), &for_clients);
+        weft_broker::key_placement::start(shards, sessions.clone(), tasks);
         let caller = Caller::node(name);
         let webhooks =
             WebhookClient::new(host.clone(), registry.clone(), caller.clone(), &config.handlers, &for_clients);
@@ -133,6 +135,7 @@ impl DataPlanes {
         let tracer = shards.tracer().clone();
         let validator = webhooks.validator();
         let formats = sessions.clone();
+        let router = sessions.clone();
         let invoke = handlers::mesh_invoker(grpc, thrift, webhooks, caller, tracer);
         let parts = handlers::HandlerParts {
             host: host.clone(),
@@ -146,11 +149,16 @@ impl DataPlanes {
                 let replies = replies.clone();
                 Box::pin(async move { replies.reply(&caller, reply).await })
             }),
+            route: Arc::new(move |caller, namespace, outputs| {
+                let router = router.clone();
+                Box::pin(async move { router.route_outputs(&caller, &namespace, outputs).await })
+            }),
             config: config.handlers.clone(),
         };
         let pushes = handlers.start(parts, &for_clients);
         metrics.register(|registry| {
             outbox.register(registry);
+            outputs.register(registry);
             pushes.register(registry);
         });
     }

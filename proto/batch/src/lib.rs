@@ -56,6 +56,9 @@ pub const RESTORE_BATCHES_MAX: usize = 4_096;
 /// The event type that deletes a key from a compacted topic. A tombstone has a key and no data.
 pub const TOMBSTONE: &str = "weft.tombstone";
 
+/// The header of a tombstone that Weft has written. Its value is the cause: `ttl` or `retention`.
+pub const EXPIRED: &str = "weft-expired";
+
 /// The header that holds an event's time in RFC 3339 form, where `time_ms` cannot. With it, a `time_ms` of 0 is the Unix epoch.
 pub const EXACT_TIME: &str = "weft-exact-time";
 

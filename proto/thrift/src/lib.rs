@@ -15,7 +15,7 @@ mod value;
 
 pub use handler::{HANDLE, HandleResultError, handle_arguments, handle_result};
 pub use records::{
-    CallResult, Delivery, EventContext, Handler, Instance, ObserveRequest, Observed, PollRequest, PublishResult,
+    AckPublish, CallResult, Delivery, EventContext, Handler, Instance, ObserveRequest, Observed, PollRequest, PublishResult,
     Schedule, ScheduleDescription, TopicDescription, TryAgain,
 };
 pub use service::{Failure, Weft, serve, thrown};

@@ -81,6 +81,15 @@ pub struct PollRequest {
     pub filter: String,
 }
 
+/// An ack with the events that it publishes.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[expect(missing_docs, reason = "documented in weft.thrift")]
+pub struct AckPublish {
+    pub tokens: Vec<String>,
+    pub outputs: Vec<v1::Output>,
+    pub result: bytes::Bytes,
+}
+
 /// An observer's request for events.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[expect(missing_docs, reason = "documented in weft.thrift")]
@@ -230,7 +239,9 @@ records! {
     "GroupCursor" v1::GroupCursor { 1 partition, 2 acked_below, 3 lag, 4 end_offset, 5 retrying }
     "GroupMember" v1::GroupMember { 1 node, 2 address, 3 principal }
     "GroupDescription" v1::GroupDescription { 1 group, 2 cursors, 3 members }
-    "HandleResult" v1::HandleResponse { 1 verdict, 2 delay_ms, 3 reason, 4 result }
+    "Output" v1::Output { 1 topic, 2 event, 3 namespace as "name_space" }
+    "AckPublish" AckPublish { 1 tokens, 2 outputs, 3 result }
+    "HandleResult" v1::HandleResponse { 1 verdict, 2 delay_ms, 3 reason, 4 result, 5 outputs }
     "TryAgain" TryAgain { 1 reason, 2 delay_ms }
     "EventContext" EventContext { 1 topic, 2 group, 3 partition, 4 offset, 5 attempt, 6 token }
     "Handler" Handler { 1 topic, 2 group, 3 handler, 4 state, 5 problem, 6 since_ms }

@@ -96,6 +96,7 @@ service! {
     "poll" poll(1 poll: PollRequest) -> Vec<Delivery>;
     "ack" ack(1 tokens: Vec<String>) -> ();
     "ackWithResult" ack_with_result(1 tokens: Vec<String>, 2 result: Bytes) -> ();
+    "ackAndPublish" ack_and_publish(1 acks: Vec<crate::AckPublish>) -> ();
     "nack" nack(1 tokens: Vec<String>, 2 delay_ms: u32, 3 reason: String) -> ();
     "park" park(1 tokens: Vec<String>, 2 reason: String) -> ();
     "extend" extend(1 tokens: Vec<String>) -> ();

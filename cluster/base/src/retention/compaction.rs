@@ -113,6 +113,10 @@ impl Keyed {
         Keyed::decode(record).ok().filter(|event| !event.key.is_empty() || event.empty_key)
     }
 
+    pub fn key(&self) -> &[u8] {
+        &self.key
+    }
+
     pub fn hash(&self) -> u128 {
         xxh3_128(&self.key)
     }

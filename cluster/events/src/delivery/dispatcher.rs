@@ -144,6 +144,38 @@ impl Dispatcher {
         self.config.max_deliveries.is_some() && self.windows.values().any(Window::has_suspects)
     }
 
+    /// Decides for several acks, each of which must take effect completely or not at all, whether it would. That requires all of its
+    /// events to be in flight for the consumer, and in no earlier ack of the list. Changes nothing.
+    pub fn check_atomic_acks(
+        &self,
+        consumer: ConsumerId,
+        acks: impl Iterator<Item = Vec<OffsetRange>>,
+    ) -> Vec<Result<(), RefusalReason>> {
+        let mut taken = BTreeSet::<EventPosition>::new();
+        let check = |ranges: Vec<OffsetRange>| {
+            let mut events = Vec::new();
+            for range in self.normalize(ranges) {
+                let window = self.windows.get(&range.partition).ok_or(RefusalReason::UnknownPartition)?;
+                if range.epoch != self.epoch && !window.is_committed(range.first) {
+                    return Err(RefusalReason::StaleEpoch);
+                }
+                for offset in range.first..=range.last {
+                    let is_held = matches!(window.phase(offset), Some(Phase::InFlight(id, _)) if id == consumer);
+                    if !is_held || !self.is_current(&range) || taken.contains(&(range.partition, offset)) {
+                        return Err(NOT_IN_FLIGHT);
+                    }
+                    events.push((range.partition, offset));
+                }
+            }
+            if events.is_empty() {
+                return Err(NOT_IN_FLIGHT);
+            }
+            taken.extend(events);
+            Ok(())
+        };
+        acks.map(check).collect()
+    }
+
     fn window(&mut self, partition: u32) -> &mut Window {
         self.windows.get_mut(&partition).expect("the event was just found there")
     }

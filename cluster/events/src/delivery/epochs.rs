@@ -28,7 +28,12 @@ impl ClientEpochs {
             Some(subscribe_request::Frame::Extend(frame)) => &mut frame.ranges,
             _ => return,
         };
-        ranges.iter_mut().for_each(|range| range.epoch = range.epoch.wrapping_sub(self.first));
+        ranges.iter_mut().for_each(|range| self.decode_range(range));
+    }
+
+    /// Replaces the epoch of one range with its term.
+    pub fn decode_range(self, range: &mut OffsetRange) {
+        range.epoch = range.epoch.wrapping_sub(self.first);
     }
 
     /// Replaces the terms in a frame for the client with epochs.

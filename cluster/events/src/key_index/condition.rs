@@ -7,6 +7,7 @@ use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::condition::Expected;
 use weft_proto::v1::{Ack, Condition, Error, ErrorCode, Event};
 
+use super::KEY_EXPIRY_LEVEL;
 use crate::rejections::{invalid, keyless};
 
 /// The feature level that introduces key lookups and conditional publishes.
@@ -37,7 +38,7 @@ pub fn check_keyed_topic(topic: &TopicRecord, registry: &registry::State) -> Res
 ///
 /// # Errors
 ///
-/// `INVALID_ARGUMENT`, and the errors of [`check_keyed_topic`].
+/// `INVALID_ARGUMENT`, `FAILED_PRECONDITION` if the topic has misplaced keys, and the errors of [`check_keyed_topic`].
 pub fn check_conditional(
     topic: &TopicRecord,
     registry: &registry::State,
@@ -54,6 +55,18 @@ pub fn check_conditional(
     };
     if event.key.is_empty() {
         return Err(keyless(&topic.name));
+    }
+    if event.ttl_s != 0 {
+        // Such a key would never expire, so a lock would outlive its holder.
+        registry.require_level(KEY_EXPIRY_LEVEL)?;
+    }
+    if topic.has_misplaced_keys {
+        let message = format!(
+            "topic {} has keys in other partitions than its partitioner selects, so a condition could miss a key's value; use a \
+             topic whose Kafka producers all use its partitioner (murmur2)",
+            topic.name
+        );
+        return Err(error(ErrorCode::FailedPrecondition, message));
     }
     if event.deliver_at_ms != 0 {
         return Err(invalid("a publish with a condition cannot be delayed; remove `deliver_at_ms`"));

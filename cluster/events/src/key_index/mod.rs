@@ -1,21 +1,28 @@
 //! The index of a compacted partition, which maps each key to the offset of its latest event.
 //!
-//! The index is derived from the partition's events and is not replicated. It serves key lookups and conditional publishes.
+//! The index is derived from the partition's events and is not replicated. It serves key lookups, conditional publishes
+//! and the expiry of keys.
 
 mod condition;
+mod expiry;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use weft_batch::{Batch, BatchError};
-use weft_cluster_base::ids::Offset;
+use weft_cluster_base::ids::{Millis, Offset};
 use weft_cluster_base::retention::compaction::Keyed;
 use xxhash_rust::xxh3::xxh3_128;
 
 pub use condition::{CONDITION_FAILED_MESSAGE, check_conditional, check_keyed_topic, holds};
+pub use expiry::{
+    ExpiryCause, KEY_EXPIRY_LEVEL, StoredKey, earliest_expiry, has_misplaced_key, is_retention_batch, pack_tombstones,
+    stored_keys,
+};
 
-/// The memory that one key is accounted with, in bytes: its hash, its offset and its share of a tree node.
+/// The memory that one key is accounted with, in bytes: its hash, its offset and its share of a tree node. A key that
+/// expires counts twice.
 pub const KEY_BYTES: usize = 48;
 
 /// Identifies a key by the same 128-bit hash as log compaction, so memory use does not depend on key length.
@@ -34,13 +41,15 @@ impl KeyDigest {
 pub struct KeyChanges {
     /// In log order. The offset is `None` for a tombstone.
     changes: Vec<(KeyDigest, Option<Offset>)>,
+    /// The values among them that have a time to live, in log order.
+    expiries: Vec<(Offset, Millis)>,
     end: Offset,
 }
 
 impl KeyChanges {
     /// Starts at `from` with no changes. Applied as it is, it skips the offsets below `from`.
     pub fn starting_at(from: Offset) -> KeyChanges {
-        KeyChanges { changes: Vec::new(), end: from }
+        KeyChanges { changes: Vec::new(), expiries: Vec::new(), end: from }
     }
 
     /// Covers the offsets below `end` without further changes.
@@ -54,11 +63,15 @@ impl KeyChanges {
     ///
     /// Fails if the batch cannot be decompressed.
     pub fn add(&mut self, batch: &Batch) -> Result<(), BatchError> {
-        for ((_, record), offset) in batch.records()?.zip(batch.header().base_offset..) {
+        for (((_, record), envelope), offset) in
+            batch.records()?.zip(batch.envelopes()).zip(batch.header().base_offset..)
+        {
             if offset >= self.end.0
                 && let Some(event) = Keyed::read(record)
             {
                 self.changes.push((KeyDigest(event.hash()), (!event.is_tombstone()).then_some(Offset(offset))));
+                let expires = expiry::expiry_of(batch, &envelope).filter(|_| !event.is_tombstone());
+                self.expiries.extend(expires.map(|at| (Offset(offset), at)));
             }
         }
         self.end = self.end.max(Offset(batch.header().end_offset()));
@@ -70,6 +83,9 @@ impl KeyChanges {
 #[derive(Debug, Default)]
 pub struct KeyIndex {
     offsets: BTreeMap<KeyDigest, Offset>,
+    /// The log time at which each value with a time to live expires.
+    expiries: BTreeMap<Offset, Millis>,
+    by_expiry: BTreeSet<(Millis, Offset)>,
     end: Offset,
 }
 
@@ -81,7 +97,7 @@ impl KeyIndex {
 
     /// Returns the memory in use, in bytes.
     pub fn bytes(&self) -> usize {
-        self.offsets.len() * KEY_BYTES
+        (self.offsets.len() + self.expiries.len()) * KEY_BYTES
     }
 
     /// Returns the offset of a key's latest event, unless it is a tombstone or below `start`, the first retained offset.
@@ -89,14 +105,36 @@ impl KeyIndex {
         self.offsets.get(&key).copied().filter(|offset| *offset >= start)
     }
 
+    /// Returns when the value at an offset expires, if it has a time to live and is its key's latest event.
+    pub fn expiry(&self, offset: Offset) -> Option<Millis> {
+        self.expiries.get(&offset).copied()
+    }
+
+    /// Returns the expiry time and the offset of each value that has a time to live, earliest first.
+    pub fn expiring(&self) -> impl Iterator<Item = (Millis, Offset)> {
+        self.by_expiry.iter().copied()
+    }
+
+    /// Stops tracking the expiry of a value that no longer exists.
+    pub fn forget_expiry(&mut self, offset: Offset) {
+        if let Some(at) = self.expiries.remove(&offset) {
+            self.by_expiry.remove(&(at, offset));
+        }
+    }
+
     /// Applies the changes that follow [`KeyIndex::end`].
     pub fn extend(&mut self, changes: KeyChanges) {
         assert!(changes.end >= self.end, "an index never moves backwards");
+        for (offset, at) in changes.expiries {
+            self.expiries.insert(offset, at);
+            self.by_expiry.insert((at, offset));
+        }
         for (key, offset) in changes.changes {
-            match offset {
+            let superseded = match offset {
                 Some(offset) => self.offsets.insert(key, offset),
                 None => self.offsets.remove(&key),
             };
+            superseded.into_iter().for_each(|superseded| self.forget_expiry(superseded));
         }
         self.end = changes.end;
     }

@@ -52,6 +52,40 @@ fn skips_the_part_of_a_batch_below_the_start() {
 }
 
 #[test]
+fn only_the_latest_value_of_a_key_expires() {
+    let mut packer = Packer::new(Limits::default());
+    for (number, ttl_s, r#type) in
+        [(1, 1, ""), (2, 5, ""), (3, 2, ""), (4, 1, ""), (1, 9, ""), (3, 0, ""), (4, 1, TOMBSTONE)]
+    {
+        packer.push(&Event { key: key(number).into(), ttl_s, r#type: r#type.into(), ..Event::default() }, 1).unwrap();
+    }
+    let packed = Batch::parse(packer.finish(None, None).unwrap()).unwrap();
+    let stamp = Stamp { topic: 1, partition: 0, base_offset: 0, term: 1, raft_index: 1, log_time_ms: 500 };
+    let batch = Batch::parse([packed.stamp(stamp), packed.body()].concat().into()).unwrap();
+    let mut index = KeyIndex::default();
+    extend(&mut index, &batch);
+    assert_eq!(earliest_expiry(&batch), Some(Millis(1_500)));
+    assert_eq!(index.expiring().collect::<Vec<_>>(), [(Millis(5_500), Offset(1)), (Millis(9_500), Offset(4))]);
+    assert_eq!(index.bytes(), 5 * KEY_BYTES);
+}
+
+#[test]
+fn tombstones_name_their_cause_if_it_fits() {
+    let partition = weft_cluster_base::ids::PartitionId { topic: weft_cluster_base::ids::TopicId(1), index: 0 };
+    let keys = stored_keys(&stored_batch(4, &[(1, false), (2, true), (3, false), (4, false)]), &(Offset(0)..Offset(7)));
+    let keys = keys.unwrap();
+    assert_eq!(keys.iter().map(|stored| stored.offset.0).collect::<Vec<_>>(), [4, 6]);
+    for (cause, event_bytes_max, is_marked) in
+        [(ExpiryCause::Retention, 100, true), (ExpiryCause::Ttl, 100, false), (ExpiryCause::Retention, 25, false)]
+    {
+        let batch =
+            Batch::parse(pack_tombstones(partition, &keys, cause, Millis(1), event_bytes_max).unwrap()).unwrap();
+        assert!(batch.fits(event_bytes_max) && stored_keys(&batch, &(Offset(0)..Offset(9))).unwrap().is_empty());
+        assert_eq!((batch.count(), is_retention_batch(&batch)), (2, is_marked));
+    }
+}
+
+#[test]
 fn conditions_hold_only_for_the_expected_state() {
     let states = [None, Some(Offset(0)), Some(Offset(7))];
     for (expected, results) in [

@@ -7,6 +7,7 @@ use weft_proto::internal::v1::{Append, ConditionVerdict, Sequencing, Skipped};
 use weft_proto::v1::ErrorCode;
 
 use super::outbox::is_shard;
+use super::outputs::is_output_producer;
 use super::producers::KeptBatch;
 use super::skipped::{SkippedEvents, detached};
 use super::{AppendResult, Refusal, State, StoredBatch, seen};
@@ -143,9 +144,10 @@ impl State {
         let log_time = self.log_time;
         let is_delayed = due > log_time;
         let window_ms = partition.dedup_window_ms;
-        // A shard's producer publishes dead letters. They are copies with the ID of their original, so they are not
-        // deduplicated.
-        let deduplicates = window_ms > 0 && !producer.is_some_and(is_shard) && (!is_delayed || append.dedup_delayed);
+        // Dead letters are copies with the ID of their original, so they are not deduplicated.
+        let is_dead_letter = |producer: Producer| is_shard(producer) && !is_output_producer(producer.id);
+        let deduplicates =
+            window_ms > 0 && !producer.is_some_and(is_dead_letter) && (!is_delayed || append.dedup_delayed);
         let key = (deduplicates && !is_transactional).then(|| seen::key_of(batch)).flatten();
         if let Some(first) = key.and_then(|key| self.seen.find(id, key, log_time, window_ms)) {
             self.use_sequences(append, first.offset, first.epoch, first.ticket);

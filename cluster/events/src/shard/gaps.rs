@@ -35,6 +35,7 @@ impl State {
         self.delayed.skip_tickets_below(floor);
         self.outbox.raise_first_epoch(history::first_epoch(floor));
         self.outbox.restart_targets();
+        self.outputs.restart_sessions(self.outbox.first_epoch());
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The leader (the owner) collects commands into a [`ShardEntry`] and commits it through Raft. Every replica passes it
 //! to [`State::apply`], and writes the batches in the resulting [`Outcome`] to its segments. [`State`] holds metadata;
-//! the only events in it are [`Redrives`].
+//! the only events in it are [`Redrives`] and [`OutputQueues`].
 //!
 //! # Protocol
 //!
@@ -30,6 +30,9 @@
 //! sequence number at its destination, and a third deletes it after the receipt. A new leader publishes under the same
 //! number, so the copy is stored once.
 //!
+//! **Outputs.** An ack command can carry packed events for any partitions. It is rejected if their inputs are already
+//! acked, and otherwise queues them. See [`crate::outputs`].
+//!
 //! **Timers.** The entry that appends a delayed event to its partition also ends its ticket, and the entry that
 //! appends a schedule's event also advances its tick. A repeated or outdated command therefore has no effect.
 //!
@@ -50,6 +53,7 @@ mod delayed;
 mod gaps;
 mod outbox;
 mod outcome;
+mod outputs;
 pub mod parked;
 mod partition;
 mod partition_transactions;
@@ -83,6 +87,7 @@ pub use cursor::{CURSOR_RANGES_MAX, Cursor};
 pub use delayed::{DELAY_MS_MAX, DELAYED_EVENTS_MAX, DelayedEvents, DueEvent, Ticket, TicketEnd, is_bucket};
 pub use outbox::{OUTBOX_RECORDS_MAX, Outbox, is_shard, producer};
 pub use outcome::{AppendResult, Outcome, Refusal, StoredBatch, TrimmedPartition};
+pub use outputs::{OutputQueues, is_output_producer, output_producer};
 pub use partition::{Compaction, EVENT_BYTES_MAX_DEFAULT, Group, Partition, PendingRetry};
 pub use partition_transactions::{ABORTS_PER_SEGMENT, AbortedRanges, PartitionTransactions};
 pub use producers::{
@@ -118,6 +123,7 @@ pub struct State {
     restored: BTreeMap<PartitionId, RestoreState>,
     dropped_topics: BTreeSet<TopicId>,
     outbox: Outbox,
+    outputs: OutputQueues,
     redrives: Redrives,
     delayed: DelayedEvents,
     schedules: Schedules,
@@ -188,6 +194,9 @@ impl State {
         }
         for sent in &entry.outbox_sent {
             self.outbox.sent(&sent.ids);
+        }
+        for progress in &entry.output_progress {
+            self.outputs.advance(progress, self.outbox.first_epoch());
         }
         for drop in &entry.drop_groups {
             self.drop_group(drop);
@@ -361,12 +370,14 @@ impl State {
             let now = Epoch(at.term);
             return Err(Refusal::new(ErrorCode::StaleEpoch, format!("delivered under {given}, the epoch is {now}")));
         }
+        self.check_output_inputs(id, &ack)?;
         let redrives = self.split_redrives(id, &mut ack)?;
         let partition = self.partitions.get_mut(&id).ok_or_else(|| Refusal::unknown_partition(id))?;
         partition.ack(self.log_time, &ack)?;
         let start = partition.start().0;
         self.apply_redrives(id, redrives);
         self.settle_awaited(id, &ack);
+        self.queue_outputs(&ack);
         // An event that retention deleted while it was in flight cannot be copied to the dead-letter topic.
         for parked in ack.parked.iter().filter(|parked| parked.offset >= start) {
             self.outbox.add(OutboxRecord {

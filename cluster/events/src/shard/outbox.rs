@@ -82,6 +82,10 @@ impl Outbox {
         }
     }
 
+    pub(super) fn first_epoch(&self) -> u32 {
+        self.first_epoch
+    }
+
     pub(super) fn raise_first_epoch(&mut self, epoch: u32) {
         self.first_epoch = self.first_epoch.max(epoch);
     }
@@ -134,7 +138,7 @@ impl Outbox {
     }
 }
 
-/// Whether a producer is a shard that publishes its dead letters.
+/// Whether a producer is a shard that publishes its dead letters or outputs.
 pub fn is_shard(producer: Producer) -> bool {
     producer.id >= SHARD_PRODUCERS
 }

@@ -51,6 +51,8 @@ pub struct Compaction {
     /// The offset up to which this replica's segments have been rewritten. This is the only field that differs between
     /// replicas.
     pub rewritten: Offset,
+    /// Below this offset, no value awaits its expiry and the registry knows of any misplaced key. A new leader checks only the rest.
+    pub keys_checked_below: Offset,
 }
 
 /// A consumer group's state on one partition.

@@ -14,6 +14,7 @@ use weft_proto::internal::v1::{ExpireProducers, Sequencing, Skipped};
 use weft_proto::v1::ErrorCode;
 
 use super::outbox::is_shard;
+use super::outputs::is_output_producer;
 use super::{Refusal, State};
 
 /// The number of recent batches per producer and partition for which a resend gets the original receipt. A client must
@@ -235,11 +236,12 @@ impl Producers {
         Some(session)
     }
 
-    /// Evicts sessions until one more fits, and returns the last of them.
+    /// Evicts sessions until one more fits, and returns the last of them. Those of outputs stay, because a shard
+    /// retries them for as long as it takes.
     fn evict_oldest(&mut self) -> Option<Session> {
         let mut evicted = None;
         while self.sessions.len() >= PRODUCERS_PER_PARTITION_MAX
-            && let Some((_, id)) = self.by_age.iter().find(|(_, id)| !self.sessions[id].is_pinned).copied()
+            && let Some((_, id)) = self.by_age.iter().find(|(_, id)| !self.sessions[id].is_pinned && !is_output_producer(id.0)).copied()
         {
             evicted = self.take(id);
         }

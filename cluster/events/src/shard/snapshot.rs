@@ -17,7 +17,7 @@ use super::seen::SeenIds;
 use super::skipped::detached;
 use super::sparse::{Sparse, SparseState};
 use super::transactions::ShardTransactions;
-use super::{AwaitedEvents, Cursor, DelayedEvents, Outbox, Partition, Redrives, Schedules, State};
+use super::{AwaitedEvents, Cursor, DelayedEvents, Outbox, OutputQueues, Partition, Redrives, Schedules, State};
 
 /// A stored state violates an invariant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -37,7 +37,7 @@ impl State {
             dropped_topics: self.dropped_topics.iter().map(|topic| topic.0).collect(),
             outbox: Some(self.outbox.to_proto()),
             redrives: self.redrives.to_proto(),
-            outputs: None,
+            outputs: self.outputs.to_proto(),
             delayed: self.delayed.to_proto(),
             schedules: self.schedules.to_proto(),
             awaited: self.awaited.to_proto(),
@@ -79,6 +79,7 @@ impl State {
             restored,
             dropped_topics: state.dropped_topics.into_iter().map(TopicId).collect(),
             outbox: state.outbox.map(Outbox::from_proto).unwrap_or_default(),
+            outputs: state.outputs.map(OutputQueues::from_proto).unwrap_or_default(),
             redrives: state.redrives.map(Redrives::from_proto).unwrap_or_default(),
             delayed: delayed
                 .map_err(|problem| StateError(format!("{problem} among the delayed events")))?
@@ -127,7 +128,7 @@ fn partition_to_proto(id: PartitionId, partition: &Partition, restore: Option<&R
         cleared_below: partition.sparse.compaction.cleared_below.0,
         cleared_since_ms: partition.sparse.compaction.cleared_since.0,
         rewritten_below: partition.sparse.compaction.rewritten.0,
-        keys_checked_below: 0,
+        keys_checked_below: partition.sparse.compaction.keys_checked_below.0,
         producers: producers.collect(),
         cursors: cursors.collect(),
         restore: restore.copied(),
@@ -192,6 +193,7 @@ fn partition_from_proto(state: PartitionState) -> Result<Partition, &'static str
                 cleared_below: Offset(state.cleared_below),
                 cleared_since: Millis(state.cleared_since_ms),
                 rewritten: Offset(state.rewritten_below),
+                keys_checked_below: Offset(state.keys_checked_below),
             },
         }),
         producers,

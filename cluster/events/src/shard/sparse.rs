@@ -24,6 +24,7 @@ static DENSE: SparseState = SparseState {
         cleared_below: Offset(0),
         cleared_since: Millis(0),
         rewritten: Offset(0),
+        keys_checked_below: Offset(0),
     },
     offset_floor: 0,
     gaps: Vec::new(),

@@ -18,6 +18,7 @@ use super::*;
 
 mod delayed_ids;
 mod gaps;
+mod outputs;
 mod producer_expiry;
 mod producers;
 mod redrive;

@@ -45,6 +45,11 @@ impl State {
     pub(super) fn trim(&mut self, trim: &TrimPartition, out: &mut Outcome) {
         let id = PartitionId { topic: TopicId(trim.topic), index: trim.partition };
         self.compact(id, Offset(trim.compacted_below));
+        if let Some(partition) = self.partitions.get_mut(&id)
+            && trim.keys_checked_below > partition.compaction().keys_checked_below.0
+        {
+            partition.sparse.compaction.keys_checked_below = Offset(trim.keys_checked_below);
+        }
         let start = Offset(trim.start);
         let is_needed = self.outbox.first_of(id).is_some_and(|needed| needed < start);
         let Some(partition) = self.partitions.get_mut(&id) else { return };

@@ -60,6 +60,8 @@ pub struct DeliverySpec {
     pub shared: bool,
     /// The observer's name, or empty.
     pub name: String,
+    /// For a watch, see `weft.v1.Watch`. Otherwise empty.
+    pub deletions_from: BTreeMap<u32, u64>,
 }
 
 /// The open delivery streams of one subscriber. Dropping the value aborts them.
@@ -463,10 +465,8 @@ impl Leg {
         match requests.recv().await {
             Some(Request::Granted) => (self.granted(), false),
             Some(Request::Frame { frame, .. }) => {
-                if let deliver_request::Frame::Ack(ack) = &frame
-                    && ack.request_id != 0
-                {
-                    self.lock().acks.insert(ack.request_id);
+                if let Some((request_id, _)) = awaited_ack(&frame) {
+                    self.lock().acks.insert(request_id);
                 }
                 (vec![frame], false)
             }
@@ -499,7 +499,7 @@ impl Leg {
             address: self.spec.caller.remote.map(|remote| remote.to_string()).unwrap_or_default(),
             filter: self.spec.filter.clone(),
             shared: self.spec.shared,
-            deletions_from: BTreeMap::new(),
+            deletions_from: self.spec.deletions_from.clone(),
             name: self.spec.name.clone(),
         }
     }
@@ -585,12 +585,10 @@ impl Leg {
     /// Handles a request while there is no stream: records grants, rejects acks, and drops everything else.
     async fn handle_without_leader(&self, request: Request) -> bool {
         match request {
-            Request::Frame { frame: deliver_request::Frame::Ack(ack), .. } if ack.request_id != 0 => {
-                let partition = ack.ranges.first().map_or(0, |range| range.partition);
-                let partition = PartitionId { topic: self.spec.topic, index: partition };
-                self.reject_ack(ack.request_id, rejections::no_owner(partition)).await
+            Request::Frame { frame, .. } => {
+                let Some((request_id, index)) = awaited_ack(&frame) else { return true };
+                self.reject_ack(request_id, rejections::no_owner(PartitionId { topic: self.spec.topic, index })).await
             }
-            Request::Frame { .. } => true,
             Request::Granted => {
                 self.granted();
                 true
@@ -601,6 +599,16 @@ impl Leg {
     fn lock(&self) -> MutexGuard<'_, Progress> {
         self.progress.lock()
     }
+}
+
+/// Returns the request ID and the first partition of an ack that expects a response.
+fn awaited_ack(frame: &deliver_request::Frame) -> Option<(u64, u32)> {
+    let (request_id, first) = match frame {
+        deliver_request::Frame::Ack(ack) => (ack.request_id, ack.ranges.first()),
+        deliver_request::Frame::AckPublish(all) => (all.request_id, all.acks.first().and_then(|ack| ack.ranges.first())),
+        _ => return None,
+    };
+    (request_id != 0).then(|| (request_id, first.map_or(0, |range| range.partition)))
 }
 
 /// Returns the offset at which an observer continues after a frame. An empty frame means that no earlier event matches.

@@ -89,6 +89,7 @@ impl Forwarder {
             filter: String::new(),
             live_from: None,
             shared: true,
+            deletions_from: Default::default(),
             name: String::new(),
         };
         let feeding = feed(self.clone(), spec, Arc::downgrade(&shared));

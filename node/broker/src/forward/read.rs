@@ -38,6 +38,7 @@ impl Forwarder {
             filter: String::new(),
             live_from: None,
             shared: false,
+            deletions_from: Default::default(),
             name: String::new(),
         });
         match tokio::time::timeout(timeout, streams.next()).await {

@@ -86,6 +86,7 @@ fn observer(topic: TopicId) -> DeliverySpec {
         filter: String::new(),
         live_from: None,
         shared: false,
+        deletions_from: Default::default(),
         name: String::new(),
     }
 }

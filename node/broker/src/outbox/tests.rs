@@ -44,6 +44,7 @@ async fn park(node: &TestNode, topic: TopicId, count: u64) {
         filter: String::new(),
         live_from: None,
         shared: false,
+        deletions_from: Default::default(),
         name: String::new(),
     });
     let mut parked = 0;

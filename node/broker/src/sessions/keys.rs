@@ -1,24 +1,31 @@
 //! Key lookups in compacted topics, for all frontends.
 
+use std::collections::BTreeMap;
+
+use futures::future::try_join_all;
 use weft_batch::EVENT_BYTES_MAX;
 use weft_cluster_base::caller::Caller;
-use weft_cluster_base::errors::over;
+use weft_cluster_base::errors::{error, over};
 use weft_cluster_base::hashing::key_partition;
 use weft_cluster_events::key_index::check_keyed_topic;
 use weft_cluster_events::rejections::invalid;
 use weft_cluster_registry::access::Resource;
 use weft_host::BoxFuture;
-use weft_proto::internal::v1::KeyQuery;
+use weft_proto::internal::v1::{KeyQuery, TopicRecord};
 use weft_proto::v1::{Error, ErrorCode, GetKeyRequest, GetKeyResponse, Permission};
 
 use super::{SessionManager, with_topic_name};
+
+/// The number of partitions that one lookup queries at a time.
+const LOOKUPS_MAX: usize = 16;
 
 impl SessionManager {
     /// Returns the latest event of a key in a compacted topic. The read is linearizable, and requires the permission to subscribe.
     ///
     /// # Errors
     ///
-    /// `FAILED_PRECONDITION` if the topic is not compacted, or `TOO_LARGE` if the partition's index exceeds its memory limit.
+    /// `FAILED_PRECONDITION` if the topic is not compacted or the key has values in several partitions, or
+    /// `TOO_LARGE` if the partition's index exceeds its memory limit.
     pub fn get_key<'a>(
         &'a self,
         caller: &'a Caller,
@@ -37,8 +44,37 @@ impl SessionManager {
                 return Err(over(ErrorCode::TooLarge, "event_bytes_max", EVENT_BYTES_MAX as u64, message));
             }
             let query = KeyQuery { topic: topic.id, partition: key_partition(&topic, &request.key), key: request.key };
-            let response = self.inner.forward.get_key(query, self.inner.config.open_timeout).await;
+            let response = match topic.has_misplaced_keys {
+                true => self.search_partitions(&topic, query).await,
+                false => self.inner.forward.get_key(query, self.inner.config.open_timeout).await,
+            };
             response.map_err(|error| with_topic_name(error, &topic.name))
         })
+    }
+
+    /// Looks a key up in every partition.
+    async fn search_partitions(&self, topic: &TopicRecord, query: KeyQuery) -> Result<GetKeyResponse, Error> {
+        let mut found = GetKeyResponse { partition: query.partition, topic_id: topic.id, ..GetKeyResponse::default() };
+        let mut end_offsets = BTreeMap::new();
+        let timeout = self.inner.config.open_timeout;
+        for first in (0..topic.partitions).step_by(LOOKUPS_MAX) {
+            let partitions = (first..topic.partitions).take(LOOKUPS_MAX);
+            let lookups = partitions.map(|partition| self.inner.forward.get_key(KeyQuery { partition, ..query.clone() }, timeout));
+            for response in try_join_all(lookups).await? {
+                end_offsets.insert(response.partition, response.end_offset);
+                if response.latest.is_some() && found.latest.is_some() {
+                    let message = format!(
+                        "the key has a value in partitions {} and {} of topic {}, because its producers use different partitioners; \
+                         delete it in one of them, and give all producers the topic's partitioner",
+                        found.partition, response.partition, topic.name
+                    );
+                    return Err(error(ErrorCode::FailedPrecondition, message));
+                }
+                if response.latest.is_some() || (found.latest.is_none() && response.partition == query.partition) {
+                    found = response;
+                }
+            }
+        }
+        Ok(GetKeyResponse { end_offsets, ..found })
     }
 }

@@ -13,6 +13,7 @@ mod isolation;
 mod keys;
 mod metrics;
 mod observer_names;
+mod outputs;
 mod packing;
 mod pipeline;
 mod plain_events;
@@ -37,7 +38,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
-use tokio::sync::mpsc::Sender;
+use tokio::sync::mpsc::{Receiver, Sender};
 use tokio_util::sync::CancellationToken;
 use weft_api::ProtocolError;
 use weft_api::checks;
@@ -59,6 +60,7 @@ use weft_telemetry::GaugeGuard;
 
 pub use config::EventsConfig;
 pub use metrics::SessionMetrics;
+pub use outputs::PreparedAcks;
 pub use pipeline::{BatchMemory, BatchPipeline, PendingReceipt, PipelinedBatch};
 pub use request::ReplyInboxes;
 
@@ -347,8 +349,19 @@ impl SessionManager {
         requests: impl Stream<Item = Result<SubscribeRequest, E>> + Send + Unpin,
         responses: &Sender<Result<SubscribeResponse, E>>,
     ) -> Result<(), E> {
+        self.subscribe_prepared(caller, requests, None, responses).await
+    }
+
+    /// Like [`SessionManager::subscribe`], and also takes acks whose outputs were authorized for other callers, with their request IDs.
+    async fn subscribe_prepared<E: ProtocolError>(
+        &self,
+        caller: Caller,
+        requests: impl Stream<Item = Result<SubscribeRequest, E>> + Send + Unpin,
+        prepared: Option<Receiver<(u64, PreparedAcks)>>,
+        responses: &Sender<Result<SubscribeResponse, E>>,
+    ) -> Result<(), E> {
         let _counted = GaugeGuard::new(&self.inner.metrics.subscriptions);
-        Stage::Session.of(subscribe::serve(self, caller, requests, responses)).await
+        Stage::Session.of(subscribe::serve(self, caller, (requests, prepared), responses)).await
     }
 
     /// Opens an idempotent producer's session. `name` identifies a returning producer and may be empty.

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use weft_batch::{Batch, Compression};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
+use weft_cluster_events::key_index::{KEY_EXPIRY_LEVEL, has_misplaced_key};
 use weft_cluster_events::rejections::{bad_batch, outcome_unknown};
 use weft_cluster_routing::quota;
 use weft_host::{Stage, Tasks};
@@ -120,6 +121,10 @@ impl BatchPipeline {
     pub async fn publish(&self, topic: &TopicRecord, batch: PipelinedBatch) -> Result<PendingReceipt, Error> {
         let PipelinedBatch { partition, packed, sequencing, memory: BatchMemory(mut memory), timeout } = batch;
         self.check_storage_quota(topic, &packed)?;
+        if self.has_first_misplaced_key(topic, partition, &packed)? {
+            // Before the batch is stored, so that no lookup misses its keys.
+            crate::key_placement::mark(&self.sessions, TopicId(topic.id)).boxed().await?;
+        }
 
         let bytes = EVENT_OVERHEAD_BYTES + packed.len();
         memory.release(memory.bytes().saturating_sub(bytes));
@@ -138,6 +143,15 @@ impl BatchPipeline {
         // The task is gone only at shutdown, which the outcome reports.
         let _ = self.queue.send(submission);
         Ok(PendingReceipt(outcome))
+    }
+
+    /// Whether a batch has a key that lookups would search for in another partition, and the registry knows of no such key.
+    fn has_first_misplaced_key(&self, topic: &TopicRecord, partition: u32, packed: &Bytes) -> Result<bool, Error> {
+        let level = || self.sessions.inner.forward.view().registry.level();
+        if !is_compacted(topic) || topic.has_misplaced_keys || level() < KEY_EXPIRY_LEVEL {
+            return Ok(false);
+        }
+        Batch::parse(packed.clone()).and_then(|batch| has_misplaced_key(topic, partition, &batch)).map_err(bad_batch)
     }
 
     async fn reserve_from(&self, budget: &ByteBudget, bytes: usize) -> Reservation {

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use futures::{Stream, StreamExt};
-use tokio::sync::mpsc::Permit;
-use tokio::sync::mpsc::Sender;
+use futures::future::{BoxFuture, OptionFuture};
+use futures::{FutureExt, Stream, StreamExt};
+use tokio::sync::mpsc::{Permit, Receiver, Sender};
 use tokio::time::Instant;
 use weft_api::{HeartbeatTimer, ProtocolError, checks, records};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::hashing::original_partitions;
 use weft_cluster_base::ids::{GroupId, Millis, PartitionId, TopicId};
 use weft_cluster_events::delivery::{ClientEpochs, Config};
-use weft_cluster_events::observer_start::start_offset;
+use weft_cluster_events::key_index::KEY_EXPIRY_LEVEL;
+use weft_cluster_events::observer_start::{start_offset, watch_of};
 use weft_cluster_events::outbox::DEAD_LETTERS_LEVEL;
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::State;
@@ -32,7 +32,7 @@ use super::plain_events::PlainEvents;
 use super::prefetch::PrefetchWindow;
 use super::subscription::{Subscription, WholeTopic};
 use super::subscription_watch::SubscriptionWatch;
-use super::{SessionManager, first_frame};
+use super::{PreparedAcks, SessionManager, first_frame};
 use crate::forward::DeliverySpec;
 
 /// Maximum number of frames moved in one direction before the stream's other work runs.
@@ -61,6 +61,8 @@ const STATS_TIMEOUT: Duration = Duration::from_secs(1);
 const STATS_PAUSE: Duration = Duration::from_millis(50);
 
 type Responses<E> = Sender<Result<SubscribeResponse, E>>;
+/// Acks that a frontend has prepared itself, with their request IDs.
+type PreparedChannel = Option<Receiver<(u64, PreparedAcks)>>;
 
 /// Serves one subscription until either side ends it.
 ///
@@ -68,7 +70,7 @@ type Responses<E> = Sender<Result<SubscribeResponse, E>>;
 pub(super) async fn serve<E: ProtocolError>(
     sessions: &SessionManager,
     caller: Caller,
-    mut requests: impl Stream<Item = Result<SubscribeRequest, E>> + Send + Unpin,
+    (mut requests, prepared): (impl Stream<Item = Result<SubscribeRequest, E>> + Send + Unpin, PreparedChannel),
     responses: &Responses<E>,
 ) -> Result<(), E> {
     let Some(first) = first_frame(&mut requests).await? else { return Ok(()) };
@@ -80,7 +82,7 @@ pub(super) async fn serve<E: ProtocolError>(
     let watch_settings = open.watch_settings;
     let (mut subscription, opened) = open_boxed(sessions, caller.clone(), open).await.map_err(E::from_api_error)?;
     subscription.announces_settings = watch_settings;
-    let outcome = relay(sessions, caller, &mut subscription, opened, heartbeat, requests, responses).await;
+    let outcome = relay(sessions, caller, &mut subscription, opened, heartbeat, (requests, prepared), responses).await;
     // Leaders of earlier releases would treat `abandon` as a clean leave. They detect the crash when the streams are
     // dropped.
     if sessions.inner.forward.view().registry.level() >= DEAD_LETTERS_LEVEL {
@@ -96,10 +98,13 @@ async fn relay<E: ProtocolError>(
     subscription: &mut Subscription,
     opened: SubscribeOpened,
     mut heartbeat: HeartbeatTimer,
-    mut requests: impl Stream<Item = Result<SubscribeRequest, E>> + Send + Unpin,
+    (mut requests, mut prepared): (impl Stream<Item = Result<SubscribeRequest, E>> + Send + Unpin, PreparedChannel),
     responses: &Responses<E>,
 ) -> Result<(), E> {
-    let mut watch = SubscriptionWatch::new(sessions.inner.registry.view(), caller, &opened);
+    let mut watch = SubscriptionWatch::new(sessions.inner.registry.view(), caller.clone(), &opened);
+    let namespace = opened.topic.as_ref().map(|topic| topic.namespace.clone()).unwrap_or_default();
+    // The client's later frames wait for this, so that they keep their order.
+    let mut preparing: Option<BoxFuture<'static, (u64, PreparedAcks)>> = None;
     let mut opened = Some(opened);
     let opened_by = Instant::now() + GROUP_TIMEOUT;
     let mut reading = true;
@@ -142,6 +147,7 @@ async fn relay<E: ProtocolError>(
         let release_at = subscription.release_at();
         let may_send = opened.is_none() && !subscription.outbox.is_empty();
         let has_capacity = subscription.deliveries.has_request_capacity();
+        let may_read = reading && has_capacity && subscription.accepts_client_frames() && preparing.is_none();
         tokio::select! {
             biased;
             permit = responses.reserve(), if may_send => {
@@ -151,7 +157,20 @@ async fn relay<E: ProtocolError>(
             }
             () = heartbeat.due(), if opened.is_none() && !may_send => subscription.heartbeat(),
             () = subscription.deliveries.request_capacity(), if !has_capacity => {}
-            request = requests.next(), if reading && has_capacity && subscription.accepts_client_frames() => match request.transpose()? {
+            Some((request_id, acks)) = OptionFuture::from(preparing.as_mut()) => {
+                preparing = None;
+                subscription.ack_publish(request_id, acks);
+            }
+            Some(Some((request_id, acks))) = OptionFuture::from(prepared.as_mut().map(Receiver::recv)), if has_capacity => {
+                subscription.ack_publish(request_id, acks);
+            }
+            request = requests.next(), if may_read => match request.transpose()? {
+                Some(SubscribeRequest { frame: Some(subscribe_request::Frame::AckPublish(frame)) })
+                    if frame.request_id != 0 && subscription.group.is_some() =>
+                {
+                    let request_id = frame.request_id;
+                    preparing = Some(sessions.prepare_acks(&caller, &namespace, frame.acks).map(move |acks| (request_id, acks)).boxed());
+                }
                 Some(request) => {
                     if matches!(&request.frame, Some(subscribe_request::Frame::Nack(nack)) if nack.park) {
                         sessions.inner.forward.view().registry.require_release_2("dead-letter topics").map_err(E::from_api_error)?;
@@ -319,6 +338,8 @@ fn check_flow_control(open: &SubscribeOpen) -> Result<(), Error> {
             .into()
     } else if !is_observer && open.plain {
         "plain applies only to observers; remove it, because a group's deliveries are never packed".into()
+    } else if !is_observer && open.watch.is_some() {
+        "watch applies only to observers; remove it, or the group".into()
     } else if u64::from(open.prefetch) > GROUP_CREDIT_MAX {
         format!("prefetch is {}; use 1 to {GROUP_CREDIT_MAX}", open.prefetch)
     } else if open.prefetch_bytes > 0 && open.prefetch == 0 {
@@ -410,6 +431,8 @@ async fn observe(
     let offsets: BTreeMap<u32, u64> = stats.iter().map(begin).collect::<Result<_, Error>>()?;
     let credit = if open.credit == 0 { OBSERVER_CREDIT_DEFAULT } else { open.credit.min(OBSERVER_CREDIT_MAX) };
     let begins = offsets.clone();
+    let detects_deletions = sessions.inner.forward.view().registry.level() >= KEY_EXPIRY_LEVEL;
+    let watch = open.watch.as_ref().filter(|_| detects_deletions).map(|given| watch_of(given, start, &stats, &begins));
     // Retention may advance the start offset before the leader opens the stream, so send 0, which means the earliest
     // offset.
     let from = offsets.into_iter().map(|(partition, offset)| {
@@ -420,7 +443,10 @@ async fn observe(
     let spec = spec(sessions, caller, &topic, from, None, consumer, |shards| feed::initial_credit(sessions, shards));
     // An observer that reads until the end cannot use a shared feed, which continues past the end.
     let live_from = (!open.until_end).then(|| stats.iter().map(|stat| (stat.partition, stat.end_offset)).collect());
-    let spec = DeliverySpec { filter: open.filter, name: open.name.clone(), live_from, ..spec };
+    // Only a leader can tell that a watch has missed a tombstone.
+    let live_from = live_from.filter(|_| watch.is_none());
+    let deletions_from = watch.clone().unwrap_or_default().deletions_from;
+    let spec = DeliverySpec { filter: open.filter, name: open.name.clone(), live_from, deletions_from, ..spec };
     let deliveries = sessions.inner.forward.deliver(&spec);
     let mut subscription = Subscription::new(deliveries, &spec, credit, Duration::ZERO, metrics);
     subscription.whole_topic = follows_partitions.then(|| WholeTopic::new(&spec, subscription.deliveries.shards()));
@@ -432,7 +458,7 @@ async fn observe(
         let ends = stats.iter().map(|stat| (stat.partition, stat.stable_offset.unwrap_or(stat.end_offset)));
         subscription.end_at(ends.filter(|(partition, end)| begins[partition] < *end).collect());
     }
-    let opened = SubscribeOpened { topic: Some(records::topic(&topic)), offsets: begins, ..SubscribeOpened::default() };
+    let opened = SubscribeOpened { topic: Some(records::topic(&topic)), offsets: begins, watch, ..SubscribeOpened::default() };
     Ok((subscription, opened))
 }
 
@@ -517,6 +543,7 @@ fn spec(
         filter: String::new(),
         live_from: None,
         shared: false,
+        deletions_from: Default::default(),
         name: String::new(),
     }
 }

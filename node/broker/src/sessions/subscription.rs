@@ -1,11 +1,13 @@
 //! The state of a subscription: credit, in-flight acks, epochs and end offsets.
 
 mod added_partitions;
+mod ack_publish;
 mod observer;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use weft_api::checks::{self, SUBSCRIPTION_RANGES_MAX};
 use weft_cluster_base::ids::GroupId;
@@ -105,6 +107,8 @@ struct PendingAck {
     /// The ranges sent to each shard that has not responded yet.
     parts: BTreeMap<usize, Vec<OffsetRange>>,
     refused: Vec<AckRefusal>,
+    /// Covers the ack's outputs.
+    _memory: Option<OwnedSemaphorePermit>,
 }
 
 impl PendingAck {
@@ -429,7 +433,7 @@ impl Subscription {
                 self.settle(&frame.ranges);
                 self.ack(frame, whole);
             }
-            Some(subscribe_request::Frame::AckPublish(_)) => return invalid("this node does not accept outputs"),
+            Some(subscribe_request::Frame::AckPublish(_)) => return invalid("`ack_publish` needs a group, and a request_id other than 0"),
             Some(subscribe_request::Frame::Nack(mut frame)) => {
                 self.settle(&frame.ranges);
                 for (shard, ranges) in self.by_shard(std::mem::take(&mut frame.ranges)).0 {
@@ -488,7 +492,7 @@ impl Subscription {
         let (shards, unknown) = self.by_shard(frame.ranges);
         let confirm = frame.request_id != 0;
         let mut waiting =
-            PendingAck { request_id: frame.request_id, whole, bytes: 0, parts: BTreeMap::new(), refused: unknown };
+            PendingAck { request_id: frame.request_id, whole, bytes: 0, parts: BTreeMap::new(), refused: unknown, _memory: None };
         self.acks_sent += 1;
         let key = self.acks_sent;
         for (shard, ranges) in shards {
@@ -508,16 +512,20 @@ impl Subscription {
             }
         }
         if confirm {
-            waiting.bytes =
-                ACK_OVERHEAD_BYTES + waiting.parts.values().map(|ranges| size_of_val(&ranges[..])).sum::<usize>();
-            let reads = self.accepts_client_frames();
-            self.ack_bytes += waiting.bytes;
-            if reads && !self.accepts_client_frames() {
-                self.metrics.answer_waits.inc();
-            }
-            self.acks.insert(key, waiting);
-            self.settle_ack(key);
+            self.await_shards(key, waiting);
         }
+    }
+
+    /// Holds an ack until its shards have responded, and charges its memory.
+    fn await_shards(&mut self, key: u64, mut waiting: PendingAck) {
+        waiting.bytes += ACK_OVERHEAD_BYTES + waiting.parts.values().map(|ranges| size_of_val(&ranges[..])).sum::<usize>();
+        let reads = self.accepts_client_frames();
+        self.ack_bytes += waiting.bytes;
+        if reads && !self.accepts_client_frames() {
+            self.metrics.answer_waits.inc();
+        }
+        self.acks.insert(key, waiting);
+        self.settle_ack(key);
     }
 
     /// Responds to the client once all shards have responded to the ack.

@@ -18,6 +18,7 @@ use weft_proto::internal::v1::{HandlerRecord, PushEvent, PushRequest};
 use weft_proto::v1::{Delivery, ErrorCode, Event, HandleBatchResponse, HandleResponse, Verdict};
 use weft_telemetry::{SpanKind, TraceSpan, Tracer, trace_of};
 
+use super::outputs::{OutputRouter, RoutedResponse};
 use super::pauses::WebhookPauses;
 use super::token::DeliveryToken;
 use super::{PushSpec, ReplySender, WebhookClient, thrift};
@@ -163,7 +164,7 @@ pub(super) fn from_call_error(failure: CallError, service: &str) -> InvokeError 
     }
 }
 
-/// Calls a handler, delivers its replies to their requesters, and returns its response for each event.
+/// Calls a handler, routes its outputs, delivers its replies to their requesters, and returns its response for each event.
 ///
 /// # Errors
 /// The call failed, or its response is malformed.
@@ -172,23 +173,29 @@ pub(super) async fn handle(
     events: &[Delivery],
     deadline: Instant,
     invoke: &HandlerInvoker,
-    reply: &ReplySender,
+    (reply, route): (&ReplySender, &OutputRouter),
     pauses: Arc<WebhookPauses>,
-) -> Result<Vec<HandleResponse>, InvokeError> {
+) -> Result<Vec<RoutedResponse>, InvokeError> {
     let request = request(spec, events);
     let namespace = spec.namespace.clone();
     let handler = spec.handler.clone();
     let encoded = invoke(Invocation { namespace, handler, request, deadline, pauses }).await?;
-    let mut responses = parse_responses(spec, encoded, events.len())?;
-    for (delivery, response) in events.iter().zip(&mut responses) {
-        if let Some(result) = response.result.clone().filter(|_| response.verdict() == Verdict::Handled)
+    let responses = parse_responses(spec, encoded, events.len())?;
+    let mut all = Vec::with_capacity(responses.len());
+    for (delivery, response) in events.iter().zip(responses) {
+        let caller = || Caller::handler(&spec.namespace, &spec.topic_name);
+        let mut routed = RoutedResponse::of(response, route, caller, &spec.namespace).await.unwrap_or_else(|error| {
+            RoutedResponse { is_rejected: true, ..RoutedResponse::retry(format!("outputs were rejected: {}", error.message)) }
+        });
+        if let Some(result) = routed.response.result.clone().filter(|_| routed.response.verdict() == Verdict::Handled)
             && let Err(reason) = send_reply(spec, delivery, result, reply).await
         {
             // Redeliver the event, so that its reply is produced and sent again.
-            *response = HandleResponse { verdict: Verdict::Retry.into(), reason, ..HandleResponse::default() };
+            routed = RoutedResponse::retry(reason);
         }
+        all.push(routed);
     }
-    Ok(responses)
+    Ok(all)
 }
 
 fn request(spec: &PushSpec, events: &[Delivery]) -> PushRequest {
@@ -222,7 +229,7 @@ fn parse_responses(spec: &PushSpec, encoded: Bytes, events: usize) -> Result<Vec
     }
     let unclear = responses.iter().find(|response| response.verdict() == Verdict::Unspecified);
     match unclear {
-        Some(response) => Err(invalid(format!("verdict {}: use 1 to 4", response.verdict))),
+        Some(response) => Err(invalid(format!("verdict {}: use 1 to 5", response.verdict))),
         None => Ok(responses),
     }
 }
@@ -286,12 +293,13 @@ mod tests {
         });
         let refuse: ReplySender =
             Arc::new(|_, _| Box::pin(std::future::ready(Err(weft_api::error(ErrorCode::Overloaded, "over quota")))));
+        let route: OutputRouter = Arc::new(|_, _, _| Box::pin(std::future::ready(Ok(Vec::new()))));
         let events = [Delivery { event, ..Delivery::default() }];
-        let responses = handle(&spec(HANDLE), &events, Instant::now(), &invoke, &refuse, Arc::default())
+        let responses = handle(&spec(HANDLE), &events, Instant::now(), &invoke, (&refuse, &route), Arc::default())
             .await
             .expect("the handler responded");
         assert_eq!(
-            (responses[0].verdict(), &*responses[0].reason),
+            (responses[0].response.verdict(), &*responses[0].response.reason),
             (Verdict::Retry, "cannot deliver the reply: over quota")
         );
     }

@@ -6,6 +6,7 @@ mod concurrency;
 mod config;
 mod health;
 mod metrics;
+mod outputs;
 mod pauses;
 mod pending;
 mod push;
@@ -15,8 +16,8 @@ mod validation;
 mod webhook;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -35,7 +36,7 @@ use weft_link::Links;
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;
 use weft_proto::internal::v1::{
-    FinishEvent, GroupRecord, HandlerRecord, HandlerStat, HandlerStats, HandlerStatsAnswer,
+    FinishEvent, GroupRecord, HandlerRecord, HandlerStat, HandlerStats, HandlerStatsAnswer, RoutedOutput,
 };
 use weft_proto::v1::{
     Error, ErrorCode, FinishEventRequest, HandleResponse, OffsetRange, Permission, ReplyEvent, Verdict,
@@ -45,10 +46,12 @@ use weft_shard::ShardManager;
 pub use call::{HandlerInvoker, mesh_invoker};
 pub use config::HandlersConfig;
 pub use metrics::HandlerMetrics;
+pub use outputs::OutputRouter;
 pub use webhook::{WebhookClient, roots};
 
 use concurrency::ConcurrencyLimiter;
 use health::{HandlerHealth, worse};
+use outputs::RoutedResponse;
 use pauses::WebhookPauses;
 use push::{FinishRequest, PushTask};
 use token::DeliveryToken;
@@ -85,6 +88,8 @@ pub struct HandlerParts {
     pub validator: WebhookValidator,
     /// Sends replies to requesters.
     pub reply: ReplySender,
+    /// Routes the outputs in handlers' responses.
+    pub route: OutputRouter,
     /// The `[handlers]` settings.
     pub config: HandlersConfig,
 }
@@ -98,6 +103,7 @@ struct DispatcherState {
     pauses: Arc<WebhookPauses>,
     limiter: ConcurrencyLimiter,
     reply: ReplySender,
+    route: OutputRouter,
     /// This node's identity as the consumer.
     caller: Caller,
     /// The number of groups that this node pushes, counted once per shard.
@@ -150,17 +156,20 @@ pub struct HandlerDispatcher {
     /// Provides the shard leaders and the groups' handlers.
     view: watch::Receiver<Arc<ClusterView>>,
     running: Arc<Mutex<Table>>,
+    /// Set by `start`.
+    route: Arc<OnceLock<OutputRouter>>,
 }
 
 impl HandlerDispatcher {
     /// Creates a dispatcher, which is idle until [`HandlerDispatcher::start`].
     pub fn new(links: Links, view: watch::Receiver<Arc<ClusterView>>) -> HandlerDispatcher {
-        HandlerDispatcher { links, view, running: Arc::default() }
+        HandlerDispatcher { links, view, running: Arc::default(), route: Arc::default() }
     }
 
     /// Starts pushing events until the node stops, and returns the metrics.
     pub fn start(&self, parts: HandlerParts, tasks: &Tasks) -> HandlerMetrics {
-        let HandlerParts { host, shards, invoke, validator, reply, config } = parts;
+        let HandlerParts { host, shards, invoke, validator, reply, route, config } = parts;
+        self.route.get_or_init(|| route.clone());
         let caller = Caller::node(&self.links.me().name);
         let metrics = HandlerMetrics::default();
         let shared = Arc::new(DispatcherState {
@@ -172,6 +181,7 @@ impl HandlerDispatcher {
             pauses: Arc::new(WebhookPauses::new(metrics.pauses.clone())),
             limiter: ConcurrencyLimiter::new(&config),
             reply,
+            route,
             caller,
             groups: AtomicUsize::default(),
             metrics: metrics.clone(),
@@ -250,16 +260,20 @@ impl HandlerDispatcher {
     /// # Errors
     /// `INVALID_ARGUMENT` for an invalid token or verdict. `STALE_EPOCH` or `FAILED_PRECONDITION` if the event is no longer
     /// assigned to the handler. `NO_OWNER` if no leader responds before the timeout. `OUTCOME_UNKNOWN` if the commit is not
-    /// confirmed.
+    /// confirmed. The errors of a publish for outputs, which `caller` publishes.
     pub async fn finish(&self, caller: &Caller, request: FinishEventRequest) -> Result<(), Error> {
         let partition = DeliveryToken::parse(&request.token)?.partition;
-        check(&request)?;
-        {
+        let response = check(&request)?;
+        let namespace = {
             let view = self.view.borrow();
             let topic = view.registry.topic_by_id(partition.topic);
             let on = topic.map_or(Resource::Cluster, |topic| Resource::Topic(&topic.namespace, &topic.name));
             access::check(&view, caller, Permission::Subscribe, on)?;
-        }
+            topic.map(|topic| topic.namespace.clone()).unwrap_or_default()
+        };
+        let route = self.route.get().ok_or_else(|| error(ErrorCode::NotReady, "this node is starting"))?;
+        let RoutedResponse { response, outputs, .. } = RoutedResponse::of(response, route, || caller.clone(), &namespace).await?;
+        let request = FinishEventRequest { response: Some(response), ..request };
         let until = Instant::now() + FINISH_TIMEOUT;
         loop {
             let (me, owner) = {
@@ -267,8 +281,8 @@ impl HandlerDispatcher {
                 (view.me, view.owner_of(partition).map(|owner| owner.node))
             };
             let outcome = match owner {
-                Some(owner) if owner == me => self.finish_here(caller, request.clone()).await,
-                Some(owner) => self.finish_at(owner, caller, request.clone()).await,
+                Some(owner) if owner == me => self.finish_here(caller, request.clone(), outputs.clone()).await,
+                Some(owner) => self.finish_at(owner, caller, request.clone(), outputs.clone()).await,
                 None => Err(rejections::no_owner(partition)),
             };
             match outcome {
@@ -283,7 +297,7 @@ impl HandlerDispatcher {
         }
     }
 
-    /// Applies [`HandlerDispatcher::finish`] on the shard leader.
+    /// Applies [`HandlerDispatcher::finish`] on the shard leader, after the outputs have been routed.
     ///
     /// # Errors
     /// As for `finish`, and `NOT_OWNER` if this node does not lead the shard.
@@ -291,6 +305,7 @@ impl HandlerDispatcher {
         &'a self,
         caller: &'a Caller,
         request: FinishEventRequest,
+        outputs: Vec<RoutedOutput>,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let DeliveryToken { partition, group, offset, epoch, dispatch } = DeliveryToken::parse(&request.token)?;
@@ -302,7 +317,7 @@ impl HandlerDispatcher {
             let (reply, outcome) = oneshot::channel();
             let range =
                 OffsetRange { partition: partition.index, epoch: epoch.0, first: offset, last: offset, dispatch };
-            let finish = FinishRequest { range, response, reply };
+            let finish = FinishRequest { range, response, outputs, reply };
             finishes.send(finish).await.map_err(|_| rejections::elsewhere(None))?;
             let lost = || error(ErrorCode::OutcomeUnknown, "the shard leader was lost before the commit was confirmed");
             match tokio::time::timeout(FINISH_TIMEOUT, outcome).await {
@@ -312,8 +327,8 @@ impl HandlerDispatcher {
         })
     }
 
-    async fn finish_at(&self, owner: NodeId, caller: &Caller, request: FinishEventRequest) -> Result<(), Error> {
-        let finish = FinishEvent { request: Some(request), caller: caller.to_wire() };
+    async fn finish_at(&self, owner: NodeId, caller: &Caller, request: FinishEventRequest, outputs: Vec<RoutedOutput>) -> Result<(), Error> {
+        let finish = FinishEvent { request: Some(request), caller: caller.to_wire(), outputs };
         match self.links.control_request(owner, Request::FinishEvent(finish), FINISH_TIMEOUT).await {
             Ok(Some(Response::Done(_))) => Ok(()),
             Ok(Some(Response::Error(error))) => Err(error),
@@ -330,7 +345,7 @@ fn check(request: &FinishEventRequest) -> Result<HandleResponse, Error> {
     let response = request.response.clone().unwrap_or_default();
     let invalid = |message: String| Err(error(ErrorCode::InvalidArgument, message));
     if response.verdict() == Verdict::Unspecified {
-        return invalid(format!("verdict is {}; use 1 (handled) to 4 (accepted: still in progress)", response.verdict));
+        return invalid(format!("verdict is {}; use 1 (handled) to 5 (publish)", response.verdict));
     }
     if response.result.is_some() {
         return invalid(

@@ -1,10 +1,15 @@
 //! Acks, nacks and credit that a handler's consumer has yet to send to its group.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use weft_cluster_events::outputs::{ACK_OUTPUT_BYTES_MAX, packed_bytes_max};
 use weft_proto::internal::v1::deliver_request::Frame;
+use weft_proto::internal::v1::{RoutedAck, RoutedAcks};
 use weft_proto::v1::{AckFrame, ExtendFrame, NackFrame, OffsetRange};
+
+/// The size up to which acks with outputs share a frame, in bytes.
+const OUTPUT_FRAME_BYTES: usize = 256 << 10;
 
 /// The frames to send to the group. They accumulate until the group's channel has capacity, and are merged meanwhile.
 #[derive(Default)]
@@ -16,6 +21,10 @@ pub(super) struct PendingFrames {
     leaves: bool,
     /// The request ID of the last ack that expects a confirmation.
     last_request_id: u64,
+    /// The size of the outputs in each frame that the group has not confirmed, by request ID.
+    output_bytes: BTreeMap<u64, usize>,
+    /// The request ID of the last frame that several acks with outputs may share.
+    shared_request_id: u64,
 }
 
 impl PendingFrames {
@@ -68,10 +77,43 @@ impl PendingFrames {
         self.last_request_id
     }
 
+    /// Queues an ack with outputs, and returns the request ID of its frame. With `is_alone`, the response concerns only this ack.
+    pub(super) fn ack_publish(&mut self, ack: RoutedAck, is_alone: bool) -> u64 {
+        let bytes = packed_bytes_max(&ack.outputs);
+        if let Some(Frame::AckPublish(last)) = self.frames.back_mut()
+            && !is_alone
+            && last.request_id == self.shared_request_id
+            && let Some(frame_bytes) = self.output_bytes.get_mut(&last.request_id)
+            && *frame_bytes + bytes <= OUTPUT_FRAME_BYTES
+        {
+            *frame_bytes += bytes;
+            last.acks.push(ack);
+            return last.request_id;
+        }
+        self.last_request_id += 1;
+        let request_id = self.last_request_id;
+        if !is_alone {
+            self.shared_request_id = request_id;
+        }
+        self.output_bytes.insert(request_id, bytes);
+        self.frames.push_back(Frame::AckPublish(RoutedAcks { request_id, acks: vec![ack] }));
+        request_id
+    }
+
+    /// Records the group's response to a frame.
+    pub(super) fn confirmed(&mut self, request_id: u64) {
+        self.output_bytes.remove(&request_id);
+    }
+
+    /// Whether so few outputs are unconfirmed that the handler may produce more.
+    pub(super) fn accepts_outputs(&self) -> bool {
+        self.output_bytes.values().sum::<usize>() < ACK_OUTPUT_BYTES_MAX
+    }
+
     pub(super) fn nack(&mut self, nack: NackFrame) {
         match self.frames.back_mut() {
             Some(Frame::Nack(last))
-                if (last.delay_ms, last.park, &last.reason) == (nack.delay_ms, nack.park, &nack.reason) =>
+                if (last.delay_ms, last.park, last.release, &last.reason) == (nack.delay_ms, nack.park, nack.release, &nack.reason) =>
             {
                 nack.ranges.into_iter().for_each(|range| add(&mut last.ranges, range));
             }

@@ -4,6 +4,8 @@
 //! using delivery attempts. An event that an instance may have received but did not respond to counts as a failure, as with any
 //! consumer.
 
+mod acks;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,9 +26,9 @@ use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route;
 use weft_common::Backoff;
 use weft_common::address::redact_url;
-use weft_proto::internal::v1::{DeliverOpen, DeliverRequest, DeliverResponse, InstanceRecord, deliver_response};
+use weft_proto::internal::v1::{DeliverOpen, DeliverRequest, DeliverResponse, InstanceRecord, RoutedOutput, deliver_response};
 use weft_proto::v1::{
-    AckAnswer, Balance, Delivery, Error, ErrorCode, HandleResponse, HandlerState, NackFrame, OffsetRange, Verdict,
+    Balance, Delivery, Error, ErrorCode, HandleResponse, HandlerState, NackFrame, OffsetRange, Verdict,
 };
 use weft_shard::delivery_cost;
 use weft_telemetry::GaugeGuard;
@@ -34,6 +36,7 @@ use weft_telemetry::GaugeGuard;
 use super::call::{self, InvokeError};
 use super::concurrency::Callee;
 use super::health::HandlerHealth;
+use super::outputs::RoutedResponse;
 use super::pending::PendingFrames;
 use super::{DispatcherState, PushSpec};
 
@@ -102,6 +105,7 @@ impl Drop for HeldEvent {
 pub(super) struct FinishRequest {
     pub(super) range: OffsetRange,
     pub(super) response: HandleResponse,
+    pub(super) outputs: Vec<RoutedOutput>,
     pub(super) reply: oneshot::Sender<Result<(), Error>>,
 }
 
@@ -274,7 +278,7 @@ struct PushSession<'a> {
 }
 
 /// The events of a finished call, and the handler's response for each.
-type FinishedCall = (Vec<HeldEvent>, Result<Vec<HandleResponse>, InvokeError>);
+type FinishedCall = (Vec<HeldEvent>, Result<Vec<RoutedResponse>, InvokeError>);
 
 impl<'a> PushSession<'a> {
     fn new(push: &'a mut PushTask, limits: CallLimits) -> PushSession<'a> {
@@ -361,13 +365,7 @@ impl<'a> PushSession<'a> {
                     self.waiting.push_back(HeldEvent::new(delivery, since, instance.unwrap_or(ANY), bytes));
                 }
             }
-            deliver_response::Frame::Ack(AckAnswer { request_id, refused }) => {
-                if let Some(reply) = self.confirms.remove(&request_id) {
-                    let refused = refused.into_iter().find_map(|refusal| refusal.error);
-                    // The client may have disconnected.
-                    let _ = reply.send(refused.map_or(Ok(()), Err));
-                }
-            }
+            deliver_response::Frame::Ack(answer) => self.on_ack_answer(answer),
             deliver_response::Frame::Gone(error) => {
                 let PushSpec { topic_name: topic, group_name: group, .. } = &*self.push.spec;
                 tracing::debug!(topic, group, reason = error.message, "the shard ended the handler's delivery stream");
@@ -411,6 +409,7 @@ impl<'a> PushSession<'a> {
         let was_full = std::mem::replace(&mut self.is_full, false);
         let limits = self.current_limits();
         while self.calls.len() < limits.calls_max
+            && self.pending.accepts_outputs()
             && let Some(instance) = self.next(limits)
         {
             let shared = self.push.shared.clone();
@@ -439,7 +438,7 @@ impl<'a> PushSession<'a> {
                 let _open = GaugeGuard::new(shared.metrics.calls_open.clone());
                 let deliveries: Vec<Delivery> = events.iter().map(|held| held.delivery.clone()).collect();
                 let pauses = shared.pauses.clone();
-                let outcome = call::handle(&spec, &deliveries, deadline, &shared.invoke, &shared.reply, pauses).await;
+                let outcome = call::handle(&spec, &deliveries, deadline, &shared.invoke, (&shared.reply, &shared.route), pauses).await;
                 (events, outcome)
             }));
         }
@@ -501,7 +500,7 @@ impl<'a> PushSession<'a> {
     }
 
     /// Handles the result of a call.
-    fn on_call_finished(&mut self, events: Vec<HeldEvent>, outcome: Result<Vec<HandleResponse>, InvokeError>) {
+    fn on_call_finished(&mut self, events: Vec<HeldEvent>, outcome: Result<Vec<RoutedResponse>, InvokeError>) {
         let shared = self.push.shared.clone();
         let instance = events.first().map(|held| held.instance);
         if let Some(at) = self.targets.iter().position(|callee| Some(*callee) == instance) {
@@ -510,7 +509,10 @@ impl<'a> PushSession<'a> {
         match outcome {
             Ok(responses) => {
                 self.backoffs = 0;
-                self.push.health.set(&shared, HandlerState::Ready, String::new());
+                match responses.iter().find(|routed| routed.is_rejected) {
+                    Some(routed) => self.push.health.set(&shared, HandlerState::Failing, routed.response.reason.clone()),
+                    None => self.push.health.set(&shared, HandlerState::Ready, String::new()),
+                }
                 events.into_iter().zip(responses).for_each(|(held, response)| self.settle(&held, response));
             }
             Err(InvokeError { sent: false, reason }) => {
@@ -522,14 +524,14 @@ impl<'a> PushSession<'a> {
             Err(InvokeError { sent: true, reason }) => {
                 shared.metrics.failures.inc();
                 self.push.health.set(&shared, HandlerState::Failing, reason.clone());
-                let again = HandleResponse { verdict: Verdict::Retry.into(), reason, ..HandleResponse::default() };
+                let again = RoutedResponse::retry(reason);
                 events.iter().for_each(|held| self.settle(held, again.clone()));
             }
         }
     }
 
     /// Settles an event according to the handler's response.
-    fn settle(&mut self, held: &HeldEvent, response: HandleResponse) {
+    fn settle(&mut self, held: &HeldEvent, RoutedResponse { response, outputs, .. }: RoutedResponse) {
         let metrics = &self.push.shared.metrics;
         let range = range_of(&held.delivery);
         let position = (range.partition, range.first);
@@ -547,7 +549,7 @@ impl<'a> PushSession<'a> {
             Verdict::Handled => {
                 metrics.handled.inc();
                 // Publishers that wait for the group receive the result, or an error if it is too large.
-                self.pending.ack(range, response.result.map(|event| event.data).unwrap_or_default());
+                self.ack(range, response.result.map(|event| event.data).unwrap_or_default(), outputs);
             }
             _ => {
                 metrics.refused.inc();
@@ -558,7 +560,7 @@ impl<'a> PushSession<'a> {
     }
 
     /// Handles a client's `FinishEvent` request for an accepted event.
-    fn finish(&mut self, FinishRequest { range, response, reply }: FinishRequest) {
+    fn finish(&mut self, FinishRequest { range, response, outputs, reply }: FinishRequest) {
         let position = (range.partition, range.first);
         let accepted = self.accepted.get(&position).is_some_and(|(known, _)| *known == range);
         let is_open =
@@ -567,7 +569,7 @@ impl<'a> PushSession<'a> {
         if response.verdict() == Verdict::Handled {
             // Always pass the ack to the group, which knows whether it is valid, even if it repeats one sent to an
             // earlier session.
-            let request_id = self.pending.ack_with_confirmation(range);
+            let request_id = acks::confirmed_ack(&mut self.pending, range, outputs);
             self.confirms.insert(request_id, reply);
         } else {
             let _ = reply.send(if accepted || called.is_some() { Ok(()) } else { Err(not_assigned()) });

@@ -85,6 +85,7 @@ impl World {
         let (shards, links) = node.shards_and_links();
         let handlers = HandlerDispatcher::new(links, node.registry.view());
         let reply: ReplySender = Arc::new(|_, _| Box::pin(std::future::ready(Ok(()))));
+        let route: OutputRouter = Arc::new(|_, _, _| Box::pin(std::future::ready(Ok(Vec::new()))));
         let agreed = Arc::<AtomicBool>::default();
         let is_valid = agreed.clone();
         let validator: WebhookValidator = Arc::new(move |_| {
@@ -93,7 +94,7 @@ impl World {
         });
         let host = node.host.clone();
         let config = HandlersConfig { calls_max: CALLS_MAX, ..HandlersConfig::default() };
-        let metrics = handlers.start(HandlerParts { host, shards, invoke, validator, reply, config }, &node.tasks);
+        let metrics = handlers.start(HandlerParts { host, shards, invoke, validator, reply, route, config }, &node.tasks);
         let world = World { node, handlers, topic, group, pushed, agreed, stuck, slow, metrics };
         world.bind("g", SERVICE, "HandleBatch").await;
         world

@@ -11,8 +11,8 @@ use weft_thrift_wire::{Exception, ExceptionType, Limits, MessageType, Protocol};
 
 use super::call::{Invocation, InvokeError, from_call_error, key_of};
 
-/// Maximum number of Thrift values in a response. A response holds at most one event, which needs far fewer.
-const VALUES_MAX: usize = 1_000;
+/// Maximum number of Thrift values in a response. A result and the most outputs, each with the most headers, need fewer.
+const VALUES_MAX: usize = 150_000;
 
 /// Calls a Thrift handler with the invocation's event. `plain` is the service's name without the `thrift:` prefix.
 ///

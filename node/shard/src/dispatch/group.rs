@@ -1,5 +1,7 @@
 //! The dispatch task of one group on one shard for one epoch. It feeds the dispatcher and executes its effects.
 
+mod ack_publish;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
@@ -73,11 +75,12 @@ pub(super) async fn run(
         if !acks_run && !task.round.is_empty() {
             let round = std::mem::take(&mut task.round);
             task.redelivering = round.redelivering();
+            task.proposed_output_bytes = round.outputs.bytes();
             acks = Some(Box::pin(round.run(replica.clone(), topic, group, epoch)) as BoxFuture<'static, RoundOutcome>)
                 .into();
             acks_run = true;
         }
-        let is_idle = joined && task.consumers.is_empty() && !acks_run && inputs.is_empty();
+        let is_idle = joined && task.consumers.is_empty() && !acks_run && inputs.is_empty() && messages.is_empty();
         linger_until = (is_idle && task.core.has_suspects())
             .then(|| linger_until.unwrap_or_else(|| Instant::now() + SUSPECTS_LINGER));
         if is_idle && linger_until.is_none_or(|until| until <= Instant::now()) {
@@ -109,12 +112,15 @@ pub(super) async fn run(
                 task.open();
                 task.trim();
             }
-            count = inputs.recv_many(&mut messages, INPUTS_PER_TURN) => {
+            () = std::future::ready(()), if !messages.is_empty() && !task.round.outputs.is_full() => {
+                task.take_waiting(&mut messages);
+            }
+            count = inputs.recv_many(&mut messages, INPUTS_PER_TURN), if messages.is_empty() => {
                 if count == 0 {
                     return;
                 }
                 joined = true;
-                messages.drain(..).for_each(|message| task.take(message));
+                task.take_waiting(&mut messages);
             }
             () = task.notify.notified() => task.more = true,
             () = sleep_until(deadline) => task.input(Input::Tick),
@@ -158,6 +164,8 @@ struct DispatchTask {
     next_redrive: u64,
     /// For each partition, the number of redeliveries in the round in flight.
     redelivering: BTreeMap<u32, u64>,
+    /// The size of the outputs in the round in flight.
+    proposed_output_bytes: usize,
     /// For each ack token: the consumer, its result, and the reply channel.
     replies: BTreeMap<u64, (ConsumerId, Bytes, oneshot::Sender<Vec<AckRefusal>>)>,
     tokens: u64,
@@ -192,6 +200,7 @@ impl DispatchTask {
             redelivered: VecDeque::new(),
             next_redrive: 0,
             redelivering: BTreeMap::new(),
+            proposed_output_bytes: 0,
             replies: BTreeMap::new(),
             tokens: 0,
             notify: Arc::new(Notify::new()),
@@ -322,6 +331,17 @@ impl DispatchTask {
         self.core.handle(Instant::now().into_std(), input, &mut self.effects);
     }
 
+    /// Handles messages in order, until the next round has no capacity for more outputs.
+    fn take_waiting(&mut self, messages: &mut Vec<Message>) {
+        let mut waiting = std::mem::take(messages).into_iter();
+        while !self.round.outputs.is_full()
+            && let Some(message) = waiting.next()
+        {
+            self.take(message);
+        }
+        messages.extend(waiting);
+    }
+
     fn take(&mut self, message: Message) {
         let input = match message {
             Message::Join { consumer, credit, byte_credit, isolates_suspects, frames } => {
@@ -348,6 +368,7 @@ impl DispatchTask {
                 self.replies.insert(self.tokens, (consumer, result, reply));
                 Input::Ack { consumer, token: self.tokens, ranges }
             }
+            Message::AckPublish { consumer, acks, reply } => return self.ack_publish(consumer, acks, reply),
             Message::Nack { consumer, ranges, verdict } => Input::Nack { consumer, ranges, verdict },
             Message::Extend { consumer, ranges } => Input::Extend { consumer, ranges },
             Message::Skip { partition, ranges, reply } => {
@@ -368,6 +389,7 @@ impl DispatchTask {
     /// committed state.
     fn committed(&mut self, mut ended: RoundOutcome) -> bool {
         self.redelivering.clear();
+        self.proposed_output_bytes = 0;
         for (partition, part) in std::mem::take(&mut ended.committed) {
             if part.seek.is_some() {
                 self.pending_seeks.push(partition);

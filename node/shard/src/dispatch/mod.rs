@@ -3,6 +3,7 @@
 mod events;
 mod flow;
 mod group;
+mod outputs;
 mod redrive;
 mod round;
 mod seek;
@@ -26,7 +27,8 @@ use tokio::sync::mpsc::{Receiver, Sender};
 use tokio::sync::{mpsc, oneshot};
 use weft_batch::parked::REASON_BYTES_MAX;
 use weft_proto::internal::v1::{
-    DeliverOpen, DeliverRequest, DeliverResponse, FlowCounts, GroupMember, Settle, deliver_request, deliver_response,
+    DeliverOpen, DeliverRequest, DeliverResponse, FlowCounts, GroupMember, RoutedAck, Settle, deliver_request,
+    deliver_response,
 };
 use weft_proto::v1::{self, AckAnswer, AckRefusal, DeliveryFrame, EpochFrame, Error, ErrorCode, Settlement};
 
@@ -119,6 +121,12 @@ enum Message {
         ranges: Vec<OffsetRange>,
         /// The consumer's result for these events, for publishers that wait with HANDLED.
         result: Bytes,
+        reply: oneshot::Sender<Vec<AckRefusal>>,
+    },
+    /// Acks that publish events.
+    AckPublish {
+        consumer: ConsumerId,
+        acks: Vec<RoutedAck>,
         reply: oneshot::Sender<Vec<AckRefusal>>,
     },
     Nack {
@@ -403,14 +411,11 @@ fn message(
         deliver_request::Frame::Credit(events) => Message::Credit { consumer, events },
         deliver_request::Frame::Room(bytes) => Message::ByteCredit { consumer, bytes },
         deliver_request::Frame::Ack(frame) => {
-            let (reply, outcome) = oneshot::channel();
-            if frame.request_id != 0 {
-                let request_id = frame.request_id;
-                acks.push(Box::pin(async move {
-                    AckAnswer { request_id, refused: outcome.await.unwrap_or_else(|_| vec![ack_outcome_unknown()]) }
-                }));
-            }
+            let reply = confirmation(frame.request_id, acks);
             Message::Ack { consumer, ranges: ranges(frame.ranges), result: frame.result, reply }
+        }
+        deliver_request::Frame::AckPublish(frame) => {
+            Message::AckPublish { consumer, acks: frame.acks, reply: confirmation(frame.request_id, acks) }
         }
         deliver_request::Frame::Nack(frame) => {
             let reason = truncate_reason(frame.reason);
@@ -426,10 +431,22 @@ fn message(
             Message::Sole { consumer, range: range(sole.event?), is_sole: sole.is_sole }
         }
         deliver_request::Frame::Leave(is_clean) => Message::Leave { consumer, lost: !is_clean },
-        deliver_request::Frame::Open(_) | deliver_request::Frame::Read(_) | deliver_request::Frame::AckPublish(_) => {
-            return None;
-        }
+        deliver_request::Frame::Open(_) | deliver_request::Frame::Read(_) => return None,
     })
+}
+
+/// Returns the channel for an ack's rejections. Unless `request_id` is 0, adds the response to `acks`.
+fn confirmation(
+    request_id: u64,
+    acks: &FuturesUnordered<BoxFuture<'static, AckAnswer>>,
+) -> oneshot::Sender<Vec<AckRefusal>> {
+    let (reply, outcome) = oneshot::channel();
+    if request_id != 0 {
+        acks.push(Box::pin(async move {
+            AckAnswer { request_id, refused: outcome.await.unwrap_or_else(|_| vec![ack_outcome_unknown()]) }
+        }));
+    }
+    reply
 }
 
 /// The error for an ack that was not confirmed before the leader changed or the group's dispatch restarted.

@@ -13,6 +13,7 @@ use weft_proto::v1::{AckRefusal, Error, ErrorCode};
 
 use super::super::queue::{Ack, Work};
 use super::super::replica::ShardReplica;
+use super::outputs::RoundOutputs;
 
 /// The delay before an ack command without an outcome is retried within the same epoch.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -21,6 +22,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 #[derive(Default)]
 pub(super) struct Round {
     parts: BTreeMap<u32, PartitionResults>,
+    /// The outputs of acks that are in `parts`.
+    pub(super) outputs: RoundOutputs,
     replies: Vec<(oneshot::Sender<Vec<AckRefusal>>, Vec<AckRefusal>)>,
 }
 
@@ -45,12 +48,13 @@ pub(super) struct RoundOutcome {
     /// The committed results, by partition.
     pub(super) committed: BTreeMap<u32, PartitionResults>,
     replies: Vec<(oneshot::Sender<Vec<AckRefusal>>, Vec<AckRefusal>)>,
+    outputs: RoundOutputs,
     failed: Option<Error>,
 }
 
 impl Round {
     pub(super) fn is_empty(&self) -> bool {
-        self.parts.is_empty() && self.replies.is_empty()
+        self.parts.is_empty() && self.replies.is_empty() && self.outputs.is_empty()
     }
 
     /// Adds an accepted ack. If it has nothing to propose, the consumer gets its response immediately.
@@ -110,6 +114,7 @@ impl Round {
 
     /// Discards a partition's results after a seek has voided them. A further pending seek is kept.
     pub(super) fn forget(&mut self, partition: u32) {
+        self.outputs.forget(partition);
         if let Some(part) = self.parts.get_mut(&partition) {
             *part = PartitionResults { seek: part.seek, ..PartitionResults::default() };
         }
@@ -151,8 +156,10 @@ impl Round {
         group: GroupId,
         epoch: Epoch,
     ) -> RoundOutcome {
+        let mut round_outputs = self.outputs;
         let commands = self.parts.into_iter().map(|(partition, mut part)| {
             let replica = &replica;
+            let (outputs, output_inputs) = round_outputs.take(partition);
             async move {
                 let parked = std::mem::take(&mut part.parked);
                 let command = AckCommand {
@@ -164,8 +171,8 @@ impl Round {
                     failed: std::mem::take(&mut part.failed).into_values().collect(),
                     redeliver: proto(&part.redeliver),
                     redrive: Vec::new(),
-                    outputs: Vec::new(),
-                    output_inputs: Vec::new(),
+                    outputs,
+                    output_inputs,
                     parked,
                     expired: proto(&part.expired),
                     results: std::mem::take(&mut part.results),
@@ -178,11 +185,16 @@ impl Round {
                 (partition, part, propose(replica, command, epoch).await)
             }
         });
-        let mut ended = RoundOutcome { committed: BTreeMap::new(), replies: self.replies, failed: None };
+        let commands: Vec<_> = commands.collect();
+        let mut ended =
+            RoundOutcome { committed: BTreeMap::new(), replies: self.replies, outputs: round_outputs, failed: None };
         for (partition, part, outcome) in futures::future::join_all(commands).await {
             match outcome {
                 Ok(()) => drop(ended.committed.insert(partition, part)),
-                Err(error) => ended.failed = Some(error),
+                Err(error) => {
+                    ended.outputs.reject(partition, &error);
+                    ended.failed = Some(error);
+                }
             }
         }
         ended
@@ -216,7 +228,9 @@ pub(super) async fn propose(replica: &ShardReplica, command: AckCommand, epoch: 
             Ok(Err(error)) => error,
             Err(_) => rejections::outcome_unknown("the shard leader is shutting down"),
         };
-        let repeats = matches!(error.code(), ErrorCode::NotOwner | ErrorCode::OutcomeUnknown);
+        // A repeated command with outputs is rejected if the first one took effect, which would misreport its acks.
+        let repeats = error.code() == ErrorCode::NotOwner
+            || (error.code() == ErrorCode::OutcomeUnknown && command.output_inputs.is_empty());
         if !repeats || replica.acting().map(|leadership| leadership.epoch) != Ok(epoch) {
             return Err(error);
         }
@@ -232,6 +246,7 @@ impl RoundOutcome {
 
     /// Sends each consumer the response to its ack request.
     pub(super) fn answer(self) {
+        self.outputs.answer();
         for (reply, mut refused) in self.replies {
             if let Some(error) = &self.failed {
                 refused.push(AckRefusal { range: None, error: Some(error.clone()) });

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use weft_batch::{Batch, BatchError};
 use weft_cluster_base::errors::{error, over};
 use weft_cluster_base::ids::{Offset, PartitionId};
-use weft_cluster_events::key_index::{KEY_BYTES, KeyChanges, KeyDigest};
+use weft_cluster_events::key_index::{KEY_BYTES, KeyChanges, KeyDigest, KeyIndex};
 use weft_proto::v1::{Error, ErrorCode};
 
 use super::table::{Extension, IndexLoad, IndexSlot, IndexTable, LoadResult, RetainedEvents};
@@ -49,6 +49,11 @@ impl KeyIndexes {
         self.with(|table| table.remove(partition));
     }
 
+    /// Stops tracking the expiry of values that no longer exist.
+    pub(super) fn forget_expiries(&self, partition: PartitionId, offsets: &[Offset]) {
+        self.with(|table| table.forget_expiries(partition, offsets));
+    }
+
     fn with<T>(&self, work: impl FnOnce(&mut IndexTable) -> T) -> T {
         let mut table = self.table.lock();
         let result = work(&mut table);
@@ -73,6 +78,20 @@ impl ShardReplica {
         key: KeyDigest,
         bounds: &PartitionBounds,
     ) -> Result<KeyPosition, Error> {
+        let position = |index: &KeyIndex| {
+            let latest = index.latest(key, bounds.retained.start);
+            KeyPosition { latest, expires: latest.and_then(|offset| index.expiry(offset)), end: index.end() }
+        };
+        self.with_index(partition, bounds, position).await
+    }
+
+    /// Calls `read` with an index that covers at least `bounds`, under the lock of all indexes. Cancel-safe.
+    pub(super) async fn with_index<T>(
+        self: &Arc<Self>,
+        partition: PartitionId,
+        bounds: &PartitionBounds,
+        read: impl Fn(&KeyIndex) -> T,
+    ) -> Result<T, Error> {
         loop {
             let mut result = None;
             let position = self.shared.keys.with(|table| {
@@ -80,9 +99,8 @@ impl ShardReplica {
                 if slot.oversized == Some(bounds.retained) {
                     return Some(Err(self.oversized(partition)));
                 }
-                let end = slot.index.end();
-                if end >= bounds.end {
-                    return Some(Ok(KeyPosition { latest: slot.index.latest(key, bounds.retained.start), end }));
+                if slot.index.end() >= bounds.end {
+                    return Some(Ok(read(&slot.index)));
                 }
                 result = Some(self.load_of(partition, slot, id));
                 None

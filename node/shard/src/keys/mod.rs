@@ -1,17 +1,20 @@
-//! Key lookups in compacted partitions.
+//! Key lookups in compacted partitions, and the expiry of keys.
 
+pub(super) mod expiry;
 mod load;
+pub(super) mod sweeper;
 mod table;
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use prost::Message;
 use weft_batch::{Batch, BatchError};
 use weft_cluster_base::errors::error;
-use weft_cluster_base::ids::{Offset, PartitionId, TopicId};
-use weft_cluster_events::key_index::KeyDigest;
+use weft_cluster_base::ids::{Millis, Offset, PartitionId, TopicId};
+use weft_cluster_events::key_index::{ExpiryCause, KeyDigest, StoredKey};
 use weft_cluster_events::rejections;
 use weft_proto::internal::v1::KeyQuery;
 use weft_proto::v1::{Error, ErrorCode, Event, GetKeyResponse, StoredEvent};
@@ -36,9 +39,11 @@ struct PartitionBounds {
 }
 
 /// The state of a key after the events below `end`.
-struct KeyPosition {
+pub(super) struct KeyPosition {
     /// The offset of its value.
-    latest: Option<Offset>,
+    pub(super) latest: Option<Offset>,
+    /// The log time at which the value expires.
+    expires: Option<Millis>,
     end: Offset,
 }
 
@@ -52,48 +57,68 @@ impl ShardManager {
         let partition = PartitionId { topic: TopicId(query.topic), index: query.partition };
         let replica = self.replica_of(partition)?;
         replica.confirm().await?;
-        let lookup = replica.latest_event(partition, KeyDigest::of(&query.key));
-        let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
-        let (latest, end) = lookup.map_err(|_| still_loading(partition))??;
+        let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, replica.live_event(partition, query.key)).await;
+        let (latest, position) = lookup.map_err(|_| still_loading(partition))??;
+        let expires_keys = replica.expires_keys();
         Ok(GetKeyResponse {
             latest,
             partition: query.partition,
-            end_offset: end.0,
+            end_offset: position.end.0,
             topic_id: query.topic,
+            expires_ms: position.expires.filter(|_| expires_keys).map_or(0, |at| at.0),
+            expires_keys,
             ..GetKeyResponse::default()
         })
     }
 }
 
 impl ShardReplica {
-    /// Returns the offset of a key's value in the applied state.
-    pub(super) async fn latest_offset(
+    /// Returns the position of a key's value in the applied state. The value may have expired.
+    pub(super) async fn latest_position(
         self: &Arc<Self>,
         partition: PartitionId,
         key: KeyDigest,
-    ) -> Result<Option<Offset>, Error> {
+    ) -> Result<KeyPosition, Error> {
         let position = self.indexed(partition, key, &self.bounds(partition)?).await?;
         // Compaction may have removed a later tombstone before the index read it. It removes the value first.
         let tombstones_below = self.bounds(partition)?.tombstones_below;
         if position.latest.is_none_or(|offset| offset >= tombstones_below) {
-            return Ok(position.latest);
+            return Ok(position);
         }
-        let (latest, _) = self.latest_event(partition, key).await?;
-        Ok(latest.map(|latest| Offset(latest.offset)))
+        Ok(self.latest_event(partition, key).await?.1)
     }
 
-    /// Returns a key's value, and the end offset at which it is the latest.
+    /// Like `latest_event`, but first deletes a value that has expired. Only a committed tombstone hides it, because the next leader's
+    /// clock may be behind.
+    async fn live_event(
+        self: &Arc<Self>,
+        partition: PartitionId,
+        key: Bytes,
+    ) -> Result<(Option<StoredEvent>, KeyPosition), Error> {
+        loop {
+            let (event, position) = self.latest_event(partition, KeyDigest::of(&key)).await?;
+            let Some(offset) = self.expired_offset(&position) else { return Ok((event, position)) };
+            let deleted =
+                self.delete_keys(partition, vec![StoredKey { key: key.clone(), offset }], ExpiryCause::Ttl).await;
+            deleted.map_err(|cause| match cause.code() {
+                ErrorCode::OutcomeUnknown => error(ErrorCode::NotReady, cause.message),
+                _ => cause,
+            })?;
+        }
+    }
+
+    /// Returns a key's value and its position.
     async fn latest_event(
         self: &Arc<Self>,
         partition: PartitionId,
         key: KeyDigest,
-    ) -> Result<(Option<StoredEvent>, Offset), Error> {
+    ) -> Result<(Option<StoredEvent>, KeyPosition), Error> {
         loop {
             let position = self.indexed(partition, key, &self.bounds(partition)?).await?;
-            let Some(offset) = position.latest else { return Ok((None, position.end)) };
+            let Some(offset) = position.latest else { return Ok((None, position)) };
             let event = self.read_event(partition, offset).await.map_err(|error| unreadable(partition, &error))?;
             if event.is_some() {
-                return Ok((Some(StoredEvent { partition: partition.index, offset: offset.0, event }), position.end));
+                return Ok((Some(StoredEvent { partition: partition.index, offset: offset.0, event }), position));
             }
             let whole_from = self.bounds(partition)?.whole_from;
             if offset >= whole_from {
@@ -101,7 +126,7 @@ impl ShardReplica {
             }
             // If the index covers all deletions, no later value caused this one. Otherwise it has to catch up first.
             if whole_from <= position.end {
-                return Ok((None, position.end));
+                return Ok((None, KeyPosition { latest: None, expires: None, ..position }));
             }
         }
     }

@@ -111,6 +111,13 @@ impl IndexTable {
         extension
     }
 
+    pub(super) fn forget_expiries(&mut self, partition: PartitionId, offsets: &[Offset]) {
+        let Some(slot) = self.slots.get_mut(&partition) else { return };
+        self.bytes -= slot.index.bytes();
+        offsets.iter().for_each(|offset| slot.index.forget_expiry(*offset));
+        self.bytes += slot.index.bytes();
+    }
+
     pub(super) fn remove(&mut self, partition: PartitionId) {
         if let Some(slot) = self.slots.remove(&partition) {
             self.bytes -= SLOT_BYTES + slot.index.bytes();

@@ -10,6 +10,7 @@
 mod attributes;
 mod binary;
 mod json;
+pub mod outputs;
 #[cfg(test)]
 mod tests;
 mod time;

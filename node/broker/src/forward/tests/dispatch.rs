@@ -18,6 +18,7 @@ fn consumer(topic: TopicId, group: GroupId) -> DeliverySpec {
         filter: String::new(),
         live_from: None,
         shared: false,
+        deletions_from: Default::default(),
         name: String::new(),
     }
 }

@@ -124,6 +124,7 @@ fn spec(topic: TopicId) -> DeliverySpec {
         filter: String::new(),
         live_from: None,
         shared: false,
+        deletions_from: Default::default(),
         name: String::new(),
     }
 }

@@ -10,17 +10,19 @@ use tokio_util::sync::CancellationToken;
 use weft_api::error;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
+use weft_cluster_events::delivery::join_dispatch;
 use weft_host::BoxFuture;
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame as Response;
 use weft_proto::v1::{
-    AckFrame, Delivery, Error, ErrorCode, ExtendFrame, NackFrame, OffsetRange, SubscribeOpen, SubscribeRequest,
+    AckFrame, AckRefusal, Delivery, Error, ErrorCode, ExtendFrame, NackFrame, OffsetRange, Retry, SubscribeOpen, SubscribeRequest,
 };
 
 use super::frames::SessionFrames;
 use super::prefetched::Prefetched;
 use super::tokens::{self, DeliveryPosition, delivery_position};
 use super::{RESPONSE_BYTES_MAX, SubscriptionOpener};
+use crate::sessions::PreparedAcks;
 
 /// How long a response that is not full waits for more events.
 const GATHER_TIME: Duration = Duration::from_millis(5);
@@ -295,20 +297,48 @@ impl PolledConsumer {
             self.acks += 1;
             let request_id = self.acks;
             self.frames.send(Request::Ack(AckFrame { request_id, ranges, result, continued: false })).await;
-            let confirmed = async {
-                loop {
-                    match self.frames.next().await? {
-                        Response::Ack(answer) if answer.request_id == request_id => {
-                            return Ok::<_, Error>(answer.refused);
-                        }
-                        frame => self.handle_frame(frame),
-                    }
-                }
-            };
-            let timed_out = |_| error(ErrorCode::Deadline, "the ack is not committed yet; it is safe to retry");
-            let refused: Vec<_> = timeout(ACK_TIMEOUT, confirmed).await.map_err(timed_out)??;
-            refused.into_iter().next().map_or(Ok(()), |refusal| Err(refusal.error.unwrap_or_default()))
+            first_error(self.refusals(request_id).await?)
         })
+    }
+
+    /// Acks events with outputs and waits for the commit.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first rejection. The other acks have taken effect, and the events of a rejected one can still be settled.
+    pub fn ack_publish(&mut self, acks: PreparedAcks) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let ranges: Vec<OffsetRange> = acks.acks.iter().flat_map(|ack| &ack.ranges).copied().collect();
+            self.acks += 1;
+            let request_id = self.acks;
+            self.frames.send_prepared(request_id, acks).await;
+            let refused = self.refusals(request_id).await?;
+            let is_postponed = |range: &OffsetRange| {
+                let is_retried = |error: &Error| error.retry() == Retry::Same;
+                refused.iter().any(|it| it.range == Some(*range) && it.error.as_ref().is_some_and(is_retried))
+            };
+            for range in ranges.iter().filter(|range| !is_postponed(range)) {
+                let epoch = join_dispatch(range.epoch, range.dispatch);
+                for offset in range.first..=range.last {
+                    self.fetched.remove(&(range.partition, epoch, offset));
+                }
+            }
+            first_error(refused)
+        })
+    }
+
+    /// Waits for the response to an ack.
+    async fn refusals(&mut self, request_id: u64) -> Result<Vec<AckRefusal>, Error> {
+        let confirmed = async {
+            loop {
+                match self.frames.next().await? {
+                    Response::Ack(answer) if answer.request_id == request_id => return Ok::<_, Error>(answer.refused),
+                    frame => self.handle_frame(frame),
+                }
+            }
+        };
+        let timed_out = |_| error(ErrorCode::Deadline, "the ack is not committed yet; it is safe to retry");
+        timeout(ACK_TIMEOUT, confirmed).await.map_err(timed_out)?
     }
 
     /// Nacks, dead-letters or extends in-flight events, and notifies the shard leader immediately.
@@ -340,6 +370,10 @@ impl PolledConsumer {
         );
         Err(error(ErrorCode::FailedPrecondition, message))
     }
+}
+
+fn first_error(refused: Vec<AckRefusal>) -> Result<(), Error> {
+    refused.into_iter().next().map_or(Ok(()), |refusal| Err(refusal.error.unwrap_or_default()))
 }
 
 fn release(positions: Vec<DeliveryPosition>) -> Request {

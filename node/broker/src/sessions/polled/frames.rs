@@ -11,7 +11,7 @@ use weft_proto::v1::{
 };
 
 use super::SubscriptionOpener;
-use crate::sessions::RESPONSES_WAITING_MAX;
+use crate::sessions::{PreparedAcks, RESPONSES_WAITING_MAX};
 
 /// Capacity of the request channel to the session. Each client call sends one or two requests and then waits.
 const REQUESTS_MAX: usize = 4;
@@ -36,6 +36,8 @@ pub struct SessionFrames {
     /// `None` once the client has left.
     requests: Option<SessionRequests>,
     responses: SessionResponses,
+    /// Takes a consumer's acks with outputs. They bypass `requests`, because the clients that share a consumer have different permissions.
+    prepared: Option<mpsc::Sender<(u64, PreparedAcks)>>,
     /// The error that ended the session, until `next` returns it.
     ended: Option<Error>,
     /// For a consumer, spawns the task that leaves the group.
@@ -58,14 +60,15 @@ impl SessionFrames {
         let has_small_credit = is_observer && (1..=SMALL_CREDIT_BYTES).contains(&open.credit);
         let responses_max = if has_small_credit { OBSERVER_RESPONSES_MAX } else { RESPONSES_WAITING_MAX };
         let (responses, responses_out) = mpsc::channel(responses_max);
+        let (prepared, prepared_out) = (!is_observer).then(|| mpsc::channel(1)).unzip();
         let sessions = opener.sessions.clone();
         opener.tasks.spawn("polled subscription", async move {
-            if let Err(error) = sessions.subscribe(caller, ReceiverStream::new(requests_out), &responses).await {
+            if let Err(error) = sessions.subscribe_prepared(caller, ReceiverStream::new(requests_out), prepared_out, &responses).await {
                 let _ = responses.send(Err(error)).await;
             }
         });
         let tasks = (!is_observer).then(|| opener.tasks.clone());
-        let mut frames = SessionFrames { requests: Some(requests), responses: responses_out, ended: None, tasks };
+        let mut frames = SessionFrames { requests: Some(requests), responses: responses_out, prepared, ended: None, tasks };
         frames.send(subscribe_request::Frame::Open(open)).await;
         match frames.next().await? {
             subscribe_response::Frame::Opened(opened) => Ok((frames, opened)),
@@ -96,6 +99,13 @@ impl SessionFrames {
     pub async fn send(&mut self, frame: subscribe_request::Frame) {
         if let Some(requests) = &self.requests {
             let _ = requests.send(Ok(SubscribeRequest { frame: Some(frame) })).await;
+        }
+    }
+
+    /// Sends acks with outputs. If the session has ended, `next` returns the reason.
+    pub(super) async fn send_prepared(&mut self, request_id: u64, acks: PreparedAcks) {
+        if let Some(prepared) = &self.prepared {
+            let _ = prepared.send((request_id, acks)).await;
         }
     }
 

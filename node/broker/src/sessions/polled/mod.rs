@@ -17,7 +17,7 @@ pub use consumer::PolledConsumer;
 pub use frames::{SessionFrames, SessionRequests, SessionResponses, abandon};
 pub use observer::{ObservedEvent, PolledObserver};
 pub use shared::{SettleAction, SharedConsumers};
-pub use tokens::{DeliveryPosition, delivery_position, ranges, read as read_tokens, write as write_token};
+pub use tokens::{DeliveryPosition, delivery_position, ranges, read as read_tokens, read_acks, write as write_token};
 
 use super::SessionManager;
 

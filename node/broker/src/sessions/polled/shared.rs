@@ -21,6 +21,7 @@ use weft_proto::v1::{Delivery, Error, ErrorCode, OffsetRange, Permission, Subscr
 use super::consumer::PolledConsumer;
 use super::tokens::DeliveryPosition;
 use super::{GroupName, SubscriptionOpener};
+use crate::sessions::PreparedAcks;
 
 /// Capacity of a consumer's request queue.
 const REQUESTS_WAITING_MAX: usize = 64;
@@ -71,6 +72,8 @@ pub struct PolledEvents {
 pub enum SettleAction {
     /// Ack the deliveries with this result.
     Ack(Bytes),
+    /// Acks with outputs. They name their events themselves.
+    AckPublish(PreparedAcks),
     /// Nack, dead-letter or extend the deliveries, with the frame that the function builds from their ranges.
     Update(Box<dyn Fn(Vec<OffsetRange>) -> Frame + Send>),
 }
@@ -287,6 +290,7 @@ impl SharedConsumer {
         }
         match action {
             SettleAction::Ack(result) => self.consumer.ack(positions, result).await,
+            SettleAction::AckPublish(acks) => self.consumer.ack_publish(acks).await,
             SettleAction::Update(frame) => self.consumer.update_deliveries(positions, frame).await,
         }
     }

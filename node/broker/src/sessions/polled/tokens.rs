@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use weft_api::checks::ACK_RANGES_MAX;
 use weft_api::{error, over};
 use weft_cluster_events::delivery::{join_dispatch, split_dispatch};
 use weft_cluster_registry::registry::names::shown;
-use weft_proto::v1::{Delivery, Error, ErrorCode, OffsetRange};
+use weft_proto::v1::{AckPublish, Delivery, Error, ErrorCode, OffsetRange, Output};
 
 use super::{GroupName, QualifiedName};
 
@@ -46,6 +47,28 @@ pub fn read(tokens: &[String]) -> Result<BTreeMap<(GroupName, u32), Vec<Delivery
         groups.entry(group).or_default().push(position);
     }
     Ok(groups)
+}
+
+/// Parses acks with outputs, each given as its tokens, outputs and result. Returns their group and topic ID.
+///
+/// # Errors
+///
+/// `INVALID_ARGUMENT` unless every ack has tokens and all belong to one group, and the errors of [`read`].
+pub fn read_acks(
+    acks: impl IntoIterator<Item = (Vec<String>, Vec<Output>, Bytes)>,
+) -> Result<((GroupName, u32), Vec<AckPublish>), Error> {
+    let invalid = || error(ErrorCode::InvalidArgument, "each ack with outputs needs tokens, and all must belong to one group");
+    let mut group = None;
+    let mut parsed = Vec::new();
+    for (tokens, outputs, result) in acks {
+        let mut named = read(&tokens)?;
+        let (of, positions) = named.pop_first().filter(|_| named.is_empty()).ok_or_else(invalid)?;
+        if *group.get_or_insert_with(|| of.clone()) != of {
+            return Err(invalid());
+        }
+        parsed.push(AckPublish { ranges: ranges(positions), outputs, result });
+    }
+    Ok((group.ok_or_else(invalid)?, parsed))
 }
 
 fn parse_token(token: &str) -> Option<((GroupName, u32), DeliveryPosition)> {

@@ -9,7 +9,7 @@ use http::{Response, StatusCode};
 use weft_cluster_registry::registry::limits::BACKOFF_MS_MAX;
 use weft_cluster_registry::registry::names::shown;
 use weft_common::address::redact_url;
-use weft_formats::cloudevents;
+use weft_formats::cloudevents::{self, outputs};
 use weft_proto::v1::{Event, HandleResponse, Verdict};
 
 use crate::handlers::call::InvokeError;
@@ -35,7 +35,17 @@ pub(super) fn read(
     body: Bytes,
     retry_after: Option<Duration>,
 ) -> Result<HandleResponse, InvokeError> {
-    if head.status == StatusCode::ACCEPTED && text(&head.headers, VERDICT).eq_ignore_ascii_case("accepted") {
+    let is_accepted = head.status == StatusCode::ACCEPTED && text(&head.headers, VERDICT).eq_ignore_ascii_case("accepted");
+    if head.status.is_success() && outputs::is_content_type(text(&head.headers, CONTENT_TYPE)) {
+        let invalid = |problem: &str| InvokeError { sent: true, reason: format!("{address} returned outputs, but {problem}") };
+        // An older node takes any other success for an ack, and would drop the outputs.
+        if !is_accepted {
+            return Err(invalid("not with status 202 and the header `weft-verdict: accepted`"));
+        }
+        let outputs = outputs::read_response(&body).map_err(|error| invalid(&format!("{error} (at most 256 KiB are read)")))?;
+        return Ok(HandleResponse { verdict: Verdict::Publish.into(), outputs, ..HandleResponse::default() });
+    }
+    if is_accepted {
         return Ok(HandleResponse { verdict: Verdict::Accepted.into(), ..HandleResponse::default() });
     }
     if head.status.is_success() {
@@ -151,6 +161,17 @@ mod tests {
         ] {
             let found = interpret(status, &headers, "no").expect_err(reason);
             assert!(found.contains(reason), "{found}");
+        }
+    }
+
+    #[test]
+    fn outputs_need_a_response_that_older_nodes_do_not_take_for_an_ack() {
+        let body = r#"{"publish": [{"topic": "t", "event": {"specversion": "1.0", "id": "7", "source": "/s", "type": "paid"}}]}"#;
+        let headers = [("content-type", outputs::CONTENT_TYPE), ("weft-verdict", "accepted")];
+        let response = interpret(202, &headers, body).expect("valid");
+        assert_eq!((response.verdict(), &*response.outputs[0].topic), (Verdict::Publish, "t"));
+        for (status, headers, body) in [(200, &headers[..], body), (202, &headers[..1], body), (202, &headers[..], "")] {
+            assert!(interpret(status, headers, body).is_err_and(|reason| reason.contains("returned outputs")));
         }
     }
 

@@ -16,8 +16,9 @@ use serde::{Deserialize, Deserializer};
 use tokio::time::Instant;
 use weft_api::Problem;
 use weft_api::checks::{self, ACK_RANGES_MAX};
-use weft_broker::sessions::polled::{GroupName, QualifiedName, SettleAction, decode_event, read_tokens, write_token};
+use weft_broker::sessions::polled::{GroupName, QualifiedName, SettleAction, decode_event, read_acks, read_tokens, write_token};
 use weft_cluster_registry::registry::names::shown;
+use weft_formats::cloudevents::outputs::Outputs;
 use weft_formats::cloudevents::{self, DeliveredEvent};
 use weft_net::budget::MemoryBudget;
 use weft_proto::v1::subscribe_request::Frame;
@@ -148,16 +149,66 @@ pub(super) struct Ack {
     pub(super) result: String,
 }
 
+/// An ack that can have outputs. Older nodes reject the fields that they do not know, so they never ack without publishing.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct AckBody {
+    #[serde(default, deserialize_with = "bounded_tokens")]
+    tokens: Vec<String>,
+    #[serde(default)]
+    result: String,
+    publish: Option<Outputs>,
+    /// Several acks, instead of the other fields.
+    acks: Option<Vec<AckWithOutputs>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct AckWithOutputs {
+    #[serde(deserialize_with = "bounded_tokens")]
+    tokens: Vec<String>,
+    #[serde(default)]
+    result: String,
+    #[serde(default)]
+    publish: Outputs,
+}
+
 /// Acks events, and responds once the acks are committed.
 pub(super) async fn ack(
     State(node): State<EventsState>,
     context: RequestContext,
     body: Body,
 ) -> Result<StatusCode, Problem> {
-    let Ack { tokens, result } = read(&node, body, r#"{"tokens": ["..."], "result": "..."}"#).await?;
-    checks::ack_result(result.as_bytes())?;
-    let result = Bytes::from(result);
-    settle(&node, &context, &tokens, || SettleAction::Ack(result.clone())).await
+    let form = r#"{"tokens": ["..."], "result": "...", "publish": [{"topic": "...", "event": {...}}]}"#;
+    let AckBody { tokens, result, publish, acks } = read(&node, body, form).await?;
+    match (publish, acks) {
+        (None, None) => {
+            checks::ack_result(result.as_bytes())?;
+            let result = Bytes::from(result);
+            settle(&node, &context, &tokens, || SettleAction::Ack(result.clone())).await
+        }
+        (Some(publish), None) => ack_publish(&node, &context, vec![AckWithOutputs { tokens, result, publish }]).await,
+        (None, Some(acks)) if tokens.is_empty() && result.is_empty() => ack_publish(&node, &context, acks).await,
+        _ => Err(invalid("the body has `acks` and other members: move them into one of the acks")),
+    }
+}
+
+async fn ack_publish(node: &EventsState, context: &RequestContext, acks: Vec<AckWithOutputs>) -> Result<StatusCode, Problem> {
+    context.check_parameters(&["namespace"])?;
+    let ((group, topic), acks) = read_acks(acks.into_iter().map(|ack| (ack.tokens, ack.publish.0, ack.result.into())))?;
+    if group != context.group() {
+        return Err(other_group(&group));
+    }
+    // The consumer is shared, so the outputs are authorized here, for this caller.
+    let prepared = node.sessions.prepare_acks(&context.caller, &group.topic.namespace, acks).await;
+    node.consumers.settle(&context.caller, &group, (topic, Vec::new()), SettleAction::AckPublish(prepared)).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn other_group(other: &GroupName) -> Problem {
+    let group = shown(&other.name);
+    let topic = shown(&other.topic.name);
+    invalid(format!("a token belongs to group {group} of topic {topic}: send it to that group"))
 }
 
 #[derive(Deserialize)]
@@ -231,9 +282,7 @@ async fn settle(
         return Err(invalid("the body contains no token: send the tokens of the events"));
     }
     if let Some((other, _)) = named.keys().find(|(group, _)| *group != target) {
-        let group = shown(&other.name);
-        let topic = shown(&other.topic.name);
-        return Err(invalid(format!("a token belongs to group {group} of topic {topic}: send it to that group")));
+        return Err(other_group(other));
     }
     let mut outcome = Ok(StatusCode::NO_CONTENT);
     for ((group, topic), positions) in named {
@@ -251,7 +300,7 @@ async fn read<T: DeserializeOwned>(node: &EventsState, body: Body, form: &str) -
 
 /// Reads at most one token more than a request may have, which is enough to reject it. Holding all tokens of a large body would take
 /// many times its size.
-fn bounded_tokens<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+pub(super) fn bounded_tokens<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     struct TokenList;
 
     impl<'de> Visitor<'de> for TokenList {

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use weft_api::Problem;
 use weft_broker::sessions::polled::QualifiedName;
 use weft_cluster_registry::registry::names::shown;
-use weft_proto::v1::{StartAt, SubscribeOpen};
+use weft_proto::v1::{StartAt, SubscribeOpen, Watch};
 
 use crate::request::{RequestContext, invalid};
 
@@ -16,7 +16,7 @@ use crate::request::{RequestContext, invalid};
 pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 /// The query parameters common to all observers.
-pub(super) const PARAMETERS: [&str; 6] = ["accept", "filter", "from", "name", "namespace", "partition"];
+pub(super) const PARAMETERS: [&str; 7] = ["accept", "filter", "from", "name", "namespace", "partition", "watch"];
 
 /// The observer's credit: the bytes in flight between its session and the response. The session holds later events, and
 /// drops them if the client does not read.
@@ -27,7 +27,13 @@ pub(super) fn open(context: &RequestContext, start: StartAt) -> Result<Subscribe
     let QualifiedName { namespace, name: topic } = context.topic();
     let text = |name| context.get(name).unwrap_or_default().to_owned();
     let partition = context.number("partition", 0..=u32::MAX)?;
+    let watch = match context.get("watch") {
+        None | Some("false") => None,
+        Some("true") => Some(Watch::default()),
+        Some(other) => return Err(invalid(format!("watch is {}: use true or false", shown(other)))),
+    };
     let open = SubscribeOpen {
+        watch,
         topic,
         namespace,
         start: start.into(),

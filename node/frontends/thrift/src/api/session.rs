@@ -133,6 +133,10 @@ impl Weft for ApiSession {
         self.subscriptions.ack(&tokens, result).await
     }
 
+    async fn ack_and_publish(&mut self, acks: Vec<weft_thrift::AckPublish>) -> Result<(), Error> {
+        self.subscriptions.ack_publish(acks).await
+    }
+
     async fn nack(&mut self, tokens: Vec<String>, delay_ms: u32, reason: String) -> Result<(), Error> {
         let nack = |ranges| Frame::Nack(NackFrame { ranges, delay_ms, reason: reason.clone(), ..NackFrame::default() });
         self.subscriptions.settle(&tokens, nack).await

@@ -11,12 +11,12 @@ use tokio_util::sync::CancellationToken;
 use weft_api::checks::{self, SUBSCRIPTIONS_MAX};
 use weft_api::error;
 use weft_broker::sessions::polled::{
-    ObservedEvent, PolledConsumer, PolledObserver, RESPONSE_BYTES_MAX, decode_event, read_tokens, write_token,
+    ObservedEvent, PolledConsumer, PolledObserver, RESPONSE_BYTES_MAX, decode_event, read_acks, read_tokens, write_token,
 };
 use weft_cluster_base::caller::Caller;
 use weft_proto::v1::subscribe_request::Frame;
 use weft_proto::v1::{self, Error, ErrorCode, StartAt, SubscribeOpen};
-use weft_thrift::{Delivery, ObserveRequest, Observed, PollRequest};
+use weft_thrift::{AckPublish, Delivery, ObserveRequest, Observed, PollRequest};
 
 use super::ThriftApi;
 use super::names::{GroupName, QualifiedName};
@@ -103,6 +103,17 @@ impl Subscriptions {
             outcome = outcome.and(acked);
         }
         outcome
+    }
+
+    /// Acks deliveries with outputs, and waits until the acks are committed.
+    ///
+    /// # Errors
+    /// Returns the first error. The other acks still take effect.
+    pub(super) async fn ack_publish(&mut self, acks: Vec<AckPublish>) -> Result<(), Error> {
+        let ((group, topic), acks) = read_acks(acks.into_iter().map(|ack| (ack.tokens, ack.outputs, ack.result)))?;
+        self.consumer(&group, Some(topic))?;
+        let prepared = self.api.opener().sessions.prepare_acks(&self.caller, &group.topic.namespace, acks).await;
+        self.consumer(&group, Some(topic))?.ack_publish(prepared).await
     }
 
     /// Nacks, dead-letters or extends deliveries, depending on the frame that `frame` builds.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::Response;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::json;
 use tokio::time::{sleep, sleep_until, timeout};
 use weft_api::{Problem, checks, error};
@@ -14,10 +15,11 @@ use weft_broker::sessions::polled::{
     DeliveryPosition, GroupName, SessionFrames, SessionRequests, SessionResponses, abandon, delivery_position, ranges,
     read_tokens,
 };
+use weft_formats::cloudevents::outputs::Outputs;
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame;
 use weft_proto::v1::{
-    AckAnswer, AckFrame, Delivery, ErrorCode, ExtendFrame, OffsetRange, SubscribeOpen, SubscribeRequest,
+    AckAnswer, AckFrame, AckPublish, AckPublishFrame, Delivery, ErrorCode, ExtendFrame, OffsetRange, SubscribeOpen, SubscribeRequest,
 };
 
 use super::connection::{self, CLOSE_TIMEOUT, CloseReason, FrameReader, FrameWriter, Upgrade};
@@ -45,6 +47,23 @@ enum ClientFrame {
     Credit {
         events: u32,
     },
+}
+
+/// Tells an ack with outputs from other frames. It cannot be a [`ClientFrame`], because a tagged enum does not preserve event data.
+#[derive(Deserialize)]
+struct OutputsProbe {
+    publish: Option<IgnoredAny>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct AckWithOutputs {
+    r#type: String,
+    #[serde(deserialize_with = "consume::bounded_tokens")]
+    tokens: Vec<String>,
+    #[serde(default)]
+    result: String,
+    publish: Outputs,
 }
 
 /// Opens the subscription and upgrades the connection. Errors before the upgrade are returned as HTTP statuses.
@@ -170,7 +189,19 @@ impl Consumer {
     fn read(&self, text: &[u8], acks: &mut u64) -> Result<Vec<Request>, Problem> {
         const FORM: &str =
             r#"{"type": "ack" or "nack" or "extend", "tokens": ["..."]} or {"type": "credit", "events": 10}"#;
-        let frame = serde_json::from_slice(text).map_err(|error| invalid(format!("a frame is not {FORM}: {error}")))?;
+        let malformed = |error: serde_json::Error| invalid(format!("a frame is not {FORM}: {error}"));
+        if serde_json::from_slice(text).is_ok_and(|probe: OutputsProbe| probe.publish.is_some()) {
+            let AckWithOutputs { r#type, tokens, result, publish } = serde_json::from_slice(text).map_err(malformed)?;
+            if r#type != "ack" {
+                return Err(invalid("only an ack can have `publish`"));
+            }
+            let (ranges, credit) = self.settle(&tokens)?;
+            *acks += 1;
+            let ack = AckPublish { ranges, outputs: publish.0, result: result.into() };
+            let frame = AckPublishFrame { request_id: *acks, acks: vec![ack] };
+            return Ok(vec![Request::AckPublish(frame), Request::Credit(credit)]);
+        }
+        let frame = serde_json::from_slice(text).map_err(malformed)?;
         Ok(match frame {
             ClientFrame::Ack(Ack { tokens, result }) => {
                 checks::ack_result(result.as_bytes())?;
@@ -248,6 +279,11 @@ mod tests {
             let found = read(format!(r#"{{"type": "ack", "tokens": ["{token}"], "result": "paid"}}"#));
             assert_eq!(found.ok(), Some(vec![Request::Ack(ack), Request::Credit(credit)]));
         }
+        let output = r#"{"topic": "t", "event": {"specversion": "1.0", "id": "1", "source": "/s", "type": "x"}}"#;
+        let found = read(format!(r#"{{"type": "ack", "tokens": ["{token}"], "publish": [{output}]}}"#));
+        let has_output = matches!(found.as_deref(), Ok([Request::AckPublish(frame), _]) if frame.acks[0].outputs.len() == 1);
+        assert!(has_output, "{found:?}");
+        assert!(read(format!(r#"{{"type": "nack", "tokens": ["{token}"], "publish": []}}"#)).is_err());
         let found = read(format!(r#"{{"type": "extend", "tokens": ["{token}"]}}"#));
         assert_eq!(found.ok(), Some(vec![Request::Extend(ExtendFrame { ranges })]));
         let found = read(format!(r#"{{"type": "nack", "tokens": ["{token}"], "delay": "5s", "park": true}}"#));

@@ -1,0 +1,52 @@
+//! The acks of a handler's events, with or without outputs, and the group's responses to them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use weft_proto::internal::v1::{RoutedAck, RoutedOutput};
+use weft_proto::v1::{AckAnswer, ErrorCode, HandlerState, NackFrame, OffsetRange};
+
+use super::PushSession;
+use crate::handlers::pending::PendingFrames;
+
+/// How long no call starts after the shard had no capacity for outputs.
+const FULL_PAUSE: Duration = Duration::from_millis(500);
+
+/// Queues an ack whose response concerns only this event, and returns its request ID.
+pub(super) fn confirmed_ack(pending: &mut PendingFrames, range: OffsetRange, outputs: Vec<RoutedOutput>) -> u64 {
+    if outputs.is_empty() {
+        return pending.ack_with_confirmation(range);
+    }
+    pending.ack_publish(RoutedAck { ranges: vec![range], outputs, result: Bytes::new() }, true)
+}
+
+impl PushSession<'_> {
+    pub(super) fn ack(&mut self, range: OffsetRange, result: Bytes, outputs: Vec<RoutedOutput>) {
+        if outputs.is_empty() {
+            self.pending.ack(range, result);
+        } else {
+            self.pending.ack_publish(RoutedAck { ranges: vec![range], outputs, result }, false);
+        }
+    }
+
+    pub(super) fn on_ack_answer(&mut self, AckAnswer { request_id, refused }: AckAnswer) {
+        self.pending.confirmed(request_id);
+        if let Some(reply) = self.confirms.remove(&request_id) {
+            let refused = refused.into_iter().find_map(|refusal| refusal.error);
+            // The client may have disconnected.
+            let _ = reply.send(refused.map_or(Ok(()), Err));
+            return;
+        }
+
+        // Events whose outputs found no capacity are handled again later, and no failure is counted.
+        for refusal in refused {
+            let (Some(range), Some(error)) = (refusal.range, refusal.error) else { continue };
+            if matches!(error.code(), ErrorCode::Overloaded | ErrorCode::DiskFull) && !self.left {
+                self.pending.nack(NackFrame { ranges: vec![range], release: true, ..NackFrame::default() });
+                self.backoff_until = Some(Instant::now() + FULL_PAUSE);
+                self.push.health.set(&self.push.shared, HandlerState::Waiting, error.message);
+            }
+        }
+    }
+}
