@@ -132,6 +132,10 @@ connect)
     once connect "$here/connect/pom.xml"
     exec java "${quick[@]}" "$warnings" -cp "$build/connect/*" org.apache.kafka.connect.cli.ConnectStandalone "${@:2}"
     ;;
+mirror-maker)
+    once connect "$here/connect/pom.xml"
+    exec java "${quick[@]}" -Xmx512m "$warnings" -cp "$build/connect/*" org.apache.kafka.connect.mirror.MirrorMaker "${@:2}"
+    ;;
 python) PYTHONPATH=$build/python PYTHONDONTWRITEBYTECODE=1 exec python3 "${@:2}" ;;
 node) NODE_PATH=$build/node/node_modules exec node "${@:2}" ;;
 kcat)
@@ -144,7 +148,7 @@ prepare-broker) prepare_broker ;;
 differential) exec python3 -B "$here/differential/compare_brokers.py" "$build/broker" "${@:2}" ;;
 broker) broker "${@:2}" ;;
 *)
-    echo "usage: ci.sh prepare | prepare-broker | lint | java|connect|python|node|kcat|franz-go|go|differential ARGUMENT... | broker DIRECTORY PORT" >&2
+    echo "usage: ci.sh prepare | prepare-broker | lint | java|connect|mirror-maker|python|node|kcat|franz-go|go|differential ARGUMENT... | broker DIRECTORY PORT" >&2
     exit 2
     ;;
 esac

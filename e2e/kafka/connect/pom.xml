@@ -1,4 +1,4 @@
-<!-- Kafka Connect with its file connectors, which only work with a runtime of their own version. -->
+<!-- Kafka Connect with its file connectors and MirrorMaker, which only work with a runtime of their own version. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>weft</groupId>
@@ -13,6 +13,11 @@
     <dependency>
       <groupId>org.apache.kafka</groupId>
       <artifactId>connect-file</artifactId>
+      <version>4.1.0</version>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.kafka</groupId>
+      <artifactId>connect-mirror</artifactId>
       <version>4.1.0</version>
     </dependency>
     <dependency>

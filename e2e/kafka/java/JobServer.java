@@ -12,6 +12,7 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import org.apache.kafka.common.utils.internals.Exit;
 import org.apache.kafka.tools.ConfigCommand;
+import org.apache.kafka.tools.DeleteRecordsCommand;
 import org.apache.kafka.tools.GetOffsetShell;
 import org.apache.kafka.tools.TopicCommand;
 import org.apache.kafka.tools.VerifiableConsumer;
@@ -84,6 +85,7 @@ public final class JobServer {
             case "topics" -> TopicCommand.main(arguments);
             case "configs" -> ConfigCommand.main(arguments);
             case "consumer-groups" -> ConsumerGroupCommand.main(arguments);
+            case "delete-records" -> DeleteRecordsCommand.main(arguments);
             case "get-offsets" -> GetOffsetShell.main(arguments);
             case "verifiable-producer" -> VerifiableProducer.main(arguments);
             case "verifiable-consumer" -> VerifiableConsumer.main(arguments);

@@ -1,6 +1,7 @@
 //! Kafka's commands for topics, configurations, offsets and groups. Apache Kafka passes these checks too.
 
 use anyhow::{Result, ensure};
+use serde_json::json;
 
 use super::all_of;
 use super::endpoint::{BATCH_RECORDS, DEFAULT_CODEC, Endpoint, KafkaClient, Record};
@@ -38,6 +39,12 @@ async fn topics(kafka: &Endpoint<'_>) -> Result<()> {
     prints(kafka, "topics", &["--list"], &[&topic], &[]).await?;
     let description = ["PartitionCount: 3", "retention.ms=3600000", "Partition: 2"];
     prints(kafka, "topics", &["--describe", "--topic", &topic], &description, &["Leader: none"]).await?;
+
+    let grow = ["--alter", "--topic", &topic, "--partitions", "5"];
+    kafka.run_tool("topics", &grow).await?;
+    prints(kafka, "topics", &["--describe", "--topic", &topic], &["Partition: 4"], &["Leader: none"]).await?;
+    let second = kafka.tool("topics", &grow)?.failure(TIMEOUT).await?;
+    ensure!(second.contains("InvalidPartitionsException"), "adding no partitions failed with: {second}");
 
     kafka.run_tool("topics", &["--delete", "--topic", &topic]).await?;
     prints(kafka, "topics", &["--list"], &[], &[&topic]).await
@@ -77,6 +84,12 @@ async fn offsets(kafka: &Endpoint<'_>) -> Result<()> {
         let output = kafka.run_tool("get-offsets", &["--topic", TOPIC, "--time", time]).await?;
         ensure!(output.trim() == format!("{TOPIC}:0:{offset}"), "the offset for {time} is not {offset}: {output}");
     }
+
+    let offsets = json!({"version": 1, "partitions": [{"topic": TOPIC, "partition": 0, "offset": 2}]});
+    let file = kafka.jobs.write_file("delete-records.json", &offsets.to_string())?;
+    prints(kafka, "delete-records", &["--offset-json-file", &file], &["low_watermark: 2"], &[]).await?;
+    let remaining = Vec::from_iter(kafka.read(TOPIC).await?.iter().map(|record| record.position.offset));
+    ensure!(remaining == [2], "the offsets {remaining:?} remain after deleting those below 2");
     Ok(())
 }
 

@@ -14,6 +14,7 @@ mod endpoint;
 mod failover;
 mod franz_go;
 mod jobs;
+mod mirror_maker;
 mod policies;
 mod security;
 mod unsupported;
@@ -48,6 +49,8 @@ enum PartName {
     Security,
     Backup,
     Failover,
+    /// Runs only if it is named.
+    MirrorMaker,
     /// Runs only if it is named.
     Differential,
     /// Runs only if it is named.
@@ -99,6 +102,7 @@ impl Args {
             Some(Break::Loss | Break::Idempotence | Break::Rebalance) => vec![PartName::Failover],
             None => {
                 let all = PartName::value_variants().iter().copied().filter(|part| *part != PartName::Differential);
+                let all = all.filter(|part| *part != PartName::MirrorMaker);
                 all.filter(|part| !matches!(part, PartName::FranzGo | PartName::Connect)).collect()
             }
         }
@@ -177,6 +181,10 @@ async fn check_weft(jobs: &JobRunner, cluster: &mut Cluster, args: &Args, report
     }
     run_parts(parts, report).await;
 
+    if names.contains(&PartName::MirrorMaker) {
+        let part: Part<'_> = Box::pin(mirror_maker::check(&kafka, cluster));
+        run_parts(vec![(PartName::MirrorMaker, part)], report).await;
+    }
     if names.contains(&PartName::Failover) {
         let part: Part<'_> = Box::pin(failover::check(&kafka, cluster, fault));
         run_parts(vec![(PartName::Failover, part)], report).await;

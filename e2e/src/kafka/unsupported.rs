@@ -29,10 +29,5 @@ pub(super) async fn check(kafka: &Endpoint<'_>) -> Result<()> {
         ensure!(error.contains(expected), "a transaction failed without {expected:?}: {error}");
         Ok(())
     };
-    all_of(TRANSACTION_ERRORS.map(|(client, expected)| (client.name(), transact(client, expected)))).await?;
-
-    let job = kafka.tool("topics", &["--alter", "--topic", TOPIC, "--partitions", "4"])?;
-    let error = job.failure(FAILURE_TIME_MAX).await?;
-    ensure!(error.contains("new topic"), "adding partitions failed without a remedy: {error}");
-    Ok(())
+    all_of(TRANSACTION_ERRORS.map(|(client, expected)| (client.name(), transact(client, expected)))).await
 }

@@ -127,6 +127,7 @@ pub(super) const CLUSTER_LIMITS: &[(&str, u64)] = &[
     ("Names of deleted topics whose offsets are not reused", registry::DELETED_TOPICS_MAX as u64),
     ("Partitions of a topic", registry::PARTITIONS_MAX as u64),
     ("Partitions of all topics", registry::PARTITIONS_TOTAL_MAX),
+    ("Bytes of Kafka settings of a topic", registry::KAFKA_SETTINGS_BYTES_MAX as u64),
     ("Consumer groups", registry::GROUPS_MAX as u64),
     ("Handlers", registry::HANDLERS_MAX as u64),
     ("Schedules", registry::SCHEDULES_MAX as u64),

@@ -74,6 +74,11 @@ impl TopicObserver<'_> {
         self.facts.insert(format!("{}/{} {name}", self.topic.namespace, self.topic.name), format!("{value:?}"));
     }
 
+    /// A truncated topic's first segments and batches still hold deleted events, which a restore omits.
+    fn is_truncated(&self) -> bool {
+        self.topic.name == "truncated"
+    }
+
     async fn observe(&mut self, site: &Site) -> Result<()> {
         self.note("settings", Topic { id: 0, created_ms: 0, ..self.topic.clone() });
         let mut described = TopicDescription::default();
@@ -89,7 +94,8 @@ impl TopicObserver<'_> {
             // A backup by release 2 does not show whether compaction or a size limit removed the first events.
             let is_ambiguous = self.scope == Scope::Release2 && self.topic.retention.is_some_and(|it| it.compacted());
             let start = partition.start_offset.filter(|_| !is_ambiguous);
-            self.note(&format!("partition {index}"), (start, partition.end_offset, partition.bytes));
+            let bytes = partition.bytes.filter(|_| !self.is_truncated());
+            self.note(&format!("partition {index}"), (start, partition.end_offset, bytes));
             if self.scope == Scope::All && partition.delayed() > 0 {
                 self.delayed(index).await?;
             }
@@ -105,6 +111,13 @@ impl TopicObserver<'_> {
 
     async fn events(&mut self) -> Result<()> {
         let topic = &self.topic.name;
+        if self.is_truncated() {
+            let mut observer = self.client.subscriber(topic).start(StartAt::Earliest).until_end().observe().await?;
+            while let Some(it) = observer.next().await? {
+                self.note(&format!("event {}:{}", it.partition, it.offset), digest(&it.record));
+            }
+            return Ok(());
+        }
         let batches = batches(self.client, topic).await?;
         for ObservedBatch { partition, batch, .. } in &batches {
             let Header { base_offset, count, log_time_ms, term, .. } = *batch.header();

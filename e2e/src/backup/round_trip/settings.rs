@@ -21,6 +21,7 @@ const TOPIC_FLAGS: &str = "--partitions 2
 --retention-acked
 --compacted
 --compacted --compact-after 1h
+--compacted --compact-within 1h
 --compacted --tombstones 1h";
 
 /// Flags of `weft group configure`.

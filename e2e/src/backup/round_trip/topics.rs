@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use weft_proto::v1::GroupOrder;
+use weft_proto::v1::{ConfigureTopicRequest, GroupOrder};
 use weft_sdk::{
     Ack, Client, Compression, CreateTopicRequest, Event, GroupSettings, Partitioner, RawHeader, Retention, StartAt,
 };
@@ -26,6 +26,10 @@ enum History {
     Deduplicated,
     /// A size limit has deleted its oldest events.
     Trimmed,
+    /// It was truncated, usually within a batch, and its size limit was lowered below the size of its events.
+    Truncated,
+    /// It has gained partitions and Kafka settings.
+    Grown,
     /// All of its events were acked and deleted.
     Drained,
     Compacted,
@@ -37,9 +41,13 @@ enum History {
 
 /// Creates a topic of each history, in a random order. Files to upload are written in `directory`.
 pub(super) async fn create(site: &Site, dice: &mut Dice, directory: &Path) -> Result<()> {
-    use History::{Compacted, Deduplicated, Deleted, Drained, Files, Plain, Trimmed};
-    let is_level_3 = site.client.cluster().status().await?.feature_level >= 3;
+    use History::{Compacted, Deduplicated, Deleted, Drained, Files, Grown, Plain, Trimmed, Truncated};
+    let level = site.client.cluster().status().await?.feature_level;
+    let is_level_3 = level >= 3;
     let mut histories = vec![Plain, Deduplicated, Trimmed, Drained, Compacted, Files, Deleted];
+    if level >= 4 {
+        histories.extend([Truncated, Grown]);
+    }
     while !histories.is_empty() {
         let history = dice.pick(&histories);
         histories.retain(|other| *other != history);
@@ -82,6 +90,8 @@ impl TopicBuilder<'_> {
             History::Drained => return self.drain().await,
             History::Plain | History::Deduplicated => self.publish(20, |number| number % 7).await?,
             History::Trimmed => self.trim().await?,
+            History::Truncated => self.truncate().await?,
+            History::Grown => self.grow(partitions).await?,
             History::Compacted => self.compact().await?,
             History::Files => {
                 self.trim().await?;
@@ -91,6 +101,9 @@ impl TopicBuilder<'_> {
         self.delay().await?;
         if self.history != History::Files {
             Box::pin(self.work()).await?;
+        }
+        if self.history == History::Truncated {
+            self.client.topics().event_bytes_max(self.name, 1 << 10).await?;
         }
         self.idle_group().await
     }
@@ -154,6 +167,28 @@ impl TopicBuilder<'_> {
             self.await_retention().await
         })
         .await
+    }
+
+    async fn truncate(&mut self) -> Result<()> {
+        let topics = self.client.topics();
+        self.publish(30, |number| number).await?;
+        for partition in topics.describe(self.name).await?.partitions {
+            let before = StartAt::Offset(self.dice.0.below(partition.end_offset() + 1));
+            topics.truncate(self.name, Some(partition.partition), before).await?;
+        }
+        self.publish(10, |number| number).await
+    }
+
+    async fn grow(&mut self, partitions: u32) -> Result<()> {
+        self.publish(20, |number| number % 7).await?;
+        let request = ConfigureTopicRequest {
+            name: self.name.to_owned(),
+            partitions: Some(partitions + self.dice.within(1..4)),
+            kafka_settings: [("segment.ms".to_owned(), "60000".to_owned())].into(),
+            ..ConfigureTopicRequest::default()
+        };
+        self.client.topics().change(request).await?;
+        self.publish(20, |number| number % 7).await
     }
 
     async fn drain(&mut self) -> Result<()> {

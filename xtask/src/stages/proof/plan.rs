@@ -60,6 +60,7 @@ fn end_to_end() -> Vec<Stage> {
     stages.extend([
         variant("large upload", "http --upload-mib 1024", Heavy),
         variant("backup to moto", "backup --moto", Heavy),
+        variant("mirror maker", "kafka --only mirror-maker", Heavy),
         variant("franz-go tests", "kafka --only franz-go", Heavy),
         variant("connect pipeline", "kafka --only connect", Heavy),
     ]);
