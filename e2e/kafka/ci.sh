@@ -43,6 +43,25 @@ install_broker() {
     copy_jars "$root/bench/kafka" "$build/broker"
 }
 
+# Usage: install_java_application NAME
+install_java_application() {
+    copy_jars "$here/$1" "$build/$1"
+    javac "${quick[@]/#/-J}" -encoding UTF-8 -proc:none -Xlint:all,-path,-classfile -Werror \
+        -d "$build/$1" -cp "$build/$1/*" "$here/$1"/*.java
+}
+
+install_streams() {
+    install_java_application streams
+}
+
+install_spring() {
+    install_java_application spring
+}
+
+install_sarama() {
+    GOGC=400 go -C "$here/sarama" build -ldflags=-s -o "$build/sarama/client" .
+}
+
 install_classes() {
     javac "${quick[@]/#/-J}" -encoding UTF-8 -proc:none -Xlint:all,-path,-classfile -Werror \
         -d "$build/classes" -cp "$build/jars/*" "$here"/java/*.java
@@ -81,7 +100,7 @@ prepare() {
 # `prepare` lints the Java files. The stage `scripts` lints Python and JavaScript.
 lint() {
     local unformatted
-    unformatted=$(gofmt -l "$here/go")
+    unformatted=$(gofmt -l "$here/go" "$here/sarama")
     if [[ -n $unformatted ]]; then
         echo "run gofmt -w on: $unformatted" >&2
         exit 1
@@ -144,11 +163,19 @@ kcat)
     ;;
 franz-go) exec "$build/go/client" "${@:2}" ;;
 go) exec go -C "$here/go" "${@:2}" ;;
+prepare-application)
+    mkdir -p "$build"
+    { flock 9; once "$2" "$here/$2"/*; } 9>"$build/lock"
+    ;;
+streams) exec java "${quick[@]}" -Xmx256m "$warnings" -cp "$build/streams:$build/streams/*" WordCount "${@:2}" ;;
+spring) exec java "${quick[@]}" -Xmx256m "$warnings" -cp "$build/spring:$build/spring/*" "${@:2}" OrderService ;;
+sarama) exec "$build/sarama/client" "${@:2}" ;;
 prepare-broker) prepare_broker ;;
 differential) exec python3 -B "$here/differential/compare_brokers.py" "$build/broker" "${@:2}" ;;
 broker) broker "${@:2}" ;;
 *)
     echo "usage: ci.sh prepare | prepare-broker | lint | java|connect|mirror-maker|python|node|kcat|franz-go|go|differential ARGUMENT... | broker DIRECTORY PORT" >&2
+    echo "       ci.sh prepare-application streams|spring|sarama | streams|spring|sarama ARGUMENT..." >&2
     exit 2
     ;;
 esac

@@ -5,12 +5,15 @@ import java.io.IOException;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Collection;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
+import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
+import org.apache.kafka.clients.consumer.SubscriptionPattern;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.clients.producer.RecordMetadata;
@@ -35,6 +38,7 @@ final class ClientJob {
         switch (job.get("action").asText()) {
             case "produce" -> produce();
             case "consume" -> consume();
+            case "member" -> member();
             case "transact" -> transact();
             case "write" -> write();
             case "read" -> read();
@@ -70,6 +74,32 @@ final class ClientJob {
                 }
             }
         }
+    }
+
+    /** Consumes the topics that match a pattern as a static member with the consumer protocol, until the JVM exits. */
+    private void member() throws IOException {
+        var settings = Map.of("group.id", job.get("group").asText(), "group.instance.id", job.get("instance").asText(),
+                "group.protocol", "consumer", "auto.offset.reset", "earliest");
+        try (var consumer = consumer(settings)) {
+            consumer.subscribe(new SubscriptionPattern(topic), new ConsumerRebalanceListener() {
+                @Override
+                public void onPartitionsAssigned(Collection<TopicPartition> partitions) {
+                    report("assigned", partitions.stream().map(TopicPartition::toString).toList());
+                }
+
+                @Override
+                public void onPartitionsRevoked(Collection<TopicPartition> partitions) {
+                    report("revoked", partitions.stream().map(TopicPartition::toString).toList());
+                }
+            });
+            while (true) {
+                consumer.poll(POLL_TIME).forEach(record -> report("consumed", text(record.value())));
+            }
+        }
+    }
+
+    private static void report(String event, Object value) {
+        System.out.println(JobServer.JSON.valueToTree(Map.of(event, value)).toString());
     }
 
     private void transact() throws IOException {

@@ -1,10 +1,13 @@
 """Runs one job with confluent-kafka. ../README.md describes the jobs."""
 
 import json
+import signal
 import sys
+import threading
 import time
+from typing import Any
 
-from confluent_kafka import Consumer, KafkaException, Producer
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 
 def connection_settings(job):
@@ -57,10 +60,37 @@ def consume(job):
     consumer.close()
 
 
+def member(job: dict[str, Any]) -> None:
+    """Consumes the topics that match a pattern as a static member with the consumer protocol, until SIGTERM."""
+
+    def report(event: str, partitions: list[TopicPartition]) -> None:
+        print(json.dumps({event: [f"{it.topic}-{it.partition}" for it in partitions]}), flush=True)
+
+    stopped = threading.Event()
+    signal.signal(signal.SIGTERM, lambda *_: stopped.set())
+    settings = {"group.id": job["group"], "group.instance.id": job["instance"], "group.protocol": "consumer"}
+    consumer = Consumer(connection_settings(job) | settings | {"auto.offset.reset": "earliest"})
+    consumer.subscribe(
+        [job["topic"]],
+        on_assign=lambda _, partitions: report("assigned", partitions),
+        on_revoke=lambda _, partitions: report("revoked", partitions),
+    )
+    while not stopped.is_set():
+        message = consumer.poll(0.2)
+        if message is None:
+            continue
+        if message.error():
+            # The deletion of a subscribed topic is reported here.
+            print(message.error(), file=sys.stderr)
+        else:
+            print(json.dumps({"consumed": message.value().decode()}), flush=True)
+    consumer.close()
+
+
 def transact(job):
     Producer(connection_settings(job) | {"transactional.id": job["topic"]}).init_transactions()
 
 
 if __name__ == "__main__":
     request = json.loads(sys.argv[1])
-    {"produce": produce, "consume": consume, "transact": transact}[request["action"]](request)
+    {"produce": produce, "consume": consume, "member": member, "transact": transact}[request["action"]](request)

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use weft_e2e::cluster::Cluster;
-use weft_kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
 use weft_kafka_wire::messages::init_producer_id::InitProducerIdRequest;
 
 use super::Break;
@@ -13,6 +12,7 @@ use super::batch::WireBatch;
 use super::connection::{KafkaConnection, KafkaError};
 use super::endpoint::{Endpoint, KafkaClient, Position};
 use super::jobs::{Job, TIMEOUT, eventually};
+use super::node_kill::find_coordinator;
 use crate::drain;
 
 const VERIFIABLE_TOPIC: &str = "failover.verifiable";
@@ -32,7 +32,7 @@ pub(super) async fn check(kafka: &Endpoint<'_>, cluster: &mut Cluster, fault: Op
     let rebalances = load.rebalances()?;
 
     let addresses = cluster.kafka_addresses();
-    let coordinator = find_coordinator(&addresses).await?;
+    let coordinator = find_coordinator(&addresses, GROUP).await?;
     let batch = SentBatch::send(&addresses[coordinator]).await?;
     cluster.kill(coordinator)?;
     load.wait_for_progress().await.context("after kill -9")?;
@@ -55,14 +55,6 @@ pub(super) async fn check(kafka: &Endpoint<'_>, cluster: &mut Cluster, fault: Op
 
 fn start_consumer(kafka: &Endpoint<'_>) -> Result<Job> {
     kafka.tool("verifiable-consumer", &["--topic", VERIFIABLE_TOPIC, "--group-id", GROUP, "--verbose"])
-}
-
-/// Returns the index of the node that coordinates the group.
-async fn find_coordinator(addresses: &[String]) -> Result<usize> {
-    let request = FindCoordinatorRequest { key: GROUP.into(), ..Default::default() };
-    let response = KafkaConnection::connect(&addresses[0]).await?.call(&request).await?;
-    let address = format!("{}:{}", response.host, response.port);
-    addresses.iter().position(|it| *it == address).with_context(|| format!("unknown coordinator: {response:?}"))
 }
 
 /// Returns the events with this name that a verifiable tool has printed.

@@ -8,6 +8,7 @@ mod clients;
 mod commands;
 mod connect;
 pub(crate) mod connection;
+mod consumer_protocol;
 mod crossing;
 mod differential;
 mod endpoint;
@@ -15,8 +16,12 @@ mod failover;
 mod franz_go;
 mod jobs;
 mod mirror_maker;
+mod node_kill;
 mod policies;
+mod sarama;
 mod security;
+mod spring;
+mod streams;
 mod unsupported;
 
 use std::time::Instant;
@@ -52,12 +57,23 @@ enum PartName {
     /// Runs only if it is named.
     MirrorMaker,
     /// Runs only if it is named.
+    ConsumerProtocol,
+    /// Runs only if it is named.
+    Streams,
+    /// Runs only if it is named.
+    Spring,
+    /// Runs only if it is named.
+    Sarama,
+    /// Runs only if it is named.
     Differential,
     /// Runs only if it is named.
     FranzGo,
     /// Runs only if it is named.
     Connect,
 }
+
+/// This part and those after it run only if they are named.
+const FIRST_OPTIONAL_PART: PartName = PartName::MirrorMaker;
 
 /// Faults to inject; each must make the check fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -76,6 +92,14 @@ pub(crate) enum Break {
     Idempotence,
     /// A third consumer joins the group.
     Rebalance,
+    /// A static member restarts with other topics.
+    Subscription,
+    /// Kafka Streams does not purge its repartition topic.
+    Purge,
+    /// Spring's dead-letter topic rejects large records.
+    DeadLetter,
+    /// sarama's group starts at the end of its topic.
+    Skip,
 }
 
 /// The command line of the check.
@@ -100,10 +124,12 @@ impl Args {
             Some(Break::Stray) => vec![PartName::Differential],
             Some(Break::Schema) => vec![PartName::Policies],
             Some(Break::Loss | Break::Idempotence | Break::Rebalance) => vec![PartName::Failover],
+            Some(Break::Subscription) => vec![PartName::ConsumerProtocol],
+            Some(Break::Purge) => vec![PartName::Streams],
+            Some(Break::DeadLetter) => vec![PartName::Spring],
+            Some(Break::Skip) => vec![PartName::Sarama],
             None => {
-                let all = PartName::value_variants().iter().copied().filter(|part| *part != PartName::Differential);
-                let all = all.filter(|part| *part != PartName::MirrorMaker);
-                all.filter(|part| !matches!(part, PartName::FranzGo | PartName::Connect)).collect()
+                PartName::value_variants().iter().copied().take_while(|part| *part != FIRST_OPTIONAL_PART).collect()
             }
         }
     }
@@ -157,7 +183,7 @@ fn portable_part<'a>(name: PartName, kafka: &'a Endpoint<'a>, fault: Option<Brea
     }
 }
 
-/// Most parts wait for rebalances, so they run concurrently. The one that kills nodes runs last.
+/// Most parts wait for rebalances, so they run concurrently. Those that kill nodes run last, one at a time.
 async fn check_weft(jobs: &JobRunner, cluster: &mut Cluster, args: &Args, report: &mut Report) -> Result<()> {
     let fault = args.frame.how;
     let names = args.parts();
@@ -181,13 +207,17 @@ async fn check_weft(jobs: &JobRunner, cluster: &mut Cluster, args: &Args, report
     }
     run_parts(parts, report).await;
 
-    if names.contains(&PartName::MirrorMaker) {
-        let part: Part<'_> = Box::pin(mirror_maker::check(&kafka, cluster));
-        run_parts(vec![(PartName::MirrorMaker, part)], report).await;
-    }
-    if names.contains(&PartName::Failover) {
-        let part: Part<'_> = Box::pin(failover::check(&kafka, cluster, fault));
-        run_parts(vec![(PartName::Failover, part)], report).await;
+    for name in names {
+        let part: Part<'_> = match name {
+            PartName::Failover => Box::pin(failover::check(&kafka, cluster, fault)),
+            PartName::MirrorMaker => Box::pin(mirror_maker::check(&kafka, cluster)),
+            PartName::ConsumerProtocol => Box::pin(consumer_protocol::check(&kafka, cluster, fault)),
+            PartName::Streams => Box::pin(streams::check(&kafka, cluster, fault)),
+            PartName::Spring => Box::pin(spring::check(&kafka, cluster, fault)),
+            PartName::Sarama => Box::pin(sarama::check(&kafka, cluster, fault)),
+            _ => continue,
+        };
+        run_parts(vec![(name, part)], report).await;
     }
     Ok(())
 }

@@ -176,6 +176,15 @@ pub(super) const LONG_CHECKS: [Check; 4] = [
     Check::new("upgrade", Exclusive, &[("abrupt", CALLS_FAILED)]).reading(&["compat/releases"]),
 ];
 
+/// Kafka applications, each through a node kill.
+pub(super) const KAFKA_APPLICATIONS: [Check; 4] = [
+    Check::new("kafka --only consumer-protocol", Heavy, &[("subscription", "partitions have moved")])
+        .in_module("kafka"),
+    Check::new("kafka --only streams", Heavy, &[("purge", "the repartition topic was not purged")]).in_module("kafka"),
+    Check::new("kafka --only spring", Heavy, &[("dead-letter", "did not reach their topics")]).in_module("kafka"),
+    Check::new("kafka --only sarama", Heavy, &[("skip", "sarama did not consume")]).in_module("kafka"),
+];
+
 /// The comparison with Apache Kafka.
 pub(super) const KAFKA_DIFFERENTIAL: Check =
     Check::new("kafka --only differential", Heavy, &[("stray", "has an undocumented difference")])

@@ -185,7 +185,7 @@ fn is_retriable(api: ApiKey, code: ErrorCode) -> bool {
         }
         ApiKey::Fetch => is_partition_error,
         ApiKey::ListOffsets => is_partition_error || code == ErrorCode::LEADER_NOT_AVAILABLE,
-        ApiKey::Heartbeat | ApiKey::SyncGroup => is_coordinator_error,
+        ApiKey::Heartbeat | ApiKey::SyncGroup | ApiKey::ConsumerGroupHeartbeat => is_coordinator_error,
         ApiKey::JoinGroup | ApiKey::OffsetFetch => is_coordinator_error || is_loading,
         ApiKey::OffsetCommit | ApiKey::InitProducerId => is_coordinator_error || is_loading || is_timeout,
         _ => false,

@@ -25,11 +25,11 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A consumer's identity in the group.
 #[derive(Clone)]
-struct Member {
+pub(super) struct Member {
     /// Empty until the coordinator assigns one.
-    id: String,
-    instance_id: Option<String>,
-    generation: i32,
+    pub(super) id: String,
+    pub(super) instance_id: Option<String>,
+    pub(super) generation: i32,
 }
 
 pub(super) struct GroupConsumer {
@@ -153,7 +153,13 @@ fn assign(joined: &JoinGroupResponse) -> Vec<SyncGroupRequestAssignment> {
 }
 
 fn requires_rejoin(code: ErrorCode) -> bool {
-    matches!(code, ErrorCode::REBALANCE_IN_PROGRESS | ErrorCode::ILLEGAL_GENERATION | ErrorCode::UNKNOWN_MEMBER_ID)
+    matches!(
+        code,
+        ErrorCode::REBALANCE_IN_PROGRESS
+            | ErrorCode::ILLEGAL_GENERATION
+            | ErrorCode::UNKNOWN_MEMBER_ID
+            | ErrorCode::STALE_MEMBER_EPOCH
+    )
 }
 
 /// Returns whether the request succeeded, or the error if the member must join again.
@@ -205,7 +211,12 @@ async fn read_partition(workload: &Rc<KafkaWorkload>, member: &Member, partition
     }
 }
 
-async fn commit(client: &mut KafkaClient, member: &Member, partition: i32, offset: i64) -> Result<bool, ErrorCode> {
+pub(super) async fn commit(
+    client: &mut KafkaClient,
+    member: &Member,
+    partition: i32,
+    offset: i64,
+) -> Result<bool, ErrorCode> {
     let generation = member.generation;
     let committed =
         OffsetCommitRequestPartition { partition_index: partition, committed_offset: offset, ..Default::default() };

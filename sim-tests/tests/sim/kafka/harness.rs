@@ -17,6 +17,7 @@ use weft_sim::plan::{Fault, Plan};
 use super::client::{KafkaClient, Route};
 use super::consumer::GroupConsumer;
 use super::history::Operation;
+use super::server_assigned::ServerAssignedConsumer;
 use super::workload::{KafkaWorkload, PARTITIONS, TOPIC, now};
 use super::{checks, producer};
 use crate::host::seeded;
@@ -48,6 +49,13 @@ pub(super) enum Membership {
     Changing,
 }
 
+/// The consumers' `group.protocol`.
+#[derive(Clone, Copy)]
+pub(super) enum Protocol {
+    Classic,
+    Consumer,
+}
+
 /// Requests from the clients' host to the loop that drives the simulation.
 enum Command {
     BeginFaults,
@@ -59,6 +67,10 @@ enum Command {
 ///
 /// `RUST_LOG=sim::kafka=debug` logs every operation of the clients.
 pub(super) fn run(plan: Plan, membership: Membership, steps: Vec<Step>) -> Vec<String> {
+    run_with(Protocol::Classic, plan, membership, steps)
+}
+
+pub(super) fn run_with(protocol: Protocol, plan: Plan, membership: Membership, steps: Vec<Step>) -> Vec<String> {
     let plan = Plan { kafka_port: Some(PORT), ..plan };
     seeded(plan.seed, move || {
         let notes = History::default();
@@ -67,7 +79,7 @@ pub(super) fn run(plan: Plan, membership: Membership, steps: Vec<Step>) -> Vec<S
             cluster.controls.iter().map(|node| format!("{}:{PORT}", cluster.sim.lookup(node.name.as_str())));
         let workload = Rc::new(KafkaWorkload::new(plan.seed, addresses.collect()));
         let (commands, mut received) = mpsc::unbounded_channel();
-        cluster.sim.client(CLIENTS, run_clients(workload.clone(), membership, steps, plan.storm, commands));
+        cluster.sim.client(CLIENTS, run_clients(workload.clone(), protocol, membership, steps, plan.storm, commands));
 
         let mut has_begun = false;
         let mut is_finished = false;
@@ -101,6 +113,7 @@ pub(super) fn run(plan: Plan, membership: Membership, steps: Vec<Step>) -> Vec<S
 
 async fn run_clients(
     workload: Rc<KafkaWorkload>,
+    protocol: Protocol,
     membership: Membership,
     steps: Vec<Step>,
     duration_min: Duration,
@@ -113,7 +126,10 @@ async fn run_clients(
     producers.spawn_local(producer::run(workload.clone(), 1, |_| Route::AnyNode));
     let mut readers = JoinSet::new();
     for number in 0..CONSUMERS {
-        readers.spawn_local(GroupConsumer::new(&workload, number).run());
+        match protocol {
+            Protocol::Classic => readers.spawn_local(GroupConsumer::new(&workload, number).run()),
+            Protocol::Consumer => readers.spawn_local(ServerAssignedConsumer::new(&workload, number).run()),
+        };
     }
     readers.spawn_local(audit(workload.clone()));
     while !is_group_settled(&workload) {
@@ -193,13 +209,16 @@ async fn audit(workload: Rc<KafkaWorkload>) {
     }
 }
 
-/// Returns whether all consumers have an assignment of the same generation.
+/// Returns whether all consumers have an assignment of the same generation or, in the consumer protocol, one partition.
 fn is_group_settled(workload: &KafkaWorkload) -> bool {
     let mut generations = BTreeMap::new();
     for entry in &workload.history.borrow().entries {
-        if let Operation::Assignment { consumer, generation, .. } = entry.operation {
-            generations.insert(consumer, generation);
-        }
+        match &entry.operation {
+            Operation::Assignment { consumer, generation, .. } => generations.insert(*consumer, *generation),
+            Operation::Ownership { consumer, partitions } if partitions.len() == 1 => generations.insert(*consumer, 0),
+            Operation::Ownership { consumer, .. } => generations.remove(consumer),
+            _ => None,
+        };
     }
     generations.len() == CONSUMERS as usize && generations.values().min() == generations.values().max()
 }

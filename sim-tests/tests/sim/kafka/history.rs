@@ -54,6 +54,11 @@ pub(super) enum Operation {
         generation: i32,
         partitions: Vec<i32>,
     },
+    /// In the consumer protocol: a consumer now reads exactly these partitions.
+    Ownership {
+        consumer: u32,
+        partitions: Vec<i32>,
+    },
     /// An error made a consumer join the group again.
     Rejoin {
         consumer: u32,

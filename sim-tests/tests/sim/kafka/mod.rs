@@ -7,6 +7,7 @@ mod harness;
 mod history;
 mod producer;
 mod reads;
+mod server_assigned;
 mod workload;
 
 use std::time::Duration;
@@ -15,7 +16,7 @@ use weft_sim::plan::{Fault, Plan};
 
 use self::client::Route;
 use self::consumer::SESSION_TIMEOUT;
-use self::harness::{Membership, Step, Target, run};
+use self::harness::{Membership, Protocol, Step, Target, run, run_with};
 use crate::scenarios::{ms, seeds};
 
 const COORDINATOR: Target = Target::Broker(Route::Coordinator);
@@ -107,6 +108,27 @@ fn network_faults_during_rebalances_lose_nothing() {
             Step(LEADER, |node| Fault::Cut { nodes: [node, (node + 1) % 3], lasts: ms(4_000) }, ms(6_000)),
         ];
         run(Plan::calm(seed), Membership::Changing, steps);
+    }
+}
+
+#[test]
+fn consumer_protocol_moves_no_partition_in_a_failover() {
+    for seed in seeds([3571, 3572, 3573, 3574]) {
+        let steps = vec![Step(COORDINATOR, kill, ms(4_000)), Step(COORDINATOR, isolate, LONG_OUTAGE + ms(2_000))];
+        run_with(Protocol::Consumer, Plan::calm(seed), Membership::Stable, steps);
+    }
+}
+
+#[test]
+fn consumer_protocol_keeps_one_owner_while_members_and_coordinators_restart() {
+    for seed in seeds([3581, 3582, 3583, 3584, 3585, 3586]) {
+        let steps = vec![
+            Step(COORDINATOR, kill, ms(5_000)),
+            Step(COORDINATOR, power_loss, ms(5_000)),
+            Step(COORDINATOR, |node| Fault::Pause { node, lasts: ms(5_000) }, ms(7_000)),
+            Step(COORDINATOR, |from| Fault::OneWay { from, lasts: ms(4_000) }, ms(6_000)),
+        ];
+        run_with(Protocol::Consumer, Plan::calm(seed), Membership::Changing, steps);
     }
 }
 

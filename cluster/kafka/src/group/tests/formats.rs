@@ -5,7 +5,8 @@ use weft_cluster_base::testing;
 use weft_fuzz::golden;
 use weft_proto::internal::v1::kafka_group_command::Command;
 use weft_proto::internal::v1::{
-    KafkaDeleteGroup, KafkaDeleteOffsets, KafkaExpire, KafkaMemberRecord, KafkaMembershipRecord, ShardEntry, ShardState,
+    KafkaDeleteGroup, KafkaDeleteOffsets, KafkaExpire, KafkaIdleGroup, KafkaMemberRecord, KafkaMembershipRecord,
+    ShardEntry, ShardState,
 };
 
 use super::*;
@@ -67,6 +68,43 @@ fn commands_and_state_do_not_change() {
     golden("kafka-group-state", &state().encode_to_vec());
 }
 
+/// Returns the commands and the state of a group that uses the fields of feature level 4.
+fn level_4_group() -> (ShardEntry, ShardState) {
+    let mut shard = Shard::new();
+    shard.coordinator.set_level(EXTENDED_GROUPS_LEVEL);
+    let offsets = vec![KafkaOffset { leader_epoch: Some(5), ..offset(0, 9) }];
+    let requests = [
+        Request::ConsumerHeartbeat(consumer_protocol::join("a", "host")),
+        Request::Commit(KafkaCommit { member: Some(member("a", 1)), offsets, principal: "app".into() }),
+        Request::ConsumerHeartbeat(consumer_protocol::join("b", "")),
+    ];
+    let mut commands = Vec::new();
+    for request in requests {
+        let stamp = shard.stamp();
+        for (_, command) in shard.decide(vec![(request, stamp)]).1.commands {
+            assert_eq!(shard.apply(command.clone()), Ok(Code::None));
+            commands.push(command);
+        }
+    }
+    let evicted = vec![KafkaIdleGroup { namespace: "default".into(), group: "old".into(), active_ms: 3 }];
+    let command = Some(Command::Expire(KafkaExpire { evicted, ..Default::default() }));
+    commands.push(KafkaGroupCommand { epoch: 1, command, ..Default::default() });
+    let entry = ShardEntry { kafka_groups: commands, ..ShardEntry::default() };
+    (entry, ShardState { kafka_groups: shard.store.to_proto(), ..ShardState::default() })
+}
+
+#[test]
+fn commands_and_state_of_level_4_do_not_change() {
+    let (entry, state) = level_4_group();
+    golden("kafka-consumer-group-commands", &entry.encode_to_vec());
+    golden("kafka-consumer-group-state", &state.encode_to_vec());
+    let heartbeat = Request::ConsumerHeartbeat(consumer_protocol::join("a", "host"));
+    golden(
+        "kafka-consumer-heartbeat",
+        &KafkaGroupRequest { request: Some(heartbeat), ..Default::default() }.encode_to_vec(),
+    );
+}
+
 #[test]
 fn groups_keep_their_shards() {
     let cases =
@@ -78,7 +116,7 @@ fn groups_keep_their_shards() {
 
 #[test]
 fn fuzz_kafka_group_commands() {
-    weft_fuzz::run(&[entry().encode_to_vec(), state().encode_to_vec()], |input| {
+    weft_fuzz::run(&[entry().encode_to_vec(), state().encode_to_vec(), level_4_group().1.encode_to_vec()], |input| {
         let records = ShardState::decode(input).map(|state| state.kafka_groups).unwrap_or_default();
         let mut store = GroupStore::from_proto(records);
         for command in ShardEntry::decode(input).map(|entry| entry.kafka_groups).unwrap_or_default() {

@@ -1,5 +1,8 @@
 //! A coordinator together with the shard state that it writes to.
 
+mod consumer_model;
+mod consumer_protocol;
+mod eviction;
 mod formats;
 mod model;
 mod offsets;

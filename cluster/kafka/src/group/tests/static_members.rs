@@ -68,3 +68,21 @@ fn an_administrator_removes_a_member_by_its_instance_id() {
     assert_eq!(shard.call(Request::Leave(KafkaLeave { members })).left, results);
     assert_eq!(shard.summary(), (Phase::PreparingRebalance, 1, "a".into()));
 }
+
+#[test]
+fn a_restart_with_an_outdated_assignment_starts_one_rebalance() {
+    let mut shard = Shard::stable(&[static_join("a", "host-a")]);
+    let join = KafkaJoin { assignment_is_outdated: true, ..static_join("new", "host-a") };
+    assert_eq!(shard.call(Request::Join(join.clone())).joined.unwrap().generation, 2);
+    shard.call(sync(instance("new", "host-a", 2), &["new"]));
+    assert_eq!(shard.call(Request::Join(join)).joined.unwrap().generation, 2, "a retry");
+}
+
+#[test]
+fn a_restarted_leader_that_can_skip_the_assignment_stays_leader() {
+    let mut shard = pair();
+    let join = KafkaJoin { can_skip_assignment: true, ..static_join("new", "host-a") };
+    let joined = shard.call(Request::Join(join)).joined.unwrap();
+    assert_eq!((joined.generation, &*joined.leader, joined.members.len(), joined.skip_assignment), (1, "new", 2, true));
+    assert_eq!(shard.call(sync(instance("new", "host-a", 1), &[])).assignment, "a");
+}

@@ -11,7 +11,9 @@ use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_host::testing::MemoryDisk;
 use weft_kafka_wire::consumer::Subscription;
 use weft_proto::internal::v1::registry_command::Command;
-use weft_proto::internal::v1::{GrantRole, KafkaJoin, KafkaMemberRef, KafkaProtocol, SetRole};
+use weft_proto::internal::v1::{
+    GrantRole, KafkaConsumerHeartbeat, KafkaJoin, KafkaMemberRef, KafkaProtocol, KafkaTopicNames, SetRole,
+};
 use weft_proto::v1::Permission;
 
 use super::*;
@@ -52,20 +54,25 @@ impl Fixture {
 
     /// Returns a caller that may subscribe to one topic.
     async fn subscriber(&self, namespace: &str, topic: &str) -> Caller {
-        let name = format!("{namespace}-{topic}");
+        self.grant(format!("{namespace}-{topic}"), Permission::Subscribe, namespace, &[topic]).await
+    }
+
+    /// Returns the principal before any dot in `name`, after granting it a role that replaces any other of that name.
+    async fn grant(&self, name: String, permission: Permission, namespace: &str, topics: &[&str]) -> Caller {
+        let principal = name.split('.').next().unwrap_or_default();
         let role = v1::Role {
             name: name.clone(),
-            allows: vec![Permission::Subscribe.into()],
+            allows: vec![permission.into()],
             namespaces: vec![namespace.into()],
-            topics: vec![topic.into()],
+            topics: topics.iter().map(|topic| (*topic).to_owned()).collect(),
             ..v1::Role::default()
         };
-        let grant = v1::Grant { role: name.clone(), to: name.clone() };
+        let grant = v1::Grant { role: name.clone(), to: principal.to_owned() };
         let grant = GrantRole { grant: Some(grant), undo: false };
         for command in [Command::SetRole(SetRole { role: Some(role) }), Command::GrantRole(grant)] {
             self.groups.store.change(&self.admin, command).await.expect("a valid role");
         }
-        Caller::authenticated(&name, Credential::Certificate)
+        Caller::authenticated(principal, Credential::Certificate)
     }
 
     /// Appends events to partition 0 of `orders`.
@@ -96,8 +103,9 @@ impl Fixture {
         Ok(group.offsets.into_iter().map(|it| (it.topic, it.offset, it.lag)).collect())
     }
 
-    async fn join(&self, caller: &Caller, topic: &str) -> Result<KafkaGroupError, ErrorCode> {
-        let metadata = Subscription { topics: vec![topic.into()], user_data: None }.encode();
+    async fn join(&self, caller: &Caller, topics: &str) -> Result<KafkaGroupError, ErrorCode> {
+        let metadata =
+            Subscription { topics: topics.split(' ').map(str::to_owned).collect(), user_data: None }.encode();
         let join = KafkaJoin {
             member: Some(KafkaMemberRef { instance_id: "worker-1".into(), ..KafkaMemberRef::default() }),
             session_timeout_ms: 600_000,
@@ -201,6 +209,59 @@ async fn another_team_cannot_disturb_a_group() {
 
     let denial = fixture.audit.try_recv().expect("denials are audited");
     assert_eq!((&*denial.who, &*denial.what, denial.on), ("default-orders", "join Kafka group", BILLING.to_string()));
+    fixture.node.stop().await;
+}
+
+#[tokio::test]
+async fn an_application_keeps_its_group_when_its_role_loses_topics() {
+    let fixture = Fixture::start().await;
+    let role = async |topics: &[&str]| fixture.grant("app".into(), Permission::Subscribe, "default", topics).await;
+    let app = role(&["orders", "refunds"]).await;
+    assert_eq!(fixture.set(&fixture.admin, &[("orders", 0, 0), ("refunds", 0, 0)]).await, Ok(()));
+
+    role(&["orders"]).await;
+    assert_eq!(fixture.join(&app, "orders").await, Ok(KafkaGroupError::None));
+    assert_eq!(fixture.positions(&app).await, Ok(vec![("orders".into(), 0, Some(0))]));
+    assert_eq!(fixture.groups.list(&app, "").await.expect("all coordinators respond")[0].topics, ["orders"]);
+    assert_eq!(fixture.evict(&app).await, Ok(()));
+    assert_eq!(fixture.delete(&app).await, Err(ErrorCode::PermissionDenied));
+
+    // Without any of the group's topics, only its commits identify the application.
+    assert_eq!(fixture.set(&app, &[("orders", 0, 0)]).await, Ok(()));
+    assert_eq!(fixture.set(&fixture.admin, &[("orders", 0, 0)]).await, Ok(()));
+    role(&["returns"]).await;
+    assert_eq!(fixture.join(&app, "returns").await, Ok(KafkaGroupError::None));
+    fixture.node.stop().await;
+}
+
+#[tokio::test]
+async fn a_pattern_may_match_a_topic_that_is_visible_but_not_readable() {
+    let fixture = Fixture::start().await;
+    fixture.grant("app.read".into(), Permission::Subscribe, "default", &["orders"]).await;
+    let app = fixture.grant("app.write".into(), Permission::Publish, "default", &["refunds"]).await;
+    assert_eq!(fixture.join(&app, "orders refunds").await, Ok(KafkaGroupError::None));
+    let committed =
+        fixture.groups.committed(&app, BILLING, Some(&["orders", "refunds"])).await.expect("it is a member");
+    assert!(committed.values().all(Result::is_ok), "{committed:?}");
+    assert_eq!(fixture.evict(&app).await, Ok(()));
+
+    // In the consumer protocol, such a topic is not assigned.
+    let join = KafkaConsumerHeartbeat { member_id: "m".into(), regex: Some(".*".into()), ..Default::default() };
+    let names = Some(KafkaTopicNames { names: vec!["orders".into(), "secret".into()] });
+    let named =
+        fixture.groups.consumer_heartbeat(&app, BILLING, KafkaConsumerHeartbeat { names, ..join.clone() }).await;
+    assert!(matches!(named, Err(HeartbeatError::TopicDenied(_))), "{named:?}");
+    fixture.groups.consumer_heartbeat(&app, BILLING, join.clone()).await.expect("it may use the group");
+    let group = fixture.groups.describe(&app, BILLING).await.expect("as before");
+    let orders = v1::KafkaAssignment { topic: "orders".into(), partitions: vec![0, 1] };
+    assert_eq!((&*group.protocol, &group.members[0].assignments), ("server/uniform", &vec![orders]));
+
+    let outsider = fixture.subscriber("default", "refunds").await;
+    let denied = fixture.groups.consumer_heartbeat(&outsider, BILLING, join).await;
+    assert!(
+        matches!(&denied, Err(HeartbeatError::Group(it)) if it.code() == ErrorCode::PermissionDenied),
+        "{denied:?}"
+    );
     fixture.node.stop().await;
 }
 

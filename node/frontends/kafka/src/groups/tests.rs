@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use weft_cluster_kafka::group::OFFSET_METADATA_BYTES_MAX;
 use weft_kafka_wire::consumer::Subscription;
+use weft_kafka_wire::messages::consumer_group_describe::ConsumerGroupDescribeRequest;
+use weft_kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use weft_kafka_wire::messages::delete_groups::DeleteGroupsRequest;
 use weft_kafka_wire::messages::describe_groups::{DescribeGroupsRequest, DescribedGroup};
 use weft_kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
@@ -16,7 +18,9 @@ use weft_kafka_wire::messages::offset_commit::{
 use weft_kafka_wire::messages::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
-use weft_kafka_wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic, OffsetFetchResponse};
+use weft_kafka_wire::messages::offset_fetch::{
+    OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchResponse,
+};
 use weft_kafka_wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
 use weft_kafka_wire::{decode_response, encode_response};
 use weft_proto::v1::ErrorCode as WeftCode;
@@ -39,8 +43,8 @@ async fn commit(context: &RequestContext, member: (&str, i32), offsets: &[(&str,
         partitions: vec![OffsetCommitRequestPartition {
             partition_index,
             committed_offset: 7,
+            committed_leader_epoch: 3,
             committed_metadata: Some(metadata.into()),
-            ..OffsetCommitRequestPartition::default()
         }],
     };
     let request = OffsetCommitRequest {
@@ -143,6 +147,89 @@ async fn a_member_joins_commits_and_leaves() {
     assert_eq!(delete_offset(context).await, ErrorCode::NONE);
     assert_eq!(fetch(context, None).await, [(1, 7, ErrorCode::NONE)]);
     assert_eq!([delete(context).await, delete(context).await], [ErrorCode::NONE, ErrorCode::GROUP_ID_NOT_FOUND]);
+}
+
+fn consumer_join() -> ConsumerGroupHeartbeatRequest {
+    ConsumerGroupHeartbeatRequest {
+        group_id: GROUP.into(),
+        member_id: "m".into(),
+        rebalance_timeout_ms: 1_000,
+        subscribed_topic_regex: Some("[s-u]".into()),
+        topic_partitions: Some(Vec::new()),
+        ..Default::default()
+    }
+}
+
+#[tokio::test]
+async fn a_member_of_the_consumer_protocol_is_assigned_described_and_listed() {
+    let server = TestServer::start(KafkaConfig::default()).await;
+    server.node.topic(2).await;
+    let context = &balanced(&server, 6);
+    let joined = consumer_group_heartbeat(context, consumer_join()).await;
+    let assigned = joined.assignment.expect("a join returns an assignment").topic_partitions;
+    assert_eq!(
+        (joined.member_epoch, joined.heartbeat_interval_ms, &assigned[0].partitions[..]),
+        (1, 5_000, &[0, 1][..])
+    );
+    assert_eq!(commit(context, ("m", 1), &[("t", 0, "")]).await, [ErrorCode::NONE]);
+    assert_eq!(commit(context, ("m", 2), &[("t", 0, "")]).await, [ErrorCode::STALE_MEMBER_EPOCH]);
+    assert_eq!(delete_offset(context).await, ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC);
+
+    let request =
+        ConsumerGroupDescribeRequest { group_ids: vec![GROUP.into(), "missing".into()], ..Default::default() };
+    let groups = consumer_group_describe(context, request).await.groups;
+    let topic = &groups[0].members[0].assignment.topic_partitions[0];
+    assert_eq!((&*groups[0].group_state, &*topic.topic_name, topic.topic_id), ("Stable", "t", assigned[0].topic_id));
+    assert_eq!([groups[1].error_code, describe(context).await.error_code], [ErrorCode::GROUP_ID_NOT_FOUND; 2]);
+    for (state, kind, count) in [("STABLE", "Consumer", 1), ("Empty", "consumer", 0), ("Stable", "classic", 0)] {
+        let request = ListGroupsRequest { states_filter: vec![state.into()], types_filter: vec![kind.into()] };
+        assert_eq!(list_groups(context, request).await.groups.len(), count, "{state} {kind}");
+    }
+}
+
+#[tokio::test]
+async fn rejects_invalid_consumer_heartbeats_with_a_reason() {
+    type Change = fn(&mut ConsumerGroupHeartbeatRequest);
+    let server = TestServer::start(KafkaConfig::default()).await;
+    let cases: [(Change, ErrorCode); 8] = [
+        (|it| it.group_id.clear(), ErrorCode::INVALID_REQUEST),
+        (|it| it.member_id.clear(), ErrorCode::INVALID_REQUEST),
+        (|it| it.member_epoch = -2, ErrorCode::INVALID_REQUEST),
+        (|it| it.member_epoch = -3, ErrorCode::INVALID_REQUEST),
+        (|it| it.rebalance_timeout_ms = -1, ErrorCode::INVALID_REQUEST),
+        (|it| it.subscribed_topic_regex = None, ErrorCode::INVALID_REQUEST),
+        (|it| it.subscribed_topic_regex = Some("[".into()), ErrorCode::INVALID_REGULAR_EXPRESSION),
+        (|it| it.server_assignor = Some("sticky".into()), ErrorCode::UNSUPPORTED_ASSIGNOR),
+    ];
+    for (index, (change, code)) in cases.into_iter().enumerate() {
+        let mut request = consumer_join();
+        change(&mut request);
+        let response = consumer_group_heartbeat(&server.context(1), request).await;
+        assert_eq!((response.error_code, response.error_message.is_some()), (code, true), "case {index}");
+    }
+    let anonymous = ConsumerGroupHeartbeatRequest { member_id: String::new(), ..consumer_join() };
+    assert!(consumer_group_heartbeat(&server.context(0), anonymous).await.member_id.is_some_and(|id| id.len() > 32));
+}
+
+#[tokio::test]
+async fn answers_each_group_of_a_batch() {
+    let server = TestServer::start(KafkaConfig::default()).await;
+    server.node.topic(1).await;
+    let context = &balanced(&server, 8);
+    assert_eq!(commit(context, ("", -1), &[("t", 0, "")]).await, [ErrorCode::NONE]);
+    let names = [GROUP, "", "missing"].map(str::to_owned);
+    let codes = [ErrorCode::NONE, ErrorCode::INVALID_GROUP_ID, ErrorCode::NONE];
+
+    let request = FindCoordinatorRequest { coordinator_keys: names.to_vec(), ..Default::default() };
+    assert_eq!(
+        Vec::from_iter(find_coordinator(context, request).await.coordinators.iter().map(|it| it.error_code)),
+        codes
+    );
+    let groups = names.map(|group_id| OffsetFetchRequestGroup { group_id, ..Default::default() }).into();
+    let groups = offset_fetch(context, OffsetFetchRequest { groups, ..Default::default() }).await.groups;
+    assert_eq!(Vec::from_iter(groups.iter().map(|it| it.error_code)), codes);
+    let stored = &groups[0].topics[0].partitions[0];
+    assert_eq!((stored.committed_offset, stored.committed_leader_epoch, groups[2].topics.len()), (7, 3, 0));
 }
 
 #[tokio::test]

@@ -75,10 +75,27 @@ pub(super) fn conflicting_assignments(history: &KafkaHistory) -> Vec<String> {
     violations
 }
 
-/// While the consumers stay alive, the failure or restart of a node does not make any of them rejoin.
+/// In the consumer protocol, a partition has one owner at any time.
+pub(super) fn shared_partitions(history: &KafkaHistory) -> Vec<String> {
+    let mut owners = BTreeMap::new();
+    let mut violations = Vec::new();
+    for entry in &history.entries {
+        let Operation::Ownership { consumer, partitions } = &entry.operation else { continue };
+        owners.retain(|_, owner| *owner != consumer);
+        for partition in partitions {
+            if let Some(owner) = owners.insert(partition, consumer) {
+                violations.push(format!("{entry:?}, but consumer {owner} still has partition {partition}"));
+            }
+        }
+    }
+    violations
+}
+
+/// While the consumers stay alive, the failure or restart of a node does not make any of them rejoin, or move a partition.
 pub(super) fn forced_rebalances(history: &KafkaHistory) -> Vec<String> {
     let Some(stable_from) = history.stable_from else { return Vec::new() };
     let later = history.entries.iter().filter(|entry| entry.ended > stable_from);
-    let rejoins = later.filter(|entry| matches!(entry.operation, Operation::Rejoin { .. }));
+    let rejoins =
+        later.filter(|entry| matches!(entry.operation, Operation::Rejoin { .. } | Operation::Ownership { .. }));
     rejoins.map(|entry| format!("{entry:?}")).collect()
 }

@@ -8,7 +8,7 @@ use super::history::{KafkaHistory, Operation};
 
 type Check = fn(&KafkaHistory) -> Vec<String>;
 
-const CHECKS: [(&str, Check); 9] = [
+const CHECKS: [(&str, Check); 10] = [
     ("lost write", records::lost_writes),
     ("duplicate", records::duplicates),
     ("order", records::reordered_records),
@@ -16,6 +16,7 @@ const CHECKS: [(&str, Check); 9] = [
     ("stale commit", groups::stale_commits),
     ("fencing", groups::unfenced_commits),
     ("assignment", groups::conflicting_assignments),
+    ("ownership", groups::shared_partitions),
     ("rebalance", groups::forced_rebalances),
     ("fatal error", fatal_errors),
 ];

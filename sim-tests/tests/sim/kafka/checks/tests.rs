@@ -120,6 +120,13 @@ fn detects_unfenced_commits_and_conflicting_assignments() {
 }
 
 #[test]
+fn detects_a_partition_with_two_owners() {
+    let owns = |consumer, partitions: &[i32]| Operation::Ownership { consumer, partitions: partitions.to_vec() };
+    assert_fails(&history(&[], vec![owns(0, &[0, 1]), owns(0, &[0]), owns(1, &[1])]), &[]);
+    assert_fails(&history(&[], vec![owns(0, &[0, 1]), owns(1, &[1])]), &["ownership"]);
+}
+
+#[test]
 fn detects_a_rebalance_of_a_stable_group() {
     let mut history = history(&[], vec![Operation::Rejoin { consumer: 0, reason: "UNKNOWN_MEMBER_ID" }]);
     history.stable_from = Some(ms(20));
