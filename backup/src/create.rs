@@ -62,7 +62,8 @@ pub async fn create(
                 topic: topic.name.clone(),
                 partition,
                 start: offsets.start_offset(),
-                end: offsets.end_offset(),
+                end: offsets.stable_offset.unwrap_or(offsets.end_offset()),
+                is_transactional: offsets.stable_offset.is_some(),
                 gaps: offsets.gaps.clone(),
                 compacted: *compacted,
                 allows_gaps: status.feature_level >= SPARSE_OBJECTS_LEVEL,
@@ -71,6 +72,13 @@ pub async fn create(
                 progress: progress.clone(),
                 written: 0,
             };
+            warnings.extend((copy.end < offsets.end_offset()).then(|| {
+                format!(
+                    "partition {partition} of topic {} has an open Kafka transaction, so the backup may omit its events from offset {} on",
+                    topic.full_name(),
+                    copy.end
+                )
+            }));
             copies.push((number, partition, copy));
         }
     }

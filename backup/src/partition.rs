@@ -1,7 +1,7 @@
 //! Copies one partition's events to the backup location, reusing the objects that are already there.
 
 use weft_proto::v1::OffsetGap;
-use weft_sdk::{Client, ErrorCode, StartAt};
+use weft_sdk::{Client, ErrorCode, Observer, StartAt};
 
 use crate::definitions::describe_fully;
 use crate::error::Error;
@@ -25,6 +25,8 @@ pub(crate) struct PartitionBackup {
     pub(crate) gaps: Vec<OffsetGap>,
     /// Whether the topic is compacted, so that events can disappear during the copy.
     pub(crate) compacted: bool,
+    /// Whether Kafka transactions use the partition, so that its last offsets can be aborted.
+    pub(crate) is_transactional: bool,
     /// Whether an object can have gaps.
     pub(crate) allows_gaps: bool,
     /// The delayed events and redeliveries to export in addition to the events.
@@ -41,6 +43,9 @@ impl PartitionBackup {
     pub(crate) async fn run(mut self) -> Result<(Partition, u64), Error> {
         let exported = self.export().await?;
         let objects = self.events().await?;
+        if self.is_transactional {
+            self.end = objects.last().map_or(self.start, |last| last.end);
+        }
         Ok((Partition { start: Some(self.start), end: self.end, objects, ..exported }, self.written))
     }
 
@@ -73,14 +78,27 @@ impl PartitionBackup {
         // older copies assigns the same offsets again.
         let from = if last.is_some() { at - 1 } else { at };
         let partition = u32::try_from(self.partition).expect("a topic has at most 1,024");
-        let subscriber = self.client.subscriber(&self.topic).partition(partition);
-        let subscriber = subscriber.start(StartAt::Offset(from));
-        let subscriber = if self.compacted { subscriber } else { subscriber.until_end() };
-        let mut observer = subscriber.observe().await?;
+        let mut observer = self.observe(partition, from).await?;
+        let mut observed_end = self.end;
         let mut writer = ObjectWriter::default();
         let mut gaps = false;
         while at < self.end || last.is_some() {
-            let Some(stored) = observer.next_batch().await? else { break };
+            let Some(stored) = observer.next_batch().await? else {
+                if !self.is_transactional || last.is_some() {
+                    break;
+                }
+                // The remaining offsets have no events. Compaction may have removed some, like those of any other gap.
+                gaps |= at < observed_end;
+                at = at.max(observed_end);
+                if self.compacted && std::mem::take(&mut gaps) {
+                    self.end = self.end.max(self.current_offsets().await?.1);
+                }
+                observed_end = self.end;
+                if at < self.end {
+                    observer = self.observe(partition, at).await?;
+                }
+                continue;
+            };
             let header = stored.batch.header();
             if let Some(last) = last.take() {
                 if (header.term, header.raft_index, header.end_offset()) != (last.term, last.index, last.end) {
@@ -113,6 +131,13 @@ impl PartitionBackup {
         Ok(Some(objects))
     }
 
+    /// Reads from an offset on. Only a compacted partition is followed past its end, and only if an event is certain to arrive.
+    async fn observe(&self, partition: u32, from: u64) -> Result<Observer, Error> {
+        let subscriber = self.client.subscriber(&self.topic).partition(partition).start(StartAt::Offset(from));
+        let subscriber = if self.compacted && !self.is_transactional { subscriber } else { subscriber.until_end() };
+        Ok(subscriber.observe().await?)
+    }
+
     /// Writes the gathered batches, if any, as an object in `directory`.
     pub(crate) async fn write(
         &mut self,
@@ -126,12 +151,15 @@ impl PartitionBackup {
         Ok(Some(object))
     }
 
-    /// Returns the partition's current start and end offsets.
+    /// Returns the partition's current start, and the end of its decided events.
     async fn current_offsets(&self) -> Result<(u64, u64), Error> {
         let described = describe_fully(&self.client, &self.topic).await?;
         let held = described.partitions.get(self.partition);
         Ok(held.map_or((0, 0), |partition| {
-            (partition.start_offset.unwrap_or_default(), partition.end_offset.unwrap_or_default())
+            (
+                partition.start_offset.unwrap_or_default(),
+                partition.stable_offset.or(partition.end_offset).unwrap_or_default(),
+            )
         }))
     }
 }

@@ -24,7 +24,9 @@ use weft_cli_base::{context, help};
 use weft_cli_client::{
     access, apply, call, check, cluster, health, login, namespace, schema, service, tap, thrift, top, why,
 };
-use weft_cli_events::{backup, event, file, flow, get, group, handler, publish, request, schedule, subscribe, topic};
+use weft_cli_events::{
+    backup, event, file, flow, get, group, handler, publish, request, schedule, subscribe, topic, transaction,
+};
 use weft_cli_node::{bundle, ca, config, dev, pre_stop, recover, shard, start};
 use weft_host::threads;
 
@@ -138,6 +140,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
             flow::run(topic.as_deref(), group.as_deref(), within, &target, &mut output).await?;
         }
         Command::Handler(command) => handler::run(command, &target, &mut output).await?,
+        Command::Transaction(command) => transaction::run(command, &target, &mut output).await?,
         Command::Publish(publish) => publish::run(*publish, &target, &mut output).await?,
         Command::Event(command) => event::run(command, &target, &mut output).await?,
         Command::Schedule(command) => schedule::run(command, &target, &mut output).await?,

@@ -28,6 +28,7 @@ mod thrift;
 mod time;
 mod tls;
 mod topic;
+mod transaction;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -65,6 +66,7 @@ pub use target::TargetFlags;
 pub use thrift::{Thrift, ThriftCall};
 pub use tls::TlsFlags;
 pub use topic::{RetentionFlags, Topic, TruncateTopic};
+pub use transaction::Transaction;
 
 /// A service mesh and an event bus in one binary.
 #[derive(Debug, Parser)]
@@ -132,6 +134,9 @@ pub enum Command {
     /// Manage consumer groups and dead-lettered events.
     #[command(subcommand)]
     Group(Group),
+    /// List and abort the transactions of Kafka producers.
+    #[command(subcommand)]
+    Transaction(Transaction),
     /// Show the throughput, lag and latency of consumer groups.
     ///
     /// Times are averages over the last 30 to 60 seconds. For a single group, the predictions of an M/M/c queueing

@@ -21,3 +21,4 @@ mod retention;
 pub mod schedule;
 pub mod subscribe;
 pub mod topic;
+pub mod transaction;

@@ -96,6 +96,8 @@ pub trait Backend: Send + Sync + 'static {
     fn may_see_kafka_group(&self, namespace: &str, topics: &[String]) -> bool;
     /// Resets a Kafka group's offsets in one topic, and returns the number of partitions.
     fn seek_kafka_group(&self, seek: v1::SeekGroupRequest) -> BackendFuture<'_, usize>;
+    /// The open Kafka transactions of a namespace that the viewer may see, oldest first. `*` selects all namespaces.
+    fn kafka_transactions<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::KafkaTransaction>>;
     /// Deletes a Kafka group and its offsets.
     fn delete_kafka_group<'a>(&'a self, namespace: &'a str, group: &'a str) -> BackendFuture<'a, ()>;
 

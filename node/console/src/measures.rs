@@ -1,5 +1,8 @@
 //! Parses the node's own `/metrics` page.
 
+/// The age from which an open Kafka transaction is reported as a problem, in milliseconds.
+pub const LONG_TRANSACTION_MS: u64 = 30_000;
+
 /// One sample of a metric, with its labels.
 #[derive(Debug, PartialEq)]
 pub struct MetricSample<'a> {

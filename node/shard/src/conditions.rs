@@ -149,6 +149,7 @@ pub(super) async fn evaluate(replica: &Arc<ShardReplica>, works: Vec<Work>) -> V
 async fn decide(replica: &Arc<ShardReplica>, append: &mut Append, log_index: u64) -> Result<Option<Append>, Error> {
     let partition = append.partition;
     let Some(queued) = append.condition.as_deref_mut() else { return Ok(None) };
+    replica.check_decided(partition, &queued.envelope_hashes).await?;
     let approved = ConditionVerdict { log_index, holds: true };
     match &queued.check {
         Check::Expiry { keys, cause } => {

@@ -232,6 +232,15 @@ impl Backend for ConsoleBackend {
         })
     }
 
+    fn kafka_transactions<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::KafkaTransaction>> {
+        Box::pin(async move {
+            let transactions = self.kafka_groups.transactions();
+            let listed =
+                tokio::time::timeout(KAFKA_GROUPS_TIMEOUT, transactions.list(&self.caller, namespace, false)).await;
+            listed.map_err(|_| error(ErrorCode::NoOwner, "the leader of a shard is not responding"))?
+        })
+    }
+
     fn kafka_group<'a>(&'a self, namespace: &'a str, group: &'a str) -> BackendFuture<'a, v1::KafkaGroup> {
         Box::pin(async { self.kafka_groups.describe(&self.caller, KafkaGroupId::new(namespace, group)?).await })
     }

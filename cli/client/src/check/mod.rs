@@ -20,7 +20,7 @@ use weft_sdk::{ClusterStatus, ErrorCode, Member};
 
 use super::admin_port::AdminPort;
 
-/// Time limit for a node to respond to an unauthenticated probe.
+/// Time limit for a node to respond to an unauthenticated probe, and for the list of transactions.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of nodes that are probed concurrently.
 const PROBES_AT_ONCE: usize = 64;
@@ -59,6 +59,7 @@ pub async fn collect_findings(
     let mut of_cluster = check::cluster(status, members);
     of_cluster.extend(access(members, target).await);
     of_cluster.extend(services(target).await);
+    of_cluster.extend(transactions(target).await);
     let mut found: Vec<NodeFinding> =
         of_cluster.into_iter().map(|finding| NodeFinding { node: String::new(), finding }).collect();
     let mut unseen = Vec::new();
@@ -85,6 +86,12 @@ async fn services(target: &Target) -> Vec<Finding> {
     let services = client.in_namespace(ALL_NAMESPACES).services().list().await.unwrap_or_default();
     findings.extend(warnings::unassigned_slots(&services));
     findings
+}
+
+/// Checks the open Kafka transactions of all namespaces. A cluster that cannot list them gives no finding.
+async fn transactions(target: &Target) -> Option<Finding> {
+    let transactions = target.connect().await.ok()?.in_namespace(ALL_NAMESPACES).kafka_transactions();
+    warnings::open_transactions(&tokio::time::timeout(PROBE_TIMEOUT, transactions.list_open()).await.ok()?.ok()?)
 }
 
 /// Probes whether each node enforces access control, by listing the roles without credentials. A node that is

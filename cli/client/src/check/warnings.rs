@@ -1,8 +1,9 @@
-//! Warnings about single services. They are not problems of the cluster, whose health gates rolling upgrades.
+//! Warnings about single services and transactions. They are not problems of the cluster, whose health gates rolling upgrades.
 
-use weft_cli_base::output::plural;
+use weft_cli_base::output::{duration, plural};
 use weft_cluster_registry::operate::check::{Finding, Verdict};
-use weft_console::measures::value;
+use weft_console::measures::{LONG_TRANSACTION_MS, value};
+use weft_sdk::kafka_transactions::KafkaTransaction;
 use weft_sdk::{Balance, Service};
 
 /// Reports the faults of Kubernetes service discovery in a node's metrics. Only the registry leader has any.
@@ -33,9 +34,44 @@ pub(super) fn unassigned_slots(services: &[Service]) -> Option<Finding> {
     })
 }
 
+/// Reports the age of the oldest of the open transactions, which are in that order.
+pub(super) fn open_transactions(open: &[KafkaTransaction]) -> Option<Finding> {
+    let KafkaTransaction { transactional_id, namespace, age_ms, timeout_ms, .. } = open.first()?;
+    let message =
+        format!("{} open; the oldest, {transactional_id:?}, for {}", open.len(), duration(age_ms / 1_000 * 1_000));
+    if *age_ms < LONG_TRANSACTION_MS {
+        return Some(Finding { about: "transactions", verdict: Verdict::Ok, message, remedy: String::new() });
+    }
+    // The ID is a client's text, and the remedy may be pasted into a shell.
+    let is_plain =
+        |id: &str| !id.starts_with('-') && id.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it));
+    let id = if is_plain(transactional_id) { transactional_id.as_str() } else { "ID" };
+    Some(Finding {
+        about: "transactions",
+        verdict: Verdict::Warn,
+        message: format!(
+            "{message}: its partitions' readers wait for it, for up to {}",
+            duration((*timeout_ms).into())
+        ),
+        remedy: format!("if its producer is gone: weft transaction abort {id} --namespace {namespace}"),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_long_transaction_is_a_warning() {
+        let finding = |id: &str, age_ms| {
+            let open = KafkaTransaction { transactional_id: id.into(), age_ms, ..KafkaTransaction::default() };
+            open_transactions(&[open]).expect("a finding")
+        };
+        assert_eq!((open_transactions(&[]), finding("a", 100).verdict), (None, Verdict::Ok));
+        let long = finding("sink-1", LONG_TRANSACTION_MS);
+        assert!(long.verdict == Verdict::Warn && long.remedy.contains("abort sink-1 "), "{long:?}");
+        assert!(finding("a; reboot", LONG_TRANSACTION_MS).remedy.contains("abort ID "));
+    }
 
     #[test]
     fn kubernetes_faults_are_reported() {

@@ -76,6 +76,12 @@ impl PartitionTransactions {
         &self.aborted
     }
 
+    /// Whether a stored batch belongs to an open transaction.
+    pub fn is_open(&self, batch: &Header) -> bool {
+        let first_offset = batch.producer.and_then(|producer| self.get(producer.id)?.first_offset);
+        first_offset.is_some_and(|first| first <= batch.base_offset)
+    }
+
     pub(super) fn get(&self, producer_id: u64) -> Option<&OpenTransactionState> {
         self.open.get(&producer_id)
     }

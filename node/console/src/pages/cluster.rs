@@ -16,15 +16,17 @@ use crate::{Console, PageError, chart, measures, plot, show};
 pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageError> {
     let backend = console.backend();
     let status = backend.status()?;
-    let (free_bytes, all_services, report) = tokio::join!(
+    let (free_bytes, all_services, report, transactions) = tokio::join!(
         backend.free_bytes(),
         backend.services(ALL_NAMESPACES),
         services::traffic(console, ALL_NAMESPACES, ""),
+        backend.kafka_transactions(ALL_NAMESPACES),
     );
     let members = backend.members();
     let metrics = backend.metrics();
 
     let mut found = problems::of_cluster(&status);
+    found.extend(problems::of_transactions(&transactions.unwrap_or_default()));
     found.extend(problems::of_services(&all_services?, report.as_ref().unwrap_or(&Default::default())));
     let (calls, events, omits_groups) = {
         let history = console.history();

@@ -7,6 +7,7 @@ mod group;
 mod groups;
 mod handlers;
 mod kafka_groups;
+mod kafka_transactions;
 mod map;
 mod methods;
 mod observers;

@@ -4,11 +4,12 @@ use maud::{Markup, html};
 use weft_cluster_registry::registry::names::namespace_or_default;
 use weft_cluster_routing::call_stats;
 use weft_common::text::escape;
-use weft_proto::v1::{ClusterStatus, ReachedLimit, Service, ServiceTraffic, TrafficReport};
+use weft_proto::v1::{ClusterStatus, KafkaTransaction, ReachedLimit, Service, ServiceTraffic, TrafficReport};
 
 use crate::Backend;
 use crate::health::{self, GroupState};
 use crate::history::{GroupSample, History};
+use crate::measures::LONG_TRANSACTION_MS;
 use crate::query::Query;
 use crate::show::{self, State};
 
@@ -112,6 +113,27 @@ pub(super) fn of_kafka_groups(history: &History, backend: &dyn Backend) -> Vec<P
         })
     });
     problems.collect()
+}
+
+/// Returns a problem for each Kafka transaction that has been open for long.
+pub(super) fn of_transactions(open: &[KafkaTransaction]) -> Vec<Problem> {
+    let problem = |transaction: &KafkaTransaction| {
+        let query = Query::in_namespace(&transaction.namespace);
+        Problem {
+            state: State::Warning,
+            kind: "Kafka transaction",
+            name: qualified(&escape(&transaction.transactional_id, &[]), &transaction.namespace),
+            link: transaction
+                .partitions
+                .first()
+                .map_or_else(|| query.link(&["groups"]), |it| query.link(&["topics", &it.topic])),
+            text: format!(
+                "Open for {}. The readers of its partitions wait until it ends, or until you abort it with `weft transaction abort`.",
+                show::seconds(transaction.age_ms as f64 / 1e3)
+            ),
+        }
+    };
+    open.iter().filter(|transaction| transaction.age_ms >= LONG_TRANSACTION_MS).map(problem).collect()
 }
 
 /// Describes the growth of a group's dead letters, if there is any.

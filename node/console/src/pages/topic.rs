@@ -24,10 +24,11 @@ pub(super) async fn page(console: &Console, query: &Query, name: &str) -> Result
     let from = BrowseStart::Last(NEWEST_MAX as u64);
     let browse = BrowseRequest { namespace: query.namespace(), topic: name, from, each: NEWEST_MAX };
     let backend = console.backend();
-    let (described, found, kafka) = tokio::join!(
+    let (described, found, kafka, transactions) = tokio::join!(
         backend.topic(query.namespace(), name),
         backend.browse(browse),
         kafka_groups::section(console, query, Some(name)),
+        super::kafka_transactions::section(console, query, name),
     );
     let found = found.map_err(Into::into);
     let TopicDescription { topic, partitions, groups, observers } = described?;
@@ -57,6 +58,7 @@ pub(super) async fn page(console: &Console, query: &Query, name: &str) -> Result
         (chart::row(&[("Events/s", chart::RATE, &points)]))
         h2 { "Latest events" }
         (newest(query, name, found, silent > 0, now))
+        @if let Some(transactions) = transactions { (transactions) }
         h2 { "Partitions" }
         (partitions_table(query, name, partitions))
         @if !groups.is_empty() || kafka.is_none() {

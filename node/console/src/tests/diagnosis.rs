@@ -26,6 +26,8 @@ async fn degraded_services_and_groups_are_shown_with_their_causes() {
         ("/groups/orders/search", "Lag, last 60 minutes"),
         ("/groups/orders/billing", "No history yet."),
         ("", "Its offsets have not advanced in the last minute, with a lag of 977 events."),
+        ("", "Open for 95 s. The readers of its partitions wait"),
+        ("/topics/orders", "Open Kafka transactions"),
         ("", "Its dead-letter topic has grown by 30 events in the last 5 minutes."),
         ("/topics/orders", "<span class=\"state bad\">stalled</span>"),
         ("/groups/kafka?group=%3Cscript%3Ealert('x')%3C/script%3E", "Lag, last 60 minutes: peak 977"),

@@ -92,7 +92,12 @@ impl ShardReplica {
         Ok(())
     }
 
-    async fn commit_tombstones(&self, partition: PartitionId, keys: Vec<StoredKey>, cause: ExpiryCause) -> Result<(), Error> {
+    async fn commit_tombstones(
+        &self,
+        partition: PartitionId,
+        keys: Vec<StoredKey>,
+        cause: ExpiryCause,
+    ) -> Result<(), Error> {
         self.acting()?;
         let packed = self.pack_tombstones(partition, &keys, cause)?;
         let mut group = AppendGroup::with_capacity(1);

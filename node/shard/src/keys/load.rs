@@ -3,7 +3,9 @@
 //! An index is read from the committed events in the segments, so publishes, timers, restores and retention do not maintain it.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,7 +13,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
-use weft_batch::{Batch, BatchError};
+use weft_batch::{Batch, BatchError, Header};
 use weft_cluster_base::errors::{error, over};
 use weft_cluster_base::ids::{Offset, PartitionId};
 use weft_cluster_events::key_index::{KEY_BYTES, KeyChanges, KeyDigest, KeyIndex};
@@ -20,6 +22,7 @@ use weft_proto::v1::{Error, ErrorCode};
 use super::table::{Extension, IndexLoad, IndexSlot, IndexTable, LoadResult, RetainedEvents};
 use super::{KeyPosition, PartitionBounds, unreadable};
 use crate::replica::ShardReplica;
+use crate::stable::StableRead;
 
 /// Bytes of batches that a load reads at a time.
 const READ_BYTES_MAX: usize = 256 << 10;
@@ -181,7 +184,9 @@ impl ShardReplica {
     /// Reads the next events from `from` on.
     async fn read_changes(&self, partition: PartitionId, from: Offset) -> io::Result<KeyChanges> {
         let _permit = self.shared.keys.reads.acquire().await;
-        let batches = self.segments.read(partition, from, READ_BYTES_MAX).await?;
+        let purges = self.purges.load(Ordering::Acquire);
+        let stable = self.state().shard.partition(partition).map_or(from, |it| it.stable_offset());
+        let mut batches = self.segments.read(partition, from, READ_BYTES_MAX).await?;
         if batches.is_empty() {
             let state = self.state();
             let current = state.shard.partition(partition);
@@ -192,7 +197,11 @@ impl ShardReplica {
             return deleted_to.map(KeyChanges::starting_at).ok_or_else(missing);
         }
         self.check_gaps(partition, from.0, &batches)?;
-        let changes = self.shared.host.run_blocking(move || changes_of(from, batches)).await;
+        let end_of = |batch: &Bytes| Header::read(batch).map_or(stable, |header| Offset(header.end_offset()));
+        batches.retain(|batch| end_of(batch) <= stable);
+        let end = batches.last().map_or(stable, end_of);
+        let Some(read) = self.classify(partition, batches, purges)? else { return Ok(KeyChanges::starting_at(from)) };
+        let changes = self.shared.host.run_blocking(move || changes_of(from..end, &read)).await;
         changes.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
 
@@ -219,10 +228,14 @@ impl ShardReplica {
     }
 }
 
-fn changes_of(from: Offset, batches: Vec<Bytes>) -> Result<KeyChanges, BatchError> {
-    let mut changes = KeyChanges::starting_at(from);
-    for batch in batches {
-        changes.add(&Batch::parse(batch)?)?;
+fn changes_of(offsets: Range<Offset>, read: &StableRead) -> Result<KeyChanges, BatchError> {
+    let mut changes = KeyChanges::starting_at(offsets.start);
+    for batch in &read.batches {
+        let batch = Batch::parse(batch.clone())?;
+        if !read.is_aborted(batch.header().base_offset) {
+            changes.add(&batch)?;
+        }
     }
+    changes.skip_to(offsets.end);
     Ok(changes)
 }

@@ -4,6 +4,7 @@ pub(super) mod expiry;
 mod load;
 pub(super) mod sweeper;
 mod table;
+mod undecided;
 
 use std::io;
 use std::sync::Arc;
@@ -31,6 +32,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The offsets of a partition in the applied state.
 struct PartitionBounds {
     retained: RetainedEvents,
+    /// The end of the events whose Kafka transactions, if any, are decided.
     end: Offset,
     /// Compaction may have removed tombstones below this offset.
     tombstones_below: Offset,
@@ -52,11 +54,12 @@ impl ShardManager {
     ///
     /// # Errors
     ///
-    /// `NOT_OWNER`, `NOT_READY` while the index loads, or `TOO_LARGE` if it exceeds `shards.key_index_bytes_max`.
+    /// `NOT_OWNER`, `NOT_READY` while the index loads or a Kafka transaction hides the key, or `TOO_LARGE` if it exceeds `shards.key_index_bytes_max`.
     pub async fn get_key(&self, query: KeyQuery) -> Result<GetKeyResponse, Error> {
         let partition = PartitionId { topic: TopicId(query.topic), index: query.partition };
         let replica = self.replica_of(partition)?;
         replica.confirm().await?;
+        replica.await_committed(partition, &query.key).await?;
         let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, replica.live_event(partition, query.key)).await;
         let (latest, position) = lookup.map_err(|_| still_loading(partition))??;
         let expires_keys = replica.expires_keys();
@@ -157,7 +160,7 @@ impl ShardReplica {
         let compaction = partition.compaction();
         Ok(PartitionBounds {
             retained: RetainedEvents { start: partition.start(), compacted_below: compaction.rewritten },
-            end: partition.end(),
+            end: partition.stable_offset(),
             tombstones_below: compaction.tombstones_below,
             whole_from: partition.contiguous_from(),
         })

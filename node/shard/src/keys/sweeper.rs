@@ -12,7 +12,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use weft_batch::{Batch, BatchError};
 use weft_cluster_base::ids::{Millis, Offset, PartitionId, TopicId};
-use weft_cluster_events::key_index::{ExpiryCause, KEY_EXPIRY_LEVEL, KeyIndex, StoredKey, earliest_expiry, has_misplaced_key};
+use weft_cluster_events::key_index::{
+    ExpiryCause, KEY_EXPIRY_LEVEL, KeyIndex, StoredKey, earliest_expiry, has_misplaced_key,
+};
 use weft_proto::internal::v1::{TopicRecord, TrimPartition};
 use weft_proto::v1::{Error, ErrorCode};
 
@@ -132,7 +134,9 @@ impl PartitionSweep {
                 wait
             }
             Err(error) => {
-                if !matches!(error.code(), ErrorCode::NotOwner | ErrorCode::UnknownTopic) {
+                let awaits_transaction =
+                    error.code() == ErrorCode::NotReady && replica.stable_end(id) < replica.end(id);
+                if !matches!(error.code(), ErrorCode::NotOwner | ErrorCode::UnknownTopic) && !awaits_transaction {
                     replica.shared.stalls.failed(&subject(), &error.message);
                 }
                 self.retry_at = Some(Instant::now() + RETRY_AFTER);
@@ -173,8 +177,10 @@ impl PartitionSweep {
     async fn scan(&mut self, replica: &Arc<ShardReplica>, id: PartitionId) -> Result<bool, Error> {
         let view = replica.shared.view();
         let Some(topic) = view.registry.topic_by_id(id.topic).cloned() else { return Ok(false) };
-        let end = Offset(replica.end(id));
-        let batches = replica.read(id, self.scanned.0, READ_BYTES_MAX).await.map_err(|error| unreadable(id, &error))?;
+        // The index ends at the stable offset, so it would not know a later value when that is due.
+        let end = Offset(replica.stable_end(id));
+        let read = replica.read_stable(id, self.scanned.0, READ_BYTES_MAX).await;
+        let batches = read.map_err(|error| unreadable(id, &error))?.batches;
         if batches.is_empty() {
             return Ok(false);
         }

@@ -1,7 +1,8 @@
-//! A Kafka group in which all text that clients control is hostile.
+//! A Kafka group and a transaction in which all text that clients control is hostile.
 
 use weft_proto::v1::{
     KafkaAssignment, KafkaGroup, KafkaGroupMember, KafkaGroupOffset, KafkaGroupState, KafkaGroupSummary,
+    KafkaTransaction,
 };
 
 use super::HOSTILE;
@@ -44,5 +45,16 @@ pub(super) fn group() -> KafkaGroup {
         generation: 3,
         members: vec![member],
         offsets: vec![offset("orders", 0, 900), offset("orders", 1, 13), offset("payments", 0, 64)],
+    }
+}
+
+pub(super) fn transaction() -> KafkaTransaction {
+    KafkaTransaction {
+        transactional_id: HOSTILE.into(),
+        namespace: "default".into(),
+        age_ms: 95_000,
+        timeout_ms: 600_000,
+        partitions: vec![KafkaAssignment { topic: "orders".into(), partitions: vec![0, 2] }],
+        ..KafkaTransaction::default()
     }
 }

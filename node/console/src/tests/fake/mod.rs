@@ -440,6 +440,10 @@ impl Backend for FakeBackend {
         ready(self.some(vec![kafka::summary()]))
     }
 
+    fn kafka_transactions<'a>(&'a self, _: &'a str) -> BackendFuture<'a, Vec<v1::KafkaTransaction>> {
+        ready(self.some(vec![kafka::transaction()]))
+    }
+
     fn kafka_group<'a>(&'a self, _: &'a str, name: &'a str) -> BackendFuture<'a, v1::KafkaGroup> {
         if name == HOSTILE { ready(kafka::group()) } else { missing(ErrorCode::UnknownGroup, "such Kafka group") }
     }
