@@ -29,8 +29,7 @@ impl ShardManager {
     /// # Errors
     ///
     /// `NOT_OWNER`, `OUTCOME_UNKNOWN`, `INVALID_ARGUMENT` for an offset past the end, `FAILED_PRECONDITION` for one past
-    /// the stable offset, or `NOT_READY` while one of the events awaits
-    /// copying to a dead-letter topic.
+    /// the stable offset, or `NOT_READY` while one of the events awaits copying to a dead-letter topic.
     pub async fn truncate(&self, request: TruncatePartition) -> Result<TruncatedPartition, Error> {
         let id = PartitionId { topic: TopicId(request.topic), index: request.partition };
         let replica = self.replica_of(id)?;
