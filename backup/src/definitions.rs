@@ -15,6 +15,7 @@ use crate::export::Pending;
 use crate::kafka_groups::KafkaOffsetsByTopic;
 use crate::manifest::{self, Cluster, Group, Ticks};
 use crate::message::write;
+use crate::outputs::{OUTPUTS_LEVEL, SettledCursors, settled_cursors};
 
 /// The wildcard that selects all namespaces.
 const ALL: &str = "*";
@@ -59,11 +60,15 @@ pub(crate) async fn topics(
     found.sort_by_key(|topic| namespaces[&topic.namespace].dead_letter_topics.contains(&topic.name));
 
     let mut kafka_offsets = KafkaOffsetsByTopic::read(client, &found, warnings).await?;
+    let has_outputs = client.cluster().version().await?.feature_level >= OUTPUTS_LEVEL;
+    let consumed =
+        found.iter().filter(|topic| has_outputs && namespaces[&topic.namespace].consumed_topics.contains(&topic.name));
+    let cursors = settled_cursors(client, consumed.collect()).await?;
     let mut described = Vec::new();
     for topic in found {
         let client = client.in_namespace(&topic.namespace);
         let listed = &namespaces[&topic.namespace];
-        match describe(&client, &topic, listed, exports).await {
+        match describe(&client, &topic, listed, &cursors, exports).await {
             Ok(mut known) => {
                 known.topic.kafka_groups = kafka_offsets.take(&topic);
                 described.push(known);
@@ -109,12 +114,15 @@ struct NamespaceResources {
     schedules: Vec<Schedule>,
     schemas: Vec<Schema>,
     dead_letter_topics: BTreeSet<String>,
+    /// The topics that have consumer groups.
+    consumed_topics: BTreeSet<String>,
 }
 
 impl NamespaceResources {
     async fn read(client: &Client) -> Result<NamespaceResources, Error> {
         let groups = client.groups().list(None).await?;
         Ok(NamespaceResources {
+            consumed_topics: groups.iter().map(|group| group.topic.clone()).collect(),
             dead_letter_topics: groups.into_iter().filter_map(|group| group.settings?.dead_letter_topic).collect(),
             handlers: client.handlers().list(None).await?,
             schedules: client.schedules().list().await?,
@@ -127,6 +135,7 @@ async fn describe(
     client: &Client,
     topic: &Topic,
     listed: &NamespaceResources,
+    cursors: &SettledCursors,
     exports: bool,
 ) -> Result<TopicSnapshot, Error> {
     let mut schemas = Vec::new();
@@ -144,7 +153,7 @@ async fn describe(
         let is_its = |handler: &&Handler| (&handler.topic, &handler.group) == (&topic.name, &group.name);
         Some(Group {
             settings: write(group),
-            cursors: described.cursors.iter().map(write).collect(),
+            cursors: cursors.get(&group.id).unwrap_or(&described.cursors).iter().map(write).collect(),
             handler: listed.handlers.iter().find(is_its).map(write),
         })
     });

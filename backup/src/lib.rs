@@ -25,6 +25,7 @@ mod location;
 mod manifest;
 mod message;
 mod object;
+mod outputs;
 mod partition;
 mod restore;
 mod s3;

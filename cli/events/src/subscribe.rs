@@ -9,7 +9,7 @@ use weft_cli_base::failure::Failure;
 use weft_cli_base::output::{IDLE_FLUSH_DELAY, Output};
 use weft_cli_base::server::Target;
 use weft_cli_base::template::Template;
-use weft_sdk::{Consumer, Event, Observer, StartAt};
+use weft_sdk::{Consumer, ErrorCode, Event, Observer, StartAt};
 
 use super::owners::OwnerMonitor;
 
@@ -50,6 +50,9 @@ pub async fn run(subscribe: Subscribe, target: &Target, output: &mut Output) -> 
     if !subscribe.filter.is_empty() {
         subscriber = subscriber.filter(&subscribe.filter);
     }
+    if subscribe.watch {
+        subscriber = subscriber.watch();
+    }
     if subscribe.until_end {
         subscriber = subscriber.until_end();
     }
@@ -70,7 +73,7 @@ pub async fn run(subscribe: Subscribe, target: &Target, output: &mut Output) -> 
         }
         Some(group) => {
             let consumer = owners.wait(subscriber.credit(CREDIT.min(count)).group(group)).await??;
-            consume(consumer, &mut owners, count, &form, output).await
+            consume(consumer, &mut owners, count, (&form, subscribe.publish_to.as_deref()), output).await
         }
     }
 }
@@ -122,7 +125,7 @@ async fn consume(
     mut consumer: Consumer,
     owners: &mut OwnerMonitor,
     count: u64,
-    form: &EventFormat,
+    (form, copy_topic): (&EventFormat, Option<&str>),
     output: &mut Output,
 ) -> Result<(), Failure> {
     let mut stop = pin!(stop_requested());
@@ -134,28 +137,41 @@ async fn consume(
             biased;
             () = &mut stop => break,
             delivery = owners.wait(consumer.next()) => delivery??,
-            () = tokio::time::sleep(IDLE_FLUSH_DELAY), if output.is_dirty() => { ack(&mut handled, output)?; continue; }
+            () = tokio::time::sleep(IDLE_FLUSH_DELAY), if output.is_dirty() => { ack(&mut handled, output).await?; continue; }
         };
         let partition = delivery.partition;
         let offset = delivery.offset;
         let epoch = delivery.epoch;
         let attempt = Some(delivery.attempt);
         print(&EventLine { partition, offset, epoch: Some(epoch), attempt, event: &delivery.event }, form, output)?;
-        handled.push(delivery.handle);
+        handled.push((delivery.handle, copy_topic.map(|topic| weft_sdk::output(topic, delivery.event))));
         // Ack after a quarter of the credit, so that the node does not run out of it.
         if handled.len() as u64 >= CREDIT / 4 {
-            ack(&mut handled, output)?;
+            ack(&mut handled, output).await?;
         }
         printed += 1;
     }
-    ack(&mut handled, output)?;
+    ack(&mut handled, output).await?;
     Ok(consumer.close().await?)
 }
 
-fn ack(handled: &mut Vec<weft_sdk::Handle>, output: &mut Output) -> Result<(), Failure> {
+/// Acks printed events. Waits for the acks that publish a copy, so that a rejected copy ends the command.
+async fn ack(
+    handled: &mut Vec<(weft_sdk::Handle, Option<weft_sdk::Output>)>,
+    output: &mut Output,
+) -> Result<(), Failure> {
     output.flush()?;
-    handled.drain(..).for_each(|handle| handle.ack());
-    Ok(())
+    let mut copies = Vec::new();
+    for (handle, copy) in handled.drain(..) {
+        match copy {
+            Some(copy) => copies.push(async move { handle.ack_and_publish_confirmed([copy]).await }),
+            None => handle.ack(),
+        }
+    }
+    // After these errors, the event is either copied or redelivered.
+    let harmless = [ErrorCode::StaleEpoch, ErrorCode::FailedPrecondition, ErrorCode::OutcomeUnknown];
+    let mut errors = futures::future::join_all(copies).await.into_iter().filter_map(Result::err);
+    errors.find(|error| !harmless.contains(&error.code())).map_or(Ok(()), |error| Err(error.into()))
 }
 
 /// Returns the event's data if it can be embedded verbatim in a JSON line and read back unchanged. A JSON string

@@ -170,6 +170,15 @@ pub fn handled() -> HandleResponse {
     HandleResponse { verdict: Verdict::Handled.into(), ..HandleResponse::default() }
 }
 
+/// Returns a response that acks the event, and publishes `outputs` exactly once if that ack takes effect.
+///
+/// They are published as the identity `handler:NAMESPACE/TOPIC`. If one is rejected, the event is retried. Requires feature level 4.
+pub fn publish(outputs: impl IntoIterator<Item = crate::Output>) -> HandleResponse {
+    let outputs: Vec<_> = outputs.into_iter().collect();
+    let verdict = if outputs.is_empty() { Verdict::Handled } else { Verdict::Publish };
+    HandleResponse { verdict: verdict.into(), outputs, ..HandleResponse::default() }
+}
+
 /// Returns a response that nacks the event, so that it is redelivered after the delay. Zero selects the group's
 /// backoff.
 pub fn retry(after: Duration) -> HandleResponse {

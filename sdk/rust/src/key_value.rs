@@ -1,9 +1,14 @@
-//! A compacted topic as a key-value store: linearizable reads, compare-and-set, and watches.
+//! A compacted topic as a key-value store: linearizable reads, compare-and-set, watches, keys that expire, and locks.
+
+mod lock;
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::{Ack, Condition, Event, GetKeyRequest, GetKeyResponse, Receipt, StoredEvent};
 
+pub use lock::{Lock, LockBuilder};
 pub use weft_proto::v1::condition::Expected;
 
 use crate::client::{Client, MESSAGE_BYTES_MAX};
@@ -34,6 +39,8 @@ use crate::{event, tombstone};
 pub struct KeyValue {
     client: Client,
     topic: String,
+    /// The time to live of the values that are written, or 0.
+    ttl_s: u32,
 }
 
 /// A value of a key, or its deletion.
@@ -61,7 +68,7 @@ pub struct KeyWatch {
 impl Client {
     /// Returns a key-value view of a compacted topic.
     pub fn key_value(&self, topic: &str) -> KeyValue {
-        KeyValue { client: self.clone(), topic: topic.to_owned() }
+        KeyValue { client: self.clone(), topic: topic.to_owned(), ttl_s: 0 }
     }
 
     /// Publishes an event to a compacted topic if its key is in the `expected` state.
@@ -89,6 +96,21 @@ impl Client {
 }
 
 impl KeyValue {
+    /// Returns a view whose writes expire after `ttl`, rounded up to whole seconds. The key is then deleted with a tombstone, unless
+    /// it was written again. Zero means no expiry. Keys expire from feature level 4 on.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+    /// client.key_value("sessions").with_ttl(std::time::Duration::from_secs(900)).put("alice", "cart 7").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn with_ttl(&self, ttl: Duration) -> KeyValue {
+        KeyValue { ttl_s: u32::try_from(ttl.as_nanos().div_ceil(1_000_000_000)).unwrap_or(u32::MAX), ..self.clone() }
+    }
+
     /// Returns a key's value, or `None` if it has none. The result reflects every write committed before the call.
     ///
     /// # Errors
@@ -162,8 +184,12 @@ impl KeyValue {
     pub async fn watch(&self, key: impl Into<Bytes>) -> Result<KeyWatch, Error> {
         let key = key.into();
         let found = self.lookup(key.clone()).await?;
-        let subscriber = self.client.subscriber(&self.topic).partition(found.partition);
-        let observer = subscriber.start(StartAt::Offset(found.end_offset)).observe().await?;
+        let subscriber = self.client.subscriber(&self.topic).watch();
+        let subscriber = match found.end_offsets.is_empty() {
+            true => subscriber.partition(found.partition).start(StartAt::Offset(found.end_offset)),
+            false => subscriber.offsets(found.end_offsets),
+        };
+        let observer = subscriber.observe().await?;
         if observer.topic().id != found.topic_id {
             return Err(Error::refused(ErrorCode::UnknownTopic, format!("topic {} was deleted", self.topic)));
         }
@@ -176,7 +202,7 @@ impl KeyValue {
     ///
     /// `UnknownTopic` if the topic does not exist.
     pub async fn watch_all(&self) -> Result<KeyWatch, Error> {
-        let observer = self.client.subscriber(&self.topic).start(StartAt::Earliest).observe().await?;
+        let observer = self.client.subscriber(&self.topic).watch().start(StartAt::Earliest).observe().await?;
         Ok(KeyWatch { current: None, key: None, observer })
     }
 
@@ -188,7 +214,11 @@ impl KeyValue {
         self.client.rpc("get key", request, get_key).await
     }
 
-    async fn write(&self, event: Event, expected: Option<Expected>) -> Result<u64, Error> {
+    async fn write(&self, mut event: Event, expected: Option<Expected>) -> Result<u64, Error> {
+        // A group would skip a tombstone that has expired.
+        if event.r#type != weft_batch::TOMBSTONE {
+            event.ttl_s = self.ttl_s;
+        }
         let condition = expected.map(|expected| Condition { expected: Some(expected) });
         let receipt = self.client.publish_sequenced(&self.topic, event, condition, Ack::Committed).await?;
         receipt.offset.ok_or_else(|| Error::unknown("the node sent a receipt without an offset"))
@@ -212,7 +242,8 @@ impl KeyWatch {
     ///
     /// # Errors
     ///
-    /// See [`Observer::next`].
+    /// `OffsetTrimmed` if the watch has fallen so far behind that it may have missed a deletion: discard what it has returned, and
+    /// start a new one. See also [`Observer::next`].
     pub async fn next(&mut self) -> Result<KeyEntry, Error> {
         if let Some(current) = self.current.take() {
             return Ok(current);

@@ -113,7 +113,7 @@ pub use groups::Groups;
 pub use handlers::Handlers;
 pub use kafka_groups::KafkaGroups;
 pub use kafka_transactions::KafkaTransactions;
-pub use key_value::KeyValue;
+pub use key_value::{KeyValue, Lock, LockBuilder};
 pub use ownership::{EpochFence, SlotChange, SlotWatch};
 pub use parked::{Parked, ParkedEvent};
 pub use producer::{EventReceipt, Pending, Producer, ProducerBuilder, Published};
@@ -139,7 +139,7 @@ pub use weft_proto::v1::{
     CircuitBreaker, ConcurrencyLimit, ConfigureServiceRequest, FaultInjection, HeaderRoute, KeyOwnership, Mirror,
     OutlierDetection, Policy, RateLimit, RetryPolicy, SplitTarget, Subset, ZonePreference,
 };
-pub use weft_proto::v1::{CreateTopicRequest, Partitioner, RawHeader, TruncatedPartition};
+pub use weft_proto::v1::{CreateTopicRequest, Output, Partitioner, RawHeader, TruncatedPartition};
 pub use weft_proto::v1::{ListDecisionsResponse as Decisions, health_check, schedule, schema_definition};
 
 /// Creates an event with a key and data, leaving all other attributes empty.
@@ -157,6 +157,11 @@ pub use weft_proto::v1::{ListDecisionsResponse as Decisions, health_check, sched
 /// ```
 pub fn event(key: impl Into<bytes::Bytes>, data: impl Into<bytes::Bytes>) -> Event {
     Event { key: key.into(), data: data.into(), ..Event::default() }
+}
+
+/// Creates an output: an event that [`Handle::ack_and_publish`] publishes to a topic in the namespace of the acked event.
+pub fn output(topic: impl Into<String>, event: Event) -> Output {
+    Output { topic: topic.into(), event: Some(event), ..Output::default() }
 }
 
 /// The event header that holds the W3C trace context.

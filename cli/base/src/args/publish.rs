@@ -104,7 +104,8 @@ pub struct Publish {
     /// Delay delivery until this time, such as 2035-03-01T08:00:00Z or 2035-03-01T10:00:00+02:00. Default: no delay.
     #[arg(long, value_name = "DATE", value_parser = parse_date)]
     pub deliver_at: Option<i64>,
-    /// Time to live, such as 1h, in whole seconds. Consumer groups skip older events. Default: no expiry.
+    /// Time to live, such as 1h, in whole seconds. Consumer groups skip older events, and a compacted topic deletes
+    /// the key. Default: no expiry.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub ttl: Option<Duration>,
     /// Acknowledgement level to wait for.

@@ -59,6 +59,12 @@ pub struct Subscribe {
     /// Exit after printing the events that are stored now.
     #[arg(long, conflicts_with = "group")]
     pub until_end: bool,
+    /// On a compacted topic, fail if compaction removes a tombstone before it is read.
+    #[arg(long, conflicts_with = "group")]
+    pub watch: bool,
+    /// Copy each event to this topic with its ack, exactly once. Default: no copy.
+    #[arg(long, value_name = "TOPIC", requires = "group")]
+    pub publish_to: Option<String>,
     /// Print only each event's data, followed by a newline. It is unmodified, except that control characters are
     /// escaped on a terminal.
     #[arg(long)]

@@ -4,7 +4,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use prost::Message;
-use weft_batch::{BATCH_BYTES_MAX, Batch, BatchError, EVENT_BYTES_MAX, EXPIRED, Envelope, Limits, Packer, TOMBSTONE, type_hash};
+use weft_batch::{
+    BATCH_BYTES_MAX, Batch, BatchError, EVENT_BYTES_MAX, EXPIRED, Envelope, Limits, Packer, TOMBSTONE, type_hash,
+};
 use weft_cluster_base::hashing::key_partition;
 use weft_cluster_base::ids::{Millis, Offset, PartitionId};
 use weft_cluster_base::retention::compaction::Keyed;
@@ -73,7 +75,7 @@ pub fn has_misplaced_key(topic: &TopicRecord, partition: u32, batch: &Batch) -> 
         return Ok(false);
     }
     let mut events = batch.records()?.filter_map(|(_, record)| Keyed::read(record));
-    Ok(events.any(|event| key_partition(topic, event.key()) != partition))
+    Ok(events.any(|event| !event.key().is_empty() && key_partition(topic, event.key()) != partition))
 }
 
 /// Packs a tombstone for each key. The header that names the cause is omitted if the event would exceed `event_bytes_max`.
@@ -88,10 +90,17 @@ pub fn pack_tombstones(
     now: Millis,
     event_bytes_max: u32,
 ) -> Result<Bytes, BatchError> {
-    let mut packer = Packer::new(Limits { batch_bytes: BATCH_BYTES_MAX, event_bytes: EVENT_BYTES_MAX, ..Limits::default() });
+    let mut packer =
+        Packer::new(Limits { batch_bytes: BATCH_BYTES_MAX, event_bytes: EVENT_BYTES_MAX, ..Limits::default() });
     for stored in keys {
         let headers = [(EXPIRED.to_owned(), cause.name().to_owned())].into();
-        let mut event = Event { key: stored.key.clone(), r#type: TOMBSTONE.to_owned(), headers, ..Event::default() };
+        let mut event = Event {
+            key: stored.key.clone(),
+            empty_key: stored.key.is_empty(),
+            r#type: TOMBSTONE.to_owned(),
+            headers,
+            ..Event::default()
+        };
         if event.encoded_len() > event_bytes_max as usize {
             event.headers.clear();
         }

@@ -9,11 +9,12 @@ use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
-use weft_proto::v1::{self, Event, SubscribeOpen};
+use weft_proto::v1::{self, Event, Output, SubscribeOpen};
 
 use super::consumer_stream;
-use super::group::{ConsumerState, DeliveryId, NackKind};
+use super::group::{Confirm, ConsumerState, DeliveryId, NackKind};
 use super::leases::Leases;
+use super::outputs::OutputAck;
 use super::pause::PauseSwitch;
 use crate::client::Client;
 use crate::error::{Error, ErrorCode};
@@ -389,6 +390,69 @@ impl Handle {
             return Err(Error::invalid("the delivery was acked or nacked before"));
         }
         confirmed.await.unwrap_or(Err(Error::Closed))
+    }
+
+    /// Acks the event, and publishes `outputs` exactly once if that ack takes effect. Does not wait for confirmation.
+    ///
+    /// If the event is redelivered instead, none of the outputs is published. If the node rejects one of them, the event is nacked
+    /// with that reason. In a handler of [`ConsumerBuilder::run`](crate::ConsumerBuilder::run), this replaces the automatic ack.
+    /// Requires feature level 4.
+    ///
+    /// # Errors
+    ///
+    /// - `TooLarge` if there are more than 1,000 outputs or 4 MiB. The event is then not acked.
+    /// - `Invalid` if the delivery was already acked or nacked.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+    /// use weft_sdk::{event, output};
+    ///
+    /// let mut orders = client.subscriber("orders").group("billing").await?;
+    /// loop {
+    ///     let order = orders.next().await?;
+    ///     order.handle.ack_and_publish([output("invoices", event(order.event.key, "2.80"))])?;
+    /// }
+    /// # }
+    /// ```
+    pub fn ack_and_publish(&self, outputs: impl IntoIterator<Item = Output>) -> Result<(), Error> {
+        self.send_outputs(outputs.into_iter().collect(), None)
+    }
+
+    /// Like [`Handle::ack_and_publish`], and waits until the ack has taken effect. The outputs are stored shortly afterwards.
+    ///
+    /// # Errors
+    ///
+    /// - `StaleEpoch` or `FailedPrecondition` if the delivery is void. These outputs are not published.
+    /// - The error of a publish, such as `PermissionDenied`, if an output is rejected. The event is then nacked.
+    /// - `OutcomeUnknown` if the response was lost. Either the ack took effect, or the event is redelivered.
+    pub async fn ack_and_publish_confirmed(&self, outputs: impl IntoIterator<Item = Output>) -> Result<(), Error> {
+        let (confirm, confirmed) = oneshot::channel();
+        self.send_outputs(outputs.into_iter().collect(), Some(confirm))?;
+        confirmed.await.unwrap_or(Err(Error::Closed))
+    }
+
+    fn send_outputs(&self, mut outputs: Vec<Output>, confirm: Option<Confirm>) -> Result<(), Error> {
+        let DeliveryState { shared, session, id, .. } = &*self.delivery;
+        let settled_before = || Error::invalid("the delivery was acked or nacked before");
+        if outputs.is_empty() {
+            return self.send_ack(Bytes::new(), confirm).then_some(()).ok_or_else(settled_before);
+        }
+        outputs
+            .iter_mut()
+            .filter_map(|output| output.event.as_mut())
+            .for_each(|event| crate::telemetry::inject(event, None));
+        let ack = OutputAck::new(*session, *id, outputs, confirm)?;
+        if !self.delivery.claim() {
+            return Err(settled_before());
+        }
+        let mut state = shared.lock();
+        state.ack_publish(ack);
+        self.delivery.settle(&mut state, None);
+        drop(state);
+        shared.work.notify_one();
+        Ok(())
     }
 
     fn send_ack(&self, result: Bytes, confirm: Option<oneshot::Sender<Result<(), Error>>>) -> bool {

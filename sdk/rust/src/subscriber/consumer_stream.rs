@@ -174,7 +174,10 @@ impl ConsumerStream {
             Some(Frame::Deliveries(frame)) => state.deliver(frame.deliveries),
             Some(Frame::Epoch(frame)) => state.epoch(frame),
             Some(Frame::Ack(answer)) => return Ok(state.handle_ack_answer(answer)),
-            Some(Frame::Opened(opened)) => state.set_ack_deadline(opened.ack_deadline_ms),
+            Some(Frame::Opened(opened)) => {
+                state.accepts_outputs = opened.accepts_outputs;
+                state.set_ack_deadline(opened.ack_deadline_ms);
+            }
             Some(Frame::Settings(SubscribeSettings { group: Some(group), .. })) => {
                 state.set_ack_deadline(group.settings.unwrap_or_default().ack_deadline_ms());
             }

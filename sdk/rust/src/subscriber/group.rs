@@ -10,6 +10,7 @@ use weft_proto::v1::subscribe_request::Frame;
 use weft_proto::v1::{AckAnswer, AckFrame, Delivery, EpochFrame, ExtendFrame, NackFrame, OffsetRange};
 
 use super::leases::{DueLeases, Leases};
+use super::outputs::{OutputAck, OutputAcks};
 use crate::error::{Error, ErrorCode, Retry};
 
 /// The default prefetch limit, in events.
@@ -76,6 +77,9 @@ pub(super) struct ConsumerState {
     nacks: BTreeMap<NackKind, Vec<DeliveryId>>,
     extends: Vec<DeliveryId>,
     acks_in_flight: BTreeMap<u64, Acks>,
+    outputs: OutputAcks,
+    /// Whether the current session's node understands acks with outputs.
+    pub(super) accepts_outputs: bool,
     next_request: u64,
     /// Credit to return to the node.
     credit_due: u64,
@@ -100,6 +104,8 @@ impl ConsumerState {
             nacks: BTreeMap::new(),
             extends: Vec::new(),
             acks_in_flight: BTreeMap::new(),
+            outputs: OutputAcks::default(),
+            accepts_outputs: false,
             next_request: 1,
             credit_due: 0,
             leases: None,
@@ -118,6 +124,7 @@ impl ConsumerState {
         self.credit_due = 0;
         self.nacks.clear();
         self.extends.clear();
+        self.outputs.resend_all();
         if let Some(leases) = &mut self.leases {
             leases.clear();
         }
@@ -255,6 +262,25 @@ impl ConsumerState {
         }
     }
 
+    /// Queues an ack with outputs.
+    pub(super) fn ack_publish(&mut self, ack: OutputAck) {
+        match &self.ended {
+            Some(error) => ack.fail(error.clone()),
+            None => self.outputs.push(ack),
+        }
+    }
+
+    /// Nacks an event whose outputs cannot be published, so that it is retried and in the end dead-lettered.
+    fn reject_outputs(&mut self, ack: OutputAck, error: Error) {
+        tracing::warn!(%error, partition = ack.id.partition, offset = ack.id.offset, "the outputs of an ack were rejected");
+        self.nack(
+            ack.session,
+            ack.id,
+            NackKind::Redeliver { delay_ms: 0, reason: format!("outputs were rejected: {error}") },
+        );
+        ack.fail(error);
+    }
+
     pub(super) fn nack(&mut self, session: u64, id: DeliveryId, verdict: NackKind) {
         if self.is_valid(session, id) {
             self.nacks.entry(verdict).or_default().push(id);
@@ -269,7 +295,7 @@ impl ConsumerState {
 
     /// Returns whether any ack is unsent or unconfirmed.
     pub(super) fn has_acks(&self) -> bool {
-        !self.acks.deliveries.is_empty() || !self.acks_in_flight.is_empty()
+        !self.acks.deliveries.is_empty() || !self.acks_in_flight.is_empty() || !self.outputs.is_empty()
     }
 
     /// Returns whether all nacks are sent and all acks are confirmed.
@@ -280,11 +306,19 @@ impl ConsumerState {
     /// Returns whether acks may be batched for longer: a frame is already in flight, and the consumer is not short of
     /// credit.
     pub(super) fn may_gather(&self) -> bool {
-        !self.acks_in_flight.is_empty() && self.credit_due < self.credit / 2 && self.acks.deliveries.len() < RANGES_MAX
+        (!self.acks_in_flight.is_empty() || self.outputs.has_frames_in_flight())
+            && self.credit_due < self.credit / 2
+            && self.acks.deliveries.len() < RANGES_MAX
     }
 
     /// The frames to send now.
     pub(super) fn frames(&mut self) -> Vec<Frame> {
+        if !self.accepts_outputs {
+            for ack in self.outputs.take_all() {
+                let message = "the node is too old for acks with outputs: upgrade all nodes, then run `weft cluster upgrade finalize`";
+                self.reject_outputs(ack, Error::refused(ErrorCode::FeatureLevel, message));
+            }
+        }
         let mut frames = Vec::new();
         for (verdict, mut ids) in std::mem::take(&mut self.nacks) {
             ids.sort_unstable();
@@ -316,8 +350,12 @@ impl ConsumerState {
             }));
             self.acks_in_flight.insert(request_id, acks);
         }
+        while let Some(frame) = self.outputs.next_frame(self.next_request) {
+            self.next_request += 1;
+            frames.push(Frame::AckPublish(frame));
+        }
         // Credit follows the acks, so that the owner knows which events are handled before it delivers more.
-        if self.credit_due > 0 && !self.closing && !self.is_paused {
+        if self.credit_due > 0 && !self.closing && !self.is_paused && !self.outputs.is_backlogged() {
             frames.push(Frame::Credit(std::mem::take(&mut self.credit_due)));
         }
         frames
@@ -325,6 +363,10 @@ impl ConsumerState {
 
     /// Handles the response to an ack frame. Returns `true` if some acks must be resent.
     pub(super) fn handle_ack_answer(&mut self, answer: AckAnswer) -> bool {
+        if let Some(answered) = self.outputs.answer(answer.request_id, &answer.refused) {
+            answered.invalid.into_iter().for_each(|(ack, error)| self.reject_outputs(ack, error));
+            return answered.must_resend;
+        }
         let Some(acks) = self.acks_in_flight.remove(&answer.request_id) else { return false };
         let refusals: Vec<(Option<OffsetRange>, Error)> = answer
             .refused
@@ -368,6 +410,7 @@ impl ConsumerState {
         for confirm in waiting.flat_map(|acks| acks.deliveries.into_values().flatten()) {
             let _ = confirm.send(Err(error.clone()));
         }
+        self.outputs.take_all().into_iter().for_each(|ack| ack.fail(error.clone()));
         self.queue.clear();
         self.ended = Some(error);
     }
@@ -413,7 +456,7 @@ impl Acks {
 }
 
 /// Returns whether a rejection covers a delivery. One without a range covers the whole frame.
-fn holds(range: Option<&OffsetRange>, id: DeliveryId) -> bool {
+pub(super) fn holds(range: Option<&OffsetRange>, id: DeliveryId) -> bool {
     let Some(range) = range else { return true };
     // A rejection has a dispatch only if the dispatch was its cause.
     let same = range.partition == id.partition && range.epoch == id.epoch && [0, id.dispatch].contains(&range.dispatch);

@@ -7,9 +7,11 @@ mod consumer_stream;
 mod group;
 mod leases;
 mod observer;
+mod outputs;
 mod pause;
 mod runner;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use weft_proto::v1::{self, SubscribeOpen};
@@ -54,6 +56,9 @@ pub struct SubscriberBuilder {
     start: Option<StartAt>,
     partition: Option<u32>,
     until_end: bool,
+    is_watch: bool,
+    /// The start offset of each partition, instead of `start`.
+    offsets: BTreeMap<u32, u64>,
     credit: Option<u64>,
     ack_deadline: Duration,
     extension_max: Duration,
@@ -75,6 +80,8 @@ impl SubscriberBuilder {
             start,
             partition,
             until_end,
+            is_watch: false,
+            offsets: BTreeMap::new(),
             credit,
             ack_deadline: Duration::ZERO,
             extension_max: Duration::ZERO,
@@ -102,6 +109,19 @@ impl SubscriberBuilder {
     pub fn until_end(mut self) -> Self {
         self.until_end = true;
         self
+    }
+
+    /// Makes an observer of a compacted topic fail with `OffsetTrimmed` if compaction has removed a tombstone before it was read.
+    /// Has no effect below feature level 4.
+    pub fn watch(mut self) -> Self {
+        self.is_watch = true;
+        self
+    }
+
+    /// Reads these partitions from these offsets.
+    pub(crate) fn offsets(mut self, offsets: BTreeMap<u32, u64>) -> Self {
+        self.offsets = offsets;
+        self.start(StartAt::Offset(0))
     }
 
     /// Sets the prefetch limit: events for a consumer (default 256), or bytes for an observer (default 4 MiB).
@@ -200,6 +220,8 @@ impl SubscriberBuilder {
             ack_deadline_ms: u32::try_from(self.ack_deadline.as_millis()).unwrap_or(u32::MAX),
             until_end: self.until_end,
             time_ms,
+            watch: self.is_watch.then(v1::Watch::default),
+            offsets: self.offsets.clone(),
             filter: self.filter.clone(),
             name: self.name.clone(),
             ..SubscribeOpen::default()

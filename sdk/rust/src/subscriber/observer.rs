@@ -387,6 +387,11 @@ impl Observer {
         let opened = tokio::time::timeout(OPEN_TIMEOUT, opening).await;
         let (first, responses) =
             opened.map_err(|_| Error::Lost(format!("{}: no response", connection.address).into()))??;
+        if let (Some(Frame::Opened(opened)), Some(watch)) = (&first, &mut self.template.watch)
+            && watch.deletions_from.is_empty()
+        {
+            *watch = opened.watch.clone().unwrap_or_default();
+        }
         // Nodes of release 1 neither report nor accept the offsets of several partitions.
         if let Some(Frame::Opened(opened)) = first
             && partition.is_none()
