@@ -59,16 +59,17 @@ fn voter_that_is_down_for_too_long_is_replaced() {
 }
 
 /// n3 restarts with an empty data directory. Its request to join reaches the registry's leader, which has no majority until the request
-/// has timed out. The request is then committed, and n3 gets a registry replica before its next attempt.
+/// has timed out. The request is then committed, and n3 gets a registry replica before its next attempt. Later, writes depend on n3.
 #[test]
 fn node_whose_join_times_out_does_not_bootstrap_another_cluster() {
-    for (seed, cut) in seeds([(89, 5_000)]) {
-        let faults = vec![
-            (ms(500), Fault::Replace { node: 2, away: ms(500) }),
-            (ms(900), Fault::Cut { nodes: [0, 1], lasts: ms(cut) }),
-        ];
-        run_checked(Plan { producers: 0, ..plan(seed, ms(9_000), faults) });
-    }
+    let faults = vec![
+        (ms(500), Fault::Replace { node: 2, away: ms(500) }),
+        (ms(900), Fault::Cut { nodes: [0, 1], lasts: ms(5_000) }),
+        (ms(10_000), Fault::Kill { node: 0, away: ms(5_000) }),
+    ];
+    let verdict = run_checked(Plan { producers: 1, ..plan(89, ms(15_000), faults) });
+    let gap = longest_gap(&verdict, fault_time(&verdict, "Kill { node: 0").expect("n1 is killed"));
+    assert!(gap < ms(3_000), "n2 and n3 are not a majority of one cluster: {gap:?}");
 }
 
 /// n1 and n2 restart after n3 has been replaced. They must not wait for the previous n3 to accept them.
