@@ -25,7 +25,7 @@ use weft_cli_client::{
     access, apply, call, check, cluster, health, login, namespace, schema, service, tap, thrift, top, why,
 };
 use weft_cli_events::{
-    backup, event, file, flow, get, group, handler, publish, request, schedule, subscribe, topic, transaction,
+    backup, event, file, flow, get, group, handler, lock, publish, request, schedule, subscribe, topic, transaction,
 };
 use weft_cli_node::{bundle, ca, config, dev, pre_stop, recover, shard, start};
 use weft_host::threads;
@@ -147,6 +147,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Request(request) => request::run(request, &target, &mut output).await?,
         Command::Subscribe(subscribe) => subscribe::run(subscribe, &target, &mut output).await?,
         Command::Get(get) => get::run(get, &target, &mut output).await?,
+        Command::Lock(args) => lock::run(args, &target).await?,
         Command::File(command) => file::run(command, &target, &mut output).await?,
         Command::Apply(args) => apply::run(args, cli.target.namespace.as_deref(), &target, &mut output).await?,
         Command::Export(args) => apply::export(args, &target, &mut output).await?,

@@ -14,6 +14,7 @@ mod group;
 mod handler;
 mod health;
 mod kafka_group;
+mod lock;
 mod namespace;
 mod publish;
 mod schedule;
@@ -50,6 +51,7 @@ pub use group::{ConfigureGroup, CreateGroup, Group, GroupFlags, GroupStart, Orde
 pub use handler::Handler;
 pub use health::Health;
 pub use kafka_group::{KafkaGroup, SeekKafkaGroup};
+pub use lock::Lock;
 pub use namespace::{Namespace, Quota};
 pub use publish::{AckLevel, Compression, Publish, Request, RequestAck};
 pub use schedule::{CreateSchedule, Event, Schedule, TicketCommand};
@@ -173,6 +175,8 @@ pub enum Command {
     Subscribe(Subscribe),
     /// Print the latest event of a key in a compacted topic.
     Get(Get),
+    /// Run a command while holding a lock on a key of a compacted topic.
+    Lock(Lock),
     /// Upload, list and download files stored in topics.
     #[command(subcommand)]
     File(File),

@@ -15,6 +15,7 @@ pub const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
             "publish",
             "subscribe",
             "get",
+            "lock",
             "group",
             "transaction",
             "handler",

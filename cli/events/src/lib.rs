@@ -14,6 +14,7 @@ pub mod flow;
 pub mod get;
 pub mod group;
 pub mod handler;
+pub mod lock;
 mod owners;
 pub mod publish;
 pub mod request;

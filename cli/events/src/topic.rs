@@ -255,7 +255,7 @@ fn describe(description: &TopicDescription, output: &mut Output) -> Result<(), F
             json!({
                 "partition": partition.partition, "shard": partition.shard, "owner": partition.owner, "epoch": partition.epoch,
                 "replicas": partition.replicas, "start_offset": partition.start_offset, "end_offset": partition.end_offset,
-                "bytes": partition.bytes,
+                "bytes": partition.bytes, "pending_outputs": partition.pending_outputs.map_or(0, |pending| pending.events),
             })
         });
         let groups = description.groups.iter().map(|group| {
@@ -292,6 +292,11 @@ fn describe(description: &TopicDescription, output: &mut Output) -> Result<(), F
     });
     let columns = ["partition", "shard", "owner", "epoch", "replicas", "start", "end", "size"];
     output.table(&columns, rows.collect())?;
+    let pending: u64 =
+        description.partitions.iter().filter_map(|partition| Some(partition.pending_outputs?.events)).sum();
+    if pending > 0 {
+        output.line(format_args!("\n{} of acknowledged events not yet published", plural(pending, "output")))?;
+    }
     let observers = description.observers.iter().filter(|observer| observer.subscriber.is_some()).count();
     if observers > 0 {
         output.line(format_args!("\n{}; see `weft topic observers {name}`", plural(observers, "observer")))?;
