@@ -41,7 +41,15 @@ impl Connection {
 
     /// Sends all requests in their newest version before it reads the first response.
     async fn exchange<R: Request>(&mut self, requests: &[R], responses: &mut Vec<R::Response>) -> Result<()> {
-        let version = R::KEY.newest_version_with_names();
+        self.exchange_as(R::KEY.newest_version_with_names(), requests, responses).await
+    }
+
+    pub(super) async fn exchange_as<R: Request>(
+        &mut self,
+        version: i16,
+        requests: &[R],
+        responses: &mut Vec<R::Response>,
+    ) -> Result<()> {
         let first_id = self.correlation_id;
         for request in requests {
             self.io.write_all(&encode_request(self.correlation_id, "sim", version, request).into_bytes()).await?;

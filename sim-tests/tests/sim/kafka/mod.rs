@@ -8,6 +8,7 @@ mod history;
 mod producer;
 mod reads;
 mod server_assigned;
+mod transactions;
 mod workload;
 
 use std::time::Duration;
