@@ -39,6 +39,7 @@ mod kubernetes;
 mod limits;
 mod mesh;
 mod observe;
+mod peer_network;
 mod python;
 mod python_harness;
 mod report;

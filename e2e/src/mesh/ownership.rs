@@ -1,7 +1,6 @@
 //! Key ownership (P11) with real processes: an owned, serial counter service in Python, through planned handoffs and faults.
 
 mod load;
-mod network;
 mod store;
 
 use std::collections::BTreeSet;
@@ -18,8 +17,8 @@ use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS, weft};
 use weft_proto::v1::{HealthCheck, health_check};
 use weft_sdk::Client;
 
+use crate::peer_network::PeerNetwork;
 use load::{CounterLoad, KEYS};
-use network::PeerNetwork;
 use store::CounterStore;
 
 const SERVICE: &str = "http:counter";

@@ -15,8 +15,8 @@ use weft_e2e::cluster::{RelayedPeer, free_ports};
 const DATAGRAM_BYTES_MAX: usize = 1 << 16;
 
 /// One relay per node. Dropping it stops them.
-pub(super) struct PeerNetwork {
-    pub(super) peers: Vec<RelayedPeer>,
+pub(crate) struct PeerNetwork {
+    pub(crate) peers: Vec<RelayedPeer>,
     ports: Vec<u16>,
     isolated: IsolatedPort,
     _relays: JoinSet<Result<()>>,
@@ -33,7 +33,7 @@ impl IsolatedPort {
 }
 
 impl PeerNetwork {
-    pub(super) async fn start(nodes: usize) -> Result<PeerNetwork> {
+    pub(crate) async fn start(nodes: usize) -> Result<PeerNetwork> {
         let ports = free_ports(nodes)?;
         let isolated = IsolatedPort::default();
         let mut relays = JoinSet::new();
@@ -49,7 +49,7 @@ impl PeerNetwork {
     }
 
     /// Drops all datagrams from and to a node, or none.
-    pub(super) fn isolate(&self, node: Option<usize>) {
+    pub(crate) fn isolate(&self, node: Option<usize>) {
         self.isolated.0.store(node.map_or(0, |node| self.ports[node]), Ordering::Relaxed);
     }
 }
