@@ -41,6 +41,7 @@ mod retention;
 mod scenarios;
 mod schemas;
 mod services;
+mod shared_producers;
 mod slot_watch;
 mod slow;
 mod sockets;

@@ -38,7 +38,7 @@ pub(super) const SAMPLE: Area = Area {
     // The omitted modules take two thirds of the time.
     scenarios: "access added_partitions bystanders call_stats catch_up combinations commands compaction dead_letters drain edges event_batches \
                 failing_instances feeds filters host http instances isolation kafka key_value loops observers old_disks overload \
-                owned_serial prefetch probing proposals quotas requests restores retention schemas services slot_watch slow \
+                owned_serial prefetch probing proposals quotas requests restores retention schemas services shared_producers slot_watch slow \
                 sockets splits stale_reads survivors timers transfers truncation upgrades",
     seeds: true,
     checks: &["command-line", "kafka --only clients", "thrift", "http", "web", "grpc", "sdk --only interop,kill"],
@@ -83,7 +83,7 @@ pub(super) const AREAS: &[Area] = &[
     Area {
         paths: &["node/shard", "cluster/events"],
         scenarios: "added_partitions combinations compaction dead_letters event_batches feeds filters groups kafka key_value observers prefetch \
-                    restores retention proposals survivors timers transfers truncation work",
+                    restores retention proposals shared_producers survivors timers transfers truncation work",
         seeds: true,
         checks: &["behaviour", "work", "retention", FLIGHTS],
         ..NONE

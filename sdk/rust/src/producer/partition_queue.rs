@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use prost::Message;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use weft_batch::{BatchError, HEADER_BYTES, Header, Limits, Packer, Producer, Stamp};
-use weft_proto::v1::{Event, Receipt};
+use weft_proto::v1::{Event, EventBatch, Receipt};
 
 use super::EventReceipt;
 use super::account::{AccountId, Origin, Share, split_shares};
@@ -68,6 +69,19 @@ impl Batch {
         self.shares.windows(2).any(|pair| pair[0].origin.account != pair[1].origin.account)
     }
 
+    /// Removes the event at `index`, and returns it as a batch that can only be completed.
+    pub(crate) fn remove_event(&mut self, index: u32) -> Option<Batch> {
+        if index >= self.count {
+            return None;
+        }
+        let mut shares = split_shares(&mut self.shares, index);
+        self.shares.extend(split_shares(&mut shares, 1));
+        let replies = self.replies.extract_if(.., |(at, _)| *at == index).map(|(_, reply)| (0, reply)).collect();
+        self.replies.iter_mut().filter(|(at, _)| *at > index).for_each(|(at, _)| *at -= 1);
+        self.count -= 1;
+        Some(Batch { packed: Bytes::new(), count: 1, shares, replies, ..*self })
+    }
+
     /// Resolves each event's future with its receipt or with the error.
     pub(crate) fn complete(self, result: Result<Receipt, Error>) {
         if self.replies.is_empty() {
@@ -92,6 +106,9 @@ enum Mode {
     Draining(Instant),
     /// No request is in flight. Sending restarts from the oldest batch at this time.
     BackingOff(Instant),
+    /// The oldest batch has an invalid event, and an earlier attempt had an unknown outcome. It must be resent as separate events:
+    /// the node then skips the invalid ones or returns the earlier receipt, and either way the sequence continues.
+    Unpacking,
     /// The sequence cannot continue. A new producer identity is required.
     NeedsIdentity,
 }
@@ -337,6 +354,14 @@ impl PartitionQueue {
             return (Outcome::Fatal, None);
         }
         batch.unknown |= retry == Retry::IfIdempotent;
+        let is_invalid =
+            matches!(error.code(), ErrorCode::SchemaMismatch | ErrorCode::TooLarge | ErrorCode::InvalidArgument);
+        if is_invalid && batch.unknown && self.mode != Mode::NeedsIdentity {
+            if position == 0 {
+                self.mode = Mode::Unpacking;
+            }
+            return self.retry_as_oldest(now);
+        }
         if gap && batch.was_first || retry == Retry::Never && !gap && batch.unknown {
             // Either the shard has lost or forgotten the preceding sequence, or an earlier attempt may have stored this
             // batch. In both cases the next sequence number is unknown.
@@ -363,9 +388,50 @@ impl PartitionQueue {
             self.back_off_if_drained();
             return (Outcome::Split, None);
         }
+        if position > 0 && !self.gaps {
+            // Removing it can require a new identity, and the earlier batches would then fail with an unknown outcome.
+            return self.retry_as_oldest(now);
+        }
         let taken = self.take(position);
         self.back_off_if_drained();
         (Outcome::Done, taken)
+    }
+
+    /// Leaves a rejected batch in the queue, so that its rejection is handled once no batch precedes it.
+    fn retry_as_oldest(&mut self, now: Instant) -> (Outcome, Option<Batch>) {
+        if self.mode == Mode::Flowing {
+            self.mode = Mode::Draining(now);
+        }
+        self.back_off_if_drained();
+        (Outcome::Retry, None)
+    }
+
+    /// Returns whether the oldest batch must be resent unpacked, and no request is in flight.
+    pub(crate) fn needs_unpacking(&self) -> bool {
+        self.mode == Mode::Unpacking && self.waiting_since().is_none()
+    }
+
+    /// Returns the oldest batch as separate events, with its identity.
+    pub(crate) fn unpacked(&self) -> Option<(Identity, EventBatch)> {
+        let batch = self.queue.front()?;
+        let parsed = weft_batch::Batch::parse(batch.packed.clone()).ok()?;
+        let events = parsed.records().ok()?.map(|(_, record)| Event::decode(record).ok()).collect::<Option<_>>()?;
+        let first_sequence = batch.first_sequence;
+        let unpacked =
+            EventBatch { request_id: 1, partition: self.partition, first_sequence, events, ..EventBatch::default() };
+        Some((self.identity, unpacked))
+    }
+
+    /// Ends the unpacked resend. Returns the batch if it has a receipt. Otherwise the queue needs a new identity.
+    pub(crate) fn end_unpacking(&mut self, has_receipt: bool, now: Instant) -> Option<Batch> {
+        if !has_receipt {
+            self.mode = Mode::NeedsIdentity;
+            return None;
+        }
+        let batch = self.queue.pop_front();
+        self.mode = Mode::Draining(now);
+        self.back_off_if_drained();
+        batch
     }
 
     /// Halves a batch that is certainly not stored, so that repeated splits isolate the invalid event. Events keep

@@ -11,10 +11,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::publish_stream_request::Frame;
-use weft_proto::v1::{PublishAnswer, PublishOpen, PublishStreamRequest, PublishStreamResponse, publish_answer};
+use weft_proto::v1::{
+    PublishAnswer, PublishBatches, PublishOpen, PublishStreamRequest, PublishStreamResponse, publish_answer,
+};
 
 use super::open_identity;
 use super::session::Session;
+use super::single::publish_on_own_stream;
 use crate::client::{Client, MESSAGE_BYTES_MAX};
 use crate::error::{Error, ErrorCode, Retry};
 use crate::manager::Connection;
@@ -94,20 +97,24 @@ impl Sender {
         }
     }
 
-    async fn open(&mut self, connection: &Connection) -> Result<Stream, Error> {
-        let (requests, frames) = mpsc::channel(FRAMES_AHEAD);
-        let open = PublishOpen {
-            topic: self.session.topic.name.clone(),
+    fn open_frame(&self) -> PublishOpen {
+        let Session { topic, settings, .. } = &*self.session;
+        PublishOpen {
+            topic: topic.name.clone(),
             namespace: self.client.namespace().to_owned(),
-            ack: self.session.settings.ack.into(),
-            groups: self.session.settings.groups.clone(),
-            handled_timeout_ms: u32::try_from(self.session.settings.handled_timeout.as_millis()).unwrap_or(u32::MAX),
-            topic_id: self.session.topic.id,
-            watch_settings: true,
+            ack: settings.ack.into(),
+            groups: settings.groups.clone(),
+            handled_timeout_ms: u32::try_from(settings.handled_timeout.as_millis()).unwrap_or(u32::MAX),
+            topic_id: topic.id,
             follows_partitions: true,
             known_partitions: self.session.lock().partitions(),
             ..PublishOpen::default()
-        };
+        }
+    }
+
+    async fn open(&mut self, connection: &Connection) -> Result<Stream, Error> {
+        let (requests, frames) = mpsc::channel(FRAMES_AHEAD);
+        let open = PublishOpen { watch_settings: true, ..self.open_frame() };
         let first = requests.try_send(PublishStreamRequest { frame: Some(Frame::Open(open)) });
         debug_assert!(first.is_ok(), "the channel is new and empty");
         let mut events = EventsClient::new(connection.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -124,6 +131,7 @@ impl Sender {
         let mut frames: VecDeque<PublishStreamRequest> = VecDeque::new();
         loop {
             self.expire();
+            self.resend_unpacked(connection).await?;
             self.renew_identities().await?;
             let deadline = self.gather(&mut frames);
             if self.is_finished() {
@@ -204,6 +212,26 @@ impl Sender {
                 Err(Error::Lost(format!("no response to a batch in {:?}", self.response_timeout()).into()))
             }
             _ => Ok(()),
+        }
+    }
+
+    /// Resends each batch that must be unpacked. That takes a stream of its own, because a stream has one identity.
+    async fn resend_unpacked(&self, connection: &Connection) -> Result<(), Error> {
+        loop {
+            let Some((identity, batch)) = self.session.lock().needing_unpacking() else { return Ok(()) };
+            let partition = batch.partition;
+            let open = PublishOpen { producer_id: identity.id, producer_epoch: identity.epoch, ..self.open_frame() };
+            let frames = [Frame::Open(open), Frame::Batches(PublishBatches { batches: vec![batch] })];
+            let publishing = Box::pin(publish_on_own_stream(connection.channel.clone(), frames));
+            let stored = match tokio::time::timeout(RESPONSE_TIMEOUT, publishing).await {
+                Ok(Ok(stored)) => Some(stored),
+                Ok(Err(error)) if error.retry() == Retry::Never => None,
+                Ok(Err(error)) => return Err(error),
+                Err(_) => return Err(Error::Lost(format!("no response to a batch in {RESPONSE_TIMEOUT:?}").into())),
+            };
+            let mut finished = Vec::new();
+            self.session.lock().end_unpacking(partition, stored, &mut finished);
+            self.session.complete(finished);
         }
     }
 

@@ -9,7 +9,7 @@ use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::publish_stream_request::Frame;
 use weft_proto::v1::{
     Ack, Condition, Event, EventBatch, PublishAnswer, PublishBatches, PublishOpen, PublishStreamRequest, Receipt,
-    Topic, publish_answer,
+    RejectedEvent, Topic, publish_answer,
 };
 
 use super::open_identity;
@@ -139,12 +139,21 @@ impl Client {
 }
 
 async fn exchange(channel: Channel, frames: [Frame; 2]) -> Result<Result<Receipt, Error>, Error> {
+    let (receipt, rejected) = publish_on_own_stream(channel, frames).await?;
+    Ok(rejected.into_iter().next().map_or(Ok(receipt), |it| Err(it.error.unwrap_or_default().into())))
+}
+
+/// Sends an `open` frame and one batch. Returns the batch's receipt and its skipped events.
+pub(super) async fn publish_on_own_stream(
+    channel: Channel,
+    frames: [Frame; 2],
+) -> Result<(Receipt, Vec<RejectedEvent>), Error> {
     let requests = tokio_stream::iter(frames.map(|frame| PublishStreamRequest { frame: Some(frame) }));
     let mut responses = EventsClient::new(channel).publish_stream(requests).await?.into_inner();
     let answer = responses.message().await?.and_then(|response| response.answers.into_iter().next());
     match answer {
         Some(PublishAnswer { result: Some(publish_answer::Result::Receipt(receipt)), rejected, .. }) => {
-            Ok(rejected.into_iter().next().map_or(Ok(receipt), |it| Err(it.error.unwrap_or_default().into())))
+            Ok((receipt, rejected))
         }
         Some(PublishAnswer { result: Some(publish_answer::Result::Error(error)), .. }) => Err(error.into()),
         _ => Err(Error::Lost("the node ended the publish stream".into())),

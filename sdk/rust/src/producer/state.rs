@@ -8,7 +8,7 @@ use weft_batch::{BatchError, Limits, hashing};
 use weft_common::Backoff;
 use weft_common::rng::SeededRng;
 use weft_proto::v1::publish_answer::Result as Answered;
-use weft_proto::v1::{Ack, Event, PublishAnswer, PublishBatch, Receipt, Topic};
+use weft_proto::v1::{Ack, Event, EventBatch, PublishAnswer, PublishBatch, Receipt, RejectedEvent, Topic};
 
 use super::Settings;
 use super::account::{Account, AccountId, Origin};
@@ -364,6 +364,40 @@ impl ProducerState {
         if self.copies {
             self.end(error, finished);
         }
+    }
+
+    /// Finds a batch that must be resent as separate events.
+    pub(crate) fn needing_unpacking(&mut self) -> Option<(Identity, EventBatch)> {
+        // A copy must not skip events, and waiting for groups would stall the other partitions.
+        let may_unpack = !self.copies && self.settings.ack != Ack::Handled;
+        for index in &self.active {
+            let queue = &mut self.queues[*index];
+            if queue.needs_unpacking() {
+                match queue.unpacked().filter(|_| may_unpack && std::env::var_os("WEFT_TEMP_NO_UNPACK").is_none()) {
+                    None => drop(queue.end_unpacking(false, Instant::now())),
+                    unpacked => return unpacked,
+                }
+            }
+        }
+        None
+    }
+
+    /// Handles the result of an unpacked resend: a receipt and the skipped events, or `None` after a final error.
+    pub(crate) fn end_unpacking(
+        &mut self,
+        partition: u32,
+        stored: Option<(Receipt, Vec<RejectedEvent>)>,
+        finished: &mut Finished,
+    ) {
+        let index = partition as usize;
+        let batch = self.queues[index].end_unpacking(stored.is_some(), Instant::now());
+        let Some((mut batch, (receipt, rejected))) = batch.zip(stored) else { return };
+        for rejected in rejected.into_iter().rev() {
+            if let Some(event) = batch.remove_event(rejected.index) {
+                self.finish(index, event, Err(rejected.error.unwrap_or_default().into()), finished);
+            }
+        }
+        self.finish(index, batch, Ok(receipt), finished);
     }
 
     /// Finds a partition that needs a new identity.
