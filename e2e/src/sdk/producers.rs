@@ -2,6 +2,8 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
+use weft_batch::hashing::partition_with;
+use weft_sdk::Partitioner;
 
 use super::Suite;
 use super::driver::{DriverClient, encoded, event, position};
@@ -114,6 +116,37 @@ pub(super) async fn large_event(suite: &Suite, client: &DriverClient<'_>) -> Res
     let described = suite.admin.topics().describe(topic).await?;
     ensure!(described.partitions[0].end_offset == Some(3), "the log is {:?}", described.partitions);
     Ok(())
+}
+
+/// A running producer uses the partitions that its topic gains, and stores the events that are in flight meanwhile once.
+pub(super) async fn added_partitions(suite: &Suite, client: &DriverClient<'_>) -> Result<()> {
+    const EVENTS: usize = 200;
+    let topic = client.create_topic(json!({ "partitions": 1 })).await?;
+    let mut log = Log::default();
+    let mut first_number = 0;
+    // Returns whether every event went to the partition that its key has among `partitions`.
+    let mut publish = async |partitions: u32| -> Result<bool> {
+        let keys: Vec<String> = (first_number..first_number + EVENTS).map(|number| format!("key-{number}")).collect();
+        first_number += EVENTS;
+        let events: Vec<Value> = keys.iter().map(|key| event(key, key)).collect();
+        let receipts = client.publish(topic, &events).await?;
+        events.iter().zip(&receipts).try_for_each(|(event, receipt)| log.add(event, receipt))?;
+        let expected = keys.iter().map(|key| u64::from(partition_with(Partitioner::Weft, key.as_bytes(), partitions)));
+        Ok(receipts.iter().map(|receipt| position(receipt).0).eq(expected))
+    };
+    publish(1).await?;
+    let topics = suite.admin.topics();
+    for partitions in [3, 8] {
+        let (published, grown) = tokio::join!(publish(partitions), topics.partitions(topic, partitions));
+        grown?;
+        let mut has_followed = published?;
+        let began = std::time::Instant::now();
+        while !has_followed {
+            ensure!(began.elapsed() < super::TIMEOUT, "the producer does not use {partitions} partitions");
+            has_followed = publish(partitions).await?;
+        }
+    }
+    log.check_stored(suite, topic).await
 }
 
 /// Subscribers of a deleted topic fail, and the client can use a new topic of the same name.
