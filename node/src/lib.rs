@@ -118,6 +118,7 @@ struct Node {
     gossip: Gossip,
     replicas: ReplicaManager,
     instances: InstanceManager,
+    durable: weft_durable::DurableCalls,
     client_listener: weft_listener::ClientListener,
     thrift: weft_frontend_thrift::ThriftListener,
     kafka: weft_frontend_kafka::KafkaListener,
@@ -155,7 +156,8 @@ impl Node {
         self.stopping.listeners.cancel();
         let left = self.client_listener.finished(deadline).await
             + self.thrift.finished(deadline).await
-            + self.kafka.finished(deadline).await;
+            + self.kafka.finished(deadline).await
+            + self.durable.finished(deadline).await;
         if left > 0 {
             tracing::warn!(left, "calls did not finish within node.stop_timeout; aborting them");
         }

@@ -556,6 +556,58 @@ struct Handler {
   6: i64 since_ms,
 }
 
+/** A call for Weft to store, and to make when an instance is available. docs/services/queued-calls.md describes it. */
+struct CallSubmission {
+  /** `thrift:Cart`, `shop.Cart` or `http:shop`. */
+  1: string service_name,
+  /** A Thrift or gRPC method, or an HTTP method such as `POST`. */
+  2: string method,
+  /** HTTP services only: the path and query. */
+  3: string path,
+  4: map<string, string> headers,
+  /**
+   * At most 1 MiB. For Thrift, the method's argument struct in the binary protocol. For gRPC, the encoded request
+   * message. For HTTP, the request body. */
+  5: binary body,
+  /** Makes it safe to submit the call again. Defaults to a random key. */
+  6: string idempotency_key,
+  /** Calls to a service with the same key run one at a time, in order. */
+  7: string key,
+}
+
+/** All states but QUEUED and RUNNING are final. A call did not run if it is FAILED, CANCELLED or EXPIRED. */
+enum CallState {
+  QUEUED = 1,
+  RUNNING = 2,
+  COMPLETED = 3,
+  FAILED = 4,
+  OUTCOME_UNKNOWN = 5,
+  CANCELLED = 6,
+  EXPIRED = 7,
+}
+
+/** The response of an instance to a queued call. */
+struct CallResponse {
+  /** For Thrift, the message type: 2 for a reply, 3 for a TApplicationException. Otherwise the gRPC or HTTP status. */
+  1: i32 status,
+  /** For gRPC, the status message. */
+  2: string message,
+  3: map<string, string> headers,
+  /** For Thrift, the result struct or the exception in the binary protocol. Otherwise the message or the body. */
+  4: binary body,
+}
+
+struct QueuedCall {
+  1: string id,
+  2: CallState state,
+  3: i64 submitted_ms,
+  4: i64 ended_ms,
+  /** Set with COMPLETED. */
+  5: optional CallResponse response,
+  /** Set in all other final states. */
+  6: optional Failure failure,
+}
+
 /** The response of a gRPC service. */
 struct CallResult {
   /**
@@ -669,6 +721,12 @@ service Weft {
    * selects the service's own timeout, if it has one. Thrift services do not need this method: their own clients
    * call them through any node. */
   CallResult callMethod(1: string method, 2: string json, 3: i32 timeout_ms) throws (1: WeftError error),
+  /** Queues a call, or returns the one that has its idempotency key. The service needs an idempotency window. */
+  QueuedCall submitCall(1: CallSubmission submission) throws (1: WeftError error),
+  /** Returns a queued call, after waiting up to `wait_ms` (at most 60,000) for it to end. */
+  QueuedCall getCall(1: string id, 2: i32 wait_ms) throws (1: WeftError error),
+  /** Cancels a queued call that has not started. */
+  QueuedCall cancelCall(1: string id) throws (1: WeftError error),
 
   Schedule createSchedule(1: Schedule schedule) throws (1: WeftError error),
   ScheduleDescription describeSchedule(1: string schedule) throws (1: WeftError error),

@@ -2,23 +2,53 @@
 
 use tokio::time::Instant;
 use weft_cluster_base::caller::Credential;
+use weft_cluster_base::errors::error;
 use weft_cluster_registry::registry::names::shown;
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::quota;
 use weft_proto::v1::{Error, ErrorCode};
 
-use super::CallRouter;
 use super::authorization::allowed;
 use super::call::CallSpec;
-use super::failure::CallError;
+use super::{CallProxy, CallRouter, Protocol};
+
+impl<P: Protocol> CallProxy<P> {
+    /// Checks that the caller may make a call, and records a denial in the audit log.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED` or `PERMISSION_DENIED`.
+    pub fn authorize(&self, call: &CallSpec<'_>, path: &str) -> Result<(), Error> {
+        self.router.authorize(&self.router.view.borrow(), call, path)
+    }
+
+    /// Applies the checks of [`proxy`](Self::proxy) to a call that may be answered or stored instead, and charges it to its quota.
+    ///
+    /// # Errors
+    /// `LOOP`, `OVERLOADED`, and the errors of [`authorize`](Self::authorize).
+    pub fn admit(&self, call: &CallSpec<'_>, path: &str) -> Result<(), Error> {
+        self.router.check_hops(call)?;
+        self.authorize(call, path)?;
+        self.router.check_quota(call, path, Instant::now())
+    }
+
+    /// Undoes the charge of [`admit`](Self::admit) for a call that is now proxied, which charges it again.
+    pub fn refund(&self, call: &CallSpec<'_>) {
+        self.router.return_quota(&self.router.view.borrow(), call);
+    }
+}
 
 impl CallRouter {
+    fn authorize(&self, view: &ClusterView, call: &CallSpec<'_>, path: &str) -> Result<(), Error> {
+        allowed(view, call, path).inspect_err(|denial| {
+            self.audit.record(&call.caller, "call", || format!("service {}", shown(call.service)), Some(denial));
+        })
+    }
+
     /// Resolves when the caller is not, or no longer, allowed to make the call.
     pub(super) async fn denied(&self, call: &CallSpec<'_>, path: &str) -> Error {
         let mut view = self.view.clone();
         loop {
-            if let Err(denial) = allowed(&view.borrow_and_update(), call, path) {
-                self.audit.record(&call.caller, "call", || format!("service {}", shown(call.service)), Some(&denial));
+            if let Err(denial) = self.authorize(&view.borrow_and_update(), call, path) {
                 return denial;
             }
             if view.changed().await.is_err() {
@@ -54,7 +84,7 @@ impl CallRouter {
         }
     }
 
-    pub(super) fn check_hops(&self, call: &CallSpec<'_>) -> Result<(), CallError> {
+    pub(super) fn check_hops(&self, call: &CallSpec<'_>) -> Result<(), Error> {
         let hops_max = self.shared.config.hops_max;
         if call.hops < hops_max {
             return Ok(());
@@ -64,6 +94,6 @@ impl CallRouter {
              or calls itself",
             call.hops, call.service,
         );
-        Err(CallError::refused(ErrorCode::Loop, message))
+        Err(error(ErrorCode::Loop, message))
     }
 }

@@ -71,6 +71,12 @@ impl CallError {
         CallError::Failed(ProxyFailure { error, not_sent: false, unreachable: false, home_unavailable: false })
     }
 
+    /// Wraps an error whose code is `OUTCOME_UNKNOWN` if, and only if, the call may have run.
+    pub fn of_outcome(error: Error) -> CallError {
+        let not_sent = error.code() != ErrorCode::OutcomeUnknown;
+        CallError::Failed(ProxyFailure { error, not_sent, unreachable: false, home_unavailable: false })
+    }
+
     /// Returns the error for an expired deadline.
     pub fn deadline_exceeded() -> CallError {
         let error = error(ErrorCode::Deadline, "the call's deadline passed before the response arrived");

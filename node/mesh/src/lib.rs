@@ -107,7 +107,7 @@ pub use http2::pool::Http2Pool;
 pub use http2::unary::UnaryError;
 pub use metrics::MeshMetrics;
 pub use ownership::{HeldSlots, OwnershipMetrics};
-pub use protocol::Protocol;
+pub use protocol::{Fields, Head, Protocol};
 pub use pushback::parse_retry_after;
 pub use thrift::{ThriftClientInfo, ThriftPool, ThriftRequest, ThriftResponse};
 pub use trusted::{Fence, TrustedHeaders, is_trusted_header};

@@ -17,6 +17,7 @@ use weft_cluster_events::rejections::{bad_batch, elsewhere, invalid};
 use weft_proto::internal::v1::ConditionVerdict;
 use weft_proto::v1::{Ack, Condition, Error, ErrorCode};
 
+use super::key_limit::KeyLimit;
 use super::keys::{LOAD_WAIT_MAX, still_loading};
 use super::queue::{Append, Work};
 use super::replica::ShardReplica;
@@ -24,7 +25,7 @@ use super::replica::ShardReplica;
 /// What must hold for a batch to be stored.
 enum Check {
     /// A client's condition on the key of the batch's only event.
-    Publish { condition: Condition, key: Bytes },
+    Publish { condition: Condition, key: Bytes, limit: Option<KeyLimit> },
     /// The batch has tombstones for these values. Those of keys that have changed are dropped.
     Expiry { keys: Vec<StoredKey>, cause: ExpiryCause },
 }
@@ -65,7 +66,11 @@ pub(super) fn admit(
     }
     Ok(Box::new(QueuedCondition {
         envelope_hashes: vec![key_hash(&event.key)],
-        check: Check::Publish { condition, key: Bytes::copy_from_slice(&event.key) },
+        check: Check::Publish {
+            condition,
+            key: Bytes::copy_from_slice(&event.key),
+            limit: KeyLimit::of(&view.registry, topic),
+        },
         verdict: ConditionVerdict::default(),
         failure: None,
     }))
@@ -164,7 +169,7 @@ async fn decide(replica: &Arc<ShardReplica>, append: &mut Append, log_index: u64
             queued.verdict = approved;
             Ok(None)
         }
-        Check::Publish { condition, key } => {
+        Check::Publish { condition, key, limit } => {
             let position = match replica.latest_position(partition, KeyDigest::of(key)).await {
                 Ok(position) => position,
                 Err(error) if error.code() == ErrorCode::NotReady => return Err(error),
@@ -173,6 +178,9 @@ async fn decide(replica: &Arc<ShardReplica>, append: &mut Append, log_index: u64
                     return Ok(None);
                 }
             };
+            if let Some(limit) = limit.filter(|_| position.latest.is_none() && holds(condition, None)) {
+                limit.check(replica.shared.keys.count(partition))?;
+            }
             let Some(offset) = replica.expired_offset(&position) else {
                 queued.verdict = ConditionVerdict { log_index, holds: holds(condition, position.latest) };
                 return Ok(None);

@@ -47,6 +47,7 @@ mod machine;
 
 mod compaction;
 mod conditions;
+mod key_limit;
 mod keys;
 mod owner;
 mod producer_expiry;

@@ -9,6 +9,7 @@ use weft_api::reflection::DescriptorCache;
 use weft_cluster_base::caller::Caller;
 use weft_console::Console;
 use weft_frontend_grpc::backups::BackupsService;
+use weft_frontend_grpc::calls::CallsService;
 use weft_frontend_grpc::cluster::ClusterService;
 use weft_frontend_grpc::events::EventsService;
 use weft_frontend_grpc::handlers::HandlersService;
@@ -91,6 +92,7 @@ fn own_services(context: NodeContext<'_>, peers: &Peers, planes: &DataPlanes, ap
         .add_service(weft_frontend_grpc::access::AccessService::new(api.access_admin.clone()).service())
         .add_service(ClusterService::new(api.cluster.clone(), stop.clone()).service())
         .add_service(DiscoveryService::new(api.services.clone()).service())
+        .add_service(CallsService::new(planes.durable.clone()).service())
         .add_service(OwnershipService::new(api.ownership.clone(), stop.clone()).service())
         .add_service(HandlersService::new(api.handlers.clone()).service())
         .add_service(TrafficService::new(api.traffic.clone(), stop.clone()).service())
@@ -124,11 +126,12 @@ fn http_state(
         sessions: planes.sessions.clone(),
         grpc: weft_frontend_grpc::in_process::channel(
             routes,
-            GrpcProxy::new(planes.calls.grpc.clone()),
+            GrpcProxy::new(planes.calls.grpc.clone()).with_durable(planes.durable.clone()),
             api.access.clone(),
         ),
         descriptors,
         calls: planes.calls.http.clone(),
+        durable: planes.durable.clone(),
         tasks: tasks.for_clients(),
         memory: MemoryBudget::new(config.api.memory_max.as_u64(), Gauge::default()).named("api.memory_max"),
         body_bytes_max: config.api.message_bytes_max.as_u64(),
@@ -184,7 +187,7 @@ fn client_listener(
     tls: Option<Arc<ServerTls>>,
 ) -> weft_listener::ClientListener {
     let NodeContext { config, tasks, reload, metrics, .. } = context;
-    let proxy = GrpcProxy::new(planes.calls.grpc.clone());
+    let proxy = GrpcProxy::new(planes.calls.grpc.clone()).with_durable(planes.durable.clone());
     let memory = state.memory.clone();
     let calls: weft_listener::CallHandler = Arc::new(move |request, respond, caller| {
         let serving = proxy.clone().handle(request, respond, caller);
@@ -217,6 +220,7 @@ fn thrift_listener(
         schedules: api.schedules,
         bindings: api.handlers,
         cluster: api.cluster,
+        durable: Some(planes.durable.clone()),
         json,
         tasks: tasks.for_clients(),
     };

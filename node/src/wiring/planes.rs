@@ -14,6 +14,7 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_routing::shared_limits::SharedLimits;
 use weft_control::handlers::{self, HandlerDispatcher, WebhookClient};
 use weft_control::instances::InstanceManager;
+use weft_durable::{DurableCalls, DurableParts};
 use weft_mesh::{CallProxy, CallRouter};
 use weft_net::endpoint::Dialer;
 use weft_peer::shared_limits::ShareExchange;
@@ -32,6 +33,7 @@ pub(super) struct DataPlanes {
     pub(super) shards: ShardManager,
     pub(super) instances: InstanceManager,
     pub(super) calls: CallProxies,
+    pub(super) durable: DurableCalls,
     pub(super) handlers: HandlerDispatcher,
     pub(super) forward: Forwarder,
     pub(super) sessions: SessionManager,
@@ -111,7 +113,18 @@ impl DataPlanes {
         }));
         for_clients.spawn("named observers", sessions.clone().report_observers());
         for_clients.spawn("stored bytes", sessions.clone().run_storage_reports());
-        let planes = DataPlanes { shards, instances, calls, handlers, forward, sessions };
+        let durable = DurableCalls::start(DurableParts {
+            host: host.clone(),
+            tasks: for_clients.clone(),
+            registry: registry.clone(),
+            sessions: sessions.clone(),
+            grpc: calls.grpc.clone(),
+            http: calls.http.clone(),
+            thrift: calls.thrift.clone(),
+            caller: Caller::node(name),
+            draining: context.stopping.draining.clone(),
+        });
+        let planes = DataPlanes { shards, instances, calls, durable, handlers, forward, sessions };
         planes.start_push_delivery(context, registry);
         planes.register(context);
         Ok(planes)
@@ -172,6 +185,7 @@ impl DataPlanes {
             self.calls.grpc.metrics().register(registry);
             self.calls.grpc.held_slots().metrics().register(registry);
             self.calls.grpc.stats().register(registry);
+            self.durable.metrics().register(registry);
             self.forward.metrics().register(registry);
             self.sessions.metrics().register(registry);
         });

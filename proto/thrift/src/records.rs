@@ -255,6 +255,11 @@ records! {
     }
     "Service" v1::Service { 1 name, 2 instances, 3 instances_healthy }
     "CallResult" CallResult { 1 json, 2 status, 3 detail }
+    "CallSubmission" v1::SubmitCallRequest {
+        1 service as "service_name", 2 method, 3 path, 4 headers, 5 body, 6 idempotency_key, 7 key,
+    }
+    "CallResponse" v1::CallResponse { 1 status, 2 message, 3 headers, 4 body }
+    "QueuedCall" v1::QueuedCall { 1 id, 2 state, 3 submitted_ms, 4 ended_ms, 5 response, 6 error as "failure" }
     "Schedule" Schedule {
         1 name, 2 topic, 3 event, 4 cron, 5 time_zone, 6 every_ms, 7 at_ms, 8 catch_up, 9 catch_up_max, 10 paused,
         11 created_ms,

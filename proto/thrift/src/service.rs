@@ -128,6 +128,9 @@ service! {
     "listInstances" list_instances(1 service_name: String) -> Vec<v1::Instance>;
     "listServices" list_services(1 name_space: String) -> Vec<v1::Service>;
     "callMethod" call_method(1 method: String, 2 json: String, 3 timeout_ms: u32) -> CallResult;
+    "submitCall" submit_call(1 submission: v1::SubmitCallRequest) -> v1::QueuedCall;
+    "getCall" get_call(1 id: String, 2 wait_ms: u32) -> v1::QueuedCall;
+    "cancelCall" cancel_call(1 id: String) -> v1::QueuedCall;
     "createSchedule" create_schedule(1 schedule: Schedule) -> Schedule;
     "describeSchedule" describe_schedule(1 schedule: String) -> ScheduleDescription;
     "listSchedules" list_schedules(1 name_space: String) -> Vec<Schedule>;

@@ -85,6 +85,7 @@ mod token;
 
 pub mod access;
 pub mod backups;
+pub mod calls;
 pub mod cluster;
 pub mod groups;
 pub mod handlers;
@@ -103,6 +104,7 @@ pub mod topics;
 pub mod traffic;
 
 pub use access::Access;
+pub use calls::Calls;
 pub use client::{Builder, Client};
 pub use cluster::Cluster;
 pub use connect::{Connector, Io, channel, explain, server_address};
@@ -136,8 +138,8 @@ pub use weft_proto::v1::{
     Topic, TopicDescription, Version,
 };
 pub use weft_proto::v1::{
-    CircuitBreaker, ConcurrencyLimit, ConfigureServiceRequest, FaultInjection, HeaderRoute, KeyOwnership, Mirror,
-    OutlierDetection, Policy, RateLimit, RetryPolicy, SplitTarget, Subset, ZonePreference,
+    CircuitBreaker, ConcurrencyLimit, ConfigureServiceRequest, DurableCalls, FaultInjection, HeaderRoute, KeyOwnership,
+    Mirror, OutlierDetection, Policy, RateLimit, RetryPolicy, SplitTarget, Subset, ZonePreference,
 };
 pub use weft_proto::v1::{CreateTopicRequest, Output, Partitioner, RawHeader, TruncatedPartition};
 pub use weft_proto::v1::{ListDecisionsResponse as Decisions, health_check, schedule, schema_definition};

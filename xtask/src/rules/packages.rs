@@ -52,7 +52,7 @@ const FOUNDATION: &[&str] =
 
 /// What a frontend may depend on. This applies to every crate in `node/frontends/`, so frontends cannot depend on each other.
 const BELOW_FRONTENDS: &[&str] =
-    &["weft-auth", "weft-broker", "weft-control", "weft-files", "weft-listener", "weft-mesh"];
+    &["weft-auth", "weft-broker", "weft-control", "weft-durable", "weft-files", "weft-listener", "weft-mesh"];
 
 /// The other node crates that each one may depend on. The mesh and the broker are independent.
 const NODE_LAYERS: &[(&str, &[&str])] = &[
@@ -62,6 +62,7 @@ const NODE_LAYERS: &[(&str, &[&str])] = &[
     // Only the broker's test fixture uses `weft-replicas`.
     ("node/broker", &["weft-auth", "weft-registry", "weft-replicas", "weft-shard"]),
     ("node/files", &["weft-broker"]),
+    ("node/durable", &["weft-auth", "weft-broker", "weft-mesh", "weft-registry"]),
     ("node/peer", &["weft-broker", "weft-control", "weft-mesh", "weft-replicas", "weft-shard"]),
     ("node/control", &["weft-auth", "weft-broker", "weft-mesh", "weft-registry", "weft-replicas", "weft-shard"]),
 ];

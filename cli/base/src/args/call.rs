@@ -12,11 +12,13 @@ use super::parse_time;
   weft call shop.Cart   # list its methods
   weft call shop.Cart/Get --data '{\"id\": \"c7\"}'
   weft call shop.Cart/Import --data '{\"id\": 1}' --data '{\"id\": 2}'
-  cat lines.json | weft call shop.Cart/Import --data - --header tenant=blue")]
+  cat lines.json | weft call shop.Cart/Import --data - --header tenant=blue
+  weft call shop.Cart/Checkout --idempotency-key order-17 --async   # prints the call's ID
+  weft call --get ID --wait 1m")]
 pub struct Call {
     /// Fully qualified gRPC service name and method. A service name alone lists its methods.
-    #[arg(value_name = "SERVICE/METHOD")]
-    pub method: String,
+    #[arg(value_name = "SERVICE/METHOD", required_unless_present_any = ["get", "cancel"])]
+    pub method: Option<String>,
     /// Request message as JSON. For a client-streaming method, repeat the flag or put several messages in one value.
     /// Use - to read one message per line from stdin. Default: {}.
     #[arg(long, value_name = "JSON")]
@@ -37,4 +39,20 @@ pub struct Call {
     /// Deadline of the call.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
     pub timeout: Duration,
+    /// Start the call at most once for this key, if the service has an idempotency window. Default: no key.
+    #[arg(long, value_name = "KEY")]
+    pub idempotency_key: Option<String>,
+    /// Queue the call and print its ID. Weft makes the call when an instance is available. Calls with the same
+    /// `--header weft-key=KEY` keep their order.
+    #[arg(long = "async")]
+    pub is_async: bool,
+    /// Print a queued call as JSON, with its response once it has one.
+    #[arg(long, value_name = "ID", conflicts_with_all = ["method", "data", "is_async", "cancel"])]
+    pub get: Option<String>,
+    /// With --get, wait up to this long for the call to end, and fail if it does not. Default: do not wait.
+    #[arg(long, value_name = "TIME", value_parser = parse_time, requires = "get", conflicts_with = "method")]
+    pub wait: Option<Duration>,
+    /// Cancel a queued call that has not started.
+    #[arg(long, value_name = "ID", conflicts_with_all = ["method", "data", "is_async"])]
+    pub cancel: Option<String>,
 }

@@ -49,6 +49,9 @@ pub struct ThriftCall {
     /// like --data.
     #[arg(long, value_name = "JSON", num_args = 0..=1, default_missing_value = "")]
     pub json: Vec<String>,
+    /// Start the call at most once for this key, if the service has an idempotency window. Default: no key.
+    #[arg(long, value_name = "KEY")]
+    pub idempotency_key: Option<String>,
     /// Address of a node's Thrift listener.
     #[arg(long, value_name = "ADDR", env = "WEFT_THRIFT_ADDRESS", default_value = "127.0.0.1:7402")]
     pub address: String,

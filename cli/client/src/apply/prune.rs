@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use weft_cluster_base::ids::TopicId;
-use weft_cluster_registry::registry::{ADMIN, Service, State, dead_letter_topic};
+use weft_cluster_registry::registry::{ADMIN, Service, State, dead_letter_topic, is_call_topic};
 use weft_declarative::ServiceSettings;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{
@@ -109,7 +109,7 @@ impl Pruner<'_> {
         }
 
         let dead_letters = self.dead_letters(namespace);
-        for topic in registry.topics(namespace) {
+        for topic in registry.topics(namespace).filter(|topic| !is_call_topic(&topic.name)) {
             let id = object(TOPICS, namespace, &topic.name);
             if self.defined.contains(&id) {
                 self.prune_contents(topic, &dead_letters);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use weft_cli_base::failure::Failure;
-use weft_cluster_registry::registry::{ADMIN, State, names};
+use weft_cluster_registry::registry::{ADMIN, State, is_call_topic, names};
 use weft_declarative::handler_record;
 use weft_proto::internal::v1::{
     GroupRecord, InstanceRecord, QuotaRecord, RegistryState, ScheduleRecord, SchemaRecord, SchemaVersion,
@@ -150,7 +150,8 @@ impl Loader<'_> {
 
     async fn topics(&mut self, client: &Client) -> Result<(), Failure> {
         let mut namespaces = BTreeMap::<String, TopicIds>::new();
-        for topic in client.topics().list().await? {
+        // The topics of durable calls follow from the settings of their services.
+        for topic in client.topics().list().await?.into_iter().filter(|topic| !is_call_topic(&topic.name)) {
             let v1::Topic { id, name, namespace, partitions, event_bytes_max, dedup_window_ms, retention, .. } = topic;
             namespaces.entry(namespace.clone()).or_default().insert(name.clone(), id);
             self.state.next_topic_id = self.state.next_topic_id.max(id.saturating_add(1));

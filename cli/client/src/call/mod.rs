@@ -1,6 +1,7 @@
 //! `weft call`: calls a gRPC method with JSON, using the service's reflection or its .proto files.
 
 mod proto_file;
+mod queued;
 
 use std::io::BufRead;
 
@@ -26,8 +27,15 @@ const NAMESPACE: &str = "weft-namespace";
 /// Number of request messages buffered between the input and the call.
 const WAITING_MAX: usize = 16;
 
-pub async fn run(call: Call, target: &Target, output: &mut Output) -> Result<(), Failure> {
-    let path = call.method.trim_start_matches('/');
+pub async fn run(mut call: Call, target: &Target, output: &mut Output) -> Result<(), Failure> {
+    if let Some(id) = &call.get {
+        return Box::pin(queued::get(&call, id, target, output)).await;
+    }
+    if let Some(id) = &call.cancel {
+        return Box::pin(queued::cancel(id, target, output)).await;
+    }
+    call.headers.extend(call.idempotency_key.iter().map(|key| format!("idempotency-key={key}")));
+    let path = call.method.as_deref().unwrap_or_default().trim_start_matches('/');
     let (service, method) = path.split_once('/').map_or((path, None), |(service, method)| (service, Some(method)));
     if service.starts_with(HTTP) {
         return Err(http_service_error(service, target).await);
@@ -38,22 +46,32 @@ pub async fn run(call: Call, target: &Target, output: &mut Output) -> Result<(),
     let requests = Requests::of(&call)?;
     let metadata = metadata(&call.headers, &target.namespace)?;
     let channel = target.channel().await?;
-    let service = match &call.proto {
-        Some(file) => proto_file::read(file, &call.proto_paths, service)?,
-        None => {
-            let described = describe(channel.clone(), service, &metadata);
-            let described = tokio::time::timeout(call.timeout, described).await;
-            described
-                .map_err(|_| Failure::timed_out("the service did not respond to gRPC reflection", call.timeout))??
-        }
-    };
+    let service = describe_service(&call, channel.clone(), service, &metadata).await?;
     match method {
+        None | Some("") if call.is_async => Err(Failure::invalid("--async needs a method; use SERVICE/METHOD")),
         None | Some("") => list(&service, output),
+        Some(method) if call.is_async => {
+            Box::pin(queued::submit(&call, requests, &find(&service, method)?, target, output)).await
+        }
         Some(method) => {
             let method = find(&service, method)?;
             invoke(&call, requests, &method, channel, metadata, output).await
         }
     }
+}
+
+/// Reads a service's descriptor from `--proto`, or fetches it.
+async fn describe_service(
+    call: &Call,
+    channel: Channel,
+    service: &str,
+    metadata: &MetadataMap,
+) -> Result<ServiceDescriptor, Failure> {
+    if let Some(file) = &call.proto {
+        return proto_file::read(file, &call.proto_paths, service);
+    }
+    let described = tokio::time::timeout(call.timeout, describe(channel, service, metadata)).await;
+    described.map_err(|_| Failure::timed_out("the service did not respond to gRPC reflection", call.timeout))?
 }
 
 /// The request messages on the command line.

@@ -7,8 +7,8 @@ use weft_cli_base::failure::Failure;
 use weft_cluster_registry::policy::released_mirror_warning;
 use weft_cluster_routing::route::describe_policy;
 use weft_sdk::{
-    CircuitBreaker, Client, ConcurrencyLimit, ConfigureServiceRequest, KeyOwnership, OutlierDetection, Policy,
-    RetryPolicy, Service, ZonePreference,
+    CircuitBreaker, Client, ConcurrencyLimit, ConfigureServiceRequest, DurableCalls, KeyOwnership, OutlierDetection,
+    Policy, RetryPolicy, Service, ZonePreference,
 };
 
 /// Adds the changes that the flags ask for to a request. With `--method`, the request's timeout moves to that method.
@@ -47,11 +47,19 @@ pub(super) fn add_changes(request: &mut ConfigureServiceRequest, flags: PolicyFl
         ("ownership.serial", flags.serial.is_some()),
         ("ownership.slots", flags.slots.is_some()),
         ("ownership.drain_timeout_ms", flags.drain_timeout.is_some()),
+        ("durable.idempotency_window_ms", flags.idempotency_window.is_some()),
+        ("durable.keys_max", flags.idempotency_keys_max.is_some()),
+        ("durable.caller_headers", !flags.caller_headers.is_empty()),
+        ("durable.queue_disabled", flags.queue.is_some()),
+        ("durable.queue_ttl_ms", flags.queue_ttl.is_some()),
+        // The other settings of the section cannot stay without a window.
+        ("durable", flags.idempotency_window == Some(0)),
     ];
     let given: Vec<&str> = given.into_iter().filter(|(_, is_given)| *is_given).map(|(field, _)| field).collect();
     fields.extend(&given);
     if fields.is_empty() {
-        let message = "--method has no effect alone: add a timeout, retry, overload or zone flag, or --clear";
+        let message =
+            "--method has no effect alone: add a timeout, retry, overload, zone or idempotency flag, or --clear";
         return if method.is_empty() { Ok(()) } else { Err(Failure::invalid(message)) };
     }
 
@@ -60,6 +68,7 @@ pub(super) fn add_changes(request: &mut ConfigureServiceRequest, flags: PolicyFl
     let is_given = |section: &str| given.iter().any(|field| field.starts_with(section));
     policy.circuit_breaker.take_if(|_| !is_given("circuit_breaker"));
     policy.zone_preference.take_if(|_| !is_given("zone_preference"));
+    policy.durable.take_if(|_| !is_given("durable"));
     request.policy = Some(policy);
     request.policy_fields = fields.into_iter().map(str::to_owned).collect();
     Ok(())
@@ -100,6 +109,18 @@ fn sections(flags: PolicyFlags) -> Policy {
             slots: flags.slots.unwrap_or_default(),
             drain_timeout_ms: flags.drain_timeout.unwrap_or_default(),
         }),
+        durable: Some(DurableCalls {
+            idempotency_window_ms: flags.idempotency_window.unwrap_or_default(),
+            queue_ttl_ms: flags.queue_ttl.unwrap_or_default(),
+            queue_disabled: flags.queue == Some(Switch::Off),
+            keys_max: flags.idempotency_keys_max.unwrap_or_default(),
+            caller_headers: flags
+                .caller_headers
+                .iter()
+                .filter(|it| !it.is_empty())
+                .map(|it| it.to_lowercase())
+                .collect(),
+        }),
         ..Policy::default()
     }
 }
@@ -118,6 +139,7 @@ fn section_field(section: PolicySection) -> &'static str {
         PolicySection::Fault => "fault",
         PolicySection::Zone => "zone_preference",
         PolicySection::Ownership => "ownership",
+        PolicySection::Durable => "durable",
         PolicySection::All => "*",
     }
 }
@@ -229,5 +251,16 @@ mod tests {
         assert_eq!(policies(Balance::Random, &[&lines[..], &["--clear all"]].concat()), json!([]));
         let owned = policies(Balance::Owned, &["--serial --slots 8", "--serial=false --drain-timeout 1m"]);
         assert_eq!(owned, json!([{"ownership": {"slots": 8, "drain_timeout_ms": 60_000}}]));
+
+        let lines =
+            ["--idempotency-window 1m --queue off", "--idempotency-keys-max 9 --caller-header X-User --queue-ttl 2s"];
+        let durable = json!({
+            "idempotency_window_ms": 60_000, "queue_ttl_ms": 2_000, "queue_disabled": true, "keys_max": 9,
+            "caller_headers": ["x-user"],
+        });
+        assert_eq!(policies(Balance::Random, &lines), json!([{"durable": durable}]));
+        for off in ["--idempotency-window 0s", "--clear durable"] {
+            assert_eq!(policies(Balance::Random, &[&lines[..], &[off]].concat()), json!([]));
+        }
     }
 }

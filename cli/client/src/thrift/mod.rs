@@ -71,7 +71,8 @@ async fn make_call(call: &ThriftCall, target: &Target, output: &mut Output) -> R
         ("weft-timeout-ms", call.timeout.as_millis().to_string()),
     ];
     let token = target.token.text()?.map(|token| (TOKEN, token));
-    let info = info.into_iter().chain(token).map(|(name, value)| (name.into(), value.into())).collect();
+    let key = call.idempotency_key.clone().map(|key| ("idempotency-key", key));
+    let info = info.into_iter().chain(token).chain(key).map(|(name, value)| (name.into(), value.into())).collect();
     let request =
         Envelope::Header(Header { info, ..Header::default() }).wrap(head.join(&arguments.write(head.protocol)));
 

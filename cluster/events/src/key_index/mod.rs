@@ -95,6 +95,11 @@ impl KeyIndex {
         self.end
     }
 
+    /// Returns the number of keys that have a value.
+    pub fn key_count(&self) -> usize {
+        self.offsets.len()
+    }
+
     /// Returns the memory in use, in bytes.
     pub fn bytes(&self) -> usize {
         (self.offsets.len() + self.expiries.len()) * KEY_BYTES

@@ -2,6 +2,7 @@
 
 pub(super) mod calls;
 mod detail;
+mod queue;
 mod settings;
 pub(super) mod tap;
 mod this_node;

@@ -15,6 +15,7 @@
 
 pub mod access;
 pub mod backups;
+pub mod calls;
 pub mod cluster;
 pub mod events;
 pub mod handlers;

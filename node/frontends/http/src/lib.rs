@@ -33,6 +33,7 @@ use tokio_util::sync::CancellationToken;
 use weft_api::reflection::{DescriptorCache, GrpcChannel};
 use weft_broker::sessions::SessionManager;
 use weft_broker::sessions::polled::{SharedConsumers, SubscriptionOpener};
+use weft_durable::DurableCalls;
 use weft_files::FileStore;
 use weft_host::Tasks;
 use weft_mesh::{CallProxy, Http1Pool};
@@ -52,6 +53,8 @@ pub struct HttpState {
     pub descriptors: DescriptorCache,
     /// The proxy for users' HTTP services.
     pub calls: CallProxy<Http1Pool>,
+    /// Serves idempotency keys and queued calls.
+    pub durable: DurableCalls,
     /// Runs subscriptions.
     pub tasks: Tasks,
     /// The budget for buffered request bodies: `api.memory_max`.
@@ -97,11 +100,13 @@ pub fn call_router<S: Clone + Send + Sync + 'static>(state: HttpState) -> Router
 /// The router for all HTTP requests. Users' HTTP services take precedence over Weft's own paths, and unmatched requests get problem
 /// details. `origins` is `api.cors_origins`.
 pub fn router(state: HttpState, origins: &[String]) -> HttpRouter {
-    let proxy = proxy::Proxy { calls: state.calls.clone(), tasks: state.tasks.clone() };
+    let proxy =
+        proxy::Proxy { calls: state.calls.clone(), durable: Some(state.durable.clone()), tasks: state.tasks.clone() };
     let files = files::routes(state.transfers(), origins);
     let routes = Router::new()
         .route("/", get(page::index))
         .route("/v1/openapi.json", get(api::openapi))
+        .route("/v1/calls/{id}/response", get(api::queued::response))
         .merge(events::routes(state.events()))
         .merge(call_router(state.clone()))
         .fallback(api::fallback)

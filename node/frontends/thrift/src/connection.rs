@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use futures::future::Either;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -14,8 +15,9 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_base::connections;
 use weft_cluster_registry::registry::names::shown;
 use weft_cluster_routing::route;
+use weft_durable::IDEMPOTENCY_KEY;
 use weft_host::{Connection, ConnectionPermit, Io, hang_up};
-use weft_mesh::{CallError, CallSpec, ThriftClientInfo, ThriftResponse};
+use weft_mesh::{CallError, CallSpec, Head, ThriftClientInfo, ThriftResponse};
 use weft_net::budget::MemoryGrant;
 use weft_proto::v1::{Error, ErrorCode, ThriftTransport};
 use weft_telemetry::GaugeGuard;
@@ -359,7 +361,15 @@ impl ThriftConnection<'_> {
         let io = (!call.once).then_some(&mut self.io);
         let bytes_max = self.frontend.limits().message_bytes_max;
         let mut client = ResponseCollector::new(io, &mut self.buffer, &mut self.grant, bytes_max);
-        let proxied = self.frontend.calls.proxy(&call, &routed.request, Arguments(Some(arguments)), &mut client);
+        let calls = &self.frontend.calls;
+        let arguments = Arguments(Some(arguments));
+        let durable = self.frontend.api.as_ref().and_then(|api| api.durable.as_ref());
+        let proxied = match durable.filter(|_| routed.request.header(IDEMPOTENCY_KEY).is_some()) {
+            Some(durable) => {
+                Either::Left(Box::pin(durable.proxy(calls, &call, &routed.request, arguments, &mut client)))
+            }
+            None => Either::Right(calls.proxy(&call, &routed.request, arguments, &mut client)),
+        };
         let deadline = call.deadline.unwrap_or_else(Instant::now);
         let proxied = timeout_at(deadline, pin!(proxied)).await.unwrap_or_else(|_| Err(CallError::deadline_exceeded()));
         client.finish(proxied).map_err(|mut failure| {

@@ -47,6 +47,11 @@ impl KeyIndexes {
         KeyIndexes { table: Mutex::new(IndexTable::new(bytes_max)), bytes, reads: Semaphore::new(READS_MAX) }
     }
 
+    /// Returns the number of keys in a partition's index.
+    pub(crate) fn count(&self, partition: PartitionId) -> usize {
+        self.with(|table| table.touch(partition).0.index.key_count())
+    }
+
     /// Drops a partition's index.
     pub(crate) fn forget(&self, partition: PartitionId) {
         self.with(|table| table.remove(partition));

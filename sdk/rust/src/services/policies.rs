@@ -7,6 +7,8 @@ use crate::error::Error;
 
 /// The feature level from which nodes store policies.
 const POLICIES_LEVEL: u32 = 3;
+/// The feature level that introduced `Policy::durable`.
+const DURABLE_CALLS_LEVEL: u32 = 4;
 
 impl Services {
     /// Splits a service's calls between the values of one metadata entry, and returns the updated service.
@@ -74,7 +76,7 @@ impl Services {
     /// - `UnknownService` if the service does not exist and `request.create` is not set.
     /// - `InvalidArgument` if a setting is invalid. The message names the field and the remedy.
     /// - `FailedPrecondition` if a subset has no instances and `request.allow_empty_subsets` is not set.
-    /// - `FeatureLevel` if a setting requires feature level 3 and the cluster runs below it.
+    /// - `FeatureLevel` if a setting requires a higher feature level than the cluster has.
     pub async fn update(&self, mut request: ConfigureServiceRequest) -> Result<Service, Error> {
         if request.namespace.is_empty() {
             request.namespace = self.client.namespace().to_owned();
@@ -84,10 +86,14 @@ impl Services {
             || !request.policy_fields.is_empty()
             || request.create
             || !request.grpc_services.is_empty();
-        if is_new && self.client.cluster().status().await?.feature_level < POLICIES_LEVEL {
+        let is_durable = request.policies.iter().chain(&request.policy).any(|policy| policy.durable.is_some());
+        let (level, settings) = match is_durable {
+            true => (DURABLE_CALLS_LEVEL, "idempotency keys and queued calls"),
+            false => (POLICIES_LEVEL, "service policies and `create`"),
+        };
+        if is_new && self.client.cluster().status().await?.feature_level < level {
             let message = format!(
-                "service policies and `create` require feature level {POLICIES_LEVEL}: upgrade all nodes, then run `weft \
-                 cluster upgrade finalize`"
+                "{settings} require feature level {level}: upgrade all nodes, then run `weft cluster upgrade finalize`"
             );
             return Err(Error::refused(ErrorCode::FeatureLevel, message));
         }

@@ -9,11 +9,12 @@ const RETRIES: &str = "Retries of idempotent calls";
 const EJECTION: &str = "Outlier ejection";
 const OVERLOAD: &str = "Overload protection";
 const PLACEMENT: &str = "Zones and key ownership";
+const DURABLE: &str = "Idempotency keys and queued calls";
 
 #[derive(Debug, Default, Args)]
 pub struct PolicyFlags {
-    /// Apply the timeout, retry, overload and zone flags to a method (Get, shop.Cart/Get) or an HTTP path prefix
-    /// (/cart, 'POST /cart') only. Default: the whole service.
+    /// Apply the timeout, retry, overload, zone and idempotency flags to a method (Get, shop.Cart/Get) or an HTTP path
+    /// prefix (/cart, 'POST /cart') only. Default: the whole service.
     #[arg(long)]
     pub method: Option<String>,
     /// Reset these groups of settings to their defaults, for the whole service or for --method. Separate them with
@@ -93,6 +94,24 @@ pub struct PolicyFlags {
     /// Default: 10s.
     #[arg(long, value_name = "TIME", value_parser = parse_millis, help_heading = PLACEMENT)]
     pub drain_timeout: Option<u32>,
+
+    /// Start a call with an Idempotency-Key at most once, and keep its response for this long: 1s to 30d. Also enables
+    /// queued calls. Default: 0s, off.
+    #[arg(long, value_name = "TIME", value_parser = parse_millis, help_heading = DURABLE)]
+    pub idempotency_window: Option<u32>,
+    /// Maximum number of idempotency keys and queued calls that the service keeps. Default: 2,000,000.
+    #[arg(long, value_name = "N", help_heading = DURABLE)]
+    pub idempotency_keys_max: Option<u32>,
+    /// Headers that identify a caller to the service, so that callers do not share keys. Separate them with commas.
+    /// Default: authorization.
+    #[arg(long = "caller-header", value_name = "NAME", value_delimiter = ',', help_heading = DURABLE)]
+    pub caller_headers: Vec<String>,
+    /// Whether calls can be queued. If off, `Prefer: respond-async` is left to the instance. Default: on.
+    #[arg(long, value_enum, help_heading = DURABLE)]
+    pub queue: Option<Switch>,
+    /// How long a queued call may wait before it expires: 1s to 30d. Default: the idempotency window.
+    #[arg(long, value_name = "TIME", value_parser = parse_millis, help_heading = DURABLE)]
+    pub queue_ttl: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -118,6 +137,8 @@ pub enum PolicySection {
     Fault,
     Zone,
     Ownership,
+    #[value(alias = "idempotency")]
+    Durable,
     All,
 }
 

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use weft_cluster_registry::registry::names;
 use weft_proto::v1::{Instance, InstanceTraffic, NamedTraffic, ServiceDescription, SubsetTraffic, TrafficStats};
 
-use super::{coverage, latency, settings, this_node, traffic, traffic_of, with_call_columns};
+use super::{coverage, latency, queue, settings, this_node, traffic, traffic_of, with_call_columns};
 use crate::history::SeriesKey;
 use crate::pages::{Page, empty, facts, methods, plain, problem_note, problems, to, why};
 use crate::query::Query;
@@ -23,10 +23,11 @@ pub(in crate::pages) async fn page(console: &Console, query: &Query, name: &str)
     let service = service.unwrap_or_default();
     let is_callable = names::is_grpc(name) && service.instances_healthy > 0;
     let subject = format!("service:{name}");
-    let (report, methods, decisions) = tokio::join!(
+    let (report, methods, decisions, queue) = tokio::join!(
         traffic(console, query.namespace(), &service.name),
         async { if is_callable { Some(methods::list(console, query, &service).await) } else { None } },
         why::section(console, query, &subject),
+        queue::section(console, query, &service),
     );
     let traffic = report.as_ref().ok().and_then(|report| traffic_of(report, &service));
     let stats = traffic.and_then(|traffic| traffic.stats.as_ref());
@@ -76,6 +77,7 @@ pub(in crate::pages) async fn page(console: &Console, query: &Query, name: &str)
             h2 { "Key ownership" }
             (settings::ownership(query, &slots))
         }
+        @if let Some(queue) = queue { (queue) }
         h2 { "Policies" }
         (settings::policies(query, &service, now))
         (this_node::errors(&backend.metrics(), query.namespace(), &service.name))

@@ -80,9 +80,10 @@ pub(super) fn policies() -> Vec<v1::Policy> {
         v1::SplitTarget { subset: Some(subset), percent: 50 }
     };
     let limit = v1::RateLimit { calls_per_second: 1_000, caller: super::HOSTILE.into() };
+    let durable = Some(v1::DurableCalls { idempotency_window_ms: 60_000, ..v1::DurableCalls::default() });
     vec![
         v1::Policy { split: vec![target("v1"), target("v2")], ..v1::Policy::default() },
-        v1::Policy { method: "Get".into(), rate_limits: vec![limit], ..v1::Policy::default() },
+        v1::Policy { method: "Get".into(), rate_limits: vec![limit], durable, ..v1::Policy::default() },
     ]
 }
 

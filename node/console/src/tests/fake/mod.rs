@@ -467,6 +467,10 @@ impl Backend for FakeBackend {
                 ready(v1::GroupDescription { name: name.into(), cursors, ..v1::GroupDescription::default() })
             }
             ("orders", "billing") => ready(described(topic, name, "")),
+            ("_weft.queue.grpc.shop.Cart", "weft") => {
+                let cursors = vec![v1::GroupCursor { lag: 731, in_flight: 12, ..Default::default() }];
+                ready(v1::GroupDescription { name: name.into(), cursors, ..v1::GroupDescription::default() })
+            }
             ("orders", "audit") => ready(described(topic, name, "shop.Audit/Handle")),
             _ => missing(ErrorCode::UnknownGroup, &format!("group {name}")),
         }

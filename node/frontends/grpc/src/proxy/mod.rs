@@ -18,6 +18,7 @@ use http::{Request, Response};
 use tokio::time::Instant;
 use tonic::body::Body;
 use weft_cluster_base::caller::Caller;
+use weft_durable::{DurableCalls, may_be_durable};
 use weft_mesh::{BodySource, CallClient, CallError, CallProxy, Http2Pool};
 
 use client::H2Client;
@@ -27,12 +28,18 @@ pub use reflection::{InstanceQuery, query_instance};
 #[derive(Clone)]
 pub struct GrpcProxy {
     calls: CallProxy<Http2Pool>,
+    durable: Option<DurableCalls>,
 }
 
 impl GrpcProxy {
     /// A proxy in front of `calls`.
     pub fn new(calls: CallProxy<Http2Pool>) -> GrpcProxy {
-        GrpcProxy { calls }
+        GrpcProxy { calls, durable: None }
+    }
+
+    /// Enables idempotency keys.
+    pub fn with_durable(self, durable: DurableCalls) -> GrpcProxy {
+        GrpcProxy { durable: Some(durable), ..self }
     }
 
     /// Proxies one request, with exactly one outcome. Dropping the future resets the client's stream and cancels the call.
@@ -69,7 +76,13 @@ impl GrpcProxy {
                 let target =
                     weft_cluster_registry::policy::CallTarget { service: call.service, method: call.method, path: "" };
                 call.deadline = call.deadline.or_else(|| self.calls.default_deadline(call.namespace, &target));
-                with_deadline(call.deadline, pin!(self.calls.proxy(&call, head, source, client))).await
+                match self.durable.as_ref().filter(|_| may_be_durable(head.headers())) {
+                    Some(durable) => {
+                        let mut keyed = Box::pin(durable.proxy(&self.calls, &call, head, source, client));
+                        with_deadline(call.deadline, keyed.as_mut()).await
+                    }
+                    None => with_deadline(call.deadline, pin!(self.calls.proxy(&call, head, source, client))).await,
+                }
             }
             Err(error) => Err(error.into()),
         };

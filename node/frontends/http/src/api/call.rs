@@ -23,7 +23,7 @@ use super::{Node, check_json};
 /// The timeout for fetching a service's descriptors.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The metadata that names the namespace of a call.
-const NAMESPACE: &str = "weft-namespace";
+pub(super) const NAMESPACE: &str = "weft-namespace";
 
 /// Calls a method with the body as its request. For a client-streaming method, each JSON value in the body is one
 /// message.
@@ -47,6 +47,9 @@ async fn call_method(node: &Node, service: &str, method: &str, request: Request)
         true => read_all(&method.input(), &body.bytes)?,
         false => vec![read(&method.input(), &body.bytes)?],
     };
+    if let Some(queued) = super::queued::submit_json(node, &method, &messages, &call_context).await? {
+        return Ok(queued);
+    }
     let responses = invoke(node, &method, messages, call_context).await?;
     form.for_method(&method).write(node, responses).await
 }
@@ -71,7 +74,11 @@ fn apply_parameters(query: &str, headers: &mut HeaderMap) -> Result<(), Problem>
     Ok(())
 }
 
-async fn describe(node: &Node, service: &str, call_context: &CallContext) -> Result<ServiceDescriptor, Problem> {
+pub(super) async fn describe(
+    node: &Node,
+    service: &str,
+    call_context: &CallContext,
+) -> Result<ServiceDescriptor, Problem> {
     let namespace = call_context.headers.get(NAMESPACE).and_then(|name| name.to_str().ok()).unwrap_or_default();
     let mut headers = call_context.headers.clone();
     // The call's timeout does not apply to fetching descriptors.
@@ -94,7 +101,7 @@ async fn describe(node: &Node, service: &str, call_context: &CallContext) -> Res
     }
 }
 
-fn find(service: &ServiceDescriptor, name: &str) -> Result<MethodDescriptor, Problem> {
+pub(super) fn find(service: &ServiceDescriptor, name: &str) -> Result<MethodDescriptor, Problem> {
     service.methods().find(|method| method.name() == name).ok_or_else(|| {
         let known: Vec<String> = service.methods().map(|method| method.name().to_owned()).collect();
         let message = format!("{} has no method {name:?}; it has {}", service.full_name(), known.join(", "));

@@ -6,6 +6,7 @@ mod call;
 mod errors;
 mod grpc_web;
 mod invoke;
+pub(crate) mod queued;
 mod response;
 mod value_limit;
 

@@ -1,5 +1,6 @@
 //! The proxy for users' HTTP services.
 
+mod durable;
 mod head;
 #[cfg(test)]
 mod tests;
@@ -12,6 +13,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
+use futures::future::Either;
 use http::{HeaderMap, HeaderName, Method, StatusCode, Uri};
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
@@ -20,6 +22,7 @@ use tower::ServiceExt;
 use weft_api::{Problem, error};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::registry::names;
+use weft_durable::{DurableCalls, may_be_durable};
 use weft_host::{BoxFuture, Tasks};
 use weft_mesh::{CallError, CallProxy, CallSpec, HTTP_TIMEOUT, Http1Pool, HttpBodySource, HttpResponseSink, HttpRoute};
 use weft_net::forwarding::ForwardingCache;
@@ -37,6 +40,8 @@ const IDEMPOTENT: HeaderName = HeaderName::from_static("weft-idempotent");
 /// The proxy for HTTP services.
 pub(super) struct Proxy {
     pub(super) calls: CallProxy<Http1Pool>,
+    /// Serves requests that have an idempotency key or are queued.
+    pub(super) durable: Option<DurableCalls>,
     /// Runs upgraded connections, such as WebSockets.
     pub(super) tasks: Tasks,
 }
@@ -51,7 +56,7 @@ impl Proxy {
     async fn find(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<Option<HttpRoute>, Error> {
         match self.calls.find(uri, headers) {
             // CONNECT tunnels are not supported.
-            _ if method == Method::CONNECT => Ok(None),
+            _ if method == Method::CONNECT || super::api::queued::is_call_path(uri.path()) => Ok(None),
             None if !names::is_own_path(uri.path()) => Box::pin(self.calls.find_newest(uri, headers)).await,
             found => Ok(found),
         }
@@ -79,6 +84,8 @@ impl Proxy {
         let recorded = broken.clone();
         let body = body.map_err(move |error| *recorded.lock() = Some(broken_body(&error)));
         let calls = self.calls.clone();
+        let is_durable = pending_upgrade.is_none() && may_be_durable(head.0.headers());
+        let durable = self.durable.as_ref().filter(|_| is_durable).cloned();
         let method = head.0.method().as_str();
         let target =
             weft_cluster_registry::policy::CallTarget { service: &found.service, method, path: head.0.uri().path() };
@@ -101,8 +108,13 @@ impl Proxy {
                 key,
                 hops: options.hops,
             };
+            let body = HttpBodySource::new(body, |_| CallError::Gone);
             // Pinned, so that the branches below do not each hold a copy of it.
-            let proxied = pin!(calls.proxy(&call, &head, HttpBodySource::new(body, |_| CallError::Gone), &mut client));
+            let proxied = pin!(match &durable {
+                Some(durable) =>
+                    Either::Left(Box::pin(durable::proxy(durable, &calls, &call, &head, body, &mut client))),
+                None => Either::Right(calls.proxy(&call, &head, body, &mut client)),
+            });
             let outcome = match deadline {
                 Some(deadline) => {
                     timeout_at(deadline, proxied).await.unwrap_or_else(|_| Err(CallError::deadline_exceeded()))

@@ -20,7 +20,7 @@ use super::Proxy;
 /// Builds a node's router, with a stub for Weft's own routes.
 fn routes(node: &MeshTestNode<Http1Pool>) -> Router {
     let own = Router::new().fallback(|| async { "Weft's own" });
-    let router = Proxy { calls: node.calls.clone(), tasks: node.tasks.clone() }.in_front_of(own);
+    let router = Proxy { calls: node.calls.clone(), durable: None, tasks: node.tasks.clone() }.in_front_of(own);
     Router::new().fallback_service(tower::service_fn(move |request: Request<Body>| {
         let response = router.handle(request, ForwardingCache::default());
         async move { Ok::<_, std::convert::Infallible>(response.await) }

@@ -19,6 +19,7 @@ use weft_control::metadata::handlers::HandlerAdmin;
 use weft_control::metadata::schedules::ScheduleAdmin;
 use weft_control::metadata::services::ServiceAdmin;
 use weft_control::metadata::topics::TopicAdmin;
+use weft_durable::DurableCalls;
 use weft_host::Tasks;
 use weft_mesh::{BodySink, CallError, ThriftResponse};
 use weft_proto::v1::{Error, ErrorCode};
@@ -42,6 +43,8 @@ pub struct ThriftApi {
     pub schedules: ScheduleAdmin,
     pub bindings: HandlerAdmin,
     pub cluster: ClusterAdmin,
+    /// Serves idempotency keys and queued calls. `None` if the node has no mesh.
+    pub durable: Option<DurableCalls>,
     /// Calls gRPC services with JSON, as other clients do: `POST /v1/call/{service}/{method}`.
     pub json: axum::Router,
     /// Runs subscriptions.
@@ -49,6 +52,10 @@ pub struct ThriftApi {
 }
 
 impl ThriftApi {
+    fn durable(&self) -> Result<&DurableCalls, Error> {
+        self.durable.as_ref().ok_or_else(|| error(ErrorCode::FailedPrecondition, "this node cannot queue calls"))
+    }
+
     /// Returns the handle that starts subscriptions for this API's clients.
     fn opener(&self) -> SubscriptionOpener {
         SubscriptionOpener { sessions: self.sessions.clone(), tasks: self.tasks.clone() }

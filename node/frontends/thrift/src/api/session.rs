@@ -360,6 +360,21 @@ impl Weft for ApiSession {
         call::send(self.api.json.clone(), self.caller.clone(), request).await
     }
 
+    async fn submit_call(&mut self, submission: v1::SubmitCallRequest) -> Result<v1::QueuedCall, Error> {
+        let QualifiedName { namespace, name: service } = self.names.read(&submission.service);
+        let request = v1::SubmitCallRequest { service, namespace, ..submission };
+        Ok(self.api.durable()?.submit(self.caller.clone(), request).await?.call)
+    }
+
+    async fn get_call(&mut self, id: String, wait_ms: u32) -> Result<v1::QueuedCall, Error> {
+        let wait = std::time::Duration::from_millis(wait_ms.into());
+        Ok(self.api.durable()?.get(&self.caller, &id, wait).await?.call)
+    }
+
+    async fn cancel_call(&mut self, id: String) -> Result<v1::QueuedCall, Error> {
+        Ok(self.api.durable()?.cancel(&self.caller, &id).await?.call)
+    }
+
     async fn create_schedule(&mut self, schedule: Schedule) -> Result<Schedule, Error> {
         let schedule = registry::to_schedule(&self.names, schedule)?;
         let created = self.api.schedules.create(&self.caller, schedule).await?;

@@ -128,6 +128,7 @@ impl TestCluster {
         let store = MetadataStore::new(Arc::new(registry.clone()), registry.view());
         let topics = TopicAdmin::new(store.clone(), Arc::new(forward.clone()));
         let api = ThriftApi {
+            durable: None,
             topics: topics.clone(),
             services: ServiceAdmin::new(store.clone(), Arc::new(StubBackend)),
             schedules: ScheduleAdmin::new(store.clone(), forward, sessions.clone(), host, interval_min),
