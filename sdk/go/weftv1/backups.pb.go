@@ -235,9 +235,11 @@ type RestoreTopicRequest struct {
 	// working.
 	FormerIds []uint32 `protobuf:"varint,5,rep,packed,name=former_ids,json=formerIds,proto3" json:"former_ids,omitempty"`
 	// The partitioner that placed the events in the backup.
-	Partitioner   Partitioner `protobuf:"varint,6,opt,name=partitioner,proto3,enum=weft.v1.Partitioner" json:"partitioner,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Partitioner Partitioner `protobuf:"varint,6,opt,name=partitioner,proto3,enum=weft.v1.Partitioner" json:"partitioner,omitempty"`
+	// See `Topic.earlier_partitions`. Requires feature level 4.
+	EarlierPartitions []uint32 `protobuf:"varint,190,rep,packed,name=earlier_partitions,json=earlierPartitions,proto3" json:"earlier_partitions,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *RestoreTopicRequest) Reset() {
@@ -310,6 +312,13 @@ func (x *RestoreTopicRequest) GetPartitioner() Partitioner {
 		return x.Partitioner
 	}
 	return Partitioner_PARTITIONER_UNSPECIFIED
+}
+
+func (x *RestoreTopicRequest) GetEarlierPartitions() []uint32 {
+	if x != nil {
+		return x.EarlierPartitions
+	}
+	return nil
 }
 
 type RestoreTopicResponse struct {
@@ -669,7 +678,7 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\f_next_ticket\"E\n" +
 	"\x13PendingRedeliveries\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\rR\x05group\x12\x18\n" +
-	"\aoffsets\x18\x02 \x03(\x04R\aoffsets\"\xe6\x01\n" +
+	"\aoffsets\x18\x02 \x03(\x04R\aoffsets\"\x96\x02\n" +
 	"\x13RestoreTopicRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x1e\n" +
@@ -679,7 +688,8 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\x0fevent_bytes_max\x18\x04 \x01(\rR\reventBytesMax\x12\x1d\n" +
 	"\n" +
 	"former_ids\x18\x05 \x03(\rR\tformerIds\x126\n" +
-	"\vpartitioner\x18\x06 \x01(\x0e2\x14.weft.v1.PartitionerR\vpartitioner\"&\n" +
+	"\vpartitioner\x18\x06 \x01(\x0e2\x14.weft.v1.PartitionerR\vpartitioner\x12.\n" +
+	"\x12earlier_partitions\x18\xbe\x01 \x03(\rR\x11earlierPartitions\"&\n" +
 	"\x14RestoreTopicResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\"\xc6\x01\n" +
 	"\x17RestorePartitionRequest\x12\x14\n" +

@@ -62,7 +62,7 @@ const (
 	ErrorCode_ERROR_CODE_STALE_EPOCH ErrorCode = 15
 	// Data on this node's disk failed an integrity check; the node's replica of the shard is fenced.
 	ErrorCode_ERROR_CODE_CORRUPT ErrorCode = 16
-	// The node is starting, draining or shutting down.
+	// The node is starting, draining, shutting down, or cut off from the majority of its cluster.
 	ErrorCode_ERROR_CODE_NOT_READY ErrorCode = 17
 	// The operation requires a higher cluster feature level.
 	ErrorCode_ERROR_CODE_FEATURE_LEVEL ErrorCode = 18
@@ -96,6 +96,10 @@ const (
 	ErrorCode_ERROR_CODE_PERMISSION_DENIED ErrorCode = 31
 	// The condition of a conditional publish does not hold, so the event was not stored.
 	ErrorCode_ERROR_CODE_CONDITION_FAILED ErrorCode = 32
+	// An earlier call with the same idempotency key has not ended yet.
+	ErrorCode_ERROR_CODE_CALL_IN_PROGRESS ErrorCode = 33
+	// The idempotency key was already used for a different request.
+	ErrorCode_ERROR_CODE_IDEMPOTENCY_KEY_REUSED ErrorCode = 34
 )
 
 // Enum value maps for ErrorCode.
@@ -134,41 +138,45 @@ var (
 		30: "ERROR_CODE_UNAUTHENTICATED",
 		31: "ERROR_CODE_PERMISSION_DENIED",
 		32: "ERROR_CODE_CONDITION_FAILED",
+		33: "ERROR_CODE_CALL_IN_PROGRESS",
+		34: "ERROR_CODE_IDEMPOTENCY_KEY_REUSED",
 	}
 	ErrorCode_value = map[string]int32{
-		"ERROR_CODE_UNSPECIFIED":         0,
-		"ERROR_CODE_INVALID_ARGUMENT":    1,
-		"ERROR_CODE_UNKNOWN_TOPIC":       2,
-		"ERROR_CODE_UNKNOWN_GROUP":       3,
-		"ERROR_CODE_TOPIC_EXISTS":        4,
-		"ERROR_CODE_UNKNOWN_PARTITION":   5,
-		"ERROR_CODE_TOO_LARGE":           6,
-		"ERROR_CODE_SEQUENCE_GAP":        7,
-		"ERROR_CODE_PRODUCER_FENCED":     8,
-		"ERROR_CODE_OFFSET_TRIMMED":      9,
-		"ERROR_CODE_NOT_OWNER":           10,
-		"ERROR_CODE_NO_OWNER":            11,
-		"ERROR_CODE_OUTCOME_UNKNOWN":     12,
-		"ERROR_CODE_OVERLOADED":          13,
-		"ERROR_CODE_DISK_FULL":           14,
-		"ERROR_CODE_STALE_EPOCH":         15,
-		"ERROR_CODE_CORRUPT":             16,
-		"ERROR_CODE_NOT_READY":           17,
-		"ERROR_CODE_FEATURE_LEVEL":       18,
-		"ERROR_CODE_NOT_FOUND":           19,
-		"ERROR_CODE_FAILED_PRECONDITION": 20,
-		"ERROR_CODE_DEADLINE":            21,
-		"ERROR_CODE_INTERNAL":            22,
-		"ERROR_CODE_UNKNOWN_SERVICE":     23,
-		"ERROR_CODE_NO_INSTANCE":         24,
-		"ERROR_CODE_UNREACHABLE":         25,
-		"ERROR_CODE_LOOP":                26,
-		"ERROR_CODE_NODE_REFUSED":        27,
-		"ERROR_CODE_NO_RESPONDER":        28,
-		"ERROR_CODE_SCHEMA_MISMATCH":     29,
-		"ERROR_CODE_UNAUTHENTICATED":     30,
-		"ERROR_CODE_PERMISSION_DENIED":   31,
-		"ERROR_CODE_CONDITION_FAILED":    32,
+		"ERROR_CODE_UNSPECIFIED":            0,
+		"ERROR_CODE_INVALID_ARGUMENT":       1,
+		"ERROR_CODE_UNKNOWN_TOPIC":          2,
+		"ERROR_CODE_UNKNOWN_GROUP":          3,
+		"ERROR_CODE_TOPIC_EXISTS":           4,
+		"ERROR_CODE_UNKNOWN_PARTITION":      5,
+		"ERROR_CODE_TOO_LARGE":              6,
+		"ERROR_CODE_SEQUENCE_GAP":           7,
+		"ERROR_CODE_PRODUCER_FENCED":        8,
+		"ERROR_CODE_OFFSET_TRIMMED":         9,
+		"ERROR_CODE_NOT_OWNER":              10,
+		"ERROR_CODE_NO_OWNER":               11,
+		"ERROR_CODE_OUTCOME_UNKNOWN":        12,
+		"ERROR_CODE_OVERLOADED":             13,
+		"ERROR_CODE_DISK_FULL":              14,
+		"ERROR_CODE_STALE_EPOCH":            15,
+		"ERROR_CODE_CORRUPT":                16,
+		"ERROR_CODE_NOT_READY":              17,
+		"ERROR_CODE_FEATURE_LEVEL":          18,
+		"ERROR_CODE_NOT_FOUND":              19,
+		"ERROR_CODE_FAILED_PRECONDITION":    20,
+		"ERROR_CODE_DEADLINE":               21,
+		"ERROR_CODE_INTERNAL":               22,
+		"ERROR_CODE_UNKNOWN_SERVICE":        23,
+		"ERROR_CODE_NO_INSTANCE":            24,
+		"ERROR_CODE_UNREACHABLE":            25,
+		"ERROR_CODE_LOOP":                   26,
+		"ERROR_CODE_NODE_REFUSED":           27,
+		"ERROR_CODE_NO_RESPONDER":           28,
+		"ERROR_CODE_SCHEMA_MISMATCH":        29,
+		"ERROR_CODE_UNAUTHENTICATED":        30,
+		"ERROR_CODE_PERMISSION_DENIED":      31,
+		"ERROR_CODE_CONDITION_FAILED":       32,
+		"ERROR_CODE_CALL_IN_PROGRESS":       33,
+		"ERROR_CODE_IDEMPOTENCY_KEY_REUSED": 34,
 	}
 )
 
@@ -379,7 +387,7 @@ const file_weft_v1_errors_proto_rawDesc = "" +
 	"\x0eretry_after_ms\x18\a \x01(\rR\fretryAfterMs\x12$\n" +
 	"\vevent_index\x18\b \x01(\rH\x00R\n" +
 	"eventIndex\x88\x01\x01B\x0e\n" +
-	"\f_event_index*\xc7\a\n" +
+	"\f_event_index*\x8f\b\n" +
 	"\tErrorCode\x12\x1a\n" +
 	"\x16ERROR_CODE_UNSPECIFIED\x10\x00\x12\x1f\n" +
 	"\x1bERROR_CODE_INVALID_ARGUMENT\x10\x01\x12\x1c\n" +
@@ -414,7 +422,9 @@ const file_weft_v1_errors_proto_rawDesc = "" +
 	"\x1aERROR_CODE_SCHEMA_MISMATCH\x10\x1d\x12\x1e\n" +
 	"\x1aERROR_CODE_UNAUTHENTICATED\x10\x1e\x12 \n" +
 	"\x1cERROR_CODE_PERMISSION_DENIED\x10\x1f\x12\x1f\n" +
-	"\x1bERROR_CODE_CONDITION_FAILED\x10 *X\n" +
+	"\x1bERROR_CODE_CONDITION_FAILED\x10 \x12\x1f\n" +
+	"\x1bERROR_CODE_CALL_IN_PROGRESS\x10!\x12%\n" +
+	"!ERROR_CODE_IDEMPOTENCY_KEY_REUSED\x10\"*X\n" +
 	"\x05Retry\x12\x15\n" +
 	"\x11RETRY_UNSPECIFIED\x10\x00\x12\x0f\n" +
 	"\vRETRY_NEVER\x10\x01\x12\x0e\n" +

@@ -439,7 +439,14 @@ type Topic struct {
 	// The retention policy. If absent, events are kept forever.
 	Retention *Retention `protobuf:"bytes,56,opt,name=retention,proto3" json:"retention,omitempty"`
 	// The function that maps keys to partitions. UNSPECIFIED means WEFT.
-	Partitioner   Partitioner `protobuf:"varint,130,opt,name=partitioner,proto3,enum=weft.v1.Partitioner" json:"partitioner,omitempty"`
+	Partitioner Partitioner `protobuf:"varint,130,opt,name=partitioner,proto3,enum=weft.v1.Partitioner" json:"partitioner,omitempty"`
+	// The partition counts that the topic had before partitions were added, in ascending order.
+	EarlierPartitions []uint32 `protobuf:"varint,190,rep,packed,name=earlier_partitions,json=earlierPartitions,proto3" json:"earlier_partitions,omitempty"`
+	// If `event_bytes_max` was lowered, its highest value, which stored events can still have. Otherwise 0.
+	EventBytesPeak uint32 `protobuf:"varint,191,opt,name=event_bytes_peak,json=eventBytesPeak,proto3" json:"event_bytes_peak,omitempty"`
+	// The settings that Kafka clients have set, by their Kafka names. Those with a counterpart in this message are only a
+	// record of the request. Of the others, only `message.timestamp.type` has an effect.
+	KafkaSettings map[string]string `protobuf:"bytes,192,rep,name=kafka_settings,json=kafkaSettings,proto3" json:"kafka_settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -544,6 +551,27 @@ func (x *Topic) GetPartitioner() Partitioner {
 	return Partitioner_PARTITIONER_UNSPECIFIED
 }
 
+func (x *Topic) GetEarlierPartitions() []uint32 {
+	if x != nil {
+		return x.EarlierPartitions
+	}
+	return nil
+}
+
+func (x *Topic) GetEventBytesPeak() uint32 {
+	if x != nil {
+		return x.EventBytesPeak
+	}
+	return 0
+}
+
+func (x *Topic) GetKafkaSettings() map[string]string {
+	if x != nil {
+		return x.KafkaSettings
+	}
+	return nil
+}
+
 // A retention policy. An event is deleted as soon as any one rule allows it. Events are deleted in order and in whole
 // segments, so some stay longer than the rule requires; only compaction deletes individual events. Parked
 // (dead-lettered) events stay in their dead-letter topic. In a request, absent fields are left unchanged.
@@ -565,9 +593,13 @@ type Retention struct {
 	CompactAfterMs *uint64 `protobuf:"varint,5,opt,name=compact_after_ms,json=compactAfterMs,proto3,oneof" json:"compact_after_ms,omitempty"`
 	// How long compaction keeps a tombstone so that readers can see it, in milliseconds: 1,000 to 315,360,000,000. 0, the
 	// default, means one day.
-	TombstonesMs  *uint64 `protobuf:"varint,6,opt,name=tombstones_ms,json=tombstonesMs,proto3,oneof" json:"tombstones_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	TombstonesMs *uint64 `protobuf:"varint,6,opt,name=tombstones_ms,json=tombstonesMs,proto3,oneof" json:"tombstones_ms,omitempty"`
+	// Time after which an event is compacted even if little new data has arrived, in milliseconds: 1,000 to
+	// 315,360,000,000, and at least `compact_after_ms`. 0, the default, means about one day after `compact_after_ms`.
+	// Requires feature level 4.
+	CompactWithinMs *uint64 `protobuf:"varint,7,opt,name=compact_within_ms,json=compactWithinMs,proto3,oneof" json:"compact_within_ms,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Retention) Reset() {
@@ -642,6 +674,13 @@ func (x *Retention) GetTombstonesMs() uint64 {
 	return 0
 }
 
+func (x *Retention) GetCompactWithinMs() uint64 {
+	if x != nil && x.CompactWithinMs != nil {
+		return *x.CompactWithinMs
+	}
+	return 0
+}
+
 type CreateTopicRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -657,7 +696,9 @@ type CreateTopicRequest struct {
 	// The retention policy. If absent, events are kept forever.
 	Retention *Retention `protobuf:"bytes,56,opt,name=retention,proto3" json:"retention,omitempty"`
 	// The function that maps keys to partitions. It cannot be changed later. Defaults to WEFT.
-	Partitioner   Partitioner `protobuf:"varint,130,opt,name=partitioner,proto3,enum=weft.v1.Partitioner" json:"partitioner,omitempty"`
+	Partitioner Partitioner `protobuf:"varint,130,opt,name=partitioner,proto3,enum=weft.v1.Partitioner" json:"partitioner,omitempty"`
+	// See `Topic.kafka_settings`: at most 4 KiB in total. Requires feature level 4.
+	KafkaSettings map[string]string `protobuf:"bytes,192,rep,name=kafka_settings,json=kafkaSettings,proto3" json:"kafka_settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -741,21 +782,36 @@ func (x *CreateTopicRequest) GetPartitioner() Partitioner {
 	return Partitioner_PARTITIONER_UNSPECIFIED
 }
 
+func (x *CreateTopicRequest) GetKafkaSettings() map[string]string {
+	if x != nil {
+		return x.KafkaSettings
+	}
+	return nil
+}
+
 // Absent fields are left unchanged.
 type ConfigureTopicRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Namespace     string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	DedupWindowMs *uint32                `protobuf:"varint,3,opt,name=dedup_window_ms,json=dedupWindowMs,proto3,oneof" json:"dedup_window_ms,omitempty"`
-	// Maximum size of an encoded event, in bytes. It can only be raised, because pending delayed events and schedules
-	// were validated against the current value.
+	// Maximum size of an encoded event, in bytes. Stored and delayed events are not affected. Lowering it requires feature
+	// level 4.
 	EventBytesMax *uint32    `protobuf:"varint,5,opt,name=event_bytes_max,json=eventBytesMax,proto3,oneof" json:"event_bytes_max,omitempty"`
 	Retention     *Retention `protobuf:"bytes,56,opt,name=retention,proto3" json:"retention,omitempty"`
 	// The settings are from a backup, so they are accepted even if they conflict with the topic's other features. Ignored
 	// without permission to administer the cluster.
-	Restored      bool `protobuf:"varint,180,opt,name=restored,proto3" json:"restored,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Restored bool `protobuf:"varint,180,opt,name=restored,proto3" json:"restored,omitempty"`
+	// Adds partitions, up to this count: at most 1,024, and at least the current count. Most keys then map to another
+	// partition, so a key's new events can be delivered before its older ones. Fails with FAILED_PRECONDITION if the topic
+	// is compacted, deduplicates or stores files. Requires feature level 4.
+	Partitions *uint32 `protobuf:"varint,190,opt,name=partitions,proto3,oneof" json:"partitions,omitempty"`
+	// Entries to set in `Topic.kafka_settings`. Requires feature level 4.
+	KafkaSettings map[string]string `protobuf:"bytes,192,rep,name=kafka_settings,json=kafkaSettings,proto3" json:"kafka_settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Entries to remove from `Topic.kafka_settings`.
+	RemovedKafkaSettings []string `protobuf:"bytes,193,rep,name=removed_kafka_settings,json=removedKafkaSettings,proto3" json:"removed_kafka_settings,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *ConfigureTopicRequest) Reset() {
@@ -830,6 +886,214 @@ func (x *ConfigureTopicRequest) GetRestored() bool {
 	return false
 }
 
+func (x *ConfigureTopicRequest) GetPartitions() uint32 {
+	if x != nil && x.Partitions != nil {
+		return *x.Partitions
+	}
+	return 0
+}
+
+func (x *ConfigureTopicRequest) GetKafkaSettings() map[string]string {
+	if x != nil {
+		return x.KafkaSettings
+	}
+	return nil
+}
+
+func (x *ConfigureTopicRequest) GetRemovedKafkaSettings() []string {
+	if x != nil {
+		return x.RemovedKafkaSettings
+	}
+	return nil
+}
+
+type TruncateTopicRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Name      string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Namespace string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The partition to truncate. If absent, all partitions are truncated.
+	Partition *uint32 `protobuf:"varint,3,opt,name=partition,proto3,oneof" json:"partition,omitempty"`
+	// The new start. NOW deletes all events, OFFSET those below `offset`, and TIME those stored before `time_ms`.
+	Before StartAt `protobuf:"varint,4,opt,name=before,proto3,enum=weft.v1.StartAt" json:"before,omitempty"`
+	// Requires `partition`, unless the topic has only one. An offset past the partition's end is rejected with
+	// INVALID_ARGUMENT, and one that is already deleted has no effect.
+	Offset uint64 `protobuf:"varint,5,opt,name=offset,proto3" json:"offset,omitempty"`
+	// Unix time in milliseconds. It is compared with the owners' log time.
+	TimeMs        int64 `protobuf:"varint,6,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TruncateTopicRequest) Reset() {
+	*x = TruncateTopicRequest{}
+	mi := &file_weft_v1_events_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TruncateTopicRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TruncateTopicRequest) ProtoMessage() {}
+
+func (x *TruncateTopicRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_events_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TruncateTopicRequest.ProtoReflect.Descriptor instead.
+func (*TruncateTopicRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *TruncateTopicRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *TruncateTopicRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *TruncateTopicRequest) GetPartition() uint32 {
+	if x != nil && x.Partition != nil {
+		return *x.Partition
+	}
+	return 0
+}
+
+func (x *TruncateTopicRequest) GetBefore() StartAt {
+	if x != nil {
+		return x.Before
+	}
+	return StartAt_START_AT_UNSPECIFIED
+}
+
+func (x *TruncateTopicRequest) GetOffset() uint64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *TruncateTopicRequest) GetTimeMs() int64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
+}
+
+type TruncateTopicResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One entry for each requested partition, in order.
+	Partitions    []*TruncatedPartition `protobuf:"bytes,1,rep,name=partitions,proto3" json:"partitions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TruncateTopicResponse) Reset() {
+	*x = TruncateTopicResponse{}
+	mi := &file_weft_v1_events_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TruncateTopicResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TruncateTopicResponse) ProtoMessage() {}
+
+func (x *TruncateTopicResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_events_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TruncateTopicResponse.ProtoReflect.Descriptor instead.
+func (*TruncateTopicResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *TruncateTopicResponse) GetPartitions() []*TruncatedPartition {
+	if x != nil {
+		return x.Partitions
+	}
+	return nil
+}
+
+type TruncatedPartition struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Partition uint32                 `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
+	// The first retained offset.
+	StartOffset   uint64 `protobuf:"varint,2,opt,name=start_offset,json=startOffset,proto3" json:"start_offset,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TruncatedPartition) Reset() {
+	*x = TruncatedPartition{}
+	mi := &file_weft_v1_events_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TruncatedPartition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TruncatedPartition) ProtoMessage() {}
+
+func (x *TruncatedPartition) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_events_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TruncatedPartition.ProtoReflect.Descriptor instead.
+func (*TruncatedPartition) Descriptor() ([]byte, []int) {
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *TruncatedPartition) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *TruncatedPartition) GetStartOffset() uint64 {
+	if x != nil {
+		return x.StartOffset
+	}
+	return 0
+}
+
 type DescribeTopicRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -840,7 +1104,7 @@ type DescribeTopicRequest struct {
 
 func (x *DescribeTopicRequest) Reset() {
 	*x = DescribeTopicRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[4]
+	mi := &file_weft_v1_events_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -852,7 +1116,7 @@ func (x *DescribeTopicRequest) String() string {
 func (*DescribeTopicRequest) ProtoMessage() {}
 
 func (x *DescribeTopicRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[4]
+	mi := &file_weft_v1_events_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -865,7 +1129,7 @@ func (x *DescribeTopicRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeTopicRequest.ProtoReflect.Descriptor instead.
 func (*DescribeTopicRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{4}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DescribeTopicRequest) GetName() string {
@@ -896,7 +1160,7 @@ type TopicDescription struct {
 
 func (x *TopicDescription) Reset() {
 	*x = TopicDescription{}
-	mi := &file_weft_v1_events_proto_msgTypes[5]
+	mi := &file_weft_v1_events_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -908,7 +1172,7 @@ func (x *TopicDescription) String() string {
 func (*TopicDescription) ProtoMessage() {}
 
 func (x *TopicDescription) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[5]
+	mi := &file_weft_v1_events_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -921,7 +1185,7 @@ func (x *TopicDescription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicDescription.ProtoReflect.Descriptor instead.
 func (*TopicDescription) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{5}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *TopicDescription) GetTopic() *Topic {
@@ -972,7 +1236,7 @@ type Observer struct {
 
 func (x *Observer) Reset() {
 	*x = Observer{}
-	mi := &file_weft_v1_events_proto_msgTypes[6]
+	mi := &file_weft_v1_events_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -984,7 +1248,7 @@ func (x *Observer) String() string {
 func (*Observer) ProtoMessage() {}
 
 func (x *Observer) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[6]
+	mi := &file_weft_v1_events_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -997,7 +1261,7 @@ func (x *Observer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Observer.ProtoReflect.Descriptor instead.
 func (*Observer) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{6}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Observer) GetSubscriber() *GroupMember {
@@ -1061,15 +1325,20 @@ type PartitionDescription struct {
 	Bytes *uint64 `protobuf:"varint,8,opt,name=bytes,proto3,oneof" json:"bytes,omitempty"`
 	// Number of delayed events that are not yet due. Absent if the owner did not respond.
 	Delayed *uint64 `protobuf:"varint,60,opt,name=delayed,proto3,oneof" json:"delayed,omitempty"`
+	// The outputs of acks of this partition that are not stored in their topics yet. Absent if there are none.
+	PendingOutputs *PendingOutputs `protobuf:"bytes,170,opt,name=pending_outputs,json=pendingOutputs,proto3" json:"pending_outputs,omitempty"`
 	// The gaps between `start_offset` and `end_offset`, in order.
-	Gaps          []*OffsetGap `protobuf:"bytes,180,rep,name=gaps,proto3" json:"gaps,omitempty"`
+	Gaps []*OffsetGap `protobuf:"bytes,180,rep,name=gaps,proto3" json:"gaps,omitempty"`
+	// The offset up to which subscribers can read: the first offset of any open Kafka transaction, or else `end_offset`.
+	// Absent if no transaction has used the partition.
+	StableOffset  *uint64 `protobuf:"varint,250,opt,name=stable_offset,json=stableOffset,proto3,oneof" json:"stable_offset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PartitionDescription) Reset() {
 	*x = PartitionDescription{}
-	mi := &file_weft_v1_events_proto_msgTypes[7]
+	mi := &file_weft_v1_events_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1081,7 +1350,7 @@ func (x *PartitionDescription) String() string {
 func (*PartitionDescription) ProtoMessage() {}
 
 func (x *PartitionDescription) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[7]
+	mi := &file_weft_v1_events_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1094,7 +1363,7 @@ func (x *PartitionDescription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionDescription.ProtoReflect.Descriptor instead.
 func (*PartitionDescription) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{7}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PartitionDescription) GetPartition() uint32 {
@@ -1160,11 +1429,86 @@ func (x *PartitionDescription) GetDelayed() uint64 {
 	return 0
 }
 
+func (x *PartitionDescription) GetPendingOutputs() *PendingOutputs {
+	if x != nil {
+		return x.PendingOutputs
+	}
+	return nil
+}
+
 func (x *PartitionDescription) GetGaps() []*OffsetGap {
 	if x != nil {
 		return x.Gaps
 	}
 	return nil
+}
+
+func (x *PartitionDescription) GetStableOffset() uint64 {
+	if x != nil && x.StableOffset != nil {
+		return *x.StableOffset
+	}
+	return 0
+}
+
+// Outputs whose acks have taken effect. Times are those of the acks, as Unix time in milliseconds.
+type PendingOutputs struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Events        uint64                 `protobuf:"varint,1,opt,name=events,proto3" json:"events,omitempty"`
+	OldestMs      int64                  `protobuf:"varint,2,opt,name=oldest_ms,json=oldestMs,proto3" json:"oldest_ms,omitempty"`
+	NewestMs      int64                  `protobuf:"varint,3,opt,name=newest_ms,json=newestMs,proto3" json:"newest_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PendingOutputs) Reset() {
+	*x = PendingOutputs{}
+	mi := &file_weft_v1_events_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PendingOutputs) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PendingOutputs) ProtoMessage() {}
+
+func (x *PendingOutputs) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_events_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PendingOutputs.ProtoReflect.Descriptor instead.
+func (*PendingOutputs) Descriptor() ([]byte, []int) {
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *PendingOutputs) GetEvents() uint64 {
+	if x != nil {
+		return x.Events
+	}
+	return 0
+}
+
+func (x *PendingOutputs) GetOldestMs() int64 {
+	if x != nil {
+		return x.OldestMs
+	}
+	return 0
+}
+
+func (x *PendingOutputs) GetNewestMs() int64 {
+	if x != nil {
+		return x.NewestMs
+	}
+	return 0
 }
 
 // Offsets that a partition skips after a restore, a recovery or the re-creation of its topic, because clients may know
@@ -1180,7 +1524,7 @@ type OffsetGap struct {
 
 func (x *OffsetGap) Reset() {
 	*x = OffsetGap{}
-	mi := &file_weft_v1_events_proto_msgTypes[8]
+	mi := &file_weft_v1_events_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1192,7 +1536,7 @@ func (x *OffsetGap) String() string {
 func (*OffsetGap) ProtoMessage() {}
 
 func (x *OffsetGap) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[8]
+	mi := &file_weft_v1_events_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1205,7 +1549,7 @@ func (x *OffsetGap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OffsetGap.ProtoReflect.Descriptor instead.
 func (*OffsetGap) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{8}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *OffsetGap) GetStart() uint64 {
@@ -1246,7 +1590,7 @@ type Group struct {
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_weft_v1_events_proto_msgTypes[9]
+	mi := &file_weft_v1_events_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1258,7 +1602,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[9]
+	mi := &file_weft_v1_events_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1271,7 +1615,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{9}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Group) GetId() uint32 {
@@ -1372,7 +1716,7 @@ type GroupSettings struct {
 
 func (x *GroupSettings) Reset() {
 	*x = GroupSettings{}
-	mi := &file_weft_v1_events_proto_msgTypes[10]
+	mi := &file_weft_v1_events_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1384,7 +1728,7 @@ func (x *GroupSettings) String() string {
 func (*GroupSettings) ProtoMessage() {}
 
 func (x *GroupSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[10]
+	mi := &file_weft_v1_events_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1397,7 +1741,7 @@ func (x *GroupSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupSettings.ProtoReflect.Descriptor instead.
 func (*GroupSettings) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{10}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GroupSettings) GetAckDeadlineMs() uint32 {
@@ -1499,7 +1843,7 @@ type CreateGroupRequest struct {
 
 func (x *CreateGroupRequest) Reset() {
 	*x = CreateGroupRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[11]
+	mi := &file_weft_v1_events_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1511,7 +1855,7 @@ func (x *CreateGroupRequest) String() string {
 func (*CreateGroupRequest) ProtoMessage() {}
 
 func (x *CreateGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[11]
+	mi := &file_weft_v1_events_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1524,7 +1868,7 @@ func (x *CreateGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateGroupRequest.ProtoReflect.Descriptor instead.
 func (*CreateGroupRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{11}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CreateGroupRequest) GetTopic() string {
@@ -1574,7 +1918,7 @@ type ConfigureGroupRequest struct {
 
 func (x *ConfigureGroupRequest) Reset() {
 	*x = ConfigureGroupRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[12]
+	mi := &file_weft_v1_events_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1586,7 +1930,7 @@ func (x *ConfigureGroupRequest) String() string {
 func (*ConfigureGroupRequest) ProtoMessage() {}
 
 func (x *ConfigureGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[12]
+	mi := &file_weft_v1_events_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1599,7 +1943,7 @@ func (x *ConfigureGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureGroupRequest.ProtoReflect.Descriptor instead.
 func (*ConfigureGroupRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{12}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ConfigureGroupRequest) GetTopic() string {
@@ -1644,7 +1988,7 @@ type SettleEventsRequest struct {
 
 func (x *SettleEventsRequest) Reset() {
 	*x = SettleEventsRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[13]
+	mi := &file_weft_v1_events_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1656,7 +2000,7 @@ func (x *SettleEventsRequest) String() string {
 func (*SettleEventsRequest) ProtoMessage() {}
 
 func (x *SettleEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[13]
+	mi := &file_weft_v1_events_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1669,7 +2013,7 @@ func (x *SettleEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleEventsRequest.ProtoReflect.Descriptor instead.
 func (*SettleEventsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{13}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SettleEventsRequest) GetTopic() string {
@@ -1717,7 +2061,7 @@ type SettleEventsResponse struct {
 
 func (x *SettleEventsResponse) Reset() {
 	*x = SettleEventsResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[14]
+	mi := &file_weft_v1_events_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1729,7 +2073,7 @@ func (x *SettleEventsResponse) String() string {
 func (*SettleEventsResponse) ProtoMessage() {}
 
 func (x *SettleEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[14]
+	mi := &file_weft_v1_events_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1742,7 +2086,7 @@ func (x *SettleEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleEventsResponse.ProtoReflect.Descriptor instead.
 func (*SettleEventsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{14}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SettleEventsResponse) GetEvents() uint64 {
@@ -1771,7 +2115,7 @@ type SeekGroupRequest struct {
 
 func (x *SeekGroupRequest) Reset() {
 	*x = SeekGroupRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[15]
+	mi := &file_weft_v1_events_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1783,7 +2127,7 @@ func (x *SeekGroupRequest) String() string {
 func (*SeekGroupRequest) ProtoMessage() {}
 
 func (x *SeekGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[15]
+	mi := &file_weft_v1_events_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1796,7 +2140,7 @@ func (x *SeekGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SeekGroupRequest.ProtoReflect.Descriptor instead.
 func (*SeekGroupRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{15}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SeekGroupRequest) GetTopic() string {
@@ -1858,7 +2202,7 @@ type SeekGroupResponse struct {
 
 func (x *SeekGroupResponse) Reset() {
 	*x = SeekGroupResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[16]
+	mi := &file_weft_v1_events_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1870,7 +2214,7 @@ func (x *SeekGroupResponse) String() string {
 func (*SeekGroupResponse) ProtoMessage() {}
 
 func (x *SeekGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[16]
+	mi := &file_weft_v1_events_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1883,7 +2227,7 @@ func (x *SeekGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SeekGroupResponse.ProtoReflect.Descriptor instead.
 func (*SeekGroupResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{16}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SeekGroupResponse) GetPositions() []*GroupPosition {
@@ -1903,7 +2247,7 @@ type GroupPosition struct {
 
 func (x *GroupPosition) Reset() {
 	*x = GroupPosition{}
-	mi := &file_weft_v1_events_proto_msgTypes[17]
+	mi := &file_weft_v1_events_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1915,7 +2259,7 @@ func (x *GroupPosition) String() string {
 func (*GroupPosition) ProtoMessage() {}
 
 func (x *GroupPosition) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[17]
+	mi := &file_weft_v1_events_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1928,7 +2272,7 @@ func (x *GroupPosition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupPosition.ProtoReflect.Descriptor instead.
 func (*GroupPosition) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{17}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GroupPosition) GetPartition() uint32 {
@@ -1959,7 +2303,7 @@ type GroupDescription struct {
 
 func (x *GroupDescription) Reset() {
 	*x = GroupDescription{}
-	mi := &file_weft_v1_events_proto_msgTypes[18]
+	mi := &file_weft_v1_events_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1971,7 +2315,7 @@ func (x *GroupDescription) String() string {
 func (*GroupDescription) ProtoMessage() {}
 
 func (x *GroupDescription) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[18]
+	mi := &file_weft_v1_events_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1984,7 +2328,7 @@ func (x *GroupDescription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupDescription.ProtoReflect.Descriptor instead.
 func (*GroupDescription) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{18}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GroupDescription) GetName() string {
@@ -2032,7 +2376,7 @@ type GroupMember struct {
 
 func (x *GroupMember) Reset() {
 	*x = GroupMember{}
-	mi := &file_weft_v1_events_proto_msgTypes[19]
+	mi := &file_weft_v1_events_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2044,7 +2388,7 @@ func (x *GroupMember) String() string {
 func (*GroupMember) ProtoMessage() {}
 
 func (x *GroupMember) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[19]
+	mi := &file_weft_v1_events_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2057,7 +2401,7 @@ func (x *GroupMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupMember.ProtoReflect.Descriptor instead.
 func (*GroupMember) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{19}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GroupMember) GetId() uint64 {
@@ -2114,7 +2458,7 @@ type GroupCursor struct {
 
 func (x *GroupCursor) Reset() {
 	*x = GroupCursor{}
-	mi := &file_weft_v1_events_proto_msgTypes[20]
+	mi := &file_weft_v1_events_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2126,7 +2470,7 @@ func (x *GroupCursor) String() string {
 func (*GroupCursor) ProtoMessage() {}
 
 func (x *GroupCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[20]
+	mi := &file_weft_v1_events_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2139,7 +2483,7 @@ func (x *GroupCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupCursor.ProtoReflect.Descriptor instead.
 func (*GroupCursor) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{20}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GroupCursor) GetPartition() uint32 {
@@ -2215,7 +2559,7 @@ type AckedRange struct {
 
 func (x *AckedRange) Reset() {
 	*x = AckedRange{}
-	mi := &file_weft_v1_events_proto_msgTypes[21]
+	mi := &file_weft_v1_events_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2227,7 +2571,7 @@ func (x *AckedRange) String() string {
 func (*AckedRange) ProtoMessage() {}
 
 func (x *AckedRange) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[21]
+	mi := &file_weft_v1_events_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2240,7 +2584,7 @@ func (x *AckedRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckedRange.ProtoReflect.Descriptor instead.
 func (*AckedRange) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{21}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *AckedRange) GetFirst() uint64 {
@@ -2272,7 +2616,7 @@ type DescribeFlowRequest struct {
 
 func (x *DescribeFlowRequest) Reset() {
 	*x = DescribeFlowRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[22]
+	mi := &file_weft_v1_events_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2284,7 +2628,7 @@ func (x *DescribeFlowRequest) String() string {
 func (*DescribeFlowRequest) ProtoMessage() {}
 
 func (x *DescribeFlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[22]
+	mi := &file_weft_v1_events_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2297,7 +2641,7 @@ func (x *DescribeFlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeFlowRequest.ProtoReflect.Descriptor instead.
 func (*DescribeFlowRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{22}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DescribeFlowRequest) GetTopic() string {
@@ -2337,7 +2681,7 @@ type DescribeFlowResponse struct {
 
 func (x *DescribeFlowResponse) Reset() {
 	*x = DescribeFlowResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[23]
+	mi := &file_weft_v1_events_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2349,7 +2693,7 @@ func (x *DescribeFlowResponse) String() string {
 func (*DescribeFlowResponse) ProtoMessage() {}
 
 func (x *DescribeFlowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[23]
+	mi := &file_weft_v1_events_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2362,7 +2706,7 @@ func (x *DescribeFlowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeFlowResponse.ProtoReflect.Descriptor instead.
 func (*DescribeFlowResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{23}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DescribeFlowResponse) GetGroups() []*GroupFlow {
@@ -2411,7 +2755,7 @@ type GroupFlow struct {
 
 func (x *GroupFlow) Reset() {
 	*x = GroupFlow{}
-	mi := &file_weft_v1_events_proto_msgTypes[24]
+	mi := &file_weft_v1_events_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2423,7 +2767,7 @@ func (x *GroupFlow) String() string {
 func (*GroupFlow) ProtoMessage() {}
 
 func (x *GroupFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[24]
+	mi := &file_weft_v1_events_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2436,7 +2780,7 @@ func (x *GroupFlow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupFlow.ProtoReflect.Descriptor instead.
 func (*GroupFlow) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{24}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GroupFlow) GetGroup() string {
@@ -2552,7 +2896,7 @@ type FlowPrediction struct {
 
 func (x *FlowPrediction) Reset() {
 	*x = FlowPrediction{}
-	mi := &file_weft_v1_events_proto_msgTypes[25]
+	mi := &file_weft_v1_events_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2564,7 +2908,7 @@ func (x *FlowPrediction) String() string {
 func (*FlowPrediction) ProtoMessage() {}
 
 func (x *FlowPrediction) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[25]
+	mi := &file_weft_v1_events_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2577,7 +2921,7 @@ func (x *FlowPrediction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlowPrediction.ProtoReflect.Descriptor instead.
 func (*FlowPrediction) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{25}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *FlowPrediction) GetWaitingProbability() float64 {
@@ -2635,7 +2979,7 @@ type EventsWay struct {
 
 func (x *EventsWay) Reset() {
 	*x = EventsWay{}
-	mi := &file_weft_v1_events_proto_msgTypes[26]
+	mi := &file_weft_v1_events_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2647,7 +2991,7 @@ func (x *EventsWay) String() string {
 func (*EventsWay) ProtoMessage() {}
 
 func (x *EventsWay) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[26]
+	mi := &file_weft_v1_events_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2660,7 +3004,7 @@ func (x *EventsWay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventsWay.ProtoReflect.Descriptor instead.
 func (*EventsWay) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{26}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *EventsWay) GetTransportMs() float64 {
@@ -2720,7 +3064,7 @@ type ListGroupsRequest struct {
 
 func (x *ListGroupsRequest) Reset() {
 	*x = ListGroupsRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[27]
+	mi := &file_weft_v1_events_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2732,7 +3076,7 @@ func (x *ListGroupsRequest) String() string {
 func (*ListGroupsRequest) ProtoMessage() {}
 
 func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[27]
+	mi := &file_weft_v1_events_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2745,7 +3089,7 @@ func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsRequest.ProtoReflect.Descriptor instead.
 func (*ListGroupsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{27}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ListGroupsRequest) GetNamespace() string {
@@ -2787,7 +3131,7 @@ type ListGroupsResponse struct {
 
 func (x *ListGroupsResponse) Reset() {
 	*x = ListGroupsResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[28]
+	mi := &file_weft_v1_events_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2799,7 +3143,7 @@ func (x *ListGroupsResponse) String() string {
 func (*ListGroupsResponse) ProtoMessage() {}
 
 func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[28]
+	mi := &file_weft_v1_events_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2812,7 +3156,7 @@ func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsResponse.ProtoReflect.Descriptor instead.
 func (*ListGroupsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{28}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ListGroupsResponse) GetGroups() []*Group {
@@ -2840,7 +3184,7 @@ type DescribeGroupRequest struct {
 
 func (x *DescribeGroupRequest) Reset() {
 	*x = DescribeGroupRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[29]
+	mi := &file_weft_v1_events_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2852,7 +3196,7 @@ func (x *DescribeGroupRequest) String() string {
 func (*DescribeGroupRequest) ProtoMessage() {}
 
 func (x *DescribeGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[29]
+	mi := &file_weft_v1_events_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2865,7 +3209,7 @@ func (x *DescribeGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeGroupRequest.ProtoReflect.Descriptor instead.
 func (*DescribeGroupRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{29}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DescribeGroupRequest) GetTopic() string {
@@ -2900,7 +3244,7 @@ type DeleteGroupRequest struct {
 
 func (x *DeleteGroupRequest) Reset() {
 	*x = DeleteGroupRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[30]
+	mi := &file_weft_v1_events_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2912,7 +3256,7 @@ func (x *DeleteGroupRequest) String() string {
 func (*DeleteGroupRequest) ProtoMessage() {}
 
 func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[30]
+	mi := &file_weft_v1_events_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2925,7 +3269,7 @@ func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupRequest.ProtoReflect.Descriptor instead.
 func (*DeleteGroupRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{30}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DeleteGroupRequest) GetTopic() string {
@@ -2957,7 +3301,7 @@ type DeleteGroupResponse struct {
 
 func (x *DeleteGroupResponse) Reset() {
 	*x = DeleteGroupResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[31]
+	mi := &file_weft_v1_events_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2969,7 +3313,7 @@ func (x *DeleteGroupResponse) String() string {
 func (*DeleteGroupResponse) ProtoMessage() {}
 
 func (x *DeleteGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[31]
+	mi := &file_weft_v1_events_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2982,7 +3326,7 @@ func (x *DeleteGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupResponse.ProtoReflect.Descriptor instead.
 func (*DeleteGroupResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{31}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{35}
 }
 
 type ListTopicsRequest struct {
@@ -2999,7 +3343,7 @@ type ListTopicsRequest struct {
 
 func (x *ListTopicsRequest) Reset() {
 	*x = ListTopicsRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[32]
+	mi := &file_weft_v1_events_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3011,7 +3355,7 @@ func (x *ListTopicsRequest) String() string {
 func (*ListTopicsRequest) ProtoMessage() {}
 
 func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[32]
+	mi := &file_weft_v1_events_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3024,7 +3368,7 @@ func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsRequest.ProtoReflect.Descriptor instead.
 func (*ListTopicsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{32}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListTopicsRequest) GetNamespace() string {
@@ -3059,7 +3403,7 @@ type ListTopicsResponse struct {
 
 func (x *ListTopicsResponse) Reset() {
 	*x = ListTopicsResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[33]
+	mi := &file_weft_v1_events_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3071,7 +3415,7 @@ func (x *ListTopicsResponse) String() string {
 func (*ListTopicsResponse) ProtoMessage() {}
 
 func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[33]
+	mi := &file_weft_v1_events_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3084,7 +3428,7 @@ func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsResponse.ProtoReflect.Descriptor instead.
 func (*ListTopicsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{33}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListTopicsResponse) GetTopics() []*Topic {
@@ -3111,7 +3455,7 @@ type DeleteTopicRequest struct {
 
 func (x *DeleteTopicRequest) Reset() {
 	*x = DeleteTopicRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[34]
+	mi := &file_weft_v1_events_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3123,7 +3467,7 @@ func (x *DeleteTopicRequest) String() string {
 func (*DeleteTopicRequest) ProtoMessage() {}
 
 func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[34]
+	mi := &file_weft_v1_events_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3136,7 +3480,7 @@ func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTopicRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{34}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DeleteTopicRequest) GetName() string {
@@ -3161,7 +3505,7 @@ type DeleteTopicResponse struct {
 
 func (x *DeleteTopicResponse) Reset() {
 	*x = DeleteTopicResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[35]
+	mi := &file_weft_v1_events_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3173,7 +3517,7 @@ func (x *DeleteTopicResponse) String() string {
 func (*DeleteTopicResponse) ProtoMessage() {}
 
 func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[35]
+	mi := &file_weft_v1_events_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3186,7 +3530,7 @@ func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTopicResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{35}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{39}
 }
 
 // An event, with the attributes defined by CloudEvents. A packed batch holds one encoded `Event` per record.
@@ -3207,17 +3551,21 @@ type Event struct {
 	// At most 64 headers and 16 KiB in total. A name has at most 128 bytes.
 	Headers map[string]string `protobuf:"bytes,9,rep,name=headers,proto3" json:"headers,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Time to live in seconds, counted from when the event is stored. Groups skip an expired event; observers still
-	// receive it. 0 means no expiry.
+	// receive it. On a compacted topic, the key is then deleted with a tombstone, unless it has a newer event (feature
+	// level 4). 0 means no expiry.
 	TtlS uint32 `protobuf:"varint,60,opt,name=ttl_s,json=ttlS,proto3" json:"ttl_s,omitempty"`
 	// Delays the event until this time, when it gets its offset. Unix time in milliseconds, at most 400 days ahead; 0 or
 	// a past time means no delay. The receipt of a delayed event holds a ticket (see `weft.v1.Schedules/DescribeTicket`).
 	DeliverAtMs int64 `protobuf:"varint,61,opt,name=deliver_at_ms,json=deliverAtMs,proto3" json:"deliver_at_ms,omitempty"`
-	// Distinguishes a zero-length key from a missing (null) key. `key` must be empty. Weft treats both as no key.
+	// Distinguishes a zero-length key from a missing (null) key. `key` must be empty. Neither has an order.
+	// A compacted topic accepts a zero-length key from Kafka producers, and keeps its latest event.
 	EmptyKey bool `protobuf:"varint,130,opt,name=empty_key,json=emptyKey,proto3" json:"empty_key,omitempty"`
 	// Distinguishes a missing (null) payload from a zero-length one. `data` must be empty.
 	NullData bool `protobuf:"varint,131,opt,name=null_data,json=nullData,proto3" json:"null_data,omitempty"`
 	// Headers that keep their order, may repeat a name, and have binary or null values. They are independent of
-	// `headers`, and count towards the same limits. Filters do not read them.
+	// `headers`. Filters do not read them. At most 1,024, of any size; below feature level 4, they count towards the limits
+	// of `headers`. If the last one is named `weft-packed-headers`, it holds the remaining headers of a Kafka record, in
+	// Kafka's encoding.
 	RawHeaders    []*RawHeader `protobuf:"bytes,132,rep,name=raw_headers,json=rawHeaders,proto3" json:"raw_headers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3225,7 +3573,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_weft_v1_events_proto_msgTypes[36]
+	mi := &file_weft_v1_events_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3237,7 +3585,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[36]
+	mi := &file_weft_v1_events_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3250,7 +3598,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{36}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Event) GetKey() []byte {
@@ -3353,8 +3701,7 @@ func (x *Event) GetRawHeaders() []*RawHeader {
 
 type RawHeader struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// At most 128 bytes.
-	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Absent for a null value.
 	Value         []byte `protobuf:"bytes,2,opt,name=value,proto3,oneof" json:"value,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3363,7 +3710,7 @@ type RawHeader struct {
 
 func (x *RawHeader) Reset() {
 	*x = RawHeader{}
-	mi := &file_weft_v1_events_proto_msgTypes[37]
+	mi := &file_weft_v1_events_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3375,7 +3722,7 @@ func (x *RawHeader) String() string {
 func (*RawHeader) ProtoMessage() {}
 
 func (x *RawHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[37]
+	mi := &file_weft_v1_events_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3388,7 +3735,7 @@ func (x *RawHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RawHeader.ProtoReflect.Descriptor instead.
 func (*RawHeader) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{37}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RawHeader) GetName() string {
@@ -3417,7 +3764,7 @@ type StoredEvent struct {
 
 func (x *StoredEvent) Reset() {
 	*x = StoredEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[38]
+	mi := &file_weft_v1_events_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3429,7 +3776,7 @@ func (x *StoredEvent) String() string {
 func (*StoredEvent) ProtoMessage() {}
 
 func (x *StoredEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[38]
+	mi := &file_weft_v1_events_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3442,7 +3789,7 @@ func (x *StoredEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredEvent.ProtoReflect.Descriptor instead.
 func (*StoredEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{38}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *StoredEvent) GetPartition() uint32 {
@@ -3481,7 +3828,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_weft_v1_events_proto_msgTypes[39]
+	mi := &file_weft_v1_events_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3493,7 +3840,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[39]
+	mi := &file_weft_v1_events_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3506,7 +3853,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{39}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Condition) GetExpected() isCondition_Expected {
@@ -3544,7 +3891,7 @@ type Condition_Offset struct {
 }
 
 type Condition_Absent struct {
-	// Must be true: the key has no event, or its latest event is a tombstone.
+	// Must be true: the key has no event, has expired, or its latest event is a tombstone.
 	Absent bool `protobuf:"varint,2,opt,name=absent,proto3,oneof"`
 }
 
@@ -3563,7 +3910,7 @@ type GetKeyRequest struct {
 
 func (x *GetKeyRequest) Reset() {
 	*x = GetKeyRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[40]
+	mi := &file_weft_v1_events_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3575,7 +3922,7 @@ func (x *GetKeyRequest) String() string {
 func (*GetKeyRequest) ProtoMessage() {}
 
 func (x *GetKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[40]
+	mi := &file_weft_v1_events_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3588,7 +3935,7 @@ func (x *GetKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetKeyRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{40}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *GetKeyRequest) GetTopic() string {
@@ -3614,21 +3961,28 @@ func (x *GetKeyRequest) GetKey() []byte {
 
 type GetKeyResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Absent if the key has no event, or its latest event is a tombstone.
+	// Absent if the key has no event, has expired, or its latest event is a tombstone.
 	Latest *StoredEvent `protobuf:"bytes,1,opt,name=latest,proto3" json:"latest,omitempty"`
 	// The key's partition.
 	Partition uint32 `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
 	// The partition's end offset at the time of the read. An observer that starts there receives every later change.
 	EndOffset uint64 `protobuf:"varint,3,opt,name=end_offset,json=endOffset,proto3" json:"end_offset,omitempty"`
 	// The topic's ID, for `SubscribeOpen.topic_id`.
-	TopicId       uint32 `protobuf:"varint,4,opt,name=topic_id,json=topicId,proto3" json:"topic_id,omitempty"`
+	TopicId uint32 `protobuf:"varint,4,opt,name=topic_id,json=topicId,proto3" json:"topic_id,omitempty"`
+	// When the value expires, as Unix time in milliseconds by the shard's log time; 0 if it has no time to live.
+	ExpiresMs int64 `protobuf:"varint,5,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
+	// True if keys with a time to live expire, which requires feature level 4. A lock must not be taken without it.
+	ExpiresKeys bool `protobuf:"varint,6,opt,name=expires_keys,json=expiresKeys,proto3" json:"expires_keys,omitempty"`
+	// Set if a Kafka producer has put keys in other partitions than the topic's partitioner selects: the end offsets of
+	// all partitions. An observer must start at these to receive every later change.
+	EndOffsets    map[uint32]uint64 `protobuf:"bytes,7,rep,name=end_offsets,json=endOffsets,proto3" json:"end_offsets,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetKeyResponse) Reset() {
 	*x = GetKeyResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[41]
+	mi := &file_weft_v1_events_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3640,7 +3994,7 @@ func (x *GetKeyResponse) String() string {
 func (*GetKeyResponse) ProtoMessage() {}
 
 func (x *GetKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[41]
+	mi := &file_weft_v1_events_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3653,7 +4007,7 @@ func (x *GetKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetKeyResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{41}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *GetKeyResponse) GetLatest() *StoredEvent {
@@ -3684,6 +4038,27 @@ func (x *GetKeyResponse) GetTopicId() uint32 {
 	return 0
 }
 
+func (x *GetKeyResponse) GetExpiresMs() int64 {
+	if x != nil {
+		return x.ExpiresMs
+	}
+	return 0
+}
+
+func (x *GetKeyResponse) GetExpiresKeys() bool {
+	if x != nil {
+		return x.ExpiresKeys
+	}
+	return false
+}
+
+func (x *GetKeyResponse) GetEndOffsets() map[uint32]uint64 {
+	if x != nil {
+		return x.EndOffsets
+	}
+	return nil
+}
+
 type PublishRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Topic     string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
@@ -3703,7 +4078,7 @@ type PublishRequest struct {
 
 func (x *PublishRequest) Reset() {
 	*x = PublishRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[42]
+	mi := &file_weft_v1_events_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3715,7 +4090,7 @@ func (x *PublishRequest) String() string {
 func (*PublishRequest) ProtoMessage() {}
 
 func (x *PublishRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[42]
+	mi := &file_weft_v1_events_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3728,7 +4103,7 @@ func (x *PublishRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishRequest.ProtoReflect.Descriptor instead.
 func (*PublishRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{42}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *PublishRequest) GetTopic() string {
@@ -3790,7 +4165,7 @@ type PublishResponse struct {
 
 func (x *PublishResponse) Reset() {
 	*x = PublishResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[43]
+	mi := &file_weft_v1_events_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3802,7 +4177,7 @@ func (x *PublishResponse) String() string {
 func (*PublishResponse) ProtoMessage() {}
 
 func (x *PublishResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[43]
+	mi := &file_weft_v1_events_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3815,7 +4190,7 @@ func (x *PublishResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishResponse.ProtoReflect.Descriptor instead.
 func (*PublishResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{43}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *PublishResponse) GetResults() []*PublishResult {
@@ -3838,7 +4213,7 @@ type PublishResult struct {
 
 func (x *PublishResult) Reset() {
 	*x = PublishResult{}
-	mi := &file_weft_v1_events_proto_msgTypes[44]
+	mi := &file_weft_v1_events_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3850,7 +4225,7 @@ func (x *PublishResult) String() string {
 func (*PublishResult) ProtoMessage() {}
 
 func (x *PublishResult) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[44]
+	mi := &file_weft_v1_events_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3863,7 +4238,7 @@ func (x *PublishResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishResult.ProtoReflect.Descriptor instead.
 func (*PublishResult) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{44}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *PublishResult) GetResult() isPublishResult_Result {
@@ -3936,7 +4311,7 @@ type Receipt struct {
 
 func (x *Receipt) Reset() {
 	*x = Receipt{}
-	mi := &file_weft_v1_events_proto_msgTypes[45]
+	mi := &file_weft_v1_events_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3948,7 +4323,7 @@ func (x *Receipt) String() string {
 func (*Receipt) ProtoMessage() {}
 
 func (x *Receipt) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[45]
+	mi := &file_weft_v1_events_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3961,7 +4336,7 @@ func (x *Receipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receipt.ProtoReflect.Descriptor instead.
 func (*Receipt) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{45}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Receipt) GetPartition() uint32 {
@@ -4052,7 +4427,7 @@ type Handled struct {
 
 func (x *Handled) Reset() {
 	*x = Handled{}
-	mi := &file_weft_v1_events_proto_msgTypes[46]
+	mi := &file_weft_v1_events_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4064,7 +4439,7 @@ func (x *Handled) String() string {
 func (*Handled) ProtoMessage() {}
 
 func (x *Handled) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[46]
+	mi := &file_weft_v1_events_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4077,7 +4452,7 @@ func (x *Handled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Handled.ProtoReflect.Descriptor instead.
 func (*Handled) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{46}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Handled) GetEvent() uint32 {
@@ -4132,7 +4507,7 @@ type RequestEvent struct {
 
 func (x *RequestEvent) Reset() {
 	*x = RequestEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[47]
+	mi := &file_weft_v1_events_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4144,7 +4519,7 @@ func (x *RequestEvent) String() string {
 func (*RequestEvent) ProtoMessage() {}
 
 func (x *RequestEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[47]
+	mi := &file_weft_v1_events_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4157,7 +4532,7 @@ func (x *RequestEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestEvent.ProtoReflect.Descriptor instead.
 func (*RequestEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{47}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RequestEvent) GetTopic() string {
@@ -4212,7 +4587,7 @@ type RequestReplies struct {
 
 func (x *RequestReplies) Reset() {
 	*x = RequestReplies{}
-	mi := &file_weft_v1_events_proto_msgTypes[48]
+	mi := &file_weft_v1_events_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4224,7 +4599,7 @@ func (x *RequestReplies) String() string {
 func (*RequestReplies) ProtoMessage() {}
 
 func (x *RequestReplies) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[48]
+	mi := &file_weft_v1_events_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4237,7 +4612,7 @@ func (x *RequestReplies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestReplies.ProtoReflect.Descriptor instead.
 func (*RequestReplies) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{48}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RequestReplies) GetReplies() []*Event {
@@ -4258,7 +4633,7 @@ type ReplyEvent struct {
 
 func (x *ReplyEvent) Reset() {
 	*x = ReplyEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[49]
+	mi := &file_weft_v1_events_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4270,7 +4645,7 @@ func (x *ReplyEvent) String() string {
 func (*ReplyEvent) ProtoMessage() {}
 
 func (x *ReplyEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[49]
+	mi := &file_weft_v1_events_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4283,7 +4658,7 @@ func (x *ReplyEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyEvent.ProtoReflect.Descriptor instead.
 func (*ReplyEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{49}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ReplyEvent) GetReplyTo() string {
@@ -4308,7 +4683,7 @@ type ReplyAnswer struct {
 
 func (x *ReplyAnswer) Reset() {
 	*x = ReplyAnswer{}
-	mi := &file_weft_v1_events_proto_msgTypes[50]
+	mi := &file_weft_v1_events_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4320,7 +4695,7 @@ func (x *ReplyAnswer) String() string {
 func (*ReplyAnswer) ProtoMessage() {}
 
 func (x *ReplyAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[50]
+	mi := &file_weft_v1_events_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4333,7 +4708,7 @@ func (x *ReplyAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyAnswer.ProtoReflect.Descriptor instead.
 func (*ReplyAnswer) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{50}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{54}
 }
 
 type PublishStreamRequest struct {
@@ -4351,7 +4726,7 @@ type PublishStreamRequest struct {
 
 func (x *PublishStreamRequest) Reset() {
 	*x = PublishStreamRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[51]
+	mi := &file_weft_v1_events_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4363,7 +4738,7 @@ func (x *PublishStreamRequest) String() string {
 func (*PublishStreamRequest) ProtoMessage() {}
 
 func (x *PublishStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[51]
+	mi := &file_weft_v1_events_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4376,7 +4751,7 @@ func (x *PublishStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishStreamRequest.ProtoReflect.Descriptor instead.
 func (*PublishStreamRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{51}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *PublishStreamRequest) GetFrame() isPublishStreamRequest_Frame {
@@ -4472,13 +4847,19 @@ type PublishOpen struct {
 	// The producer session from OpenProducer, which `batches` frames require.
 	ProducerId    uint64 `protobuf:"varint,7,opt,name=producer_id,json=producerId,proto3" json:"producer_id,omitempty"`
 	ProducerEpoch uint32 `protobuf:"varint,8,opt,name=producer_epoch,json=producerEpoch,proto3" json:"producer_epoch,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Set this if the client can handle a partition count that grows. `opened` then reports the current count, and is sent
+	// again when partitions are added. Otherwise it always reports the count with which the topic was created. Events
+	// that already have a partition keep it, also in a resend.
+	FollowsPartitions bool `protobuf:"varint,190,opt,name=follows_partitions,json=followsPartitions,proto3" json:"follows_partitions,omitempty"`
+	// The highest partition count that the client has seen, or 0. A node that knows fewer partitions catches up first.
+	KnownPartitions uint32 `protobuf:"varint,191,opt,name=known_partitions,json=knownPartitions,proto3" json:"known_partitions,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *PublishOpen) Reset() {
 	*x = PublishOpen{}
-	mi := &file_weft_v1_events_proto_msgTypes[52]
+	mi := &file_weft_v1_events_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4490,7 +4871,7 @@ func (x *PublishOpen) String() string {
 func (*PublishOpen) ProtoMessage() {}
 
 func (x *PublishOpen) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[52]
+	mi := &file_weft_v1_events_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4503,7 +4884,7 @@ func (x *PublishOpen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishOpen.ProtoReflect.Descriptor instead.
 func (*PublishOpen) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{52}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *PublishOpen) GetTopic() string {
@@ -4576,6 +4957,20 @@ func (x *PublishOpen) GetProducerEpoch() uint32 {
 	return 0
 }
 
+func (x *PublishOpen) GetFollowsPartitions() bool {
+	if x != nil {
+		return x.FollowsPartitions
+	}
+	return false
+}
+
+func (x *PublishOpen) GetKnownPartitions() uint32 {
+	if x != nil {
+		return x.KnownPartitions
+	}
+	return 0
+}
+
 // A batch that the client packed for one partition. The format is described in docs/reference/client-protocol.md.
 type PublishBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4590,7 +4985,7 @@ type PublishBatch struct {
 
 func (x *PublishBatch) Reset() {
 	*x = PublishBatch{}
-	mi := &file_weft_v1_events_proto_msgTypes[53]
+	mi := &file_weft_v1_events_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4602,7 +4997,7 @@ func (x *PublishBatch) String() string {
 func (*PublishBatch) ProtoMessage() {}
 
 func (x *PublishBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[53]
+	mi := &file_weft_v1_events_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4615,7 +5010,7 @@ func (x *PublishBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishBatch.ProtoReflect.Descriptor instead.
 func (*PublishBatch) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{53}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *PublishBatch) GetRequestId() uint64 {
@@ -4650,7 +5045,7 @@ type PublishEvents struct {
 
 func (x *PublishEvents) Reset() {
 	*x = PublishEvents{}
-	mi := &file_weft_v1_events_proto_msgTypes[54]
+	mi := &file_weft_v1_events_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4662,7 +5057,7 @@ func (x *PublishEvents) String() string {
 func (*PublishEvents) ProtoMessage() {}
 
 func (x *PublishEvents) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[54]
+	mi := &file_weft_v1_events_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4675,7 +5070,7 @@ func (x *PublishEvents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishEvents.ProtoReflect.Descriptor instead.
 func (*PublishEvents) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{54}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *PublishEvents) GetFirstRequestId() uint64 {
@@ -4702,7 +5097,7 @@ type PublishBatches struct {
 
 func (x *PublishBatches) Reset() {
 	*x = PublishBatches{}
-	mi := &file_weft_v1_events_proto_msgTypes[55]
+	mi := &file_weft_v1_events_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4714,7 +5109,7 @@ func (x *PublishBatches) String() string {
 func (*PublishBatches) ProtoMessage() {}
 
 func (x *PublishBatches) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[55]
+	mi := &file_weft_v1_events_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4727,7 +5122,7 @@ func (x *PublishBatches) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishBatches.ProtoReflect.Descriptor instead.
 func (*PublishBatches) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{55}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *PublishBatches) GetBatches() []*EventBatch {
@@ -4744,7 +5139,8 @@ type EventBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Chosen by the client and echoed in the response.
 	RequestId uint64 `protobuf:"varint,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	// Must be the partition that the topic's partitioner selects for each event with a key.
+	// Must be the partition that the topic's partitioner selects for each event with a key, with the current partition
+	// count or an earlier one.
 	Partition uint32 `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
 	// Sequence number of the first event. Each partition of a producer session counts events from 0.
 	FirstSequence uint64 `protobuf:"varint,3,opt,name=first_sequence,json=firstSequence,proto3" json:"first_sequence,omitempty"`
@@ -4759,7 +5155,7 @@ type EventBatch struct {
 
 func (x *EventBatch) Reset() {
 	*x = EventBatch{}
-	mi := &file_weft_v1_events_proto_msgTypes[56]
+	mi := &file_weft_v1_events_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4771,7 +5167,7 @@ func (x *EventBatch) String() string {
 func (*EventBatch) ProtoMessage() {}
 
 func (x *EventBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[56]
+	mi := &file_weft_v1_events_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4784,7 +5180,7 @@ func (x *EventBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventBatch.ProtoReflect.Descriptor instead.
 func (*EventBatch) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{56}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *EventBatch) GetRequestId() uint64 {
@@ -4834,7 +5230,7 @@ type PublishStreamResponse struct {
 
 func (x *PublishStreamResponse) Reset() {
 	*x = PublishStreamResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[57]
+	mi := &file_weft_v1_events_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4846,7 +5242,7 @@ func (x *PublishStreamResponse) String() string {
 func (*PublishStreamResponse) ProtoMessage() {}
 
 func (x *PublishStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[57]
+	mi := &file_weft_v1_events_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4859,7 +5255,7 @@ func (x *PublishStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishStreamResponse.ProtoReflect.Descriptor instead.
 func (*PublishStreamResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{57}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *PublishStreamResponse) GetAnswers() []*PublishAnswer {
@@ -4885,7 +5281,7 @@ type PublishOpened struct {
 
 func (x *PublishOpened) Reset() {
 	*x = PublishOpened{}
-	mi := &file_weft_v1_events_proto_msgTypes[58]
+	mi := &file_weft_v1_events_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4897,7 +5293,7 @@ func (x *PublishOpened) String() string {
 func (*PublishOpened) ProtoMessage() {}
 
 func (x *PublishOpened) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[58]
+	mi := &file_weft_v1_events_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4910,7 +5306,7 @@ func (x *PublishOpened) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishOpened.ProtoReflect.Descriptor instead.
 func (*PublishOpened) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{58}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *PublishOpened) GetTopic() *Topic {
@@ -4937,7 +5333,7 @@ type PublishAnswer struct {
 
 func (x *PublishAnswer) Reset() {
 	*x = PublishAnswer{}
-	mi := &file_weft_v1_events_proto_msgTypes[59]
+	mi := &file_weft_v1_events_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4949,7 +5345,7 @@ func (x *PublishAnswer) String() string {
 func (*PublishAnswer) ProtoMessage() {}
 
 func (x *PublishAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[59]
+	mi := &file_weft_v1_events_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4962,7 +5358,7 @@ func (x *PublishAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishAnswer.ProtoReflect.Descriptor instead.
 func (*PublishAnswer) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{59}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *PublishAnswer) GetRequestId() uint64 {
@@ -5031,7 +5427,7 @@ type RejectedEvent struct {
 
 func (x *RejectedEvent) Reset() {
 	*x = RejectedEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[60]
+	mi := &file_weft_v1_events_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5043,7 +5439,7 @@ func (x *RejectedEvent) String() string {
 func (*RejectedEvent) ProtoMessage() {}
 
 func (x *RejectedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[60]
+	mi := &file_weft_v1_events_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5056,7 +5452,7 @@ func (x *RejectedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RejectedEvent.ProtoReflect.Descriptor instead.
 func (*RejectedEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{60}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RejectedEvent) GetIndex() uint32 {
@@ -5084,7 +5480,7 @@ type OpenProducerRequest struct {
 
 func (x *OpenProducerRequest) Reset() {
 	*x = OpenProducerRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[61]
+	mi := &file_weft_v1_events_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5096,7 +5492,7 @@ func (x *OpenProducerRequest) String() string {
 func (*OpenProducerRequest) ProtoMessage() {}
 
 func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[61]
+	mi := &file_weft_v1_events_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5109,7 +5505,7 @@ func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenProducerRequest.ProtoReflect.Descriptor instead.
 func (*OpenProducerRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{61}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *OpenProducerRequest) GetName() string {
@@ -5133,7 +5529,7 @@ type OpenProducerResponse struct {
 
 func (x *OpenProducerResponse) Reset() {
 	*x = OpenProducerResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[62]
+	mi := &file_weft_v1_events_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5145,7 +5541,7 @@ func (x *OpenProducerResponse) String() string {
 func (*OpenProducerResponse) ProtoMessage() {}
 
 func (x *OpenProducerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[62]
+	mi := &file_weft_v1_events_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5158,7 +5554,7 @@ func (x *OpenProducerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenProducerResponse.ProtoReflect.Descriptor instead.
 func (*OpenProducerResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{62}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *OpenProducerResponse) GetProducerId() uint64 {
@@ -5191,6 +5587,7 @@ type SubscribeRequest struct {
 	//	*SubscribeRequest_Ack
 	//	*SubscribeRequest_Nack
 	//	*SubscribeRequest_Extend
+	//	*SubscribeRequest_AckPublish
 	Frame         isSubscribeRequest_Frame `protobuf_oneof:"frame"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5198,7 +5595,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[63]
+	mi := &file_weft_v1_events_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5210,7 +5607,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[63]
+	mi := &file_weft_v1_events_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5223,7 +5620,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{63}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *SubscribeRequest) GetFrame() isSubscribeRequest_Frame {
@@ -5278,6 +5675,15 @@ func (x *SubscribeRequest) GetExtend() *ExtendFrame {
 	return nil
 }
 
+func (x *SubscribeRequest) GetAckPublish() *AckPublishFrame {
+	if x != nil {
+		if x, ok := x.Frame.(*SubscribeRequest_AckPublish); ok {
+			return x.AckPublish
+		}
+	}
+	return nil
+}
+
 type isSubscribeRequest_Frame interface {
 	isSubscribeRequest_Frame()
 }
@@ -5303,6 +5709,10 @@ type SubscribeRequest_Extend struct {
 	Extend *ExtendFrame `protobuf:"bytes,5,opt,name=extend,proto3,oneof"`
 }
 
+type SubscribeRequest_AckPublish struct {
+	AckPublish *AckPublishFrame `protobuf:"bytes,6,opt,name=ack_publish,json=ackPublish,proto3,oneof"`
+}
+
 func (*SubscribeRequest_Open) isSubscribeRequest_Frame() {}
 
 func (*SubscribeRequest_Credit) isSubscribeRequest_Frame() {}
@@ -5312,6 +5722,8 @@ func (*SubscribeRequest_Ack) isSubscribeRequest_Frame() {}
 func (*SubscribeRequest_Nack) isSubscribeRequest_Frame() {}
 
 func (*SubscribeRequest_Extend) isSubscribeRequest_Frame() {}
+
+func (*SubscribeRequest_AckPublish) isSubscribeRequest_Frame() {}
 
 type SubscribeOpen struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -5340,7 +5752,7 @@ type SubscribeOpen struct {
 	// Observers only: a name under which the observer is listed, even after it disconnects.
 	Name string `protobuf:"bytes,71,opt,name=name,proto3" json:"name,omitempty"`
 	// Observers with START_AT_OFFSET only: the start offset of each partition, instead of `partition` and `offset`. Only
-	// these partitions are read.
+	// these partitions are read, unless `all_partitions` applies.
 	Offsets map[uint32]uint64 `protobuf:"bytes,72,rep,name=offsets,proto3" json:"offsets,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// Observers only: the compression formats that the client can read. The node decompresses batches in other formats.
 	Compressions []Compression `protobuf:"varint,90,rep,packed,name=compressions,proto3,enum=weft.v1.Compression" json:"compressions,omitempty"`
@@ -5350,6 +5762,9 @@ type SubscribeOpen struct {
 	// With `prefetch`, the node also stops when the unsettled deliveries have this many bytes; the last one can exceed
 	// it. 0 selects the default, 32 MiB.
 	PrefetchBytes uint64 `protobuf:"varint,12,opt,name=prefetch_bytes,json=prefetchBytes,proto3" json:"prefetch_bytes,omitempty"`
+	// Observers of a compacted topic only: ends the stream with OFFSET_TRIMMED if compaction has removed a tombstone
+	// that the observer needs. Send an empty message at first, and `SubscribeOpened.watch` when reconnecting.
+	Watch *Watch `protobuf:"bytes,170,opt,name=watch,proto3" json:"watch,omitempty"`
 	// Observers only: sends `events` frames instead of `packed` frames. They need no credit: the node sends as fast as
 	// the client reads.
 	Plain bool `protobuf:"varint,13,opt,name=plain,proto3" json:"plain,omitempty"`
@@ -5360,14 +5775,21 @@ type SubscribeOpen struct {
 	HeartbeatMs uint32 `protobuf:"varint,15,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"`
 	// If not 0, the open fails with UNKNOWN_TOPIC unless the topic has this ID. Set it when reconnecting, to notice that
 	// the topic was deleted and created again.
-	TopicId       uint32 `protobuf:"varint,16,opt,name=topic_id,json=topicId,proto3" json:"topic_id,omitempty"`
+	TopicId uint32 `protobuf:"varint,16,opt,name=topic_id,json=topicId,proto3" json:"topic_id,omitempty"`
+	// Observers with `offsets` only: whether to read the whole topic. Partitions that `offsets` does not list, including
+	// those that are added later, are then read from their first event. Set it to true when resuming an observer of the
+	// whole topic. If absent, it is true if `offsets` lists all partitions with which the topic was created.
+	//
+	// Consumers, and observers without `partition`, `offsets` and `until_end`, always receive added partitions on the same
+	// stream.
+	AllPartitions *bool `protobuf:"varint,190,opt,name=all_partitions,json=allPartitions,proto3,oneof" json:"all_partitions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SubscribeOpen) Reset() {
 	*x = SubscribeOpen{}
-	mi := &file_weft_v1_events_proto_msgTypes[64]
+	mi := &file_weft_v1_events_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5379,7 +5801,7 @@ func (x *SubscribeOpen) String() string {
 func (*SubscribeOpen) ProtoMessage() {}
 
 func (x *SubscribeOpen) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[64]
+	mi := &file_weft_v1_events_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5392,7 +5814,7 @@ func (x *SubscribeOpen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeOpen.ProtoReflect.Descriptor instead.
 func (*SubscribeOpen) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{64}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *SubscribeOpen) GetTopic() string {
@@ -5507,6 +5929,13 @@ func (x *SubscribeOpen) GetPrefetchBytes() uint64 {
 	return 0
 }
 
+func (x *SubscribeOpen) GetWatch() *Watch {
+	if x != nil {
+		return x.Watch
+	}
+	return nil
+}
+
 func (x *SubscribeOpen) GetPlain() bool {
 	if x != nil {
 		return x.Plain
@@ -5535,6 +5964,59 @@ func (x *SubscribeOpen) GetTopicId() uint32 {
 	return 0
 }
 
+func (x *SubscribeOpen) GetAllPartitions() bool {
+	if x != nil && x.AllPartitions != nil {
+		return *x.AllPartitions
+	}
+	return false
+}
+
+// The state of an observer that must not miss the deletion of a key.
+type Watch struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// For each partition, the first offset at which a tombstone may delete a value that the observer has received.
+	DeletionsFrom map[uint32]uint64 `protobuf:"bytes,1,rep,name=deletions_from,json=deletionsFrom,proto3" json:"deletions_from,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Watch) Reset() {
+	*x = Watch{}
+	mi := &file_weft_v1_events_proto_msgTypes[69]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Watch) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Watch) ProtoMessage() {}
+
+func (x *Watch) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_events_proto_msgTypes[69]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Watch.ProtoReflect.Descriptor instead.
+func (*Watch) Descriptor() ([]byte, []int) {
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{69}
+}
+
+func (x *Watch) GetDeletionsFrom() map[uint32]uint64 {
+	if x != nil {
+		return x.DeletionsFrom
+	}
+	return nil
+}
+
 // The offsets from `first` to `last`, inclusive, of one partition, delivered in `epoch`.
 type OffsetRange struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -5551,7 +6033,7 @@ type OffsetRange struct {
 
 func (x *OffsetRange) Reset() {
 	*x = OffsetRange{}
-	mi := &file_weft_v1_events_proto_msgTypes[65]
+	mi := &file_weft_v1_events_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5563,7 +6045,7 @@ func (x *OffsetRange) String() string {
 func (*OffsetRange) ProtoMessage() {}
 
 func (x *OffsetRange) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[65]
+	mi := &file_weft_v1_events_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5576,7 +6058,7 @@ func (x *OffsetRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OffsetRange.ProtoReflect.Descriptor instead.
 func (*OffsetRange) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{65}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *OffsetRange) GetPartition() uint32 {
@@ -5629,7 +6111,7 @@ type AckFrame struct {
 
 func (x *AckFrame) Reset() {
 	*x = AckFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[66]
+	mi := &file_weft_v1_events_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5641,7 +6123,7 @@ func (x *AckFrame) String() string {
 func (*AckFrame) ProtoMessage() {}
 
 func (x *AckFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[66]
+	mi := &file_weft_v1_events_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5654,7 +6136,7 @@ func (x *AckFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckFrame.ProtoReflect.Descriptor instead.
 func (*AckFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{66}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *AckFrame) GetRequestId() uint64 {
@@ -5685,6 +6167,195 @@ func (x *AckFrame) GetResult() []byte {
 	return nil
 }
 
+// Acks that publish events. The outputs of an ack are published exactly once if the ack takes effect, and never
+// otherwise. Requires feature level 4. Send this frame only if `SubscribeOpened.accepts_outputs` is set: an older node
+// ends the stream instead.
+type AckPublishFrame struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Echoed in AckAnswer. Must not be 0, and must differ from that of every unanswered ack frame.
+	RequestId uint64 `protobuf:"varint,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Each ack takes effect or is rejected on its own. Together they have at most 4,096 ranges, 4,096 outputs and 4 MiB
+	// of encoded outputs and results.
+	Acks          []*AckPublish `protobuf:"bytes,2,rep,name=acks,proto3" json:"acks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AckPublishFrame) Reset() {
+	*x = AckPublishFrame{}
+	mi := &file_weft_v1_events_proto_msgTypes[72]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AckPublishFrame) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AckPublishFrame) ProtoMessage() {}
+
+func (x *AckPublishFrame) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_events_proto_msgTypes[72]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AckPublishFrame.ProtoReflect.Descriptor instead.
+func (*AckPublishFrame) Descriptor() ([]byte, []int) {
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{72}
+}
+
+func (x *AckPublishFrame) GetRequestId() uint64 {
+	if x != nil {
+		return x.RequestId
+	}
+	return 0
+}
+
+func (x *AckPublishFrame) GetAcks() []*AckPublish {
+	if x != nil {
+		return x.Acks
+	}
+	return nil
+}
+
+// One ack with its outputs.
+//
+// It takes effect only if all of its events are in flight for this consumer. Otherwise `AckAnswer.refused` lists its
+// ranges, and unless the error is OUTCOME_UNKNOWN, this attempt has acked and published nothing. Unlike a plain ack, it
+// fails with FAILED_PRECONDITION if its events are already acked. It is always safe to send it again.
+type AckPublish struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The events to ack, which must be in one partition.
+	Ranges []*OffsetRange `protobuf:"bytes,1,rep,name=ranges,proto3" json:"ranges,omitempty"`
+	// At most 1,000. Outputs with the same topic and key are stored in this order, after those of earlier acks of the
+	// partition.
+	Outputs []*Output `protobuf:"bytes,2,rep,name=outputs,proto3" json:"outputs,omitempty"`
+	// See `AckFrame.result`.
+	Result        []byte `protobuf:"bytes,3,opt,name=result,proto3" json:"result,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AckPublish) Reset() {
+	*x = AckPublish{}
+	mi := &file_weft_v1_events_proto_msgTypes[73]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AckPublish) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AckPublish) ProtoMessage() {}
+
+func (x *AckPublish) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_events_proto_msgTypes[73]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AckPublish.ProtoReflect.Descriptor instead.
+func (*AckPublish) Descriptor() ([]byte, []int) {
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{73}
+}
+
+func (x *AckPublish) GetRanges() []*OffsetRange {
+	if x != nil {
+		return x.Ranges
+	}
+	return nil
+}
+
+func (x *AckPublish) GetOutputs() []*Output {
+	if x != nil {
+		return x.Outputs
+	}
+	return nil
+}
+
+func (x *AckPublish) GetResult() []byte {
+	if x != nil {
+		return x.Result
+	}
+	return nil
+}
+
+// An event that is published when an ack takes effect. It needs the same permission, quota and schema as a publish.
+type Output struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Topic string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	// Defaults to the namespace of the acked event's topic.
+	Namespace     string `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Event         *Event `protobuf:"bytes,3,opt,name=event,proto3" json:"event,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Output) Reset() {
+	*x = Output{}
+	mi := &file_weft_v1_events_proto_msgTypes[74]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Output) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Output) ProtoMessage() {}
+
+func (x *Output) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_events_proto_msgTypes[74]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Output.ProtoReflect.Descriptor instead.
+func (*Output) Descriptor() ([]byte, []int) {
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{74}
+}
+
+func (x *Output) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *Output) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *Output) GetEvent() *Event {
+	if x != nil {
+		return x.Event
+	}
+	return nil
+}
+
 type NackFrame struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Ranges []*OffsetRange         `protobuf:"bytes,1,rep,name=ranges,proto3" json:"ranges,omitempty"`
@@ -5703,7 +6374,7 @@ type NackFrame struct {
 
 func (x *NackFrame) Reset() {
 	*x = NackFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[67]
+	mi := &file_weft_v1_events_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5715,7 +6386,7 @@ func (x *NackFrame) String() string {
 func (*NackFrame) ProtoMessage() {}
 
 func (x *NackFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[67]
+	mi := &file_weft_v1_events_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5728,7 +6399,7 @@ func (x *NackFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NackFrame.ProtoReflect.Descriptor instead.
 func (*NackFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{67}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *NackFrame) GetRanges() []*OffsetRange {
@@ -5776,7 +6447,7 @@ type ExtendFrame struct {
 
 func (x *ExtendFrame) Reset() {
 	*x = ExtendFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[68]
+	mi := &file_weft_v1_events_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5788,7 +6459,7 @@ func (x *ExtendFrame) String() string {
 func (*ExtendFrame) ProtoMessage() {}
 
 func (x *ExtendFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[68]
+	mi := &file_weft_v1_events_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5801,7 +6472,7 @@ func (x *ExtendFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendFrame.ProtoReflect.Descriptor instead.
 func (*ExtendFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{68}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ExtendFrame) GetRanges() []*OffsetRange {
@@ -5831,7 +6502,7 @@ type SubscribeResponse struct {
 
 func (x *SubscribeResponse) Reset() {
 	*x = SubscribeResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[69]
+	mi := &file_weft_v1_events_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5843,7 +6514,7 @@ func (x *SubscribeResponse) String() string {
 func (*SubscribeResponse) ProtoMessage() {}
 
 func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[69]
+	mi := &file_weft_v1_events_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5856,7 +6527,7 @@ func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeResponse.ProtoReflect.Descriptor instead.
 func (*SubscribeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{69}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *SubscribeResponse) GetFrame() isSubscribeResponse_Frame {
@@ -6019,7 +6690,7 @@ type SubscribeSettings struct {
 
 func (x *SubscribeSettings) Reset() {
 	*x = SubscribeSettings{}
-	mi := &file_weft_v1_events_proto_msgTypes[70]
+	mi := &file_weft_v1_events_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6031,7 +6702,7 @@ func (x *SubscribeSettings) String() string {
 func (*SubscribeSettings) ProtoMessage() {}
 
 func (x *SubscribeSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[70]
+	mi := &file_weft_v1_events_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6044,7 +6715,7 @@ func (x *SubscribeSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeSettings.ProtoReflect.Descriptor instead.
 func (*SubscribeSettings) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{70}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *SubscribeSettings) GetTopic() *Topic {
@@ -6071,7 +6742,7 @@ type ObservedFrame struct {
 
 func (x *ObservedFrame) Reset() {
 	*x = ObservedFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[71]
+	mi := &file_weft_v1_events_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6083,7 +6754,7 @@ func (x *ObservedFrame) String() string {
 func (*ObservedFrame) ProtoMessage() {}
 
 func (x *ObservedFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[71]
+	mi := &file_weft_v1_events_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6096,7 +6767,7 @@ func (x *ObservedFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedFrame.ProtoReflect.Descriptor instead.
 func (*ObservedFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{71}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ObservedFrame) GetEvents() []*StoredEvent {
@@ -6114,14 +6785,19 @@ type SubscribeOpened struct {
 	// Observers only: the start offset of each partition.
 	Offsets map[uint32]uint64 `protobuf:"bytes,3,rep,name=offsets,proto3" json:"offsets,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// Consumers only: the group and its settings.
-	Group         *Group `protobuf:"bytes,4,opt,name=group,proto3" json:"group,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Group *Group `protobuf:"bytes,4,opt,name=group,proto3" json:"group,omitempty"`
+	// With `SubscribeOpen.watch`, the value to send when reconnecting. Absent below feature level 4, where missed
+	// deletions are not detected.
+	Watch *Watch `protobuf:"bytes,170,opt,name=watch,proto3" json:"watch,omitempty"`
+	// Consumers only: the node understands `ack_publish` frames.
+	AcceptsOutputs bool `protobuf:"varint,171,opt,name=accepts_outputs,json=acceptsOutputs,proto3" json:"accepts_outputs,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *SubscribeOpened) Reset() {
 	*x = SubscribeOpened{}
-	mi := &file_weft_v1_events_proto_msgTypes[72]
+	mi := &file_weft_v1_events_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6133,7 +6809,7 @@ func (x *SubscribeOpened) String() string {
 func (*SubscribeOpened) ProtoMessage() {}
 
 func (x *SubscribeOpened) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[72]
+	mi := &file_weft_v1_events_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6146,7 +6822,7 @@ func (x *SubscribeOpened) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeOpened.ProtoReflect.Descriptor instead.
 func (*SubscribeOpened) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{72}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *SubscribeOpened) GetTopic() *Topic {
@@ -6177,6 +6853,20 @@ func (x *SubscribeOpened) GetGroup() *Group {
 	return nil
 }
 
+func (x *SubscribeOpened) GetWatch() *Watch {
+	if x != nil {
+		return x.Watch
+	}
+	return nil
+}
+
+func (x *SubscribeOpened) GetAcceptsOutputs() bool {
+	if x != nil {
+		return x.AcceptsOutputs
+	}
+	return false
+}
+
 // Events delivered to a consumer of a group.
 type DeliveryFrame struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -6187,7 +6877,7 @@ type DeliveryFrame struct {
 
 func (x *DeliveryFrame) Reset() {
 	*x = DeliveryFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[73]
+	mi := &file_weft_v1_events_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6199,7 +6889,7 @@ func (x *DeliveryFrame) String() string {
 func (*DeliveryFrame) ProtoMessage() {}
 
 func (x *DeliveryFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[73]
+	mi := &file_weft_v1_events_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6212,7 +6902,7 @@ func (x *DeliveryFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeliveryFrame.ProtoReflect.Descriptor instead.
 func (*DeliveryFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{73}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *DeliveryFrame) GetDeliveries() []*Delivery {
@@ -6244,7 +6934,7 @@ type Delivery struct {
 
 func (x *Delivery) Reset() {
 	*x = Delivery{}
-	mi := &file_weft_v1_events_proto_msgTypes[74]
+	mi := &file_weft_v1_events_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6256,7 +6946,7 @@ func (x *Delivery) String() string {
 func (*Delivery) ProtoMessage() {}
 
 func (x *Delivery) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[74]
+	mi := &file_weft_v1_events_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6269,7 +6959,7 @@ func (x *Delivery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delivery.ProtoReflect.Descriptor instead.
 func (*Delivery) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{74}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *Delivery) GetPartition() uint32 {
@@ -6337,7 +7027,7 @@ type PackedFrame struct {
 
 func (x *PackedFrame) Reset() {
 	*x = PackedFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[75]
+	mi := &file_weft_v1_events_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6349,7 +7039,7 @@ func (x *PackedFrame) String() string {
 func (*PackedFrame) ProtoMessage() {}
 
 func (x *PackedFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[75]
+	mi := &file_weft_v1_events_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6362,7 +7052,7 @@ func (x *PackedFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackedFrame.ProtoReflect.Descriptor instead.
 func (*PackedFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{75}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *PackedFrame) GetPartition() uint32 {
@@ -6404,7 +7094,7 @@ type AckAnswer struct {
 
 func (x *AckAnswer) Reset() {
 	*x = AckAnswer{}
-	mi := &file_weft_v1_events_proto_msgTypes[76]
+	mi := &file_weft_v1_events_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6416,7 +7106,7 @@ func (x *AckAnswer) String() string {
 func (*AckAnswer) ProtoMessage() {}
 
 func (x *AckAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[76]
+	mi := &file_weft_v1_events_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6429,7 +7119,7 @@ func (x *AckAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckAnswer.ProtoReflect.Descriptor instead.
 func (*AckAnswer) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{76}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *AckAnswer) GetRequestId() uint64 {
@@ -6457,7 +7147,7 @@ type AckRefusal struct {
 
 func (x *AckRefusal) Reset() {
 	*x = AckRefusal{}
-	mi := &file_weft_v1_events_proto_msgTypes[77]
+	mi := &file_weft_v1_events_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6469,7 +7159,7 @@ func (x *AckRefusal) String() string {
 func (*AckRefusal) ProtoMessage() {}
 
 func (x *AckRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[77]
+	mi := &file_weft_v1_events_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6482,7 +7172,7 @@ func (x *AckRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckRefusal.ProtoReflect.Descriptor instead.
 func (*AckRefusal) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{77}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *AckRefusal) GetRange() *OffsetRange {
@@ -6509,7 +7199,7 @@ type EpochFrame struct {
 
 func (x *EpochFrame) Reset() {
 	*x = EpochFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[78]
+	mi := &file_weft_v1_events_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6521,7 +7211,7 @@ func (x *EpochFrame) String() string {
 func (*EpochFrame) ProtoMessage() {}
 
 func (x *EpochFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[78]
+	mi := &file_weft_v1_events_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6534,7 +7224,7 @@ func (x *EpochFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EpochFrame.ProtoReflect.Descriptor instead.
 func (*EpochFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{78}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *EpochFrame) GetPartition() uint32 {
@@ -6555,7 +7245,7 @@ var File_weft_v1_events_proto protoreflect.FileDescriptor
 
 const file_weft_v1_events_proto_rawDesc = "" +
 	"\n" +
-	"\x14weft/v1/events.proto\x12\aweft.v1\x1a\x14weft/v1/errors.proto\"\xd7\x02\n" +
+	"\x14weft/v1/events.proto\x12\aweft.v1\x1a\x14weft/v1/errors.proto\"\xbf\x04\n" +
 	"\x05Topic\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1c\n" +
@@ -6569,21 +7259,29 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"created_ms\x18\a \x01(\x03R\tcreatedMs\x12&\n" +
 	"\x0fdedup_window_ms\x182 \x01(\rR\rdedupWindowMs\x120\n" +
 	"\tretention\x188 \x01(\v2\x12.weft.v1.RetentionR\tretention\x127\n" +
-	"\vpartitioner\x18\x82\x01 \x01(\x0e2\x14.weft.v1.PartitionerR\vpartitioner\"\xca\x02\n" +
+	"\vpartitioner\x18\x82\x01 \x01(\x0e2\x14.weft.v1.PartitionerR\vpartitioner\x12.\n" +
+	"\x12earlier_partitions\x18\xbe\x01 \x03(\rR\x11earlierPartitions\x12)\n" +
+	"\x10event_bytes_peak\x18\xbf\x01 \x01(\rR\x0eeventBytesPeak\x12I\n" +
+	"\x0ekafka_settings\x18\xc0\x01 \x03(\v2!.weft.v1.Topic.KafkaSettingsEntryR\rkafkaSettings\x1a@\n" +
+	"\x12KafkaSettingsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x91\x03\n" +
 	"\tRetention\x12\x1a\n" +
 	"\x06age_ms\x18\x01 \x01(\x04H\x00R\x05ageMs\x88\x01\x01\x12,\n" +
 	"\x0fpartition_bytes\x18\x02 \x01(\x04H\x01R\x0epartitionBytes\x88\x01\x01\x12\x19\n" +
 	"\x05acked\x18\x03 \x01(\bH\x02R\x05acked\x88\x01\x01\x12!\n" +
 	"\tcompacted\x18\x04 \x01(\bH\x03R\tcompacted\x88\x01\x01\x12-\n" +
 	"\x10compact_after_ms\x18\x05 \x01(\x04H\x04R\x0ecompactAfterMs\x88\x01\x01\x12(\n" +
-	"\rtombstones_ms\x18\x06 \x01(\x04H\x05R\ftombstonesMs\x88\x01\x01B\t\n" +
+	"\rtombstones_ms\x18\x06 \x01(\x04H\x05R\ftombstonesMs\x88\x01\x01\x12/\n" +
+	"\x11compact_within_ms\x18\a \x01(\x04H\x06R\x0fcompactWithinMs\x88\x01\x01B\t\n" +
 	"\a_age_msB\x12\n" +
 	"\x10_partition_bytesB\b\n" +
 	"\x06_ackedB\f\n" +
 	"\n" +
 	"_compactedB\x13\n" +
 	"\x11_compact_after_msB\x10\n" +
-	"\x0e_tombstones_ms\"\xa1\x02\n" +
+	"\x0e_tombstones_msB\x14\n" +
+	"\x12_compact_within_ms\"\xbb\x03\n" +
 	"\x12CreateTopicRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
@@ -6593,16 +7291,45 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\tnamespace\x18\x04 \x01(\tR\tnamespace\x12&\n" +
 	"\x0fdedup_window_ms\x182 \x01(\rR\rdedupWindowMs\x120\n" +
 	"\tretention\x188 \x01(\v2\x12.weft.v1.RetentionR\tretention\x127\n" +
-	"\vpartitioner\x18\x82\x01 \x01(\x0e2\x14.weft.v1.PartitionerR\vpartitioner\"\x9a\x02\n" +
+	"\vpartitioner\x18\x82\x01 \x01(\x0e2\x14.weft.v1.PartitionerR\vpartitioner\x12V\n" +
+	"\x0ekafka_settings\x18\xc0\x01 \x03(\v2..weft.v1.CreateTopicRequest.KafkaSettingsEntryR\rkafkaSettings\x1a@\n" +
+	"\x12KafkaSettingsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa3\x04\n" +
 	"\x15ConfigureTopicRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12+\n" +
 	"\x0fdedup_window_ms\x18\x03 \x01(\rH\x00R\rdedupWindowMs\x88\x01\x01\x12+\n" +
 	"\x0fevent_bytes_max\x18\x05 \x01(\rH\x01R\reventBytesMax\x88\x01\x01\x120\n" +
 	"\tretention\x188 \x01(\v2\x12.weft.v1.RetentionR\tretention\x12\x1b\n" +
-	"\brestored\x18\xb4\x01 \x01(\bR\brestoredB\x12\n" +
+	"\brestored\x18\xb4\x01 \x01(\bR\brestored\x12$\n" +
+	"\n" +
+	"partitions\x18\xbe\x01 \x01(\rH\x02R\n" +
+	"partitions\x88\x01\x01\x12Y\n" +
+	"\x0ekafka_settings\x18\xc0\x01 \x03(\v21.weft.v1.ConfigureTopicRequest.KafkaSettingsEntryR\rkafkaSettings\x125\n" +
+	"\x16removed_kafka_settings\x18\xc1\x01 \x03(\tR\x14removedKafkaSettings\x1a@\n" +
+	"\x12KafkaSettingsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x12\n" +
 	"\x10_dedup_window_msB\x12\n" +
-	"\x10_event_bytes_max\"H\n" +
+	"\x10_event_bytes_maxB\r\n" +
+	"\v_partitions\"\xd4\x01\n" +
+	"\x14TruncateTopicRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
+	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12!\n" +
+	"\tpartition\x18\x03 \x01(\rH\x00R\tpartition\x88\x01\x01\x12(\n" +
+	"\x06before\x18\x04 \x01(\x0e2\x10.weft.v1.StartAtR\x06before\x12\x16\n" +
+	"\x06offset\x18\x05 \x01(\x04R\x06offset\x12\x17\n" +
+	"\atime_ms\x18\x06 \x01(\x03R\x06timeMsB\f\n" +
+	"\n" +
+	"_partition\"T\n" +
+	"\x15TruncateTopicResponse\x12;\n" +
+	"\n" +
+	"partitions\x18\x01 \x03(\v2\x1b.weft.v1.TruncatedPartitionR\n" +
+	"partitions\"U\n" +
+	"\x12TruncatedPartition\x12\x1c\n" +
+	"\tpartition\x18\x01 \x01(\rR\tpartition\x12!\n" +
+	"\fstart_offset\x18\x02 \x01(\x04R\vstartOffset\"H\n" +
 	"\x14DescribeTopicRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\"\xdb\x01\n" +
@@ -6623,7 +7350,7 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\x06behind\x18\x03 \x01(\x04R\x06behind\x12\x19\n" +
 	"\bsince_ms\x18\x04 \x01(\x03R\asinceMs\x12\x12\n" +
 	"\x04name\x18F \x01(\tR\x04name\x12\x17\n" +
-	"\aseen_ms\x18G \x01(\x03R\x06seenMs\"\xf7\x02\n" +
+	"\aseen_ms\x18G \x01(\x03R\x06seenMs\"\xf7\x03\n" +
 	"\x14PartitionDescription\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x14\n" +
@@ -6634,13 +7361,20 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\n" +
 	"end_offset\x18\a \x01(\x04H\x01R\tendOffset\x88\x01\x01\x12\x19\n" +
 	"\x05bytes\x18\b \x01(\x04H\x02R\x05bytes\x88\x01\x01\x12\x1d\n" +
-	"\adelayed\x18< \x01(\x04H\x03R\adelayed\x88\x01\x01\x12'\n" +
-	"\x04gaps\x18\xb4\x01 \x03(\v2\x12.weft.v1.OffsetGapR\x04gapsB\x0f\n" +
+	"\adelayed\x18< \x01(\x04H\x03R\adelayed\x88\x01\x01\x12A\n" +
+	"\x0fpending_outputs\x18\xaa\x01 \x01(\v2\x17.weft.v1.PendingOutputsR\x0ependingOutputs\x12'\n" +
+	"\x04gaps\x18\xb4\x01 \x03(\v2\x12.weft.v1.OffsetGapR\x04gaps\x12)\n" +
+	"\rstable_offset\x18\xfa\x01 \x01(\x04H\x04R\fstableOffset\x88\x01\x01B\x0f\n" +
 	"\r_start_offsetB\r\n" +
 	"\v_end_offsetB\b\n" +
 	"\x06_bytesB\n" +
 	"\n" +
-	"\b_delayed\"3\n" +
+	"\b_delayedB\x10\n" +
+	"\x0e_stable_offset\"b\n" +
+	"\x0ePendingOutputs\x12\x16\n" +
+	"\x06events\x18\x01 \x01(\x04R\x06events\x12\x1b\n" +
+	"\toldest_ms\x18\x02 \x01(\x03R\boldestMs\x12\x1b\n" +
+	"\tnewest_ms\x18\x03 \x01(\x03R\bnewestMs\"3\n" +
 	"\tOffsetGap\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\x04R\x05start\x12\x10\n" +
 	"\x03end\x18\x02 \x01(\x04R\x03end\"\xfe\x01\n" +
@@ -6851,13 +7585,21 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\rGetKeyRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x10\n" +
-	"\x03key\x18\x03 \x01(\fR\x03key\"\x96\x01\n" +
+	"\x03key\x18\x03 \x01(\fR\x03key\"\xe1\x02\n" +
 	"\x0eGetKeyResponse\x12,\n" +
 	"\x06latest\x18\x01 \x01(\v2\x14.weft.v1.StoredEventR\x06latest\x12\x1c\n" +
 	"\tpartition\x18\x02 \x01(\rR\tpartition\x12\x1d\n" +
 	"\n" +
 	"end_offset\x18\x03 \x01(\x04R\tendOffset\x12\x19\n" +
-	"\btopic_id\x18\x04 \x01(\rR\atopicId\"\x85\x02\n" +
+	"\btopic_id\x18\x04 \x01(\rR\atopicId\x12\x1d\n" +
+	"\n" +
+	"expires_ms\x18\x05 \x01(\x03R\texpiresMs\x12!\n" +
+	"\fexpires_keys\x18\x06 \x01(\bR\vexpiresKeys\x12H\n" +
+	"\vend_offsets\x18\a \x03(\v2'.weft.v1.GetKeyResponse.EndOffsetsEntryR\n" +
+	"endOffsets\x1a=\n" +
+	"\x0fEndOffsetsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\x85\x02\n" +
 	"\x0ePublishRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x1e\n" +
@@ -6912,7 +7654,7 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\x05batch\x18\x02 \x01(\v2\x15.weft.v1.PublishBatchH\x00R\x05batch\x120\n" +
 	"\x06events\x18\x03 \x01(\v2\x16.weft.v1.PublishEventsH\x00R\x06events\x123\n" +
 	"\abatches\x18\x04 \x01(\v2\x17.weft.v1.PublishBatchesH\x00R\abatchesB\a\n" +
-	"\x05frame\"\xd4\x02\n" +
+	"\x05frame\"\xb0\x03\n" +
 	"\vPublishOpen\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x1e\n" +
@@ -6924,7 +7666,9 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\btopic_id\x18\x06 \x01(\rR\atopicId\x12\x1f\n" +
 	"\vproducer_id\x18\a \x01(\x04R\n" +
 	"producerId\x12%\n" +
-	"\x0eproducer_epoch\x18\b \x01(\rR\rproducerEpoch\"c\n" +
+	"\x0eproducer_epoch\x18\b \x01(\rR\rproducerEpoch\x12.\n" +
+	"\x12follows_partitions\x18\xbe\x01 \x01(\bR\x11followsPartitions\x12*\n" +
+	"\x10known_partitions\x18\xbf\x01 \x01(\rR\x0fknownPartitions\"c\n" +
 	"\fPublishBatch\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\x04R\trequestId\x12\x1c\n" +
@@ -6964,14 +7708,16 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\vproducer_id\x18\x01 \x01(\x04R\n" +
 	"producerId\x12%\n" +
 	"\x0eproducer_epoch\x18\x02 \x01(\rR\rproducerEpoch\x128\n" +
-	"\fcompressions\x18Z \x03(\x0e2\x14.weft.v1.CompressionR\fcompressions\"\xe4\x01\n" +
+	"\fcompressions\x18Z \x03(\x0e2\x14.weft.v1.CompressionR\fcompressions\"\xa1\x02\n" +
 	"\x10SubscribeRequest\x12,\n" +
 	"\x04open\x18\x01 \x01(\v2\x16.weft.v1.SubscribeOpenH\x00R\x04open\x12\x18\n" +
 	"\x06credit\x18\x02 \x01(\x04H\x00R\x06credit\x12%\n" +
 	"\x03ack\x18\x03 \x01(\v2\x11.weft.v1.AckFrameH\x00R\x03ack\x12(\n" +
 	"\x04nack\x18\x04 \x01(\v2\x12.weft.v1.NackFrameH\x00R\x04nack\x12.\n" +
-	"\x06extend\x18\x05 \x01(\v2\x14.weft.v1.ExtendFrameH\x00R\x06extendB\a\n" +
-	"\x05frame\"\xdf\x05\n" +
+	"\x06extend\x18\x05 \x01(\v2\x14.weft.v1.ExtendFrameH\x00R\x06extend\x12;\n" +
+	"\vack_publish\x18\x06 \x01(\v2\x18.weft.v1.AckPublishFrameH\x00R\n" +
+	"ackPublishB\a\n" +
+	"\x05frame\"\xc6\x06\n" +
 	"\rSubscribeOpen\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
@@ -6989,16 +7735,24 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\aoffsets\x18H \x03(\v2#.weft.v1.SubscribeOpen.OffsetsEntryR\aoffsets\x128\n" +
 	"\fcompressions\x18Z \x03(\x0e2\x14.weft.v1.CompressionR\fcompressions\x12\x1a\n" +
 	"\bprefetch\x18\v \x01(\rR\bprefetch\x12%\n" +
-	"\x0eprefetch_bytes\x18\f \x01(\x04R\rprefetchBytes\x12\x14\n" +
+	"\x0eprefetch_bytes\x18\f \x01(\x04R\rprefetchBytes\x12%\n" +
+	"\x05watch\x18\xaa\x01 \x01(\v2\x0e.weft.v1.WatchR\x05watch\x12\x14\n" +
 	"\x05plain\x18\r \x01(\bR\x05plain\x12%\n" +
 	"\x0ewatch_settings\x18\x0e \x01(\bR\rwatchSettings\x12!\n" +
 	"\fheartbeat_ms\x18\x0f \x01(\rR\vheartbeatMs\x12\x19\n" +
-	"\btopic_id\x18\x10 \x01(\rR\atopicId\x1a:\n" +
+	"\btopic_id\x18\x10 \x01(\rR\atopicId\x12+\n" +
+	"\x0eall_partitions\x18\xbe\x01 \x01(\bH\x01R\rallPartitions\x88\x01\x01\x1a:\n" +
 	"\fOffsetsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01B\f\n" +
 	"\n" +
-	"_partition\"\x87\x01\n" +
+	"_partitionB\x11\n" +
+	"\x0f_all_partitions\"\x93\x01\n" +
+	"\x05Watch\x12H\n" +
+	"\x0edeletions_from\x18\x01 \x03(\v2!.weft.v1.Watch.DeletionsFromEntryR\rdeletionsFrom\x1a@\n" +
+	"\x12DeletionsFromEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\x87\x01\n" +
 	"\vOffsetRange\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x14\n" +
@@ -7010,7 +7764,20 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"request_id\x18\x01 \x01(\x04R\trequestId\x12,\n" +
 	"\x06ranges\x18\x02 \x03(\v2\x14.weft.v1.OffsetRangeR\x06ranges\x12\x1c\n" +
 	"\tcontinued\x18\x03 \x01(\bR\tcontinued\x12\x16\n" +
-	"\x06result\x182 \x01(\fR\x06result\"\x9a\x01\n" +
+	"\x06result\x182 \x01(\fR\x06result\"Y\n" +
+	"\x0fAckPublishFrame\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x01 \x01(\x04R\trequestId\x12'\n" +
+	"\x04acks\x18\x02 \x03(\v2\x13.weft.v1.AckPublishR\x04acks\"}\n" +
+	"\n" +
+	"AckPublish\x12,\n" +
+	"\x06ranges\x18\x01 \x03(\v2\x14.weft.v1.OffsetRangeR\x06ranges\x12)\n" +
+	"\aoutputs\x18\x02 \x03(\v2\x0f.weft.v1.OutputR\aoutputs\x12\x16\n" +
+	"\x06result\x18\x03 \x01(\fR\x06result\"b\n" +
+	"\x06Output\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
+	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12$\n" +
+	"\x05event\x18\x03 \x01(\v2\x0e.weft.v1.EventR\x05event\"\x9a\x01\n" +
 	"\tNackFrame\x12,\n" +
 	"\x06ranges\x18\x01 \x03(\v2\x14.weft.v1.OffsetRangeR\x06ranges\x12\x19\n" +
 	"\bdelay_ms\x18\x02 \x01(\rR\adelayMs\x12\x12\n" +
@@ -7036,12 +7803,14 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\x05topic\x18\x01 \x01(\v2\x0e.weft.v1.TopicR\x05topic\x12$\n" +
 	"\x05group\x18\x02 \x01(\v2\x0e.weft.v1.GroupR\x05group\"=\n" +
 	"\rObservedFrame\x12,\n" +
-	"\x06events\x18\x01 \x03(\v2\x14.weft.v1.StoredEventR\x06events\"\x82\x02\n" +
+	"\x06events\x18\x01 \x03(\v2\x14.weft.v1.StoredEventR\x06events\"\xd3\x02\n" +
 	"\x0fSubscribeOpened\x12$\n" +
 	"\x05topic\x18\x01 \x01(\v2\x0e.weft.v1.TopicR\x05topic\x12&\n" +
 	"\x0fack_deadline_ms\x18\x02 \x01(\rR\rackDeadlineMs\x12?\n" +
 	"\aoffsets\x18\x03 \x03(\v2%.weft.v1.SubscribeOpened.OffsetsEntryR\aoffsets\x12$\n" +
-	"\x05group\x18\x04 \x01(\v2\x0e.weft.v1.GroupR\x05group\x1a:\n" +
+	"\x05group\x18\x04 \x01(\v2\x0e.weft.v1.GroupR\x05group\x12%\n" +
+	"\x05watch\x18\xaa\x01 \x01(\v2\x0e.weft.v1.WatchR\x05watch\x12(\n" +
+	"\x0faccepts_outputs\x18\xab\x01 \x01(\bR\x0eacceptsOutputs\x1a:\n" +
 	"\fOffsetsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"B\n" +
@@ -7111,13 +7880,14 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\fSTART_AT_NOW\x10\x02\x12\x13\n" +
 	"\x0fSTART_AT_OFFSET\x10\x03\x12\x11\n" +
 	"\rSTART_AT_LAST\x10\x04\x12\x11\n" +
-	"\rSTART_AT_TIME\x10\x052\x9a\a\n" +
+	"\rSTART_AT_TIME\x10\x052\xea\a\n" +
 	"\x06Topics\x12:\n" +
 	"\vCreateTopic\x12\x1b.weft.v1.CreateTopicRequest\x1a\x0e.weft.v1.Topic\x12I\n" +
 	"\rDescribeTopic\x12\x1d.weft.v1.DescribeTopicRequest\x1a\x19.weft.v1.TopicDescription\x12E\n" +
 	"\n" +
 	"ListTopics\x12\x1a.weft.v1.ListTopicsRequest\x1a\x1b.weft.v1.ListTopicsResponse\x12@\n" +
-	"\x0eConfigureTopic\x12\x1e.weft.v1.ConfigureTopicRequest\x1a\x0e.weft.v1.Topic\x12H\n" +
+	"\x0eConfigureTopic\x12\x1e.weft.v1.ConfigureTopicRequest\x1a\x0e.weft.v1.Topic\x12N\n" +
+	"\rTruncateTopic\x12\x1d.weft.v1.TruncateTopicRequest\x1a\x1e.weft.v1.TruncateTopicResponse\x12H\n" +
 	"\vDeleteTopic\x12\x1b.weft.v1.DeleteTopicRequest\x1a\x1c.weft.v1.DeleteTopicResponse\x12E\n" +
 	"\n" +
 	"ListGroups\x12\x1a.weft.v1.ListGroupsRequest\x1a\x1b.weft.v1.ListGroupsResponse\x12:\n" +
@@ -7151,7 +7921,7 @@ func file_weft_v1_events_proto_rawDescGZIP() []byte {
 }
 
 var file_weft_v1_events_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_weft_v1_events_proto_msgTypes = make([]protoimpl.MessageInfo, 82)
+var file_weft_v1_events_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
 var file_weft_v1_events_proto_goTypes = []any{
 	(Partitioner)(0),              // 0: weft.v1.Partitioner
 	(GroupOrder)(0),               // 1: weft.v1.GroupOrder
@@ -7164,223 +7934,253 @@ var file_weft_v1_events_proto_goTypes = []any{
 	(*Retention)(nil),             // 8: weft.v1.Retention
 	(*CreateTopicRequest)(nil),    // 9: weft.v1.CreateTopicRequest
 	(*ConfigureTopicRequest)(nil), // 10: weft.v1.ConfigureTopicRequest
-	(*DescribeTopicRequest)(nil),  // 11: weft.v1.DescribeTopicRequest
-	(*TopicDescription)(nil),      // 12: weft.v1.TopicDescription
-	(*Observer)(nil),              // 13: weft.v1.Observer
-	(*PartitionDescription)(nil),  // 14: weft.v1.PartitionDescription
-	(*OffsetGap)(nil),             // 15: weft.v1.OffsetGap
-	(*Group)(nil),                 // 16: weft.v1.Group
-	(*GroupSettings)(nil),         // 17: weft.v1.GroupSettings
-	(*CreateGroupRequest)(nil),    // 18: weft.v1.CreateGroupRequest
-	(*ConfigureGroupRequest)(nil), // 19: weft.v1.ConfigureGroupRequest
-	(*SettleEventsRequest)(nil),   // 20: weft.v1.SettleEventsRequest
-	(*SettleEventsResponse)(nil),  // 21: weft.v1.SettleEventsResponse
-	(*SeekGroupRequest)(nil),      // 22: weft.v1.SeekGroupRequest
-	(*SeekGroupResponse)(nil),     // 23: weft.v1.SeekGroupResponse
-	(*GroupPosition)(nil),         // 24: weft.v1.GroupPosition
-	(*GroupDescription)(nil),      // 25: weft.v1.GroupDescription
-	(*GroupMember)(nil),           // 26: weft.v1.GroupMember
-	(*GroupCursor)(nil),           // 27: weft.v1.GroupCursor
-	(*AckedRange)(nil),            // 28: weft.v1.AckedRange
-	(*DescribeFlowRequest)(nil),   // 29: weft.v1.DescribeFlowRequest
-	(*DescribeFlowResponse)(nil),  // 30: weft.v1.DescribeFlowResponse
-	(*GroupFlow)(nil),             // 31: weft.v1.GroupFlow
-	(*FlowPrediction)(nil),        // 32: weft.v1.FlowPrediction
-	(*EventsWay)(nil),             // 33: weft.v1.EventsWay
-	(*ListGroupsRequest)(nil),     // 34: weft.v1.ListGroupsRequest
-	(*ListGroupsResponse)(nil),    // 35: weft.v1.ListGroupsResponse
-	(*DescribeGroupRequest)(nil),  // 36: weft.v1.DescribeGroupRequest
-	(*DeleteGroupRequest)(nil),    // 37: weft.v1.DeleteGroupRequest
-	(*DeleteGroupResponse)(nil),   // 38: weft.v1.DeleteGroupResponse
-	(*ListTopicsRequest)(nil),     // 39: weft.v1.ListTopicsRequest
-	(*ListTopicsResponse)(nil),    // 40: weft.v1.ListTopicsResponse
-	(*DeleteTopicRequest)(nil),    // 41: weft.v1.DeleteTopicRequest
-	(*DeleteTopicResponse)(nil),   // 42: weft.v1.DeleteTopicResponse
-	(*Event)(nil),                 // 43: weft.v1.Event
-	(*RawHeader)(nil),             // 44: weft.v1.RawHeader
-	(*StoredEvent)(nil),           // 45: weft.v1.StoredEvent
-	(*Condition)(nil),             // 46: weft.v1.Condition
-	(*GetKeyRequest)(nil),         // 47: weft.v1.GetKeyRequest
-	(*GetKeyResponse)(nil),        // 48: weft.v1.GetKeyResponse
-	(*PublishRequest)(nil),        // 49: weft.v1.PublishRequest
-	(*PublishResponse)(nil),       // 50: weft.v1.PublishResponse
-	(*PublishResult)(nil),         // 51: weft.v1.PublishResult
-	(*Receipt)(nil),               // 52: weft.v1.Receipt
-	(*Handled)(nil),               // 53: weft.v1.Handled
-	(*RequestEvent)(nil),          // 54: weft.v1.RequestEvent
-	(*RequestReplies)(nil),        // 55: weft.v1.RequestReplies
-	(*ReplyEvent)(nil),            // 56: weft.v1.ReplyEvent
-	(*ReplyAnswer)(nil),           // 57: weft.v1.ReplyAnswer
-	(*PublishStreamRequest)(nil),  // 58: weft.v1.PublishStreamRequest
-	(*PublishOpen)(nil),           // 59: weft.v1.PublishOpen
-	(*PublishBatch)(nil),          // 60: weft.v1.PublishBatch
-	(*PublishEvents)(nil),         // 61: weft.v1.PublishEvents
-	(*PublishBatches)(nil),        // 62: weft.v1.PublishBatches
-	(*EventBatch)(nil),            // 63: weft.v1.EventBatch
-	(*PublishStreamResponse)(nil), // 64: weft.v1.PublishStreamResponse
-	(*PublishOpened)(nil),         // 65: weft.v1.PublishOpened
-	(*PublishAnswer)(nil),         // 66: weft.v1.PublishAnswer
-	(*RejectedEvent)(nil),         // 67: weft.v1.RejectedEvent
-	(*OpenProducerRequest)(nil),   // 68: weft.v1.OpenProducerRequest
-	(*OpenProducerResponse)(nil),  // 69: weft.v1.OpenProducerResponse
-	(*SubscribeRequest)(nil),      // 70: weft.v1.SubscribeRequest
-	(*SubscribeOpen)(nil),         // 71: weft.v1.SubscribeOpen
-	(*OffsetRange)(nil),           // 72: weft.v1.OffsetRange
-	(*AckFrame)(nil),              // 73: weft.v1.AckFrame
-	(*NackFrame)(nil),             // 74: weft.v1.NackFrame
-	(*ExtendFrame)(nil),           // 75: weft.v1.ExtendFrame
-	(*SubscribeResponse)(nil),     // 76: weft.v1.SubscribeResponse
-	(*SubscribeSettings)(nil),     // 77: weft.v1.SubscribeSettings
-	(*ObservedFrame)(nil),         // 78: weft.v1.ObservedFrame
-	(*SubscribeOpened)(nil),       // 79: weft.v1.SubscribeOpened
-	(*DeliveryFrame)(nil),         // 80: weft.v1.DeliveryFrame
-	(*Delivery)(nil),              // 81: weft.v1.Delivery
-	(*PackedFrame)(nil),           // 82: weft.v1.PackedFrame
-	(*AckAnswer)(nil),             // 83: weft.v1.AckAnswer
-	(*AckRefusal)(nil),            // 84: weft.v1.AckRefusal
-	(*EpochFrame)(nil),            // 85: weft.v1.EpochFrame
-	nil,                           // 86: weft.v1.Event.HeadersEntry
-	nil,                           // 87: weft.v1.SubscribeOpen.OffsetsEntry
-	nil,                           // 88: weft.v1.SubscribeOpened.OffsetsEntry
-	(*Error)(nil),                 // 89: weft.v1.Error
+	(*TruncateTopicRequest)(nil),  // 11: weft.v1.TruncateTopicRequest
+	(*TruncateTopicResponse)(nil), // 12: weft.v1.TruncateTopicResponse
+	(*TruncatedPartition)(nil),    // 13: weft.v1.TruncatedPartition
+	(*DescribeTopicRequest)(nil),  // 14: weft.v1.DescribeTopicRequest
+	(*TopicDescription)(nil),      // 15: weft.v1.TopicDescription
+	(*Observer)(nil),              // 16: weft.v1.Observer
+	(*PartitionDescription)(nil),  // 17: weft.v1.PartitionDescription
+	(*PendingOutputs)(nil),        // 18: weft.v1.PendingOutputs
+	(*OffsetGap)(nil),             // 19: weft.v1.OffsetGap
+	(*Group)(nil),                 // 20: weft.v1.Group
+	(*GroupSettings)(nil),         // 21: weft.v1.GroupSettings
+	(*CreateGroupRequest)(nil),    // 22: weft.v1.CreateGroupRequest
+	(*ConfigureGroupRequest)(nil), // 23: weft.v1.ConfigureGroupRequest
+	(*SettleEventsRequest)(nil),   // 24: weft.v1.SettleEventsRequest
+	(*SettleEventsResponse)(nil),  // 25: weft.v1.SettleEventsResponse
+	(*SeekGroupRequest)(nil),      // 26: weft.v1.SeekGroupRequest
+	(*SeekGroupResponse)(nil),     // 27: weft.v1.SeekGroupResponse
+	(*GroupPosition)(nil),         // 28: weft.v1.GroupPosition
+	(*GroupDescription)(nil),      // 29: weft.v1.GroupDescription
+	(*GroupMember)(nil),           // 30: weft.v1.GroupMember
+	(*GroupCursor)(nil),           // 31: weft.v1.GroupCursor
+	(*AckedRange)(nil),            // 32: weft.v1.AckedRange
+	(*DescribeFlowRequest)(nil),   // 33: weft.v1.DescribeFlowRequest
+	(*DescribeFlowResponse)(nil),  // 34: weft.v1.DescribeFlowResponse
+	(*GroupFlow)(nil),             // 35: weft.v1.GroupFlow
+	(*FlowPrediction)(nil),        // 36: weft.v1.FlowPrediction
+	(*EventsWay)(nil),             // 37: weft.v1.EventsWay
+	(*ListGroupsRequest)(nil),     // 38: weft.v1.ListGroupsRequest
+	(*ListGroupsResponse)(nil),    // 39: weft.v1.ListGroupsResponse
+	(*DescribeGroupRequest)(nil),  // 40: weft.v1.DescribeGroupRequest
+	(*DeleteGroupRequest)(nil),    // 41: weft.v1.DeleteGroupRequest
+	(*DeleteGroupResponse)(nil),   // 42: weft.v1.DeleteGroupResponse
+	(*ListTopicsRequest)(nil),     // 43: weft.v1.ListTopicsRequest
+	(*ListTopicsResponse)(nil),    // 44: weft.v1.ListTopicsResponse
+	(*DeleteTopicRequest)(nil),    // 45: weft.v1.DeleteTopicRequest
+	(*DeleteTopicResponse)(nil),   // 46: weft.v1.DeleteTopicResponse
+	(*Event)(nil),                 // 47: weft.v1.Event
+	(*RawHeader)(nil),             // 48: weft.v1.RawHeader
+	(*StoredEvent)(nil),           // 49: weft.v1.StoredEvent
+	(*Condition)(nil),             // 50: weft.v1.Condition
+	(*GetKeyRequest)(nil),         // 51: weft.v1.GetKeyRequest
+	(*GetKeyResponse)(nil),        // 52: weft.v1.GetKeyResponse
+	(*PublishRequest)(nil),        // 53: weft.v1.PublishRequest
+	(*PublishResponse)(nil),       // 54: weft.v1.PublishResponse
+	(*PublishResult)(nil),         // 55: weft.v1.PublishResult
+	(*Receipt)(nil),               // 56: weft.v1.Receipt
+	(*Handled)(nil),               // 57: weft.v1.Handled
+	(*RequestEvent)(nil),          // 58: weft.v1.RequestEvent
+	(*RequestReplies)(nil),        // 59: weft.v1.RequestReplies
+	(*ReplyEvent)(nil),            // 60: weft.v1.ReplyEvent
+	(*ReplyAnswer)(nil),           // 61: weft.v1.ReplyAnswer
+	(*PublishStreamRequest)(nil),  // 62: weft.v1.PublishStreamRequest
+	(*PublishOpen)(nil),           // 63: weft.v1.PublishOpen
+	(*PublishBatch)(nil),          // 64: weft.v1.PublishBatch
+	(*PublishEvents)(nil),         // 65: weft.v1.PublishEvents
+	(*PublishBatches)(nil),        // 66: weft.v1.PublishBatches
+	(*EventBatch)(nil),            // 67: weft.v1.EventBatch
+	(*PublishStreamResponse)(nil), // 68: weft.v1.PublishStreamResponse
+	(*PublishOpened)(nil),         // 69: weft.v1.PublishOpened
+	(*PublishAnswer)(nil),         // 70: weft.v1.PublishAnswer
+	(*RejectedEvent)(nil),         // 71: weft.v1.RejectedEvent
+	(*OpenProducerRequest)(nil),   // 72: weft.v1.OpenProducerRequest
+	(*OpenProducerResponse)(nil),  // 73: weft.v1.OpenProducerResponse
+	(*SubscribeRequest)(nil),      // 74: weft.v1.SubscribeRequest
+	(*SubscribeOpen)(nil),         // 75: weft.v1.SubscribeOpen
+	(*Watch)(nil),                 // 76: weft.v1.Watch
+	(*OffsetRange)(nil),           // 77: weft.v1.OffsetRange
+	(*AckFrame)(nil),              // 78: weft.v1.AckFrame
+	(*AckPublishFrame)(nil),       // 79: weft.v1.AckPublishFrame
+	(*AckPublish)(nil),            // 80: weft.v1.AckPublish
+	(*Output)(nil),                // 81: weft.v1.Output
+	(*NackFrame)(nil),             // 82: weft.v1.NackFrame
+	(*ExtendFrame)(nil),           // 83: weft.v1.ExtendFrame
+	(*SubscribeResponse)(nil),     // 84: weft.v1.SubscribeResponse
+	(*SubscribeSettings)(nil),     // 85: weft.v1.SubscribeSettings
+	(*ObservedFrame)(nil),         // 86: weft.v1.ObservedFrame
+	(*SubscribeOpened)(nil),       // 87: weft.v1.SubscribeOpened
+	(*DeliveryFrame)(nil),         // 88: weft.v1.DeliveryFrame
+	(*Delivery)(nil),              // 89: weft.v1.Delivery
+	(*PackedFrame)(nil),           // 90: weft.v1.PackedFrame
+	(*AckAnswer)(nil),             // 91: weft.v1.AckAnswer
+	(*AckRefusal)(nil),            // 92: weft.v1.AckRefusal
+	(*EpochFrame)(nil),            // 93: weft.v1.EpochFrame
+	nil,                           // 94: weft.v1.Topic.KafkaSettingsEntry
+	nil,                           // 95: weft.v1.CreateTopicRequest.KafkaSettingsEntry
+	nil,                           // 96: weft.v1.ConfigureTopicRequest.KafkaSettingsEntry
+	nil,                           // 97: weft.v1.Event.HeadersEntry
+	nil,                           // 98: weft.v1.GetKeyResponse.EndOffsetsEntry
+	nil,                           // 99: weft.v1.SubscribeOpen.OffsetsEntry
+	nil,                           // 100: weft.v1.Watch.DeletionsFromEntry
+	nil,                           // 101: weft.v1.SubscribeOpened.OffsetsEntry
+	(*Error)(nil),                 // 102: weft.v1.Error
 }
 var file_weft_v1_events_proto_depIdxs = []int32{
 	8,   // 0: weft.v1.Topic.retention:type_name -> weft.v1.Retention
 	0,   // 1: weft.v1.Topic.partitioner:type_name -> weft.v1.Partitioner
-	8,   // 2: weft.v1.CreateTopicRequest.retention:type_name -> weft.v1.Retention
-	0,   // 3: weft.v1.CreateTopicRequest.partitioner:type_name -> weft.v1.Partitioner
-	8,   // 4: weft.v1.ConfigureTopicRequest.retention:type_name -> weft.v1.Retention
-	7,   // 5: weft.v1.TopicDescription.topic:type_name -> weft.v1.Topic
-	14,  // 6: weft.v1.TopicDescription.partitions:type_name -> weft.v1.PartitionDescription
-	25,  // 7: weft.v1.TopicDescription.groups:type_name -> weft.v1.GroupDescription
-	13,  // 8: weft.v1.TopicDescription.observers:type_name -> weft.v1.Observer
-	26,  // 9: weft.v1.Observer.subscriber:type_name -> weft.v1.GroupMember
-	15,  // 10: weft.v1.PartitionDescription.gaps:type_name -> weft.v1.OffsetGap
-	6,   // 11: weft.v1.Group.start:type_name -> weft.v1.StartAt
-	17,  // 12: weft.v1.Group.settings:type_name -> weft.v1.GroupSettings
-	1,   // 13: weft.v1.GroupSettings.order:type_name -> weft.v1.GroupOrder
-	6,   // 14: weft.v1.CreateGroupRequest.start:type_name -> weft.v1.StartAt
-	17,  // 15: weft.v1.CreateGroupRequest.settings:type_name -> weft.v1.GroupSettings
-	17,  // 16: weft.v1.ConfigureGroupRequest.settings:type_name -> weft.v1.GroupSettings
-	72,  // 17: weft.v1.SettleEventsRequest.ranges:type_name -> weft.v1.OffsetRange
-	2,   // 18: weft.v1.SettleEventsRequest.settlement:type_name -> weft.v1.Settlement
-	6,   // 19: weft.v1.SeekGroupRequest.to:type_name -> weft.v1.StartAt
-	24,  // 20: weft.v1.SeekGroupResponse.positions:type_name -> weft.v1.GroupPosition
-	27,  // 21: weft.v1.GroupDescription.cursors:type_name -> weft.v1.GroupCursor
-	16,  // 22: weft.v1.GroupDescription.group:type_name -> weft.v1.Group
-	26,  // 23: weft.v1.GroupDescription.members:type_name -> weft.v1.GroupMember
-	28,  // 24: weft.v1.GroupCursor.acked:type_name -> weft.v1.AckedRange
-	31,  // 25: weft.v1.DescribeFlowResponse.groups:type_name -> weft.v1.GroupFlow
-	32,  // 26: weft.v1.GroupFlow.predicted:type_name -> weft.v1.FlowPrediction
-	33,  // 27: weft.v1.GroupFlow.way:type_name -> weft.v1.EventsWay
-	16,  // 28: weft.v1.ListGroupsResponse.groups:type_name -> weft.v1.Group
-	7,   // 29: weft.v1.ListTopicsResponse.topics:type_name -> weft.v1.Topic
-	86,  // 30: weft.v1.Event.headers:type_name -> weft.v1.Event.HeadersEntry
-	44,  // 31: weft.v1.Event.raw_headers:type_name -> weft.v1.RawHeader
-	43,  // 32: weft.v1.StoredEvent.event:type_name -> weft.v1.Event
-	45,  // 33: weft.v1.GetKeyResponse.latest:type_name -> weft.v1.StoredEvent
-	3,   // 34: weft.v1.PublishRequest.ack:type_name -> weft.v1.Ack
-	43,  // 35: weft.v1.PublishRequest.events:type_name -> weft.v1.Event
-	46,  // 36: weft.v1.PublishRequest.condition:type_name -> weft.v1.Condition
-	51,  // 37: weft.v1.PublishResponse.results:type_name -> weft.v1.PublishResult
-	52,  // 38: weft.v1.PublishResult.receipt:type_name -> weft.v1.Receipt
-	89,  // 39: weft.v1.PublishResult.error:type_name -> weft.v1.Error
-	3,   // 40: weft.v1.Receipt.ack:type_name -> weft.v1.Ack
-	53,  // 41: weft.v1.Receipt.handled:type_name -> weft.v1.Handled
-	4,   // 42: weft.v1.Handled.outcome:type_name -> weft.v1.HandledAs
-	43,  // 43: weft.v1.RequestEvent.event:type_name -> weft.v1.Event
-	3,   // 44: weft.v1.RequestEvent.ack:type_name -> weft.v1.Ack
-	43,  // 45: weft.v1.RequestReplies.replies:type_name -> weft.v1.Event
-	43,  // 46: weft.v1.ReplyEvent.event:type_name -> weft.v1.Event
-	59,  // 47: weft.v1.PublishStreamRequest.open:type_name -> weft.v1.PublishOpen
-	60,  // 48: weft.v1.PublishStreamRequest.batch:type_name -> weft.v1.PublishBatch
-	61,  // 49: weft.v1.PublishStreamRequest.events:type_name -> weft.v1.PublishEvents
-	62,  // 50: weft.v1.PublishStreamRequest.batches:type_name -> weft.v1.PublishBatches
-	3,   // 51: weft.v1.PublishOpen.ack:type_name -> weft.v1.Ack
-	43,  // 52: weft.v1.PublishEvents.events:type_name -> weft.v1.Event
-	63,  // 53: weft.v1.PublishBatches.batches:type_name -> weft.v1.EventBatch
-	43,  // 54: weft.v1.EventBatch.events:type_name -> weft.v1.Event
-	46,  // 55: weft.v1.EventBatch.condition:type_name -> weft.v1.Condition
-	66,  // 56: weft.v1.PublishStreamResponse.answers:type_name -> weft.v1.PublishAnswer
-	65,  // 57: weft.v1.PublishStreamResponse.opened:type_name -> weft.v1.PublishOpened
-	7,   // 58: weft.v1.PublishOpened.topic:type_name -> weft.v1.Topic
-	52,  // 59: weft.v1.PublishAnswer.receipt:type_name -> weft.v1.Receipt
-	89,  // 60: weft.v1.PublishAnswer.error:type_name -> weft.v1.Error
-	67,  // 61: weft.v1.PublishAnswer.rejected:type_name -> weft.v1.RejectedEvent
-	89,  // 62: weft.v1.RejectedEvent.error:type_name -> weft.v1.Error
-	5,   // 63: weft.v1.OpenProducerResponse.compressions:type_name -> weft.v1.Compression
-	71,  // 64: weft.v1.SubscribeRequest.open:type_name -> weft.v1.SubscribeOpen
-	73,  // 65: weft.v1.SubscribeRequest.ack:type_name -> weft.v1.AckFrame
-	74,  // 66: weft.v1.SubscribeRequest.nack:type_name -> weft.v1.NackFrame
-	75,  // 67: weft.v1.SubscribeRequest.extend:type_name -> weft.v1.ExtendFrame
-	6,   // 68: weft.v1.SubscribeOpen.start:type_name -> weft.v1.StartAt
-	87,  // 69: weft.v1.SubscribeOpen.offsets:type_name -> weft.v1.SubscribeOpen.OffsetsEntry
-	5,   // 70: weft.v1.SubscribeOpen.compressions:type_name -> weft.v1.Compression
-	72,  // 71: weft.v1.AckFrame.ranges:type_name -> weft.v1.OffsetRange
-	72,  // 72: weft.v1.NackFrame.ranges:type_name -> weft.v1.OffsetRange
-	72,  // 73: weft.v1.ExtendFrame.ranges:type_name -> weft.v1.OffsetRange
-	79,  // 74: weft.v1.SubscribeResponse.opened:type_name -> weft.v1.SubscribeOpened
-	80,  // 75: weft.v1.SubscribeResponse.deliveries:type_name -> weft.v1.DeliveryFrame
-	82,  // 76: weft.v1.SubscribeResponse.packed:type_name -> weft.v1.PackedFrame
-	83,  // 77: weft.v1.SubscribeResponse.ack:type_name -> weft.v1.AckAnswer
-	85,  // 78: weft.v1.SubscribeResponse.epoch:type_name -> weft.v1.EpochFrame
-	78,  // 79: weft.v1.SubscribeResponse.events:type_name -> weft.v1.ObservedFrame
-	77,  // 80: weft.v1.SubscribeResponse.settings:type_name -> weft.v1.SubscribeSettings
-	7,   // 81: weft.v1.SubscribeSettings.topic:type_name -> weft.v1.Topic
-	16,  // 82: weft.v1.SubscribeSettings.group:type_name -> weft.v1.Group
-	45,  // 83: weft.v1.ObservedFrame.events:type_name -> weft.v1.StoredEvent
-	7,   // 84: weft.v1.SubscribeOpened.topic:type_name -> weft.v1.Topic
-	88,  // 85: weft.v1.SubscribeOpened.offsets:type_name -> weft.v1.SubscribeOpened.OffsetsEntry
-	16,  // 86: weft.v1.SubscribeOpened.group:type_name -> weft.v1.Group
-	81,  // 87: weft.v1.DeliveryFrame.deliveries:type_name -> weft.v1.Delivery
-	84,  // 88: weft.v1.AckAnswer.refused:type_name -> weft.v1.AckRefusal
-	72,  // 89: weft.v1.AckRefusal.range:type_name -> weft.v1.OffsetRange
-	89,  // 90: weft.v1.AckRefusal.error:type_name -> weft.v1.Error
-	9,   // 91: weft.v1.Topics.CreateTopic:input_type -> weft.v1.CreateTopicRequest
-	11,  // 92: weft.v1.Topics.DescribeTopic:input_type -> weft.v1.DescribeTopicRequest
-	39,  // 93: weft.v1.Topics.ListTopics:input_type -> weft.v1.ListTopicsRequest
-	10,  // 94: weft.v1.Topics.ConfigureTopic:input_type -> weft.v1.ConfigureTopicRequest
-	41,  // 95: weft.v1.Topics.DeleteTopic:input_type -> weft.v1.DeleteTopicRequest
-	34,  // 96: weft.v1.Topics.ListGroups:input_type -> weft.v1.ListGroupsRequest
-	18,  // 97: weft.v1.Topics.CreateGroup:input_type -> weft.v1.CreateGroupRequest
-	36,  // 98: weft.v1.Topics.DescribeGroup:input_type -> weft.v1.DescribeGroupRequest
-	37,  // 99: weft.v1.Topics.DeleteGroup:input_type -> weft.v1.DeleteGroupRequest
-	19,  // 100: weft.v1.Topics.ConfigureGroup:input_type -> weft.v1.ConfigureGroupRequest
-	20,  // 101: weft.v1.Topics.SettleEvents:input_type -> weft.v1.SettleEventsRequest
-	22,  // 102: weft.v1.Topics.SeekGroup:input_type -> weft.v1.SeekGroupRequest
-	29,  // 103: weft.v1.Topics.DescribeFlow:input_type -> weft.v1.DescribeFlowRequest
-	49,  // 104: weft.v1.Events.Publish:input_type -> weft.v1.PublishRequest
-	58,  // 105: weft.v1.Events.PublishStream:input_type -> weft.v1.PublishStreamRequest
-	68,  // 106: weft.v1.Events.OpenProducer:input_type -> weft.v1.OpenProducerRequest
-	70,  // 107: weft.v1.Events.Subscribe:input_type -> weft.v1.SubscribeRequest
-	54,  // 108: weft.v1.Events.Request:input_type -> weft.v1.RequestEvent
-	56,  // 109: weft.v1.Events.Reply:input_type -> weft.v1.ReplyEvent
-	47,  // 110: weft.v1.Events.GetKey:input_type -> weft.v1.GetKeyRequest
-	7,   // 111: weft.v1.Topics.CreateTopic:output_type -> weft.v1.Topic
-	12,  // 112: weft.v1.Topics.DescribeTopic:output_type -> weft.v1.TopicDescription
-	40,  // 113: weft.v1.Topics.ListTopics:output_type -> weft.v1.ListTopicsResponse
-	7,   // 114: weft.v1.Topics.ConfigureTopic:output_type -> weft.v1.Topic
-	42,  // 115: weft.v1.Topics.DeleteTopic:output_type -> weft.v1.DeleteTopicResponse
-	35,  // 116: weft.v1.Topics.ListGroups:output_type -> weft.v1.ListGroupsResponse
-	16,  // 117: weft.v1.Topics.CreateGroup:output_type -> weft.v1.Group
-	25,  // 118: weft.v1.Topics.DescribeGroup:output_type -> weft.v1.GroupDescription
-	38,  // 119: weft.v1.Topics.DeleteGroup:output_type -> weft.v1.DeleteGroupResponse
-	16,  // 120: weft.v1.Topics.ConfigureGroup:output_type -> weft.v1.Group
-	21,  // 121: weft.v1.Topics.SettleEvents:output_type -> weft.v1.SettleEventsResponse
-	23,  // 122: weft.v1.Topics.SeekGroup:output_type -> weft.v1.SeekGroupResponse
-	30,  // 123: weft.v1.Topics.DescribeFlow:output_type -> weft.v1.DescribeFlowResponse
-	50,  // 124: weft.v1.Events.Publish:output_type -> weft.v1.PublishResponse
-	64,  // 125: weft.v1.Events.PublishStream:output_type -> weft.v1.PublishStreamResponse
-	69,  // 126: weft.v1.Events.OpenProducer:output_type -> weft.v1.OpenProducerResponse
-	76,  // 127: weft.v1.Events.Subscribe:output_type -> weft.v1.SubscribeResponse
-	55,  // 128: weft.v1.Events.Request:output_type -> weft.v1.RequestReplies
-	57,  // 129: weft.v1.Events.Reply:output_type -> weft.v1.ReplyAnswer
-	48,  // 130: weft.v1.Events.GetKey:output_type -> weft.v1.GetKeyResponse
-	111, // [111:131] is the sub-list for method output_type
-	91,  // [91:111] is the sub-list for method input_type
-	91,  // [91:91] is the sub-list for extension type_name
-	91,  // [91:91] is the sub-list for extension extendee
-	0,   // [0:91] is the sub-list for field type_name
+	94,  // 2: weft.v1.Topic.kafka_settings:type_name -> weft.v1.Topic.KafkaSettingsEntry
+	8,   // 3: weft.v1.CreateTopicRequest.retention:type_name -> weft.v1.Retention
+	0,   // 4: weft.v1.CreateTopicRequest.partitioner:type_name -> weft.v1.Partitioner
+	95,  // 5: weft.v1.CreateTopicRequest.kafka_settings:type_name -> weft.v1.CreateTopicRequest.KafkaSettingsEntry
+	8,   // 6: weft.v1.ConfigureTopicRequest.retention:type_name -> weft.v1.Retention
+	96,  // 7: weft.v1.ConfigureTopicRequest.kafka_settings:type_name -> weft.v1.ConfigureTopicRequest.KafkaSettingsEntry
+	6,   // 8: weft.v1.TruncateTopicRequest.before:type_name -> weft.v1.StartAt
+	13,  // 9: weft.v1.TruncateTopicResponse.partitions:type_name -> weft.v1.TruncatedPartition
+	7,   // 10: weft.v1.TopicDescription.topic:type_name -> weft.v1.Topic
+	17,  // 11: weft.v1.TopicDescription.partitions:type_name -> weft.v1.PartitionDescription
+	29,  // 12: weft.v1.TopicDescription.groups:type_name -> weft.v1.GroupDescription
+	16,  // 13: weft.v1.TopicDescription.observers:type_name -> weft.v1.Observer
+	30,  // 14: weft.v1.Observer.subscriber:type_name -> weft.v1.GroupMember
+	18,  // 15: weft.v1.PartitionDescription.pending_outputs:type_name -> weft.v1.PendingOutputs
+	19,  // 16: weft.v1.PartitionDescription.gaps:type_name -> weft.v1.OffsetGap
+	6,   // 17: weft.v1.Group.start:type_name -> weft.v1.StartAt
+	21,  // 18: weft.v1.Group.settings:type_name -> weft.v1.GroupSettings
+	1,   // 19: weft.v1.GroupSettings.order:type_name -> weft.v1.GroupOrder
+	6,   // 20: weft.v1.CreateGroupRequest.start:type_name -> weft.v1.StartAt
+	21,  // 21: weft.v1.CreateGroupRequest.settings:type_name -> weft.v1.GroupSettings
+	21,  // 22: weft.v1.ConfigureGroupRequest.settings:type_name -> weft.v1.GroupSettings
+	77,  // 23: weft.v1.SettleEventsRequest.ranges:type_name -> weft.v1.OffsetRange
+	2,   // 24: weft.v1.SettleEventsRequest.settlement:type_name -> weft.v1.Settlement
+	6,   // 25: weft.v1.SeekGroupRequest.to:type_name -> weft.v1.StartAt
+	28,  // 26: weft.v1.SeekGroupResponse.positions:type_name -> weft.v1.GroupPosition
+	31,  // 27: weft.v1.GroupDescription.cursors:type_name -> weft.v1.GroupCursor
+	20,  // 28: weft.v1.GroupDescription.group:type_name -> weft.v1.Group
+	30,  // 29: weft.v1.GroupDescription.members:type_name -> weft.v1.GroupMember
+	32,  // 30: weft.v1.GroupCursor.acked:type_name -> weft.v1.AckedRange
+	35,  // 31: weft.v1.DescribeFlowResponse.groups:type_name -> weft.v1.GroupFlow
+	36,  // 32: weft.v1.GroupFlow.predicted:type_name -> weft.v1.FlowPrediction
+	37,  // 33: weft.v1.GroupFlow.way:type_name -> weft.v1.EventsWay
+	20,  // 34: weft.v1.ListGroupsResponse.groups:type_name -> weft.v1.Group
+	7,   // 35: weft.v1.ListTopicsResponse.topics:type_name -> weft.v1.Topic
+	97,  // 36: weft.v1.Event.headers:type_name -> weft.v1.Event.HeadersEntry
+	48,  // 37: weft.v1.Event.raw_headers:type_name -> weft.v1.RawHeader
+	47,  // 38: weft.v1.StoredEvent.event:type_name -> weft.v1.Event
+	49,  // 39: weft.v1.GetKeyResponse.latest:type_name -> weft.v1.StoredEvent
+	98,  // 40: weft.v1.GetKeyResponse.end_offsets:type_name -> weft.v1.GetKeyResponse.EndOffsetsEntry
+	3,   // 41: weft.v1.PublishRequest.ack:type_name -> weft.v1.Ack
+	47,  // 42: weft.v1.PublishRequest.events:type_name -> weft.v1.Event
+	50,  // 43: weft.v1.PublishRequest.condition:type_name -> weft.v1.Condition
+	55,  // 44: weft.v1.PublishResponse.results:type_name -> weft.v1.PublishResult
+	56,  // 45: weft.v1.PublishResult.receipt:type_name -> weft.v1.Receipt
+	102, // 46: weft.v1.PublishResult.error:type_name -> weft.v1.Error
+	3,   // 47: weft.v1.Receipt.ack:type_name -> weft.v1.Ack
+	57,  // 48: weft.v1.Receipt.handled:type_name -> weft.v1.Handled
+	4,   // 49: weft.v1.Handled.outcome:type_name -> weft.v1.HandledAs
+	47,  // 50: weft.v1.RequestEvent.event:type_name -> weft.v1.Event
+	3,   // 51: weft.v1.RequestEvent.ack:type_name -> weft.v1.Ack
+	47,  // 52: weft.v1.RequestReplies.replies:type_name -> weft.v1.Event
+	47,  // 53: weft.v1.ReplyEvent.event:type_name -> weft.v1.Event
+	63,  // 54: weft.v1.PublishStreamRequest.open:type_name -> weft.v1.PublishOpen
+	64,  // 55: weft.v1.PublishStreamRequest.batch:type_name -> weft.v1.PublishBatch
+	65,  // 56: weft.v1.PublishStreamRequest.events:type_name -> weft.v1.PublishEvents
+	66,  // 57: weft.v1.PublishStreamRequest.batches:type_name -> weft.v1.PublishBatches
+	3,   // 58: weft.v1.PublishOpen.ack:type_name -> weft.v1.Ack
+	47,  // 59: weft.v1.PublishEvents.events:type_name -> weft.v1.Event
+	67,  // 60: weft.v1.PublishBatches.batches:type_name -> weft.v1.EventBatch
+	47,  // 61: weft.v1.EventBatch.events:type_name -> weft.v1.Event
+	50,  // 62: weft.v1.EventBatch.condition:type_name -> weft.v1.Condition
+	70,  // 63: weft.v1.PublishStreamResponse.answers:type_name -> weft.v1.PublishAnswer
+	69,  // 64: weft.v1.PublishStreamResponse.opened:type_name -> weft.v1.PublishOpened
+	7,   // 65: weft.v1.PublishOpened.topic:type_name -> weft.v1.Topic
+	56,  // 66: weft.v1.PublishAnswer.receipt:type_name -> weft.v1.Receipt
+	102, // 67: weft.v1.PublishAnswer.error:type_name -> weft.v1.Error
+	71,  // 68: weft.v1.PublishAnswer.rejected:type_name -> weft.v1.RejectedEvent
+	102, // 69: weft.v1.RejectedEvent.error:type_name -> weft.v1.Error
+	5,   // 70: weft.v1.OpenProducerResponse.compressions:type_name -> weft.v1.Compression
+	75,  // 71: weft.v1.SubscribeRequest.open:type_name -> weft.v1.SubscribeOpen
+	78,  // 72: weft.v1.SubscribeRequest.ack:type_name -> weft.v1.AckFrame
+	82,  // 73: weft.v1.SubscribeRequest.nack:type_name -> weft.v1.NackFrame
+	83,  // 74: weft.v1.SubscribeRequest.extend:type_name -> weft.v1.ExtendFrame
+	79,  // 75: weft.v1.SubscribeRequest.ack_publish:type_name -> weft.v1.AckPublishFrame
+	6,   // 76: weft.v1.SubscribeOpen.start:type_name -> weft.v1.StartAt
+	99,  // 77: weft.v1.SubscribeOpen.offsets:type_name -> weft.v1.SubscribeOpen.OffsetsEntry
+	5,   // 78: weft.v1.SubscribeOpen.compressions:type_name -> weft.v1.Compression
+	76,  // 79: weft.v1.SubscribeOpen.watch:type_name -> weft.v1.Watch
+	100, // 80: weft.v1.Watch.deletions_from:type_name -> weft.v1.Watch.DeletionsFromEntry
+	77,  // 81: weft.v1.AckFrame.ranges:type_name -> weft.v1.OffsetRange
+	80,  // 82: weft.v1.AckPublishFrame.acks:type_name -> weft.v1.AckPublish
+	77,  // 83: weft.v1.AckPublish.ranges:type_name -> weft.v1.OffsetRange
+	81,  // 84: weft.v1.AckPublish.outputs:type_name -> weft.v1.Output
+	47,  // 85: weft.v1.Output.event:type_name -> weft.v1.Event
+	77,  // 86: weft.v1.NackFrame.ranges:type_name -> weft.v1.OffsetRange
+	77,  // 87: weft.v1.ExtendFrame.ranges:type_name -> weft.v1.OffsetRange
+	87,  // 88: weft.v1.SubscribeResponse.opened:type_name -> weft.v1.SubscribeOpened
+	88,  // 89: weft.v1.SubscribeResponse.deliveries:type_name -> weft.v1.DeliveryFrame
+	90,  // 90: weft.v1.SubscribeResponse.packed:type_name -> weft.v1.PackedFrame
+	91,  // 91: weft.v1.SubscribeResponse.ack:type_name -> weft.v1.AckAnswer
+	93,  // 92: weft.v1.SubscribeResponse.epoch:type_name -> weft.v1.EpochFrame
+	86,  // 93: weft.v1.SubscribeResponse.events:type_name -> weft.v1.ObservedFrame
+	85,  // 94: weft.v1.SubscribeResponse.settings:type_name -> weft.v1.SubscribeSettings
+	7,   // 95: weft.v1.SubscribeSettings.topic:type_name -> weft.v1.Topic
+	20,  // 96: weft.v1.SubscribeSettings.group:type_name -> weft.v1.Group
+	49,  // 97: weft.v1.ObservedFrame.events:type_name -> weft.v1.StoredEvent
+	7,   // 98: weft.v1.SubscribeOpened.topic:type_name -> weft.v1.Topic
+	101, // 99: weft.v1.SubscribeOpened.offsets:type_name -> weft.v1.SubscribeOpened.OffsetsEntry
+	20,  // 100: weft.v1.SubscribeOpened.group:type_name -> weft.v1.Group
+	76,  // 101: weft.v1.SubscribeOpened.watch:type_name -> weft.v1.Watch
+	89,  // 102: weft.v1.DeliveryFrame.deliveries:type_name -> weft.v1.Delivery
+	92,  // 103: weft.v1.AckAnswer.refused:type_name -> weft.v1.AckRefusal
+	77,  // 104: weft.v1.AckRefusal.range:type_name -> weft.v1.OffsetRange
+	102, // 105: weft.v1.AckRefusal.error:type_name -> weft.v1.Error
+	9,   // 106: weft.v1.Topics.CreateTopic:input_type -> weft.v1.CreateTopicRequest
+	14,  // 107: weft.v1.Topics.DescribeTopic:input_type -> weft.v1.DescribeTopicRequest
+	43,  // 108: weft.v1.Topics.ListTopics:input_type -> weft.v1.ListTopicsRequest
+	10,  // 109: weft.v1.Topics.ConfigureTopic:input_type -> weft.v1.ConfigureTopicRequest
+	11,  // 110: weft.v1.Topics.TruncateTopic:input_type -> weft.v1.TruncateTopicRequest
+	45,  // 111: weft.v1.Topics.DeleteTopic:input_type -> weft.v1.DeleteTopicRequest
+	38,  // 112: weft.v1.Topics.ListGroups:input_type -> weft.v1.ListGroupsRequest
+	22,  // 113: weft.v1.Topics.CreateGroup:input_type -> weft.v1.CreateGroupRequest
+	40,  // 114: weft.v1.Topics.DescribeGroup:input_type -> weft.v1.DescribeGroupRequest
+	41,  // 115: weft.v1.Topics.DeleteGroup:input_type -> weft.v1.DeleteGroupRequest
+	23,  // 116: weft.v1.Topics.ConfigureGroup:input_type -> weft.v1.ConfigureGroupRequest
+	24,  // 117: weft.v1.Topics.SettleEvents:input_type -> weft.v1.SettleEventsRequest
+	26,  // 118: weft.v1.Topics.SeekGroup:input_type -> weft.v1.SeekGroupRequest
+	33,  // 119: weft.v1.Topics.DescribeFlow:input_type -> weft.v1.DescribeFlowRequest
+	53,  // 120: weft.v1.Events.Publish:input_type -> weft.v1.PublishRequest
+	62,  // 121: weft.v1.Events.PublishStream:input_type -> weft.v1.PublishStreamRequest
+	72,  // 122: weft.v1.Events.OpenProducer:input_type -> weft.v1.OpenProducerRequest
+	74,  // 123: weft.v1.Events.Subscribe:input_type -> weft.v1.SubscribeRequest
+	58,  // 124: weft.v1.Events.Request:input_type -> weft.v1.RequestEvent
+	60,  // 125: weft.v1.Events.Reply:input_type -> weft.v1.ReplyEvent
+	51,  // 126: weft.v1.Events.GetKey:input_type -> weft.v1.GetKeyRequest
+	7,   // 127: weft.v1.Topics.CreateTopic:output_type -> weft.v1.Topic
+	15,  // 128: weft.v1.Topics.DescribeTopic:output_type -> weft.v1.TopicDescription
+	44,  // 129: weft.v1.Topics.ListTopics:output_type -> weft.v1.ListTopicsResponse
+	7,   // 130: weft.v1.Topics.ConfigureTopic:output_type -> weft.v1.Topic
+	12,  // 131: weft.v1.Topics.TruncateTopic:output_type -> weft.v1.TruncateTopicResponse
+	46,  // 132: weft.v1.Topics.DeleteTopic:output_type -> weft.v1.DeleteTopicResponse
+	39,  // 133: weft.v1.Topics.ListGroups:output_type -> weft.v1.ListGroupsResponse
+	20,  // 134: weft.v1.Topics.CreateGroup:output_type -> weft.v1.Group
+	29,  // 135: weft.v1.Topics.DescribeGroup:output_type -> weft.v1.GroupDescription
+	42,  // 136: weft.v1.Topics.DeleteGroup:output_type -> weft.v1.DeleteGroupResponse
+	20,  // 137: weft.v1.Topics.ConfigureGroup:output_type -> weft.v1.Group
+	25,  // 138: weft.v1.Topics.SettleEvents:output_type -> weft.v1.SettleEventsResponse
+	27,  // 139: weft.v1.Topics.SeekGroup:output_type -> weft.v1.SeekGroupResponse
+	34,  // 140: weft.v1.Topics.DescribeFlow:output_type -> weft.v1.DescribeFlowResponse
+	54,  // 141: weft.v1.Events.Publish:output_type -> weft.v1.PublishResponse
+	68,  // 142: weft.v1.Events.PublishStream:output_type -> weft.v1.PublishStreamResponse
+	73,  // 143: weft.v1.Events.OpenProducer:output_type -> weft.v1.OpenProducerResponse
+	84,  // 144: weft.v1.Events.Subscribe:output_type -> weft.v1.SubscribeResponse
+	59,  // 145: weft.v1.Events.Request:output_type -> weft.v1.RequestReplies
+	61,  // 146: weft.v1.Events.Reply:output_type -> weft.v1.ReplyAnswer
+	52,  // 147: weft.v1.Events.GetKey:output_type -> weft.v1.GetKeyResponse
+	127, // [127:148] is the sub-list for method output_type
+	106, // [106:127] is the sub-list for method input_type
+	106, // [106:106] is the sub-list for extension type_name
+	106, // [106:106] is the sub-list for extension extendee
+	0,   // [0:106] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_events_proto_init() }
@@ -7391,39 +8191,41 @@ func file_weft_v1_events_proto_init() {
 	file_weft_v1_errors_proto_init()
 	file_weft_v1_events_proto_msgTypes[1].OneofWrappers = []any{}
 	file_weft_v1_events_proto_msgTypes[3].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[7].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[4].OneofWrappers = []any{}
 	file_weft_v1_events_proto_msgTypes[10].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[15].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[24].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[37].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[39].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[14].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[19].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[28].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[41].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[43].OneofWrappers = []any{
 		(*Condition_Offset)(nil),
 		(*Condition_Absent)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[44].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[48].OneofWrappers = []any{
 		(*PublishResult_Receipt)(nil),
 		(*PublishResult_Error)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[45].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[51].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[49].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[55].OneofWrappers = []any{
 		(*PublishStreamRequest_Open)(nil),
 		(*PublishStreamRequest_Batch)(nil),
 		(*PublishStreamRequest_Events)(nil),
 		(*PublishStreamRequest_Batches)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[59].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[63].OneofWrappers = []any{
 		(*PublishAnswer_Receipt)(nil),
 		(*PublishAnswer_Error)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[63].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[67].OneofWrappers = []any{
 		(*SubscribeRequest_Open)(nil),
 		(*SubscribeRequest_Credit)(nil),
 		(*SubscribeRequest_Ack)(nil),
 		(*SubscribeRequest_Nack)(nil),
 		(*SubscribeRequest_Extend)(nil),
+		(*SubscribeRequest_AckPublish)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[64].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[69].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[68].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[77].OneofWrappers = []any{
 		(*SubscribeResponse_Opened)(nil),
 		(*SubscribeResponse_Deliveries)(nil),
 		(*SubscribeResponse_Packed)(nil),
@@ -7440,7 +8242,7 @@ func file_weft_v1_events_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_events_proto_rawDesc), len(file_weft_v1_events_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   82,
+			NumMessages:   95,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -23,6 +23,7 @@ const (
 	Topics_DescribeTopic_FullMethodName  = "/weft.v1.Topics/DescribeTopic"
 	Topics_ListTopics_FullMethodName     = "/weft.v1.Topics/ListTopics"
 	Topics_ConfigureTopic_FullMethodName = "/weft.v1.Topics/ConfigureTopic"
+	Topics_TruncateTopic_FullMethodName  = "/weft.v1.Topics/TruncateTopic"
 	Topics_DeleteTopic_FullMethodName    = "/weft.v1.Topics/DeleteTopic"
 	Topics_ListGroups_FullMethodName     = "/weft.v1.Topics/ListGroups"
 	Topics_CreateGroup_FullMethodName    = "/weft.v1.Topics/CreateGroup"
@@ -41,7 +42,7 @@ const (
 // Manages topics and consumer groups. Any node can serve these requests. A group is created by CreateGroup or by its
 // first consumer.
 type TopicsClient interface {
-	// Creates a topic. The partition count cannot be changed later.
+	// Creates a topic.
 	CreateTopic(ctx context.Context, in *CreateTopicRequest, opts ...grpc.CallOption) (*Topic, error)
 	// Returns a topic with its partitions, groups and observers. Fails with UNKNOWN_TOPIC if it does not exist.
 	DescribeTopic(ctx context.Context, in *DescribeTopicRequest, opts ...grpc.CallOption) (*TopicDescription, error)
@@ -49,6 +50,10 @@ type TopicsClient interface {
 	ListTopics(ctx context.Context, in *ListTopicsRequest, opts ...grpc.CallOption) (*ListTopicsResponse, error)
 	// Changes a topic's settings. The owners (shard leaders) of its partitions apply them shortly afterwards.
 	ConfigureTopic(ctx context.Context, in *ConfigureTopicRequest, opts ...grpc.CallOption) (*Topic, error)
+	// Deletes the oldest events of a topic, up to an exact offset, a time or the end. Groups that are behind skip ahead.
+	// Returns when the change is committed; after an error, some partitions may be truncated. Requires permission to
+	// administer the topic, and feature level 4.
+	TruncateTopic(ctx context.Context, in *TruncateTopicRequest, opts ...grpc.CallOption) (*TruncateTopicResponse, error)
 	// Deletes a topic and its events.
 	DeleteTopic(ctx context.Context, in *DeleteTopicRequest, opts ...grpc.CallOption) (*DeleteTopicResponse, error)
 	// Lists the consumer groups of a topic or of a namespace, sorted by topic and name.
@@ -114,6 +119,16 @@ func (c *topicsClient) ConfigureTopic(ctx context.Context, in *ConfigureTopicReq
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Topic)
 	err := c.cc.Invoke(ctx, Topics_ConfigureTopic_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *topicsClient) TruncateTopic(ctx context.Context, in *TruncateTopicRequest, opts ...grpc.CallOption) (*TruncateTopicResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(TruncateTopicResponse)
+	err := c.cc.Invoke(ctx, Topics_TruncateTopic_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -217,7 +232,7 @@ func (c *topicsClient) DescribeFlow(ctx context.Context, in *DescribeFlowRequest
 // Manages topics and consumer groups. Any node can serve these requests. A group is created by CreateGroup or by its
 // first consumer.
 type TopicsServer interface {
-	// Creates a topic. The partition count cannot be changed later.
+	// Creates a topic.
 	CreateTopic(context.Context, *CreateTopicRequest) (*Topic, error)
 	// Returns a topic with its partitions, groups and observers. Fails with UNKNOWN_TOPIC if it does not exist.
 	DescribeTopic(context.Context, *DescribeTopicRequest) (*TopicDescription, error)
@@ -225,6 +240,10 @@ type TopicsServer interface {
 	ListTopics(context.Context, *ListTopicsRequest) (*ListTopicsResponse, error)
 	// Changes a topic's settings. The owners (shard leaders) of its partitions apply them shortly afterwards.
 	ConfigureTopic(context.Context, *ConfigureTopicRequest) (*Topic, error)
+	// Deletes the oldest events of a topic, up to an exact offset, a time or the end. Groups that are behind skip ahead.
+	// Returns when the change is committed; after an error, some partitions may be truncated. Requires permission to
+	// administer the topic, and feature level 4.
+	TruncateTopic(context.Context, *TruncateTopicRequest) (*TruncateTopicResponse, error)
 	// Deletes a topic and its events.
 	DeleteTopic(context.Context, *DeleteTopicRequest) (*DeleteTopicResponse, error)
 	// Lists the consumer groups of a topic or of a namespace, sorted by topic and name.
@@ -267,6 +286,9 @@ func (UnimplementedTopicsServer) ListTopics(context.Context, *ListTopicsRequest)
 }
 func (UnimplementedTopicsServer) ConfigureTopic(context.Context, *ConfigureTopicRequest) (*Topic, error) {
 	return nil, status.Error(codes.Unimplemented, "method ConfigureTopic not implemented")
+}
+func (UnimplementedTopicsServer) TruncateTopic(context.Context, *TruncateTopicRequest) (*TruncateTopicResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method TruncateTopic not implemented")
 }
 func (UnimplementedTopicsServer) DeleteTopic(context.Context, *DeleteTopicRequest) (*DeleteTopicResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteTopic not implemented")
@@ -384,6 +406,24 @@ func _Topics_ConfigureTopic_Handler(srv interface{}, ctx context.Context, dec fu
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(TopicsServer).ConfigureTopic(ctx, req.(*ConfigureTopicRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Topics_TruncateTopic_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(TruncateTopicRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TopicsServer).TruncateTopic(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Topics_TruncateTopic_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TopicsServer).TruncateTopic(ctx, req.(*TruncateTopicRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -572,6 +612,10 @@ var Topics_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ConfigureTopic",
 			Handler:    _Topics_ConfigureTopic_Handler,
+		},
+		{
+			MethodName: "TruncateTopic",
+			Handler:    _Topics_TruncateTopic_Handler,
 		},
 		{
 			MethodName: "DeleteTopic",

@@ -35,6 +35,10 @@ const (
 	// The event will be handled asynchronously. Call FinishEvent within the group's ack deadline. Passing ACCEPTED to
 	// FinishEvent restarts the deadline.
 	Verdict_VERDICT_ACCEPTED Verdict = 4
+	// Like HANDLED, and `outputs` are published exactly once if the ack takes effect. They are published as the identity
+	// `handler:NAMESPACE/TOPIC`, or as the caller of FinishEvent. If they are rejected, the event is retried. Requires
+	// feature level 4; an older node treats this verdict as invalid, and retries the event.
+	Verdict_VERDICT_PUBLISH Verdict = 5
 )
 
 // Enum value maps for Verdict.
@@ -45,6 +49,7 @@ var (
 		2: "VERDICT_RETRY",
 		3: "VERDICT_PARK",
 		4: "VERDICT_ACCEPTED",
+		5: "VERDICT_PUBLISH",
 	}
 	Verdict_value = map[string]int32{
 		"VERDICT_UNSPECIFIED": 0,
@@ -52,6 +57,7 @@ var (
 		"VERDICT_RETRY":       2,
 		"VERDICT_PARK":        3,
 		"VERDICT_ACCEPTED":    4,
+		"VERDICT_PUBLISH":     5,
 	}
 )
 
@@ -361,8 +367,12 @@ type HandleResponse struct {
 	DelayMs uint32 `protobuf:"varint,2,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`
 	// With PARK, the reason, which is recorded with the parked event.
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
-	// With HANDLED, a reply to the requester, as in Events.Reply. It is discarded if no client is waiting for it.
-	Result        *Event `protobuf:"bytes,4,opt,name=result,proto3" json:"result,omitempty"`
+	// With HANDLED or PUBLISH, a reply to the requester, as in Events.Reply. It is discarded if no client is waiting for
+	// it.
+	Result *Event `protobuf:"bytes,4,opt,name=result,proto3" json:"result,omitempty"`
+	// With PUBLISH, the events to publish: at most 1,000 and 4 MiB. With any other verdict, they make the response
+	// invalid.
+	Outputs       []*Output `protobuf:"bytes,5,rep,name=outputs,proto3" json:"outputs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -421,6 +431,13 @@ func (x *HandleResponse) GetReason() string {
 func (x *HandleResponse) GetResult() *Event {
 	if x != nil {
 		return x.Result
+	}
+	return nil
+}
+
+func (x *HandleResponse) GetOutputs() []*Output {
+	if x != nil {
+		return x.Outputs
 	}
 	return nil
 }
@@ -1010,12 +1027,13 @@ const file_weft_v1_handlers_proto_rawDesc = "" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x18\n" +
 	"\aattempt\x18\x03 \x01(\rR\aattempt\x12$\n" +
 	"\x05event\x18\x04 \x01(\v2\x0e.weft.v1.EventR\x05event\x12\x14\n" +
-	"\x05token\x18\x05 \x01(\tR\x05token\"\x97\x01\n" +
+	"\x05token\x18\x05 \x01(\tR\x05token\"\xc2\x01\n" +
 	"\x0eHandleResponse\x12*\n" +
 	"\averdict\x18\x01 \x01(\x0e2\x10.weft.v1.VerdictR\averdict\x12\x19\n" +
 	"\bdelay_ms\x18\x02 \x01(\rR\adelayMs\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12&\n" +
-	"\x06result\x18\x04 \x01(\v2\x0e.weft.v1.EventR\x06result\"L\n" +
+	"\x06result\x18\x04 \x01(\v2\x0e.weft.v1.EventR\x06result\x12)\n" +
+	"\aoutputs\x18\x05 \x03(\v2\x0f.weft.v1.OutputR\aoutputs\"L\n" +
 	"\x13HandleBatchResponse\x125\n" +
 	"\tresponses\x18\x01 \x03(\v2\x17.weft.v1.HandleResponseR\tresponses\"\xf0\x01\n" +
 	"\x12BindHandlerRequest\x12\x14\n" +
@@ -1057,13 +1075,14 @@ const file_weft_v1_handlers_proto_rawDesc = "" +
 	"\x12FinishEventRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x123\n" +
 	"\bresponse\x18\x02 \x01(\v2\x17.weft.v1.HandleResponseR\bresponse\"\x15\n" +
-	"\x13FinishEventResponse*r\n" +
+	"\x13FinishEventResponse*\x87\x01\n" +
 	"\aVerdict\x12\x17\n" +
 	"\x13VERDICT_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fVERDICT_HANDLED\x10\x01\x12\x11\n" +
 	"\rVERDICT_RETRY\x10\x02\x12\x10\n" +
 	"\fVERDICT_PARK\x10\x03\x12\x14\n" +
-	"\x10VERDICT_ACCEPTED\x10\x04*|\n" +
+	"\x10VERDICT_ACCEPTED\x10\x04\x12\x13\n" +
+	"\x0fVERDICT_PUBLISH\x10\x05*|\n" +
 	"\fHandlerState\x12\x1d\n" +
 	"\x19HANDLER_STATE_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13HANDLER_STATE_READY\x10\x01\x12\x19\n" +
@@ -1110,7 +1129,8 @@ var file_weft_v1_handlers_proto_goTypes = []any{
 	(*FinishEventRequest)(nil),    // 13: weft.v1.FinishEventRequest
 	(*FinishEventResponse)(nil),   // 14: weft.v1.FinishEventResponse
 	(*Event)(nil),                 // 15: weft.v1.Event
-	(StartAt)(0),                  // 16: weft.v1.StartAt
+	(*Output)(nil),                // 16: weft.v1.Output
+	(StartAt)(0),                  // 17: weft.v1.StartAt
 }
 var file_weft_v1_handlers_proto_depIdxs = []int32{
 	4,  // 0: weft.v1.HandleRequest.event:type_name -> weft.v1.PushedEvent
@@ -1118,28 +1138,29 @@ var file_weft_v1_handlers_proto_depIdxs = []int32{
 	15, // 2: weft.v1.PushedEvent.event:type_name -> weft.v1.Event
 	0,  // 3: weft.v1.HandleResponse.verdict:type_name -> weft.v1.Verdict
 	15, // 4: weft.v1.HandleResponse.result:type_name -> weft.v1.Event
-	5,  // 5: weft.v1.HandleBatchResponse.responses:type_name -> weft.v1.HandleResponse
-	16, // 6: weft.v1.BindHandlerRequest.start:type_name -> weft.v1.StartAt
-	12, // 7: weft.v1.ListHandlersResponse.handlers:type_name -> weft.v1.Handler
-	1,  // 8: weft.v1.Handler.state:type_name -> weft.v1.HandlerState
-	5,  // 9: weft.v1.FinishEventRequest.response:type_name -> weft.v1.HandleResponse
-	7,  // 10: weft.v1.Handlers.BindHandler:input_type -> weft.v1.BindHandlerRequest
-	8,  // 11: weft.v1.Handlers.UnbindHandler:input_type -> weft.v1.UnbindHandlerRequest
-	10, // 12: weft.v1.Handlers.ListHandlers:input_type -> weft.v1.ListHandlersRequest
-	13, // 13: weft.v1.Handlers.FinishEvent:input_type -> weft.v1.FinishEventRequest
-	2,  // 14: weft.v1.EventHandler.Handle:input_type -> weft.v1.HandleRequest
-	3,  // 15: weft.v1.EventHandler.HandleBatch:input_type -> weft.v1.HandleBatchRequest
-	12, // 16: weft.v1.Handlers.BindHandler:output_type -> weft.v1.Handler
-	9,  // 17: weft.v1.Handlers.UnbindHandler:output_type -> weft.v1.UnbindHandlerResponse
-	11, // 18: weft.v1.Handlers.ListHandlers:output_type -> weft.v1.ListHandlersResponse
-	14, // 19: weft.v1.Handlers.FinishEvent:output_type -> weft.v1.FinishEventResponse
-	5,  // 20: weft.v1.EventHandler.Handle:output_type -> weft.v1.HandleResponse
-	6,  // 21: weft.v1.EventHandler.HandleBatch:output_type -> weft.v1.HandleBatchResponse
-	16, // [16:22] is the sub-list for method output_type
-	10, // [10:16] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	16, // 5: weft.v1.HandleResponse.outputs:type_name -> weft.v1.Output
+	5,  // 6: weft.v1.HandleBatchResponse.responses:type_name -> weft.v1.HandleResponse
+	17, // 7: weft.v1.BindHandlerRequest.start:type_name -> weft.v1.StartAt
+	12, // 8: weft.v1.ListHandlersResponse.handlers:type_name -> weft.v1.Handler
+	1,  // 9: weft.v1.Handler.state:type_name -> weft.v1.HandlerState
+	5,  // 10: weft.v1.FinishEventRequest.response:type_name -> weft.v1.HandleResponse
+	7,  // 11: weft.v1.Handlers.BindHandler:input_type -> weft.v1.BindHandlerRequest
+	8,  // 12: weft.v1.Handlers.UnbindHandler:input_type -> weft.v1.UnbindHandlerRequest
+	10, // 13: weft.v1.Handlers.ListHandlers:input_type -> weft.v1.ListHandlersRequest
+	13, // 14: weft.v1.Handlers.FinishEvent:input_type -> weft.v1.FinishEventRequest
+	2,  // 15: weft.v1.EventHandler.Handle:input_type -> weft.v1.HandleRequest
+	3,  // 16: weft.v1.EventHandler.HandleBatch:input_type -> weft.v1.HandleBatchRequest
+	12, // 17: weft.v1.Handlers.BindHandler:output_type -> weft.v1.Handler
+	9,  // 18: weft.v1.Handlers.UnbindHandler:output_type -> weft.v1.UnbindHandlerResponse
+	11, // 19: weft.v1.Handlers.ListHandlers:output_type -> weft.v1.ListHandlersResponse
+	14, // 20: weft.v1.Handlers.FinishEvent:output_type -> weft.v1.FinishEventResponse
+	5,  // 21: weft.v1.EventHandler.Handle:output_type -> weft.v1.HandleResponse
+	6,  // 22: weft.v1.EventHandler.HandleBatch:output_type -> weft.v1.HandleBatchResponse
+	17, // [17:23] is the sub-list for method output_type
+	11, // [11:17] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_handlers_proto_init() }

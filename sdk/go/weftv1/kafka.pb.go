@@ -29,7 +29,8 @@ const (
 	KafkaGroupState_KAFKA_GROUP_STATE_EMPTY KafkaGroupState = 1
 	// The coordinator is waiting for members to join.
 	KafkaGroupState_KAFKA_GROUP_STATE_PREPARING_REBALANCE KafkaGroupState = 2
-	// The coordinator is waiting for the group leader's assignment.
+	// The coordinator is waiting for the group leader's assignment or, with `group.protocol=consumer`, for members to hand
+	// over partitions.
 	KafkaGroupState_KAFKA_GROUP_STATE_COMPLETING_REBALANCE KafkaGroupState = 3
 	KafkaGroupState_KAFKA_GROUP_STATE_STABLE               KafkaGroupState = 4
 )
@@ -79,6 +80,71 @@ func (KafkaGroupState) EnumDescriptor() ([]byte, []int) {
 	return file_weft_v1_kafka_proto_rawDescGZIP(), []int{0}
 }
 
+type KafkaTransactionState int32
+
+const (
+	KafkaTransactionState_KAFKA_TRANSACTION_STATE_UNSPECIFIED KafkaTransactionState = 0
+	// The producer has not begun a transaction.
+	KafkaTransactionState_KAFKA_TRANSACTION_STATE_EMPTY KafkaTransactionState = 1
+	// The transaction is open and undecided.
+	KafkaTransactionState_KAFKA_TRANSACTION_STATE_ONGOING KafkaTransactionState = 2
+	// The transaction is committed, and some of its partitions or groups have yet to apply that.
+	KafkaTransactionState_KAFKA_TRANSACTION_STATE_PREPARE_COMMIT KafkaTransactionState = 3
+	// The transaction is aborted, and some of its partitions or groups have yet to apply that.
+	KafkaTransactionState_KAFKA_TRANSACTION_STATE_PREPARE_ABORT   KafkaTransactionState = 4
+	KafkaTransactionState_KAFKA_TRANSACTION_STATE_COMPLETE_COMMIT KafkaTransactionState = 5
+	KafkaTransactionState_KAFKA_TRANSACTION_STATE_COMPLETE_ABORT  KafkaTransactionState = 6
+)
+
+// Enum value maps for KafkaTransactionState.
+var (
+	KafkaTransactionState_name = map[int32]string{
+		0: "KAFKA_TRANSACTION_STATE_UNSPECIFIED",
+		1: "KAFKA_TRANSACTION_STATE_EMPTY",
+		2: "KAFKA_TRANSACTION_STATE_ONGOING",
+		3: "KAFKA_TRANSACTION_STATE_PREPARE_COMMIT",
+		4: "KAFKA_TRANSACTION_STATE_PREPARE_ABORT",
+		5: "KAFKA_TRANSACTION_STATE_COMPLETE_COMMIT",
+		6: "KAFKA_TRANSACTION_STATE_COMPLETE_ABORT",
+	}
+	KafkaTransactionState_value = map[string]int32{
+		"KAFKA_TRANSACTION_STATE_UNSPECIFIED":     0,
+		"KAFKA_TRANSACTION_STATE_EMPTY":           1,
+		"KAFKA_TRANSACTION_STATE_ONGOING":         2,
+		"KAFKA_TRANSACTION_STATE_PREPARE_COMMIT":  3,
+		"KAFKA_TRANSACTION_STATE_PREPARE_ABORT":   4,
+		"KAFKA_TRANSACTION_STATE_COMPLETE_COMMIT": 5,
+		"KAFKA_TRANSACTION_STATE_COMPLETE_ABORT":  6,
+	}
+)
+
+func (x KafkaTransactionState) Enum() *KafkaTransactionState {
+	p := new(KafkaTransactionState)
+	*p = x
+	return p
+}
+
+func (x KafkaTransactionState) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (KafkaTransactionState) Descriptor() protoreflect.EnumDescriptor {
+	return file_weft_v1_kafka_proto_enumTypes[1].Descriptor()
+}
+
+func (KafkaTransactionState) Type() protoreflect.EnumType {
+	return &file_weft_v1_kafka_proto_enumTypes[1]
+}
+
+func (x KafkaTransactionState) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use KafkaTransactionState.Descriptor instead.
+func (KafkaTransactionState) EnumDescriptor() ([]byte, []int) {
+	return file_weft_v1_kafka_proto_rawDescGZIP(), []int{1}
+}
+
 type KafkaGroup struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Name      string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -86,7 +152,8 @@ type KafkaGroup struct {
 	State     KafkaGroupState        `protobuf:"varint,3,opt,name=state,proto3,enum=weft.v1.KafkaGroupState" json:"state,omitempty"`
 	// "consumer" for consumers. Empty if the group has only committed offsets.
 	ProtocolType string `protobuf:"bytes,4,opt,name=protocol_type,json=protocolType,proto3" json:"protocol_type,omitempty"`
-	// The partition assignor that the members agreed on, such as "range".
+	// The partition assignor that the members agreed on, such as "range". If the coordinator assigns the partitions
+	// (`group.protocol=consumer`), it is "server/uniform" or "server/range".
 	Protocol string `protobuf:"bytes,5,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	// Increases with each rebalance.
 	Generation int32               `protobuf:"varint,6,opt,name=generation,proto3" json:"generation,omitempty"`
@@ -820,6 +887,341 @@ func (*DeleteKafkaGroupResponse) Descriptor() ([]byte, []int) {
 	return file_weft_v1_kafka_proto_rawDescGZIP(), []int{11}
 }
 
+// A transactional ID and its latest transaction.
+type KafkaTransaction struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The producer's `transactional.id`.
+	TransactionalId string                `protobuf:"bytes,1,opt,name=transactional_id,json=transactionalId,proto3" json:"transactional_id,omitempty"`
+	Namespace       string                `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	State           KafkaTransactionState `protobuf:"varint,3,opt,name=state,proto3,enum=weft.v1.KafkaTransactionState" json:"state,omitempty"`
+	ProducerId      uint64                `protobuf:"varint,4,opt,name=producer_id,json=producerId,proto3" json:"producer_id,omitempty"`
+	ProducerEpoch   uint32                `protobuf:"varint,5,opt,name=producer_epoch,json=producerEpoch,proto3" json:"producer_epoch,omitempty"`
+	// The only principal that may use the ID. Empty if any may.
+	Principal string `protobuf:"bytes,6,opt,name=principal,proto3" json:"principal,omitempty"`
+	// The time after which an undecided transaction is aborted, in milliseconds.
+	TimeoutMs uint32 `protobuf:"varint,7,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
+	// When the transaction began, as Unix time in milliseconds. 0 if it is complete.
+	StartedMs int64 `protobuf:"varint,8,opt,name=started_ms,json=startedMs,proto3" json:"started_ms,omitempty"`
+	// Milliseconds since the transaction began. 0 if it is complete.
+	AgeMs uint64 `protobuf:"varint,9,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	// The partitions that the transaction writes to, ordered by topic.
+	Partitions []*KafkaAssignment `protobuf:"bytes,10,rep,name=partitions,proto3" json:"partitions,omitempty"`
+	// The Kafka groups whose offsets the transaction commits.
+	Groups        []string `protobuf:"bytes,11,rep,name=groups,proto3" json:"groups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KafkaTransaction) Reset() {
+	*x = KafkaTransaction{}
+	mi := &file_weft_v1_kafka_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KafkaTransaction) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KafkaTransaction) ProtoMessage() {}
+
+func (x *KafkaTransaction) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_kafka_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KafkaTransaction.ProtoReflect.Descriptor instead.
+func (*KafkaTransaction) Descriptor() ([]byte, []int) {
+	return file_weft_v1_kafka_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *KafkaTransaction) GetTransactionalId() string {
+	if x != nil {
+		return x.TransactionalId
+	}
+	return ""
+}
+
+func (x *KafkaTransaction) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *KafkaTransaction) GetState() KafkaTransactionState {
+	if x != nil {
+		return x.State
+	}
+	return KafkaTransactionState_KAFKA_TRANSACTION_STATE_UNSPECIFIED
+}
+
+func (x *KafkaTransaction) GetProducerId() uint64 {
+	if x != nil {
+		return x.ProducerId
+	}
+	return 0
+}
+
+func (x *KafkaTransaction) GetProducerEpoch() uint32 {
+	if x != nil {
+		return x.ProducerEpoch
+	}
+	return 0
+}
+
+func (x *KafkaTransaction) GetPrincipal() string {
+	if x != nil {
+		return x.Principal
+	}
+	return ""
+}
+
+func (x *KafkaTransaction) GetTimeoutMs() uint32 {
+	if x != nil {
+		return x.TimeoutMs
+	}
+	return 0
+}
+
+func (x *KafkaTransaction) GetStartedMs() int64 {
+	if x != nil {
+		return x.StartedMs
+	}
+	return 0
+}
+
+func (x *KafkaTransaction) GetAgeMs() uint64 {
+	if x != nil {
+		return x.AgeMs
+	}
+	return 0
+}
+
+func (x *KafkaTransaction) GetPartitions() []*KafkaAssignment {
+	if x != nil {
+		return x.Partitions
+	}
+	return nil
+}
+
+func (x *KafkaTransaction) GetGroups() []string {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+type ListKafkaTransactionsRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// Lists the transactions of all namespaces that the caller may read.
+	AllNamespaces bool `protobuf:"varint,2,opt,name=all_namespaces,json=allNamespaces,proto3" json:"all_namespaces,omitempty"`
+	// Also lists the transactional IDs that have no transaction in progress.
+	IncludeIdle   bool `protobuf:"varint,3,opt,name=include_idle,json=includeIdle,proto3" json:"include_idle,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListKafkaTransactionsRequest) Reset() {
+	*x = ListKafkaTransactionsRequest{}
+	mi := &file_weft_v1_kafka_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListKafkaTransactionsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListKafkaTransactionsRequest) ProtoMessage() {}
+
+func (x *ListKafkaTransactionsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_kafka_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListKafkaTransactionsRequest.ProtoReflect.Descriptor instead.
+func (*ListKafkaTransactionsRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_kafka_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *ListKafkaTransactionsRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *ListKafkaTransactionsRequest) GetAllNamespaces() bool {
+	if x != nil {
+		return x.AllNamespaces
+	}
+	return false
+}
+
+func (x *ListKafkaTransactionsRequest) GetIncludeIdle() bool {
+	if x != nil {
+		return x.IncludeIdle
+	}
+	return false
+}
+
+type ListKafkaTransactionsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Transactions  []*KafkaTransaction    `protobuf:"bytes,1,rep,name=transactions,proto3" json:"transactions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListKafkaTransactionsResponse) Reset() {
+	*x = ListKafkaTransactionsResponse{}
+	mi := &file_weft_v1_kafka_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListKafkaTransactionsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListKafkaTransactionsResponse) ProtoMessage() {}
+
+func (x *ListKafkaTransactionsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_kafka_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListKafkaTransactionsResponse.ProtoReflect.Descriptor instead.
+func (*ListKafkaTransactionsResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_kafka_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *ListKafkaTransactionsResponse) GetTransactions() []*KafkaTransaction {
+	if x != nil {
+		return x.Transactions
+	}
+	return nil
+}
+
+type AbortKafkaTransactionRequest struct {
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	TransactionalId string                 `protobuf:"bytes,1,opt,name=transactional_id,json=transactionalId,proto3" json:"transactional_id,omitempty"`
+	Namespace       string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// Also lets another principal use the transactional ID. The ID then need not have an open transaction.
+	Release       bool `protobuf:"varint,3,opt,name=release,proto3" json:"release,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AbortKafkaTransactionRequest) Reset() {
+	*x = AbortKafkaTransactionRequest{}
+	mi := &file_weft_v1_kafka_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AbortKafkaTransactionRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AbortKafkaTransactionRequest) ProtoMessage() {}
+
+func (x *AbortKafkaTransactionRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_kafka_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AbortKafkaTransactionRequest.ProtoReflect.Descriptor instead.
+func (*AbortKafkaTransactionRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_kafka_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *AbortKafkaTransactionRequest) GetTransactionalId() string {
+	if x != nil {
+		return x.TransactionalId
+	}
+	return ""
+}
+
+func (x *AbortKafkaTransactionRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *AbortKafkaTransactionRequest) GetRelease() bool {
+	if x != nil {
+		return x.Release
+	}
+	return false
+}
+
+type AbortKafkaTransactionResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AbortKafkaTransactionResponse) Reset() {
+	*x = AbortKafkaTransactionResponse{}
+	mi := &file_weft_v1_kafka_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AbortKafkaTransactionResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AbortKafkaTransactionResponse) ProtoMessage() {}
+
+func (x *AbortKafkaTransactionResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_kafka_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AbortKafkaTransactionResponse.ProtoReflect.Descriptor instead.
+func (*AbortKafkaTransactionResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_kafka_proto_rawDescGZIP(), []int{16}
+}
+
 var File_weft_v1_kafka_proto protoreflect.FileDescriptor
 
 const file_weft_v1_kafka_proto_rawDesc = "" +
@@ -883,18 +1285,58 @@ const file_weft_v1_kafka_proto_rawDesc = "" +
 	"\x17DeleteKafkaGroupRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\"\x1a\n" +
-	"\x18DeleteKafkaGroupResponse*\xc6\x01\n" +
+	"\x18DeleteKafkaGroupResponse\"\x9e\x03\n" +
+	"\x10KafkaTransaction\x12)\n" +
+	"\x10transactional_id\x18\x01 \x01(\tR\x0ftransactionalId\x12\x1c\n" +
+	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x124\n" +
+	"\x05state\x18\x03 \x01(\x0e2\x1e.weft.v1.KafkaTransactionStateR\x05state\x12\x1f\n" +
+	"\vproducer_id\x18\x04 \x01(\x04R\n" +
+	"producerId\x12%\n" +
+	"\x0eproducer_epoch\x18\x05 \x01(\rR\rproducerEpoch\x12\x1c\n" +
+	"\tprincipal\x18\x06 \x01(\tR\tprincipal\x12\x1d\n" +
+	"\n" +
+	"timeout_ms\x18\a \x01(\rR\ttimeoutMs\x12\x1d\n" +
+	"\n" +
+	"started_ms\x18\b \x01(\x03R\tstartedMs\x12\x15\n" +
+	"\x06age_ms\x18\t \x01(\x04R\x05ageMs\x128\n" +
+	"\n" +
+	"partitions\x18\n" +
+	" \x03(\v2\x18.weft.v1.KafkaAssignmentR\n" +
+	"partitions\x12\x16\n" +
+	"\x06groups\x18\v \x03(\tR\x06groups\"\x86\x01\n" +
+	"\x1cListKafkaTransactionsRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12%\n" +
+	"\x0eall_namespaces\x18\x02 \x01(\bR\rallNamespaces\x12!\n" +
+	"\finclude_idle\x18\x03 \x01(\bR\vincludeIdle\"^\n" +
+	"\x1dListKafkaTransactionsResponse\x12=\n" +
+	"\ftransactions\x18\x01 \x03(\v2\x19.weft.v1.KafkaTransactionR\ftransactions\"\x81\x01\n" +
+	"\x1cAbortKafkaTransactionRequest\x12)\n" +
+	"\x10transactional_id\x18\x01 \x01(\tR\x0ftransactionalId\x12\x1c\n" +
+	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x18\n" +
+	"\arelease\x18\x03 \x01(\bR\arelease\"\x1f\n" +
+	"\x1dAbortKafkaTransactionResponse*\xc6\x01\n" +
 	"\x0fKafkaGroupState\x12!\n" +
 	"\x1dKAFKA_GROUP_STATE_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17KAFKA_GROUP_STATE_EMPTY\x10\x01\x12)\n" +
 	"%KAFKA_GROUP_STATE_PREPARING_REBALANCE\x10\x02\x12*\n" +
 	"&KAFKA_GROUP_STATE_COMPLETING_REBALANCE\x10\x03\x12\x1c\n" +
-	"\x18KAFKA_GROUP_STATE_STABLE\x10\x042\xf0\x02\n" +
+	"\x18KAFKA_GROUP_STATE_STABLE\x10\x04*\xb8\x02\n" +
+	"\x15KafkaTransactionState\x12'\n" +
+	"#KAFKA_TRANSACTION_STATE_UNSPECIFIED\x10\x00\x12!\n" +
+	"\x1dKAFKA_TRANSACTION_STATE_EMPTY\x10\x01\x12#\n" +
+	"\x1fKAFKA_TRANSACTION_STATE_ONGOING\x10\x02\x12*\n" +
+	"&KAFKA_TRANSACTION_STATE_PREPARE_COMMIT\x10\x03\x12)\n" +
+	"%KAFKA_TRANSACTION_STATE_PREPARE_ABORT\x10\x04\x12+\n" +
+	"'KAFKA_TRANSACTION_STATE_COMPLETE_COMMIT\x10\x05\x12*\n" +
+	"&KAFKA_TRANSACTION_STATE_COMPLETE_ABORT\x10\x062\xf0\x02\n" +
 	"\vKafkaGroups\x12T\n" +
 	"\x0fListKafkaGroups\x12\x1f.weft.v1.ListKafkaGroupsRequest\x1a .weft.v1.ListKafkaGroupsResponse\x12M\n" +
 	"\x12DescribeKafkaGroup\x12\".weft.v1.DescribeKafkaGroupRequest\x1a\x13.weft.v1.KafkaGroup\x12c\n" +
 	"\x14SetKafkaGroupOffsets\x12$.weft.v1.SetKafkaGroupOffsetsRequest\x1a%.weft.v1.SetKafkaGroupOffsetsResponse\x12W\n" +
-	"\x10DeleteKafkaGroup\x12 .weft.v1.DeleteKafkaGroupRequest\x1a!.weft.v1.DeleteKafkaGroupResponseB/\n" +
+	"\x10DeleteKafkaGroup\x12 .weft.v1.DeleteKafkaGroupRequest\x1a!.weft.v1.DeleteKafkaGroupResponse2\xe3\x01\n" +
+	"\x11KafkaTransactions\x12f\n" +
+	"\x15ListKafkaTransactions\x12%.weft.v1.ListKafkaTransactionsRequest\x1a&.weft.v1.ListKafkaTransactionsResponse\x12f\n" +
+	"\x15AbortKafkaTransaction\x12%.weft.v1.AbortKafkaTransactionRequest\x1a&.weft.v1.AbortKafkaTransactionResponseB/\n" +
 	"\aweft.v1B\n" +
 	"KafkaProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3"
 
@@ -910,44 +1352,57 @@ func file_weft_v1_kafka_proto_rawDescGZIP() []byte {
 	return file_weft_v1_kafka_proto_rawDescData
 }
 
-var file_weft_v1_kafka_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_weft_v1_kafka_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_weft_v1_kafka_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_weft_v1_kafka_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_weft_v1_kafka_proto_goTypes = []any{
-	(KafkaGroupState)(0),                 // 0: weft.v1.KafkaGroupState
-	(*KafkaGroup)(nil),                   // 1: weft.v1.KafkaGroup
-	(*KafkaGroupMember)(nil),             // 2: weft.v1.KafkaGroupMember
-	(*KafkaAssignment)(nil),              // 3: weft.v1.KafkaAssignment
-	(*KafkaGroupOffset)(nil),             // 4: weft.v1.KafkaGroupOffset
-	(*ListKafkaGroupsRequest)(nil),       // 5: weft.v1.ListKafkaGroupsRequest
-	(*ListKafkaGroupsResponse)(nil),      // 6: weft.v1.ListKafkaGroupsResponse
-	(*KafkaGroupSummary)(nil),            // 7: weft.v1.KafkaGroupSummary
-	(*DescribeKafkaGroupRequest)(nil),    // 8: weft.v1.DescribeKafkaGroupRequest
-	(*SetKafkaGroupOffsetsRequest)(nil),  // 9: weft.v1.SetKafkaGroupOffsetsRequest
-	(*SetKafkaGroupOffsetsResponse)(nil), // 10: weft.v1.SetKafkaGroupOffsetsResponse
-	(*DeleteKafkaGroupRequest)(nil),      // 11: weft.v1.DeleteKafkaGroupRequest
-	(*DeleteKafkaGroupResponse)(nil),     // 12: weft.v1.DeleteKafkaGroupResponse
+	(KafkaGroupState)(0),                  // 0: weft.v1.KafkaGroupState
+	(KafkaTransactionState)(0),            // 1: weft.v1.KafkaTransactionState
+	(*KafkaGroup)(nil),                    // 2: weft.v1.KafkaGroup
+	(*KafkaGroupMember)(nil),              // 3: weft.v1.KafkaGroupMember
+	(*KafkaAssignment)(nil),               // 4: weft.v1.KafkaAssignment
+	(*KafkaGroupOffset)(nil),              // 5: weft.v1.KafkaGroupOffset
+	(*ListKafkaGroupsRequest)(nil),        // 6: weft.v1.ListKafkaGroupsRequest
+	(*ListKafkaGroupsResponse)(nil),       // 7: weft.v1.ListKafkaGroupsResponse
+	(*KafkaGroupSummary)(nil),             // 8: weft.v1.KafkaGroupSummary
+	(*DescribeKafkaGroupRequest)(nil),     // 9: weft.v1.DescribeKafkaGroupRequest
+	(*SetKafkaGroupOffsetsRequest)(nil),   // 10: weft.v1.SetKafkaGroupOffsetsRequest
+	(*SetKafkaGroupOffsetsResponse)(nil),  // 11: weft.v1.SetKafkaGroupOffsetsResponse
+	(*DeleteKafkaGroupRequest)(nil),       // 12: weft.v1.DeleteKafkaGroupRequest
+	(*DeleteKafkaGroupResponse)(nil),      // 13: weft.v1.DeleteKafkaGroupResponse
+	(*KafkaTransaction)(nil),              // 14: weft.v1.KafkaTransaction
+	(*ListKafkaTransactionsRequest)(nil),  // 15: weft.v1.ListKafkaTransactionsRequest
+	(*ListKafkaTransactionsResponse)(nil), // 16: weft.v1.ListKafkaTransactionsResponse
+	(*AbortKafkaTransactionRequest)(nil),  // 17: weft.v1.AbortKafkaTransactionRequest
+	(*AbortKafkaTransactionResponse)(nil), // 18: weft.v1.AbortKafkaTransactionResponse
 }
 var file_weft_v1_kafka_proto_depIdxs = []int32{
 	0,  // 0: weft.v1.KafkaGroup.state:type_name -> weft.v1.KafkaGroupState
-	2,  // 1: weft.v1.KafkaGroup.members:type_name -> weft.v1.KafkaGroupMember
-	4,  // 2: weft.v1.KafkaGroup.offsets:type_name -> weft.v1.KafkaGroupOffset
-	3,  // 3: weft.v1.KafkaGroupMember.assignments:type_name -> weft.v1.KafkaAssignment
-	7,  // 4: weft.v1.ListKafkaGroupsResponse.groups:type_name -> weft.v1.KafkaGroupSummary
+	3,  // 1: weft.v1.KafkaGroup.members:type_name -> weft.v1.KafkaGroupMember
+	5,  // 2: weft.v1.KafkaGroup.offsets:type_name -> weft.v1.KafkaGroupOffset
+	4,  // 3: weft.v1.KafkaGroupMember.assignments:type_name -> weft.v1.KafkaAssignment
+	8,  // 4: weft.v1.ListKafkaGroupsResponse.groups:type_name -> weft.v1.KafkaGroupSummary
 	0,  // 5: weft.v1.KafkaGroupSummary.state:type_name -> weft.v1.KafkaGroupState
-	4,  // 6: weft.v1.SetKafkaGroupOffsetsRequest.offsets:type_name -> weft.v1.KafkaGroupOffset
-	5,  // 7: weft.v1.KafkaGroups.ListKafkaGroups:input_type -> weft.v1.ListKafkaGroupsRequest
-	8,  // 8: weft.v1.KafkaGroups.DescribeKafkaGroup:input_type -> weft.v1.DescribeKafkaGroupRequest
-	9,  // 9: weft.v1.KafkaGroups.SetKafkaGroupOffsets:input_type -> weft.v1.SetKafkaGroupOffsetsRequest
-	11, // 10: weft.v1.KafkaGroups.DeleteKafkaGroup:input_type -> weft.v1.DeleteKafkaGroupRequest
-	6,  // 11: weft.v1.KafkaGroups.ListKafkaGroups:output_type -> weft.v1.ListKafkaGroupsResponse
-	1,  // 12: weft.v1.KafkaGroups.DescribeKafkaGroup:output_type -> weft.v1.KafkaGroup
-	10, // 13: weft.v1.KafkaGroups.SetKafkaGroupOffsets:output_type -> weft.v1.SetKafkaGroupOffsetsResponse
-	12, // 14: weft.v1.KafkaGroups.DeleteKafkaGroup:output_type -> weft.v1.DeleteKafkaGroupResponse
-	11, // [11:15] is the sub-list for method output_type
-	7,  // [7:11] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	5,  // 6: weft.v1.SetKafkaGroupOffsetsRequest.offsets:type_name -> weft.v1.KafkaGroupOffset
+	1,  // 7: weft.v1.KafkaTransaction.state:type_name -> weft.v1.KafkaTransactionState
+	4,  // 8: weft.v1.KafkaTransaction.partitions:type_name -> weft.v1.KafkaAssignment
+	14, // 9: weft.v1.ListKafkaTransactionsResponse.transactions:type_name -> weft.v1.KafkaTransaction
+	6,  // 10: weft.v1.KafkaGroups.ListKafkaGroups:input_type -> weft.v1.ListKafkaGroupsRequest
+	9,  // 11: weft.v1.KafkaGroups.DescribeKafkaGroup:input_type -> weft.v1.DescribeKafkaGroupRequest
+	10, // 12: weft.v1.KafkaGroups.SetKafkaGroupOffsets:input_type -> weft.v1.SetKafkaGroupOffsetsRequest
+	12, // 13: weft.v1.KafkaGroups.DeleteKafkaGroup:input_type -> weft.v1.DeleteKafkaGroupRequest
+	15, // 14: weft.v1.KafkaTransactions.ListKafkaTransactions:input_type -> weft.v1.ListKafkaTransactionsRequest
+	17, // 15: weft.v1.KafkaTransactions.AbortKafkaTransaction:input_type -> weft.v1.AbortKafkaTransactionRequest
+	7,  // 16: weft.v1.KafkaGroups.ListKafkaGroups:output_type -> weft.v1.ListKafkaGroupsResponse
+	2,  // 17: weft.v1.KafkaGroups.DescribeKafkaGroup:output_type -> weft.v1.KafkaGroup
+	11, // 18: weft.v1.KafkaGroups.SetKafkaGroupOffsets:output_type -> weft.v1.SetKafkaGroupOffsetsResponse
+	13, // 19: weft.v1.KafkaGroups.DeleteKafkaGroup:output_type -> weft.v1.DeleteKafkaGroupResponse
+	16, // 20: weft.v1.KafkaTransactions.ListKafkaTransactions:output_type -> weft.v1.ListKafkaTransactionsResponse
+	18, // 21: weft.v1.KafkaTransactions.AbortKafkaTransaction:output_type -> weft.v1.AbortKafkaTransactionResponse
+	16, // [16:22] is the sub-list for method output_type
+	10, // [10:16] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_kafka_proto_init() }
@@ -961,10 +1416,10 @@ func file_weft_v1_kafka_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_kafka_proto_rawDesc), len(file_weft_v1_kafka_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   12,
+			NumEnums:      2,
+			NumMessages:   17,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   2,
 		},
 		GoTypes:           file_weft_v1_kafka_proto_goTypes,
 		DependencyIndexes: file_weft_v1_kafka_proto_depIdxs,

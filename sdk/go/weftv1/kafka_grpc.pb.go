@@ -247,3 +247,151 @@ var KafkaGroups_ServiceDesc = grpc.ServiceDesc{
 	Streams:  []grpc.StreamDesc{},
 	Metadata: "weft/v1/kafka.proto",
 }
+
+const (
+	KafkaTransactions_ListKafkaTransactions_FullMethodName = "/weft.v1.KafkaTransactions/ListKafkaTransactions"
+	KafkaTransactions_AbortKafkaTransaction_FullMethodName = "/weft.v1.KafkaTransactions/AbortKafkaTransaction"
+)
+
+// KafkaTransactionsClient is the client API for KafkaTransactions service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Administration of the transactions of Kafka producers. Requires feature level 4.
+type KafkaTransactionsClient interface {
+	// Lists the Kafka transactions that are not complete, oldest first. Fails if a coordinator does not respond.
+	ListKafkaTransactions(ctx context.Context, in *ListKafkaTransactionsRequest, opts ...grpc.CallOption) (*ListKafkaTransactionsResponse, error)
+	// Aborts the open transaction of a transactional ID. Fails with FAILED_PRECONDITION if there is none.
+	AbortKafkaTransaction(ctx context.Context, in *AbortKafkaTransactionRequest, opts ...grpc.CallOption) (*AbortKafkaTransactionResponse, error)
+}
+
+type kafkaTransactionsClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewKafkaTransactionsClient(cc grpc.ClientConnInterface) KafkaTransactionsClient {
+	return &kafkaTransactionsClient{cc}
+}
+
+func (c *kafkaTransactionsClient) ListKafkaTransactions(ctx context.Context, in *ListKafkaTransactionsRequest, opts ...grpc.CallOption) (*ListKafkaTransactionsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListKafkaTransactionsResponse)
+	err := c.cc.Invoke(ctx, KafkaTransactions_ListKafkaTransactions_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kafkaTransactionsClient) AbortKafkaTransaction(ctx context.Context, in *AbortKafkaTransactionRequest, opts ...grpc.CallOption) (*AbortKafkaTransactionResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AbortKafkaTransactionResponse)
+	err := c.cc.Invoke(ctx, KafkaTransactions_AbortKafkaTransaction_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// KafkaTransactionsServer is the server API for KafkaTransactions service.
+// All implementations must embed UnimplementedKafkaTransactionsServer
+// for forward compatibility.
+//
+// Administration of the transactions of Kafka producers. Requires feature level 4.
+type KafkaTransactionsServer interface {
+	// Lists the Kafka transactions that are not complete, oldest first. Fails if a coordinator does not respond.
+	ListKafkaTransactions(context.Context, *ListKafkaTransactionsRequest) (*ListKafkaTransactionsResponse, error)
+	// Aborts the open transaction of a transactional ID. Fails with FAILED_PRECONDITION if there is none.
+	AbortKafkaTransaction(context.Context, *AbortKafkaTransactionRequest) (*AbortKafkaTransactionResponse, error)
+	mustEmbedUnimplementedKafkaTransactionsServer()
+}
+
+// UnimplementedKafkaTransactionsServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedKafkaTransactionsServer struct{}
+
+func (UnimplementedKafkaTransactionsServer) ListKafkaTransactions(context.Context, *ListKafkaTransactionsRequest) (*ListKafkaTransactionsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListKafkaTransactions not implemented")
+}
+func (UnimplementedKafkaTransactionsServer) AbortKafkaTransaction(context.Context, *AbortKafkaTransactionRequest) (*AbortKafkaTransactionResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AbortKafkaTransaction not implemented")
+}
+func (UnimplementedKafkaTransactionsServer) mustEmbedUnimplementedKafkaTransactionsServer() {}
+func (UnimplementedKafkaTransactionsServer) testEmbeddedByValue()                           {}
+
+// UnsafeKafkaTransactionsServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to KafkaTransactionsServer will
+// result in compilation errors.
+type UnsafeKafkaTransactionsServer interface {
+	mustEmbedUnimplementedKafkaTransactionsServer()
+}
+
+func RegisterKafkaTransactionsServer(s grpc.ServiceRegistrar, srv KafkaTransactionsServer) {
+	// If the following call panics, it indicates UnimplementedKafkaTransactionsServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&KafkaTransactions_ServiceDesc, srv)
+}
+
+func _KafkaTransactions_ListKafkaTransactions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListKafkaTransactionsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KafkaTransactionsServer).ListKafkaTransactions(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KafkaTransactions_ListKafkaTransactions_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KafkaTransactionsServer).ListKafkaTransactions(ctx, req.(*ListKafkaTransactionsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KafkaTransactions_AbortKafkaTransaction_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AbortKafkaTransactionRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KafkaTransactionsServer).AbortKafkaTransaction(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KafkaTransactions_AbortKafkaTransaction_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KafkaTransactionsServer).AbortKafkaTransaction(ctx, req.(*AbortKafkaTransactionRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// KafkaTransactions_ServiceDesc is the grpc.ServiceDesc for KafkaTransactions service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var KafkaTransactions_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "weft.v1.KafkaTransactions",
+	HandlerType: (*KafkaTransactionsServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "ListKafkaTransactions",
+			Handler:    _KafkaTransactions_ListKafkaTransactions_Handler,
+		},
+		{
+			MethodName: "AbortKafkaTransaction",
+			Handler:    _KafkaTransactions_AbortKafkaTransaction_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "weft/v1/kafka.proto",
+}

@@ -52,7 +52,9 @@ type Policy struct {
 	Fault          *FaultInjection `protobuf:"bytes,11,opt,name=fault,proto3" json:"fault,omitempty"`
 	ZonePreference *ZonePreference `protobuf:"bytes,12,opt,name=zone_preference,json=zonePreference,proto3" json:"zone_preference,omitempty"`
 	// Whole service only, with BALANCE_OWNED.
-	Ownership     *KeyOwnership `protobuf:"bytes,13,opt,name=ownership,proto3" json:"ownership,omitempty"`
+	Ownership *KeyOwnership `protobuf:"bytes,13,opt,name=ownership,proto3" json:"ownership,omitempty"`
+	// Requires feature level 4.
+	Durable       *DurableCalls `protobuf:"bytes,15,opt,name=durable,proto3" json:"durable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -181,6 +183,13 @@ func (x *Policy) GetZonePreference() *ZonePreference {
 func (x *Policy) GetOwnership() *KeyOwnership {
 	if x != nil {
 		return x.Ownership
+	}
+	return nil
+}
+
+func (x *Policy) GetDurable() *DurableCalls {
+	if x != nil {
+		return x.Durable
 	}
 	return nil
 }
@@ -929,11 +938,99 @@ func (x *KeyOwnership) GetDrainTimeoutMs() uint32 {
 	return 0
 }
 
+// Enables idempotency keys and queued calls. A unary call with an `Idempotency-Key` header starts at most once per key
+// within the window, and its retries get the stored response. Calls are queued by `Calls.SubmitCall`, or by the HTTP
+// header `Prefer: respond-async`.
+type DurableCalls struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// How long a key and its response are kept after the call has ended, in milliseconds: 1,000 to 2,592,000,000 (30
+	// days). Required.
+	IdempotencyWindowMs uint32 `protobuf:"varint,1,opt,name=idempotency_window_ms,json=idempotencyWindowMs,proto3" json:"idempotency_window_ms,omitempty"`
+	// How long a queued call may wait before it expires, in milliseconds: 1,000 to 2,592,000,000. 0 selects the default,
+	// the idempotency window.
+	QueueTtlMs uint32 `protobuf:"varint,2,opt,name=queue_ttl_ms,json=queueTtlMs,proto3" json:"queue_ttl_ms,omitempty"`
+	// Disables queued calls. `Prefer: respond-async` is then left to the instance.
+	QueueDisabled bool `protobuf:"varint,3,opt,name=queue_disabled,json=queueDisabled,proto3" json:"queue_disabled,omitempty"`
+	// Maximum number of keys and queued calls that the service keeps; further ones are rejected with OVERLOADED. 0 selects
+	// the default, 2,000,000. The largest value in the service's policies applies to all its methods together.
+	KeysMax uint32 `protobuf:"varint,4,opt,name=keys_max,json=keysMax,proto3" json:"keys_max,omitempty"`
+	// Up to 8 headers that identify a caller to the service, in lower case. Calls share a key only if these headers and
+	// their principals are equal. Defaults to "authorization".
+	CallerHeaders []string `protobuf:"bytes,5,rep,name=caller_headers,json=callerHeaders,proto3" json:"caller_headers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DurableCalls) Reset() {
+	*x = DurableCalls{}
+	mi := &file_weft_v1_policies_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DurableCalls) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DurableCalls) ProtoMessage() {}
+
+func (x *DurableCalls) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_policies_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DurableCalls.ProtoReflect.Descriptor instead.
+func (*DurableCalls) Descriptor() ([]byte, []int) {
+	return file_weft_v1_policies_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *DurableCalls) GetIdempotencyWindowMs() uint32 {
+	if x != nil {
+		return x.IdempotencyWindowMs
+	}
+	return 0
+}
+
+func (x *DurableCalls) GetQueueTtlMs() uint32 {
+	if x != nil {
+		return x.QueueTtlMs
+	}
+	return 0
+}
+
+func (x *DurableCalls) GetQueueDisabled() bool {
+	if x != nil {
+		return x.QueueDisabled
+	}
+	return false
+}
+
+func (x *DurableCalls) GetKeysMax() uint32 {
+	if x != nil {
+		return x.KeysMax
+	}
+	return 0
+}
+
+func (x *DurableCalls) GetCallerHeaders() []string {
+	if x != nil {
+		return x.CallerHeaders
+	}
+	return nil
+}
+
 var File_weft_v1_policies_proto protoreflect.FileDescriptor
 
 const file_weft_v1_policies_proto_rawDesc = "" +
 	"\n" +
-	"\x16weft/v1/policies.proto\x12\aweft.v1\"\xdc\x05\n" +
+	"\x16weft/v1/policies.proto\x12\aweft.v1\"\x8d\x06\n" +
 	"\x06Policy\x12\x16\n" +
 	"\x06method\x18\x01 \x01(\tR\x06method\x12F\n" +
 	"\x11outlier_detection\x18\x02 \x01(\v2\x19.weft.v1.OutlierDetectionR\x10outlierDetection\x12*\n" +
@@ -951,7 +1048,8 @@ const file_weft_v1_policies_proto_rawDesc = "" +
 	" \x01(\v2\x0f.weft.v1.MirrorR\x06mirror\x12-\n" +
 	"\x05fault\x18\v \x01(\v2\x17.weft.v1.FaultInjectionR\x05fault\x12@\n" +
 	"\x0fzone_preference\x18\f \x01(\v2\x17.weft.v1.ZonePreferenceR\x0ezonePreference\x123\n" +
-	"\townership\x18\r \x01(\v2\x15.weft.v1.KeyOwnershipR\townershipB\x11\n" +
+	"\townership\x18\r \x01(\v2\x15.weft.v1.KeyOwnershipR\townership\x12/\n" +
+	"\adurable\x18\x0f \x01(\v2\x15.weft.v1.DurableCallsR\adurableB\x11\n" +
 	"\x0f_split_fallback\"\xda\x01\n" +
 	"\x10OutlierDetection\x12\x1a\n" +
 	"\bdisabled\x18\x01 \x01(\bR\bdisabled\x121\n" +
@@ -1004,7 +1102,14 @@ const file_weft_v1_policies_proto_rawDesc = "" +
 	"\fKeyOwnership\x12\x16\n" +
 	"\x06serial\x18\x01 \x01(\bR\x06serial\x12\x14\n" +
 	"\x05slots\x18\x02 \x01(\rR\x05slots\x12(\n" +
-	"\x10drain_timeout_ms\x18\x03 \x01(\rR\x0edrainTimeoutMsB2\n" +
+	"\x10drain_timeout_ms\x18\x03 \x01(\rR\x0edrainTimeoutMs\"\xcd\x01\n" +
+	"\fDurableCalls\x122\n" +
+	"\x15idempotency_window_ms\x18\x01 \x01(\rR\x13idempotencyWindowMs\x12 \n" +
+	"\fqueue_ttl_ms\x18\x02 \x01(\rR\n" +
+	"queueTtlMs\x12%\n" +
+	"\x0equeue_disabled\x18\x03 \x01(\bR\rqueueDisabled\x12\x19\n" +
+	"\bkeys_max\x18\x04 \x01(\rR\akeysMax\x12%\n" +
+	"\x0ecaller_headers\x18\x05 \x03(\tR\rcallerHeadersB2\n" +
 	"\aweft.v1B\rPoliciesProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3"
 
 var (
@@ -1019,7 +1124,7 @@ func file_weft_v1_policies_proto_rawDescGZIP() []byte {
 	return file_weft_v1_policies_proto_rawDescData
 }
 
-var file_weft_v1_policies_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_weft_v1_policies_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_weft_v1_policies_proto_goTypes = []any{
 	(*Policy)(nil),           // 0: weft.v1.Policy
 	(*OutlierDetection)(nil), // 1: weft.v1.OutlierDetection
@@ -1034,7 +1139,8 @@ var file_weft_v1_policies_proto_goTypes = []any{
 	(*FaultInjection)(nil),   // 10: weft.v1.FaultInjection
 	(*ZonePreference)(nil),   // 11: weft.v1.ZonePreference
 	(*KeyOwnership)(nil),     // 12: weft.v1.KeyOwnership
-	nil,                      // 13: weft.v1.Subset.MetadataEntry
+	(*DurableCalls)(nil),     // 13: weft.v1.DurableCalls
+	nil,                      // 14: weft.v1.Subset.MetadataEntry
 }
 var file_weft_v1_policies_proto_depIdxs = []int32{
 	1,  // 0: weft.v1.Policy.outlier_detection:type_name -> weft.v1.OutlierDetection
@@ -1048,15 +1154,16 @@ var file_weft_v1_policies_proto_depIdxs = []int32{
 	10, // 8: weft.v1.Policy.fault:type_name -> weft.v1.FaultInjection
 	11, // 9: weft.v1.Policy.zone_preference:type_name -> weft.v1.ZonePreference
 	12, // 10: weft.v1.Policy.ownership:type_name -> weft.v1.KeyOwnership
-	13, // 11: weft.v1.Subset.metadata:type_name -> weft.v1.Subset.MetadataEntry
-	6,  // 12: weft.v1.SplitTarget.subset:type_name -> weft.v1.Subset
-	6,  // 13: weft.v1.HeaderRoute.subset:type_name -> weft.v1.Subset
-	6,  // 14: weft.v1.Mirror.subset:type_name -> weft.v1.Subset
-	15, // [15:15] is the sub-list for method output_type
-	15, // [15:15] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	13, // 11: weft.v1.Policy.durable:type_name -> weft.v1.DurableCalls
+	14, // 12: weft.v1.Subset.metadata:type_name -> weft.v1.Subset.MetadataEntry
+	6,  // 13: weft.v1.SplitTarget.subset:type_name -> weft.v1.Subset
+	6,  // 14: weft.v1.HeaderRoute.subset:type_name -> weft.v1.Subset
+	6,  // 15: weft.v1.Mirror.subset:type_name -> weft.v1.Subset
+	16, // [16:16] is the sub-list for method output_type
+	16, // [16:16] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_policies_proto_init() }
@@ -1071,7 +1178,7 @@ func file_weft_v1_policies_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_policies_proto_rawDesc), len(file_weft_v1_policies_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -15,7 +15,7 @@ _sym_db = _symbol_database.Default()
 from weft.v1 import events_pb2 as weft_dot_v1_dot_events__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15weft/v1/backups.proto\x12\x07weft.v1\x1a\x14weft/v1/events.proto\"b\n\x16\x45xportPartitionRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x11\n\tpartition\x18\x03 \x01(\r\x12\x13\n\x0b\x66rom_ticket\x18\x04 \x01(\x04\"\xae\x01\n\x0fPartitionExport\x12\x0f\n\x07\x64\x65layed\x18\x01 \x03(\x0c\x12\x18\n\x0bnext_ticket\x18\x02 \x01(\x04H\x00\x88\x01\x01\x12\x12\n\nend_offset\x18\x03 \x01(\x04\x12\x32\n\x0credeliveries\x18\x04 \x03(\x0b\x32\x1c.weft.v1.PendingRedeliveries\x12\x18\n\x10\x66ormer_topic_ids\x18\x05 \x03(\rB\x0e\n\x0c_next_ticket\"5\n\x13PendingRedeliveries\x12\r\n\x05group\x18\x01 \x01(\r\x12\x0f\n\x07offsets\x18\x02 \x03(\x04\"\xa2\x01\n\x13RestoreTopicRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x01(\r\x12\x17\n\x0f\x65vent_bytes_max\x18\x04 \x01(\r\x12\x12\n\nformer_ids\x18\x05 \x03(\r\x12)\n\x0bpartitioner\x18\x06 \x01(\x0e\x32\x14.weft.v1.Partitioner\"\"\n\x14RestoreTopicResponse\x12\n\n\x02id\x18\x01 \x01(\r\"\x9b\x01\n\x17RestorePartitionRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x11\n\tpartition\x18\x03 \x01(\r\x12$\n\x05\x63hunk\x18\x04 \x01(\x0b\x32\x15.weft.v1.RestoreChunk\x12%\n\x05ticks\x18\x05 \x01(\x0b\x32\x16.weft.v1.RestoredTicks\"A\n\rRestoredTicks\x12\x10\n\x08schedule\x18\x01 \x01(\t\x12\r\n\x05ticks\x18\x02 \x01(\x04\x12\x0f\n\x07last_ms\x18\x03 \x01(\x03\"\x96\x01\n\x0cRestoreChunk\x12\x0e\n\x06source\x18\x01 \x01(\x06\x12\x14\n\x0cstart_offset\x18\x02 \x01(\x04\x12\x0f\n\x07\x62\x61tches\x18\x03 \x03(\x0c\x12\x0f\n\x07\x64\x65layed\x18\x04 \x03(\x0c\x12\x17\n\x0f\x64\x65\x64up_window_ms\x18\x05 \x01(\r\x12%\n\tretention\x18\x06 \x01(\x0b\x32\x12.weft.v1.Retention\"6\n\x0fRestoreProgress\x12\x12\n\nend_offset\x18\x01 \x01(\x04\x12\x0f\n\x07\x64\x65layed\x18\x02 \x01(\x04\x32\xf4\x01\n\x07\x42\x61\x63kups\x12L\n\x0f\x45xportPartition\x12\x1f.weft.v1.ExportPartitionRequest\x1a\x18.weft.v1.PartitionExport\x12K\n\x0cRestoreTopic\x12\x1c.weft.v1.RestoreTopicRequest\x1a\x1d.weft.v1.RestoreTopicResponse\x12N\n\x10RestorePartition\x12 .weft.v1.RestorePartitionRequest\x1a\x18.weft.v1.RestoreProgressB1\n\x07weft.v1B\x0c\x42\x61\x63kupsProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15weft/v1/backups.proto\x12\x07weft.v1\x1a\x14weft/v1/events.proto\"b\n\x16\x45xportPartitionRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x11\n\tpartition\x18\x03 \x01(\r\x12\x13\n\x0b\x66rom_ticket\x18\x04 \x01(\x04\"\xae\x01\n\x0fPartitionExport\x12\x0f\n\x07\x64\x65layed\x18\x01 \x03(\x0c\x12\x18\n\x0bnext_ticket\x18\x02 \x01(\x04H\x00\x88\x01\x01\x12\x12\n\nend_offset\x18\x03 \x01(\x04\x12\x32\n\x0credeliveries\x18\x04 \x03(\x0b\x32\x1c.weft.v1.PendingRedeliveries\x12\x18\n\x10\x66ormer_topic_ids\x18\x05 \x03(\rB\x0e\n\x0c_next_ticket\"5\n\x13PendingRedeliveries\x12\r\n\x05group\x18\x01 \x01(\r\x12\x0f\n\x07offsets\x18\x02 \x03(\x04\"\xbf\x01\n\x13RestoreTopicRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x01(\r\x12\x17\n\x0f\x65vent_bytes_max\x18\x04 \x01(\r\x12\x12\n\nformer_ids\x18\x05 \x03(\r\x12)\n\x0bpartitioner\x18\x06 \x01(\x0e\x32\x14.weft.v1.Partitioner\x12\x1b\n\x12\x65\x61rlier_partitions\x18\xbe\x01 \x03(\r\"\"\n\x14RestoreTopicResponse\x12\n\n\x02id\x18\x01 \x01(\r\"\x9b\x01\n\x17RestorePartitionRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x11\n\tpartition\x18\x03 \x01(\r\x12$\n\x05\x63hunk\x18\x04 \x01(\x0b\x32\x15.weft.v1.RestoreChunk\x12%\n\x05ticks\x18\x05 \x01(\x0b\x32\x16.weft.v1.RestoredTicks\"A\n\rRestoredTicks\x12\x10\n\x08schedule\x18\x01 \x01(\t\x12\r\n\x05ticks\x18\x02 \x01(\x04\x12\x0f\n\x07last_ms\x18\x03 \x01(\x03\"\x96\x01\n\x0cRestoreChunk\x12\x0e\n\x06source\x18\x01 \x01(\x06\x12\x14\n\x0cstart_offset\x18\x02 \x01(\x04\x12\x0f\n\x07\x62\x61tches\x18\x03 \x03(\x0c\x12\x0f\n\x07\x64\x65layed\x18\x04 \x03(\x0c\x12\x17\n\x0f\x64\x65\x64up_window_ms\x18\x05 \x01(\r\x12%\n\tretention\x18\x06 \x01(\x0b\x32\x12.weft.v1.Retention\"6\n\x0fRestoreProgress\x12\x12\n\nend_offset\x18\x01 \x01(\x04\x12\x0f\n\x07\x64\x65layed\x18\x02 \x01(\x04\x32\xf4\x01\n\x07\x42\x61\x63kups\x12L\n\x0f\x45xportPartition\x12\x1f.weft.v1.ExportPartitionRequest\x1a\x18.weft.v1.PartitionExport\x12K\n\x0cRestoreTopic\x12\x1c.weft.v1.RestoreTopicRequest\x1a\x1d.weft.v1.RestoreTopicResponse\x12N\n\x10RestorePartition\x12 .weft.v1.RestorePartitionRequest\x1a\x18.weft.v1.RestoreProgressB1\n\x07weft.v1B\x0c\x42\x61\x63kupsProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -30,17 +30,17 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_PENDINGREDELIVERIES']._serialized_start=333
   _globals['_PENDINGREDELIVERIES']._serialized_end=386
   _globals['_RESTORETOPICREQUEST']._serialized_start=389
-  _globals['_RESTORETOPICREQUEST']._serialized_end=551
-  _globals['_RESTORETOPICRESPONSE']._serialized_start=553
-  _globals['_RESTORETOPICRESPONSE']._serialized_end=587
-  _globals['_RESTOREPARTITIONREQUEST']._serialized_start=590
-  _globals['_RESTOREPARTITIONREQUEST']._serialized_end=745
-  _globals['_RESTOREDTICKS']._serialized_start=747
-  _globals['_RESTOREDTICKS']._serialized_end=812
-  _globals['_RESTORECHUNK']._serialized_start=815
-  _globals['_RESTORECHUNK']._serialized_end=965
-  _globals['_RESTOREPROGRESS']._serialized_start=967
-  _globals['_RESTOREPROGRESS']._serialized_end=1021
-  _globals['_BACKUPS']._serialized_start=1024
-  _globals['_BACKUPS']._serialized_end=1268
+  _globals['_RESTORETOPICREQUEST']._serialized_end=580
+  _globals['_RESTORETOPICRESPONSE']._serialized_start=582
+  _globals['_RESTORETOPICRESPONSE']._serialized_end=616
+  _globals['_RESTOREPARTITIONREQUEST']._serialized_start=619
+  _globals['_RESTOREPARTITIONREQUEST']._serialized_end=774
+  _globals['_RESTOREDTICKS']._serialized_start=776
+  _globals['_RESTOREDTICKS']._serialized_end=841
+  _globals['_RESTORECHUNK']._serialized_start=844
+  _globals['_RESTORECHUNK']._serialized_end=994
+  _globals['_RESTOREPROGRESS']._serialized_start=996
+  _globals['_RESTOREPROGRESS']._serialized_end=1050
+  _globals['_BACKUPS']._serialized_start=1053
+  _globals['_BACKUPS']._serialized_end=1297
 # @@protoc_insertion_point(module_scope)

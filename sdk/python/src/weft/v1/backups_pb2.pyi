@@ -110,6 +110,7 @@ class RestoreTopicRequest(google.protobuf.message.Message):
     EVENT_BYTES_MAX_FIELD_NUMBER: builtins.int
     FORMER_IDS_FIELD_NUMBER: builtins.int
     PARTITIONER_FIELD_NUMBER: builtins.int
+    EARLIER_PARTITIONS_FIELD_NUMBER: builtins.int
     name: builtins.str
     namespace: builtins.str
     partitions: builtins.int
@@ -122,6 +123,10 @@ class RestoreTopicRequest(google.protobuf.message.Message):
         working.
         """
 
+    @property
+    def earlier_partitions(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+        """See `Topic.earlier_partitions`. Requires feature level 4."""
+
     def __init__(
         self,
         *,
@@ -131,8 +136,9 @@ class RestoreTopicRequest(google.protobuf.message.Message):
         event_bytes_max: builtins.int = ...,
         former_ids: collections.abc.Iterable[builtins.int] | None = ...,
         partitioner: weft.v1.events_pb2.Partitioner.ValueType = ...,
+        earlier_partitions: collections.abc.Iterable[builtins.int] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["event_bytes_max", b"event_bytes_max", "former_ids", b"former_ids", "name", b"name", "namespace", b"namespace", "partitioner", b"partitioner", "partitions", b"partitions"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["earlier_partitions", b"earlier_partitions", "event_bytes_max", b"event_bytes_max", "former_ids", b"former_ids", "name", b"name", "namespace", b"namespace", "partitioner", b"partitioner", "partitions", b"partitions"]) -> None: ...
 
 global___RestoreTopicRequest = RestoreTopicRequest
 

@@ -59,7 +59,7 @@ class _ErrorCodeEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._Enum
     ERROR_CODE_CORRUPT: _ErrorCode.ValueType  # 16
     """Data on this node's disk failed an integrity check; the node's replica of the shard is fenced."""
     ERROR_CODE_NOT_READY: _ErrorCode.ValueType  # 17
-    """The node is starting, draining or shutting down."""
+    """The node is starting, draining, shutting down, or cut off from the majority of its cluster."""
     ERROR_CODE_FEATURE_LEVEL: _ErrorCode.ValueType  # 18
     """The operation requires a higher cluster feature level."""
     ERROR_CODE_NOT_FOUND: _ErrorCode.ValueType  # 19
@@ -94,6 +94,10 @@ class _ErrorCodeEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._Enum
     """None of the caller's roles permits the operation; the message describes a role that would."""
     ERROR_CODE_CONDITION_FAILED: _ErrorCode.ValueType  # 32
     """The condition of a conditional publish does not hold, so the event was not stored."""
+    ERROR_CODE_CALL_IN_PROGRESS: _ErrorCode.ValueType  # 33
+    """An earlier call with the same idempotency key has not ended yet."""
+    ERROR_CODE_IDEMPOTENCY_KEY_REUSED: _ErrorCode.ValueType  # 34
+    """The idempotency key was already used for a different request."""
 
 class ErrorCode(_ErrorCode, metaclass=_ErrorCodeEnumTypeWrapper):
     """The reason a request was rejected or failed. All protocols share these codes (see docs/reference/errors.md). Over
@@ -138,7 +142,7 @@ ERROR_CODE_STALE_EPOCH: ErrorCode.ValueType  # 15
 ERROR_CODE_CORRUPT: ErrorCode.ValueType  # 16
 """Data on this node's disk failed an integrity check; the node's replica of the shard is fenced."""
 ERROR_CODE_NOT_READY: ErrorCode.ValueType  # 17
-"""The node is starting, draining or shutting down."""
+"""The node is starting, draining, shutting down, or cut off from the majority of its cluster."""
 ERROR_CODE_FEATURE_LEVEL: ErrorCode.ValueType  # 18
 """The operation requires a higher cluster feature level."""
 ERROR_CODE_NOT_FOUND: ErrorCode.ValueType  # 19
@@ -173,6 +177,10 @@ ERROR_CODE_PERMISSION_DENIED: ErrorCode.ValueType  # 31
 """None of the caller's roles permits the operation; the message describes a role that would."""
 ERROR_CODE_CONDITION_FAILED: ErrorCode.ValueType  # 32
 """The condition of a conditional publish does not hold, so the event was not stored."""
+ERROR_CODE_CALL_IN_PROGRESS: ErrorCode.ValueType  # 33
+"""An earlier call with the same idempotency key has not ended yet."""
+ERROR_CODE_IDEMPOTENCY_KEY_REUSED: ErrorCode.ValueType  # 34
+"""The idempotency key was already used for a different request."""
 global___ErrorCode = ErrorCode
 
 class _Retry:

@@ -221,6 +221,22 @@ class Topic(google.protobuf.message.Message):
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
+    @typing.final
+    class KafkaSettingsEntry(google.protobuf.message.Message):
+        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: builtins.int
+        VALUE_FIELD_NUMBER: builtins.int
+        key: builtins.str
+        value: builtins.str
+        def __init__(
+            self,
+            *,
+            key: builtins.str = ...,
+            value: builtins.str = ...,
+        ) -> None: ...
+        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+
     ID_FIELD_NUMBER: builtins.int
     NAME_FIELD_NUMBER: builtins.int
     NAMESPACE_FIELD_NUMBER: builtins.int
@@ -231,6 +247,9 @@ class Topic(google.protobuf.message.Message):
     DEDUP_WINDOW_MS_FIELD_NUMBER: builtins.int
     RETENTION_FIELD_NUMBER: builtins.int
     PARTITIONER_FIELD_NUMBER: builtins.int
+    EARLIER_PARTITIONS_FIELD_NUMBER: builtins.int
+    EVENT_BYTES_PEAK_FIELD_NUMBER: builtins.int
+    KAFKA_SETTINGS_FIELD_NUMBER: builtins.int
     id: builtins.int
     """Assigned by the registry and never reused."""
     name: builtins.str
@@ -252,9 +271,21 @@ class Topic(google.protobuf.message.Message):
     """
     partitioner: global___Partitioner.ValueType
     """The function that maps keys to partitions. UNSPECIFIED means WEFT."""
+    event_bytes_peak: builtins.int
+    """If `event_bytes_max` was lowered, its highest value, which stored events can still have. Otherwise 0."""
     @property
     def retention(self) -> global___Retention:
         """The retention policy. If absent, events are kept forever."""
+
+    @property
+    def earlier_partitions(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+        """The partition counts that the topic had before partitions were added, in ascending order."""
+
+    @property
+    def kafka_settings(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+        """The settings that Kafka clients have set, by their Kafka names. Those with a counterpart in this message are only a
+        record of the request. Of the others, only `message.timestamp.type` has an effect.
+        """
 
     def __init__(
         self,
@@ -269,9 +300,12 @@ class Topic(google.protobuf.message.Message):
         dedup_window_ms: builtins.int = ...,
         retention: global___Retention | None = ...,
         partitioner: global___Partitioner.ValueType = ...,
+        earlier_partitions: collections.abc.Iterable[builtins.int] | None = ...,
+        event_bytes_peak: builtins.int = ...,
+        kafka_settings: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["retention", b"retention"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["created_ms", b"created_ms", "dedup_window_ms", b"dedup_window_ms", "event_bytes_max", b"event_bytes_max", "id", b"id", "name", b"name", "namespace", b"namespace", "partitioner", b"partitioner", "partitions", b"partitions", "pool", b"pool", "retention", b"retention"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["created_ms", b"created_ms", "dedup_window_ms", b"dedup_window_ms", "earlier_partitions", b"earlier_partitions", "event_bytes_max", b"event_bytes_max", "event_bytes_peak", b"event_bytes_peak", "id", b"id", "kafka_settings", b"kafka_settings", "name", b"name", "namespace", b"namespace", "partitioner", b"partitioner", "partitions", b"partitions", "pool", b"pool", "retention", b"retention"]) -> None: ...
 
 global___Topic = Topic
 
@@ -290,6 +324,7 @@ class Retention(google.protobuf.message.Message):
     COMPACTED_FIELD_NUMBER: builtins.int
     COMPACT_AFTER_MS_FIELD_NUMBER: builtins.int
     TOMBSTONES_MS_FIELD_NUMBER: builtins.int
+    COMPACT_WITHIN_MS_FIELD_NUMBER: builtins.int
     age_ms: builtins.int
     """Maximum age of an event, in milliseconds: 1,000 to 315,360,000,000 (10 years). 0, the default, means no limit."""
     partition_bytes: builtins.int
@@ -311,6 +346,11 @@ class Retention(google.protobuf.message.Message):
     """How long compaction keeps a tombstone so that readers can see it, in milliseconds: 1,000 to 315,360,000,000. 0, the
     default, means one day.
     """
+    compact_within_ms: builtins.int
+    """Time after which an event is compacted even if little new data has arrived, in milliseconds: 1,000 to
+    315,360,000,000, and at least `compact_after_ms`. 0, the default, means about one day after `compact_after_ms`.
+    Requires feature level 4.
+    """
     def __init__(
         self,
         *,
@@ -320,15 +360,18 @@ class Retention(google.protobuf.message.Message):
         compacted: builtins.bool | None = ...,
         compact_after_ms: builtins.int | None = ...,
         tombstones_ms: builtins.int | None = ...,
+        compact_within_ms: builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_acked", b"_acked", "_age_ms", b"_age_ms", "_compact_after_ms", b"_compact_after_ms", "_compacted", b"_compacted", "_partition_bytes", b"_partition_bytes", "_tombstones_ms", b"_tombstones_ms", "acked", b"acked", "age_ms", b"age_ms", "compact_after_ms", b"compact_after_ms", "compacted", b"compacted", "partition_bytes", b"partition_bytes", "tombstones_ms", b"tombstones_ms"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_acked", b"_acked", "_age_ms", b"_age_ms", "_compact_after_ms", b"_compact_after_ms", "_compacted", b"_compacted", "_partition_bytes", b"_partition_bytes", "_tombstones_ms", b"_tombstones_ms", "acked", b"acked", "age_ms", b"age_ms", "compact_after_ms", b"compact_after_ms", "compacted", b"compacted", "partition_bytes", b"partition_bytes", "tombstones_ms", b"tombstones_ms"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_acked", b"_acked", "_age_ms", b"_age_ms", "_compact_after_ms", b"_compact_after_ms", "_compact_within_ms", b"_compact_within_ms", "_compacted", b"_compacted", "_partition_bytes", b"_partition_bytes", "_tombstones_ms", b"_tombstones_ms", "acked", b"acked", "age_ms", b"age_ms", "compact_after_ms", b"compact_after_ms", "compact_within_ms", b"compact_within_ms", "compacted", b"compacted", "partition_bytes", b"partition_bytes", "tombstones_ms", b"tombstones_ms"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_acked", b"_acked", "_age_ms", b"_age_ms", "_compact_after_ms", b"_compact_after_ms", "_compact_within_ms", b"_compact_within_ms", "_compacted", b"_compacted", "_partition_bytes", b"_partition_bytes", "_tombstones_ms", b"_tombstones_ms", "acked", b"acked", "age_ms", b"age_ms", "compact_after_ms", b"compact_after_ms", "compact_within_ms", b"compact_within_ms", "compacted", b"compacted", "partition_bytes", b"partition_bytes", "tombstones_ms", b"tombstones_ms"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_acked", b"_acked"]) -> typing.Literal["acked"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_age_ms", b"_age_ms"]) -> typing.Literal["age_ms"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_compact_after_ms", b"_compact_after_ms"]) -> typing.Literal["compact_after_ms"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_compact_within_ms", b"_compact_within_ms"]) -> typing.Literal["compact_within_ms"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_compacted", b"_compacted"]) -> typing.Literal["compacted"] | None: ...
     @typing.overload
@@ -342,6 +385,22 @@ global___Retention = Retention
 class CreateTopicRequest(google.protobuf.message.Message):
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
+    @typing.final
+    class KafkaSettingsEntry(google.protobuf.message.Message):
+        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: builtins.int
+        VALUE_FIELD_NUMBER: builtins.int
+        key: builtins.str
+        value: builtins.str
+        def __init__(
+            self,
+            *,
+            key: builtins.str = ...,
+            value: builtins.str = ...,
+        ) -> None: ...
+        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+
     NAME_FIELD_NUMBER: builtins.int
     PARTITIONS_FIELD_NUMBER: builtins.int
     EVENT_BYTES_MAX_FIELD_NUMBER: builtins.int
@@ -349,6 +408,7 @@ class CreateTopicRequest(google.protobuf.message.Message):
     DEDUP_WINDOW_MS_FIELD_NUMBER: builtins.int
     RETENTION_FIELD_NUMBER: builtins.int
     PARTITIONER_FIELD_NUMBER: builtins.int
+    KAFKA_SETTINGS_FIELD_NUMBER: builtins.int
     name: builtins.str
     partitions: builtins.int
     """Number of partitions: 1 to 1,024. 0 selects the default, 8."""
@@ -366,6 +426,10 @@ class CreateTopicRequest(google.protobuf.message.Message):
     def retention(self) -> global___Retention:
         """The retention policy. If absent, events are kept forever."""
 
+    @property
+    def kafka_settings(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+        """See `Topic.kafka_settings`: at most 4 KiB in total. Requires feature level 4."""
+
     def __init__(
         self,
         *,
@@ -376,9 +440,10 @@ class CreateTopicRequest(google.protobuf.message.Message):
         dedup_window_ms: builtins.int = ...,
         retention: global___Retention | None = ...,
         partitioner: global___Partitioner.ValueType = ...,
+        kafka_settings: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["retention", b"retention"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["dedup_window_ms", b"dedup_window_ms", "event_bytes_max", b"event_bytes_max", "name", b"name", "namespace", b"namespace", "partitioner", b"partitioner", "partitions", b"partitions", "retention", b"retention"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["dedup_window_ms", b"dedup_window_ms", "event_bytes_max", b"event_bytes_max", "kafka_settings", b"kafka_settings", "name", b"name", "namespace", b"namespace", "partitioner", b"partitioner", "partitions", b"partitions", "retention", b"retention"]) -> None: ...
 
 global___CreateTopicRequest = CreateTopicRequest
 
@@ -388,25 +453,57 @@ class ConfigureTopicRequest(google.protobuf.message.Message):
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
+    @typing.final
+    class KafkaSettingsEntry(google.protobuf.message.Message):
+        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: builtins.int
+        VALUE_FIELD_NUMBER: builtins.int
+        key: builtins.str
+        value: builtins.str
+        def __init__(
+            self,
+            *,
+            key: builtins.str = ...,
+            value: builtins.str = ...,
+        ) -> None: ...
+        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+
     NAME_FIELD_NUMBER: builtins.int
     NAMESPACE_FIELD_NUMBER: builtins.int
     DEDUP_WINDOW_MS_FIELD_NUMBER: builtins.int
     EVENT_BYTES_MAX_FIELD_NUMBER: builtins.int
     RETENTION_FIELD_NUMBER: builtins.int
     RESTORED_FIELD_NUMBER: builtins.int
+    PARTITIONS_FIELD_NUMBER: builtins.int
+    KAFKA_SETTINGS_FIELD_NUMBER: builtins.int
+    REMOVED_KAFKA_SETTINGS_FIELD_NUMBER: builtins.int
     name: builtins.str
     namespace: builtins.str
     dedup_window_ms: builtins.int
     event_bytes_max: builtins.int
-    """Maximum size of an encoded event, in bytes. It can only be raised, because pending delayed events and schedules
-    were validated against the current value.
+    """Maximum size of an encoded event, in bytes. Stored and delayed events are not affected. Lowering it requires feature
+    level 4.
     """
     restored: builtins.bool
     """The settings are from a backup, so they are accepted even if they conflict with the topic's other features. Ignored
     without permission to administer the cluster.
     """
+    partitions: builtins.int
+    """Adds partitions, up to this count: at most 1,024, and at least the current count. Most keys then map to another
+    partition, so a key's new events can be delivered before its older ones. Fails with FAILED_PRECONDITION if the topic
+    is compacted, deduplicates or stores files. Requires feature level 4.
+    """
     @property
     def retention(self) -> global___Retention: ...
+    @property
+    def kafka_settings(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+        """Entries to set in `Topic.kafka_settings`. Requires feature level 4."""
+
+    @property
+    def removed_kafka_settings(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Entries to remove from `Topic.kafka_settings`."""
+
     def __init__(
         self,
         *,
@@ -416,15 +513,95 @@ class ConfigureTopicRequest(google.protobuf.message.Message):
         event_bytes_max: builtins.int | None = ...,
         retention: global___Retention | None = ...,
         restored: builtins.bool = ...,
+        partitions: builtins.int | None = ...,
+        kafka_settings: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
+        removed_kafka_settings: collections.abc.Iterable[builtins.str] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_dedup_window_ms", b"_dedup_window_ms", "_event_bytes_max", b"_event_bytes_max", "dedup_window_ms", b"dedup_window_ms", "event_bytes_max", b"event_bytes_max", "retention", b"retention"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_dedup_window_ms", b"_dedup_window_ms", "_event_bytes_max", b"_event_bytes_max", "dedup_window_ms", b"dedup_window_ms", "event_bytes_max", b"event_bytes_max", "name", b"name", "namespace", b"namespace", "restored", b"restored", "retention", b"retention"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_dedup_window_ms", b"_dedup_window_ms", "_event_bytes_max", b"_event_bytes_max", "_partitions", b"_partitions", "dedup_window_ms", b"dedup_window_ms", "event_bytes_max", b"event_bytes_max", "partitions", b"partitions", "retention", b"retention"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_dedup_window_ms", b"_dedup_window_ms", "_event_bytes_max", b"_event_bytes_max", "_partitions", b"_partitions", "dedup_window_ms", b"dedup_window_ms", "event_bytes_max", b"event_bytes_max", "kafka_settings", b"kafka_settings", "name", b"name", "namespace", b"namespace", "partitions", b"partitions", "removed_kafka_settings", b"removed_kafka_settings", "restored", b"restored", "retention", b"retention"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_dedup_window_ms", b"_dedup_window_ms"]) -> typing.Literal["dedup_window_ms"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_event_bytes_max", b"_event_bytes_max"]) -> typing.Literal["event_bytes_max"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_partitions", b"_partitions"]) -> typing.Literal["partitions"] | None: ...
 
 global___ConfigureTopicRequest = ConfigureTopicRequest
+
+@typing.final
+class TruncateTopicRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    NAMESPACE_FIELD_NUMBER: builtins.int
+    PARTITION_FIELD_NUMBER: builtins.int
+    BEFORE_FIELD_NUMBER: builtins.int
+    OFFSET_FIELD_NUMBER: builtins.int
+    TIME_MS_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    namespace: builtins.str
+    partition: builtins.int
+    """The partition to truncate. If absent, all partitions are truncated."""
+    before: global___StartAt.ValueType
+    """The new start. NOW deletes all events, OFFSET those below `offset`, and TIME those stored before `time_ms`."""
+    offset: builtins.int
+    """Requires `partition`, unless the topic has only one. An offset past the partition's end is rejected with
+    INVALID_ARGUMENT, and one that is already deleted has no effect.
+    """
+    time_ms: builtins.int
+    """Unix time in milliseconds. It is compared with the owners' log time."""
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        namespace: builtins.str = ...,
+        partition: builtins.int | None = ...,
+        before: global___StartAt.ValueType = ...,
+        offset: builtins.int = ...,
+        time_ms: builtins.int = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_partition", b"_partition", "partition", b"partition"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_partition", b"_partition", "before", b"before", "name", b"name", "namespace", b"namespace", "offset", b"offset", "partition", b"partition", "time_ms", b"time_ms"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_partition", b"_partition"]) -> typing.Literal["partition"] | None: ...
+
+global___TruncateTopicRequest = TruncateTopicRequest
+
+@typing.final
+class TruncateTopicResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PARTITIONS_FIELD_NUMBER: builtins.int
+    @property
+    def partitions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___TruncatedPartition]:
+        """One entry for each requested partition, in order."""
+
+    def __init__(
+        self,
+        *,
+        partitions: collections.abc.Iterable[global___TruncatedPartition] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["partitions", b"partitions"]) -> None: ...
+
+global___TruncateTopicResponse = TruncateTopicResponse
+
+@typing.final
+class TruncatedPartition(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PARTITION_FIELD_NUMBER: builtins.int
+    START_OFFSET_FIELD_NUMBER: builtins.int
+    partition: builtins.int
+    start_offset: builtins.int
+    """The first retained offset."""
+    def __init__(
+        self,
+        *,
+        partition: builtins.int = ...,
+        start_offset: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["partition", b"partition", "start_offset", b"start_offset"]) -> None: ...
+
+global___TruncatedPartition = TruncatedPartition
 
 @typing.final
 class DescribeTopicRequest(google.protobuf.message.Message):
@@ -529,7 +706,9 @@ class PartitionDescription(google.protobuf.message.Message):
     END_OFFSET_FIELD_NUMBER: builtins.int
     BYTES_FIELD_NUMBER: builtins.int
     DELAYED_FIELD_NUMBER: builtins.int
+    PENDING_OUTPUTS_FIELD_NUMBER: builtins.int
     GAPS_FIELD_NUMBER: builtins.int
+    STABLE_OFFSET_FIELD_NUMBER: builtins.int
     partition: builtins.int
     shard: builtins.int
     owner: builtins.str
@@ -546,9 +725,17 @@ class PartitionDescription(google.protobuf.message.Message):
     """Stored size in bytes. Absent if the owner did not respond."""
     delayed: builtins.int
     """Number of delayed events that are not yet due. Absent if the owner did not respond."""
+    stable_offset: builtins.int
+    """The offset up to which subscribers can read: the first offset of any open Kafka transaction, or else `end_offset`.
+    Absent if no transaction has used the partition.
+    """
     @property
     def replicas(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """Names of the nodes that hold a replica."""
+
+    @property
+    def pending_outputs(self) -> global___PendingOutputs:
+        """The outputs of acks of this partition that are not stored in their topics yet. Absent if there are none."""
 
     @property
     def gaps(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OffsetGap]:
@@ -566,10 +753,12 @@ class PartitionDescription(google.protobuf.message.Message):
         end_offset: builtins.int | None = ...,
         bytes: builtins.int | None = ...,
         delayed: builtins.int | None = ...,
+        pending_outputs: global___PendingOutputs | None = ...,
         gaps: collections.abc.Iterable[global___OffsetGap] | None = ...,
+        stable_offset: builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_bytes", b"_bytes", "_delayed", b"_delayed", "_end_offset", b"_end_offset", "_start_offset", b"_start_offset", "bytes", b"bytes", "delayed", b"delayed", "end_offset", b"end_offset", "start_offset", b"start_offset"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_bytes", b"_bytes", "_delayed", b"_delayed", "_end_offset", b"_end_offset", "_start_offset", b"_start_offset", "bytes", b"bytes", "delayed", b"delayed", "end_offset", b"end_offset", "epoch", b"epoch", "gaps", b"gaps", "owner", b"owner", "partition", b"partition", "replicas", b"replicas", "shard", b"shard", "start_offset", b"start_offset"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_bytes", b"_bytes", "_delayed", b"_delayed", "_end_offset", b"_end_offset", "_stable_offset", b"_stable_offset", "_start_offset", b"_start_offset", "bytes", b"bytes", "delayed", b"delayed", "end_offset", b"end_offset", "pending_outputs", b"pending_outputs", "stable_offset", b"stable_offset", "start_offset", b"start_offset"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_bytes", b"_bytes", "_delayed", b"_delayed", "_end_offset", b"_end_offset", "_stable_offset", b"_stable_offset", "_start_offset", b"_start_offset", "bytes", b"bytes", "delayed", b"delayed", "end_offset", b"end_offset", "epoch", b"epoch", "gaps", b"gaps", "owner", b"owner", "partition", b"partition", "pending_outputs", b"pending_outputs", "replicas", b"replicas", "shard", b"shard", "stable_offset", b"stable_offset", "start_offset", b"start_offset"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_bytes", b"_bytes"]) -> typing.Literal["bytes"] | None: ...
     @typing.overload
@@ -577,9 +766,34 @@ class PartitionDescription(google.protobuf.message.Message):
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_end_offset", b"_end_offset"]) -> typing.Literal["end_offset"] | None: ...
     @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_stable_offset", b"_stable_offset"]) -> typing.Literal["stable_offset"] | None: ...
+    @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_start_offset", b"_start_offset"]) -> typing.Literal["start_offset"] | None: ...
 
 global___PartitionDescription = PartitionDescription
+
+@typing.final
+class PendingOutputs(google.protobuf.message.Message):
+    """Outputs whose acks have taken effect. Times are those of the acks, as Unix time in milliseconds."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    EVENTS_FIELD_NUMBER: builtins.int
+    OLDEST_MS_FIELD_NUMBER: builtins.int
+    NEWEST_MS_FIELD_NUMBER: builtins.int
+    events: builtins.int
+    oldest_ms: builtins.int
+    newest_ms: builtins.int
+    def __init__(
+        self,
+        *,
+        events: builtins.int = ...,
+        oldest_ms: builtins.int = ...,
+        newest_ms: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["events", b"events", "newest_ms", b"newest_ms", "oldest_ms", b"oldest_ms"]) -> None: ...
+
+global___PendingOutputs = PendingOutputs
 
 @typing.final
 class OffsetGap(google.protobuf.message.Message):
@@ -1479,14 +1693,17 @@ class Event(google.protobuf.message.Message):
     """When the event occurred, as Unix time in milliseconds. If 0, it is set when the event is packed into a batch."""
     ttl_s: builtins.int
     """Time to live in seconds, counted from when the event is stored. Groups skip an expired event; observers still
-    receive it. 0 means no expiry.
+    receive it. On a compacted topic, the key is then deleted with a tombstone, unless it has a newer event (feature
+    level 4). 0 means no expiry.
     """
     deliver_at_ms: builtins.int
     """Delays the event until this time, when it gets its offset. Unix time in milliseconds, at most 400 days ahead; 0 or
     a past time means no delay. The receipt of a delayed event holds a ticket (see `weft.v1.Schedules/DescribeTicket`).
     """
     empty_key: builtins.bool
-    """Distinguishes a zero-length key from a missing (null) key. `key` must be empty. Weft treats both as no key."""
+    """Distinguishes a zero-length key from a missing (null) key. `key` must be empty. Neither has an order.
+    A compacted topic accepts a zero-length key from Kafka producers, and keeps its latest event.
+    """
     null_data: builtins.bool
     """Distinguishes a missing (null) payload from a zero-length one. `data` must be empty."""
     @property
@@ -1496,7 +1713,9 @@ class Event(google.protobuf.message.Message):
     @property
     def raw_headers(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RawHeader]:
         """Headers that keep their order, may repeat a name, and have binary or null values. They are independent of
-        `headers`, and count towards the same limits. Filters do not read them.
+        `headers`. Filters do not read them. At most 1,024, of any size; below feature level 4, they count towards the limits
+        of `headers`. If the last one is named `weft-packed-headers`, it holds the remaining headers of a Kafka record, in
+        Kafka's encoding.
         """
 
     def __init__(
@@ -1528,7 +1747,6 @@ class RawHeader(google.protobuf.message.Message):
     NAME_FIELD_NUMBER: builtins.int
     VALUE_FIELD_NUMBER: builtins.int
     name: builtins.str
-    """At most 128 bytes."""
     value: builtins.bytes
     """Absent for a null value."""
     def __init__(
@@ -1581,7 +1799,7 @@ class Condition(google.protobuf.message.Message):
     offset: builtins.int
     """The key has a value, and its latest event has this offset."""
     absent: builtins.bool
-    """Must be true: the key has no event, or its latest event is a tombstone."""
+    """Must be true: the key has no event, has expired, or its latest event is a tombstone."""
     def __init__(
         self,
         *,
@@ -1619,19 +1837,48 @@ global___GetKeyRequest = GetKeyRequest
 class GetKeyResponse(google.protobuf.message.Message):
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
+    @typing.final
+    class EndOffsetsEntry(google.protobuf.message.Message):
+        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: builtins.int
+        VALUE_FIELD_NUMBER: builtins.int
+        key: builtins.int
+        value: builtins.int
+        def __init__(
+            self,
+            *,
+            key: builtins.int = ...,
+            value: builtins.int = ...,
+        ) -> None: ...
+        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+
     LATEST_FIELD_NUMBER: builtins.int
     PARTITION_FIELD_NUMBER: builtins.int
     END_OFFSET_FIELD_NUMBER: builtins.int
     TOPIC_ID_FIELD_NUMBER: builtins.int
+    EXPIRES_MS_FIELD_NUMBER: builtins.int
+    EXPIRES_KEYS_FIELD_NUMBER: builtins.int
+    END_OFFSETS_FIELD_NUMBER: builtins.int
     partition: builtins.int
     """The key's partition."""
     end_offset: builtins.int
     """The partition's end offset at the time of the read. An observer that starts there receives every later change."""
     topic_id: builtins.int
     """The topic's ID, for `SubscribeOpen.topic_id`."""
+    expires_ms: builtins.int
+    """When the value expires, as Unix time in milliseconds by the shard's log time; 0 if it has no time to live."""
+    expires_keys: builtins.bool
+    """True if keys with a time to live expire, which requires feature level 4. A lock must not be taken without it."""
     @property
     def latest(self) -> global___StoredEvent:
-        """Absent if the key has no event, or its latest event is a tombstone."""
+        """Absent if the key has no event, has expired, or its latest event is a tombstone."""
+
+    @property
+    def end_offsets(self) -> google.protobuf.internal.containers.ScalarMap[builtins.int, builtins.int]:
+        """Set if a Kafka producer has put keys in other partitions than the topic's partitioner selects: the end offsets of
+        all partitions. An observer must start at these to receive every later change.
+        """
 
     def __init__(
         self,
@@ -1640,9 +1887,12 @@ class GetKeyResponse(google.protobuf.message.Message):
         partition: builtins.int = ...,
         end_offset: builtins.int = ...,
         topic_id: builtins.int = ...,
+        expires_ms: builtins.int = ...,
+        expires_keys: builtins.bool = ...,
+        end_offsets: collections.abc.Mapping[builtins.int, builtins.int] | None = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["latest", b"latest"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["end_offset", b"end_offset", "latest", b"latest", "partition", b"partition", "topic_id", b"topic_id"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["end_offset", b"end_offset", "end_offsets", b"end_offsets", "expires_keys", b"expires_keys", "expires_ms", b"expires_ms", "latest", b"latest", "partition", b"partition", "topic_id", b"topic_id"]) -> None: ...
 
 global___GetKeyResponse = GetKeyResponse
 
@@ -1959,6 +2209,8 @@ class PublishOpen(google.protobuf.message.Message):
     TOPIC_ID_FIELD_NUMBER: builtins.int
     PRODUCER_ID_FIELD_NUMBER: builtins.int
     PRODUCER_EPOCH_FIELD_NUMBER: builtins.int
+    FOLLOWS_PARTITIONS_FIELD_NUMBER: builtins.int
+    KNOWN_PARTITIONS_FIELD_NUMBER: builtins.int
     topic: builtins.str
     namespace: builtins.str
     ack: global___Ack.ValueType
@@ -1979,6 +2231,13 @@ class PublishOpen(google.protobuf.message.Message):
     producer_id: builtins.int
     """The producer session from OpenProducer, which `batches` frames require."""
     producer_epoch: builtins.int
+    follows_partitions: builtins.bool
+    """Set this if the client can handle a partition count that grows. `opened` then reports the current count, and is sent
+    again when partitions are added. Otherwise it always reports the count with which the topic was created. Events
+    that already have a partition keep it, also in a resend.
+    """
+    known_partitions: builtins.int
+    """The highest partition count that the client has seen, or 0. A node that knows fewer partitions catches up first."""
     @property
     def groups(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """See `PublishRequest.groups`."""
@@ -1996,8 +2255,10 @@ class PublishOpen(google.protobuf.message.Message):
         topic_id: builtins.int = ...,
         producer_id: builtins.int = ...,
         producer_epoch: builtins.int = ...,
+        follows_partitions: builtins.bool = ...,
+        known_partitions: builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["ack", b"ack", "groups", b"groups", "handled_timeout_ms", b"handled_timeout_ms", "heartbeat_ms", b"heartbeat_ms", "namespace", b"namespace", "producer_epoch", b"producer_epoch", "producer_id", b"producer_id", "topic", b"topic", "topic_id", b"topic_id", "watch_settings", b"watch_settings"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["ack", b"ack", "follows_partitions", b"follows_partitions", "groups", b"groups", "handled_timeout_ms", b"handled_timeout_ms", "heartbeat_ms", b"heartbeat_ms", "known_partitions", b"known_partitions", "namespace", b"namespace", "producer_epoch", b"producer_epoch", "producer_id", b"producer_id", "topic", b"topic", "topic_id", b"topic_id", "watch_settings", b"watch_settings"]) -> None: ...
 
 global___PublishOpen = PublishOpen
 
@@ -2082,7 +2343,9 @@ class EventBatch(google.protobuf.message.Message):
     request_id: builtins.int
     """Chosen by the client and echoed in the response."""
     partition: builtins.int
-    """Must be the partition that the topic's partitioner selects for each event with a key."""
+    """Must be the partition that the topic's partitioner selects for each event with a key, with the current partition
+    count or an earlier one.
+    """
     first_sequence: builtins.int
     """Sequence number of the first event. Each partition of a producer session counts events from 0."""
     @property
@@ -2259,6 +2522,7 @@ class SubscribeRequest(google.protobuf.message.Message):
     ACK_FIELD_NUMBER: builtins.int
     NACK_FIELD_NUMBER: builtins.int
     EXTEND_FIELD_NUMBER: builtins.int
+    ACK_PUBLISH_FIELD_NUMBER: builtins.int
     credit: builtins.int
     """Grants more credit (the prefetch limit): events for a consumer, bytes for an observer."""
     @property
@@ -2269,6 +2533,8 @@ class SubscribeRequest(google.protobuf.message.Message):
     def nack(self) -> global___NackFrame: ...
     @property
     def extend(self) -> global___ExtendFrame: ...
+    @property
+    def ack_publish(self) -> global___AckPublishFrame: ...
     def __init__(
         self,
         *,
@@ -2277,10 +2543,11 @@ class SubscribeRequest(google.protobuf.message.Message):
         ack: global___AckFrame | None = ...,
         nack: global___NackFrame | None = ...,
         extend: global___ExtendFrame | None = ...,
+        ack_publish: global___AckPublishFrame | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["ack", b"ack", "credit", b"credit", "extend", b"extend", "frame", b"frame", "nack", b"nack", "open", b"open"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["ack", b"ack", "credit", b"credit", "extend", b"extend", "frame", b"frame", "nack", b"nack", "open", b"open"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["frame", b"frame"]) -> typing.Literal["open", "credit", "ack", "nack", "extend"] | None: ...
+    def HasField(self, field_name: typing.Literal["ack", b"ack", "ack_publish", b"ack_publish", "credit", b"credit", "extend", b"extend", "frame", b"frame", "nack", b"nack", "open", b"open"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["ack", b"ack", "ack_publish", b"ack_publish", "credit", b"credit", "extend", b"extend", "frame", b"frame", "nack", b"nack", "open", b"open"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["frame", b"frame"]) -> typing.Literal["open", "credit", "ack", "nack", "extend", "ack_publish"] | None: ...
 
 global___SubscribeRequest = SubscribeRequest
 
@@ -2320,10 +2587,12 @@ class SubscribeOpen(google.protobuf.message.Message):
     COMPRESSIONS_FIELD_NUMBER: builtins.int
     PREFETCH_FIELD_NUMBER: builtins.int
     PREFETCH_BYTES_FIELD_NUMBER: builtins.int
+    WATCH_FIELD_NUMBER: builtins.int
     PLAIN_FIELD_NUMBER: builtins.int
     WATCH_SETTINGS_FIELD_NUMBER: builtins.int
     HEARTBEAT_MS_FIELD_NUMBER: builtins.int
     TOPIC_ID_FIELD_NUMBER: builtins.int
+    ALL_PARTITIONS_FIELD_NUMBER: builtins.int
     topic: builtins.str
     namespace: builtins.str
     group: builtins.str
@@ -2372,15 +2641,29 @@ class SubscribeOpen(google.protobuf.message.Message):
     """If not 0, the open fails with UNKNOWN_TOPIC unless the topic has this ID. Set it when reconnecting, to notice that
     the topic was deleted and created again.
     """
+    all_partitions: builtins.bool
+    """Observers with `offsets` only: whether to read the whole topic. Partitions that `offsets` does not list, including
+    those that are added later, are then read from their first event. Set it to true when resuming an observer of the
+    whole topic. If absent, it is true if `offsets` lists all partitions with which the topic was created.
+
+    Consumers, and observers without `partition`, `offsets` and `until_end`, always receive added partitions on the same
+    stream.
+    """
     @property
     def offsets(self) -> google.protobuf.internal.containers.ScalarMap[builtins.int, builtins.int]:
         """Observers with START_AT_OFFSET only: the start offset of each partition, instead of `partition` and `offset`. Only
-        these partitions are read.
+        these partitions are read, unless `all_partitions` applies.
         """
 
     @property
     def compressions(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[global___Compression.ValueType]:
         """Observers only: the compression formats that the client can read. The node decompresses batches in other formats."""
+
+    @property
+    def watch(self) -> global___Watch:
+        """Observers of a compacted topic only: ends the stream with OFFSET_TRIMMED if compaction has removed a tombstone
+        that the observer needs. Send an empty message at first, and `SubscribeOpened.watch` when reconnecting.
+        """
 
     def __init__(
         self,
@@ -2401,16 +2684,57 @@ class SubscribeOpen(google.protobuf.message.Message):
         compressions: collections.abc.Iterable[global___Compression.ValueType] | None = ...,
         prefetch: builtins.int = ...,
         prefetch_bytes: builtins.int = ...,
+        watch: global___Watch | None = ...,
         plain: builtins.bool = ...,
         watch_settings: builtins.bool = ...,
         heartbeat_ms: builtins.int = ...,
         topic_id: builtins.int = ...,
+        all_partitions: builtins.bool | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_partition", b"_partition", "partition", b"partition"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_partition", b"_partition", "ack_deadline_ms", b"ack_deadline_ms", "compressions", b"compressions", "credit", b"credit", "filter", b"filter", "group", b"group", "heartbeat_ms", b"heartbeat_ms", "name", b"name", "namespace", b"namespace", "offset", b"offset", "offsets", b"offsets", "partition", b"partition", "plain", b"plain", "prefetch", b"prefetch", "prefetch_bytes", b"prefetch_bytes", "start", b"start", "time_ms", b"time_ms", "topic", b"topic", "topic_id", b"topic_id", "until_end", b"until_end", "watch_settings", b"watch_settings"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_all_partitions", b"_all_partitions", "_partition", b"_partition", "all_partitions", b"all_partitions", "partition", b"partition", "watch", b"watch"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_all_partitions", b"_all_partitions", "_partition", b"_partition", "ack_deadline_ms", b"ack_deadline_ms", "all_partitions", b"all_partitions", "compressions", b"compressions", "credit", b"credit", "filter", b"filter", "group", b"group", "heartbeat_ms", b"heartbeat_ms", "name", b"name", "namespace", b"namespace", "offset", b"offset", "offsets", b"offsets", "partition", b"partition", "plain", b"plain", "prefetch", b"prefetch", "prefetch_bytes", b"prefetch_bytes", "start", b"start", "time_ms", b"time_ms", "topic", b"topic", "topic_id", b"topic_id", "until_end", b"until_end", "watch", b"watch", "watch_settings", b"watch_settings"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_all_partitions", b"_all_partitions"]) -> typing.Literal["all_partitions"] | None: ...
+    @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_partition", b"_partition"]) -> typing.Literal["partition"] | None: ...
 
 global___SubscribeOpen = SubscribeOpen
+
+@typing.final
+class Watch(google.protobuf.message.Message):
+    """The state of an observer that must not miss the deletion of a key."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    @typing.final
+    class DeletionsFromEntry(google.protobuf.message.Message):
+        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: builtins.int
+        VALUE_FIELD_NUMBER: builtins.int
+        key: builtins.int
+        value: builtins.int
+        def __init__(
+            self,
+            *,
+            key: builtins.int = ...,
+            value: builtins.int = ...,
+        ) -> None: ...
+        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+
+    DELETIONS_FROM_FIELD_NUMBER: builtins.int
+    @property
+    def deletions_from(self) -> google.protobuf.internal.containers.ScalarMap[builtins.int, builtins.int]:
+        """For each partition, the first offset at which a tombstone may delete a value that the observer has received."""
+
+    def __init__(
+        self,
+        *,
+        deletions_from: collections.abc.Mapping[builtins.int, builtins.int] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["deletions_from", b"deletions_from"]) -> None: ...
+
+global___Watch = Watch
 
 @typing.final
 class OffsetRange(google.protobuf.message.Message):
@@ -2471,6 +2795,98 @@ class AckFrame(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["continued", b"continued", "ranges", b"ranges", "request_id", b"request_id", "result", b"result"]) -> None: ...
 
 global___AckFrame = AckFrame
+
+@typing.final
+class AckPublishFrame(google.protobuf.message.Message):
+    """Acks that publish events. The outputs of an ack are published exactly once if the ack takes effect, and never
+    otherwise. Requires feature level 4. Send this frame only if `SubscribeOpened.accepts_outputs` is set: an older node
+    ends the stream instead.
+    """
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    REQUEST_ID_FIELD_NUMBER: builtins.int
+    ACKS_FIELD_NUMBER: builtins.int
+    request_id: builtins.int
+    """Echoed in AckAnswer. Must not be 0, and must differ from that of every unanswered ack frame."""
+    @property
+    def acks(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___AckPublish]:
+        """Each ack takes effect or is rejected on its own. Together they have at most 4,096 ranges, 4,096 outputs and 4 MiB
+        of encoded outputs and results.
+        """
+
+    def __init__(
+        self,
+        *,
+        request_id: builtins.int = ...,
+        acks: collections.abc.Iterable[global___AckPublish] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["acks", b"acks", "request_id", b"request_id"]) -> None: ...
+
+global___AckPublishFrame = AckPublishFrame
+
+@typing.final
+class AckPublish(google.protobuf.message.Message):
+    """One ack with its outputs.
+
+    It takes effect only if all of its events are in flight for this consumer. Otherwise `AckAnswer.refused` lists its
+    ranges, and unless the error is OUTCOME_UNKNOWN, this attempt has acked and published nothing. Unlike a plain ack, it
+    fails with FAILED_PRECONDITION if its events are already acked. It is always safe to send it again.
+    """
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    RANGES_FIELD_NUMBER: builtins.int
+    OUTPUTS_FIELD_NUMBER: builtins.int
+    RESULT_FIELD_NUMBER: builtins.int
+    result: builtins.bytes
+    """See `AckFrame.result`."""
+    @property
+    def ranges(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OffsetRange]:
+        """The events to ack, which must be in one partition."""
+
+    @property
+    def outputs(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Output]:
+        """At most 1,000. Outputs with the same topic and key are stored in this order, after those of earlier acks of the
+        partition.
+        """
+
+    def __init__(
+        self,
+        *,
+        ranges: collections.abc.Iterable[global___OffsetRange] | None = ...,
+        outputs: collections.abc.Iterable[global___Output] | None = ...,
+        result: builtins.bytes = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["outputs", b"outputs", "ranges", b"ranges", "result", b"result"]) -> None: ...
+
+global___AckPublish = AckPublish
+
+@typing.final
+class Output(google.protobuf.message.Message):
+    """An event that is published when an ack takes effect. It needs the same permission, quota and schema as a publish."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: builtins.int
+    NAMESPACE_FIELD_NUMBER: builtins.int
+    EVENT_FIELD_NUMBER: builtins.int
+    topic: builtins.str
+    namespace: builtins.str
+    """Defaults to the namespace of the acked event's topic."""
+    @property
+    def event(self) -> global___Event: ...
+    def __init__(
+        self,
+        *,
+        topic: builtins.str = ...,
+        namespace: builtins.str = ...,
+        event: global___Event | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["event", b"event"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["event", b"event", "namespace", b"namespace", "topic", b"topic"]) -> None: ...
+
+global___Output = Output
 
 @typing.final
 class NackFrame(google.protobuf.message.Message):
@@ -2642,8 +3058,12 @@ class SubscribeOpened(google.protobuf.message.Message):
     ACK_DEADLINE_MS_FIELD_NUMBER: builtins.int
     OFFSETS_FIELD_NUMBER: builtins.int
     GROUP_FIELD_NUMBER: builtins.int
+    WATCH_FIELD_NUMBER: builtins.int
+    ACCEPTS_OUTPUTS_FIELD_NUMBER: builtins.int
     ack_deadline_ms: builtins.int
     """The group's ack deadline when the subscription opened, in milliseconds."""
+    accepts_outputs: builtins.bool
+    """Consumers only: the node understands `ack_publish` frames."""
     @property
     def topic(self) -> global___Topic: ...
     @property
@@ -2654,6 +3074,12 @@ class SubscribeOpened(google.protobuf.message.Message):
     def group(self) -> global___Group:
         """Consumers only: the group and its settings."""
 
+    @property
+    def watch(self) -> global___Watch:
+        """With `SubscribeOpen.watch`, the value to send when reconnecting. Absent below feature level 4, where missed
+        deletions are not detected.
+        """
+
     def __init__(
         self,
         *,
@@ -2661,9 +3087,11 @@ class SubscribeOpened(google.protobuf.message.Message):
         ack_deadline_ms: builtins.int = ...,
         offsets: collections.abc.Mapping[builtins.int, builtins.int] | None = ...,
         group: global___Group | None = ...,
+        watch: global___Watch | None = ...,
+        accepts_outputs: builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["group", b"group", "topic", b"topic"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["ack_deadline_ms", b"ack_deadline_ms", "group", b"group", "offsets", b"offsets", "topic", b"topic"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["group", b"group", "topic", b"topic", "watch", b"watch"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["accepts_outputs", b"accepts_outputs", "ack_deadline_ms", b"ack_deadline_ms", "group", b"group", "offsets", b"offsets", "topic", b"topic", "watch", b"watch"]) -> None: ...
 
 global___SubscribeOpened = SubscribeOpened
 

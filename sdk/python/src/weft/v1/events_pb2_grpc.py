@@ -36,6 +36,11 @@ class TopicsStub(object):
                 request_serializer=weft_dot_v1_dot_events__pb2.ConfigureTopicRequest.SerializeToString,
                 response_deserializer=weft_dot_v1_dot_events__pb2.Topic.FromString,
                 )
+        self.TruncateTopic = channel.unary_unary(
+                '/weft.v1.Topics/TruncateTopic',
+                request_serializer=weft_dot_v1_dot_events__pb2.TruncateTopicRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_events__pb2.TruncateTopicResponse.FromString,
+                )
         self.DeleteTopic = channel.unary_unary(
                 '/weft.v1.Topics/DeleteTopic',
                 request_serializer=weft_dot_v1_dot_events__pb2.DeleteTopicRequest.SerializeToString,
@@ -89,7 +94,7 @@ class TopicsServicer(object):
     """
 
     def CreateTopic(self, request, context):
-        """Creates a topic. The partition count cannot be changed later.
+        """Creates a topic.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -111,6 +116,15 @@ class TopicsServicer(object):
 
     def ConfigureTopic(self, request, context):
         """Changes a topic's settings. The owners (shard leaders) of its partitions apply them shortly afterwards.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def TruncateTopic(self, request, context):
+        """Deletes the oldest events of a topic, up to an exact offset, a time or the end. Groups that are behind skip ahead.
+        Returns when the change is committed; after an error, some partitions may be truncated. Requires permission to
+        administer the topic, and feature level 4.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -204,6 +218,11 @@ def add_TopicsServicer_to_server(servicer, server):
                     servicer.ConfigureTopic,
                     request_deserializer=weft_dot_v1_dot_events__pb2.ConfigureTopicRequest.FromString,
                     response_serializer=weft_dot_v1_dot_events__pb2.Topic.SerializeToString,
+            ),
+            'TruncateTopic': grpc.unary_unary_rpc_method_handler(
+                    servicer.TruncateTopic,
+                    request_deserializer=weft_dot_v1_dot_events__pb2.TruncateTopicRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_events__pb2.TruncateTopicResponse.SerializeToString,
             ),
             'DeleteTopic': grpc.unary_unary_rpc_method_handler(
                     servicer.DeleteTopic,
@@ -327,6 +346,23 @@ class Topics(object):
         return grpc.experimental.unary_unary(request, target, '/weft.v1.Topics/ConfigureTopic',
             weft_dot_v1_dot_events__pb2.ConfigureTopicRequest.SerializeToString,
             weft_dot_v1_dot_events__pb2.Topic.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def TruncateTopic(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Topics/TruncateTopic',
+            weft_dot_v1_dot_events__pb2.TruncateTopicRequest.SerializeToString,
+            weft_dot_v1_dot_events__pb2.TruncateTopicResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

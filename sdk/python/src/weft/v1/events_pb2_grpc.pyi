@@ -27,7 +27,7 @@ class TopicsStub:
         weft.v1.events_pb2.CreateTopicRequest,
         weft.v1.events_pb2.Topic,
     ]
-    """Creates a topic. The partition count cannot be changed later."""
+    """Creates a topic."""
 
     DescribeTopic: grpc.UnaryUnaryMultiCallable[
         weft.v1.events_pb2.DescribeTopicRequest,
@@ -46,6 +46,15 @@ class TopicsStub:
         weft.v1.events_pb2.Topic,
     ]
     """Changes a topic's settings. The owners (shard leaders) of its partitions apply them shortly afterwards."""
+
+    TruncateTopic: grpc.UnaryUnaryMultiCallable[
+        weft.v1.events_pb2.TruncateTopicRequest,
+        weft.v1.events_pb2.TruncateTopicResponse,
+    ]
+    """Deletes the oldest events of a topic, up to an exact offset, a time or the end. Groups that are behind skip ahead.
+    Returns when the change is committed; after an error, some partitions may be truncated. Requires permission to
+    administer the topic, and feature level 4.
+    """
 
     DeleteTopic: grpc.UnaryUnaryMultiCallable[
         weft.v1.events_pb2.DeleteTopicRequest,
@@ -116,7 +125,7 @@ class TopicsAsyncStub:
         weft.v1.events_pb2.CreateTopicRequest,
         weft.v1.events_pb2.Topic,
     ]
-    """Creates a topic. The partition count cannot be changed later."""
+    """Creates a topic."""
 
     DescribeTopic: grpc.aio.UnaryUnaryMultiCallable[
         weft.v1.events_pb2.DescribeTopicRequest,
@@ -135,6 +144,15 @@ class TopicsAsyncStub:
         weft.v1.events_pb2.Topic,
     ]
     """Changes a topic's settings. The owners (shard leaders) of its partitions apply them shortly afterwards."""
+
+    TruncateTopic: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.events_pb2.TruncateTopicRequest,
+        weft.v1.events_pb2.TruncateTopicResponse,
+    ]
+    """Deletes the oldest events of a topic, up to an exact offset, a time or the end. Groups that are behind skip ahead.
+    Returns when the change is committed; after an error, some partitions may be truncated. Requires permission to
+    administer the topic, and feature level 4.
+    """
 
     DeleteTopic: grpc.aio.UnaryUnaryMultiCallable[
         weft.v1.events_pb2.DeleteTopicRequest,
@@ -207,7 +225,7 @@ class TopicsServicer(metaclass=abc.ABCMeta):
         request: weft.v1.events_pb2.CreateTopicRequest,
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.events_pb2.Topic, collections.abc.Awaitable[weft.v1.events_pb2.Topic]]:
-        """Creates a topic. The partition count cannot be changed later."""
+        """Creates a topic."""
 
     @abc.abstractmethod
     def DescribeTopic(
@@ -232,6 +250,17 @@ class TopicsServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.events_pb2.Topic, collections.abc.Awaitable[weft.v1.events_pb2.Topic]]:
         """Changes a topic's settings. The owners (shard leaders) of its partitions apply them shortly afterwards."""
+
+    @abc.abstractmethod
+    def TruncateTopic(
+        self,
+        request: weft.v1.events_pb2.TruncateTopicRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.events_pb2.TruncateTopicResponse, collections.abc.Awaitable[weft.v1.events_pb2.TruncateTopicResponse]]:
+        """Deletes the oldest events of a topic, up to an exact offset, a time or the end. Groups that are behind skip ahead.
+        Returns when the change is committed; after an error, some partitions may be truncated. Requires permission to
+        administer the topic, and feature level 4.
+        """
 
     @abc.abstractmethod
     def DeleteTopic(

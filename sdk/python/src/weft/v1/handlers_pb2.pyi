@@ -38,6 +38,11 @@ class _VerdictEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTy
     """The event will be handled asynchronously. Call FinishEvent within the group's ack deadline. Passing ACCEPTED to
     FinishEvent restarts the deadline.
     """
+    VERDICT_PUBLISH: _Verdict.ValueType  # 5
+    """Like HANDLED, and `outputs` are published exactly once if the ack takes effect. They are published as the identity
+    `handler:NAMESPACE/TOPIC`, or as the caller of FinishEvent. If they are rejected, the event is retried. Requires
+    feature level 4; an older node treats this verdict as invalid, and retries the event.
+    """
 
 class Verdict(_Verdict, metaclass=_VerdictEnumTypeWrapper): ...
 
@@ -52,6 +57,11 @@ VERDICT_PARK: Verdict.ValueType  # 3
 VERDICT_ACCEPTED: Verdict.ValueType  # 4
 """The event will be handled asynchronously. Call FinishEvent within the group's ack deadline. Passing ACCEPTED to
 FinishEvent restarts the deadline.
+"""
+VERDICT_PUBLISH: Verdict.ValueType  # 5
+"""Like HANDLED, and `outputs` are published exactly once if the ack takes effect. They are published as the identity
+`handler:NAMESPACE/TOPIC`, or as the caller of FinishEvent. If they are rejected, the event is retried. Requires
+feature level 4; an older node treats this verdict as invalid, and retries the event.
 """
 global___Verdict = Verdict
 
@@ -175,6 +185,7 @@ class HandleResponse(google.protobuf.message.Message):
     DELAY_MS_FIELD_NUMBER: builtins.int
     REASON_FIELD_NUMBER: builtins.int
     RESULT_FIELD_NUMBER: builtins.int
+    OUTPUTS_FIELD_NUMBER: builtins.int
     verdict: global___Verdict.ValueType
     delay_ms: builtins.int
     """With RETRY, the delay before redelivery, in milliseconds. 0 selects the group's backoff."""
@@ -182,7 +193,15 @@ class HandleResponse(google.protobuf.message.Message):
     """With PARK, the reason, which is recorded with the parked event."""
     @property
     def result(self) -> weft.v1.events_pb2.Event:
-        """With HANDLED, a reply to the requester, as in Events.Reply. It is discarded if no client is waiting for it."""
+        """With HANDLED or PUBLISH, a reply to the requester, as in Events.Reply. It is discarded if no client is waiting for
+        it.
+        """
+
+    @property
+    def outputs(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[weft.v1.events_pb2.Output]:
+        """With PUBLISH, the events to publish: at most 1,000 and 4 MiB. With any other verdict, they make the response
+        invalid.
+        """
 
     def __init__(
         self,
@@ -191,9 +210,10 @@ class HandleResponse(google.protobuf.message.Message):
         delay_ms: builtins.int = ...,
         reason: builtins.str = ...,
         result: weft.v1.events_pb2.Event | None = ...,
+        outputs: collections.abc.Iterable[weft.v1.events_pb2.Output] | None = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["result", b"result"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["delay_ms", b"delay_ms", "reason", b"reason", "result", b"result", "verdict", b"verdict"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["delay_ms", b"delay_ms", "outputs", b"outputs", "reason", b"reason", "result", b"result", "verdict", b"verdict"]) -> None: ...
 
 global___HandleResponse = HandleResponse
 

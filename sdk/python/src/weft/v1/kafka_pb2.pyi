@@ -31,7 +31,9 @@ class _KafkaGroupStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper
     KAFKA_GROUP_STATE_PREPARING_REBALANCE: _KafkaGroupState.ValueType  # 2
     """The coordinator is waiting for members to join."""
     KAFKA_GROUP_STATE_COMPLETING_REBALANCE: _KafkaGroupState.ValueType  # 3
-    """The coordinator is waiting for the group leader's assignment."""
+    """The coordinator is waiting for the group leader's assignment or, with `group.protocol=consumer`, for members to hand
+    over partitions.
+    """
     KAFKA_GROUP_STATE_STABLE: _KafkaGroupState.ValueType  # 4
 
 class KafkaGroupState(_KafkaGroupState, metaclass=_KafkaGroupStateEnumTypeWrapper): ...
@@ -42,9 +44,44 @@ KAFKA_GROUP_STATE_EMPTY: KafkaGroupState.ValueType  # 1
 KAFKA_GROUP_STATE_PREPARING_REBALANCE: KafkaGroupState.ValueType  # 2
 """The coordinator is waiting for members to join."""
 KAFKA_GROUP_STATE_COMPLETING_REBALANCE: KafkaGroupState.ValueType  # 3
-"""The coordinator is waiting for the group leader's assignment."""
+"""The coordinator is waiting for the group leader's assignment or, with `group.protocol=consumer`, for members to hand
+over partitions.
+"""
 KAFKA_GROUP_STATE_STABLE: KafkaGroupState.ValueType  # 4
 global___KafkaGroupState = KafkaGroupState
+
+class _KafkaTransactionState:
+    ValueType = typing.NewType("ValueType", builtins.int)
+    V: typing_extensions.TypeAlias = ValueType
+
+class _KafkaTransactionStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_KafkaTransactionState.ValueType], builtins.type):
+    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    KAFKA_TRANSACTION_STATE_UNSPECIFIED: _KafkaTransactionState.ValueType  # 0
+    KAFKA_TRANSACTION_STATE_EMPTY: _KafkaTransactionState.ValueType  # 1
+    """The producer has not begun a transaction."""
+    KAFKA_TRANSACTION_STATE_ONGOING: _KafkaTransactionState.ValueType  # 2
+    """The transaction is open and undecided."""
+    KAFKA_TRANSACTION_STATE_PREPARE_COMMIT: _KafkaTransactionState.ValueType  # 3
+    """The transaction is committed, and some of its partitions or groups have yet to apply that."""
+    KAFKA_TRANSACTION_STATE_PREPARE_ABORT: _KafkaTransactionState.ValueType  # 4
+    """The transaction is aborted, and some of its partitions or groups have yet to apply that."""
+    KAFKA_TRANSACTION_STATE_COMPLETE_COMMIT: _KafkaTransactionState.ValueType  # 5
+    KAFKA_TRANSACTION_STATE_COMPLETE_ABORT: _KafkaTransactionState.ValueType  # 6
+
+class KafkaTransactionState(_KafkaTransactionState, metaclass=_KafkaTransactionStateEnumTypeWrapper): ...
+
+KAFKA_TRANSACTION_STATE_UNSPECIFIED: KafkaTransactionState.ValueType  # 0
+KAFKA_TRANSACTION_STATE_EMPTY: KafkaTransactionState.ValueType  # 1
+"""The producer has not begun a transaction."""
+KAFKA_TRANSACTION_STATE_ONGOING: KafkaTransactionState.ValueType  # 2
+"""The transaction is open and undecided."""
+KAFKA_TRANSACTION_STATE_PREPARE_COMMIT: KafkaTransactionState.ValueType  # 3
+"""The transaction is committed, and some of its partitions or groups have yet to apply that."""
+KAFKA_TRANSACTION_STATE_PREPARE_ABORT: KafkaTransactionState.ValueType  # 4
+"""The transaction is aborted, and some of its partitions or groups have yet to apply that."""
+KAFKA_TRANSACTION_STATE_COMPLETE_COMMIT: KafkaTransactionState.ValueType  # 5
+KAFKA_TRANSACTION_STATE_COMPLETE_ABORT: KafkaTransactionState.ValueType  # 6
+global___KafkaTransactionState = KafkaTransactionState
 
 @typing.final
 class KafkaGroup(google.protobuf.message.Message):
@@ -64,7 +101,9 @@ class KafkaGroup(google.protobuf.message.Message):
     protocol_type: builtins.str
     """"consumer" for consumers. Empty if the group has only committed offsets."""
     protocol: builtins.str
-    """The partition assignor that the members agreed on, such as "range"."""
+    """The partition assignor that the members agreed on, such as "range". If the coordinator assigns the partitions
+    (`group.protocol=consumer`), it is "server/uniform" or "server/range".
+    """
     generation: builtins.int
     """Increases with each rebalance."""
     @property
@@ -324,3 +363,132 @@ class DeleteKafkaGroupResponse(google.protobuf.message.Message):
     ) -> None: ...
 
 global___DeleteKafkaGroupResponse = DeleteKafkaGroupResponse
+
+@typing.final
+class KafkaTransaction(google.protobuf.message.Message):
+    """A transactional ID and its latest transaction."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TRANSACTIONAL_ID_FIELD_NUMBER: builtins.int
+    NAMESPACE_FIELD_NUMBER: builtins.int
+    STATE_FIELD_NUMBER: builtins.int
+    PRODUCER_ID_FIELD_NUMBER: builtins.int
+    PRODUCER_EPOCH_FIELD_NUMBER: builtins.int
+    PRINCIPAL_FIELD_NUMBER: builtins.int
+    TIMEOUT_MS_FIELD_NUMBER: builtins.int
+    STARTED_MS_FIELD_NUMBER: builtins.int
+    AGE_MS_FIELD_NUMBER: builtins.int
+    PARTITIONS_FIELD_NUMBER: builtins.int
+    GROUPS_FIELD_NUMBER: builtins.int
+    transactional_id: builtins.str
+    """The producer's `transactional.id`."""
+    namespace: builtins.str
+    state: global___KafkaTransactionState.ValueType
+    producer_id: builtins.int
+    producer_epoch: builtins.int
+    principal: builtins.str
+    """The only principal that may use the ID. Empty if any may."""
+    timeout_ms: builtins.int
+    """The time after which an undecided transaction is aborted, in milliseconds."""
+    started_ms: builtins.int
+    """When the transaction began, as Unix time in milliseconds. 0 if it is complete."""
+    age_ms: builtins.int
+    """Milliseconds since the transaction began. 0 if it is complete."""
+    @property
+    def partitions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KafkaAssignment]:
+        """The partitions that the transaction writes to, ordered by topic."""
+
+    @property
+    def groups(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The Kafka groups whose offsets the transaction commits."""
+
+    def __init__(
+        self,
+        *,
+        transactional_id: builtins.str = ...,
+        namespace: builtins.str = ...,
+        state: global___KafkaTransactionState.ValueType = ...,
+        producer_id: builtins.int = ...,
+        producer_epoch: builtins.int = ...,
+        principal: builtins.str = ...,
+        timeout_ms: builtins.int = ...,
+        started_ms: builtins.int = ...,
+        age_ms: builtins.int = ...,
+        partitions: collections.abc.Iterable[global___KafkaAssignment] | None = ...,
+        groups: collections.abc.Iterable[builtins.str] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["age_ms", b"age_ms", "groups", b"groups", "namespace", b"namespace", "partitions", b"partitions", "principal", b"principal", "producer_epoch", b"producer_epoch", "producer_id", b"producer_id", "started_ms", b"started_ms", "state", b"state", "timeout_ms", b"timeout_ms", "transactional_id", b"transactional_id"]) -> None: ...
+
+global___KafkaTransaction = KafkaTransaction
+
+@typing.final
+class ListKafkaTransactionsRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: builtins.int
+    ALL_NAMESPACES_FIELD_NUMBER: builtins.int
+    INCLUDE_IDLE_FIELD_NUMBER: builtins.int
+    namespace: builtins.str
+    all_namespaces: builtins.bool
+    """Lists the transactions of all namespaces that the caller may read."""
+    include_idle: builtins.bool
+    """Also lists the transactional IDs that have no transaction in progress."""
+    def __init__(
+        self,
+        *,
+        namespace: builtins.str = ...,
+        all_namespaces: builtins.bool = ...,
+        include_idle: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["all_namespaces", b"all_namespaces", "include_idle", b"include_idle", "namespace", b"namespace"]) -> None: ...
+
+global___ListKafkaTransactionsRequest = ListKafkaTransactionsRequest
+
+@typing.final
+class ListKafkaTransactionsResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TRANSACTIONS_FIELD_NUMBER: builtins.int
+    @property
+    def transactions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KafkaTransaction]: ...
+    def __init__(
+        self,
+        *,
+        transactions: collections.abc.Iterable[global___KafkaTransaction] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["transactions", b"transactions"]) -> None: ...
+
+global___ListKafkaTransactionsResponse = ListKafkaTransactionsResponse
+
+@typing.final
+class AbortKafkaTransactionRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TRANSACTIONAL_ID_FIELD_NUMBER: builtins.int
+    NAMESPACE_FIELD_NUMBER: builtins.int
+    RELEASE_FIELD_NUMBER: builtins.int
+    transactional_id: builtins.str
+    namespace: builtins.str
+    release: builtins.bool
+    """Also lets another principal use the transactional ID. The ID then need not have an open transaction."""
+    def __init__(
+        self,
+        *,
+        transactional_id: builtins.str = ...,
+        namespace: builtins.str = ...,
+        release: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["namespace", b"namespace", "release", b"release", "transactional_id", b"transactional_id"]) -> None: ...
+
+global___AbortKafkaTransactionRequest = AbortKafkaTransactionRequest
+
+@typing.final
+class AbortKafkaTransactionResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___AbortKafkaTransactionResponse = AbortKafkaTransactionResponse

@@ -173,3 +173,102 @@ class KafkaGroups(object):
             weft_dot_v1_dot_kafka__pb2.DeleteKafkaGroupResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+
+class KafkaTransactionsStub(object):
+    """Administration of the transactions of Kafka producers. Requires feature level 4.
+    """
+
+    def __init__(self, channel):
+        """Constructor.
+
+        Args:
+            channel: A grpc.Channel.
+        """
+        self.ListKafkaTransactions = channel.unary_unary(
+                '/weft.v1.KafkaTransactions/ListKafkaTransactions',
+                request_serializer=weft_dot_v1_dot_kafka__pb2.ListKafkaTransactionsRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_kafka__pb2.ListKafkaTransactionsResponse.FromString,
+                )
+        self.AbortKafkaTransaction = channel.unary_unary(
+                '/weft.v1.KafkaTransactions/AbortKafkaTransaction',
+                request_serializer=weft_dot_v1_dot_kafka__pb2.AbortKafkaTransactionRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_kafka__pb2.AbortKafkaTransactionResponse.FromString,
+                )
+
+
+class KafkaTransactionsServicer(object):
+    """Administration of the transactions of Kafka producers. Requires feature level 4.
+    """
+
+    def ListKafkaTransactions(self, request, context):
+        """Lists the Kafka transactions that are not complete, oldest first. Fails if a coordinator does not respond.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AbortKafkaTransaction(self, request, context):
+        """Aborts the open transaction of a transactional ID. Fails with FAILED_PRECONDITION if there is none.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+
+def add_KafkaTransactionsServicer_to_server(servicer, server):
+    rpc_method_handlers = {
+            'ListKafkaTransactions': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListKafkaTransactions,
+                    request_deserializer=weft_dot_v1_dot_kafka__pb2.ListKafkaTransactionsRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_kafka__pb2.ListKafkaTransactionsResponse.SerializeToString,
+            ),
+            'AbortKafkaTransaction': grpc.unary_unary_rpc_method_handler(
+                    servicer.AbortKafkaTransaction,
+                    request_deserializer=weft_dot_v1_dot_kafka__pb2.AbortKafkaTransactionRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_kafka__pb2.AbortKafkaTransactionResponse.SerializeToString,
+            ),
+    }
+    generic_handler = grpc.method_handlers_generic_handler(
+            'weft.v1.KafkaTransactions', rpc_method_handlers)
+    server.add_generic_rpc_handlers((generic_handler,))
+
+
+ # This class is part of an EXPERIMENTAL API.
+class KafkaTransactions(object):
+    """Administration of the transactions of Kafka producers. Requires feature level 4.
+    """
+
+    @staticmethod
+    def ListKafkaTransactions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.KafkaTransactions/ListKafkaTransactions',
+            weft_dot_v1_dot_kafka__pb2.ListKafkaTransactionsRequest.SerializeToString,
+            weft_dot_v1_dot_kafka__pb2.ListKafkaTransactionsResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def AbortKafkaTransaction(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.KafkaTransactions/AbortKafkaTransaction',
+            weft_dot_v1_dot_kafka__pb2.AbortKafkaTransactionRequest.SerializeToString,
+            weft_dot_v1_dot_kafka__pb2.AbortKafkaTransactionResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

@@ -114,3 +114,55 @@ class KafkaGroupsServicer(metaclass=abc.ABCMeta):
         """Deletes a group and its offsets. Fails with FAILED_PRECONDITION if the group has members."""
 
 def add_KafkaGroupsServicer_to_server(servicer: KafkaGroupsServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+
+class KafkaTransactionsStub:
+    """Administration of the transactions of Kafka producers. Requires feature level 4."""
+
+    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
+    ListKafkaTransactions: grpc.UnaryUnaryMultiCallable[
+        weft.v1.kafka_pb2.ListKafkaTransactionsRequest,
+        weft.v1.kafka_pb2.ListKafkaTransactionsResponse,
+    ]
+    """Lists the Kafka transactions that are not complete, oldest first. Fails if a coordinator does not respond."""
+
+    AbortKafkaTransaction: grpc.UnaryUnaryMultiCallable[
+        weft.v1.kafka_pb2.AbortKafkaTransactionRequest,
+        weft.v1.kafka_pb2.AbortKafkaTransactionResponse,
+    ]
+    """Aborts the open transaction of a transactional ID. Fails with FAILED_PRECONDITION if there is none."""
+
+class KafkaTransactionsAsyncStub:
+    """Administration of the transactions of Kafka producers. Requires feature level 4."""
+
+    ListKafkaTransactions: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.kafka_pb2.ListKafkaTransactionsRequest,
+        weft.v1.kafka_pb2.ListKafkaTransactionsResponse,
+    ]
+    """Lists the Kafka transactions that are not complete, oldest first. Fails if a coordinator does not respond."""
+
+    AbortKafkaTransaction: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.kafka_pb2.AbortKafkaTransactionRequest,
+        weft.v1.kafka_pb2.AbortKafkaTransactionResponse,
+    ]
+    """Aborts the open transaction of a transactional ID. Fails with FAILED_PRECONDITION if there is none."""
+
+class KafkaTransactionsServicer(metaclass=abc.ABCMeta):
+    """Administration of the transactions of Kafka producers. Requires feature level 4."""
+
+    @abc.abstractmethod
+    def ListKafkaTransactions(
+        self,
+        request: weft.v1.kafka_pb2.ListKafkaTransactionsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.kafka_pb2.ListKafkaTransactionsResponse, collections.abc.Awaitable[weft.v1.kafka_pb2.ListKafkaTransactionsResponse]]:
+        """Lists the Kafka transactions that are not complete, oldest first. Fails if a coordinator does not respond."""
+
+    @abc.abstractmethod
+    def AbortKafkaTransaction(
+        self,
+        request: weft.v1.kafka_pb2.AbortKafkaTransactionRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.kafka_pb2.AbortKafkaTransactionResponse, collections.abc.Awaitable[weft.v1.kafka_pb2.AbortKafkaTransactionResponse]]:
+        """Aborts the open transaction of a transactional ID. Fails with FAILED_PRECONDITION if there is none."""
+
+def add_KafkaTransactionsServicer_to_server(servicer: KafkaTransactionsServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

@@ -36,6 +36,7 @@ class Policy(google.protobuf.message.Message):
     FAULT_FIELD_NUMBER: builtins.int
     ZONE_PREFERENCE_FIELD_NUMBER: builtins.int
     OWNERSHIP_FIELD_NUMBER: builtins.int
+    DURABLE_FIELD_NUMBER: builtins.int
     method: builtins.str
     """The calls that the policy applies to. Empty for the whole service. For gRPC and Thrift, a method name such as
     "Get" or "shop.Cart/Get". For HTTP, a path prefix with an optional method, such as "/cart" or "POST /cart".
@@ -81,6 +82,10 @@ class Policy(google.protobuf.message.Message):
     def ownership(self) -> global___KeyOwnership:
         """Whole service only, with BALANCE_OWNED."""
 
+    @property
+    def durable(self) -> global___DurableCalls:
+        """Requires feature level 4."""
+
     def __init__(
         self,
         *,
@@ -98,9 +103,10 @@ class Policy(google.protobuf.message.Message):
         fault: global___FaultInjection | None = ...,
         zone_preference: global___ZonePreference | None = ...,
         ownership: global___KeyOwnership | None = ...,
+        durable: global___DurableCalls | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_split_fallback", b"_split_fallback", "circuit_breaker", b"circuit_breaker", "concurrency", b"concurrency", "fault", b"fault", "mirror", b"mirror", "outlier_detection", b"outlier_detection", "ownership", b"ownership", "retry", b"retry", "split_fallback", b"split_fallback", "zone_preference", b"zone_preference"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_split_fallback", b"_split_fallback", "circuit_breaker", b"circuit_breaker", "concurrency", b"concurrency", "fault", b"fault", "header_routes", b"header_routes", "method", b"method", "mirror", b"mirror", "outlier_detection", b"outlier_detection", "ownership", b"ownership", "rate_limits", b"rate_limits", "retry", b"retry", "split", b"split", "split_fallback", b"split_fallback", "timeout_ms", b"timeout_ms", "zone_preference", b"zone_preference"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_split_fallback", b"_split_fallback", "circuit_breaker", b"circuit_breaker", "concurrency", b"concurrency", "durable", b"durable", "fault", b"fault", "mirror", b"mirror", "outlier_detection", b"outlier_detection", "ownership", b"ownership", "retry", b"retry", "split_fallback", b"split_fallback", "zone_preference", b"zone_preference"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_split_fallback", b"_split_fallback", "circuit_breaker", b"circuit_breaker", "concurrency", b"concurrency", "durable", b"durable", "fault", b"fault", "header_routes", b"header_routes", "method", b"method", "mirror", b"mirror", "outlier_detection", b"outlier_detection", "ownership", b"ownership", "rate_limits", b"rate_limits", "retry", b"retry", "split", b"split", "split_fallback", b"split_fallback", "timeout_ms", b"timeout_ms", "zone_preference", b"zone_preference"]) -> None: ...
     def WhichOneof(self, oneof_group: typing.Literal["_split_fallback", b"_split_fallback"]) -> typing.Literal["split_fallback"] | None: ...
 
 global___Policy = Policy
@@ -442,3 +448,50 @@ class KeyOwnership(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["drain_timeout_ms", b"drain_timeout_ms", "serial", b"serial", "slots", b"slots"]) -> None: ...
 
 global___KeyOwnership = KeyOwnership
+
+@typing.final
+class DurableCalls(google.protobuf.message.Message):
+    """Enables idempotency keys and queued calls. A unary call with an `Idempotency-Key` header starts at most once per key
+    within the window, and its retries get the stored response. Calls are queued by `Calls.SubmitCall`, or by the HTTP
+    header `Prefer: respond-async`.
+    """
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    IDEMPOTENCY_WINDOW_MS_FIELD_NUMBER: builtins.int
+    QUEUE_TTL_MS_FIELD_NUMBER: builtins.int
+    QUEUE_DISABLED_FIELD_NUMBER: builtins.int
+    KEYS_MAX_FIELD_NUMBER: builtins.int
+    CALLER_HEADERS_FIELD_NUMBER: builtins.int
+    idempotency_window_ms: builtins.int
+    """How long a key and its response are kept after the call has ended, in milliseconds: 1,000 to 2,592,000,000 (30
+    days). Required.
+    """
+    queue_ttl_ms: builtins.int
+    """How long a queued call may wait before it expires, in milliseconds: 1,000 to 2,592,000,000. 0 selects the default,
+    the idempotency window.
+    """
+    queue_disabled: builtins.bool
+    """Disables queued calls. `Prefer: respond-async` is then left to the instance."""
+    keys_max: builtins.int
+    """Maximum number of keys and queued calls that the service keeps; further ones are rejected with OVERLOADED. 0 selects
+    the default, 2,000,000. The largest value in the service's policies applies to all its methods together.
+    """
+    @property
+    def caller_headers(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Up to 8 headers that identify a caller to the service, in lower case. Calls share a key only if these headers and
+        their principals are equal. Defaults to "authorization".
+        """
+
+    def __init__(
+        self,
+        *,
+        idempotency_window_ms: builtins.int = ...,
+        queue_ttl_ms: builtins.int = ...,
+        queue_disabled: builtins.bool = ...,
+        keys_max: builtins.int = ...,
+        caller_headers: collections.abc.Iterable[builtins.str] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["caller_headers", b"caller_headers", "idempotency_window_ms", b"idempotency_window_ms", "keys_max", b"keys_max", "queue_disabled", b"queue_disabled", "queue_ttl_ms", b"queue_ttl_ms"]) -> None: ...
+
+global___DurableCalls = DurableCalls

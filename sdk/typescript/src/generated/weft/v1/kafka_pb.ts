@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file weft/v1/kafka.proto.
  */
 export const file_weft_v1_kafka: GenFile = /*@__PURE__*/
-  fileDesc("ChN3ZWZ0L3YxL2thZmthLnByb3RvEgd3ZWZ0LnYxIusBCgpLYWZrYUdyb3VwEgwKBG5hbWUYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEicKBXN0YXRlGAMgASgOMhgud2VmdC52MS5LYWZrYUdyb3VwU3RhdGUSFQoNcHJvdG9jb2xfdHlwZRgEIAEoCRIQCghwcm90b2NvbBgFIAEoCRISCgpnZW5lcmF0aW9uGAYgASgFEioKB21lbWJlcnMYByADKAsyGS53ZWZ0LnYxLkthZmthR3JvdXBNZW1iZXISKgoHb2Zmc2V0cxgIIAMoCzIZLndlZnQudjEuS2Fma2FHcm91cE9mZnNldCKRAQoQS2Fma2FHcm91cE1lbWJlchIRCgltZW1iZXJfaWQYASABKAkSEwoLaW5zdGFuY2VfaWQYAiABKAkSEQoJY2xpZW50X2lkGAMgASgJEhMKC2NsaWVudF9ob3N0GAQgASgJEi0KC2Fzc2lnbm1lbnRzGAUgAygLMhgud2VmdC52MS5LYWZrYUFzc2lnbm1lbnQiNAoPS2Fma2FBc3NpZ25tZW50Eg0KBXRvcGljGAEgASgJEhIKCnBhcnRpdGlvbnMYAiADKA0imAEKEEthZmthR3JvdXBPZmZzZXQSDQoFdG9waWMYASABKAkSEQoJcGFydGl0aW9uGAIgASgNEg4KBm9mZnNldBgDIAEoAxIQCghtZXRhZGF0YRgEIAEoCRIXCgplbmRfb2Zmc2V0GAUgASgESACIAQESEAoDbGFnGAYgASgESAGIAQFCDQoLX2VuZF9vZmZzZXRCBgoEX2xhZyJDChZMaXN0S2Fma2FHcm91cHNSZXF1ZXN0EhEKCW5hbWVzcGFjZRgBIAEoCRIWCg5hbGxfbmFtZXNwYWNlcxgCIAEoCCJFChdMaXN0S2Fma2FHcm91cHNSZXNwb25zZRIqCgZncm91cHMYASADKAsyGi53ZWZ0LnYxLkthZmthR3JvdXBTdW1tYXJ5IpUBChFLYWZrYUdyb3VwU3VtbWFyeRIMCgRuYW1lGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRInCgVzdGF0ZRgDIAEoDjIYLndlZnQudjEuS2Fma2FHcm91cFN0YXRlEhUKDXByb3RvY29sX3R5cGUYBCABKAkSDwoHbWVtYmVycxgFIAEoDRIOCgZ0b3BpY3MYBiADKAkiPAoZRGVzY3JpYmVLYWZrYUdyb3VwUmVxdWVzdBIMCgRuYW1lGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCSJqChtTZXRLYWZrYUdyb3VwT2Zmc2V0c1JlcXVlc3QSDAoEbmFtZRgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSKgoHb2Zmc2V0cxgDIAMoCzIZLndlZnQudjEuS2Fma2FHcm91cE9mZnNldCIeChxTZXRLYWZrYUdyb3VwT2Zmc2V0c1Jlc3BvbnNlIjoKF0RlbGV0ZUthZmthR3JvdXBSZXF1ZXN0EgwKBG5hbWUYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJIhoKGERlbGV0ZUthZmthR3JvdXBSZXNwb25zZSrGAQoPS2Fma2FHcm91cFN0YXRlEiEKHUtBRktBX0dST1VQX1NUQVRFX1VOU1BFQ0lGSUVEEAASGwoXS0FGS0FfR1JPVVBfU1RBVEVfRU1QVFkQARIpCiVLQUZLQV9HUk9VUF9TVEFURV9QUkVQQVJJTkdfUkVCQUxBTkNFEAISKgomS0FGS0FfR1JPVVBfU1RBVEVfQ09NUExFVElOR19SRUJBTEFOQ0UQAxIcChhLQUZLQV9HUk9VUF9TVEFURV9TVEFCTEUQBDLwAgoLS2Fma2FHcm91cHMSVAoPTGlzdEthZmthR3JvdXBzEh8ud2VmdC52MS5MaXN0S2Fma2FHcm91cHNSZXF1ZXN0GiAud2VmdC52MS5MaXN0S2Fma2FHcm91cHNSZXNwb25zZRJNChJEZXNjcmliZUthZmthR3JvdXASIi53ZWZ0LnYxLkRlc2NyaWJlS2Fma2FHcm91cFJlcXVlc3QaEy53ZWZ0LnYxLkthZmthR3JvdXASYwoUU2V0S2Fma2FHcm91cE9mZnNldHMSJC53ZWZ0LnYxLlNldEthZmthR3JvdXBPZmZzZXRzUmVxdWVzdBolLndlZnQudjEuU2V0S2Fma2FHcm91cE9mZnNldHNSZXNwb25zZRJXChBEZWxldGVLYWZrYUdyb3VwEiAud2VmdC52MS5EZWxldGVLYWZrYUdyb3VwUmVxdWVzdBohLndlZnQudjEuRGVsZXRlS2Fma2FHcm91cFJlc3BvbnNlQi8KB3dlZnQudjFCCkthZmthUHJvdG9QAVoWd2VmdC5sb2NhbC93ZWZ0L3dlZnR2MWIGcHJvdG8z");
+  fileDesc("ChN3ZWZ0L3YxL2thZmthLnByb3RvEgd3ZWZ0LnYxIusBCgpLYWZrYUdyb3VwEgwKBG5hbWUYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEicKBXN0YXRlGAMgASgOMhgud2VmdC52MS5LYWZrYUdyb3VwU3RhdGUSFQoNcHJvdG9jb2xfdHlwZRgEIAEoCRIQCghwcm90b2NvbBgFIAEoCRISCgpnZW5lcmF0aW9uGAYgASgFEioKB21lbWJlcnMYByADKAsyGS53ZWZ0LnYxLkthZmthR3JvdXBNZW1iZXISKgoHb2Zmc2V0cxgIIAMoCzIZLndlZnQudjEuS2Fma2FHcm91cE9mZnNldCKRAQoQS2Fma2FHcm91cE1lbWJlchIRCgltZW1iZXJfaWQYASABKAkSEwoLaW5zdGFuY2VfaWQYAiABKAkSEQoJY2xpZW50X2lkGAMgASgJEhMKC2NsaWVudF9ob3N0GAQgASgJEi0KC2Fzc2lnbm1lbnRzGAUgAygLMhgud2VmdC52MS5LYWZrYUFzc2lnbm1lbnQiNAoPS2Fma2FBc3NpZ25tZW50Eg0KBXRvcGljGAEgASgJEhIKCnBhcnRpdGlvbnMYAiADKA0imAEKEEthZmthR3JvdXBPZmZzZXQSDQoFdG9waWMYASABKAkSEQoJcGFydGl0aW9uGAIgASgNEg4KBm9mZnNldBgDIAEoAxIQCghtZXRhZGF0YRgEIAEoCRIXCgplbmRfb2Zmc2V0GAUgASgESACIAQESEAoDbGFnGAYgASgESAGIAQFCDQoLX2VuZF9vZmZzZXRCBgoEX2xhZyJDChZMaXN0S2Fma2FHcm91cHNSZXF1ZXN0EhEKCW5hbWVzcGFjZRgBIAEoCRIWCg5hbGxfbmFtZXNwYWNlcxgCIAEoCCJFChdMaXN0S2Fma2FHcm91cHNSZXNwb25zZRIqCgZncm91cHMYASADKAsyGi53ZWZ0LnYxLkthZmthR3JvdXBTdW1tYXJ5IpUBChFLYWZrYUdyb3VwU3VtbWFyeRIMCgRuYW1lGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRInCgVzdGF0ZRgDIAEoDjIYLndlZnQudjEuS2Fma2FHcm91cFN0YXRlEhUKDXByb3RvY29sX3R5cGUYBCABKAkSDwoHbWVtYmVycxgFIAEoDRIOCgZ0b3BpY3MYBiADKAkiPAoZRGVzY3JpYmVLYWZrYUdyb3VwUmVxdWVzdBIMCgRuYW1lGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCSJqChtTZXRLYWZrYUdyb3VwT2Zmc2V0c1JlcXVlc3QSDAoEbmFtZRgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSKgoHb2Zmc2V0cxgDIAMoCzIZLndlZnQudjEuS2Fma2FHcm91cE9mZnNldCIeChxTZXRLYWZrYUdyb3VwT2Zmc2V0c1Jlc3BvbnNlIjoKF0RlbGV0ZUthZmthR3JvdXBSZXF1ZXN0EgwKBG5hbWUYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJIhoKGERlbGV0ZUthZmthR3JvdXBSZXNwb25zZSKkAgoQS2Fma2FUcmFuc2FjdGlvbhIYChB0cmFuc2FjdGlvbmFsX2lkGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRItCgVzdGF0ZRgDIAEoDjIeLndlZnQudjEuS2Fma2FUcmFuc2FjdGlvblN0YXRlEhMKC3Byb2R1Y2VyX2lkGAQgASgEEhYKDnByb2R1Y2VyX2Vwb2NoGAUgASgNEhEKCXByaW5jaXBhbBgGIAEoCRISCgp0aW1lb3V0X21zGAcgASgNEhIKCnN0YXJ0ZWRfbXMYCCABKAMSDgoGYWdlX21zGAkgASgEEiwKCnBhcnRpdGlvbnMYCiADKAsyGC53ZWZ0LnYxLkthZmthQXNzaWdubWVudBIOCgZncm91cHMYCyADKAkiXwocTGlzdEthZmthVHJhbnNhY3Rpb25zUmVxdWVzdBIRCgluYW1lc3BhY2UYASABKAkSFgoOYWxsX25hbWVzcGFjZXMYAiABKAgSFAoMaW5jbHVkZV9pZGxlGAMgASgIIlAKHUxpc3RLYWZrYVRyYW5zYWN0aW9uc1Jlc3BvbnNlEi8KDHRyYW5zYWN0aW9ucxgBIAMoCzIZLndlZnQudjEuS2Fma2FUcmFuc2FjdGlvbiJcChxBYm9ydEthZmthVHJhbnNhY3Rpb25SZXF1ZXN0EhgKEHRyYW5zYWN0aW9uYWxfaWQYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEg8KB3JlbGVhc2UYAyABKAgiHwodQWJvcnRLYWZrYVRyYW5zYWN0aW9uUmVzcG9uc2UqxgEKD0thZmthR3JvdXBTdGF0ZRIhCh1LQUZLQV9HUk9VUF9TVEFURV9VTlNQRUNJRklFRBAAEhsKF0tBRktBX0dST1VQX1NUQVRFX0VNUFRZEAESKQolS0FGS0FfR1JPVVBfU1RBVEVfUFJFUEFSSU5HX1JFQkFMQU5DRRACEioKJktBRktBX0dST1VQX1NUQVRFX0NPTVBMRVRJTkdfUkVCQUxBTkNFEAMSHAoYS0FGS0FfR1JPVVBfU1RBVEVfU1RBQkxFEAQquAIKFUthZmthVHJhbnNhY3Rpb25TdGF0ZRInCiNLQUZLQV9UUkFOU0FDVElPTl9TVEFURV9VTlNQRUNJRklFRBAAEiEKHUtBRktBX1RSQU5TQUNUSU9OX1NUQVRFX0VNUFRZEAESIwofS0FGS0FfVFJBTlNBQ1RJT05fU1RBVEVfT05HT0lORxACEioKJktBRktBX1RSQU5TQUNUSU9OX1NUQVRFX1BSRVBBUkVfQ09NTUlUEAMSKQolS0FGS0FfVFJBTlNBQ1RJT05fU1RBVEVfUFJFUEFSRV9BQk9SVBAEEisKJ0tBRktBX1RSQU5TQUNUSU9OX1NUQVRFX0NPTVBMRVRFX0NPTU1JVBAFEioKJktBRktBX1RSQU5TQUNUSU9OX1NUQVRFX0NPTVBMRVRFX0FCT1JUEAYy8AIKC0thZmthR3JvdXBzElQKD0xpc3RLYWZrYUdyb3VwcxIfLndlZnQudjEuTGlzdEthZmthR3JvdXBzUmVxdWVzdBogLndlZnQudjEuTGlzdEthZmthR3JvdXBzUmVzcG9uc2USTQoSRGVzY3JpYmVLYWZrYUdyb3VwEiIud2VmdC52MS5EZXNjcmliZUthZmthR3JvdXBSZXF1ZXN0GhMud2VmdC52MS5LYWZrYUdyb3VwEmMKFFNldEthZmthR3JvdXBPZmZzZXRzEiQud2VmdC52MS5TZXRLYWZrYUdyb3VwT2Zmc2V0c1JlcXVlc3QaJS53ZWZ0LnYxLlNldEthZmthR3JvdXBPZmZzZXRzUmVzcG9uc2USVwoQRGVsZXRlS2Fma2FHcm91cBIgLndlZnQudjEuRGVsZXRlS2Fma2FHcm91cFJlcXVlc3QaIS53ZWZ0LnYxLkRlbGV0ZUthZmthR3JvdXBSZXNwb25zZTLjAQoRS2Fma2FUcmFuc2FjdGlvbnMSZgoVTGlzdEthZmthVHJhbnNhY3Rpb25zEiUud2VmdC52MS5MaXN0S2Fma2FUcmFuc2FjdGlvbnNSZXF1ZXN0GiYud2VmdC52MS5MaXN0S2Fma2FUcmFuc2FjdGlvbnNSZXNwb25zZRJmChVBYm9ydEthZmthVHJhbnNhY3Rpb24SJS53ZWZ0LnYxLkFib3J0S2Fma2FUcmFuc2FjdGlvblJlcXVlc3QaJi53ZWZ0LnYxLkFib3J0S2Fma2FUcmFuc2FjdGlvblJlc3BvbnNlQi8KB3dlZnQudjFCCkthZmthUHJvdG9QAVoWd2VmdC5sb2NhbC93ZWZ0L3dlZnR2MWIGcHJvdG8z");
 
 /**
  * @generated from message weft.v1.KafkaGroup
@@ -39,7 +39,8 @@ export type KafkaGroup = Message<"weft.v1.KafkaGroup"> & {
   protocolType: string;
 
   /**
-   * The partition assignor that the members agreed on, such as "range".
+   * The partition assignor that the members agreed on, such as "range". If the coordinator assigns the partitions
+   * (`group.protocol=consumer`), it is "server/uniform" or "server/range".
    *
    * @generated from field: string protocol = 5;
    */
@@ -370,6 +371,179 @@ export const DeleteKafkaGroupResponseSchema: GenMessage<DeleteKafkaGroupResponse
   messageDesc(file_weft_v1_kafka, 11);
 
 /**
+ * A transactional ID and its latest transaction.
+ *
+ * @generated from message weft.v1.KafkaTransaction
+ */
+export type KafkaTransaction = Message<"weft.v1.KafkaTransaction"> & {
+  /**
+   * The producer's `transactional.id`.
+   *
+   * @generated from field: string transactional_id = 1;
+   */
+  transactionalId: string;
+
+  /**
+   * @generated from field: string namespace = 2;
+   */
+  namespace: string;
+
+  /**
+   * @generated from field: weft.v1.KafkaTransactionState state = 3;
+   */
+  state: KafkaTransactionState;
+
+  /**
+   * @generated from field: uint64 producer_id = 4;
+   */
+  producerId: bigint;
+
+  /**
+   * @generated from field: uint32 producer_epoch = 5;
+   */
+  producerEpoch: number;
+
+  /**
+   * The only principal that may use the ID. Empty if any may.
+   *
+   * @generated from field: string principal = 6;
+   */
+  principal: string;
+
+  /**
+   * The time after which an undecided transaction is aborted, in milliseconds.
+   *
+   * @generated from field: uint32 timeout_ms = 7;
+   */
+  timeoutMs: number;
+
+  /**
+   * When the transaction began, as Unix time in milliseconds. 0 if it is complete.
+   *
+   * @generated from field: int64 started_ms = 8;
+   */
+  startedMs: bigint;
+
+  /**
+   * Milliseconds since the transaction began. 0 if it is complete.
+   *
+   * @generated from field: uint64 age_ms = 9;
+   */
+  ageMs: bigint;
+
+  /**
+   * The partitions that the transaction writes to, ordered by topic.
+   *
+   * @generated from field: repeated weft.v1.KafkaAssignment partitions = 10;
+   */
+  partitions: KafkaAssignment[];
+
+  /**
+   * The Kafka groups whose offsets the transaction commits.
+   *
+   * @generated from field: repeated string groups = 11;
+   */
+  groups: string[];
+};
+
+/**
+ * Describes the message weft.v1.KafkaTransaction.
+ * Use `create(KafkaTransactionSchema)` to create a new message.
+ */
+export const KafkaTransactionSchema: GenMessage<KafkaTransaction> = /*@__PURE__*/
+  messageDesc(file_weft_v1_kafka, 12);
+
+/**
+ * @generated from message weft.v1.ListKafkaTransactionsRequest
+ */
+export type ListKafkaTransactionsRequest = Message<"weft.v1.ListKafkaTransactionsRequest"> & {
+  /**
+   * @generated from field: string namespace = 1;
+   */
+  namespace: string;
+
+  /**
+   * Lists the transactions of all namespaces that the caller may read.
+   *
+   * @generated from field: bool all_namespaces = 2;
+   */
+  allNamespaces: boolean;
+
+  /**
+   * Also lists the transactional IDs that have no transaction in progress.
+   *
+   * @generated from field: bool include_idle = 3;
+   */
+  includeIdle: boolean;
+};
+
+/**
+ * Describes the message weft.v1.ListKafkaTransactionsRequest.
+ * Use `create(ListKafkaTransactionsRequestSchema)` to create a new message.
+ */
+export const ListKafkaTransactionsRequestSchema: GenMessage<ListKafkaTransactionsRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_kafka, 13);
+
+/**
+ * @generated from message weft.v1.ListKafkaTransactionsResponse
+ */
+export type ListKafkaTransactionsResponse = Message<"weft.v1.ListKafkaTransactionsResponse"> & {
+  /**
+   * @generated from field: repeated weft.v1.KafkaTransaction transactions = 1;
+   */
+  transactions: KafkaTransaction[];
+};
+
+/**
+ * Describes the message weft.v1.ListKafkaTransactionsResponse.
+ * Use `create(ListKafkaTransactionsResponseSchema)` to create a new message.
+ */
+export const ListKafkaTransactionsResponseSchema: GenMessage<ListKafkaTransactionsResponse> = /*@__PURE__*/
+  messageDesc(file_weft_v1_kafka, 14);
+
+/**
+ * @generated from message weft.v1.AbortKafkaTransactionRequest
+ */
+export type AbortKafkaTransactionRequest = Message<"weft.v1.AbortKafkaTransactionRequest"> & {
+  /**
+   * @generated from field: string transactional_id = 1;
+   */
+  transactionalId: string;
+
+  /**
+   * @generated from field: string namespace = 2;
+   */
+  namespace: string;
+
+  /**
+   * Also lets another principal use the transactional ID. The ID then need not have an open transaction.
+   *
+   * @generated from field: bool release = 3;
+   */
+  release: boolean;
+};
+
+/**
+ * Describes the message weft.v1.AbortKafkaTransactionRequest.
+ * Use `create(AbortKafkaTransactionRequestSchema)` to create a new message.
+ */
+export const AbortKafkaTransactionRequestSchema: GenMessage<AbortKafkaTransactionRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_kafka, 15);
+
+/**
+ * @generated from message weft.v1.AbortKafkaTransactionResponse
+ */
+export type AbortKafkaTransactionResponse = Message<"weft.v1.AbortKafkaTransactionResponse"> & {
+};
+
+/**
+ * Describes the message weft.v1.AbortKafkaTransactionResponse.
+ * Use `create(AbortKafkaTransactionResponseSchema)` to create a new message.
+ */
+export const AbortKafkaTransactionResponseSchema: GenMessage<AbortKafkaTransactionResponse> = /*@__PURE__*/
+  messageDesc(file_weft_v1_kafka, 16);
+
+/**
  * @generated from enum weft.v1.KafkaGroupState
  */
 export enum KafkaGroupState {
@@ -393,7 +567,8 @@ export enum KafkaGroupState {
   PREPARING_REBALANCE = 2,
 
   /**
-   * The coordinator is waiting for the group leader's assignment.
+   * The coordinator is waiting for the group leader's assignment or, with `group.protocol=consumer`, for members to hand
+   * over partitions.
    *
    * @generated from enum value: KAFKA_GROUP_STATE_COMPLETING_REBALANCE = 3;
    */
@@ -410,6 +585,60 @@ export enum KafkaGroupState {
  */
 export const KafkaGroupStateSchema: GenEnum<KafkaGroupState> = /*@__PURE__*/
   enumDesc(file_weft_v1_kafka, 0);
+
+/**
+ * @generated from enum weft.v1.KafkaTransactionState
+ */
+export enum KafkaTransactionState {
+  /**
+   * @generated from enum value: KAFKA_TRANSACTION_STATE_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED = 0,
+
+  /**
+   * The producer has not begun a transaction.
+   *
+   * @generated from enum value: KAFKA_TRANSACTION_STATE_EMPTY = 1;
+   */
+  EMPTY = 1,
+
+  /**
+   * The transaction is open and undecided.
+   *
+   * @generated from enum value: KAFKA_TRANSACTION_STATE_ONGOING = 2;
+   */
+  ONGOING = 2,
+
+  /**
+   * The transaction is committed, and some of its partitions or groups have yet to apply that.
+   *
+   * @generated from enum value: KAFKA_TRANSACTION_STATE_PREPARE_COMMIT = 3;
+   */
+  PREPARE_COMMIT = 3,
+
+  /**
+   * The transaction is aborted, and some of its partitions or groups have yet to apply that.
+   *
+   * @generated from enum value: KAFKA_TRANSACTION_STATE_PREPARE_ABORT = 4;
+   */
+  PREPARE_ABORT = 4,
+
+  /**
+   * @generated from enum value: KAFKA_TRANSACTION_STATE_COMPLETE_COMMIT = 5;
+   */
+  COMPLETE_COMMIT = 5,
+
+  /**
+   * @generated from enum value: KAFKA_TRANSACTION_STATE_COMPLETE_ABORT = 6;
+   */
+  COMPLETE_ABORT = 6,
+}
+
+/**
+ * Describes the enum weft.v1.KafkaTransactionState.
+ */
+export const KafkaTransactionStateSchema: GenEnum<KafkaTransactionState> = /*@__PURE__*/
+  enumDesc(file_weft_v1_kafka, 1);
 
 /**
  * Administration of the consumer groups of Kafka clients. Unlike a Weft consumer group, a Kafka group can span topics,
@@ -460,4 +689,33 @@ export const KafkaGroups: GenService<{
   },
 }> = /*@__PURE__*/
   serviceDesc(file_weft_v1_kafka, 0);
+
+/**
+ * Administration of the transactions of Kafka producers. Requires feature level 4.
+ *
+ * @generated from service weft.v1.KafkaTransactions
+ */
+export const KafkaTransactions: GenService<{
+  /**
+   * Lists the Kafka transactions that are not complete, oldest first. Fails if a coordinator does not respond.
+   *
+   * @generated from rpc weft.v1.KafkaTransactions.ListKafkaTransactions
+   */
+  listKafkaTransactions: {
+    methodKind: "unary";
+    input: typeof ListKafkaTransactionsRequestSchema;
+    output: typeof ListKafkaTransactionsResponseSchema;
+  },
+  /**
+   * Aborts the open transaction of a transactional ID. Fails with FAILED_PRECONDITION if there is none.
+   *
+   * @generated from rpc weft.v1.KafkaTransactions.AbortKafkaTransaction
+   */
+  abortKafkaTransaction: {
+    methodKind: "unary";
+    input: typeof AbortKafkaTransactionRequestSchema;
+    output: typeof AbortKafkaTransactionResponseSchema;
+  },
+}> = /*@__PURE__*/
+  serviceDesc(file_weft_v1_kafka, 1);
 

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file weft/v1/policies.proto.
  */
 export const file_weft_v1_policies: GenFile = /*@__PURE__*/
-  fileDesc("ChZ3ZWZ0L3YxL3BvbGljaWVzLnByb3RvEgd3ZWZ0LnYxIrkECgZQb2xpY3kSDgoGbWV0aG9kGAEgASgJEjQKEW91dGxpZXJfZGV0ZWN0aW9uGAIgASgLMhkud2VmdC52MS5PdXRsaWVyRGV0ZWN0aW9uEiMKBXJldHJ5GAMgASgLMhQud2VmdC52MS5SZXRyeVBvbGljeRISCgp0aW1lb3V0X21zGAQgASgNEi4KC2NvbmN1cnJlbmN5GAUgASgLMhkud2VmdC52MS5Db25jdXJyZW5jeUxpbWl0EjAKD2NpcmN1aXRfYnJlYWtlchgGIAEoCzIXLndlZnQudjEuQ2lyY3VpdEJyZWFrZXISJwoLcmF0ZV9saW1pdHMYByADKAsyEi53ZWZ0LnYxLlJhdGVMaW1pdBIjCgVzcGxpdBgIIAMoCzIULndlZnQudjEuU3BsaXRUYXJnZXQSGwoOc3BsaXRfZmFsbGJhY2sYDiABKAhIAIgBARIrCg1oZWFkZXJfcm91dGVzGAkgAygLMhQud2VmdC52MS5IZWFkZXJSb3V0ZRIfCgZtaXJyb3IYCiABKAsyDy53ZWZ0LnYxLk1pcnJvchImCgVmYXVsdBgLIAEoCzIXLndlZnQudjEuRmF1bHRJbmplY3Rpb24SMAoPem9uZV9wcmVmZXJlbmNlGAwgASgLMhcud2VmdC52MS5ab25lUHJlZmVyZW5jZRIoCglvd25lcnNoaXAYDSABKAsyFS53ZWZ0LnYxLktleU93bmVyc2hpcEIRCg9fc3BsaXRfZmFsbGJhY2sijQEKEE91dGxpZXJEZXRlY3Rpb24SEAoIZGlzYWJsZWQYASABKAgSHAoUY29uc2VjdXRpdmVfZmFpbHVyZXMYAiABKA0SEwoLZWplY3Rpb25fbXMYAyABKA0SFwoPZWplY3Rpb25fbXNfbWF4GAQgASgNEhsKE2VqZWN0ZWRfcGVyY2VudF9tYXgYBSABKA0ifQoLUmV0cnlQb2xpY3kSFAoMYXR0ZW1wdHNfbWF4GAEgASgNEhAKCHN0YXR1c2VzGAIgAygJEhoKEmF0dGVtcHRfdGltZW91dF9tcxgDIAEoDRISCgpiYWNrb2ZmX21zGAQgASgNEhYKDmhlZGdlX2FmdGVyX21zGAUgASgNIj8KEENvbmN1cnJlbmN5TGltaXQSFgoOY29uY3VycmVudF9tYXgYASABKA0SEwoLcGVuZGluZ19tYXgYAiABKA0iTQoOQ2lyY3VpdEJyZWFrZXISFwoPZmFpbHVyZV9wZXJjZW50GAEgASgNEhEKCWNhbGxzX21pbhgCIAEoDRIPCgdvcGVuX21zGAMgASgNIjUKCVJhdGVMaW1pdBIYChBjYWxsc19wZXJfc2Vjb25kGAEgASgNEg4KBmNhbGxlchgCIAEoCSJqCgZTdWJzZXQSLwoIbWV0YWRhdGEYASADKAsyHS53ZWZ0LnYxLlN1YnNldC5NZXRhZGF0YUVudHJ5Gi8KDU1ldGFkYXRhRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASI/CgtTcGxpdFRhcmdldBIfCgZzdWJzZXQYASABKAsyDy53ZWZ0LnYxLlN1YnNldBIPCgdwZXJjZW50GAIgASgNIk0KC0hlYWRlclJvdXRlEg4KBmhlYWRlchgBIAEoCRINCgV2YWx1ZRgCIAEoCRIfCgZzdWJzZXQYAyABKAsyDy53ZWZ0LnYxLlN1YnNldCI6CgZNaXJyb3ISHwoGc3Vic2V0GAEgASgLMg8ud2VmdC52MS5TdWJzZXQSDwoHcGVyY2VudBgCIAEoDSJkCg5GYXVsdEluamVjdGlvbhIQCghkZWxheV9tcxgBIAEoDRIVCg1kZWxheV9wZXJjZW50GAIgASgNEhUKDWFib3J0X3BlcmNlbnQYAyABKA0SEgoKZXhwaXJlc19tcxgEIAEoAyIvCg5ab25lUHJlZmVyZW5jZRIdChVhdmFpbGFibGVfcGVyY2VudF9taW4YASABKA0iRwoMS2V5T3duZXJzaGlwEg4KBnNlcmlhbBgBIAEoCBINCgVzbG90cxgCIAEoDRIYChBkcmFpbl90aW1lb3V0X21zGAMgASgNQjIKB3dlZnQudjFCDVBvbGljaWVzUHJvdG9QAVoWd2VmdC5sb2NhbC93ZWZ0L3dlZnR2MWIGcHJvdG8z");
+  fileDesc("ChZ3ZWZ0L3YxL3BvbGljaWVzLnByb3RvEgd3ZWZ0LnYxIuEECgZQb2xpY3kSDgoGbWV0aG9kGAEgASgJEjQKEW91dGxpZXJfZGV0ZWN0aW9uGAIgASgLMhkud2VmdC52MS5PdXRsaWVyRGV0ZWN0aW9uEiMKBXJldHJ5GAMgASgLMhQud2VmdC52MS5SZXRyeVBvbGljeRISCgp0aW1lb3V0X21zGAQgASgNEi4KC2NvbmN1cnJlbmN5GAUgASgLMhkud2VmdC52MS5Db25jdXJyZW5jeUxpbWl0EjAKD2NpcmN1aXRfYnJlYWtlchgGIAEoCzIXLndlZnQudjEuQ2lyY3VpdEJyZWFrZXISJwoLcmF0ZV9saW1pdHMYByADKAsyEi53ZWZ0LnYxLlJhdGVMaW1pdBIjCgVzcGxpdBgIIAMoCzIULndlZnQudjEuU3BsaXRUYXJnZXQSGwoOc3BsaXRfZmFsbGJhY2sYDiABKAhIAIgBARIrCg1oZWFkZXJfcm91dGVzGAkgAygLMhQud2VmdC52MS5IZWFkZXJSb3V0ZRIfCgZtaXJyb3IYCiABKAsyDy53ZWZ0LnYxLk1pcnJvchImCgVmYXVsdBgLIAEoCzIXLndlZnQudjEuRmF1bHRJbmplY3Rpb24SMAoPem9uZV9wcmVmZXJlbmNlGAwgASgLMhcud2VmdC52MS5ab25lUHJlZmVyZW5jZRIoCglvd25lcnNoaXAYDSABKAsyFS53ZWZ0LnYxLktleU93bmVyc2hpcBImCgdkdXJhYmxlGA8gASgLMhUud2VmdC52MS5EdXJhYmxlQ2FsbHNCEQoPX3NwbGl0X2ZhbGxiYWNrIo0BChBPdXRsaWVyRGV0ZWN0aW9uEhAKCGRpc2FibGVkGAEgASgIEhwKFGNvbnNlY3V0aXZlX2ZhaWx1cmVzGAIgASgNEhMKC2VqZWN0aW9uX21zGAMgASgNEhcKD2VqZWN0aW9uX21zX21heBgEIAEoDRIbChNlamVjdGVkX3BlcmNlbnRfbWF4GAUgASgNIn0KC1JldHJ5UG9saWN5EhQKDGF0dGVtcHRzX21heBgBIAEoDRIQCghzdGF0dXNlcxgCIAMoCRIaChJhdHRlbXB0X3RpbWVvdXRfbXMYAyABKA0SEgoKYmFja29mZl9tcxgEIAEoDRIWCg5oZWRnZV9hZnRlcl9tcxgFIAEoDSI/ChBDb25jdXJyZW5jeUxpbWl0EhYKDmNvbmN1cnJlbnRfbWF4GAEgASgNEhMKC3BlbmRpbmdfbWF4GAIgASgNIk0KDkNpcmN1aXRCcmVha2VyEhcKD2ZhaWx1cmVfcGVyY2VudBgBIAEoDRIRCgljYWxsc19taW4YAiABKA0SDwoHb3Blbl9tcxgDIAEoDSI1CglSYXRlTGltaXQSGAoQY2FsbHNfcGVyX3NlY29uZBgBIAEoDRIOCgZjYWxsZXIYAiABKAkiagoGU3Vic2V0Ei8KCG1ldGFkYXRhGAEgAygLMh0ud2VmdC52MS5TdWJzZXQuTWV0YWRhdGFFbnRyeRovCg1NZXRhZGF0YUVudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiPwoLU3BsaXRUYXJnZXQSHwoGc3Vic2V0GAEgASgLMg8ud2VmdC52MS5TdWJzZXQSDwoHcGVyY2VudBgCIAEoDSJNCgtIZWFkZXJSb3V0ZRIOCgZoZWFkZXIYASABKAkSDQoFdmFsdWUYAiABKAkSHwoGc3Vic2V0GAMgASgLMg8ud2VmdC52MS5TdWJzZXQiOgoGTWlycm9yEh8KBnN1YnNldBgBIAEoCzIPLndlZnQudjEuU3Vic2V0Eg8KB3BlcmNlbnQYAiABKA0iZAoORmF1bHRJbmplY3Rpb24SEAoIZGVsYXlfbXMYASABKA0SFQoNZGVsYXlfcGVyY2VudBgCIAEoDRIVCg1hYm9ydF9wZXJjZW50GAMgASgNEhIKCmV4cGlyZXNfbXMYBCABKAMiLwoOWm9uZVByZWZlcmVuY2USHQoVYXZhaWxhYmxlX3BlcmNlbnRfbWluGAEgASgNIkcKDEtleU93bmVyc2hpcBIOCgZzZXJpYWwYASABKAgSDQoFc2xvdHMYAiABKA0SGAoQZHJhaW5fdGltZW91dF9tcxgDIAEoDSKFAQoMRHVyYWJsZUNhbGxzEh0KFWlkZW1wb3RlbmN5X3dpbmRvd19tcxgBIAEoDRIUCgxxdWV1ZV90dGxfbXMYAiABKA0SFgoOcXVldWVfZGlzYWJsZWQYAyABKAgSEAoIa2V5c19tYXgYBCABKA0SFgoOY2FsbGVyX2hlYWRlcnMYBSADKAlCMgoHd2VmdC52MUINUG9saWNpZXNQcm90b1ABWhZ3ZWZ0LmxvY2FsL3dlZnQvd2VmdHYxYgZwcm90bzM");
 
 /**
  * Call settings of a service, or of some of its methods. All of them require at least feature level 3.
@@ -109,6 +109,13 @@ export type Policy = Message<"weft.v1.Policy"> & {
    * @generated from field: weft.v1.KeyOwnership ownership = 13;
    */
   ownership?: KeyOwnership | undefined;
+
+  /**
+   * Requires feature level 4.
+   *
+   * @generated from field: weft.v1.DurableCalls durable = 15;
+   */
+  durable?: DurableCalls | undefined;
 };
 
 /**
@@ -512,4 +519,59 @@ export type KeyOwnership = Message<"weft.v1.KeyOwnership"> & {
  */
 export const KeyOwnershipSchema: GenMessage<KeyOwnership> = /*@__PURE__*/
   messageDesc(file_weft_v1_policies, 12);
+
+/**
+ * Enables idempotency keys and queued calls. A unary call with an `Idempotency-Key` header starts at most once per key
+ * within the window, and its retries get the stored response. Calls are queued by `Calls.SubmitCall`, or by the HTTP
+ * header `Prefer: respond-async`.
+ *
+ * @generated from message weft.v1.DurableCalls
+ */
+export type DurableCalls = Message<"weft.v1.DurableCalls"> & {
+  /**
+   * How long a key and its response are kept after the call has ended, in milliseconds: 1,000 to 2,592,000,000 (30
+   * days). Required.
+   *
+   * @generated from field: uint32 idempotency_window_ms = 1;
+   */
+  idempotencyWindowMs: number;
+
+  /**
+   * How long a queued call may wait before it expires, in milliseconds: 1,000 to 2,592,000,000. 0 selects the default,
+   * the idempotency window.
+   *
+   * @generated from field: uint32 queue_ttl_ms = 2;
+   */
+  queueTtlMs: number;
+
+  /**
+   * Disables queued calls. `Prefer: respond-async` is then left to the instance.
+   *
+   * @generated from field: bool queue_disabled = 3;
+   */
+  queueDisabled: boolean;
+
+  /**
+   * Maximum number of keys and queued calls that the service keeps; further ones are rejected with OVERLOADED. 0 selects
+   * the default, 2,000,000. The largest value in the service's policies applies to all its methods together.
+   *
+   * @generated from field: uint32 keys_max = 4;
+   */
+  keysMax: number;
+
+  /**
+   * Up to 8 headers that identify a caller to the service, in lower case. Calls share a key only if these headers and
+   * their principals are equal. Defaults to "authorization".
+   *
+   * @generated from field: repeated string caller_headers = 5;
+   */
+  callerHeaders: string[];
+};
+
+/**
+ * Describes the message weft.v1.DurableCalls.
+ * Use `create(DurableCallsSchema)` to create a new message.
+ */
+export const DurableCallsSchema: GenMessage<DurableCalls> = /*@__PURE__*/
+  messageDesc(file_weft_v1_policies, 13);
 
