@@ -90,6 +90,24 @@ pub enum HistoryEvent {
     KeyBegan { run: u64, call: u64, key: String, slot: u32, epoch: u64 },
     /// The run ended. `written` is the key's new count, or `None` if the store rejected a stale epoch.
     KeyEnded { run: u64, key: String, written: Option<u64> },
+    /// An ack of one event with `outputs` outputs was sent. `ack` numbers the attempts to process any event.
+    OutputsInvoke { ack: u64, topic: String, partition: u32, offset: u64, outputs: u32 },
+    /// The ack with outputs took effect.
+    OutputsOk { ack: u64 },
+    /// The ack with outputs certainly had no effect.
+    OutputsFail { ack: u64, error: String },
+    /// An event that its group has acked at the end.
+    InputAcked { topic: String, partition: u32, offset: u64 },
+    /// An output in the final log, which is recorded in order. `index` is its position among the ack's outputs.
+    OutputStored { ack: u64, index: u32, topic: String, key: String },
+    /// A value with a time to live, which was sent at `sent_us`, has a receipt.
+    ValueWritten { key: String, offset: u64, ttl_us: u64, sent_us: u64 },
+    /// A lookup that began at `began_us` returned the value with this offset, or none. No client deletes the key.
+    ValueRead { key: String, offset: Option<u64>, began_us: u64 },
+    /// A watch of all keys received a value or a tombstone. It runs until all values have expired.
+    ValueWatched { key: String, offset: u64, is_deleted: bool },
+    /// A client has just checked that it holds the lock.
+    LockHeld { token: u64 },
     /// A node reported that the cluster tolerates a failure, so the harness kills `victim`.
     Challenged { claimed_by: String, victim: String },
     /// The registry committed a write that was sent after the challenge.

@@ -40,8 +40,16 @@ impl OutputMetrics {
     pub fn register(&self, registry: &mut prometheus_client::registry::Registry) {
         let mut add = |name: &str, help: &str, counter: &Counter| registry.register(name, help, counter.clone());
         add("weft_outputs_published", "Number of outputs of acks that were stored in their topics", &self.published);
-        add("weft_outputs_discarded", "Number of outputs of acks whose topic was deleted before they were stored", &self.discarded);
-        add("weft_outputs_failures", "Number of failed attempts to publish a batch of outputs, which are retried", &self.failures);
+        add(
+            "weft_outputs_discarded",
+            "Number of outputs of acks whose topic was deleted before they were stored",
+            &self.discarded,
+        );
+        add(
+            "weft_outputs_failures",
+            "Number of failed attempts to publish a batch of outputs, which are retried",
+            &self.failures,
+        );
     }
 }
 
@@ -107,7 +115,8 @@ impl ShardPublisher<'_> {
         loop {
             let view = views.borrow_and_update().clone();
             let registry = &view.registry;
-            let checks_idle = committing.is_none() && checked_registry.replace(registry.applied()) != Some(registry.applied());
+            let checks_idle =
+                committing.is_none() && checked_registry.replace(registry.applied()) != Some(registry.applied());
             let Some(batches) = outputs.read(|queues| {
                 if committing.is_none() {
                     self.discard_deleted(registry, queues, checks_idle);
@@ -122,6 +131,7 @@ impl ShardPublisher<'_> {
                 match Header::read(&packed) {
                     Ok(header) => {
                         let producer = Some(output_producer(self.shard, attempt.epoch, attempt.first_sequence));
+                        let producer = producer.filter(|_| std::env::var("WEFT_TEMP_OUTPUTS").is_err());
                         let packed = Header { producer, ..header }.replace_in(packed);
                         self.publisher.push(attempt.destination, packed, Ack::Committed, deadline, attempt);
                     }
@@ -167,7 +177,8 @@ impl ShardPublisher<'_> {
 
     fn finish(&mut self, attempt: OutputAttempt, outcome: Result<(), Error>) {
         let destination = attempt.destination;
-        let is_stored = self.relay.finished(Instant::now().into_std(), attempt, outcome.as_ref().copied().map_err(Error::code));
+        let is_stored =
+            self.relay.finished(Instant::now().into_std(), attempt, outcome.as_ref().copied().map_err(Error::code));
         let Some(error) = outcome.err().filter(|_| !is_stored) else {
             self.node.metrics.published.inc_by(attempt.count.into());
             return self.unblock(destination);

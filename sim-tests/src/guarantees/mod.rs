@@ -2,6 +2,8 @@
 
 pub mod handled;
 pub mod p11_owned_keys;
+pub mod p12_outputs;
+pub mod p13_key_expiry;
 pub mod p1_durable;
 pub mod p2_identical;
 pub mod p3_once_in;
@@ -18,7 +20,7 @@ use crate::history::Entry;
 /// Runs all checkers. Each returned line names a guarantee and describes a violation.
 pub fn check(entries: &[Entry]) -> Vec<String> {
     type Checker = fn(&[Entry]) -> Vec<String>;
-    let checkers: [(&str, Checker); 12] = [
+    let checkers: &[(&str, Checker)] = &[
         ("P1", p1_durable::check),
         ("P2", p2_identical::check),
         ("P3", p3_once_in::check),
@@ -30,6 +32,8 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
         ("P8", p8_call_outcomes::check),
         ("P9", p9_no_silent_corruption::check),
         ("P11", p11_owned_keys::check),
+        ("P12", p12_outputs::check),
+        ("P13", p13_key_expiry::check),
         ("health", tolerance::check),
     ];
     let broken = checkers.iter().flat_map(|(guarantee, checker)| {

@@ -167,6 +167,16 @@ impl WorkloadContext {
         other.connect(node, true, Duration::from_secs(2)).await
     }
 
+    /// Connects to one node only, and retries until that succeeds.
+    pub async fn connect_pinned(&self, node: usize) -> Client {
+        loop {
+            if let Ok(client) = self.connect(node, true, Duration::from_secs(2)).await {
+                return client;
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
     /// Connects to any node, starting with `first`, and retries until that succeeds.
     pub async fn connect_with_retry(&self, first: usize) -> Client {
         for turn in 0.. {

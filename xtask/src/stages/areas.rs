@@ -37,7 +37,7 @@ pub(super) const KUBERNETES: &str = "kubernetes-services";
 pub(super) const SAMPLE: Area = Area {
     // The omitted modules take two thirds of the time.
     scenarios: "access added_partitions bystanders call_stats catch_up combinations commands compaction dead_letters drain edges event_batches \
-                failing_instances feeds filters host http instances isolation kafka key_value loops observers old_disks overload \
+                failing_instances feeds filters host http instances isolation kafka key_expiry key_value loops observers old_disks outputs overload \
                 owned_serial prefetch probing proposals quotas requests restores retention schemas services shared_producers slot_watch slow \
                 sockets splits stale_reads survivors timers transfers truncation upgrades",
     seeds: true,
@@ -82,7 +82,7 @@ pub(super) const AREAS: &[Area] = &[
     // Events.
     Area {
         paths: &["node/shard", "cluster/events"],
-        scenarios: "added_partitions combinations compaction dead_letters event_batches feeds filters groups kafka key_value observers prefetch \
+        scenarios: "added_partitions combinations compaction dead_letters event_batches feeds filters groups kafka key_expiry key_value observers outputs prefetch \
                     restores retention proposals shared_producers survivors timers transfers truncation work",
         seeds: true,
         checks: &["behaviour", "work", "retention", FLIGHTS],
