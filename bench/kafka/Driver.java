@@ -37,6 +37,10 @@ public class Driver {
                 case "produce" -> ProducerPerformance.main(new String[] {
                     "--topic", topic, "--num-records", words[3], "--record-size", words[4], "--throughput", "-1",
                     "--producer-props", "bootstrap.servers=" + servers, "acks=all"});
+                case "transact" -> ProducerPerformance.main(new String[] {
+                    "--topic", topic, "--num-records", words[3], "--record-size", words[4], "--throughput", "-1",
+                    "--transactional-id", topic, "--transaction-duration-ms", "100",
+                    "--producer-props", "bootstrap.servers=" + servers, "acks=all"});
                 case "consume" -> ConsumerPerformance.main(new String[] {
                     "--bootstrap-server", servers, "--topic", topic, "--messages", words[3], "--timeout", "60000"});
                 case "kill" -> result = killLeader(servers, topic, words[3].split(","));

@@ -36,9 +36,15 @@ impl KafkaDriver {
         self.run("delete", topic, "").await.map(drop)
     }
 
-    /// Runs `ProducerPerformance`, and returns its records per second.
-    pub(super) async fn produce(&mut self, topic: &BenchTopic, records: u64, record_bytes: usize) -> Result<f64> {
-        let (output, _) = self.run("produce", topic, &format!("{records} {record_bytes}")).await?;
+    /// Runs `ProducerPerformance` with the command `produce` or `transact`, and returns its records per second.
+    pub(super) async fn produce(
+        &mut self,
+        command: &str,
+        topic: &BenchTopic,
+        records: u64,
+        record_bytes: usize,
+    ) -> Result<f64> {
+        let (output, _) = self.run(command, topic, &format!("{records} {record_bytes}")).await?;
         produce_rate(&output, records).with_context(|| format!("ProducerPerformance printed {output:#?}"))
     }
 

@@ -31,6 +31,9 @@ pub(crate) struct Args {
     /// Use fewer and shorter rounds, and finish in about 10 minutes.
     #[arg(long)]
     quick: bool,
+    /// Measure only a transactional producer that commits every 100 ms.
+    #[arg(long, conflicts_with = "kills")]
+    transactions: bool,
     /// Records of 128 bytes per run. Runs with 1 KiB use a fifth. Default: 3,000,000, or 750,000 with --quick.
     #[arg(long, value_parser = clap::value_parser!(u64).range(5..))]
     records: Option<u64>,
@@ -69,6 +72,8 @@ impl System {
 enum Operation {
     Produce,
     Fetch,
+    /// Produces in transactions.
+    Transact,
 }
 
 impl Operation {
@@ -76,6 +81,7 @@ impl Operation {
         match self {
             Operation::Produce => "produce",
             Operation::Fetch => "fetch",
+            Operation::Transact => "produce in transactions",
         }
     }
 }
@@ -105,7 +111,9 @@ impl KafkaBench {
     async fn measure(&mut self, args: &Args) -> Result<()> {
         let records = args.records.unwrap_or(if args.quick { 750_000 } else { 3_000_000 });
         let rounds = args.rounds.unwrap_or(if args.quick { 3 } else { 5 });
-        let kills = args.kills.unwrap_or(if args.quick { 3 } else { 9 });
+        let kills = if args.transactions { 0 } else { args.kills.unwrap_or(if args.quick { 3 } else { 9 }) };
+        let operations: &[_] =
+            if args.transactions { &[Operation::Transact] } else { &[Operation::Produce, Operation::Fetch] };
 
         let mut systems = [System::Weft, System::KafkaFsync, System::Kafka];
         for round in 0..args.warm_up_rounds + rounds {
@@ -113,7 +121,7 @@ impl KafkaBench {
             eprintln!("round {}{}", round + 1, if is_measured { "" } else { " (warm-up)" });
             for (record_bytes, divisor) in RECORD_SIZES {
                 for system in systems {
-                    self.throughput(system, record_bytes, records / divisor, is_measured).await?;
+                    self.throughput(system, operations, record_bytes, records / divisor, is_measured).await?;
                 }
             }
             systems.rotate_left(1);
@@ -127,11 +135,18 @@ impl KafkaBench {
         Ok(())
     }
 
-    /// Fills a new topic, reads it, and deletes it.
-    async fn throughput(&mut self, system: System, record_bytes: usize, records: u64, is_measured: bool) -> Result<()> {
+    /// Runs operations on a new topic, and deletes it.
+    async fn throughput(
+        &mut self,
+        system: System,
+        operations: &[Operation],
+        record_bytes: usize,
+        records: u64,
+        is_measured: bool,
+    ) -> Result<()> {
         let topic = self.create_topic(system).await?;
         let pids = self.pids(system);
-        for operation in [Operation::Produce, Operation::Fetch] {
+        for &operation in operations {
             // Flushing makes no difference to Kafka's reads.
             if (operation, system) == (Operation::Fetch, System::KafkaFsync) {
                 continue;
@@ -139,7 +154,8 @@ impl KafkaBench {
             quiet_disk().await?;
             let cpu_before = Cpu::of(&pids)?;
             let records_per_s = match operation {
-                Operation::Produce => self.driver.produce(&topic, records, record_bytes).await?,
+                Operation::Produce => self.driver.produce("produce", &topic, records, record_bytes).await?,
+                Operation::Transact => self.driver.produce("transact", &topic, records, record_bytes).await?,
                 Operation::Fetch => self.driver.consume(&topic, records).await?,
             };
             let server_cpu_s_per_million = Cpu::of(&pids)?.since(&cpu_before).total() / (records as f64 / 1e6);

@@ -8,10 +8,11 @@ use crate::figure::Figure;
 use crate::table;
 
 /// Weft's minimum throughput, as a multiple of another system's.
-const RATIO_TARGETS: [(Operation, System, f64); 3] = [
+const RATIO_TARGETS: [(Operation, System, f64); 4] = [
     (Operation::Produce, System::KafkaFsync, 1.5),
     (Operation::Produce, System::Kafka, 1.0),
     (Operation::Fetch, System::Kafka, 0.7),
+    (Operation::Transact, System::KafkaFsync, 1.0),
 ];
 /// Weft's maximum time from the kill of a leader to the next acknowledgement.
 const FAILOVER_TARGET_MS: f64 = 1_000.0;
