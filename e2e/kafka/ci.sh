@@ -169,13 +169,14 @@ prepare-application)
     ;;
 streams) exec java "${quick[@]}" -Xmx256m "$warnings" -cp "$build/streams:$build/streams/*" WordCount "${@:2}" ;;
 spring) exec java "${quick[@]}" -Xmx256m "$warnings" -cp "$build/spring:$build/spring/*" "${@:2}" OrderService ;;
+spring-transactions) exec java "${quick[@]}" -Xmx256m "$warnings" -cp "$build/spring:$build/spring/*" "${@:2}" TransferService ;;
 sarama) exec "$build/sarama/client" "${@:2}" ;;
 prepare-broker) prepare_broker ;;
 differential) exec python3 -B "$here/differential/compare_brokers.py" "$build/broker" "${@:2}" ;;
 broker) broker "${@:2}" ;;
 *)
     echo "usage: ci.sh prepare | prepare-broker | lint | java|connect|mirror-maker|python|node|kcat|franz-go|go|differential ARGUMENT... | broker DIRECTORY PORT" >&2
-    echo "       ci.sh prepare-application streams|spring|sarama | streams|spring|sarama ARGUMENT..." >&2
+    echo "       ci.sh prepare-application streams|spring|sarama | streams|spring|spring-transactions|sarama ARGUMENT..." >&2
     exit 2
     ;;
 esac

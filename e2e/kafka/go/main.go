@@ -94,13 +94,25 @@ func consume(ctx context.Context, request job) error {
 	return client.CommitUncommittedOffsets(ctx)
 }
 
-func transact(_ context.Context, request job) error {
+func transact(ctx context.Context, request job) error {
 	client, err := connect(request, kgo.TransactionalID(request.Topic))
 	if err != nil {
 		return err
 	}
 	defer client.Close()
-	return client.BeginTransaction()
+	for _, value := range []string{"first", "aborted", "second", "aborted"} {
+		if err := client.BeginTransaction(); err != nil {
+			return err
+		}
+		record := &kgo.Record{Topic: request.Topic, Key: []byte("key"), Value: []byte(value)}
+		if err := client.ProduceSync(ctx, record).FirstErr(); err != nil {
+			return err
+		}
+		if err := client.EndTransaction(ctx, kgo.TransactionEndTry(value != "aborted")); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func connect(request job, options ...kgo.Opt) (*kgo.Client, error) {

@@ -13,10 +13,12 @@ import java.util.concurrent.Future;
 import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
+import org.apache.kafka.clients.consumer.OffsetAndMetadata;
 import org.apache.kafka.clients.consumer.SubscriptionPattern;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.clients.producer.RecordMetadata;
+import org.apache.kafka.common.KafkaException;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
@@ -40,6 +42,7 @@ final class ClientJob {
             case "consume" -> consume();
             case "member" -> member();
             case "transact" -> transact();
+            case "fence" -> fence();
             case "write" -> write();
             case "read" -> read();
             case "load" -> load();
@@ -102,10 +105,55 @@ final class ClientJob {
         System.out.println(JobServer.JSON.valueToTree(Map.of(event, value)).toString());
     }
 
-    private void transact() throws IOException {
-        try (var producer = producer(Map.of("transactional.id", topic))) {
+    private void transact() throws Exception {
+        try (var producer = producer(Map.of("transactional.id", topic));
+                var consumer = consumer(Map.of("group.id", topic))) {
             producer.initTransactions();
+            for (String value : List.of("first", "aborted", "second", "aborted")) {
+                var next = new OffsetAndMetadata(begin(producer, value).offset() + 1);
+                producer.sendOffsetsToTransaction(Map.of(new TopicPartition(topic, 0), next), consumer.groupMetadata());
+                if (value.equals("aborted")) {
+                    producer.abortTransaction();
+                } else {
+                    producer.commitTransaction();
+                }
+            }
         }
+    }
+
+    private void fence() throws Exception {
+        try (var expired = producer(Map.of("transactional.id", topic + ".expired", "transaction.timeout.ms", "2000"));
+                var zombie = producer(Map.of("transactional.id", topic));
+                var successor = producer(Map.of("transactional.id", topic));
+                var consumer = consumer(Map.of("isolation.level", "read_committed"))) {
+            zombie.initTransactions();
+            begin(zombie, "zombie");
+            expired.initTransactions();
+            begin(expired, "expired");
+            successor.initTransactions();
+            begin(successor, "successor");
+            successor.commitTransaction();
+
+            // The committed record appears when the transaction before it has timed out.
+            consumer.assign(List.of(new TopicPartition(topic, 0)));
+            consumer.seekToBeginning(consumer.assignment());
+            consumer.poll(Duration.ofMinutes(1));
+            for (var producer : List.of(zombie, expired)) {
+                try {
+                    producer.commitTransaction();
+                    throw new IllegalStateException("a fenced producer has committed");
+                } catch (KafkaException expected) {
+                    System.out.println(expected);
+                }
+            }
+        }
+    }
+
+    /** Begins a transaction, and waits until its record is stored. */
+    private RecordMetadata begin(KafkaProducer<byte[], byte[]> producer, String value) throws Exception {
+        producer.beginTransaction();
+        byte[] padded = (value + " ".repeat(job.path("padding").asInt())).getBytes(StandardCharsets.US_ASCII);
+        return producer.send(new ProducerRecord<>(topic, "key".getBytes(StandardCharsets.US_ASCII), padded)).get();
     }
 
     /** Sends each record in its own batch, so that a rejected record does not affect the others. */

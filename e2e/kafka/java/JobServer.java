@@ -15,6 +15,7 @@ import org.apache.kafka.tools.ConfigCommand;
 import org.apache.kafka.tools.DeleteRecordsCommand;
 import org.apache.kafka.tools.GetOffsetShell;
 import org.apache.kafka.tools.TopicCommand;
+import org.apache.kafka.tools.TransactionsCommand;
 import org.apache.kafka.tools.VerifiableConsumer;
 import org.apache.kafka.tools.VerifiableProducer;
 import org.apache.kafka.tools.consumer.group.ConsumerGroupCommand;
@@ -87,6 +88,7 @@ public final class JobServer {
             case "consumer-groups" -> ConsumerGroupCommand.main(arguments);
             case "delete-records" -> DeleteRecordsCommand.main(arguments);
             case "get-offsets" -> GetOffsetShell.main(arguments);
+            case "transactions" -> TransactionsCommand.main(arguments);
             case "verifiable-producer" -> VerifiableProducer.main(arguments);
             case "verifiable-consumer" -> VerifiableConsumer.main(arguments);
             default -> throw new IllegalArgumentException("unknown tool " + tool);

@@ -50,7 +50,13 @@ async function consume(kafka, job) {
 async function transact(kafka, job) {
   const producer = kafka.producer({ transactionalId: job.topic, idempotent: true });
   await producer.connect();
-  await (await producer.transaction()).abort();
+  for (const [index, value] of ["first", "aborted", "second", "aborted"].entries()) {
+    const transaction = await producer.transaction();
+    await transaction.send({ topic: job.topic, messages: [{ key: "key", value }] });
+    const topics = [{ topic: job.topic, partitions: [{ partition: 0, offset: String(index + 1) }] }];
+    await transaction.sendOffsets({ consumerGroupId: job.topic, topics });
+    await (value === "aborted" ? transaction.abort() : transaction.commit());
+  }
   await producer.disconnect();
 }
 

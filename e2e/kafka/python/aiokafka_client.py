@@ -4,6 +4,7 @@ import asyncio
 import json
 import ssl
 import sys
+from typing import Any
 
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer
 from aiokafka.abc import AbstractTokenProvider
@@ -57,9 +58,14 @@ async def consume(job):
             print(message.key.decode(), message.value.decode())
 
 
-async def transact(job):
-    async with AIOKafkaProducer(transactional_id=job["topic"], **connection_settings(job)):
-        pass
+async def transact(job: dict[str, Any]) -> None:
+    topic = job["topic"]
+    async with AIOKafkaProducer(transactional_id=topic, **connection_settings(job)) as producer:
+        for value in ["first", "aborted", "second", "aborted"]:
+            await producer.begin_transaction()
+            stored = await producer.send_and_wait(topic, value.encode(), b"key")
+            await producer.send_offsets_to_transaction({stored.topic_partition: stored.offset + 1}, topic)
+            await (producer.abort_transaction() if value == "aborted" else producer.commit_transaction())
 
 
 if __name__ == "__main__":

@@ -87,10 +87,57 @@ def member(job: dict[str, Any]) -> None:
     consumer.close()
 
 
-def transact(job):
-    Producer(connection_settings(job) | {"transactional.id": job["topic"]}).init_transactions()
+def transactional_producer(job: dict[str, Any], transactional_id: str, timeout_ms: int = 60_000) -> Producer:
+    settings = {"transactional.id": transactional_id, "transaction.timeout.ms": timeout_ms}
+    producer = Producer(connection_settings(job) | settings)
+    producer.init_transactions()
+    return producer
+
+
+def begin(producer: Producer, topic: str, value: str) -> None:
+    """Begins a transaction, and waits until its record is stored."""
+    producer.begin_transaction()
+    producer.produce(topic, value, "key")
+    producer.flush()
+
+
+def transact(job: dict[str, Any]) -> None:
+    topic = job["topic"]
+    producer = transactional_producer(job, topic)
+    consumer = Consumer(connection_settings(job) | {"group.id": topic})
+    for offset, value in enumerate(["first", "aborted", "second", "aborted"]):
+        begin(producer, topic, value)
+        producer.send_offsets_to_transaction([TopicPartition(topic, 0, offset + 1)], consumer.consumer_group_metadata())
+        if value == "aborted":
+            producer.abort_transaction()
+        else:
+            producer.commit_transaction()
+
+
+def fence(job: dict[str, Any]) -> None:
+    topic = job["topic"]
+    zombie = transactional_producer(job, topic)
+    begin(zombie, topic, "zombie")
+    expired = transactional_producer(job, f"{topic}.expired", timeout_ms=3000)
+    begin(expired, topic, "expired")
+    successor = transactional_producer(job, topic)
+    begin(successor, topic, "successor")
+    successor.commit_transaction()
+
+    # The committed record appears when the transaction before it has timed out.
+    consumer = Consumer(connection_settings(job) | {"group.id": topic})
+    consumer.assign([TopicPartition(topic, 0, 0)])
+    consumer.poll(60)
+    for producer in (zombie, expired):
+        try:
+            producer.commit_transaction()
+        except KafkaException as expected:
+            print(expected)
+        else:
+            sys.exit("a fenced producer has committed")
 
 
 if __name__ == "__main__":
     request = json.loads(sys.argv[1])
-    {"produce": produce, "consume": consume, "member": member, "transact": transact}[request["action"]](request)
+    actions = {"produce": produce, "consume": consume, "member": member, "transact": transact, "fence": fence}
+    actions[request["action"]](request)

@@ -1,4 +1,4 @@
-<!-- Spring for Apache Kafka, for OrderService.java. -->
+<!-- Spring for Apache Kafka, for OrderService.java and TransferService.java. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>weft</groupId>

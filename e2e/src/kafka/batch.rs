@@ -21,7 +21,7 @@ pub(crate) struct WireRecord {
 
 /// A batch to encode. The fields need not be consistent.
 pub(crate) struct WireBatch {
-    /// 0 for no compression, 4 for zstd.
+    /// 0 for no compression, 4 for zstd. The higher bits are the other attributes.
     pub(super) codec: i16,
     pub(super) producer_id: i64,
     pub(super) producer_epoch: i16,

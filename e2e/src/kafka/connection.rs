@@ -101,8 +101,12 @@ impl KafkaConnection {
     }
 
     pub(crate) async fn call<R: Request>(&mut self, request: &R) -> Result<R::Response> {
-        self.send(&frame(request)).await?;
-        let (correlation_id, response) = decode_response(self.receive().await?, R::KEY.newest_version_with_names())?;
+        self.call_as(R::KEY.newest_version_with_names(), request).await
+    }
+
+    pub(super) async fn call_as<R: Request>(&mut self, version: i16, request: &R) -> Result<R::Response> {
+        self.send(&encode_request(CORRELATION_ID, "weft-e2e", version, request).into_bytes()).await?;
+        let (correlation_id, response) = decode_response(self.receive().await?, version)?;
         ensure!(correlation_id == CORRELATION_ID, "the response has correlation ID {correlation_id}");
         Ok(response)
     }

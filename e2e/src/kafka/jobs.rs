@@ -154,10 +154,14 @@ impl Job {
         Ok(())
     }
 
+    /// Sends a signal to a job that has its own process.
+    pub(super) fn signal(&self, signal: Signal) -> Result<()> {
+        kill_process(Pid::from_child(&self.process.borrow().0), signal).with_context(|| format!("send {signal:?}"))
+    }
+
     /// Sends SIGTERM to a job that has its own process, and waits until it exits.
     pub(super) async fn terminate(&self) -> Result<()> {
-        let pid = Pid::from_child(&self.process.borrow().0);
-        kill_process(pid, Signal::TERM).context("send SIGTERM")?;
+        self.signal(Signal::TERM)?;
         self.wait(TIMEOUT).await.map(drop)
     }
 

@@ -22,7 +22,7 @@ mod sarama;
 mod security;
 mod spring;
 mod streams;
-mod unsupported;
+mod transactions;
 
 use std::time::Instant;
 
@@ -49,7 +49,7 @@ enum PartName {
     Commands,
     Crossing,
     Policies,
-    Unsupported,
+    Transactions,
     BadInput,
     Security,
     Backup,
@@ -64,6 +64,10 @@ enum PartName {
     Spring,
     /// Runs only if it is named.
     Sarama,
+    /// Runs only if it is named.
+    ExactlyOnceStreams,
+    /// Runs only if it is named.
+    SpringTransactions,
     /// Runs only if it is named.
     Differential,
     /// Runs only if it is named.
@@ -100,6 +104,10 @@ pub(crate) enum Break {
     DeadLetter,
     /// sarama's group starts at the end of its topic.
     Skip,
+    /// Kafka Streams runs with `at_least_once`.
+    Guarantee,
+    /// Spring runs without transactions.
+    Rollback,
 }
 
 /// The command line of the check.
@@ -128,6 +136,8 @@ impl Args {
             Some(Break::Purge) => vec![PartName::Streams],
             Some(Break::DeadLetter) => vec![PartName::Spring],
             Some(Break::Skip) => vec![PartName::Sarama],
+            Some(Break::Guarantee) => vec![PartName::ExactlyOnceStreams],
+            Some(Break::Rollback) => vec![PartName::SpringTransactions],
             None => {
                 PartName::value_variants().iter().copied().take_while(|part| *part != FIRST_OPTIONAL_PART).collect()
             }
@@ -197,7 +207,7 @@ async fn check_weft(jobs: &JobRunner, cluster: &mut Cluster, args: &Args, report
             PartName::Crossing => Some(Box::pin(crossing::check(&kafka, &weft, fault))),
             PartName::Policies => Some(Box::pin(policies::check(&kafka, &server, fault))),
             PartName::Differential => Some(Box::pin(differential::check(jobs, fault))),
-            PartName::Unsupported => Some(Box::pin(unsupported::check(&kafka))),
+            PartName::Transactions => Some(Box::pin(transactions::check(&kafka, &weft, &server))),
             PartName::BadInput => Some(Box::pin(bad_input::check(&kafka, cluster))),
             PartName::Security => Some(Box::pin(security::check(jobs))),
             PartName::Backup => Some(Box::pin(backup::check(&kafka, &server))),
@@ -215,6 +225,8 @@ async fn check_weft(jobs: &JobRunner, cluster: &mut Cluster, args: &Args, report
             PartName::Streams => Box::pin(streams::check(&kafka, cluster, fault)),
             PartName::Spring => Box::pin(spring::check(&kafka, cluster, fault)),
             PartName::Sarama => Box::pin(sarama::check(&kafka, cluster, fault)),
+            PartName::ExactlyOnceStreams => Box::pin(transactions::word_count::check(jobs, fault)),
+            PartName::SpringTransactions => Box::pin(transactions::spring::check(&kafka, cluster, fault)),
             _ => continue,
         };
         run_parts(vec![(name, part)], report).await;

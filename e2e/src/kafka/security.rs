@@ -5,15 +5,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS, weft};
-use weft_sdk::{Client, Token};
+use weft_sdk::{Client, ErrorCode, Token};
 
 use super::connection::KafkaConnection;
 use super::endpoint::{DEFAULT_CODEC, Endpoint, KafkaClient, Record, Security};
 use super::jobs::JobRunner;
 use super::policies::expect_exception;
-use super::unsupported::FAILURE_TIME_MAX;
 use super::{Part, all_of, on_extra_cluster};
 
+/// Less than the 40 to 60 s for which clients retry.
+const FAILURE_TIME_MAX: Duration = Duration::from_secs(30);
 const MECHANISMS: [&str; 3] = ["PLAIN", "OAUTHBEARER", "CERTIFICATE"];
 /// The name in the client's token and certificate.
 const PRINCIPAL: &str = "cart";
@@ -55,6 +56,8 @@ pub(super) async fn check(jobs: &JobRunner) -> Result<()> {
             ("rejections", Box::pin(node.rejects_others())),
         ];
         all_of(parts).await?;
+        let neighbour = admin(&["token", "create", "neighbour", "--role", "app"]).await?.trim().to_owned();
+        node.protects_transactions(neighbour).await.context("transactions")?;
 
         admin(&["grant", "add", "admin", PRINCIPAL]).await?;
         admin(&["namespace", "quota", "set", "default", "--topics", "1", "--publish-bytes", "20kB/s"]).await?;
@@ -118,6 +121,34 @@ impl SecureNode<'_> {
         closed.await.context("the node accepts a large frame before authentication")?
     }
 
+    /// `neighbour` is the token of another principal with the same role.
+    async fn protects_transactions(&self, neighbour: String) -> Result<()> {
+        const TOPIC: &str = "secure.transactions";
+        self.admin.topics().create(TOPIC, 1).await?;
+        let transact = |kafka: &Endpoint<'_>, topic: &str| {
+            kafka.start(KafkaClient::Java, json!({"action": "transact", "topic": topic}))
+        };
+        let fails = async |kafka: &Endpoint<'_>, topic: &str, exception: &str| {
+            let error = transact(kafka, topic)?.failure(FAILURE_TIME_MAX).await?;
+            ensure!(error.contains(exception), "a transaction on {topic} failed without {exception}: {error}");
+            Ok(())
+        };
+        let owner = self.endpoint(self.security.clone());
+        transact(&owner, TOPIC)?.output().await?;
+        fails(&owner, "salaries", "TopicAuthorizationException").await?;
+        let anonymous = Endpoint::new(self.jobs, &self.cluster.kafka_addresses());
+        fails(&anonymous, "secure.java", "TransactionalIdAuthorizationException").await?;
+
+        // The job's transactional ID is the name of its topic.
+        let neighbour = self.endpoint(Security { token: neighbour, ..self.security.clone() });
+        fails(&neighbour, TOPIC, "TransactionalIdAuthorizationException").await?;
+        let publisher = Client::builder().servers(self.cluster.addresses()).token(Token::new(&self.security.token)?);
+        let denied = publisher.connect().await?.kafka_transactions().release(TOPIC).await.map_err(|error| error.code());
+        ensure!(denied == Err(ErrorCode::PermissionDenied), "a release without the admin permission: {denied:?}");
+        self.admin.kafka_transactions().release(TOPIC).await?;
+        transact(&neighbour, TOPIC)?.output().await.map(drop)
+    }
+
     /// The namespace already has more topics than its quota, and may publish 20 kB/s.
     async fn enforces_quotas(&self) -> Result<()> {
         let kafka = self.endpoint(self.security.clone());
@@ -136,6 +167,12 @@ impl SecureNode<'_> {
         let started = Instant::now();
         kafka.write("secure.java", &vec![Record::new("k", &"v".repeat(20_000)); 5]).await?;
         ensure!(started.elapsed() >= Duration::from_secs(2), "100 kB were accepted in {:?}", started.elapsed());
+
+        // Aborted records count too.
+        let started = Instant::now();
+        let transact = json!({"action": "transact", "topic": "secure.java", "padding": 25_000});
+        kafka.start(KafkaClient::Java, transact)?.output().await?;
+        ensure!(started.elapsed() >= Duration::from_secs(2), "transactions wrote 100 kB in {:?}", started.elapsed());
         Ok(())
     }
 }

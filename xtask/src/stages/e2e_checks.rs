@@ -177,7 +177,10 @@ pub(super) const LONG_CHECKS: [Check; 4] = [
 ];
 
 /// Kafka applications, each through a node kill.
-pub(super) const KAFKA_APPLICATIONS: [Check; 4] = [
+pub(super) const KAFKA_APPLICATIONS: [Check; 6] = [
+    Check::new("kafka --only exactly-once-streams", Heavy, &[("guarantee", "was not counted exactly once per line")])
+        .in_module("kafka"),
+    Check::new("kafka --only spring-transactions", Heavy, &[("rollback", "has an entry twice")]).in_module("kafka"),
     Check::new("kafka --only consumer-protocol", Heavy, &[("subscription", "partitions have moved")])
         .in_module("kafka"),
     Check::new("kafka --only streams", Heavy, &[("purge", "the repartition topic was not purged")]).in_module("kafka"),
