@@ -51,6 +51,7 @@ Thrift API throws a `WeftError` with the code instead.
 
 const FIXED_LIMITS: &str = "These limits are fixed. An [error](errors.md) names an exceeded request limit in its `limit` field.
 For adjustable limits, see the [configuration reference](configuration.md) and [namespace quotas](../security/namespaces.md#quotas).
+[Kafka transactions](../clients/kafka-transactions.md#limits) have further limits.
 A node [reports each capacity limit](../operations/monitoring.md#capacity-limits) that it reaches.
 
 ## Request limits
