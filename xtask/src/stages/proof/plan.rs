@@ -107,7 +107,8 @@ fn system(check: &Check) -> Vec<Stage> {
     let stage = xtask(&format!("system {}", check.args), check.load, &["step", "e2e", check.args]);
     let stage = stage.timeout_minutes(LONG_MINUTES).needs(BUILD_BINARIES).after(TOOLS);
     let stage = match check.args {
-        "containers" | "kubernetes" => stage.needs(RELEASE),
+        "containers" => stage.needs(RELEASE),
+        "kubernetes" => plan::with_kubernetes_build(stage).needs(RELEASE),
         "upgrade" => stage.needs(PREVIOUS_RELEASES),
         _ => stage,
     };
