@@ -89,6 +89,27 @@ def consumes(api):
     assert attempts[0] > 1, attempts
 
 
+def acks_and_publishes(api):
+    """An ack with an invalid output has no effect, and a repeated ack publishes nothing again."""
+    client, idl = api.connect(), api.idl
+    client.createTopic(idl.Topic(name="fed", partitions=1))
+    token = api.poll(client, "feeders", 1)[0].token
+
+    def ack(topic):
+        wanted = [("fed", b"first"), (topic, b"second")]
+        outputs = [idl.Output(topic=name, event=idl.Event(data=data)) for name, data in wanted]
+        try:
+            client.ackAndPublish([idl.AckPublish(tokens=[token], outputs=outputs)])
+        except idl.WeftError as error:
+            return error.code
+        return None
+
+    codes = [ack("nowhere"), ack("fed"), ack("fed")]
+    assert codes == [idl.ErrorCode.UNKNOWN_TOPIC, None, idl.ErrorCode.FAILED_PRECONDITION], codes
+    observed = client.observe(idl.ObserveRequest(topic="fed", start=idl.StartAt.EARLIEST, wait_ms=20_000, events_max=10))
+    assert [delivery.event.data for delivery in observed.events] == [b"first", b"second"], observed
+
+
 def observes(api):
     idl, seen, offsets = api.idl, [], {}
     while len(seen) < 4:
@@ -162,7 +183,7 @@ def main():
     parser.add_argument("--spoil", default="")
     args = parser.parse_args()
     api = Api(args.idl, args.address, args.spoil == "api")
-    for case in [pings, publishes, refuses, consumes, observes, handles, calls]:
+    for case in [pings, publishes, refuses, consumes, acks_and_publishes, observes, handles, calls]:
         passed, why = True, ""
         try:
             case(api)

@@ -40,6 +40,7 @@ mod limits;
 mod mesh;
 mod observe;
 mod peer_network;
+mod pipeline;
 mod python;
 mod python_harness;
 mod report;
@@ -130,6 +131,8 @@ enum Check {
     Retention(retention::Args),
     /// Retries, dead letters and other event features, while a shard leader is killed.
     Work(work::Args),
+    /// Three stages that ack with outputs keep an exact total through kills, pauses and a partition.
+    Pipeline(pipeline::Args),
     /// The Helm chart on a real Kubernetes API: installation, crashes, rolling updates, scaling and a lost volume.
     Kubernetes(kubernetes::Args),
     /// The Helm chart rendered without a cluster, with valid and invalid values.
@@ -184,6 +187,7 @@ async fn main() -> ExitCode {
         Check::Full(args) => full::run(args).await.print(),
         Check::Retention(args) => retention::run(args).await.print(),
         Check::Work(args) => work::run(args).await.print(),
+        Check::Pipeline(args) => pipeline::run(args).await.print(),
         Check::Kubernetes(args) => kubernetes::run(args).await.print(),
         Check::Chart => kubernetes::chart::run().print(),
         Check::CommandLine => command_line::run().await.print(),

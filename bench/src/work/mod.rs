@@ -5,6 +5,7 @@ mod holes;
 mod observers;
 mod publishers;
 mod pushed;
+mod relay;
 mod timers;
 
 use anyhow::{Context, Result};
@@ -19,7 +20,7 @@ use crate::time::Time;
 pub(crate) struct Args {
     #[command(flatten)]
     time: Time,
-    /// Run only the figures whose name starts with this prefix: consumer, handler, retries, request, handled, delayed,
+    /// Run only the figures whose name starts with this prefix: consumer, handler, retries, relay, request, handled, delayed,
     /// observers.
     #[arg(long, default_value = "")]
     only: String,
@@ -34,6 +35,7 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     parts.run(pushed::CONSUMER, time, || pushed::consumer(&cluster, &client)).await;
     parts.run(pushed::HANDLER, time, || pushed::handler(&cluster, &client)).await;
     parts.run(pushed::RETRIES, time, || pushed::retries(&cluster, &client)).await;
+    parts.run(relay::RELAY, relay::TIME, || relay::relay(&cluster, &client)).await;
     parts.run(holes::HOLES, time, || holes::holes(&cluster, &client)).await;
     for request in publishers::REQUESTS {
         parts.run(request.0, time, || publishers::request(&cluster, &client, request, time)).await;

@@ -8,7 +8,7 @@ use crate::python::Python;
 use crate::report::Report;
 
 /// The number of cases in `thrift_api.py`.
-const CASES: usize = 7;
+const CASES: usize = 8;
 
 /// Runs the cases against the Thrift addresses of several nodes.
 pub(super) fn check(python: &Python, addresses: &[String], fault: &str, report: &mut Report) -> Result<()> {

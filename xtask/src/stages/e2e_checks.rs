@@ -34,7 +34,7 @@ impl Check {
 pub(super) fn load_of(args: &str) -> Option<Load> {
     let exact = CHECKS.iter().find(|check| check.args == args);
     exact
-        .or_else(|| CHECKS.iter().chain([&LIMITS]).find(|check| subcommand(check.args) == subcommand(args)))
+        .or_else(|| CHECKS.iter().chain([&LIMITS, &PIPELINE]).find(|check| subcommand(check.args) == subcommand(args)))
         .map(|check| check.load)
 }
 
@@ -187,6 +187,9 @@ pub(super) const KAFKA_APPLICATIONS: [Check; 6] = [
     Check::new("kafka --only spring", Heavy, &[("dead-letter", "did not reach their topics")]).in_module("kafka"),
     Check::new("kafka --only sarama", Heavy, &[("skip", "sarama did not consume")]).in_module("kafka"),
 ];
+
+/// Exactly-once processing with acks that publish.
+pub(super) const PIPELINE: Check = Check::new("pipeline", Heavy, &[("separate", "the ledger's total is ")]);
 
 /// The comparison with Apache Kafka.
 pub(super) const KAFKA_DIFFERENTIAL: Check =

@@ -3,7 +3,7 @@
 use anyhow::Result;
 
 use crate::stages::e2e_checks::{
-    CHECKS, Check, KAFKA_APPLICATIONS, KAFKA_DIFFERENTIAL, LIMIT_FAMILIES, LIMITS, LONG_CHECKS, LONG_FAULTS,
+    CHECKS, Check, KAFKA_APPLICATIONS, KAFKA_DIFFERENTIAL, LIMIT_FAMILIES, LIMITS, LONG_CHECKS, LONG_FAULTS, PIPELINE,
 };
 use crate::stages::inputs::Inputs;
 use crate::stages::plan::{self, BUILD_BINARIES, TOOLS, xtask};
@@ -66,6 +66,7 @@ fn end_to_end() -> Vec<Stage> {
         variant("franz-go tests", "kafka --only franz-go", Heavy),
         variant("connect pipeline", "kafka --only connect", Heavy),
     ]);
+    stages.extend(with_faults(plan::e2e(PIPELINE.args), &PIPELINE));
     stages.extend(KAFKA_APPLICATIONS.iter().flat_map(|check| with_faults(plan::e2e(check.args), check)));
     stages.extend(with_faults(plan::e2e(KAFKA_DIFFERENTIAL.args), &KAFKA_DIFFERENTIAL));
     let long_fault = |name| variant(name, &format!("faults --only {name}"), Exclusive).timeout_minutes(LONG_MINUTES);
