@@ -207,6 +207,11 @@ pub fn tombstone(key: impl Into<bytes::Bytes>) -> Event {
 #[doc = include_str!("../../../docs/clients/rust.md")]
 struct Guide;
 
+/// Compiles the sample of the page on outputs as a doctest.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/events/ack-and-publish.md")]
+struct OutputsGuide;
+
 /// Compiles the README's example as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
