@@ -173,6 +173,17 @@ fn one_lookup_moves_all_members_to_a_recreated_topic() {
 }
 
 #[test]
+fn an_empty_regular_expression_ends_a_subscription_and_an_absent_one_does_not() {
+    let mut shard = Shard::new();
+    let resolved = Some(KafkaSubscription { regex: ".*".into(), topics: [(1, 1)].into(), ..Default::default() });
+    let by_regex = KafkaConsumerHeartbeat { names: None, regex: Some(".*".into()), resolved, ..join("a", "") };
+    assert_eq!([shard.beat(by_regex), shard.beat(owning("a", 1, &[0]))], [assigned(1, &[0]), assigned(1, &[0])]);
+    let none =
+        KafkaConsumerHeartbeat { regex: Some(String::new()), resolved: Some(Default::default()), ..beat("a", 1) };
+    assert_eq!([shard.beat(none), shard.beat(owning("a", 1, &[]))], [assigned(1, &[]), assigned(2, &[])]);
+}
+
+#[test]
 fn members_with_other_permissions_do_not_share_a_lookup() {
     let mut shard = pair();
     let stranger = KafkaConsumerHeartbeat { identity: vec!["intern".into()], ..join("c", "") };
