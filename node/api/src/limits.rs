@@ -5,6 +5,7 @@ use weft_batch::{
     KEY_BYTES_MAX, RAW_HEADERS_MAX,
 };
 use weft_cluster_events::delivery::ASIDE_EVENTS_MAX;
+use weft_cluster_events::outputs::{ACK_OUTPUT_BYTES_MAX, ACK_OUTPUTS_MAX, FRAME_OUTPUTS_MAX};
 use weft_cluster_events::shard::{
     AWAITED_MAX, DELAYED_EVENTS_MAX, PRODUCERS_PER_PARTITION_MAX, REDRIVE_BYTES_MAX, RESULT_BYTES_MAX,
 };
@@ -108,6 +109,9 @@ pub(super) const LIMITS: &[(&str, u64, &str)] = &[
         ATTRIBUTE_BYTES_MAX as u64,
         "Each of an event's `id`, `source`, `type`, `subject` and `datacontenttype`",
     ),
+    ("ack_outputs_max", ACK_OUTPUTS_MAX as u64, "Outputs of one ack"),
+    ("frame_outputs_max", FRAME_OUTPUTS_MAX as u64, "Outputs of all acks in one frame or request"),
+    ("ack_output_bytes_max", ACK_OUTPUT_BYTES_MAX as u64, "The outputs and results in one frame or request"),
     ("restore_batches_max", weft_batch::RESTORE_BATCHES_MAX as u64, "Batches in one request of a restore"),
     ("redrive_bytes_max", REDRIVE_BYTES_MAX as u64, "Retried dead-letter copies that await delivery in one shard"),
     ("key_queue_max", KEY_QUEUE_MAX as u64, "Calls waiting for one key of a serial service"),
