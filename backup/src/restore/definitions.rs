@@ -59,8 +59,13 @@ pub(super) async fn settings(target: &TopicRestore, has_all_groups: bool) -> Res
     }
     // An existing topic keeps a higher event size limit, unless the backup's was lowered.
     let event_bytes_max = settings.event_bytes_max.filter(|_| target.settings.event_bytes_peak > 0);
-    let change =
-        v1::ConfigureTopicRequest { name: name.clone(), event_bytes_max, partitions: None, restored: true, ..settings };
+    let change = v1::ConfigureTopicRequest {
+        name: target.name.clone(),
+        event_bytes_max,
+        partitions: None,
+        restored: true,
+        ..settings
+    };
     refused.extend(refusal(format!("settings of topic {name}"), topics.change(change).await));
     Ok(refused)
 }
