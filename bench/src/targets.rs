@@ -57,6 +57,7 @@ const TARGETS: &[Target] = &[
     target("unary 100 B, 64 in flight, Weft, one hop", PROXY_CPU, 13.0, "HAProxy 13.4"),
     target("unary 100 B, 64 in flight, Weft, two hops", CALLS, 30_000.0, "two Envoys 7,700"),
     target("unary 100 B, 64 in flight, Weft, two hops", PROXY_CPU, 35.0, "two Envoys 122"),
+    target("keyed call over gRPC", RATE, 2_000.0, ""),
     target("one call at a time, Weft, one hop", "p50_us", 120.0, "nginx 120"),
     target("one call at a time, Weft, two hops", "p50_us", 220.0, "two Envoys 797"),
     target("2,000 calls/s, Weft, one hop", PROXY_CPU, 50.0, "nginx 50"),

@@ -23,6 +23,7 @@ mod command_line;
 mod console;
 mod containers;
 mod drain;
+mod durable_calls;
 mod examples;
 mod faults;
 mod flights;
@@ -90,6 +91,8 @@ enum Check {
     Web(web::Args),
     /// Failing instances, a canary, rate limits, routing and key ownership, with gRPC, HTTP and Thrift servers.
     Mesh(mesh::Args),
+    /// Idempotency keys and queued calls: their rules, a backup, and a bank whose totals stay exact through faults.
+    DurableCalls(durable_calls::Args),
     /// The SDKs of all languages through the same faults, rejected events and slow handlers.
     Sdk(sdk::Args),
     /// The Rust SDK's driver, which `sdk` starts.
@@ -162,6 +165,7 @@ async fn main() -> ExitCode {
         Check::Behaviour(args) => behaviour::run(args).await.print(),
         Check::Web(args) => web::run(args).await.print(),
         Check::Mesh(args) => mesh::run(args).await.print(),
+        Check::DurableCalls(args) => durable_calls::run(args).await.print(),
         Check::Sdk(args) => sdk::run(args).await.print(),
         Check::SdkDriver => match sdk_driver::run().await {
             Ok(()) => ExitCode::SUCCESS,

@@ -108,6 +108,18 @@ pub enum HistoryEvent {
     ValueWatched { key: String, offset: u64, is_deleted: bool },
     /// A client has just checked that it holds the lock.
     LockHeld { token: u64 },
+    /// A request with the idempotency key `key` was sent.
+    KeyedInvoke { request: u64, key: u64, idempotent: bool },
+    /// The request got the response of a run, or `OUTCOME_UNKNOWN`.
+    KeyedOutcome { request: u64, run: Option<u64> },
+    /// An instance began a run of the keyed or queued call with this idempotency key.
+    DurableBegan { key: u64, run: u64 },
+    /// The run ended.
+    DurableEnded { key: u64, run: u64 },
+    /// A node accepted a queued call whose `weft-key` is `order`.
+    QueuedAccepted { key: u64, order: u64, idempotent: bool },
+    /// The state of a queued call at the end, and the run that its response comes from.
+    QueuedEnded { key: u64, state: String, run: Option<u64> },
     /// A node reported that the cluster tolerates a failure, so the harness kills `victim`.
     Challenged { claimed_by: String, victim: String },
     /// The registry committed a write that was sent after the challenge.

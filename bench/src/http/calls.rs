@@ -19,13 +19,24 @@ use super::posts;
 use crate::closed_loop::{LoadClient, measured};
 use crate::figure::Figure;
 
-const SERVICE: &str = "weft.demo.v1.Greeter";
+pub(super) const SERVICE: &str = "weft.demo.v1.Greeter";
 /// Calls in flight, each on its own connection.
 const IN_FLIGHT: usize = 32;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Measures both kinds of call against an instance in this process.
 pub(super) async fn all(cluster: &Cluster, time: Duration) -> Result<Vec<Figure>> {
+    register(cluster).await?;
+    let grpc = measured(cluster, "call over gRPC", async || greeters(cluster).await, 1, time).await?;
+    let path = format!("/v1/call/{SERVICE}/Greet");
+    let bodies = [Bytes::from(json!({"name": "you"}).to_string())];
+    let template = (path.as_str(), "application/json", &bodies[..]);
+    let json = measured(cluster, "call with JSON", async || posts(cluster, IN_FLIGHT, template).await, 1, time).await?;
+    Ok(vec![grpc, json])
+}
+
+/// Starts an instance and registers it.
+pub(super) async fn register(cluster: &Cluster) -> Result<()> {
     let address = serve().await?;
     weft(&[
         "--server",
@@ -38,12 +49,7 @@ pub(super) async fn all(cluster: &Cluster, time: Duration) -> Result<Vec<Figure>
         "--check",
         "tcp",
     ])?;
-    let grpc = measured(cluster, "call over gRPC", async || greeters(cluster).await, 1, time).await?;
-    let path = format!("/v1/call/{SERVICE}/Greet");
-    let bodies = [Bytes::from(json!({"name": "you"}).to_string())];
-    let template = (path.as_str(), "application/json", &bodies[..]);
-    let json = measured(cluster, "call with JSON", async || posts(cluster, IN_FLIGHT, template).await, 1, time).await?;
-    Ok(vec![grpc, json])
+    Ok(())
 }
 
 async fn serve() -> Result<String> {
@@ -72,7 +78,7 @@ impl Greeter for GreeterService {
     }
 }
 
-async fn greeters(cluster: &Cluster) -> Result<Vec<GreeterClient<Channel>>> {
+pub(super) async fn greeters(cluster: &Cluster) -> Result<Vec<GreeterClient<Channel>>> {
     let mut all = Vec::new();
     for node in cluster.addresses().iter().cycle().take(IN_FLIGHT) {
         all.push(GreeterClient::new(weft_sdk::channel(node, &Tls::default(), None, CONNECT_TIMEOUT).await?));

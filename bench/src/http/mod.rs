@@ -5,6 +5,7 @@ mod calls;
 mod console;
 mod convert;
 mod files;
+mod keyed_calls;
 mod observers;
 mod publish;
 
@@ -28,8 +29,8 @@ pub(crate) struct Args {
     /// Number of rounds for the proxy comparison. Each round measures every route. The median is printed.
     #[arg(long, default_value_t = 3)]
     rounds: u32,
-    /// Run only the figures whose name starts with this prefix: console, publish, observe, call, upload, download,
-    /// convert, proxy.
+    /// Run only the figures whose name starts with this prefix: console, publish, observe, call, keyed, upload,
+    /// download, convert, proxy.
     #[arg(long, default_value = "")]
     only: String,
 }
@@ -43,13 +44,14 @@ pub(crate) async fn run(args: Args) -> Result<()> {
 
 async fn all(args: &Args, parts: &mut Parts) -> Result<()> {
     let time = args.time.each(3, 1);
-    if ["console", "publish", "observe", "call", "upload", "download"].iter().any(|name| parts.wants(name)) {
+    if ["console", "publish", "observe", "call", "keyed", "upload", "download"].iter().any(|name| parts.wants(name)) {
         let cluster = Cluster::start(3).await?;
         let client = Client::connect(cluster.addresses()).await.context("connect")?;
         parts.run("console", time, || console::first_page(&cluster)).await;
         parts.run("publish", 5 * time, || publish::all(&cluster, &client, time)).await;
         parts.run("observe", time, || observers::observers(&cluster, &client, time)).await;
         parts.run("call", 3 * time, || calls::all(&cluster, time)).await;
+        parts.run("keyed", time, || keyed_calls::all(&cluster, time)).await;
         parts.run("upload", time, || files::upload(&cluster, &client, time)).await;
         parts.run("download", time, || files::download(&cluster, &client, time)).await;
     }

@@ -4,6 +4,8 @@ pub mod handled;
 pub mod p11_owned_keys;
 pub mod p12_outputs;
 pub mod p13_key_expiry;
+pub mod p14_keyed_calls;
+pub mod p15_queued_calls;
 pub mod p1_durable;
 pub mod p2_identical;
 pub mod p3_once_in;
@@ -34,6 +36,8 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
         ("P11", p11_owned_keys::check),
         ("P12", p12_outputs::check),
         ("P13", p13_key_expiry::check),
+        ("P14", p14_keyed_calls::check),
+        ("P15", p15_queued_calls::check),
         ("health", tolerance::check),
     ];
     let broken = checkers.iter().flat_map(|(guarantee, checker)| {

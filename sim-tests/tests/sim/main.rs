@@ -11,6 +11,7 @@ mod commands;
 mod compaction;
 mod dead_letters;
 mod drain;
+mod durable_calls;
 mod edges;
 mod event_batches;
 mod failing_instances;

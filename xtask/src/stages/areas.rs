@@ -105,6 +105,12 @@ pub(super) const AREAS: &[Area] = &[
         checks: &["mesh --only failures,canary,rate-limits,routing", "grpc"],
         ..NONE
     },
+    Area {
+        paths: &["node/durable", "cluster/routing/src/durable"],
+        scenarios: "durable_calls",
+        checks: &["durable-calls --only http,thrift,restore"],
+        ..NONE
+    },
     Area { paths: &["node/mesh/src/http1"], scenarios: "services", checks: &["web"], ..NONE },
     Area { paths: &["node/mesh/src/http2"], scenarios: "calls services slow", checks: &["grpc", "web"], ..NONE },
     Area {

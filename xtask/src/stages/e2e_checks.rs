@@ -48,7 +48,7 @@ const CALLS_FAILED: &str = "calls failed: ";
 const WRONG_ROW_COUNT: &str = "the log holds ";
 
 /// The checks that need only the dev build. Long ones come first, so that short ones fill the gaps at the end.
-pub(super) const CHECKS: [Check; 27] = [
+pub(super) const CHECKS: [Check; 28] = [
     Check::new(
         "stories",
         Light,
@@ -108,6 +108,7 @@ pub(super) const CHECKS: [Check; 27] = [
             ("rebalance", "the group rebalanced"),
         ],
     ),
+    Check::new("durable-calls", Heavy, &[("key", "was applied twice")]).in_module("durable_calls"),
     Check::new("access", Light, &[("open", "an unauthenticated publish: None")]),
     Check::new("observe", Light, &[("silent", "there is no span")]).reading(&["deploy"]),
     Check::new("full", Light, &[("stay", "no disk is full")]),

@@ -20,6 +20,7 @@ async fn degraded_services_and_groups_are_shown_with_their_causes() {
         ("/services/shop.Cart", "ejected</span><small>by weft-1, weft-2: 5 consecutive failures"),
         ("/services/shop.Cart", "<td>version=v2</td><td class=\"n\">1</td><td class=\"n\">50%</td>"),
         ("/services/shop.Cart", "<td>Get</td>"),
+        ("/services/shop.Cart", "<dt>Waiting</dt><dd>719</dd></div><div><dt>In progress</dt><dd>12</dd>"),
         ("/services/shop.Cart", "Latency, last 60 minutes"),
         ("/services/shop.Audit", "<dt>Moving</dt><dd><span class=\"state warning\">1</span>"),
         ("/groups", "<span class=\"state bad\">no consumers, lag growing</span>"),
