@@ -22,8 +22,11 @@ weft lock leases job -- sh -c 'exit 7' || test $? = 7
 weft lock leases job -- weft lock leases job --wait 0s -- true 2>&1 | grep 'lock job is held'
 weft lock leases job --wait 0s -- true
 weft lock leases job --ttl 3s -- sh -c 'weft publish leases --key job --data taken; sleep 60' 2>&1 | grep 'was lost'
-weft publish leases --key brief --data value --ttl 1s
-while weft get leases brief; do meanwhile; done
+weft publish leases --key brief --data value --ttl 3s
+weft backup create --to saved --topic leases
+weft backup restore --from saved --topic leases --as restored
+while weft get leases brief || weft get restored brief; do meanwhile; done
+test "$(weft get restored job --raw)" = taken
 weft subscribe leases --watch --from earliest --until-end --json | grep '"weft-expired": *"ttl"'"#,
         ..PLAIN
     },
