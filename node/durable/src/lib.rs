@@ -117,9 +117,9 @@ impl DurableCalls {
     }
 
     /// Waits until the calls that this node has claimed are recorded. Returns how many are left at `deadline`.
-    pub async fn finished(&self, deadline: Instant) -> usize {
+    pub async fn finished(&self, deadline: Instant) -> u32 {
         let _ = timeout_at(deadline, self.0.open.closed()).await;
-        self.0.open.receiver_count()
+        u32::try_from(self.0.open.receiver_count()).unwrap_or(u32::MAX)
     }
 
     fn view(&self) -> Arc<ClusterView> {
