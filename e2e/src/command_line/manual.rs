@@ -5,6 +5,7 @@
 //! these prefixes, and no other check.
 
 mod apply_page;
+mod durable_call_pages;
 mod key_value_page;
 mod operations_pages;
 mod ownership_page;
@@ -93,6 +94,7 @@ fn all_pages() -> impl Iterator<Item = &'static Page> {
         .iter()
         .chain(operations_pages::PAGES)
         .chain(apply_page::PAGES)
+        .chain(durable_call_pages::PAGES)
         .chain(key_value_page::PAGES)
         .chain(ownership_page::PAGES)
         .chain(rate_limits_page::PAGES)

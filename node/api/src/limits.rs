@@ -115,6 +115,17 @@ pub(super) const LIMITS: &[(&str, u64, &str)] = &[
     ("restore_batches_max", weft_batch::RESTORE_BATCHES_MAX as u64, "Batches in one request of a restore"),
     ("redrive_bytes_max", REDRIVE_BYTES_MAX as u64, "Retried dead-letter copies that await delivery in one shard"),
     ("key_queue_max", KEY_QUEUE_MAX as u64, "Calls waiting for one key of a serial service"),
+    (
+        "durable_call_bytes_max",
+        registry::CALL_BYTES_MAX as u64,
+        "The request or response body of a keyed or queued call",
+    ),
+    (
+        "durable_requests_bytes_max",
+        registry::CALL_REQUESTS_BYTES_MAX,
+        "The requests of a node's keyed calls, plus 8 KiB each",
+    ),
+    ("durable_responses_bytes_max", registry::CALL_RESPONSES_BYTES_MAX, "The responses that a node has not stored yet"),
     ("headers_max", HEADERS_MAX as u64, "Entries in an event's `headers`"),
     ("header_name_bytes_max", HEADER_NAME_BYTES_MAX as u64, "A name in an event's `headers`"),
     ("headers_bytes_max", HEADERS_BYTES_MAX as u64, "All names and values in an event's `headers`"),

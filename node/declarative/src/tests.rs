@@ -37,6 +37,13 @@ fn values_survive_a_round_trip() {
             split: vec![SplitTarget { subset, percent: rng.below(101) as u32 }],
             split_fallback: [None, Some(false), Some(true)][rng.below(3) as usize],
             ownership: Some(KeyOwnership { drain_timeout_ms: rng.below(9_000) as u32, ..KeyOwnership::default() }),
+            durable: Some(weft_proto::v1::DurableCalls {
+                idempotency_window_ms: rng.below(9_000) as u32,
+                queue_ttl_ms: rng.below(9_000) as u32,
+                queue_disabled: rng.below(2) == 0,
+                keys_max: rng.below(9) as u32,
+                caller_headers: vec!["x-user".into()],
+            }),
             ..Policy::default()
         };
         assert_round_trip(&Table, &policy);

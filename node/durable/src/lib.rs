@@ -39,6 +39,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 use weft_broker::sessions::SessionManager;
 use weft_cluster_base::caller::Caller;
+use weft_cluster_registry::registry::limits::{CALL_REQUESTS_BYTES_MAX, CALL_RESPONSES_BYTES_MAX};
 use weft_cluster_registry::view::ClusterView;
 use weft_common::Backoff;
 use weft_host::{Host, Tasks};
@@ -52,11 +53,6 @@ pub use keyed::send_response;
 pub use metrics::DurableMetrics;
 pub use plan::CallPlan;
 pub use report::CallReport;
-
-/// The memory for the requests of keyed calls that a node reads or makes at a time.
-const REQUESTS_BYTES_MAX: u64 = 64 << 20;
-/// The memory for responses that are not stored yet. A response that does not fit is lost, so this limit is the higher one.
-const RESPONSES_BYTES_MAX: u64 = 256 << 20;
 
 /// The dependencies of [`DurableCalls::start`].
 pub struct DurableParts {
@@ -101,8 +97,8 @@ impl DurableCalls {
         let budget = |bytes_max, limit| MemoryBudget::new(bytes_max, metrics.bytes.clone()).named(limit);
         let durable = DurableCalls(Arc::new(DurableState {
             view: parts.registry.view(),
-            requests: budget(REQUESTS_BYTES_MAX, request::REQUESTS_LIMIT),
-            responses: budget(RESPONSES_BYTES_MAX, attempt::RESPONSES_LIMIT),
+            requests: budget(CALL_REQUESTS_BYTES_MAX, request::REQUESTS_LIMIT),
+            responses: budget(CALL_RESPONSES_BYTES_MAX, attempt::RESPONSES_LIMIT),
             open: watch::Sender::new(()),
             parts,
             metrics,

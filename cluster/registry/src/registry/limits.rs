@@ -166,6 +166,10 @@ pub const POOL_DEFAULT: &str = "default";
 
 /// Maximum body size of a call with an idempotency key or of a queued call, and of its response.
 pub const CALL_BYTES_MAX: usize = 1 << 20;
+/// The memory for the requests of keyed calls that a node reads or makes at a time.
+pub const CALL_REQUESTS_BYTES_MAX: u64 = 64 << 20;
+/// The memory for responses that are not stored yet. A response that does not fit is lost, so this limit is the higher one.
+pub const CALL_RESPONSES_BYTES_MAX: u64 = 256 << 20;
 /// Maximum length of an idempotency key.
 pub const IDEMPOTENCY_KEY_CHARS_MAX: usize = 255;
 /// The longest idempotency window, and the longest wait of a queued call: 30 days.

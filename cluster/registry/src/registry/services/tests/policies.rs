@@ -308,6 +308,33 @@ fn only_new_and_changed_splits_get_the_fallback() {
 }
 
 #[test]
+fn the_topics_of_durable_calls_follow_the_longest_window() {
+    let window = |method: &str, idempotency_window_ms| Policy {
+        durable: Some(weft_proto::v1::DurableCalls { idempotency_window_ms, ..Default::default() }),
+        ..on(method)
+    };
+    let age_ms = |log: &Log, topic| log.0.topic("", topic).map(|topic| topic.retention.unwrap_or_default().age_ms());
+    let keys = "_weft.calls.grpc.shop.Cart";
+    let delete =
+        || Command::DeleteTopic(weft_proto::internal::v1::DeleteTopic { name: keys.into(), ..Default::default() });
+    let mut log = cart();
+    log.refused(replace(vec![window("", 60_000)]), ErrorCode::FeatureLevel, "needs feature level 4");
+    log.0.level = 4;
+    log.refused(replace(vec![window("", 999)]), ErrorCode::InvalidArgument, "durable.idempotency_window_ms");
+    assert_eq!(age_ms(&log, keys), None);
+
+    log.ok(replace(vec![window("", 60_000)]));
+    assert_eq!([keys, "_weft.queue.grpc.shop.Cart"].map(|topic| age_ms(&log, topic)), [Some(120_000); 2]);
+    assert_eq!(log.0.call_queues().map(|(_, service)| &*service.record().name).collect::<Vec<_>>(), [CART]);
+    log.ok(edit(CART, window("Get", 90_000), &["durable"]));
+    assert_eq!(age_ms(&log, keys), Some(180_000));
+    log.refused(delete(), ErrorCode::FailedPrecondition, "stores the durable calls");
+    log.ok(replace(Vec::new()));
+    log.ok(delete());
+    assert_eq!(window("", 7).encode_to_vec(), [0x7a, 2, 8, 7]);
+}
+
+#[test]
 fn fallback_and_drain_timeout_keep_their_bytes() {
     let ownership = Some(KeyOwnership { drain_timeout_ms: 7, ..KeyOwnership::default() });
     let policy = Policy { split_fallback: Some(false), ownership, ..Policy::default() };
