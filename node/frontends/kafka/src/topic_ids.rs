@@ -25,7 +25,7 @@ pub(crate) fn withhold_id_versions(response: &mut ApiVersionsResponse, level: u3
         return;
     }
     for advertised in &mut response.api_keys {
-        if let Some(api) = ApiKey::from_code(advertised.api_key) {
+        if let Some(api @ (ApiKey::Produce | ApiKey::Fetch)) = ApiKey::from_code(advertised.api_key) {
             advertised.max_version = advertised.max_version.min(api.newest_version_with_names());
         }
     }

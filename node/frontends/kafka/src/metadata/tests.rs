@@ -112,7 +112,7 @@ fn versions_without_topic_names_wait_for_level_4() {
     let newest = |level| {
         let mut response = ApiVersionsResponse::advertised(ErrorCode::NONE);
         withhold_id_versions(&mut response, level);
-        [0, 1, 3].map(|key| response.api_keys.iter().find(|api| api.api_key == key).unwrap().max_version)
+        [0, 1, 3, 9].map(|key| response.api_keys.iter().find(|api| api.api_key == key).unwrap().max_version)
     };
-    assert_eq!([newest(3), newest(4)], [[12, 12, 13], [13, 18, 13]]);
+    assert_eq!([newest(3), newest(4)], [[12, 12, 13, 9], [13, 18, 13, 9]]);
 }
