@@ -109,7 +109,9 @@ pub(super) async fn run(
                 if !task.configure() {
                     return;
                 }
-                task.open();
+                if std::env::var("WEFT_TEMP_TOPICS").is_err() {
+                    task.open();
+                }
                 task.trim();
             }
             () = std::future::ready(()), if !messages.is_empty() && !task.round.outputs.is_full() => {

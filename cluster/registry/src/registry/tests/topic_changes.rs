@@ -95,7 +95,7 @@ fn the_changes_need_their_feature_level_and_keep_their_encoding() {
     for change in commands {
         older.refused_with(change.clone(), ErrorCode::FeatureLevel, "needs feature level 4");
         log.ok(change.clone());
-        encoded.extend(command(change).encode_to_vec());
+        encoded.extend(crate::registry::command(change).encode_to_vec());
     }
     encoded.extend(TopicRecord { created_ms: 0, ..record(&log) }.encode_to_vec());
     weft_fuzz::golden("registry-topic-changes", &encoded);
