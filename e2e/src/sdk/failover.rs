@@ -1,4 +1,4 @@
-//! Each client publishes, consumes, observes, updates a key and serves calls while its node fails.
+//! Each client publishes, consumes with and without outputs, observes, updates a key and serves calls while its node fails.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -13,6 +13,7 @@ use weft_e2e::cluster::Cluster;
 
 use super::driver::{DriverClient, Operation, encoded, event, position};
 use super::log::Log;
+use super::outputs::{check_outputs, forwarded};
 use super::relay::Relay;
 use super::{Suite, TIMEOUT, services};
 use crate::report::Report;
@@ -90,7 +91,7 @@ pub(super) async fn check(suite: &Suite, cluster: &mut Cluster, fault: Fault, re
         is_running.set(false);
         injected.map(|()| began)
     };
-    let run = join_all(workloads.into_iter().map(|workload| workload.run(&is_running)));
+    let run = join_all(workloads.into_iter().map(|workload| workload.run(suite, &is_running)));
     let (began, outcomes) = tokio::join!(inject, run);
     let began = began?;
 
@@ -124,6 +125,7 @@ impl<'a> Workload<'a> {
         client
             .call("create_topic", json!({ "topic": format!("{topic}-kv"), "partitions": 1, "compacted": true }))
             .await?;
+        client.call("create_topic", json!({ "topic": format!("{topic}-out"), "partitions": 2 })).await?;
         client.call("create_group", json!({ "topic": topic, "group": "g" })).await?;
         let consume = json!({ "topics": [topic], "group": "g", "mode": "handler", "concurrency": 4 });
         let consumer = client.start("consume", consume);
@@ -134,14 +136,15 @@ impl<'a> Workload<'a> {
     }
 
     /// Returns the acknowledged events, and the time when the consumer had finished all of them.
-    async fn run(mut self, is_running: &Cell<bool>) -> Result<(Log, Instant)> {
+    async fn run(mut self, suite: &Suite, is_running: &Cell<bool>) -> Result<(Log, Instant)> {
         let client = self.client;
         let events = async {
-            let log = publish(client, is_running).await?;
+            let (log, with_outputs) = publish(client, is_running).await?;
             check_consumed(&mut self.consumer, &log).await.context("consumer")?;
-            Ok((log, Instant::now()))
+            Ok((log, with_outputs, Instant::now()))
         };
-        let ((log, consumed), ()) = tokio::try_join!(events, count(client, is_running))?;
+        let ((log, with_outputs, consumed), ()) = tokio::try_join!(events, count(client, is_running))?;
+        check_outputs(suite, &format!("{}-out", client.name), &with_outputs).await?;
         check_observed(&mut self.observer, &log).await.context("observer")?;
         services::wait_for_echo(client).await?;
         for operation in [self.consumer, self.observer, self.server] {
@@ -152,21 +155,30 @@ impl<'a> Workload<'a> {
 }
 
 /// Publishes at a fixed rate without waiting for receipts, so that several batches are in flight at the fault.
-async fn publish(client: &DriverClient<'_>, is_running: &Cell<bool>) -> Result<Log> {
+///
+/// Also returns the events whose acks have an output.
+async fn publish(client: &DriverClient<'_>, is_running: &Cell<bool>) -> Result<(Log, Vec<Value>)> {
+    let output_topic = format!("{}-out", client.name);
     let mut sent = Vec::new();
     while is_running.get() {
         let first = sent.len() * EVENTS_PER_PUBLISH;
-        let numbered = |number: usize| event(&format!("key-{}", number % KEYS), number.to_string());
+        let numbered = |number: usize| {
+            let key = format!("key-{}", number % KEYS);
+            let data = number.to_string();
+            if number.is_multiple_of(2) { event(&key, data) } else { forwarded(&key, &data, &output_topic) }
+        };
         let events: Vec<Value> = (first..first + EVENTS_PER_PUBLISH).map(numbered).collect();
         sent.push((client.start("publish", json!({ "topic": client.name, "events": events })), events));
         sleep(PUBLISH_INTERVAL).await;
     }
     let mut log = Log::default();
+    let mut with_outputs = Vec::new();
     for (operation, events) in sent {
         let results = operation.results(events.len()).await?;
         events.iter().zip(&results).try_for_each(|(event, result)| log.add(event, result))?;
+        with_outputs.extend(events.into_iter().filter(|event| event["headers"].is_object()));
     }
-    Ok(log)
+    Ok((log, with_outputs))
 }
 
 /// Counts with compare-and-set. The only writer of a key must never see its condition fail.

@@ -6,11 +6,14 @@ mod driver;
 mod failover;
 mod features;
 mod key_value;
+mod locks;
 mod log;
+mod outputs;
 mod producers;
 mod recovery;
 mod relay;
 mod services;
+mod topics;
 
 use std::time::{Duration, Instant};
 
@@ -45,7 +48,10 @@ enum Part {
     Interop,
     Producers,
     Consumers,
+    Outputs,
+    Topics,
     KeyValue,
+    Locks,
     Services,
     Access,
     Recovery,
@@ -205,12 +211,27 @@ async fn check(args: &Args, suite: &Suite, cluster: &mut Cluster, report: &mut R
         suite.each("topics", report, consumers::several_topics).await;
         suite.each("handled", report, consumers::handled_and_request).await;
     }
+    if args.runs(Part::Outputs) {
+        suite.each("outputs", report, outputs::exactly_once).await;
+        suite.each("unpublished", report, outputs::rejected).await;
+    }
+    if args.runs(Part::Topics) {
+        suite.each("truncated", report, topics::truncation).await;
+        suite.each("grown", report, topics::added_partitions).await;
+        suite.each("attributes", report, topics::large_attributes).await;
+    }
     if args.runs(Part::KeyValue) {
         suite.each("kv", report, key_value::operations).await;
+        suite.each("expiring", report, locks::expiring_key).await;
+    }
+    if args.runs(Part::Locks) {
+        suite.each("lock", report, locks::exclusion).await;
+        suite.each("cut-off", report, locks::cut_off).await;
     }
     if args.runs(Part::Services) {
         suite.each("service", report, services::registration_and_ownership).await;
         suite.each("shared", report, services::shared_address).await;
+        suite.each("durable", report, services::durable_calls).await;
     }
     if args.runs(Part::Access) {
         suite.each("tls", report, access::tls_and_namespace).await;

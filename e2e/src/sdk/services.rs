@@ -1,4 +1,4 @@
-//! Service registration, calls through an SDK's channel, and the key ownership callbacks.
+//! Service registration, calls through an SDK's channel, queued calls, and the key ownership callbacks.
 
 use anyhow::{Result, ensure};
 use serde_json::json;
@@ -64,4 +64,38 @@ pub(super) async fn shared_address(suite: &Suite, client: &DriverClient<'_>) -> 
     client.stop(second).await?;
     ensure!(instances().await?.is_empty(), "the instance has outlived its last registration");
     Ok(())
+}
+
+/// Queued calls wait for an instance, and an idempotency key stands for one request.
+pub(super) async fn durable_calls(suite: &Suite, client: &DriverClient<'_>) -> Result<()> {
+    let service = service_name(client);
+    suite.cli(&["service", "configure", &service, "--create", "--idempotency-window", "1h"])?;
+    let keyed = |key: &str, data: &str| json!({ "service": service, "data": encoded(data), "idempotency_key": key });
+    let unkeyed = json!({ "service": service, "data": encoded("unwanted") });
+    client.call_until("submit_call", keyed("order-7", "hello"), |outcome| outcome["ok"].is_object()).await?;
+    let queued = client.call("submit_call", keyed("order-7", "hello")).await?;
+    client.start("submit_call", keyed("order-7", "other")).fails_with("IDEMPOTENCY_KEY_REUSED").await?;
+    let unwanted = client.call("submit_call", unkeyed.clone()).await?;
+    let again = client.call("submit_call", unkeyed).await?;
+    ensure!(unwanted["call_id"] != again["call_id"], "two calls without a key share an ID");
+    let cancelled = client.call("cancel_call", json!({ "call_id": unwanted["call_id"] })).await?;
+    ensure!(cancelled["state"] == "CANCELLED", "cancelling gives {cancelled}");
+    let wait = |wait_ms: u32| client.start("wait_call", json!({ "call_id": queued["call_id"], "wait_ms": wait_ms }));
+    let early = wait(300).outcome().await?;
+    ensure!(early["error"]["code"] == "DEADLINE", "waiting without an instance gives {early}");
+
+    let waiting = wait(30_000);
+    let server = serve(client).await?;
+    let completed = waiting.result().await?;
+    ensure!(completed["state"] == "COMPLETED" && completed["data"] == encoded("hello"), "the call is {completed}");
+    ensure!(client.call("submit_call", keyed("order-7", "hello")).await? == completed, "the call was queued again");
+    let unwanted = client.call("get_call", json!({ "call_id": unwanted["call_id"] })).await?;
+    ensure!(unwanted["state"] == "CANCELLED", "the cancelled call is {unwanted}");
+
+    wait_for_echo(client).await?;
+    client.call("call", keyed("order-8", "direct")).await?;
+    client.stop(server).await?;
+    let replayed = client.call("call", keyed("order-8", "direct")).await?;
+    ensure!(replayed["data"] == encoded("direct"), "without an instance, a repeated call gives {replayed}");
+    client.start("call", keyed("order-8", "other")).fails_with("IDEMPOTENCY_KEY_REUSED").await
 }

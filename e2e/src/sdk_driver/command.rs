@@ -25,6 +25,8 @@ pub(super) struct Command {
 
     pub(super) topic: String,
     pub(super) partitions: u32,
+    pub(super) partition: Option<u32>,
+    pub(super) offset: Option<u64>,
     pub(super) compacted: bool,
     pub(super) event_bytes_max: u32,
     pub(super) dedup_window_ms: u32,
@@ -50,6 +52,11 @@ pub(super) struct Command {
     pub(super) data: String,
     pub(super) if_offset: Option<u64>,
     pub(super) if_absent: bool,
+    pub(super) ttl_ms: Option<u64>,
+    pub(super) r#try: bool,
     pub(super) service: String,
     pub(super) address: Option<String>,
+    pub(super) idempotency_key: String,
+    pub(super) call_id: String,
+    pub(super) wait_ms: u64,
 }

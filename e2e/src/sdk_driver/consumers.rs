@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use serde_json::{Value, json};
-use weft_sdk::{Client, ConsumerBuilder, Delivery, HandlerError, Json, PauseSwitch, event, typed};
+use weft_sdk::{Client, ConsumerBuilder, Delivery, HandlerError, Json, PauseSwitch, event, output, typed};
 
 use super::command::Command;
 use super::events::event_json;
@@ -96,6 +96,10 @@ async fn handle(client: Client, id: u64, delivery: Delivery) -> Result<(), Handl
     fail_if_directed(&delivery)?;
     if headers.contains_key(weft_batch::REPLY_TO) {
         client.reply(&delivery.event, event("", delivery.event.data.clone())).await?;
+    }
+    if let Some(topic) = headers.get("output-topic") {
+        let copy = event(delivery.event.key.clone(), delivery.event.data.clone());
+        delivery.handle.ack_and_publish([output(topic, copy)])?;
     }
     if let Some(result) = headers.get("result") {
         delivery.handle.ack_with(result.clone())?;

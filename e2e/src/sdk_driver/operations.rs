@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
-use weft_sdk::{Ack, Client, CreateTopicRequest, GroupSettings, Partitioner, Retention, StartAt};
+use weft_sdk::{Ack, Client, CreateTopicRequest, GroupSettings, KeyValue, Partitioner, Retention, StartAt};
 
 use super::command::Command;
 use super::events::{decode, encode, event_json, receipt_json};
@@ -32,6 +32,16 @@ pub(super) async fn run(client: Client, command: Command, stop: Signal) -> Resul
         "describe_topic" => {
             return Ok(json!({ "partitions": client.topics().describe(topic).await?.partitions.len() }));
         }
+        "set_partitions" => {
+            let changed = client.topics().partitions(topic, command.partitions).await?;
+            return Ok(json!({ "partitions": changed.partitions }));
+        }
+        "truncate" => {
+            let before = command.offset.map_or(StartAt::Now, StartAt::Offset);
+            let truncated = client.topics().truncate(topic, command.partition, before).await?;
+            let starts: Value = truncated.iter().map(|it| (it.partition.to_string(), it.start_offset)).collect();
+            return Ok(json!({ "starts": starts }));
+        }
         "create_group" => {
             let Command { ack_deadline_ms, max_deliveries, .. } = command;
             let settings = GroupSettings { ack_deadline_ms, max_deliveries, ..GroupSettings::default() };
@@ -48,6 +58,10 @@ pub(super) async fn run(client: Client, command: Command, stop: Signal) -> Resul
         "observe" => tokio::select! { observed = observe(client, command) => observed?, _ = stop => {} },
         "kv_watch" => tokio::select! { watched = watch(client, command) => watched?, _ = stop => {} },
         "kv_get" | "kv_put" | "kv_delete" => return within(command.timeout_ms, key_value(client, command)).await,
+        "lock" => return within(command.timeout_ms, lock(client, command, stop)).await,
+        "submit_call" | "get_call" | "wait_call" | "cancel_call" => {
+            return services::queued_call(client, command).await;
+        }
         "serve" => services::serve(client, command, stop).await?,
         "call" => return services::call(client, command).await,
         other => bail!("unknown operation {other}"),
@@ -102,8 +116,27 @@ async fn observe(client: Client, command: Command) -> Result<()> {
     Ok(())
 }
 
-async fn key_value(client: Client, command: Command) -> Result<Value> {
+fn store(client: &Client, command: &Command) -> KeyValue {
     let store = client.key_value(&command.topic);
+    match command.ttl_ms {
+        Some(ttl_ms) => store.with_ttl(Duration::from_millis(ttl_ms)),
+        None => store,
+    }
+}
+
+async fn lock(client: Client, command: Command, stop: Signal) -> Result<Value> {
+    let builder = store(&client, &command).lock(decode(&command.key)?);
+    let acquired = if command.r#try { builder.try_acquire().await? } else { Some(builder.acquire().await?) };
+    let Some(lock) = acquired else { return Ok(json!({ "outcome": "busy" })) };
+    print(command.id, "locked", json!({ "token": lock.token() }));
+    tokio::select! { () = lock.lost() => {}, _ = stop => {} }
+    let outcome = if lock.is_held() { "released" } else { "lost" };
+    lock.release().await?;
+    Ok(json!({ "outcome": outcome }))
+}
+
+async fn key_value(client: Client, command: Command) -> Result<Value> {
+    let store = store(&client, &command);
     let key = decode(&command.key)?;
     let data = decode(&command.data)?;
     let offset = match (command.op.as_str(), command.if_offset) {

@@ -1,6 +1,7 @@
 //! The driver's echo service, and calls to it through the SDK's channel.
 
 use std::convert::Infallible;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use http::{HeaderMap, HeaderValue, Request, Response};
@@ -11,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tonic::Status;
 use tonic::body::Body;
-use weft_proto::v1::SlotEpoch;
+use weft_proto::v1::{SlotEpoch, SubmitCallRequest};
 use weft_sdk::{Client, SlotWatch};
 
 use super::command::Command;
@@ -68,9 +69,33 @@ pub(super) async fn call(client: Client, command: Command) -> Result<Value> {
     if !command.key.is_empty() {
         request.metadata_mut().insert("weft-key", command.key.parse()?);
     }
+    if !command.idempotency_key.is_empty() {
+        request.metadata_mut().insert("idempotency-key", command.idempotency_key.parse()?);
+    }
     let path = format!("/{}/Echo", command.service).parse()?;
     let mut grpc = tonic::client::Grpc::new(client.channel());
     grpc.ready().await.ok().context("the channel is not ready")?;
     let response = grpc.unary(request, path, BytesCodec).await.map_err(weft_sdk::Error::from)?;
     Ok(json!({ "data": encode(response.get_ref()) }))
+}
+
+pub(super) async fn queued_call(client: Client, command: Command) -> Result<Value> {
+    let calls = client.calls();
+    let call = match command.op.as_str() {
+        "get_call" => calls.get(&command.call_id).await?,
+        "wait_call" => calls.wait(&command.call_id, Duration::from_millis(command.wait_ms)).await?,
+        "cancel_call" => calls.cancel(&command.call_id).await?,
+        _ => {
+            let request = SubmitCallRequest {
+                service: command.service,
+                method: "Echo".to_owned(),
+                body: decode(&command.data)?,
+                idempotency_key: command.idempotency_key,
+                ..SubmitCallRequest::default()
+            };
+            calls.submit_request(request).await?
+        }
+    };
+    let state = call.state().as_str_name().trim_start_matches("CALL_STATE_");
+    Ok(json!({ "call_id": call.id, "state": state, "data": encode(&call.response.unwrap_or_default().body) }))
 }
