@@ -198,7 +198,7 @@ async fn check(args: &Args, suite: &Suite, cluster: &mut Cluster, report: &mut R
     if args.runs(Part::Producers) {
         suite.each("rejected", report, producers::rejected_event).await;
         suite.each("large", report, producers::large_event).await;
-        suite.each("grown", report, producers::added_partitions).await;
+        suite.each("added", report, producers::added_partitions).await;
         suite.each("recreated", report, producers::recreated_topic).await;
         suite.each("delayed", report, producers::delay_and_deduplication).await;
     }
