@@ -4,7 +4,7 @@ use futures::future::join_all;
 use tokio::time::sleep;
 use weft_proto::v1::schema_definition::Kind;
 use weft_proto::v1::{Compatibility, SchemaDefinition};
-use weft_sdk::{ErrorCode, Event, Producer, Published, StartAt};
+use weft_sdk::{ErrorCode, Producer, Published, StartAt};
 use weft_sim::plan::Fault;
 use weft_sim::workload::{Phase, WorkloadContext};
 
@@ -25,7 +25,7 @@ async fn publish(index: usize, producer: &Producer) -> Vec<u64> {
     let mut receipts = Vec::new();
     for number in 0..EVENTS {
         let data = if is_valid(index, number) { number.to_string() } else { "true".to_owned() };
-        let event = Event { content_type: "application/json".into(), ..weft_sdk::event(index.to_string(), data) };
+        let event = weft_sdk::event(index.to_string(), data);
         receipts.push(producer.send(event).await.expect("the producer is open"));
         sleep(ms(20)).await;
     }
@@ -71,7 +71,7 @@ async fn producers_stay_separate(shared: WorkloadContext) -> turmoil::Result {
 
     // Closing the last producer ends the session, and a later producer starts another.
     producers[2].close().await?;
-    let event = Event { content_type: "application/json".into(), ..weft_sdk::event("0", "0") };
+    let event = weft_sdk::event("0", "0");
     client.producer(TOPIC).open().await?.send(event).await?.await?;
     Ok(())
 }
