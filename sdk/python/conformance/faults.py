@@ -8,7 +8,7 @@ from typing import Any
 
 from weft._connection import Connection
 from weft._consumer_state import ConsumerState
-from weft._producer import Producer
+from weft._producer_session import ProducerSession
 
 
 def _replace(owner: type, name: str, replacement: Callable[..., Any]) -> None:
@@ -19,19 +19,19 @@ def _replace(owner: type, name: str, replacement: Callable[..., Any]) -> None:
 
 def _resequence() -> None:
     """Opens a new producer session on every reconnect, so that a lost response causes duplicates."""
-    use_stream = Producer._use_stream
+    use_stream = ProducerSession._use_stream
 
-    async def use_stream_with_new_session(producer: Producer) -> None:
-        if state := producer._state:
-            producer._open.producer_id = 0
+    async def use_stream_with_new_session(session: ProducerSession) -> None:
+        if state := session._state:
+            session._open.producer_id = 0
             for queue in state._queues.values():
                 queue.next_sequence = 0
                 for batch in queue.window:
                     batch.first_sequence = queue.next_sequence
                     queue.next_sequence += len(batch.events)
-        await use_stream(producer)
+        await use_stream(session)
 
-    _replace(Producer, "_use_stream", use_stream_with_new_session)
+    _replace(ProducerSession, "_use_stream", use_stream_with_new_session)
 
 
 def _no_watchdog() -> None:

@@ -29,6 +29,22 @@ async def test_observer_reads_what_was_published(cluster):
         assert (second.offset, second.key, second.json(), second.headers) == (1, b"alice", {"cups": 2}, {"shop": "7"})
 
 
+async def test_producers_share_a_stream_but_not_their_buffers_or_failures(cluster):
+    async with connect(cluster) as client:
+        await client.create_topic("shared", partitions=1, compacted=True)
+        full, other = client.producer("shared", buffer_bytes=1), client.producer("shared")
+        assert full._session is other._session is not client.producer("shared", name="writer")._session
+
+        keyless = await full.send("rejected")
+        first = await other.send("a", key="a", timeout=0.001)
+        await full.close()
+        assert keyless.exception().code == "INVALID_ARGUMENT"
+        second = await other.publish("b", key="b")
+        assert [(await first).offset, second.offset] == [0, 1]
+        with pytest.raises(weft.WeftError, match="closed"):
+            await full.send("late", key="c")
+
+
 async def test_handler_retries_returns_a_result_and_continues_the_trace(cluster):
     async with connect(cluster) as client:
         await client.create_topic("handled", partitions=1)

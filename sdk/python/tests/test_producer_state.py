@@ -3,8 +3,8 @@ from concurrent.futures import Future
 
 import pytest
 
-from weft._batches import FRAME_BYTES, PendingEvent, encode_frames
-from weft._errors import ErrorCode, WeftError
+from weft._batches import FRAME_BYTES, EventOwner, PendingEvent, encode_frames
+from weft._errors import ErrorCode, WeftError, closed
 from weft._producer_state import ProducerState
 from weft.v1 import errors_pb2, events_pb2
 
@@ -47,6 +47,45 @@ def test_gathers_only_while_a_batch_is_in_flight():
     assert state.take_ready(0.01) == ([], 0.02)
     [batch] = take(state, 0.02)
     assert (batch.first_sequence, len(batch.events)) == (1, 2)
+
+
+def test_only_new_events_use_added_partitions():
+    state = new_state()
+    add(state, key=b"NA")
+    take(state)
+    add(state, key=b"NA")
+    for partitions in (64, 1):
+        state.configure(events_pb2.Topic(id=1, partitions=partitions, event_bytes_max=1 << 20))
+    state.on_stream_lost()
+    add(state, key=b"NA")
+    assert [(batch.partition, batch.first_sequence) for batch in take(state)] == [(0, 0), (0, 1), (29, 0)]
+    assert state.partitions == 64
+
+
+def test_withdrawing_a_producer_leaves_the_events_of_others():
+    state = new_state()
+    leaving, staying = EventOwner(None), EventOwner(None)
+
+    def add_for(owner):
+        event = PendingEvent(events_pb2.Event(), Future())
+        event.owner = owner
+        owner.buffered_bytes += event.cost
+        state.add(event, 0.0)
+        return event.future
+
+    sent = [add_for(leaving), add_for(staying)]
+    [first] = take(state)
+    unsent = [add_for(leaving), add_for(staying)]
+    state.withdraw(leaving, closed("producer"))
+    assert sent[0].exception(0).code == "OUTCOME_UNKNOWN"
+    assert unsent[0].exception(0).message == "the producer is closed"
+
+    state.on_answer(stored(first, 10), 0)
+    [second] = take(state)
+    assert (second.first_sequence, len(second.events)) == (2, 1)
+    state.on_answer(stored(second, 12), 0)
+    assert [sent[1].result(0).offset, unsent[1].result(0).offset] == [11, 12]
+    assert (leaving.buffered_bytes, staying.buffered_bytes, state.buffered_bytes) == (0, 0, 0)
 
 
 def test_rejected_event_leaves_consecutive_offsets():

@@ -40,10 +40,19 @@ def _prefix(tag: bytes, length: int) -> bytes:
 _SHORT_EVENT_PREFIXES = [_prefix(_EVENT_TAG, length) for length in range(1024)]
 
 
+class EventOwner:
+    """Counts the bytes of one producer's unresolved events."""
+
+    def __init__(self, producer: object) -> None:
+        # Unresolved events keep their producer alive, so that closing the client flushes it.
+        self.producer = producer
+        self.buffered_bytes = 0
+
+
 class PendingEvent:
     """An event whose outcome is not known yet."""
 
-    __slots__ = ("condition", "cost", "deliver_at_ms", "encoded", "future", "identity", "key")
+    __slots__ = ("condition", "cost", "deliver_at_ms", "encoded", "future", "identity", "key", "owner")
 
     def __init__(
         self, event: events_pb2.Event, future: ReceiptFuture, condition: events_pb2.Condition | None = None
@@ -55,8 +64,16 @@ class PendingEvent:
         self.deliver_at_ms = event.deliver_at_ms
         self.condition = condition
         self.future = future
+        self.owner: EventOwner | None = None
+
+    def release(self) -> None:
+        """Frees the event's share of its producer's buffer."""
+        if self.owner:
+            self.owner.buffered_bytes -= self.cost
+            self.owner = None
 
     def fail(self, error: WeftError) -> None:
+        self.release()
         if not self.future.done():
             self.future.set_exception(error)
 

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Generator, Iterable
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
-from weakref import WeakSet
+from weakref import WeakSet, WeakValueDictionary
 
 import grpc
 
@@ -23,6 +23,7 @@ from ._events import Event, EventOptions, Payload, build
 from ._key_value import KeyValueStore
 from ._observer import Observer, ObserverOptions
 from ._producer import CLOSE_TIMEOUT_S, Producer, ProducerOptions, close_timeout
+from ._producer_session import ProducerSession, SessionSettings
 from ._receipts import AckLevel, Receipt
 from ._registration import Registration, RegistrationOptions
 from ._tasks import log, spawn, within
@@ -85,6 +86,7 @@ class Client(TopicAdmin):
         self._channel = FailoverChannel(connection)
         self._shared_producers: dict[tuple[str, str], Producer] = {}
         self._producers: WeakSet[Producer] = WeakSet()
+        self._sessions: WeakValueDictionary[SessionSettings, ProducerSession] = WeakValueDictionary()
         self._consumers: WeakSet[Consumer] = WeakSet()
         self._observers: WeakSet[Observer] = WeakSet()
         self._registrations: set[Registration] = set()
@@ -137,7 +139,7 @@ class Client(TopicAdmin):
         """Returns a producer with its own buffer and settings. See `ProducerOptions`."""
         if not self._accepts_events:
             raise closed("client")
-        producer = Producer(self._connection, topic, options)
+        producer = Producer(self._connection, topic, options, self._sessions)
         self._producers.add(producer)
         return producer
 
@@ -264,6 +266,7 @@ class Client(TopicAdmin):
         producer = self._shared_producers.get((topic, ack))
         if producer is None:
             if len(self._shared_producers) >= IDLE_PRODUCERS_MAX:
-                self._shared_producers = {key: each for key, each in self._shared_producers.items() if each._task}
+                producers = self._shared_producers.items()
+                self._shared_producers = {key: each for key, each in producers if each._session.task}
             producer = self._shared_producers[topic, ack] = self.producer(topic, ack=ack)
         return producer

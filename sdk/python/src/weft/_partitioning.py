@@ -45,10 +45,16 @@ class Partitioner:
     """Selects the partitions of one topic's events."""
 
     def __init__(self, topic: events_pb2.Topic, first_keyless: int) -> None:
-        self._partitions = topic.partitions
+        self.partitions = topic.partitions
         self._uses_murmur2 = topic.partitioner == events_pb2.PARTITIONER_MURMUR2
         self._turn = first_keyless
         self._cache: dict[bytes, int] = {}
+
+    def grow(self, partitions: int) -> None:
+        """Uses the partitions that the topic has gained. A lower count comes from a node that is behind."""
+        if partitions > self.partitions:
+            self.partitions = partitions
+            self._cache.clear()
 
     def partition(self, key: bytes) -> int:
         """Returns the partition of a key, or the next one in turn if the key is empty."""
@@ -57,12 +63,12 @@ class Partitioner:
             return partition
         if not key:
             self._turn += 1
-            return self._turn % self._partitions
+            return self._turn % self.partitions
 
         if self._uses_murmur2:
-            partition = (murmur2(key) & 0x7FFFFFFF) % self._partitions
+            partition = (murmur2(key) & 0x7FFFFFFF) % self.partitions
         else:
-            partition = jump_hash(xxh3_64_intdigest(key), self._partitions)
+            partition = jump_hash(xxh3_64_intdigest(key), self.partitions)
         if len(key) <= CACHED_KEY_BYTES_MAX:
             if len(self._cache) >= CACHED_KEYS_MAX:
                 self._cache.clear()

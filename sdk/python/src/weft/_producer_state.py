@@ -6,7 +6,7 @@ import math
 import time
 from collections import deque
 
-from ._batches import BATCH_BYTES, BATCH_EVENTS_MAX, Batch, PendingEvent
+from ._batches import BATCH_BYTES, BATCH_EVENTS_MAX, Batch, EventOwner, PendingEvent
 from ._errors import ACCESS_ERRORS, ErrorCode, Retry, WeftError, from_proto
 from ._metrics import ClientMetrics
 from ._partitioning import Partitioner
@@ -50,7 +50,13 @@ class ProducerState:
         self._last_request_id = 0
         self.configure(topic)
 
+    @property
+    def partitions(self) -> int:
+        return self._partitioner.partitions
+
     def configure(self, topic: events_pb2.Topic) -> None:
+        """Applies the topic's current settings. Buffered events keep their partition, where they may be stored."""
+        self._partitioner.grow(topic.partitions)
         self.topic_id = topic.id
         self._event_bytes_max = topic.event_bytes_max
         self._deduplicates = topic.dedup_window_ms > 0
@@ -169,6 +175,7 @@ class ProducerState:
             self._metrics.on_sent(self._topic_name, len(stored))
             self._metrics.on_batch_end(self._topic_name, now - (batch.first_sent_at or now))
         for event, receipt in zip(stored, split_receipt(answer.receipt, len(stored)), strict=True):
+            event.release()
             if not event.future.done():
                 event.future.set_result(receipt)
 
@@ -195,6 +202,23 @@ class ProducerState:
     def stalled_since(self) -> float:
         """Returns the time since which a partition with buffered events has had no receipt."""
         return min((queue.progress_at for queue in self._active.values()), default=math.inf)
+
+    def withdraw(self, owner: EventOwner, error: WeftError) -> None:
+        """Fails one producer's events. Those that have sequence numbers are still sent, because others follow them."""
+        message = f"the event may or may not be stored: {error.message}"
+        uncertain = WeftError(ErrorCode.OUTCOME_UNKNOWN, message, Retry.IF_IDEMPOTENT)
+        for partition, queue in list(self._active.items()):
+            for event in [event for batch in queue.window for event in batch.events if event.owner is owner]:
+                event.fail(uncertain)
+            for batch in queue.unnumbered:
+                withdrawn = [event for event in batch.events if event.owner is owner]
+                batch.events = [event for event in batch.events if event.owner is not owner]
+                batch.size -= sum(len(event.encoded) for event in withdrawn)
+                self.buffered_bytes -= sum(event.cost for event in withdrawn)
+                self._fail(withdrawn, error)
+            queue.unnumbered = deque(batch for batch in queue.unnumbered if batch.events)
+            if not queue.window and not queue.unnumbered:
+                del self._active[partition]
 
     def fail_all(self, error: WeftError) -> None:
         """Fails all buffered events. The state is unusable afterwards."""
