@@ -110,7 +110,7 @@ fn a_group_is_deleted_only_without_members() {
     assert_eq!((shard.call(delete_offsets()).error(), shard.offsets()), (Code::None, vec![6]));
     assert_eq!(shard.call(delete_group()).error(), Code::None);
     assert_eq!(shard.call(delete_group()).error(), Code::GroupIdNotFound);
-    assert_eq!(shard.store, &GroupStore::default());
+    assert_eq!(shard.store, GroupStore::default());
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn offsets_expire_seven_days_after_the_last_member_or_commit() {
     assert!(!expire(&mut shard, &[]));
     shard.advance(1);
     assert!(expire(&mut shard, &[]));
-    assert_eq!(shard.store, &GroupStore::default());
+    assert_eq!(shard.store, GroupStore::default());
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn offsets_of_deleted_topics_are_removed_and_then_the_unused_group() {
     assert_eq!(shard.offsets(), [7]);
     shard.advance(10 * 60_000);
     assert!(expire(&mut shard, &[TopicId(4)]));
-    assert_eq!(shard.store, &GroupStore::default());
+    assert_eq!(shard.store, GroupStore::default());
 }
 
 #[test]
