@@ -179,12 +179,7 @@ pub(super) fn e2e(args: &str) -> Stage {
 pub(super) fn kubernetes() -> [Stage; 2] {
     let build = xtask(BUILD_KUBERNETES, Heavy, &["step", "kubernetes"]).after(BUILD_BINARIES).timeout_minutes(60);
     let check = Stage { name: format!("e2e {KUBERNETES}"), ..e2e(&format!("faults --only {KUBERNETES}")) };
-    [build, with_kubernetes_build(check)]
-}
-
-/// Makes a check run the `weft` that has the feature `kubernetes`.
-pub(super) fn with_kubernetes_build(check: Stage) -> Stage {
-    check.variable("WEFT_BIN", &kubernetes::binary().to_string_lossy()).needs(BUILD_KUBERNETES)
+    [build, check.variable("WEFT_BIN", &kubernetes::binary().to_string_lossy()).needs(BUILD_KUBERNETES)]
 }
 
 #[cfg(test)]

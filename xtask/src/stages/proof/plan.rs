@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 
+use crate::commands::target_directory;
 use crate::stages::e2e_checks::{
     CHECKS, Check, KAFKA_APPLICATIONS, KAFKA_DIFFERENTIAL, LIMIT_FAMILIES, LIMITS, LONG_CHECKS, LONG_FAULTS, PIPELINE,
 };
@@ -109,7 +110,10 @@ fn system(check: &Check) -> Vec<Stage> {
     let stage = stage.timeout_minutes(LONG_MINUTES).needs(BUILD_BINARIES).after(TOOLS);
     let stage = match check.args {
         "containers" => stage.needs(RELEASE),
-        "kubernetes" => plan::with_kubernetes_build(stage).needs(RELEASE),
+        // The check needs the feature `kubernetes`, and its memory and time limits are those of an optimised build.
+        "kubernetes" => {
+            stage.variable("WEFT_BIN", &target_directory().join("dist/weft").to_string_lossy()).needs(RELEASE)
+        }
         "upgrade" => stage.needs(PREVIOUS_RELEASES),
         _ => stage,
     };
