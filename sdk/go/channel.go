@@ -26,11 +26,21 @@ func (c *Client) Conn() grpc.ClientConnInterface { return meshConn{c} }
 // ContextWithKey sets the routing key of calls, for services with keyed or owned load balancing. The key must be
 // printable ASCII.
 func ContextWithKey(ctx context.Context, key string) context.Context {
+	return contextWithHeader(ctx, "weft-key", key)
+}
+
+// ContextWithIdempotencyKey makes a unary call start at most once, if its service has an idempotency window. Repeating
+// the call with the same key returns the stored response. The key has 1 to 255 printable ASCII characters.
+func ContextWithIdempotencyKey(ctx context.Context, key string) context.Context {
+	return contextWithHeader(ctx, "idempotency-key", key)
+}
+
+func contextWithHeader(ctx context.Context, name, value string) context.Context {
 	headers, found := metadata.FromOutgoingContext(ctx)
 	if !found {
 		headers = metadata.MD{}
 	}
-	headers.Set("weft-key", key)
+	headers.Set(name, value)
 	return metadata.NewOutgoingContext(ctx, headers)
 }
 

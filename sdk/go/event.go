@@ -24,7 +24,8 @@ type Event struct {
 	Headers map[string]string
 	// RawHeaders keep their order, may repeat a name, and have binary values.
 	RawHeaders []RawHeader
-	// TTL makes consumer groups skip the event once it has been stored for this long, in whole seconds.
+	// TTL makes consumer groups skip the event once it has been stored for this long, in whole seconds. On a
+	// compacted topic, its key is then deleted.
 	TTL time.Duration
 	// DeliverAt delays the event until a time. Its receipt then has a ticket instead of an offset.
 	DeliverAt time.Time

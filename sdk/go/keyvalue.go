@@ -3,6 +3,8 @@ package weft
 import (
 	"context"
 	"iter"
+	"maps"
+	"time"
 
 	"weft.local/weft/weftv1"
 )
@@ -13,6 +15,7 @@ const tombstoneType = "weft.tombstone"
 type KeyValue struct {
 	client *Client
 	topic  string
+	ttl    time.Duration
 }
 
 // Entry is a value of a key, or its deletion.
@@ -28,6 +31,12 @@ type Entry struct {
 // KeyValue returns the store of a topic that was created with [WithCompaction].
 func (c *Client) KeyValue(topic string) *KeyValue { return &KeyValue{client: c, topic: topic} }
 
+// WithTTL returns a copy whose values are deleted after a time, rounded up to seconds, unless their key is written
+// again.
+func (kv *KeyValue) WithTTL(ttl time.Duration) *KeyValue {
+	return &KeyValue{client: kv.client, topic: kv.topic, ttl: ttl}
+}
+
 // Get returns the latest value of a key, or [ErrNotFound]. It reflects every write that completed before the call.
 func (kv *KeyValue) Get(ctx context.Context, key string) (Entry, error) {
 	response, err := kv.lookUp(ctx, key)
@@ -42,19 +51,18 @@ func (kv *KeyValue) Get(ctx context.Context, key string) (Entry, error) {
 
 // Put sets a key's value and returns its offset.
 func (kv *KeyValue) Put(ctx context.Context, key string, value []byte) (uint64, error) {
-	return kv.write(ctx, Event{Key: []byte(key), Data: value}, nil)
+	return kv.write(ctx, Event{Key: []byte(key), Data: value, TTL: kv.ttl}, nil)
 }
 
 // Create sets a key's value if it has none, and otherwise fails with [ErrConditionFailed].
 func (kv *KeyValue) Create(ctx context.Context, key string, value []byte) (uint64, error) {
-	condition := &weftv1.Condition{Expected: &weftv1.Condition_Absent{Absent: true}}
-	return kv.write(ctx, Event{Key: []byte(key), Data: value}, condition)
+	return kv.write(ctx, Event{Key: []byte(key), Data: value, TTL: kv.ttl}, absentCondition())
 }
 
 // CompareAndSet sets a key's value if its current one has the given offset, and otherwise fails with
 // [ErrConditionFailed].
 func (kv *KeyValue) CompareAndSet(ctx context.Context, key string, value []byte, offset uint64) (uint64, error) {
-	return kv.write(ctx, Event{Key: []byte(key), Data: value}, offsetCondition(offset))
+	return kv.write(ctx, Event{Key: []byte(key), Data: value, TTL: kv.ttl}, offsetCondition(offset))
 }
 
 // Delete removes a key and returns the offset of its tombstone.
@@ -70,6 +78,9 @@ func (kv *KeyValue) CompareAndDelete(ctx context.Context, key string, offset uin
 
 // Watch iterates over a key's current value, if it has one, and each later change. If the watch fails or ctx ends, the
 // last item has the error.
+//
+// A watch that has fallen so far behind that it would miss a deletion fails with [ErrOffsetTrimmed]. Discard what it
+// has yielded, and watch again.
 func (kv *KeyValue) Watch(ctx context.Context, key string) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
 		response, err := kv.lookUp(ctx, key)
@@ -81,7 +92,10 @@ func (kv *KeyValue) Watch(ctx context.Context, key string) iter.Seq2[Entry, erro
 			return
 		}
 		start := FromOffsets(map[int]uint64{int(response.Partition): response.EndOffset})
-		sameTopic := func(c *observerConfig) { c.open.TopicId = response.TopicId }
+		sameTopic := func(c *observerConfig) {
+			c.open.TopicId = response.TopicId
+			maps.Copy(c.open.Offsets, response.EndOffsets)
+		}
 		for entry, err := range kv.changes(ctx, start, sameTopic) {
 			if (err != nil || entry.Key == key) && !yield(entry, err) {
 				return
@@ -90,13 +104,13 @@ func (kv *KeyValue) Watch(ctx context.Context, key string) iter.Seq2[Entry, erro
 	}
 }
 
-// WatchAll iterates over the retained history of all keys, and each later change. If the watch fails or ctx ends, the
-// last item has the error.
+// WatchAll iterates over the retained history of all keys, and each later change. It fails like [KeyValue.Watch].
 func (kv *KeyValue) WatchAll(ctx context.Context) iter.Seq2[Entry, error] {
 	return kv.changes(ctx, FromEarliest())
 }
 
 func (kv *KeyValue) changes(ctx context.Context, options ...ObserverOption) iter.Seq2[Entry, error] {
+	options = append(options, func(c *observerConfig) { c.open.Watch = &weftv1.Watch{} })
 	return func(yield func(Entry, error) bool) {
 		for record, err := range kv.client.Observe(ctx, kv.topic, options...) {
 			if err != nil {
@@ -127,6 +141,10 @@ func (kv *KeyValue) write(ctx context.Context, event Event, condition *weftv1.Co
 	}
 	receipt, err := pending.Wait(ctx)
 	return receipt.Offset, err
+}
+
+func absentCondition() *weftv1.Condition {
+	return &weftv1.Condition{Expected: &weftv1.Condition_Absent{Absent: true}}
 }
 
 func offsetCondition(offset uint64) *weftv1.Condition {

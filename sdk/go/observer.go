@@ -6,6 +6,8 @@ import (
 	"maps"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"weft.local/weft/weftv1"
 )
 
@@ -43,6 +45,7 @@ func FromOffsets(offsets map[int]uint64) ObserverOption {
 	return func(c *observerConfig) {
 		c.open.Start = weftv1.StartAt_START_AT_OFFSET
 		c.open.Offsets = map[uint32]uint64{}
+		c.open.AllPartitions = proto.Bool(false)
 		for partition, offset := range offsets {
 			c.open.Offsets[toUint32(partition)] = offset
 		}
@@ -120,6 +123,9 @@ func (o *observer) readStream(ctx context.Context) *Error {
 			TopicId:   open.TopicId,
 			Start:     weftv1.StartAt_START_AT_OFFSET,
 			Offsets:   maps.Clone(o.offsets),
+			Watch:     open.Watch,
+			// Partitions that were added during the outage are read from their first event.
+			AllPartitions: proto.Bool(open.Start != weftv1.StartAt_START_AT_OFFSET && !open.UntilEnd),
 		}
 	}
 	stream, failure := o.client.subscribe(ctx, open)
@@ -127,6 +133,9 @@ func (o *observer) readStream(ctx context.Context) *Error {
 		return failure
 	}
 	defer stream.cancel()
+	if watch := stream.first.GetOpened().GetWatch(); watch != nil && len(open.Watch.GetDeletionsFrom()) == 0 {
+		o.config.open.Watch = watch
+	}
 	if o.offsets == nil {
 		o.offsets = map[uint32]uint64{}
 		maps.Copy(o.offsets, stream.first.GetOpened().GetOffsets())

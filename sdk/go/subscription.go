@@ -53,7 +53,7 @@ type subscription struct {
 }
 
 func newSubscription(consumer *Consumer, topic string) *subscription {
-	return &subscription{
+	s := &subscription{
 		consumer:    consumer,
 		topic:       topic,
 		metrics:     consumer.client.metrics.forTopic(topic, consumer.group),
@@ -62,6 +62,8 @@ func newSubscription(consumer *Consumer, topic string) *subscription {
 		held:        map[position]*Delivery{},
 		generations: map[uint32]generation{},
 	}
+	s.acks.outputs = outputAckQueue{inFlight: map[uint64][]*outputAck{}, onRejected: s.nackRejected}
+	return s
 }
 
 // accept queues new deliveries, and makes those stale that they supersede.
@@ -203,6 +205,11 @@ func (s *subscription) nextFrames(now time.Time) (frames []*weftv1.SubscribeRequ
 	for _, ack := range acks {
 		frames = append(frames, &weftv1.SubscribeRequest{Frame: &weftv1.SubscribeRequest_Ack{Ack: ack}})
 	}
+	publishing, retryAt := s.acks.outputs.take(now, &s.acks.lastRequestID)
+	for _, frame := range publishing {
+		frames = append(frames, &weftv1.SubscribeRequest{Frame: &weftv1.SubscribeRequest_AckPublish{AckPublish: frame}})
+	}
+	wakeAt = earliest(wakeAt, retryAt)
 
 	isExtensionDue := !now.Before(s.extendAt)
 	limit := s.consumer.config.extensionMax

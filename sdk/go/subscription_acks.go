@@ -39,7 +39,14 @@ func (b *ackBatch) errorFor(at position) error {
 	if b.failure != nil {
 		return b.failure
 	}
-	for _, refusal := range b.refused {
+	if failure := refusalOf(at, b.refused); failure != nil {
+		return failure
+	}
+	return nil
+}
+
+func refusalOf(at position, refused []*weftv1.AckRefusal) *Error {
+	for _, refusal := range refused {
 		if r := refusal.Range; r == nil || r.Partition == at.partition && r.First <= at.offset && at.offset <= r.Last {
 			return errorFromProto(refusal.Error)
 		}
@@ -54,10 +61,11 @@ type ackQueue struct {
 	unsent        []*ackBatch
 	inFlight      map[uint64]*ackBatch
 	lastRequestID uint64
+	outputs       outputAckQueue
 }
 
 func (q *ackQueue) isEmpty() bool {
-	return q.gathering == nil && len(q.unsent) == 0 && len(q.inFlight) == 0
+	return q.gathering == nil && len(q.unsent) == 0 && len(q.inFlight) == 0 && q.outputs.isEmpty()
 }
 
 // add queues an ack, and returns the number of acks in its frame. A result applies to a whole frame, so it goes alone.
@@ -138,6 +146,7 @@ func (q *ackQueue) handleAnswer(answer *weftv1.AckAnswer, now time.Time) {
 
 // resendAll queues the unconfirmed frames for the next stream.
 func (q *ackQueue) resendAll() {
+	q.outputs.resendAll()
 	for _, batch := range q.inFlight {
 		q.unsent = append(q.unsent, batch)
 	}
@@ -156,7 +165,7 @@ func (q *ackQueue) fail(cause *Error) bool {
 		batch.failure = cause
 		close(batch.done)
 	}
-	return len(batches) > 0
+	return q.outputs.fail(cause) || len(batches) > 0
 }
 
 // toRanges sorts deliveries and merges neighbours of the same generation.

@@ -104,6 +104,7 @@ func (s *subscription) open(ctx context.Context, topicID uint32) (*subscribeStre
 		consumer.mu.Lock()
 		defer consumer.mu.Unlock()
 		s.interrupt = nil
+		s.acks.outputs.isUnsupported = !stream.first.GetOpened().GetAcceptsOutputs()
 		s.setAckDeadline(stream.first.GetOpened().GetAckDeadlineMs())
 	}
 	return stream, failure
@@ -170,7 +171,7 @@ func (s *subscription) handleResponse(response *weftv1.SubscribeResponse, now ti
 		}
 	case *weftv1.SubscribeResponse_Ack:
 		s.acks.handleAnswer(frame.Ack, now)
-		if s.leaving || s.isSuspended() || len(s.acks.unsent) > 0 {
+		if s.acks.outputs.handleAnswer(frame.Ack, now) || s.leaving || s.isSuspended() || len(s.acks.unsent) > 0 {
 			notify(s.wake)
 		}
 	case *weftv1.SubscribeResponse_Epoch:

@@ -12,7 +12,7 @@ import (
 // TopicOption configures a new topic. Write your own to set any other field of the request.
 type TopicOption func(*weftv1.CreateTopicRequest)
 
-// WithPartitions sets the number of partitions: 1 to 1,024. It cannot be changed later. Defaults to 8.
+// WithPartitions sets the number of partitions: 1 to 1,024. Defaults to 8. [Client.SetPartitions] adds more.
 func WithPartitions(count int) TopicOption {
 	return func(r *weftv1.CreateTopicRequest) { r.Partitions = toUint32(count) }
 }
@@ -62,6 +62,70 @@ func (c *Client) CreateTopic(ctx context.Context, name string, options ...TopicO
 func (c *Client) DescribeTopic(ctx context.Context, name string) (*weftv1.TopicDescription, error) {
 	request := &weftv1.DescribeTopicRequest{Name: name, Namespace: c.config.namespace}
 	return weftv1.NewTopicsClient(c.idempotent()).DescribeTopic(ctx, request)
+}
+
+// SetPartitions adds partitions until a topic has count. Most keys move, so their new events can overtake older ones.
+// It fails with [ErrFailedPrecondition] if the topic is compacted, deduplicates or stores files.
+func (c *Client) SetPartitions(ctx context.Context, name string, count int) (*weftv1.Topic, error) {
+	request := &weftv1.ConfigureTopicRequest{Name: name, Namespace: c.config.namespace, Partitions: proto.Uint32(toUint32(count))}
+	topic, err := weftv1.NewTopicsClient(c.idempotent()).ConfigureTopic(ctx, request)
+	if err == nil && int(topic.Partitions) != count {
+		return nil, newError(ErrFeatureLevel, RetryNever, "the node cannot change the partition count; upgrade the cluster")
+	}
+	return topic, err
+}
+
+// TruncateBound selects the events that [Client.TruncateTopic] deletes.
+type TruncateBound func(*weftv1.TruncateTopicRequest)
+
+// BeforeNow selects all events.
+func BeforeNow() TruncateBound {
+	return func(r *weftv1.TruncateTopicRequest) { r.Before = weftv1.StartAt_START_AT_NOW }
+}
+
+// BeforeTime selects the events that were stored before a time.
+func BeforeTime(at time.Time) TruncateBound {
+	return func(r *weftv1.TruncateTopicRequest) {
+		r.Before = weftv1.StartAt_START_AT_TIME
+		r.TimeMs = toUnixMillis(at)
+	}
+}
+
+// BeforeOffset selects the events below an offset. It requires [TruncateBound.InPartition], unless the topic has only
+// one partition.
+func BeforeOffset(offset uint64) TruncateBound {
+	return func(r *weftv1.TruncateTopicRequest) {
+		r.Before = weftv1.StartAt_START_AT_OFFSET
+		r.Offset = offset
+	}
+}
+
+// InPartition restricts the bound to one partition.
+func (b TruncateBound) InPartition(partition int) TruncateBound {
+	return func(r *weftv1.TruncateTopicRequest) {
+		b(r)
+		r.Partition = proto.Uint32(toUint32(partition))
+	}
+}
+
+// TruncateTopic deletes a topic's oldest events, and returns each partition's first retained offset.
+func (c *Client) TruncateTopic(ctx context.Context, name string, bound TruncateBound) (map[int]uint64, error) {
+	request := &weftv1.TruncateTopicRequest{Name: name, Namespace: c.config.namespace}
+	bound(request)
+	conn := c.idempotent()
+	if request.Before == weftv1.StartAt_START_AT_NOW {
+		// A retry could delete events that were published in between.
+		conn = c.atMostOnce()
+	}
+	response, err := weftv1.NewTopicsClient(conn).TruncateTopic(ctx, request)
+	if err != nil {
+		return nil, err
+	}
+	starts := map[int]uint64{}
+	for _, partition := range response.Partitions {
+		starts[int(partition.Partition)] = partition.StartOffset
+	}
+	return starts, nil
 }
 
 // DeleteTopic deletes a topic with its events and groups.

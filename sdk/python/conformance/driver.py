@@ -16,6 +16,7 @@ import grpc
 from wire import Json, decode, emit, encode, format_error, format_event, format_position, format_result, parse_event
 
 import weft
+from weft.v1 import calls_pb2
 
 
 def present(command: Json, *names: str) -> Json:
@@ -30,6 +31,11 @@ def seconds(command: Json, **names: str) -> Json:
 def fail_if_requested(delivery: weft.Delivery) -> None:
     if delivery.attempt <= int(delivery.headers.get("fail-attempts", 0)):
         raise RuntimeError(f"attempt {delivery.attempt} fails as requested")
+
+
+def format_call(call: calls_pb2.QueuedCall) -> Json:
+    state = calls_pb2.CallState.Name(call.state).removeprefix("CALL_STATE_")
+    return {"call_id": call.id, "state": state, "data": encode(call.response.body)}
 
 
 class Driver:
@@ -89,6 +95,15 @@ class Driver:
     async def describe_topic(self, command: Json) -> Json:
         return {"partitions": (await self.client(command).describe_topic(command["topic"])).topic.partitions}
 
+    async def set_partitions(self, command: Json) -> Json:
+        topic = await self.client(command).set_partitions(command["topic"], command["partitions"])
+        return {"partitions": topic.partitions}
+
+    async def truncate(self, command: Json) -> Json:
+        before = command.get("offset", "now")
+        starts = await self.client(command).truncate_topic(command["topic"], before, partition=command.get("partition"))
+        return {"starts": starts}
+
     async def create_group(self, command: Json) -> None:
         options = present(command, "max_deliveries")
         if command.get("ack_deadline_ms"):
@@ -129,6 +144,8 @@ class Driver:
             fail_if_requested(delivery)
             if "weft-reply-to" in headers:
                 await client.reply(delivery, delivery.data)
+            if topic := headers.get("output-topic"):
+                delivery.ack(publish=[weft.Output(topic, delivery.data, key=delivery.key)])
             emit({"id": command["id"], "finished": format_position(delivery)})
             return headers.get("result") or bytes(int(headers.get("result-bytes", 0)))
 
@@ -175,9 +192,10 @@ class Driver:
         store = self.store(command)
         key = decode(command["key"])
         data = decode(command.get("data"))
+        ttl = seconds(command, ttl="ttl_ms")
         if command.get("if_offset") is not None:
-            return {"offset": await store.compare_and_set(key, data, command["if_offset"])}
-        return {"offset": await (store.create if command.get("if_absent") else store.put)(key, data)}
+            return {"offset": await store.compare_and_set(key, data, command["if_offset"], **ttl)}
+        return {"offset": await (store.create if command.get("if_absent") else store.put)(key, data, **ttl)}
 
     async def kv_delete(self, command: Json) -> Json:
         return {"offset": await self.store(command).delete(decode(command["key"]))}
@@ -188,6 +206,41 @@ class Driver:
         async for event in watch:
             change = {"key": encode(event.key), "data": encode(event.data), "offset": event.offset}
             emit({"id": command["id"], "change": {**change, "deleted": event.deleted}})
+
+    async def lock(self, command: Json) -> Json:
+        store = self.store(command)
+        key = decode(command["key"])
+        options = seconds(command, ttl="ttl_ms", timeout="timeout_ms")
+        lock = await (store.try_lock(key, **options) if command.get("try") else store.lock(key, **options))
+        if lock is None:
+            return {"outcome": "busy"}
+        stopping = asyncio.Event()
+
+        async def stop() -> None:
+            stopping.set()
+
+        self.stoppers[command["id"]] = stop
+        async with lock:
+            emit({"id": command["id"], "locked": {"token": lock.token}})
+            waits = [asyncio.ensure_future(each) for each in (stopping.wait(), lock.wait_lost())]
+            await asyncio.wait(waits, return_when="FIRST_COMPLETED")
+            for wait in waits:
+                wait.cancel()
+            return {"outcome": "released" if lock.is_held else "lost"}
+
+    async def submit_call(self, command: Json) -> Json:
+        calls = self.client(command).calls
+        options = present(command, "idempotency_key")
+        return format_call(await calls.submit(command["service"], "Echo", decode(command["data"]), **options))
+
+    async def get_call(self, command: Json) -> Json:
+        return format_call(await self.client(command).calls.get(command["call_id"]))
+
+    async def wait_call(self, command: Json) -> Json:
+        return format_call(await self.client(command).calls.wait(command["call_id"], timeout=command["wait_ms"] / 1000))
+
+    async def cancel_call(self, command: Json) -> Json:
+        return format_call(await self.client(command).calls.cancel(command["call_id"]))
 
     async def serve(self, command: Json) -> None:
         stopping = asyncio.Event()
@@ -217,6 +270,8 @@ class Driver:
     async def call(self, command: Json) -> Json:
         echo: Any = self.client(command).channel().unary_unary(f"/{command['service']}/Echo")
         metadata = [("weft-key", command["key"])] if command.get("key") else []
+        if command.get("idempotency_key"):
+            metadata.append(("idempotency-key", command["idempotency_key"]))
         try:
             return {"data": encode(await echo(decode(command.get("data")), metadata=metadata))}
         except grpc.RpcError as error:

@@ -5,6 +5,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
 import pytest
@@ -212,3 +213,22 @@ def test_propagators_and_metrics_are_the_applications(client):
         "messaging.process.duration 2 billing telemetry weft",
         "weft.client.connections 1 weft",
     ]
+
+
+def test_locks_and_acks_with_outputs(blocking_client):
+    blocking_client.create_topic("blocking-locks", partitions=1, compacted=True)
+    store = blocking_client.key_value("blocking-locks")
+    with store.lock("leader", ttl=600, holder="first") as lock:
+        assert (lock.is_held, lock.wait_lost(0.01), store.try_lock("leader")) == (True, False, None)
+        assert store.get("leader").text == "first"
+    assert (lock.wait_lost(), store.get("leader")) == (True, None)
+
+    blocking_client.create_topic("blocking-inputs", partitions=1)
+    blocking_client.publish("blocking-inputs", "espresso")
+    with blocking_client.consume("blocking-inputs", "billing") as consumer, store.watch("invoice") as changes:
+        order = consumer.receive(60)
+        order.ack(publish=[weft.Output("blocking-locks", order.data, key="invoice")], wait=True)
+        assert changes.receive(60).text == "espresso"
+    assert blocking_client.truncate_topic("blocking-inputs", datetime.now(timezone.utc) + timedelta(hours=1)) == {0: 1}
+    with pytest.raises(weft.WeftError, match=r"FAILED_PRECONDITION|UNKNOWN_SERVICE"):
+        blocking_client.calls.submit("shop.Missing", "Add")

@@ -1,5 +1,6 @@
 // The program that the conformance suite drives, with JSON lines on standard input and output.
 
+import { once } from "node:events";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
@@ -8,7 +9,7 @@ import * as grpc from "@grpc/grpc-js";
 import { connect, fromStatus, jsonSerializer } from "weft-mesh-sdk";
 import type { Client, ConnectionState, Consumer, Delivery, SlotEpoch } from "weft-mesh-sdk";
 
-import { bytes, type Command, dataOf, errorJson, eventJson, optionsOf, receiptJson } from "./messages.js";
+import { bytes, callJson, type Command, dataOf, errorJson, eventJson, optionsOf, receiptJson } from "./messages.js";
 
 const clients = new Map<string, Client>();
 const stateChanges = new Map<string, ConnectionState[]>();
@@ -80,6 +81,8 @@ async function consume(client: Client, command: Command, signal: AbortSignal): P
         }
         failIfRequested(delivery);
         if (headers["weft-reply-to"]) await delivery.reply(delivery.data);
+        const topic = headers["output-topic"];
+        if (topic) delivery.ack({ publish: [{ topic, data: delivery.data, key: delivery.key }] });
         printFinished(delivery);
         if (headers.result !== undefined) delivery.ack(headers.result);
         return Buffer.alloc(Number(headers["result-bytes"] ?? 0));
@@ -103,10 +106,22 @@ async function serve(client: Client, { id, service, address }: Command, signal: 
     await registration.drain(server);
 }
 
-function call(client: Client, { service, key, data }: Command): Promise<object> {
+async function lock(client: Client, command: Command, signal: AbortSignal): Promise<object> {
+    const options = { ttlSeconds: command.ttl_ms && command.ttl_ms / 1000, timeoutMs: command.timeout_ms };
+    const held = await client.keyValue(command.topic)[command.try ? "tryLock" : "lock"](bytes(command.key), options);
+    if (!held) return { outcome: "busy" };
+    print({ id: command.id, locked: { token: held.token } });
+    await Promise.race([once(signal, "abort"), once(held.signal, "abort")]);
+    const outcome = held.isHeld ? "released" : "lost";
+    await held.release();
+    return { outcome };
+}
+
+function call(client: Client, { service, key, data, idempotency_key: idempotencyKey }: Command): Promise<object> {
     const stub = new grpc.Client("weft", grpc.credentials.createInsecure(), { channelOverride: client.channel() });
     const metadata = new grpc.Metadata();
     if (key) metadata.set("weft-key", key);
+    if (idempotencyKey) metadata.set("idempotency-key", idempotencyKey);
     return new Promise((resolve, reject) => {
         stub.makeUnaryRequest(`/${service}/Echo`, identity, identity, bytes(data), metadata, (error, response) => {
             if (error) reject(fromStatus(error));
@@ -138,6 +153,12 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
         }
         case "describe_topic":
             return { partitions: (await client.topics.describe(topic)).topic?.partitions };
+        case "set_partitions":
+            return { partitions: (await client.topics.setPartitions(topic, command.partitions ?? 0)).partitions };
+        case "truncate": {
+            const before = command.offset === undefined ? "now" : BigInt(command.offset);
+            return { starts: await client.topics.truncate(topic, before, { partition: command.partition }) };
+        }
         case "create_group": {
             const settings = { ackDeadlineMs: command.ack_deadline_ms, maxDeliveries: command.max_deliveries };
             return void (await client.groups.create(topic, group, settings));
@@ -171,8 +192,9 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
         }
         case "kv_put": {
             const ifOffset = command.if_offset === undefined ? undefined : BigInt(command.if_offset);
-            const condition = { ifOffset, ifAbsent: command.if_absent };
-            return { offset: await client.keyValue(topic).put(bytes(command.key), bytes(command.data), condition) };
+            const ttlSeconds = command.ttl_ms && command.ttl_ms / 1000;
+            const options = { ifOffset, ifAbsent: command.if_absent, ttlSeconds };
+            return { offset: await client.keyValue(topic).put(bytes(command.key), bytes(command.data), options) };
         }
         case "kv_delete":
             return { offset: await client.keyValue(topic).delete(bytes(command.key)) };
@@ -183,6 +205,18 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
             }
             return;
         }
+        case "lock":
+            return lock(client, command, signal);
+        case "submit_call": {
+            const options = { idempotencyKey: command.idempotency_key };
+            return callJson(await client.calls.submit(command.service, "Echo", bytes(command.data), options));
+        }
+        case "get_call":
+            return callJson(await client.calls.get(command.call_id));
+        case "wait_call":
+            return callJson(await client.calls.wait(command.call_id, { timeoutMs: command.wait_ms }));
+        case "cancel_call":
+            return callJson(await client.calls.cancel(command.call_id));
         case "serve":
             return serve(client, command, signal);
         case "call":

@@ -1,7 +1,7 @@
 // The JSON forms of the conformance suite's commands, events and results.
 
-import { jsonSerializer, serialize, StoredEvent, WeftError } from "weft-mesh-sdk";
-import type { EventOptions, Payload, Receipt, WeftEvent } from "weft-mesh-sdk";
+import { CallState, jsonSerializer, serialize, StoredEvent, WeftError } from "weft-mesh-sdk";
+import type { EventOptions, Payload, QueuedCall, Receipt, WeftEvent } from "weft-mesh-sdk";
 
 export interface EventJson {
     key?: string;
@@ -62,6 +62,13 @@ export interface Command {
     if_absent?: boolean;
     service: string;
     address?: string;
+    partition?: number;
+    offset?: number;
+    ttl_ms?: number;
+    try?: boolean;
+    idempotency_key?: string;
+    call_id: string;
+    wait_ms?: number;
 }
 
 export function bytes(base64: string | undefined): Buffer {
@@ -114,6 +121,10 @@ export function receiptJson({ partition, offset, ticket, duplicate, handled }: R
         result: result.toString("base64"),
     }));
     return { partition, offset, ticket, duplicate, handled: outcomes };
+}
+
+export function callJson({ id, state, response }: QueuedCall): object {
+    return { call_id: id, state: CallState[state], data: Buffer.from(response?.body ?? []).toString("base64") };
 }
 
 export function errorJson(error: unknown): object {

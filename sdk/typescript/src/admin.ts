@@ -2,7 +2,7 @@ import type { MessageInitShape } from "@bufbuild/protobuf";
 
 import type { Connection } from "./connection/connection.js";
 import { type CallOptions, unary } from "./connection/requests.js";
-import { choose, type ErrorCode, WeftError } from "./errors.js";
+import { checkInteger, choose, type ErrorCode, invalidArgument, WeftError } from "./errors.js";
 import * as pb from "./generated/weft/v1/events_pb.js";
 
 const PARTITIONERS = { weft: pb.Partitioner.UNSPECIFIED, murmur2: pb.Partitioner.MURMUR2 };
@@ -23,6 +23,12 @@ export interface TopicOptions extends CallOptions {
     retention?: Partial<Omit<pb.Retention, "$typeName" | "$unknown">>;
     /** Returns an existing topic unchanged, instead of rejecting with `TOPIC_EXISTS`. */
     ifNotExists?: boolean;
+}
+
+/** Options of {@link TopicAdmin.truncate}. */
+export interface TruncateOptions extends CallOptions {
+    /** Defaults to all partitions. */
+    partition?: number;
 }
 
 /** Options of {@link GroupAdmin.create}, with settings such as `ackDeadlineMs` and `maxDeliveries`. */
@@ -65,6 +71,36 @@ export class TopicAdmin {
     describe(name: string, options: CallOptions = {}): Promise<pb.TopicDescription> {
         const request = { name, namespace: this.connection.settings.namespace };
         return unary(this.connection, pb.Topics.method.describeTopic, request, { ...options, idempotent: true });
+    }
+
+    /**
+     * Adds partitions until the topic has `count`. Most keys move, so their new events can overtake older ones. Rejects
+     * with `FAILED_PRECONDITION` if the topic is compacted, deduplicates or stores files.
+     */
+    async setPartitions(name: string, count: number, options: CallOptions = {}): Promise<pb.Topic> {
+        const partitions = checkInteger("count", count, 1, 1024);
+        const request = { name, namespace: this.connection.settings.namespace, partitions };
+        const limits = { ...options, idempotent: true };
+        const topic = await unary(this.connection, pb.Topics.method.configureTopic, request, limits);
+        if (topic.partitions === count) return topic;
+        throw new WeftError("FEATURE_LEVEL", "the node cannot change the partition count; upgrade the cluster");
+    }
+
+    /**
+     * Deletes all events, or those before an offset or a time, and returns each partition's first retained offset. An
+     * offset requires `partition`, unless the topic has only one.
+     */
+    async truncate(
+        name: string,
+        before: "now" | bigint | Date,
+        options: TruncateOptions = {},
+    ): Promise<Record<number, bigint>> {
+        const { namespace } = this.connection.settings;
+        const request = { name, namespace, partition: options.partition, ...truncationBound(before) };
+        // Repeating `now` could delete events that were published in between.
+        const limits = { ...options, idempotent: before !== "now" };
+        const { partitions } = await unary(this.connection, pb.Topics.method.truncateTopic, request, limits);
+        return Object.fromEntries(partitions.map(({ partition, startOffset }) => [partition, startOffset]));
     }
 
     /** Deletes a topic and its events. */
@@ -111,6 +147,15 @@ export class GroupAdmin {
         const request = { topic, group, namespace: this.connection.settings.namespace };
         await unary(this.connection, pb.Topics.method.deleteGroup, request, options);
     }
+}
+
+function truncationBound(before: "now" | bigint | Date): { before: pb.StartAt; offset?: bigint; timeMs?: bigint } {
+    if (typeof before === "bigint") return { before: pb.StartAt.OFFSET, offset: before };
+    if (before instanceof Date) {
+        return { before: pb.StartAt.TIME, timeMs: BigInt(checkInteger("before", before.getTime(), 0, 2 ** 53)) };
+    }
+    if (before === "now") return { before: pb.StartAt.NOW };
+    throw invalidArgument('before must be "now", a Date, or an offset as a bigint');
 }
 
 function hasCode(error: unknown, code: ErrorCode): boolean {

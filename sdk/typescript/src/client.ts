@@ -18,6 +18,7 @@ import { Producer } from "./producer/producer.js";
 import type { AckOptions, ProducerOptions, PublishOptions, Receipt } from "./producer/types.js";
 import { type RequestOptions, sendReply, sendRequest } from "./request-reply.js";
 import type { Payload } from "./serializer.js";
+import { CallQueue } from "./services/calls.js";
 import { FailoverChannel } from "./services/channel.js";
 import { type RegisterOptions, Registration } from "./services/registration.js";
 
@@ -44,10 +45,12 @@ export async function connect(options: ConnectOptions | string | string[] = {}):
 
 /** A connection to a cluster, created by {@link connect}. It keeps the process running until it is closed. */
 export class Client {
-    /** Creates, describes and deletes topics. */
+    /** Creates, describes, extends, truncates and deletes topics. */
     readonly topics: TopicAdmin;
     /** Creates, describes and deletes consumer groups. */
     readonly groups: GroupAdmin;
+    /** Submits, reads and cancels queued calls. */
+    readonly calls: CallQueue;
 
     /** Consumers, observers and registrations. They are closed before the producers, which handlers may still use. */
     private readonly resources = new Set<Closeable>();
@@ -60,6 +63,7 @@ export class Client {
     constructor(private readonly connection: Connection) {
         this.topics = new TopicAdmin(connection);
         this.groups = new GroupAdmin(connection);
+        this.calls = new CallQueue(connection);
     }
 
     /** The namespace of the client's topics and services. */

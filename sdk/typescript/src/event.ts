@@ -26,7 +26,7 @@ export interface EventOptions {
     rawHeaders?: readonly RawHeader<Bytes>[];
     /** Marks the key as zero-length rather than missing, a distinction that Kafka clients make. */
     emptyKey?: boolean;
-    /** Consumer groups skip the event this many seconds after it is stored. */
+    /** Consumer groups skip the event this many seconds after it is stored. A compacted topic deletes its key. */
     ttlSeconds?: number;
     /** Delays the event by this many milliseconds. Its receipt has a ticket instead of an offset. */
     delayMs?: number;

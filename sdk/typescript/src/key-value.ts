@@ -2,10 +2,11 @@ import { toBinary } from "@bufbuild/protobuf";
 
 import type { Connection } from "./connection/connection.js";
 import { type CallOptions, unary } from "./connection/requests.js";
-import { invalidArgument, WeftError } from "./errors.js";
+import { checkOptions, invalidArgument, WeftError } from "./errors.js";
 import { type Bytes, StoredEvent } from "./event.js";
 import * as pb from "./generated/weft/v1/events_pb.js";
 import type { Closeable } from "./lifecycle.js";
+import { Lock, type LockOptions } from "./lock.js";
 import { Observer } from "./observer.js";
 import type { PublishOptions, Receipt } from "./producer/types.js";
 import type { Payload, SerializedValue } from "./serializer.js";
@@ -19,7 +20,7 @@ export type KeyValueEntry = StoredEvent & {
     readonly deleted: boolean;
 };
 
-/** The attributes and the condition of a write. */
+/** The attributes and the condition of a write. With `ttlSeconds`, the key expires unless it is written again. */
 export type PutOptions = Omit<PublishOptions, "key" | "emptyKey" | "delayMs" | "deliverAtMs">;
 
 /** Options of {@link KeyValueStore.watch}. */
@@ -78,11 +79,15 @@ export class KeyValueStore {
         return this.put(key, "", { ...options, type: TOMBSTONE });
     }
 
-    /** Yields the key's value, if any, and then each change. Without a key, yields every retained and later write. */
+    /**
+     * Yields the key's value, if any, and then each change. Without a key, yields every retained and later write. A
+     * watch that has fallen so far behind that it would miss a deletion fails with `OFFSET_TRIMMED`: discard what it
+     * has yielded, and watch again.
+     */
     async *watch(key?: Bytes, { signal }: WatchOptions = {}): AsyncGenerator<KeyValueEntry, void> {
         const { connection, topic, owner } = this;
         if (key === undefined) {
-            const observer = new Observer(connection, topic, { start: "earliest", signal }, owner);
+            const observer = new Observer(connection, topic, { start: "earliest", signal }, owner, 0, {});
             for await (const event of observer) yield toEntry(event);
             return;
         }
@@ -95,8 +100,8 @@ export class KeyValueStore {
             if (signal?.aborted) return;
             throw error;
         }
-        const start = { offsets: { [found.partition]: found.endOffset } };
-        const observer = new Observer(connection, topic, { start, signal }, owner, found.topicId);
+        const start = { offsets: { [found.partition]: found.endOffset, ...found.endOffsets } };
+        const observer = new Observer(connection, topic, { start, signal }, owner, found.topicId, {});
         try {
             const current = this.entryOf(found);
             if (current) yield current;
@@ -106,6 +111,41 @@ export class KeyValueStore {
         } finally {
             await observer.close();
         }
+    }
+
+    /**
+     * Waits until the key has no value, and locks it.
+     *
+     * @example
+     * const lock = await client.keyValue("locks").lock("leader");
+     * await lead(lock.token, lock.signal).finally(() => lock.release());
+     */
+    async lock(key: Bytes, options: LockOptions = {}): Promise<Lock> {
+        const lock = this.newLock(key, options);
+        await lock.acquire(true, options);
+        return lock;
+    }
+
+    /** Like {@link lock}, but returns undefined if the key has a value. `timeoutMs` defaults to the client's. */
+    async tryLock(key: Bytes, options: LockOptions = {}): Promise<Lock | undefined> {
+        const lock = this.newLock(key, options);
+        const { signal, timeoutMs = this.connection.settings.timeoutMs } = options;
+        return (await lock.acquire(false, { signal, timeoutMs })) ? lock : undefined;
+    }
+
+    private newLock(given: Bytes, options: LockOptions): Lock {
+        checkOptions(options);
+        const key = Buffer.from(checkKey(given));
+        return new Lock(
+            this.connection,
+            {
+                name: `${JSON.stringify(key.toString())} in topic ${this.topic}`,
+                lookUp: (limits) => this.lookUp(key, limits),
+                put: (value, attributes) => this.put(key, value, attributes),
+                delete: (ifOffset) => this.delete(key, { ifOffset }),
+            },
+            options,
+        );
     }
 
     private lookUp(key: Bytes, options: CallOptions): Promise<pb.GetKeyResponse> {

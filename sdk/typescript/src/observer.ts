@@ -76,6 +76,8 @@ export class Observer implements AsyncIterable<StoredEvent> {
         private readonly options: ObserveOptions,
         private readonly owner: Set<Closeable>,
         private topicId = 0,
+        /** Set for a watch, which must not miss a deletion. */
+        private watch?: Partial<Pick<pb.Watch, "deletionsFrom">>,
     ) {
         checkName("topic", topic);
         checkOptions(options);
@@ -166,7 +168,9 @@ export class Observer implements AsyncIterable<StoredEvent> {
         const { namespace } = this.connection.settings;
         const resumed = { start: pb.StartAt.OFFSET, offsets: Object.fromEntries(this.nextOffsets) };
         const start = this.nextOffsets.size > 0 ? resumed : this.start;
-        const value = { topic, namespace, topicId, untilEnd, filter, name, plain: true, ...start };
+        const isWholeTopic = !untilEnd && !this.start.offsets && this.start.partition === undefined;
+        const state = { topicId, watch: this.watch, allPartitions: start.offsets && isWholeTopic };
+        const value = { topic, namespace, untilEnd, filter, name, plain: true, ...start, ...state };
         const open = encode(pb.SubscribeRequestSchema, { frame: { case: "open", value } });
         const call = node.start(pb.Events.method.subscribe, open, (message) => {
             const hasEvents = readFrameItems(message, EVENTS_FIELD, (reader) => {
@@ -184,6 +188,7 @@ export class Observer implements AsyncIterable<StoredEvent> {
             if (frame.case !== "opened") return;
             onOpened();
             this.topicId = frame.value.topic?.id ?? 0;
+            if (this.watch && !this.watch.deletionsFrom) this.watch = frame.value.watch ?? {};
             for (const [partition, offset] of Object.entries(frame.value.offsets)) {
                 this.nextOffsets.set(Number(partition), offset);
             }

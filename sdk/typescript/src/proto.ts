@@ -2,6 +2,7 @@
 
 export * from "./generated/weft/v1/access_pb.js";
 export * from "./generated/weft/v1/backups_pb.js";
+export * from "./generated/weft/v1/calls_pb.js";
 export * from "./generated/weft/v1/cluster_pb.js";
 export * from "./generated/weft/v1/errors_pb.js";
 export * from "./generated/weft/v1/events_pb.js";

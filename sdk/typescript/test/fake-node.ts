@@ -131,11 +131,12 @@ export class FakeNode {
 }
 
 /** Opens the next subscription of a consumer or an observer. */
-export async function acceptSubscriber(node: FakeNode, offsets: Record<number, bigint> = {}) {
+export async function acceptSubscriber(node: FakeNode, offsets: Record<number, bigint> = {}, opened: object = {}) {
     const call = await node.accept(pb.Events.method.subscribe);
     const { frame } = await call.read();
     assert.ok(frame.case === "open");
-    call.write({ frame: { case: "opened", value: { topic: { id: 7 }, ackDeadlineMs: 3_600_000, offsets } } });
+    const value = { topic: { id: 7 }, ackDeadlineMs: 3_600_000, offsets, ...opened };
+    call.write({ frame: { case: "opened", value } });
     void call.halfClosed.then(() => call.stream.end());
     /** Delivers events with these keys at consecutive offsets. */
     const deliver = (keys: string[], { first = 0, epoch = 1n, dispatch = 1, attempt = 1 } = {}) => {

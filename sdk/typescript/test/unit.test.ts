@@ -3,6 +3,8 @@
 import "./connection.js";
 import "./consumer.js";
 import "./encoding.js";
+import "./lock.js";
+import "./outputs.js";
 import "./partition-queue.js";
 import "./producer.js";
 import "./telemetry.js";

@@ -113,6 +113,11 @@ func (d *driver) handle(ctx context.Context, client *weft.Client, cmd *command, 
 			return err
 		}
 	}
+	if topic, found := delivery.Headers["output-topic"]; found {
+		if err := delivery.AckAndPublish(weft.Output{Topic: topic, Event: weft.Event{Key: delivery.Key, Data: delivery.Data}}); err != nil {
+			return err
+		}
+	}
 	d.report(cmd, "finished", positionOf(delivery))
 	if result, found := delivery.Headers["result"]; found {
 		return delivery.AckWithResult([]byte(result))

@@ -58,6 +58,14 @@ type command struct {
 	Service  string
 	Address  string
 
+	Partition      int
+	Offset         *uint64
+	TTLMs          int64 `json:"ttl_ms"`
+	Try            bool
+	IdempotencyKey string `json:"idempotency_key"`
+	CallID         string `json:"call_id"`
+	WaitMs         int64  `json:"wait_ms"`
+
 	running *runningCommand
 	// A publish waits for predecessor before it queues its events, and then closes submitted.
 	predecessor chan struct{}

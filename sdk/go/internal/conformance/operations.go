@@ -24,6 +24,16 @@ func (d *driver) executeWith(ctx context.Context, named *namedClient, cmd *comma
 	case "describe_topic":
 		description, err := client.DescribeTopic(ctx, cmd.Topic)
 		return object{"partitions": description.GetTopic().GetPartitions()}, err
+	case "set_partitions":
+		topic, err := client.SetPartitions(ctx, cmd.Topic, cmd.Partitions)
+		return object{"partitions": topic.GetPartitions()}, err
+	case "truncate":
+		bound := weft.BeforeNow()
+		if cmd.Offset != nil {
+			bound = weft.BeforeOffset(*cmd.Offset).InPartition(cmd.Partition)
+		}
+		starts, err := client.TruncateTopic(ctx, cmd.Topic, bound)
+		return object{"starts": starts}, err
 	case "create_group":
 		options := []weft.GroupOption{weft.WithMaxDeliveries(cmd.MaxDeliveries)}
 		if cmd.AckDeadlineMs != 0 {
@@ -43,8 +53,10 @@ func (d *driver) executeWith(ctx context.Context, named *namedClient, cmd *comma
 	case "request":
 		reply, err := client.Request(ctx, cmd.Topic, cmd.Event.event())
 		return object{"event": toJSON(&weft.Record{Event: reply}, 0)}, err
-	case "kv_get", "kv_put", "kv_delete", "kv_watch":
-		return d.keyValue(ctx, client.KeyValue(cmd.Topic), cmd)
+	case "kv_get", "kv_put", "kv_delete", "kv_watch", "lock":
+		return d.keyValue(ctx, client.KeyValue(cmd.Topic).WithTTL(millis(cmd.TTLMs)), cmd)
+	case "submit_call", "get_call", "wait_call", "cancel_call":
+		return queuedCall(ctx, client.Calls(), cmd)
 	case "serve":
 		return nil, d.serve(ctx, client, cmd)
 	case "call":
@@ -144,6 +156,8 @@ func (d *driver) keyValue(ctx context.Context, store *weft.KeyValue, cmd *comman
 			d.report(cmd, "change", object{"key": []byte(entry.Key), "data": encode(entry.Value), "offset": entry.Offset, "deleted": entry.Deleted})
 		}
 		return nil, nil
+	case cmd.Op == "lock":
+		return d.lock(ctx, store, key, cmd)
 	case cmd.Op == "kv_delete":
 		offset, err = store.Delete(ctx, key)
 	case cmd.IfOffset != nil:
@@ -154,4 +168,27 @@ func (d *driver) keyValue(ctx context.Context, store *weft.KeyValue, cmd *comman
 		offset, err = store.Put(ctx, key, cmd.Data)
 	}
 	return object{"offset": offset}, err
+}
+
+func (d *driver) lock(ctx context.Context, store *weft.KeyValue, key string, cmd *command) (object, error) {
+	acquire := store.Lock
+	if cmd.Try {
+		acquire = store.TryLock
+	}
+	lock, err := acquire(ctx, key, weft.WithLockTTL(millis(cmd.TTLMs)))
+	if errors.Is(err, weft.ErrLocked) {
+		return object{"outcome": "busy"}, nil
+	} else if err != nil {
+		return nil, err
+	}
+	d.report(cmd, "locked", object{"token": lock.Token()})
+	select {
+	case <-ctx.Done():
+	case <-lock.Context().Done():
+	}
+	outcome := "lost"
+	if lock.Held() {
+		outcome = "released"
+	}
+	return object{"outcome": outcome}, lock.Release(context.Background())
 }

@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"context"
 	"net"
+	"strings"
 
 	"google.golang.org/grpc"
 
 	"weft.local/weft"
+	"weft.local/weft/weftv1"
 )
 
 // rawCodec passes messages of type *[]byte unchanged.
@@ -60,7 +62,29 @@ func call(ctx context.Context, client *weft.Client, cmd *command) (object, error
 	if cmd.Key != "" {
 		ctx = weft.ContextWithKey(ctx, cmd.Key)
 	}
+	if cmd.IdempotencyKey != "" {
+		ctx = weft.ContextWithIdempotencyKey(ctx, cmd.IdempotencyKey)
+	}
 	var response []byte
 	err := client.Conn().Invoke(ctx, "/"+cmd.Service+"/Echo", &cmd.Data, &response, grpc.ForceCodec(rawCodec{}))
 	return object{"data": encode(response)}, err
+}
+
+func queuedCall(ctx context.Context, calls *weft.CallQueue, cmd *command) (object, error) {
+	var call *weftv1.QueuedCall
+	var err error
+	switch cmd.Op {
+	case "submit_call":
+		call, err = calls.Submit(ctx, weft.Call{Service: cmd.Service, Method: "Echo", Body: cmd.Data, IdempotencyKey: cmd.IdempotencyKey})
+	case "get_call":
+		call, err = calls.Get(ctx, cmd.CallID)
+	case "wait_call":
+		waiting, cancel := context.WithTimeout(ctx, millis(cmd.WaitMs))
+		defer cancel()
+		call, err = calls.Wait(waiting, cmd.CallID)
+	default:
+		call, err = calls.Cancel(ctx, cmd.CallID)
+	}
+	state := strings.TrimPrefix(call.GetState().String(), "CALL_STATE_")
+	return object{"call_id": call.GetId(), "state": state, "data": encode(call.GetResponse().GetBody())}, err
 }

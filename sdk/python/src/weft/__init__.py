@@ -10,6 +10,7 @@ cluster for tests, and `weft.v1` has the generated messages and stubs. Durations
             order.ack()
 """
 
+from ._calls import CallQueue
 from ._client import Client, connect
 from ._config import ConnectOptions
 from ._connection_state import ConnectionState
@@ -19,7 +20,9 @@ from ._dispatch import typed_handler
 from ._errors import ErrorCode, Retry, WeftError
 from ._events import Event, EventOptions, StoredEvent
 from ._key_value import KeyValueStore
+from ._lock import Lock
 from ._observer import Observer, ObserverOptions
+from ._outputs import Output
 from ._ownership import EpochFence, SlotChange
 from ._producer import Producer, ProducerOptions
 from ._receipts import AckLevel, HandledResult, Receipt
@@ -28,6 +31,7 @@ from ._serializers import JsonSerializer, ProtobufSerializer, Serializer
 
 __all__ = [
     "AckLevel",
+    "CallQueue",
     "Client",
     "ConnectOptions",
     "ConnectionState",
@@ -41,8 +45,10 @@ __all__ = [
     "HandledResult",
     "JsonSerializer",
     "KeyValueStore",
+    "Lock",
     "Observer",
     "ObserverOptions",
+    "Output",
     "Producer",
     "ProducerOptions",
     "ProtobufSerializer",

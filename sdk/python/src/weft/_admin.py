@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from typing import Literal
 
 from ._arguments import choose, in_range, to_millis
@@ -43,7 +44,7 @@ class TopicAdmin:
         """Creates a topic.
 
         Args:
-            partitions: From 1 to 1,024. It cannot be changed later.
+            partitions: From 1 to 1,024. `set_partitions` adds more.
             compacted: Keeps only the newest event of each key, as `key_value` requires.
             retention: Seconds after which events are deleted; 0 keeps them.
             retention_bytes: The size of a partition above which its oldest events are deleted; 0 for no limit.
@@ -79,6 +80,52 @@ class TopicAdmin:
         return await self._connection.call(
             "Topics/DescribeTopic", request, events_pb2.TopicDescription, timeout=timeout
         )
+
+    async def set_partitions(self, topic: str, count: int, *, timeout: float | None = None) -> events_pb2.Topic:
+        """Adds partitions until the topic has `count`. Most keys move, so their new events can overtake older ones.
+
+        Raises FAILED_PRECONDITION if the topic is compacted, deduplicates or stores files.
+        """
+        request = events_pb2.ConfigureTopicRequest(
+            name=topic, namespace=self.namespace, partitions=in_range("count", count, 1, 1024)
+        )
+        changed = await self._connection.call("Topics/ConfigureTopic", request, events_pb2.Topic, timeout=timeout)
+        if changed.partitions != count:
+            raise WeftError(ErrorCode.FEATURE_LEVEL, "the node cannot change the partition count: upgrade the cluster")
+        return changed
+
+    async def truncate_topic(
+        self,
+        topic: str,
+        before: Literal["now"] | int | datetime,
+        *,
+        partition: int | None = None,
+        timeout: float | None = None,
+    ) -> dict[int, int]:
+        """Deletes all events, or those before an offset or a time. Returns each partition's first retained offset.
+
+        An offset requires `partition`, unless the topic has only one.
+        """
+        request = events_pb2.TruncateTopicRequest(name=topic, namespace=self.namespace)
+        if partition is not None:
+            request.partition = in_range("partition", partition)
+        if isinstance(before, datetime):
+            request.before = events_pb2.START_AT_TIME
+            request.time_ms = int(before.timestamp() * 1000)
+        elif isinstance(before, int):
+            request.before = events_pb2.START_AT_OFFSET
+            request.offset = in_range("before", before, 0, 2**64 - 1)
+        else:
+            request.before = choose("before", before, {"now": events_pb2.START_AT_NOW})
+        # Repeating "now" could delete events that were published in between.
+        response = await self._connection.call(
+            "Topics/TruncateTopic",
+            request,
+            events_pb2.TruncateTopicResponse,
+            idempotent=before != "now",
+            timeout=timeout,
+        )
+        return {each.partition: each.start_offset for each in response.partitions}
 
     async def delete_topic(self, topic: str, *, timeout: float | None = None) -> None:
         """Deletes a topic and its events."""

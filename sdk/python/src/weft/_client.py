@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Generator, Iterable
-from contextlib import AbstractAsyncContextManager
-from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
 from weakref import WeakSet, WeakValueDictionary
 
 import grpc
 
 from ._admin import TopicAdmin
 from ._arguments import check_seconds, check_timeout, in_range, positive, to_millis
+from ._calls import CallQueue
 from ._channel import FailoverChannel
 from ._config import Config, ConnectOptions
 from ._connection import Connection
@@ -21,7 +20,9 @@ from ._consumer import Consumer, ConsumerOptions
 from ._errors import ErrorCode, WeftError, closed, invalid
 from ._events import Event, EventOptions, Payload, build
 from ._key_value import KeyValueStore
+from ._lock import Lock
 from ._observer import Observer, ObserverOptions
+from ._opening import Opening
 from ._producer import CLOSE_TIMEOUT_S, Producer, ProducerOptions, close_timeout
 from ._producer_session import ProducerSession, SessionSettings
 from ._receipts import AckLevel, Receipt
@@ -32,30 +33,9 @@ from .v1 import events_pb2
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
-Resource = TypeVar("Resource", bound=AbstractAsyncContextManager[Any])
-
 IDLE_PRODUCERS_MAX = 1024
 # The node reports the timeout of a request itself. The client waits this much longer for that response.
 REPLY_MARGIN_S = 2.0
-
-
-class Opening(Generic[Resource]):
-    """A resource that is being opened. Await it, or use it in `async with` to close it afterwards."""
-
-    def __init__(self, open_resource: Callable[[], Awaitable[Resource]]) -> None:
-        self._open = open_resource
-
-    def __await__(self) -> Generator[Any, None, Resource]:
-        return self._open().__await__()
-
-    async def __aenter__(self) -> Resource:
-        self._resource = await self._open()
-        return self._resource
-
-    async def __aexit__(
-        self, error_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        await self._resource.__aexit__(error_type, error, traceback)
 
 
 def connect(servers: str | Iterable[str] | None = None, **options: Unpack[ConnectOptions]) -> Opening[Client]:
@@ -89,6 +69,7 @@ class Client(TopicAdmin):
         self._sessions: WeakValueDictionary[SessionSettings, ProducerSession] = WeakValueDictionary()
         self._consumers: WeakSet[Consumer] = WeakSet()
         self._observers: WeakSet[Observer] = WeakSet()
+        self._locks: WeakSet[Lock] = WeakSet()
         self._registrations: set[Registration] = set()
         self._closing: asyncio.Task[None] | None = None
         self._accepts_events = True
@@ -97,6 +78,11 @@ class Client(TopicAdmin):
     def state(self) -> ConnectionState:
         """Whether the client has a live node, for readiness probes. Only `close` leads to "closed"."""
         return self._connection.reporter.state
+
+    @property
+    def calls(self) -> CallQueue:
+        """Submits, reads and cancels queued calls."""
+        return CallQueue(self._connection)
 
     async def publish(
         self,
@@ -259,6 +245,8 @@ class Client(TopicAdmin):
             self._accepts_events = False
             await asyncio.gather(*(producer.close(timeout) for producer in self._producers))
         finally:
+            for lock in self._locks:
+                lock._end()
             await self._connection.close()
             await self._channel._wait_closed()
 

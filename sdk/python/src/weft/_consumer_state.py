@@ -7,8 +7,10 @@ from collections.abc import Callable, Iterable, Iterator
 
 from google.protobuf.message import DecodeError
 
-from ._delivery import Delivery
-from ._errors import WeftError, from_proto
+from ._delivery import Delivery, clean_reason
+from ._errors import WeftError
+from ._outputs import Output, OutputAcks, refusal_of
+from ._tasks import log
 from .v1 import events_pb2
 
 FRAME_RANGES_MAX = 4096
@@ -41,6 +43,7 @@ class ConsumerState:
     def __init__(self, topic: str, on_sendable: Callable[[], None], on_stale: Callable[[list[Delivery]], None]) -> None:
         self.topic = topic
         self.settled_count = 0
+        self.output_acks = OutputAcks(self._nack_rejected)
         self._on_sendable = on_sendable
         self._on_stale = on_stale
         # The deliveries that are neither settled nor stale, by partition and offset.
@@ -54,7 +57,7 @@ class ConsumerState:
         self._last_request_id = 0
 
     def has_unconfirmed_acks(self) -> bool:
-        return bool(self._acks or self._unconfirmed)
+        return bool(self._acks or self._unconfirmed) or not self.output_acks.is_empty()
 
     def has_started_delivery(self) -> bool:
         """Returns whether the application has a delivery that is neither settled nor stale."""
@@ -98,19 +101,15 @@ class ConsumerState:
     def on_ack_answer(self, answer: events_pb2.AckAnswer) -> None:
         refusals = list(answer.refused)
         for delivery in self._unconfirmed.pop(answer.request_id, ()):
-            error = None
-            for refusal in refusals:
-                span = refusal.range
-                is_covered = span.partition == delivery.partition and span.first <= delivery.offset <= span.last
-                if is_covered or not refusal.HasField("range"):
-                    error = from_proto(refusal.error)
-                    break
-            if delivery._confirmation:
-                delivery._confirmation.complete(error)
+            delivery._confirm(refusal_of(delivery, refusals))
+        if not self.output_acks.is_empty():
+            self.output_acks.on_answer(answer.request_id, refusals)
+            self._on_sendable()
 
     def on_stream_lost(self) -> None:
         self._acks = [delivery for sent in self._unconfirmed.values() for delivery in sent] + self._acks
         self._unconfirmed.clear()
+        self.output_acks.on_stream_lost()
         self._nacks.clear()
         self._generations.clear()
         self._invalidate(lambda _: True)
@@ -118,14 +117,17 @@ class ConsumerState:
     def fail_acks(self, error: WeftError) -> None:
         self.on_stream_lost()
         for delivery in self._acks:
-            if delivery._confirmation:
-                delivery._confirmation.complete(error)
+            delivery._confirm(error)
         self._acks = []
+        self.output_acks.fail(error)
 
-    def ack(self, delivery: Delivery) -> bool:
+    def ack(self, delivery: Delivery, outputs: list[Output] | None) -> bool:
         if not self._settle(delivery):
             return False
-        self._acks.append(delivery)
+        if outputs:
+            self.output_acks.add(delivery, outputs)
+        else:
+            self._acks.append(delivery)
         return True
 
     def nack(self, delivery: Delivery, delay_ms: int, park: bool, reason: str) -> None:
@@ -158,10 +160,11 @@ class ConsumerState:
         self._acks = []
         for result, deliveries in by_result.items():
             for chunk in _chunks(deliveries):
-                self._last_request_id += 1
-                self._unconfirmed[self._last_request_id] = chunk
-                ack = events_pb2.AckFrame(request_id=self._last_request_id, ranges=to_ranges(chunk), result=result)
+                request_id = self._next_request_id()
+                self._unconfirmed[request_id] = chunk
+                ack = events_pb2.AckFrame(request_id=request_id, ranges=to_ranges(chunk), result=result)
                 frames.append(events_pb2.SubscribeRequest(ack=ack))
+        frames += self.output_acks.take_frames(self._next_request_id)
 
         for (delay_ms, park, release, reason), deliveries in self._nacks.items():
             for chunk in _chunks(deliveries):
@@ -171,6 +174,15 @@ class ConsumerState:
                 frames.append(events_pb2.SubscribeRequest(nack=nack))
         self._nacks.clear()
         return frames
+
+    def _next_request_id(self) -> int:
+        self._last_request_id += 1
+        return self._last_request_id
+
+    def _nack_rejected(self, delivery: Delivery, error: WeftError) -> None:
+        log.warning("the outputs of %s/%d/%d were rejected: %s", self.topic, delivery.partition, delivery.offset, error)
+        reason = clean_reason(f"outputs were rejected: {error.message}")
+        self._nacks.setdefault((0, False, False, reason), []).append(delivery)
 
     def _settle(self, delivery: Delivery) -> bool:
         if delivery.stale or delivery._is_settled:

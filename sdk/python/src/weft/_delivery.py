@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Generator
+from collections.abc import Awaitable, Generator, Iterable
 from typing import TYPE_CHECKING, Any
 
 from ._arguments import to_bytes, to_millis
 from ._errors import ErrorCode, Retry, WeftError
 from ._events import StoredEvent
+from ._outputs import Output, check_outputs
 from ._tasks import resolve
 from .v1 import events_pb2
 
@@ -82,15 +83,19 @@ class Delivery(StoredEvent):
         # The task that runs the delivery's handler, and all deliveries of that call.
         self._handler_call: tuple[asyncio.Task[None], list[Delivery]] | None = None
 
-    def ack(self, result: bytes | str = b"") -> Awaitable[None]:
+    def ack(self, result: bytes | str = b"", *, publish: Output | Iterable[Output] = ()) -> Awaitable[None]:
         """Acks the event. `result`, at most 4 KiB, goes to publishers that wait with `ack="handled"`.
+
+        The events in `publish`, at most 1,000 and 4 MiB, are published exactly once if this ack takes effect, and
+        never otherwise. If the cluster rejects them, the event is nacked.
 
         Awaiting the return value is optional. It waits until the ack is committed, and raises WeftError if it is not.
         """
         if self._confirmation is None:
+            outputs = check_outputs(publish) if publish else None
             self._result = check_result(result) if result else b""
             self._confirmation = Confirmation()
-            if not self._state.ack(self):
+            if not self._state.ack(self, outputs):
                 message = "the delivery is stale or already settled, so the ack has no effect"
                 self._confirmation.complete(WeftError(ErrorCode.STALE_EPOCH, message))
         return self._confirmation
@@ -104,6 +109,10 @@ class Delivery(StoredEvent):
         """Moves the event to the group's dead-letter topic. Need not be awaited."""
         self._state.nack(self, 0, True, clean_reason(reason))
         return _NO_CONFIRMATION
+
+    def _confirm(self, error: WeftError | None) -> None:
+        if self._confirmation:
+            self._confirmation.complete(error)
 
 
 class Confirmation:

@@ -14,6 +14,7 @@ from ._arguments import in_range, to_millis
 from ._delivery import Delivery, check_result
 from ._delivery_queue import DeliveryQueue
 from ._errors import WeftError
+from ._outputs import Output
 from ._serializers import Serializer
 from ._tasks import log
 
@@ -124,7 +125,7 @@ class WorkerPool:
             delivery._handler_call = (worker, batch)
         try:
             if self._batches:
-                await self._call(list(batch))
+                _reject_outputs(await self._call(list(batch)))
                 for delivery in batch:
                     delivery.ack()
             elif _tracing.uses_opentelemetry() or "traceparent" in first.proto.headers:
@@ -161,7 +162,14 @@ def _position(delivery: Delivery) -> str:
     return f"{delivery.topic}/{delivery.partition}/{delivery.offset}"
 
 
+def _reject_outputs(result: object) -> None:
+    # A plain ack would lose them.
+    if result is not None and isinstance(result[0] if isinstance(result, (list, tuple)) and result else result, Output):
+        raise TypeError("the handler returned outputs: pass them to delivery.ack(publish=...) instead")
+
+
 def _ack_with(delivery: Delivery, result: object) -> None:
+    _reject_outputs(result)
     encoded = b""
     if isinstance(result, (bytes, str)) and not delivery._is_settled:
         try:

@@ -46,7 +46,7 @@ class EventOptions(TypedDict, total=False):
     deliver_at_ms: int
     """When to deliver the event, as Unix time in milliseconds."""
     ttl: float
-    """Seconds after which consumer groups skip the event."""
+    """Seconds after which consumer groups skip the event. On a compacted topic, its key is then deleted."""
 
 
 def _apply(event: events_pb2.Event, options: EventOptions) -> None:

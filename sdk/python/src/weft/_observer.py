@@ -54,6 +54,7 @@ def _open_request(topic: str, namespace: str, options: ObserverOptions) -> event
             raise invalid("offsets is empty: list at least one partition, as in {0: 17}")
         request.start = events_pb2.START_AT_OFFSET
         request.offsets.update(options["offsets"])
+        request.all_partitions = False
     elif "last" in options:
         request.start = events_pb2.START_AT_LAST
         request.offset = in_range("last", options["last"], 0, 2**63)
@@ -177,6 +178,10 @@ class Observer:
         self._request.offset = 0
         self._request.time_ms = 0
         self._request.offsets.update(opened.offsets)
+        if not self._request.HasField("all_partitions"):
+            self._request.all_partitions = not self._request.until_end
+        if opened.HasField("watch") and not self._request.watch.deletions_from:
+            self._request.watch.CopyFrom(opened.watch)
 
     def _apply(self, response: events_pb2.SubscribeResponse) -> None:
         if response.end:

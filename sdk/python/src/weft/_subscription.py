@@ -88,6 +88,7 @@ class Subscription:
             self._request.topic_id = opened.topic.id
             self._ack_deadline = opened.ack_deadline_ms / 1000
             self._is_streaming = True
+            self.state.output_acks.is_supported = opened.accepts_outputs
             if not self.opened.done():
                 self.opened.set_result(None)
             helpers = [spawn(self._write_frames(stream)), spawn(self._extend_deadlines())]
@@ -123,10 +124,14 @@ class Subscription:
                     return
             if frames:
                 continue
-            if self._is_leaving:
+            if self._is_leaving and self.state.output_acks.is_empty():
+                # Deliveries can have arrived while acks with outputs were pending.
+                self.state.release_unstarted()
+                for frame in self.state.take_frames():
+                    await stream.write(frame.SerializeToString())
                 await stream.write(None)
                 return
-            await self._sendable.wait()
+            await self._sendable.wait(self.state.output_acks.retry_delay())
 
     async def _extend_deadlines(self) -> None:
         settled_count = self.state.settled_count

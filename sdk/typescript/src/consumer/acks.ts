@@ -4,6 +4,7 @@ import { Deferred } from "../async.js";
 import { fromProto, type WeftError } from "../errors.js";
 import type * as pb from "../generated/weft/v1/events_pb.js";
 import type { HeldDelivery } from "./delivery.js";
+import type { OutputAcks } from "./outputs.js";
 
 const FRAME_RANGES_MAX = 4096;
 /** An ack that is rejected this often is dropped, and its events are redelivered. */
@@ -55,6 +56,8 @@ export class AckTracker {
     private nextRequestId = 1n;
     private emptied: Deferred | undefined;
 
+    constructor(private readonly outputs: OutputAcks) {}
+
     /** An ack with a result or a confirmation gets a frame of its own. */
     add(delivery: HeldDelivery, result?: Uint8Array, confirmation?: Deferred): void {
         if (result || confirmation) this.track(toRangeLists([delivery]).flat(), result, confirmation);
@@ -70,6 +73,8 @@ export class AckTracker {
             if (!ack.isSent) frames.push({ case: "ack", value: { requestId, ranges: ack.ranges, result: ack.result } });
             ack.isSent = true;
         }
+        frames.push(...this.outputs.takeFrames(() => this.nextRequestId++));
+        if (this.isEmpty) this.emptied?.resolve();
         return frames;
     }
 
@@ -92,11 +97,12 @@ export class AckTracker {
     }
 
     onStreamLost(): void {
+        this.outputs.onStreamLost();
         for (const ack of this.pending.values()) ack.isSent = false;
     }
 
     get isEmpty(): boolean {
-        return this.pending.size === 0 && this.gathered.length === 0;
+        return this.pending.size === 0 && this.gathered.length === 0 && this.outputs.isEmpty;
     }
 
     /** Resolves when every ack has its response, or has been abandoned. */
@@ -105,6 +111,7 @@ export class AckTracker {
     }
 
     abandon(error: WeftError): void {
+        this.outputs.abandon(error);
         for (const ack of this.pending.values()) ack.confirmation?.reject(error);
         this.pending.clear();
         this.gathered = [];

@@ -5,6 +5,7 @@ import { type Bytes, type EventOptions, StoredEvent, type WeftEvent } from "../e
 import type { Payload } from "../serializer.js";
 import { checkBytes, readEvent } from "../wire/events.js";
 import type { WireReader } from "../wire/primitives.js";
+import type { Output } from "./outputs.js";
 
 const RESULT_BYTES_MAX = 4096;
 
@@ -16,6 +17,22 @@ export interface NackOptions {
     reason?: string;
 }
 
+/** An ack that publishes events: `order.ack({ publish: [{ topic: "invoices", data, key: order.key }] })`. */
+export interface PublishingAck {
+    /**
+     * At most 1,000 events and 4 MiB. They are published exactly once if this ack takes effect, and never otherwise.
+     * If the cluster rejects them, the event is nacked.
+     */
+    publish: readonly Output[];
+    /** At most 4 KiB for a publisher that waits with `handled`. */
+    result?: Bytes;
+}
+
+export interface AckContent {
+    result?: Uint8Array;
+    publish?: readonly Output[];
+}
+
 /** A consumer's event. Its deadline is extended until the first ack, nack or park; later ones are ignored. */
 export interface Delivery extends StoredEvent {
     /** The delivery count, starting at 1. */
@@ -23,9 +40,9 @@ export interface Delivery extends StoredEvent {
     /** Aborted when the delivery becomes stale, as after a failover. The event is then redelivered, so stop working. */
     readonly signal: AbortSignal;
     /** Acks without waiting. `result`, at most 4 KiB, goes to a publisher that waits with `handled`. */
-    ack(result?: Bytes): void;
+    ack(result?: Bytes | PublishingAck): void;
     /** Acks and waits for the commit. Rejects with `STALE_EPOCH` if the delivery is stale. */
-    ackConfirmed(result?: Bytes, options?: WaitOptions): Promise<void>;
+    ackConfirmed(result?: Bytes | PublishingAck, options?: WaitOptions): Promise<void>;
     /** Requests a redelivery. */
     nack(options?: NackOptions): void;
     /** Moves the event to the group's dead-letter topic. */
@@ -36,8 +53,8 @@ export interface Delivery extends StoredEvent {
 
 /** The subscription that a delivery came from. */
 export interface DeliverySource {
-    ack(delivery: HeldDelivery, result: Uint8Array | undefined): void;
-    ackConfirmed(delivery: HeldDelivery, result: Uint8Array | undefined): Promise<void>;
+    ack(delivery: HeldDelivery, content: AckContent): void;
+    ackConfirmed(delivery: HeldDelivery, content: AckContent): Promise<void>;
     nack(delivery: HeldDelivery, frame: NackOptions & { park?: boolean }): void;
     reply(request: WeftEvent, data: Payload, options?: EventOptions, limits?: CallOptions): Promise<void>;
 }
@@ -77,14 +94,14 @@ export class HeldDelivery extends StoredEvent implements Delivery {
         return this.#controller.signal;
     }
 
-    ack(result?: Bytes): void {
-        if (this.state === "held") this.#source.ack(this, resultBytes(result));
+    ack(result?: Bytes | PublishingAck): void {
+        if (this.state === "held") this.#source.ack(this, contentOf(result));
     }
 
-    async ackConfirmed(result?: Bytes, options: WaitOptions = {}): Promise<void> {
+    async ackConfirmed(result?: Bytes | PublishingAck, options: WaitOptions = {}): Promise<void> {
         if (this.state === "stale") throw staleError();
         if (this.state === "settled") throw new WeftError("FAILED_PRECONDITION", "the delivery is already settled");
-        await withDeadline("the ack", options, () => this.#source.ackConfirmed(this, resultBytes(result)));
+        await withDeadline("the ack", options, () => this.#source.ackConfirmed(this, contentOf(result)));
     }
 
     nack(options: NackOptions = {}): void {
@@ -109,6 +126,11 @@ export class HeldDelivery extends StoredEvent implements Delivery {
 
 function staleError(): WeftError {
     return new WeftError("STALE_EPOCH", "the delivery is stale, and the event will be redelivered");
+}
+
+function contentOf(given: Bytes | PublishingAck | undefined): AckContent {
+    if (typeof given !== "object" || given === null || !("publish" in given)) return { result: resultBytes(given) };
+    return { result: resultBytes(given.result), publish: given.publish };
 }
 
 function resultBytes(result: Bytes | undefined): Uint8Array | undefined {

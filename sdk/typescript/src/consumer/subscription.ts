@@ -10,8 +10,9 @@ import * as pb from "../generated/weft/v1/events_pb.js";
 import { sendReply } from "../request-reply.js";
 import type { Payload } from "../serializer.js";
 import { readFrameItems } from "../wire/events.js";
-import { AckTracker, type RequestFrame, toRangeLists } from "./acks.js";
-import { type DeliverySource, HeldDelivery, type NackOptions } from "./delivery.js";
+import { AckTracker, type OffsetRange, type RequestFrame, toRangeLists } from "./acks.js";
+import { type AckContent, type DeliverySource, HeldDelivery, type NackOptions } from "./delivery.js";
+import { encodeOutputs, OutputAcks } from "./outputs.js";
 
 const DELIVERIES_FIELD = 2;
 const ACK_RETRY_MS = 200;
@@ -51,13 +52,15 @@ interface PartitionState {
 export class Subscription implements DeliverySource {
     private readonly stopping = new AbortController();
     private readonly partitions = new Map<number, PartitionState>();
-    private readonly acks = new AckTracker();
+    private readonly outputAcks = new OutputAcks((range, error) => this.nackRejected(range, error));
+    private readonly acks = new AckTracker(this.outputAcks);
     private readonly running: Promise<void>;
     private call: NodeCall | undefined;
     private isOpen = false;
     private closing: Promise<void> | undefined;
     private isFlushScheduled = false;
     private extendTimer: NodeJS.Timeout | undefined;
+    private outputRetryTimer: NodeJS.Timeout | undefined;
 
     constructor(
         private readonly connection: Connection,
@@ -81,8 +84,13 @@ export class Subscription implements DeliverySource {
         return new Subscription(this.connection, this.topic, this.settings, this.sink, this.opened, this.topicId);
     }
 
-    ack(delivery: HeldDelivery, result: Uint8Array | undefined, confirmation?: Deferred): void {
-        this.acks.add(delivery, result, confirmation);
+    ack(delivery: HeldDelivery, { result, publish }: AckContent, confirmation?: Deferred): void {
+        const encoded = publish && encodeOutputs(publish, this.connection.settings.openTelemetry);
+        if (encoded?.outputs.length) {
+            this.outputAcks.add({ ...encoded, range: toRangeLists([delivery])[0]![0]!, result, confirmation });
+        } else {
+            this.acks.add(delivery, result, confirmation);
+        }
         this.settle(delivery);
         if (this.isFlushScheduled) return;
         this.isFlushScheduled = true;
@@ -92,9 +100,9 @@ export class Subscription implements DeliverySource {
         });
     }
 
-    ackConfirmed(delivery: HeldDelivery, result: Uint8Array | undefined): Promise<void> {
+    ackConfirmed(delivery: HeldDelivery, content: AckContent): Promise<void> {
         const confirmation = new Deferred();
-        this.ack(delivery, result, confirmation);
+        this.ack(delivery, content, confirmation);
         return confirmation.promise;
     }
 
@@ -162,6 +170,7 @@ export class Subscription implements DeliverySource {
         if (frame.case === "opened") {
             onOpened();
             this.isOpen = true;
+            this.outputAcks.isSupported = frame.value.acceptsOutputs;
             this.topicId = frame.value.topic?.id ?? 0;
             this.scheduleExtensions(frame.value.ackDeadlineMs);
             this.flushAcks();
@@ -171,6 +180,8 @@ export class Subscription implements DeliverySource {
             this.extend();
         } else if (frame.case === "epoch") {
             this.advance(frame.value.partition, Number(frame.value.epoch), 0);
+        } else if (frame.case === "ack" && this.outputAcks.onAnswer(frame.value)) {
+            this.flushAcks();
         } else if (frame.case === "ack" && this.acks.onAnswer(frame.value)) {
             setTimeout(() => this.flushAcks(), ACK_RETRY_MS).unref();
         }
@@ -253,6 +264,16 @@ export class Subscription implements DeliverySource {
     private flushAcks(): void {
         if (!this.isOpen) return;
         for (const frame of this.acks.takeFrames()) this.send(frame);
+        const { delayMs } = this.outputAcks;
+        if (delayMs === undefined) return;
+        clearTimeout(this.outputRetryTimer);
+        this.outputRetryTimer = setTimeout(() => this.flushAcks(), Math.ceil(delayMs)).unref();
+    }
+
+    private nackRejected(range: OffsetRange, error: WeftError): void {
+        const reason = `outputs were rejected: ${error.message}`;
+        this.connection.warn(`${this.topic}/${range.partition}/${range.first}: ${reason}`);
+        this.send({ case: "nack", value: { ranges: [range], reason: reason.slice(0, REASON_LENGTH_MAX) } });
     }
 
     private send(frame: RequestFrame): void {

@@ -11,6 +11,7 @@ import weft.PublishReceipt;
 import weft.WeftEvent;
 import weft.WeftException;
 import weft.v1.Handled;
+import weft.v1.QueuedCall;
 import weft.v1.RawHeader;
 
 /** Converts between the SDK's types and the JSON of the conformance suite. */
@@ -96,6 +97,13 @@ final class Codec {
         "group", handled.getGroup(),
         "outcome", handled.getOutcome().name().replace("HANDLED_AS_", ""),
         "result", Json.base64(handled.getResult().toByteArray()));
+  }
+
+  static Map<String, Object> call(QueuedCall call) {
+    return Map.of(
+        "call_id", call.getId(),
+        "state", call.getState().name().replace("CALL_STATE_", ""),
+        "data", Json.base64(call.getResponse().getBody().toByteArray()));
   }
 
   static Map<String, Object> error(Throwable thrown) {

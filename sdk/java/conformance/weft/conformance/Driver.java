@@ -12,6 +12,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
+import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
@@ -19,15 +20,19 @@ import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
 import java.util.function.Consumer;
 import weft.AckLevel;
+import weft.CallQueue;
 import weft.ClientBuilder;
 import weft.ConnectionState;
 import weft.ConsumerBuilder;
 import weft.EpochFence;
 import weft.EventStream;
 import weft.GroupConsumer;
+import weft.KeyLock;
 import weft.KeyValueStore;
+import weft.LockBuilder;
 import weft.ObservedEvent;
 import weft.ObserverBuilder;
+import weft.OutputEvent;
 import weft.PublishCompression;
 import weft.PublishReceipt;
 import weft.ReceivedEvent;
@@ -39,6 +44,7 @@ import weft.WeftProducer;
 import weft.v1.CreateTopicRequest;
 import weft.v1.GroupSettings;
 import weft.v1.Partitioner;
+import weft.v1.QueuedCall;
 import weft.v1.SlotEpoch;
 
 /** Runs the conformance suite's commands, read as JSON lines, through the SDK's public API. */
@@ -141,6 +147,18 @@ public final class Driver {
               "state", name(client.state()), "changes", stateChanges.get(command.text("client")));
       case "describe_topic" ->
           Map.of("partitions", client.topics().describe(topic).getTopic().getPartitions());
+      case "set_partitions" ->
+          Map.of(
+              "partitions",
+              client.topics().setPartitions(topic, command.integer("partitions")).getPartitions());
+      case "truncate" ->
+          Map.of(
+              "starts",
+              command.has("offset")
+                  ? client
+                      .topics()
+                      .truncate(topic, command.integer("partition"), command.number("offset"))
+                  : client.topics().truncate(topic));
       case "describe_group" ->
           Map.of(
               "ack_deadline_ms",
@@ -159,14 +177,15 @@ public final class Driver {
               .join()
               .map(Driver::entry)
               .orElse(Map.of("found", false));
-      case "kv_put" -> Map.of("offset", put(client.keyValue(topic), command).join());
+      case "kv_put" -> Map.of("offset", put(keyValue(client, command), command).join());
       case "kv_delete" ->
           Map.of("offset", client.keyValue(topic).delete(command.bytes("key")).join());
+      case "lock" -> Map.of("outcome", lock(client.keyValue(topic), command));
+      case "submit_call", "get_call", "wait_call", "cancel_call" ->
+          Codec.call(queuedCall(client.calls(), command).join());
       case "call" -> {
         EchoService service = new EchoService(command.text("service"));
-        byte[] response =
-            service.call(client.channel(), command.bytes("data"), command.text("key"));
-        yield Map.of("data", Json.base64(response));
+        yield Map.of("data", Json.base64(service.call(client.channel(), command)));
       }
       default -> throw new IllegalArgumentException("unknown op " + command.text("op"));
     };
@@ -186,6 +205,9 @@ public final class Driver {
 
   private static KeyValueStore keyValue(WeftClient client, Json command) {
     KeyValueStore store = client.keyValue(command.text("topic"));
+    if (command.has("ttl_ms")) {
+      store = store.withTimeToLive(command.millis("ttl_ms"));
+    }
     return command.has("timeout_ms") ? store.withTimeout(command.millis("timeout_ms")) : store;
   }
 
@@ -360,6 +382,14 @@ public final class Driver {
     if (headers.containsKey("weft-reply-to")) {
       client.reply(delivery.event(), WeftEvent.of("", delivery.event().data())).join();
     }
+    if (headers.containsKey("output-topic")) {
+      WeftEvent copy =
+          WeftEvent.builder()
+              .key(delivery.event().keyBytes())
+              .data(delivery.event().data())
+              .build();
+      delivery.ackAndPublish(OutputEvent.of(headers.get("output-topic"), copy));
+    }
     emit(command, "finished", position(delivery));
     if (headers.containsKey("result")) {
       delivery.ack(headers.get("result").getBytes(StandardCharsets.UTF_8));
@@ -430,6 +460,40 @@ public final class Driver {
         "data", Json.base64(stored.event().data()),
         "offset", stored.offset(),
         "deleted", stored.isDeleted());
+  }
+
+  private String lock(KeyValueStore store, Json command) {
+    LockBuilder builder = store.lock(command.bytes("key")).timeToLive(command.millis("ttl_ms"));
+    Optional<KeyLock> acquired =
+        command.flag("try")
+            ? builder.tryAcquire()
+            : Optional.of(
+                command.has("timeout_ms")
+                    ? builder.acquireWithin(command.millis("timeout_ms"))
+                    : builder.acquire());
+    if (acquired.isEmpty()) {
+      return "busy";
+    }
+    try (KeyLock lock = acquired.get()) {
+      emit(command, "locked", Map.of("token", lock.token()));
+      CompletableFuture.anyOf(stopSignal(command.number("id")), lock.lost()).join();
+      return lock.isHeld() ? "released" : "lost";
+    }
+  }
+
+  private static CompletableFuture<QueuedCall> queuedCall(CallQueue calls, Json command) {
+    String id = command.text("call_id");
+    return switch (command.text("op")) {
+      case "get_call" -> calls.get(id);
+      case "wait_call" -> calls.await(id, command.millis("wait_ms"));
+      case "cancel_call" -> calls.cancel(id);
+      default ->
+          calls.submit(
+              command.text("service"),
+              "Echo",
+              command.bytes("data"),
+              call -> call.setIdempotencyKey(command.text("idempotency_key")));
+    };
   }
 
   private void serve(WeftClient client, Json command) {

@@ -16,6 +16,7 @@ import java.io.IOException;
 import java.io.InputStream;
 import java.io.UncheckedIOException;
 import java.net.InetSocketAddress;
+import java.util.Map;
 import weft.EpochFence;
 
 /** A gRPC service whose method Echo returns its raw request. */
@@ -47,14 +48,20 @@ final class EchoService implements MethodDescriptor.Marshaller<byte[]> {
     }
   }
 
-  byte[] call(Channel channel, byte[] data, String key) {
+  byte[] call(Channel channel, Json command) {
     Metadata headers = new Metadata();
-    if (!key.isEmpty()) {
-      headers.put(Metadata.Key.of("weft-key", Metadata.ASCII_STRING_MARSHALLER), key);
-    }
+    Map.of("key", "weft-key", "idempotency_key", "idempotency-key")
+        .forEach(
+            (field, name) -> {
+              if (command.has(field)) {
+                headers.put(
+                    Metadata.Key.of(name, Metadata.ASCII_STRING_MARSHALLER), command.text(field));
+              }
+            });
     Channel keyed =
         ClientInterceptors.intercept(channel, MetadataUtils.newAttachHeadersInterceptor(headers));
-    return ClientCalls.blockingUnaryCall(keyed, method(), CallOptions.DEFAULT, data);
+    return ClientCalls.blockingUnaryCall(
+        keyed, method(), CallOptions.DEFAULT, command.bytes("data"));
   }
 
   private MethodDescriptor<byte[], byte[]> method() {

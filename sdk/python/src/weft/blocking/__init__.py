@@ -10,8 +10,20 @@ works under gevent, and a client that a forked worker inherits connects again by
             order.ack()
 """
 
-from ._client import Client, KeyValueStore, Registration, connect
+from ._client import CallQueue, Client, KeyValueStore, Registration, connect
+from ._lock import Lock
 from ._producer import Producer
 from ._subscribers import Consumer, Delivery, Observer
 
-__all__ = ["Client", "Consumer", "Delivery", "KeyValueStore", "Observer", "Producer", "Registration", "connect"]
+__all__ = [
+    "CallQueue",
+    "Client",
+    "Consumer",
+    "Delivery",
+    "KeyValueStore",
+    "Lock",
+    "Observer",
+    "Producer",
+    "Registration",
+    "connect",
+]

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 
-from .. import _client, _key_value, _registration
+from .. import _calls, _client, _key_value, _registration
 from .._arguments import check_seconds
 from .._config import ConnectOptions
 from .._connection import Connection
@@ -24,6 +24,7 @@ from .._registration import RegistrationOptions
 from .._tasks import run_in_thread
 from . import _exit
 from ._channel import FailoverChannel, NodeChannels
+from ._lock import Lock
 from ._loop_thread import LoopThread, ProcessLocal, blocking
 from ._producer import Producer, Sender
 from ._subscribers import Consumer, Observer
@@ -108,6 +109,11 @@ class Client:
         """The namespace of the client's topics and services."""
         return self._session.latest.inner.namespace
 
+    @property
+    def calls(self) -> CallQueue:
+        """Submits, reads and cancels queued calls."""
+        return CallQueue(self)
+
     def publish(
         self,
         topic: str,
@@ -183,6 +189,8 @@ class Client:
     reply = blocking(_client.Client.reply)
     create_topic = blocking(_client.Client.create_topic)
     describe_topic = blocking(_client.Client.describe_topic)
+    set_partitions = blocking(_client.Client.set_partitions)
+    truncate_topic = blocking(_client.Client.truncate_topic)
     delete_topic = blocking(_client.Client.delete_topic)
     create_group = blocking(_client.Client.create_group)
     describe_group = blocking(_client.Client.describe_group)
@@ -219,6 +227,26 @@ class Client:
         return session.thread.is_inherited() and session.inner._closing is not None
 
 
+class CallQueue:
+    """Calls that Weft stores, and makes when an instance is available. See `weft.CallQueue`."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
+    submit = blocking(_calls.CallQueue.submit)
+    get = blocking(_calls.CallQueue.get)
+    wait = blocking(_calls.CallQueue.wait)
+    cancel = blocking(_calls.CallQueue.cancel)
+
+    @property
+    def _thread(self) -> LoopThread:
+        return self._client._thread
+
+    @property
+    def _inner(self) -> _calls.CallQueue:
+        return self._client._inner.calls
+
+
 class KeyValueStore:
     """Reads and writes the keys of a compacted topic. The offset of a key's latest event is its version.
 
@@ -238,9 +266,21 @@ class KeyValueStore:
     def watch(self, key: bytes | str | None = None) -> Observer:
         """Yields the key's current value, if any, and then each change. `event.deleted` marks a deletion.
 
-        Without a key, yields all retained events of the topic, and then each change.
+        Without a key, yields all retained events of the topic, and then each change. See `weft.KeyValueStore.watch`.
         """
         return Observer(self._thread, self._thread.call(lambda: self._inner.watch(key)))
+
+    def lock(self, key: bytes | str, *, ttl: float = 10, holder: str = "", timeout: float | None = None) -> Lock:
+        """Waits until the key has no value, and locks it. See `weft.KeyValueStore.lock`."""
+        held = self._thread.run(lambda: self._inner.lock(key, ttl=ttl, holder=holder, timeout=timeout))
+        return Lock(self._thread, held)
+
+    def try_lock(
+        self, key: bytes | str, *, ttl: float = 10, holder: str = "", timeout: float | None = None
+    ) -> Lock | None:
+        """Like `lock`, but returns None if the key has a value. `timeout` defaults to the client's."""
+        held = self._thread.run(lambda: self._inner.try_lock(key, ttl=ttl, holder=holder, timeout=timeout))
+        return Lock(self._thread, held) if held else None
 
     @property
     def _thread(self) -> LoopThread:

@@ -8,7 +8,7 @@ import inspect
 import queue
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -18,6 +18,7 @@ from .._arguments import check_timeout, to_millis
 from .._dispatch import BatchLimits, check_handler
 from .._errors import closed
 from .._events import StoredEvent
+from .._outputs import Output, check_outputs
 from .._producer import CLOSE_TIMEOUT_S, close_timeout
 from .._tasks import within
 from ._loop_thread import LoopThread
@@ -62,12 +63,21 @@ class Delivery(StoredEvent):
             time.sleep(min(remaining, STALE_POLL_INTERVAL_S))
         return self.stale
 
-    def ack(self, result: bytes | str = b"", *, wait: bool = False, timeout: float | None = None) -> None:
+    def ack(
+        self,
+        result: bytes | str = b"",
+        *,
+        publish: Output | Iterable[Output] = (),
+        wait: bool = False,
+        timeout: float | None = None,
+    ) -> None:
         """Acks the event. `result`, at most 4 KiB, goes to publishers that wait with `ack="handled"`.
+
+        The events in `publish` are published exactly once if this ack takes effect. See `weft.Delivery.ack`.
 
         With `wait`, blocks until the ack is committed, and raises WeftError if it is not or after `timeout` seconds.
         """
-        action = partial(self._inner.ack, _delivery.check_result(result))
+        action = partial(self._inner.ack, _delivery.check_result(result), publish=publish and check_outputs(publish))
         if wait:
             check_timeout(timeout)
             self._thread.run(lambda: within(timeout, "the ack", action()))

@@ -15,6 +15,7 @@ import java.util.function.Predicate;
 import weft.ReceivedEvent.State;
 import weft.WeftException.Code;
 import weft.v1.NackFrame;
+import weft.v1.Output;
 
 /**
  * The unsettled deliveries of one consumer, shared by the event loop and the application's threads.
@@ -23,7 +24,7 @@ import weft.v1.NackFrame;
  */
 final class DeliveryTable {
   /** An ack or nack to send. {@code nack} is null for an ack. */
-  record Outcome(ReceivedEvent delivery, ByteString result, NackFrame nack) {}
+  record Outcome(ReceivedEvent delivery, ByteString result, List<Output> outputs, NackFrame nack) {}
 
   /** When a handler is called: once this many deliveries wait, or this long after the first. */
   record BatchLimits(int eventsMax, long waitNanosMax) {
@@ -310,7 +311,7 @@ final class DeliveryTable {
     boolean hasUnblocked = false;
     for (ReceivedEvent delivery : call.deliveries) {
       delivery.call = null;
-      settle(new Outcome(delivery, ByteString.EMPTY, failure));
+      settle(new Outcome(delivery, ByteString.EMPTY, List.of(), failure));
       if (delivery.isStale()) {
         cancelled.compute(OrderingKey.of(delivery), (key, count) -> count == 1 ? null : count - 1);
         hasUnblocked = true;
@@ -321,8 +322,9 @@ final class DeliveryTable {
     }
   }
 
-  synchronized CompletableFuture<Void> ack(ReceivedEvent delivery, ByteString result) {
-    if (delivery.confirmation == null && settle(new Outcome(delivery, result, null))) {
+  synchronized CompletableFuture<Void> ack(
+      ReceivedEvent delivery, ByteString result, List<Output> outputs) {
+    if (delivery.confirmation == null && settle(new Outcome(delivery, result, outputs, null))) {
       delivery.confirmation = new CompletableFuture<>();
     }
     if (delivery.confirmation != null) {
@@ -335,7 +337,7 @@ final class DeliveryTable {
   }
 
   synchronized void nack(ReceivedEvent delivery, NackFrame nack) {
-    settle(new Outcome(delivery, ByteString.EMPTY, nack));
+    settle(new Outcome(delivery, ByteString.EMPTY, List.of(), nack));
   }
 
   private boolean settle(Outcome outcome) {

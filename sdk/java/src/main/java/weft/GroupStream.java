@@ -15,6 +15,7 @@ import weft.WeftException.Code;
 import weft.WeftException.RetryClass;
 import weft.v1.AckAnswer;
 import weft.v1.AckFrame;
+import weft.v1.AckPublishFrame;
 import weft.v1.AckRefusal;
 import weft.v1.Delivery;
 import weft.v1.Event;
@@ -43,12 +44,17 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
   private final SubscribeOpen open;
   private final long holdNanosMax;
   private final Map<Long, PendingAck> unconfirmed = new LinkedHashMap<>();
+  private final OutputAcks outputAcks = new OutputAcks(this::confirm, this::nackRejected);
   private long nextRequestId = 1;
   private int topicId;
   private int groupId;
   private boolean isWritable;
   private boolean isLeaving;
   private Future<?> extendTimer;
+  private boolean acceptsOutputs;
+
+  /** Set while a rejection holds back the acks with outputs. */
+  private Future<?> outputRetryTimer;
 
   GroupStream(
       ConnectionManager connections, DeliveryTable table, SubscribeOpen open, long holdNanosMax) {
@@ -95,7 +101,14 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
     isWritable = true;
     scheduleExtensions(response.getAckDeadlineMs());
     unconfirmed.keySet().forEach(this::sendAck);
+    acceptsOutputs = response.getAcceptsOutputs();
     opened.complete(null);
+    advance();
+  }
+
+  /** Sends the acks with outputs, and continues to leave or pause if that has waited for them. */
+  private void advance() {
+    sendOutputAcks();
     if (isLeaving) {
       leave();
     } else {
@@ -143,6 +156,8 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
     for (Outcome outcome : outcomes) {
       if (outcome.nack() != null) {
         sendNack(List.of(outcome.delivery()), outcome.nack());
+      } else if (!outcome.outputs().isEmpty()) {
+        outputAcks.add(outcome.delivery(), outcome.result(), outcome.outputs());
       } else if (outcome.result().isEmpty()) {
         plainAcks.add(outcome.delivery());
       } else {
@@ -152,6 +167,7 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
     if (!plainAcks.isEmpty()) {
       sendAck(register(new PendingAck(plainAcks, ByteString.EMPTY, 0)));
     }
+    sendOutputAcks();
     if (isStopped()) {
       abandonAcks(Errors.closed("consumer"));
     }
@@ -174,6 +190,40 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
     }
   }
 
+  private void sendOutputAcks() {
+    if (!isWritable) {
+      return;
+    }
+    if (!acceptsOutputs) {
+      outputAcks.rejectAsUnsupported();
+    } else if (outputRetryTimer == null) {
+      for (AckPublishFrame frame : outputAcks.takeFrames(() -> nextRequestId++)) {
+        send(SubscribeRequest.newBuilder().setAckPublish(frame).build());
+      }
+    }
+  }
+
+  private void onOutputAnswer(AckAnswer answer) {
+    long delayMs = outputAcks.onAnswer(answer);
+    if (delayMs > 0) {
+      EventLoop.cancel(outputRetryTimer);
+      outputRetryTimer =
+          loop.after(
+              delayMs,
+              () -> {
+                outputRetryTimer = null;
+                advance();
+              });
+    }
+    advance();
+  }
+
+  private void nackRejected(ReceivedEvent delivery, WeftException error) {
+    String reason = "outputs were rejected: " + error.detail();
+    EventLoop.LOG.log(Level.WARNING, "nacking " + delivery + ", whose " + reason);
+    sendNack(List.of(delivery), ReceivedEvent.nackFrame(reason).build());
+  }
+
   private void sendNack(List<ReceivedEvent> deliveries, NackFrame nack) {
     if (isWritable && !deliveries.isEmpty()) {
       NackFrame.Builder frame = nack.toBuilder().addAllRanges(OffsetRanges.of(deliveries));
@@ -182,6 +232,10 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
   }
 
   private void onAckAnswer(AckAnswer answer) {
+    if (outputAcks.awaits(answer.getRequestId())) {
+      onOutputAnswer(answer);
+      return;
+    }
     PendingAck ack = unconfirmed.remove(answer.getRequestId());
     if (ack == null) {
       return;
@@ -225,6 +279,10 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
   void leave() {
     isLeaving = true;
     table.sendOutcomes();
+    if (!outputAcks.isEmpty()) {
+      // They may need a retry or a nack. Their response calls this method again.
+      return;
+    }
     if (isWritable) {
       releaseAndHalfClose(table.removeWaiting(this));
     } else if (unconfirmed.isEmpty()) {
@@ -236,7 +294,11 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
    * Ends the stream like {@link #leave()} if the consumer is paused and nothing is being processed.
    */
   void suspend() {
-    List<ReceivedEvent> unseen = isWritable ? table.removeIfSuspended(this) : null;
+    if (!isWritable || !table.isSuspended()) {
+      return;
+    }
+    table.sendOutcomes();
+    List<ReceivedEvent> unseen = outputAcks.isEmpty() ? table.removeIfSuspended(this) : null;
     if (unseen != null) {
       table.sendOutcomes();
       releaseAndHalfClose(unseen);
@@ -251,7 +313,7 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
 
   @Override
   boolean wantsStream() {
-    return isLeaving || !unconfirmed.isEmpty() || !table.isSuspended();
+    return isLeaving || hasUnconfirmedAcks() || !table.isSuspended();
   }
 
   @Override
@@ -259,7 +321,12 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
     isWritable = false;
     EventLoop.cancel(extendTimer);
     table.onStreamLost(this);
-    return isRecoverable(error) && !(isLeaving && unconfirmed.isEmpty());
+    outputAcks.onStreamLost();
+    return isRecoverable(error) && (!isLeaving || hasUnconfirmedAcks());
+  }
+
+  private boolean hasUnconfirmedAcks() {
+    return !unconfirmed.isEmpty() || !outputAcks.isEmpty();
   }
 
   @Override
@@ -279,5 +346,6 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
     WeftException error = new WeftException(Code.OUTCOME_UNKNOWN, RetryClass.IF_IDEMPOTENT, text);
     unconfirmed.values().forEach(ack -> confirm(ack.deliveries(), error));
     unconfirmed.clear();
+    outputAcks.abandon(error);
   }
 }

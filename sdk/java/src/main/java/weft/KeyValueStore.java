@@ -13,6 +13,7 @@ import weft.v1.GetKeyResponse;
 import weft.v1.StartAt;
 import weft.v1.StoredEvent;
 import weft.v1.SubscribeOpen;
+import weft.v1.Watch;
 
 /**
  * A compacted topic as a key-value store. Created by {@link WeftClient#keyValue}.
@@ -33,10 +34,14 @@ public final class KeyValueStore {
   /** Null for the defaults: the request timeout for reads, and the delivery timeout for writes. */
   private final Duration timeout;
 
-  KeyValueStore(WeftClient client, String topic, Duration timeout) {
+  /** Null if values do not expire. */
+  private final Duration timeToLive;
+
+  KeyValueStore(WeftClient client, String topic, Duration timeout, Duration timeToLive) {
     this.client = client;
     this.topic = topic;
     this.timeout = timeout;
+    this.timeToLive = timeToLive;
   }
 
   /**
@@ -44,7 +49,18 @@ public final class KeyValueStore {
    * DEADLINE}, and may still be applied.
    */
   public KeyValueStore withTimeout(Duration timeout) {
-    return new KeyValueStore(client, topic, Duration.ofMillis(Errors.timeoutMs(timeout)));
+    Duration checked = Duration.ofMillis(Errors.timeoutMs(timeout));
+    return new KeyValueStore(client, topic, checked, timeToLive);
+  }
+
+  /**
+   * Returns a copy whose values are deleted after a time, rounded up to seconds, unless their key
+   * is written again.
+   */
+  public KeyValueStore withTimeToLive(Duration timeToLive) {
+    Duration rounded = roundUp(timeToLive);
+    Errors.inRange("timeToLive in seconds", rounded.toSeconds(), 1, Integer.MAX_VALUE);
+    return new KeyValueStore(client, topic, timeout, rounded);
   }
 
   /** Returns the latest event of a key, unless it is absent or deleted. Reads are linearizable. */
@@ -64,7 +80,7 @@ public final class KeyValueStore {
 
   /** Like {@link #put(String, byte[])}, with a binary key. */
   public CompletableFuture<Long> put(byte[] key, byte[] value) {
-    return write(WeftEvent.builder().key(key).data(value), null);
+    return write(entry(key, value), null);
   }
 
   /** Sets a key's value if it has none, and otherwise fails with {@code CONDITION_FAILED}. */
@@ -75,7 +91,7 @@ public final class KeyValueStore {
   /** Like {@link #create(String, byte[])}, with a binary key. */
   public CompletableFuture<Long> create(byte[] key, byte[] value) {
     Condition absent = Condition.newBuilder().setAbsent(true).build();
-    return write(WeftEvent.builder().key(key).data(value), absent);
+    return write(entry(key, value), absent);
   }
 
   /** Sets a key's value if it is at this offset, and else fails with {@code CONDITION_FAILED}. */
@@ -86,7 +102,7 @@ public final class KeyValueStore {
   /** Like {@link #compareAndSet(String, long, byte[])}, with a binary key. */
   public CompletableFuture<Long> compareAndSet(byte[] key, long offset, byte[] value) {
     Condition unchanged = Condition.newBuilder().setOffset(offset).build();
-    return write(WeftEvent.builder().key(key).data(value), unchanged);
+    return write(entry(key, value), unchanged);
   }
 
   /** Deletes a key by publishing a tombstone. */
@@ -99,9 +115,14 @@ public final class KeyValueStore {
     return write(WeftEvent.builder().key(key).type(WeftEvent.TOMBSTONE_TYPE), null);
   }
 
-  /** Streams all retained changes of all keys, and then new ones. */
+  /**
+   * Streams all retained changes of all keys, and then new ones. A watch that has fallen so far
+   * behind that it would miss a deletion fails with {@code OFFSET_TRIMMED}: discard what it has
+   * yielded, and watch again.
+   */
   public EventStream<ObservedEvent> watch() {
-    return client.observer(topic).timeout(Duration.ofMillis(readTimeoutMs())).fromEarliest().open();
+    SubscribeOpen.Builder open = watchRequest().setStart(StartAt.START_AT_EARLIEST);
+    return ObserverStream.open(client, open, readTimeoutMs(), List.of(), event -> true);
   }
 
   /** Streams a key's value, if any, and then each change. See {@link ObservedEvent#isDeleted}. */
@@ -114,14 +135,50 @@ public final class KeyValueStore {
     ByteString watched = ByteString.copyFrom(key);
     GetKeyResponse current = EventLoop.await(lookUp(key));
     SubscribeOpen.Builder open =
-        SubscribeOpen.newBuilder()
-            .setTopic(topic)
+        watchRequest()
             .setTopicId(current.getTopicId())
             .setStart(StartAt.START_AT_OFFSET)
-            .putOffsets(current.getPartition(), current.getEndOffset());
+            .putOffsets(current.getPartition(), current.getEndOffset())
+            .putAllOffsets(current.getEndOffsetsMap());
     List<StoredEvent> first = current.hasLatest() ? List.of(current.getLatest()) : List.of();
     return ObserverStream.open(
         client, open, readTimeoutMs(), first, event -> event.getKey().equals(watched));
+  }
+
+  /** Returns a builder that locks a key. */
+  public LockBuilder lock(String key) {
+    return lock(utf8(key));
+  }
+
+  /** Like {@link #lock(String)}, with a binary key. */
+  public LockBuilder lock(byte[] key) {
+    KeyLock.Store store =
+        new KeyLock.Store() {
+          @Override
+          public CompletableFuture<GetKeyResponse> lookUp(byte[] key) {
+            return KeyValueStore.this.lookUp(key);
+          }
+
+          @Override
+          public CompletableFuture<Long> write(
+              WeftEvent.Builder event, Condition condition, Duration timeout) {
+            return withTimeout(timeout).write(event, condition);
+          }
+        };
+    return new LockBuilder(client, store, key);
+  }
+
+  static Duration roundUp(Duration duration) {
+    return Duration.ofSeconds(duration.getSeconds() + (duration.getNano() > 0 ? 1 : 0));
+  }
+
+  private SubscribeOpen.Builder watchRequest() {
+    return SubscribeOpen.newBuilder().setTopic(topic).setWatch(Watch.getDefaultInstance());
+  }
+
+  private WeftEvent.Builder entry(byte[] key, byte[] value) {
+    WeftEvent.Builder event = WeftEvent.builder().key(key).data(value);
+    return timeToLive == null ? event : event.timeToLive(timeToLive);
   }
 
   private CompletableFuture<GetKeyResponse> lookUp(byte[] key) {

@@ -147,18 +147,23 @@ final class ObserverStream extends EventStream<ObservedEvent> {
     private final CompletableFuture<Void> opened = new CompletableFuture<>();
     private final SubscribeOpen.Builder open;
     private final Predicate<Event> filter;
+    private final boolean isWholeTopic;
     private final Map<Integer, Long> nextOffsets = new HashMap<>();
 
     Reader(SubscribeOpen.Builder open, Predicate<Event> filter) {
       super(client.connections, EventsGrpc.getSubscribeMethod());
       this.open = open;
       this.filter = filter;
+      isWholeTopic = open.getOffsetsCount() == 0 && !open.getUntilEnd();
     }
 
     @Override
     SubscribeRequest openRequest() {
       if (!nextOffsets.isEmpty()) {
         open.setStart(StartAt.START_AT_OFFSET).clearTimeMs().putAllOffsets(nextOffsets);
+      }
+      if (open.getOffsetsCount() > 0) {
+        open.setAllPartitions(isWholeTopic);
       }
       return SubscribeRequest.newBuilder().setOpen(open).build();
     }
@@ -176,6 +181,9 @@ final class ObserverStream extends EventStream<ObservedEvent> {
         markHealthy();
         open.setTopicId(response.getOpened().getTopic().getId());
         nextOffsets.putAll(response.getOpened().getOffsetsMap());
+        if (response.getOpened().hasWatch() && open.getWatch().getDeletionsFromCount() == 0) {
+          open.setWatch(response.getOpened().getWatch());
+        }
         opened.complete(null);
       } else if (response.hasEvents()) {
         List<StoredEvent> events = response.getEvents().getEventsList();

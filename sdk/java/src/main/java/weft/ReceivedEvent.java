@@ -2,6 +2,7 @@ package weft;
 
 import com.google.protobuf.ByteString;
 import java.time.Duration;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import weft.v1.Delivery;
 import weft.v1.NackFrame;
@@ -106,7 +107,30 @@ public final class ReceivedEvent {
       resultError = Errors.tooLarge("result", result.length, "result_bytes_max", RESULT_BYTES_MAX);
       throw resultError;
     }
-    return stream.table.ack(this, ByteString.copyFrom(result));
+    return stream.table.ack(this, ByteString.copyFrom(result), List.of());
+  }
+
+  /**
+   * Acks the event with outputs, which are published exactly once if this ack takes effect, and
+   * never otherwise. If the cluster rejects them, the event is nacked and the future fails.
+   *
+   * @throws WeftException {@code TOO_LARGE} for more than 1,000 outputs or 4 MiB
+   */
+  public CompletableFuture<Void> ackAndPublish(OutputEvent... outputs) {
+    return ackAndPublish(List.of(outputs));
+  }
+
+  /** Like {@link #ackAndPublish(OutputEvent...)}, with a list. */
+  public CompletableFuture<Void> ackAndPublish(List<OutputEvent> outputs) {
+    return ackAndPublish(outputs, new byte[0]);
+  }
+
+  /** Like {@link #ackAndPublish(OutputEvent...)}, with a result of at most 4 KiB. */
+  public CompletableFuture<Void> ackAndPublish(List<OutputEvent> outputs, byte[] result) {
+    if (result.length > RESULT_BYTES_MAX) {
+      throw Errors.tooLarge("result", result.length, "result_bytes_max", RESULT_BYTES_MAX);
+    }
+    return stream.table.ack(this, ByteString.copyFrom(result), OutputAcks.encode(outputs));
   }
 
   /** Has the event redelivered after the group's backoff. */

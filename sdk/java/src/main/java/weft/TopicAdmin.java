@@ -1,16 +1,24 @@
 package weft;
 
 import java.time.Duration;
+import java.time.Instant;
+import java.util.Map;
 import java.util.function.Consumer;
+import java.util.stream.Collectors;
+import weft.v1.ConfigureTopicRequest;
 import weft.v1.CreateGroupRequest;
 import weft.v1.CreateTopicRequest;
 import weft.v1.DescribeGroupRequest;
 import weft.v1.DescribeTopicRequest;
 import weft.v1.Group;
 import weft.v1.GroupDescription;
+import weft.v1.StartAt;
 import weft.v1.Topic;
 import weft.v1.TopicDescription;
 import weft.v1.TopicsGrpc;
+import weft.v1.TruncateTopicRequest;
+import weft.v1.TruncateTopicResponse;
+import weft.v1.TruncatedPartition;
 
 /**
  * Creates and describes topics and consumer groups. Created by {@link WeftClient#topics}.
@@ -74,6 +82,67 @@ public final class TopicAdmin {
     return EventLoop.await(
         UnaryCall.idempotent(connections, TopicsGrpc.getDescribeTopicMethod(), request, timeoutMs)
             .start());
+  }
+
+  /**
+   * Adds partitions until a topic has this count. Most keys move, so their new events can overtake
+   * older ones. Fails with {@code FAILED_PRECONDITION} if the topic is compacted, deduplicates or
+   * stores files.
+   */
+  public Topic setPartitions(String name, int count) {
+    ConfigureTopicRequest request =
+        ConfigureTopicRequest.newBuilder()
+            .setName(name)
+            .setNamespace(namespace)
+            .setPartitions(Errors.inRange("count", count, 1, 1024))
+            .build();
+    Topic topic =
+        EventLoop.await(
+            UnaryCall.idempotent(
+                    connections, TopicsGrpc.getConfigureTopicMethod(), request, timeoutMs)
+                .start());
+    if (topic.getPartitions() != count) {
+      String text = "the node cannot change the partition count; upgrade the cluster";
+      throw Errors.permanent(WeftException.Code.FEATURE_LEVEL, text);
+    }
+    return topic;
+  }
+
+  /** Deletes all events of a topic. Returns each partition's first retained offset. */
+  public Map<Integer, Long> truncate(String name) {
+    return truncate(truncation(name, StartAt.START_AT_NOW));
+  }
+
+  /** Like {@link #truncate(String)}, but deletes only the events stored before a time. */
+  public Map<Integer, Long> truncate(String name, Instant before) {
+    return truncate(truncation(name, StartAt.START_AT_TIME).setTimeMs(before.toEpochMilli()));
+  }
+
+  /** Like {@link #truncate(String)}, but deletes only one partition's events below an offset. */
+  public Map<Integer, Long> truncate(String name, int partition, long offset) {
+    return truncate(
+        truncation(name, StartAt.START_AT_OFFSET).setPartition(partition).setOffset(offset));
+  }
+
+  private TruncateTopicRequest.Builder truncation(String name, StartAt before) {
+    return TruncateTopicRequest.newBuilder()
+        .setName(name)
+        .setNamespace(namespace)
+        .setBefore(before);
+  }
+
+  private Map<Integer, Long> truncate(TruncateTopicRequest.Builder request) {
+    // Repeating NOW could delete events that were published in between.
+    UnaryCall<TruncateTopicRequest, TruncateTopicResponse> call =
+        request.getBefore() == StartAt.START_AT_NOW
+            ? UnaryCall.atMostOnce(
+                connections, TopicsGrpc.getTruncateTopicMethod(), request.build(), timeoutMs)
+            : UnaryCall.idempotent(
+                connections, TopicsGrpc.getTruncateTopicMethod(), request.build(), timeoutMs);
+    return EventLoop.await(call.start()).getPartitionsList().stream()
+        .collect(
+            Collectors.toUnmodifiableMap(
+                TruncatedPartition::getPartition, TruncatedPartition::getStartOffset));
   }
 
   /** Creates a consumer group. Fails with {@code FAILED_PRECONDITION} if it exists. */

@@ -41,6 +41,7 @@ public final class WeftClient implements AutoCloseable {
   final Set<WeftProducer> producers = ConcurrentHashMap.newKeySet();
   final Set<GroupConsumer> consumers = ConcurrentHashMap.newKeySet();
   final Set<ObserverStream> observers = ConcurrentHashMap.newKeySet();
+  final Set<KeyLock> locks = ConcurrentHashMap.newKeySet();
   final Set<ServiceRegistration> registrations = ConcurrentHashMap.newKeySet();
 
   private final Map<ProducerKey, WeftProducer> sharedProducers = new ConcurrentHashMap<>();
@@ -155,7 +156,12 @@ public final class WeftClient implements AutoCloseable {
 
   /** Returns a compacted topic as a key-value store. */
   public KeyValueStore keyValue(String topic) {
-    return new KeyValueStore(this, topic, null);
+    return new KeyValueStore(this, topic, null, null);
+  }
+
+  /** Returns the operations on queued calls. */
+  public CallQueue calls() {
+    return new CallQueue(connections, requestTimeoutMs());
   }
 
   /** Returns the operations on topics and consumer groups. */
@@ -274,6 +280,7 @@ public final class WeftClient implements AutoCloseable {
               synchronized (lifecycle) {
                 isClosed = true;
               }
+              locks.forEach(KeyLock::end);
               return CompletableFuture.allOf(
                   closeSubscribers(closer, timeout),
                   all(producers, producer -> producer.closeAsync(timeout)));

@@ -240,7 +240,7 @@ public record WeftEvent(Event proto) {
       return this;
     }
 
-    /** Sets a header. An event can have 64 headers with 16 KiB in total. */
+    /** Sets a header. Headers count toward the event's size. */
     public Builder header(String name, String value) {
       proto.putHeaders(name, value);
       return this;
@@ -258,7 +258,10 @@ public record WeftEvent(Event proto) {
       return header(Tracing.TRACEPARENT, traceparent);
     }
 
-    /** Makes consumer groups skip the event this long after it is stored: at least 1 s. */
+    /**
+     * Makes consumer groups skip the event this long after it is stored: at least 1 s. On a
+     * compacted topic, its key is then deleted.
+     */
     public Builder timeToLive(Duration timeToLive) {
       proto.setTtlS(
           Errors.inRange("timeToLive in seconds", timeToLive.toSeconds(), 1, Integer.MAX_VALUE));

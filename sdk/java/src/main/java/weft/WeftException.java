@@ -41,6 +41,8 @@ public final class WeftException extends RuntimeException {
     UNAUTHENTICATED,
     PERMISSION_DENIED,
     CONDITION_FAILED,
+    CALL_IN_PROGRESS,
+    IDEMPOTENCY_KEY_REUSED,
     /** The TLS handshake failed, for example because a certificate is not trusted. */
     TLS,
     /** The client, producer or consumer was closed. */

@@ -1,0 +1,79 @@
+package weft
+
+import (
+	"testing"
+	"time"
+
+	"weft.local/weft/weftv1"
+)
+
+// ackWithOutputs acks count new deliveries, each with an output of the given size.
+func (s *scriptedConsumer) ackWithOutputs(count uint64, size int) (deliveries []*Delivery) {
+	for offset := range count {
+		s.deliver("", offset, 7, 1)
+		delivery := s.start(offset)
+		wantCode(s.t, delivery.AckAndPublish(make([]Output, ackOutputsMax+1)...), ErrTooLarge)
+		wantCode(s.t, delivery.AckAndPublish(Output{Topic: "\xff"}), ErrInvalidArgument)
+		s.consumer.finish(delivery, delivery.AckAndPublish(Output{Topic: "invoices", Event: Event{Data: make([]byte, size)}}))
+		deliveries = append(deliveries, delivery)
+	}
+	return deliveries
+}
+
+func (s *scriptedConsumer) respond(frame *weftv1.SubscribeRequest, refused ...*weftv1.AckRefusal) {
+	answer := &weftv1.AckAnswer{RequestId: frame.GetAckPublish().GetRequestId(), Refused: refused}
+	s.handleResponse(&weftv1.SubscribeResponse{Frame: &weftv1.SubscribeResponse_Ack{Ack: answer}}, s.now)
+}
+
+func refusalAt(offset uint64, code weftv1.ErrorCode, retry weftv1.Retry) *weftv1.AckRefusal {
+	return &weftv1.AckRefusal{Range: &weftv1.OffsetRange{First: offset, Last: offset}, Error: &weftv1.Error{Code: code, Retry: retry}}
+}
+
+func TestRetriesTransientRefusalsAndNacksRejectedOutputs(t *testing.T) {
+	s := newScriptedConsumer(t)
+	deliveries := s.ackWithOutputs(4, 1)
+	s.leave()
+	s.respond(wantLen(t, s.framesAfter(0), 1)[0],
+		refusalAt(1, weftv1.ErrorCode_ERROR_CODE_OVERLOADED, weftv1.Retry_RETRY_SAME),
+		refusalAt(2, weftv1.ErrorCode_ERROR_CODE_UNKNOWN_TOPIC, weftv1.Retry_RETRY_NEVER),
+		refusalAt(3, weftv1.ErrorCode_ERROR_CODE_STALE_EPOCH, weftv1.Retry_RETRY_NEVER))
+	if nack := wantLen(t, s.framesAfter(0), 1)[0].GetNack(); wantLen(t, nack.GetRanges(), 1)[0].First != 2 || s.isHalfClosed {
+		t.Fatalf("got %v, half-closed: %v", nack, s.isHalfClosed)
+	}
+	retry := wantLen(t, s.framesAfter(time.Second), 1)[0]
+	wantLen(t, wantLen(t, retry.GetAckPublish().GetAcks(), 1)[0].Outputs, 1)
+	s.respond(retry)
+
+	for _, delivery := range deliveries[:2] {
+		if err := delivery.Confirm(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	wantCode(t, deliveries[2].Confirm(t.Context()), ErrUnknownTopic)
+	wantCode(t, deliveries[3].Confirm(t.Context()), ErrStaleEpoch)
+}
+
+func TestRefusalOfOutputsAfterALostStreamIsAnUnknownOutcome(t *testing.T) {
+	s := newScriptedConsumer(t)
+	delivery := s.ackWithOutputs(1, 1)[0]
+	s.framesAfter(0)
+	s.streamLost()
+	s.respond(wantLen(t, s.framesAfter(0), 1)[0], refusalAt(0, weftv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, weftv1.Retry_RETRY_NEVER))
+	wantCode(t, delivery.Confirm(t.Context()), ErrOutcomeUnknown)
+	wantLen(t, s.framesAfter(0), 0)
+}
+
+func TestOlderNodeGetsANackInsteadOfAPlainAck(t *testing.T) {
+	s := newScriptedConsumer(t)
+	s.acks.outputs.isUnsupported = true
+	delivery := s.ackWithOutputs(1, 1)[0]
+	wantLen(t, wantLen(t, s.framesAfter(0), 1)[0].GetNack().GetRanges(), 1)
+	wantCode(t, delivery.Confirm(t.Context()), ErrFeatureLevel)
+}
+
+func TestLimitsFramesOfOutputs(t *testing.T) {
+	s := newScriptedConsumer(t)
+	s.ackWithOutputs(10, 400<<10)
+	s.respond(wantLen(t, s.framesAfter(0), outputFramesInFlightMax)[0])
+	wantLen(t, wantLen(t, s.framesAfter(0), 1)[0].GetAckPublish().GetAcks(), 2)
+}

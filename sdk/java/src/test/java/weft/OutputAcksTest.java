@@ -1,0 +1,113 @@
+package weft;
+
+import static org.junit.Assert.assertEquals;
+import static org.junit.Assert.assertThrows;
+import static org.junit.Assert.assertTrue;
+import static weft.ScriptedNode.failure;
+import static weft.ScriptedNode.take;
+
+import java.io.IOException;
+import java.time.Duration;
+import java.util.Collections;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import org.junit.After;
+import org.junit.Before;
+import org.junit.Rule;
+import org.junit.Test;
+import org.junit.rules.Timeout;
+import weft.WeftException.Code;
+import weft.v1.AckPublishFrame;
+import weft.v1.ErrorCode;
+import weft.v1.Retry;
+import weft.v1.SubscribeRequest;
+import weft.v1.SubscribeResponse;
+
+public class OutputAcksTest {
+  private static final OutputEvent OUTPUT = OutputEvent.of("invoices", WeftEvent.of("", "data"));
+
+  @Rule public final Timeout timeout = Timeout.seconds(180);
+
+  private ScriptedNode node;
+  private WeftClient client;
+  private EventStream<ReceivedEvent> deliveries;
+  private ScriptedNode.Stream<SubscribeRequest, SubscribeResponse> stream;
+
+  @Before
+  public void connect() throws IOException {
+    node = new ScriptedNode();
+    client = node.client().connect();
+  }
+
+  @After
+  public void disconnect() {
+    client.close();
+    node.close();
+  }
+
+  private void accept(boolean acceptsOutputs) {
+    stream = take(node.subscribers);
+    stream.next();
+    stream.endAfterHalfClose();
+    SubscribeResponse.Builder response = SubscribeResponse.newBuilder();
+    response.getOpenedBuilder().setAckDeadlineMs(3_600_000).setAcceptsOutputs(acceptsOutputs);
+    stream.send(response.build());
+  }
+
+  private CompletableFuture<Void> ackWithOutput(boolean acceptsOutputs) {
+    CompletableFuture<EventStream<ReceivedEvent>> opening =
+        CompletableFuture.supplyAsync(() -> client.consumer("orders", "billing").open());
+    accept(acceptsOutputs);
+    deliveries = opening.join();
+    SubscribeResponse.Builder response = SubscribeResponse.newBuilder();
+    response.getDeliveriesBuilder().addDeliveriesBuilder().setEpoch(1);
+    stream.send(response.build());
+    ReceivedEvent delivery = deliveries.poll(Duration.ofMinutes(1)).orElseThrow();
+    List<OutputEvent> tooMany = Collections.nCopies(1001, OUTPUT);
+    assertEquals(
+        Code.TOO_LARGE,
+        assertThrows(WeftException.class, () -> delivery.ackAndPublish(tooMany)).code());
+    return delivery.ackAndPublish(OUTPUT);
+  }
+
+  private void refuse(ErrorCode code, Retry retry) {
+    AckPublishFrame frame = stream.next().getAckPublish();
+    assertEquals("invoices", frame.getAcks(0).getOutputs(0).getTopic());
+    SubscribeResponse.Builder response = SubscribeResponse.newBuilder();
+    response
+        .getAckBuilder()
+        .setRequestId(frame.getRequestId())
+        .addRefusedBuilder()
+        .setRange(frame.getAcks(0).getRanges(0))
+        .setError(weft.v1.Error.newBuilder().setCode(code).setRetry(retry).setMessage("scripted"));
+    stream.send(response.build());
+  }
+
+  @Test
+  public void closingWaitsForTheRetryAndTheNackOfRejectedOutputs() {
+    CompletableFuture<Void> confirmation = ackWithOutput(true);
+    CompletableFuture<Void> closing = CompletableFuture.runAsync(deliveries::close);
+    refuse(ErrorCode.ERROR_CODE_OVERLOADED, Retry.RETRY_SAME);
+    refuse(ErrorCode.ERROR_CODE_UNKNOWN_TOPIC, Retry.RETRY_NEVER);
+    assertEquals("outputs were rejected: scripted", stream.next().getNack().getReason());
+    assertEquals(Code.UNKNOWN_TOPIC, failure(confirmation).code());
+    closing.join();
+  }
+
+  @Test
+  public void aRefusalAfterALostStreamIsAnUnknownOutcome() {
+    CompletableFuture<Void> confirmation = ackWithOutput(true);
+    stream.next();
+    stream.fail("NO_OWNER", "SAME");
+    accept(true);
+    refuse(ErrorCode.ERROR_CODE_FAILED_PRECONDITION, Retry.RETRY_NEVER);
+    assertEquals(Code.OUTCOME_UNKNOWN, failure(confirmation).code());
+  }
+
+  @Test
+  public void anOlderNodeGetsANackInsteadOfAPlainAck() {
+    CompletableFuture<Void> confirmation = ackWithOutput(false);
+    assertTrue(stream.next().hasNack());
+    assertEquals(Code.FEATURE_LEVEL, failure(confirmation).code());
+  }
+}
