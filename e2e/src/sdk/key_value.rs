@@ -1,11 +1,15 @@
 //! The key-value operations on a compacted topic.
 
+use std::time::{Duration, Instant};
+
 use anyhow::{Result, ensure};
 use futures::future::try_join_all;
 use serde_json::{Value, json};
+use weft_sdk::StartAt;
 
-use super::Suite;
-use super::driver::{DriverClient, encoded, position};
+use super::driver::{DriverClient, encoded, event, position};
+use super::relay::Relay;
+use super::{Suite, TIMEOUT};
 
 pub(super) async fn operations(_: &Suite, client: &DriverClient<'_>) -> Result<()> {
     let topic = client.create_topic(json!({ "partitions": 1, "compacted": true })).await?;
@@ -36,4 +40,48 @@ pub(super) async fn operations(_: &Suite, client: &DriverClient<'_>) -> Result<(
         ensure!(matches, "the watch gave {change}, not {expected:?}");
     }
     client.stop(watch).await
+}
+
+/// A watch fails if compaction has removed a deletion during its outage, and a new one works.
+pub(super) async fn missed_deletion(suite: &Suite, client: &DriverClient<'_>) -> Result<()> {
+    let topic = client.create_topic(json!({ "partitions": 1, "compacted": true })).await?;
+    suite.cli(&["topic", "configure", topic, "--compacted", "--tombstones", "1s", "--compact-within", "1s"])?;
+    // The first event keeps the partition's start in place, so the watch's offset stays valid.
+    client.publish(topic, &[event("first", "kept"), event("session", "value")]).await?;
+    let relay = Relay::start(suite.nodes[0].clone()).await?;
+    let watcher =
+        suite.connect(client.driver, "watcher", json!({ "servers": [relay.address], "seeds_only": true })).await?;
+    let key = json!({ "topic": topic, "key": encoded("session") });
+    let mut watch = watcher.start("kv_watch", key.clone());
+    watch.next("change").await?;
+    client.publish(topic, &[event("session", "changed")]).await?;
+    watch.next("change").await?;
+
+    relay.set_down(true);
+    watcher.wait_for_state("reconnecting").await?;
+    client.call("kv_delete", key.clone()).await?;
+    let deadline = Instant::now() + 2 * TIMEOUT;
+    while has_event(suite, topic, "session").await? {
+        ensure!(Instant::now() < deadline, "compaction has not removed the tombstone");
+        client.publish(topic, &[event("filler", "starts a segment")]).await?;
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+    relay.set_down(false);
+    watch.fails_with("OFFSET_TRIMMED").await?;
+
+    let mut watch = watcher.start("kv_watch", key);
+    client.publish(topic, &[event("session", "new")]).await?;
+    ensure!(watch.next("change").await?["data"] == encoded("new"), "a new watch has an old value");
+    watcher.stop(watch).await?;
+    watcher.close().await
+}
+
+async fn has_event(suite: &Suite, topic: &str, key: &str) -> Result<bool> {
+    let mut observer = suite.admin.subscriber(topic).start(StartAt::Earliest).until_end().observe().await?;
+    while let Some(stored) = observer.next().await? {
+        if stored.event()?.key == key.as_bytes() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

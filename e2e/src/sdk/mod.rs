@@ -223,6 +223,7 @@ async fn check(args: &Args, suite: &Suite, cluster: &mut Cluster, report: &mut R
     if args.runs(Part::KeyValue) {
         suite.each("kv", report, key_value::operations).await;
         suite.each("expiring", report, locks::expiring_key).await;
+        suite.each("missed", report, key_value::missed_deletion).await;
     }
     if args.runs(Part::Locks) {
         suite.each("lock", report, locks::exclusion).await;

@@ -69,13 +69,16 @@ pub(super) async fn added_partitions(suite: &Suite, client: &DriverClient<'_>) -
     reader.close().await
 }
 
-/// Only the total size limits a key and headers.
+/// Only the total size limits a key and raw headers.
 pub(super) async fn large_attributes(_: &Suite, client: &DriverClient<'_>) -> Result<()> {
     let topic = client.create_topic(json!({ "partitions": 1 })).await?;
     let mut sent = event(&"k".repeat(70_000), "data");
-    sent["headers"] = (0..200).map(|number| (format!("header-{number}"), "value")).collect();
-    sent["headers"]["stack"] = json!("s".repeat(100_000));
-    sent["raw_headers"] = json!([{ "name": "trace", "value": encoded(vec![255; 100_000]) }]);
+    sent["headers"] = json!({ "note": "n".repeat(16_000) });
+    let raw_header = |number: usize| {
+        let bytes = if number == 0 { 100_000 } else { number };
+        json!({ "name": format!("header-{number}"), "value": encoded(vec![255; bytes]) })
+    };
+    sent["raw_headers"] = (0..200).map(raw_header).collect();
     client.publish(topic, std::slice::from_ref(&sent)).await?;
 
     let mut consumer = client.start("consume", json!({ "topics": [topic], "group": "g", "mode": "handler" }));

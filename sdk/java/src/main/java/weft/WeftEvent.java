@@ -240,7 +240,7 @@ public record WeftEvent(Event proto) {
       return this;
     }
 
-    /** Sets a header. Headers count toward the event's size. */
+    /** Sets a text header. An event can have 64 of them, with 16 KiB in total. */
     public Builder header(String name, String value) {
       proto.putHeaders(name, value);
       return this;
