@@ -18,7 +18,7 @@ weft get settings theme --json 2>&1 | grep NOT_FOUND
 test "$(status "$topic/keys/theme")" = 404
 weft topic create uncompacted
 weft get uncompacted theme 2>&1 | grep 'is not compacted'
-weft lock leases job -- sh -c 'exit 7' || test $? = 7
+test "$(weft lock leases job -- sh -c 'exit 7' || echo $?)" = 7
 weft lock leases job -- weft lock leases job --wait 0s -- true 2>&1 | grep 'lock job is held'
 weft lock leases job --wait 0s -- true
 weft lock leases job --ttl 3s -- sh -c 'weft publish leases --key job --data taken; sleep 60' 2>&1 | grep 'was lost'
