@@ -165,7 +165,7 @@ async fn publish(client: &DriverClient<'_>, is_running: &Cell<bool>) -> Result<(
         let numbered = |number: usize| {
             let key = format!("key-{}", number % KEYS);
             let data = number.to_string();
-            if number.is_multiple_of(2) { event(&key, data) } else { forwarded(&key, &data, &output_topic) }
+            if number == first { forwarded(&key, &data, &output_topic) } else { event(&key, data) }
         };
         let events: Vec<Value> = (first..first + EVENTS_PER_PUBLISH).map(numbered).collect();
         sent.push((client.start("publish", json!({ "topic": client.name, "events": events })), events));
