@@ -15,6 +15,7 @@ import { KeyValueStore } from "./key-value.js";
 import { type Closeable, type CloseOptions, closeTimeoutMs } from "./lifecycle.js";
 import { type ObserveOptions, Observer } from "./observer.js";
 import { Producer } from "./producer/producer.js";
+import { SessionPool } from "./producer/session-pool.js";
 import type { AckOptions, ProducerOptions, PublishOptions, Receipt } from "./producer/types.js";
 import { type RequestOptions, sendReply, sendRequest } from "./request-reply.js";
 import type { Payload } from "./serializer.js";
@@ -56,11 +57,13 @@ export class Client {
     private readonly resources = new Set<Closeable>();
     private readonly producers = new Set<Producer>();
     private readonly sharedProducers = new Map<string, Producer>();
+    private readonly sessions: SessionPool;
     private closing: Promise<void> | undefined;
     private acceptsEvents = true;
 
     /** @internal */
     constructor(private readonly connection: Connection) {
+        this.sessions = new SessionPool(connection);
         this.topics = new TopicAdmin(connection);
         this.groups = new GroupAdmin(connection);
         this.calls = new CallQueue(connection);
@@ -97,7 +100,7 @@ export class Client {
         if (!this.acceptsEvents) throw closedError("client");
         checkOptions(options);
         const onClosed = () => void this.producers.delete(producer);
-        const producer = new Producer(this.connection, topic, options, { onClosed });
+        const producer = new Producer(this.sessions, topic, options, { onClosed });
         this.producers.add(producer);
         try {
             await abortable(producer.open(), options.signal);
@@ -238,7 +241,7 @@ export class Client {
         let producer = this.sharedProducers.get(key);
         if (!producer) {
             const onIdle = () => void this.sharedProducers.delete(key);
-            producer = new Producer(this.connection, topic, { ack, groups, handledTimeoutMs }, { onIdle });
+            producer = new Producer(this.sessions, topic, { ack, groups, handledTimeoutMs }, { onIdle });
             this.sharedProducers.set(key, producer);
         }
         return producer;

@@ -6,11 +6,13 @@ import * as pb from "weft-mesh-sdk/proto";
 
 import { FakeNode } from "./fake-node.js";
 
+const TOPIC = { id: 7, name: "orders", partitions: 1, eventBytesMax: 2000 };
+
 async function acceptProducer(node: FakeNode) {
     const call = await node.accept(pb.Events.method.publishStream);
     const { frame } = await call.read();
     assert.ok(frame.case === "open");
-    call.write({ opened: { topic: { id: 7, name: "orders", partitions: 1, eventBytesMax: 2000 } } });
+    call.write({ opened: { topic: TOPIC } });
     const readBatch = async () => {
         const request = await call.read();
         assert.ok(request.frame.case === "batches" && request.frame.value.batches[0]);
@@ -78,6 +80,50 @@ test("an unanswered batch is resent unchanged through the next node, even if its
     assert.deepEqual([resent.firstSequence, resent.events], [0n, original.events]);
     stream.commit(resent, 0n);
     assert.equal((await receipt).offset, 1n);
+});
+
+test("only new events use added partitions, and a reconnect keeps the count", async (context) => {
+    const node = await FakeNode.start(context);
+    const client = await node.connect(context);
+    const receipts = [client.publish("orders", "a", { key: "NA" })];
+    const lost = await acceptProducer(node);
+    await lost.readBatch();
+    lost.call.write({ opened: { topic: { ...TOPIC, partitions: 64 } } });
+    lost.call.fail("NO_OWNER", "SAME");
+
+    const stream = await acceptProducer(node);
+    assert.deepEqual([stream.open.followsPartitions, stream.open.knownPartitions], [true, 64]);
+    stream.commit(await stream.readBatch(), 0n);
+    receipts.push(client.publish("orders", "b", { key: "NA" }));
+    stream.commit(await stream.readBatch(), 0n);
+    assert.deepEqual(
+        (await Promise.all(receipts)).map((receipt) => receipt.partition),
+        [0, 29],
+    );
+});
+
+test("producers share a stream, and closing one fails only its own events", async (context) => {
+    const node = await FakeNode.start(context);
+    const client = await node.connect(context);
+    const open = () => client.producer("orders", { lingerMs: 60_000 });
+    const [leaving, staying, stream] = await Promise.all([open(), open(), acceptProducer(node)]);
+    const publishBoth = () =>
+        [leaving, staying].map((producer) =>
+            producer.publish("a").then(
+                (receipt) => receipt.offset,
+                (error) => error.code,
+            ),
+        );
+    const sent = publishBoth();
+    const first = await stream.readBatch();
+    const unsent = publishBoth();
+    await leaving.close({ timeoutMs: 0 });
+
+    stream.commit(first, 10n);
+    const second = await stream.readBatch();
+    assert.deepEqual([second.firstSequence, second.events.length], [2n, 1]);
+    stream.commit(second, 12n);
+    assert.deepEqual(await Promise.all([...sent, ...unsent]), ["OUTCOME_UNKNOWN", 11n, "FAILED_PRECONDITION", 12n]);
 });
 
 test("a final error after an unknown outcome is OUTCOME_UNKNOWN, and a new session follows", async (context) => {

@@ -15,8 +15,10 @@ const FRAME_BATCH_FIELD = 1;
 const BATCH_EVENT_FIELD = 4;
 const NO_OUTCOMES: readonly HandledOutcome[] = Object.freeze([]);
 
-/** An event that awaits its receipt. Exactly one of its methods is called, once. */
+/** An event that awaits its receipt. Only the first call of one of its methods counts. */
 export interface PendingEvent {
+    /** Identifies the event's producer. */
+    readonly owner?: object;
     readonly encoded: Buffer;
     readonly deliverAtMs: number;
     readonly condition: MessageInitShape<typeof pb.ConditionSchema> | undefined;
@@ -71,6 +73,21 @@ export class Batch {
             if (offset !== undefined) offset++;
             if (ticket !== undefined) ticket++;
         });
+    }
+
+    /** Removes and fails the events of one producer. The batch must not have a sequence number yet. */
+    withdraw(owner: object, cause: WeftError): void {
+        this.bytes = 0;
+        for (const event of this.events.splice(0)) {
+            if (event.owner === owner) event.fail(cause);
+            else this.add(event);
+        }
+    }
+
+    /** Fails the events of one producer. They are still sent, because other events follow their sequence numbers. */
+    disown(owner: object, cause: WeftError): void {
+        const error = possiblyStored(cause);
+        for (const event of this.events) if (event.owner === owner) event.fail(error);
     }
 
     /** Fails all events because their session has ended with `cause`. */

@@ -63,25 +63,33 @@ export class ProducerBuffer {
 /** An event that occupies a producer's buffer until it is settled. */
 export class BufferedEvent implements PendingEvent {
     private readonly group: FlushGroup;
+    private isSettled = false;
 
     constructor(
-        private readonly buffer: ProducerBuffer,
+        readonly owner: ProducerBuffer,
         readonly encoded: Buffer,
         readonly deliverAtMs: number,
         readonly condition: PendingEvent["condition"],
         private readonly resolve: (receipt: Receipt) => void,
         private readonly reject: (error: WeftError) => void,
     ) {
-        this.group = buffer.reserve(encoded);
+        this.group = owner.reserve(encoded);
     }
 
     succeed(receipt: Receipt): void {
+        if (this.isSettled) return;
         this.resolve(receipt);
-        this.buffer.release(this.encoded, this.group);
+        this.release();
     }
 
     fail(error: WeftError): void {
+        if (this.isSettled) return;
         this.reject(error);
-        this.buffer.release(this.encoded, this.group);
+        this.release();
+    }
+
+    private release(): void {
+        this.isSettled = true;
+        this.owner.release(this.encoded, this.group);
     }
 }

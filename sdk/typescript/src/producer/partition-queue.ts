@@ -88,6 +88,15 @@ export class PartitionQueue {
         }
     }
 
+    /** Fails the events of one producer. */
+    withdraw(owner: object, cause: WeftError): void {
+        for (const batch of this.window) batch.disown(owner, cause);
+        for (const batch of this.unnumbered.drain()) {
+            batch.withdraw(owner, cause);
+            if (batch.events.length > 0) this.unnumbered.push(batch);
+        }
+    }
+
     /** Fails the events of all batches, and returns the batches. */
     abandon(cause: WeftError): Batch[] {
         const batches = [...this.window.splice(0), ...this.unnumbered.drain()];

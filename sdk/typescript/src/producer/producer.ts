@@ -9,7 +9,8 @@ import type { Payload } from "../serializer.js";
 import { dueTimeMs, encodeEvent } from "../wire/events.js";
 import type { PendingEvent } from "./batch.js";
 import { BufferedEvent, ProducerBuffer } from "./buffer.js";
-import { ProducerSession, type SessionSettings } from "./session.js";
+import type { ProducerSession, SessionSettings } from "./session.js";
+import type { SessionPool } from "./session-pool.js";
 import type { ProducerOptions, PublishOptions, Receipt } from "./types.js";
 
 const ACK_LEVELS = { accepted: Ack.ACCEPTED, committed: Ack.COMMITTED, handled: Ack.HANDLED };
@@ -24,12 +25,16 @@ export interface ProducerHooks {
 /**
  * Publishes to one topic. It batches events, keeps each key's order, and retries without creating duplicates.
  *
+ * A client's unnamed producers with equal topic and settings share one stream, unless they use `ack: "handled"`. Each
+ * still has its own buffer, and is flushed and closed alone.
+ *
  * @example
  * const producer = await client.producer("orders");
  * for (const order of orders) await producer.push(JSON.stringify(order), { key: order.customer });
  * await producer.close();
  */
 export class Producer {
+    private readonly connection: Connection;
     private readonly settings: SessionSettings;
     private readonly buffer: ProducerBuffer;
     private session: ProducerSession | undefined;
@@ -39,11 +44,12 @@ export class Producer {
 
     /** @internal */
     constructor(
-        private readonly connection: Connection,
+        private readonly sessions: SessionPool,
         topic: string,
         options: ProducerOptions,
         private readonly hooks: ProducerHooks,
     ) {
+        const connection = (this.connection = sessions.connection);
         this.settings = {
             topic: checkName("topic", topic),
             name: options.name ?? "",
@@ -107,7 +113,7 @@ export class Producer {
 
     private async shutDown(timeoutMs: number): Promise<void> {
         await waitAtMost(timeoutMs, this.buffer.flushed());
-        this.session?.abort(closedError("producer"));
+        this.session?.leave(this.buffer);
         this.hooks.onClosed?.();
     }
 
@@ -142,11 +148,14 @@ export class Producer {
         if (previous && !previous.endReason) return previous;
         if (this.settings.name && previous?.endReason?.code === "PRODUCER_FENCED") throw previous.endReason;
 
-        const session = new ProducerSession(this.connection, this.settings, previous?.finished.promise);
-        this.session = session;
-        void session.finished.promise.then(() => {
-            if (this.session === session) this.hooks.onIdle?.();
-        });
+        const session = (this.session = this.sessions.acquire(this.settings, previous));
+        session.join(this.buffer);
+        // A session can outlive any number of producers, so only those that need it leave a callback there.
+        if (this.hooks.onIdle) {
+            void session.finished.promise.then(() => {
+                if (this.session === session) this.hooks.onIdle?.();
+            });
+        }
         return session;
     }
 }

@@ -39,6 +39,8 @@ export class ProducerSession {
     /** Why the session takes no more events. */
     endReason: WeftError | undefined;
 
+    /** The owners of the events, one for each open producer that uses the session. */
+    private readonly owners = new Set<object>();
     private readonly stopping = sharedController();
     /** Events that wait for the topic's settings. */
     private backlog: PendingEvent[] = [];
@@ -47,6 +49,8 @@ export class ProducerSession {
     private readonly active = new Set<PartitionQueue>();
     private readonly inFlight = new Map<number, Batch>();
     private topic: pb.Topic | undefined;
+    /** The highest partition count that a node has reported. */
+    private partitions = 0;
     private partitionOf: PartitionFunction = murmur2Partitioner;
     private nextKeyless = Math.floor(Math.random() * 1024);
     private nextRequestId = 1;
@@ -85,8 +89,24 @@ export class ProducerSession {
                 key ??= Buffer.from(`${source}\0${id}`);
             }
         }
-        const queue = this.queue(key ? this.partitionOf(key, topic.partitions) : this.nextKeyless++ % topic.partitions);
+        const queue = this.queue(key ? this.partitionOf(key, this.partitions) : this.nextKeyless++ % this.partitions);
         if (queue.add(event, mustBeAlone)) this.activate(queue);
+    }
+
+    join(owner: object): void {
+        this.owners.add(owner);
+    }
+
+    /** Fails the events of a closed producer. The last producer also ends the session. */
+    leave(owner: object): void {
+        const cause = closedError("producer");
+        this.owners.delete(owner);
+        if (this.owners.size === 0) return this.abort(cause);
+        for (const event of this.backlog.splice(0)) {
+            if (event.owner === owner) event.fail(cause);
+            else this.backlog.push(event);
+        }
+        for (const queue of this.queues.values()) queue.withdraw(owner, cause);
     }
 
     /** Ends the session at once, and fails its events. */
@@ -142,6 +162,8 @@ export class ProducerSession {
             groups,
             handledTimeoutMs,
             watchSettings: true,
+            followsPartitions: true,
+            knownPartitions: this.partitions,
             topicId: this.topic?.id,
             producerId: identity.producerId,
             producerEpoch: identity.producerEpoch,
@@ -167,6 +189,8 @@ export class ProducerSession {
 
     private onTopic(topic: pb.Topic): void {
         this.topic = topic;
+        // Buffered events keep their partition, where they may already be stored.
+        this.partitions = Math.max(this.partitions, topic.partitions);
         this.isOpen = true;
         this.opened.resolve();
         for (const event of this.backlog.splice(0)) this.add(event);
