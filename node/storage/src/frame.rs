@@ -149,8 +149,9 @@ impl Encoder {
         header[44..48].copy_from_slice(&crc.to_le_bytes());
 
         let bytes = frame_bytes(count, body_bytes as usize) as usize;
-        self.out.clear();
-        self.out.reserve(bytes + ALIGN_BYTES);
+        // The bytes before the frame are never written, so the previous ones can stay there.
+        self.out.truncate(ALIGN_BYTES);
+        self.out.reserve(bytes + ALIGN_BYTES - self.out.len());
         // Align the frame in memory too, so that direct I/O can write it without a copy.
         let start = self.out.as_ptr().addr().wrapping_neg() % ALIGN_BYTES;
         self.out.resize(start, 0);
