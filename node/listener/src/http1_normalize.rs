@@ -85,6 +85,9 @@ impl RequestNormalizer {
             // hyper wants more although the head is complete, so it sees the request differently.
             self.position = Position::PassThrough;
         }
+        if self.is_empty() {
+            return;
+        }
         self.normalize_lines();
 
         let from_head = self.output.len().min(buffer.remaining());
