@@ -21,10 +21,6 @@ const NOTICE: Duration = Duration::from_secs(2);
 /// The position of `counting.begin_ns` in the schedule.
 const COUNTING_BEGIN_OFFSET: u64 = 16;
 
-fn temp(name: &str, default: i64) -> i64 {
-    std::env::var(name).ok().and_then(|value| value.parse().ok()).unwrap_or(default)
-}
-
 /// The compiled library of `clock.c`, and its schedule.
 pub(super) struct SlowClock {
     library: String,
@@ -37,8 +33,7 @@ impl SlowClock {
         let [source, library, schedule] =
             ["clock.c", LIBRARY, "schedule"].map(|name| directory.join(name).display().to_string());
         fs::write(&source, include_str!("clock.c"))?;
-        let phases =
-            [now_ns(), temp("TEMP_STARTUP", STARTUP_DIVISOR), i64::MAX, temp("TEMP_COUNTING", COUNTING_DIVISOR)];
+        let phases = [now_ns(), STARTUP_DIVISOR, i64::MAX, COUNTING_DIVISOR];
         fs::write(&schedule, phases.map(i64::to_ne_bytes).concat())?;
         let flags = ["-O2", "-shared", "-fPIC", &format!("-DSCHEDULE={schedule:?}")];
         run(Command::new("cc").args(flags).args(["-o", &library, &source])).context("compile the slow clock")?;
