@@ -27,7 +27,7 @@ async fn publish(index: usize, producer: &Producer) -> Vec<u64> {
         let data = if is_valid(index, number) { number.to_string() } else { "true".to_owned() };
         let event = weft_sdk::event(index.to_string(), data);
         receipts.push(producer.send(event).await.expect("the producer is open"));
-        sleep(ms(20)).await;
+        sleep(ms(60)).await;
     }
     let mut offsets = Vec::new();
     for (number, result) in (0..).zip(join_all(receipts).await) {
@@ -79,7 +79,10 @@ async fn producers_stay_separate(shared: WorkloadContext) -> turmoil::Result {
 #[test]
 fn invalid_events_fail_no_event_of_another_producer_through_failovers() {
     for seed in seeds([531, 532, 533]) {
-        let kill = |node: usize| (ms(503 + 2_000 * node as u64), Fault::Kill { node, away: ms(700) });
-        run_scenario(plan(seed, ms(9_000), (0..3).map(kill).collect()), producers_stay_separate);
+        // A paused node leaves every batch in flight with an unknown outcome, including the invalid ones.
+        let pause = |node: usize| (ms(503 + 4_000 * node as u64), Fault::Pause { node, lasts: ms(3_500) });
+        let kill = |node: usize| (ms(13_003 + 1_500 * node as u64), Fault::Kill { node, away: ms(700) });
+        let faults = (0..3).map(pause).chain((0..3).map(kill)).collect();
+        run_scenario(plan(seed, ms(19_000), faults), producers_stay_separate);
     }
 }

@@ -244,3 +244,50 @@ fn only_new_events_use_added_partitions() {
     );
     assert!(finished.is_empty(), "the node is behind, so the batch is retried");
 }
+
+fn rejection(request_id: u64, code: ErrorCode) -> PublishAnswer {
+    let error = v1::Error { code: code.into(), retry: v1::Retry::Never.into(), ..v1::Error::default() };
+    PublishAnswer { request_id, result: Some(Answered::Error(error)), ..Default::default() }
+}
+
+/// Sends one batch for each list of producers, with one event for each entry.
+fn send_batches(state: &mut ProducerState, batches: &[&[AccountId]]) -> Vec<u64> {
+    let mut send = |batch: &&[AccountId]| {
+        batch.iter().for_each(|id| drop(state.push(*id, &Event::default(), None, 1)));
+        state.due(Instant::now())[0].request_id
+    };
+    batches.iter().map(&mut send).collect()
+}
+
+#[test]
+fn an_invalid_event_with_an_unknown_outcome_fails_no_other() {
+    let mut state = producer(1);
+    let other = state.join().expect("the session is open");
+    let mut finished = Finished::new();
+    send_batches(&mut state, &[&[FIRST, other, FIRST], &[FIRST]]);
+    state.lost(&Error::Lost("the node died".into()));
+    let resent = state.due(Instant::now());
+    state.handle_answer(rejection(resent[0].request_id, ErrorCode::SchemaMismatch), &mut finished);
+    assert!(state.needing_unpacking().is_none(), "a request is still in flight");
+    state.handle_answer(rejection(resent[1].request_id, ErrorCode::SequenceGap), &mut finished);
+
+    let (identity, batch) = state.needing_unpacking().expect("the first batch is resent as events");
+    assert_eq!((identity.id, batch.first_sequence, batch.events.len()), (1, 0, 3));
+    let error = Some(v1::Error { code: ErrorCode::SchemaMismatch.into(), ..v1::Error::default() });
+    state.end_unpacking(0, Some((Receipt::default(), vec![RejectedEvent { index: 1, error }])), &mut finished);
+    let header = weft_batch::Header::read(&state.due(Instant::now())[0].packed).expect("the packer wrote it");
+    assert_eq!(header.producer.map(|producer| (producer.id, producer.first_sequence)), Some((1, 3)));
+    assert_eq!(state.account(FIRST).counts, Published { events: 2, failed: 0, unknown: 0 });
+    assert_eq!(state.account(other).counts, Published { events: 0, failed: 1, unknown: 0 });
+}
+
+#[test]
+fn a_rejection_behind_a_batch_in_flight_does_not_end_its_sequence() {
+    let mut state = producer(1);
+    let other = state.join().expect("the session is open");
+    let sent = send_batches(&mut state, &[&[FIRST], &[other], &[FIRST]]);
+    state.handle_answer(rejection(sent[1], ErrorCode::SchemaMismatch), &mut Finished::new());
+    state.lost(&Error::Lost("the node died".into()));
+    assert_eq!(state.needing_identity(), None);
+    assert_eq!(state.due(Instant::now()).len(), 3);
+}
