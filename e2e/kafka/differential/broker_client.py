@@ -51,7 +51,7 @@ class Broker:
         self._connections: dict[str, socket.socket] = {}
         # Topic IDs, producer IDs, member IDs and epochs, by a name that both brokers share.
         self.symbols: dict[str, Any] = {}
-        # The first offset that each partition ever had.
+        # The offset of the first record that each partition ever had.
         self.origins: dict[tuple[str, int], int] = {}
         self.advertised = {api["ApiKey"]: api for api in self.call("ApiVersions", 0, {})["ApiKeys"]}
 

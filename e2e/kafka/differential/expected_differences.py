@@ -10,6 +10,43 @@ HEADING = "## Responses that differ"
 EXPECTED = {
     "Leader epochs": [r"(Metadata|DescribeTopicPartitions|ListOffsets) .*\.LeaderEpoch: Kafka \d+, Weft -1"],
     "Recreated topics": [r"ListOffsets v5 \(recreated topic\) StartsAtZero: Kafka True, Weft False"],
+    "Default retention": [
+        r".*Configs\[retention\.ms\]\.Value: Kafka 604800000, Weft -1",
+        r".*Configs\[retention\.ms\]\.ConfigSource: Kafka 5, Weft 3",
+    ],
+    "Other defaults": [
+        r".*Configs\[flush\.messages\]\.Value: Kafka 9223372036854775807, Weft 1",
+        r".*Configs\[max\.message\.bytes\]\.Value: Kafka 1048588, Weft 1048576",
+        r".*Configs\[message\.timestamp\.after\.max\.ms\]\.Value: Kafka 3600000, Weft 9223372036854775807",
+        r".*Configs\[min\.insync\.replicas\]\.ConfigSource: Kafka 3, Weft 5",
+        r".*Configs\[weft\.partitioner\]\.\w+: Kafka \(absent\), .*",
+    ],
+    "Replication factor": [r"CreateTopics .*\(more replicas than brokers\) .*ErrorCode: Kafka 38, Weft 0"],
+    "Validating a new topic": [r"CreateTopics .*\(validate only\) .*TopicId: Kafka \S+, Weft b'(\\x00)+.*"],
+    "Adding partitions": [
+        r"CreatePartitions .*\(compacted\) .*ErrorCode: Kafka 0, Weft 44",
+        r"\w*AlterConfigs .*\(compaction after adding partitions\) .*ErrorCode: Kafka 0, Weft 44",
+    ],
+    "Offsets of added partitions": [
+        r"OffsetFetch .*grown:[^)]* (\S+)[^)]*\) .*\[\1\].*CommittedOffset: Kafka (-1|\(absent\)), Weft 0",
+        r"OffsetFetch .*all topics; grown:[^)]* (\S+)[^)]*\) .*\[\1\].*: Kafka \(absent\), .*",
+    ],
+    "Produce responses": [
+        r"Produce .*\.LogStartOffset: Kafka \d+, Weft -1",
+        r"Produce .*\(duplicate\) .*\.LogAppendTimeMs: Kafka set, Weft -1",
+    ],
+    "Old record formats": [r"Produce .*\(format 1\) .*ErrorCode: Kafka 87, Weft 43"],
+    "Several errors at once": [
+        r"Produce .*\(acks=2\) .*ErrorCode: Kafka (3|100), Weft 21",
+        r"OffsetCommit .*ErrorCode: Kafka (22|25|113), Weft 12",
+    ],
+    "Groups without members and offsets": [
+        r"(OffsetDelete|DeleteGroups|DescribeGroups|ConsumerGroupDescribe) .*\(vacant\) .*, Weft (69|Dead|)",
+        r"ListGroups .*\(vacant:[^)]* (\S+)[^)]*\) Groups\[\1\].*, Weft \(absent\)",
+    ],
+    "Assignments during a rebalance": [r"DescribeGroups .*\(rebalancing\) .*MemberAssignment: .*, Weft b''"],
+    "Cluster operations": [r".* ClusterAuthorizedOperations: Kafka 8096, Weft 5408"],
+    "Disk sizes": [r"DescribeLogDirs .*\.(Total|Usable)Bytes: Kafka \d+, Weft -1"],
 }
 
 

@@ -43,21 +43,33 @@ class Groups:
         topics = None if self.run.chance(0.4) else [{"Name": self.topics.pick(), "PartitionIndexes": [0, 1, 2]}]
         query = {"GroupId": group, "Topics": topics}
         case, version = ("one topic", 0) if topics else ("all topics", 2)
+        case += f"; grown: {' '.join(sorted(self.topics.grown))}"
         self.run.call("OffsetFetch", case, {**query, "Groups": [query]}, version)
 
     def delete_offset(self, group: str) -> None:
         name = self.topics.pick()
         topics = [{"Name": name, "Partitions": [{"PartitionIndex": self.topics.pick_partition(name)}]}]
-        self.run.call("OffsetDelete", "one partition", {"GroupId": group, "Topics": topics})
+        self.run.call("OffsetDelete", self._case(group), {"GroupId": group, "Topics": topics})
 
     def delete(self, group: str) -> None:
-        self.run.call("DeleteGroups", "one group", {"GroupsNames": [group]})
+        self.run.call("DeleteGroups", self._case(group), {"GroupsNames": [group]})
 
-    def describe(self, group: str) -> None:
-        self.run.call("DescribeGroups", "one group", {"Groups": [group]})
-        self.run.call("ConsumerGroupDescribe", "one group", {"GroupIds": [group]})
+    def describe(self, group: str, case: str | None = None) -> None:
+        case = case or self._case(group)
+        self.run.call("DescribeGroups", case, {"Groups": [group]})
+        self.run.call("ConsumerGroupDescribe", case, {"GroupIds": [group]})
 
     def list_groups(self, _group: str) -> None:
         states = self.run.random.choice([[], ["Empty"], ["stable"]])
         types = self.run.random.choice([[], ["classic"], ["Consumer"]])
-        self.run.call("ListGroups", "filtered", {"StatesFilter": states, "TypesFilter": types})
+        case = f"vacant: {' '.join(filter(self._is_vacant, self.names))}"
+        self.run.call("ListGroups", case, {"StatesFilter": states, "TypesFilter": types})
+
+    def _case(self, group: str) -> str:
+        return "vacant" if self._is_vacant(group) else "one group"
+
+    def _is_vacant(self, group: str) -> bool:
+        """Returns whether Kafka has the group, without members and offsets."""
+        listed = self.run.kafka.call("ListGroups", 4, {"StatesFilter": ["Empty"]})["Groups"]
+        offsets = self.run.kafka.call("OffsetFetch", 7, {"GroupId": group, "Topics": None})["Topics"]
+        return not offsets and any(entry["GroupId"] == group for entry in listed)

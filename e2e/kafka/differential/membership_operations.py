@@ -81,7 +81,7 @@ class ClassicGroup:
         for member in self.members:
             self.run.compare(f"JoinGroup v{version} ({member} member)", responses[member])
 
-        self.groups.describe(self.name)
+        self.groups.describe(self.name, "rebalancing")
         assignments = [{"MemberId": symbol(member), "Assignment": member.encode()} for member in self.members]
         for member in self.members:
             protocol = {"ProtocolType": "consumer", "ProtocolName": "range"}
@@ -133,15 +133,17 @@ class ConsumerGroup:
         join = {**self.identity, **join, "TopicPartitions": []}
         self.run.call("ConsumerGroupHeartbeat", "unknown assignor", {**join, "ServerAssignor": "dice"})
         self.run.call("ConsumerGroupHeartbeat", "no subscription", {**join, "SubscribedTopicNames": None})
-        self.run.call("ConsumerGroupHeartbeat", "join", join, learn=self._learn_epoch)
+        self.run.call("ConsumerGroupHeartbeat", "join", join, learn=self._learn_assignment)
+        self.run.call("ConsumerGroupHeartbeat", "confirm", {**self.identity, "TopicPartitions": symbol("assignment")})
         self.groups.describe(self.name)
         for _ in range(STEPS // 2):
             self.run.random.choice([self._act_as_member, partial(self.groups.any_operation, self.name)])()
         self.run.call("ConsumerGroupHeartbeat", "leave", {**self.identity, "MemberEpoch": -1})
 
     @staticmethod
-    def _learn_epoch(broker: Broker, response: Message) -> None:
+    def _learn_assignment(broker: Broker, response: Message) -> None:
         broker.symbols["epoch"] = response["MemberEpoch"]
+        broker.symbols["assignment"] = (response["Assignment"] or {}).get("TopicPartitions", [])
 
     def _act_as_member(self) -> None:
         cases: dict[str, Message] = {

@@ -26,7 +26,9 @@ IDENTITIES = ["Name", "Topic", "ResourceName", "GroupId", "MemberId", "Key", "To
 INDEXES = ["PartitionIndex", "Index", "BatchIndex"]
 OFFSETS = {"BaseOffset", "HighWatermark", "LastStableOffset", "LogStartOffset", "LowWatermark", "Offset"}
 # Only their presence is compared.
-COUNTERS = {"AssignmentEpoch", "GroupEpoch", "LogAppendTimeMs", "MemberEpoch", "ProducerId"}
+COUNTERS = {"AssignmentEpoch", "GenerationId", "GroupEpoch", "LogAppendTimeMs", "MemberEpoch", "ProducerId"}
+# Null and empty mean the same in these fields.
+OPTIONAL = {"AbortedTransactions", "SubscribedTopicRegex"}
 # Clients ignore the other fields of an entry that has an error.
 KEPT_WITH_ERROR = {"ErrorCode", "RecordErrors"}
 SHOWN_CHARACTERS_MAX = 60
@@ -51,12 +53,14 @@ class NormalForm:
             field = f"{path}.{name}".lstrip(".")
             if name in IGNORED or (entry.get("ErrorCode") and name not in KEPT_WITH_ERROR):
                 continue
+            if name in OPTIONAL and not value:
+                continue
             if name == "Records":
                 yield from self._records(field, value or b"", origin)
             elif name in OFFSETS and value >= 0:
-                yield field, str(value - origin)
-            elif name in COUNTERS and value > 0:
-                yield field, "positive"
+                yield field, str(max(value - origin, 0))
+            elif name in COUNTERS and value >= 0:
+                yield field, "set"
             elif isinstance(value, dict):
                 yield from self._struct(field, value, topic)
             elif isinstance(value, list) and all(isinstance(item, dict) for item in value):

@@ -9,7 +9,7 @@ from kafka_codec import ZERO_UUID, Message
 
 TOPIC_RESOURCE = 2
 SET, DELETE = 0, 1
-EARLIEST = -2
+LATEST = -1
 TIMEOUT_MS = 30_000
 UNKNOWN_ID = bytes(range(1, 17))
 BARRIER_TOPIC = "__barrier"
@@ -52,6 +52,8 @@ class Topics:
         self.names = [f"{run.prefix}{letter}" for letter in "abcd"]
         self.partitions: dict[str, int] = {}
         self.settings: dict[str, dict[str, str]] = {}
+        # The topics to which partitions were added.
+        self.grown: set[str] = set()
         # Counts the creations, so that state about an earlier topic of the same name can be told apart.
         self.generation = dict.fromkeys(self.names, 0)
         for broker in run.brokers:
@@ -107,6 +109,7 @@ class Topics:
         request = {"Topics": [topic], "TopicNames": [name], "TimeoutMs": TIMEOUT_MS}
         self.run.call("DeleteTopics", "by ID" if by_id else "by name", request, 6 if by_id else 0)
         self.partitions.pop(name, None)
+        self.grown.discard(name)
         self.settle()
 
     def grow(self) -> None:
@@ -118,6 +121,7 @@ class Topics:
         request = {"Topics": topics, "TimeoutMs": TIMEOUT_MS, "ValidateOnly": is_compacted}
         response = self.run.call("CreatePartitions", "compacted" if is_compacted else "not compacted", request)
         if not response["Results"][0]["ErrorCode"] and not is_compacted:
+            self.grown.add(name)
             self._add_partitions(name, count)
 
     def configure(self) -> None:
@@ -126,18 +130,21 @@ class Topics:
         is_valid = self.run.chance(0.8)
         changes = self._random_settings() if is_valid else dict([random.choice(INVALID_SETTINGS)])
         case = "valid" if is_valid else ",".join(map("=".join, changes.items()))
+        # The brokers would have different settings afterwards.
+        is_dry = name in self.grown and "compact" in changes.get("cleanup.policy", "")
+        case = "compaction after adding partitions" if is_dry else case
         resource = {"ResourceType": TOPIC_RESOURCE, "ResourceName": name}
         if self.run.chance(0.3):
             settings = changes
-            response = self.run.call("AlterConfigs", case, {"Resources": [{**resource, "Configs": configs(changes)}]})
+            api, operations = "AlterConfigs", configs(changes)
         else:
             removed = {random.choice(sorted(SETTINGS))} - set(changes)
             settings = {key: value for key, value in self.settings.get(name, {}).items() if key not in removed} | changes
+            api = "IncrementalAlterConfigs"
             operations = [{**config, "ConfigOperation": SET} for config in configs(changes)]
             operations += [{"Name": key, "ConfigOperation": DELETE, "Value": None} for key in removed]
-            request = {"Resources": [{**resource, "Configs": operations}]}
-            response = self.run.call("IncrementalAlterConfigs", case, request)
-        if not response["Responses"][0]["ErrorCode"]:
+        request = {"Resources": [{**resource, "Configs": operations}], "ValidateOnly": is_dry}
+        if not self.run.call(api, case, request)["Responses"][0]["ErrorCode"] and not is_dry:
             self.settings[name] = settings
         self.settle()
 
@@ -193,7 +200,7 @@ class Topics:
         self.settle()
         indexes = range(self.partitions.get(name, 0), count)
         self.partitions[name] = count
-        partitions = [{"PartitionIndex": index, "Timestamp": EARLIEST} for index in indexes]
+        partitions = [{"PartitionIndex": index, "Timestamp": LATEST} for index in indexes]
         request = {"ReplicaId": -1, "Topics": [{"Name": name, "Partitions": partitions}]}
         starts = []
         for broker in self.run.brokers:

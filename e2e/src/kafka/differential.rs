@@ -10,9 +10,13 @@ use super::jobs::{JobRunner, script};
 use super::{Break, on_extra_cluster};
 
 const RUN_TIME_MAX: Duration = Duration::from_secs(15 * 60);
-/// Weft's defaults for topic creation, and no background work that would delete records or delay a group.
-const KAFKA_SETTINGS: [&str; 3] =
-    ["auto.create.topics.enable=false", "group.initial.rebalance.delay.ms=0", "log.initial.task.delay.ms=3600000"];
+/// Weft's defaults for zones and topic creation, and no background work that would delete records or delay a group.
+const KAFKA_SETTINGS: [&str; 4] = [
+    "broker.rack=default",
+    "auto.create.topics.enable=false",
+    "group.initial.rebalance.delay.ms=0",
+    "log.initial.task.delay.ms=3600000",
+];
 
 pub(super) async fn check(jobs: &JobRunner, fault: Option<Break>) -> Result<()> {
     let kafka = ApacheKafka::start(jobs, &KAFKA_SETTINGS).await?;
