@@ -22,6 +22,7 @@ type Client struct {
 
 	mu        sync.RWMutex
 	shared    map[sharedProducerKey]*Producer
+	senders   map[sharedProducerKey]*eventSender
 	resources [closePhases]map[resource]struct{}
 }
 
@@ -47,6 +48,7 @@ func Connect(ctx context.Context, options ...Option) (*Client, error) {
 	}
 
 	c := &Client{config: config, metrics: newClientMetrics(otel.GetMeterProvider()), shared: map[sharedProducerKey]*Producer{}}
+	c.senders = map[sharedProducerKey]*eventSender{}
 	for phase := range c.resources {
 		c.resources[phase] = map[resource]struct{}{}
 	}

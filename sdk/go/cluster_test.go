@@ -51,6 +51,7 @@ func TestWithCluster(t *testing.T) {
 		"handled":    panicNacksAndResultReachesThePublisher,
 		"request":    repliesToRequests,
 		"keyvalue":   comparesSetsAndWatches,
+		"shared":     closesProducersOfOneStreamAlone,
 		"fenced":     fencesNamedProducers,
 		"service":    callsRegisteredServices,
 		"pause":      pausesAndResumes,
@@ -204,6 +205,27 @@ func comparesSetsAndWatches(t *testing.T, ctx context.Context, client *weft.Clie
 	want(t, values, []string{"a", "c"})
 	_, err = store.Get(ctx, "mode")
 	wantError(t, err, weft.ErrNotFound)
+}
+
+func closesProducersOfOneStreamAlone(t *testing.T, ctx context.Context, client *weft.Client) {
+	must(client.CreateTopic(ctx, "shared", weft.WithPartitions(1)))
+	staying := must(client.NewProducer("shared"))
+	expired, cancel := context.WithCancel(ctx)
+	cancel()
+	var stayed []*weft.PendingReceipt
+	for range 20 {
+		leaving := must(client.NewProducer("shared"))
+		left := must(leaving.PublishAsync(ctx, weft.Event{}))
+		stayed = append(stayed, must(staying.PublishAsync(ctx, weft.Event{})))
+		shutdownErr := leaving.Shutdown(expired)
+		if _, err := left.Wait(expired); errors.Is(err, context.Canceled) || err != nil && shutdownErr == nil {
+			t.Fatalf("Shutdown returned %v, and the event %v", shutdownErr, err)
+		}
+		must(staying.Publish(ctx, weft.Event{}))
+	}
+	for index := 1; index < len(stayed); index++ {
+		want(t, must(stayed[index].Wait(ctx)).Offset > must(stayed[index-1].Wait(ctx)).Offset, true)
+	}
 }
 
 func fencesNamedProducers(t *testing.T, ctx context.Context, client *weft.Client) {

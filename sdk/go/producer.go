@@ -15,17 +15,15 @@ const eventBytesMax = 8 << 20
 
 // Producer publishes to one topic. It batches events, retries across failovers, and stores each event once, in the
 // order of the calls for each key. Most programs use [Client.Publish] instead.
+//
+// A client's unnamed producers with equal topic and options share one stream, unless they use [AckHandled]. Each still
+// has its own buffer, and is flushed and closed alone.
 type Producer struct {
-	client *Client
-	topic  string
-	config producerConfig
-	buffer *eventBuffer
-	// ctx ends when the producer must give up its events.
-	ctx      context.Context
-	cancel   context.CancelFunc
+	client   *Client
+	topic    string
+	buffer   *eventBuffer
+	sender   *eventSender
 	shutdown shutdownOnce
-	// session belongs to the sending goroutine. It is nil until the first publish, and after a failure.
-	session *producerSession
 }
 
 type sharedProducerKey struct {
@@ -87,8 +85,7 @@ func (c *Client) sharedProducer(topic string, options []ProducerOption) (*Produc
 		return nil, closedError("client")
 	}
 	if c.shared[key] == nil {
-		c.shared[key] = newProducer(c, topic, config)
-		c.resources[closeLast][c.shared[key]] = struct{}{}
+		c.shared[key] = c.newProducer(topic, config)
 	}
 	return c.shared[key], nil
 }
@@ -99,18 +96,22 @@ func (c *Client) NewProducer(topic string, options ...ProducerOption) (*Producer
 	if failure != nil {
 		return nil, failure
 	}
-	producer := newProducer(c, topic, config)
-	if !c.track(closeLast, producer) {
-		producer.cancel()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.resources[closeLast] == nil {
 		return nil, closedError("client")
 	}
-	return producer, nil
+	return c.newProducer(topic, config), nil
 }
 
-func newProducer(client *Client, topic string, config producerConfig) *Producer {
-	p := &Producer{client: client, topic: topic, config: config}
-	p.buffer = newEventBuffer(config.bufferBytes, client.metrics.forTopic(topic, ""), p.run)
-	p.ctx, p.cancel = context.WithCancel(client.ctx)
+// newProducer requires c.mu, and a client that is not closed.
+func (c *Client) newProducer(topic string, config producerConfig) *Producer {
+	sender := c.joinSender(topic, config)
+	p := &Producer{client: c, topic: topic, sender: sender, buffer: newEventBuffer(config.bufferBytes, sender.metrics, sender.enqueue)}
+	if config.name != "" {
+		sender.namedBuffer = p.buffer
+	}
+	c.resources[closeLast][p] = struct{}{}
 	return p
 }
 
@@ -146,8 +147,7 @@ func (p *Producer) shutDown(ctx context.Context) error {
 	ctx, cancel := p.client.withCloseTimeout(ctx)
 	defer cancel()
 	err := p.buffer.flush(ctx)
-	p.cancel()
-	p.buffer.sender.Wait()
+	p.sender.leave(p.buffer, err == nil)
 	if err != nil {
 		return newError(ErrOutcomeUnknown, RetryIfIdempotent, "the producer of topic %q closed with unconfirmed events", p.topic)
 	}
@@ -181,6 +181,8 @@ func (p *Producer) enqueue(ctx context.Context, event *Event, condition *weftv1.
 // queuedEvent is an event that has no result yet.
 type queuedEvent struct {
 	result *PendingReceipt
+	// buffer is nil if nobody waits for the result any more.
+	buffer *eventBuffer
 	// encoded is dropped when the event is copied into a batch.
 	encoded   []byte
 	size      int

@@ -2,32 +2,28 @@ package weft
 
 import (
 	"context"
+	"slices"
 	"sync"
 )
 
 // eventOverheadBytes approximates the memory of an event's bookkeeping.
 const eventOverheadBytes = 256
 
-// eventBuffer passes events from callers to a producer's sending goroutine, and bounds those without a result.
+// eventBuffer bounds and flushes the events of one producer that have no result.
 type eventBuffer struct {
 	bytesMax int
 	metrics  *topicMetrics
-	// run is the sending goroutine. It runs only while there is work or an open stream.
-	run    func()
-	sender sync.WaitGroup
-	// arrived wakes the sending goroutine.
-	arrived chan struct{}
+	// enqueue passes an event to the sending goroutine. It is called with mu held.
+	enqueue func(*queuedEvent)
 	// turn admits blocked callers one at a time, so that small events cannot starve a large one. freed wakes that caller.
 	turn  chan struct{}
 	freed chan struct{}
 
 	mu         sync.Mutex
-	intake     []*queuedEvent
 	bytes      int
 	unresolved int
 	nextSerial uint64
 	blocked    int
-	running    bool
 	rejection  *Error
 	flushes    map[*flushWaiter]struct{}
 }
@@ -38,12 +34,11 @@ type flushWaiter struct {
 	done      chan struct{}
 }
 
-func newEventBuffer(bytesMax int, metrics *topicMetrics, run func()) *eventBuffer {
+func newEventBuffer(bytesMax int, metrics *topicMetrics, enqueue func(*queuedEvent)) *eventBuffer {
 	return &eventBuffer{
 		bytesMax: bytesMax,
 		metrics:  metrics,
-		run:      run,
-		arrived:  make(chan struct{}, 1),
+		enqueue:  enqueue,
 		turn:     make(chan struct{}, 1),
 		freed:    make(chan struct{}, 1),
 		flushes:  map[*flushWaiter]struct{}{},
@@ -102,32 +97,42 @@ func (b *eventBuffer) tryPush(event *queuedEvent) bool {
 	b.nextSerial++
 	b.bytes += cost
 	b.unresolved++
-	b.intake = append(b.intake, event)
-	if !b.running {
-		b.running = true
-		b.sender.Go(b.run)
-	}
-	if len(b.intake) == 1 {
-		notify(b.arrived)
-	}
+	event.buffer = b
+	b.enqueue(event)
 	return true
 }
 
-// take returns the events that have arrived since the last call.
-func (b *eventBuffer) take() []*queuedEvent {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	events := b.intake
-	b.intake = nil
-	return events
+// completeEvents passes events whose results are written to their buffers.
+func completeEvents(events []*queuedEvent) {
+	for len(events) > 0 {
+		buffer := events[0].buffer
+		count := 1
+		for count < len(events) && events[count].buffer == buffer {
+			count++
+		}
+		if buffer != nil {
+			buffer.complete(events[:count])
+		}
+		events = events[count:]
+	}
 }
 
-// stopIfIdle reports whether the sending goroutine must exit. The next push starts another.
-func (b *eventBuffer) stopIfIdle() bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.running = b.unresolved > 0
-	return !b.running
+func failEvents(events []*queuedEvent, failure *Error) {
+	for _, event := range events {
+		event.result.err = failure
+	}
+	completeEvents(events)
+}
+
+// extractEvents removes and returns the events of one buffer.
+func extractEvents(events *[]*queuedEvent, buffer *eventBuffer) (extracted []*queuedEvent) {
+	*events = slices.DeleteFunc(*events, func(event *queuedEvent) bool {
+		if event.buffer == buffer {
+			extracted = append(extracted, event)
+		}
+		return event.buffer == buffer
+	})
+	return extracted
 }
 
 // complete announces the results that have been written into the events, and frees their capacity.
@@ -171,13 +176,6 @@ func (b *eventBuffer) countResults(events []*queuedEvent) {
 		b.metrics.countSent(index+1-first, errorType)
 		first = index + 1
 	}
-}
-
-func (b *eventBuffer) fail(events []*queuedEvent, failure *Error) {
-	for _, event := range events {
-		event.result.err = failure
-	}
-	b.complete(events)
 }
 
 // reject makes all further pushes fail.

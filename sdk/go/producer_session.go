@@ -13,10 +13,10 @@ const (
 
 // producerSession numbers, batches and retries the events of one producer ID and epoch. It does no I/O.
 type producerSession struct {
-	id     uint64
-	epoch  uint32
-	config *producerConfig
-	buffer *eventBuffer
+	id      uint64
+	epoch   uint32
+	config  *producerConfig
+	metrics *topicMetrics
 	// topic is nil until the first stream has opened.
 	topic      *weftv1.Topic
 	partitions []*partitionQueue
@@ -42,6 +42,8 @@ func (s *producerSession) setTopic(topic *weftv1.Topic) {
 	for index := uint32(len(s.partitions)); index < topic.Partitions; index++ {
 		s.partitions = append(s.partitions, &partitionQueue{index: index})
 	}
+	// A lower count comes from a node that is behind.
+	topic.Partitions = uint32(len(s.partitions))
 	s.topic = topic
 }
 
@@ -49,7 +51,7 @@ func (s *producerSession) add(events []*queuedEvent, now time.Time) {
 	for _, event := range events {
 		switch limit := int(s.topic.EventBytesMax); {
 		case event.size > limit:
-			s.buffer.fail([]*queuedEvent{event}, eventTooLarge(event.size, limit))
+			failEvents([]*queuedEvent{event}, eventTooLarge(event.size, limit))
 		case event.hasKey, event.hasID && s.topic.DedupWindowMs > 0:
 			s.partitions[event.hash.partition(s.topic)].add(event, now)
 		default:
@@ -101,7 +103,7 @@ func (s *producerSession) handleAnswer(answer *weftv1.PublishAnswer, now time.Ti
 	sent.queue.inFlight--
 
 	if receipt := answer.GetReceipt(); receipt != nil {
-		s.buffer.metrics.recordSend(now.Sub(sent.batch.firstSentAt), "")
+		s.metrics.recordSend(now.Sub(sent.batch.firstSentAt), "")
 		s.complete(sent.batch.events, receipt, answer.Rejected)
 		sent.queue.resolve(sent.batch, now)
 		return nil
@@ -135,7 +137,7 @@ func (s *producerSession) complete(events []*queuedEvent, receipt *weftv1.Receip
 		event.result.position = position
 		position++
 	}
-	s.buffer.complete(events)
+	completeEvents(events)
 }
 
 // streamLost makes the next stream send all unresolved batches again.
@@ -159,6 +161,27 @@ func (s *producerSession) stalledSince() time.Time {
 	return oldest
 }
 
+// withdraw fails the events of one producer. Those that have sequence numbers are still sent, because others follow them.
+func (s *producerSession) withdraw(buffer *eventBuffer, cause *Error) {
+	var numbered []*queuedEvent
+	for _, queue := range s.partitions {
+		for _, batch := range queue.window {
+			for index, event := range batch.events {
+				if event.buffer == buffer {
+					numbered = append(numbered, event)
+					batch.events[index] = &queuedEvent{result: &PendingReceipt{}}
+				}
+			}
+		}
+		withdrawn := extractEvents(&queue.queued, buffer)
+		for _, event := range withdrawn {
+			queue.queuedBytes -= event.size
+		}
+		failEvents(withdrawn, cause)
+	}
+	failEvents(numbered, possiblyStored(cause))
+}
+
 // fail ends all events of a session that has no stream.
 func (s *producerSession) fail(cause *Error) {
 	for _, queue := range s.partitions {
@@ -170,10 +193,10 @@ func (s *producerSession) fail(cause *Error) {
 			if batch.mayBeStored {
 				failure = possiblyStored(cause)
 			}
-			s.buffer.metrics.recordSend(time.Since(batch.firstSentAt), string(failure.Code))
-			s.buffer.fail(batch.events, failure)
+			s.metrics.recordSend(time.Since(batch.firstSentAt), string(failure.Code))
+			failEvents(batch.events, failure)
 		}
-		s.buffer.fail(queue.queued, notStored(cause))
+		failEvents(queue.queued, notStored(cause))
 	}
 }
 

@@ -17,16 +17,17 @@ import (
 // scriptedSession is a session with a manual clock, whose test plays the node.
 type scriptedSession struct {
 	*producerSession
-	t   *testing.T
-	now time.Time
+	buffer *eventBuffer
+	t      *testing.T
+	now    time.Time
 }
 
 func newScriptedSession(t *testing.T, topic *weftv1.Topic) *scriptedSession {
 	metrics := newClientMetrics(noop.NewMeterProvider()).forTopic("orders", "")
-	session := &producerSession{config: &defaultProducerConfig, buffer: newEventBuffer(32<<20, metrics, func() {})}
+	session := &producerSession{config: &defaultProducerConfig, metrics: metrics}
 	topic.EventBytesMax = 1000
 	session.setTopic(topic)
-	return &scriptedSession{session, t, time.Unix(1, 0)}
+	return &scriptedSession{session, newEventBuffer(32<<20, metrics, func(*queuedEvent) {}), t, time.Unix(1, 0)}
 }
 
 func (s *scriptedSession) publish(event Event) *PendingReceipt {
@@ -37,7 +38,7 @@ func (s *scriptedSession) publish(event Event) *PendingReceipt {
 	if err := s.buffer.push(context.Background(), queued); err != nil {
 		s.t.Fatal(err)
 	}
-	s.add(s.buffer.take(), s.now)
+	s.add([]*queuedEvent{queued}, s.now)
 	return queued.result
 }
 
@@ -106,6 +107,8 @@ func TestUsesPartitionsThatTheTopicGains(t *testing.T) {
 	before := s.publish(Event{Key: []byte("NA")})
 	inFlight := wantLen(t, s.frameAfter(0), 1)[0]
 	s.setTopic(&weftv1.Topic{Partitions: 64, EventBytesMax: 1000})
+	// A node that is behind reports the old count.
+	s.setTopic(&weftv1.Topic{Partitions: 1, EventBytesMax: 1000})
 	s.publish(Event{Key: []byte("NA")})
 	if batch := wantLen(t, s.frameAfter(0), 1)[0]; batch.Partition != 29 || batch.FirstSequence != 0 {
 		t.Fatalf("got %v", batch)
@@ -113,6 +116,34 @@ func TestUsesPartitionsThatTheTopicGains(t *testing.T) {
 	s.accept(inFlight, 7)
 	if receipt, err := resultOf(t, before); err != nil || receipt.Offset != 7 || !s.partitions[0].isIdle() {
 		t.Fatalf("got %+v, %v", receipt, err)
+	}
+}
+
+func TestWithdrawingAProducerLeavesTheEventsOfOthers(t *testing.T) {
+	staying := newScriptedSession(t, &weftv1.Topic{Partitions: 1})
+	leaving := *staying
+	leaving.buffer = newEventBuffer(1<<20, staying.metrics, func(*queuedEvent) {})
+	results := []*PendingReceipt{leaving.publish(Event{}), staying.publish(Event{})}
+	first := wantLen(t, staying.frameAfter(0), 1)[0]
+	results = append(results, leaving.publish(Event{}), staying.publish(Event{}))
+
+	staying.withdraw(leaving.buffer, closedError("producer"))
+	_, err := resultOf(t, results[0])
+	wantCode(t, err, ErrOutcomeUnknown)
+	_, err = resultOf(t, results[2])
+	wantCode(t, err, closedError("producer").Code)
+
+	staying.accept(first, 10)
+	second := wantLen(t, staying.frameAfter(0), 1)[0]
+	wantLen(t, second.Events, 1)
+	staying.accept(second, 12)
+	for index, offset := range map[int]uint64{1: 11, 3: 12} {
+		if receipt, err := resultOf(t, results[index]); err != nil || receipt.Offset != offset {
+			t.Fatalf("event %d: got %+v, %v", index, receipt, err)
+		}
+	}
+	if staying.buffer.bytes != 0 || leaving.buffer.bytes != 0 {
+		t.Fatal("events are still buffered")
 	}
 }
 

@@ -21,114 +21,118 @@ const (
 type publishStream = nodeStream[weftv1.PublishStreamResponse]
 
 // run is the sending goroutine. It exits when it has neither events nor a stream.
-func (p *Producer) run() {
+func (s *eventSender) run() {
 	failures := 0
 	var waitingSince time.Time
-	for !p.buffer.stopIfIdle() {
+	for ctx := s.nextAttempt(); ctx != nil; ctx = s.nextAttempt() {
 		if waitingSince.IsZero() {
 			waitingSince = time.Now()
 		}
-		giveUpAt := earliest(waitingSince.Add(p.config.deliveryTimeout), p.stallDeadline())
-		stream, failure := p.open(min(time.Until(giveUpAt), p.client.config.requestTimeout))
+		giveUpAt := earliest(waitingSince.Add(s.config.deliveryTimeout), s.stallDeadline())
+		stream, failure := s.open(ctx, min(time.Until(giveUpAt), s.client.config.requestTimeout))
 		if failure == nil {
 			openedAt := time.Now()
-			failure = p.exchange(stream)
+			failure = s.exchange(stream)
 			waitingSince = time.Time{}
-			giveUpAt = p.stallDeadline()
+			giveUpAt = s.stallDeadline()
 			if time.Since(openedAt) > time.Second {
 				failures = 0
 			}
 		}
 
-		if p.ctx.Err() != nil {
+		if s.ctx.Err() != nil {
 			failure = closedError("producer")
+		} else if ctx.Err() != nil {
+			continue
 		}
 		switch {
 		case failure == nil:
-		case failure.Code == ErrUnknownTopic && p.session != nil && p.session.topic != nil && p.stallDeadline().IsZero():
+		case failure.Code == ErrUnknownTopic && s.session != nil && s.session.topic != nil && s.stallDeadline().IsZero():
 			// No event was meant for the deleted topic, so later events go to its successor, if there is one.
-			p.session = nil
+			s.session = nil
 		case failure.Retry == RetryNever:
-			p.endSession(failure)
+			s.endSession(failure)
 			waitingSince = time.Time{}
 		case !giveUpAt.IsZero() && !time.Now().Before(giveUpAt):
 			timedOut := *failure
 			timedOut.Message = "no progress within the delivery timeout: " + failure.Message
-			p.endSession(&timedOut)
+			s.endSession(&timedOut)
 			waitingSince = time.Time{}
 		default:
 			if failures++; shouldWarn(failures) {
-				p.client.config.logger.Warn("weft: cannot publish; retrying", "topic", p.topic, "error", failure)
+				s.client.config.logger.Warn("weft: cannot publish; retrying", "topic", s.topic, "error", failure)
 			}
-			sleep(p.ctx, min(backoff(failures, failure), p.config.deliveryTimeout))
+			sleep(ctx, min(backoff(failures, failure), s.config.deliveryTimeout))
 		}
 	}
 }
 
 // stallDeadline returns when the session fails unless it makes progress, or zero if it has no events.
-func (p *Producer) stallDeadline() time.Time {
-	if p.session != nil {
-		if since := p.session.stalledSince(); !since.IsZero() {
-			return since.Add(p.config.stallTimeout())
+func (s *eventSender) stallDeadline() time.Time {
+	if s.session != nil {
+		if since := s.session.stalledSince(); !since.IsZero() {
+			return since.Add(s.config.stallTimeout())
 		}
 	}
 	return time.Time{}
 }
 
-func (p *Producer) endSession(cause *Error) {
-	if cause.Code == ErrProducerFenced && p.config.name != "" {
-		p.buffer.reject(cause)
+func (s *eventSender) endSession(cause *Error) {
+	if cause.Code == ErrProducerFenced && s.config.name != "" {
+		s.namedBuffer.reject(cause)
 	}
 	// Taking these first keeps an event that a caller publishes in reaction to the failure out of it.
-	unassigned := p.buffer.take()
-	if p.session != nil {
-		p.session.fail(cause)
-		p.session = nil
+	unassigned := s.take()
+	if s.session != nil {
+		s.session.fail(cause)
+		s.session = nil
 	}
-	p.buffer.fail(unassigned, notStored(cause))
+	failEvents(unassigned, notStored(cause))
 }
 
 // open starts a stream, and a session if there is none.
-func (p *Producer) open(timeout time.Duration) (*publishStream, *Error) {
-	if p.session == nil {
-		ctx, cancel := context.WithTimeout(p.ctx, timeout)
+func (s *eventSender) open(ctx context.Context, timeout time.Duration) (*publishStream, *Error) {
+	if s.session == nil {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
-		opened, err := weftv1.NewEventsClient(p.client.idempotent()).OpenProducer(ctx, &weftv1.OpenProducerRequest{Name: p.config.name})
+		opened, err := weftv1.NewEventsClient(s.client.idempotent()).OpenProducer(ctx, &weftv1.OpenProducerRequest{Name: s.config.name})
 		if err != nil {
-			// The only error of another type is the cancellation of p.ctx.
+			// The only error of another type is the cancellation of ctx.
 			failure := closedError("producer")
 			errors.As(err, &failure)
 			return nil, failure
 		}
-		p.session = &producerSession{id: opened.ProducerId, epoch: opened.ProducerEpoch, config: &p.config, buffer: p.buffer}
+		s.session = &producerSession{id: opened.ProducerId, epoch: opened.ProducerEpoch, config: &s.config, metrics: s.metrics}
 	}
 
 	open := &weftv1.PublishOpen{
-		Topic:         p.topic,
-		Namespace:     p.client.config.namespace,
-		Ack:           weftv1.Ack(p.config.ack),
-		WatchSettings: true,
-		TopicId:       p.session.topic.GetId(),
-		ProducerId:    p.session.id,
-		ProducerEpoch: p.session.epoch,
+		Topic:             s.topic,
+		Namespace:         s.client.config.namespace,
+		Ack:               weftv1.Ack(s.config.ack),
+		WatchSettings:     true,
+		FollowsPartitions: true,
+		KnownPartitions:   uint32(len(s.session.partitions)),
+		TopicId:           s.session.topic.GetId(),
+		ProducerId:        s.session.id,
+		ProducerEpoch:     s.session.epoch,
 	}
-	if p.config.ack == AckHandled {
-		open.HandledTimeoutMs = toMillis(p.config.handledTimeout)
-		if p.config.handledGroups != "" {
-			open.Groups = strings.Split(p.config.handledGroups, groupSeparator)
+	if s.config.ack == AckHandled {
+		open.HandledTimeoutMs = toMillis(s.config.handledTimeout)
+		if s.config.handledGroups != "" {
+			open.Groups = strings.Split(s.config.handledGroups, groupSeparator)
 		}
 	}
 	request := &weftv1.PublishStreamRequest{Frame: &weftv1.PublishStreamRequest_Open{Open: open}}
-	stream, failure := openStream[weftv1.PublishStreamResponse](p.ctx, p.client, timeout, weftv1.Events_PublishStream_FullMethodName, request, p.config.compression)
+	stream, failure := openStream[weftv1.PublishStreamResponse](ctx, s.client, timeout, weftv1.Events_PublishStream_FullMethodName, request, s.config.compression)
 	if failure != nil {
 		return nil, failure
 	}
 	topic := stream.first.GetOpened().GetTopic()
 	if topic.GetPartitions() == 0 || topic.Partitioner > weftv1.Partitioner_PARTITIONER_MURMUR2 {
 		stream.cancel()
-		return nil, newError(ErrFeatureLevel, RetryNever, "topic %q has settings that this SDK does not support; upgrade it", p.topic)
+		return nil, newError(ErrFeatureLevel, RetryNever, "topic %q has settings that this SDK does not support; upgrade it", s.topic)
 	}
-	p.session.setTopic(topic)
+	s.session.setTopic(topic)
 	return stream, nil
 }
 
@@ -177,15 +181,15 @@ func startPublishPipes(stream *publishStream) *publishPipes {
 }
 
 // exchange uses one stream until it fails. It returns nil if the producer has been idle for long.
-func (p *Producer) exchange(stream *publishStream) *Error {
+func (s *eventSender) exchange(stream *publishStream) *Error {
 	pipes := startPublishPipes(stream)
 	defer func() {
 		close(pipes.frames)
 		stream.cancel()
 		for response := range pipes.responses {
-			p.handleResponse(response)
+			s.handleResponse(response)
 		}
-		p.session.streamLost()
+		s.session.streamLost()
 	}()
 	wake := time.NewTimer(0)
 	defer wake.Stop()
@@ -196,12 +200,12 @@ func (p *Producer) exchange(stream *publishStream) *Error {
 	activeAt := time.Now()
 	for {
 		now := time.Now()
-		if events := p.buffer.take(); len(events) > 0 {
-			p.session.add(events, now)
+		if events := s.take(); len(events) > 0 {
+			s.session.add(events, now)
 			activeAt = now
 		}
 		if writable {
-			frame, wakeAt := p.session.nextFrame(now)
+			frame, wakeAt := s.session.nextFrame(now)
 			if len(frame) > 0 {
 				pipes.frames <- frame
 				writable = false
@@ -211,7 +215,7 @@ func (p *Producer) exchange(stream *publishStream) *Error {
 		}
 
 		// While a frame is being written, new events gather in the buffer.
-		arrived := p.buffer.arrived
+		arrived := s.arrived
 		if !writable {
 			arrived = nil
 		}
@@ -224,42 +228,42 @@ func (p *Producer) exchange(stream *publishStream) *Error {
 			if !isOpen {
 				return pipes.failure
 			}
-			if failure := p.handleResponse(response); failure != nil {
-				return p.awaitFinalAnswers(pipes, failure)
+			if failure := s.handleResponse(response); failure != nil {
+				return s.awaitFinalAnswers(pipes, failure)
 			}
 		case now := <-stallCheck.C:
-			if deadline := p.stallDeadline(); deadline.IsZero() && now.Sub(activeAt) > producerIdleTimeout {
+			if deadline := s.stallDeadline(); deadline.IsZero() && now.Sub(activeAt) > producerIdleTimeout {
 				return nil
 			} else if !deadline.IsZero() && now.After(deadline) {
-				return cmp.Or(p.session.lastRetried, newError(ErrDeadline, RetryIfIdempotent, "the node did not respond"))
+				return cmp.Or(s.session.lastRetried, newError(ErrDeadline, RetryIfIdempotent, "the node did not respond"))
 			}
 		}
 	}
 }
 
 // handleResponse returns the most severe error that ends the stream, if any.
-func (p *Producer) handleResponse(response *weftv1.PublishStreamResponse) *Error {
+func (s *eventSender) handleResponse(response *weftv1.PublishStreamResponse) *Error {
 	if topic := response.GetOpened().GetTopic(); topic != nil {
-		p.session.setTopic(topic)
+		s.session.setTopic(topic)
 	}
 	var worst *Error
 	now := time.Now()
 	for _, answer := range response.Answers {
-		worst = moreSevere(worst, p.session.handleAnswer(answer, now))
+		worst = moreSevere(worst, s.session.handleAnswer(answer, now))
 	}
 	return worst
 }
 
 // awaitFinalAnswers collects the responses in flight, so that as few outcomes as possible stay unknown.
-func (p *Producer) awaitFinalAnswers(pipes *publishPipes, failure *Error) *Error {
+func (s *eventSender) awaitFinalAnswers(pipes *publishPipes, failure *Error) *Error {
 	timeout := time.After(finalAnswersTimeout)
-	for len(p.session.inFlight) > 0 {
+	for len(s.session.inFlight) > 0 {
 		select {
 		case response, isOpen := <-pipes.responses:
 			if !isOpen {
 				return failure
 			}
-			failure = moreSevere(failure, p.handleResponse(response))
+			failure = moreSevere(failure, s.handleResponse(response))
 		case <-timeout:
 			return failure
 		}

@@ -125,7 +125,8 @@ func TestRecordsMetrics(t *testing.T) {
 	metrics.connected(false)
 
 	producer := newScriptedSession(t, &weftv1.Topic{Partitions: 1})
-	producer.buffer.metrics = metrics.forTopic("orders", "")
+	producer.metrics = metrics.forTopic("orders", "")
+	producer.buffer.metrics = producer.metrics
 	for range 4 {
 		producer.publish(Event{})
 	}
