@@ -211,6 +211,35 @@ final class PartitionQueue {
     mustResend = !window.isEmpty();
   }
 
+  /**
+   * Fails the events of one producer, and appends them to {@code failed}. Those that have sequence
+   * numbers are still sent, because other events follow them.
+   */
+  void withdraw(WeftProducer producer, WeftException error, List<PendingEvent> failed) {
+    WeftException unknown = uncertain(error);
+    for (Batch batch : window) {
+      for (int index = 0; !batch.isResolved && index < batch.events.size(); index++) {
+        PendingEvent pending = batch.events.get(index);
+        if (pending.producer == producer) {
+          batch.events.set(index, new PendingEvent(pending.event, pending.condition));
+          pending.error = unknown;
+          failed.add(pending);
+        }
+      }
+    }
+    WeftException unsent = certain(error);
+    for (int left = unbatched.size(); left > 0; left--) {
+      PendingEvent pending = unbatched.remove();
+      if (pending.producer == producer) {
+        unbatchedBytes -= pending.bytes;
+        pending.error = unsent;
+        failed.add(pending);
+      } else {
+        unbatched.add(pending);
+      }
+    }
+  }
+
   /** Fails and returns all unresolved events. */
   List<PendingEvent> abort(WeftException error, Metrics metrics) {
     onStreamLost();

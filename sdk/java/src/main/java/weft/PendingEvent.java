@@ -16,6 +16,10 @@ final class PendingEvent {
 
   final int bytes;
   final CompletableFuture<PublishReceipt> future = new ReceiptFuture<>();
+
+  /** Null if nobody waits for the result any more. */
+  WeftProducer producer;
+
   WeftProducer.FlushGroup flushGroup;
   PublishReceipt receipt;
   WeftException error;

@@ -1,12 +1,15 @@
 package weft;
 
+import java.lang.System.Logger.Level;
 import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
 import java.util.HashMap;
+import java.util.LinkedHashMap;
+import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.Future;
-import java.util.function.Consumer;
 import weft.PartitionQueue.Batch;
 import weft.WeftException.Code;
 import weft.v1.Event;
@@ -21,7 +24,10 @@ import weft.v1.PublishStreamRequest;
 import weft.v1.PublishStreamResponse;
 import weft.v1.Topic;
 
-/** One producer ID and epoch, with its stream and partitions. Confined to the event loop. */
+/**
+ * One producer ID and epoch, with its stream and partitions, for one or more producers. Confined to
+ * the event loop.
+ */
 final class ProducerSession
     extends ReconnectingStream<PublishStreamRequest, PublishStreamResponse> {
   private static final int FRAME_BYTES = 4 << 20;
@@ -30,8 +36,8 @@ final class ProducerSession
   private static final long CLOCK_ORIGIN_NANOS = System.nanoTime();
 
   private final ProducerSettings settings;
-  private final Consumer<List<PendingEvent>> onResolved;
-  private final Consumer<WeftException> onEnded;
+  private final Map<ProducerSettings, ProducerSession> sharedSessions;
+  private final Set<WeftProducer> producers = new LinkedHashSet<>();
   private final long startedMs = nowMs();
 
   /** Events that were submitted before the topic's settings arrived. */
@@ -50,18 +56,58 @@ final class ProducerSession
   private WeftException lastError;
   private WeftException endError;
 
-  ProducerSession(
-      ConnectionManager connections,
-      ProducerSettings settings,
-      Consumer<List<PendingEvent>> onResolved,
-      Consumer<WeftException> onEnded) {
-    super(connections, EventsGrpc.getPublishStreamMethod());
+  private ProducerSession(WeftClient client, ProducerSettings settings) {
+    super(client.connections, EventsGrpc.getPublishStreamMethod());
     this.settings = settings;
-    this.onResolved = onResolved;
-    this.onEnded = onEnded;
+    sharedSessions = client.sharedSessions;
   }
 
-  void begin() {
+  /** Adds a producer to the client's session with the same settings, or to a new one. */
+  static ProducerSession join(WeftClient client, ProducerSettings settings, WeftProducer producer) {
+    ProducerSettings key = settings.sharingKey();
+    ProducerSession session = client.sharedSessions.get(key);
+    if (session != null) {
+      session.producers.add(producer);
+      return session;
+    }
+    session = new ProducerSession(client, settings);
+    if (key != null) {
+      client.sharedSessions.put(key, session);
+    }
+    session.producers.add(producer);
+    session.begin();
+    return session;
+  }
+
+  /** Fails the events of a closed producer. The last producer also ends the session. */
+  void leave(WeftProducer producer, WeftException error) {
+    if (producers.size() == 1) {
+      fail(error);
+      return;
+    }
+    producers.remove(producer);
+    List<PendingEvent> failed = new ArrayList<>(unassigned);
+    failed.removeIf(pending -> pending.producer != producer);
+    unassigned.removeIf(pending -> pending.producer == producer);
+    WeftException unsent = PartitionQueue.certain(error);
+    failed.forEach(pending -> pending.error = unsent);
+    partitions.forEach(partition -> partition.withdraw(producer, error, failed));
+    resolve(failed);
+    producer.onSessionEnded(error);
+  }
+
+  /** Passes events that have their results to their producers. */
+  private static void resolve(List<PendingEvent> events) {
+    Map<WeftProducer, List<PendingEvent>> byProducer = new LinkedHashMap<>();
+    for (PendingEvent pending : events) {
+      if (pending.producer != null) {
+        byProducer.computeIfAbsent(pending.producer, absent -> new ArrayList<>()).add(pending);
+      }
+    }
+    byProducer.forEach(WeftProducer::complete);
+  }
+
+  private void begin() {
     timeoutCheck = loop.every(Math.min(1000, settings.timeoutMs() / 4 + 1), this::checkTimeout);
     OpenProducerRequest request = OpenProducerRequest.newBuilder().setName(settings.name()).build();
     UnaryCall.idempotent(
@@ -99,7 +145,7 @@ final class ProducerSession
         partitions.get(partitionOf(pending.event)).add(pending, nowMs);
       }
     }
-    onResolved.accept(rejected);
+    resolve(rejected);
     sendReady();
   }
 
@@ -167,6 +213,8 @@ final class ProducerSession
     PublishOpen.Builder open =
         settings.open().toBuilder()
             .setWatchSettings(true)
+            .setFollowsPartitions(true)
+            .setKnownPartitions(partitions.size())
             .setProducerId(identity.getProducerId())
             .setProducerEpoch(identity.getProducerEpoch())
             .setTopicId(topic == null ? 0 : topic.getId());
@@ -195,7 +243,7 @@ final class ProducerSession
         onBatchError(batch, error, nowMs);
       }
     }
-    onResolved.accept(resolved);
+    resolve(resolved);
 
     if (endError != null && inFlight.isEmpty()) {
       fail(endError);
@@ -269,8 +317,14 @@ final class ProducerSession
     unassigned.clear();
     inFlight.clear();
     partitions.forEach(partition -> failed.addAll(partition.abort(endError, settings.metrics())));
-    onResolved.accept(failed);
-    onEnded.accept(endError);
+    resolve(failed);
+    if (endError.code() != Code.CLOSED) {
+      String name = settings.open().getTopic();
+      EventLoop.LOG.log(
+          Level.WARNING, "publishing to " + name + " failed: " + endError.getMessage());
+    }
+    sharedSessions.remove(settings.sharingKey(), this);
+    producers.forEach(producer -> producer.onSessionEnded(endError));
   }
 
   private static long nowMs() {

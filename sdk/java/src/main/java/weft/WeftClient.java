@@ -3,6 +3,7 @@ package weft;
 import io.grpc.Channel;
 import java.time.Duration;
 import java.util.Collection;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
@@ -38,6 +39,10 @@ public final class WeftClient implements AutoCloseable {
   private record ProducerKey(String topic, AckLevel ack) {}
 
   final ConnectionManager connections;
+
+  /** The sessions that further producers may join. Confined to the event loop. */
+  final Map<ProducerSettings, ProducerSession> sharedSessions = new HashMap<>();
+
   final Set<WeftProducer> producers = ConcurrentHashMap.newKeySet();
   final Set<GroupConsumer> consumers = ConcurrentHashMap.newKeySet();
   final Set<ObserverStream> observers = ConcurrentHashMap.newKeySet();

@@ -1,7 +1,6 @@
 package weft;
 
 import io.grpc.Deadline;
-import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
@@ -24,6 +23,9 @@ import weft.v1.Condition;
  * <p>Events with the same key are stored in the order of submission, and once each, even across a
  * failover. After an error that it cannot retry, the producer fails its pending events and remains
  * usable, unless the error is {@code PRODUCER_FENCED}.
+ *
+ * <p>A client's unnamed producers with equal topic and settings share one stream, unless they use
+ * {@code HANDLED}. Each still has its own buffer, and is flushed and closed alone.
  */
 public final class WeftProducer implements AutoCloseable {
   /** The events between two flushes. The initial count is held until the second flush. */
@@ -156,7 +158,7 @@ public final class WeftProducer implements AutoCloseable {
     client.producers.remove(this);
     finalError = finalError == null ? Errors.closed("producer") : finalError;
     if (session != null) {
-      session.fail(finalError);
+      session.leave(this, finalError);
     }
   }
 
@@ -204,12 +206,19 @@ public final class WeftProducer implements AutoCloseable {
     isDrainScheduled.set(false);
     int count = 0;
     for (PendingEvent pending = inbox.poll(); pending != null; pending = inbox.poll()) {
+      pending.producer = this;
       pending.flushGroup = flushGroup;
       awaitingSession.add(pending);
       count++;
     }
     flushGroup.remaining.addAndGet(count);
-    if (awaitingSession.isEmpty() || session != null && !session.acceptsEvents()) {
+    if (awaitingSession.isEmpty()) {
+      return;
+    }
+    if (session == null && finalError == null) {
+      session = ProducerSession.join(client, settings, this);
+    }
+    if (session != null && !session.acceptsEvents()) {
       return;
     }
 
@@ -220,29 +229,19 @@ public final class WeftProducer implements AutoCloseable {
       complete(events);
       return;
     }
-    if (session == null) {
-      session = new ProducerSession(client.connections, settings, this::complete, this::onEnded);
-      session.begin();
-    }
     session.submit(events);
   }
 
-  private void onEnded(WeftException error) {
+  void onSessionEnded(WeftException error) {
     session = null;
     if (error.code() == Code.PRODUCER_FENCED && !settings.name().isEmpty()) {
       finalError = error;
     }
-    if (error.code() != Code.CLOSED) {
-      String topic = settings.open().getTopic();
-      EventLoop.LOG.log(Level.WARNING, "publishing to " + topic + " failed: " + error.getMessage());
-    }
     drainInbox();
   }
 
-  private void complete(List<PendingEvent> events) {
-    if (!events.isEmpty()) {
-      loop.callbacks.execute(() -> runCallbacks(events));
-    }
+  void complete(List<PendingEvent> events) {
+    loop.callbacks.execute(() -> runCallbacks(events));
   }
 
   private void runCallbacks(List<PendingEvent> events) {

@@ -4,6 +4,7 @@ import static org.junit.Assert.assertEquals;
 import static org.junit.Assert.assertFalse;
 import static org.junit.Assert.assertNotEquals;
 import static org.junit.Assert.assertThrows;
+import static org.junit.Assert.assertTrue;
 import static weft.ScriptedNode.failure;
 
 import java.io.IOException;
@@ -28,6 +29,8 @@ import weft.v1.PublishStreamResponse;
 
 public class ProducerTest {
   private static final WeftEvent EVENT = WeftEvent.of("key", "data");
+  private static final weft.v1.Error RETRY_SAME =
+      weft.v1.Error.newBuilder().setRetry(weft.v1.Retry.RETRY_SAME).build();
 
   @Rule public final Timeout timeout = Timeout.seconds(180);
 
@@ -89,6 +92,48 @@ public class ProducerTest {
   }
 
   @Test
+  public void onlyNewEventsUseAddedPartitions() {
+    WeftEvent event = WeftEvent.of("NA", "data");
+    CompletableFuture<PublishReceipt> before = client.publish("orders", event);
+    assertTrue(accept(node).getFollowsPartitions());
+    EventBatch inFlight = nextBatch();
+    PublishStreamResponse.Builder grown = PublishStreamResponse.newBuilder();
+    grown.getOpenedBuilder().getTopicBuilder().setId(7).setPartitions(64).setEventBytesMax(100);
+    stream.send(grown.build());
+    answer(inFlight, error(ErrorCode.ERROR_CODE_NOT_READY).mergeError(RETRY_SAME));
+
+    assertEquals(64, accept(node).getKnownPartitions());
+    answer(nextBatch(), receipt(0));
+    assertEquals(0, before.join().partition());
+    CompletableFuture<PublishReceipt> after = client.publish("orders", event);
+    answer(nextBatch(), receipt(0));
+    assertEquals(29, after.join().partition());
+  }
+
+  @Test
+  public void producersShareAStreamAndCloseAlone() {
+    WeftProducer leaving = client.producer("orders").linger(Duration.ofMinutes(1)).build();
+    WeftProducer staying = client.producer("orders").linger(Duration.ofMinutes(1)).build();
+    List<CompletableFuture<PublishReceipt>> sent =
+        List.of(leaving.publish(EVENT), staying.publish(EVENT));
+    accept(node);
+    EventBatch first = nextBatch();
+    assertEquals(2, first.getEventsCount());
+    List<CompletableFuture<PublishReceipt>> unsent =
+        List.of(leaving.publish(EVENT), staying.publish(EVENT));
+    assertThrows(WeftException.class, () -> leaving.closeWithin(Duration.ofMillis(1)));
+    assertEquals(Code.OUTCOME_UNKNOWN, failure(sent.get(0)).code());
+    assertEquals(Code.CLOSED, failure(unsent.get(0)).code());
+
+    answer(first, receipt(10));
+    EventBatch second = nextBatch();
+    assertEquals(List.of(2L, 1), List.of(second.getFirstSequence(), second.getEventsCount()));
+    answer(second, receipt(12));
+    assertEquals(11, sent.get(1).join().offset().orElseThrow());
+    assertEquals(12, unsent.get(1).join().offset().orElseThrow());
+  }
+
+  @Test
   public void rejectedEventsDoNotAffectTheirNeighbors() {
     List<CompletableFuture<PublishReceipt>> results = new ArrayList<>();
     for (WeftEvent event : List.of(EVENT, EVENT, WeftEvent.of("key", new byte[101]), EVENT)) {
@@ -126,7 +171,7 @@ public class ProducerTest {
       EventBatch batch = nextBatch();
       first.isSilent = true;
 
-      assertEquals(open.toBuilder().setTopicId(7).build(), accept(second));
+      assertEquals(open.toBuilder().setTopicId(7).setKnownPartitions(1).build(), accept(second));
       EventBatch again = nextBatch();
       assertEquals(batch, again.toBuilder().setRequestId(batch.getRequestId()).build());
       answer(again, receipt(3));
