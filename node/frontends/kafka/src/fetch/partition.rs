@@ -2,6 +2,7 @@
 
 use bytes::BytesMut;
 use weft_batch::Batch;
+use weft_cluster_events::key_index::is_retention_batch;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::fetch::{FetchPartition, PartitionData};
 use weft_kafka_wire::records::{append_commit_marker, append_empty_batch, mark_append_time};
@@ -103,6 +104,10 @@ impl PartitionFetch {
         let mut yielded_at = self.records.len();
 
         for batch in batches {
+            // Kafka's retention writes no tombstones, and a sink would delete its own copies of those keys.
+            if batch.header().producer.is_none() && is_retention_batch(&batch) {
+                continue;
+            }
             // The stored size is a close estimate, and avoids converting a batch only to discard it.
             if !space.fits(batch.plain_len() as u64, self.query.bytes_max) {
                 return Err(PartitionStatus::Limited);
@@ -133,7 +138,7 @@ impl PartitionFetch {
             append_commit_marker((read.next_offset - 1).cast_signed(), &mut self.records);
             self.accept(before, read.next_offset, space)?;
         }
-        // Compaction removed the last events. As in Kafka, an empty batch moves the client past them.
+        // The last events were compacted or skipped. As in Kafka, an empty batch moves the client past them.
         if self.query.offset < read.next_offset {
             let last_offset_delta = i32::try_from(read.next_offset - 1 - self.query.offset).unwrap_or(i32::MAX - 1);
             let before = self.records.len();

@@ -10,7 +10,8 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use weft_batch::{Compression, HEADER_BYTES, Header, Limits, Packer};
 use weft_cluster_base::caller::Caller;
-use weft_cluster_base::ids::{PartitionId, TopicId};
+use weft_cluster_base::ids::{Millis, Offset, PartitionId, TopicId};
+use weft_cluster_events::key_index::{ExpiryCause, StoredKey, pack_tombstones};
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use weft_kafka_wire::records::RecordBatch;
@@ -215,4 +216,23 @@ async fn an_empty_batch_spans_a_gap_at_the_end() {
     let records = partition.into_response().records.unwrap();
     let batch = RecordBatch::read(&mut &records[..]).unwrap();
     assert_eq!((batch.base_offset, batch.last_offset_delta, batch.count), (4, 4, 0));
+}
+
+#[tokio::test]
+async fn tombstones_from_retention_are_gaps() {
+    let fixture = FetchFixture::start().await;
+    let partition = PartitionId { topic: fixture.topic, index: 0 };
+    for cause in [ExpiryCause::Retention, ExpiryCause::Ttl, ExpiryCause::Retention] {
+        let keys = [StoredKey { key: "k".into(), offset: Offset(0) }];
+        let packed = pack_tombstones(partition, &keys, cause, Millis(1), 1 << 20).unwrap();
+        let forward = &fixture.server.node.forward;
+        let mut publisher = forward.publisher(Caller::anonymous());
+        publisher.push(partition, packed, Ack::Committed, forward.publish_deadline(), ());
+        assert!(timeout(TIMEOUT, publisher.next_results()).await.unwrap()[0].1.is_ok());
+    }
+    let fetched = fixture.fetch(request(&[(0, 0)])).await.remove(0);
+    assert_eq!((offsets(&fetched), fetched.high_watermark), (vec![1], 3));
+
+    let last = fixture.fetch(request(&[(0, 2)])).await.remove(0);
+    assert!(offsets(&last).is_empty() && !last.records.unwrap().is_empty(), "an empty batch moves the client on");
 }
