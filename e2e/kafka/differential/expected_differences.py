@@ -9,7 +9,12 @@ HEADING = "## Responses that differ"
 # A pattern matches a whole report: "API vVERSION (CASE) PATH: Kafka VALUE, Weft VALUE".
 EXPECTED = {
     "Leader epochs": [r"(Metadata|DescribeTopicPartitions|ListOffsets) .*\.LeaderEpoch: Kafka \d+, Weft -1"],
-    "Recreated topics": [r"ListOffsets v5 \(recreated topic\) StartsAtZero: Kafka True, Weft False"],
+    "Recreated topics": [
+        r"Produce \(recreated and empty\) StartsAtZero: Kafka True, Weft False",
+        r"(Fetch|DeleteRecords) .*\(recreated and empty.*ErrorCode: Kafka 1, Weft 0",
+    ],
+    "Timestamp type": [r"Fetch .*\(timestamp type changed, .*\.timestamp: Kafka (None, Weft \d+|\d+, Weft None)"],
+    "Largest timestamp": [r"ListOffsets .*\(largest timestamp, truncated\) .*\.(Offset|Timestamp): .*"],
     "Default retention": [
         r".*Configs\[retention\.ms\]\.Value: Kafka 604800000, Weft -1",
         r".*Configs\[retention\.ms\]\.ConfigSource: Kafka 5, Weft 3",
@@ -38,6 +43,8 @@ EXPECTED = {
     "Old record formats": [r"Produce .*\(format 1\) .*ErrorCode: Kafka 87, Weft 43"],
     "Several errors at once": [
         r"Produce .*\(acks=2\) .*ErrorCode: Kafka (3|100), Weft 21",
+        r"\w*AlterConfigs .*ErrorCode: Kafka 40, Weft 3",
+        r"DeleteRecords .*ErrorCode: Kafka 3, Weft 44",
         r"OffsetCommit .*ErrorCode: Kafka (22|25|113), Weft 12",
     ],
     "Groups without members and offsets": [
@@ -45,6 +52,10 @@ EXPECTED = {
         r"ListGroups .*\(vacant:[^)]* (\S+)[^)]*\) Groups\[\1\].*, Weft \(absent\)",
     ],
     "Assignments during a rebalance": [r"DescribeGroups .*\(rebalancing\) .*MemberAssignment: .*, Weft b''"],
+    "Confirmed assignments": [
+        r"ConsumerGroupHeartbeat .*\(confirm\) Assignment: Kafka None, Weft \(absent\)",
+        r"ConsumerGroupHeartbeat .*\(confirm\) Assignment\..*: Kafka \(absent\), .*",
+    ],
     "Cluster operations": [r".* ClusterAuthorizedOperations: Kafka 8096, Weft 5408"],
     "Disk sizes": [r"DescribeLogDirs .*\.(Total|Usable)Bytes: Kafka \d+, Weft -1"],
 }

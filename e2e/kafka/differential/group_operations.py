@@ -69,7 +69,7 @@ class Groups:
         return "vacant" if self._is_vacant(group) else "one group"
 
     def _is_vacant(self, group: str) -> bool:
-        """Returns whether Kafka has the group, without members and offsets."""
-        listed = self.run.kafka.call("ListGroups", 4, {"StatesFilter": ["Empty"]})["Groups"]
+        """Returns whether the group has neither members nor offsets in Kafka."""
+        listed = self.run.kafka.call("ListGroups", 4, {})["Groups"]
         offsets = self.run.kafka.call("OffsetFetch", 7, {"GroupId": group, "Topics": None})["Topics"]
-        return not offsets and any(entry["GroupId"] == group for entry in listed)
+        return not offsets and all(entry["GroupState"] == "Empty" for entry in listed if entry["GroupId"] == group)

@@ -9,7 +9,6 @@ from kafka_codec import ZERO_UUID, Message
 
 TOPIC_RESOURCE = 2
 SET, DELETE = 0, 1
-LATEST = -1
 TIMEOUT_MS = 30_000
 UNKNOWN_ID = bytes(range(1, 17))
 BARRIER_TOPIC = "__barrier"
@@ -196,20 +195,14 @@ class Topics:
         return {key: random.choice(SETTINGS[key]) for key in random.sample(sorted(SETTINGS), random.randint(0, 4))}
 
     def _add_partitions(self, name: str, count: int) -> None:
-        """Learns the topic's ID, and the first offsets of its new partitions."""
+        """Learns the topic's ID."""
         self.settle()
-        indexes = range(self.partitions.get(name, 0), count)
-        self.partitions[name] = count
-        partitions = [{"PartitionIndex": index, "Timestamp": LATEST} for index in indexes]
-        request = {"ReplicaId": -1, "Topics": [{"Name": name, "Partitions": partitions}]}
-        starts = []
         for broker in self.run.brokers:
             described = broker.call("Metadata", 12, {"Topics": [{"Name": name}]})
             broker.symbols[f"{name}-id"] = described["Topics"][0]["TopicId"]
-            listed = broker.call("ListOffsets", 5, request)["Topics"][0]["Partitions"]
-            broker.origins |= {(name, partition["PartitionIndex"]): partition["Offset"] for partition in listed}
-            starts.append({"StartsAtZero": all(partition["Offset"] == 0 for partition in listed)})
-        self.run.compare(f"ListOffsets v5 ({'recreated' if self.generation[name] > 1 else 'new'} topic)", starts)
+            for index in range(self.partitions.get(name, 0), count):
+                broker.origins.pop((name, index), None)
+        self.partitions[name] = count
 
 
 def configs(settings: dict[str, str]) -> list[Message]:
