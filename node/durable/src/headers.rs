@@ -14,7 +14,7 @@ pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// The header with which an HTTP client asks for its call to be queued.
 pub const PREFER: &str = "prefer";
 /// The header that marks a stored response.
-pub(crate) const REPLAYED: &str = "idempotent-replayed";
+pub const REPLAYED: &str = "idempotent-replayed";
 
 const RESPOND_ASYNC: &str = "respond-async";
 const WAIT: &str = "wait";

@@ -48,7 +48,7 @@ use weft_net::budget::MemoryBudget;
 use weft_registry::RegistryHandle;
 
 pub use call_id::CALL_ID_PREFIX;
-pub use headers::{AsyncPreference, IDEMPOTENCY_KEY, PREFER, may_be_durable};
+pub use headers::{AsyncPreference, IDEMPOTENCY_KEY, PREFER, REPLAYED, may_be_durable};
 pub use keyed::send_response;
 pub use metrics::DurableMetrics;
 pub use plan::CallPlan;

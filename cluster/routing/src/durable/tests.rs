@@ -1,3 +1,5 @@
+//! Tests of the state changes and the stored form of durable calls.
+
 use prost::Message;
 use weft_proto::internal::v1::{CallHead, CallHeader, QueuedRequest, StoredCall};
 

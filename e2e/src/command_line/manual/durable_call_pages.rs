@@ -11,7 +11,10 @@ pub(super) const PAGES: &[Page] = &[
         placeholders: SERVICES,
         after: r#"curl -i -X POST $NODE/bank/transfers -H 'Idempotency-Key: invoice-17' | grep -i 'idempotent-replayed: true'
 weft call weft.demo.v1.Greeter/Greet --idempotency-key order-17 --data '{"name": "x"}' --json 2>&1 | grep KEY_REUSED
-curl $ADMIN/metrics | grep 'weft_durable_keyed_calls_total{result="replayed"} 2'"#,
+curl $ADMIN/metrics | grep 'weft_durable_keyed_calls_total{result="replayed"} 2'
+greet() { curl -i $NODE/v1/call/weft.demo.v1.Greeter/Greet -H 'Idempotency-Key: as-json' --json '{"name": "x"}'; }
+greet | grep greeting
+greet | grep -i 'idempotent-replayed: true'"#,
         ..PLAIN
     },
     Page {

@@ -1,3 +1,5 @@
+//! Tests of which requests and callers count as the same.
+
 use std::time::Duration;
 
 use weft_cluster_base::caller::Caller;

@@ -6,11 +6,13 @@ use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderValue};
 use prost_reflect::{MethodDescriptor, ServiceDescriptor};
+use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tower::ServiceExt;
 use weft_api::reflection::GrpcChannel;
 use weft_api::{Problem, error};
+use weft_durable::REPLAYED;
 use weft_net::http2::timeout;
 use weft_proto::v1::ErrorCode;
 use weft_transcode::{read, read_all};
@@ -50,8 +52,14 @@ async fn call_method(node: &Node, service: &str, method: &str, request: Request)
     if let Some(queued) = super::queued::submit_json(node, &method, &messages, &call_context).await? {
         return Ok(queued);
     }
-    let responses = invoke(node, &method, messages, call_context).await?;
-    form.for_method(&method).write(node, responses).await
+    let started = invoke(node, &method, messages, call_context).await;
+    let is_replay = started.as_ref().map_or_else(Status::metadata, tonic::Response::metadata).contains_key(REPLAYED);
+    let written = async { form.for_method(&method).write(node, started?.into_inner()).await };
+    let mut response = written.await.unwrap_or_else(JsonApiError::into_response);
+    if is_replay {
+        response.headers_mut().insert(REPLAYED, HeaderValue::from_static("true"));
+    }
+    Ok(response)
 }
 
 /// Copies the query parameters `timeout` and `namespace` to the equivalent headers. Rejects any other parameter.

@@ -62,7 +62,7 @@ pub(super) async fn invoke(
     method: &MethodDescriptor,
     messages: Vec<DynamicMessage>,
     context: CallContext,
-) -> Result<Streaming<DynamicMessage>, Status> {
+) -> Result<tonic::Response<Streaming<DynamicMessage>>, Status> {
     let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
     let path = PathAndQuery::try_from(path).map_err(|error| Status::internal(format!("invalid path: {error}")))?;
     let bytes_max = usize::try_from(node.body_bytes_max).unwrap_or(usize::MAX);
@@ -72,5 +72,5 @@ pub(super) async fn invoke(
     client.ready().await?;
     let metadata = MetadataMap::from_headers(context.headers);
     let request = tonic::Request::from_parts(metadata, context.extensions, stream::iter(messages));
-    Ok(client.streaming(request, path, DynamicCodec::new(method)).await?.into_inner())
+    client.streaming(request, path, DynamicCodec::new(method)).await
 }

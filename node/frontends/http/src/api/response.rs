@@ -31,7 +31,7 @@ pub(super) async fn handle_route(
     check_json(&head.headers, &body.bytes)?;
     let message = found.message(head.uri.query().unwrap_or_default(), &body.bytes)?;
     let method = &found.operation.rpc;
-    let responses = invoke(node, method, vec![message], context).await?;
+    let responses = invoke(node, method, vec![message], context).await?.into_inner();
     form.for_method(method).write(node, responses).await
 }
 
