@@ -59,7 +59,6 @@ impl DurableCalls {
     ) -> oneshot::Receiver<Result<CallWhole, Error>> {
         // A client that times out will retry for the response, so its deadline must not cut the call short.
         call.head.timeout_us = plan.service_timeout.max(plan.client_timeout.unwrap_or_default()).as_micros() as u64;
-        let plan = CallPlan { is_idempotent: plan.is_idempotent || std::env::var("WEFT_TEMP_REPEAT").is_ok(), ..plan };
         let (respond, response) = oneshot::channel();
         let durable = self.clone();
         let open = self.0.open.subscribe();

@@ -125,7 +125,6 @@ impl DurableCalls {
         }
         call.head.headers.retain(|header| header.name != PREFER || !header.value.is_empty());
         let order = call.header_values(ORDER_KEY).next().map(route::key_hash).or(call.options.key);
-        let order = order.filter(|_| std::env::var("WEFT_TEMP_UNORDERED").is_err());
         let request =
             QueuedRequest { digest: id.key.digest.clone(), secret: id.secret.clone(), call: Some(call.to_stored()) };
         let event = Event {

@@ -192,7 +192,6 @@ impl DurableCalls {
         while !stop.is_cancelled() {
             let pause = match self.step(key, secret, call, &mut progress).await {
                 Ok(None) => return true,
-                Err(_) if std::env::var("WEFT_TEMP_DROP").is_ok() => return true,
                 Ok(Some(pause)) => pause,
                 Err(failure) => {
                     self.0.metrics.postponed.inc();
