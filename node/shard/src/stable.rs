@@ -38,7 +38,6 @@ impl ShardReplica {
     pub(super) fn stable_end(&self, partition: PartitionId) -> u64 {
         match self.readable_end(partition) {
             (end, false) => end,
-            (end, true) if std::env::var_os("WEFT_TEMP_TXN_STABLE").is_some() => end,
             (end, true) => self.state().shard.partition(partition).map_or(0, |it| it.stable_offset().0.min(end)),
         }
     }

@@ -152,10 +152,7 @@ impl State {
             let Some(partition) = self.partitions.get_mut(&id) else { continue };
             let current = partition.transactions().and_then(|transactions| transactions.get(producer_id(command)));
             if current.is_some_and(|open| open.number == command.number) {
-                partition.close_transaction(
-                    producer_id(command),
-                    close.commit || std::env::var_os("WEFT_TEMP_TXN_ABORT").is_some(),
-                );
+                partition.close_transaction(producer_id(command), close.commit);
                 if !has_open(partition) {
                     self.transactions.open_partitions.remove(&id);
                 }

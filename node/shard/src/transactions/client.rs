@@ -55,9 +55,7 @@ impl TransactionClient {
             let random = self.shards.inner.shared.host.random_id();
             command.spare_producer_id = FIRST_RANDOM_PRODUCER_ID + random % FIRST_RANDOM_PRODUCER_ID;
             // Without a new epoch per transaction, only the number keeps a delayed copy of this command from ending the next one.
-            if matches!(command.command, Some(Command::End(end)) if !end.raises_epoch)
-                && std::env::var_os("WEFT_TEMP_TXN_NUMBER").is_none()
-            {
+            if matches!(command.command, Some(Command::End(end)) if !end.raises_epoch) {
                 let record = self.read(shard, &command.namespace, &command.id).await;
                 command.number = record.map_or(0, |record| record.number);
             }
