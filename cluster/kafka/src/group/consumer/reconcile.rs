@@ -132,9 +132,7 @@ impl ActiveGroup {
             state.epoch = generation;
             let mut free = &target - &assigned;
             let others = self.membership.members().filter_map(|member| member.consumer.as_ref());
-            for other in
-                others.filter(|other| !std::ptr::eq(*other, before) && std::env::var("WEFT_TEMP_EARLY_GRANT").is_err())
-            {
+            for other in others.filter(|other| !std::ptr::eq(*other, before)) {
                 for partition in partitions_in(other.assigned.as_ref()).chain(partitions_in(other.revoking.as_ref())) {
                     free.remove(&partition);
                 }

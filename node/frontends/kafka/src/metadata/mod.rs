@@ -87,7 +87,13 @@ async fn requested_topics(
     for topic_id in uuids {
         match lookup::topic_by_uuid(context, &mut resolver, topic_id).await {
             Ok(lookup) => lookups.push(lookup),
-            Err(error_code) => failed_ids.push(MetadataResponseTopic { error_code, topic_id, ..Default::default() }),
+            // The name may be null, but a Java consumer with a pattern then throws, and never updates its metadata again.
+            Err(error_code) => failed_ids.push(MetadataResponseTopic {
+                error_code,
+                topic_id,
+                name: Some(String::new()),
+                ..Default::default()
+            }),
         }
     }
     (lookups, failed_ids)

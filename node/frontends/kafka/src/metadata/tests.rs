@@ -34,7 +34,7 @@ async fn describe(client: &mut TestClient, topic: MetadataRequestTopic) -> Metad
 /// Returns the results of Metadata, Produce and Fetch for a topic ID.
 async fn use_id(client: &mut TestClient, topic_id: Uuid) -> [ErrorCode; 3] {
     let described = describe(client, MetadataRequestTopic { topic_id, name: None }).await;
-    assert_eq!(described.name.as_deref(), (!described.error_code.is_error()).then_some("t"));
+    assert_eq!(described.name.as_deref(), Some(if described.error_code.is_error() { "" } else { "t" }));
 
     let mut request = produce_request(-1, b"value");
     request.topic_data[0].topic_id = topic_id;
