@@ -39,7 +39,7 @@ const GROUP_FLAGS: &str = "--ack-deadline 5s
 --accept application/json";
 
 /// The prefix of a service's name, and flags of `weft service configure`. `NAME` stands for the name.
-const SERVICE_FLAGS: [(&str, &str); 20] = [
+const SERVICE_FLAGS: [(&str, &str); 21] = [
     ("http:", "--host shop.example"),
     ("http:", "--path /cart"),
     ("http:", "--key NAME=header:x-user"),
@@ -50,16 +50,17 @@ const SERVICE_FLAGS: [(&str, &str); 20] = [
     ("", "--force --idempotent NAME/Get"),
     ("", "--timeout 3s"),
     ("", "--force --method Get --timeout 3s"),
-    ("", "--attempts 2"),
-    ("", "--retry-on UNAVAILABLE"),
-    ("", "--attempt-timeout 1s"),
-    ("", "--hedge-after 1s"),
+    ("", "--force --idempotent NAME/Get --attempts 2"),
+    ("", "--force --idempotent NAME/Get --retry-on UNAVAILABLE"),
+    ("", "--force --idempotent NAME/Get --attempt-timeout 1s"),
+    ("", "--force --idempotent NAME/Get --hedge-after 1s"),
     ("", "--ejection off"),
     ("", "--eject-after 9"),
     ("", "--max-concurrent 8"),
     ("", "--circuit-breaker"),
     ("", "--rate-limit 100"),
     ("", "--prefer-zone"),
+    ("", "--idempotency-window 1h"),
 ];
 
 /// Compares `weft export` before a backup and after its restore.
