@@ -131,7 +131,6 @@ impl ShardPublisher<'_> {
                 match Header::read(&packed) {
                     Ok(header) => {
                         let producer = Some(output_producer(self.shard, attempt.epoch, attempt.first_sequence));
-                        let producer = producer.filter(|_| std::env::var("WEFT_TEMP_OUTPUTS").is_err());
                         let packed = Header { producer, ..header }.replace_in(packed);
                         self.publisher.push(attempt.destination, packed, Ack::Committed, deadline, attempt);
                     }

@@ -38,7 +38,7 @@ impl ShardReplica {
     /// Returns the log time that the shard's next entry would get.
     pub(super) fn now(&self) -> Millis {
         let applied = self.state().shard.log_time();
-        Millis(self.log_time(applied).0 + if std::env::var("WEFT_TEMP_EXPIRY").is_ok() { 1_200 } else { 0 })
+        self.log_time(applied)
     }
 
     /// Returns the offset of a key's value if it has expired.

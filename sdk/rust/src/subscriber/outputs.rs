@@ -184,7 +184,7 @@ mod tests {
             let (confirm, confirmed) = oneshot::channel();
             let id = DeliveryId::of(&Delivery { epoch: 1, offset, ..Delivery::default() });
             let outputs = vec![crate::output("t", crate::event("k", "v"))];
-            state.ack_publish(OutputAck::new(1, id, outputs, Some(confirm)).unwrap());
+            state.ack_publish(OutputAck::new(1, id, outputs, Some(confirm)).expect("one small output"));
             confirmed
         };
         let confirmed = (0..acks).map(ack).collect();
