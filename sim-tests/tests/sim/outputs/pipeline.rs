@@ -147,6 +147,7 @@ fn handlers_webhooks_and_http_clients_publish_exactly_once_through_failovers() {
 }
 
 #[test]
+#[ignore = "for `cargo xtask proof`"]
 fn a_full_queue_of_outputs_only_slows_acks() {
     for seed in seeds([707, 708]) {
         let settings = settings(&[("shards.outputs_bytes_max", "1"), ("shards.producers_kept", "0")]);
