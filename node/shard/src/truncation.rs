@@ -59,7 +59,7 @@ impl ShardManager {
         };
 
         // Deleting a part of an open transaction would let its readers see only the rest.
-        let start = start.min(before.stable) - u64::from(start > 0 && std::env::var("WEFT_TEMP_TOPICS").is_ok());
+        let start = start.min(before.stable);
         if start > before.start {
             delete_keys_below(&replica, id, Offset(start)).await?;
             let trim = TrimPartition {

@@ -109,9 +109,7 @@ pub(super) async fn run(
                 if !task.configure() {
                     return;
                 }
-                if std::env::var("WEFT_TEMP_TOPICS").is_err() {
-                    task.open();
-                }
+                task.open();
                 task.trim();
             }
             () = std::future::ready(()), if !messages.is_empty() && !task.round.outputs.is_full() => {
