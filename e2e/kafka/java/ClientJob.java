@@ -153,7 +153,13 @@ final class ClientJob {
     private RecordMetadata begin(KafkaProducer<byte[], byte[]> producer, String value) throws Exception {
         producer.beginTransaction();
         byte[] padded = (value + " ".repeat(job.path("padding").asInt())).getBytes(StandardCharsets.US_ASCII);
-        return producer.send(new ProducerRecord<>(topic, "key".getBytes(StandardCharsets.US_ASCII), padded)).get();
+        try {
+            return producer.send(new ProducerRecord<>(topic, "key".getBytes(StandardCharsets.US_ASCII), padded)).get();
+        } catch (ExecutionException error) {
+            // Closing would abort too, but the client then waits for its request timeout.
+            producer.abortTransaction();
+            throw error;
+        }
     }
 
     /** Sends each record in its own batch, so that a rejected record does not affect the others. */

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
@@ -101,8 +101,11 @@ impl WordCountRun<'_> {
     }
 
     async fn recover(&mut self, lines: &Cell<usize>) -> Result<()> {
+        let started = Instant::now();
         self.cluster.wait_healthy(TIMEOUT).await?;
-        self.wait_for_counts(lines.get()).await.map(drop)
+        self.wait_for_counts(lines.get()).await?;
+        eprintln!("the word count has caught up after {:.1?}", started.elapsed());
+        Ok(())
     }
 
     fn start_instance(&self, name: &str) -> Result<Job> {
