@@ -26,7 +26,8 @@ pub fn start_offset(open: &SubscribeOpen, stat: &PartitionStat) -> Result<u64, E
         return Ok(offset);
     }
     if offset < *start_offset {
-        let message = format!("offset {offset} was deleted by retention; the earliest offset is {start_offset}");
+        let message =
+            format!("offset {offset} was deleted by retention or truncation; the earliest offset is {start_offset}");
         return Err(error(ErrorCode::OffsetTrimmed, message));
     }
     let message = format!(

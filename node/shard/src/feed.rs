@@ -236,7 +236,7 @@ fn start_offset(partition: PartitionId, next: u64, start: u64, shared: bool) -> 
         return Ok(next.max(start));
     }
     let message = format!(
-        "offset {next} of partition {} was deleted by retention; the earliest offset is {start}",
+        "offset {next} of partition {} was deleted by retention or truncation; the earliest offset is {start}",
         partition.index
     );
     Err(error(ErrorCode::OffsetTrimmed, message))

@@ -356,7 +356,7 @@ pub(super) async fn settle(replica: &Arc<ShardReplica>, id: PartitionId, settle:
         let end = partition.end().0;
         if let Some(gone) = settle.ranges.iter().find(|range| !skips && range.first < start) {
             let message = format!(
-                "offset {} of partition {} was deleted by retention; the earliest offset is {start}",
+                "offset {} of partition {} was deleted by retention or truncation; the earliest offset is {start}",
                 gone.first, id.index
             );
             return Err(error(ErrorCode::OffsetTrimmed, message));
