@@ -68,7 +68,7 @@ const EXCLUDED: &[(&str, &str, &str)] = &[
     ("TopicRecord", "pool", "there is only the default pool"),
     ("TopicRecord", "created_ms", CREATION_TIME),
     ("TopicRecord", "offset_floor", "a restore begins a new history"),
-    ("TopicRecord", "holds_files", "follows from the restored events"),
+    ("TopicRecord", "holds_files has_misplaced_keys", "follows from the restored events"),
     ("GroupRecord", "id", INTERNAL_ID),
     ("GroupRecord", "start", "only sets the first position, and the restore sets the position"),
     ("GroupRecord", "created_ms", CREATION_TIME),
