@@ -65,7 +65,7 @@ mod tests {
         let profile = "events: Ir sysCount sysTime\nob=/bin/weft\nfn=run\n0 10\ncfn=tokio::runtime::task::raw::poll'2\ncalls=3 0\n0 900 9\n\
                        cfn=realloc\ncalls=2 0\n0 500\ncfn=tokio::runtime::task::raw::poll_other\ncalls=7 0\n0 1\n\n\
                        ob=/lib/libc.so.6\nfn=realloc\n0 400 1 20\ncfn=malloc\ncalls=2 0\n0 100\n\n\
-                       ob=/tmp/weft-slow-clock.so\nfn=clock_gettime\n0 50 5 1\n\ntotals: 460 6 21\n";
+                       ob=/lib/weft-slow-clock.so\nfn=clock_gettime\n0 50 5 1\n\ntotals: 460 6 21\n";
         let mut totals = Totals::default();
         totals.add(profile);
         assert_eq!(totals, Totals { instructions: 410, polls: 3, allocations: 2, system_calls: 1 });
