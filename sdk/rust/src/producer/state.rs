@@ -373,7 +373,7 @@ impl ProducerState {
         for index in &self.active {
             let queue = &mut self.queues[*index];
             if queue.needs_unpacking() {
-                match queue.unpacked().filter(|_| may_unpack && std::env::var_os("WEFT_TEMP_NO_UNPACK").is_none()) {
+                match queue.unpacked().filter(|_| may_unpack) {
                     None => drop(queue.end_unpacking(false, Instant::now())),
                     unpacked => return unpacked,
                 }
