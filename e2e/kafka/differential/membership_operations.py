@@ -4,7 +4,7 @@ import struct
 from collections.abc import Callable
 from functools import partial
 
-from broker_client import Broker, symbol
+from broker_client import Broker, PendingResponse, symbol
 from group_operations import Groups
 from kafka_codec import Message
 
@@ -70,7 +70,7 @@ class ClassicGroup:
         version = self.run.version("JoinGroup", 4)
         responses: dict[str, list[Message]] = {member: [] for member in self.members}
         for broker in self.run.brokers:
-            pending = {}
+            pending: dict[str, PendingResponse] = {}
             for member in reversed(self.members):
                 if pending:
                     broker.poll("Heartbeat", 0, self._identity(member), lambda response: response["ErrorCode"] != 0)
@@ -136,8 +136,9 @@ class ConsumerGroup:
         self.run.call("ConsumerGroupHeartbeat", "join", join, learn=self._learn_assignment)
         self.run.call("ConsumerGroupHeartbeat", "confirm", {**self.identity, "TopicPartitions": symbol("assignment")})
         self.groups.describe(self.name)
+        steps: list[Callable[[], None]] = [self._act_as_member, partial(self.groups.any_operation, self.name)]
         for _ in range(STEPS // 2):
-            self.run.random.choice([self._act_as_member, partial(self.groups.any_operation, self.name)])()
+            self.run.random.choice(steps)()
         self.run.call("ConsumerGroupHeartbeat", "leave", {**self.identity, "MemberEpoch": -1})
 
     @staticmethod

@@ -72,7 +72,7 @@ class Topics:
         random = self.run.random
         name = random.choice(self.names)
         settings = self._random_settings()
-        topic = {"Name": name, "NumPartitions": random.randint(1, 3), "ReplicationFactor": random.choice([1, -1])}
+        topic: Message = {"Name": name, "NumPartitions": random.randint(1, 3), "ReplicationFactor": random.choice([1, -1])}
         request = {"Topics": [{**topic, "Configs": configs(settings)}], "timeoutMs": TIMEOUT_MS}
         is_dry = self.run.chance(0.1)
 
