@@ -10,7 +10,7 @@ use weft_proto::internal::v1::{
     KafkaCommit, KafkaExpire, KafkaGroupCommand, KafkaGroupError, KafkaGroupRequest, KafkaGroupResponse, KafkaStamp,
 };
 
-use super::group::ActiveGroup;
+use super::active::ActiveGroup;
 use super::limits::{MEMBERS_BYTES_MAX, ShardLimits};
 use super::store::key_bytes;
 use super::{EXTENDED_GROUPS_LEVEL, GroupKey, GroupStore, offsets, response_with};

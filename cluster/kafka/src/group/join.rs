@@ -10,7 +10,7 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::KafkaGroupState;
 
-use super::group::{ActiveGroup, InitialDelay, pending_bytes, rebalance_timeout};
+use super::active::{ActiveGroup, InitialDelay, pending_bytes, rebalance_timeout};
 use super::limits::{
     INITIAL_DELAY, INITIAL_DELAY_MAX, MEMBERS_MAX, PROTOCOL_NAME_BYTES_MAX, PROTOCOLS_MAX, SESSION_TIMEOUTS_MS,
 };

@@ -7,10 +7,10 @@
 //! Every change of membership is replicated before a client can see it. A new leader therefore continues even a rebalance in
 //! progress, and a generation number never has two meanings.
 
+mod active;
 mod consumer;
 mod coordinator;
 mod eviction;
-mod group;
 mod join;
 mod limits;
 mod membership;

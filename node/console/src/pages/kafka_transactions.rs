@@ -25,7 +25,7 @@ pub(super) async fn section(console: &Console, query: &Query, topic: &str) -> Op
     };
     let table = Table::new("Open Kafka transactions")
         .plain("transactional ID", |it: &KafkaTransaction| {
-            plain(weft_common::text::escape(&it.transactional_id, &[]).to_string())
+            plain(weft_common::text::escape(&it.transactional_id, &[]))
         })
         .plain("age", move |it| seconds(it.age_ms))
         .plain("timeout", move |it| seconds(it.timeout_ms.into()))

@@ -17,7 +17,7 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::KafkaGroupState;
 
-use super::group::ActiveGroup;
+use super::active::ActiveGroup;
 use super::limits::{CONSUMER_SESSION_TIMEOUT_MS, MEMBERS_MAX};
 use super::membership::member_bytes;
 use super::{CONSUMER_PROTOCOL_TYPE, CoordinatorEffects, RequestId};

@@ -12,7 +12,7 @@ use weft_proto::v1::KafkaGroupState;
 
 use super::partitions::{PartitionSet, partitions_in, stored};
 use super::{AWAY_EPOCH, JOIN_EPOCH, assignors, response};
-use crate::group::group::ActiveGroup;
+use crate::group::active::ActiveGroup;
 use crate::group::limits::{HEARTBEAT_INTERVAL_MS, WAITING_HEARTBEAT_INTERVAL_MS};
 use crate::group::{CoordinatorEffects, RequestId, response_with};
 

@@ -7,7 +7,7 @@ use prost::Message;
 use weft_proto::internal::v1::{KafkaConsumerHeartbeat, KafkaSubscription};
 
 use super::JOIN_EPOCH;
-use crate::group::group::ActiveGroup;
+use crate::group::active::ActiveGroup;
 use crate::group::limits::{SUBSCRIBED_PARTITION_BYTES, SUBSCRIBED_TOPIC_BYTES};
 
 pub(super) enum SubscriptionLookup {
