@@ -164,7 +164,11 @@ mod tests {
             response: Some(HandleResponse { verdict: Verdict::Handled.into(), ..HandleResponse::default() }),
         };
         let of_handlers = [
-            Request::FinishEvent(FinishEvent { request: Some(finish), caller: caller_of_handlers, outputs: Vec::new() }),
+            Request::FinishEvent(FinishEvent {
+                request: Some(finish),
+                caller: caller_of_handlers,
+                outputs: Vec::new(),
+            }),
             Request::HandlerStats(HandlerStats {}),
             Request::FeedMembers(FeedMembers { topic: 3 }),
         ];

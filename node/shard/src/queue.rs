@@ -12,8 +12,8 @@ use weft_cluster_events::shard::Refusal;
 use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 use weft_proto::internal::v1::{
-    AckCommand, Awaited, ExpireProducers, KafkaGroupCommand, KafkaGroupError, OutboxRoute, OutboxSent, OutputProgress, RestoreCommand,
-    Skipped, TimedCommands, TransactionCommand, TransactionResult, TrimPartition,
+    AckCommand, Awaited, ExpireProducers, KafkaGroupCommand, KafkaGroupError, OutboxRoute, OutboxSent, OutputProgress,
+    RestoreCommand, Skipped, TimedCommands, TransactionCommand, TransactionResult, TrimPartition,
 };
 use weft_proto::v1::{Error, RestoreProgress};
 

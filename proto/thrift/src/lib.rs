@@ -15,8 +15,8 @@ mod value;
 
 pub use handler::{HANDLE, HandleResultError, handle_arguments, handle_result};
 pub use records::{
-    AckPublish, CallResult, Delivery, EventContext, Handler, Instance, ObserveRequest, Observed, PollRequest, PublishResult,
-    Schedule, ScheduleDescription, TopicDescription, TryAgain,
+    AckPublish, CallResult, Delivery, EventContext, Handler, Instance, ObserveRequest, Observed, PollRequest,
+    PublishResult, Schedule, ScheduleDescription, TopicDescription, TryAgain,
 };
 pub use service::{Failure, Weft, serve, thrown};
 pub use value::{Form, IdlMismatch, Value};

@@ -241,7 +241,8 @@ impl Producers {
     fn evict_oldest(&mut self) -> Option<Session> {
         let mut evicted = None;
         while self.sessions.len() >= PRODUCERS_PER_PARTITION_MAX
-            && let Some((_, id)) = self.by_age.iter().find(|(_, id)| !self.sessions[id].is_pinned && !is_output_producer(id.0)).copied()
+            && let Some((_, id)) =
+                self.by_age.iter().find(|(_, id)| !self.sessions[id].is_pinned && !is_output_producer(id.0)).copied()
         {
             evicted = self.take(id);
         }

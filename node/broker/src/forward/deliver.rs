@@ -605,7 +605,9 @@ impl Leg {
 fn awaited_ack(frame: &deliver_request::Frame) -> Option<(u64, u32)> {
     let (request_id, first) = match frame {
         deliver_request::Frame::Ack(ack) => (ack.request_id, ack.ranges.first()),
-        deliver_request::Frame::AckPublish(all) => (all.request_id, all.acks.first().and_then(|ack| ack.ranges.first())),
+        deliver_request::Frame::AckPublish(all) => {
+            (all.request_id, all.acks.first().and_then(|ack| ack.ranges.first()))
+        }
         _ => return None,
     };
     (request_id != 0).then(|| (request_id, first.map_or(0, |range| range.partition)))

@@ -59,7 +59,8 @@ impl SessionManager {
         let timeout = self.inner.config.open_timeout;
         for first in (0..topic.partitions).step_by(LOOKUPS_MAX) {
             let partitions = (first..topic.partitions).take(LOOKUPS_MAX);
-            let lookups = partitions.map(|partition| self.inner.forward.get_key(KeyQuery { partition, ..query.clone() }, timeout));
+            let lookups = partitions
+                .map(|partition| self.inner.forward.get_key(KeyQuery { partition, ..query.clone() }, timeout));
             for response in try_join_all(lookups).await? {
                 end_offsets.insert(response.partition, response.end_offset);
                 if response.latest.is_some() && found.latest.is_some() {

@@ -41,7 +41,8 @@ pub struct PreparedAcks {
 
 impl PreparedAcks {
     pub(super) fn refuse(&mut self, ranges: Vec<OffsetRange>, error: &Error) {
-        self.refused.extend(ranges.into_iter().map(|range| AckRefusal { range: Some(range), error: Some(error.clone()) }));
+        self.refused
+            .extend(ranges.into_iter().map(|range| AckRefusal { range: Some(range), error: Some(error.clone()) }));
     }
 
     fn rejected(error: Error) -> PreparedAcks {
@@ -51,7 +52,12 @@ impl PreparedAcks {
 
 impl SessionManager {
     /// Routes the outputs of acks of a topic in `namespace`. An ack with an output that `caller` could not publish is rejected alone.
-    pub fn prepare_acks(&self, caller: &Caller, namespace: &str, acks: Vec<AckPublish>) -> BoxFuture<'static, PreparedAcks> {
+    pub fn prepare_acks(
+        &self,
+        caller: &Caller,
+        namespace: &str,
+        acks: Vec<AckPublish>,
+    ) -> BoxFuture<'static, PreparedAcks> {
         let mut router = OutputRouter::new(self, caller, namespace);
         Box::pin(async move {
             let mut prepared = match router.reserve(&acks).await {
@@ -90,7 +96,9 @@ impl SessionManager {
 
 fn check_ack(ranges: &[OffsetRange], result: &[u8]) -> Result<(), Error> {
     if ranges.iter().any(|range| range.first > range.last || range.partition != ranges[0].partition) {
-        return Err(invalid("an ack with outputs has an empty range, or events of several partitions; ack each partition separately"));
+        return Err(invalid(
+            "an ack with outputs has an empty range, or events of several partitions; ack each partition separately",
+        ));
     }
     checks::ack_result(result)
 }
@@ -134,9 +142,10 @@ impl OutputRouter {
         }
         let ranges: usize = acks.iter().map(|ack| ack.ranges.len()).sum();
         let count: usize = acks.iter().map(|ack| ack.outputs.len()).sum();
-        for (have, what, limit, max) in
-            [(ranges, "ranges", "ack_ranges_max", ACK_RANGES_MAX), (count, "outputs", "frame_outputs_max", FRAME_OUTPUTS_MAX)]
-        {
+        for (have, what, limit, max) in [
+            (ranges, "ranges", "ack_ranges_max", ACK_RANGES_MAX),
+            (count, "outputs", "frame_outputs_max", FRAME_OUTPUTS_MAX),
+        ] {
             if have > max {
                 let message = format!("the acks have {have} {what} together; send at most {max} at a time");
                 return Err(over(ErrorCode::TooLarge, limit, max as u64, message));

@@ -458,7 +458,8 @@ async fn observe(
         let ends = stats.iter().map(|stat| (stat.partition, stat.stable_offset.unwrap_or(stat.end_offset)));
         subscription.end_at(ends.filter(|(partition, end)| begins[partition] < *end).collect());
     }
-    let opened = SubscribeOpened { topic: Some(records::topic(&topic)), offsets: begins, watch, ..SubscribeOpened::default() };
+    let opened =
+        SubscribeOpened { topic: Some(records::topic(&topic)), offsets: begins, watch, ..SubscribeOpened::default() };
     Ok((subscription, opened))
 }
 

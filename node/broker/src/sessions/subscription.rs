@@ -1,7 +1,7 @@
 //! The state of a subscription: credit, in-flight acks, epochs and end offsets.
 
-mod added_partitions;
 mod ack_publish;
+mod added_partitions;
 mod observer;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -433,7 +433,9 @@ impl Subscription {
                 self.settle(&frame.ranges);
                 self.ack(frame, whole);
             }
-            Some(subscribe_request::Frame::AckPublish(_)) => return invalid("`ack_publish` needs a group, and a request_id other than 0"),
+            Some(subscribe_request::Frame::AckPublish(_)) => {
+                return invalid("`ack_publish` needs a group, and a request_id other than 0");
+            }
             Some(subscribe_request::Frame::Nack(mut frame)) => {
                 self.settle(&frame.ranges);
                 for (shard, ranges) in self.by_shard(std::mem::take(&mut frame.ranges)).0 {
@@ -491,8 +493,14 @@ impl Subscription {
     fn ack(&mut self, frame: AckFrame, whole: Option<u64>) {
         let (shards, unknown) = self.by_shard(frame.ranges);
         let confirm = frame.request_id != 0;
-        let mut waiting =
-            PendingAck { request_id: frame.request_id, whole, bytes: 0, parts: BTreeMap::new(), refused: unknown, _memory: None };
+        let mut waiting = PendingAck {
+            request_id: frame.request_id,
+            whole,
+            bytes: 0,
+            parts: BTreeMap::new(),
+            refused: unknown,
+            _memory: None,
+        };
         self.acks_sent += 1;
         let key = self.acks_sent;
         for (shard, ranges) in shards {
@@ -518,7 +526,8 @@ impl Subscription {
 
     /// Holds an ack until its shards have responded, and charges its memory.
     fn await_shards(&mut self, key: u64, mut waiting: PendingAck) {
-        waiting.bytes += ACK_OVERHEAD_BYTES + waiting.parts.values().map(|ranges| size_of_val(&ranges[..])).sum::<usize>();
+        waiting.bytes +=
+            ACK_OVERHEAD_BYTES + waiting.parts.values().map(|ranges| size_of_val(&ranges[..])).sum::<usize>();
         let reads = self.accepts_client_frames();
         self.ack_bytes += waiting.bytes;
         if reads && !self.accepts_client_frames() {

@@ -24,9 +24,7 @@ pub(super) async fn section(console: &Console, query: &Query, topic: &str) -> Op
         plain(indexes.map(u32::to_string).collect::<Vec<_>>().join(", "))
     };
     let table = Table::new("Open Kafka transactions")
-        .plain("transactional ID", |it: &KafkaTransaction| {
-            plain(weft_common::text::escape(&it.transactional_id, &[]))
-        })
+        .plain("transactional ID", |it: &KafkaTransaction| plain(weft_common::text::escape(&it.transactional_id, &[])))
         .plain("age", move |it| seconds(it.age_ms))
         .plain("timeout", move |it| seconds(it.timeout_ms.into()))
         .plain("partitions", partitions)

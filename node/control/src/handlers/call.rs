@@ -184,9 +184,11 @@ pub(super) async fn handle(
     let mut all = Vec::with_capacity(responses.len());
     for (delivery, response) in events.iter().zip(responses) {
         let caller = || Caller::handler(&spec.namespace, &spec.topic_name);
-        let mut routed = RoutedResponse::of(response, route, caller, &spec.namespace).await.unwrap_or_else(|error| {
-            RoutedResponse { is_rejected: true, ..RoutedResponse::retry(format!("outputs were rejected: {}", error.message)) }
-        });
+        let mut routed =
+            RoutedResponse::of(response, route, caller, &spec.namespace).await.unwrap_or_else(|error| RoutedResponse {
+                is_rejected: true,
+                ..RoutedResponse::retry(format!("outputs were rejected: {}", error.message))
+            });
         if let Some(result) = routed.response.result.clone().filter(|_| routed.response.verdict() == Verdict::Handled)
             && let Err(reason) = send_reply(spec, delivery, result, reply).await
         {

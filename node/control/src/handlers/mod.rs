@@ -272,7 +272,8 @@ impl HandlerDispatcher {
             topic.map(|topic| topic.namespace.clone()).unwrap_or_default()
         };
         let route = self.route.get().ok_or_else(|| error(ErrorCode::NotReady, "this node is starting"))?;
-        let RoutedResponse { response, outputs, .. } = RoutedResponse::of(response, route, || caller.clone(), &namespace).await?;
+        let RoutedResponse { response, outputs, .. } =
+            RoutedResponse::of(response, route, || caller.clone(), &namespace).await?;
         let request = FinishEventRequest { response: Some(response), ..request };
         let until = Instant::now() + FINISH_TIMEOUT;
         loop {
@@ -327,7 +328,13 @@ impl HandlerDispatcher {
         })
     }
 
-    async fn finish_at(&self, owner: NodeId, caller: &Caller, request: FinishEventRequest, outputs: Vec<RoutedOutput>) -> Result<(), Error> {
+    async fn finish_at(
+        &self,
+        owner: NodeId,
+        caller: &Caller,
+        request: FinishEventRequest,
+        outputs: Vec<RoutedOutput>,
+    ) -> Result<(), Error> {
         let finish = FinishEvent { request: Some(request), caller: caller.to_wire(), outputs };
         match self.links.control_request(owner, Request::FinishEvent(finish), FINISH_TIMEOUT).await {
             Ok(Some(Response::Done(_))) => Ok(()),

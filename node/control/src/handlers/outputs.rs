@@ -44,9 +44,13 @@ impl RoutedResponse {
             response.set_verdict(Verdict::Handled);
         } else if !outputs.is_empty() {
             // An older node would ignore them, so the mistake must not go unnoticed.
-            return Err(error(ErrorCode::InvalidArgument, "the response has outputs, so its verdict must be 5 (publish)"));
+            return Err(error(
+                ErrorCode::InvalidArgument,
+                "the response has outputs, so its verdict must be 5 (publish)",
+            ));
         }
-        let outputs = if outputs.is_empty() { Vec::new() } else { route(caller(), namespace.to_owned(), outputs).await? };
+        let outputs =
+            if outputs.is_empty() { Vec::new() } else { route(caller(), namespace.to_owned(), outputs).await? };
         Ok(RoutedResponse { response, outputs, is_rejected: false })
     }
 }

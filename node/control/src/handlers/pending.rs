@@ -113,7 +113,8 @@ impl PendingFrames {
     pub(super) fn nack(&mut self, nack: NackFrame) {
         match self.frames.back_mut() {
             Some(Frame::Nack(last))
-                if (last.delay_ms, last.park, last.release, &last.reason) == (nack.delay_ms, nack.park, nack.release, &nack.reason) =>
+                if (last.delay_ms, last.park, last.release, &last.reason)
+                    == (nack.delay_ms, nack.park, nack.release, &nack.reason) =>
             {
                 nack.ranges.into_iter().for_each(|range| add(&mut last.ranges, range));
             }

@@ -26,7 +26,9 @@ use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route;
 use weft_common::Backoff;
 use weft_common::address::redact_url;
-use weft_proto::internal::v1::{DeliverOpen, DeliverRequest, DeliverResponse, InstanceRecord, RoutedOutput, deliver_response};
+use weft_proto::internal::v1::{
+    DeliverOpen, DeliverRequest, DeliverResponse, InstanceRecord, RoutedOutput, deliver_response,
+};
 use weft_proto::v1::{
     Balance, Delivery, Error, ErrorCode, HandleResponse, HandlerState, NackFrame, OffsetRange, Verdict,
 };
@@ -438,7 +440,9 @@ impl<'a> PushSession<'a> {
                 let _open = GaugeGuard::new(shared.metrics.calls_open.clone());
                 let deliveries: Vec<Delivery> = events.iter().map(|held| held.delivery.clone()).collect();
                 let pauses = shared.pauses.clone();
-                let outcome = call::handle(&spec, &deliveries, deadline, &shared.invoke, (&shared.reply, &shared.route), pauses).await;
+                let outcome =
+                    call::handle(&spec, &deliveries, deadline, &shared.invoke, (&shared.reply, &shared.route), pauses)
+                        .await;
                 (events, outcome)
             }));
         }
@@ -510,7 +514,9 @@ impl<'a> PushSession<'a> {
             Ok(responses) => {
                 self.backoffs = 0;
                 match responses.iter().find(|routed| routed.is_rejected) {
-                    Some(routed) => self.push.health.set(&shared, HandlerState::Failing, routed.response.reason.clone()),
+                    Some(routed) => {
+                        self.push.health.set(&shared, HandlerState::Failing, routed.response.reason.clone())
+                    }
                     None => self.push.health.set(&shared, HandlerState::Ready, String::new()),
                 }
                 events.into_iter().zip(responses).for_each(|(held, response)| self.settle(&held, response));

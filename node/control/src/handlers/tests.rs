@@ -94,7 +94,8 @@ impl World {
         });
         let host = node.host.clone();
         let config = HandlersConfig { calls_max: CALLS_MAX, ..HandlersConfig::default() };
-        let metrics = handlers.start(HandlerParts { host, shards, invoke, validator, reply, route, config }, &node.tasks);
+        let metrics =
+            handlers.start(HandlerParts { host, shards, invoke, validator, reply, route, config }, &node.tasks);
         let world = World { node, handlers, topic, group, pushed, agreed, stuck, slow, metrics };
         world.bind("g", SERVICE, "HandleBatch").await;
         world

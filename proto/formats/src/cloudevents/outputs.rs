@@ -45,7 +45,8 @@ impl<'de> Deserialize<'de> for Outputs {
                         return Err(A::Error::custom(format!("an ack has at most {EVENTS_MAX} outputs")));
                     }
                     let event = json::read(&Bytes::copy_from_slice(event.get().as_bytes()));
-                    let event = event.map_err(|error| A::Error::custom(format!("output {index} (counting from 0): {error}")))?;
+                    let event = event
+                        .map_err(|error| A::Error::custom(format!("output {index} (counting from 0): {error}")))?;
                     outputs.push(Output { topic, namespace, event: Some(event) });
                 }
                 Ok(Outputs(outputs))
@@ -80,11 +81,11 @@ pub fn read_response(body: &[u8]) -> Result<Vec<Output>, CloudEventError> {
 mod tests {
     use super::*;
 
-    const OUTPUT: &str =
-        r#"{"topic": "t", "event": {"specversion": "1.0", "id": "1", "source": "/s", "type": "x", "data": {"n": 1.50}}}"#;
+    const OUTPUT: &str = r#"{"topic": "t", "event": {"specversion": "1.0", "id": "1", "source": "/s", "type": "x", "data": {"n": 1.50}}}"#;
 
     fn read(outputs: &[&str]) -> Result<Vec<Output>, String> {
-        read_response(format!(r#"{{"publish": [{}]}}"#, outputs.join(",")).as_bytes()).map_err(|error| error.to_string())
+        read_response(format!(r#"{{"publish": [{}]}}"#, outputs.join(",")).as_bytes())
+            .map_err(|error| error.to_string())
     }
 
     #[test]

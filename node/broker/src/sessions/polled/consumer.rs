@@ -15,7 +15,8 @@ use weft_host::BoxFuture;
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame as Response;
 use weft_proto::v1::{
-    AckFrame, AckRefusal, Delivery, Error, ErrorCode, ExtendFrame, NackFrame, OffsetRange, Retry, SubscribeOpen, SubscribeRequest,
+    AckFrame, AckRefusal, Delivery, Error, ErrorCode, ExtendFrame, NackFrame, OffsetRange, Retry, SubscribeOpen,
+    SubscribeRequest,
 };
 
 use super::frames::SessionFrames;

@@ -63,12 +63,15 @@ impl SessionFrames {
         let (prepared, prepared_out) = (!is_observer).then(|| mpsc::channel(1)).unzip();
         let sessions = opener.sessions.clone();
         opener.tasks.spawn("polled subscription", async move {
-            if let Err(error) = sessions.subscribe_prepared(caller, ReceiverStream::new(requests_out), prepared_out, &responses).await {
+            if let Err(error) =
+                sessions.subscribe_prepared(caller, ReceiverStream::new(requests_out), prepared_out, &responses).await
+            {
                 let _ = responses.send(Err(error)).await;
             }
         });
         let tasks = (!is_observer).then(|| opener.tasks.clone());
-        let mut frames = SessionFrames { requests: Some(requests), responses: responses_out, prepared, ended: None, tasks };
+        let mut frames =
+            SessionFrames { requests: Some(requests), responses: responses_out, prepared, ended: None, tasks };
         frames.send(subscribe_request::Frame::Open(open)).await;
         match frames.next().await? {
             subscribe_response::Frame::Opened(opened) => Ok((frames, opened)),

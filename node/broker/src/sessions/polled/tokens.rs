@@ -57,7 +57,8 @@ pub fn read(tokens: &[String]) -> Result<BTreeMap<(GroupName, u32), Vec<Delivery
 pub fn read_acks(
     acks: impl IntoIterator<Item = (Vec<String>, Vec<Output>, Bytes)>,
 ) -> Result<((GroupName, u32), Vec<AckPublish>), Error> {
-    let invalid = || error(ErrorCode::InvalidArgument, "each ack with outputs needs tokens, and all must belong to one group");
+    let invalid =
+        || error(ErrorCode::InvalidArgument, "each ack with outputs needs tokens, and all must belong to one group");
     let mut group = None;
     let mut parsed = Vec::new();
     for (tokens, outputs, result) in acks {

@@ -52,7 +52,8 @@ impl Subscription {
 
     /// Restarts the ack deadline of events whose acks the client will retry, so that a quota does not use up their deliveries.
     fn extend_postponed(&mut self, prepared: &PreparedAcks) {
-        let retried = prepared.refused.iter().filter(|it| it.error.as_ref().is_some_and(|error| error.retry() != Retry::Never));
+        let retried =
+            prepared.refused.iter().filter(|it| it.error.as_ref().is_some_and(|error| error.retry() != Retry::Never));
         let ranges: Vec<OffsetRange> = retried.filter_map(|refusal| refusal.range).collect();
         if let Some(window) = &mut self.window {
             window.extend(&ranges, Instant::now() + self.ack_deadline);

@@ -35,14 +35,17 @@ pub(super) fn read(
     body: Bytes,
     retry_after: Option<Duration>,
 ) -> Result<HandleResponse, InvokeError> {
-    let is_accepted = head.status == StatusCode::ACCEPTED && text(&head.headers, VERDICT).eq_ignore_ascii_case("accepted");
+    let is_accepted =
+        head.status == StatusCode::ACCEPTED && text(&head.headers, VERDICT).eq_ignore_ascii_case("accepted");
     if head.status.is_success() && outputs::is_content_type(text(&head.headers, CONTENT_TYPE)) {
-        let invalid = |problem: &str| InvokeError { sent: true, reason: format!("{address} returned outputs, but {problem}") };
+        let invalid =
+            |problem: &str| InvokeError { sent: true, reason: format!("{address} returned outputs, but {problem}") };
         // An older node takes any other success for an ack, and would drop the outputs.
         if !is_accepted {
             return Err(invalid("not with status 202 and the header `weft-verdict: accepted`"));
         }
-        let outputs = outputs::read_response(&body).map_err(|error| invalid(&format!("{error} (at most 256 KiB are read)")))?;
+        let outputs =
+            outputs::read_response(&body).map_err(|error| invalid(&format!("{error} (at most 256 KiB are read)")))?;
         return Ok(HandleResponse { verdict: Verdict::Publish.into(), outputs, ..HandleResponse::default() });
     }
     if is_accepted {
@@ -170,7 +173,8 @@ mod tests {
         let headers = [("content-type", outputs::CONTENT_TYPE), ("weft-verdict", "accepted")];
         let response = interpret(202, &headers, body).expect("valid");
         assert_eq!((response.verdict(), &*response.outputs[0].topic), (Verdict::Publish, "t"));
-        for (status, headers, body) in [(200, &headers[..], body), (202, &headers[..1], body), (202, &headers[..], "")] {
+        for (status, headers, body) in [(200, &headers[..], body), (202, &headers[..1], body), (202, &headers[..], "")]
+        {
             assert!(interpret(status, headers, body).is_err_and(|reason| reason.contains("returned outputs")));
         }
     }

@@ -16,7 +16,9 @@ use serde::{Deserialize, Deserializer};
 use tokio::time::Instant;
 use weft_api::Problem;
 use weft_api::checks::{self, ACK_RANGES_MAX};
-use weft_broker::sessions::polled::{GroupName, QualifiedName, SettleAction, decode_event, read_acks, read_tokens, write_token};
+use weft_broker::sessions::polled::{
+    GroupName, QualifiedName, SettleAction, decode_event, read_acks, read_tokens, write_token,
+};
 use weft_cluster_registry::registry::names::shown;
 use weft_formats::cloudevents::outputs::Outputs;
 use weft_formats::cloudevents::{self, DeliveredEvent};
@@ -193,7 +195,11 @@ pub(super) async fn ack(
     }
 }
 
-async fn ack_publish(node: &EventsState, context: &RequestContext, acks: Vec<AckWithOutputs>) -> Result<StatusCode, Problem> {
+async fn ack_publish(
+    node: &EventsState,
+    context: &RequestContext,
+    acks: Vec<AckWithOutputs>,
+) -> Result<StatusCode, Problem> {
     context.check_parameters(&["namespace"])?;
     let ((group, topic), acks) = read_acks(acks.into_iter().map(|ack| (ack.tokens, ack.publish.0, ack.result.into())))?;
     if group != context.group() {

@@ -11,7 +11,8 @@ use tokio_util::sync::CancellationToken;
 use weft_api::checks::{self, SUBSCRIPTIONS_MAX};
 use weft_api::error;
 use weft_broker::sessions::polled::{
-    ObservedEvent, PolledConsumer, PolledObserver, RESPONSE_BYTES_MAX, decode_event, read_acks, read_tokens, write_token,
+    ObservedEvent, PolledConsumer, PolledObserver, RESPONSE_BYTES_MAX, decode_event, read_acks, read_tokens,
+    write_token,
 };
 use weft_cluster_base::caller::Caller;
 use weft_proto::v1::subscribe_request::Frame;

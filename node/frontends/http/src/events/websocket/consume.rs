@@ -19,7 +19,8 @@ use weft_formats::cloudevents::outputs::Outputs;
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame;
 use weft_proto::v1::{
-    AckAnswer, AckFrame, AckPublish, AckPublishFrame, Delivery, ErrorCode, ExtendFrame, OffsetRange, SubscribeOpen, SubscribeRequest,
+    AckAnswer, AckFrame, AckPublish, AckPublishFrame, Delivery, ErrorCode, ExtendFrame, OffsetRange, SubscribeOpen,
+    SubscribeRequest,
 };
 
 use super::connection::{self, CLOSE_TIMEOUT, CloseReason, FrameReader, FrameWriter, Upgrade};
@@ -281,7 +282,8 @@ mod tests {
         }
         let output = r#"{"topic": "t", "event": {"specversion": "1.0", "id": "1", "source": "/s", "type": "x"}}"#;
         let found = read(format!(r#"{{"type": "ack", "tokens": ["{token}"], "publish": [{output}]}}"#));
-        let has_output = matches!(found.as_deref(), Ok([Request::AckPublish(frame), _]) if frame.acks[0].outputs.len() == 1);
+        let has_output =
+            matches!(found.as_deref(), Ok([Request::AckPublish(frame), _]) if frame.acks[0].outputs.len() == 1);
         assert!(has_output, "{found:?}");
         assert!(read(format!(r#"{{"type": "nack", "tokens": ["{token}"], "publish": []}}"#)).is_err());
         let found = read(format!(r#"{{"type": "extend", "tokens": ["{token}"]}}"#));
