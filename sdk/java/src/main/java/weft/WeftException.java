@@ -41,8 +41,6 @@ public final class WeftException extends RuntimeException {
     UNAUTHENTICATED,
     PERMISSION_DENIED,
     CONDITION_FAILED,
-    CALL_IN_PROGRESS,
-    IDEMPOTENCY_KEY_REUSED,
     /** The TLS handshake failed, for example because a certificate is not trusted. */
     TLS,
     /** The client, producer or consumer was closed. */
@@ -50,7 +48,10 @@ public final class WeftException extends RuntimeException {
     /** The calling thread was interrupted. Its interrupt flag remains set. */
     INTERRUPTED,
     /** A newer node returned a code that this version of the SDK does not know. */
-    UNRECOGNIZED
+    UNRECOGNIZED,
+    // Add codes at the end, because programs may have stored the ordinals.
+    CALL_IN_PROGRESS,
+    IDEMPOTENCY_KEY_REUSED
   }
 
   /** Whether a failed operation may be retried. */
