@@ -160,7 +160,8 @@ mod tests {
     fn the_tail_is_bounded_by_its_bytes() {
         let name = "n".repeat(TAIL_BYTES_MAX / 3);
         let command = Some(Command::CreateTopic(CreateTopic { name, ..CreateTopic::default() }));
-        let entry = Some(RegistryEntry { log_time_ms: 0, command: Some(RegistryCommand { level: 1, command }) });
+        let command = Some(RegistryCommand { level: 1, command, ..RegistryCommand::default() });
+        let entry = Some(RegistryEntry { log_time_ms: 0, command });
         let mut cache = ResponseCache::default();
         cache.publish(5, (1..=5).map(|index| WatchEntry { index, term: 1, entry: entry.clone() }).collect());
         assert_eq!(read(&cache.since(4, &state(5)).0), [4, 5]);

@@ -43,6 +43,12 @@ parked=$(grep -oE '[0-9]+/[0-9]+' parked | sed 1q)"#,
         ..PLAIN
     },
     Page { name: "events/retention", ..PLAIN },
+    Page { name: "events/partitions", before: ORDERS, ..PLAIN },
+    Page {
+        name: "clients/kafka-transactions",
+        skipped: &[("transaction abort", "needs a Kafka producer with an open transaction")],
+        ..PLAIN
+    },
     Page {
         name: "events/schedules",
         before: r"for topic in reminders reports health news; do weft topic create $topic --partitions 4; done
