@@ -221,12 +221,12 @@ fn segment_bytes_max(cluster: &Cluster) -> Result<u64> {
     most.context("there are nodes")
 }
 
-/// Returns the size of the segment files under `directory`. Files that are deleted during the scan are ignored.
+/// Returns the size of the segment and body files under `directory`. Files that are deleted during the scan are ignored.
 fn segment_bytes(directory: &Path) -> u64 {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let bytes = entries.map(|entry| match entry.metadata() {
         Ok(data) if data.is_dir() => segment_bytes(&entry.path()),
-        Ok(data) if entry.path().extension().is_some_and(|end| end == "seg") => data.len(),
+        Ok(data) if entry.path().extension().is_some_and(|end| end == "seg" || end == "bodies") => data.len(),
         _ => 0,
     });
     bytes.sum()

@@ -389,7 +389,7 @@ impl<'a> Cluster<'a> {
                 self.set_latency(None, up_to);
                 self.schedule(lasts, ScheduledAction::Latency(None));
             }
-            Fault::BitFlip { node, seed } => self.corrupt_files(node, seed, &["seg", "wal"], 1),
+            Fault::BitFlip { node, seed } => self.corrupt_files(node, seed, &["seg", "bodies", "wal"], 1),
             Fault::CorruptSegments { node, seed } => self.corrupt_files(node, seed, &["seg"], usize::MAX),
             Fault::FailingDisk { node, lasts } => {
                 self.controls[node].disk.set_faults(|faults| faults.fails = true);

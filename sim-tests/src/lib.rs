@@ -27,7 +27,7 @@ pub mod host;
 pub mod net;
 mod network;
 mod node;
-mod ondisk;
+pub mod ondisk;
 mod operator;
 pub mod plan;
 pub mod run;

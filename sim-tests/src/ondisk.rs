@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use weft_batch::{Batch, HEADER_BYTES, Header};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -62,7 +62,10 @@ fn read_node(node: &str, disk: &SimDisk, latest: Option<i64>, history: &History)
         files.sort_by_key(|(segment, _)| (segment.base, std::cmp::Reverse(segment.version)));
         let mut next = 0;
         for (_, path) in files {
-            for batch in batches(disk.contents(&path)?).with_context(|| format!("{node}: {}", path.display()))? {
+            for batch in segment_contents(disk, &path)
+                .and_then(batches)
+                .with_context(|| format!("{node}: {}", path.display()))?
+            {
                 let time = batch.header().log_time_ms;
                 ensure!(latest.is_none_or(|latest| time <= latest), "{node}: log time {time} is in the future");
                 if batch.header().base_offset >= next {
@@ -84,6 +87,37 @@ fn note(node: &str, partition: u32, batch: &Batch, history: &History) -> Result<
         history.add_at(0, "disks", HistoryEvent::OnDisk { node: node.to_owned(), partition, offset, id, digest });
     }
     Ok(())
+}
+
+/// Returns the segment at `path` as a plain concatenation of batches, with the bodies that it refers to.
+///
+/// # Errors
+/// A header or a reference is invalid.
+pub fn segment_contents(disk: &SimDisk, path: &Path) -> Result<Vec<u8>> {
+    let stored = disk.contents(path)?;
+    let mut rest = stored.as_slice();
+    let mut body_file = None;
+    let mut contents = Vec::new();
+    while !rest.is_empty() {
+        let context = format!("at byte {}", stored.len() - rest.len());
+        let Some(mut reference) = rest.strip_prefix(b"WREF") else {
+            let bytes = Header::read(rest).context(context.clone())?.len as usize;
+            contents.extend_from_slice(rest.split_off(..bytes).context(context)?);
+            continue;
+        };
+        let body_path = path.with_file_name(format!("{:020}.bodies", reference.try_get_u64_le()?));
+        let position = usize::try_from(reference.try_get_u64_le()?)?;
+        let body_bytes = Header::read(reference).context(context.clone())?.body_len();
+        let (first_path, bodies) = match &body_file {
+            Some(known) => known,
+            None => body_file.insert((body_path.clone(), disk.contents(&body_path)?)),
+        };
+        ensure!(*first_path == body_path, "{context}: a segment must have only one body file");
+        contents.extend_from_slice(&reference[..HEADER_BYTES]);
+        contents.extend_from_slice(bodies.get(position..position + body_bytes).context(context)?);
+        rest = &reference[HEADER_BYTES..];
+    }
+    Ok(contents)
 }
 
 fn batches(data: Vec<u8>) -> Result<Vec<Batch>> {

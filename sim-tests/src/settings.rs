@@ -11,7 +11,7 @@ use weft_node::config::{self, Config, ConfigError, Sources};
 pub type Setting = (String, String);
 
 /// Settings of every run, unless its plan overrides them.
-const BASE: [(&str, &str); 10] = [
+const BASE: [(&str, &str); 11] = [
     ("link.unused_after", "2s"),
     ("shards.retention_interval", "500ms"),
     ("storage.ballast_bytes", "0"),
@@ -22,6 +22,7 @@ const BASE: [(&str, &str); 10] = [
     ("storage.journal_slots", "3"),
     ("storage.log_cache_bytes", "256 KiB"),
     ("storage.segment_bytes", "64 KiB"),
+    ("storage.write_once_bytes_min", "512 B"),
 ];
 
 /// Tunables with explicit values: the ends of a documented range, or limits so small that the workload reaches them.
@@ -46,6 +47,7 @@ const CHOICES: &[(&str, &[&str])] = &[
     ("storage.journal_slot_bytes", &["64 KiB", "512 KiB"]),
     ("storage.log_cache_bytes", &["4 KiB", "4 MiB"]),
     ("storage.segment_bytes", &["128 KiB", "1 MiB"]),
+    ("storage.write_once_bytes_min", &["0", "64 B"]),
 ];
 
 /// Prefixes of the keys that are never varied.

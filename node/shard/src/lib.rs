@@ -38,6 +38,7 @@ mod admission;
 mod append_group;
 mod queue;
 
+mod batch_bodies;
 mod cache;
 mod readpoint;
 mod replica;

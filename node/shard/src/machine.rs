@@ -222,7 +222,7 @@ impl StateMachine for Machine {
         let segments = &self.replica.segments;
         segments.needs_flush().then(|| {
             let segments = segments.clone();
-            Box::pin(async move { segments.flush().await }) as BoxFuture<'static, io::Result<()>>
+            Box::pin(async move { segments.flush_ready().await }) as BoxFuture<'static, io::Result<()>>
         })
     }
 
@@ -339,6 +339,10 @@ impl Checkpointed for Checkpoints {
             state.frozen = state.frozen.max(Some(at));
         }
         self.0.checkpointed(at);
+    }
+
+    fn batch_bodies(&self, entry: &Bytes) -> Vec<(PartitionId, Bytes)> {
+        super::batch_bodies::of(entry)
     }
 
     fn is_read(&self) -> bool {

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use weft_cluster_base::ids::LogPosition;
 
-use super::group::StoredReplica;
+use super::group::{Entry, StoredReplica};
 use super::meta::{self, GroupRecord, Manifest, Meta, MetaRef};
 use super::segment::Segment;
 use super::{Checkpointed, FrozenReplica, Inner, space};
@@ -98,7 +98,12 @@ async fn take(inner: &Arc<Inner>) -> io::Result<()> {
         let host = Arc::clone(&inner.host);
         host.run_blocking(move || capture(&inner)).await
     };
+    let unused = take_unused_body_files(inner);
     inner.journal.barrier().await?;
+    if !unused.is_empty() {
+        let files = Arc::clone(&inner.files);
+        inner.host.run_blocking(move || unused.iter().for_each(|path| files.remove(path))).await;
+    }
     let result = finish(inner, capture_lsn, captures).await;
     if result.is_ok() {
         inner.checkpoints.lock().catch_up_bytes = 0;
@@ -107,6 +112,18 @@ async fn take(inner: &Arc<Inner>) -> io::Result<()> {
     }
     inner.metrics.checkpoint_seconds.observe(started.elapsed().as_secs_f64());
     abort_unless_retryable(inner, result)
+}
+
+/// Returns the body files that can be deleted after the next journal barrier. Until then, a crash could bring back entries
+/// that refer to them.
+fn take_unused_body_files(inner: &Inner) -> Vec<PathBuf> {
+    let groups: Vec<_> = inner.groups.lock().values().cloned().collect();
+    let unused = |group: &Arc<StoredReplica>| {
+        // With the log locked, every entry that is gone has the record of its removal in the journal's queue.
+        let _log = group.log.lock();
+        group.files.bodies.take_unreferenced()
+    };
+    groups.iter().flat_map(unused).collect()
 }
 
 fn capture(inner: &Inner) -> Vec<Capture> {
@@ -133,6 +150,7 @@ fn capture(inner: &Inner) -> Vec<Capture> {
 
 async fn finish(inner: &Arc<Inner>, capture_lsn: u64, captures: Vec<Capture>) -> io::Result<()> {
     move_old_entries(inner).await?;
+    release_body_files(inner).await;
     let floor = floor(inner, capture_lsn);
     assert!(floor.0 <= capture_lsn, "records queued since the capture must be replayed");
     // The floor excludes truncated and purged entries. The Truncate and Purge records must be durable before the
@@ -211,7 +229,8 @@ async fn move_old_entries(inner: &Arc<Inner>) -> io::Result<()> {
             }
             for group in groups {
                 // Corrupt entries fence their group. The checkpoint continues for the other groups.
-                if let Err(error) = group.move_entries(&inner, cutoff) {
+                let is_old = |_, entry: &Entry| entry.position.as_ref().is_some_and(|position| position.lsn < cutoff);
+                if let Err(error) = group.move_entries(&inner, is_old) {
                     tracing::warn!(group = %group.id, %error, "old log entries cannot be moved");
                 }
             }
@@ -220,6 +239,38 @@ async fn move_old_entries(inner: &Arc<Inner>) -> io::Result<()> {
         .await
     };
     if moved { inner.journal.barrier().await } else { Ok(()) }
+}
+
+/// Moves applied entries back into the journal if only they still need a body file. An idle shard keeps its last entries
+/// indefinitely, which would otherwise keep deleted events on disk.
+///
+/// Each call uses at most half of a free journal file, so that it cannot block the journal on a full disk.
+async fn release_body_files(inner: &Arc<Inner>) {
+    let groups: Vec<_> = inner.groups.lock().values().cloned().collect();
+    let orphans = groups.into_iter().map(|group| (group.files.orphaned_body_files(), group));
+    let orphans: Vec<_> = orphans.filter(|(files, _)| !files.is_empty()).collect();
+    if orphans.is_empty() || inner.journal.slots.count().1 == 0 {
+        return;
+    }
+    let shared = Arc::clone(inner);
+    let work = move || {
+        let mut budget = shared.config.journal_slot_bytes.0 / 2;
+        for (files, group) in orphans {
+            let applied = group.log.lock().checkpoint.as_ref().map(|checkpoint| checkpoint.index);
+            let is_selected = |index, entry: &Entry| {
+                let is_orphaned = entry.large.as_ref().is_some_and(|large| large.uses(|file| files.contains(file)));
+                let is_selected = is_orphaned && Some(index) <= applied && entry.position.is_some() && budget > 0;
+                if is_selected {
+                    budget = budget.saturating_sub(entry.bytes.into());
+                }
+                is_selected
+            };
+            if let Err(error) = group.move_entries(&shared, is_selected) {
+                tracing::warn!(group = %group.id, %error, "log entries cannot be moved out of a body file");
+            }
+        }
+    };
+    inner.host.run_blocking(work).await;
 }
 
 fn write(

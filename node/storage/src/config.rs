@@ -20,6 +20,8 @@ pub struct StorageConfig {
     pub checkpoint_interval: Duration,
     /// A segment rolls at this size. The same on all nodes, so that replicas' files compare.
     pub segment_bytes: ByteSize,
+    /// A batch of at least this size is written only to its partition's files, and not to the journal. 0 disables this.
+    pub write_once_bytes_min: ByteSize,
     /// Segment files kept open; the least recently used is closed first. Fewer where `ulimit -n` is low.
     pub files_open_max: u32,
     /// Publishes are refused when less is free.
@@ -46,6 +48,7 @@ impl Default for StorageConfig {
             checkpoint_bytes: ByteSize::mib(256),
             checkpoint_interval: Duration::from_secs(15),
             segment_bytes: ByteSize::mib(64),
+            write_once_bytes_min: ByteSize::kib(64),
             files_open_max: 256,
             free_bytes_min: ByteSize::gib(1),
             ballast_bytes: ByteSize::mib(64),

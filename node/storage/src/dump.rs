@@ -5,11 +5,12 @@ use std::io;
 use std::path::Path;
 
 use serde::Serialize;
-use weft_cluster_base::ids::{LogPosition, Offset, RaftGroup};
+use weft_cluster_base::ids::{LogPosition, RaftGroup};
 
-use super::meta::group_dir;
+use super::body_files::BodyFile;
+use super::meta::{FileRecord, group_dir};
 use super::recovery::{self, LoadedGroup};
-use super::segment::{scan, segment_path};
+use super::segment::{Segment, damaged, scan};
 use super::{identity, recovery::LoadedDirectory};
 use weft_host::{Disk, OpenMode};
 
@@ -141,7 +142,6 @@ fn dump_partitions(disk: &dyn Disk, dir: &Path, id: u64, group: &LoadedGroup) ->
     let replica_dir = group_dir(dir, RaftGroup(id), group.replica);
     let mut partitions: BTreeMap<(u32, u32), DumpPartition> = BTreeMap::new();
     for file in group.meta.iter().flat_map(|meta| &meta.files) {
-        let path = segment_path(&replica_dir, file.partition(), Offset(file.base), file.version);
         let part = partitions.entry((file.topic, file.index)).or_insert_with(|| DumpPartition {
             topic: file.topic,
             partition: file.index,
@@ -155,19 +155,22 @@ fn dump_partitions(disk: &dyn Disk, dir: &Path, id: u64, group: &LoadedGroup) ->
         part.end = part.end.max(file.end);
         part.segments += 1;
         part.bytes += file.bytes;
-        let checked = disk.open(&path, OpenMode::Read).and_then(|open| {
-            let mut batches = Vec::new();
-            scan(&*open, &path, 0..file.bytes, |header, at| batches.push((*header, at)))?;
-            for (header, at) in batches {
-                let batch = open.read_exact_at(header.len as usize, at)?;
-                if crc32c::crc32c(&batch[weft_batch::HEADER_BYTES..]) != header.body_crc {
-                    let message = format!("{} is corrupt at byte {at}: the batch's CRC does not match", path.display());
-                    return Err(super::envelope::invalid(message));
-                }
-            }
-            Ok(())
-        });
-        part.damage.extend(checked.err().map(|error| error.to_string()));
+        part.damage.extend(verify(disk, &replica_dir, file).err().map(|error| error.to_string()));
     }
     partitions.into_values().collect()
+}
+
+/// Verifies the headers and bodies of a segment.
+fn verify(disk: &dyn Disk, replica_dir: &Path, file: &FileRecord) -> io::Result<()> {
+    let bodies = file.bodies.map(|bodies| BodyFile::new(replica_dir, file.partition(), bodies.file, bodies.body_bytes));
+    let segment = Segment::open(replica_dir, file, bodies);
+    let read = |bytes, at| segment.layout.read(&segment.path, &|path| disk.open(path, OpenMode::Read), bytes, at);
+    let mut batches = Vec::new();
+    scan(read, &segment.path, 0..file.bytes, |header, at| batches.push((*header, at)))?;
+    for (header, at) in batches {
+        if crc32c::crc32c(&read(header.len as usize, at)?[weft_batch::HEADER_BYTES..]) != header.body_crc {
+            return Err(damaged(&segment.path, at, "the batch's CRC does not match"));
+        }
+    }
+    Ok(())
 }

@@ -18,6 +18,7 @@
 use bytes::Bytes;
 
 use super::envelope::{u32_at, u64_at};
+use super::split_entry::{self, BodyRow};
 
 /// Frames start at multiples of this.
 pub(super) const ALIGN_BYTES: usize = weft_host::BLOCK_BYTES;
@@ -56,12 +57,14 @@ pub(super) enum Kind {
     Seal = 8,
     /// Switches the replica to a received snapshot at (index, term). The payload is a `meta::Switch`.
     Install = 9,
+    /// A log entry whose large batch bodies are in body files. See `split_entry`.
+    SplitEntry = 10,
 }
 
 impl Kind {
     fn of(byte: u8) -> Option<Kind> {
-        use Kind::{Committed, Create, Delete, Entry, Install, Purge, Seal, Truncate, Vote};
-        [Entry, Vote, Committed, Truncate, Purge, Create, Delete, Seal, Install]
+        use Kind::{Committed, Create, Delete, Entry, Install, Purge, Seal, SplitEntry, Truncate, Vote};
+        [Entry, Vote, Committed, Truncate, Purge, Create, Delete, Seal, Install, SplitEntry]
             .into_iter()
             .find(|kind| *kind as u8 == byte)
     }
@@ -212,8 +215,15 @@ pub(super) struct Frame {
     pub(super) bytes: u64,
     /// Each record, with the position of its payload in the frame.
     pub(super) records: Vec<(Record, u32)>,
-    /// The payloads of records other than `Entry`, each with its index in `records`.
-    pub(super) payloads: Vec<(usize, Bytes)>,
+    /// The decoded payloads, each with its index in `records`. Those of whole entries are omitted.
+    pub(super) payloads: Vec<(usize, RecordPayload)>,
+}
+
+/// The part of a record's payload that recovery needs.
+pub(super) enum RecordPayload {
+    Bytes(Bytes),
+    /// The table of a `SplitEntry` and the size of the whole entry. Without the rest of the payload, a scan holds little memory.
+    Table(Vec<BodyRow>, u32),
 }
 
 /// The result of decoding a frame at one position of a journal file.
@@ -297,9 +307,14 @@ pub(super) fn decode(file: &[u8], start: u64) -> DecodeOutcome {
             crc,
         };
         intact &= crc32c::crc32c(&whole[at..end]) == crc;
-        if kind != Kind::Entry && length > 0 {
-            frame.payloads.push((frame.records.len(), whole.slice(at..end)));
-        }
+        let payload = match kind {
+            Kind::Entry => None,
+            Kind::SplitEntry => {
+                split_entry::decode_table(&whole[at..end]).map(|(rows, bytes)| RecordPayload::Table(rows, bytes))
+            }
+            _ => (length > 0).then(|| RecordPayload::Bytes(whole.slice(at..end))),
+        };
+        frame.payloads.extend(payload.map(|payload| (frame.records.len(), payload)));
         frame.records.push((record, at as u32));
         at = end;
     }

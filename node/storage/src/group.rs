@@ -5,16 +5,18 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use weft_cluster_base::ids::{LogPosition, RaftGroup};
+use weft_cluster_base::ids::{LogPosition, PartitionId, RaftGroup};
 
 use bytes::Bytes;
+use weft_batch::Header;
 
 use super::envelope::invalid;
 use super::frame::{JournalPosition, Kind, Record, SOME, VOTE_COMMITTED, VOTED_FOR};
 use super::journal::Item;
 use super::meta::MetaRef;
 use super::segments::ShardFiles;
-use super::{Inner, LogEntry, LogState, StoredVote, WriteCallback};
+use super::split_entry::{EntryBodies, LargeBody};
+use super::{Inner, LogEntry, LogState, StoredVote, WriteCallback, write_once};
 
 /// The memory overhead of a cached entry, in addition to its payload.
 const ENTRY_BYTES: usize = 96;
@@ -54,12 +56,16 @@ pub(super) struct Entry {
     pub(super) term: u64,
     /// Identifies this append. Unlike (index, term), it is never reused within the group.
     pub(super) serial: u64,
+    /// The size of the whole entry.
     pub(super) bytes: u32,
+    /// The CRC of the payload of the entry's journal record.
     pub(super) crc: u32,
     /// The entry's position in the journal, or `None` until it is durable.
     pub(super) position: Option<JournalPosition>,
     /// `None` if the payload is only on disk.
     pub(super) payload: Option<Bytes>,
+    /// The entry's large bodies. Once the entry is durable, this is set only if its record is a split entry.
+    pub(super) large: Option<Arc<EntryBodies>>,
 }
 
 impl Entry {
@@ -119,10 +125,11 @@ impl Log {
         crc: u32,
         position: Option<JournalPosition>,
         payload: Option<Bytes>,
+        large: Option<Arc<EntryBodies>>,
     ) -> u64 {
         let serial = self.serial_next;
         self.serial_next += 1;
-        let entry = Entry { term, serial, bytes, crc, position, payload };
+        let entry = Entry { term, serial, bytes, crc, position, payload, large };
         self.cached += entry.cached();
         self.cached_from = self.cached_from.min(self.end());
         self.entries.push_back(entry);
@@ -167,9 +174,11 @@ impl Log {
     }
 
     /// Records the journal position of an entry that has become durable, unless it was replaced meanwhile.
-    pub(super) fn set_position(&mut self, index: u64, serial: u64, position: JournalPosition) {
-        if let Some(entry) = self.get_mut(index).filter(|entry| entry.serial == serial) {
+    pub(super) fn set_position(&mut self, record: &Record, serial: u64, position: JournalPosition) {
+        if let Some(entry) = self.get_mut(record.index).filter(|entry| entry.serial == serial) {
             entry.position = Some(position);
+            entry.crc = record.crc;
+            entry.large.take_if(|_| record.kind != Kind::SplitEntry);
         }
     }
 
@@ -222,16 +231,11 @@ impl StoredReplica {
 
     /// Applies `change` to the log and queues the records that it returns. The log stays locked for both, so the
     /// journal has the same order as the log.
-    fn change(
-        self: &Arc<Self>,
-        inner: &Inner,
-        done: WriteCallback,
-        change: impl FnOnce(&mut Log) -> io::Result<(Vec<(Record, Bytes)>, u64)>,
-    ) {
+    fn change(self: &Arc<Self>, inner: &Inner, done: WriteCallback, change: impl FnOnce(&mut Log) -> io::Result<Item>) {
         let mut log = self.log.lock();
         let (done, failure) = match Self::usable(&log).and_then(|()| change(&mut log)) {
-            Ok((records, serial)) => {
-                let item = Item { group: Some(Arc::clone(self)), records, serial, done: Some(done) };
+            Ok(item) => {
+                let item = Item { group: Some(Arc::clone(self)), done: Some(done), ..item };
                 let closed = io::Error::new(io::ErrorKind::BrokenPipe, "the storage is closed");
                 (inner.journal.push(item), closed)
             }
@@ -249,6 +253,10 @@ impl StoredReplica {
             .into_iter()
             .map(|entry| Record::with(Kind::Entry, self.id.0, entry.at.index, entry.at.term, entry.payload))
             .collect();
+        let locate = |(number, (_, payload)): (usize, &(Record, Bytes))| {
+            Some((number, write_once::large_bodies(inner, self, payload)?))
+        };
+        let large: Vec<_> = records.iter().enumerate().filter_map(locate).collect();
         inner.space.take(records.iter().map(|(record, _)| u64::from(record.bytes)).sum());
         self.change(inner, done, |log| {
             let from = log.end();
@@ -261,10 +269,12 @@ impl StoredReplica {
                 }
             }
             let serial = log.serial_next;
-            for (record, payload) in &records {
-                log.push(record.term, record.bytes, record.crc, None, Some(payload.clone()));
+            let mut unassigned = large.iter().peekable();
+            for (number, (record, payload)) in records.iter().enumerate() {
+                let bodies = unassigned.next_if(|(of, _)| *of == number).map(|(_, bodies)| Arc::clone(bodies));
+                log.push(record.term, record.bytes, record.crc, None, Some(payload.clone()), bodies);
             }
-            Ok((records, serial))
+            Ok(Item { records, serial, large, ..Item::default() })
         });
     }
 
@@ -274,7 +284,7 @@ impl StoredReplica {
             let flags = if vote.voted_for.is_some() { VOTED_FOR } else { 0 };
             let flags = flags | if vote.committed { VOTE_COMMITTED } else { 0 };
             let voted_for = vote.voted_for.unwrap_or_default();
-            Ok((vec![Record::bare(Kind::Vote, flags, self.id.0, voted_for, vote.term)], 0))
+            Ok(Item::of(Record::bare(Kind::Vote, flags, self.id.0, voted_for, vote.term)))
         });
     }
 
@@ -295,7 +305,7 @@ impl StoredReplica {
             }
             log.truncate(end);
             let (flags, at) = last.map_or((0, LogPosition::default()), |last| (SOME, last));
-            Ok((vec![Record::bare(Kind::Truncate, flags, self.id.0, at.index, at.term)], 0))
+            Ok(Item::of(Record::bare(Kind::Truncate, flags, self.id.0, at.index, at.term)))
         });
     }
 
@@ -304,10 +314,10 @@ impl StoredReplica {
             // Entries after the last checkpoint are needed to rebuild the state.
             let covered = log.checkpoint.as_ref().map(MetaRef::at);
             let Some(at) = covered.map(|covered| if at.index > covered.index { covered } else { at }) else {
-                return Ok((Vec::new(), 0));
+                return Ok(Item::default());
             };
             if log.purged.is_some_and(|purged| purged.index >= at.index) {
-                return Ok((Vec::new(), 0));
+                return Ok(Item::default());
             }
             let end = log.end();
             log.purge(at);
@@ -316,7 +326,7 @@ impl StoredReplica {
                 end.max(at.index + 1),
                 "a purge must not move the log's end, except to the purge point"
             );
-            Ok((vec![Record::bare(Kind::Purge, 0, self.id.0, at.index, at.term)], 0))
+            Ok(Item::of(Record::bare(Kind::Purge, 0, self.id.0, at.index, at.term)))
         });
     }
 
@@ -324,7 +334,7 @@ impl StoredReplica {
     pub(super) fn install(self: &Arc<Self>, inner: &Inner, at: LogPosition, payload: Bytes, done: WriteCallback) {
         self.change(inner, done, |log| {
             log.install(at);
-            Ok((vec![Record::with(Kind::Install, self.id.0, at.index, at.term, payload)], 0))
+            Ok(Item::of(Record::with(Kind::Install, self.id.0, at.index, at.term, payload)))
         });
     }
 
@@ -365,7 +375,7 @@ impl StoredReplica {
     /// Reads the entry at `index`, if it exists and has at most `budget` bytes.
     fn read_one(&self, inner: &Inner, index: u64, budget: Option<usize>) -> io::Result<Option<(LogEntry, usize)>> {
         loop {
-            let (term, serial, bytes, crc, position) = {
+            let (term, serial, bytes, crc, position, large) = {
                 let log = self.log.lock();
                 Self::usable(&log)?;
                 let Some(entry) =
@@ -378,12 +388,21 @@ impl StoredReplica {
                     (Some(payload), _) => {
                         return Ok(Some((LogEntry { at, payload: payload.clone() }, payload.len())));
                     }
-                    (None, Some(position)) => (entry.term, entry.serial, entry.bytes, entry.crc, position.clone()),
+                    (None, Some(position)) => {
+                        (entry.term, entry.serial, entry.bytes, entry.crc, position.clone(), entry.large.clone())
+                    }
                     (None, None) => return Err(io::Error::other("an entry is neither in memory nor on disk")),
                 }
             };
             inner.metrics.entries_read.inc();
-            match inner.journal.slots.read(&position, bytes, crc) {
+            let slots = &inner.journal.slots;
+            let read = match large {
+                None => slots.read(&position, bytes, crc),
+                Some(large) => slots
+                    .read(&position, large.record_bytes(bytes), crc)
+                    .and_then(|payload| large.join(&payload, &inner.files)),
+            };
+            match read {
                 Ok(payload) => {
                     let at = LogPosition { term, index };
                     return Ok(Some((LogEntry { at, payload }, bytes as usize)));
@@ -430,14 +449,23 @@ impl StoredReplica {
         }
     }
 
-    /// Rewrites the entries in frames before LSN `cutoff` at the head of the journal, so that those frames can be
-    /// released.
-    pub(super) fn move_entries(self: &Arc<Self>, inner: &Inner, cutoff: u64) -> io::Result<()> {
+    /// Returns the large body that the batch with the stamped `header` came from, if there is one.
+    pub(super) fn large_body(&self, partition: PartitionId, header: &Header) -> Option<Arc<LargeBody>> {
+        let log = self.log.lock();
+        log.get(header.raft_index)?.large.as_ref()?.take(partition, header.body_len() as u32, header.body_crc)
+    }
+
+    /// Rewrites the selected entries whole at the head of the journal, so that their frames and body files can be released.
+    /// `is_selected` gets each entry with its index.
+    pub(super) fn move_entries(
+        self: &Arc<Self>,
+        inner: &Inner,
+        mut is_selected: impl FnMut(u64, &Entry) -> bool,
+    ) -> io::Result<()> {
         let old: Vec<(u64, u64)> = {
             let log = self.log.lock();
-            let is_old = |entry: &Entry| entry.position.as_ref().is_some_and(|place| place.lsn < cutoff);
-            let entries = (log.first()..).zip(&log.entries);
-            entries.filter(|(_, entry)| is_old(entry)).map(|(index, entry)| (index, entry.serial)).collect()
+            let entries = (log.first()..).zip(&log.entries).filter(|(index, entry)| is_selected(*index, entry));
+            entries.map(|(index, entry)| (index, entry.serial)).collect()
         };
         for (index, serial) in old {
             let Some((entry, _)) = self.read_one(inner, index, None)? else { continue };
@@ -447,7 +475,7 @@ impl StoredReplica {
             }
             inner.metrics.entries_moved.inc();
             let record = Record::with(Kind::Entry, self.id.0, index, entry.at.term, entry.payload);
-            drop(inner.journal.push(Item { group: Some(Arc::clone(self)), records: vec![record], serial, done: None }));
+            drop(inner.journal.push(Item { group: Some(Arc::clone(self)), serial, ..Item::of(record) }));
         }
         Ok(())
     }

@@ -234,7 +234,12 @@ impl Inner {
             }
             let records = vec![Record::bare(Kind::Delete, 0, id.0, 0, 0)];
             let done = Box::new(move |result| drop(done.send(result)));
-            drop(self.journal.push(Item { group: Some(Arc::clone(&group)), records, serial: 0, done: Some(done) }));
+            drop(self.journal.push(Item {
+                group: Some(Arc::clone(&group)),
+                records,
+                done: Some(done),
+                ..Item::default()
+            }));
         }
         written.await.unwrap_or_else(|_| Err(io::ErrorKind::BrokenPipe.into()))?;
         let mut counts = self.checkpoints.lock();

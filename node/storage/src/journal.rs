@@ -15,7 +15,8 @@ use weft_host::Stage;
 use super::frame::{Encoder, JournalPosition, Kind, Record, frame_bytes, payload_start};
 use super::group::StoredReplica;
 use super::slots::{Slots, Target};
-use super::{Inner, WriteCallback, level, space};
+use super::split_entry::EntryBodies;
+use super::{Inner, WriteCallback, level, space, write_once};
 
 /// The size up to which items are added to a frame, further limited to half a journal file. One item may exceed it.
 const FRAME_BYTES_TARGET: usize = 4 << 20;
@@ -25,13 +26,23 @@ const HANG_CHECKS: u32 = 8;
 const SEAL_AFTER: Duration = Duration::from_secs(1);
 
 /// Records that are written atomically in one frame and share one callback.
+#[derive(Default)]
 pub(super) struct Item {
     /// The group of the records, or `None` for a seal or a barrier.
     pub(super) group: Option<Arc<StoredReplica>>,
     pub(super) records: Vec<(Record, Bytes)>,
     /// The serial of the first `Entry` record. The others have consecutive serials.
     pub(super) serial: u64,
+    /// The entries that have large bodies, each with its index in `records`.
+    pub(super) large: Vec<(usize, Arc<EntryBodies>)>,
     pub(super) done: Option<WriteCallback>,
+}
+
+impl Item {
+    /// An item with one record, and without a group or a callback.
+    pub(super) fn of(record: (Record, Bytes)) -> Item {
+        Item { records: vec![record], ..Item::default() }
+    }
 }
 
 /// The queue in front of the journal's files.
@@ -115,7 +126,7 @@ impl Journal {
     ) -> io::Result<()> {
         let (done, written) = tokio::sync::oneshot::channel();
         let done: WriteCallback = Box::new(move |result| drop(done.send(result)));
-        drop(self.push(Item { group, records, serial: 0, done: Some(done) }));
+        drop(self.push(Item { group, records, done: Some(done), ..Item::default() }));
         written.await.unwrap_or_else(|_| Err(io::ErrorKind::BrokenPipe.into()))
     }
 
@@ -164,7 +175,7 @@ impl Journal {
             let committed = if whole { std::mem::take(&mut queue.committed) } else { BTreeMap::new() };
             let committed = committed.into_values().map(|(group, at)| {
                 let record = Record::bare(Kind::Committed, 0, group.id.0, at.index, at.term);
-                Item { group: Some(group), records: vec![record], serial: 0, done: None }
+                Item { group: Some(group), ..Item::of(record) }
             });
             let before = items.len();
             items.extend(committed);
@@ -203,7 +214,7 @@ impl Writer {
 pub(super) async fn run(inner: Arc<Inner>, prev_crc: u32, lock: Arc<dyn Send + Sync>) {
     let mut writer = Writer { encoder: Encoder::default(), prev_crc, sealed: true };
     loop {
-        let Some(batch) = inner.journal.gather() else {
+        let Some(mut batch) = inner.journal.gather() else {
             if inner.journal.queue.lock().closed {
                 break;
             }
@@ -213,7 +224,7 @@ pub(super) async fn run(inner: Arc<Inner>, prev_crc: u32, lock: Arc<dyn Send + S
                 inner.journal.wake.notified().await;
             } else if idle.await.is_err() {
                 let seal = Record::bare(Kind::Seal, 0, 0, 0, 0);
-                drop(inner.journal.push(Item { group: None, records: vec![seal], serial: 0, done: None }));
+                drop(inner.journal.push(Item::of(seal)));
             }
             continue;
         };
@@ -226,6 +237,8 @@ pub(super) async fn run(inner: Arc<Inner>, prev_crc: u32, lock: Arc<dyn Send + S
             record_level(&inner).await;
         }
         let started = Instant::now();
+        *inner.journal.writing_since.lock() = Some(started);
+        let body_bytes = store_bodies(&inner, &mut batch).await;
         let (back, batch, (target, bytes)) = write(&inner, writer, batch).await;
         writer = back;
         writer.sealed = batch.items.iter().all(|item| item.group.is_none());
@@ -239,7 +252,7 @@ pub(super) async fn run(inner: Arc<Inner>, prev_crc: u32, lock: Arc<dyn Send + S
             queue.durable_lsn = batch.lsn;
         }
         if !writer.sealed {
-            inner.frame_written(bytes);
+            inner.frame_written(bytes + body_bytes);
         }
         finish(batch.items);
     }
@@ -247,6 +260,17 @@ pub(super) async fn run(inner: Arc<Inner>, prev_crc: u32, lock: Arc<dyn Send + S
     drop((writer, lock));
     inner.closed.notify_one();
     std::future::pending::<()>().await;
+}
+
+/// Moves the batch's large bodies to body files, and returns their total size.
+async fn store_bodies(inner: &Arc<Inner>, batch: &mut Batch) -> u64 {
+    if batch.items.iter().all(|item| item.large.is_empty()) {
+        return 0;
+    }
+    let bytes = write_once::store_bodies(inner, &mut batch.items, batch.lsn).await;
+    inner.metrics.body_bytes.inc_by(bytes);
+    batch.payload_bytes = batch.items.iter().flat_map(|item| &item.records).map(|(_, payload)| payload.len()).sum();
+    bytes
 }
 
 /// Records the required feature level, with the same handling of failures as [`write`].
@@ -265,7 +289,6 @@ async fn record_level(inner: &Arc<Inner>) {
 /// aborts the process.
 async fn write(inner: &Arc<Inner>, mut writer: Writer, mut batch: Batch) -> (Writer, Batch, (Target, u64)) {
     let mut blocked = false;
-    *inner.journal.writing_since.lock() = Some(Instant::now());
     loop {
         let work = {
             let inner = Arc::clone(inner);
@@ -302,7 +325,7 @@ async fn write(inner: &Arc<Inner>, mut writer: Writer, mut batch: Batch) -> (Wri
 
 /// Waits for disk work, and aborts the process if it takes longer than `storage.hang_after`. The wait is divided into
 /// [`HANG_CHECKS`] intervals, so a pause of the whole process (SIGSTOP, a suspended host) uses up at most one.
-async fn abort_if_hung<T>(inner: &Inner, work: impl Future<Output = T>) -> T {
+pub(super) async fn abort_if_hung<T>(inner: &Inner, work: impl Future<Output = T>) -> T {
     let hang_after = inner.config.hang_after;
     let mut work = std::pin::pin!(work);
     for _ in 0..HANG_CHECKS {
@@ -321,10 +344,10 @@ fn record_positions(batch: &Batch, target: &Target) {
         let mut serial = item.serial;
         let mut log = None;
         for (record, _) in &item.records {
-            if record.kind == Kind::Entry {
+            if matches!(record.kind, Kind::Entry | Kind::SplitEntry) {
                 let log = log.get_or_insert_with(|| group.log.lock());
                 log.set_position(
-                    record.index,
+                    record,
                     serial,
                     JournalPosition { slot: target.slot, frame: target.at, at, lsn: batch.lsn },
                 );

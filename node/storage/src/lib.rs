@@ -10,8 +10,9 @@
 //! 1. **Write.** A change to a log takes effect in memory and is queued under the log's lock, so the journal has the
 //!    same order as the log. The journal task writes the queued records of all groups as one frame, syncs it, and only
 //!    then calls their [`WriteCallback`]s. Each frame has a log sequence number (LSN) and the previous frame's CRC.
+//!    The bodies of large batches are first synced to body files, and the frame only refers to them.
 //! 2. **Apply.** Applied batches are appended to segments without a sync. Until a checkpoint covers them, the journal
-//!    holds their only durable copy.
+//!    holds their only durable copy. A segment refers to a body in a body file instead of copying it.
 //! 3. **Checkpoint.** The checkpoint task notes the next LSN, freezes each replica's state together with its segment
 //!    lengths, and waits until all queued records are durable. It then syncs the segments and writes the state files,
 //!    MANIFEST and CURRENT, in that order. The manifest records the floor: the first frame that recovery needs. Only
@@ -26,12 +27,14 @@
 //! # Invariants
 //!
 //! - A log is never purged past its last durable checkpoint.
-//! - A segment or state file is deleted only when neither of the last two manifests refers to it.
+//! - A segment or state file is deleted only when neither of the last two manifests refers to it. A body file is
+//!   deleted after its segment, once the removal of all log entries that refer to it is durable.
 //! - Data read from disk is returned as entries or batches only if its CRC matches. A fenced group accepts no log reads
 //!   or writes.
 //! - A failed sync of the journal or a checkpoint aborts the process, because the contents of the disk are then
 //!   unknown. A write that fails for lack of space or file descriptors ([`is_full`]) can be retried.
 
+mod body_files;
 mod checkpoint;
 mod config;
 mod dump;
@@ -52,13 +55,16 @@ mod scan;
 mod scrub;
 mod segment;
 mod segment_index;
+mod segment_layout;
 mod segments;
 mod slots;
 mod space;
+mod split_entry;
 mod staging;
 mod starts;
 #[cfg(test)]
 mod tests;
+mod write_once;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -82,7 +88,7 @@ pub use staging::Staging;
 use group::StoredReplica;
 use inner::Inner;
 pub use segments::Extents;
-use segments::ShardFiles;
+use segments::{FlushScope, ShardFiles};
 use weft_host::{Host, Tasks};
 
 /// Reports that a write is durable, or that it never will be. Called at most once: by the journal task, or on the
@@ -157,6 +163,14 @@ pub trait Checkpointed: Send + Sync + 'static {
     /// already free.
     fn is_read(&self) -> bool {
         true
+    }
+    /// Returns the bodies of the batches that applying the log entry `entry` is likely to store, as slices of `entry` in
+    /// ascending order. Large ones are then written only once.
+    ///
+    /// A stored batch is matched with these bodies by its log index, partition, size and CRC. If the entry can store a
+    /// batch from another source, the result must be empty.
+    fn batch_bodies(&self, _entry: &Bytes) -> Vec<(PartitionId, Bytes)> {
+        Vec::new()
     }
 }
 
@@ -463,7 +477,7 @@ impl Segments {
     /// # Errors
     /// `InvalidData` if header, body and `base` do not match, or if `base` is not the partition's end.
     pub fn append(&self, partition: PartitionId, base: Offset, header: Bytes, body: Bytes) -> io::Result<()> {
-        self.files()?.append(partition, base, (header, body), false)
+        self.store(partition, base, (header, body), false, segments::Gaps::Rejected)
     }
 
     /// Like `append`, but starts a new segment even if the last one is not full.
@@ -477,7 +491,7 @@ impl Segments {
         header: Bytes,
         body: Bytes,
     ) -> io::Result<()> {
-        self.files()?.append(partition, base, (header, body), true)
+        self.store(partition, base, (header, body), true, segments::Gaps::Rejected)
     }
 
     /// Whether at least 128 KiB are buffered. Smaller amounts are written by the next checkpoint at the latest.
@@ -490,7 +504,16 @@ impl Segments {
     /// # Errors
     /// A disk error. If [`is_full`] is true for it, nothing is lost and the next call retries.
     pub async fn flush(&self) -> io::Result<()> {
-        self.run(|files| weft_host::Stage::Segments.run(|| files.flush())).await
+        self.run(|files| weft_host::Stage::Segments.run(|| files.flush(FlushScope::All))).await
+    }
+
+    /// Like `flush`, but a large batch whose log entry is still being written stays buffered, with those after it, so
+    /// that its body is not written a second time.
+    ///
+    /// # Errors
+    /// See `flush`.
+    pub async fn flush_ready(&self) -> io::Result<()> {
+        self.run(|files| weft_host::Stage::Segments.run(|| files.flush(FlushScope::Ready))).await
     }
 
     /// Reads batches in order, starting with the one that contains `from`, up to `bytes_max` but at least one. The

@@ -14,6 +14,8 @@ const MANIFEST_MAGIC: &Magic = b"WEFTMANI";
 const CURRENT_MAGIC: &Magic = b"WEFTCURR";
 const META_MAGIC: &Magic = b"WEFTMETA";
 const VERSION: u32 = 1;
+/// The version of a state file whose segments have body files. The `bodies` of all its files follow the content of version 1.
+const META_VERSION_WITH_BODIES: u32 = 2;
 
 /// A reference to a group's state file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,9 +48,28 @@ pub(super) struct FileRecord {
     pub(super) crc: u32,
     /// The offset after its last event.
     pub(super) end: u64,
+    /// Set if the file refers to a body file. `bytes` and `crc` then include the bodies, and not the references.
+    #[serde(skip)]
+    pub(super) bodies: Option<BodiesRecord>,
+}
+
+/// A segment's use of a body file, as recorded in a checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct BodiesRecord {
+    /// The body file's ID.
+    pub(super) file: u64,
+    /// The body file has at least this size.
+    pub(super) body_bytes: u64,
+    /// The size of the segment's own file.
+    pub(super) stored_bytes: u64,
 }
 
 impl FileRecord {
+    /// The size of the segment's own file.
+    pub(super) fn stored_bytes(&self) -> u64 {
+        self.bodies.map_or(self.bytes, |bodies| bodies.stored_bytes)
+    }
+
     pub(super) fn partition(&self) -> PartitionId {
         PartitionId { topic: TopicId(self.topic), index: self.index }
     }
@@ -132,7 +153,11 @@ pub(super) fn meta_number(name: &Path) -> Option<u64> {
 
 /// Writes a group's state file; durable on return.
 pub(super) fn write_meta(disk: &dyn Disk, group_dir: &Path, number: u64, meta: &Meta) -> io::Result<MetaRef> {
-    let bytes = envelope::seal(META_MAGIC, VERSION, meta)?;
+    let bodies: Vec<_> = meta.files.iter().map(|file| file.bodies).collect();
+    let bytes = match bodies.iter().any(Option::is_some) {
+        true => envelope::seal(META_MAGIC, META_VERSION_WITH_BODIES, &(meta, bodies))?,
+        false => envelope::seal(META_MAGIC, VERSION, meta)?,
+    };
     envelope::replace(disk, &meta_path(group_dir, number), &bytes)?;
     Ok(MetaRef { number, term: meta.term, index: meta.index, crc: crc32c::crc32c(&bytes) })
 }
@@ -144,7 +169,13 @@ pub(super) fn read_meta(disk: &dyn Disk, group_dir: &Path, which: &MetaRef) -> i
     if crc32c::crc32c(&bytes) != which.crc {
         return Err(envelope::invalid(format!("{} is corrupt: its CRC does not match", path.display())));
     }
-    envelope::unseal(&path, META_MAGIC, VERSION, &bytes)
+    if envelope::version(META_MAGIC, &bytes) != Some(META_VERSION_WITH_BODIES) {
+        return envelope::unseal(&path, META_MAGIC, VERSION, &bytes);
+    }
+    let (mut meta, bodies): (Meta, Vec<Option<BodiesRecord>>) =
+        envelope::unseal(&path, META_MAGIC, META_VERSION_WITH_BODIES, &bytes)?;
+    meta.files.iter_mut().zip(bodies).for_each(|(file, bodies)| file.bodies = bodies);
+    Ok(meta)
 }
 
 fn manifest_path(dir: &Path, number: u64) -> PathBuf {

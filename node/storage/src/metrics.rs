@@ -12,6 +12,8 @@ pub struct Metrics {
     pub frames: Counter,
     /// Journal bytes written, stamps and padding included.
     pub frame_bytes: Counter,
+    /// Bytes of large batches written to body files instead of the journal.
+    pub body_bytes: Counter,
     /// Seconds that a frame took to write and sync.
     pub frame_seconds: Histogram,
     /// Bytes queued for the next frame.
@@ -50,6 +52,7 @@ impl Default for Metrics {
         Metrics {
             frames: Counter::default(),
             frame_bytes: Counter::default(),
+            body_bytes: Counter::default(),
             frame_seconds: seconds(),
             queue_bytes: Gauge::default(),
             checkpoint_seconds: seconds(),
@@ -81,6 +84,11 @@ impl Metrics {
             "weft_storage_frame_bytes",
             "Bytes written to the journal, including stamps and padding",
             self.frame_bytes.clone(),
+        );
+        registry.register(
+            "weft_storage_body_bytes",
+            "Bytes of large batches that were written to their partition's files instead of the journal",
+            self.body_bytes.clone(),
         );
         registry.register(
             "weft_storage_frame_seconds",

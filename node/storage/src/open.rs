@@ -5,18 +5,20 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use weft_cluster_base::ids::{Offset, RaftGroup};
+use weft_cluster_base::ids::RaftGroup;
 
+use super::body_files::{BodyFile, body_path};
 use super::envelope;
 use super::files::Files;
 use super::group::{Log, StoredReplica};
 use super::identity::{self, Identity};
 use super::meta::{group_dir, meta_number};
 use super::recovery::{self, GENERATION_SHIFT, LoadedDirectory, LoadedGroup};
-use super::segment::{Extent, Segment};
+use super::segment::Segment;
 use super::segments::ShardFiles;
 use super::slots::{Slot, Slots, file_name};
 use super::space::{self, Space};
+use super::split_entry::{EntryBodies, LargeBody};
 use super::{RecoveredGroup, StorageConfig};
 use weft_host::{Disk, Host, OpenMode};
 
@@ -86,7 +88,8 @@ pub(super) fn open(
             fenced: found.fenced.clone(),
         });
         let replica = found.replica;
-        groups.insert(id, StoredReplica::new(group, replica, shard, log_of(found)));
+        let log = log_of(found, &shard);
+        groups.insert(id, StoredReplica::new(group, replica, shard, log));
     }
     let lost = record_frame_loss(&**disk, dir, &loaded)?;
     if loaded.problems.is_empty() {
@@ -137,35 +140,64 @@ fn open_slots(disk: &Arc<dyn Disk>, journal: &Path, loaded: &LoadedDirectory) ->
     loaded.scan.slots.iter().map(open).collect()
 }
 
-fn log_of(found: LoadedGroup) -> Log {
+fn log_of(found: LoadedGroup, shard: &ShardFiles) -> Log {
     let mut log = Log::default();
     (log.purged, log.vote, log.committed) = (found.purged, found.vote, found.committed);
     log.checkpoint = found.checkpoint;
     // The log of a fenced group may have gaps and must not be used.
     if found.fenced.is_none() {
         for (_, entry) in found.entries {
-            log.push(entry.term, entry.bytes, entry.crc, Some(entry.position), None);
+            let bodies = entry.bodies.iter().map(|row| {
+                LargeBody::restore(row, shard.bodies.get(row.partition, row.file).expect("`repair` has opened it"))
+            });
+            let large = (!entry.bodies.is_empty()).then(|| Arc::new(EntryBodies(bodies.collect())));
+            log.push(entry.term, entry.bytes, entry.crc, Some(entry.position), None, large);
         }
     }
     log.fenced = found.fenced;
     log
 }
 
-/// Truncates segments to their checkpointed lengths and deletes files that the checkpoint does not list. Raft recreates
-/// that data from the log.
+/// Registers the body files that the checkpoint or the log refers to, and returns their paths.
+fn open_body_files(disk: &dyn Disk, shard: &ShardFiles, found: &LoadedGroup) -> io::Result<BTreeSet<PathBuf>> {
+    let applied = found.checkpoint.as_ref().map(|checkpoint| checkpoint.index);
+    let segments = found.meta.iter().flat_map(|meta| &meta.files);
+    let of_segments = segments.filter_map(|segment| Some((segment.partition(), segment.bodies?.file, true)));
+    let of_entries = found.entries.iter().flat_map(|(index, entry)| {
+        entry.bodies.iter().map(move |row| (row.partition, row.file, Some(*index) <= applied))
+    });
+    let mut paths = BTreeSet::new();
+    for (partition, id, is_applied) in of_segments.chain(of_entries) {
+        let path = body_path(&shard.dir, partition, id);
+        if !paths.contains(&path) {
+            let file = BodyFile::new(&shard.dir, partition, id, disk.open(&path, OpenMode::Read)?.len()?);
+            // Such a file belongs to a segment, or did. Another segment would keep its deleted events on disk.
+            if is_applied {
+                file.claim();
+            }
+            shard.bodies.insert(&file);
+            paths.insert(path);
+        }
+    }
+    Ok(paths)
+}
+
+/// Truncates segments to their checkpointed lengths and deletes files that neither the checkpoint nor the log refers to.
+/// Raft recreates that data from the log.
 fn repair(disk: &dyn Disk, shard: &Arc<ShardFiles>, found: &LoadedGroup, metas: &[u64]) -> io::Result<()> {
+    let mut kept = open_body_files(disk, shard, found)?;
     let mut segments = Vec::new();
     for file in found.meta.iter().flat_map(|meta| &meta.files) {
-        let extent = Extent { bytes: file.bytes, crc: file.crc, end: Offset(file.end) };
-        let segment = Segment::new(&shard.dir, file.partition(), Offset(file.base), file.version, extent);
+        let bodies = file.bodies.and_then(|bodies| shard.bodies.get(file.partition(), bodies.file));
+        let segment = Segment::open(&shard.dir, file, bodies);
         let open = disk.open(&segment.path, OpenMode::Write)?;
-        if open.len()? > file.bytes {
-            open.set_len(file.bytes)?;
+        if open.len()? > file.stored_bytes() {
+            open.set_len(file.stored_bytes())?;
             open.sync_data()?;
         }
         segments.push(segment);
     }
-    let kept: BTreeSet<PathBuf> = segments.iter().map(|segment| segment.path.clone()).collect();
+    kept.extend(segments.iter().map(|segment| segment.path.clone()));
     shard.switch(segments);
     if !disk.exists(&shard.dir) {
         return Ok(());

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use bytes::Bytes;
 use weft_cluster_base::ids::{LogPosition, Offset, RaftGroup};
 
 use super::StoredVote;
-use super::frame::{Frame, JournalPosition, Kind, Record, SOME, VOTE_COMMITTED, VOTED_FOR};
+use super::body_files::body_path;
+use super::frame::{Frame, JournalPosition, Kind, Record, RecordPayload, SOME, VOTE_COMMITTED, VOTED_FOR};
 use super::meta::{self, GroupRecord, Manifest, Meta, MetaRef, Switch};
 use super::scan::{self, Scan, ScannedFrame};
+use super::split_entry::BodyRow;
 use weft_host::{Disk, OpenMode};
 
 /// A generation's LSNs start at `generation << GENERATION_SHIFT`, so the LSN of a torn frame is never reused.
@@ -23,6 +24,8 @@ pub(super) struct LoadedEntry {
     pub(super) position: JournalPosition,
     pub(super) bytes: u32,
     pub(super) crc: u32,
+    /// The bodies that are in body files.
+    pub(super) bodies: Vec<BodyRow>,
 }
 
 /// A Raft group's recovered state.
@@ -134,7 +137,7 @@ impl LoadedDirectory {
         }
     }
 
-    fn record(&mut self, record: &Record, position: JournalPosition, payload: Option<&Bytes>) {
+    fn record(&mut self, record: &Record, position: JournalPosition, payload: Option<&RecordPayload>) {
         let at = LogPosition { term: record.term, index: record.index };
         match record.kind {
             Kind::Seal => return,
@@ -162,8 +165,13 @@ impl LoadedDirectory {
         // Frames older than the manifest may have records of groups that were deleted since.
         let Some(group) = self.groups.get_mut(&record.group) else { return };
         match record.kind {
-            Kind::Entry => {
-                let entry = LoadedEntry { term: record.term, position, bytes: record.bytes, crc: record.crc };
+            Kind::Entry | Kind::SplitEntry => {
+                let (bodies, bytes) = match (record.kind, payload) {
+                    (Kind::Entry, _) => (Vec::new(), record.bytes),
+                    (_, Some(RecordPayload::Table(rows, bytes))) => (rows.clone(), *bytes),
+                    _ => return group.fence("a SplitEntry record cannot be read"),
+                };
+                let entry = LoadedEntry { term: record.term, position, bytes, crc: record.crc, bodies };
                 group.entries.insert(record.index, entry);
             }
             Kind::Vote => {
@@ -179,8 +187,10 @@ impl LoadedDirectory {
                 drop(group.entries.split_off(&end));
             }
             Kind::Purge => group.purge(at),
-            Kind::Install => match payload.map(|payload| postcard::from_bytes::<Switch>(payload)) {
-                Some(Ok(switch)) => group.install(at, switch.meta),
+            Kind::Install => match payload {
+                Some(RecordPayload::Bytes(bytes)) if let Ok(switch) = postcard::from_bytes::<Switch>(bytes) => {
+                    group.install(at, switch.meta);
+                }
                 _ => group.fence("an Install record cannot be read"),
             },
             Kind::Seal | Kind::Delete | Kind::Create => {}
@@ -240,6 +250,13 @@ impl LoadedGroup {
             self.fence("the log is purged past the last state that can be read");
         }
         let replica_dir = meta::group_dir(dir, RaftGroup(id), self.replica);
+        let verify = |row: &BodyRow| {
+            row.read(&body_path(&replica_dir, row.partition, row.file), |path| disk.open(path, OpenMode::Read))
+                .map(drop)
+        };
+        if let Err(error) = self.entries.values().flat_map(|entry| &entry.bodies).try_for_each(verify) {
+            self.fence(&error.to_string());
+        }
         let Some(checkpoint) = self.checkpoint.clone() else { return };
         match meta::read_meta(disk, &replica_dir, &checkpoint) {
             Ok(meta) => self.meta = Some(meta),
@@ -248,15 +265,21 @@ impl LoadedGroup {
         let files = self.meta.as_ref().map(|meta| meta.files.clone()).unwrap_or_default();
         for file in files {
             let path = super::segment::segment_path(&replica_dir, file.partition(), Offset(file.base), file.version);
-            match disk.open(&path, OpenMode::Read).and_then(|open| open.len()) {
-                Ok(bytes) if bytes >= file.bytes => {}
-                Ok(bytes) => self.fence(&format!(
-                    "{} has {bytes} bytes, but its checkpoint specifies {}",
-                    path.display(),
-                    file.bytes
-                )),
-                Err(error) => self.fence(&error.to_string()),
+            self.require_length(disk, &path, file.stored_bytes());
+            if let Some(bodies) = file.bodies {
+                self.require_length(disk, &body_path(&replica_dir, file.partition(), bodies.file), bodies.body_bytes);
             }
+        }
+    }
+
+    /// Fences the group unless the file exists and has at least `bytes_min` bytes.
+    fn require_length(&mut self, disk: &dyn Disk, path: &Path, bytes_min: u64) {
+        match disk.open(path, OpenMode::Read).and_then(|open| open.len()) {
+            Ok(bytes) if bytes >= bytes_min => {}
+            Ok(bytes) => {
+                self.fence(&format!("{} has {bytes} bytes, but its checkpoint specifies {bytes_min}", path.display()));
+            }
+            Err(error) => self.fence(&error.to_string()),
         }
     }
 }

@@ -16,7 +16,7 @@ use weft_cluster_base::ids::{Offset, PartitionId};
 
 use super::envelope::invalid;
 use super::segment::{Extent, Segment};
-use super::segments::ShardFiles;
+use super::segments::{FlushScope, ShardFiles};
 use super::{Inner, Segments};
 
 /// The number of bytes read, written and synced per step.
@@ -158,7 +158,7 @@ impl Draft {
             if self.files.files.space.is_below_reserve() {
                 return Err(self.files.files.space.reserve_error());
             }
-            self.new.flush(&self.files)?;
+            self.new.flush(&self.files, FlushScope::All)?;
             self.new.sync(&self.files.files)?;
         }
         Ok(Some(bytes))
@@ -175,7 +175,7 @@ impl Draft {
             let header = Header::read(&part).map_err(corrupt)?;
             let head = part.slice(..HEADER_BYTES);
             let body = part.slice(HEADER_BYTES..);
-            self.new.append(Offset(header.base_offset), head, body, &header);
+            self.new.append(Offset(header.base_offset), head, body, &header, None);
         }
         Ok(())
     }

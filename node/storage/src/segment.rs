@@ -11,18 +11,20 @@ use bytes::Bytes;
 use weft_batch::{HEADER_BYTES, Header};
 
 use super::SegmentInfo;
+use super::body_files::BodyFile;
 use super::envelope::invalid;
 use super::files::Files;
 use super::meta::FileRecord;
 use super::segment_index::{INDEX_EVERY_BYTES, SegmentIndex};
-use super::segments::ShardFiles;
+use super::segment_layout::{Reference, SegmentLayout};
+use super::segments::{FlushScope, ShardFiles};
 use super::space::sync_error;
-use weft_host::DiskFile;
+use super::split_entry::LargeBody;
 
 /// For smaller bodies the CRC is recomputed rather than combined: combining takes 8 us, recomputing 5 us per 128 KiB.
 const COMBINE_BYTES_MIN: usize = 256 << 10;
 /// Files whose headers are scanned are read in pieces of this size.
-const SCAN_BYTES: usize = 256 << 10;
+pub(super) const SCAN_BYTES: usize = 256 << 10;
 /// Evicting fewer bytes from the page cache is not worth a system call.
 const EVICT_BYTES_MIN: u64 = 256 << 10;
 
@@ -32,7 +34,19 @@ pub(super) struct Segment {
     pub(super) base: Offset,
     pub(super) version: u64,
     pub(super) path: PathBuf,
+    pub(super) layout: SegmentLayout,
     state: Mutex<SegmentState>,
+}
+
+/// A batch in a segment's write buffer.
+#[derive(Clone)]
+struct BufferedBatch {
+    header: Bytes,
+    body: Bytes,
+    /// The body's copy in a body file, which may still be in progress.
+    large: Option<Arc<LargeBody>>,
+    /// The segment up to and including this batch.
+    extent: Extent,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -56,8 +70,8 @@ struct SegmentState {
     all: Extent,
     /// The part that is in the file.
     written: Extent,
-    /// The write buffer: the header and body of each batch after `written`.
-    pending: Vec<(Bytes, Bytes)>,
+    /// The write buffer: the batches after `written`.
+    pending: Vec<BufferedBatch>,
     /// Whether the file has unsynced bytes.
     dirty: bool,
     /// The length of the prefix that was evicted from the page cache.
@@ -68,24 +82,47 @@ struct SegmentState {
     index: Option<SegmentIndex>,
 }
 
+pub(super) fn partition_dir(dir: &Path, partition: PartitionId) -> PathBuf {
+    dir.join(format!("t{}-p{}", partition.topic.0, partition.index))
+}
+
 pub(super) fn segment_path(dir: &Path, partition: PartitionId, base: Offset, version: u64) -> PathBuf {
-    let partition_dir = dir.join(format!("t{}-p{}", partition.topic.0, partition.index));
+    let partition_dir = partition_dir(dir, partition);
     match version {
         0 => partition_dir.join(format!("{:020}.seg", base.0)),
         _ => partition_dir.join(format!("{:020}.v{version}.seg", base.0)),
     }
 }
 
-fn damaged(path: &Path, at: u64, error: impl std::fmt::Display) -> io::Error {
+pub(super) fn damaged(path: &Path, at: u64, error: impl std::fmt::Display) -> io::Error {
     invalid(format!("{} is corrupt at byte {at}: {error}", path.display()))
 }
 
 impl Segment {
     pub(super) fn new(dir: &Path, partition: PartitionId, base: Offset, version: u64, extent: Extent) -> Arc<Segment> {
+        Segment::with_layout(dir, partition, base, version, extent, SegmentLayout::default())
+    }
+
+    /// Returns the segment that a checkpoint recorded. `bodies` is the body file that the record names.
+    pub(super) fn open(dir: &Path, record: &FileRecord, bodies: Option<Arc<BodyFile>>) -> Arc<Segment> {
+        let extent = Extent { bytes: record.bytes, crc: record.crc, end: Offset(record.end) };
+        let layout = record.bodies.zip(bodies).map(|(bodies, file)| SegmentLayout::open(record.bytes, bodies, file));
+        let base = Offset(record.base);
+        Segment::with_layout(dir, record.partition(), base, record.version, extent, layout.unwrap_or_default())
+    }
+
+    fn with_layout(
+        dir: &Path,
+        partition: PartitionId,
+        base: Offset,
+        version: u64,
+        extent: Extent,
+        layout: SegmentLayout,
+    ) -> Arc<Segment> {
         let index = (extent.bytes == 0).then(SegmentIndex::default);
         let state = SegmentState { all: extent, written: extent, index, ..SegmentState::default() };
         let path = segment_path(dir, partition, base, version);
-        Arc::new(Segment { partition, base, version, path, state: Mutex::new(state) })
+        Arc::new(Segment { partition, base, version, path, layout, state: Mutex::new(state) })
     }
 
     pub(super) fn written(&self) -> Extent {
@@ -97,9 +134,19 @@ impl Segment {
     }
 
     /// Returns the written extent and the buffered batches after it.
-    fn parts(&self) -> (Extent, Vec<(Bytes, Bytes)>) {
+    fn parts(&self) -> (Extent, Vec<BufferedBatch>) {
         let state = self.state.lock();
         (state.written, state.pending.clone())
+    }
+
+    /// Reads `bytes` bytes of the written part from position `at`.
+    pub(super) fn read_at(&self, files: &Files, bytes: usize, at: u64) -> io::Result<Bytes> {
+        self.layout.read(&self.path, &|path| files.open(path), bytes, at)
+    }
+
+    /// The size of the file that holds the segment's first `bytes` bytes.
+    fn stored_bytes(&self, bytes: u64) -> u64 {
+        self.layout.record(bytes).map_or(bytes, |record| record.stored_bytes)
     }
 
     /// Syncs the written part.
@@ -112,7 +159,10 @@ impl Segment {
         let bytes = self.written().bytes;
         self.sync(files)?;
         if bytes >= self.state.lock().evicted + EVICT_BYTES_MIN {
-            files.open(&self.path)?.evict(bytes);
+            files.open(&self.path)?.evict(self.stored_bytes(bytes));
+            if let Some(bodies) = self.layout.body_file() {
+                files.open(&bodies.path)?.evict(bodies.bytes());
+            }
             self.state.lock().evicted = bytes;
         }
         Ok(())
@@ -158,10 +208,18 @@ impl Segment {
             bytes: extent.bytes,
             crc: extent.crc,
             end: extent.end.0,
+            bodies: self.layout.record(extent.bytes),
         }
     }
 
-    pub(super) fn append(&self, base: Offset, header: Bytes, body: Bytes, stamped: &Header) {
+    pub(super) fn append(
+        &self,
+        base: Offset,
+        header: Bytes,
+        body: Bytes,
+        stamped: &Header,
+        large: Option<Arc<LargeBody>>,
+    ) {
         let mut state = self.state.lock();
         assert!(state.all.end <= base, "offsets in a segment must increase");
         let at = state.all.bytes;
@@ -175,35 +233,66 @@ impl Segment {
         };
         state.all.bytes += (header.len() + body.len()) as u64;
         state.all.end = Offset(base.0 + u64::from(stamped.count));
-        state.pending.push((header, body));
+        let extent = state.all;
+        state.pending.push(BufferedBatch { header, body, large, extent });
     }
 
-    /// Writes the buffered batches with one call. They stay buffered until the write succeeds, because readers need
-    /// them and because the next flush retries at the same position after a full disk.
-    pub(super) fn flush(&self, shard: &ShardFiles) -> io::Result<()> {
-        let (from, batches, to) = {
-            let state = self.state.lock();
-            (state.written, state.pending.clone(), state.all)
-        };
-        if batches.is_empty() {
-            return Ok(());
+    /// Returns the written extent, the buffered batches in `scope`, and whether those are all. Only batches that get a
+    /// reference keep `large`. That decision is final, so a retry after a full disk writes the same bytes.
+    fn prepare_flush(&self, scope: FlushScope) -> (Extent, Vec<BufferedBatch>, bool) {
+        let mut state = self.state.lock();
+        let mut count = 0;
+        for batch in &mut state.pending {
+            match batch.large.as_ref().map(|large| large.placement.get()) {
+                Some(None) if scope == FlushScope::Ready => break,
+                Some(Some(Some(placement))) if self.layout.accepts(placement) => {}
+                _ => batch.large = None,
+            }
+            count += 1;
         }
-        let slices: Vec<_> =
-            batches.iter().flat_map(|(header, body)| [IoSlice::new(header), IoSlice::new(body)]).collect();
-        let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
-        assert_eq!(from.bytes + bytes as u64, to.bytes, "the buffer must hold exactly the unwritten bytes");
-        shard.writable(self, from.bytes == 0)?.write_parts_at(&slices, from.bytes)?;
+        (state.written, state.pending[..count].to_vec(), count == state.pending.len())
+    }
+
+    /// Writes the buffered batches in `scope` with one call, and returns whether those were all. They stay buffered until
+    /// the write succeeds, because readers need them and because the next flush retries at the same position after a full
+    /// disk.
+    pub(super) fn flush(&self, shard: &ShardFiles, scope: FlushScope) -> io::Result<bool> {
+        let (from, batches, is_complete) = self.prepare_flush(scope);
+        let Some(to) = batches.last().map(|last| last.extent) else { return Ok(is_complete) };
+        let start = self.stored_bytes(from.bytes);
+        let mut stored_at = start;
+        let mut at = from.bytes;
+        let mut references = Vec::new();
+        let mut parts = Vec::with_capacity(batches.len());
+        for BufferedBatch { header, body, large, .. } in batches {
+            let body_bytes = body.len() as u64;
+            let [first, second] = match large.as_ref().and_then(|large| large.placement.get()?.as_ref()) {
+                Some(placement) => {
+                    references.push(Reference { at, stored_at, body_bytes, position: placement.position });
+                    [Reference::encode(placement.file.id, placement.position), header]
+                }
+                None => [header, body],
+            };
+            stored_at += (first.len() + second.len()) as u64;
+            at += HEADER_BYTES as u64 + body_bytes;
+            parts.push([first, second]);
+        }
+        assert_eq!(at, to.bytes, "the buffer must hold exactly the unwritten bytes");
+
+        let slices: Vec<_> = parts.iter().flatten().map(|part| IoSlice::new(part)).collect();
+        shard.writable(self, from.bytes == 0)?.write_parts_at(&slices, start)?;
+        self.layout.extend(references);
         let mut state = self.state.lock();
         assert_eq!(state.written.bytes, from.bytes, "one flush at a time");
-        state.pending.drain(..batches.len());
+        state.pending.drain(..parts.len());
         (state.written, state.dirty) = (to, true);
-        Ok(())
+        Ok(is_complete)
     }
 
     /// Returns a position at or before the batch that contains `from`.
-    fn position_of(&self, file: &dyn DiskFile, from: Offset) -> io::Result<u64> {
+    fn position_of(&self, files: &Files, from: Offset) -> io::Result<u64> {
         let mut partial = SegmentIndex::default();
-        match self.load_index(file, &mut partial) {
+        match self.load_index(files, &mut partial) {
             // The batches before the corruption remain readable. A reader that reaches it gets the error.
             Err(error) if error.kind() != io::ErrorKind::InvalidData => Err(error),
             _ => Ok(self.state.lock().index.as_ref().unwrap_or(&partial).position_of(from)),
@@ -211,7 +300,7 @@ impl Segment {
     }
 
     /// Builds the index in `built` and installs it, unless the segment has one. After an error, `built` covers the batches before it.
-    fn load_index(&self, file: &dyn DiskFile, built: &mut SegmentIndex) -> io::Result<()> {
+    fn load_index(&self, files: &Files, built: &mut SegmentIndex) -> io::Result<()> {
         let mut position = 0;
         loop {
             let mut state = self.state.lock();
@@ -220,7 +309,7 @@ impl Segment {
             }
             let written = state.written.bytes;
             if position == written {
-                for (header, _) in &state.pending {
+                for BufferedBatch { header, .. } in &state.pending {
                     let header = Header::read(header).map_err(|error| damaged(&self.path, position, error))?;
                     built.push(&header, position);
                     position += u64::from(header.len);
@@ -231,7 +320,8 @@ impl Segment {
             drop(state);
 
             // The file can grow during the scan. The next round covers the rest.
-            scan(file, &self.path, position..written, |header, at| built.push(header, at))?;
+            let read = |bytes, at| self.read_at(files, bytes, at);
+            scan(read, &self.path, position..written, |header, at| built.push(header, at))?;
             position = written;
         }
     }
@@ -243,7 +333,7 @@ impl Segment {
 
     /// Reads the file's batch headers into the index, unless the segment has one.
     pub(super) fn build_index(&self, files: &Files) -> io::Result<()> {
-        self.load_index(&*files.open(&self.path)?, &mut SegmentIndex::default())
+        self.load_index(files, &mut SegmentIndex::default())
     }
 
     /// See `SegmentIndex::seek_time`. Without an index, any event may match.
@@ -295,11 +385,10 @@ impl Segment {
         budget: &mut usize,
         out: &mut Vec<Bytes>,
     ) -> io::Result<bool> {
-        let file = shard.files.open(&self.path)?;
-        let mut at = self.position_of(&*file, from)?;
+        let mut at = self.position_of(&shard.files, from)?;
         let mut want = (*budget).saturating_add(INDEX_EVERY_BYTES as usize);
         while at < end {
-            let piece = file.read_exact_at((end - at).min(want.max(HEADER_BYTES) as u64) as usize, at)?;
+            let piece = self.read_at(&shard.files, (end - at).min(want.max(HEADER_BYTES) as u64) as usize, at)?;
             let mut used = 0;
             while used < piece.len() {
                 let here = at + used as u64;
@@ -351,11 +440,7 @@ impl Segment {
         if at >= end {
             return Ok(None);
         }
-        let file = shard.files.open(&self.path)?;
-        let read = |bytes: u64| match file.read_exact_at(bytes.min(end - at) as usize, at) {
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(damaged(&self.path, at, error)),
-            read => read,
-        };
+        let read = |bytes: u64| self.read_at(&shard.files, bytes.min(end - at) as usize, at);
         let mut piece = read((bytes_max as u64).max(HEADER_BYTES as u64))?;
         let mut used = 0;
         while piece.len() - used >= HEADER_BYTES {
@@ -393,13 +478,8 @@ impl Segment {
 }
 
 /// Adds the buffered batches from offset `from` to `out`. Returns false once the budget is exhausted.
-fn take_pending(
-    pending: &[(Bytes, Bytes)],
-    from: Offset,
-    budget: &mut usize,
-    out: &mut Vec<Bytes>,
-) -> io::Result<bool> {
-    for (header, body) in pending {
+fn take_pending(pending: &[BufferedBatch], from: Offset, budget: &mut usize, out: &mut Vec<Bytes>) -> io::Result<bool> {
+    for BufferedBatch { header, body, .. } in pending {
         let stamped = Header::read(header).map_err(|error| invalid(format!("a buffered batch: {error}")))?;
         if stamped.end_offset() <= from.0 {
             continue;
@@ -421,9 +501,10 @@ fn take(batch: Bytes, budget: &mut usize, out: &mut Vec<Bytes>) -> bool {
     *budget > 0
 }
 
-/// Calls `each` with the header and position of every batch in a range of a file, which starts at a batch.
+/// Calls `each` with the header and position of every batch in a range of a segment, which starts at a batch. `read` takes
+/// a size and a position.
 pub(super) fn scan(
-    file: &dyn DiskFile,
+    read: impl Fn(usize, u64) -> io::Result<Bytes>,
     path: &Path,
     range: Range<u64>,
     mut each: impl FnMut(&Header, u64),
@@ -434,7 +515,7 @@ pub(super) fn scan(
     while at < bytes {
         if at < start || at + HEADER_BYTES as u64 > start + piece.len() as u64 {
             start = at;
-            piece = file.read_exact_at((bytes - at).min(SCAN_BYTES as u64) as usize, at)?;
+            piece = read((bytes - at).min(SCAN_BYTES as u64) as usize, at)?;
         }
         let header = Header::read(&piece[(at - start) as usize..]).map_err(|error| damaged(path, at, error))?;
         if at + u64::from(header.len) > bytes {

@@ -11,11 +11,13 @@ use weft_cluster_base::retention;
 use bytes::Bytes;
 use weft_batch::{HEADER_BYTES, Header};
 
+use super::body_files::{BodyFile, BodyFiles};
 use super::envelope::invalid;
 use super::files::Files;
 use super::meta::FileRecord;
 use super::segment::{Extent, Segment};
 use super::space::sync_error;
+use super::split_entry::LargeBody;
 use super::{SegmentInfo, Segments};
 use weft_host::DiskFile;
 
@@ -42,6 +44,7 @@ impl Extents {
 pub(super) struct ShardFiles {
     pub(super) files: Arc<Files>,
     pub(super) dir: PathBuf,
+    pub(super) bodies: BodyFiles,
     state: Mutex<State>,
     /// Only one flush at a time: each segment's bytes are written in order.
     flush: Mutex<()>,
@@ -64,9 +67,17 @@ struct State {
 
 /// Whether a batch may start above the end of the previous one.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Gaps {
+pub(super) enum Gaps {
     Rejected,
     Allowed,
+}
+
+/// The buffered batches that a flush writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FlushScope {
+    All,
+    /// Those before the first batch whose body is still being written to a body file.
+    Ready,
 }
 
 impl Segments {
@@ -81,7 +92,28 @@ impl Segments {
         batch: (Bytes, Bytes),
         begins: bool,
     ) -> io::Result<()> {
-        self.files()?.store(partition, base, batch, begins, Gaps::Allowed)
+        self.store(partition, base, batch, begins, Gaps::Allowed)
+    }
+
+    /// Appends a batch. If `begins` is set, it starts a new segment even if the last one is not full.
+    pub(super) fn store(
+        &self,
+        partition: PartitionId,
+        base: Offset,
+        (header, body): (Bytes, Bytes),
+        begins: bool,
+        gaps: Gaps,
+    ) -> io::Result<()> {
+        let files = self.files()?;
+        let stamped = Header::read(&header).map_err(|error| invalid(format!("a batch to store: {error}")))?;
+        let bytes = (header.len() + body.len()) as u64;
+        if u64::from(stamped.len) != bytes || stamped.base_offset != base.0 || header.len() != HEADER_BYTES {
+            return Err(invalid(format!("a batch of {bytes} bytes at offset {base} does not match its header")));
+        }
+        let may_be_large = body.len() as u64 >= self.inner.config.write_once_bytes_min.0;
+        let large =
+            self.group.as_ref().filter(|_| may_be_large).and_then(|group| group.large_body(partition, &stamped));
+        files.store(partition, &stamped, (header, body), large, begins, gaps)
     }
 
     /// Skips events from `from` on whose own time is before `time_ms`, as far as the sparse index allows. Returns the offset from which
@@ -125,7 +157,13 @@ impl Segments {
 
 impl ShardFiles {
     pub(super) fn new(files: Arc<Files>, dir: PathBuf) -> Arc<ShardFiles> {
-        Arc::new(ShardFiles { files, dir, state: Mutex::default(), flush: Mutex::default() })
+        Arc::new(ShardFiles {
+            files,
+            dir,
+            bodies: BodyFiles::default(),
+            state: Mutex::default(),
+            flush: Mutex::default(),
+        })
     }
 
     /// Opens the segment's file for writing, or creates it if `new` is set.
@@ -145,30 +183,36 @@ impl ShardFiles {
         state.unsynced_dirs.extend(above);
     }
 
-    /// Appends a batch. If `begins` is set, it starts a new segment even if the last one is not full.
-    pub(super) fn append(
-        &self,
-        partition: PartitionId,
-        base: Offset,
-        batch: (Bytes, Bytes),
-        begins: bool,
-    ) -> io::Result<()> {
-        self.store(partition, base, batch, begins, Gaps::Rejected)
+    /// Returns the body file for the partition's next large batch: that of the last segment, or one that it can claim.
+    pub(super) fn body_file_for(&self, partition: PartitionId) -> Option<Arc<BodyFile>> {
+        let last = self.state.lock().partitions.get(&partition).and_then(|segments| segments.last().cloned());
+        // In this order, because a concurrent flush can claim the file.
+        let unclaimed = self.bodies.unclaimed(partition);
+        last.and_then(|segment| segment.layout.body_file()).or(unclaimed)
+    }
+
+    /// Returns the partition and ID of each body file that no current segment uses.
+    pub(super) fn orphaned_body_files(&self) -> BTreeSet<(PartitionId, u64)> {
+        let mut orphans: BTreeSet<_> = self.bodies.keys().into_iter().collect();
+        if !orphans.is_empty() {
+            for file in self.live().iter().filter_map(|segment| segment.layout.body_file()) {
+                orphans.remove(&(file.partition, file.id));
+            }
+        }
+        orphans
     }
 
     fn store(
         &self,
         partition: PartitionId,
-        base: Offset,
+        stamped: &Header,
         (header, body): (Bytes, Bytes),
+        large: Option<Arc<LargeBody>>,
         begins: bool,
         gaps: Gaps,
     ) -> io::Result<()> {
-        let stamped = Header::read(&header).map_err(|error| invalid(format!("a batch to store: {error}")))?;
-        let bytes = (header.len() + body.len()) as u64;
-        if u64::from(stamped.len) != bytes || stamped.base_offset != base.0 || header.len() != HEADER_BYTES {
-            return Err(invalid(format!("a batch of {bytes} bytes at offset {base} does not match its header")));
-        }
+        let base = Offset(stamped.base_offset);
+        let bytes = u64::from(stamped.len);
         let segment = {
             let mut state = self.state.lock();
             let segments = state.partitions.entry(partition).or_default();
@@ -186,7 +230,7 @@ impl ShardFiles {
                 }
             }
         };
-        segment.append(base, header, body, &stamped);
+        segment.append(base, header, body, stamped, large);
         // Mark the partition after the append, because a concurrent flush may already have passed this segment.
         let mut state = self.state.lock();
         state.pending.insert(partition);
@@ -199,14 +243,14 @@ impl ShardFiles {
         self.state.lock().pending_bytes >= PENDING_BYTES_MAX
     }
 
-    /// Writes all buffered batches. Batches appended meanwhile may be left for the next flush.
-    pub(super) fn flush(&self) -> io::Result<()> {
+    /// Writes the buffered batches in `scope`. Batches appended meanwhile may be left for the next flush.
+    pub(super) fn flush(&self, scope: FlushScope) -> io::Result<()> {
         let _one = self.flush.lock();
         let (partitions, bytes) = {
             let mut state = self.state.lock();
             (std::mem::take(&mut state.pending), std::mem::take(&mut state.pending_bytes))
         };
-        let written = partitions.iter().try_for_each(|partition| self.flush_partition(*partition));
+        let written = partitions.iter().try_for_each(|partition| self.flush_partition(*partition, scope));
         if written.is_err() {
             let mut state = self.state.lock();
             state.pending.extend(partitions);
@@ -215,7 +259,7 @@ impl ShardFiles {
         written
     }
 
-    fn flush_partition(&self, partition: PartitionId) -> io::Result<()> {
+    fn flush_partition(&self, partition: PartitionId, scope: FlushScope) -> io::Result<()> {
         let waiting = {
             let state = self.state.lock();
             let segments = state.partitions.get(&partition).map(Vec::as_slice).unwrap_or_default();
@@ -226,15 +270,21 @@ impl ShardFiles {
         if !waiting.is_empty() && self.files.space.is_below_reserve() {
             return Err(self.files.space.reserve_error());
         }
-        waiting.iter().try_for_each(|segment| segment.flush(self))
+        for segment in waiting {
+            if !segment.flush(self, scope)? {
+                self.state.lock().pending.insert(partition);
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Writes all buffered data that `extents` covers, including that of partitions dropped since.
     pub(super) fn write(&self, extents: &Extents) -> io::Result<()> {
-        self.flush()?;
+        self.flush(FlushScope::All)?;
         let _one = self.flush.lock();
         let lacks = |(segment, extent): &&(Arc<Segment>, Extent)| segment.written().bytes < extent.bytes;
-        extents.0.iter().filter(lacks).try_for_each(|(segment, _)| segment.flush(self))
+        extents.0.iter().filter(lacks).try_for_each(|(segment, _)| segment.flush(self, FlushScope::All).map(drop))
     }
 
     /// Returns the segments for a read from offset `from`, at most four. The reader calls again for more.
@@ -388,7 +438,7 @@ impl ShardFiles {
             io::Error::new(io::ErrorKind::NotFound, message)
         })?;
         let count = (info.bytes.saturating_sub(at)).min(bytes as u64) as usize;
-        self.files.open(&segment.path)?.read_exact_at(count, at)
+        segment.read_at(&self.files, count, at)
     }
 
     /// The current length of each segment, including buffered batches.
@@ -473,7 +523,8 @@ impl ShardFiles {
 
     /// True while there are files to remove.
     pub(super) fn has_garbage(&self) -> bool {
-        !self.state.lock().garbage.is_empty()
+        let has_segments = !self.state.lock().garbage.is_empty();
+        has_segments || !self.orphaned_body_files().is_empty()
     }
 
     /// Replaces all segment files with `segments`. Existing files that are not in `segments` become garbage.

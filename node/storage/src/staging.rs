@@ -174,7 +174,8 @@ impl Staging {
             }
             let (path, file) = self.received(info)?;
             let mut end = info.base;
-            scan(&*file, path, 0..info.bytes, |header, _| end = Offset(header.base_offset + u64::from(header.count)))?;
+            let read = |bytes, at| file.read_exact_at(bytes, at);
+            scan(read, path, 0..info.bytes, |header, _| end = Offset(header.base_offset + u64::from(header.count)))?;
             file.sync_data().map_err(sync_error(path))?;
             dirs.extend(path.ancestors().skip(1).take(4));
             let extent = Extent { bytes: info.bytes, crc: info.crc, end };

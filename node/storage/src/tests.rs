@@ -11,6 +11,7 @@ mod rewrite;
 mod snapshots;
 mod times;
 mod trim;
+mod write_once;
 
 use std::future::Future;
 use std::path::Path;

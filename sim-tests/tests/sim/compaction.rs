@@ -155,7 +155,7 @@ fn stored(node: &NodeControl) -> BTreeMap<(String, u64), Event> {
             continue;
         }
         let partition = path.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy().into_owned();
-        let mut left = Bytes::from(node.disk.contents(&path).expect("it was just listed"));
+        let mut left = Bytes::from(weft_sim::ondisk::segment_contents(&node.disk, &path).expect("it is intact"));
         while !left.is_empty() {
             let header = Header::read(&left).expect("a batch");
             let batch = Batch::parse(left.split_to(header.len as usize)).expect("a whole batch");

@@ -11,6 +11,7 @@ use weft_sdk::{Client, GroupCursor, GroupSettings, Retention, StartAt, TopicDesc
 use weft_sim::cluster::Cluster;
 use weft_sim::history::LogPosition;
 use weft_sim::host::NodeControl;
+use weft_sim::ondisk::segment_contents;
 use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::{Phase, WorkloadContext};
 
@@ -151,7 +152,7 @@ pub(crate) fn segments(node: &NodeControl) -> BTreeMap<(String, String), Vec<u8>
             let partition = text(path.parent().and_then(Path::file_name));
             let name = text(path.file_name());
             let base = name.split('.').next().unwrap_or_default().to_owned();
-            let content = node.disk.contents(&path).expect("it was just listed");
+            let content = segment_contents(&node.disk, &path).expect("it is intact");
             let twice = found.insert((partition, base), content);
             assert!(twice.is_none(), "{}: {} is there twice", node.name, path.display());
         }
@@ -177,6 +178,15 @@ fn compare_now(cluster: &Cluster<'_>) {
         let other = segments(node);
         assert_eq!(first.keys().collect::<Vec<_>>(), other.keys().collect::<Vec<_>>(), "{}: other files", node.name);
         assert!(first == other, "{}: other bytes", node.name);
+    }
+    for node in &cluster.controls {
+        let size_of = |extension: &str| -> u64 {
+            let files = node.disk.files().into_iter().filter(|(path, _)| path.extension() == Some(extension.as_ref()));
+            files.map(|(_, bytes)| bytes).sum()
+        };
+        let bodies = size_of("bodies");
+        assert!(bodies > 0, "{}: large batches must be in body files", node.name);
+        assert!(size_of("seg") + bodies <= 2 * most as u64, "{}: {bodies} bytes of bodies are left", node.name);
     }
 }
 
@@ -213,8 +223,8 @@ fn check_fails_if_a_replica_differs() {
             compare(cluster);
             let disk = &cluster.controls[2].disk;
             for (path, bytes) in disk.files() {
-                if bytes > 0 && path.extension().is_some_and(|end| end == "seg") {
-                    disk.flip(&path, bytes - 1, 0).expect("it was just listed");
+                if bytes > 0 && path.extension().is_some_and(|end| end == "bodies") {
+                    disk.flip(&path, bytes / 2, 0).expect("it was just listed");
                 }
             }
             compare_now(cluster);

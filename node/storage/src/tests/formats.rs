@@ -45,7 +45,8 @@ fn the_files_of_a_checkpoint_do_not_change() {
         }],
     };
     golden("manifest", &envelope::seal(b"WEFTMANI", 1, &manifest).unwrap());
-    let file = FileRecord { topic: 1, index: 2, base: 1_000, version: 3, bytes: 4_096, crc: 6, end: 1_050 };
+    let file =
+        FileRecord { topic: 1, index: 2, base: 1_000, version: 3, bytes: 4_096, crc: 6, end: 1_050, bodies: None };
     let meta = Meta { group: 5, replica: 2, term: 7, index: 41, files: vec![file], state: b"state".to_vec() };
     golden("group-state", &envelope::seal(b"WEFTMETA", 1, &meta).unwrap());
 }

@@ -1,0 +1,29 @@
+//! Finds the batches in a log entry, so that the storage can write large ones only once.
+
+use bytes::Bytes;
+use prost::Message;
+use weft_batch::{HEADER_BYTES, Header};
+use weft_cluster_base::ids::{PartitionId, TopicId};
+use weft_proto::internal::v1::entry_payload::Payload;
+use weft_proto::internal::v1::{Append, EntryPayload, ShardEntry};
+
+/// Implements `Checkpointed::batch_bodies`. Decoding shares the entry's memory, so the bodies are slices of it.
+pub(super) fn of(entry: &Bytes) -> Vec<(PartitionId, Bytes)> {
+    let Ok(EntryPayload { payload: Some(Payload::Command(command)) }) = EntryPayload::decode(entry.clone()) else {
+        return Vec::new();
+    };
+    match ShardEntry::decode(command) {
+        // Timers and restores store batches that are not among the appends.
+        Ok(entry) if entry.timed.is_none() && entry.restores.is_empty() => {
+            entry.appends.iter().filter_map(body).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the batch's partition and body, unless the batch is delayed and so goes to a delay log.
+fn body(append: &Append) -> Option<(PartitionId, Bytes)> {
+    let header = Header::read(&append.packed).ok()?;
+    let partition = PartitionId { topic: TopicId(append.topic), index: append.partition };
+    (header.log_time_ms == 0).then(|| (partition, append.packed.slice(HEADER_BYTES..)))
+}

@@ -1,0 +1,214 @@
+//! Maps a segment's bytes to its file and its body file.
+//!
+//! To its readers, a segment is a plain concatenation of batches. In the file, a batch whose body is in the body file is
+//! a reference followed by the batch's header:
+//!
+//! ```text
+//! reference  magic "WREF" | file u64 | position u64
+//! ```
+//!
+//! A batch starts with its length, which is always smaller than the magic.
+
+use parking_lot::Mutex;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use weft_batch::{HEADER_BYTES, Header};
+
+use super::body_files::BodyFile;
+use super::envelope::u64_at;
+use super::meta::BodiesRecord;
+use super::segment::{SCAN_BYTES, damaged};
+use super::split_entry::Placement;
+use weft_host::DiskFile;
+
+const MAGIC: [u8; 4] = *b"WREF";
+const REFERENCE_BYTES: usize = 20;
+
+/// Opens a file for reading.
+pub(super) type OpenFile<'a> = &'a dyn Fn(&Path) -> io::Result<Arc<dyn DiskFile>>;
+
+/// A batch whose body is in the body file.
+#[derive(Clone, Copy)]
+pub(super) struct Reference {
+    /// The batch's position in the segment.
+    pub(super) at: u64,
+    /// The reference's position in the segment's file.
+    pub(super) stored_at: u64,
+    pub(super) body_bytes: u64,
+    /// The body's position in the body file.
+    pub(super) position: u64,
+}
+
+impl Reference {
+    pub(super) fn encode(file: u64, position: u64) -> Bytes {
+        [&MAGIC[..], &file.to_le_bytes(), &position.to_le_bytes()].concat().into()
+    }
+
+    fn body_at(&self) -> u64 {
+        self.at + HEADER_BYTES as u64
+    }
+
+    fn end(&self) -> u64 {
+        self.body_at() + self.body_bytes
+    }
+
+    /// The position in the file of segment position `at`, which is after this batch and not after the next reference.
+    fn stored_after(&self, at: u64) -> u64 {
+        self.stored_at + (REFERENCE_BYTES + HEADER_BYTES) as u64 + (at - self.end())
+    }
+}
+
+/// Where a segment's bytes are.
+#[derive(Default)]
+pub(super) struct SegmentLayout {
+    /// The segment's size when it was opened, and its record, if it had references by then.
+    opened: Option<(u64, BodiesRecord)>,
+    state: Mutex<LayoutState>,
+}
+
+#[derive(Default)]
+struct LayoutState {
+    file: Option<Arc<BodyFile>>,
+    /// In order. Lacks those of `opened` until `is_loaded`.
+    references: Vec<Reference>,
+    is_loaded: bool,
+}
+
+/// A run of a segment's bytes in one file.
+struct Piece {
+    is_body: bool,
+    position: u64,
+    bytes: usize,
+}
+
+impl SegmentLayout {
+    /// The layout of a checkpointed segment of `bytes` bytes that refers to `file`.
+    pub(super) fn open(bytes: u64, record: BodiesRecord, file: Arc<BodyFile>) -> SegmentLayout {
+        let state = LayoutState { file: Some(file), ..LayoutState::default() };
+        SegmentLayout { opened: Some((bytes, record)), state: Mutex::new(state) }
+    }
+
+    pub(super) fn body_file(&self) -> Option<Arc<BodyFile>> {
+        self.state.lock().file.clone()
+    }
+
+    /// Returns whether the segment can refer to a body at `placement`. The first such file becomes its body file.
+    pub(super) fn accepts(&self, placement: &Placement) -> bool {
+        let mut state = self.state.lock();
+        if state.file.is_none() && placement.file.claim() {
+            state.file = Some(Arc::clone(&placement.file));
+        }
+        state.file.as_ref().is_some_and(|file| Arc::ptr_eq(file, &placement.file))
+    }
+
+    /// Records references that were appended to the file.
+    pub(super) fn extend(&self, references: Vec<Reference>) {
+        self.state.lock().references.extend(references);
+    }
+
+    /// Describes the segment's first `bytes` bytes, which are written, end with a batch and include all of `opened`.
+    /// Returns `None` if they have no references.
+    pub(super) fn record(&self, bytes: u64) -> Option<BodiesRecord> {
+        let state = self.state.lock();
+        let count = state.references.partition_point(|reference| reference.at < bytes);
+        let Some(last) = state.references[..count].last() else {
+            let (opened_bytes, record) = self.opened?;
+            return Some(BodiesRecord { stored_bytes: record.stored_bytes + (bytes - opened_bytes), ..record });
+        };
+        let file = state.file.as_ref()?.id;
+        Some(BodiesRecord { file, body_bytes: last.position + last.body_bytes, stored_bytes: last.stored_after(bytes) })
+    }
+
+    /// Reads `bytes` written bytes at position `at` of the segment whose file is `path`.
+    ///
+    /// # Errors
+    /// `InvalidData` if a file is too short or the references cannot be read.
+    pub(super) fn read(&self, path: &Path, open: OpenFile<'_>, bytes: usize, at: u64) -> io::Result<Bytes> {
+        self.read_pieces(path, open, bytes, at).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => damaged(path, at, "it or its body file is truncated"),
+            _ => error,
+        })
+    }
+
+    fn read_pieces(&self, path: &Path, open: OpenFile<'_>, bytes: usize, at: u64) -> io::Result<Bytes> {
+        let file = open(path)?;
+        let Some(body_file) = self.body_file() else { return file.read_exact_at(bytes, at) };
+        self.load(path, &*file)?;
+        let bodies = open(&body_file.path)?;
+        let mut buffer = vec![0; bytes];
+        let mut filled = 0;
+        while filled < bytes {
+            let piece = self.piece_at(at + filled as u64, bytes - filled);
+            let source = if piece.is_body { &bodies } else { &file };
+            match source.read_at(&mut buffer[filled..filled + piece.bytes], piece.position)? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                count => filled += count,
+            }
+        }
+        Ok(buffer.into())
+    }
+
+    /// Returns the run of at most `bytes_max` bytes that starts at segment position `at`.
+    fn piece_at(&self, at: u64, bytes_max: usize) -> Piece {
+        let state = self.state.lock();
+        let next = state.references.partition_point(|reference| reference.at <= at);
+        let plain_end = state.references.get(next).map_or(u64::MAX, |reference| reference.at);
+        let (is_body, position, end) = match state.references[..next].last() {
+            None => (false, at, plain_end),
+            Some(last) if at < last.body_at() => {
+                (false, last.stored_at + REFERENCE_BYTES as u64 + (at - last.at), last.body_at())
+            }
+            Some(last) if at < last.end() => (true, last.position + (at - last.body_at()), last.end()),
+            Some(last) => (false, last.stored_after(at), plain_end),
+        };
+        Piece { is_body, position, bytes: (end - at).min(bytes_max as u64) as usize }
+    }
+
+    /// Reads the references that the file had when it was opened, unless that is done.
+    fn load(&self, path: &Path, file: &dyn DiskFile) -> io::Result<()> {
+        let Some((bytes, record)) = self.opened.filter(|_| !self.state.lock().is_loaded) else { return Ok(()) };
+        let references = scan_references(path, file, bytes, record)?;
+        let mut state = self.state.lock();
+        if !std::mem::replace(&mut state.is_loaded, true) {
+            state.references.splice(..0, references);
+        }
+        Ok(())
+    }
+}
+
+fn scan_references(path: &Path, file: &dyn DiskFile, bytes: u64, record: BodiesRecord) -> io::Result<Vec<Reference>> {
+    let mut references = Vec::new();
+    let mut piece = Bytes::new();
+    let mut piece_at = 0;
+    let mut stored_at = 0;
+    let mut at = 0;
+    while stored_at < record.stored_bytes {
+        let left = record.stored_bytes - stored_at;
+        if stored_at + left.min((REFERENCE_BYTES + HEADER_BYTES) as u64) > piece_at + piece.len() as u64 {
+            piece = file.read_exact_at(left.min(SCAN_BYTES as u64) as usize, stored_at)?;
+            piece_at = stored_at;
+        }
+        let data = &piece[(stored_at - piece_at) as usize..];
+        let is_reference = data.starts_with(&MAGIC) && data.len() >= REFERENCE_BYTES;
+        let header = Header::read(if is_reference { &data[REFERENCE_BYTES..] } else { data });
+        let header = header.map_err(|error| damaged(path, stored_at, error))?;
+        if is_reference {
+            let position = u64_at(data, 12);
+            if u64_at(data, 4) != record.file || position > i64::MAX as u64 / 2 {
+                return Err(damaged(path, stored_at, "a reference is invalid"));
+            }
+            references.push(Reference { at, stored_at, body_bytes: header.body_len() as u64, position });
+            stored_at += (REFERENCE_BYTES + HEADER_BYTES) as u64;
+        } else {
+            stored_at += u64::from(header.len);
+        }
+        at += u64::from(header.len);
+    }
+    if (at, stored_at) != (bytes, record.stored_bytes) {
+        return Err(damaged(path, stored_at, "its batches do not have the size that the checkpoint specifies"));
+    }
+    Ok(references)
+}
