@@ -25,7 +25,7 @@ pub(crate) fn list(sandbox: &Sandbox) -> Result<Facts> {
                         }
                     }
                 }
-                2 if has_subcommands && !heading.starts_with("Example") => {
+                2 if has_subcommands && !heading.starts_with("Example") && heading != "Arguments:" => {
                     let name = entry.split_once("  ").map(|(name, _)| name).filter(|name| !name.contains(' '));
                     commands.extend(name.filter(|name| *name != "help").map(|name| format!("{command} {name}")));
                 }
