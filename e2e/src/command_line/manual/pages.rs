@@ -42,7 +42,7 @@ parked=$(grep -oE '[0-9]+/[0-9]+' parked | sed 1q)"#,
         placeholders: &[("3/17", "$parked")],
         ..PLAIN
     },
-    Page { name: "events/retention", ..PLAIN },
+    Page { name: "events/retention", placeholders: &[("1000", "0")], ..PLAIN },
     Page { name: "events/partitions", before: ORDERS, ..PLAIN },
     Page {
         name: "clients/kafka-transactions",
@@ -121,7 +121,11 @@ token() { meanwhile > /dev/null; curl "$GROUP/next?wait=60s&max=1" | field token
         placeholders: &[("n1.example.com:7400", "$NODE"), ("n2.example.com:7400", "$NODE")],
         ..PLAIN
     },
-    Page { name: "clients/kafka", skipped: &[("kcat ", "needs Kafka's clients; covered by `e2e kafka`")], ..PLAIN },
+    Page {
+        name: "clients/kafka",
+        skipped: &[("kcat ", "needs Kafka's clients; covered by `e2e kafka`"), ("karapace", "needs Karapace")],
+        ..PLAIN
+    },
     Page {
         name: "clients/migrate-kafka",
         after: r"weft subscribe orders --from earliest --until-end --json | grep 1767225600000
