@@ -145,7 +145,7 @@ impl Segment {
     }
 
     /// The size of the file that holds the segment's first `bytes` bytes.
-    fn stored_bytes(&self, bytes: u64) -> u64 {
+    pub(super) fn stored_bytes(&self, bytes: u64) -> u64 {
         self.layout.record(bytes).map_or(bytes, |record| record.stored_bytes)
     }
 

@@ -184,11 +184,15 @@ impl ShardFiles {
     }
 
     /// Returns the body file for the partition's next large batch: that of the last segment, or one that it can claim.
-    pub(super) fn body_file_for(&self, partition: PartitionId) -> Option<Arc<BodyFile>> {
+    /// Also returns how many more bytes of bodies that segment can take.
+    pub(super) fn body_file_for(&self, partition: PartitionId) -> (Option<Arc<BodyFile>>, u64) {
         let last = self.state.lock().partitions.get(&partition).and_then(|segments| segments.last().cloned());
         // In this order, because a concurrent flush can claim the file.
         let unclaimed = self.bodies.unclaimed(partition);
-        last.and_then(|segment| segment.layout.body_file()).or(unclaimed)
+        let file = last.as_ref().and_then(|segment| segment.layout.body_file()).or(unclaimed);
+        let own_bytes = last.map_or(0, |segment| segment.stored_bytes(segment.written().bytes));
+        let used = own_bytes + file.as_ref().map_or(0, |file| file.bytes());
+        (file, self.files.segment_bytes.saturating_sub(used))
     }
 
     /// Returns the partition and ID of each body file that no current segment uses.

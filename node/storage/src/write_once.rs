@@ -80,10 +80,16 @@ pub(super) async fn store_bodies(inner: &Arc<Inner>, items: &mut [Item], lsn: u6
 
 /// Writes one partition's bodies and sets their placements. Returns the number of bytes written.
 async fn store(inner: &Arc<Inner>, write: BodyWrite, lsn: u64) -> u64 {
-    let BodyWrite { shard, partition, bodies, contents } = write;
+    let BodyWrite { shard, partition, bodies, mut contents } = write;
+    // The log can be far ahead of the segment. A body that ends up in a later segment is copied, and wastes its space here.
+    let (file, mut capacity) = shard.body_file_for(partition);
+    let fits = |body: &&Bytes| capacity.checked_sub(body.len() as u64).map(|left| capacity = left).is_some();
+    let count = contents.iter().take_while(fits).count();
+    contents.truncate(count);
+
     let mut written = 0;
-    if let Some((file, start)) = append(inner, &shard, partition, contents, lsn).await {
-        for body in &bodies {
+    if let Some((file, start)) = append(inner, &shard, (partition, file), contents, lsn).await {
+        for body in &bodies[..count] {
             body.placement.get_or_init(|| Some(Placement { file: Arc::clone(&file), position: start + written }));
             written += body.range().len() as u64;
         }
@@ -94,21 +100,20 @@ async fn store(inner: &Arc<Inner>, write: BodyWrite, lsn: u64) -> u64 {
     written
 }
 
-/// Returns the file and the position at which `contents` are durable, or `None` if they must stay in the journal.
+/// Appends to `file`, or to a new one. Returns the file and the position at which `contents` are durable,
+/// or `None` if they must stay in the journal.
 async fn append(
     inner: &Arc<Inner>,
     shard: &ShardFiles,
-    partition: PartitionId,
+    (partition, file): (PartitionId, Option<Arc<BodyFile>>),
     contents: Vec<Bytes>,
     lsn: u64,
 ) -> Option<(Arc<BodyFile>, u64)> {
     // The journal's space is preallocated.
-    if inner.space.full() {
+    if contents.is_empty() || inner.space.full() {
         return None;
     }
-    let file = match shard.body_file_for(partition) {
-        // Its segment is about to end. The next one cannot refer to this file.
-        Some(file) if file.bytes() >= shard.files.segment_bytes => return None,
+    let file = match file {
         Some(file) => file,
         None => {
             let file = BodyFile::new(&shard.dir, partition, lsn, 0);

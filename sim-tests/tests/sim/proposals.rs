@@ -204,7 +204,8 @@ async fn outrun(shared: WorkloadContext) -> turmoil::Result {
     let client = shared.connect_with_retry(0).await;
     let producer = client.producer(TOPIC).open().await?;
     transfer_leadership(&client, TOPIC, "n1").await;
-    let written = async || shared.gauge(0, "weft_storage_frame_bytes_total").await;
+    let counters = ["weft_storage_frame_bytes_total", "weft_storage_body_bytes_total"];
+    let written = async || shared.gauges(0, counters).await.map(|[frames, bodies]| frames + bodies);
     let before = written().await?;
     shared.phase.send_replace(Phase::Storm);
     let mut ahead = 0;

@@ -225,6 +225,25 @@ fn a_batch_applied_before_its_entry_is_durable_is_not_copied() {
 }
 
 #[test]
+fn a_backlog_of_several_segments_wastes_little_space() {
+    let disk = MemoryDisk::default();
+    run_process(&disk, &config(), async |storage, _, _| {
+        let mut shard = Shard::open(storage, 4).await;
+        let entries: Vec<_> =
+            (0..6).map(|_| (0..30).map(|fill| published(0, fill, LARGE)).collect::<Vec<_>>()).collect();
+        for (index, batches) in (0..).zip(&entries) {
+            append(&shard.log, vec![entry(1, index, &encode(batches))]).await.unwrap();
+            shard.apply(batches, true);
+            shard.segments.flush_ready().await.unwrap();
+        }
+        shard.verify(&entries, "").await;
+        let stored = shard.segments.bytes(partition(0)) as usize;
+        let used = bytes_in(&disk, "seg") + bytes_in(&disk, "bodies");
+        assert!(used < stored * 115 / 100, "{used} bytes hold {stored}");
+    });
+}
+
+#[test]
 fn bodies_with_equal_crcs_but_other_contents_stay_in_the_journal() {
     // Data followed by its own CRC always has the same CRC.
     let forged = |fill: u8| {
