@@ -15,7 +15,7 @@ from ._connection_state import StateReporter
 from ._errors import ACCESS_ERRORS, ErrorCode, Retry, WeftError, closed, unreachable
 from ._metrics import ClientMetrics
 from ._node import Node, Response, Stream
-from ._tasks import Signal, backoff, log, spawn
+from ._tasks import Signal, backoff, log, spawn, wait_for
 from ._token import Metadata
 from ._transport.dial import Endpoint, resolve
 from .v1 import cluster_pb2
@@ -150,7 +150,7 @@ class Connection:
         errors = []
         for address in addresses:
             try:
-                endpoints = await asyncio.wait_for(resolve(address), LOOKUP_TIMEOUT_S)
+                endpoints = await wait_for(resolve(address), LOOKUP_TIMEOUT_S)
             except (OSError, ValueError, asyncio.TimeoutError) as error:
                 self.last_error = unreachable(f"cannot resolve {address}: {str(error) or 'timed out'}")
                 errors.append(self.last_error)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from ._arguments import check_seconds, check_timeout
 from ._errors import ErrorCode, Retry, WeftError, invalid
 from ._events import TOMBSTONE, EventOptions
-from ._tasks import log, spawn, within
+from ._tasks import log, spawn, wait_for, within
 from .v1 import events_pb2
 
 if TYPE_CHECKING:
@@ -136,7 +136,7 @@ class Lock:
 
     async def _renew(self) -> None:
         try:
-            while self.is_held and await asyncio.wait_for(self._renew_once(), self._remaining()):
+            while self.is_held and await wait_for(self._renew_once(), self._remaining()):
                 pass
         except asyncio.TimeoutError:
             pass

@@ -12,7 +12,7 @@ from google.protobuf.message import DecodeError, Message
 
 from ._config import Config
 from ._errors import ErrorCode, Retry, WeftError, unreachable
-from ._tasks import spawn
+from ._tasks import spawn, wait_for
 from ._token import Metadata
 from ._transport.call import MESSAGE_BYTES_MAX, Call
 from ._transport.dial import Endpoint, dial
@@ -48,7 +48,7 @@ class Node:
 
     async def connect(self, timeout: float) -> None:
         try:
-            await asyncio.wait_for(dial(self.endpoint, self._tls and self._tls.context, self._http2), timeout)
+            await wait_for(dial(self.endpoint, self._tls and self._tls.context, self._http2), timeout)
         except (OSError, ValueError, asyncio.TimeoutError) as error:
             self._http2.socket_error = error
             raise unreachable(str(error) or f"no response within {timeout:g} s") from None

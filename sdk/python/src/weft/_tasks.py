@@ -60,6 +60,24 @@ async def run_in_thread(function: Callable[[], T]) -> T:
     return await asyncio.wrap_future(outcome)
 
 
+async def wait_for(operation: Awaitable[T], timeout: float) -> T:
+    """Like `asyncio.wait_for`, which before Python 3.12 ignores a cancellation that coincides with the operation's end."""
+    if timeout <= 0:
+        return await asyncio.wait_for(operation, timeout)
+    future = asyncio.ensure_future(operation)
+    # Retrieving the exception keeps asyncio from logging it if the caller is cancelled.
+    future.add_done_callback(lambda done: done.cancelled() or done.exception())
+    try:
+        await asyncio.wait([future], timeout=timeout)
+    finally:
+        is_interrupted = future.cancel()
+        if is_interrupted:
+            await asyncio.wait([future])
+    if is_interrupted and future.cancelled():
+        raise asyncio.TimeoutError
+    return future.result()
+
+
 async def within(
     timeout: float | None,
     name: str,
@@ -72,7 +90,7 @@ async def within(
     if timeout is None:
         return await operation
     try:
-        return await asyncio.wait_for(operation, timeout - (time.monotonic() - started_at if started_at else 0))
+        return await wait_for(operation, timeout - (time.monotonic() - started_at if started_at else 0))
     except asyncio.TimeoutError:
         raise timed_out(name, timeout, retry) from None
 

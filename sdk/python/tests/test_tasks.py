@@ -1,0 +1,33 @@
+"""Timeouts of background tasks."""
+
+import asyncio
+
+import pytest
+
+from weft._tasks import wait_for, within
+
+
+@pytest.mark.parametrize("limited", [lambda it: wait_for(it, 60), lambda it: within(60, "the operation", it)])
+async def test_a_cancellation_is_not_lost_when_the_operation_ends_at_the_same_time(limited):
+    operation = asyncio.get_running_loop().create_future()
+    task = asyncio.ensure_future(limited(operation))
+    await asyncio.sleep(0)
+    operation.set_result("done")
+    task.cancel()
+    await asyncio.wait([task])
+    assert task.cancelled()
+
+
+async def test_a_timeout_waits_for_the_operation_to_clean_up():
+    steps = []
+
+    async def operation():
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(0)
+            steps.append("cleaned up")
+
+    with pytest.raises(asyncio.TimeoutError):
+        await wait_for(operation(), 0.01)
+    assert steps == ["cleaned up"]
