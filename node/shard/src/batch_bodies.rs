@@ -7,8 +7,25 @@ use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_proto::internal::v1::entry_payload::Payload;
 use weft_proto::internal::v1::{Append, EntryPayload, ShardEntry};
 
-/// Implements `Checkpointed::batch_bodies`. Decoding shares the entry's memory, so the bodies are slices of it.
-pub(super) fn of(entry: &Bytes) -> Vec<(PartitionId, Bytes)> {
+use super::replica::ShardReplica;
+
+/// A partition with a smaller size limit has small segments. Body files would hold a few batches of the following segments too,
+/// and make it exceed its limit on disk by a large fraction.
+const SIZE_LIMIT_MIN: u64 = 1 << 30;
+
+/// Implements `Checkpointed::batch_bodies`.
+pub(super) fn of(replica: &ShardReplica, entry: &Bytes) -> Vec<(PartitionId, Bytes)> {
+    let mut bodies = decode(entry);
+    let state = replica.state();
+    bodies.retain(|(id, _)| {
+        let limit = state.shard.partition(*id).map(|partition| partition.retention().partition_bytes());
+        limit.is_some_and(|limit| limit == 0 || limit >= SIZE_LIMIT_MIN)
+    });
+    bodies
+}
+
+/// Decoding shares the entry's memory, so the bodies are slices of it.
+fn decode(entry: &Bytes) -> Vec<(PartitionId, Bytes)> {
     let Ok(EntryPayload { payload: Some(Payload::Command(command)) }) = EntryPayload::decode(entry.clone()) else {
         return Vec::new();
     };

@@ -342,7 +342,7 @@ impl Checkpointed for Checkpoints {
     }
 
     fn batch_bodies(&self, entry: &Bytes) -> Vec<(PartitionId, Bytes)> {
-        super::batch_bodies::of(entry)
+        super::batch_bodies::of(&self.0, entry)
     }
 
     fn is_read(&self) -> bool {

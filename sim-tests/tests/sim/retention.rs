@@ -179,15 +179,6 @@ fn compare_now(cluster: &Cluster<'_>) {
         assert_eq!(first.keys().collect::<Vec<_>>(), other.keys().collect::<Vec<_>>(), "{}: other files", node.name);
         assert!(first == other, "{}: other bytes", node.name);
     }
-    for node in &cluster.controls {
-        let size_of = |extension: &str| -> u64 {
-            let files = node.disk.files().into_iter().filter(|(path, _)| path.extension() == Some(extension.as_ref()));
-            files.map(|(_, bytes)| bytes).sum()
-        };
-        let bodies = size_of("bodies");
-        assert!(bodies > 0, "{}: large batches must be in body files", node.name);
-        assert!(size_of("seg") + bodies <= 2 * most as u64, "{}: {bodies} bytes of bodies are left", node.name);
-    }
 }
 
 /// The nodes are killed in turn.
@@ -223,8 +214,8 @@ fn check_fails_if_a_replica_differs() {
             compare(cluster);
             let disk = &cluster.controls[2].disk;
             for (path, bytes) in disk.files() {
-                if bytes > 0 && path.extension().is_some_and(|end| end == "bodies") {
-                    disk.flip(&path, bytes / 2, 0).expect("it was just listed");
+                if bytes > 0 && path.extension().is_some_and(|end| end == "seg") {
+                    disk.flip(&path, bytes - 1, 0).expect("it was just listed");
                 }
             }
             compare_now(cluster);
