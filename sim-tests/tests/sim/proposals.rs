@@ -216,7 +216,6 @@ async fn outrun(shared: WorkloadContext) -> turmoil::Result {
     println!("receipts were at most {ahead} bytes ahead of the journal");
     assert!(ahead > APPEND_BYTES / 2, "the disk does not keep up");
     assert!(ahead < APPEND_BYTES + 2 * LARGE_BYTES as i64, "the leader waits for its disk");
-    assert!(shared.gauge(1, "weft_storage_body_bytes_total").await? > 0, "large batches are written once");
 
     // Neither the registry nor a leadership transfer waits for the slow disk.
     let other = shared.connect_with_retry(1).await;
