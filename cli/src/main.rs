@@ -10,6 +10,7 @@ extern crate weft_cli_base;
 
 mod completion;
 mod man;
+mod version;
 
 use std::process::ExitCode;
 
@@ -31,6 +32,7 @@ use weft_cli_node::{bundle, ca, config, dev, pre_stop, recover, shard, start};
 use weft_host::threads;
 
 fn main() -> ExitCode {
+    version::register();
     let (cli, matches) = match command().try_get_matches().and_then(|matches| Ok((parse_matches(&matches)?, matches))) {
         Ok(parsed) => parsed,
         Err(error) => return help_or_usage(&error),
@@ -73,7 +75,7 @@ fn parse_matches(matches: &clap::ArgMatches) -> Result<Cli, clap::Error> {
 /// The complete command tree. Commands that do not connect to a cluster accept the connection flags but hide them in
 /// their help; `parse_matches` rejects those that would mislead.
 fn command() -> clap::Command {
-    let command = help::with_command_groups(without_empty_variables(Cli::command()));
+    let command = help::with_command_groups(without_empty_variables(Cli::command().version(version::text())));
     let hidden = |ids: &[&str]| -> Vec<clap::Arg> {
         let found = command.get_arguments().filter(|argument| ids.contains(&argument.get_id().as_str()));
         found.map(|argument| argument.clone().hide(true).required(false)).collect()
@@ -169,7 +171,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Recover(command) => recover::run(command, &mut output).await?,
         Command::Completion { shell } => completion::run(shell)?,
         Command::Man { dir } => man::run(&dir, &mut output)?,
-        Command::Version => output.version()?,
+        Command::Version => version::run(&mut output)?,
     }
     output.flush()
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use comfy_table::{ContentArrangement, Table, presets};
 use rustix::event::{PollFd, PollFlags, Timespec};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::failure::Failure;
 use super::terminal;
@@ -105,12 +105,6 @@ impl Output {
             self.line(line.trim_end())?;
         }
         Ok(())
-    }
-
-    /// Prints the version of this binary.
-    pub fn version(&mut self) -> Result<(), Failure> {
-        let version = env!("CARGO_PKG_VERSION");
-        self.print_result(&json!({"version": version}), format_args!("weft {version}"))
     }
 
     /// Flushes buffered output.

@@ -1,5 +1,6 @@
 //! `weft cluster`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -31,7 +32,8 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
         }
         Command::Status { check, wait } => {
             let found = settled(&cluster, wait.unwrap_or_default()).await?;
-            status(&found, &absent_members(&cluster, &found).await, output)?;
+            // The status is still worth printing if the members cannot be listed.
+            status(&found, cluster.members().await.unwrap_or_default(), output)?;
             match found.healthy || !(check || wait.is_some()) {
                 true => Ok(()),
                 false => Err(Failure::failed(format!("not healthy: {}", found.problems.join("; ")))),
@@ -69,17 +71,6 @@ async fn settled(cluster: &Cluster, wait: Duration) -> Result<ClusterStatus, Fai
             _ => tokio::time::sleep(left.min(POLL_INTERVAL)).await,
         }
     }
-}
-
-/// Returns the members that are not alive, by name. The status is still worth printing if they cannot be listed.
-async fn absent_members(cluster: &Cluster, status: &ClusterStatus) -> Vec<Member> {
-    if status.members_alive == status.members_total {
-        return Vec::new();
-    }
-    let mut members = cluster.members().await.unwrap_or_default();
-    members.retain(|member| absence(member).is_some());
-    members.sort_by(|a, b| a.name.cmp(&b.name));
-    members
 }
 
 fn state_of(member: &Member) -> &'static str {
@@ -153,13 +144,18 @@ pub fn status_json(status: &ClusterStatus) -> Value {
     })
 }
 
-fn status(status: &ClusterStatus, absent: &[Member], output: &mut Output) -> Result<(), Failure> {
+fn status(status: &ClusterStatus, mut members: Vec<Member>, output: &mut Output) -> Result<(), Failure> {
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    let versions: BTreeSet<&str> = members.iter().map(|member| member.version.as_str()).collect();
+    let versions: Vec<&str> = versions.into_iter().filter(|version| !version.is_empty()).collect();
+    let absent = || members.iter().filter(|member| absence(member).is_some());
     if output.json {
         let mut object = status_json(status);
-        object["members_down"] = absent.iter().map(|member| member.name.as_str()).collect();
+        object["members_down"] = absent().map(|member| member.name.as_str()).collect();
+        object["versions"] = json!(versions);
         return output.line(object);
     }
-    let absences: String = absent.iter().filter_map(absence).flat_map(|text| ["; ".to_owned(), text]).collect();
+    let absences: String = absent().filter_map(absence).flat_map(|text| ["; ".to_owned(), text]).collect();
     let leader = if status.registry_leader.is_empty() { "none" } else { &status.registry_leader };
     let voters = plural(status.registry_voters, "voter");
     let rows = [
@@ -177,6 +173,7 @@ fn status(status: &ClusterStatus, absent: &[Member], output: &mut Output) -> Res
             ),
         ),
         ("topics", status.topics.to_string()),
+        ("version", if versions.is_empty() { "unknown".to_owned() } else { versions.join(", ") }),
         ("feature level", status.feature_level.to_string()),
         ("cluster", format!("{:016x}, reported by {}", status.cluster_id, status.node)),
     ];

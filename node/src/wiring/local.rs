@@ -8,7 +8,7 @@ use weft_auth::read_admin_token;
 use weft_host::{Host, Tasks};
 use weft_proto::internal::v1::{NodeRecord, TokenRecord};
 use weft_storage::{Identity, RecoveredGroup, Storage};
-use weft_telemetry::VERSION;
+use weft_telemetry::version_with_commit;
 use weft_tls::Credentials;
 
 use crate::addresses::Addresses;
@@ -75,7 +75,8 @@ impl LocalResources {
         let level_max = config.node.feature_level_max;
         ensure!(identity.level <= level_max, weft_registry::unsupported_level_message(identity.level, level_max));
         let record = record(config, &name, &identity, &addresses);
-        tracing::info!(node = %identity.node, name, version = VERSION, clients = addresses.client_address, "starting");
+        let version = &record.version;
+        tracing::info!(node = %identity.node, name, version, clients = addresses.client_address, "starting");
         // An edge node that still holds replicas from its time as a core node keeps links to all nodes, until it
         // restarts without replicas.
         let is_apart = record.edge && recovered.is_empty();
@@ -97,7 +98,7 @@ fn record(config: &Config, name: &str, identity: &Identity, addresses: &Addresse
         peer_address: addresses.peer_address.to_string(),
         weight: config.node.weight,
         edge: config.node.role == Role::Edge,
-        version: VERSION.to_owned(),
+        version: version_with_commit(),
         level_max: config.node.feature_level_max,
         ..NodeRecord::default()
     }

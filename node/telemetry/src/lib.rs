@@ -23,6 +23,7 @@ mod process;
 mod resource;
 mod span_queue;
 mod trace;
+mod version;
 
 use parking_lot::Mutex;
 use std::borrow::Borrow;
@@ -42,9 +43,7 @@ pub use log::check_filter;
 pub use log::{LogError, LogLevels, start as start_log};
 pub use process::ProcessMetrics;
 pub use trace::{SpanKind, TRACEPARENT, TRACESTATE, TraceSpan, Tracer, trace_of};
-
-/// The version of this binary.
-pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub use version::{VERSION, set_commit, version_with_commit};
 
 /// The content type of the output of [`MetricsRegistry::encode`].
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

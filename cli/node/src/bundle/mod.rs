@@ -21,7 +21,7 @@ use weft_cli_base::server::Target;
 use weft_cli_client::admin_port::{AdminPort, VIEW};
 use weft_cli_client::check::{self, machine};
 use weft_cli_client::cluster::{member_json, shard_json, status_json};
-use weft_node::VERSION;
+use weft_node::version_with_commit;
 
 use super::config;
 
@@ -136,7 +136,7 @@ async fn node(bundle: &mut Bundle, port: &AdminPort, listen: SocketAddr) {
 
 fn about() -> String {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    format!("weft {VERSION}\n{}{}", read("/proc/version"), read("/etc/os-release"))
+    format!("weft {}\n{}{}", version_with_commit(), read("/proc/version"), read("/etc/os-release"))
 }
 
 /// Returns the effective configuration, including defaults and without secrets.
