@@ -126,8 +126,11 @@ pub(crate) async fn run(args: Args, protocol: Protocol) -> Result<()> {
     let print = |figures: &[Figure]| {
         let heads = figures.iter().take_while(|figure| figure.name.starts_with(thrift::HEADS)).count();
         table::print(&figures[heads..], &COLUMNS);
-        eprintln!();
-        targets::print_with_targets(figures);
+        if heads > 0 {
+            eprintln!();
+            table::print(&figures[..heads], &[("ns", "ns")]);
+        }
+        targets::print(figures);
     };
     outcome.and(parts.end(print))
 }

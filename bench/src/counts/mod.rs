@@ -23,7 +23,7 @@ use crate::closed_loop::LoadClient;
 use crate::figure::Figure;
 use crate::http1::PostClient;
 use crate::parts::with_timeout;
-use crate::table;
+use crate::{table, targets};
 
 /// How far a count may exceed its baseline: by a share of it, plus an absolute amount per operation.
 #[derive(Clone, Copy)]
@@ -98,6 +98,7 @@ async fn run_here(args: &Args) -> Result<ExitCode> {
     figures.extend(Box::pin(count_calls(args, &callgrind)).await?);
     ensure!(!figures.is_empty(), "--only selects no workload; use one, many, bulk or call");
     print(&figures, baseline.as_ref());
+    targets::print(&figures);
     if args.bless {
         Baseline::new(conditions, &figures).write(&args.baseline)?;
     }

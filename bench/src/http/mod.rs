@@ -39,7 +39,7 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> Result<()> {
     let mut parts = Parts::new(&args.only);
     let outcome = all(&args, &mut parts).await;
-    outcome.and(parts.end(targets::print))
+    outcome.and(parts.end(targets::print_measures))
 }
 
 async fn all(args: &Args, parts: &mut Parts) -> Result<()> {

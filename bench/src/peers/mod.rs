@@ -22,8 +22,8 @@ use crate::parts::{Parts, with_timeout};
 use crate::rounds::{Ratio, Rounds};
 use crate::spine::single::Publishers;
 use crate::spine::{bulk, idle, latency, single};
-use crate::table;
 use crate::time::Time;
+use crate::{table, targets};
 
 /// A round may take this many times its measured time, because it also warms up and waits for the disk.
 const ROUND_FACTOR: u32 = 4;
@@ -254,6 +254,7 @@ fn print(figures: &[Figure]) {
         "\nValues are medians. In brackets: Weft's value divided by the peer's, as the median and range of the rounds. Two Envoys are \
          compared with two hops, and all other proxies with one."
     );
+    targets::print(figures);
 }
 
 fn cell(figure: &Figure, measure: &str) -> Option<String> {

@@ -64,7 +64,7 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     if count > 0 {
         parts.run(kills::NAME, kills::EACH_MAX * count, || kills::kills(&mut cluster, count)).await;
     }
-    parts.end(targets::print)
+    parts.end(targets::print_measures)
 }
 
 /// Flushes the page cache, so that a figure does not pay for the previous one's writes.

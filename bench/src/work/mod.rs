@@ -45,5 +45,5 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     for count in observers::COUNTS {
         parts.run(&observers::name(count), time, || observers::observers(&cluster, &client, count)).await;
     }
-    parts.end(targets::print)
+    parts.end(targets::print_measures)
 }
