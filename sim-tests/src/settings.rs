@@ -32,6 +32,7 @@ const CHOICES: &[(&str, &[&str])] = &[
     ("events.compression", &["lz4", "zstd"]),
     ("link.frame_bytes_max", &["256 B", "4 KiB"]),
     ("link.mtu", &["1200", "1400"]),
+    ("link.tcp", &["false"]),
     ("raft.append_bytes", &["64 KiB", "12 MiB"]),
     ("raft.bytes_kept", &["4 KiB", "64 KiB"]),
     ("raft.entries_kept", &["1", "8", "4096"]),

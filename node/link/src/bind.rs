@@ -29,7 +29,7 @@ pub(super) async fn bind_both(
         match host.listen(endpoint.local_addr()?).await {
             Ok(listener) => return Ok((endpoint, listener, granted)),
             Err(_) if bind.port() == 0 && tries < TRIES => {}
-            Err(error) => return Err(named("cannot bind TCP for liveness connections on", error)),
+            Err(error) => return Err(named("cannot bind TCP for peer connections on", error)),
         }
     }
 }

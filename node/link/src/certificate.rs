@@ -31,6 +31,7 @@ impl Links {
             tls::settings(&inner.host, &inner.config, &inner.me, credentials).map_err(|error| error.to_string())?;
         inner.endpoint.set_server_config(Some(settings.server));
         *inner.client.lock() = settings.client;
+        *inner.tcp_tls.lock() = settings.tcp;
         inner.metrics.set_authorities(&certificate, inner.host.wall());
         *inner.certificate.lock() = certificate;
         Ok(())

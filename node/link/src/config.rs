@@ -18,6 +18,9 @@ pub struct LinkConfig {
     /// Upper limit on the UDP payload size in bytes, 1,200 to 6,500, or 0 for none. Each link discovers the largest size that its
     /// path supports.
     pub mtu: u16,
+    /// Whether replication and forwarded publishes use TLS over TCP, which needs less CPU time than QUIC. They use QUIC while TCP
+    /// does not work, or if either node disables this.
+    pub tcp: bool,
     /// Requested size of the UDP socket's receive and send buffers. A smaller grant is logged.
     pub socket_buffer: ByteSize,
     /// How long a peer may be silent before it is suspect and gets no new requests.
@@ -67,6 +70,7 @@ impl Default for LinkConfig {
     fn default() -> Self {
         LinkConfig {
             mtu: 0,
+            tcp: true,
             socket_buffer: ByteSize::mib(4),
             suspect_after: Duration::from_millis(600),
             ping_after: Duration::from_millis(200),

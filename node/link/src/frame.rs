@@ -4,6 +4,7 @@
 //! On a stream with pieces, the highest bit of the length marks a frame that the next one continues.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -11,6 +12,7 @@ use quinn::VarInt;
 use weft_cluster_base::ids::NodeId;
 
 use super::pieces::{self, MESSAGE_BYTES_MAX, PartialMessage};
+use super::tcp::TcpStream;
 use super::{FrameParts, Inner, Lane, LinkError};
 
 /// Bytes of a frame's length.
@@ -141,18 +143,25 @@ pub(super) enum StreamError {
     Protocol(String),
 }
 
-/// Reads frames from a QUIC stream.
+/// Reads frames from a QUIC stream or a TCP connection.
 pub(super) struct FrameReader {
-    stream: quinn::RecvStream,
+    source: Source,
     decoder: Decoder,
-    /// A reusable read buffer, empty between reads. Most reads find no data, so building it each time would be wasted
-    /// work.
-    chunks: Box<[Bytes; CHUNKS]>,
+}
+
+enum Source {
+    /// With a reusable read buffer, empty between reads. Most reads find no data, so building it each time would be wasted work.
+    Quic(quinn::RecvStream, Box<[Bytes; CHUNKS]>),
+    Tcp(Arc<TcpStream>),
 }
 
 impl FrameReader {
     pub(super) fn new(stream: quinn::RecvStream, frame_bytes_max: usize) -> Self {
-        FrameReader { stream, decoder: Decoder::new(frame_bytes_max), chunks: Box::default() }
+        FrameReader { source: Source::Quic(stream, Box::default()), decoder: Decoder::new(frame_bytes_max) }
+    }
+
+    pub(super) fn on_tcp(stream: Arc<TcpStream>, frame_bytes_max: usize) -> Self {
+        FrameReader { source: Source::Tcp(stream), decoder: Decoder::new(frame_bytes_max) }
     }
 
     /// Sets whether frames can be pieces of a larger message, which `next` then returns whole.
@@ -169,15 +178,25 @@ impl FrameReader {
                 Ok(Some(frame)) => return Ok(Some(frame)),
                 Ok(None) => {}
                 Err(Oversized(bytes)) => {
-                    let _ = self.stream.stop(RESET_BROKEN);
+                    match &mut self.source {
+                        Source::Quic(stream, _) => drop(stream.stop(RESET_BROKEN)),
+                        Source::Tcp(stream) => stream.close(),
+                    }
                     let bytes_max = self.decoder.frame_bytes_max;
                     return Err(StreamError::Protocol(format!(
                         "a frame of {bytes} bytes is over the limit of {bytes_max}"
                     )));
                 }
             }
-            match self.stream.read_chunks(&mut *self.chunks).await {
-                Ok(Some(count)) => self.chunks[..count].iter_mut().for_each(|it| self.decoder.push(std::mem::take(it))),
+            let (stream, chunks) = match &mut self.source {
+                Source::Quic(stream, chunks) => (stream, chunks),
+                Source::Tcp(stream) => {
+                    self.decoder.push(poll_fn(|cx| stream.poll_read(cx)).await.map_err(|_| StreamError::Lost)?);
+                    continue;
+                }
+            };
+            match stream.read_chunks(&mut **chunks).await {
+                Ok(Some(count)) => chunks[..count].iter_mut().for_each(|it| self.decoder.push(std::mem::take(it))),
                 Ok(None) if self.decoder.has_partial_frame() => {
                     return Err(StreamError::Protocol("the stream ended in the middle of a frame".into()));
                 }

@@ -3,30 +3,38 @@
 //! A frame is a big-endian u64 request number, a u8 of flags, and the body. Frames queued at one wake-up leave in one
 //! write. A response that exceeds a frame is sent in pieces, which repeat its number.
 //!
+//! The Raft and publish lanes move to a TCP connection once one is ready (`tcp`). A barrier frame keeps their order.
+//!
 //! On the call lane, a request that is dropped before its response is cancelled at the peer, as are all calls when the
 //! link ends. No more calls are sent than the peer serves at a time, because the excess would block the stream ahead of
 //! the cancellations that free capacity.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::future::{pending, poll_fn};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use weft_cluster_base::ids::NodeId;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prometheus_client::metrics::gauge::Gauge;
-use quinn::Connection;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use weft_host::Stage;
+use weft_host::{Stage, Subtask};
 
 use super::frame::{COPIED_BYTES_MAX, FrameReader, StreamError};
 use super::peers::Link;
 use super::pieces::{self, MESSAGE_BYTES_MAX, PartialMessage};
-use super::{FrameParts, Inner, KIND_REQUESTS, Lane, LinkError};
+use super::{FrameParts, Inner, KIND_REQUESTS, Lane, LinkError, tcp};
 
 mod inline;
+mod writer;
+
+pub(super) use inline::serve as serve_inline;
+pub(super) use writer::FrameWriter;
+use writer::{WriteBuffer, WriteFailed};
 
 /// The size of the request number and flags.
 pub(super) const HEAD_BYTES: usize = 9;
@@ -42,6 +50,8 @@ pub(super) const FLAG_REFUSED: u8 = 1;
 pub(super) const FLAG_CANCEL: u8 = 2;
 /// The frame is a piece of a response, and another piece follows.
 const FLAG_CONTINUED: u8 = 4;
+/// The request is empty, and gets an empty response once all earlier requests have reached the handler.
+const FLAG_BARRIER: u8 = 8;
 
 const QUEUED: u8 = 0;
 const WRITTEN: u8 = 1;
@@ -136,7 +146,7 @@ impl CallWindow {
 
 impl LaneClient {
     /// Opens the lane's stream in a task.
-    pub(super) fn start(inner: &Arc<Inner>, link: &Link, lane: Lane) -> Arc<LaneClient> {
+    pub(super) fn start(inner: &Arc<Inner>, link: &Arc<Link>, lane: Lane) -> Arc<LaneClient> {
         let cancels_max = if lane == Lane::Call { ANSWERING_MAX } else { 0 };
         let (queue, queued) = mpsc::channel(inner.config.queue_requests_max + cancels_max);
         let bytes_max = (inner.config.queue_bytes_max.as_u64() as usize).min(Semaphore::MAX_PERMITS);
@@ -150,7 +160,7 @@ impl LaneClient {
             waiting: Mutex::new(PendingResponses { open: true, next: 1, answers: BTreeMap::new() }),
             down: CancellationToken::new(),
         });
-        let run = run(inner.clone(), client.clone(), link.connection.clone(), lane, queued);
+        let run = run(inner.clone(), client.clone(), link.clone(), lane, queued);
         inner.tasks.spawn_on(lane.workers(), "link lane", Stage::LinkOut.of(run));
         client
     }
@@ -159,18 +169,8 @@ impl LaneClient {
     pub(super) async fn push(self: &Arc<Self>, parts: &FrameParts, bytes: usize) -> Result<PendingRequest, ()> {
         let cost = bytes.clamp(self.cost_min, self.bytes_max) as u32;
         let permit = self.capacity.clone().acquire_many_owned(cost).await.map_err(drop)?;
-        let (answered, answer) = oneshot::channel();
+        let (number, answer) = self.expect_response().ok_or(())?;
         let claim = Arc::new(AtomicU8::new(QUEUED));
-        let number = {
-            let mut waiting = self.waiting();
-            if !waiting.open {
-                return Err(());
-            }
-            let number = waiting.next;
-            waiting.next += 1;
-            waiting.answers.insert(number, answered);
-            number
-        };
         let pending = PendingRequest { lane: self.clone(), number, claim: claim.clone(), answer, window: None };
         let parts = parts.clone();
         let claim = Some(claim);
@@ -179,6 +179,29 @@ impl LaneClient {
         // Each permit costs at least `cost_min`, so the channel has a free slot for every permit.
         self.queue.try_send(out).map_err(drop)?;
         Ok(pending)
+    }
+
+    /// Assigns the next request number. Returns `None` if the lane is closed.
+    fn expect_response(&self) -> Option<(u64, oneshot::Receiver<Answer>)> {
+        let (answered, answer) = oneshot::channel();
+        let mut waiting = self.waiting();
+        if !waiting.open {
+            return None;
+        }
+        let number = waiting.next;
+        waiting.next += 1;
+        waiting.answers.insert(number, answered);
+        Some((number, answer))
+    }
+
+    /// Waits until the peer's handler has received all requests that were written to `writer`.
+    async fn barrier(&self, writer: &mut FrameWriter) -> Option<()> {
+        let (number, answer) = self.expect_response()?;
+        let parts = FrameParts::new();
+        let barrier =
+            Outgoing { number, flags: FLAG_BARRIER, parts, bytes: 0, claim: None, _permit: None, _queued: None };
+        WriteBuffer::default().write_all(&[barrier], writer).await.ok()?;
+        answer.await.ok().map(drop)
     }
 
     /// Sends a cancellation for a call.
@@ -253,28 +276,61 @@ pub(super) async fn until<T>(deadline: Option<Instant>, work: impl Future<Output
 async fn run(
     inner: Arc<Inner>,
     client: Arc<LaneClient>,
-    connection: Connection,
+    link: Arc<Link>,
     lane: Lane,
     queued: mpsc::Receiver<Outgoing>,
 ) {
-    let opened = tokio::select! {
-        opened = super::open_stream(&connection, KIND_REQUESTS, lane) => opened,
-        _ = connection.closed() => None,
-    };
-    if let Some((send, receive)) = opened {
-        let answers = read_answers(inner.clone(), client.clone(), receive, lane);
-        inner.tasks.spawn_on(lane.workers(), "link answers", Stage::LinkIn.of(answers));
+    // With a waker of its own, this is not polled for every frame.
+    let mut ended = pin!(async {
         tokio::select! {
-            () = write_frames(send, queued) => {}
             () = client.down.cancelled() => {}
-            _ = connection.closed() => {}
+            _ = link.connection.closed() => {}
         }
+    });
+    let mut subtask = Subtask::default();
+    tokio::select! {
+        biased;
+        () = poll_fn(|cx| subtask.poll(cx, |cx| ended.as_mut().poll(cx))) => {}
+        _ = send_requests(&inner, &client, &link, lane, queued) => {}
     }
     client.fail();
 }
 
-async fn read_answers(inner: Arc<Inner>, client: Arc<LaneClient>, receive: quinn::RecvStream, lane: Lane) {
-    let mut reader = FrameReader::new(receive, lane.frame_bytes_max() + HEAD_BYTES);
+/// Sends the queued requests on a QUIC stream, and then on a TCP connection if one can be opened. Returns if either fails.
+async fn send_requests(
+    inner: &Arc<Inner>,
+    client: &Arc<LaneClient>,
+    link: &Arc<Link>,
+    lane: Lane,
+    mut queued: mpsc::Receiver<Outgoing>,
+) -> Option<()> {
+    let read_from = |reader| {
+        let answers = read_answers(inner.clone(), client.clone(), reader, lane);
+        inner.tasks.spawn_on(lane.workers(), "link answers", Stage::LinkIn.of(answers));
+    };
+    let (send, receive) = super::open_stream(&link.connection, KIND_REQUESTS, lane).await?;
+    read_from(FrameReader::new(receive, lane.frame_bytes_max() + HEAD_BYTES));
+    // The QUIC stream stays open after the move, for the responses to its requests.
+    let mut quic = FrameWriter::Quic(send);
+    let (connected, connection) = oneshot::channel();
+    if tcp::is_allowed(inner, link, lane) {
+        inner.tasks.spawn_on(lane.workers(), "link tcp", tcp::run_client(inner.clone(), link.clone(), lane, connected));
+    } else {
+        drop(connected);
+    }
+    let connection = async {
+        match connection.await {
+            Ok(halves) => halves,
+            Err(_) => pending().await,
+        }
+    };
+    let (mut tcp, reader) = write_frames(&mut quic, &mut queued, connection).await.ok()?;
+    client.barrier(&mut quic).await?;
+    read_from(reader);
+    write_frames(&mut tcp, &mut queued, pending()).await.ok()
+}
+
+async fn read_answers(inner: Arc<Inner>, client: Arc<LaneClient>, mut reader: FrameReader, lane: Lane) {
     let mut partial = BTreeMap::<u64, PartialMessage>::new();
     let reason = loop {
         let mut frame = match reader.next().await {
@@ -314,31 +370,40 @@ async fn read_answers(inner: Arc<Inner>, client: Arc<LaneClient>, receive: quinn
     client.fail();
 }
 
-/// Writes queued frames in batches. It yields before each write, so that other ready tasks can add their frames to the
-/// same datagram.
-async fn write_frames(mut stream: quinn::SendStream, mut queue: mpsc::Receiver<Outgoing>) {
+/// Writes queued frames in batches, until `interrupt` resolves between two of them. It yields before each write, so that other ready
+/// tasks can add their frames to the same packet.
+///
+/// # Errors
+/// Fails if the stream or the queue has ended.
+async fn write_frames<T>(
+    writer: &mut FrameWriter,
+    queue: &mut mpsc::Receiver<Outgoing>,
+    interrupt: impl Future<Output = T>,
+) -> Result<T, WriteFailed> {
+    let mut interrupt = pin!(interrupt);
     let mut batch = Vec::with_capacity(BATCH_FRAMES);
-    let mut chunks = Vec::new();
-    while queue.recv_many(&mut batch, BATCH_FRAMES).await > 0 {
+    let mut buffer = WriteBuffer::default();
+    loop {
+        tokio::select! {
+            biased;
+            result = &mut interrupt => return Ok(result),
+            count = queue.recv_many(&mut batch, BATCH_FRAMES) => if count == 0 { return Err(WriteFailed) },
+        }
         tokio::task::yield_now().await;
         while batch.len() < BATCH_FRAMES
             && let Ok(more) = queue.try_recv()
         {
             batch.push(more);
         }
-        encode_frames(&batch, &mut chunks);
-        if stream.write_all_chunks(&mut chunks).await.is_err() {
-            return;
-        }
+        buffer.write_all(&batch, writer).await?;
         // Dropping the frames releases their permits, which must not happen before the write.
         batch.clear();
-        chunks.clear();
     }
-    let _ = stream.finish();
 }
 
 fn encode_frames(batch: &[Outgoing], chunks: &mut Vec<Bytes>) {
-    let mut joined = BytesMut::with_capacity(batch.len() * (4 + HEAD_BYTES));
+    let copied = batch.iter().flat_map(|out| &out.parts).map(Bytes::len).filter(|bytes| *bytes <= COPIED_BYTES_MAX);
+    let mut joined = BytesMut::with_capacity(batch.len() * (4 + HEAD_BYTES) + copied.sum::<usize>());
     for out in batch {
         let taken = |claim: &Arc<AtomicU8>| {
             claim.compare_exchange(QUEUED, WRITTEN, Ordering::AcqRel, Ordering::Acquire).is_ok()
@@ -373,16 +438,18 @@ pub(super) async fn serve(
     send: quinn::SendStream,
     receive: quinn::RecvStream,
 ) {
+    let mut writer = FrameWriter::Quic(send);
+    let mut reader = FrameReader::new(receive, lane.frame_bytes_max() + HEAD_BYTES);
     if matches!(lane, Lane::Raft | Lane::Publish | Lane::Call) {
-        return inline::serve(inner, link, lane, send, receive).await;
+        return inline::serve(inner, link, lane, writer, reader).await;
     }
     let Some(handler) = inner.handler().await else { return };
-    let (answers, queue) = mpsc::channel(ANSWERING_MAX);
-    inner.tasks.spawn_on(lane.workers(), "link answering", Stage::LinkOut.of(write_frames(send, queue)));
+    let (answers, mut queue) = mpsc::channel(ANSWERING_MAX);
+    let writing = async move { drop(write_frames(&mut writer, &mut queue, pending::<()>()).await) };
+    inner.tasks.spawn_on(lane.workers(), "link answering", Stage::LinkOut.of(writing));
     let from = link.peer.id;
     let piece_bytes = inner.piece_bytes(&link, lane);
     let capacity = Arc::new(Semaphore::new(ANSWERING_BYTES_MAX));
-    let mut reader = FrameReader::new(receive, lane.frame_bytes_max() + HEAD_BYTES);
     let reason = loop {
         let mut frame = match reader.next().await {
             Ok(Some(frame)) if frame.len() >= HEAD_BYTES => frame,

@@ -1,5 +1,5 @@
-//! Links: the QUIC connections that carry all traffic between nodes, always with mutual TLS, and failure detection on
-//! them.
+//! Links: the QUIC connections between nodes, always with mutual TLS, and failure detection on them. The requests of
+//! replication and of forwarded publishes move to TCP connections that belong to the link (`tcp`).
 //!
 //! [`Links`] dials and accepts connections and sends requests. An [`InboundHandler`] serves the peers' requests. A link
 //! carries several traffic classes ([`Lane`]). Small requests of a class share one long-lived ordered stream per
@@ -20,6 +20,7 @@
 //! - At most one link per peer is used for new requests. If both nodes dial, both keep the link that the lower node ID
 //!   dialled.
 //! - On one link, the requests of a lane that fit a frame reach the handler in the order in which they were first polled.
+//!   One that has failed with `Lost` may still arrive after later ones.
 //! - [`LinkError::NotSent`] guarantees that no byte of the request left this node. After `Lost` or `Deadline` it may
 //!   have run.
 //! - Frames, queues and requests in progress are bounded per peer and lane. A protocol violation closes only its
@@ -60,6 +61,7 @@ mod peers;
 mod pieces;
 mod serve;
 mod starts;
+mod tcp;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -81,6 +83,8 @@ const KIND_REQUESTS: u8 = 1;
 const KIND_STREAM: u8 = 2;
 /// Stream kind: one request and its response, both in pieces.
 const KIND_SINGLE_REQUEST: u8 = 3;
+/// Stream kind: the control stream of a TCP connection for a lane's requests.
+const KIND_TCP_CONTROL: u8 = 4;
 /// The largest SWIM packet.
 const GOSSIP_BYTES_MAX: usize = 64 * 1024;
 /// How long `open` and `gossip` wait for a link that is not up.
@@ -282,6 +286,8 @@ struct Inner {
     level: AtomicU32,
     endpoint: quinn::Endpoint,
     client: Mutex<quinn::ClientConfig>,
+    tcp_tls: Mutex<tls::TcpSettings>,
+    tickets: tcp::Tickets,
     certificate: Mutex<Certificate>,
     tasks: Tasks,
     metrics: Metrics,
@@ -302,7 +308,7 @@ struct Inner {
 }
 
 impl Links {
-    /// Binds `bind` (UDP for QUIC and TCP for the tripwire, the same port) and starts accepting.
+    /// Binds `bind` (UDP for QUIC and TCP, the same port) and starts accepting.
     ///
     /// # Errors
     /// Fails if a setting is out of range, if the certificate does not match the key or the name, or if the address is
@@ -355,6 +361,8 @@ impl Links {
             me,
             endpoint,
             client: Mutex::new(settings.client),
+            tcp_tls: Mutex::new(settings.tcp),
+            tickets: tcp::Tickets::default(),
             certificate: Mutex::new(certificate),
             tasks: tasks.clone(),
             metrics,

@@ -34,6 +34,8 @@ pub(super) struct Metrics {
     pub(super) received_bytes: PerPeer,
     pub(super) lost_packets: PerPeer,
     pub(super) open: Gauge,
+    pub(super) tcp_open: Gauge,
+    pub(super) tcp_failures: PerPeer,
     pub(super) connects: PerPeer,
     pub(super) verdict: Family<PeerLabel, Gauge<i64, AtomicI64>>,
     pub(super) deaths: PerPeer,
@@ -93,10 +95,14 @@ impl Metrics {
             "Status of each cluster CA: 1 if trusted, 2 if it also signed this node's certificate",
             authority,
         );
-        registry.register("weft_link_sent_bytes", "Bytes of UDP payload sent to peers", self.sent_bytes.clone());
+        registry.register(
+            "weft_link_sent_bytes",
+            "Bytes of UDP and TCP payload sent to peers",
+            self.sent_bytes.clone(),
+        );
         registry.register(
             "weft_link_received_bytes",
-            "Bytes of UDP payload received from peers",
+            "Bytes of UDP and TCP payload received from peers",
             self.received_bytes.clone(),
         );
         registry.register(
@@ -105,6 +111,16 @@ impl Metrics {
             self.lost_packets.clone(),
         );
         registry.register("weft_link_open", "Number of open peer connections", self.open.clone());
+        registry.register(
+            "weft_link_tcp_open",
+            "Number of TCP connections on which this node replicates or forwards publishes",
+            self.tcp_open.clone(),
+        );
+        registry.register(
+            "weft_link_tcp_failures",
+            "Number of TCP connections to a peer that failed or stalled, so that QUIC was used instead",
+            self.tcp_failures.clone(),
+        );
         registry.register("weft_link_connects", "Number of peer connections established", self.connects.clone());
         registry.register("weft_link_verdict", "Peer status: 0 if up, 1 if suspect, 2 if dead", self.verdict.clone());
         registry.register("weft_link_deaths", "Number of times a peer was declared dead", self.deaths.clone());
@@ -214,6 +230,7 @@ impl Metrics {
             &self.received_bytes,
             &self.lost_packets,
             &self.connects,
+            &self.tcp_failures,
             &self.deaths,
             &self.suspicions,
             &self.requests,

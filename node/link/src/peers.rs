@@ -4,7 +4,7 @@ use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use weft_cluster_base::ids::NodeId;
 
 use prometheus_client::metrics::counter::Counter;
@@ -72,6 +72,7 @@ pub(super) struct Link {
     /// The peer's request counter, cached to avoid a lookup per request.
     pub(super) requests: Counter,
     lanes: Mutex<BTreeMap<Lane, Arc<LaneClient>>>,
+    tcp_attempts: [AtomicU32; Lane::COUNT],
 }
 
 impl Link {
@@ -91,6 +92,7 @@ impl Link {
             activity: Arc::new(()),
             watches: Arc::new(()),
             lanes: Mutex::default(),
+            tcp_attempts: Default::default(),
         }
     }
 
@@ -117,7 +119,12 @@ impl Link {
         Arc::strong_count(&self.activity) == 1
     }
 
-    fn lane(&self, inner: &Arc<Inner>, lane: Lane) -> Arc<LaneClient> {
+    /// The number of recent TCP connections and failed handshakes of a lane, which determines the pause before the next.
+    pub(super) fn tcp_attempts(&self, lane: Lane) -> &AtomicU32 {
+        &self.tcp_attempts[lane as usize]
+    }
+
+    fn lane(self: &Arc<Self>, inner: &Arc<Inner>, lane: Lane) -> Arc<LaneClient> {
         let mut lanes = self.lanes.lock();
         if let Some(client) = lanes.get(&lane).filter(|client| client.is_open()) {
             return client.clone();

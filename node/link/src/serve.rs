@@ -17,7 +17,8 @@ use super::frame::{FrameReader, FrameReceiver, FrameSender};
 use super::mtu::MtuWatch;
 use super::peers::{Link, PeerSlot, code, log_dead};
 use super::{
-    GOSSIP_BYTES_MAX, Inner, KIND_REQUESTS, KIND_SINGLE_REQUEST, KIND_STREAM, Lane, LinkStream, Verdict, lane, pieces,
+    GOSSIP_BYTES_MAX, Inner, KIND_REQUESTS, KIND_SINGLE_REQUEST, KIND_STREAM, KIND_TCP_CONTROL, Lane, LinkStream,
+    Verdict, lane, pieces, tcp,
 };
 
 /// A ping that QUIC's own acknowledgement answers.
@@ -304,6 +305,7 @@ async fn serve_stream(inner: Arc<Inner>, link: Arc<Link>, send: SendStream, mut 
                 let stream = dedicated_stream(&inner, &link, lane, send, receive);
                 pieces::serve_request(&inner, from, lane, stream).await;
             }
+            KIND_TCP_CONTROL => tcp::serve(inner, link, lane, send, receive).await,
             kind => inner.broken_stream(from, lane, &format!("it opened a stream of unknown kind {kind}")),
         }
     });

@@ -8,6 +8,7 @@ mod on_demand;
 mod pause;
 mod pieces;
 mod starts;
+mod tcp;
 
 use std::time::Instant;
 

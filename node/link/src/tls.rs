@@ -38,6 +38,13 @@ pub(super) struct Settings {
     pub(super) endpoint: EndpointConfig,
     pub(super) server: quinn::ServerConfig,
     pub(super) client: quinn::ClientConfig,
+    pub(super) tcp: TcpSettings,
+}
+
+/// The same TLS settings, for a link's TCP connections.
+pub(super) struct TcpSettings {
+    pub(super) server: Arc<rustls::ServerConfig>,
+    pub(super) client: Arc<rustls::ClientConfig>,
 }
 
 /// Builds all settings of the endpoint.
@@ -75,7 +82,8 @@ pub(super) fn settings(
     // A resumed session would skip the certificate.
     client.resumption = Resumption::disabled();
 
-    let server_crypto = QuicServerConfig::try_from(server).map_err(bad)?;
+    let tcp = TcpSettings { server: Arc::new(server), client: Arc::new(client) };
+    let server_crypto = QuicServerConfig::try_from(tcp.server.clone()).map_err(bad)?;
     let token_key = hkdf::Salt::new(hkdf::HKDF_SHA256, b"weft link tokens").extract(&random::<32>(host));
     let mut server = quinn::ServerConfig::new(Arc::new(server_crypto), Arc::new(token_key));
     server.transport_config(transport.clone());
@@ -84,12 +92,12 @@ pub(super) fn settings(
     // A running node does not change its address, so connection migration is disabled.
     server.migration(false);
 
-    let mut client = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(client).map_err(bad)?));
+    let mut client = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tcp.client.clone()).map_err(bad)?));
     client.transport_config(transport);
     let rng = host.clone();
     client.initial_dst_cid_provider(Arc::new(move || ConnectionId::new(&random::<20>(&rng))));
 
-    Ok(Settings { endpoint: endpoint(host, config, me)?, server, client })
+    Ok(Settings { endpoint: endpoint(host, config, me)?, server, client, tcp })
 }
 
 /// The reset key is derived from the data directory's secret, so a restarted node can reset its peers' old connections.

@@ -10,8 +10,8 @@ use tokio::time::sleep;
 use weft_cluster_base::ids::NodeId;
 use weft_common::Backoff;
 
-use super::Inner;
 use super::peers::Link;
+use super::{Inner, tcp};
 use weft_host::{Connection, Io, Listener};
 
 /// "weft tripwire ", 16 hex digits of the node id, newline.
@@ -56,7 +56,7 @@ pub(super) async fn maintain(inner: Arc<Inner>, link: Arc<Link>) {
     }
 }
 
-/// Accepts the liveness connections of links that peers dialled.
+/// Accepts the liveness connections of links that peers dialled, and passes connections for requests on to `tcp`.
 pub(super) async fn accept(inner: Arc<Inner>, mut listener: Box<dyn Listener>) {
     let permits = Arc::new(Semaphore::new(PENDING_MAX));
     loop {
@@ -75,8 +75,15 @@ pub(super) async fn accept(inner: Arc<Inner>, mut listener: Box<dyn Listener>) {
         let serving = inner.clone();
         inner.tasks.spawn("link tripwire", async move {
             let Connection { mut io, .. } = connection;
-            let known = tokio::time::timeout(serving.config.handshake_timeout, read_line(&mut io)).await.ok().flatten();
+            let line = tokio::time::timeout(serving.config.handshake_timeout, read_line(&mut io)).await.ok().flatten();
             drop(permit);
+            if let Some(ticket) = line.and_then(|line| parse(&line, tcp::LINE_START)) {
+                if !serving.tickets.redeem(ticket, io) {
+                    serving.metrics.tripwires_refused.inc();
+                }
+                return;
+            }
+            let known = line.and_then(|line| parse(&line, LINE_START)).map(NodeId);
             let held = known.and_then(|node| serving.slot(node)).and_then(|slot| {
                 let peer_permit = slot.tripwires.clone().try_acquire_owned().ok()?;
                 Some((slot.current()?, peer_permit))
@@ -132,15 +139,16 @@ async fn is_tripped(link_end: impl Future<Output = LinkEnd>, io: &mut Box<dyn Io
     false
 }
 
-async fn read_line(io: &mut Box<dyn Io>) -> Option<NodeId> {
+async fn read_line(io: &mut Box<dyn Io>) -> Option<[u8; LINE_BYTES]> {
     let mut line = [0; LINE_BYTES];
     io.read_exact(&mut line).await.ok()?;
-    parse(&line)
+    Some(line)
 }
 
-fn parse(line: &[u8; LINE_BYTES]) -> Option<NodeId> {
-    let id = std::str::from_utf8(line).ok()?.strip_prefix(LINE_START)?.strip_suffix('\n')?;
-    u64::from_str_radix(id, 16).ok().filter(|id| *id != 0).map(NodeId)
+/// Returns the number of a line that begins with `start`.
+fn parse(line: &[u8; LINE_BYTES], start: &str) -> Option<u64> {
+    let number = std::str::from_utf8(line).ok()?.strip_prefix(start)?.strip_suffix('\n')?;
+    u64::from_str_radix(number, 16).ok().filter(|number| *number != 0)
 }
 
 #[cfg(test)]
@@ -162,13 +170,16 @@ mod tests {
     #[test]
     fn lines_name_a_node_or_nothing() {
         let line = format!("{LINE_START}{}\n", NodeId(0xabc));
-        assert_eq!(parse(line.as_bytes().try_into().expect("the length of a line")), Some(NodeId(0xabc)));
+        assert_eq!(parse(line.as_bytes().try_into().expect("the length of a line"), LINE_START), Some(0xabc));
         for bad in [
             "weft tripwire 0000000000000000\n",
             "weft tripwire 00000000000000zz\n",
             "GET / HTTP/1.1\r\nHost: weft:74\r\n",
         ] {
-            assert_eq!(parse(bad.as_bytes()[..LINE_BYTES.min(bad.len())].try_into().expect("as long")), None);
+            assert_eq!(
+                parse(bad.as_bytes()[..LINE_BYTES.min(bad.len())].try_into().expect("as long"), LINE_START),
+                None
+            );
         }
     }
 }

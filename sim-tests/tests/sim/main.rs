@@ -55,6 +55,7 @@ mod survivors;
 mod thrift;
 mod timers;
 mod transfers;
+mod transport;
 mod truncation;
 mod upgrades;
 mod uploads;

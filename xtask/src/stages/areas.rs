@@ -39,7 +39,7 @@ pub(super) const SAMPLE: Area = Area {
     scenarios: "access added_partitions bystanders call_stats catch_up combinations commands compaction dead_letters drain edges event_batches \
                 failing_instances feeds filters host http instances isolation kafka key_expiry key_value loops observers old_disks outputs overload \
                 owned_serial prefetch probing proposals quotas requests restores retention schemas services shared_producers slot_watch slow \
-                sockets splits stale_reads survivors timers transfers truncation upgrades",
+                sockets splits stale_reads survivors timers transfers transport truncation upgrades",
     seeds: true,
     checks: &["command-line", "kafka --only clients", "thrift", "http", "web", "grpc", "sdk --only interop,kill"],
     sdks: ALL_SDKS,
@@ -67,7 +67,7 @@ pub(super) const AREAS: &[Area] = &[
     },
     Area {
         paths: &["node/link", "node/host"],
-        scenarios: "edges host lagging scenarios slow transfers",
+        scenarios: "edges host lagging scenarios slow transfers transport",
         seeds: true,
         checks: &[FAULTS, FLIGHTS],
         ..NONE

@@ -6,14 +6,15 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use bytes::{Buf, Bytes};
+use bytes::Buf;
 use futures::future::{AbortHandle, Abortable, Either};
 use futures::{FutureExt, StreamExt};
 use tokio::task::coop::{consume_budget, unconstrained};
 use weft_host::{BoxFuture, Unordered};
 
+use super::writer::{FrameWriter, WriteBuffer};
 use super::{
-    ANSWERING_BYTES_MAX, ANSWERING_MAX, BATCH_FRAMES, FLAG_CANCEL, HEAD_BYTES, Outgoing, encode_frames, outgoing,
+    ANSWERING_BYTES_MAX, ANSWERING_MAX, BATCH_FRAMES, FLAG_BARRIER, FLAG_CANCEL, HEAD_BYTES, Outgoing, outgoing,
 };
 use crate::frame::{FrameReader, StreamError};
 use crate::peers::Link;
@@ -57,51 +58,23 @@ impl Future for RunningRequest {
     }
 }
 
-/// Responses that are about to be written, or that wait for the peer's flow control.
-#[derive(Default)]
-struct ResponseBuffer {
-    chunks: Vec<Bytes>,
-    bytes: usize,
-}
-
-impl ResponseBuffer {
-    fn add(&mut self, answers: &[Outgoing]) {
-        let before = self.chunks.len();
-        encode_frames(answers, &mut self.chunks);
-        self.bytes += self.chunks[before..].iter().map(Bytes::len).sum::<usize>();
-    }
-
-    /// Writes as much as flow control allows. Cancel-safe.
-    async fn write(&mut self, send: &mut quinn::SendStream) {
-        match send.write_chunks(&mut self.chunks).await {
-            Ok(written) => {
-                self.chunks.drain(..written.chunks);
-                self.bytes -= written.bytes;
-            }
-            // The link is lost, so the responses are discarded.
-            Err(_) => *self = ResponseBuffer::default(),
-        }
-    }
-}
-
 /// Serves a peer's requests on one lane. The handler is called in arrival order, and its futures are first polled in
 /// that order. Responses that are ready together leave in one write.
-pub(super) async fn serve(
+pub(crate) async fn serve(
     inner: Arc<Inner>,
     link: Arc<Link>,
     lane: Lane,
-    mut send: quinn::SendStream,
-    receive: quinn::RecvStream,
+    mut writer: FrameWriter,
+    mut reader: FrameReader,
 ) {
     let Some(handler) = inner.handler().await else { return };
     let from = link.peer.id;
-    let mut reader = FrameReader::new(receive, lane.frame_bytes_max() + HEAD_BYTES);
     let mut running = Unordered::<RunningRequest>::default();
     let mut running_bytes = 0;
     let mut open = true;
     let mut cancels = BTreeMap::<u64, AbortHandle>::new();
     let mut batch = Vec::new();
-    let mut unwritten = ResponseBuffer::default();
+    let mut unwritten = WriteBuffer::default();
     // Requests other than calls run to completion after the link ends, because they hold positions in queues.
     //
     // One commit completes more requests than tokio's cooperative budget allows per poll, and the rest would be polled
@@ -117,8 +90,8 @@ pub(super) async fn serve(
         tokio::select! {
             biased;
             // Keep polling calls while the peer reads nothing. They have deadlines, and hold slots at instances that
-            // other calls wait for.
-            () = unwritten.write(&mut send), if unwritten.bytes > 0 => {}
+            // other calls wait for. If the link is lost, the responses are discarded.
+            _ = unwritten.write(&mut writer), if unwritten.bytes > 0 => {}
             Some(first) = unconstrained(running.next()), if !running.is_empty() => {
                 if first.answer.is_some() {
                     // Yield so that more responses share the write, as in `write_frames`.
@@ -146,7 +119,10 @@ pub(super) async fn serve(
                             // The call may have finished already, in which case there is nothing to cancel.
                             cancels.remove(&number).iter().for_each(AbortHandle::abort);
                         } else {
-                            let answer = handler.request(from, lane, frame);
+                            let answer: Answering = match flags & FLAG_BARRIER {
+                                0 => handler.request(from, lane, frame),
+                                _ => Box::pin(std::future::ready(Ok(FrameParts::new()))),
+                            };
                             let answer = if lane == Lane::Call {
                                 let (call, cancel) = futures::future::abortable(answer);
                                 cancels.insert(number, cancel);
@@ -174,5 +150,4 @@ pub(super) async fn serve(
             else => break,
         }
     }
-    let _ = send.finish();
 }
