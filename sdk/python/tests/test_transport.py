@@ -140,7 +140,8 @@ async def test_reports_a_response_that_is_not_grpc(response, message):
 
 
 async def test_calls_beyond_the_stream_limit_wait_for_their_turn():
-    async with echo_node(("grpc.max_concurrent_streams", 2)) as node:
+    # With overload protection, grpcio also counts closed streams that it has not freed yet, which no client can know.
+    async with echo_node(("grpc.max_concurrent_streams", 2), ("grpc.http.overload_protection", 0)) as node:
         events = [Event(data=bytes([number]) * 200_000) for number in range(30)]
         assert await asyncio.gather(*(node.unary("Test/Echo", event, Event, 60) for event in events)) == events
 
