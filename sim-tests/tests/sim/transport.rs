@@ -51,7 +51,7 @@ fn isolation(seed: u64) -> Plan {
 
 #[test]
 fn stalled_tcp_connections_are_replaced() {
-    run_scenario(isolation(281), async |shared| {
+    run_scenario(isolation(281), |shared| async move {
         let longest = publish_steadily(&shared).await?;
         assert!(longest < ISOLATION + ms(2_000), "a receipt took {longest:?}");
         assert!(sum(&shared, "weft_link_tcp_failures_total").await > 0);
@@ -64,7 +64,7 @@ fn stalled_tcp_connections_are_replaced() {
 
 #[test]
 fn without_tcp_everything_uses_quic() {
-    run_scenario(Plan { settings: settings(&[("link.tcp", "false")]), ..isolation(282) }, async |shared| {
+    run_scenario(Plan { settings: settings(&[("link.tcp", "false")]), ..isolation(282) }, |shared| async move {
         let longest = publish_steadily(&shared).await?;
         assert!(longest < ISOLATION + ms(1_000), "a receipt took {longest:?}");
         assert_eq!(sum(&shared, "weft_link_tcp_open").await + sum(&shared, "weft_link_tcp_failures_total").await, 0);
