@@ -30,6 +30,7 @@ use super::metrics::FencedGroups;
 use super::network::Network;
 use super::snapshots::ResumeIndexes;
 use super::types::{Command, LogId, Raft, TypeConfig};
+use super::voting::VotingSteps;
 use super::{AnyMachine, CommittedProposal, Leadership, Metrics, ProposeError, RaftGroupConfig};
 use weft_host::{BoxFuture, Tasks};
 use weft_storage::GroupLog;
@@ -102,6 +103,7 @@ impl RaftReplica {
         let stopped = CancellationToken::new();
         let machine = Machine::new(groups.host.clone(), tasks.clone(), metrics.clone(), machine, stopped.clone());
         let network = Network {
+            voting: VotingSteps::default(),
             lane: groups.lane.clone(),
             metrics: metrics.clone(),
             group: id.0,
@@ -116,7 +118,7 @@ impl RaftReplica {
             commit_linger: config.commit_linger,
             in_flight_max: config.in_flight_max,
         };
-        let entries = Log::new(log.clone(), network.acked.clone(), config.append_bytes);
+        let entries = Log::new(log.clone(), network.acked.clone(), network.voting.clone(), config.append_bytes);
         let unwritten = entries.unwritten.clone();
         let built = Raft::build(replica.0, openraft_config, network.clone(), entries, machine.clone()).await;
         let raft = built.map_err(io::Error::other)?;
@@ -322,6 +324,11 @@ impl RaftReplica {
         if let Err(error) = self.inner.raft.trigger().elect(false).await {
             tracing::debug!(group = %self.inner.id, %error, "cannot start an election");
         }
+    }
+
+    /// Whether an election is waiting for this replica to sync a vote, or to receive its votes. Another campaign would cancel it.
+    pub fn is_voting(&self) -> bool {
+        self.inner.network.voting.is_in_progress()
     }
 
     /// Releases this voter from the lease of the leader of `epoch`, which has stopped leading. Returns false if it was

@@ -65,6 +65,7 @@ pub mod testing;
 mod ticks;
 mod transfer;
 mod types;
+mod voting;
 mod watch;
 
 pub use any::AnyMachine;

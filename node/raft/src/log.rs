@@ -11,6 +11,7 @@ use tokio::sync::{oneshot, watch};
 use super::acked::AckedIndexes;
 use super::convert::{entry_from_log, entry_to_log, log_id, position, vote_from_stored, vote_to_stored};
 use super::types::{Entry, LogId, TypeConfig, Vote};
+use super::voting::VotingSteps;
 use weft_storage::{GroupLog, LogEntry, WriteCallback};
 
 /// The limit of a read that does not continue the previous one. It is for a probe or a retry, whose entries are often not needed.
@@ -21,6 +22,7 @@ const PROBE_BYTES_MAX: usize = 64 << 10;
 pub(super) struct Log {
     log: GroupLog,
     acked: AckedIndexes,
+    voting: VotingSteps,
     pub(super) unwritten: UnsyncedBytes,
     append_bytes: usize,
     /// The index after this reader's last read for a follower. Each replication stream has its own reader.
@@ -29,10 +31,11 @@ pub(super) struct Log {
 
 impl Log {
     /// `append_bytes` limits the size of one read for a peer, which still returns at least one entry.
-    pub(super) fn new(log: GroupLog, acked: AckedIndexes, append_bytes: usize) -> Log {
+    pub(super) fn new(log: GroupLog, acked: AckedIndexes, voting: VotingSteps, append_bytes: usize) -> Log {
         Log {
             log,
             acked,
+            voting,
             unwritten: UnsyncedBytes { bytes: watch::Sender::default(), bytes_max: append_bytes },
             append_bytes,
             next_index: None,
@@ -132,6 +135,7 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let term = self.log.state().vote.map_or(0, |saved| saved.term);
         assert!(vote.leader_id.term >= term, "a replica must not vote in an earlier term");
+        let _step = self.voting.begin();
         let (done, durable) = wait();
         self.log.save_vote(vote_to_stored(vote), done);
         durable.await
@@ -207,7 +211,12 @@ mod tests {
         let host = TestHost::new(MemoryDisk::default(), 1);
         let config = StorageConfig { ballast_bytes: Default::default(), ..StorageConfig::default() };
         let (storage, _) = Storage::open(host.clone(), "/data".into(), config, &Tasks::new(host)).await.unwrap();
-        let mut log = Log::new(storage.create_group(RaftGroup(1), 1).await.unwrap(), AckedIndexes::default(), 1 << 10);
+        let mut log = Log::new(
+            storage.create_group(RaftGroup(1), 1).await.unwrap(),
+            AckedIndexes::default(),
+            VotingSteps::default(),
+            1 << 10,
+        );
         // The journal task shares this thread, so it runs only when the test yields.
         log.purge(log_id(LogPosition::default())).now_or_never().expect("it does not wait").unwrap();
     }

@@ -32,6 +32,7 @@ use super::pipeline::pipeline;
 use super::probe::Probes;
 use super::snapshots::{ResumeIndexes, SnapshotSender, SnapshotTransfers};
 use super::types::{Append, Committed, LogId, ReplicaAddress, TypeConfig, Vote};
+use super::voting::VotingSteps;
 use weft_link::{FrameParts, Lane, LinkError, Links, Verdict, Verdicts};
 use weft_storage::GroupLog;
 
@@ -116,6 +117,7 @@ pub(super) struct Network {
     pub(super) log: GroupLog,
     pub(super) acked: AckedIndexes,
     pub(super) confirmations: Confirmations,
+    pub(super) voting: VotingSteps,
     pub(super) machine: Machine,
     pub(super) snapshots: SnapshotTransfers,
     pub(super) resume_indexes: ResumeIndexes,
@@ -325,6 +327,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Failure> {
+        let _step = self.network.voting.begin();
         match self.call(Request::Vote(convert::vote_request_to_wire(&request)), option.soft_ttl()).await? {
             Response::Vote(response) => convert::voted_from_wire(response).map_err(invalid),
             _ => Err(unexpected("unexpected response to a vote request")),

@@ -150,9 +150,9 @@ async fn round(context: &Arc<Context>, groups: &[RaftReplica], elections: &mut E
     let took = begun.elapsed();
     let view = context.registry.view().borrow().clone();
     for group in groups {
-        let mine = (log_end(group), context.me);
+        let mine = Some((log_end(group), context.me)).filter(|(end, _)| !end.led);
         let others = ends.get(&group.id()).into_iter().flatten().copied();
-        let survivors = others.chain([mine]).map(|(end, node)| Survivor {
+        let survivors = others.chain(mine).map(|(end, node)| Survivor {
             may_campaign: end.voter,
             stays: context.may_lead(&view, node),
             // A last position of 0 means an empty log, except on a voter, which has the first membership at index 0 in
@@ -227,6 +227,7 @@ pub(super) fn log_ends(context: &Context, from: NodeId, request: &LogEnds) -> Lo
 fn log_end(group: &RaftReplica) -> LogEnd {
     let LogPosition { term, index } = group.last().unwrap_or_default();
     let voter = group.votes();
-    let led = !group.is_leaderless();
+    // A replica that is voting is left out of the next campaign, like one that has a leader.
+    let led = !group.is_leaderless() || group.is_voting();
     LogEnd { group: group.id().0, term, index, replica_id: group.replica().0, voter, led }
 }

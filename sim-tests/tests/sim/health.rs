@@ -11,7 +11,7 @@ use weft_sim::run::RunReport;
 use weft_sim::workload::{Phase, WorkloadContext};
 
 use super::dead_letters::{connect, eventually};
-use super::scenarios::{fault_time, ms, plan, run_checked, run_scenario, run_unchecked, seeds, settings};
+use super::scenarios::{fault_time, longest_gap, ms, plan, run_checked, run_scenario, run_unchecked, seeds, settings};
 
 const READY: &str = "weft_node_ready";
 /// When n3 returns with a backlog.
@@ -53,7 +53,9 @@ fn a_failure_is_tolerated_although_a_voter_has_a_slow_disk() {
             (ms(500), Fault::SlowSyncs { node: 2, by: ms(100), lasts: ms(10_000) }),
             (ms(2_000), Fault::Challenge { node, patience: ms(3_000) }),
         ];
-        claimed_at(Plan { producers: 1, ..plan(seed, ms(11_000), faults) });
+        let (claimed, report) = claimed_at(Plan { producers: 1, ..plan(seed, ms(11_000), faults) });
+        let gap = longest_gap(&report, claimed);
+        assert!(gap < ms(2_000), "the first campaign succeeds, but a partition accepted no write for {gap:?}");
     }
 }
 
