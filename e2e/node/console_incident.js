@@ -170,7 +170,7 @@ async function resetsAndDeletesKafkaGroup(page) {
 
 // The text that somebody types must survive a live update that adds content above the form.
 async function keepsTyping(page) {
-  await weft("topic", "create", "drafts", "--partitions", "1");
+  await weft("topic", "create", "drafts", "--partitions", "1", "--event-bytes-max", "2KiB");
   await page.goto(link("/topics/drafts"));
   await page.getByText("This topic is empty").waitFor();
   await page.getByLabel("Data").fill("draft");
@@ -180,7 +180,7 @@ async function keepsTyping(page) {
 
   await page.getByLabel("Key").fill("k".repeat(5_000));
   await page.getByRole("button", { name: "Publish" }).click();
-  assert.match(await page.getByRole("alert").innerText(), /key/i);
+  assert.match(await page.getByRole("alert").innerText(), /bytes/i);
   assert.equal(await page.getByLabel("Data").inputValue(), "draft");
   await screenshot(page, "rejected form");
 }
