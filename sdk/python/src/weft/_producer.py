@@ -24,7 +24,8 @@ if TYPE_CHECKING:
 
 CLOSE_TIMEOUT_S = 30.0
 INTERRUPTED_CLOSE_TIMEOUT_S = 3.0
-YIELD_INTERVAL_S = 0.001
+# Each turn of the event loop sends a batch to every idle partition, so more turns would make the batches smaller.
+YIELD_INTERVAL_S = 0.005
 
 
 class ProducerOptions(TypedDict, total=False):
