@@ -85,7 +85,7 @@ fn wall_ms() -> i64 {
 fn check_invalid_schedules(node: &str) -> Result<()> {
     let cases = [
         (&["--cron", "0 0 30 2 *"][..], "never fires"),
-        (&["--cron", "* * * * * *", "--time-zone", "Mars/Olympus"], "time_zone"),
+        (&["--cron", "* * * * * *", "--time-zone", "Mars/Olympus"], "--time-zone"),
         (&["--every", "1ms"], "schedule_interval_min"),
         (&["--cron", "0 25 * * *"], "cron.expression"),
     ];
