@@ -8,6 +8,7 @@ use futures::StreamExt;
 use tokio_util::task::AbortOnDropHandle;
 use weft_sdk::{Client, ErrorCode};
 
+use crate::concurrent::try_all;
 use crate::definitions::{self, TopicSnapshot};
 use crate::error::Error;
 use crate::export::Pending;
@@ -47,12 +48,17 @@ pub async fn create(
     let rest = if topics.is_empty() { Some(definitions::cluster(client).await?) } else { None };
     let mut warnings = Vec::new();
     let described = definitions::topics(client, topics, exports, &mut warnings).await?;
-    let mut copies = Vec::new();
-    for (number, TopicSnapshot { topic, partitions, pending, compacted }) in described.iter().enumerate() {
-        let directory = location::topic(&cluster, topic.id);
+    let list_objects = async |snapshot: &TopicSnapshot| match snapshot.compacted {
         // A compacted topic is always copied in full. Earlier objects may hold keys whose tombstones have since been
         // compacted away, so reusing them could resurrect deleted keys.
-        let mut there = if *compacted { BTreeMap::new() } else { location.list_objects(&directory).await? };
+        true => Ok(BTreeMap::new()),
+        false => location.list_objects(&location::topic(&cluster, snapshot.topic.id)).await,
+    };
+    let existing = try_all(described.iter().map(&list_objects)).await?;
+    let mut copies = Vec::new();
+    for (number, (snapshot, mut there)) in described.iter().zip(existing).enumerate() {
+        let TopicSnapshot { topic, partitions, pending, compacted } = snapshot;
+        let directory = location::topic(&cluster, topic.id);
         for (partition, offsets) in partitions.iter().enumerate() {
             let index = u32::try_from(partition).expect("a topic has at most 1,024");
             let copy = PartitionBackup {

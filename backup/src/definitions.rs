@@ -10,6 +10,7 @@ use weft_proto::v1::{
 };
 use weft_sdk::{Client, ErrorCode};
 
+use crate::concurrent::try_all;
 use crate::error::Error;
 use crate::export::Pending;
 use crate::kafka_groups::KafkaOffsetsByTopic;
@@ -56,26 +57,30 @@ pub(crate) async fn topics(
             new.insert(NamespaceResources::read(&client.in_namespace(&topic.namespace)).await?);
         }
     }
-    // Dead-letter topics come last. An event that is parked meanwhile is then either unacked or among the dead letters.
-    found.sort_by_key(|topic| namespaces[&topic.namespace].dead_letter_topics.contains(&topic.name));
 
     let mut kafka_offsets = KafkaOffsetsByTopic::read(client, &found, warnings).await?;
     let has_outputs = client.cluster().version().await?.feature_level >= OUTPUTS_LEVEL;
     let consumed =
         found.iter().filter(|topic| has_outputs && namespaces[&topic.namespace].consumed_topics.contains(&topic.name));
     let cursors = settled_cursors(client, consumed.collect()).await?;
-    let mut described = Vec::new();
-    for topic in found {
+    let snapshot = async |topic: &Topic| {
         let client = client.in_namespace(&topic.namespace);
-        let listed = &namespaces[&topic.namespace];
-        match describe(&client, &topic, listed, &cursors, exports).await {
-            Ok(mut known) => {
-                known.topic.kafka_groups = kafka_offsets.take(&topic);
-                described.push(known);
-            }
+        match describe(&client, topic, &namespaces[&topic.namespace], &cursors, exports).await {
             // It was deleted since it was listed.
-            Err(Error::Cluster(error)) if named.is_empty() && error.code() == ErrorCode::UnknownTopic => {}
-            Err(error) => return Err(error),
+            Err(Error::Cluster(error)) if named.is_empty() && error.code() == ErrorCode::UnknownTopic => Ok(None),
+            snapshot => snapshot.map(Some),
+        }
+    };
+    // Dead-letter topics come last. An event that is parked meanwhile is then either unacked or among the dead letters.
+    let (dead_letter_topics, others): (Vec<&Topic>, Vec<&Topic>) =
+        found.iter().partition(|topic| namespaces[&topic.namespace].dead_letter_topics.contains(&topic.name));
+    let mut described = Vec::new();
+    for topics in [others, dead_letter_topics] {
+        let snapshots = try_all(topics.iter().copied().map(&snapshot)).await?;
+        for (topic, snapshot) in topics.into_iter().zip(snapshots) {
+            let Some(mut snapshot) = snapshot else { continue };
+            snapshot.topic.kafka_groups = kafka_offsets.take(topic);
+            described.push(snapshot);
         }
     }
     Ok(described)
@@ -110,9 +115,12 @@ pub(crate) async fn cluster(client: &Client) -> Result<Cluster, Error> {
 
 /// The topic-related resources of one namespace.
 struct NamespaceResources {
-    handlers: Vec<Handler>,
-    schedules: Vec<Schedule>,
-    schemas: Vec<Schema>,
+    /// By topic and group.
+    handlers: BTreeMap<(String, String), Handler>,
+    /// By topic.
+    schedules: BTreeMap<String, Vec<Schedule>>,
+    /// The newest schema of each topic that has one.
+    schemas: BTreeMap<String, Schema>,
     dead_letter_topics: BTreeSet<String>,
     /// The topics that have consumer groups.
     consumed_topics: BTreeSet<String>,
@@ -121,12 +129,18 @@ struct NamespaceResources {
 impl NamespaceResources {
     async fn read(client: &Client) -> Result<NamespaceResources, Error> {
         let groups = client.groups().list(None).await?;
+        let handlers = client.handlers().list(None).await?.into_iter();
+        let schemas = client.schemas().list().await?.into_iter();
+        let mut schedules = BTreeMap::<String, Vec<Schedule>>::new();
+        for schedule in client.schedules().list().await? {
+            schedules.entry(schedule.topic.clone()).or_default().push(schedule);
+        }
         Ok(NamespaceResources {
             consumed_topics: groups.iter().map(|group| group.topic.clone()).collect(),
             dead_letter_topics: groups.into_iter().filter_map(|group| group.settings?.dead_letter_topic).collect(),
-            handlers: client.handlers().list(None).await?,
-            schedules: client.schedules().list().await?,
-            schemas: client.schemas().list().await?,
+            handlers: handlers.map(|handler| ((handler.topic.clone(), handler.group.clone()), handler)).collect(),
+            schedules,
+            schemas: schemas.map(|schema| (schema.topic.clone(), schema)).collect(),
         })
     }
 }
@@ -139,7 +153,7 @@ async fn describe(
     exports: bool,
 ) -> Result<TopicSnapshot, Error> {
     let mut schemas = Vec::new();
-    for newest in listed.schemas.iter().filter(|schema| schema.topic == topic.name) {
+    if let Some(newest) = listed.schemas.get(&topic.name) {
         for version in newest.first_version..=newest.version {
             schemas.push(write(&client.schemas().describe(&topic.name, Some(version)).await?));
         }
@@ -150,26 +164,23 @@ async fn describe(
     let topic = answered.topic.as_ref().filter(|current| current.id == topic.id).unwrap_or(topic);
     let groups = answered.groups.iter().filter_map(|described| {
         let group = described.group.as_ref()?;
-        let is_its = |handler: &&Handler| (&handler.topic, &handler.group) == (&topic.name, &group.name);
         Some(Group {
             settings: write(group),
             cursors: cursors.get(&group.id).unwrap_or(&described.cursors).iter().map(write).collect(),
-            handler: listed.handlers.iter().find(is_its).map(write),
+            handler: listed.handlers.get(&(topic.name.clone(), group.name.clone())).map(write),
         })
     });
-    let schedules = listed.schedules.iter().filter(|schedule| schedule.topic == topic.name);
+    let schedules = listed.schedules.get(&topic.name).map_or(&[][..], Vec::as_slice);
     // Read after the end offsets, so that a restored schedule never repeats the number of a restored tick.
-    let mut ticks = BTreeMap::new();
-    for schedule in schedules.clone() {
-        ticks.extend(ticks_of(client, &schedule.name).await?.map(|ticks| (schedule.name.clone(), ticks)));
-    }
+    let ticks = try_all(schedules.iter().map(|schedule| ticks_of(client, &schedule.name))).await?;
+    let ticks = schedules.iter().zip(ticks).filter_map(|(schedule, ticks)| Some((schedule.name.clone(), ticks?)));
     let former_ids = match exports {
         true => client.backups().export_partition(&topic.name, 0, u64::MAX).await?.former_topic_ids,
         false => Vec::new(),
     };
     Ok(TopicSnapshot {
         partitions: answered.partitions.clone(),
-        pending: answered.partitions.iter().map(|partition| Pending::of(&answered, partition)).collect(),
+        pending: Pending::of(&answered),
         compacted: topic.retention.is_some_and(|retention| retention.compacted()),
         topic: manifest::Topic {
             id: topic.id,
@@ -180,8 +191,8 @@ async fn describe(
             schemas,
             groups: groups.collect(),
             kafka_groups: BTreeMap::new(),
-            schedules: schedules.map(write).collect(),
-            ticks,
+            schedules: schedules.iter().map(write).collect(),
+            ticks: ticks.collect(),
             partitions: Vec::new(),
         },
     })

@@ -1,5 +1,7 @@
 //! Backs up the parts of a partition that subscribers cannot read: delayed events and pending redeliveries.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use weft_batch::{Batch, BatchError, Header};
 use weft_sdk::{PartitionDescription, TopicDescription};
@@ -20,10 +22,15 @@ pub(crate) struct Pending {
 }
 
 impl Pending {
-    pub(crate) fn of(topic: &TopicDescription, partition: &PartitionDescription) -> Pending {
-        let mut cursors = topic.groups.iter().flat_map(|group| &group.cursors);
-        let retries = cursors.any(|cursor| cursor.partition == partition.partition && cursor.retrying > 0);
-        Pending { delayed: partition.delayed(), retries }
+    /// Returns the pending work of each partition of a topic.
+    pub(crate) fn of(topic: &TopicDescription) -> Vec<Pending> {
+        let cursors = topic.groups.iter().flat_map(|group| &group.cursors);
+        let retrying: BTreeSet<u32> = cursors.filter(|it| it.retrying > 0).map(|cursor| cursor.partition).collect();
+        let pending = |partition: &PartitionDescription| Pending {
+            delayed: partition.delayed(),
+            retries: retrying.contains(&partition.partition),
+        };
+        topic.partitions.iter().map(pending).collect()
     }
 }
 

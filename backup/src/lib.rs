@@ -14,6 +14,7 @@
 //! An interrupted backup has no manifest, so it is never listed. The next backup reuses its events and writes only new
 //! ones. An interrupted restore can be repeated, and stores no event twice. A backup is not atomic across partitions.
 
+mod concurrent;
 mod create;
 mod cursors;
 mod definitions;

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use weft_proto::v1::{GroupCursor, PartitionDescription, Topic};
 use weft_sdk::{Client, ErrorCode};
 
+use crate::concurrent::try_all;
 use crate::definitions::describe_fully;
 use crate::error::Error;
 
@@ -27,20 +28,15 @@ pub(crate) type SettledCursors = BTreeMap<u32, Vec<GroupCursor>>;
 /// # Errors
 /// A shard leader does not respond, or outputs stay pending.
 pub(crate) async fn settled_cursors(client: &Client, topics: Vec<&Topic>) -> Result<SettledCursors, Error> {
-    let mut cursors = SettledCursors::new();
-    for topic in topics {
-        match settle(&client.in_namespace(&topic.namespace), &topic.name, &mut cursors).await {
-            Err(Error::Cluster(error)) if error.code() == ErrorCode::UnknownTopic => {}
-            outcome => outcome?,
-        }
-    }
-    Ok(cursors)
+    let of_topic = async |topic: &Topic| match settle(&client.in_namespace(&topic.namespace), &topic.name).await {
+        Err(Error::Cluster(error)) if error.code() == ErrorCode::UnknownTopic => Ok(SettledCursors::new()),
+        cursors => cursors,
+    };
+    Ok(try_all(topics.into_iter().map(&of_topic)).await?.into_iter().flatten().collect())
 }
 
-async fn settle(client: &Client, topic: &str, cursors: &mut SettledCursors) -> Result<(), Error> {
+async fn settle(client: &Client, topic: &str) -> Result<SettledCursors, Error> {
     let first = describe_fully(client, topic).await?;
-    cursors.extend(first.groups.into_iter().filter_map(|described| Some((described.group?.id, described.cursors))));
-
     let until = Instant::now() + OUTPUTS_TIMEOUT;
     let mut current = first.partitions.clone();
     while let Some(partition) = first.partitions.iter().zip(&current).position(|(then, now)| is_pending(then, now)) {
@@ -53,7 +49,7 @@ async fn settle(client: &Client, topic: &str, cursors: &mut SettledCursors) -> R
         sleep(POLL_PAUSE).await;
         current = describe_fully(client, topic).await?.partitions;
     }
-    Ok(())
+    Ok(first.groups.into_iter().filter_map(|described| Some((described.group?.id, described.cursors))).collect())
 }
 
 /// Whether outputs that were pending `then` may still be pending `now`.

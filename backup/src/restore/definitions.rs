@@ -9,6 +9,7 @@ use super::plan::TopicRestore;
 use super::positions::Positions;
 use super::retry_unknown_outcome;
 use super::services::set_service;
+use crate::concurrent::try_all;
 use crate::error::Error;
 use crate::manifest::{Cluster, Group};
 use crate::message::{Named, read};
@@ -27,13 +28,19 @@ fn message<M: Named>(json: &Value) -> Result<M, Error> {
     read(json).map_err(Error::Damaged)
 }
 
-/// Restores a topic's groups, and returns the rejections.
-pub(super) async fn groups(target: &TopicRestore, positions: &[Positions]) -> Result<Vec<String>, Error> {
-    let mut refused = Vec::new();
-    for group in &target.source.groups {
+/// Restores the groups of all topics, and returns the rejections of each topic. `positions` has an entry for each topic.
+pub(super) async fn groups(targets: &[TopicRestore], positions: &[Vec<Positions>]) -> Result<Vec<Vec<String>>, Error> {
+    let restore = async |(topic, group): (usize, &Group)| {
+        let target = &targets[topic];
         let known: v1::Group = message(&group.settings)?;
-        let restored = set_group(target, positions, group, &known).await?;
-        refused.extend(refusal(format!("group {} of topic {}", known.name, target.full_name()), restored));
+        let restored = set_group(target, &positions[topic], group, &known).await?;
+        Ok((topic, refusal(format!("group {} of topic {}", known.name, target.full_name()), restored)))
+    };
+    let groups = targets.iter().enumerate();
+    let groups = groups.flat_map(|(topic, target)| target.source.groups.iter().map(move |group| (topic, group)));
+    let mut refused = vec![Vec::new(); targets.len()];
+    for (topic, refusal) in try_all(groups.map(&restore)).await? {
+        refused[topic].extend(refusal);
     }
     Ok(refused)
 }
@@ -152,18 +159,20 @@ async fn place_group(
     groups.configure(topic, group, settings).await.map(drop)
 }
 
-/// Binds a topic's handlers, and returns the rejections.
-pub(super) async fn handlers(target: &TopicRestore) -> Result<Vec<String>, Error> {
-    let name = target.full_name();
-    let mut refused = Vec::new();
-    for handler in target.source.groups.iter().filter_map(|group| group.handler.as_ref()) {
-        let handler: v1::Handler = message(handler)?;
-        let to = weft_batch::handler_name(&handler.service, &handler.method);
-        let binding = Binding { structured: handler.structured, ..Binding::default() };
-        let bound = target.client.handlers().bind(&target.name, &handler.group, &to, binding).await;
-        refused.extend(refusal(format!("handler of group {} of topic {name}", handler.group), bound));
-    }
-    Ok(refused)
+/// Binds the handlers of all topics, and returns the rejections.
+pub(super) async fn handlers(targets: &[TopicRestore]) -> Result<Vec<String>, Error> {
+    let bindings = targets.iter().flat_map(|target| {
+        target.source.groups.iter().filter_map(move |group| Some(bind(target, group.handler.as_ref()?)))
+    });
+    Ok(try_all(bindings).await?.into_iter().flatten().collect())
+}
+
+async fn bind(target: &TopicRestore, handler: &Value) -> Result<Option<String>, Error> {
+    let handler: v1::Handler = message(handler)?;
+    let to = weft_batch::handler_name(&handler.service, &handler.method);
+    let binding = Binding { structured: handler.structured, ..Binding::default() };
+    let bound = target.client.handlers().bind(&target.name, &handler.group, &to, binding).await;
+    Ok(refusal(format!("handler of group {} of topic {}", handler.group, target.full_name()), bound))
 }
 
 /// Restores roles, grants, services and quotas. Quotas come last, because they could block the rest.
@@ -183,13 +192,14 @@ pub(super) async fn cluster(client: &Client, cluster: &Cluster) -> Result<Vec<St
     }
     let described: Vec<v1::ConfigureServiceRequest> =
         cluster.descriptors.iter().map(message).collect::<Result<_, _>>()?;
-    for service in &cluster.services {
+    let restore_service = async |service: &Value| {
         let service: v1::Service = message(service)?;
         let its = described.iter().find(|it| (&it.namespace, &it.service) == (&service.namespace, &service.name));
         let descriptors = its.map(|its| its.descriptors.clone());
         let set = set_service(&client.in_namespace(&service.namespace), &service, descriptors).await;
-        refused.extend(refusal(format!("settings of service {}/{}", service.namespace, service.name), set));
-    }
+        Ok(refusal(format!("settings of service {}/{}", service.namespace, service.name), set))
+    };
+    refused.extend(try_all(cluster.services.iter().map(&restore_service)).await?.into_iter().flatten());
     for quota in &cluster.quotas {
         let quota: v1::Quota = message(quota)?;
         refused.extend(refusal(format!("quota of namespace {}", quota.namespace), access.set_quota(quota).await));

@@ -75,7 +75,7 @@ pub(super) async fn can_resume(target: &TopicRestore, described: &TopicDescripti
     Ok(true)
 }
 
-/// Restores the events that a topic does not have yet. Each partition holds one of `permits` meanwhile.
+/// Restores the events that a topic does not have yet. Each partition with events holds one of `permits` meanwhile.
 pub(super) async fn copy(
     target: &TopicRestore,
     location: &BackupLocation,
@@ -85,7 +85,8 @@ pub(super) async fn copy(
     let described = describe_fully(&target.client, &target.name).await?;
     let starts = &first_offsets(target)?;
     let copies = described.partitions.iter().zip(&target.source.partitions).map(|(held, saved)| async move {
-        let _permit = permits.acquire().await.expect("the semaphore is never closed");
+        let needed = u32::from(!saved.objects.is_empty());
+        let _permit = permits.acquire_many(needed).await.expect("the semaphore is never closed");
         let restore = PartitionRestore { target, location, progress, index: held.partition, saved };
         restore.events(starts[held.partition as usize], held.end_offset() > 0).await
     });

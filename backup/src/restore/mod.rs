@@ -18,14 +18,16 @@ use futures::{StreamExt, TryStreamExt};
 use tokio::sync::Semaphore;
 use weft_sdk::{Client, Retry};
 
+use crate::concurrent::try_all;
 use crate::error::Error;
 use crate::manifest::Partition;
 use crate::{BackupLocation, CONCURRENT_PARTITIONS_MAX, Progress};
 use plan::{Method, RestorePlan, TopicRestore};
 
-/// Maximum number of topics that are restored concurrently. One topic with few partitions would not keep a cluster
-/// busy. Each topic's producer buffers up to 32 MiB.
-const CONCURRENT_TOPICS_MAX: usize = 4;
+/// Maximum number of topics that are restored concurrently. One topic with few partitions would not keep a cluster busy.
+const CONCURRENT_TOPICS_MAX: usize = 32;
+/// The same if events are republished, because each topic's producer buffers up to 32 MiB.
+const REPUBLISHED_TOPICS_MAX: usize = 4;
 
 /// The options of a restore.
 #[derive(Clone, Debug, Default)]
@@ -114,7 +116,9 @@ pub async fn restore(
             copied.map(|copied| (target, copied))
         }
     });
-    let mut copies = futures::stream::iter(copies).buffer_unordered(CONCURRENT_TOPICS_MAX);
+    let republishes = plan.targets.iter().any(|target| target.method == Method::Republish);
+    let topics_max = if republishes { REPUBLISHED_TOPICS_MAX } else { CONCURRENT_TOPICS_MAX };
+    let mut copies = futures::stream::iter(copies).buffer_unordered(topics_max);
     while let Some((target, copied)) = copies.try_next().await? {
         restored.events += copied.events;
         restored.before += copied.before;
@@ -144,12 +148,8 @@ pub async fn restore(
         }
     }
     if !options.append && !options.is_copy() {
-        for target in &plan.targets {
-            schedules::resume(target, now_ms(), &mut restored).await?;
-        }
-        for target in &plan.targets {
-            restored.refused.extend(definitions::handlers(target).await?);
-        }
+        schedules::resume(&plan.targets, now_ms(), &mut restored).await?;
+        restored.refused.extend(definitions::handlers(&plan.targets).await?);
     }
     if let Some(cluster) = &plan.cluster {
         restored.refused.extend(definitions::cluster(client, cluster).await?);
@@ -164,23 +164,24 @@ async fn restore_definitions(
     options: &RestoreOptions,
     restored: &mut RestoreReport,
 ) -> Result<(), Error> {
-    let mut have_all_groups = Vec::new();
+    let mut positions = Vec::new();
     for target in targets {
         if target.method == Method::Republish && target.source.partitions.iter().any(has_gaps) {
             restored.moved.push(target.full_name());
         }
-        let positions = positions::of_topic(target, location).await?;
-        let refused = definitions::groups(target, &positions).await?;
-        have_all_groups.push(refused.is_empty());
-        restored.refused.extend(refused);
-        kafka_groups::restore(target, &positions, options.is_copy(), restored).await;
-        if !options.is_copy() {
-            schedules::create_paused(target, now_ms(), restored).await?;
-        }
+        positions.push(positions::of_topic(target, location).await?);
     }
-    for (target, has_all_groups) in targets.iter().zip(have_all_groups) {
-        restored.refused.extend(definitions::settings(target, has_all_groups).await?);
+    let refused_groups = definitions::groups(targets, &positions).await?;
+    restored.refused.extend(refused_groups.iter().flatten().cloned());
+    for (target, positions) in targets.iter().zip(&positions) {
+        kafka_groups::restore(target, positions, options.is_copy(), restored).await;
     }
+    if !options.is_copy() {
+        restored.refused.extend(schedules::create_paused(targets, now_ms()).await?);
+    }
+    let settings = targets.iter().zip(&refused_groups);
+    let settings = settings.map(|(target, refused_groups)| definitions::settings(target, refused_groups.is_empty()));
+    restored.refused.extend(try_all(settings).await?.into_iter().flatten());
     Ok(())
 }
 

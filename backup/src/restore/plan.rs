@@ -6,6 +6,7 @@ use weft_proto::v1;
 use weft_sdk::{Client, ErrorCode, TopicDescription};
 
 use super::{RestoreOptions, events, exact};
+use crate::concurrent::try_all;
 use crate::definitions::describe_fully;
 use crate::error::Error;
 use crate::manifest::{Cluster, Manifest, Topic};
@@ -90,7 +91,6 @@ impl RestorePlan {
         let method = choose_method(client, options, quotas.is_some(), &mut warnings).await?;
 
         let mut targets = Vec::new();
-        let mut new = BTreeMap::<String, usize>::new();
         for ((namespace, name), source) in topics {
             let directory = location::topic(&head.cluster, source.id);
             let mut settings: v1::Topic = read(&source.settings).map_err(Error::Damaged)?;
@@ -99,23 +99,21 @@ impl RestorePlan {
             settings.event_bytes_max = settings.event_bytes_max.max(settings.event_bytes_peak);
             let source_id = source_id(&head.id, &directory);
             let client = client.in_namespace(&namespace);
-            let mut target = TopicRestore { client, name, source, directory, settings, source_id, method };
-            check_objects_exist(&target, location, &backup).await?;
-            match describe_fully(&target.client, &target.name).await {
-                Ok(described) => {
-                    target.method = check_existing_topic(&target, &described, &backup, options.append).await?
-                }
-                Err(Error::Cluster(error)) if error.code() == ErrorCode::UnknownTopic => {
-                    *new.entry(namespace).or_default() += 1
-                }
-                Err(error) => return Err(error),
+            targets.push(TopicRestore { client, name, source, directory, settings, source_id, method });
+        }
+        let checks = targets.iter().map(|target| check_target(target, location, &backup, options.append));
+        let existing = try_all(checks).await?;
+        let mut new = BTreeMap::<String, usize>::new();
+        for (target, existing) in targets.iter_mut().zip(existing) {
+            match existing {
+                Some(method) => target.method = method,
+                None => *new.entry(target.client.namespace().to_owned()).or_default() += 1,
             }
             if target.method != method {
                 let name = target.full_name();
                 warnings
                     .push(format!("topic {name} {NOT_KEPT}, because an earlier attempt began to restore it that way"));
             }
-            targets.push(target);
         }
         within_quotas(client, quotas.unwrap_or_default(), &new).await?;
         Ok(RestorePlan { backup, targets, cluster, warnings })
@@ -227,6 +225,21 @@ fn by_target_name(topics: Vec<Topic>, options: &RestoreOptions) -> Result<BTreeM
         placed.insert((namespace, name), topic);
     }
     Ok(placed)
+}
+
+/// Checks that a topic can be restored. If it exists already, returns the method with which to continue.
+async fn check_target(
+    target: &TopicRestore,
+    location: &BackupLocation,
+    backup: &str,
+    append: bool,
+) -> Result<Option<Method>, Error> {
+    check_objects_exist(target, location, backup).await?;
+    match describe_fully(&target.client, &target.name).await {
+        Ok(described) => check_existing_topic(target, &described, backup, append).await.map(Some),
+        Err(Error::Cluster(error)) if error.code() == ErrorCode::UnknownTopic => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 /// Checks that the location has all of a topic's event objects, with the right sizes.

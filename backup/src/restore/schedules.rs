@@ -1,4 +1,4 @@
-//! Restores a topic's schedules, and the numbers of their ticks.
+//! Restores schedules, and the numbers of their ticks.
 
 use weft_proto::v1::schedule::When;
 use weft_proto::v1::{RestoredTicks, Schedule};
@@ -7,53 +7,55 @@ use weft_sdk::ErrorCode;
 use super::definitions::refusal;
 use super::plan::{Method, TopicRestore};
 use super::{RestoreReport, retry_unknown_outcome};
+use crate::concurrent::try_all;
 use crate::error::Error;
 use crate::manifest::Ticks;
 use crate::message::read;
 
-/// Creates the schedules that can still fire after `now_ms`, which is Unix time in milliseconds. They stay paused until [`resume`].
-pub(super) async fn create_paused(
-    target: &TopicRestore,
-    now_ms: i64,
-    restored: &mut RestoreReport,
-) -> Result<(), Error> {
-    for schedule in &target.source.schedules {
-        let schedule: Schedule = read(schedule).map_err(Error::Damaged)?;
+/// Creates the schedules that can still fire after `now_ms`, which is Unix time in milliseconds, and returns the rejections.
+/// The schedules stay paused until [`resume`].
+pub(super) async fn create_paused(targets: &[TopicRestore], now_ms: i64) -> Result<Vec<String>, Error> {
+    let restore = async |(target, schedule): (&TopicRestore, Schedule)| {
         let ticks = target.source.ticks.get(&schedule.name);
         let subject = format!("schedule {}", schedule.name);
-        if is_over(&schedule, now_ms) {
-            continue;
-        }
         let schedule = Schedule { paused: true, ..schedule };
         let created = match ticks.filter(|_| target.method == Method::Exact) {
             Some(ticks) => continue_after(target, schedule, ticks).await,
             None => create(target, schedule).await,
         };
-        restored.refused.extend(refusal(subject, created));
-    }
-    Ok(())
+        Ok(refusal(subject, created))
+    };
+    let pending = saved(targets)?.into_iter().filter(|(_, schedule)| !is_over(schedule, now_ms));
+    Ok(try_all(pending.map(&restore)).await?.into_iter().flatten().collect())
 }
 
 /// Resumes the schedules that were running.
-pub(super) async fn resume(target: &TopicRestore, now_ms: i64, restored: &mut RestoreReport) -> Result<(), Error> {
-    for schedule in &target.source.schedules {
-        let schedule: Schedule = read(schedule).map_err(Error::Damaged)?;
+pub(super) async fn resume(targets: &[TopicRestore], now_ms: i64, restored: &mut RestoreReport) -> Result<(), Error> {
+    let schedules = saved(targets)?;
+    for (target, schedule) in &schedules {
         let name = &schedule.name;
-        if is_over(&schedule, now_ms) && target.source.ticks.get(name).is_some_and(|ticks| ticks.count == 0) {
+        if is_over(schedule, now_ms) && target.source.ticks.get(name).is_some_and(|ticks| ticks.count == 0) {
             restored
                 .warnings
                 .push(format!("schedule {name} was not restored: its time has passed, and it had not fired"));
         }
-        if schedule.paused {
-            continue;
-        }
-        match target.client.schedules().pause(&schedule.name, false).await {
-            // `create_paused` has skipped or reported it.
-            Err(error) if error.code() == ErrorCode::NotFound => {}
-            resumed => restored.refused.extend(refusal(format!("schedule {name}"), resumed)),
-        }
     }
+    let resume = async |(target, schedule): (&TopicRestore, Schedule)| {
+        Ok(match target.client.schedules().pause(&schedule.name, false).await {
+            // `create_paused` has skipped or reported it.
+            Err(error) if error.code() == ErrorCode::NotFound => None,
+            resumed => refusal(format!("schedule {}", schedule.name), resumed),
+        })
+    };
+    let running = schedules.into_iter().filter(|(_, schedule)| !schedule.paused);
+    restored.refused.extend(try_all(running.map(&resume)).await?.into_iter().flatten());
     Ok(())
+}
+
+/// Returns the schedules in the backup, each with its topic.
+fn saved(targets: &[TopicRestore]) -> Result<Vec<(&TopicRestore, Schedule)>, Error> {
+    let schedules = targets.iter().flat_map(|target| target.source.schedules.iter().map(move |json| (target, json)));
+    schedules.map(|(target, json)| Ok((target, read(json).map_err(Error::Damaged)?))).collect()
 }
 
 /// Whether a schedule fires once, at a time that has passed.

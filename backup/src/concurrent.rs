@@ -1,0 +1,41 @@
+//! Runs many small requests concurrently.
+//!
+//! A cluster can have 200,000 definitions. One at a time, each would wait for its own round trip or commit.
+
+use futures::{StreamExt, TryStreamExt, stream};
+
+use crate::error::Error;
+
+/// Maximum number of requests in progress in one call of [`try_all`].
+const CONCURRENT_REQUESTS_MAX: usize = 32;
+
+/// Returns the results of `requests` in their order, or the first error.
+pub(crate) async fn try_all<T>(
+    requests: impl IntoIterator<Item = impl Future<Output = Result<T, Error>>>,
+) -> Result<Vec<T>, Error> {
+    stream::iter(requests).buffered(CONCURRENT_REQUESTS_MAX).try_collect().await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn overlaps_a_bounded_number_of_requests_and_keeps_their_order() {
+        let (running, peak) = (Cell::new(0), Cell::new(0));
+        let request = async |number: usize| {
+            running.set(running.get() + 1);
+            peak.set(peak.get().max(running.get()));
+            for _ in 0..=number % 3 {
+                tokio::task::yield_now().await;
+            }
+            running.set(running.get() - 1);
+            Ok(number)
+        };
+        let results = try_all((0..100).map(&request)).await.expect("no request fails");
+        assert_eq!(results, Vec::from_iter(0..100));
+        assert_eq!(peak.get(), CONCURRENT_REQUESTS_MAX);
+    }
+}
