@@ -19,6 +19,7 @@ use weft_proto::internal::v1::{DeadNotice, LogEnd, LogEnds, LogEndsAnswer};
 use weft_raft::RaftReplica;
 
 use super::Context;
+use super::leadership_changes::LeadershipChanges;
 
 /// The timeout for a survivor's report of where its logs end.
 const ENDS_TIMEOUT: Duration = Duration::from_millis(150);
@@ -35,10 +36,10 @@ pub(super) async fn run(context: Arc<Context>) {
 /// Watches the peers' status, and waives the leases of dead leaders.
 async fn watch_deaths(context: &Arc<Context>, deaths: &watch::Sender<()>) {
     let mut verdicts = context.links.verdicts();
-    let mut leaderships = context.groups.leaderships();
+    let mut leaderships = LeadershipChanges::new(&context.groups);
     let mut known = Deaths::default();
     loop {
-        leaderships.borrow_and_update();
+        let groups = leaderships.begin_scan(&context.groups);
         let now = verdicts.borrow_and_update().clone();
         let state = context.registry.state();
         for change in known.follow(&now) {
@@ -53,9 +54,10 @@ async fn watch_deaths(context: &Arc<Context>, deaths: &watch::Sender<()>) {
             }
         }
         // A replica can process a leader's append after the leader was declared dead, and only then learn who leads.
-        if waive_leases(context, |leader| is_dead(&now, leader)) > 0 {
+        if waive_leases(&groups, |leader| is_dead(&now, leader)) > 0 {
             deaths.send_replace(());
         }
+        drop(groups);
         let changed = tokio::select! {
             biased;
             changed = verdicts.changed() => changed,
@@ -72,9 +74,9 @@ fn is_dead(verdicts: &Verdicts, node: NodeId) -> bool {
 }
 
 /// Waives the leases of the leaders that are lost. Returns the number of replicas that were still bound by one.
-fn waive_leases(context: &Context, is_lost: impl Fn(NodeId) -> bool) -> usize {
+fn waive_leases(groups: &[RaftReplica], is_lost: impl Fn(NodeId) -> bool) -> usize {
     let mut waived = 0;
-    for group in context.groups.all() {
+    for group in groups {
         let known = group.leadership().borrow().clone();
         if known.leader.is_some_and(&is_lost) && group.waive_lease(known.epoch) {
             waived += 1;
@@ -89,7 +91,7 @@ fn led_by(context: &Context, node: NodeId) -> Vec<RaftReplica> {
 }
 
 fn on_node_dead(context: &Arc<Context>, node: NodeId, generation: Generation) {
-    let groups = waive_leases(context, |leader| leader == node);
+    let groups = waive_leases(&context.groups.all(), |leader| leader == node);
     tracing::info!(%node, groups, "a node is dead; starting elections in the Raft groups that it led");
     let name = context.name_of(node);
     context.decisions.record_for_node(node, format!("starts elections in the Raft groups that {name} led ({groups})"));
@@ -107,12 +109,11 @@ fn on_node_dead(context: &Arc<Context>, node: NodeId, generation: Generation) {
 
 /// Elects leaders for the groups that have none.
 async fn run_elections(context: &Arc<Context>, mut deaths: watch::Receiver<()>) {
-    let mut leaderships = context.groups.leaderships();
+    let mut leaderships = LeadershipChanges::new(&context.groups);
     let mut elections = Elections::new(context.me);
     let mut rng = SeededRng::new(context.host.random_id());
     loop {
-        leaderships.borrow_and_update();
-        let mut groups = context.groups.all();
+        let mut groups = leaderships.begin_scan(&context.groups);
         groups.retain(|group| group.votes() && group.is_leaderless());
         let leaderless = groups.iter().map(|group| (group.id(), group.is_lease_waived())).collect();
         elections.handle(Instant::now().into_std(), Input::Leaderless(leaderless), &mut Vec::new());

@@ -30,6 +30,7 @@ mod edges;
 mod failover;
 pub mod gossip;
 mod health;
+mod leadership_changes;
 mod machines;
 mod old_copy;
 mod owners;

@@ -10,9 +10,11 @@ use weft_host::instants::interval;
 use weft_link::Verdict;
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::{Owned, OwnedNotice};
+use weft_raft::RaftReplica;
 use weft_registry::owners::OwnerMap;
 
 use super::Context;
+use super::leadership_changes::LeadershipChanges;
 
 /// How often a leader repeats its full announcement, for peers that missed it.
 const REPEAT_AFTER: Duration = Duration::from_secs(10);
@@ -20,9 +22,9 @@ const REPEAT_AFTER: Duration = Duration::from_secs(10);
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the shards of which this node is the acting leader.
-fn led_shards(context: &Context) -> OwnerMap {
+fn led_shards(context: &Context, groups: &[RaftReplica]) -> OwnerMap {
     let mut mine = OwnerMap::new();
-    for group in context.groups.all() {
+    for group in groups {
         let leadership = group.leadership().borrow().clone();
         if let Some(shard) = group.id().shard().filter(|_| leadership.acting) {
             mine.insert(shard, Owner { node: context.me, epoch: leadership.epoch });
@@ -34,7 +36,7 @@ fn led_shards(context: &Context) -> OwnerMap {
 /// Announces the shards that this node leads: changes to all peers, and the full list to new peers. Edge nodes get the
 /// announcements from the node that they follow.
 pub(super) async fn announce(context: Arc<Context>) {
-    let mut leaderships = context.groups.leaderships();
+    let mut leaderships = LeadershipChanges::new(&context.groups);
     let mut verdicts = context.links.verdicts();
     let mut repeat = interval(REPEAT_AFTER);
     let mut announced = OwnerMap::new();
@@ -46,7 +48,7 @@ pub(super) async fn announce(context: Arc<Context>) {
             changed = verdicts.changed() => if changed.is_err() { return } else { false },
             _ = repeat.tick() => true,
         };
-        let now = led_shards(&context);
+        let now = led_shards(&context, &leaderships.begin_scan(&context.groups));
         context.owners.learn(now.clone());
         let fresh: OwnerMap =
             now.iter().filter(|(shard, owner)| announced.get(shard) != Some(owner)).map(|(s, o)| (*s, *o)).collect();

@@ -22,6 +22,7 @@ use weft_proto::internal::v1::{PlannedShard, ReplaceReplica, SeatsTaken, ShardMo
 use weft_raft::RaftReplica;
 
 use super::Context;
+use super::leadership_changes::LeadershipChanges;
 use super::transfer::{balance, transfer_away};
 
 /// The interval between rounds, which also run on every change of a leadership, the nodes or the table.
@@ -52,7 +53,7 @@ struct ReconcileState {
 pub(super) async fn run(context: Arc<Context>) {
     let mut memory = ReconcileState::default();
     let mut states = context.registry.states();
-    let mut leaderships = context.groups.leaderships();
+    let mut leaderships = LeadershipChanges::new(&context.groups);
     let mut every = interval(ROUND_EVERY);
     let mut seen = Arc::<State>::default();
     loop {
@@ -67,7 +68,7 @@ pub(super) async fn run(context: Arc<Context>) {
         if state.cluster_id() == 0 || !is_due && state.has_placement_of(&seen) {
             continue;
         }
-        leaderships.borrow_and_update();
+        leaderships.begin_scan(&context.groups);
         seen = state.clone();
         if let Err(error) = round(&context, &state, &mut memory).await {
             tracing::warn!(%error, "this node's replicas do not match the shard table yet");
