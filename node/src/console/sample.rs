@@ -16,6 +16,8 @@ use weft_proto::internal::v1::{GroupRecord, KafkaGroupListing, KafkaListQuery, P
 const PARTITIONS_MAX: u32 = 4_096;
 /// Number of consumer groups that one sample covers. The same number applies to Kafka groups.
 const GROUPS_MAX: usize = 2_000;
+/// Number of cursors that one sample covers. A topic has one for each group in each partition.
+const CURSORS_MAX: usize = 65_536;
 /// How long the partitions' owners may take to respond.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The feature level from which coordinators list the offsets of Kafka groups.
@@ -127,11 +129,18 @@ fn select_topics<'a>(registry: &'a State, listings: &[KafkaGroupListing]) -> BTr
     let consumed = ids.filter_map(|id| registry.topic_by_id(TopicId(id)));
     let dead_letters = groups().filter_map(|group| dead_letter_record(registry, group));
     let mut topics = BTreeMap::new();
+    let mut seen = BTreeSet::new();
     let mut partitions = 0;
+    let mut cursors = 0;
     for topic in consumed.chain(dead_letters).chain(registry.topics_all()) {
-        if topics.contains_key(&topic.id) {
+        if !seen.insert(topic.id) {
             continue;
         }
+        let with_topic = cursors + registry.groups_of(TopicId(topic.id)).count() * topic.partitions as usize;
+        if with_topic > CURSORS_MAX {
+            continue;
+        }
+        cursors = with_topic;
         partitions += topic.partitions;
         if partitions > PARTITIONS_MAX {
             break;
@@ -145,11 +154,42 @@ fn select_topics<'a>(registry: &'a State, listings: &[KafkaGroupListing]) -> BTr
 fn progress(group: u32, stats: &[PartitionStat]) -> Option<GroupProgress> {
     let mut progress = GroupProgress::default();
     for stat in stats {
-        let cursor = stat.groups.iter().find(|cursor| cursor.group == group)?;
+        // A partition lists its groups by ID.
+        let cursor = &stat.groups[stat.groups.binary_search_by_key(&group, |cursor| cursor.group).ok()?];
         let handled = (cursor.acked_below + cursor.acked_above).min(stat.end_offset);
         progress.handled += handled;
         progress.lag += stat.end_offset - handled;
         progress.has_consumers |= !cursor.members.is_empty();
     }
     Some(progress)
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_proto::internal::v1::RegistryState;
+
+    use super::*;
+
+    #[test]
+    fn skips_only_the_topics_with_too_many_cursors() {
+        let topic = |id, partitions| TopicRecord {
+            id,
+            namespace: "default".into(),
+            name: format!("t{id}"),
+            partitions,
+            ..TopicRecord::default()
+        };
+        let group = |id, topic| GroupRecord { id, topic, name: format!("g{id}"), ..GroupRecord::default() };
+        let state = RegistryState {
+            cluster_id: 1,
+            shards_total: 1,
+            next_topic_id: 4,
+            next_group_id: 67,
+            topics: vec![topic(1, 1_024), topic(2, 1_024), topic(3, 8)],
+            groups: (1..=65).map(|id| group(id, 1)).chain([group(66, 2)]).collect(),
+            ..RegistryState::default()
+        };
+        let registry = State::from_proto(state).expect("the state is valid");
+        assert_eq!(Vec::from_iter(select_topics(&registry, &[]).into_keys()), [2, 3]);
+    }
 }

@@ -14,7 +14,8 @@ use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{
-    ConfigureGroup, CreateGroup, DeleteGroup, FlowCounts, GroupMember, GroupRecord, Settle, TopicRecord,
+    ConfigureGroup, CreateGroup, DeleteGroup, FlowCounts, GroupMember, GroupRecord, GroupStat, PartitionStat, Settle,
+    TopicRecord,
 };
 use weft_proto::v1::{self, ErrorCode, Permission};
 
@@ -100,7 +101,7 @@ impl TopicAdmin {
                 let mut shards = BTreeMap::<_, Vec<FlowCounts>>::new();
                 for stat in stats.values() {
                     let partition = PartitionId { topic: TopicId(record.id), index: stat.partition };
-                    let measured = stat.groups.iter().find(|stat| stat.group == group.id).and_then(|stat| stat.flow);
+                    let measured = group_stat(stat, group).and_then(|stat| stat.flow);
                     shards.entry(view.shard_of(partition)).or_default().extend(measured);
                 }
                 let shards: Vec<_> = shards.into_values().collect();
@@ -257,6 +258,12 @@ pub(super) fn subscriber(view: &ClusterView, member: &GroupMember) -> v1::GroupM
     }
 }
 
+/// Returns a group's statistics in one partition.
+fn group_stat<'a>(stat: &'a PartitionStat, group: &GroupRecord) -> Option<&'a GroupStat> {
+    // A partition lists its groups by ID. A scan for each of 1,000 groups in 1,024 partitions would take seconds.
+    stat.groups.get(stat.groups.binary_search_by_key(&group.id, |it| it.group).ok()?)
+}
+
 /// Describes a group with its cursors and members, from the leaders that have responded.
 pub(super) fn described_group(
     view: &ClusterView,
@@ -264,11 +271,7 @@ pub(super) fn described_group(
     topic: &TopicRecord,
     stats: &Stats,
 ) -> v1::GroupDescription {
-    // A partition lists its groups by ID. A scan for each of 1,000 groups in 1,024 partitions would take seconds.
-    let of_group = stats.values().filter_map(|stat| {
-        let index = stat.groups.binary_search_by_key(&record.id, |cursor| cursor.group).ok()?;
-        Some((stat, &stat.groups[index]))
-    });
+    let of_group = stats.values().filter_map(|stat| Some((stat, group_stat(stat, record)?)));
     let cursors = of_group.clone().map(|(stat, cursor)| {
         let lag = stat.end_offset.saturating_sub(cursor.acked_below).saturating_sub(cursor.acked_above);
         let partition = stat.partition;
