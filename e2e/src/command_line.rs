@@ -6,6 +6,7 @@ mod files;
 mod manual;
 mod options;
 mod text;
+mod version;
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -48,6 +49,7 @@ pub(crate) async fn run() -> Report {
             note(&mut report, "a call that is given up", options::call_timeout(&cluster.addresses()[0]).await);
             note(&mut report, "the members of a group", options::members(&cluster.addresses()[0]).await);
             note(&mut report, "the quickstart, twice", options::quickstart(&cluster.addresses()[0]));
+            note(&mut report, "the version", version::is_reported(&cluster.addresses()[0]));
             note(&mut report, "a node that gets a SIGHUP", hang_up(&mut cluster).await);
         }
         Err(error) => report.fail(format!("{error:#}")),
