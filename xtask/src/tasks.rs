@@ -56,13 +56,17 @@ pub(crate) fn bench(rest: &[String]) -> Result<()> {
         build::binaries()?;
         return exec(Command::new(dev_binary("weft-bench")).args(rest));
     }
-    // A release build of the whole workspace would take many minutes longer.
+    build_optimised(std::env::var_os("WEFT_BIN").is_none())?;
+    exec(Command::new(target_directory().join("release/weft-bench")).args(rest))
+}
+
+/// Builds `weft-bench`, and optionally `weft`, with the release profile. The whole workspace would take many minutes longer.
+pub(crate) fn build_optimised(with_weft: bool) -> Result<()> {
     let mut build = vec!["build", "--release", "--bins", "--package", "weft-bench"];
-    if std::env::var_os("WEFT_BIN").is_none() {
+    if with_weft {
         build.extend(["--package", "weft-cli"]);
     }
-    cargo(&build)?;
-    exec(Command::new(target_directory().join("release/weft-bench")).args(rest))
+    cargo(&build)
 }
 
 /// Runs each decoder's fuzz test for `seconds`, from a new seed. The tests are optimised, unlike those of `test`.

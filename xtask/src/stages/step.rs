@@ -12,6 +12,8 @@ use crate::{release, tasks};
 #[derive(clap::Subcommand)]
 pub(crate) enum Step {
     BuildBinaries,
+    /// Builds `weft` and `weft-bench` with the release profile.
+    BuildOptimised,
     BuildTests {
         packages: Vec<String>,
     },
@@ -63,6 +65,7 @@ impl Step {
     pub(crate) fn run(self) -> Result<()> {
         match self {
             Step::BuildBinaries => build::binaries(),
+            Step::BuildOptimised => tasks::build_optimised(true),
             Step::BuildTests { packages } => build::tests_for_stages(&packages),
             Step::Lint => TestBuild::saved()?.lint(),
             Step::Features => features::check(),

@@ -12,6 +12,7 @@ use crate::stages::stage::Load::{Exclusive, Heavy, Light};
 use crate::stages::stage::Stage;
 use crate::stages::{kafka_clients, scenarios, sdks};
 
+const BUILD_OPTIMISED: &str = "build optimised";
 const RELEASE: &str = "release";
 const PREVIOUS_RELEASES: &str = "previous releases";
 const LONG_MINUTES: u64 = 120;
@@ -72,14 +73,24 @@ fn end_to_end() -> Vec<Stage> {
     stages.extend(with_faults(plan::e2e(KAFKA_DIFFERENTIAL.args), &KAFKA_DIFFERENTIAL));
     let long_fault = |name| variant(name, &format!("faults --only {name}"), Exclusive).timeout_minutes(LONG_MINUTES);
     stages.extend(LONG_FAULTS.map(long_fault));
-    stages.extend(with_faults(plan::e2e(LIMITS.args), &LIMITS));
-    stages.extend(LIMIT_FAMILIES.split_whitespace().map(|family| {
-        let stage = plan::e2e(&format!("limits --only {family}"));
-        stage.timeout_minutes(LONG_MINUTES).inputs(product_and_checks(LIMITS.reads))
-    }));
+    stages.extend(limits());
 
     let [build, check] = plan::kubernetes();
     stages.extend([build.inputs(Inputs::new(&["weft-cli"], &[])), check.inputs(product_and_checks(&[]))]);
+    stages
+}
+
+/// The families of limits. The stated limits are those of an optimised build.
+fn limits() -> Vec<Stage> {
+    let weft = target_directory().join("release/weft");
+    let optimised = |args: &str| plan::e2e(args).variable("WEFT_BIN", &weft.to_string_lossy()).needs(BUILD_OPTIMISED);
+    let mut stages =
+        vec![xtask(BUILD_OPTIMISED, Exclusive, &["step", "build-optimised"]).timeout_minutes(LONG_MINUTES)];
+    stages.extend(with_faults(optimised(LIMITS.args), &LIMITS));
+    stages.extend(LIMIT_FAMILIES.split_whitespace().map(|family| {
+        let stage = optimised(&format!("limits --only {family}"));
+        stage.timeout_minutes(LONG_MINUTES).inputs(product_and_checks(LIMITS.reads))
+    }));
     stages
 }
 
