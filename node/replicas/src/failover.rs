@@ -19,7 +19,7 @@ use weft_proto::internal::v1::{DeadNotice, LogEnd, LogEnds, LogEndsAnswer};
 use weft_raft::RaftReplica;
 
 use super::Context;
-use super::leadership_changes::LeadershipChanges;
+use super::scans::LeadershipChanges;
 
 /// The timeout for a survivor's report of where its logs end.
 const ENDS_TIMEOUT: Duration = Duration::from_millis(150);
@@ -119,11 +119,15 @@ async fn run_elections(context: &Arc<Context>, mut deaths: watch::Receiver<()>) 
         elections.handle(Instant::now().into_std(), Input::Leaderless(leaderless), &mut Vec::new());
         let due = elections.next_deadline().map(Instant::from_std);
         let death = if due.is_some_and(|due| due <= Instant::now()) {
+            let paced_round = async {
+                round(context, &groups, &mut elections, &mut rng).await;
+                leaderships.pace.wait().await;
+            };
             tokio::select! {
                 biased;
                 // A new death restarts the round, because it may affect more groups and leaves fewer peers to query.
                 death = deaths.changed() => Some(death),
-                () = round(context, &groups, &mut elections, &mut rng) => None,
+                () = paced_round => None,
             }
         } else {
             tokio::select! {

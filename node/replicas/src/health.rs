@@ -17,6 +17,7 @@ use weft_proto::internal::v1::{HealthNotice, NodeHealth};
 use weft_raft::RaftReplica;
 
 use super::Context;
+use super::scans::ScanPace;
 
 /// The time between samples while the node is starting or a replica lags, and the minimum otherwise.
 const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -35,13 +36,15 @@ pub(super) struct HealthTask {
     notified: Arc<Mutex<BTreeSet<(NodeId, Generation)>>>,
     /// While replicas lag: when that is logged next.
     log_at: Option<Instant>,
+    pace: ScanPace,
 }
 
 impl HealthTask {
     /// Creates the task and publishes the first report, so that the node is known to be starting before it serves a probe.
     pub(super) fn new(context: Arc<Context>) -> HealthTask {
         let reporter = HealthReporter::new(Generation(context.record.generation));
-        let mut task = HealthTask { context, reporter, sequence: 0, notified: Arc::default(), log_at: None };
+        let pace = ScanPace::default();
+        let mut task = HealthTask { context, reporter, sequence: 0, notified: Arc::default(), log_at: None, pace };
         task.round();
         task
     }
@@ -52,6 +55,7 @@ impl HealthTask {
         let mut fast = interval(SAMPLE_INTERVAL_MIN);
         let mut slow = interval(SAMPLE_INTERVAL_MAX);
         loop {
+            self.pace.wait().await;
             fast.tick().await;
             views.mark_unchanged();
             if self.round() {
@@ -70,6 +74,7 @@ impl HealthTask {
         let now = Instant::now();
         let view = context.registry.view().borrow().clone();
         let sample = sample(&context, now);
+        self.pace.record(sample.replicas.len());
         let knows_cluster = sample.knows_cluster;
         let notice = self.reporter.observe(now.into_std(), &view, sample).clone();
         let Some(health) = &notice.health else { return false };

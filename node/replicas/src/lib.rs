@@ -30,13 +30,13 @@ mod edges;
 mod failover;
 pub mod gossip;
 mod health;
-mod leadership_changes;
 mod machines;
 mod old_copy;
 mod owners;
 mod peers;
 mod reconcile;
 pub mod recover;
+mod scans;
 mod state_transfers;
 #[cfg(test)]
 mod tests;

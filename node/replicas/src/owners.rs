@@ -14,7 +14,7 @@ use weft_raft::RaftReplica;
 use weft_registry::owners::OwnerMap;
 
 use super::Context;
-use super::leadership_changes::LeadershipChanges;
+use super::scans::LeadershipChanges;
 
 /// How often a leader repeats its full announcement, for peers that missed it.
 const REPEAT_AFTER: Duration = Duration::from_secs(10);

@@ -22,7 +22,7 @@ use weft_proto::internal::v1::{PlannedShard, ReplaceReplica, SeatsTaken, ShardMo
 use weft_raft::RaftReplica;
 
 use super::Context;
-use super::leadership_changes::LeadershipChanges;
+use super::scans::LeadershipChanges;
 use super::transfer::{balance, transfer_away};
 
 /// The interval between rounds, which also run on every change of a leadership, the nodes or the table.
