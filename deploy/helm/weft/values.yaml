@@ -103,6 +103,8 @@ backup:
     annotations: {}
   # Seconds after which a backup and its retries are stopped, so that a hung job cannot block later ones.
   deadlineSeconds: 21600
+  # The job's memory limit. Raise it if the cluster has more than about 50,000 topics and consumer groups.
+  memoryLimit: 512Mi
   # Additional environment variables, volumes and mounts, such as a proxy or the store's CA.
   extraEnv: []
   extraVolumes: []

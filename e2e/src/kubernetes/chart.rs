@@ -110,6 +110,7 @@ fn accepts_valid_values(render: Render<'_>, python: &Python, report: &mut Report
     backup["to"] = json!("s3://a/b");
     backup["serviceAccount"] = json!({"name": "ours"});
     backup["deadlineSeconds"] = json!(60);
+    backup["memoryLimit"] = json!("2Gi");
     let taken = [
         (
             json!({}),
@@ -205,6 +206,7 @@ fn accepts_valid_values(render: Render<'_>, python: &Python, report: &mut Report
             vec![
                 "serviceAccountName: ours",
                 "activeDeadlineSeconds: 60",
+                "limits: {memory: \"2Gi\"}",
                 "name: HTTPS_PROXY",
                 "mountPath: /roots",
                 "secretName: roots",

@@ -67,5 +67,5 @@ spec:
               securityContext: {{- include "weft.containerSecurity" . | nindent 16 }}
               resources:
                 requests: {cpu: 100m, memory: 256Mi}
-                limits: {memory: 512Mi}
+                limits: {memory: {{ default "512Mi" .Values.backup.memoryLimit | quote }}}
 {{- end }}
