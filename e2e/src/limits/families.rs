@@ -58,7 +58,7 @@ pub(super) enum Family {
     Delayed,
     /// Producer sessions of a partition.
     Producers,
-    /// Shards.
+    /// Shard replicas on one node.
     Shards,
     /// Replicas of a shard.
     Replicas,
@@ -68,7 +68,7 @@ impl Family {
     /// Returns the shape of the cluster.
     pub(super) fn shards_and_replicas(self) -> Result<(u64, u64)> {
         Ok(match self {
-            Family::Shards => (limit("Shards")?, 3),
+            Family::Shards => (limit("Shard replicas on one node")?, 3),
             Family::Replicas => (8, limit("Replicas of a shard")?),
             Family::Delayed | Family::Producers => (1, 3),
             Family::Topics | Family::Partitions => (64, 3),
@@ -117,7 +117,10 @@ impl Contents {
             Family::Slots => (limit("Slots of all owned services")?, limit("Slots of an owned service")?),
             Family::Handlers => (limit("Handlers")?, groups),
             Family::Groups => (limit("Consumer groups")?, groups),
-            Family::Cursors => (groups, partitions),
+            Family::Cursors => {
+                let cursors = limit("Cursors: each topic's consumer groups multiplied by its partitions, in total")?;
+                (cursors / partitions, partitions)
+            }
             Family::Topics => (limit("Topics")?, 1),
             Family::Partitions => (limit("Partitions of all topics")?, partitions),
             Family::Instances => (limit("Instances")?, instances),

@@ -22,6 +22,17 @@ const RETRIES: &str = "Weft reports every failure with one of these codes, in ev
 |---|---|---|---|---|---|---|
 ";
 
+const TESTED_LIMITS: &str = "
+## Limits that are not enforced
+
+Beyond these, a cluster can become too busy to stay healthy. They were tested with three nodes on two cores.
+
+| Subject | Maximum |
+|---|---|
+| Shard replicas on one node. With three replicas each, 4,096 shards need 12 nodes | 1024 |
+| Cursors: each topic's consumer groups multiplied by its partitions, in total | 1024000 |
+";
+
 const PROTOCOLS: &str = "
 ## gRPC
 
@@ -96,7 +107,7 @@ fn limits_page() -> String {
     for (subject, max) in CLUSTER_LIMITS {
         writeln!(page, "| {subject} | {max} |").expect("writing to a String cannot fail");
     }
-    page
+    page + TESTED_LIMITS
 }
 
 #[allow(clippy::disallowed_methods, reason = "a test reads a file of the repository")]
