@@ -15,6 +15,8 @@ pub use crate::ports::free_ports;
 
 /// How long a cluster may take to become healthy.
 const HEALTHY_MAX: Duration = Duration::from_secs(180);
+/// How long instrumented nodes may take to write their profiles.
+const EXIT_MAX: Duration = Duration::from_secs(30);
 /// Makes each node preallocate 68 MiB at startup instead of the default 320. That also speeds up checks that copy or
 /// read whole data directories.
 pub const SMALL_DATA_DIRS: [(&str, &str); 2] =
@@ -414,10 +416,27 @@ impl Cluster {
         self.dir.disable_cleanup(true);
         self.dir.path().to_owned()
     }
+
+    /// Sends SIGTERM until every node has exited. The second signal skips the graceful shutdown.
+    fn exit_all(&mut self) {
+        let deadline = Instant::now() + EXIT_MAX;
+        while !self.pids().is_empty() && Instant::now() < deadline {
+            for index in 0..self.nodes.len() {
+                self.nodes[index].process.take_if(|process| !matches!(process.try_wait(), Ok(None)));
+                // This fails only for a node that has exited.
+                let _ = self.signal(index, Signal::TERM);
+            }
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        // An instrumented binary writes its profile when it exits, but not when it is killed.
+        if std::env::var_os("LLVM_PROFILE_FILE").is_some() {
+            self.exit_all();
+        }
         for index in 0..self.nodes.len() {
             let _ = self.kill(index);
         }
