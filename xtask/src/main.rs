@@ -71,6 +71,8 @@ enum Command {
     },
     /// Build the static binary, its symbols, the Debian package, the SBOM and checksums into target/dist.
     Release,
+    /// Record the execution profile with which `release` optimises the binary. Needs llvm-profdata and Maven.
+    Pgo,
     /// Build the container image with buildah or podman.
     Image {
         /// The name and tag of the image.
@@ -103,6 +105,7 @@ fn main() -> Result<ExitCode> {
         Command::Bench { rest } => tasks::bench(&rest),
         Command::Fuzz { seconds } => tasks::fuzz(seconds),
         Command::Release => release::release(),
+        Command::Pgo => release::record_profile(),
         Command::Image { tag } => release::image(&tag).map(drop),
         Command::InstallCheck => install::check(),
         Command::AddRelease { commit } => compat::add_release(&commit),

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 
+use super::pgo::Profile;
 use crate::commands::{cargo, output, root, run, target_directory};
 
 /// The size limit of the stripped binary.
@@ -22,9 +23,31 @@ pub(super) fn target() -> String {
 
 /// Builds `weft` and `weft.debug` into `dist`, and returns the path of `weft`.
 pub(super) fn build(dist: &Path) -> Result<PathBuf> {
+    let profile = Profile::load()?;
+    let built = compile(profile.as_ref().map(Profile::flag))?;
+    match profile {
+        Some(profile) => profile.report(&fs::read(&built).context("read the binary")?),
+        None => println!("there is no execution profile for {}; `cargo xtask pgo` records one", target()),
+    }
+    let binary = dist.join("weft");
+    let symbols = dist.join("weft.debug");
+    // `weft.debug` maps the addresses in a backtrace to source lines. Debuggers find it through the debug link.
+    run(Command::new("objcopy").arg("--only-keep-debug").arg(&built).arg(&symbols))?;
+    let link = format!("--add-gnu-debuglink={}", symbols.display());
+    run(Command::new("objcopy").args(["--strip-all", &link]).arg(&built).arg(&binary))?;
+    let bytes = fs::read(&binary).context("read the binary")?;
+    ensure!(is_static(&bytes)?, "{} is not statically linked", binary.display());
+    ensure!(bytes.len() as u64 <= BYTES_MAX, "the binary has {} bytes; the limit is {BYTES_MAX}", bytes.len());
+    Ok(binary)
+}
+
+/// Compiles `weft` with additional compiler flags for all crates, and returns its path.
+pub(super) fn compile(extra_flags: impl IntoIterator<Item = String>) -> Result<PathBuf> {
     let target = target();
-    let flags = format!("build.rustflags={}", serde_json::to_string(&rust_flags()?)?);
-    let resolver = format!("-Clink-arg={}", resolver(dist)?.display());
+    let mut flags = rust_flags()?;
+    flags.extend(extra_flags);
+    let flags = format!("build.rustflags={}", serde_json::to_string(&flags)?);
+    let resolver = format!("-Clink-arg={}", resolver()?.display());
     let mut arguments = vec![
         "rustc",
         "--timings",
@@ -56,17 +79,7 @@ pub(super) fn build(dist: &Path) -> Result<PathBuf> {
     let start = Instant::now();
     cargo(&arguments)?;
     super::timings::print(start.elapsed());
-    let built = target_directory().join(&target).join(PROFILE).join("weft");
-    let binary = dist.join("weft");
-    let symbols = dist.join("weft.debug");
-    // `weft.debug` maps the addresses in a backtrace to source lines. Debuggers find it through the debug link.
-    run(Command::new("objcopy").arg("--only-keep-debug").arg(&built).arg(&symbols))?;
-    let link = format!("--add-gnu-debuglink={}", symbols.display());
-    run(Command::new("objcopy").args(["--strip-all", &link]).arg(&built).arg(&binary))?;
-    let bytes = fs::read(&binary).context("read the binary")?;
-    ensure!(is_static(&bytes)?, "{} is not statically linked", binary.display());
-    ensure!(bytes.len() as u64 <= BYTES_MAX, "the binary has {} bytes; the limit is {BYTES_MAX}", bytes.len());
-    Ok(binary)
+    Ok(target_directory().join(&target).join(PROFILE).join("weft"))
 }
 
 /// Whether a C library such as "glibc 2.36" applies `DT_RELR` relocations. With an older one, a static binary would link and then
@@ -77,8 +90,8 @@ fn supports_packed_relocations(libc: &str) -> bool {
 }
 
 /// Compiles `resolver.c`, which keeps the static glibc from loading shared libraries for name resolution.
-fn resolver(dist: &Path) -> Result<PathBuf> {
-    let object = dist.with_file_name("resolver.o");
+fn resolver() -> Result<PathBuf> {
+    let object = target_directory().join("resolver.o");
     let compiler = std::env::var_os("CC").unwrap_or_else(|| "cc".into());
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/release/resolver.c");
     run(Command::new(compiler).args(["-O2", "-fPIC", "-c", "-o"]).arg(&object).arg(source))?;

@@ -5,6 +5,7 @@
 mod binary;
 mod deb;
 mod image;
+mod pgo;
 mod previous;
 mod sbom;
 mod timings;
@@ -17,6 +18,7 @@ use sha2::{Digest, Sha256};
 
 pub(crate) use deb::verify as verify_package;
 pub(crate) use image::{build as image, build_twice as image_twice, is_installed};
+pub(crate) use pgo::record as record_profile;
 pub(crate) use previous::{binary_of, previous_all, with_checkout};
 
 use crate::commands::{output, root, target_directory};
