@@ -36,8 +36,9 @@ const TRAINING: [&str; 9] = [
 /// Symbols depend on the Cargo profile, so the instrumented build uses the same one, and turns off its slow parts with flags.
 const INSTRUMENTED: [&str; 4] = ["-Cprofile-generate", "-Clto=off", "-Clinker-plugin-lto=no", "-Cdebuginfo=0"];
 
-/// Below this share of its functions in the binary, a profile is reported as outdated.
-const MATCHED_PERCENT_MIN: usize = 50;
+/// Below this share of its functions in the binary, a profile is reported as outdated. A new one has about 50%, because functions that
+/// are always inlined leave no symbol.
+const MATCHED_PERCENT_MIN: usize = 25;
 
 /// The committed profile of this machine's target, unpacked for the compiler.
 pub(super) struct Profile {
@@ -128,7 +129,7 @@ fn find_llvm_profdata() -> Result<PathBuf> {
     Ok("llvm-profdata".into())
 }
 
-/// The share of a profile's functions that a binary names in its symbols or debug information.
+/// The share of a profile's functions for which a binary has a symbol.
 fn matched_percent(profile: &[u8], binary: &[u8]) -> usize {
     let profiled = symbol_hashes(profile);
     100 * profiled.intersection(&symbol_hashes(binary)).count() / profiled.len().max(1)
