@@ -75,6 +75,7 @@ fn check(helm: &Path, python: &Python, report: &mut Report) -> Result<()> {
     accepts_valid_values(&render, python, report)?;
     exposes_kafka_as_configured(&render, python, report)?;
     rejects_invalid_values(&render, report)?;
+    accepts_unusual_names_and_versions(helm, &chart, python, report)?;
     accepts_manual_commands(helm, &chart, report)
 }
 
@@ -85,7 +86,7 @@ const NODES_ALONE: &str = "from:
         - podSelector:
             matchLabels:
               app.kubernetes.io/name: weft
-              app.kubernetes.io/instance: weft
+              app.kubernetes.io/instance: \"weft\"
         - podSelector:
             matchLabels:
               weft.dev/test-of: weft
@@ -240,7 +241,7 @@ fn accepts_valid_values(render: Render<'_>, python: &Python, report: &mut Report
                 "operator: Exists\n      volumes:",
             ],
         ),
-        (following, vec!["namespace: shop", "namespace: bank", "WEFT_KUBERNETES__NAMESPACES"]),
+        (following, vec!["namespace: \"shop\"", "namespace: \"bank\"", "WEFT_KUBERNETES__NAMESPACES"]),
     ];
     let mut objects = 0;
     for (values, expected) in taken {
@@ -361,6 +362,32 @@ fn rejects_invalid_values(render: Render<'_>, report: &mut Report) -> Result<()>
             format!("{values} should be refused: {stderr}")
         });
     }
+    Ok(())
+}
+
+/// Checks names that YAML reads as numbers or booleans, and versions with build metadata, which Flux appends to a chart's version.
+fn accepts_unusual_names_and_versions(helm: &Path, chart: &Path, python: &Python, report: &mut Report) -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    // The label of this version is truncated after a dot.
+    let version = format!("1.2.3+{}.b", "a".repeat(51));
+    let mut package = Command::new(helm);
+    package.arg("package").arg(chart).args(["--version", &version, "--app-version", "1.2.3+1a2b3c4d", "--destination"]);
+    let packaged = package.arg(directory.path()).output().context("start helm")?;
+    ensure!(packaged.status.success(), "helm package: {}", String::from_utf8_lossy(&packaged.stderr));
+
+    let mut render = Command::new(helm);
+    render.args(["template", "true"]).arg(directory.path().join(format!("weft-{version}.tgz")));
+    render.args(["--kube-version", KUBERNETES, "--namespace", "1234"]);
+    let config = json!({"kubernetes": {"services": true, "namespaces": "5678, no"}});
+    let output = render.args(["--set-json", &format!("config={config}")]).output().context("start helm")?;
+    ensure!(output.status.success(), "unusual names are refused: {}", String::from_utf8_lossy(&output.stderr));
+    let text = String::from_utf8_lossy(&output.stdout);
+    let chart_label = format!("helm.sh/chart: \"weft-1.2.3_{}\"", "a".repeat(51));
+    for part in [&*chart_label, "app.kubernetes.io/version: \"1.2.3_1a2b3c4d\"", "weft:1.2.3_1a2b3c4d"] {
+        report.check(text.contains(part), || format!("a version with build metadata leads to no `{part}`"));
+    }
+    let (_, faults) = python.manifests(&text, KUBERNETES)?;
+    faults.into_iter().for_each(|fault| report.fail(format!("unusual names: {fault}")));
     Ok(())
 }
 

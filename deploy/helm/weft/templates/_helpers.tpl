@@ -16,18 +16,23 @@
 
 {{- define "weft.selector" -}}
 app.kubernetes.io/name: {{ default .Chart.Name .Values.nameOverride }}
-app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end -}}
+
+{{/* A version as a label value or image tag. Neither can contain the "+" of build metadata, which Flux appends to a chart's version. */}}
+{{- define "weft.versionLabel" -}}
+{{ . | replace "+" "_" | trunc 63 | trimAll "-_." }}
 {{- end -}}
 
 {{- define "weft.labels" -}}
 {{ include "weft.selector" . }}
-app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/version: {{ include "weft.versionLabel" .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
-helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
+helm.sh/chart: {{ include "weft.versionLabel" (printf "%s-%s" .Chart.Name .Chart.Version) | quote }}
 {{- end -}}
 
 {{- define "weft.image" -}}
-{{ .Values.image.repository }}:{{ default .Chart.AppVersion .Values.image.tag }}
+{{ .Values.image.repository }}:{{ default (include "weft.versionLabel" .Chart.AppVersion) .Values.image.tag }}
 {{- end -}}
 
 {{- define "weft.caSecret" -}}

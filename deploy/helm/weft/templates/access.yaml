@@ -24,7 +24,7 @@ metadata:
   labels: {{- include "weft.labels" . | nindent 4 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
 subjects:
-  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }}}
+  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace | quote }}}
 {{- $asked := default dict .Values.config.kubernetes }}
 {{- if $asked.services }}
 {{- /* One ClusterRole for all namespaces, or one Role in each listed namespace. */}}
@@ -37,7 +37,7 @@ kind: {{ ternary "Role" "ClusterRole" (ne $where "") }}
 metadata:
   name: {{ $.Release.Namespace }}-{{ $name }}-services
   {{- with $where }}
-  namespace: {{ . }}
+  namespace: {{ . | quote }}
   {{- end }}
   labels: {{- include "weft.labels" $ | nindent 4 }}
 rules:
@@ -59,7 +59,7 @@ kind: {{ ternary "RoleBinding" "ClusterRoleBinding" (ne $where "") }}
 metadata:
   name: {{ $.Release.Namespace }}-{{ $name }}-services
   {{- with $where }}
-  namespace: {{ . }}
+  namespace: {{ . | quote }}
   {{- end }}
   labels: {{- include "weft.labels" $ | nindent 4 }}
 roleRef:
@@ -67,6 +67,6 @@ roleRef:
   kind: {{ ternary "Role" "ClusterRole" (ne $where "") }}
   name: {{ $.Release.Namespace }}-{{ $name }}-services
 subjects:
-  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ $.Release.Namespace }}}
+  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ $.Release.Namespace | quote }}}
 {{- end }}
 {{- end }}
