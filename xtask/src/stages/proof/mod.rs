@@ -3,6 +3,7 @@
 //! A stage that passes leaves an empty file, named after the hash of its inputs, in the user's cache directory. The record
 //! therefore survives `cargo clean`, and holds for every branch and checkout with the same inputs.
 
+mod modules;
 mod plan;
 #[cfg(test)]
 mod tests;

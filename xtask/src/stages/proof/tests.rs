@@ -34,9 +34,9 @@ fn a_change_invalidates_only_the_stages_that_depend_on_it() -> Result<()> {
         ("node/shard/src/lib.rs", &["e2e mesh", "e2e command-line", "sim seeds", "release"][..]),
         ("Cargo.lock", &["e2e mesh", "e2e command-line", "sim seeds", "release"]),
         ("cli/src/main.rs", &["e2e mesh", "e2e command-line", "release"]),
-        ("e2e/src/mesh/traffic.rs", &["e2e mesh", "e2e mesh break split", "e2e command-line"]),
+        ("e2e/src/mesh/traffic.rs", &["e2e mesh", "e2e mesh break split"]),
         ("e2e/src/report.rs", &["e2e mesh", "e2e mesh break split", "e2e command-line"]),
-        ("e2e/src/tls.rs", &["e2e mesh", "e2e command-line"]),
+        ("e2e/src/upgrade.rs", &[]),
         ("docs/start/overview.md", &["e2e command-line", "book"]),
         ("sim-tests/tests/sim/work.rs", &[]),
         ("CHANGELOG.md", &[]),
@@ -44,6 +44,24 @@ fn a_change_invalidates_only_the_stages_that_depend_on_it() -> Result<()> {
         let hash = |digest, name| tree(&[(file, digest)]).hash(&workspace, &named(name));
         let invalidated: Vec<&str> = names.into_iter().filter(|name| hash("old", name) != hash("new", name)).collect();
         assert_eq!(invalidated, expected, "{file}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_check_depends_on_the_other_checks_that_it_uses() -> Result<()> {
+    let workspace = Workspace::load()?;
+    for (stage, file, is_input) in [
+        ("sim scenarios combinations", "sim-tests/tests/sim/combinations/events.rs", true),
+        ("sim scenarios combinations", "sim-tests/tests/sim/dead_letters.rs", true),
+        ("sim scenarios dead_letters", "sim-tests/tests/sim/combinations/events.rs", false),
+        ("e2e limits --only roles", "e2e/src/limits/mod.rs", true),
+        ("e2e flood-long", "e2e/src/faults/flood.rs", true),
+        ("e2e chart", "e2e/src/kubernetes/chart.rs", true),
+        ("e2e flood-long", "e2e/src/limits/mod.rs", false),
+    ] {
+        let hash = |digest| tree(&[(file, digest)]).hash(&workspace, &named(stage));
+        assert_eq!(hash("old") != hash("new"), is_input, "{stage}, {file}");
     }
     Ok(())
 }
