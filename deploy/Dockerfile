@@ -9,6 +9,7 @@ COPY root/ /
 # Directories that the user below can write to if nothing is mounted there. The root file system can be read-only.
 COPY --chown=65532:65532 own/ /var/lib/weft/
 COPY --chown=65532:65532 own/ /etc/weft/
+COPY --chown=65532:65532 own/ /tmp/
 ENV PATH=/usr/bin
 USER 65532:65532
 VOLUME /var/lib/weft

@@ -1,5 +1,5 @@
-//! P10 in containers: three nodes of the image on their own network are replaced by new containers in turn, under calls
-//! and events. No client may see an error.
+//! Three nodes of the image, on their own network, are replaced by new containers in turn, under calls and events. No
+//! client may see an error.
 
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -15,6 +15,8 @@ use crate::report::Report;
 use crate::{drain, harness, python_harness, steady_load};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
+/// The container that runs `weft dev`.
+const DEV: &str = "dev";
 /// How long a node may take to be ready, and the cluster to be healthy.
 const READY_MAX: &str = "60s";
 /// As in deploy/compose.yaml.
@@ -95,6 +97,7 @@ impl Containers {
     }
 
     async fn check(&self, python: &Python, directory: &Path, abrupt: bool, report: &mut Report) -> Result<()> {
+        self.run_dev_cluster().context("weft dev without a volume")?;
         let began = Instant::now();
         let mut issue = vec!["run", "--rm", "--network", "none"];
         let authority = self.volume("authority", "/var/lib/weft");
@@ -132,6 +135,14 @@ impl Containers {
             Ok(())
         })
         .await
+    }
+
+    /// `weft dev` keeps its data in the image's temporary directory.
+    fn run_dev_cluster(&self) -> Result<()> {
+        let container = self.name(DEV);
+        podman(&["run", "--detach", "--name", &container, "--network", "none", &self.image, "dev"])?;
+        podman(&["exec", &container, "weft", "health", "--wait", READY_MAX])?;
+        podman(&["rm", "--force", "--volumes", &container]).map(drop)
     }
 
     /// Starts a node's container with the settings of deploy/compose.yaml.
@@ -196,7 +207,7 @@ impl Containers {
     fn logs(&self) -> Result<String> {
         let path = std::env::temp_dir().join(format!("{}.log", self.prefix));
         let mut all = String::new();
-        for name in NODES {
+        for name in NODES.into_iter().chain([DEV]) {
             let logged = output(&["logs", &self.name(name)])?;
             all.push_str(&format!("== {name}\n{}", String::from_utf8_lossy(&logged.stderr)));
         }
@@ -215,7 +226,7 @@ impl Containers {
 
 impl Drop for Containers {
     fn drop(&mut self) {
-        for name in NODES {
+        for name in NODES.into_iter().chain([DEV]) {
             let _ = podman(&["rm", "--force", "--ignore", &self.name(name)]);
         }
         for volume in NODES.into_iter().chain(["authority", "certificates"]) {
