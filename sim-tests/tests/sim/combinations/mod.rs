@@ -93,6 +93,11 @@ impl Workload {
             let join = async || self.client.subscriber(&self.features.topic).group(GROUP).await.ok();
             let mut consumer = eventually("the consumer has joined", join).await;
             while let Ok(delivery) = consumer.next().await {
+                if delivery.event.r#type == weft_batch::TOMBSTONE {
+                    self.assert_key_expired(&delivery.event);
+                    delivery.handle.ack();
+                    continue;
+                }
                 let id = delivery.event.id.clone();
                 self.assert_intact(delivery.event);
                 if !fails(&id) || self.is_repaired.get() {
@@ -113,6 +118,14 @@ impl Workload {
         let published = self.published.borrow()[&event.id].clone();
         let id = event.id.clone();
         assert!(timeless(event) == timeless(published), "event {id} has changed: {:?}", self.features);
+    }
+
+    /// The only tombstones are those that a compacted topic stores when the TTL of a key's value ends.
+    fn assert_key_expired(&self, tombstone: &Event) {
+        let has_ttl = self.published.borrow().values().any(|event| event.key == tombstone.key && event.ttl_s > 0);
+        let cause = tombstone.headers.get("weft-expired").map(String::as_str);
+        let is_expected = self.features.retention.compacted() && has_ttl && cause == Some("ttl");
+        assert!(is_expected, "unexpected tombstone {tombstone:?}: {:?}", self.features);
     }
 
     async fn is_dispatched(&self) -> bool {
