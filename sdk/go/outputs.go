@@ -131,7 +131,13 @@ func (q *outputAckQueue) take(now time.Time, lastRequestID *uint64) (frames []*w
 
 func (q *outputAckQueue) takeBatch() []*outputAck {
 	var count, size, outputs int
+	events := map[position]bool{}
 	for _, ack := range q.queued {
+		// A refusal names only an event, so a late ack and that of the redelivery cannot share a frame.
+		if events[ack.delivery.position] {
+			break
+		}
+		events[ack.delivery.position] = true
 		size += ack.bytes
 		outputs += len(ack.message.Outputs)
 		if count > 0 && (count == outputFrameAcksMax || size > outputFrameBytes || outputs > outputFrameOutputsMax) {

@@ -77,3 +77,16 @@ func TestLimitsFramesOfOutputs(t *testing.T) {
 	s.respond(wantLen(t, s.framesAfter(0), outputFramesInFlightMax)[0])
 	wantLen(t, wantLen(t, s.framesAfter(0), 1)[0].GetAckPublish().GetAcks(), 2)
 }
+
+func TestAcksOfTwoDeliveriesOfOneEventHaveSeparateOutcomes(t *testing.T) {
+	s := newScriptedConsumer(t)
+	late := s.ackWithOutputs(1, 1)[0]
+	redelivered := s.ackWithOutputs(1, 1)[0]
+	frames := wantLen(t, s.framesAfter(0), 2)
+	s.respond(frames[0])
+	s.respond(frames[1], refusalAt(0, weftv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, weftv1.Retry_RETRY_NEVER))
+	if err := late.Confirm(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	wantCode(t, redelivered.Confirm(t.Context()), ErrFailedPrecondition)
+}

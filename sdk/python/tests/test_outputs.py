@@ -53,6 +53,15 @@ async def test_a_refusal_after_a_lost_stream_is_an_unknown_outcome():
     assert (await codes([ack]), state.take_frames()) == (["OUTCOME_UNKNOWN"], [])
 
 
+async def test_the_acks_of_two_deliveries_of_one_event_have_separate_outcomes():
+    state = new_state()
+    acks = [deliver(state, 0, attempt=attempt)[0].ack(publish=Output("invoices", "data")) for attempt in (1, 2)]
+    first, second = state.take_frames()
+    answer(state, first)
+    answer(state, second, FAILED_PRECONDITION=(0, "NEVER"))
+    assert await codes(acks) == [None, "FAILED_PRECONDITION"]
+
+
 async def test_an_older_node_gets_a_nack_instead_of_a_plain_ack():
     state = new_state()
     state.output_acks.is_supported = False

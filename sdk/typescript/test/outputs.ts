@@ -67,3 +67,21 @@ test("a node without outputs gets a nack instead of a plain ack", async (context
     assert.deepEqual(await codes, ["FEATURE_LEVEL"]);
     await consumer.close();
 });
+
+test("the acks of two deliveries of one event have separate outcomes", async (context) => {
+    const { node, consumer, stream, codes } = await ackWithOutputs(context, 1);
+    await stream.call.read();
+    stream.deliver(["0"], { attempt: 2 });
+    const redelivered = (await consumer.receive())!;
+    const second = redelivered.ackConfirmed({ publish: [{ topic: "invoices", data: "espresso" }] });
+    const secondCode = second.catch((error: WeftError) => error.code);
+    await stream.call.read();
+
+    // Both acks are resent together.
+    stream.call.fail("NO_OWNER", "SAME");
+    const next = await acceptSubscriber(node, {}, { acceptsOutputs: true });
+    assert.deepEqual(await respond(next), [0]);
+    await respond(next, { 0: [pb.ErrorCode.FAILED_PRECONDITION, pb.Retry.NEVER] });
+    assert.deepEqual([await codes, await secondCode], [[undefined], "OUTCOME_UNKNOWN"]);
+    await consumer.close();
+});

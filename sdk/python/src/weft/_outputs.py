@@ -149,7 +149,13 @@ class OutputAcks:
         batch: list[_PendingAck] = []
         size = 0
         outputs = 0
+        events: set[tuple[int, int]] = set()
         while self._queued and len(batch) < FRAME_ACKS_MAX:
+            # A refusal names only an event, so a late ack and that of the redelivery cannot share a frame.
+            event = (self._queued[0].delivery.partition, self._queued[0].delivery.offset)
+            if event in events:
+                break
+            events.add(event)
             size += self._queued[0].message.ByteSize()
             outputs += len(self._queued[0].message.outputs)
             if batch and (size > FRAME_BYTES or outputs > FRAME_OUTPUTS_MAX):

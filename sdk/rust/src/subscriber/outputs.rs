@@ -1,6 +1,6 @@
 //! A consumer's acks with outputs, until the node has confirmed or rejected them. It does no I/O.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use prost::Message;
 use weft_proto::v1::{AckPublish, AckPublishFrame, AckRefusal, OffsetRange, Output};
@@ -129,10 +129,12 @@ impl OutputAcks {
         }
         let mut bytes = 0;
         let mut outputs = 0;
+        let mut events = BTreeSet::new();
         let fitting = self.queue.iter().take_while(|ack| {
             bytes += ack.bytes;
             outputs += ack.outputs.len();
-            bytes <= FRAME_BYTES_MAX && outputs <= FRAME_OUTPUTS_MAX
+            // A refusal names only an event, so a late ack and that of the redelivery cannot share a frame.
+            events.insert((ack.id.partition, ack.id.offset)) && bytes <= FRAME_BYTES_MAX && outputs <= FRAME_OUTPUTS_MAX
         });
         let count = fitting.count().max(1);
         let sent: Vec<OutputAck> = self.queue.drain(..count).collect();
@@ -236,6 +238,23 @@ mod tests {
         state.handle_ack_answer(AckAnswer { request_id: second.request_id, refused });
         assert_eq!(code(&mut confirmed[0]), Some(Err(ErrorCode::OutcomeUnknown)));
         assert!(!state.has_acks());
+    }
+
+    #[test]
+    fn the_acks_of_two_deliveries_of_one_event_have_separate_outcomes() {
+        let (mut state, mut late) = consumer(true, 1);
+        let (confirm, mut redelivered) = oneshot::channel();
+        let id = DeliveryId::of(&Delivery { epoch: 1, ..Delivery::default() });
+        let outputs = vec![crate::output("t", crate::event("k", "again"))];
+        state.ack_publish(OutputAck::new(1, id, outputs, Some(confirm)).expect("one small output"));
+
+        let frames = state.frames();
+        let [Frame::AckPublish(first), Frame::AckPublish(second)] = &frames[..] else { panic!("{frames:?}") };
+        state.handle_ack_answer(AckAnswer { request_id: first.request_id, refused: Vec::new() });
+        let refused = vec![refusal(&second.acks[0], ErrorCode::FailedPrecondition)];
+        state.handle_ack_answer(AckAnswer { request_id: second.request_id, refused });
+        assert_eq!(code(&mut late[0]), Some(Ok(())));
+        assert_eq!(code(&mut redelivered), Some(Err(ErrorCode::FailedPrecondition)));
     }
 
     #[test]

@@ -153,7 +153,12 @@ export class OutputAcks {
         let count = 0;
         let bytes = 0;
         let outputs = 0;
+        const events = new Set<string>();
         for (const ack of this.queued) {
+            // A refusal names only an event, so a late ack and that of the redelivery cannot share a frame.
+            const event = `${ack.range.partition}/${ack.range.first}`;
+            if (events.has(event)) break;
+            events.add(event);
             bytes += ack.bytes + (ack.result?.length ?? 0);
             outputs += ack.outputs.length;
             if (count > 0 && (count === FRAME_ACKS_MAX || bytes > FRAME_BYTES || outputs > FRAME_OUTPUTS_MAX)) break;

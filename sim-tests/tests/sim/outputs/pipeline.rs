@@ -159,6 +159,7 @@ fn a_full_queue_of_outputs_only_slows_acks() {
 #[ignore = "for `cargo xtask proof`"]
 fn outputs_are_published_exactly_once_under_random_faults_and_settings() {
     for seed in seeds([1401, 1402, 1403, 1404, 1405, 1406]) {
+        println!("seed {seed}");
         let plan = Plan { settings: Plan::of(seed).settings, ..random(seed) };
         run_scenario(plan, |shared| run(shared, &[Processor::Consumer, Processor::Handler]));
     }

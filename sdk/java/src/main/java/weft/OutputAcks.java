@@ -4,9 +4,11 @@ import com.google.protobuf.ByteString;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.Deque;
+import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.function.BiConsumer;
 import java.util.function.LongSupplier;
 import weft.WeftException.Code;
@@ -101,7 +103,14 @@ final class OutputAcks {
     List<PendingAck> batch = new ArrayList<>();
     int bytes = 0;
     int outputs = 0;
+    Set<Map.Entry<Integer, Long>> events = new HashSet<>();
     while (!queued.isEmpty() && batch.size() < FRAME_ACKS_MAX) {
+      // A refusal names only an event, so a late ack and that of the redelivery cannot share a
+      // frame.
+      ReceivedEvent delivery = queued.element().delivery;
+      if (!events.add(Map.entry(delivery.partition(), delivery.offset()))) {
+        break;
+      }
       bytes += queued.element().message.getSerializedSize();
       outputs += queued.element().message.getOutputsCount();
       if (!batch.isEmpty() && (bytes > FRAME_BYTES || outputs > FRAME_OUTPUTS_MAX)) {

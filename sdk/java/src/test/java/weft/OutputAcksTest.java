@@ -6,11 +6,13 @@ import static org.junit.Assert.assertTrue;
 import static weft.ScriptedNode.failure;
 import static weft.ScriptedNode.take;
 
+import com.google.protobuf.ByteString;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.Collections;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicLong;
 import org.junit.After;
 import org.junit.Before;
 import org.junit.Rule;
@@ -18,6 +20,7 @@ import org.junit.Test;
 import org.junit.rules.Timeout;
 import weft.WeftException.Code;
 import weft.v1.AckPublishFrame;
+import weft.v1.Delivery;
 import weft.v1.ErrorCode;
 import weft.v1.Retry;
 import weft.v1.SubscribeRequest;
@@ -102,6 +105,17 @@ public class OutputAcksTest {
     accept(true);
     refuse(ErrorCode.ERROR_CODE_FAILED_PRECONDITION, Retry.RETRY_NEVER);
     assertEquals(Code.OUTCOME_UNKNOWN, failure(confirmation).code());
+  }
+
+  @Test
+  public void theAcksOfTwoDeliveriesOfOneEventAreInSeparateFrames() {
+    OutputAcks acks = new OutputAcks((deliveries, error) -> {}, (delivery, error) -> {});
+    for (long offset : new long[] {0, 1, 0, 2}) {
+      Delivery delivery = Delivery.newBuilder().setOffset(offset).build();
+      acks.add(new ReceivedEvent(null, delivery, null, 0), ByteString.EMPTY, List.of());
+    }
+    List<AckPublishFrame> frames = acks.takeFrames(new AtomicLong()::incrementAndGet);
+    assertEquals(List.of(2, 2), frames.stream().map(AckPublishFrame::getAcksCount).toList());
   }
 
   @Test
