@@ -169,6 +169,15 @@ async fn connecting_without_a_node_is_unreachable() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn observer_resumes_at_its_position() {
+    resume_and_check(true).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn observer_of_a_whole_topic_resumes_on_a_node_of_release_1() {
+    resume_and_check(false).await;
+}
+
+async fn resume_and_check(until_end: bool) {
     let log = fake::Log::default();
     let healthy = Fake::start(log.clone(), Fault::None).await;
     let producer = client(&[&healthy]).await.producer(TOPIC).batch_bytes(500).open().await.unwrap();
@@ -177,7 +186,8 @@ async fn observer_resumes_at_its_position() {
     }
     producer.close().await.unwrap();
     let breaking = Fake::start(log.clone(), Fault::BreakAfter(3)).await;
-    let subscriber = client(&[&breaking, &healthy]).await.subscriber(TOPIC).start(StartAt::Earliest).until_end();
+    let subscriber = client(&[&breaking, &healthy]).await.subscriber(TOPIC).start(StartAt::Earliest);
+    let subscriber = if until_end { subscriber.until_end() } else { subscriber };
     let mut observer = subscriber.observe().await.unwrap();
     let mut next: BTreeMap<u32, u64> = BTreeMap::new();
     let mut seen = 0;

@@ -308,17 +308,28 @@ impl Observer {
         self.client.fail_over_on(&state.connection, &error);
         self.backoff_until = Some(Instant::now() + self.client.backoff(self.tries));
         self.tries = self.tries.saturating_add(1);
-        if state.partition.is_none() && self.resumes_whole_topic {
-            let mut open = SubscribeOpen { offset: 0, all_partitions: Some(true), ..self.template.clone() };
-            open.set_start(StartAt::Offset);
-            open.offsets.clone_from(&self.positions);
-            self.reopen.push_back(open);
-            return Ok(());
+        match state.partition {
+            _ if self.resumes_whole_topic => self.reopen_whole_topic(),
+            Some(partition) => self.reopen_partitions(partition..partition + 1),
+            None => self.reopen_partitions(0..self.topic.partitions),
         }
-        let partitions = match state.partition {
-            Some(partition) => partition..partition + 1,
-            None => 0..self.topic.partitions,
-        };
+        Ok(())
+    }
+
+    /// Schedules one feed for all partitions. It replaces the separate feeds that a node of release 1 may have required.
+    fn reopen_whole_topic(&mut self) {
+        self.open.clear();
+        self.feeds.clear();
+        // A node of release 1 ignores `offsets`. It reads a topic with one partition from `offset`, and rejects other topics.
+        let offset = self.positions.get(&0).copied().unwrap_or(0);
+        let mut open = SubscribeOpen { offset, all_partitions: Some(true), ..self.template.clone() };
+        open.set_start(StartAt::Offset);
+        open.offsets.clone_from(&self.positions);
+        self.reopen = VecDeque::from([open]);
+    }
+
+    /// Schedules a feed for each of these partitions that has not been read to its end.
+    fn reopen_partitions(&mut self, partitions: Range<u32>) {
         for partition in partitions {
             let position = self.positions.get(&partition).copied();
             if self.last(partition).is_some_and(|end| position.unwrap_or(0) >= end) {
@@ -331,7 +342,6 @@ impl Observer {
             }
             self.reopen.push_back(open);
         }
-        Ok(())
     }
 
     /// Opens the feeds that `resume` scheduled. Each is dequeued only once it is open, for cancel safety.
@@ -341,8 +351,13 @@ impl Observer {
             self.backoff_until = None;
         }
         while let Some(open) = self.reopen.front().cloned() {
+            let is_whole_topic = open.all_partitions();
             match self.subscribe(open).await {
                 Ok(()) => drop(self.reopen.pop_front()),
+                Err(error) if is_whole_topic && error.code() == ErrorCode::InvalidArgument => {
+                    self.reopen.clear();
+                    self.reopen_partitions(0..self.topic.partitions);
+                }
                 Err(error) if self.client.awaits_credentials(&error) => tokio::time::sleep(CREDENTIALS_PAUSE).await,
                 Err(error) => return Err(error),
             }

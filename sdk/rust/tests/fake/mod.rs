@@ -255,7 +255,18 @@ impl Events for FakeService {
         let Some(subscribe_request::Frame::Open(open)) = requests.message().await?.and_then(|first| first.frame) else {
             return Err(Status::invalid_argument("the first frame is not open"));
         };
-        let opened = SubscribeOpened { topic: Some(topic()), ack_deadline_ms: 30_000, ..SubscribeOpened::default() };
+        // Like a node of release 1, a fake ignores `offsets`, and would start a topic with one partition at `offset`.
+        if open.partition.is_none() && open.start() == StartAt::Offset {
+            assert_eq!(open.offsets.get(&0), Some(&open.offset));
+            let details = ErrorDetails::with_error_info("INVALID_ARGUMENT", "weft", HashMap::<String, String>::new());
+            return Err(Status::with_error_details(Code::InvalidArgument, "specify the partition", details));
+        }
+        let mut opened =
+            SubscribeOpened { topic: Some(topic()), ack_deadline_ms: 30_000, ..SubscribeOpened::default() };
+        // A breaking fake reports start offsets like a later release, so that an observer resumes on an older node.
+        if matches!(self.fault, Fault::BreakAfter(_)) && open.start() == StartAt::Earliest {
+            opened.offsets = (0..PARTITIONS).map(|partition| (partition, 0)).collect();
+        }
         send(&frames, subscribe_response::Frame::Opened(opened)).await;
         if open.group.is_empty() {
             tokio::spawn(observe(self.clone(), open, requests, frames));
