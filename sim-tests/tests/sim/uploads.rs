@@ -116,8 +116,8 @@ async fn assert_downloads(servers: &[String], upload: &str, file: &[u8]) {
     }
 }
 
-/// Resumes until the upload is complete. After an interruption, it waits long enough for another client to send a
-/// piece.
+/// Resumes until the upload is complete. After an interruption, it waits long enough for another client to pause
+/// after a failed attempt and then send a piece.
 async fn finish(mut servers: Vec<String>, upload: String, file: Vec<u8>) {
     loop {
         match resume_upload(&servers[0], &upload, &file).await {
@@ -125,7 +125,7 @@ async fn finish(mut servers: Vec<String>, upload: String, file: Vec<u8>) {
             Ok(false) => {}
             Err(_) => {
                 servers.rotate_left(1);
-                sleep(ms(3_000)).await;
+                sleep(ms(5_000)).await;
             }
         }
     }
