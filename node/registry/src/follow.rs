@@ -136,7 +136,11 @@ pub async fn follow(registry: RegistryHandle, owners: ShardOwners, on_failure: i
                 if !is_edge || chosen.is_some() {
                     registry.inner.source.send_replace((Some(source), Instant::now()));
                 }
-                follow_stream(&registry, &owners, stream).await
+                tokio::select! {
+                    biased;
+                    ended = follow_stream(&registry, &owners, stream) => ended,
+                    never = crate::leader::track(&registry, source) => match never {},
+                }
             };
             tokio::select! {
                 biased;

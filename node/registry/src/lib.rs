@@ -42,6 +42,7 @@ use weft_raft::RaftReplica;
 use weft_storage::Storage;
 
 mod follow;
+mod leader;
 mod machine;
 pub mod owners;
 mod propose;

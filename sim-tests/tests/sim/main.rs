@@ -38,6 +38,7 @@ mod prefetch;
 mod probing;
 mod proposals;
 mod quotas;
+mod registry_leader;
 mod requests;
 mod restores;
 mod retention;

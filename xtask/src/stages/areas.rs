@@ -38,8 +38,8 @@ pub(super) const SAMPLE: Area = Area {
     // The omitted modules take two thirds of the time.
     scenarios: "access added_partitions bystanders call_stats catch_up combinations commands compaction dead_letters drain edges event_batches \
                 failing_instances feeds filters host http instances isolation kafka key_expiry key_value loops observers old_disks outputs overload \
-                owned_serial prefetch probing proposals quotas requests restores retention schemas services shared_producers slot_watch slow \
-                sockets splits stale_reads survivors timers transfers transport truncation upgrades",
+                owned_serial prefetch probing proposals quotas registry_leader requests restores retention schemas services shared_producers \
+                slot_watch slow sockets splits stale_reads survivors timers transfers transport truncation upgrades",
     seeds: true,
     checks: &["command-line", "kafka --only clients", "thrift", "http", "web", "grpc", "sdk --only interop,kill"],
     sdks: ALL_SDKS,
@@ -74,7 +74,7 @@ pub(super) const AREAS: &[Area] = &[
     },
     Area {
         paths: &["node/registry", "cluster/registry"],
-        scenarios: "access commands drain edges instances transfers upgrades voters",
+        scenarios: "access commands drain edges instances registry_leader transfers upgrades voters",
         seeds: true,
         checks: &["command-line", "grow", ROUND_TRIP],
         ..NONE
