@@ -7139,6 +7139,7 @@ func (x *AckAnswer) GetRefused() []*AckRefusal {
 type AckRefusal struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The rejected range. If absent, the whole ack frame was rejected.
+	// It cannot distinguish two acks of one event, so an AckPublishFrame should have at most one ack per event.
 	Range         *OffsetRange `protobuf:"bytes,1,opt,name=range,proto3" json:"range,omitempty"`
 	Error         *Error       `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -3218,7 +3218,9 @@ class AckRefusal(google.protobuf.message.Message):
     ERROR_FIELD_NUMBER: builtins.int
     @property
     def range(self) -> global___OffsetRange:
-        """The rejected range. If absent, the whole ack frame was rejected."""
+        """The rejected range. If absent, the whole ack frame was rejected.
+        It cannot distinguish two acks of one event, so an AckPublishFrame should have at most one ack per event.
+        """
 
     @property
     def error(self) -> weft.v1.errors_pb2.Error: ...

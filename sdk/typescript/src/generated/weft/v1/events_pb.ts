@@ -3615,6 +3615,7 @@ export const AckAnswerSchema: GenMessage<AckAnswer> = /*@__PURE__*/
 export type AckRefusal = Message<"weft.v1.AckRefusal"> & {
   /**
    * The rejected range. If absent, the whole ack frame was rejected.
+   * It cannot distinguish two acks of one event, so an AckPublishFrame should have at most one ack per event.
    *
    * @generated from field: weft.v1.OffsetRange range = 1;
    */
