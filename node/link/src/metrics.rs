@@ -182,7 +182,7 @@ impl Metrics {
         );
         registry.register(
             "weft_link_tripwires_refused",
-            "Number of TCP liveness connections rejected",
+            "Number of TCP connections to the peer port that were rejected",
             self.tripwires_refused.clone(),
         );
         let receive = &self.socket_receive_bytes;
