@@ -4,10 +4,13 @@ import asyncio
 
 import pytest
 
-from weft._tasks import wait_for, within
+from weft._tasks import wait_for, wait_to_receive, within
 
 
-@pytest.mark.parametrize("limited", [lambda it: wait_for(it, 60), lambda it: within(60, "the operation", it)])
+@pytest.mark.parametrize(
+    "limited",
+    [lambda it: wait_for(it, 60), lambda it: within(60, "the operation", it), lambda it: wait_to_receive(60, it)],
+)
 async def test_a_cancellation_is_not_lost_when_the_operation_ends_at_the_same_time(limited):
     operation = asyncio.get_running_loop().create_future()
     task = asyncio.ensure_future(limited(operation))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import copy
-import time
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import TYPE_CHECKING, Any, Literal, TypedDict
 
@@ -16,7 +15,7 @@ from ._dispatch import PREFETCH_MAX, BatchHandler, BatchLimits, Handler, WorkerP
 from ._errors import ErrorCode, Retry, WeftError, closed, invalid
 from ._producer import CLOSE_TIMEOUT_S, close_timeout
 from ._subscription import Subscription
-from ._tasks import Signal, log, spawn, wait_to_receive
+from ._tasks import Signal, log, spawn
 from .v1 import events_pb2
 
 if TYPE_CHECKING:
@@ -113,8 +112,7 @@ class Consumer:
         """Waits for the next delivery. Raises TimeoutError after `timeout` seconds. It is safe to cancel."""
         check_timeout(timeout)
         self._start()
-        delivery = self._queue.take(time.monotonic()) if timeout == 0 else None
-        delivery = delivery or await wait_to_receive(timeout, self._queue.next())
+        delivery = await self._queue.next(timeout)
         if delivery is None:
             self._raise_failure()
             raise closed("consumer")

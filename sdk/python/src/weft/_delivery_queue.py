@@ -9,7 +9,7 @@ from collections import Counter, deque
 from collections.abc import Callable
 
 from ._delivery import Delivery
-from ._tasks import Signal
+from ._tasks import NOTHING_RECEIVED, Signal
 
 YIELD_INTERVAL_S = 0.002
 CATCH_UP_INTERVAL_S = 0.05
@@ -80,15 +80,24 @@ class DeliveryQueue:
         while (not self._waiting or self.is_paused) and not self.is_stopped:
             await self._available.wait()
 
-    async def next(self) -> Delivery | None:
-        """Returns the next delivery, or None once the queue is stopped."""
+    async def next(self, timeout: float | None = None) -> Delivery | None:
+        """Returns the next delivery, or None once the queue is stopped. Raises TimeoutError after `timeout` seconds.
+
+        The caller's own task takes the delivery, so a cancellation cannot lose it.
+        """
+        deadline = None if timeout is None else time.monotonic() + timeout
         while True:
             now = time.monotonic()
             if now - self._yielded_at > YIELD_INTERVAL_S:
                 now = await self._yield()
             if (delivery := self.take(now)) or self.is_stopped:
                 return delivery
-            await self.wait()
+            if deadline is None:
+                await self.wait()
+            elif now < deadline:
+                await self._available.wait(deadline - now)
+            else:
+                raise TimeoutError(NOTHING_RECEIVED)
 
     async def next_batch(self, max_events: int, max_wait: float) -> list[Delivery]:
         """Returns the next batch once it is full or due, or an empty list once the queue is stopped."""

@@ -16,6 +16,8 @@ from ._errors import Retry, WeftError, timed_out
 
 T = TypeVar("T")
 
+NOTHING_RECEIVED = "nothing was received before the timeout"
+
 log = logging.getLogger("weft")
 
 # The event loop keeps only weak references to tasks.
@@ -96,11 +98,14 @@ async def within(
 
 
 async def wait_to_receive(timeout: float | None, operation: Awaitable[T]) -> T:
-    """Like `within`, but raises the built-in TimeoutError, since an idle topic is not a failure."""
+    """Like `within`, but raises the built-in TimeoutError, since an idle topic is not a failure.
+
+    A cancellation discards the operation's result, so the operation must not consume an event.
+    """
     try:
-        return await (operation if timeout is None else asyncio.wait_for(operation, timeout))
+        return await (operation if timeout is None else wait_for(operation, timeout))
     except asyncio.TimeoutError:
-        raise TimeoutError("nothing was received before the timeout") from None
+        raise TimeoutError(NOTHING_RECEIVED) from None
 
 
 def backoff(failures: int, error: WeftError | None = None) -> float:
