@@ -102,7 +102,7 @@ func (d *Delivery) Confirm(ctx context.Context) error {
 	}
 	select {
 	case <-batch.done:
-		return batch.errorFor(d.position)
+		return batch.errorFor(d)
 	case <-ctx.Done():
 		return contextError(ctx, nil)
 	}

@@ -159,7 +159,7 @@ func (q *outputAckQueue) handleAnswer(answer *weftv1.AckAnswer, now time.Time) b
 	delete(q.inFlight, answer.RequestId)
 	var retries []*outputAck
 	for _, ack := range batch {
-		failure := refusalOf(ack.delivery.position, answer.Refused)
+		failure := refusalOf(ack.delivery, answer.Refused)
 		if failure == nil {
 			ack.finish(nil)
 			continue

@@ -26,7 +26,8 @@ func (s *scriptedConsumer) respond(frame *weftv1.SubscribeRequest, refused ...*w
 }
 
 func refusalAt(offset uint64, code weftv1.ErrorCode, retry weftv1.Retry) *weftv1.AckRefusal {
-	return &weftv1.AckRefusal{Range: &weftv1.OffsetRange{First: offset, Last: offset}, Error: &weftv1.Error{Code: code, Retry: retry}}
+	span := &weftv1.OffsetRange{Epoch: 7, First: offset, Last: offset}
+	return &weftv1.AckRefusal{Range: span, Error: &weftv1.Error{Code: code, Retry: retry}}
 }
 
 func TestRetriesTransientRefusalsAndNacksRejectedOutputs(t *testing.T) {

@@ -35,19 +35,22 @@ type ackBatch struct {
 	failure *Error
 }
 
-func (b *ackBatch) errorFor(at position) error {
+func (b *ackBatch) errorFor(delivery *Delivery) error {
 	if b.failure != nil {
 		return b.failure
 	}
-	if failure := refusalOf(at, b.refused); failure != nil {
+	if failure := refusalOf(delivery, b.refused); failure != nil {
 		return failure
 	}
 	return nil
 }
 
-func refusalOf(at position, refused []*weftv1.AckRefusal) *Error {
+func refusalOf(delivery *Delivery, refused []*weftv1.AckRefusal) *Error {
+	at := delivery.position
+	epoch := delivery.generation.epoch
 	for _, refusal := range refused {
-		if r := refusal.Range; r == nil || r.Partition == at.partition && r.First <= at.offset && at.offset <= r.Last {
+		r := refusal.Range
+		if r == nil || r.Partition == at.partition && r.Epoch == epoch && r.First <= at.offset && at.offset <= r.Last {
 			return errorFromProto(refusal.Error)
 		}
 	}

@@ -73,6 +73,25 @@ func TestMergesAcksAndResendsThemOnTheNextStream(t *testing.T) {
 	wantCode(t, last.Confirm(t.Context()), ErrStaleEpoch)
 }
 
+func TestRefusalOfALateAckDoesNotApplyToTheRedelivery(t *testing.T) {
+	s := newScriptedConsumer(t)
+	var deliveries []*Delivery
+	for _, epoch := range []uint64{7, 8} {
+		s.deliver("", 1, epoch, 1)
+		delivery := s.start(1)
+		s.consumer.finish(delivery, nil)
+		deliveries = append(deliveries, delivery)
+	}
+	ack := wantLen(t, append(s.framesAfter(0), s.framesAfter(ackLinger)...), 1)[0].GetAck()
+
+	refusal := refusalAt(1, weftv1.ErrorCode_ERROR_CODE_STALE_EPOCH, weftv1.Retry_RETRY_NEVER)
+	s.acks.handleAnswer(&weftv1.AckAnswer{RequestId: ack.RequestId, Refused: []*weftv1.AckRefusal{refusal}}, s.now)
+	wantCode(t, deliveries[0].Confirm(t.Context()), ErrStaleEpoch)
+	if err := deliveries[1].Confirm(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+}
+
 func TestStaleDeliveriesAreCancelledAndNotSettled(t *testing.T) {
 	for name, invalidate := range map[string]func(*scriptedConsumer){
 		"lost stream":   func(s *scriptedConsumer) { s.streamLost() },

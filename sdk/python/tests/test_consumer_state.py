@@ -47,12 +47,26 @@ async def test_resends_unconfirmed_acks_and_reports_refusals():
     assert spans(frame.ack) == [(1, 2)]
 
     error = errors_pb2.Error(code=errors_pb2.ERROR_CODE_STALE_EPOCH)
-    refusal = events_pb2.AckRefusal(range=events_pb2.OffsetRange(first=2, last=2), error=error)
+    refusal = events_pb2.AckRefusal(range=events_pb2.OffsetRange(epoch=1, dispatch=1, first=2, last=2), error=error)
     state.on_ack_answer(events_pb2.AckAnswer(request_id=frame.ack.request_id, refused=[refusal]))
     await accepted
     with pytest.raises(WeftError, match="STALE_EPOCH"):
         await refused
     assert not state.has_unconfirmed_acks()
+
+
+async def test_the_refusal_of_a_late_ack_does_not_apply_to_the_redelivery():
+    state = new_state()
+    late = deliver(state, 1)[0].ack()
+    current = deliver(state, 1, epoch=2)[0].ack()
+    [frame] = state.take_frames()
+
+    error = errors_pb2.Error(code=errors_pb2.ERROR_CODE_STALE_EPOCH)
+    refusal = events_pb2.AckRefusal(range=frame.ack.ranges[0], error=error)
+    state.on_ack_answer(events_pb2.AckAnswer(request_id=frame.ack.request_id, refused=[refusal]))
+    with pytest.raises(WeftError, match="STALE_EPOCH"):
+        await late
+    await current
 
 
 @pytest.mark.parametrize(
@@ -165,3 +179,20 @@ async def test_key_waits_for_its_cancelled_handler():
     assert (spans(frame.nack), frame.nack.reason) == ([(1, 2)], "no coffee")
     queue.stop()
     await asyncio.wait(pool.workers)
+
+
+@pytest.mark.parametrize("turns", range(4))
+async def test_a_cancelled_receive_loses_neither_the_cancellation_nor_the_delivery(turns):
+    queue = DeliveryQueue()
+    receiving = asyncio.ensure_future(queue.next(60))
+    with pytest.raises(TimeoutError):
+        await queue.next(0.01)
+    [delivery] = deliver(new_state(), 1)
+    queue.add([delivery])
+    for _ in range(turns):
+        await asyncio.sleep(0)
+
+    was_running = receiving.cancel()
+    await asyncio.wait([receiving])
+    assert receiving.cancelled() == was_running
+    assert (await queue.next(0) if was_running else receiving.result()) is delivery

@@ -17,7 +17,7 @@ def answer(state, frame, **refusals):
     """Responds to a frame. Each keyword is an error code, with the offset and the retry class of its refusal."""
     refused = [
         events_pb2.AckRefusal(
-            range=events_pb2.OffsetRange(first=offset, last=offset),
+            range=events_pb2.OffsetRange(epoch=1, dispatch=1, first=offset, last=offset),
             error=errors_pb2.Error(code=f"ERROR_CODE_{code}", retry=f"RETRY_{retry}", message="scripted"),
         )
         for code, (offset, retry) in refusals.items()

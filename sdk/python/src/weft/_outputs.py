@@ -60,7 +60,8 @@ def check_outputs(publish: Output | Iterable[Output]) -> list[Output]:
 def refusal_of(delivery: Delivery, refusals: list[events_pb2.AckRefusal]) -> WeftError | None:
     for refusal in refusals:
         span = refusal.range
-        is_covered = span.partition == delivery.partition and span.first <= delivery.offset <= span.last
+        is_same_epoch = span.partition == delivery.partition and span.epoch == delivery._generation[0]
+        is_covered = is_same_epoch and span.first <= delivery.offset <= span.last
         if is_covered or not refusal.HasField("range"):
             return from_proto(refusal.error)
     return None
