@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 use super::stage::Stage;
 use super::workspace::Workspace;
-use crate::commands::{output, root};
+use crate::commands::{output, root, target_directory};
 use crate::release::hex;
 
 /// The files that affect every build. Patched dependencies are linked through third-party crates, which the graph omits.
@@ -38,7 +38,7 @@ pub(super) struct TreeSnapshot {
     pub(super) files: BTreeMap<String, String>,
     /// The files that differ from the last commit.
     pub(super) uncommitted: BTreeSet<String>,
-    /// The compiler's version, and the environment variables that change what is built or tested.
+    /// The compiler's version and host, and the environment variables that change what is built or tested.
     pub(super) environment: String,
 }
 
@@ -57,7 +57,7 @@ impl TreeSnapshot {
             |name: &str| ["WEFT_", "CARGO_PROFILE_", "RUSTFLAGS"].iter().any(|it| name.starts_with(it));
         let variables: BTreeMap<_, _> =
             std::env::vars_os().filter(|(name, _)| affects_result(&name.to_string_lossy())).collect();
-        let environment = format!("{}{variables:?}", output("rustc", &["--version"])?);
+        let environment = format!("{}{variables:?}", output("rustc", &["--version", "--verbose"])?);
         Ok(TreeSnapshot { files, uncommitted, environment })
     }
 
@@ -75,7 +75,9 @@ impl TreeSnapshot {
 
         let mut hasher = Sha256::new();
         let Stage { name, args, variables, expected_failure, .. } = stage;
-        hasher.update(format!("{name:?} {args:?} {variables:?} {expected_failure:?} {:?}\n", self.environment));
+        // Variables name binaries by their absolute paths, which differ between checkouts.
+        let variables = format!("{variables:?}").replace(&*target_directory().to_string_lossy(), "target");
+        hasher.update(format!("{name:?} {args:?} {variables} {expected_failure:?} {:?}\n", self.environment));
         for (file, digest) in self.files.iter().filter(|(file, _)| is_input(file)) {
             let is_uncommitted = inputs.uses_commit && self.uncommitted.contains(file);
             hasher.update(format!("{file:?} {digest} {is_uncommitted}\n"));

@@ -1,10 +1,8 @@
 //! `cargo xtask proof`: runs the long checks that have not passed on the current code.
-//!
-//! A stage that passes leaves an empty file, named after the hash of its inputs, in the user's cache directory. The record
-//! therefore survives `cargo clean`, and holds for every branch and checkout with the same inputs.
 
 mod modules;
 mod plan;
+mod record;
 #[cfg(test)]
 mod tests;
 
@@ -15,10 +13,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+use self::record::{PassRecord, cache_directory};
 use super::RunArgs;
 use super::inputs::TreeSnapshot;
-use super::stage::{self, Stage};
-use super::summary::Outcome;
+use super::stage;
 use super::workspace::Workspace;
 
 /// The exit status of a run in which nothing failed, but `--minutes` left stages unfinished.
@@ -41,6 +39,12 @@ pub(crate) struct ProofArgs {
     /// Run simulator seeds for this many minutes.
     #[arg(long, value_name = "N", default_value_t = 15, value_parser = clap::value_parser!(u32).range(1..))]
     seed_minutes: u32,
+    /// Add the passes in a file from --export to this machine's record, without running stages.
+    #[arg(long, value_name = "FILE", group = "transfer")]
+    import: Option<PathBuf>,
+    /// Write the stages that have passed on the current code to a file, without running stages.
+    #[arg(long, value_name = "FILE", group = "transfer")]
+    export: Option<PathBuf>,
 }
 
 /// Runs the selected stages that have not passed, and lists all that still have not.
@@ -49,6 +53,18 @@ pub(crate) fn run(args: &ProofArgs) -> Result<ExitCode> {
     let all = plan::stages(args.first_seed, args.seed_minutes)?;
     let record = PassRecord::open(workspace, cache_directory()?)?;
     let at_start = TreeSnapshot::take()?;
+
+    if let Some(file) = &args.import {
+        let text = fs::read_to_string(file).with_context(|| format!("read {}", file.display()))?;
+        record.import(&text).with_context(|| format!("import {}", file.display()))?;
+    }
+    if let Some(file) = &args.export {
+        fs::write(file, record.export(&at_start, &all)).with_context(|| format!("write {}", file.display()))?;
+    }
+    if args.import.is_some() || args.export.is_some() {
+        print!("{}", record.report(&at_start, &all));
+        return Ok(ExitCode::SUCCESS);
+    }
 
     let selected = stage::select(all.clone(), &args.run.only, &args.run.exclude)?;
     let stages = stage::with_prerequisites(selected, |stage| {
@@ -71,59 +87,4 @@ pub(crate) fn run(args: &ProofArgs) -> Result<ExitCode> {
         (false, true) => ExitCode::from(EXIT_OUT_OF_TIME),
         (false, false) => ExitCode::SUCCESS,
     })
-}
-
-fn cache_directory() -> Result<PathBuf> {
-    let configured = std::env::var_os("XDG_CACHE_HOME").filter(|directory| !directory.is_empty()).map(PathBuf::from);
-    let cache = configured.or_else(|| Some(std::env::home_dir()?.join(".cache")));
-    Ok(cache.context("there is no directory for the record of passed stages; set XDG_CACHE_HOME")?.join("weft-proof"))
-}
-
-/// The stages that have passed, by the hash of their inputs.
-struct PassRecord {
-    workspace: Workspace,
-    directory: PathBuf,
-}
-
-impl PassRecord {
-    fn open(workspace: Workspace, directory: PathBuf) -> Result<PassRecord> {
-        fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
-        Ok(PassRecord { workspace, directory })
-    }
-
-    fn file(&self, tree: &TreeSnapshot, stage: &Stage) -> Option<PathBuf> {
-        Some(self.directory.join(tree.hash(&self.workspace, stage)?))
-    }
-
-    fn has_passed(&self, tree: &TreeSnapshot, stage: &Stage) -> bool {
-        self.file(tree, stage).is_some_and(|file| file.exists())
-    }
-
-    /// Records a pass, or withdraws an earlier one after a failure.
-    fn update(&self, stage: &Stage, outcome: &Outcome, at_start: &TreeSnapshot, now: &TreeSnapshot) -> Result<()> {
-        // If an input changed during the run, the stage may have seen either version.
-        let Some(file) = self.file(at_start, stage).filter(|file| Some(file) == self.file(now, stage).as_ref()) else {
-            return Ok(());
-        };
-        match outcome {
-            Outcome::Passed => fs::write(&file, ""),
-            Outcome::Failed(_) if file.exists() => fs::remove_file(&file),
-            _ => Ok(()),
-        }
-        .with_context(|| format!("update {}", file.display()))
-    }
-
-    /// Lists the stages that have not passed on the code in `tree`.
-    fn report(&self, tree: &TreeSnapshot, stages: &[Stage]) -> String {
-        let checks = stages.iter().filter(|stage| stage.inputs.is_some());
-        let total = checks.clone().count();
-        let open: Vec<String> =
-            checks.filter(|stage| !self.has_passed(tree, stage)).map(|stage| format!("  {}\n", stage.name)).collect();
-        match open.len() {
-            0 => format!("\nall {total} stages of proof have passed on the current code\n"),
-            count => {
-                format!("\n{count} of {total} stages of proof have not passed on the current code:\n{}", open.concat())
-            }
-        }
-    }
 }

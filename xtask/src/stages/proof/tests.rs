@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::stages::plan::tests::assert_well_formed;
+use crate::stages::stage::Stage;
+use crate::stages::summary::Outcome;
 
 fn stages() -> Vec<Stage> {
     plan::stages(0, 15).expect("the scenarios are listed")
@@ -101,5 +103,24 @@ fn only_a_pass_on_unchanged_inputs_is_recorded_and_a_failure_withdraws_it() -> R
 
     record.update(&stage, &Outcome::Failed("exit status 1".into()), &old, &old)?;
     assert!(!record.has_passed(&old, &stage));
+    Ok(())
+}
+
+#[test]
+fn exported_passes_count_on_another_machine_only_for_the_same_inputs() -> Result<()> {
+    let (here, _here) = record()?;
+    let (there, _there) = record()?;
+    let stages = [named("book"), named("release")];
+    let code = tree(&[("docs/a.md", "old")]);
+    here.update(&stages[0], &Outcome::Passed, &code, &code)?;
+    let exported = here.export(&code, &stages);
+
+    let error = there.import(&format!("{exported}../book\n")).expect_err("the second line has no hash");
+    assert!(error.to_string().starts_with("line 2 "), "{error}");
+    assert!(!there.has_passed(&code, &stages[0]));
+
+    there.import(&format!("\u{feff}{}\r\n", exported.replace('\n', "\r\n")))?;
+    assert_eq!(stages.each_ref().map(|stage| there.has_passed(&code, stage)), [true, false]);
+    assert!(!there.has_passed(&tree(&[("docs/a.md", "new")]), &stages[0]));
     Ok(())
 }
