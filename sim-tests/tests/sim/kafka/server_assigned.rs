@@ -51,7 +51,7 @@ impl ServerAssignedConsumer {
         for process in 0_u32.. {
             self.member.id = format!("{}-{process}", self.number);
             let restart_at = now() + Duration::from_millis(self.workload.random(2_000..10_000));
-            while now() < restart_at || !self.workload.restarting_consumers.get() {
+            while now() < restart_at || !self.workload.restarting_consumers.get() || !self.may_leave() {
                 self.heartbeat().await;
                 for partition in Vec::from_iter(self.owned.keys().copied()) {
                     let _ = timeout(READ_TIME_MAX, self.read(partition)).await;
@@ -60,6 +60,11 @@ impl ServerAssignedConsumer {
             }
             self.leave().await;
         }
+    }
+
+    /// A static member must join first. Until then its predecessor has the instance ID, and Kafka, too, fences its request to leave.
+    fn may_leave(&self) -> bool {
+        self.member.instance_id.is_none() || self.member.generation > 0
     }
 
     fn request(&self, member_epoch: i32) -> ConsumerGroupHeartbeatRequest {
