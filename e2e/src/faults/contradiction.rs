@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS, weft};
 
 use super::eventually;
-use super::old_data_dir::copy_directory;
+use super::files::copy_directory;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 

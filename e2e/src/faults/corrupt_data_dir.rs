@@ -5,12 +5,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS};
 
+use super::files::{copy_directory, list_files, read_files};
 use super::load::Load;
-use super::old_data_dir::copy_directory;
 
 /// How long the node may take to recover from any damage.
 const HEALED_MAX: Duration = Duration::from_secs(30);
@@ -27,6 +27,7 @@ const SETTINGS: [(&str, &str); 2] =
 const VICTIM: usize = 2;
 /// The node that provides the files for `Damage::Swapped`.
 const OTHER: usize = 1;
+const READ_ATTEMPTS: usize = 10;
 
 /// The kinds of damage to a file.
 #[derive(Clone, Copy, Debug)]
@@ -154,7 +155,10 @@ fn apply(cluster: &Cluster, kind: Kind, damage: Damage, earlier: &Path) -> Resul
     let directory = cluster.data_dir(VICTIM);
     let files = files_of(&directory, kind)?;
     ensure!(!files.is_empty(), "there is no such file");
-    let others = files_of(&cluster.data_dir(OTHER), kind)?;
+    let others = match damage {
+        Damage::Swapped => contents_of(&cluster.data_dir(OTHER), kind)?,
+        _ => Vec::new(),
+    };
     for (number, path) in files.iter().enumerate() {
         let bytes = fs::read(path)?;
         let damaged = match damage {
@@ -176,7 +180,7 @@ fn apply(cluster: &Cluster, kind: Kind, damage: Damage, earlier: &Path) -> Resul
                     continue;
                 }
             },
-            Damage::Swapped => fs::read(others.get(number).or(others.last()).context("the other node's file")?)?,
+            Damage::Swapped => others.get(number).or(others.last()).context("the other node's file")?.clone(),
             Damage::Deleted => {
                 fs::remove_file(path)?;
                 continue;
@@ -189,8 +193,7 @@ fn apply(cluster: &Cluster, kind: Kind, damage: Damage, earlier: &Path) -> Resul
 
 /// The files of a kind, oldest first where they have an order.
 fn files_of(directory: &Path, kind: Kind) -> Result<Vec<PathBuf>> {
-    let mut files = Vec::new();
-    walk(directory, &mut files)?;
+    let mut files = list_files(directory)?;
     let name = |path: &Path| path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     let in_directory = |path: &Path, prefix: &str| {
         path.parent().and_then(Path::file_name).is_some_and(|parent| parent.to_string_lossy().starts_with(prefix))
@@ -213,10 +216,13 @@ fn files_of(directory: &Path, kind: Kind) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-fn walk(directory: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
-    for entry in fs::read_dir(directory)? {
-        let path = entry?.path();
-        if path.is_dir() { walk(&path, files)? } else { files.push(path) }
+/// Reads a running node's files of a kind. A checkpoint can replace all of them after they are listed, so it then lists them again.
+fn contents_of(directory: &Path, kind: Kind) -> Result<Vec<Vec<u8>>> {
+    for _ in 0..READ_ATTEMPTS {
+        let contents = read_files(&files_of(directory, kind)?)?;
+        if !contents.is_empty() {
+            return Ok(contents);
+        }
     }
-    Ok(())
+    bail!("{} has no such file", directory.display())
 }

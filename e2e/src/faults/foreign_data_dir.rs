@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use weft_e2e::cluster::Cluster;
 
-use super::old_data_dir::copy_directory;
+use super::files::copy_directory;
 
 const HEALTHY_MAX: Duration = Duration::from_secs(180);
 const STOP_MAX: Duration = Duration::from_secs(120);

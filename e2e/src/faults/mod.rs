@@ -7,6 +7,7 @@ mod contradiction;
 mod corrupt_data_dir;
 mod descriptors;
 mod expired_certificate;
+mod files;
 mod flood;
 mod foreign_data_dir;
 mod full_connections;

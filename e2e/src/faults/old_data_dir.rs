@@ -2,7 +2,6 @@
 //! by a single peer, and returns with an empty directory.
 
 use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -10,6 +9,7 @@ use serde_json::{Value, json};
 use weft_e2e::cluster::Cluster;
 
 use super::eventually;
+use super::files::copy_directory;
 use super::load::Load;
 
 /// How long the nodes may take to agree again.
@@ -63,23 +63,5 @@ async fn is_rejected(cluster: &mut Cluster) -> Result<()> {
     let log = cluster.log(2)?.split_off(logged);
     let error = log.lines().rev().find(|line| line.contains("NODE_REFUSED")).context("the reason is logged")?;
     ensure!(error.contains("old copy") && error.contains("with an empty"), "it names no remedy: {error}");
-    Ok(())
-}
-
-/// Copies a directory recursively.
-pub(super) fn copy_directory(from: &Path, to: &Path) -> Result<()> {
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from).with_context(|| format!("read {}", from.display()))? {
-        let entry = entry?;
-        let target = to.join(entry.file_name());
-        match entry.file_type()?.is_dir() {
-            true => copy_directory(&entry.path(), &target)?,
-            // A running node may delete a file during the copy.
-            false => match fs::copy(entry.path(), target) {
-                Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
-                _ => {}
-            },
-        }
-    }
     Ok(())
 }

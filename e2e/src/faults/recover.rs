@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use weft_e2e::cluster::{Cluster, weft};
 use weft_sdk::{Client, StartAt};
 
-use super::old_data_dir::copy_directory;
+use super::files::copy_directory;
 
 const HEALTHY_MAX: Duration = Duration::from_secs(300);
 const TOPIC: &str = "recovered";
