@@ -1,7 +1,8 @@
 //! The record of the stages that have passed.
 //!
 //! A stage that passes leaves an empty file, named after the hash of its inputs, in the user's cache directory. The record
-//! therefore survives `cargo clean`, and holds for every branch and checkout with the same inputs.
+//! therefore survives `cargo clean`, and holds for every branch and checkout with the same inputs. A failure writes its
+//! reason to that file.
 
 use std::fs;
 use std::path::PathBuf;
@@ -38,10 +39,10 @@ impl PassRecord {
     }
 
     pub(super) fn has_passed(&self, tree: &TreeSnapshot, stage: &Stage) -> bool {
-        self.file(tree, stage).is_some_and(|file| file.exists())
+        self.file(tree, stage).and_then(|file| fs::read(file).ok()).is_some_and(|failure| failure.is_empty())
     }
 
-    /// Records a pass, or withdraws an earlier one after a failure.
+    /// Records a pass or a failure, in place of any earlier result.
     pub(super) fn update(
         &self,
         stage: &Stage,
@@ -55,7 +56,7 @@ impl PassRecord {
         };
         match outcome {
             Outcome::Passed => fs::write(&file, ""),
-            Outcome::Failed(_) if file.exists() => fs::remove_file(&file),
+            Outcome::Failed(reason) => fs::write(&file, format!("{reason}\n")),
             _ => Ok(()),
         }
         .with_context(|| format!("update {}", file.display()))
@@ -67,16 +68,16 @@ impl PassRecord {
         passed.filter_map(|stage| Some(format!("{}  {}\n", tree.hash(&self.workspace, stage)?, stage.name))).collect()
     }
 
-    /// Records the passes in the output of [`Self::export`]. Records nothing if a line is invalid.
+    /// Records the passes in the output of [`Self::export`], except for stages that failed here. Records nothing if a line is invalid.
     pub(super) fn import(&self, text: &str) -> Result<()> {
         let mut hashes = Vec::new();
         for (line, number) in text.trim_start_matches('\u{feff}').lines().zip(1..) {
             let Some(hash) = line.split_whitespace().next() else { continue };
             let is_hash = hash.len() == HASH_DIGITS && hash.bytes().all(|digit| digit.is_ascii_hexdigit());
             ensure!(is_hash, "line {number} does not start with a SHA-256 hash; create the file with --export");
-            hashes.push(hash);
+            hashes.push(hash.to_ascii_lowercase());
         }
-        for file in hashes.into_iter().map(|hash| self.directory.join(hash)) {
+        for file in hashes.into_iter().map(|hash| self.directory.join(hash)).filter(|file| !file.exists()) {
             fs::write(&file, "").with_context(|| format!("create {}", file.display()))?;
         }
         Ok(())

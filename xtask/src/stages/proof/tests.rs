@@ -124,3 +124,20 @@ fn exported_passes_count_on_another_machine_only_for_the_same_inputs() -> Result
     assert!(!there.has_passed(&tree(&[("docs/a.md", "new")]), &stages[0]));
     Ok(())
 }
+
+#[test]
+fn an_imported_pass_does_not_replace_a_local_failure() -> Result<()> {
+    let (record, _directory) = record()?;
+    let stages = [named("book")];
+    let code = tree(&[("docs/a.md", "old")]);
+    record.update(&stages[0], &Outcome::Passed, &code, &code)?;
+    let exported = record.export(&code, &stages);
+
+    record.update(&stages[0], &Outcome::Failed("exit status 1".into()), &code, &code)?;
+    record.import(&exported)?;
+    assert!(!record.has_passed(&code, &stages[0]));
+
+    record.update(&stages[0], &Outcome::Passed, &code, &code)?;
+    assert!(record.has_passed(&code, &stages[0]));
+    Ok(())
+}
