@@ -16,7 +16,7 @@ use anyhow::{Context, Result};
 use self::record::{PassRecord, cache_directory};
 use super::RunArgs;
 use super::inputs::TreeSnapshot;
-use super::stage;
+use super::stage::{self, Stage};
 use super::workspace::Workspace;
 
 /// The exit status of a run in which nothing failed, but `--minutes` left stages unfinished.
@@ -66,11 +66,8 @@ pub(crate) fn run(args: &ProofArgs) -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
 
-    let selected = stage::select(all.clone(), &args.run.only, &args.run.exclude)?;
-    let stages = stage::with_prerequisites(selected, |stage| {
-        let is_open = stage.inputs.is_some() && (args.again || !record.has_passed(&at_start, stage));
-        is_open && stage.is_selected(&args.run.only, &args.run.exclude)
-    });
+    let is_open = |stage: &Stage| args.again || !record.has_passed(&at_start, stage);
+    let stages = select_open(all.clone(), &args.run.only, &args.run.exclude, is_open)?;
     if args.run.list {
         stages.iter().for_each(|stage| println!("{}", stage.name));
         return Ok(ExitCode::SUCCESS);
@@ -87,4 +84,18 @@ pub(crate) fn run(args: &ProofArgs) -> Result<ExitCode> {
         (false, true) => ExitCode::from(EXIT_OUT_OF_TIME),
         (false, false) => ExitCode::SUCCESS,
     })
+}
+
+/// Keeps the selected stages that are open, and their prerequisites. A build has no record, so it runs as a prerequisite, or if
+/// `only` gives its full name.
+fn select_open(
+    all: Vec<Stage>,
+    only: &[String],
+    exclude: &[String],
+    is_open: impl Fn(&Stage) -> bool,
+) -> Result<Vec<Stage>> {
+    Ok(stage::with_prerequisites(stage::select(all, only, exclude)?, |stage| {
+        let is_due = if stage.inputs.is_some() { is_open(stage) } else { only.contains(&stage.name) };
+        is_due && stage.is_selected(only, exclude)
+    }))
 }

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::stages::plan::tests::assert_well_formed;
-use crate::stages::stage::Stage;
 use crate::stages::summary::Outcome;
 
 fn stages() -> Vec<Stage> {
@@ -26,6 +25,20 @@ fn record() -> Result<(PassRecord, tempfile::TempDir)> {
 #[test]
 fn the_plan_is_well_formed() -> Result<()> {
     assert_well_formed(&stages())
+}
+
+#[test]
+fn a_build_runs_if_it_is_named_or_an_open_stage_needs_it() -> Result<()> {
+    for (only, is_open, expected) in [
+        ("previous releases", false, &["previous releases"][..]),
+        ("sdk", false, &[]),
+        ("sim determinism", false, &[]),
+        ("sim determinism", true, &["build binaries", "sim determinism"]),
+    ] {
+        let selected = select_open(stages(), &[only.to_owned()], &[], |_| is_open)?;
+        assert_eq!(selected.iter().map(|stage| &stage.name).collect::<Vec<_>>(), expected, "{only}");
+    }
+    Ok(())
 }
 
 #[test]
