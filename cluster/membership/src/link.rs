@@ -79,6 +79,8 @@ pub struct LinkSample {
     pub datagrams: u64,
     /// The measured round-trip time.
     pub rtt: Duration,
+    /// The peer's current status, which another link may have set.
+    pub status: Verdict,
     /// Whether the link is retired. A retired link does not determine the peer's status.
     pub retired: bool,
     /// Whether the link has no traffic.
@@ -127,11 +129,8 @@ pub struct Liveness {
     pinged_at: Instant,
     checked_at: Instant,
     datagrams: u64,
-    suspect: bool,
     retired: bool,
     idle_since: Option<Instant>,
-    /// The peer's status was set by another link, so the next datagram on this one must report `Up`.
-    news: bool,
     probe: Option<Probe>,
     probes: u64,
 }
@@ -158,10 +157,8 @@ impl Liveness {
             pinged_at: now,
             checked_at: now,
             datagrams: 0,
-            suspect: false,
             retired,
             idle_since: None,
-            news: false,
             probe: None,
             probes: 0,
         }
@@ -213,7 +210,8 @@ impl Liveness {
         let set = |verdict: Verdict| (!sample.retired).then_some(Effect::SetVerdict(verdict));
         if sample.datagrams != self.datagrams {
             (self.datagrams, self.received_at) = (sample.datagrams, now);
-            if std::mem::take(&mut self.suspect) | std::mem::take(&mut self.news) {
+            // What arrived while this link was retired may be older than the failure of the link that it replaces.
+            if sample.status != Verdict::Up && !self.retired {
                 effects.extend(set(Verdict::Up));
             }
         }
@@ -222,13 +220,13 @@ impl Liveness {
             Some(Ping::Over) => {
                 effects.extend(set(Verdict::Dead));
                 effects.push(Effect::Close(CloseReason::Dead));
+                return;
             }
             None => {}
         }
         let early = self.turn / EARLY_PART;
         let silence = now - self.received_at + early;
-        if silence >= self.suspect_after * pace && !self.suspect {
-            self.suspect = true;
+        if silence >= self.suspect_after * pace && sample.status == Verdict::Up {
             effects.extend(set(Verdict::Suspect));
         }
         if silence >= self.ping_after * pace && now - self.pinged_at + early >= self.ping_after * pace {
@@ -252,10 +250,7 @@ impl Liveness {
     }
 
     fn retire(&mut self, now: Instant, sample: LinkSample, effects: &mut Vec<Effect>) {
-        // A link is reactivated after another has closed, possibly as dead. Any datagram on this one then disproves
-        // that.
         let was_retired = std::mem::replace(&mut self.retired, sample.retired);
-        self.news |= was_retired && !sample.retired;
         if was_retired != sample.retired || !sample.idle {
             self.idle_since = None;
         }
@@ -290,26 +285,38 @@ mod tests {
         Retired(u64, bool),
         ProbeRequested,
         Answered(u64),
+        /// Another link sets the peer's status.
+        OtherLink(Verdict),
     }
-    use Event::{Answered, ProbeRequested, Retired, See};
+    use Event::{Answered, OtherLink, ProbeRequested, Retired, See};
+
+    fn status_after(status: Verdict, effects: &[Effect]) -> Verdict {
+        effects.iter().fold(status, |status, effect| if let SetVerdict(new) = effect { *new } else { status })
+    }
 
     /// Runs a table of times in milliseconds, inputs and expected effects.
     fn play(case: &str, table: &[(u64, Event, &[Effect])]) {
         let start = testing::origin();
         let mut liveness = Liveness::new(start, Duration::from_millis(200), Duration::from_millis(600), false);
+        let mut status = Up;
         for (ms, event, expected) in table {
             let look = |datagrams: u64, retired, idle| {
-                Input::Check(LinkSample { datagrams, rtt: Duration::from_millis(1), retired, idle, calm: idle })
+                Input::Check(LinkSample { datagrams, rtt: Duration::from_millis(1), status, retired, idle, calm: idle })
             };
             let input = match event {
                 See(datagrams) => look(*datagrams, false, true),
                 Retired(datagrams, idle) => look(*datagrams, true, *idle),
                 ProbeRequested => Input::Probe,
                 Answered(number) => Input::Answered(*number),
+                OtherLink(verdict) => {
+                    status = *verdict;
+                    continue;
+                }
             };
             let mut effects = Vec::new();
             liveness.handle(start + Duration::from_millis(*ms), input, &mut effects);
             assert_eq!(effects, *expected, "{case}, after {ms} ms");
+            status = status_after(status, &effects);
         }
     }
 
@@ -412,10 +419,45 @@ mod tests {
             "in use again, it reports up on the next datagram",
             &[
                 (100, Retired(1, false), &[]),
+                (150, OtherLink(Dead), &[]),
                 (200, See(2), &[]),
                 (300, See(2), &[]),
                 (400, See(3), &[SetVerdict(Up)]),
                 (500, See(4), &[]),
+            ],
+        );
+    }
+
+    #[test]
+    fn the_link_in_use_corrects_the_status_that_another_set() {
+        play(
+            "a peer that responds is up, and a silent one is suspect",
+            &[
+                (50, OtherLink(Dead), &[]),
+                (100, See(1), &[SetVerdict(Up)]),
+                (400, See(1), &[Ping]),
+                (700, See(1), &[SetVerdict(Suspect), Ping]),
+                (750, OtherLink(Up), &[]),
+                (800, See(1), &[SetVerdict(Suspect)]),
+            ],
+        );
+    }
+
+    #[test]
+    fn silence_does_not_make_a_dead_peer_suspect() {
+        play(
+            "another link failed its probe",
+            &[(0, OtherLink(Dead), &[]), (300, See(0), &[Ping]), (600, See(0), &[Ping])],
+        );
+        play(
+            "the probe fails in the check that would suspect the peer",
+            &[
+                (300, See(0), &[Ping]),
+                (540, ProbeRequested, &[]),
+                (540, See(0), &[Probe(1), Ping]),
+                (560, See(0), &[Probe(1)]),
+                (580, See(0), &[Probe(1)]),
+                (600, See(0), &[SetVerdict(Dead), Close(CloseReason::Dead)]),
             ],
         );
     }
@@ -434,7 +476,7 @@ mod tests {
         assert_eq!(liveness.next_deadline(), start + ms(100));
         liveness.handle(start + ms(50), Input::Probe, &mut Vec::new());
         assert_eq!(liveness.next_deadline(), start + ms(50));
-        let sight = LinkSample { datagrams: 1, rtt: ms(30), retired: false, idle: true, calm: true };
+        let sight = LinkSample { datagrams: 1, rtt: ms(30), status: Up, retired: false, idle: true, calm: true };
         let mut waits = Vec::new();
         for _ in 0..4 {
             let now = liveness.next_deadline();
@@ -449,15 +491,17 @@ mod tests {
         let start = testing::origin();
         let ms = Duration::from_millis;
         let mut liveness = Liveness::new(start, ms(200), ms(600), false).on_demand(ms(6_000), 5);
+        let mut status = Up;
         // Runs every due check on a silent link. Returns the number of pings, and the other effects with their times.
         let mut watch = |until: u64, retired, idle, calm| {
             let mut pings = 0;
             let mut others = Vec::new();
             while liveness.next_deadline() <= start + ms(until) {
                 let now = liveness.next_deadline();
-                let sight = LinkSample { datagrams: 0, rtt: ms(1), retired, idle, calm };
+                let sight = LinkSample { datagrams: 0, rtt: ms(1), status, retired, idle, calm };
                 let mut effects = Vec::new();
                 liveness.handle(now, Input::Check(sight), &mut effects);
+                status = status_after(status, &effects);
                 for effect in effects {
                     match effect {
                         Ping => pings += 1,

@@ -19,6 +19,7 @@
 //!
 //! - At most one link per peer is used for new requests. If both nodes dial, both keep the link that the lower node ID
 //!   dialled.
+//! - Only the link in use monitors a peer's status, and it corrects a status that an earlier link left.
 //! - On one link, the requests of a lane that fit a frame reach the handler in the order in which they were first polled.
 //!   One that has failed with `Lost` may still arrive after later ones.
 //! - [`LinkError::NotSent`] guarantees that no byte of the request left this node. After `Lost` or `Deadline` it may

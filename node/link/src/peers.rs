@@ -492,6 +492,12 @@ impl Inner {
         self.set_verdict_if(slot, peer, verdict, because, || slot.current().is_none())
     }
 
+    /// Like `set_verdict`, for a link's failure detector. Does nothing if the link is no longer in use.
+    pub(super) fn set_verdict_from(&self, slot: &PeerSlot, link: &Link, verdict: Verdict, because: &str) -> bool {
+        let is_in_use = || slot.current().is_some_and(|current| std::ptr::eq(&*current, link));
+        self.set_verdict_if(slot, &link.peer, verdict, because, is_in_use)
+    }
+
     fn set_verdict_if(
         &self,
         slot: &PeerSlot,
@@ -537,13 +543,6 @@ impl Inner {
             }
         }
         true
-    }
-
-    /// Declares a peer dead because it does not respond to pings.
-    pub(super) fn mark_dead(&self, slot: &PeerSlot, peer: &Peer) {
-        if self.set_verdict(slot, peer, Verdict::Dead, "it did not respond to pings") {
-            log_dead(peer);
-        }
     }
 
     /// Forgets a node. An on-demand peer is left to be evicted when unused, because gossip may only now be removing the

@@ -172,6 +172,10 @@ impl LinkMonitor {
     }
 
     fn check(&mut self, inner: &Inner, slot: &PeerSlot, link: &Link) {
+        // A closed link says nothing about the peer, and closing it again would replace the reason.
+        if link.is_closed() {
+            return;
+        }
         let now = Instant::now();
         let stats = link.connection.stats();
         let retired = link.retired.load(Ordering::Acquire);
@@ -182,15 +186,21 @@ impl LinkMonitor {
         // A large request counts as active only once it has fully arrived, and a response is still in transit after its
         // request has finished. Closing would lose them, so recent traffic counts as use.
         let idle = link.is_idle() && !(link.on_demand && fresh >= USED_BYTES);
-        self.handle(Input::Check(LinkSample { datagrams, rtt, retired, idle, calm: link.is_calm() }));
+        let status = inner.verdicts.borrow().get(&link.peer.id).map_or(Verdict::Up, |(_, status)| *status);
+        self.handle(Input::Check(LinkSample { datagrams, rtt, status, retired, idle, calm: link.is_calm() }));
         for effect in self.effects.drain(..) {
             match effect {
                 Effect::Ping => drop(link.connection.send_datagram(Bytes::from_static(&[DATAGRAM_PING]))),
                 Effect::Probe(number) => drop(link.connection.send_datagram(numbered(DATAGRAM_PROBE, number))),
-                Effect::SetVerdict(Verdict::Dead) => inner.mark_dead(slot, &link.peer),
                 Effect::SetVerdict(verdict) => {
-                    let reason = if verdict == Verdict::Up { "it is responding again" } else { "it is silent" };
-                    inner.set_verdict(slot, &link.peer, verdict, reason);
+                    let reason = match verdict {
+                        Verdict::Up => "it is responding again",
+                        Verdict::Suspect => "it is silent",
+                        Verdict::Dead => "it did not respond to pings",
+                    };
+                    if inner.set_verdict_from(slot, link, verdict, reason) && verdict == Verdict::Dead {
+                        log_dead(&link.peer);
+                    }
                 }
                 Effect::Retire => slot.drain(link),
                 Effect::Close(CloseReason::Dead) => link.connection.close(code::DEAD, b"it did not respond to pings"),

@@ -8,6 +8,7 @@ mod on_demand;
 mod pause;
 mod pieces;
 mod starts;
+mod status;
 mod tcp;
 
 use std::time::Instant;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use weft_cluster_base::testing::origin;
-use weft_cluster_membership::link::{Effect, Input, LinkSample, Liveness};
+use weft_cluster_membership::link::{Effect, Input, LinkSample, Liveness, Verdict};
 use weft_proto::internal::v1::RegistryState;
 
 use super::*;
@@ -68,7 +68,7 @@ fn pings_in_a_minute() -> [u64; 2] {
         if now > start + ms(60_000) {
             return pings;
         }
-        let sight = LinkSample { datagrams, rtt: ms(1), retired: false, idle: false, calm: true };
+        let sight = LinkSample { datagrams, rtt: ms(1), status: Verdict::Up, retired: false, idle: false, calm: true };
         ends[end].handle(now, Input::Check(sight), &mut effects);
         for effect in effects.drain(..) {
             assert_eq!(effect, Effect::Ping, "no peer is suspected");
