@@ -27,7 +27,7 @@ jobs:
           - name: simulation
             stages: --only sim
           - name: end-to-end
-            stages: --only e2e
+            stages: --only e2e sdk
           - name: system
             stages: --only system
     steps:
@@ -42,7 +42,7 @@ jobs:
         name: Install system tools
         run: |
           apt-get update
-          apt-get install --yes --no-install-recommends aardvark-dns buildah crun iproute2 iptables netavark podman systemd
+          apt-get install --yes --no-install-recommends aardvark-dns buildah crun haproxy iproute2 iptables netavark nginx podman systemd
       - if: matrix.name == 'end-to-end'
         uses: ./.github/actions/sdk-toolchains
       - if: matrix.name == 'artifacts'

@@ -28,6 +28,21 @@ fn the_plan_is_well_formed() -> Result<()> {
 }
 
 #[test]
+fn the_nightly_jobs_run_every_stage() -> Result<()> {
+    let workflow = fs::read_to_string(crate::commands::root().join(".github/workflows/nightly.yml"))?;
+    let all = stages();
+    let mut missing: Vec<&str> = all.iter().map(|stage| stage.name.as_str()).collect();
+    for options in workflow.lines().filter_map(|line| line.trim().strip_prefix("stages: ")) {
+        let parser = <RunArgs as clap::Args>::augment_args(clap::Command::new("proof").no_binary_name(true));
+        let job: RunArgs = clap::FromArgMatches::from_arg_matches(&parser.try_get_matches_from(options.split(' '))?)?;
+        let selected = select_open(all.clone(), &job.only, &job.exclude, |_| true)?;
+        missing.retain(|name| selected.iter().all(|stage| stage.name != *name));
+    }
+    assert!(missing.is_empty(), "no job runs {missing:?}");
+    Ok(())
+}
+
+#[test]
 fn a_build_runs_if_it_is_named_or_an_open_stage_needs_it() -> Result<()> {
     for (only, is_open, expected) in [
         ("previous releases", false, &["previous releases"][..]),
