@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use tempfile::TempDir;
 
 use super::stage::{Load, Stage};
 use super::summary::{Outcome, StageResult};
@@ -26,6 +27,8 @@ pub(super) struct RunningStage<'a> {
     process: Child,
     log: PathBuf,
     started: Instant,
+    /// `TMPDIR` of a stage with an injected fault. A failed check keeps its nodes' data, which an expected failure does not need.
+    temporary: Option<TempDir>,
 }
 
 impl<'a> RunningStage<'a> {
@@ -36,9 +39,12 @@ impl<'a> RunningStage<'a> {
         command.args(["-n", if stage.load == Load::Background { "19" } else { "0" }]);
         command.arg(&stage.program).args(&stage.args).envs(stage.variables.iter().cloned()).current_dir(root());
         remove_package_variables(&mut command);
+        let temporary = stage.expected_failure.map(|_| TempDir::with_prefix("weft-"));
+        let temporary = temporary.transpose().context("create a temporary directory")?;
+        command.envs(temporary.iter().map(|directory| ("TMPDIR", directory.path())));
         command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
         let process = command.spawn().with_context(|| format!("start {}", stage.program.display()))?;
-        Ok(RunningStage { stage, process, log, started: Instant::now() })
+        Ok(RunningStage { stage, process, log, started: Instant::now(), temporary })
     }
 
     /// Returns the result once the stage has exited or timed out.
@@ -58,6 +64,9 @@ impl<'a> RunningStage<'a> {
         } else {
             judge(self.stage.expected_failure, exit.code(), &output)
         };
+        if let Some(directory) = &mut self.temporary {
+            directory.disable_cleanup(matches!(outcome, Outcome::Failed(_)));
+        }
         Ok(Some(StageResult {
             name: self.stage.name.clone(),
             outcome,

@@ -214,6 +214,24 @@ mod tests {
     }
 
     #[test]
+    fn an_injected_fault_leaves_temporary_files_only_if_its_stage_fails() -> Result<()> {
+        let directory = scratch_directory("fault-files");
+        let check = shell("check", "mktemp; echo 'FAILED: an event was lost'; exit 1");
+        run(&[check.with_fault("drop", "lost"), check.with_fault("repeat", "twice")], Some(2), &directory)?;
+        let file_of = |fault: &str| -> Result<PathBuf> {
+            let log = std::fs::read_to_string(directory.join(format!("check-break-{fault}.log")))?;
+            Ok(log.lines().next().context("the log is empty")?.into())
+        };
+        assert!(!file_of("drop")?.exists());
+        let kept = file_of("repeat")?;
+        assert!(kept.exists());
+
+        std::fs::remove_file(&kept)?;
+        std::fs::remove_dir(kept.parent().context("the file has no directory")?)?;
+        Ok(std::fs::remove_dir_all(directory)?)
+    }
+
+    #[test]
     fn rejects_an_unknown_prerequisite() -> Result<()> {
         let directory = scratch_directory("unknown");
         assert!(run(&[shell("orphan", "true").needs("absent")], Some(1), &directory).is_err());
