@@ -41,6 +41,8 @@ pub(crate) fn binary_of(commit: &str) -> Result<PathBuf> {
     with_checkout(commit, |source| {
         let mut cargo = cargo_command(&["build", "--quiet", "--locked", "--bin", "weft"]);
         cargo.current_dir(source).env("CARGO_TARGET_DIR", &objects);
+        // One codegen unit takes less CPU time. Keep the optimisation level: without it, a node is too slow for the upgrade check.
+        cargo.env("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1");
         run(cargo.env("CARGO_PROFILE_DEV_DEBUG", "false").env("CARGO_INCREMENTAL", "0"))
     })?;
     fs::rename(objects.join("debug/weft"), &weft).context("keep the binary")?;
