@@ -105,7 +105,10 @@ public final class ClientBuilder {
     return this;
   }
 
-  /** Limits connecting, subscribing and each request, including retries. Defaults to 10 s. */
+  /**
+   * Limits connecting, subscribing and each request, including retries. Defaults to 10 s. For a
+   * JVM's first connection, up to a minute of class loading does not count.
+   */
   public ClientBuilder requestTimeout(Duration timeout) {
     requestTimeoutMs = Errors.millis("requestTimeout", timeout, 1, Integer.MAX_VALUE);
     return this;

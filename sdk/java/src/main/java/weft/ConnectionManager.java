@@ -92,7 +92,9 @@ final class ConnectionManager {
   CompletableFuture<NodeConnection> connection(long timeoutMs) {
     CompletableFuture<NodeConnection> waiter = connection();
     if (!waiter.isDone()) {
-      Future<?> timer = loop.after(timeoutMs, () -> waiter.completeExceptionally(unreachable()));
+      Runnable fail = () -> waiter.completeExceptionally(unreachable());
+      Future<?> timer =
+          isWarm ? loop.after(timeoutMs, fail) : ColdStartTimer.start(loop, timeoutMs, fail);
       waiter.whenComplete((connection, error) -> timer.cancel(false));
     }
     return waiter;

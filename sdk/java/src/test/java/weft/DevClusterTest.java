@@ -35,8 +35,10 @@ public class DevClusterTest {
 
   @AfterClass
   public static void stop() {
-    if (cluster != null) {
+    if (client != null) {
       client.close();
+    }
+    if (cluster != null) {
       cluster.close();
     }
   }
