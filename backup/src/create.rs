@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use futures::StreamExt;
 use tokio_util::task::AbortOnDropHandle;
+use weft_common::Feature;
 use weft_sdk::{Client, ErrorCode};
 
 use crate::concurrent::try_all;
@@ -14,7 +15,7 @@ use crate::error::Error;
 use crate::export::Pending;
 use crate::manifest::{BackupSummary, Manifest, Partition};
 use crate::partition::PartitionBackup;
-use crate::{BACKUPS_LEVEL, BackupLocation, CONCURRENT_PARTITIONS_MAX, Progress, SPARSE_OBJECTS_LEVEL, location};
+use crate::{BackupLocation, CONCURRENT_PARTITIONS_MAX, Progress, location};
 
 /// The result of [`create`].
 #[derive(Clone, Debug)]
@@ -43,7 +44,7 @@ pub async fn create(
 ) -> Result<BackupReport, Error> {
     let status = client.cluster().status().await?;
     let cluster = format!("{:016x}", status.cluster_id);
-    let exports = status.feature_level >= BACKUPS_LEVEL;
+    let exports = status.feature_level >= Feature::Backups.level();
     let (id, created_ms) = new_id();
     let rest = if topics.is_empty() { Some(definitions::cluster(client).await?) } else { None };
     let mut warnings = Vec::new();
@@ -72,7 +73,7 @@ pub async fn create(
                 is_transactional: offsets.stable_offset.is_some(),
                 gaps: offsets.gaps.clone(),
                 compacted: *compacted,
-                allows_gaps: status.feature_level >= SPARSE_OBJECTS_LEVEL,
+                allows_gaps: status.feature_level >= Feature::SparseBackups.level(),
                 pending: if exports { pending[partition] } else { Pending::default() },
                 existing: there.remove(&index).unwrap_or_default(),
                 progress: progress.clone(),
@@ -90,7 +91,10 @@ pub async fn create(
     }
     let delayed: u64 = described.iter().flat_map(|topic| &topic.pending).map(|pending| pending.delayed).sum();
     warnings.extend((!exports && delayed > 0).then(|| {
-        format!("delayed events that are not yet due were omitted ({delayed}): backing them up requires feature level {BACKUPS_LEVEL}")
+        format!(
+            "delayed events that are not yet due were omitted ({delayed}): backing them up requires feature level {}",
+            Feature::Backups.level()
+        )
     }));
     let mut manifest = Manifest { topics: Vec::new(), cluster: rest };
     for TopicSnapshot { mut topic, partitions, .. } in described {

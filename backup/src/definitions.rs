@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
+use weft_common::Feature;
 use weft_proto::v1::{
     ConfigureServiceRequest, Handler, PartitionDescription, Schedule, Schema, Topic, TopicDescription,
 };
@@ -16,7 +17,7 @@ use crate::export::Pending;
 use crate::kafka_groups::KafkaOffsetsByTopic;
 use crate::manifest::{self, Cluster, Group, Ticks};
 use crate::message::write;
-use crate::outputs::{OUTPUTS_LEVEL, SettledCursors, settled_cursors};
+use crate::outputs::{SettledCursors, settled_cursors};
 
 /// The wildcard that selects all namespaces.
 const ALL: &str = "*";
@@ -59,7 +60,7 @@ pub(crate) async fn topics(
     }
 
     let mut kafka_offsets = KafkaOffsetsByTopic::read(client, &found, warnings).await?;
-    let has_outputs = client.cluster().version().await?.feature_level >= OUTPUTS_LEVEL;
+    let has_outputs = client.cluster().version().await?.feature_level >= Feature::Outputs.level();
     let consumed =
         found.iter().filter(|topic| has_outputs && namespaces[&topic.namespace].consumed_topics.contains(&topic.name));
     let cursors = settled_cursors(client, consumed.collect()).await?;

@@ -48,12 +48,6 @@ pub type Progress = Arc<dyn Fn(u64) + Send + Sync>;
 /// its prefetched data in memory, in total less than 300 MiB.
 const CONCURRENT_PARTITIONS_MAX: usize = 8;
 
-/// The feature level from which a cluster can export partitions and restore their offsets.
-const BACKUPS_LEVEL: u32 = 3;
-/// The feature level from which an object can have gaps. Until then, the cluster can be rolled back to a release that cannot
-/// read such objects.
-const SPARSE_OBJECTS_LEVEL: u32 = 4;
-
 /// Runs slow work, such as hashing an object, on a blocking thread so that it does not stall connections.
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     tokio::task::spawn_blocking(work).await.expect("the work does not panic, and is never aborted")

@@ -13,9 +13,6 @@ use crate::concurrent::try_all;
 use crate::definitions::describe_fully;
 use crate::error::Error;
 
-/// The feature level that introduces outputs.
-pub(crate) const OUTPUTS_LEVEL: u32 = 4;
-
 /// How long to wait for a topic's pending outputs.
 const OUTPUTS_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_PAUSE: Duration = Duration::from_millis(50);

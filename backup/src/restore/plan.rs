@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use weft_common::Feature;
 use weft_proto::v1;
 use weft_sdk::{Client, ErrorCode, TopicDescription};
 
@@ -13,7 +14,7 @@ use crate::manifest::{Cluster, Manifest, Topic};
 use crate::message::read;
 use crate::object::sha256;
 use crate::verify::Objects;
-use crate::{BACKUPS_LEVEL, BackupLocation, CorruptObject, Progress, list, location};
+use crate::{BackupLocation, CorruptObject, Progress, list, location};
 
 /// The warning for a topic that is restored by republishing.
 const NOT_KEPT: &str = "was restored without its original log times, and without the gaps in its offsets";
@@ -174,8 +175,11 @@ async fn choose_method(
         return Ok(Method::Republish);
     }
     let level = client.cluster().status().await?.feature_level;
-    let needed = if level < BACKUPS_LEVEL {
-        format!("feature level {BACKUPS_LEVEL}, and the cluster runs at {level} (see `weft cluster upgrade finalize`)")
+    let needed = if level < Feature::Backups.level() {
+        format!(
+            "feature level {}, and the cluster runs at {level} (see `weft cluster upgrade finalize`)",
+            Feature::Backups.level()
+        )
     } else if !is_admin {
         "the admin role".to_owned()
     } else {

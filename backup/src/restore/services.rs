@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use weft_common::Feature;
 use weft_proto::v1;
 use weft_sdk::{Client, Error as Refusal, ErrorCode, Services};
 
@@ -10,8 +11,6 @@ use weft_sdk::{Client, Error as Refusal, ErrorCode, Services};
 const PLACEHOLDER: &str = "127.0.0.1:1";
 /// The placeholder's lease, which removes it if the restore is interrupted.
 const PLACEHOLDER_TTL: Duration = Duration::from_secs(5);
-/// The feature level from which splits can have a fallback.
-const FALLBACK_LEVEL: u32 = 4;
 
 /// Sets a service to its state in the backup, and creates it if necessary.
 pub(super) async fn set_service(
@@ -116,7 +115,8 @@ async fn create(
 async fn with_explicit_fallback(client: &Client, service: &v1::Service) -> Result<v1::Service, Refusal> {
     let mut service = service.clone();
     for policy in service.policies.iter_mut().filter(|it| !it.split.is_empty() && it.split_fallback.is_none()) {
-        policy.split_fallback = (client.cluster().status().await?.feature_level >= FALLBACK_LEVEL).then_some(false);
+        policy.split_fallback =
+            (client.cluster().status().await?.feature_level >= Feature::CallIsolation.level()).then_some(false);
     }
     Ok(service)
 }

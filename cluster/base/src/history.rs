@@ -10,9 +10,6 @@ use weft_proto::v1::OffsetGap;
 
 use crate::ids::Millis;
 
-/// The feature level from which histories are separated.
-pub const HISTORY_LEVEL: u32 = 4;
-
 /// The smallest gap. It separates two histories even if the clock has gone back.
 pub const GAP_OFFSETS_MIN: u64 = 1_000_000_000;
 

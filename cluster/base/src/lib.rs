@@ -25,5 +25,4 @@ pub mod retention;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
-/// The highest feature level that this binary supports. `docs/operations/upgrades.md` lists the features of each level.
-pub const FEATURE_LEVEL: u32 = 4;
+pub use weft_common::{FEATURE_LEVEL, Feature};

@@ -8,9 +8,6 @@ use weft_cluster_base::ids::{GroupId, TopicId};
 use weft_cluster_registry::registry::State;
 use weft_proto::internal::v1::OutboxRecord;
 
-/// The feature level that adds redrives, copies above the maximum event size, and reports of lost consumers.
-pub const DEAD_LETTERS_LEVEL: u32 = 3;
-
 /// The next step for an outbox record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{NodeId, RaftGroup};
 use weft_proto::internal::v1::NodeHealth;
 use weft_proto::v1::{Error, ErrorCode};
 
-use crate::registry::HEALTH_REPORTS;
 use crate::view::ClusterView;
 
 /// A node that has had no majority for this long is isolated. Pauses and restarts of its peers are usually shorter.
@@ -76,9 +76,10 @@ impl ClusterView {
         let is_older_release = self
             .registry
             .node(node)
-            .is_some_and(|record| record.level_max < HEALTH_REPORTS && record.generation >= generation);
+            .is_some_and(|record| record.level_max < Feature::HealthReports.level() && record.generation >= generation);
         let receives_reports = || {
-            let is_limited = self.registry.node(self.me).is_some_and(|me| me.level_max < HEALTH_REPORTS);
+            let is_limited =
+                self.registry.node(self.me).is_some_and(|me| me.level_max < Feature::HealthReports.level());
             !is_limited && self.health.reports.keys().any(|node| !self.registry.is_outside_gossip(*node))
         };
         self.report_of(node).is_none() && !is_older_release && receives_reports()

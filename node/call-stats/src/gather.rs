@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::Instant;
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::NodeId;
 use weft_cluster_registry::view::ClusterView;
-use weft_cluster_routing::call_stats::{BREAKDOWN_LEVEL, QueryPlan, RESPONSE_BYTES_MAX, merge, missing_node, truncate};
+use weft_cluster_routing::call_stats::{QueryPlan, RESPONSE_BYTES_MAX, merge, missing_node, truncate};
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;
 use weft_proto::internal::v1::traffic_request::Query;
@@ -48,7 +49,7 @@ impl CallStats {
             Query::Tap(poll) => self.table.lock().poll_tap(Instant::now(), poll),
         };
         let mut local = local.unwrap_or_else(|failure| absent(&view, &[view.me], &failure.message));
-        for service in local.services.iter_mut().filter(|_| view.registry.level() < BREAKDOWN_LEVEL) {
+        for service in local.services.iter_mut().filter(|_| !view.registry.supports(Feature::CallBreakdown)) {
             service.routes.clear();
             service.callers.clear();
         }

@@ -5,12 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use tokio::time::Instant;
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::Millis;
 use weft_cluster_registry::access;
 use weft_cluster_registry::policy::CallTarget;
-use weft_cluster_registry::registry::{DURABLE_CALLS, call_queue_topic, names, queue_ttl_ms};
+use weft_cluster_registry::registry::{call_queue_topic, names, queue_ttl_ms};
 use weft_cluster_routing::durable;
 use weft_cluster_routing::route;
 use weft_host::BoxFuture;
@@ -213,7 +214,7 @@ impl DurableCalls {
         let until = Instant::now() + STORE_TIMEOUT;
         let stored = match self.read_until(&id.key, until).await {
             Err(failure) if failure.code() == ErrorCode::UnknownTopic => {
-                return Err(view.registry.require_level(DURABLE_CALLS).err().unwrap_or_else(not_found));
+                return Err(view.registry.require(Feature::DurableCalls).err().unwrap_or_else(not_found));
             }
             read => read.map_err(store::unavailable)?,
         };

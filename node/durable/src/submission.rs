@@ -4,10 +4,11 @@ use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, FORWARDED, HOST, TE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri};
 use tokio::time::Instant;
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::error;
 use weft_cluster_registry::access::is_token;
-use weft_cluster_registry::registry::{DURABLE_CALLS, names};
+use weft_cluster_registry::registry::names;
 use weft_cluster_routing::route;
 use weft_host::BoxFuture;
 use weft_mesh::{CallSpec, HTTP_TIMEOUT, Head, HttpRequest, ThriftRequest, remove_trusted_headers, strip_hop_by_hop};
@@ -43,7 +44,7 @@ impl DurableCalls {
                 _ => CallPlan::new(&*self.newest_view().await?, &call, path),
             };
             self.0.parts.grpc.admit(&call, path)?;
-            self.view().registry.require_level(DURABLE_CALLS)?;
+            self.view().registry.require(Feature::DurableCalls)?;
             let plan = plan?.filter(CallPlan::has_queue).ok_or_else(|| {
                 let message = format!(
                     "{}/{} has no queue: enable it with `weft service configure {} --idempotency-window 1h --queue on`",

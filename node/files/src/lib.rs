@@ -29,6 +29,7 @@ use std::ops::Range;
 use tokio::sync::oneshot;
 use weft_api::error;
 use weft_broker::sessions::polled::{QualifiedName, SubscriptionOpener};
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::hashing::key_partition;
 use weft_proto::v1::{Ack, Error, ErrorCode, Receipt};
@@ -49,8 +50,6 @@ use writer::UploadWriter;
 
 /// Chunk size in bytes, if the topic allows events that large.
 pub const CHUNK_BYTES: usize = 512 << 10;
-/// The feature level from which tus metadata is stored. An older node would drop it when it resumes the upload.
-const TUS_METADATA_LEVEL: u32 = 3;
 
 /// Stores and reads files. Cheap to clone.
 #[derive(Clone)]
@@ -101,7 +100,7 @@ impl FileStore {
         // Validate the groups to wait for before the client sends the file, not after.
         sessions.handled_spec(caller, &topic, handling.ack, (&handling.groups, handling.timeout_ms)).await?;
         let chunk_bytes = topic::prepare(sessions, &topic).await?;
-        if sessions.forwarder().view().registry.level() < TUS_METADATA_LEVEL {
+        if !sessions.forwarder().view().registry.supports(Feature::TusMetadata) {
             about.tus_metadata.clear();
         }
         let host = sessions.host();

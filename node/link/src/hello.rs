@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quinn::Connection;
 use rustls::pki_types::CertificateDer;
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{Generation, NodeId};
 use weft_proto::internal::v1::Hello;
 
@@ -13,8 +14,6 @@ use super::{LocalNode, Peer};
 
 /// The oldest link protocol version that this node supports.
 pub(super) const PROTOCOL_MIN: u32 = 1;
-/// The feature level of the first version that sends messages in pieces.
-const PIECES_LEVEL: u32 = 4;
 /// The largest Hello.
 pub(super) const HELLO_BYTES_MAX: usize = 4_096;
 /// The longest text in a Hello.
@@ -24,7 +23,7 @@ const TEXT_BYTES_MAX: usize = 256;
 /// publish lane, and version 3 messages in pieces. A node that is limited to an earlier feature level uses the protocol of
 /// that level.
 fn protocol_max(me: &LocalNode) -> u32 {
-    if me.level_max >= PIECES_LEVEL { PIECES_PROTOCOL } else { 2 }
+    if me.level_max >= Feature::MessagePieces.level() { PIECES_PROTOCOL } else { 2 }
 }
 
 /// Returns this node's Hello, without its clock and lineage.

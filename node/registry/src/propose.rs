@@ -4,10 +4,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::{error, not_owner};
 use weft_cluster_base::ids::NodeId;
-use weft_cluster_registry::registry::{IDS, migrate_group};
+use weft_cluster_registry::registry::migrate_group;
 use weft_host::BoxFuture;
 use weft_link::LinkError;
 use weft_proto::internal::v1::control_request::Request;
@@ -36,7 +37,7 @@ enum Attempt<T> {
     Unknown,
 }
 
-/// Whether a command is idempotent. Other commands can be retried only with an ID, which needs feature level `IDS`.
+/// Whether a command is idempotent. Other commands can be retried only with an ID, which needs `Feature::CommandIds`.
 fn repeatable(command: &RegistryCommand) -> bool {
     matches!(
         command.command,
@@ -76,7 +77,7 @@ pub(super) async fn propose(
         registry.state().check_release_1_applies(command, |node| view.present(node))?;
     }
     let repeatable = repeatable(&command);
-    if !repeatable && registry.state().level() >= IDS {
+    if !repeatable && registry.state().supports(Feature::CommandIds) {
         command.id = registry.next_command_id();
     }
     let mut unknown = false;

@@ -7,7 +7,8 @@ use std::io;
 use bytes::Bytes;
 use prost::Message;
 use serde::{Deserialize, Serialize};
-use weft_cluster_base::history::{HISTORY_LEVEL, next_floor};
+use weft_cluster_base::Feature;
+use weft_cluster_base::history::next_floor;
 use weft_cluster_base::ids::{Generation, LogPosition, Millis, NodeId, RaftGroup, ShardId};
 use weft_cluster_membership::quorum::{Members, is_quorum};
 use weft_cluster_membership::recovery::{GroupRecovery, Survivor, next_cluster, plan_groups};
@@ -186,7 +187,7 @@ pub fn plan(surveys: &[Survey], now: Millis) -> Result<Plan, PlanError> {
     let needless = is_quorum(&chosen.members.voters, |replica| left.contains(&replica)) && fates.iter().all(whole);
     let starts = surveys.iter().map(|survey| (survey.node, survey.generation));
     let cluster = next_cluster(clusters.into_iter().next().unwrap_or(0), starts);
-    let has_floors = surveys.iter().any(|survey| survey.node == *node && survey.level >= HISTORY_LEVEL);
+    let has_floors = surveys.iter().any(|survey| survey.node == *node && survey.level >= Feature::Histories.level());
     let offset_floor = if has_floors { next_floor(0, now) } else { 0 };
     Ok(Plan { cluster, nodes, registry: (*node, chosen.last), fates, needless, offset_floor })
 }

@@ -4,16 +4,14 @@ use std::sync::Arc;
 
 use prost::Message;
 use weft_batch::{Batch, Compression};
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors::{error, over};
 use weft_cluster_base::ids::{GroupId, Millis, PartitionId, TopicId};
 use weft_cluster_base::retention::compaction::Keyed;
 use weft_cluster_events::rejections::{
     bad_batch, delay_too_long, delay_with_handled, disk_full, invalid, keyless, overloaded,
 };
-use weft_cluster_events::shard::{
-    Appended, DELAY_MS_MAX, SKIPPED_LEVEL, SkippedEvents, WRAPPING_SEQUENCES_LEVEL, is_output_producer, is_shard,
-};
-use weft_cluster_registry::registry::LARGE_FIELDS;
+use weft_cluster_events::shard::{Appended, DELAY_MS_MAX, SkippedEvents, is_output_producer, is_shard};
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::{Awaited, ForwardAppend, Sequencing, TopicRecord};
 use weft_proto::v1::{Ack, Error, ErrorCode, Event, Receipt};
@@ -21,11 +19,6 @@ use weft_proto::v1::{Ack, Error, ErrorCode, Event, Receipt};
 use super::append_group::AppendGroup;
 use super::queue::{Append, Work};
 use super::replica::ShardReplica;
-
-/// The feature level at which replicas can store the state of HANDLED publishes.
-const HANDLED_SINCE: u32 = 2;
-/// The feature level at which replicas deduplicate delayed events.
-const DEDUP_DELAYED_SINCE: u32 = 3;
 
 /// Validates a batch, queues it and adds it to `group`. Returns an error instead if it can be rejected immediately.
 pub(super) fn append(replica: &Arc<ShardReplica>, append: ForwardAppend, group: &mut AppendGroup) -> Result<(), Error> {
@@ -59,7 +52,7 @@ pub(super) fn append(replica: &Arc<ShardReplica>, append: ForwardAppend, group: 
     };
     let plain_bytes = batch.as_ref().map_or(0, Batch::plain_len) as u64;
     let is_timed = batch.is_some_and(|batch| batch.header().log_time_ms != 0);
-    let dedup_delayed = is_timed && view.registry.level() >= DEDUP_DELAYED_SINCE;
+    let dedup_delayed = is_timed && view.registry.supports(Feature::DelayedDeduplication);
     let packed = append.packed;
     let work = Work::Append(Append {
         partition,
@@ -108,7 +101,7 @@ fn check(
         return Err(error(ErrorCode::NotReady, message));
     }
     if append.ack() == Ack::Handled {
-        view.registry.require_level(HANDLED_SINCE)?;
+        view.registry.require(Feature::HandledAcks)?;
         append.groups.iter().try_for_each(|group| known_group(view, GroupId(*group)))?;
     }
     let partition = PartitionId { topic: id, index: append.partition };
@@ -117,9 +110,9 @@ fn check(
     }
     match append.sequencing() {
         Sequencing::Strict => {}
-        Sequencing::Wrapping | Sequencing::WrappingOldest => check_sender_level(view, WRAPPING_SEQUENCES_LEVEL)?,
+        Sequencing::Wrapping | Sequencing::WrappingOldest => check_sender_level(view, Feature::WrappingSequences)?,
         Sequencing::Transactional | Sequencing::TransactionalOldest => {
-            check_sender_level(view, weft_cluster_kafka::transaction::TRANSACTIONS_LEVEL)?;
+            check_sender_level(view, Feature::KafkaTransactions)?;
         }
     }
     if append.packed.is_empty() && append.skipped.is_some() {
@@ -140,7 +133,7 @@ fn check(
     }
     // Replicas of earlier releases cannot parse the dead-letter copy of an event of the maximum size.
     if batch.record_bytes_max() as usize > weft_batch::EVENT_BYTES_MAX + weft_batch::TIME_BYTES_MAX {
-        view.registry.require_level(weft_cluster_events::outbox::DEAD_LETTERS_LEVEL)?;
+        view.registry.require(Feature::Redrives)?;
     }
     let header = batch.header();
     if header.topic != 0 && (header.topic, header.partition) != (append.topic, append.partition) {
@@ -154,8 +147,9 @@ fn check(
 }
 
 /// Checks a feature level that the sender has checked too. A failure means that its copy of the registry is ahead of this one.
-fn check_sender_level(view: &ClusterView, level: u32) -> Result<(), Error> {
-    if view.registry.level() < level {
+fn check_sender_level(view: &ClusterView, feature: Feature) -> Result<(), Error> {
+    if !view.registry.supports(feature) {
+        let level = feature.level();
         return Err(error(ErrorCode::NotReady, format!("this node does not know feature level {level} yet")));
     }
     Ok(())
@@ -163,7 +157,7 @@ fn check_sender_level(view: &ClusterView, level: u32) -> Result<(), Error> {
 
 fn check_skipped(view: &ClusterView, append: &ForwardAppend, batch: Option<&Batch>) -> Result<(), Error> {
     let Some(skipped) = &append.skipped else { return Ok(()) };
-    check_sender_level(view, SKIPPED_LEVEL)?;
+    check_sender_level(view, Feature::SkippedEvents)?;
     if !skipped.describes(batch.map(Batch::header)) {
         return Err(invalid("the list of skipped events does not match the batch"));
     }
@@ -173,8 +167,10 @@ fn check_skipped(view: &ClusterView, append: &ForwardAppend, batch: Option<&Batc
 /// Delays and TTLs require feature level 2. Older nodes would publish such a batch immediately and never expire it.
 fn check_times(view: &ClusterView, replica: &ShardReplica, batch: &Batch) -> Result<(), Error> {
     let due = batch.header().log_time_ms;
-    if view.registry.level() < 2 && (due != 0 || batch.envelopes().any(|envelope| envelope.ttl_s != 0)) {
-        view.registry.require_level(2)?;
+    if !view.registry.supports(Feature::TimedEvents)
+        && (due != 0 || batch.envelopes().any(|envelope| envelope.ttl_s != 0))
+    {
+        view.registry.require(Feature::TimedEvents)?;
     }
     if due != 0 && due > replica.log_time(Millis(0)).0.saturating_add(DELAY_MS_MAX) {
         return Err(delay_too_long(due));
@@ -198,7 +194,7 @@ fn check_delay(
         return Err(delay_with_handled());
     }
     if topic.dedup_window_ms > 0 && first_with_id(batch)?.is_some() {
-        view.registry.require_level(DEDUP_DELAYED_SINCE)?;
+        view.registry.require(Feature::DelayedDeduplication)?;
     }
     Ok(())
 }
@@ -243,7 +239,7 @@ fn check_keys(view: &ClusterView, topic: &TopicRecord, batch: &Batch) -> Result<
     if !is_compacted || batch.header().producer.is_some_and(is_shard) || has_all_hashes() {
         return Ok(());
     }
-    let has_empty_key = |record| view.registry.level() >= LARGE_FIELDS && Keyed::read(record).is_some();
+    let has_empty_key = |record| view.registry.supports(Feature::LargeFields) && Keyed::read(record).is_some();
     for (envelope, (index, record)) in batch.envelopes().zip(batch.records().map_err(bad_batch)?) {
         if envelope.key_hash == 0 && !has_empty_key(record) {
             return Err(caused_by(index, keyless(&topic.name)));

@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::NodeId;
-use weft_cluster_events::outbox::DEAD_LETTERS_LEVEL;
 use weft_cluster_events::stalls::Stalls;
 use weft_cluster_registry::view::ClusterView;
 use weft_host::Tasks;
@@ -82,6 +82,6 @@ impl StallTracker {
 
 /// Returns the live peers whose version knows stall notices.
 fn recipients(view: &ClusterView) -> Vec<NodeId> {
-    let upgraded = view.registry.nodes().filter(|node| node.level_max >= DEAD_LETTERS_LEVEL);
+    let upgraded = view.registry.nodes().filter(|node| node.level_max >= Feature::Redrives.level());
     upgraded.map(|node| NodeId(node.id)).filter(|node| *node != view.me && view.usable(*node)).collect()
 }

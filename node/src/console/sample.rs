@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use weft_broker::forward::Forwarder;
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_registry::registry::{State, dead_letter_topic};
@@ -20,8 +21,6 @@ const GROUPS_MAX: usize = 2_000;
 const CURSORS_MAX: usize = 65_536;
 /// How long the partitions' owners may take to respond.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The feature level from which coordinators list the offsets of Kafka groups.
-const KAFKA_OFFSETS_LEVEL: u32 = 4;
 
 /// The partitions of each topic whose owners have all responded, by topic ID and in order.
 type TopicStats = BTreeMap<u32, Vec<PartitionStat>>;
@@ -82,7 +81,7 @@ pub(super) async fn events(forward: &Forwarder, view: &ClusterView) -> Sample {
 
 /// Returns the Kafka groups with their offsets, or `None` if a coordinator does not respond.
 async fn kafka_listings(forward: &Forwarder, registry: &State) -> Option<Vec<KafkaGroupListing>> {
-    if registry.level() < KAFKA_OFFSETS_LEVEL || registry.topics_all().next().is_none() {
+    if !registry.supports(Feature::KafkaOffsetLists) || registry.topics_all().next().is_none() {
         return Some(Vec::new());
     }
     forward.kafka_groups(KafkaListQuery { with_offsets: true, ..KafkaListQuery::default() }, TIMEOUT).await.ok()

@@ -10,18 +10,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use weft_cluster_base::FEATURE_LEVEL;
 use weft_cluster_base::ids::{Generation, NodeId, Start};
+use weft_cluster_base::{FEATURE_LEVEL, Feature};
 use weft_cluster_membership::lineage::Lineage;
 
 use super::envelope::{self, Magic};
 use weft_host::{Disk, Host};
 
 const MAGIC: &Magic = b"WEFTNODE";
-/// The version of a directory below `RECORDED_LEVEL_MIN`, which all releases can open.
+/// The version of a directory below `Feature::RecordedLevel`, which all releases can open.
 const UNRECORDED_VERSION: u32 = 1;
-/// The lowest feature level that a directory records.
-pub(super) const RECORDED_LEVEL_MIN: u32 = 4;
 const FILE: &str = "FORMAT";
 /// The subdirectory in which `weft recover` builds the replacement data. While it exists, the recovery is unfinished.
 pub const RECOVERING: &str = "recovering";
@@ -115,7 +113,8 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Identity>> 
 }
 
 fn decode(path: &Path, bytes: &[u8]) -> io::Result<Identity> {
-    let level = envelope::version(MAGIC, bytes).filter(|version| *version >= RECORDED_LEVEL_MIN).unwrap_or(0);
+    let level =
+        envelope::version(MAGIC, bytes).filter(|version| *version >= Feature::RecordedLevel.level()).unwrap_or(0);
     if level > FEATURE_LEVEL {
         return Err(envelope::invalid(format!(
             "{} belongs to a cluster at feature level {level}, but this version of weft supports levels up to {FEATURE_LEVEL}; start \

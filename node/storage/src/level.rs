@@ -6,12 +6,13 @@
 use std::io;
 use std::sync::Arc;
 
-use super::identity::RECORDED_LEVEL_MIN;
+use weft_cluster_base::Feature;
+
 use super::inner::Inner;
 
 /// Raises the level that FORMAT must have before the next journal write.
 pub(super) fn require(inner: &Inner, level: u32) {
-    if level >= RECORDED_LEVEL_MIN && level > *inner.required_level.borrow() {
+    if level >= Feature::RecordedLevel.level() && level > *inner.required_level.borrow() {
         inner.required_level.send_modify(|required| *required = level.max(*required));
     }
 }

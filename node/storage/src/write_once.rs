@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::PartitionId;
 use weft_host::Stage;
 
@@ -17,8 +18,6 @@ use super::segments::ShardFiles;
 use super::split_entry::{EntryBodies, LargeBody, Placement};
 use super::{Inner, space};
 
-/// The feature level from which a data directory may have body files.
-const LEVEL_MIN: u32 = 4;
 /// Smaller bodies would save no bytes, whatever the configuration.
 const BODY_BYTES_MIN: usize = 64;
 /// The maximum number of body files that are written at a time. The file system merges concurrent syncs into one commit.
@@ -36,7 +35,7 @@ struct BodyWrite {
 pub(super) fn large_bodies(inner: &Inner, group: &StoredReplica, entry: &Bytes) -> Option<Arc<EntryBodies>> {
     let configured = inner.config.write_once_bytes_min.0 as usize;
     let bytes_min = configured.max(BODY_BYTES_MIN);
-    if configured == 0 || entry.len() < bytes_min || inner.identity.lock().level < LEVEL_MIN {
+    if configured == 0 || entry.len() < bytes_min || inner.identity.lock().level < Feature::BodyFiles.level() {
         return None;
     }
     let replica = inner.registered.lock().get(&group.id.0).cloned()?;

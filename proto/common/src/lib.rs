@@ -2,6 +2,7 @@
 //!
 //! - [`address`] parses addresses and URLs, and connects to the first reachable address of a host.
 //! - [`Backoff`] computes retry delays.
+//! - [`Feature`] has the feature level of each format and behaviour.
 //! - [`rng`] is a seeded random number generator, so that simulated runs repeat.
 //! - [`text`] decodes text files, and escapes text for terminals.
 //!
@@ -9,7 +10,9 @@
 
 pub mod address;
 mod backoff;
+mod feature;
 pub mod rng;
 pub mod text;
 
 pub use backoff::Backoff;
+pub use feature::{FEATURE_LEVEL, Feature};

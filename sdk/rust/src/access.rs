@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use weft_common::Feature;
 use weft_proto::v1::access_client::AccessClient;
 use weft_proto::v1::{
     CreateTokenRequest, CreateTokenResponse, DeleteRoleRequest, ErrorCode, Grant, ListGrantsRequest, ListQuotasRequest,
@@ -10,9 +11,6 @@ use weft_proto::v1::{
 
 use crate::client::{Client, LIST_BYTES_MAX};
 use crate::error::Error;
-
-/// The feature level from which nodes enforce [`Role::methods`].
-const METHOD_ROLES_LEVEL: u32 = 3;
 
 /// Manages roles, grants, tokens and quotas. Requires an administrator. Created by [`Client::access`].
 ///
@@ -56,10 +54,13 @@ impl Access {
     /// - `FeatureLevel` if the role has methods and the cluster runs below feature level 3.
     pub async fn set_role(&self, role: Role) -> Result<Role, Error> {
         // An older node would drop the field, and store a role that permits every method.
-        if !role.methods.is_empty() && self.client.cluster().status().await?.feature_level < METHOD_ROLES_LEVEL {
+        if !role.methods.is_empty()
+            && self.client.cluster().status().await?.feature_level < Feature::MethodRoles.level()
+        {
             let message = format!(
-                "methods: limiting a role to methods requires feature level {METHOD_ROLES_LEVEL}; upgrade all nodes, then \
-                 run `weft cluster upgrade finalize`"
+                "methods: limiting a role to methods requires feature level {}; upgrade all nodes, then \
+                 run `weft cluster upgrade finalize`",
+                Feature::MethodRoles.level()
             );
             return Err(Error::refused(ErrorCode::FeatureLevel, message));
         }

@@ -5,6 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use weft_cli_base::failure::Failure;
 use weft_cluster_registry::registry::{ADMIN, State, is_call_topic, names};
+use weft_common::Feature;
 use weft_declarative::handler_record;
 use weft_proto::internal::v1::{
     GroupRecord, InstanceRecord, QuotaRecord, RegistryState, ScheduleRecord, SchemaRecord, SchemaVersion,
@@ -15,9 +16,6 @@ use weft_sdk::Client;
 
 use super::manifest::Manifest;
 use super::resource::{HANDLERS, QUOTAS, ROLES, SCHEDULES, SCHEMAS, SERVICES, TOPICS, kind_keys};
-
-/// The feature level that introduced handlers, schedules, schemas, roles and quotas.
-const LEVEL_OF_ALL_KINDS: u32 = 2;
 
 /// The part of the registry that is read.
 pub(super) struct Scope {
@@ -136,7 +134,7 @@ type TopicIds = BTreeMap<String, u32>;
 
 impl Loader<'_> {
     fn reads(&self, kind: &str) -> bool {
-        self.scope.kinds.contains(kind) && self.state.level >= LEVEL_OF_ALL_KINDS
+        self.scope.kinds.contains(kind) && self.state.level >= Feature::DeclarativeObjects.level()
     }
 
     /// Returns `None` if the caller may not read a kind that is not required.

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{Generation, NodeId, RaftGroup, ShardId};
 use weft_cluster_membership::catch_up::{CatchUp, ReplicaProgress, SyncState};
-use weft_cluster_registry::registry::HEALTH_REPORTS;
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::{
     HealthNotice, LagCause, LaggingReplica, LimitReport, NodeHealth, ReplicaRecord, ShardRecord,
@@ -190,7 +190,8 @@ pub fn recipients(
     linked: impl Iterator<Item = (NodeId, Generation)>,
     health: &NodeHealth,
 ) -> BTreeMap<NodeId, Generation> {
-    let supports_reports = |node: NodeId| view.registry.node(node).is_some_and(|it| it.level_max >= HEALTH_REPORTS);
+    let supports_reports =
+        |node: NodeId| view.registry.node(node).is_some_and(|it| it.level_max >= Feature::HealthReports.level());
     if !supports_reports(view.me) || (view.registry.is_outside_gossip(view.me) && health.limits.is_empty()) {
         return BTreeMap::new();
     }

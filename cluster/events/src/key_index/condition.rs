@@ -1,5 +1,6 @@
 //! Validation and evaluation of the conditions of conditional publishes.
 
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::Offset;
 use weft_cluster_registry::registry;
@@ -7,11 +8,7 @@ use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::condition::Expected;
 use weft_proto::v1::{Ack, Condition, Error, ErrorCode, Event};
 
-use super::KEY_EXPIRY_LEVEL;
 use crate::rejections::{invalid, keyless};
-
-/// The feature level that introduces key lookups and conditional publishes.
-const KEY_VALUE_LEVEL: u32 = 3;
 
 /// The message of `CONDITION_FAILED`.
 pub const CONDITION_FAILED_MESSAGE: &str =
@@ -23,7 +20,7 @@ pub const CONDITION_FAILED_MESSAGE: &str =
 ///
 /// `FEATURE_LEVEL`, or `FAILED_PRECONDITION` if the topic is not compacted.
 pub fn check_keyed_topic(topic: &TopicRecord, registry: &registry::State) -> Result<(), Error> {
-    registry.require_level(KEY_VALUE_LEVEL)?;
+    registry.require(Feature::KeyValue)?;
     if topic.retention.is_some_and(|retention| retention.compacted()) {
         return Ok(());
     }
@@ -58,7 +55,7 @@ pub fn check_conditional(
     }
     if event.ttl_s != 0 {
         // Such a key would never expire, so a lock would outlive its holder.
-        registry.require_level(KEY_EXPIRY_LEVEL)?;
+        registry.require(Feature::KeyExpiry)?;
     }
     if topic.has_misplaced_keys {
         let message = format!(

@@ -13,9 +13,6 @@ use weft_cluster_base::retention::compaction::Keyed;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::Event;
 
-/// The feature level from which keys expire, and the registry records misplaced keys.
-pub const KEY_EXPIRY_LEVEL: u32 = 4;
-
 /// Why Weft deletes a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExpiryCause {

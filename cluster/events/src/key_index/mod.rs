@@ -17,8 +17,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 pub use condition::{CONDITION_FAILED_MESSAGE, check_conditional, check_keyed_topic, holds};
 pub use expiry::{
-    ExpiryCause, KEY_EXPIRY_LEVEL, StoredKey, earliest_expiry, has_misplaced_key, is_retention_batch, pack_tombstones,
-    stored_keys,
+    ExpiryCause, StoredKey, earliest_expiry, has_misplaced_key, is_retention_batch, pack_tombstones, stored_keys,
 };
 
 /// The memory that one key is accounted with, in bytes: its hash, its offset and its share of a tree node. A key that

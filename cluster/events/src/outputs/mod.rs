@@ -17,9 +17,6 @@ use weft_proto::v1::{Error, ErrorCode, Output};
 pub use packer::OutputPacker;
 pub use relay::{OutputAttempt, OutputRelay};
 
-/// The feature level that introduces outputs.
-pub const OUTPUTS_LEVEL: u32 = 4;
-
 /// Maximum number of outputs of one ack.
 pub const ACK_OUTPUTS_MAX: usize = 1_000;
 

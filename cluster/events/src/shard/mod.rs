@@ -91,15 +91,14 @@ pub use outputs::{OutputQueues, is_output_producer, output_producer};
 pub use partition::{Compaction, EVENT_BYTES_MAX_DEFAULT, Group, Partition, PendingRetry};
 pub use partition_transactions::{ABORTS_PER_SEGMENT, AbortedRanges, PartitionTransactions};
 pub use producers::{
-    EVICTED_PRODUCER_LIMIT, NEW_PRODUCER_LIMIT, PRODUCER_BATCHES_KEPT, PRODUCER_EXPIRY_LEVEL,
-    PRODUCERS_PER_PARTITION_MAX, ProducerExpiryClock, WRAPPING_SEQUENCES_LEVEL, compare_wrapping_sequences,
-    wrapping_sequence_after,
+    EVICTED_PRODUCER_LIMIT, NEW_PRODUCER_LIMIT, PRODUCER_BATCHES_KEPT, PRODUCERS_PER_PARTITION_MAX,
+    ProducerExpiryClock, compare_wrapping_sequences, wrapping_sequence_after,
 };
 pub use redrive::{REDRIVE_BYTES_MAX, Redrives, redrive_bytes};
 pub use restore::RestoreOutcome;
 pub use schedules::{Progress, Schedules};
 pub use seen::SEEN_IDS_MAX;
-pub use skipped::{Appended, FRAME_BATCHES_MAX, SKIPPED_LEVEL, SPAN_BYTES_MAX, SPAN_EVENTS_MAX, SkippedEvents};
+pub use skipped::{Appended, FRAME_BATCHES_MAX, SPAN_BYTES_MAX, SPAN_EVENTS_MAX, SkippedEvents};
 pub use snapshot::StateError;
 
 use seen::SeenIds;

@@ -34,12 +34,6 @@ pub const EVICTED_PRODUCER_LIMIT: &str = "producers_per_partition_max";
 /// expired.
 pub const NEW_PRODUCER_LIMIT: &str = "first_sequence_max";
 
-/// The feature level at which replicas understand sequences that wrap.
-pub const WRAPPING_SEQUENCES_LEVEL: u32 = 3;
-
-/// The feature level at which replicas understand `ExpireProducers`.
-pub const PRODUCER_EXPIRY_LEVEL: u32 = 4;
-
 /// The number at which wrapping sequences return to 0.
 const SEQUENCE_MODULUS: u64 = 1 << 31;
 

@@ -6,9 +6,6 @@ use weft_batch::{Header, Producer};
 use weft_proto::internal::v1::Skipped;
 use weft_proto::v1::Receipt;
 
-/// The feature level at which replicas understand skipped events.
-pub const SKIPPED_LEVEL: u32 = 3;
-
 /// Maximum number of events, stored or skipped, in a batch that skips some. It limits a session's memory.
 pub const SPAN_EVENTS_MAX: usize = 4_096;
 

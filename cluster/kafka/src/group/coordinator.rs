@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::Epoch;
 use weft_proto::internal::v1::kafka_group_command::Command;
 use weft_proto::internal::v1::kafka_group_request::Request;
@@ -13,7 +14,7 @@ use weft_proto::internal::v1::{
 use super::active::ActiveGroup;
 use super::limits::{MEMBERS_BYTES_MAX, ShardLimits};
 use super::store::key_bytes;
-use super::{EXTENDED_GROUPS_LEVEL, GroupKey, GroupStore, offsets, response_with};
+use super::{GroupKey, GroupStore, offsets, response_with};
 
 /// Identifies a request until it has a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,7 +76,7 @@ impl Coordinator {
 
     /// Sets the cluster's feature level, which selects the limits.
     pub fn set_level(&mut self, level: u32) {
-        self.has_raised_limits = level >= EXTENDED_GROUPS_LEVEL;
+        self.has_raised_limits = level >= Feature::ExtendedKafkaGroups.level();
     }
 
     /// Returns the command that evicts idle groups, and their number, if the shard is nearly full.

@@ -28,10 +28,6 @@ pub use coordinator::{Coordinator, CoordinatorEffects, RequestId};
 pub use limits::{GROUP_ID_BYTES_MAX, MEMBERS_BYTES_MAX, MEMBERS_MAX, OFFSET_METADATA_BYTES_MAX, OFFSETS_BYTES_MAX};
 pub use store::GroupStore;
 
-/// The feature level from which groups can use the consumer protocol, store leader epochs and principals, and have the raised
-/// limits with eviction.
-pub const EXTENDED_GROUPS_LEVEL: u32 = 4;
-
 /// The protocol type of consumers, as opposed to Kafka Connect workers, for example.
 const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
 

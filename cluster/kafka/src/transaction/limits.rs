@@ -1,8 +1,5 @@
 //! Limits of Kafka transactions. Replicas enforce them, so changing one requires a feature level.
 
-/// The feature level that introduces transactions.
-pub const TRANSACTIONS_LEVEL: u32 = 4;
-
 /// Length of a transactional ID.
 pub const TRANSACTIONAL_ID_BYTES_MAX: usize = 1_024;
 /// Partitions and groups in one transaction.

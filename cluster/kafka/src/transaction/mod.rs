@@ -25,7 +25,7 @@ use weft_cluster_base::ids::{Millis, ShardId};
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::{OpenTransactionState, TransactionCommand, TransactionError, TransactionResult};
 
-pub use limits::{PARTICIPANTS_MAX, TRANSACTIONAL_ID_BYTES_MAX, TRANSACTIONS_LEVEL};
+pub use limits::{PARTICIPANTS_MAX, TRANSACTIONAL_ID_BYTES_MAX};
 pub use pending::PendingOffsets;
 pub use record::{decision, is_active, is_overdue};
 pub use store::TransactionStore;

@@ -3,6 +3,7 @@
 use std::sync::{Arc, LazyLock};
 
 use imbl::OrdSet;
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::{ANONYMOUS, HANDLER, NODE};
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::Millis;
@@ -19,12 +20,6 @@ use crate::policy::MethodPattern;
 
 /// The built-in role that allows everything.
 pub const ADMIN: &str = "admin";
-
-/// The feature level from which the names of principals and groups may have spaces and non-ASCII characters.
-const UNICODE_PRINCIPALS: u32 = 3;
-
-/// The feature level from which a role can be limited to methods, and can permit tapping.
-const METHOD_ROLES: u32 = 3;
 
 type PrincipalCheck = fn(&str) -> Result<(), Error>;
 
@@ -170,7 +165,7 @@ impl State {
 
     /// The check of names at the cluster's feature level. Every release must reach the same outcome for one entry.
     fn principal_check(&self) -> PrincipalCheck {
-        if self.level() >= UNICODE_PRINCIPALS { check_principal } else { check_ascii_principal }
+        if self.supports(Feature::UnicodePrincipals) { check_principal } else { check_ascii_principal }
     }
 
     /// Checks that the cluster's feature level allows a principal or group with this name.
@@ -178,7 +173,7 @@ impl State {
     /// # Errors
     /// `FEATURE_LEVEL` if the name has spaces or non-ASCII characters, and the upgrade is not finalized.
     pub fn check_principal_level(&self, name: &str) -> Result<(), Error> {
-        if is_ascii_graphic(name) { Ok(()) } else { self.require_level(UNICODE_PRINCIPALS) }
+        if is_ascii_graphic(name) { Ok(()) } else { self.require(Feature::UnicodePrincipals) }
     }
 
     /// Expired tokens stay listed until the table is full.
@@ -229,15 +224,20 @@ impl State {
 
 /// Returns the lowest feature level at which all nodes understand a role. An older node would ignore `methods`, and permit more.
 pub(super) fn level_of_role(role: &Role) -> u32 {
-    if role.methods.is_empty() && !role.allows.contains(&Permission::Tap.into()) { 2 } else { METHOD_ROLES }
+    if role.methods.is_empty() && !role.allows.contains(&Permission::Tap.into()) {
+        2
+    } else {
+        Feature::MethodRoles.level()
+    }
 }
 
-/// Validates a role in a cluster at feature level `level`. Below [`METHOD_ROLES`] the result must be that of older releases.
+/// Validates a role in a cluster at feature level `level`. Below `Feature::MethodRoles` the result must be that of older releases.
 fn check_role(role: &Role, level: u32) -> Result<(), Error> {
     names::check("role", &role.name).map_err(invalid)?;
-    let (last_permission, choices) = match level {
-        METHOD_ROLES.. => (Permission::Tap, "4 (register), 5 (admin) or 6 (tap)"),
-        _ => (Permission::Admin, "4 (register) or 5 (admin)"),
+    let (last_permission, choices) = if level >= Feature::MethodRoles.level() {
+        (Permission::Tap, "4 (register), 5 (admin) or 6 (tap)")
+    } else {
+        (Permission::Admin, "4 (register) or 5 (admin)")
     };
     let is_known = |allowed: &i32| (1..=i32::from(last_permission)).contains(allowed);
     if role.allows.is_empty() || !role.allows.iter().all(is_known) {
@@ -327,7 +327,7 @@ fn is_ascii_graphic(name: &str) -> bool {
     name.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-/// The check of names below [`UNICODE_PRINCIPALS`].
+/// The check of names below `Feature::UnicodePrincipals`.
 fn check_ascii_principal(name: &str) -> Result<(), Error> {
     if (1..=PRINCIPAL_CHARS_MAX).contains(&name.len()) && is_ascii_graphic(name) && !is_reserved(name) {
         return Ok(());

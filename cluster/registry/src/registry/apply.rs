@@ -1,5 +1,6 @@
 //! Applies commands. The same entries in the same order produce the same state on every node.
 
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors::{error, over};
 use weft_cluster_base::ids::{LogPosition, Millis};
 use weft_proto::internal::v1::registry_command::Command;
@@ -7,9 +8,9 @@ use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{Done, RegistryCommand, RegistryEntry, RegistryOutcome};
 use weft_proto::v1::{Error, ErrorCode};
 
+use super::State;
 use super::level::level_of;
 use super::limits::FEATURE_LEVEL;
-use super::{FEATURE_RULES_LEVEL, State};
 
 /// A command's outcome, or the reason for its rejection. A rejected command has changed nothing.
 pub(super) type CommandResult = Result<Outcome, Error>;
@@ -70,6 +71,19 @@ impl State {
         }
     }
 
+    /// Whether the cluster's feature level includes `feature`.
+    pub fn supports(&self, feature: Feature) -> bool {
+        self.level >= feature.level()
+    }
+
+    /// Checks that the cluster's feature level includes `feature`.
+    ///
+    /// # Errors
+    /// FEATURE_LEVEL, with upgrade instructions.
+    pub fn require(&self, feature: Feature) -> Result<(), Error> {
+        self.require_level(feature.level())
+    }
+
     /// Checks that the cluster runs at `level` or higher. Data of a higher level must not be written, because some
     /// nodes may not understand it.
     ///
@@ -102,7 +116,7 @@ impl State {
             return Err(failed_precondition("the cluster is not bootstrapped yet"));
         }
         self.require_level(level.max(level_of(command)))?;
-        if self.level >= FEATURE_RULES_LEVEL {
+        if self.supports(Feature::TopicRules) {
             self.check_feature_rules(command)?;
             self.check_call_topics(command)?;
         }

@@ -13,8 +13,6 @@ use super::apply::failed_precondition;
 use super::limits::{CALL_BYTES_MAX, CALL_CLAIM_LEASE_MS, IDEMPOTENCY_KEYS_DEFAULT};
 use super::{Service, State, names};
 
-/// The feature level that introduces idempotency keys and queued calls.
-pub const DURABLE_CALLS: u32 = 4;
 /// The consumer group that makes the queued calls.
 pub const CALL_QUEUE_GROUP: &str = "weft";
 

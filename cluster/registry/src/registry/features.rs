@@ -13,10 +13,6 @@ use super::limits::FILE_EVENT_BYTES_MIN;
 use super::topics::configured;
 use super::{State, dead_letter_topic, names};
 
-/// The feature level from which `apply` enforces the rules. Below it, older replicas would accept what newer ones reject, so
-/// the proposer calls [`State::check_feature_rules`] instead.
-pub const FEATURE_RULES_LEVEL: u32 = 4;
-
 /// A setting or a use of a topic that conflicts with another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TopicFeature {

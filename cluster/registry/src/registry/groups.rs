@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::filter::Filter;
 use weft_cluster_base::ids::{GroupId, TopicId};
@@ -74,7 +75,7 @@ impl State {
 
     /// Rejects a group whose parked events could return to its topic through the groups of dead-letter topics.
     fn check_parking(&self, topic: &TopicRecord, group: &GroupRecord) -> Result<(), Error> {
-        if self.level < PARKING_CHECKED_SINCE {
+        if !self.supports(Feature::DeadLetterTopicChecks) {
             return Ok(());
         }
         let first = dead_letter_topic(&topic.name, group);
@@ -143,9 +144,6 @@ impl State {
         group
     }
 }
-
-/// Nodes below this feature level accept dead-letter loops, so all nodes must accept them until the cluster reaches it.
-const PARKING_CHECKED_SINCE: u32 = 2;
 
 pub(super) fn unknown_group(topic: TopicId, name: &str) -> Error {
     error(ErrorCode::UnknownGroup, format!("the topic with ID {topic} has no group {name:?}"))

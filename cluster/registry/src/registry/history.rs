@@ -1,11 +1,12 @@
 //! Keeps the IDs and offsets of this history apart from those that clients may know from an earlier one.
 //!
-//! See [`weft_cluster_base::history`] for offset floors. Below [`HISTORY_LEVEL`], IDs count up from 1 and no topic has a floor.
+//! See [`weft_cluster_base::history`] for offset floors. Below `Feature::Histories`, IDs count up from 1 and no topic has a floor.
 
 use std::sync::Arc;
 
 use imbl::Vector;
-use weft_cluster_base::history::{GAP_OFFSETS_MIN, HISTORY_LEVEL, next_floor};
+use weft_cluster_base::Feature;
+use weft_cluster_base::history::{GAP_OFFSETS_MIN, next_floor};
 use weft_cluster_base::ids::TopicId;
 use weft_proto::internal::v1::{CreateTopic, DeletedTopic, HistoryRecord, ProducerRecord, TopicRecord};
 use weft_proto::v1::Error;
@@ -72,7 +73,7 @@ impl State {
         };
         let id = foreign.unwrap_or(self.next_topic_id.saturating_add(skipped));
         self.next_topic_id = id.checked_add(1).ok_or_else(|| full("topic ids", u32::MAX))?;
-        self.history.has_foreign_topic_id = foreign.is_some() && self.level >= HISTORY_LEVEL;
+        self.history.has_foreign_topic_id = foreign.is_some() && self.supports(Feature::Histories);
         if self.history.has_foreign_topic_id {
             self.begin_restored_history();
         }
@@ -81,7 +82,7 @@ impl State {
 
     /// Returns the leading bits of the random cluster ID. Two clusters that start counting there are unlikely to overlap.
     fn random_start(&self, bits: u32) -> u64 {
-        if self.level >= HISTORY_LEVEL { self.cluster_id >> (u64::BITS - bits) } else { 0 }
+        if self.supports(Feature::Histories) { self.cluster_id >> (u64::BITS - bits) } else { 0 }
     }
 
     /// Returns the offset floor of a topic that is being created, or 0 if no client can know its name from an earlier history.
@@ -89,13 +90,13 @@ impl State {
         let name_hash = name_hash(namespace, &command.name);
         let index = self.history.deleted_topics.iter().position(|deleted| deleted.name_hash == name_hash);
         let deleted = index.map(|index| self.history.deleted_topics.remove(index));
-        let is_restored = !command.former_ids.is_empty() && self.level >= HISTORY_LEVEL;
+        let is_restored = !command.former_ids.is_empty() && self.supports(Feature::Histories);
         let previous = deleted.map(|deleted| deleted.offset_floor).or(is_restored.then_some(0));
         previous.map_or(0, |previous| next_floor(previous, self.log_time)).max(self.history.offset_floor)
     }
 
     pub(super) fn remember_deleted_topic(&mut self, topic: &TopicRecord) {
-        if self.level < HISTORY_LEVEL {
+        if !self.supports(Feature::Histories) {
             return;
         }
         let deleted = &mut self.history.deleted_topics;

@@ -1,10 +1,8 @@
-//! Feature levels: which commands a cluster may write while some of its nodes are older than others.
-//!
-//! A cluster runs at one level, and each node supports all levels up to its own. A command is written only if the cluster
-//! runs at its level, so no node receives a command that it cannot apply. `docs/operations/upgrades.md` lists the features
-//! of each level.
+//! The feature level of each registry command. A command is written only if the cluster runs at its level, so no node receives a
+//! command that it cannot apply.
 
 use weft_batch::{has_extended_fields, has_large_fields};
+use weft_cluster_base::Feature;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{
     ConfigureGroup, ConfigureService, CreateGroup, CreateSchedule, GrantRole, PutInstance, RegistryCommand,
@@ -12,48 +10,6 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::{Balance, GroupSettings, Partitioner, Policy, Retention, ThriftTransport};
 
 use super::names;
-
-/// The level from which a command can have an ID. Older nodes would run it again on each retry.
-pub const IDS: u32 = 2;
-
-/// The level from which a batch can be compressed. Older nodes cannot read such a batch.
-pub const COMPRESSION: u32 = 2;
-
-/// The level from which a restore keeps offsets, log times and topic IDs, and a backup includes delayed events.
-pub const BACKUPS: u32 = 3;
-
-/// The level from which nodes detect a Thrift instance's format on the first call, and identify the client's connection in
-/// forwarded Thrift calls. Older nodes would treat an undetected format as framed binary.
-pub const THRIFT_CLIENT_INFO: u32 = 3;
-
-/// The level from which a home node tracks the processes that share an instance's lease.
-pub const LEASE_HOLDERS: u32 = 4;
-
-/// The level from which service discovery can keep a service that has no instances.
-pub const DECLARED_SERVICES: u32 = 3;
-
-/// The level from which a topic can have a partitioner other than the default. Older nodes would put its keys in other partitions.
-const PARTITIONERS: u32 = 3;
-
-/// The level from which an event can have `empty_key`, `null_data` and `raw_headers`. Older nodes would drop them.
-pub const EXTENDED_EVENTS: u32 = 3;
-
-/// The level from which only an event's size limits its key and its raw headers, and an empty key counts as a key for compaction.
-pub const LARGE_FIELDS: u32 = 4;
-
-/// The level from which nodes can serve Kafka clients, and topics can have any name that Kafka allows.
-pub const KAFKA: u32 = 3;
-
-/// Nodes that support this level exchange health reports, whatever level their cluster runs at. The reports are not stored.
-pub const HEALTH_REPORTS: u32 = 4;
-
-/// The level from which splits can fall back, slots keep serving while they move or get a new epoch, keys in paths are decoded, and
-/// nodes can use each other's spare rate.
-pub const CALL_ISOLATION: u32 = 4;
-
-/// The level from which a topic can be truncated, gain partitions, lower its size limit, and have Kafka settings or a compaction
-/// deadline.
-pub const TOPIC_CHANGES: u32 = 4;
 
 /// Prepares a command for proposal, and tags it with the feature level that it needs.
 pub fn command(mut command: Command) -> RegistryCommand {
@@ -77,32 +33,36 @@ pub(super) fn level_of(command: &Command) -> u32 {
                 || !create.kafka_settings.is_empty()
                 || has_compaction_deadline(create.retention) =>
         {
-            TOPIC_CHANGES
+            Feature::TopicChanges.level()
         }
         Command::ConfigureTopic(change)
             if change.partitions.is_some()
                 || !change.kafka_settings.is_empty()
                 || has_compaction_deadline(change.retention) =>
         {
-            TOPIC_CHANGES
+            Feature::TopicChanges.level()
         }
-        Command::CreateTopic(create) if !create.former_ids.is_empty() => BACKUPS,
-        Command::CreateTopic(create) if names::is_extended_topic(&create.name) => KAFKA,
+        Command::CreateTopic(create) if !create.former_ids.is_empty() => Feature::Backups.level(),
+        Command::CreateTopic(create) if names::is_extended_topic(&create.name) => Feature::Kafka.level(),
         Command::GrantRole(GrantRole { grant: Some(grant), .. })
             if super::access::handled_topic(&grant.to).is_some_and(names::is_extended_topic) =>
         {
-            KAFKA
+            Feature::Kafka.level()
         }
-        Command::CreateTopic(create) if create.partitioner != 0 => PARTITIONERS,
-        Command::CreateSchedule(create) if scheduled_event(create).is_some_and(has_large_fields) => LARGE_FIELDS,
-        Command::CreateSchedule(create) if scheduled_event(create).is_some_and(has_extended_fields) => EXTENDED_EVENTS,
+        Command::CreateTopic(create) if create.partitioner != 0 => Feature::Partitioners.level(),
+        Command::CreateSchedule(create) if scheduled_event(create).is_some_and(has_large_fields) => {
+            Feature::LargeFields.level()
+        }
+        Command::CreateSchedule(create) if scheduled_event(create).is_some_and(has_extended_fields) => {
+            Feature::ExtendedEvents.level()
+        }
         // An older node would create the topic without its deduplication window or retention.
         Command::CreateTopic(create) if create.dedup_window_ms > 0 || create.retention.is_some() => 2,
         Command::RegisterNode(register) if register.node.as_ref().is_some_and(|node| node.edge) => 2,
         Command::PutInstance(put) if thrift_transport(put) == Some(ThriftTransport::HeaderHttp) => 3,
-        Command::ConfigureService(service) if has_durable_settings(service) => super::DURABLE_CALLS,
-        Command::ConfigureService(service) if has_isolation_settings(service) => CALL_ISOLATION,
-        Command::ReleaseSlots(release) if !release.renewed.is_empty() => CALL_ISOLATION,
+        Command::ConfigureService(service) if has_durable_settings(service) => Feature::DurableCalls.level(),
+        Command::ConfigureService(service) if has_isolation_settings(service) => Feature::CallIsolation.level(),
+        Command::ReleaseSlots(release) if !release.renewed.is_empty() => Feature::CallIsolation.level(),
         Command::ConfigureService(service)
             if service.set_oneway_methods
                 || service.set_policies
@@ -147,9 +107,9 @@ pub(super) fn level_of(command: &Command) -> u32 {
         | Command::SeatsTaken(_) => 1,
         Command::CreateGroup(CreateGroup { settings, .. })
         | Command::ConfigureGroup(ConfigureGroup { settings, .. }) => settings.as_ref().map_or(1, level_of_settings),
-        Command::AnnounceKafkaBroker(_) => KAFKA,
-        Command::MarkTopic(_) => super::FEATURE_RULES_LEVEL,
-        Command::DeclareService(_) => DECLARED_SERVICES,
+        Command::AnnounceKafkaBroker(_) => Feature::Kafka.level(),
+        Command::MarkTopic(_) => Feature::TopicRules.level(),
+        Command::DeclareService(_) => Feature::DeclaredServices.level(),
         Command::MoveSlots(_) | Command::ReleaseSlots(_) => 3,
         Command::DrainNode(_)
         | Command::EdgesLost(_)
@@ -198,7 +158,7 @@ fn thrift_transport(put: &PutInstance) -> Option<ThriftTransport> {
 /// Older nodes would drop the fields that they do not know, and their registry would diverge.
 fn level_of_settings(settings: &GroupSettings) -> u32 {
     if names::is_extended_topic(settings.dead_letter_topic()) {
-        return KAFKA;
+        return Feature::Kafka.level();
     }
     if settings.filter.is_some() || settings.accept.is_some() { 2 } else { 1 }
 }

@@ -57,17 +57,12 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::Role;
 
 pub use access::{ADMIN, check_principal};
-pub use call_topics::{
-    CALL_QUEUE_GROUP, DURABLE_CALLS, call_keys_topic, call_queue_topic, is_call_topic, queue_ttl_ms,
-};
+pub use call_topics::{CALL_QUEUE_GROUP, call_keys_topic, call_queue_topic, is_call_topic, queue_ttl_ms};
 pub use codec::StateError;
-pub use features::{FEATURE_RULES_LEVEL, TopicFeature};
+pub use features::TopicFeature;
 pub use groups::dead_letter_topic;
 pub use handlers::{HANDLE, HANDLE_BATCH, HandlerError, check_handler};
-pub use level::{
-    BACKUPS, CALL_ISOLATION, COMPRESSION, DECLARED_SERVICES, EXTENDED_EVENTS, HEALTH_REPORTS, IDS, KAFKA, LARGE_FIELDS,
-    LEASE_HOLDERS, THRIFT_CLIENT_INFO, TOPIC_CHANGES, command,
-};
+pub use level::command;
 pub use nodes::{gossips, holds_replicas, is_present, own_record, start_of};
 pub use release_1::{effective_ack_deadline_ms, migrate_group, stored_group_settings};
 pub use schedules::schedule_partition;

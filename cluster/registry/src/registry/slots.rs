@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use imbl::OrdMap;
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{InstanceId, NodeId};
 use weft_proto::internal::v1::{MoveSlots, ReleaseSlots, ServiceRecord, SlotPhase, SlotRecord, SlotTable};
 use weft_proto::v1::{Balance, Error};
 
 use super::apply::{CommandResult, DONE, full};
 use super::limits::SLOTS_TOTAL_MAX;
-use super::{CALL_ISOLATION, Service, State, StateError, names};
+use super::{Service, State, StateError, names};
 use crate::registry::limits::{SLOTS_DEFAULT, SLOTS_MAX};
 
 /// The default of `KeyOwnership::drain_timeout_ms`.
@@ -70,7 +71,7 @@ impl State {
 
     /// Returns whether a slot of `table` that is being released still takes new calls, which those in flight may depend on.
     pub fn serves_while_releasing(&self, table: &SlotTable, record: &SlotRecord) -> bool {
-        self.level >= CALL_ISOLATION
+        self.supports(Feature::CallIsolation)
             && record.phase() == SlotPhase::Releasing
             && record.successor != 0
             && self.is_current(table)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{GroupId, PartitionId, TopicId};
 use weft_cluster_base::{hashing, retention};
@@ -14,7 +15,7 @@ use weft_proto::v1::{Error, ErrorCode, Partitioner};
 
 use super::apply::{CommandResult, DONE, full, invalid};
 use super::limits::{KAFKA_SETTINGS_BYTES_MAX, PARTITIONS_TOTAL_MAX, POOL_DEFAULT, TOPICS_MAX};
-use super::{State, TOPIC_CHANGES, names};
+use super::{State, names};
 
 /// The number of former IDs that a topic keeps.
 const FORMER_IDS_MAX: usize = 16;
@@ -111,7 +112,7 @@ impl State {
         retention::check(&record.retention.unwrap_or_default()).map_err(invalid)?;
         check_kafka_settings(&record.kafka_settings)?;
         if record.event_bytes_max < topic.event_bytes_max {
-            self.require_level(TOPIC_CHANGES)?;
+            self.require(Feature::TopicChanges)?;
         }
         let before = topic.partitions;
         let Some(added) = record.partitions.checked_sub(before) else {

@@ -28,8 +28,3 @@ pub use text::{
     service_state,
 };
 pub use window::{CallSample, CallWindow, WINDOW_MS_DEFAULT, WINDOW_MS_MAX, WindowClock, WindowSpan};
-
-/// The feature level from which nodes exchange call statistics and tapped calls.
-pub const LEVEL: u32 = 3;
-/// The feature level from which nodes also exchange the calls by route and by caller.
-pub const BREAKDOWN_LEVEL: u32 = 4;

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::NodeId;
 use weft_cluster_registry::registry::is_present;
 use weft_cluster_registry::view::{ClusterView, MemberState};
 use weft_proto::v1::MissingNode;
-
-use super::LEVEL;
 
 /// How a query reaches all other nodes.
 ///
@@ -31,9 +30,9 @@ impl QueryPlan {
                 continue;
             }
             let followed = NodeId(record.follows);
-            if record.level_max < LEVEL {
+            if record.level_max < Feature::CallStatistics.level() {
                 plan.missing.push(missing_node(view, node, "older version of Weft"));
-            } else if view.registry.level() < LEVEL {
+            } else if !view.registry.supports(Feature::CallStatistics) {
                 let reason = "the upgrade is not finalized (`weft cluster upgrade finalize`)";
                 plan.missing.push(missing_node(view, node, reason));
             } else if !is_present(record) || !view.usable(node) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use prost::Message;
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{Generation, NodeId};
 use weft_cluster_registry::operate::check::Verdict;
 use weft_cluster_registry::registry::State;
@@ -73,7 +74,7 @@ fn response(service: Option<CallCounts>, instances: Vec<(u64, Option<CallCounts>
 
 fn report_of(responses: Vec<TrafficResponse>, details: bool, subset_key: &str) -> TrafficReport {
     let query = StatsQuery { namespace: "default".into(), service: String::new(), window_ms: 10_000, details };
-    report(&registry(Vec::new(), LEVEL), &query, subset_key, merge(responses))
+    report(&registry(Vec::new(), Feature::CallStatistics.level()), &query, subset_key, merge(responses))
 }
 
 #[test]
@@ -224,7 +225,7 @@ fn view(level: u32, level_of_second: u32) -> ClusterView {
     let node = |(id, follows): (u64, Option<u64>)| NodeRecord {
         id,
         name: format!("n{id}"),
-        level_max: if id == 2 { level_of_second } else { LEVEL },
+        level_max: if id == 2 { level_of_second } else { Feature::CallStatistics.level() },
         edge: follows.is_some(),
         follows: follows.unwrap_or(0),
         ..NodeRecord::default()
@@ -252,7 +253,7 @@ fn view(level: u32, level_of_second: u32) -> ClusterView {
 
 #[test]
 fn edge_nodes_are_queried_through_the_node_that_they_follow() {
-    let plan = QueryPlan::new(&view(LEVEL, LEVEL));
+    let plan = QueryPlan::new(&view(Feature::CallStatistics.level(), Feature::CallStatistics.level()));
     let targets = [(NodeId(2), vec![NodeId(6)]), (NodeId(5), vec![]), (NodeId(7), vec![])];
     assert_eq!(plan.targets, targets.into());
     assert_eq!(format_missing(&plan.missing), ["calls through n3, n8 are not included: unreachable"]);

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{InstanceId, NodeId};
-use weft_cluster_registry::registry::{CALL_ISOLATION, Service, State, current_epoch};
+use weft_cluster_registry::registry::{Service, State, current_epoch};
 use weft_proto::internal::v1::{
     InstanceRecord, ReleaseSlots, ReleasedSlot, SlotPhase, SlotRecord, SlotRoute, SlotTable,
 };
@@ -135,7 +136,8 @@ impl SlotGate {
                 continue;
             }
             let id = (record.epoch, index);
-            let settles_at = (table.serial && self.registry.level() >= CALL_ISOLATION).then(|| now + SETTLE_TIME);
+            let settles_at =
+                (table.serial && self.registry.supports(Feature::CallIsolation)).then(|| now + SETTLE_TIME);
             let new_slot = || HeldSlot::new(now, service.clone(), table.serial, settles_at);
             let mut slot = former.remove(&id).unwrap_or_else(new_slot);
             self.update(now, &mut slot, table, record, effects);
@@ -224,7 +226,7 @@ impl SlotGate {
         let Some(epoch) = slot.remove(call, route.key) else { return };
         match (end, &slot.owner) {
             (CallEnd::Finished, Some(owner)) => drop(self.unanswered_since.remove(&owner.id)),
-            (CallEnd::Unknown, _) if slot.serial && self.registry.level() >= CALL_ISOLATION => {
+            (CallEnd::Unknown, _) if slot.serial && self.registry.supports(Feature::CallIsolation) => {
                 slot.break_epoch(epoch);
                 effects.push(GateEffect::Changed);
             }

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::NodeId;
 use weft_cluster_registry::registry::is_present;
 use weft_cluster_registry::view::{ClusterView, MemberState};
 use weft_proto::internal::v1::{LimitDemand, RateSharesRequest, RateSharesResponse};
 
-/// The feature level from which nodes exchange their demand. Older nodes always take an equal share.
-const COORDINATED_LEVEL: u32 = 3;
 /// How long a report counts. After that, the share of a node that has failed goes to the others.
 const REPORT_LIFETIME: Duration = Duration::from_secs(1);
 /// The number of demands that a coordinator stores, over all limits and nodes.
@@ -21,7 +20,7 @@ const SPARE_CALLS: f64 = 10.0;
 
 /// Returns whether the cluster's feature level allows nodes to exchange their demand.
 pub fn is_coordinated(view: &ClusterView) -> bool {
-    view.registry.level() >= COORDINATED_LEVEL
+    view.registry.supports(Feature::CoordinatedLimits)
 }
 
 /// Returns the node that divides the limits: the live registry voter with the lowest ID. There is none unless this node

@@ -18,8 +18,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use weft_cluster_base::Feature;
 use weft_cluster_base::connections::Connections;
-use weft_cluster_registry::registry::CALL_ISOLATION;
 use weft_cluster_registry::registry::names::namespace_or_default;
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::{LimitDemand, RateSharesRequest, RateSharesResponse};
@@ -184,7 +184,7 @@ impl SharedLimits {
                 return true;
             }
             let Some(demand) = share.report(nodes, now) else { return share.has_deficit() };
-            let taken = share.report_calls().filter(|_| view.registry.level() >= CALL_ISOLATION);
+            let taken = share.report_calls().filter(|_| view.registry.supports(Feature::CallIsolation));
             demands.push(LimitDemand { id: id.0, limit: share.limit(), demand, taken });
             true
         });

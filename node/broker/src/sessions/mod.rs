@@ -44,10 +44,10 @@ use weft_api::ProtocolError;
 use weft_api::checks;
 use weft_auth::AuditLog;
 use weft_batch::{COMPRESSIONS, Compression};
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::health::isolation_error;
-use weft_cluster_registry::registry::COMPRESSION;
 use weft_cluster_routing::shared_limits::SharedLimits;
 use weft_host::{BoxFuture, Host, Stage};
 use weft_proto::internal::v1::{self as internal, TopicRecord, registry_command, registry_outcome};
@@ -268,7 +268,7 @@ impl SessionManager {
 
     /// Whether all nodes can read compressed batches.
     fn may_compress(&self) -> bool {
-        self.inner.forward.view().registry.level() >= COMPRESSION
+        self.inner.forward.view().registry.supports(Feature::Compression)
     }
 
     /// Returns the compression for batches that this node packs.

@@ -10,9 +10,10 @@ use tokio::time::{Instant, timeout};
 use weft_api::checks::{self, ACK_RANGES_MAX};
 use weft_api::over;
 use weft_batch::hashing::required_partition;
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::TopicId;
-use weft_cluster_events::outputs::{self, FRAME_OUTPUTS_MAX, OUTPUTS_LEVEL};
+use weft_cluster_events::outputs::{self, FRAME_OUTPUTS_MAX};
 use weft_cluster_events::rejections::{self, delay_too_long, invalid};
 use weft_cluster_events::shard::DELAY_MS_MAX;
 use weft_cluster_registry::access::Resource;
@@ -165,7 +166,7 @@ impl OutputRouter {
     /// Routes the outputs of one ack, and charges them to their namespaces' quotas if all are valid.
     async fn route(&mut self, all: Vec<Output>) -> Result<Vec<RoutedOutput>, Error> {
         let view = self.sessions.inner.forward.view();
-        view.registry.require_level(OUTPUTS_LEVEL)?;
+        view.registry.require(Feature::Outputs)?;
         outputs::check_size(&all)?;
         let latest_delivery_ms = self.sessions.inner.host.wall().0.saturating_add(DELAY_MS_MAX);
         let mut routed = Vec::with_capacity(all.len());

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use weft_api::checks;
 use weft_batch::hashing::required_partition;
 use weft_batch::{BatchError, Compression, Limits, Packer, has_extended_fields, has_large_fields};
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{Millis, PartitionId, TopicId};
 use weft_cluster_events::rejections::{bad_batch, keyless};
-use weft_cluster_registry::registry::{EXTENDED_EVENTS, LARGE_FIELDS, State as Registry};
+use weft_cluster_registry::registry::State as Registry;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, Event};
 
@@ -24,7 +25,7 @@ pub(super) fn check_event(topic: &TopicRecord, event: &Event) -> Result<(), Erro
 /// Checks that every node of the cluster understands the event's fields.
 pub(super) fn check_level(registry: &Registry, event: &Event) -> Result<(), Error> {
     if has_large_fields(event) {
-        return registry.require_level(LARGE_FIELDS).map_err(|error| Error {
+        return registry.require(Feature::LargeFields).map_err(|error| Error {
             message: format!(
                 "the event has a key above 4 KiB, or headers above 64 entries or 16 KiB; {}",
                 error.message
@@ -32,7 +33,7 @@ pub(super) fn check_level(registry: &Registry, event: &Event) -> Result<(), Erro
             ..error
         });
     }
-    if has_extended_fields(event) { registry.require_level(EXTENDED_EVENTS) } else { Ok(()) }
+    if has_extended_fields(event) { registry.require(Feature::ExtendedEvents) } else { Ok(()) }
 }
 
 /// A batch and the tags of its events, in order.

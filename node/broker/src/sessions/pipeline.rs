@@ -14,9 +14,10 @@ use futures::FutureExt;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use weft_batch::{Batch, Compression};
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
-use weft_cluster_events::key_index::{KEY_EXPIRY_LEVEL, has_misplaced_key};
+use weft_cluster_events::key_index::has_misplaced_key;
 use weft_cluster_events::rejections::{bad_batch, outcome_unknown};
 use weft_cluster_routing::quota;
 use weft_host::{Stage, Tasks};
@@ -148,7 +149,7 @@ impl BatchPipeline {
     /// Whether a batch has a key that lookups would search for in another partition, and the registry knows of no such key.
     fn has_first_misplaced_key(&self, topic: &TopicRecord, partition: u32, packed: &Bytes) -> Result<bool, Error> {
         let level = || self.sessions.inner.forward.view().registry.level();
-        if !is_compacted(topic) || topic.has_misplaced_keys || level() < KEY_EXPIRY_LEVEL {
+        if !is_compacted(topic) || topic.has_misplaced_keys || level() < Feature::KeyExpiry.level() {
             return Ok(false);
         }
         Batch::parse(packed.clone()).and_then(|batch| has_misplaced_key(topic, partition, &batch)).map_err(bad_batch)

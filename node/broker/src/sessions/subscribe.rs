@@ -9,13 +9,12 @@ use futures::{FutureExt, Stream, StreamExt};
 use tokio::sync::mpsc::{Permit, Receiver, Sender};
 use tokio::time::Instant;
 use weft_api::{HeartbeatTimer, ProtocolError, checks, records};
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::hashing::original_partitions;
 use weft_cluster_base::ids::{GroupId, Millis, PartitionId, TopicId};
 use weft_cluster_events::delivery::{ClientEpochs, Config};
-use weft_cluster_events::key_index::KEY_EXPIRY_LEVEL;
 use weft_cluster_events::observer_start::{start_offset, watch_of};
-use weft_cluster_events::outbox::DEAD_LETTERS_LEVEL;
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::State;
 use weft_proto::internal::v1::{
@@ -55,8 +54,6 @@ const GROUP_TIMEOUT: Duration = Duration::from_secs(3);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the acks and nacks that a consumer sent before it crashed are waited for.
 const ABANDON_TIMEOUT: Duration = Duration::from_secs(1);
-/// The feature level that introduced filters and named observers.
-const FILTER_LEVEL: u32 = 2;
 const STATS_TIMEOUT: Duration = Duration::from_secs(1);
 const STATS_PAUSE: Duration = Duration::from_millis(50);
 
@@ -85,7 +82,7 @@ pub(super) async fn serve<E: ProtocolError>(
     let outcome = relay(sessions, caller, &mut subscription, opened, heartbeat, (requests, prepared), responses).await;
     // Leaders of earlier releases would treat `abandon` as a clean leave. They detect the crash when the streams are
     // dropped.
-    if sessions.inner.forward.view().registry.level() >= DEAD_LETTERS_LEVEL {
+    if sessions.inner.forward.view().registry.supports(Feature::Redrives) {
         let _ = tokio::time::timeout(ABANDON_TIMEOUT, subscription.abandon()).await;
     }
     outcome
@@ -291,7 +288,7 @@ async fn open_subscription(
     }
     if !(open.filter.is_empty() && open.name.is_empty()) {
         // An older leader would ignore the filter and the name.
-        sessions.inner.forward.view().registry.require_level(FILTER_LEVEL)?;
+        sessions.inner.forward.view().registry.require(Feature::Filters)?;
     }
     let topic = find_topic(sessions, &caller, &open).await?;
     let consumer = sessions.inner.host.random_id();
@@ -431,7 +428,7 @@ async fn observe(
     let offsets: BTreeMap<u32, u64> = stats.iter().map(begin).collect::<Result<_, Error>>()?;
     let credit = if open.credit == 0 { OBSERVER_CREDIT_DEFAULT } else { open.credit.min(OBSERVER_CREDIT_MAX) };
     let begins = offsets.clone();
-    let detects_deletions = sessions.inner.forward.view().registry.level() >= KEY_EXPIRY_LEVEL;
+    let detects_deletions = sessions.inner.forward.view().registry.supports(Feature::KeyExpiry);
     let watch = open.watch.as_ref().filter(|_| detects_deletions).map(|given| watch_of(given, start, &stats, &begins));
     // Retention may advance the start offset before the leader opens the stream, so send 0, which means the earliest
     // offset.

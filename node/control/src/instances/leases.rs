@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{InstanceId, NodeId};
-use weft_cluster_registry::registry::LEASE_HOLDERS;
 use weft_cluster_routing::home::Holder;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::control_request::Request;
@@ -122,7 +122,7 @@ impl InstanceManager {
     }
 
     fn tracks_holders(&self) -> bool {
-        self.inner.registry.state().level() >= LEASE_HOLDERS
+        self.inner.registry.state().supports(Feature::LeaseHolders)
     }
 
     async fn find(&self, id: InstanceId) -> Result<Arc<InstanceRecord>, v1::Error> {

@@ -1,7 +1,7 @@
 //! The Thrift parts of registration and health checks.
 
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
-use weft_cluster_registry::registry::THRIFT_CLIENT_INFO;
 use weft_cluster_registry::registry::names::THRIFT;
 use weft_host::Io;
 use weft_net::endpoint::thrift::{self, Detector};
@@ -22,7 +22,7 @@ pub(super) async fn format_to_register(
     cluster_level: u32,
 ) -> Result<ThriftInstance, v1::Error> {
     let registered = record.thrift.clone().unwrap_or_default();
-    if thrift::is_complete(&registered) || cluster_level >= THRIFT_CLIENT_INFO {
+    if thrift::is_complete(&registered) || cluster_level >= Feature::ThriftClientInfo.level() {
         return Ok(registered);
     }
     let endpoint = InstanceEndpoint::of(record);

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use weft_api::{checks, error};
 use weft_batch::{Batch, type_hash};
 use weft_broker::forward::Forwarder;
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
-use weft_cluster_base::history::HISTORY_LEVEL;
 use weft_cluster_base::retention::compaction::FILE_PART_TYPES;
 use weft_cluster_events::rejections::bad_batch;
 use weft_cluster_registry::access::Resource;
-use weft_cluster_registry::registry::{BACKUPS, State, schedule_partition};
+use weft_cluster_registry::registry::{State, schedule_partition};
 use weft_host::{BoxFuture, Host};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
@@ -114,7 +114,7 @@ impl BackupAdmin {
     /// Records in the registry what a restore reveals about a topic. Returns its offset floor, which is 0 below feature level 4.
     async fn mark_restored(&self, caller: &Caller, topic: &TopicRecord, holds_files: bool) -> Result<u64, v1::Error> {
         let is_known = topic.offset_floor > 0 && (topic.holds_files || !holds_files);
-        if is_known || self.store.view().registry.level() < HISTORY_LEVEL {
+        if is_known || !self.store.view().registry.supports(Feature::Histories) {
             return Ok(topic.offset_floor);
         }
         let mark = MarkTopic { topic: topic.id, holds_files, restored: true, ..MarkTopic::default() };
@@ -149,9 +149,9 @@ impl BackupAdmin {
     async fn topic(&self, namespace: &str, name: &str, partition: u32) -> Result<TopicRecord, v1::Error> {
         self.store.settled()?;
         checks::topic(namespace, name)?;
-        let has = |registry: &State| registry.level() >= BACKUPS && registry.topic(namespace, name).is_some();
+        let has = |registry: &State| registry.supports(Feature::Backups) && registry.topic(namespace, name).is_some();
         let registry = self.store.with(has).await?;
-        registry.require_level(BACKUPS)?;
+        registry.require(Feature::Backups)?;
         let unknown = || error(ErrorCode::UnknownTopic, format!("there is no topic {name}"));
         let topic = registry.topic(namespace, name).ok_or_else(unknown)?;
         if partition >= topic.partitions {

@@ -25,6 +25,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use weft_api::error;
 use weft_auth::{AuditLog, is_refusal};
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access::{self as rules, Resource};
 use weft_cluster_registry::registry::{self, State};
@@ -148,7 +149,7 @@ impl MetadataStore {
     /// Checks the rules between topic features, if the registry does not enforce them yet.
     async fn check_feature_rules(&self, command: &Command) -> Result<(), v1::Error> {
         let local = self.view().registry.clone();
-        if local.level() >= registry::FEATURE_RULES_LEVEL || local.check_feature_rules(command).is_ok() {
+        if local.supports(Feature::TopicRules) || local.check_feature_rules(command).is_ok() {
             return Ok(());
         }
         // Another node may have just resolved the conflict.

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::ShardId;
-use weft_cluster_registry::registry::{KAFKA, names};
+use weft_cluster_registry::registry::names;
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route::{KafkaBroker, KafkaBrokers, KafkaReplicas};
 use weft_proto::internal::v1::AnnounceKafkaBroker;
@@ -126,7 +127,7 @@ async fn register_address(backends: &KafkaBackends, address: &str) {
     let stalls = backends.forward.stall_tracker();
     let mut views = backends.view.clone();
     loop {
-        let is_ready = |view: &Arc<ClusterView>| view.registry.level() >= KAFKA && view.settled();
+        let is_ready = |view: &Arc<ClusterView>| view.registry.supports(Feature::Kafka) && view.settled();
         let Ok(view) = views.wait_for(is_ready).await.map(|view| Arc::clone(&view)) else { return };
         let generation = view.registry.node(view.me).map_or(0, |node| node.generation);
         let command = AnnounceKafkaBroker { node: view.me.0, generation, address: address.to_owned() };

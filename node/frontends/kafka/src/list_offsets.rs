@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use weft_cluster_base::Feature;
 use weft_cluster_registry::access;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::list_offsets::{
@@ -16,8 +17,6 @@ use crate::context::RequestContext;
 use crate::fetch::READ_COMMITTED;
 use crate::fetch::topics::{ResolvedTopic, TopicResolver, UNAVAILABLE, read_error_code};
 
-/// The feature level from which leaders find the largest timestamp. Earlier ones would report an empty partition.
-const MAX_TIMESTAMP_LEVEL: u32 = 4;
 /// How long partitions without a leader are retried. Several tools fail on the first error, so this covers a failover.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -77,7 +76,7 @@ fn partition_query(
     let query = topic?.query(partition.partition_index)?;
     match (partition.timestamp, context.version) {
         (LATEST | EARLIEST, _) | (EARLIEST_LOCAL, 8..) | (LATEST_TIERED, 9..) => Ok(query),
-        (MAX_TIMESTAMP, 7..) if context.view().registry.level() >= MAX_TIMESTAMP_LEVEL => {
+        (MAX_TIMESTAMP, 7..) if context.view().registry.supports(Feature::KafkaMaxTimestamp) => {
             Ok(PartitionQuery { finds_latest_time: true, ..query })
         }
         (time_ms @ 0.., _) => Ok(PartitionQuery { time_ms: Some(time_ms), ..query }),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_registry::registry::State;
 use weft_kafka_wire::messages::api_versions::ApiVersionsResponse;
@@ -15,13 +16,11 @@ use crate::context::RequestContext;
 const PREFIX: [u8; 4] = *b"weft";
 /// How long a lookup waits for the registry's leader. Clients need metadata most during a failover, so this is short.
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
-/// The feature level from which every node returns topic IDs in Metadata.
-const TOPIC_IDS_LEVEL: u32 = 4;
 
 /// Stops advertising the versions that need topic IDs while a node may still return Metadata without them. A Java producer that had
 /// such metadata would send the ID zero.
 pub(crate) fn withhold_id_versions(response: &mut ApiVersionsResponse, level: u32) {
-    if level >= TOPIC_IDS_LEVEL {
+    if level >= Feature::KafkaTopicIds.level() {
         return;
     }
     for advertised in &mut response.api_keys {

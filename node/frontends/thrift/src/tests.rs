@@ -13,8 +13,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::NodeId;
-use weft_cluster_registry::registry::{State, THRIFT_CLIENT_INFO};
+use weft_cluster_registry::registry::State;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex};
@@ -179,7 +180,7 @@ fn serve(net: &MemoryNet, port: u16, transport: Transport) -> Arc<Mutex<Vec<Stri
 
 fn instances(node: &MeshTestNode<ThriftPool>, records: &[InstanceRecord]) {
     let mut view = view(node.id(), records, &[]);
-    let state = RegistryState { level: THRIFT_CLIENT_INFO, ..view.registry.to_proto() };
+    let state = RegistryState { level: Feature::ThriftClientInfo.level(), ..view.registry.to_proto() };
     view.registry = Arc::new(State::from_proto(state).expect("a valid state"));
     node.view.send_replace(Arc::new(view));
 }

@@ -5,7 +5,8 @@ use std::borrow::Cow;
 use http::header::CONNECTION;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use percent_encoding::percent_decode_str;
-use weft_cluster_registry::registry::{CALL_ISOLATION, HttpKey, Service};
+use weft_cluster_base::Feature;
+use weft_cluster_registry::registry::{HttpKey, Service};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route::{self, ambiguous_key};
 use weft_proto::v1::Error;
@@ -46,7 +47,11 @@ pub(super) fn read(
         HttpKey::Header(name) => headers.get(name).map(|value| Cow::from(value.as_bytes())),
         HttpKey::Segment(number) => {
             let segment = uri.path().split('/').nth(number)?;
-            Some(if view.registry.level() >= CALL_ISOLATION { decoded(segment) } else { segment.as_bytes().into() })
+            Some(if view.registry.supports(Feature::CallIsolation) {
+                decoded(segment)
+            } else {
+                segment.as_bytes().into()
+            })
         }
     };
     let key = headers.get(KEY).map(|key| Cow::from(key.as_bytes()));

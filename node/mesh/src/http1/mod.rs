@@ -20,6 +20,7 @@ mod upgrade;
 
 use http::header::HOST;
 use http::{Extensions, HeaderMap, HeaderName, Uri};
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_routing::route;
 use weft_net::http1::RawTarget;
@@ -31,10 +32,6 @@ pub use key::RequestKey;
 pub use pool::Http1Pool;
 
 use super::{CallProxy, CallRouter};
-
-/// The feature level from which links carry raw request targets and interim responses. Older nodes reject the former, and take
-/// the latter for the final response.
-const HTTP_EXTENSIONS_LEVEL: u32 = 3;
 
 /// The header with the client's timeout, such as `1500ms` or `5s`. The instance receives the remaining time.
 pub const TIMEOUT: HeaderName = HeaderName::from_static("weft-timeout");
@@ -92,6 +89,6 @@ impl CallProxy<Http1Pool> {
 impl CallRouter {
     /// Returns whether every node understands raw request targets and interim responses on links.
     pub(super) fn has_http_extensions(&self) -> bool {
-        self.view.borrow().registry.level() >= HTTP_EXTENSIONS_LEVEL
+        self.view.borrow().registry.supports(Feature::HttpExtensions)
     }
 }

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::InstanceId;
+use weft_cluster_registry::registry::DRAIN_TIMEOUT_DEFAULT;
 use weft_cluster_registry::registry::names::shown;
-use weft_cluster_registry::registry::{CALL_ISOLATION, DRAIN_TIMEOUT_DEFAULT};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route::{self, KeyOwner, NoKeyOwner};
 use weft_proto::internal::v1::CallArrival;
@@ -58,7 +59,7 @@ impl<P: Protocol> CallProxy<P> {
             let service = route::service(&view, call.namespace, call.service)?;
             let reason = match route::key_owner(&view, service, key) {
                 Ok(mut owner) => {
-                    if give_up_at.is_some() && view.registry.level() >= CALL_ISOLATION {
+                    if give_up_at.is_some() && view.registry.supports(Feature::CallIsolation) {
                         owner.route.arrival = Some(router.arrival(began));
                     }
                     *at = Some(InstanceId(owner.instance.id));

@@ -11,7 +11,7 @@ mod oneway;
 mod pool;
 mod trusted;
 
-use weft_cluster_registry::registry::THRIFT_CLIENT_INFO;
+use weft_cluster_base::Feature;
 use weft_cluster_routing::route;
 
 pub use head::{ThriftClientInfo, ThriftRequest, ThriftResponse};
@@ -27,7 +27,7 @@ impl CallProxy<ThriftPool> {
 
     /// Returns whether every node of the cluster can decode [`ThriftRequest::client`].
     pub fn accepts_client_info(&self) -> bool {
-        self.router.view.borrow().registry.level() >= THRIFT_CLIENT_INFO
+        self.router.view.borrow().registry.supports(Feature::ThriftClientInfo)
     }
 
     /// Returns a random value for [`ThriftClientInfo::connection`].

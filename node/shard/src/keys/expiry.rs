@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use weft_batch::{Batch, BatchError, Header};
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{Millis, Offset, PartitionId};
 use weft_cluster_base::retention::Segment;
 use weft_cluster_events::key_index::{
-    ExpiryCause, KEY_EXPIRY_LEVEL, KeyDigest, KeyIndex, StoredKey, is_retention_batch, pack_tombstones, stored_keys,
+    ExpiryCause, KeyDigest, KeyIndex, StoredKey, is_retention_batch, pack_tombstones, stored_keys,
 };
 use weft_cluster_events::rejections::bad_batch;
 use weft_proto::v1::{Error, ErrorCode};
@@ -32,7 +33,7 @@ pub(super) const READ_BYTES_MAX: usize = 256 << 10;
 impl ShardReplica {
     /// Whether every node that can lead the shard expires keys.
     pub(crate) fn expires_keys(&self) -> bool {
-        self.shared.view.borrow().registry.level() >= KEY_EXPIRY_LEVEL
+        self.shared.view.borrow().registry.supports(Feature::KeyExpiry)
     }
 
     /// Returns the log time that the shard's next entry would get.

@@ -11,10 +11,9 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use weft_batch::{Batch, BatchError};
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{Millis, Offset, PartitionId, TopicId};
-use weft_cluster_events::key_index::{
-    ExpiryCause, KEY_EXPIRY_LEVEL, KeyIndex, StoredKey, earliest_expiry, has_misplaced_key,
-};
+use weft_cluster_events::key_index::{ExpiryCause, KeyIndex, StoredKey, earliest_expiry, has_misplaced_key};
 use weft_proto::internal::v1::{TopicRecord, TrimPartition};
 use weft_proto::v1::{Error, ErrorCode};
 
@@ -57,7 +56,7 @@ impl ShardManager {
 pub(crate) async fn run(replica: Arc<ShardReplica>) {
     let Some(mut leadership) = replica.leaderships() else { return };
     let mut views = replica.shared.view.clone();
-    if views.wait_for(|view| view.registry.level() >= KEY_EXPIRY_LEVEL).await.is_err() {
+    if views.wait_for(|view| view.registry.supports(Feature::KeyExpiry)).await.is_err() {
         return;
     }
     let mut sweeps = BTreeMap::new();

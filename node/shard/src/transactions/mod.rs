@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use prost::Message;
 use tokio::sync::oneshot;
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{PartitionId, ShardId, TopicId};
 use weft_cluster_events::rejections;
-use weft_cluster_kafka::transaction::TRANSACTIONS_LEVEL;
 use weft_proto::internal::v1::transaction_command::Command;
 use weft_proto::internal::v1::transaction_request::Request;
 use weft_proto::internal::v1::{
@@ -56,10 +56,10 @@ impl ShardManager {
         let replica = self.replica(shard).ok_or_else(|| rejections::elsewhere(None))?;
         replica.acting()?;
         // Replicas of earlier releases would ignore the commands.
-        if self.inner.shared.view().registry.level() < TRANSACTIONS_LEVEL {
+        if !self.inner.shared.view().registry.supports(Feature::KafkaTransactions) {
             return Err(error(
                 ErrorCode::NotReady,
-                format!("this node does not know feature level {TRANSACTIONS_LEVEL} yet"),
+                format!("this node does not know feature level {} yet", Feature::KafkaTransactions.level()),
             ));
         }
         let mut response = TransactionResponse::default();

@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use tokio::time::Instant;
+use weft_cluster_base::Feature;
+use weft_cluster_registry::registry::command;
 use weft_cluster_registry::registry::limits::{INSTANCE_METADATA_BYTES_MAX, INSTANCE_METADATA_MAX};
-use weft_cluster_registry::registry::{DECLARED_SERVICES, command};
 use weft_control::instances::InstanceManager;
 use weft_host::instants::interval;
 use weft_proto::internal::v1::registry_command::Command;
@@ -182,7 +183,7 @@ impl Reconciler<'_> {
     /// is removed. Returns the errors by service.
     async fn declare(&self, wanted: &DesiredState) -> Vec<(String, String)> {
         let state = self.registry.state();
-        if state.level() < DECLARED_SERVICES {
+        if !state.supports(Feature::DeclaredServices) {
             return Vec::new();
         }
         let own = &self.registry.node_caller();

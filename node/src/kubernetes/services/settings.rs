@@ -5,7 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_cluster_registry::registry::{DECLARED_SERVICES, State};
+use weft_cluster_base::Feature;
+use weft_cluster_registry::registry::State;
 use weft_declarative::{
     Entries, ServiceSettings, Setting, SettingError, Value, keys_of, parse_annotation, read_section, rehearse,
     write_section,
@@ -105,7 +106,7 @@ impl AnnotatedSettings {
             return Ok(None);
         }
         // A lower level cannot record the keys, so a removed annotation would leave its setting behind.
-        registry.require_level(DECLARED_SERVICES).map_err(|error| error.message)?;
+        registry.require(Feature::DeclaredServices).map_err(|error| error.message)?;
 
         let current = ServiceSettings::of(record);
         let mut entries = write_section(&current);

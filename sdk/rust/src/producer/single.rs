@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use weft_batch::hashing::partition_with;
+use weft_common::Feature;
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::publish_stream_request::Frame;
 use weft_proto::v1::{
@@ -19,8 +20,6 @@ use crate::error::{Error, ErrorCode, Retry};
 use crate::telemetry;
 use crate::token::Channel;
 
-/// The feature level at which every node supports unpacked batches and conditions.
-const FEATURE_LEVEL_MIN: u32 = 3;
 /// Idle sessions that a client keeps for reuse.
 const IDLE_SESSIONS_MAX: usize = 256;
 
@@ -69,10 +68,11 @@ impl Client {
             }
         }
         let level = self.cluster().version().await?.feature_level;
-        if level < FEATURE_LEVEL_MIN {
+        if level < Feature::KeyValue.level() {
             let message = format!(
-                "conditional publishes and key-value writes need feature level {FEATURE_LEVEL_MIN}, and the cluster runs at \
-                 {level}: upgrade all nodes, then run `weft cluster upgrade finalize`"
+                "conditional publishes and key-value writes need feature level {}, and the cluster runs at \
+                 {level}: upgrade all nodes, then run `weft cluster upgrade finalize`",
+                Feature::KeyValue.level()
             );
             return Err(Error::refused(ErrorCode::FeatureLevel, message));
         }

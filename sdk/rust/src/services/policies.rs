@@ -1,14 +1,10 @@
 //! Call policies of services: retries, limits and traffic management.
 
+use weft_common::Feature;
 use weft_proto::v1::{ConfigureServiceRequest, ErrorCode, Policy, Service, SplitTarget, Subset};
 
 use super::Services;
 use crate::error::Error;
-
-/// The feature level from which nodes store policies.
-const POLICIES_LEVEL: u32 = 3;
-/// The feature level that introduced `Policy::durable`.
-const DURABLE_CALLS_LEVEL: u32 = 4;
 
 impl Services {
     /// Splits a service's calls between the values of one metadata entry, and returns the updated service.
@@ -88,8 +84,8 @@ impl Services {
             || !request.grpc_services.is_empty();
         let is_durable = request.policies.iter().chain(&request.policy).any(|policy| policy.durable.is_some());
         let (level, settings) = match is_durable {
-            true => (DURABLE_CALLS_LEVEL, "idempotency keys and queued calls"),
-            false => (POLICIES_LEVEL, "service policies and `create`"),
+            true => (Feature::DurableCalls.level(), "idempotency keys and queued calls"),
+            false => (Feature::CallPolicies.level(), "service policies and `create`"),
         };
         if is_new && self.client.cluster().status().await?.feature_level < level {
             let message = format!(

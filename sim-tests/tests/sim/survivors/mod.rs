@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
-use weft_cluster_base::history::HISTORY_LEVEL;
+use weft_cluster_base::Feature;
 use weft_proto::v1::{RestoreChunk, RestoreTopicRequest};
 use weft_sdk::{Ack, Client, Connector, Consumer, Error, Event, Observer, Retention, StartAt};
 use weft_sim::cluster::{CLIENTS, Cluster};
@@ -248,7 +248,7 @@ async fn outlive(
 
 fn assert_survived(disaster: Disaster) {
     for seed in seeds([520, 521, 522]) {
-        assert_eq!(run(seed, HISTORY_LEVEL, disaster), [""; 0], "seed {seed}");
+        assert_eq!(run(seed, Feature::Histories.level(), disaster), [""; 0], "seed {seed}");
     }
 }
 
@@ -271,7 +271,7 @@ fn clients_outlive_the_recreation_of_their_topic() {
 #[test]
 #[ignore = "for `cargo xtask proof`"]
 fn identifiers_repeat_at_the_previous_feature_level() {
-    let violations = |disaster| run(520, HISTORY_LEVEL - 1, disaster).join(", ");
+    let violations = |disaster| run(520, Feature::Histories.level() - 1, disaster).join(", ");
     assert_eq!(
         [Disaster::Restore, Disaster::Recovery, Disaster::Recreation].map(violations),
         [

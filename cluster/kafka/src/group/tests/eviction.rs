@@ -1,5 +1,6 @@
 //! A shard that is full of abandoned groups.
 
+use weft_cluster_base::Feature;
 use weft_proto::internal::v1::{KafkaGroupRecord, KafkaOffsetRecord};
 
 use super::*;
@@ -21,7 +22,7 @@ fn idle(namespace: &str, active_ms: usize, metadata_bytes: usize) -> KafkaGroupR
 fn shard_with(groups: impl Iterator<Item = KafkaGroupRecord>) -> Shard {
     let mut shard = Shard::stable(&[first_join("a")]);
     shard.store = GroupStore::from_proto(shard.store.to_proto().into_iter().chain(groups).collect());
-    shard.coordinator.set_level(EXTENDED_GROUPS_LEVEL);
+    shard.coordinator.set_level(Feature::ExtendedKafkaGroups.level());
     shard
 }
 
@@ -52,7 +53,7 @@ fn evicts_by_number_and_only_from_level_4_on() {
     shard.group = "new".to_owned();
     assert_eq!(shard.call(commit(member("", -1), vec![offset(0, 1)])).error(), Code::None);
 
-    shard.coordinator.set_level(EXTENDED_GROUPS_LEVEL - 1);
+    shard.coordinator.set_level(Feature::ExtendedKafkaGroups.level() - 1);
     assert!(shard.coordinator.eviction(&shard.store).is_none());
 }
 

@@ -1,6 +1,7 @@
 //! Changes the settings of a service.
 
 use prost::Message;
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors::{error, over};
 use weft_cluster_base::ids::Millis;
 use weft_proto::internal::v1::registry_outcome::Outcome;
@@ -10,7 +11,7 @@ use weft_proto::v1::{self, Balance, ConfigureServiceRequest, Error, ErrorCode, P
 use super::{check, policies};
 use crate::registry::apply::{CommandResult, full, invalid};
 use crate::registry::limits::{DESCRIPTORS_BYTES_MAX, DESCRIPTORS_TOTAL_BYTES_MAX, GRPC_SERVICES_MAX, SERVICES_MAX};
-use crate::registry::{CALL_ISOLATION, Service, State, names};
+use crate::registry::{Service, State, names};
 
 /// Maximum encoded size of the policies of all services.
 const POLICIES_TOTAL_BYTES_MAX: usize = 16 << 20;
@@ -70,7 +71,7 @@ pub fn check_service_settings(
             }
         }
     };
-    Ok(configured(record, &command, None, CALL_ISOLATION)?.policies)
+    Ok(configured(record, &command, None, Feature::CallIsolation.level())?.policies)
 }
 
 impl State {

@@ -5,6 +5,7 @@ mod rules;
 mod subsets;
 
 use prost::Message;
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors::over;
 use weft_cluster_base::ids::Millis;
 use weft_proto::internal::v1::{ConfigureService, ServiceRecord};
@@ -14,7 +15,6 @@ pub use subsets::check_subsets;
 
 use crate::policy;
 use crate::policy::{MethodPattern, POLICIES_MAX};
-use crate::registry::CALL_ISOLATION;
 use crate::registry::apply::invalid;
 use crate::registry::names::{self, shown};
 
@@ -73,7 +73,7 @@ pub(super) fn updated(
 
 /// Returns the value to store. A split from before the setting existed stays without it until it is changed.
 fn split_fallback(record: &ServiceRecord, policy: &Policy, level: u32) -> Option<bool> {
-    if policy.split.is_empty() || level < CALL_ISOLATION {
+    if policy.split.is_empty() || level < Feature::CallIsolation.level() {
         return None;
     }
     let is_unchanged = |stored: &Policy| {

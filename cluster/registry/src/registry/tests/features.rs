@@ -1,5 +1,6 @@
 //! The rules between topic features.
 
+use weft_cluster_base::Feature;
 use weft_proto::internal::v1::{ConfigureTopic, CreateSchedule, MarkTopic, SetSchema};
 use weft_proto::v1::schema_definition::Kind;
 use weft_proto::v1::{Compatibility, Event, Retention, Schedule, SchemaDefinition, schedule};
@@ -73,7 +74,7 @@ fn each_pair_is_accepted_or_rejected_in_both_orders() {
         if first == second {
             continue;
         }
-        let mut log = with_topics(FEATURE_RULES_LEVEL);
+        let mut log = with_topics(Feature::TopicRules.level());
         log.ok(add(first, false));
         match CONFLICTS.iter().find(|(one, other, _)| [(first, second), (second, first)].contains(&(*one, *other))) {
             Some((_, _, reason)) => log.refused_with(add(second, false), ErrorCode::FailedPrecondition, reason),
@@ -84,7 +85,7 @@ fn each_pair_is_accepted_or_rejected_in_both_orders() {
 
 #[test]
 fn files_need_large_events_and_a_schedule_with_a_key_suits_compaction() {
-    let mut log = cluster(7, FEATURE_RULES_LEVEL);
+    let mut log = cluster(7, Feature::TopicRules.level());
     let small = CreateTopic { name: "t".into(), partitions: 1, event_bytes_max: 1_024, ..Default::default() };
     log.ok(Command::CreateTopic(small));
     log.refused_with(add(TopicFeature::Files, false), ErrorCode::FailedPrecondition, "limits events to 1024 bytes");
@@ -94,7 +95,7 @@ fn files_need_large_events_and_a_schedule_with_a_key_suits_compaction() {
 
 #[test]
 fn a_dead_letter_topic_is_found_under_its_default_name_and_before_it_exists() {
-    let mut log = with_topics(FEATURE_RULES_LEVEL);
+    let mut log = with_topics(Feature::TopicRules.level());
     let create_compacted = |namespace: &str, name: &str| {
         let Command::CreateTopic(create) = create(name, 1) else { unreachable!() };
         Command::CreateTopic(CreateTopic { namespace: namespace.into(), retention: compacted(), ..create })
@@ -115,7 +116,7 @@ fn a_dead_letter_topic_is_found_under_its_default_name_and_before_it_exists() {
 
 #[test]
 fn conflicts_from_before_the_upgrade_stay_and_block_no_other_change() {
-    let mut log = with_topics(FEATURE_RULES_LEVEL - 1);
+    let mut log = with_topics(Feature::TopicRules.level() - 1);
     let commands =
         [TopicFeature::KeylessSchedule, TopicFeature::DeadLetters, TopicFeature::Compaction].map(|it| add(it, false));
     for command in &commands {
@@ -124,7 +125,7 @@ fn conflicts_from_before_the_upgrade_stay_and_block_no_other_change() {
         // An older node may have proposed it, and applies it.
         log.ok(command.clone());
     }
-    log.ok(Command::SetFeatureLevel(SetFeatureLevel { level: FEATURE_RULES_LEVEL }));
+    log.ok(Command::SetFeatureLevel(SetFeatureLevel { level: Feature::TopicRules.level() }));
     log.state = State::from_proto(log.state.to_proto()).expect("the state opens");
     log.ok(add(TopicFeature::Compaction, false));
     log.ok(add(TopicFeature::DeadLetters, false));
@@ -133,7 +134,7 @@ fn conflicts_from_before_the_upgrade_stay_and_block_no_other_change() {
 
 #[test]
 fn the_settings_of_one_change_are_checked_together() {
-    let mut log = with_topics(FEATURE_RULES_LEVEL);
+    let mut log = with_topics(Feature::TopicRules.level());
     let grow = |dedup_window_ms| {
         let name = "t".into();
         Command::ConfigureTopic(ConfigureTopic { name, partitions: Some(2), dedup_window_ms, ..Default::default() })
@@ -146,7 +147,7 @@ fn the_settings_of_one_change_are_checked_together() {
 #[test]
 fn a_restore_is_exempt() {
     use TopicFeature::{Compaction, DeadLetters, Files, KeylessSchedule, Schema};
-    let mut log = with_topics(FEATURE_RULES_LEVEL);
+    let mut log = with_topics(Feature::TopicRules.level());
     for feature in [Files, DeadLetters, KeylessSchedule, Schema, Compaction] {
         log.ok(add(feature, true));
     }

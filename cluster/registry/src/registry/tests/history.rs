@@ -1,6 +1,7 @@
 //! IDs and offset floors after a restore, a recovery and the re-creation of a topic.
 
-use weft_cluster_base::history::{GAP_OFFSETS_MIN, HISTORY_LEVEL};
+use weft_cluster_base::Feature;
+use weft_cluster_base::history::GAP_OFFSETS_MIN;
 use weft_fuzz::golden;
 use weft_proto::internal::v1::{ConfigureTopic, MarkTopic, PutInstance, Recover, RegistryState, SetSchema};
 
@@ -9,7 +10,8 @@ use crate::registry::limits::DELETED_TOPICS_MAX;
 
 /// Returns the registry of a cluster with one node.
 pub(super) fn cluster(cluster_id: u64, level: u32) -> Log {
-    let nodes = vec![NodeRecord { registry_replica_id: 1, level_max: HISTORY_LEVEL, ..node(1, "n1", "a") }];
+    let nodes =
+        vec![NodeRecord { registry_replica_id: 1, level_max: Feature::Histories.level(), ..node(1, "n1", "a") }];
     let mut log = Log::new();
     log.ok(Command::Bootstrap(Bootstrap { cluster_id, shards: 1, replication: 1, nodes, level }));
     log
@@ -52,14 +54,14 @@ fn clusters_assign_different_producer_and_instance_ids() {
         let Some(Outcome::Instance(instance)) = log.ok(Command::PutInstance(put)) else { panic!("an instance") };
         (session(&mut log, "").id, instance.id)
     };
-    assert_eq!(first_ids(u64::MAX, HISTORY_LEVEL), ((1 << 51) - 1, (1 << 30) - 1));
-    assert_eq!(first_ids(1 << 63, HISTORY_LEVEL), (1 << 50, 1 << 29));
-    assert_eq!(first_ids(u64::MAX, HISTORY_LEVEL - 1), (1, 1), "older nodes count from 1");
+    assert_eq!(first_ids(u64::MAX, Feature::Histories.level()), ((1 << 51) - 1, (1 << 30) - 1));
+    assert_eq!(first_ids(1 << 63, Feature::Histories.level()), (1 << 50, 1 << 29));
+    assert_eq!(first_ids(u64::MAX, Feature::Histories.level() - 1), (1, 1), "older nodes count from 1");
 }
 
 #[test]
 fn only_a_recreated_topic_gets_a_floor() {
-    let mut log = cluster(7, HISTORY_LEVEL);
+    let mut log = cluster(7, Feature::Histories.level());
     for generation in 0..3 {
         assert_eq!(topic(&mut log, create("a", 1)).offset_floor, generation * GAP_OFFSETS_MIN);
         log.ok(delete("a"));
@@ -74,7 +76,7 @@ fn only_a_recreated_topic_gets_a_floor() {
 
 #[test]
 fn a_restored_cluster_avoids_the_topic_ids_and_offsets_that_follow_the_backup() {
-    let mut log = cluster(7, HISTORY_LEVEL);
+    let mut log = cluster(7, Feature::Histories.level());
     let restored = [topic(&mut log, restore("a", 3)), topic(&mut log, restore("b", 4))];
     assert_eq!(restored.map(|it| (it.id, it.offset_floor)), [(3, GAP_OFFSETS_MIN), (4, GAP_OFFSETS_MIN)]);
     let new = topic(&mut log, create("c", 1));
@@ -84,7 +86,7 @@ fn a_restored_cluster_avoids_the_topic_ids_and_offsets_that_follow_the_backup() 
 
 #[test]
 fn a_copy_in_the_same_cluster_affects_no_other_topic() {
-    let mut log = cluster(7, HISTORY_LEVEL);
+    let mut log = cluster(7, Feature::Histories.level());
     log.ok(create("a", 1));
     assert_eq!(topic(&mut log, restore("copy", 1)).offset_floor, GAP_OFFSETS_MIN);
     let new = topic(&mut log, create("b", 1));
@@ -93,7 +95,7 @@ fn a_copy_in_the_same_cluster_affects_no_other_topic() {
 
 #[test]
 fn a_recovery_raises_floors_and_the_epochs_of_named_producers() {
-    let mut log = cluster(7, HISTORY_LEVEL);
+    let mut log = cluster(7, Feature::Histories.level());
     log.ok(create("a", 1));
     session(&mut log, "p");
     log.ok(recover(5 * GAP_OFFSETS_MIN));
@@ -104,7 +106,7 @@ fn a_recovery_raises_floors_and_the_epochs_of_named_producers() {
 
 #[test]
 fn nothing_is_recorded_below_the_feature_level() {
-    let mut log = cluster(u64::MAX, HISTORY_LEVEL - 1);
+    let mut log = cluster(u64::MAX, Feature::Histories.level() - 1);
     for command in [restore("a", 3), delete("a"), recover(0)] {
         log.ok(command);
     }
@@ -116,7 +118,7 @@ fn nothing_is_recorded_below_the_feature_level() {
 #[test]
 fn formats_do_not_change() {
     let mark = Command::MarkTopic(MarkTopic { topic: 3, holds_files: true, restored: true, ..MarkTopic::default() });
-    let mut log = cluster(7, HISTORY_LEVEL);
+    let mut log = cluster(7, Feature::Histories.level());
     for command in [create("b", 1), delete("b"), restore("a", 3), mark.clone()] {
         log.ok(command);
     }

@@ -1,5 +1,6 @@
 //! Kafka broker IDs and addresses, and Kafka's topic names.
 
+use weft_cluster_base::Feature;
 use weft_proto::internal::v1::{AnnounceKafkaBroker, GrantRole, RegistryState};
 use weft_proto::v1::Grant;
 
@@ -7,12 +8,12 @@ use super::*;
 
 fn at_level_3() -> Log {
     let mut log = Log::bootstrapped();
-    log.state.level = KAFKA;
+    log.state.level = Feature::Kafka.level();
     log
 }
 
 fn start(id: u64, name: &str, generation: u64) -> Command {
-    register(NodeRecord { generation, level_max: KAFKA, ..node(id, name, "a") })
+    register(NodeRecord { generation, level_max: Feature::Kafka.level(), ..node(id, name, "a") })
 }
 
 fn announce(node: u64, generation: u64) -> Command {
@@ -100,7 +101,7 @@ fn kafka_topic_names_require_level_3_wherever_they_are_stored() {
         for command in commands {
             log.state.level = 2;
             log.refused_with(command.clone(), ErrorCode::FeatureLevel, "level 3");
-            log.state.level = KAFKA;
+            log.state.level = Feature::Kafka.level();
             log.ok(command);
         }
     }

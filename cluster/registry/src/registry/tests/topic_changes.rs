@@ -1,5 +1,6 @@
 //! Added partitions, lowered size limits and stored Kafka settings.
 
+use weft_cluster_base::Feature;
 use weft_proto::internal::v1::{ConfigureTopic, CreateSchedule, TopicRecord};
 use weft_proto::v1::{Retention, Schedule, schedule};
 
@@ -30,7 +31,7 @@ fn record(log: &Log) -> TopicRecord {
 
 #[test]
 fn added_partitions_are_placed_like_those_of_a_new_topic() {
-    let mut log = with_topic(TOPIC_CHANGES);
+    let mut log = with_topic(Feature::TopicChanges.level());
     for partitions in [2, 5, 5, 64] {
         log.ok(grow(partitions));
     }
@@ -42,7 +43,7 @@ fn added_partitions_are_placed_like_those_of_a_new_topic() {
 
 #[test]
 fn a_schedule_stays_in_its_partition() {
-    let mut log = with_topic(TOPIC_CHANGES);
+    let mut log = with_topic(Feature::TopicChanges.level());
     let mut partitions = Vec::new();
     let partition_of =
         |log: &Log, name: &str| schedule_partition(log.state.schedule("", name).expect("it exists"), &record(log));
@@ -58,7 +59,7 @@ fn a_schedule_stays_in_its_partition() {
 
 #[test]
 fn a_lowered_size_limit_remembers_its_peak() {
-    let mut log = with_topic(TOPIC_CHANGES);
+    let mut log = with_topic(Feature::TopicChanges.level());
     for (bytes, peak) in [(2 << 20, 0), (1_000, 2 << 20), (500, 2 << 20), (2 << 20, 0)] {
         log.ok(resize(bytes));
         assert_eq!((record(&log).event_bytes_max, record(&log).event_bytes_peak), (bytes, peak));
@@ -67,7 +68,7 @@ fn a_lowered_size_limit_remembers_its_peak() {
 
 #[test]
 fn a_restored_topic_needs_ascending_partition_counts() {
-    let mut log = cluster(7, TOPIC_CHANGES);
+    let mut log = cluster(7, Feature::TopicChanges.level());
     let restore = |earlier: &[u32]| {
         let Command::CreateTopic(create) = create("t", 8) else { unreachable!() };
         Command::CreateTopic(CreateTopic { earlier_partitions: earlier.to_vec(), ..create })
@@ -89,8 +90,8 @@ fn the_changes_need_their_feature_level_and_keep_their_encoding() {
         Command::ConfigureTopic(ConfigureTopic { kafka_settings, removed_kafka_settings, ..change() }),
         Command::ConfigureTopic(ConfigureTopic { retention, ..change() }),
     ];
-    let mut older = with_topic(TOPIC_CHANGES - 1);
-    let mut log = with_topic(TOPIC_CHANGES);
+    let mut older = with_topic(Feature::TopicChanges.level() - 1);
+    let mut log = with_topic(Feature::TopicChanges.level());
     let mut encoded = Vec::new();
     for change in commands {
         older.refused_with(change.clone(), ErrorCode::FeatureLevel, "needs feature level 4");

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use weft_cluster_base::Feature;
+
 use super::*;
 
 #[test]
@@ -73,14 +75,14 @@ fn restore(name: &str, former_ids: &[u32]) -> Command {
 fn a_restored_topic_takes_its_former_id_only_if_it_was_never_assigned() {
     let mut log = Log::bootstrapped();
     log.refused_with(restore("early", &[5]), ErrorCode::FeatureLevel, "level 3");
-    log.state.level = BACKUPS;
+    log.state.level = Feature::Backups.level();
     for (name, former_ids, id, kept) in [
         ("unused", &[5, 9][..], 5, &[9][..]),
         ("taken", &[5], 6, &[5]),
         ("skipped", &[2], 7, &[2]),
         ("huge", &[u32::MAX - 1], 8, &[u32::MAX - 1]),
     ] {
-        let Outcome::Topic(topic) = log.run_level(BACKUPS, restore(name, former_ids)) else {
+        let Outcome::Topic(topic) = log.run_level(Feature::Backups.level(), restore(name, former_ids)) else {
             panic!("{name} is rejected")
         };
         assert_eq!((topic.id, &topic.former_ids[..]), (id, kept), "{name}");

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use weft_api::error;
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_events::delivery::join_dispatch;
@@ -31,8 +32,6 @@ const GATHER_TIME: Duration = Duration::from_millis(5);
 const RETURN_TIME: Duration = Duration::from_millis(25);
 /// How long prefetched events are kept for the client's next poll before other consumers get them.
 const HOLD_TIME: Duration = Duration::from_millis(250);
-/// The feature level at which shard leaders do not count a released delivery as an attempt.
-const FREE_RELEASE_SINCE: u32 = 3;
 /// How long an ack waits to be committed, failover included.
 const ACK_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -76,7 +75,7 @@ impl PolledConsumer {
             let shard_of = |index| view.shard_of(PartitionId { topic: TopicId(topic.id), index });
             let shards: BTreeSet<_> = (0..topic.partitions).filter_map(shard_of).collect();
             let credit = events_max.max(shards.len()) as u64;
-            let is_release_free = view.registry.level() >= FREE_RELEASE_SINCE;
+            let is_release_free = view.registry.supports(Feature::FreeRelease);
 
             let (frames, opened) = SessionFrames::open(opener, caller, SubscribeOpen { credit, ..open }).await?;
             let ack_deadline = Duration::from_millis(opened.ack_deadline_ms.into());

@@ -3,12 +3,13 @@
 use bytes::Bytes;
 use prost::Message;
 use weft_batch::{BATCH_BYTES_MAX, Compression, Limits, Packer, Producer};
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Trace;
 use weft_cluster_base::hashing::{is_key_partition, key_partition};
 use weft_cluster_base::ids::Millis;
 use weft_cluster_events::key_index::{CONDITION_FAILED_MESSAGE, check_conditional};
 use weft_cluster_events::rejections::{bad_batch, delay_too_long, delay_with_handled, invalid};
-use weft_cluster_events::shard::{DELAY_MS_MAX, SKIPPED_LEVEL, SPAN_BYTES_MAX, SPAN_EVENTS_MAX, SkippedEvents};
+use weft_cluster_events::shard::{DELAY_MS_MAX, SPAN_BYTES_MAX, SPAN_EVENTS_MAX, SkippedEvents};
 use weft_cluster_registry::registry::State as Registry;
 use weft_proto::internal::v1::{Skipped, TopicRecord};
 use weft_proto::v1::{Ack, Error, ErrorCode, Event, EventBatch, RejectedEvent};
@@ -16,9 +17,6 @@ use weft_proto::v1::{Ack, Error, ErrorCode, Event, EventBatch, RejectedEvent};
 use super::super::packing::{check_event, check_level};
 use super::super::{records, traces};
 use crate::forward::AppendOptions;
-
-/// The feature level that introduced delays and times to live.
-const TIMED_LEVEL: u32 = 2;
 
 /// The settings that determine which events are valid and how they are packed.
 pub(super) struct BatchRules<'a> {
@@ -84,7 +82,7 @@ impl BatchRules<'_> {
             };
             match add() {
                 Ok(extended) => valid = extended,
-                Err(error) if self.registry.level() < SKIPPED_LEVEL => {
+                Err(error) if !self.registry.supports(Feature::SkippedEvents) => {
                     return Err(records::in_batch(index as usize, error));
                 }
                 Err(error) => invalid.push(RejectedEvent { index, error: Some(error) }),
@@ -137,7 +135,7 @@ impl BatchRules<'_> {
             )));
         }
         if event.deliver_at_ms != 0 || event.ttl_s != 0 {
-            self.registry.require_level(TIMED_LEVEL)?;
+            self.registry.require(Feature::TimedEvents)?;
         }
         if event.deliver_at_ms > self.now.0 {
             self.check_delay(event.deliver_at_ms)?;

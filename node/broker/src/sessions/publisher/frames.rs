@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use weft_batch::{BATCH_BYTES_MAX, Batch, Compression};
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_events::rejections::{bad_batch, invalid};
 use weft_cluster_registry::access::Resource;
-use weft_cluster_registry::registry::COMPRESSION;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, ErrorCode, Permission, PublishBatch, PublishBatches, PublishEvents};
 use weft_telemetry::TraceSpan;
@@ -81,7 +81,7 @@ impl PublishStream<'_> {
         }
         let batch = Batch::parse(batch.packed.clone()).map_err(bad_batch)?;
         if batch.header().compression != Compression::None {
-            self.sessions.inner.forward.view().registry.require_level(COMPRESSION)?;
+            self.sessions.inner.forward.view().registry.require(Feature::Compression)?;
             // Decompression takes as long as many small frames, so it ends the turn.
             self.turn_events = EVENTS_PER_TURN;
         }

@@ -17,9 +17,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::{ANONYMOUS, Caller};
 use weft_cluster_base::ids::TopicId;
-use weft_cluster_kafka::group::EXTENDED_GROUPS_LEVEL;
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::State;
 use weft_kafka_wire::consumer::{self, Subscription};
@@ -118,7 +118,7 @@ impl KafkaGroupAdmin {
 
     /// Returns the principal for a group to remember with a commit, or an empty string.
     pub(crate) fn committing_principal(&self, caller: &Caller) -> String {
-        let is_stored = self.is_enforced() && self.store.view().registry.level() >= EXTENDED_GROUPS_LEVEL;
+        let is_stored = self.is_enforced() && self.store.view().registry.supports(Feature::ExtendedKafkaGroups);
         if is_stored && *caller.principal != *ANONYMOUS { caller.principal.to_string() } else { String::new() }
     }
 

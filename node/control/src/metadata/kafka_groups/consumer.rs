@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use weft_api::error;
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
-use weft_cluster_kafka::group::{EXTENDED_GROUPS_LEVEL, JOIN_EPOCH};
+use weft_cluster_kafka::group::JOIN_EPOCH;
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::view::ClusterView;
 use weft_host::BoxFuture;
@@ -53,7 +54,7 @@ impl KafkaGroupAdmin {
             let member_id = if heartbeat.member_epoch == JOIN_EPOCH { "" } else { heartbeat.member_id.as_str() };
             self.check_member(caller, "join Kafka group", group, member_id).await?;
             let view = self.store.view();
-            view.registry.require_level(EXTENDED_GROUPS_LEVEL)?;
+            view.registry.require(Feature::ExtendedKafkaGroups)?;
             let names = heartbeat.names.iter().flat_map(|it| &it.names);
             for name in names.filter(|name| !access::may_see_topic(&view, caller, group.namespace, name)) {
                 let topic = Resource::Topic(group.namespace, name);

@@ -17,8 +17,9 @@ use std::time::Duration;
 
 use weft_api::{checks, error};
 use weft_broker::forward::Forwarder;
+use weft_cluster_base::Feature;
 use weft_cluster_kafka::group::GROUP_ID_BYTES_MAX;
-use weft_cluster_registry::registry::{KAFKA, names};
+use weft_cluster_registry::registry::names;
 use weft_proto::internal::v1::kafka_group_request::Request;
 use weft_proto::internal::v1::{
     KafkaDescribe, KafkaGroupDescription, KafkaGroupError, KafkaGroupRequest, KafkaGroupResponse,
@@ -88,7 +89,7 @@ impl KafkaGroupAdmin {
 
     fn check_available(&self) -> Result<(), v1::Error> {
         self.store.settled()?;
-        self.store.view().registry.require_level(KAFKA)
+        self.store.view().registry.require(Feature::Kafka)
     }
 
     /// Sends a request that the caller has already authorized.

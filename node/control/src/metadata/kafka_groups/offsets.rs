@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_api::error;
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::TopicId;
-use weft_cluster_kafka::group::{EXTENDED_GROUPS_LEVEL, OFFSET_METADATA_BYTES_MAX};
+use weft_cluster_kafka::group::OFFSET_METADATA_BYTES_MAX;
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::names;
 use weft_host::BoxFuture;
@@ -97,7 +98,7 @@ impl KafkaGroupAdmin {
             // An outsider's offset would add its topic to the group, and so admit the outsider.
             let member_id = if member.generation < 0 { "" } else { &member.member_id };
             self.check_member(caller, "commit offsets of Kafka group", group, member_id).await?;
-            if self.store.view().registry.level() < EXTENDED_GROUPS_LEVEL {
+            if !self.store.view().registry.supports(Feature::ExtendedKafkaGroups) {
                 offsets.iter_mut().for_each(|offset| offset.leader_epoch = None);
             }
             let commit = KafkaCommit { member: Some(member), offsets, principal: self.committing_principal(caller) };

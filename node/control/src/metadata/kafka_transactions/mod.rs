@@ -16,10 +16,11 @@ use std::fmt;
 
 use weft_api::{checks, error};
 use weft_broker::forward::{Forwarder, TransactionClient};
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_kafka::group;
-use weft_cluster_kafka::transaction::{TRANSACTIONAL_ID_BYTES_MAX, TRANSACTIONS_LEVEL};
+use weft_cluster_kafka::transaction::TRANSACTIONAL_ID_BYTES_MAX;
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::names;
 use weft_host::BoxFuture;
@@ -173,7 +174,7 @@ impl KafkaTransactionAdmin {
     /// Returns the topic names and partitions for which an undecided transaction holds an offset of a group.
     pub fn pending_offsets<'a>(&'a self, namespace: &'a str, group: &'a str) -> Operation<'a, Vec<(String, u32)>> {
         Box::pin(async move {
-            if self.store.view().registry.level() < TRANSACTIONS_LEVEL {
+            if !self.store.view().registry.supports(Feature::KafkaTransactions) {
                 return Ok(Vec::new());
             }
             let pending = self.client.pending_offsets(namespace, group).await?;
@@ -216,7 +217,7 @@ impl KafkaTransactionAdmin {
 
     fn check_available(&self) -> Result<(), v1::Error> {
         self.store.settled()?;
-        self.store.view().registry.require_level(TRANSACTIONS_LEVEL)
+        self.store.view().registry.require(Feature::KafkaTransactions)
     }
 }
 

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use prost::Message;
 use weft_api::{checks, error};
 use weft_batch::parked;
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
-use weft_cluster_events::outbox::DEAD_LETTERS_LEVEL;
 use weft_cluster_events::rejections;
 use weft_cluster_events::shard::{REDRIVE_BYTES_MAX, redrive_bytes};
 use weft_cluster_registry::access::Resource;
@@ -99,7 +99,7 @@ impl TopicAdmin {
             list,
             originals: reader(topic, self.stats(caller, topic).await),
             copies: reader(dead_letters, self.stats(caller, dead_letters).await),
-            accepts_copies: registry.level() >= DEAD_LETTERS_LEVEL,
+            accepts_copies: registry.supports(Feature::Redrives),
             collected: BTreeMap::new(),
             collected_bytes: 0,
             retried: 0,

@@ -1,6 +1,7 @@
 //! Moves a consumer group to another position.
 
 use weft_api::error;
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_registry::access::Resource;
@@ -10,9 +11,6 @@ use weft_proto::v1::{self, ErrorCode, Permission, StartAt};
 
 use super::groups::{check, find};
 use super::{CHANGE_TIMEOUT, TopicAdmin};
-
-/// The feature level that introduced seeking.
-const SEEK_LEVEL: u32 = 2;
 
 impl TopicAdmin {
     /// Moves a group to the start, the end, an offset or a time, on one partition or on all. Returns the new positions.
@@ -30,7 +28,7 @@ impl TopicAdmin {
             let v1::SeekGroupRequest { topic, namespace, group, .. } = &request;
             check(namespace, topic, group)?;
             let registry = self.store.with(|registry| find(registry, namespace, topic, group).is_ok()).await?;
-            registry.require_level(SEEK_LEVEL)?;
+            registry.require(Feature::Seek)?;
             let (topic, group) = find(&registry, namespace, topic, group)?;
             self.store.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &topic.name))?;
             let (seek, seek_ms) = target(&request)?;

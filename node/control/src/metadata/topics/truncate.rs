@@ -1,9 +1,10 @@
 //! Deletes the oldest events of a topic.
 
 use weft_api::{checks, error};
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access::Resource;
-use weft_cluster_registry::registry::{State, TOPIC_CHANGES, names};
+use weft_cluster_registry::registry::{State, names};
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::TruncatePartition;
 use weft_proto::internal::v1::truncate_partition::Before;
@@ -42,10 +43,10 @@ impl TopicAdmin {
         // Truncating the whole topic must not miss a partition that was just added.
         let knows_partition = |registry: &State| {
             let count = registry.topic(namespace, name).map_or(0, |topic| topic.partitions);
-            registry.level() >= TOPIC_CHANGES && partition.is_some_and(|index| index < count)
+            registry.supports(Feature::TopicChanges) && partition.is_some_and(|index| index < count)
         };
         let registry = self.store.with(knows_partition).await?;
-        registry.require_level(TOPIC_CHANGES)?;
+        registry.require(Feature::TopicChanges)?;
         let topic = registry.topic(namespace, name).ok_or_else(|| unknown_topic(namespace, name))?;
 
         let count = topic.partitions;

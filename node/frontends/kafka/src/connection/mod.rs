@@ -23,8 +23,8 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
-use weft_cluster_registry::registry::KAFKA;
 use weft_host::{Connection, ConnectionPermit, Io, hang_up};
 use weft_tls::{PrefixedIo, ServerTls, begins_tls};
 
@@ -134,15 +134,16 @@ fn check_cluster(port: &PortState) -> Result<(), CloseReason> {
     if backends.topics.store().settled().is_err() || level == 0 {
         return Err(CloseReason::NotReady);
     }
-    if level >= KAFKA {
+    if level >= Feature::Kafka.level() {
         return Ok(());
     }
     let mut last_warning = port.level_warning.lock();
     if last_warning.is_none_or(|last| last.elapsed() >= LEVEL_WARNING_INTERVAL) {
         *last_warning = Some(Instant::now());
         tracing::warn!(
-            "rejecting Kafka clients: they require feature level {KAFKA}, but the cluster is at level {level}; upgrade all \
-             nodes, then run `weft cluster upgrade finalize`"
+            "rejecting Kafka clients: they require feature level {}, but the cluster is at level {level}; upgrade all \
+             nodes, then run `weft cluster upgrade finalize`",
+            Feature::Kafka.level()
         );
     }
     Err(CloseReason::FeatureLevel)

@@ -6,8 +6,8 @@ use weft_batch::{
     BareEvent, BatchError, Compression, EXACT_TIME, Envelope, KEY_BYTES_MAX, Limits, Packer, Producer, RAW_HEADERS_MAX,
     TOMBSTONE, has_large_fields,
 };
+use weft_cluster_base::Feature;
 use weft_cluster_events::rejections::{bad_batch, invalid, keyless};
-use weft_cluster_registry::registry::LARGE_FIELDS;
 use weft_kafka_wire::records::{Record, RecordBatch, RecordsError};
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, Event};
@@ -74,7 +74,7 @@ pub(crate) fn pack_records(batch: &RecordBatch<'_>, options: PackOptions<'_>) ->
     for (record, index) in block.records().zip(0..) {
         let mut record = record?;
         record.timestamp = append_time_ms.unwrap_or(record.timestamp);
-        let is_keyless = record.key.is_none_or(|key| key.is_empty() && level < LARGE_FIELDS);
+        let is_keyless = record.key.is_none_or(|key| key.is_empty() && level < Feature::LargeFields.level());
         let event = if requires_key && is_keyless {
             Err(keyless(&topic.name))
         } else if bare_event(&record).is_some_and(|event| packer.push_bare(event).is_ok()) {
@@ -149,7 +149,7 @@ fn to_event(record: Record<'_>, topic: &TopicRecord, level: u32) -> Result<Event
 /// Rejects an event that a node of an earlier release would not restore from a backup, or would convert wrongly.
 fn check_level(event: &Event, level: u32) -> Result<(), Error> {
     let is_packed = || event.raw_headers.last().is_some_and(|last| last.name == PACKED_HEADERS);
-    if level >= LARGE_FIELDS || !(has_large_fields(event) || is_packed()) {
+    if level >= Feature::LargeFields.level() || !(has_large_fields(event) || is_packed()) {
         return Ok(());
     }
     Err(invalid(format!(

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use weft_api::checks;
 use weft_broker::sessions::{BatchPipeline, PendingReceipt, PipelinedBatch};
-use weft_cluster_kafka::transaction::TRANSACTIONS_LEVEL;
+use weft_cluster_base::Feature;
 use weft_cluster_registry::access::Resource;
 use weft_host::BoxFuture;
 use weft_kafka_wire::messages::produce::{
@@ -239,7 +239,7 @@ fn timeout(context: &RequestContext, request: &ProduceRequest) -> Duration {
 
 fn check_request(context: &RequestContext, request: &ProduceRequest) -> Result<(), ProduceError> {
     if request.transactional_id.as_ref().is_some_and(|id| !id.is_empty())
-        && context.view().registry.level() < TRANSACTIONS_LEVEL
+        && !context.view().registry.supports(Feature::KafkaTransactions)
     {
         return Err(ProduceError::new(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, UNAVAILABLE_MESSAGE));
     }

@@ -7,7 +7,7 @@ mod errors;
 mod offsets;
 mod producer;
 
-use weft_cluster_kafka::transaction::TRANSACTIONS_LEVEL;
+use weft_cluster_base::Feature;
 use weft_cluster_registry::view::ClusterView;
 use weft_control::metadata::kafka_transactions::{KafkaTransactionAdmin, ProducerSession, TransactionalId};
 use weft_kafka_wire::ErrorCode;
@@ -28,7 +28,11 @@ pub(crate) fn api_versions(view: &ClusterView) -> ApiVersionsResponse {
     let response = ApiVersionsResponse::advertised(ErrorCode::NONE);
     let level = view.registry.level();
     let (name, version) = TRANSACTION_FEATURE;
-    if level >= TRANSACTIONS_LEVEL { response.with_feature(name, version, level.into()) } else { response }
+    if level >= Feature::KafkaTransactions.level() {
+        response.with_feature(name, version, level.into())
+    } else {
+        response
+    }
 }
 
 pub(crate) fn backend(context: &RequestContext) -> KafkaTransactionAdmin {

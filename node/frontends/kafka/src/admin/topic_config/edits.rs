@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use weft_cluster_base::Feature;
+use weft_cluster_registry::registry::State;
 use weft_cluster_registry::registry::limits::KAFKA_SETTINGS_BYTES_MAX;
 use weft_cluster_registry::registry::names::shown;
-use weft_cluster_registry::registry::{State, TOPIC_CHANGES};
 use weft_kafka_wire::ErrorCode;
 
 use super::TopicConfig;
@@ -58,7 +59,7 @@ impl EditRules {
     pub(in crate::admin) fn new(registry: &State, client_id: &str) -> EditRules {
         EditRules {
             replication: registry.replication(),
-            can_store: registry.level() >= TOPIC_CHANGES,
+            can_store: registry.supports(Feature::TopicChanges),
             is_mirror: client_id.ends_with(MIRROR_MAKER_CLIENT),
         }
     }

@@ -1,0 +1,133 @@
+//! The features that need a feature level, and the level of each.
+//!
+//! A cluster runs at one level, and each node supports all levels up to its own. A feature is used only if the cluster runs at its
+//! level, so no node receives data that it cannot read. `docs/operations/upgrades.md` lists the levels for operators.
+
+/// The highest feature level that this version supports.
+pub const FEATURE_LEVEL: u32 = 4;
+
+/// Declares [`Feature`] from a table, because an enum's discriminants cannot repeat.
+macro_rules! features {
+    ($($(#[$doc:meta])+ $name:ident = $level:literal,)+) => {
+        /// A stored format, peer message or behaviour that older nodes do not support.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Feature {
+            $($(#[$doc])+ $name,)+
+        }
+
+        impl Feature {
+            /// Returns the lowest feature level that has this feature.
+            pub const fn level(self) -> u32 {
+                match self {
+                    $(Feature::$name => $level,)+
+                }
+            }
+        }
+
+        $(const _: () = assert!($level <= FEATURE_LEVEL);)+
+    };
+}
+
+// The level of a released feature never changes.
+features! {
+    /// Registry commands with an ID. Older nodes would run such a command again on each retry.
+    CommandIds = 2,
+    /// Compressed batches.
+    Compression = 2,
+    /// Handlers, schedules, schemas, roles and quotas.
+    DeclarativeObjects = 2,
+    /// Delays and times to live.
+    TimedEvents = 2,
+    /// Filters and named observers.
+    Filters = 2,
+    /// Moving a consumer group to an offset or time.
+    Seek = 2,
+    /// Publishes that wait until consumer groups have handled them.
+    HandledAcks = 2,
+    /// The registry validates a group's dead-letter topic. Older replicas would accept what newer ones reject.
+    DeadLetterTopicChecks = 2,
+    /// A restore keeps offsets, log times and topic IDs, and a backup includes delayed events.
+    Backups = 3,
+    /// Nodes detect a Thrift instance's format on the first call, and identify the client's connection in forwarded calls.
+    /// Older nodes would treat an undetected format as framed binary.
+    ThriftClientInfo = 3,
+    /// Service discovery can keep a service that has no instances.
+    DeclaredServices = 3,
+    /// Partitioners other than the default. Older nodes would put keys in other partitions.
+    Partitioners = 3,
+    /// Events with `empty_key`, `null_data` and `raw_headers`. Older nodes would drop these fields.
+    ExtendedEvents = 3,
+    /// The Kafka listener, and topics with any name that Kafka allows.
+    Kafka = 3,
+    /// Key lookups, conditional publishes, and the unpacked batches that carry them.
+    KeyValue = 3,
+    /// Redrives, dead letters above the maximum event size, and reports of lost consumers.
+    Redrives = 3,
+    /// Producer sequences that wrap.
+    WrappingSequences = 3,
+    /// Batches from which invalid events were skipped.
+    SkippedEvents = 3,
+    /// Deduplication of delayed events.
+    DelayedDeduplication = 3,
+    /// A consumer can release an event without using up a delivery attempt.
+    FreeRelease = 3,
+    /// Nodes exchange call statistics and tapped calls.
+    CallStatistics = 3,
+    /// Stored policies for retries, ejection, limits and traffic.
+    CallPolicies = 3,
+    /// Nodes divide limits by demand. Older nodes always take an equal share.
+    CoordinatedLimits = 3,
+    /// Stored tus metadata. An older node would drop it when it resumes the upload.
+    TusMetadata = 3,
+    /// Links carry raw request targets and interim responses. Older nodes reject the former, and take the latter for the
+    /// final response.
+    HttpExtensions = 3,
+    /// Principal names with spaces or non-ASCII characters.
+    UnicodePrincipals = 3,
+    /// Roles that are limited to methods, and the `tap` permission.
+    MethodRoles = 3,
+    /// Offsets and IDs are not reused after a restore, a recovery or the re-creation of a topic.
+    Histories = 4,
+    /// Backup objects with gaps. Below this level, a rollback can install a release that cannot read them.
+    SparseBackups = 4,
+    /// Acks that publish events.
+    Outputs = 4,
+    /// Keys expire, and the registry records misplaced keys.
+    KeyExpiry = 4,
+    /// Idle producer sessions expire.
+    ProducerExpiry = 4,
+    /// Only an event's size limits its key and its raw headers, and an empty key counts as a key for compaction.
+    LargeFields = 4,
+    /// A topic can be truncated, gain partitions, lower its size limit, and have Kafka settings or a compaction deadline.
+    TopicChanges = 4,
+    /// Replicas enforce the rules between topic features. Below this level the proposer does, because older replicas would
+    /// accept what newer ones reject.
+    TopicRules = 4,
+    /// Kafka groups can use the consumer protocol, store leader epochs and principals, and have raised limits with eviction.
+    ExtendedKafkaGroups = 4,
+    /// Kafka transactions.
+    KafkaTransactions = 4,
+    /// Leaders find a partition's largest timestamp. Older ones would report an empty partition.
+    KafkaMaxTimestamp = 4,
+    /// Every node returns topic IDs in Metadata responses.
+    KafkaTopicIds = 4,
+    /// Coordinators list the offsets of all their Kafka groups.
+    KafkaOffsetLists = 4,
+    /// A home node tracks the processes that share an instance's lease.
+    LeaseHolders = 4,
+    /// Splits can fall back, slots keep serving while they move or get a new epoch, keys in paths are decoded, and nodes
+    /// can use each other's spare rate.
+    CallIsolation = 4,
+    /// Nodes also exchange call statistics by route and by caller.
+    CallBreakdown = 4,
+    /// Idempotency keys and queued calls.
+    DurableCalls = 4,
+    /// Health reports. They are not stored, so nodes that support them exchange them at any cluster level.
+    HealthReports = 4,
+    /// Links send large messages in pieces, between nodes that support it.
+    MessagePieces = 4,
+    /// A data directory records its cluster's level, so that older binaries reject it.
+    RecordedLevel = 4,
+    /// A data directory can have body files.
+    BodyFiles = 4,
+}
