@@ -4,7 +4,7 @@
 //! level, so no node receives data that it cannot read. `docs/operations/upgrades.md` lists the levels for operators.
 
 /// The highest feature level that this version supports.
-pub const FEATURE_LEVEL: u32 = 4;
+pub const FEATURE_LEVEL: u32 = 5;
 
 /// Declares [`Feature`] from a table, because an enum's discriminants cannot repeat.
 macro_rules! features {
@@ -130,4 +130,12 @@ features! {
     RecordedLevel = 4,
     /// A data directory can have body files.
     BodyFiles = 4,
+    /// Replicas repair damaged offset ranges from each other, and record the ranges whose loss an operator has accepted.
+    RangeRepair = 5,
+    /// Services identify callers by a cookie or a claim, and list the statuses of calls that did not run.
+    DurableCallRules = 5,
+    /// A transactional request is bound to the coordinator that its connection knew.
+    BoundTransactions = 5,
+    /// A consumer group holds a key's next event until the outputs of the previous one can be read.
+    OrderedOutputs = 5,
 }
