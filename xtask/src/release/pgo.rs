@@ -108,7 +108,7 @@ pub(crate) fn record() -> Result<()> {
 }
 
 fn committed_path() -> PathBuf {
-    root().join(format!("xtask/src/release/{}.profdata.gz", binary::target()))
+    root().join(format!("xtask/pgo/{}.profdata.gz", binary::target()))
 }
 
 /// Finds the `llvm-profdata` of the compiler's LLVM version, which is the only one that reads its raw profiles.
