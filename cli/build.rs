@@ -1,4 +1,4 @@
-//! Passes the commit of the sources to the compiler, as `WEFT_BUILD_COMMIT`.
+//! Passes the commit of the sources to the compiler, as `WEFT_BUILD_COMMIT`, and identifies the profile `quick`.
 //!
 //! The variable can also be set for the build, which is the only source outside a Git checkout.
 
@@ -16,6 +16,13 @@ fn main() -> Result<(), String> {
         return Err(format!("{VARIABLE} must be a commit hash, but is {commit:?}"));
     }
     println!("cargo::rustc-env={VARIABLE}={}", commit.get(..DIGITS).unwrap_or(&commit));
+
+    // Cargo reports only the profile that a custom one inherits from.
+    let has = |name, value| std::env::var(name).is_ok_and(|found| found == value);
+    println!("cargo::rustc-check-cfg=cfg(quick_build)");
+    if has("PROFILE", "release") && has("OPT_LEVEL", "0") {
+        println!("cargo::rustc-cfg=quick_build");
+    }
     Ok(())
 }
 

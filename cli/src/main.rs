@@ -38,6 +38,11 @@ fn main() -> ExitCode {
         Err(error) => return help_or_usage(&error),
     };
     let is_node = matches!(cli.command, Command::Dev(_) | Command::Start(_));
+    if is_node && cfg!(quick_build) {
+        eprintln!(
+            "This unoptimised build is not for production or benchmarks; for those, use `cargo build --release`."
+        );
+    }
     let runtime = match if is_node { threads::lane() } else { threads::of_client() } {
         Ok(runtime) => runtime,
         Err(error) => return Failure::from(error).report(!cli.json.is_empty()),

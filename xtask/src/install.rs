@@ -1,6 +1,6 @@
 //! `cargo xtask install-check`: installs Weft and uses its Rust SDK from a git URL, as a user without a checkout does.
 //!
-//! It checks the last commit, not the working tree. The first run is a cold release build and reports its cost. Later runs reuse
+//! It checks the last commit, not the working tree. The first run is a cold build and reports its cost. Later runs reuse
 //! the dependencies in `target/install-check`.
 
 use std::fs::{self, File};
@@ -13,7 +13,9 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::commands::{cargo_command, output, root, run, target_directory};
 
-/// The size limit of the installed binary.
+/// The Cargo profile of the README's first command.
+pub(crate) const QUICK_PROFILE: &str = "quick";
+/// The size limit of an optimised binary.
 const BINARY_BYTES_MAX: u64 = 80_000_000;
 /// How long the cluster may take to start, and the SDK example to finish.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -31,7 +33,7 @@ const BUILD_SETTINGS: [&str; 6] = [
 ];
 
 /// Installs `weft`, starts `weft dev`, and runs the SDK's quick start against it from a separate project.
-pub(crate) fn check() -> Result<()> {
+pub(crate) fn check(profile: &str) -> Result<()> {
     // Outside the checkout, neither the workspace nor its `.cargo/config.toml` applies.
     let outside = tempfile::tempdir().context("create a temporary directory")?;
     let source = GitSource {
@@ -40,9 +42,14 @@ pub(crate) fn check() -> Result<()> {
     };
     let target = target_directory().join("install-check");
 
-    install(&source, outside.path(), &target)?;
+    install(&source, profile, outside.path(), &target)?;
     build_sdk_project(&source, &outside.path().join("project"), &target)?;
     run_against_dev_cluster(outside.path(), &target.join("debug/sdk-user"))?;
+    let warns = fs::read_to_string(outside.path().join("dev.log"))?.contains("not for production");
+    ensure!(
+        warns == (profile == QUICK_PROFILE),
+        "exactly the profile {QUICK_PROFILE} must warn that it is not for production"
+    );
     println!("commit {} installs from git, and a separate project uses its SDK", source.commit);
     Ok(())
 }
@@ -52,12 +59,12 @@ struct GitSource {
     commit: String,
 }
 
-fn install(source: &GitSource, outside: &Path, target: &Path) -> Result<()> {
+fn install(source: &GitSource, profile: &str, outside: &Path, target: &Path) -> Result<()> {
     let mut command = cargo(&["install", "--locked", "--git", &source.url, "weft-cli"], outside, target);
-    command.args(["--rev", &source.commit, "--timings", "--root"]).arg(outside);
-    let kind = if target.join("release").exists() { "warm" } else { "cold" };
+    command.args(["--rev", &source.commit, "--profile", profile, "--timings", "--root"]).arg(outside);
+    let kind = if target.join(profile).exists() { "warm" } else { "cold" };
     // Cargo assumes that files in its git cache never change, so it would install the crates that it built for another commit.
-    run(&mut cargo(&["clean", "--locked", "--release", "--workspace"], root(), target))?;
+    run(&mut cargo(&["clean", "--locked", "--profile", profile, "--workspace"], root(), target))?;
     let cpu_before = children_cpu_time()?;
     let start = Instant::now();
     run(&mut command)?;
@@ -65,9 +72,15 @@ fn install(source: &GitSource, outside: &Path, target: &Path) -> Result<()> {
     let minutes = start.elapsed().as_secs_f64() / 60.0;
     let cpu_minutes = (children_cpu_time()? - cpu_before).as_secs_f64() / 60.0;
     let bytes = fs::metadata(outside.join("bin/weft")).context("find the installed binary")?.len();
-    println!("{kind} release build: {minutes:.1} minutes, {cpu_minutes:.1} CPU minutes, {:.1} MB", bytes as f64 / 1e6);
+    println!(
+        "{kind} {profile} build: {minutes:.1} minutes, {cpu_minutes:.1} CPU minutes, {:.1} MB",
+        bytes as f64 / 1e6
+    );
     println!("time per crate: {}", target.join("cargo-timings/cargo-timing.html").display());
-    ensure!(bytes <= BINARY_BYTES_MAX, "the installed binary has {bytes} bytes; the limit is {BINARY_BYTES_MAX}");
+    ensure!(
+        profile == QUICK_PROFILE || bytes <= BINARY_BYTES_MAX,
+        "the installed binary has {bytes} bytes; the limit is {BINARY_BYTES_MAX}"
+    );
     Ok(())
 }
 
@@ -104,10 +117,12 @@ fn run_against_dev_cluster(outside: &Path, sdk_user: &Path) -> Result<()> {
         command
     };
     let weft = outside.join("bin/weft");
-    let mut dev = Process::spawn(command(&weft).args(["dev", "--dir", "data", "--port", &port.to_string()]))?;
+    let dev_log = outside.join("dev.log");
+    let arguments = ["dev", "--dir", "data", "--port", &port.to_string()];
+    let mut dev = Process::spawn(command(&weft).args(arguments).stderr(File::create(&dev_log)?))?;
     wait_until("weft dev did not become ready", || {
         if let Some(status) = dev.0.try_wait()? {
-            bail!("weft dev exited with {status}");
+            bail!("weft dev exited with {status}:\n{}", fs::read_to_string(&dev_log)?);
         }
         Ok(command(&weft).args(["topic", "list"]).output()?.status.success())
     })?;

@@ -80,7 +80,11 @@ enum Command {
         tag: String,
     },
     /// Install the last commit with `cargo install --git`, run it, and build a separate project against its Rust SDK.
-    InstallCheck,
+    InstallCheck {
+        /// The Cargo profile.
+        #[arg(long, default_value = "release")]
+        profile: String,
+    },
     /// Record a released commit in compat/releases, for the compatibility gate.
     AddRelease {
         /// The commit or its tag.
@@ -107,7 +111,7 @@ fn main() -> Result<ExitCode> {
         Command::Release => release::release(),
         Command::Pgo => release::record_profile(),
         Command::Image { tag } => release::image(&tag).map(drop),
-        Command::InstallCheck => install::check(),
+        Command::InstallCheck { profile } => install::check(&profile),
         Command::AddRelease { commit } => compat::add_release(&commit),
         Command::Hooks => tasks::hooks(),
         Command::Step(step) => step.run(),

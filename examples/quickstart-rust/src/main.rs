@@ -1,6 +1,6 @@
 //! Publishes ten orders and handles them as a member of a consumer group.
 //!
-//! Start a node with `cargo run --release -- dev`, then run `cargo run -p quickstart` as often as you like.
+//! Start a node with `weft dev`, then run `cargo run -p quickstart` as often as you like.
 
 use anyhow::Result;
 use weft_sdk::{Client, ErrorCode, event};

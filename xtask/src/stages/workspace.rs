@@ -98,3 +98,35 @@ fn parse(package: &Value) -> Option<Package> {
         has_doc_tests: package["targets"].as_array()?.iter().any(|target| target["doctest"] == true),
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stages::build::FEATURES_PACKAGE;
+
+    fn manifest() -> Result<toml::Table> {
+        Ok(std::fs::read_to_string(root().join("Cargo.toml"))?.parse()?)
+    }
+
+    #[test]
+    fn plain_cargo_commands_select_exactly_the_product() -> Result<()> {
+        let workspace = Workspace::load()?;
+        let mut selected = BTreeSet::new();
+        for directory in manifest()?["workspace"]["default-members"].as_array().context("not a list")? {
+            selected.insert(workspace.find(directory.as_str().context("not a path")?)?.name.as_str());
+        }
+        let mut expected = workspace.dependencies("weft-cli");
+        expected.extend([FEATURES_PACKAGE, "base2histogram"]);
+        assert_eq!(selected, expected);
+        Ok(())
+    }
+
+    #[test]
+    fn the_quick_profile_resets_every_hot_crate() -> Result<()> {
+        let manifest = manifest()?;
+        let crates =
+            |profile: &str| manifest["profile"][profile]["package"].as_table().map(|it| Vec::from_iter(it.keys()));
+        assert_eq!(crates("quick"), crates("release"));
+        Ok(())
+    }
+}

@@ -1,6 +1,6 @@
 //! A push handler: Weft calls it with each order, so it does not have to fetch them.
 //!
-//! Start a node with `cargo run --release -- dev`, then run `cargo run -p quickstart --bin handler`. Publish orders
+//! Start a node with `weft dev`, then run `cargo run -p quickstart --bin handler`. Publish orders
 //! from another terminal with `cargo run -p quickstart`.
 
 use std::time::Duration;
