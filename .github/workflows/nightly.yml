@@ -23,7 +23,7 @@ jobs:
         include:
           # The first job runs every stage that no other job selects, so a new stage cannot be left out.
           - name: artifacts
-            stages: --exclude sim e2e sdk system previous kubernetes
+            stages: --exclude sim e2e sdk system
           - name: simulation
             stages: --only sim
           - name: end-to-end
@@ -52,8 +52,14 @@ jobs:
         with:
           go-version: stable
           cache: false
+      - if: matrix.name == 'system'
+        uses: actions/cache@v4
+        with:
+          path: ~/.cache/weft-proof/releases
+          key: releases-${{ hashFiles('compat/releases/*/commit.txt') }}
+          restore-keys: releases-
       - name: Run the proof, with seeds that no earlier run has used
-        run: cargo xtask proof --first-seed "$((GITHUB_RUN_NUMBER * 100000))" --seed-minutes 120 ${{ matrix.stages }}
+        run: cargo xtask proof --all --first-seed "$((GITHUB_RUN_NUMBER * 100000))" --seed-minutes 120 ${{ matrix.stages }}
       - if: failure()
         uses: actions/upload-artifact@v4
         with:

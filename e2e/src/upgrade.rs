@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use weft_common::{FEATURE_LEVEL, Feature};
 use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS, weft};
 use weft_sdk::{Ack, Client, ErrorCode, Group, GroupSettings};
 
@@ -16,8 +17,6 @@ use crate::python::Python;
 use crate::report::Report;
 use crate::{drain, harness, python_harness, steady_load};
 
-/// The newest feature level. `check_rejected` uses a feature of each level.
-const LEVEL: u32 = 4;
 /// Part of both errors of a node that is too old for its cluster: the registry's rejection, and the one it exits with if it reads
 /// the cluster's feature level first.
 const TOO_OLD: &str = "a newer version";
@@ -33,7 +32,7 @@ const ACK_DEADLINE_MS: u32 = 600_000;
 /// The command-line arguments of the check.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// The `weft` binary of a release. `cargo xtask e2e upgrade` builds those in compat/releases.
+    /// The `weft` binary of a release. `cargo xtask e2e upgrade` builds the last one.
     #[arg(long, value_name = "FILE")]
     previous: PathBuf,
     #[command(flatten)]
@@ -72,8 +71,8 @@ async fn check(
     let nodes = cluster.addresses();
     let client = Client::connect(nodes.clone()).await.context("connect")?;
     let level = client.cluster().status().await?.feature_level;
-    let is_new = level < LEVEL;
-    report.figure("brings_level", is_new.then_some(LEVEL));
+    let is_new = level < FEATURE_LEVEL;
+    report.figure("brings_level", is_new.then_some(FEATURE_LEVEL));
     let load = Load::start(&nodes).await?;
     load.wait_for_progress().await?;
     client.topics().create(DEADLINE_TOPIC, 1).await?;
@@ -84,8 +83,8 @@ async fn check(
     load.wait_for_progress().await?;
     create_group(&client, "by-this-version").await?;
     check_ack_deadlines(&client).await.context("after the upgrade")?;
-    if is_new {
-        check_rejected(&client, level).await?;
+    check_rejected(&client, level).await?;
+    if level < Feature::CallIsolation.level() {
         let set = set_drain_timeout(&nodes[0]);
         let is_rejected = set.as_ref().is_err_and(|error| format!("{error:#}").contains("feature level"));
         ensure!(is_rejected, "a drain timeout must be rejected before the upgrade is finalized: {set:?}");

@@ -70,6 +70,15 @@ pub(crate) fn target_directory() -> PathBuf {
     }
 }
 
+/// Creates and returns the directory for files that outlive `cargo clean`, and that all checkouts share.
+pub(crate) fn cache_directory() -> Result<PathBuf> {
+    let configured = std::env::var_os("XDG_CACHE_HOME").filter(|directory| !directory.is_empty()).map(PathBuf::from);
+    let cache = configured.or_else(|| Some(std::env::home_dir()?.join(".cache")));
+    let directory = cache.context("there is no cache directory; set XDG_CACHE_HOME")?.join("weft-proof");
+    std::fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
+    Ok(directory)
+}
+
 /// The path of an executable that was built with the dev profile.
 pub(crate) fn dev_binary(name: &str) -> PathBuf {
     target_directory().join("debug").join(name)

@@ -40,7 +40,7 @@ enum Command {
         #[arg(value_name = "FILTER", trailing_var_arg = true, allow_hyphen_values = true)]
         rest: Vec<String>,
     },
-    /// Run the long checks that have not passed on the current code: all simulations, end-to-end checks, upgrades and artifacts.
+    /// Run the long checks that have not passed for the release candidate: simulations, end-to-end checks, upgrades and artifacts.
     Proof(stages::proof::ProofArgs),
     /// Check the repository's rules: dependencies, licences, file layout and links in the manual.
     #[command(alias = "walls")]

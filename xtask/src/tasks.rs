@@ -2,7 +2,6 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -24,30 +23,29 @@ pub(crate) fn e2e(rest: &[String]) -> Result<()> {
     e2e_with_inputs(rest)
 }
 
-/// Runs one end-to-end check, after building the container image or the released binaries if it needs them.
+/// Runs one end-to-end check, after building the container image or the last release if it needs one.
 pub(crate) fn e2e_with_inputs(rest: &[String]) -> Result<()> {
-    let check = || {
-        let mut command = Command::new(dev_binary("weft-e2e"));
-        command.args(rest).current_dir(root());
-        command
-    };
     match rest.first().context("specify a check")?.as_str() {
         // Without podman, the check itself reports what is missing.
         "containers" if release::is_installed("podman") => drop(release::image("weft:latest")?),
         "upgrade" if !rest.iter().any(|argument| argument.starts_with("--previous")) => {
-            return upgrade_from_each(&release::previous_all()?, check);
+            return upgrade(release::released_commits()?.len(), &rest[1..]);
         }
         _ => {}
     }
-    exec(&mut check())
+    exec(Command::new(dev_binary("weft-e2e")).args(rest))
 }
 
-fn upgrade_from_each(releases: &[PathBuf], check: impl Fn() -> Command) -> Result<()> {
-    let (latest, earlier) = releases.split_last().context("there is no release to upgrade from")?;
-    for release in earlier {
-        run(check().arg("--previous").arg(release))?;
-    }
-    exec(check().arg("--previous").arg(latest))
+/// Checks the rolling upgrade from the release with this number in `compat/releases`.
+pub(crate) fn upgrade(number: usize, rest: &[String]) -> Result<()> {
+    let commits = release::released_commits()?;
+    let commit = commits.get(number.wrapping_sub(1)).with_context(|| format!("there is no release {number}"))?;
+    exec(
+        Command::new(dev_binary("weft-e2e"))
+            .args(["upgrade", "--previous"])
+            .arg(release::binary_of(commit)?)
+            .args(rest),
+    )
 }
 
 /// Runs `weft-bench` on a release build, or on the binary that `WEFT_BIN` names. `check` uses the dev build.
@@ -61,7 +59,7 @@ pub(crate) fn bench(rest: &[String]) -> Result<()> {
 }
 
 /// Builds `weft-bench`, and optionally `weft`, with the release profile. The whole workspace would take many minutes longer.
-pub(crate) fn build_optimised(with_weft: bool) -> Result<()> {
+fn build_optimised(with_weft: bool) -> Result<()> {
     let mut build = vec!["build", "--release", "--bins", "--package", "weft-bench"];
     if with_weft {
         build.extend(["--package", "weft-cli"]);

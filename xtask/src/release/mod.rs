@@ -19,7 +19,7 @@ use sha2::{Digest, Sha256};
 pub(crate) use deb::verify as verify_package;
 pub(crate) use image::{build as image, build_twice as image_twice, is_installed};
 pub(crate) use pgo::record as record_profile;
-pub(crate) use previous::{binary_of, previous_all, with_checkout};
+pub(crate) use previous::{binary_of, released_commits, with_checkout};
 
 use crate::commands::{output, root, target_directory};
 

@@ -1,17 +1,14 @@
-//! The binaries of the releases in `compat/releases`, each built once from its own commit.
+//! The binaries of the releases in `compat/releases`, each built once from its own commit and then cached.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::commands::{cargo_command, output, root, run, target_directory};
+use crate::commands::{cache_directory, cargo_command, output, root, run, target_directory};
 
-/// Returns the `weft` binary of every release, oldest first. Those that are not in the target directory yet are built.
-///
-/// # Errors
-/// Git lacks a commit, as in a shallow clone, or a build fails.
-pub(crate) fn previous_all() -> Result<Vec<PathBuf>> {
+/// Returns the commit of every release, oldest first.
+pub(crate) fn released_commits() -> Result<Vec<String>> {
     let mut releases = Vec::new();
     for entry in fs::read_dir(root().join("compat/releases")).context("list compat/releases")? {
         let entry = entry?;
@@ -20,24 +17,22 @@ pub(crate) fn previous_all() -> Result<Vec<PathBuf>> {
     }
     ensure!(!releases.is_empty(), "compat/releases is empty");
     releases.sort();
-    let binaries = releases.iter().map(|(_, commit)| binary_of(commit.trim())).collect::<Result<_>>()?;
-    // The releases share their dependencies until all are built.
-    let objects = target_directory().join("previous/target");
-    if objects.exists() {
-        fs::remove_dir_all(&objects).with_context(|| format!("remove {}", objects.display()))?;
-    }
-    Ok(binaries)
+    Ok(releases.into_iter().map(|(_, commit)| commit.trim().to_owned()).collect())
 }
 
 /// Returns the `weft` binary of a commit, given by its full hash.
+///
+/// # Errors
+/// Git lacks the commit, as in a shallow clone, or the build fails.
 pub(crate) fn binary_of(commit: &str) -> Result<PathBuf> {
-    let directory = target_directory().join("previous");
-    let weft = directory.join(format!("weft-{commit}"));
+    let directory = cache_directory()?.join("releases");
+    let weft = directory.join(format!("weft-{commit}-{}", std::env::consts::ARCH));
     if weft.exists() {
         return Ok(weft);
     }
     println!("building weft {commit}");
-    let objects = directory.join("target");
+    // The releases share their compiled dependencies.
+    let objects = target_directory().join("previous/target");
     with_checkout(commit, |source| {
         let mut cargo = cargo_command(&["build", "--quiet", "--locked", "--bin", "weft"]);
         cargo.current_dir(source).env("CARGO_TARGET_DIR", &objects);
@@ -45,7 +40,12 @@ pub(crate) fn binary_of(commit: &str) -> Result<PathBuf> {
         cargo.env("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1");
         run(cargo.env("CARGO_PROFILE_DEV_DEBUG", "false").env("CARGO_INCREMENTAL", "0"))
     })?;
-    fs::rename(objects.join("debug/weft"), &weft).context("keep the binary")?;
+
+    // The cache can be on another file system, and an interrupted copy must not look like a binary.
+    let partial = weft.with_extension("partial");
+    fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
+    fs::copy(objects.join("debug/weft"), &partial).context("copy the binary to the cache")?;
+    fs::rename(&partial, &weft).context("keep the binary")?;
     Ok(weft)
 }
 

@@ -11,6 +11,8 @@ pub(super) struct Check {
     pub(super) load: Load,
     /// The files and directories outside all crates that the check reads.
     pub(super) reads: &'static [&'static str],
+    /// The product's files that the check covers, besides the areas that list it.
+    pub(super) covers: &'static [&'static str],
     /// Values of `--break`, each with a part of the failure message that it must cause.
     pub(super) faults: &'static [(&'static str, &'static str)],
 }
@@ -18,11 +20,15 @@ pub(super) struct Check {
 impl Check {
     /// A check whose module is named after its subcommand.
     const fn new(args: &'static str, load: Load, faults: &'static [(&'static str, &'static str)]) -> Check {
-        Check { args, module: args, load, reads: &[], faults }
+        Check { args, module: args, load, reads: &[], covers: &[], faults }
     }
 
     const fn in_module(self, module: &'static str) -> Check {
         Check { module, ..self }
+    }
+
+    const fn covering(self, covers: &'static [&'static str]) -> Check {
+        Check { covers, ..self }
     }
 
     const fn reading(self, reads: &'static [&'static str]) -> Check {
@@ -171,11 +177,30 @@ pub(super) const CHECKS: [Check; 28] = [
 
 /// The checks that need third-party suites, the container image or released binaries.
 pub(super) const LONG_CHECKS: [Check; 4] = [
-    Check::new("interop", Exclusive, &[("unregistered", "interop one hop")]),
-    Check::new("kubernetes", Exclusive, &[("volumes", "volume: ")]).reading(&["deploy"]),
-    Check::new("containers", Exclusive, &[("abrupt", CALLS_FAILED)]).reading(&["deploy"]),
-    Check::new("upgrade", Exclusive, &[("abrupt", CALLS_FAILED)]).reading(&["compat/releases"]),
+    Check::new("interop", Exclusive, &[("unregistered", "interop one hop")]).covering(&[
+        "node/frontends/grpc",
+        "node/listener",
+        "node/mesh/src/http2",
+        "node/net",
+    ]),
+    Check::new("kubernetes", Exclusive, &[("volumes", "volume: ")])
+        .reading(&["deploy"])
+        .covering(&["node/src", "cli/node"]),
+    Check::new("containers", Exclusive, &[("abrupt", CALLS_FAILED)]).reading(&["deploy"]).covering(&["cli/node"]),
+    UPGRADE,
 ];
+
+/// The rolling upgrade from the last release.
+pub(super) const UPGRADE: Check =
+    Check::new("upgrade", Exclusive, &[("abrupt", CALLS_FAILED)]).reading(&["compat/releases"]).covering(&[
+        "proto/proto",
+        "proto/common",
+        "cluster/registry",
+        "node/link",
+        "node/raft",
+        "node/replicas",
+        "node/storage",
+    ]);
 
 /// Kafka applications, each through a node kill.
 pub(super) const KAFKA_APPLICATIONS: [Check; 6] = [
@@ -190,7 +215,8 @@ pub(super) const KAFKA_APPLICATIONS: [Check; 6] = [
 ];
 
 /// Exactly-once processing with acks that publish.
-pub(super) const PIPELINE: Check = Check::new("pipeline", Heavy, &[("separate", "the ledger's total is ")]);
+pub(super) const PIPELINE: Check = Check::new("pipeline", Heavy, &[("separate", "the ledger's total is ")])
+    .covering(&["cluster/events", "node/broker", "node/shard"]);
 
 /// The comparison with Apache Kafka.
 pub(super) const KAFKA_DIFFERENTIAL: Check =
@@ -202,7 +228,8 @@ pub(super) const KAFKA_DIFFERENTIAL: Check =
 pub(super) const LIMITS: Check =
     Check::new("limits --only roles", Exclusive, &[("early", "after the restore, n1 reports 0")])
         .in_module("limits")
-        .reading(&["docs/reference/limits.md"]);
+        .reading(&["docs/reference/limits.md"])
+        .covering(&["cluster/registry", "node/registry"]);
 
 /// The other families of `weft-e2e limits`, separated by spaces.
 pub(super) const LIMIT_FAMILIES: &str = "tokens schemas schedules services slots handlers groups cursors topics partitions instances \

@@ -6,6 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use sha2::{Digest, Sha256};
 
+use super::areas::AreaCheck;
 use super::stage::Stage;
 use super::workspace::Workspace;
 use crate::commands::{output, root, target_directory};
@@ -19,6 +20,8 @@ const BUILD_SETTINGS: [&str; 5] = ["Cargo.toml", "Cargo.lock", ".cargo", ".ci/ru
 pub(super) struct Inputs {
     /// These packages, all workspace packages that they link, the build settings and the compiler.
     pub(super) packages: &'static [&'static str],
+    /// If set, the candidate's commit stands for those files of `packages` whose area does not list this check.
+    pub(super) area: Option<AreaCheck>,
     pub(super) paths: Vec<String>,
     /// Exceptions to `packages` and `paths`.
     pub(super) excluded: Vec<String>,
@@ -30,12 +33,18 @@ impl Inputs {
     pub(super) fn new(packages: &'static [&'static str], paths: &[&str]) -> Inputs {
         Inputs { packages, paths: paths.iter().map(|path| (*path).to_owned()).collect(), ..Inputs::default() }
     }
+
+    pub(super) fn in_areas_of(self, check: AreaCheck) -> Inputs {
+        Inputs { area: Some(check), ..self }
+    }
 }
 
 /// The state of the working tree at one moment.
 pub(super) struct TreeSnapshot {
     /// The SHA-256 of every file that Git does not ignore.
     pub(super) files: BTreeMap<String, String>,
+    /// The hash of the last commit.
+    pub(super) commit: String,
     /// The files that differ from the last commit.
     pub(super) uncommitted: BTreeSet<String>,
     /// The compiler's version and host, and the environment variables that change what is built or tested.
@@ -58,18 +67,20 @@ impl TreeSnapshot {
         let variables: BTreeMap<_, _> =
             std::env::vars_os().filter(|(name, _)| affects_result(&name.to_string_lossy())).collect();
         let environment = format!("{}{variables:?}", output("rustc", &["--version", "--verbose"])?);
-        Ok(TreeSnapshot { files, uncommitted, environment })
+        let commit = output("git", &["rev-parse", "HEAD"])?.trim().to_owned();
+        Ok(TreeSnapshot { files, commit, uncommitted, environment })
     }
 
     /// Returns the hash of a stage's command and inputs, or `None` if the stage declares no inputs.
-    pub(super) fn hash(&self, workspace: &Workspace, stage: &Stage) -> Option<String> {
+    pub(super) fn hash(&self, workspace: &Workspace, stage: &Stage, candidate: &str) -> Option<String> {
         let inputs = stage.inputs.as_ref()?;
         let linked: BTreeSet<&str> = inputs.packages.iter().flat_map(|name| workspace.dependencies(name)).collect();
         let is_input = |file: &str| {
             let is_below = |path: &str| Path::new(file).starts_with(path);
+            let is_linked = workspace.owner(file).is_some_and(|package| linked.contains(package.name.as_str()));
             let is_included = inputs.paths.iter().any(|path| is_below(path))
                 || (!linked.is_empty() && BUILD_SETTINGS.into_iter().any(is_below))
-                || workspace.owner(file).is_some_and(|package| linked.contains(package.name.as_str()));
+                || (is_linked && inputs.area.as_ref().is_none_or(|check| check.covers(file)));
             is_included && !inputs.excluded.iter().any(|path| is_below(path))
         };
 
@@ -78,6 +89,9 @@ impl TreeSnapshot {
         // Variables name binaries by their absolute paths, which differ between checkouts.
         let variables = format!("{variables:?}").replace(&*target_directory().to_string_lossy(), "target");
         hasher.update(format!("{name:?} {args:?} {variables} {expected_failure:?} {:?}\n", self.environment));
+        if inputs.area.is_some() {
+            hasher.update(candidate);
+        }
         for (file, digest) in self.files.iter().filter(|(file, _)| is_input(file)) {
             let is_uncommitted = inputs.uses_commit && self.uncommitted.contains(file);
             hasher.update(format!("{file:?} {digest} {is_uncommitted}\n"));

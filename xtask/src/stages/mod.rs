@@ -34,7 +34,7 @@ use self::changed::Scope;
 use self::scheduler::Limits;
 use self::stage::Stage;
 pub(crate) use self::step::Step;
-use self::summary::{Outcome, Summary};
+use self::summary::{StageResult, Summary};
 use self::workspace::Workspace;
 use crate::commands::target_directory;
 
@@ -106,7 +106,7 @@ fn execute(
     stages: &[Stage],
     args: &RunArgs,
     time: Option<Duration>,
-    on_exit: impl FnMut(&Stage, &Outcome) -> Result<()>,
+    on_exit: impl FnMut(&Stage, &StageResult) -> Result<()>,
 ) -> Result<Summary> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let capacity = (!args.serial).then(|| scheduler::capacity(cores));

@@ -55,7 +55,7 @@ pub(super) fn run(
     stages: &[Stage],
     limits: Limits,
     log_directory: &Path,
-    mut on_exit: impl FnMut(&Stage, &Outcome) -> Result<()>,
+    mut on_exit: impl FnMut(&Stage, &StageResult) -> Result<()>,
 ) -> Result<Summary> {
     let started = Instant::now();
     std::fs::create_dir_all(log_directory).with_context(|| format!("create {}", log_directory.display()))?;
@@ -98,7 +98,7 @@ pub(super) fn run(
         for mut stage in std::mem::take(&mut running) {
             match stage.poll()? {
                 Some(result) => {
-                    on_exit(stage.stage, &result.outcome)?;
+                    on_exit(stage.stage, &result)?;
                     summary.record(result);
                     last_output = Instant::now();
                 }

@@ -12,8 +12,6 @@ use crate::{release, tasks};
 #[derive(clap::Subcommand)]
 pub(crate) enum Step {
     BuildBinaries,
-    /// Builds `weft` and `weft-bench` with the release profile.
-    BuildOptimised,
     BuildTests {
         packages: Vec<String>,
     },
@@ -50,7 +48,7 @@ pub(crate) enum Step {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         rest: Vec<String>,
     },
-    /// Runs an end-to-end check that needs the container image or the released binaries.
+    /// Runs an end-to-end check that needs the container image or the last release.
     E2e {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         rest: Vec<String>,
@@ -58,14 +56,16 @@ pub(crate) enum Step {
     Book,
     Package,
     ImageTwice,
-    PreviousReleases,
+    /// Checks the rolling upgrade from a release.
+    Upgrade {
+        release: usize,
+    },
 }
 
 impl Step {
     pub(crate) fn run(self) -> Result<()> {
         match self {
             Step::BuildBinaries => build::binaries(),
-            Step::BuildOptimised => tasks::build_optimised(true),
             Step::BuildTests { packages } => build::tests_for_stages(&packages),
             Step::Lint => TestBuild::saved()?.lint(),
             Step::Features => features::check(),
@@ -83,7 +83,7 @@ impl Step {
             Step::Book => linters::book(),
             Step::Package => linters::package(),
             Step::ImageTwice => release::image_twice(),
-            Step::PreviousReleases => release::previous_all().map(drop),
+            Step::Upgrade { release } => tasks::upgrade(release, &[]),
         }
     }
 }

@@ -15,6 +15,8 @@ pub(super) struct ModuleGraph {
     directory: &'static str,
     /// The names that follow `crate::` or `super::` in each module. Those that are not modules are harmless.
     references: BTreeMap<String, BTreeSet<String>>,
+    /// The file names of the Python and JavaScript programs that each module names.
+    scripts: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl ModuleGraph {
@@ -30,12 +32,19 @@ impl ModuleGraph {
 
     fn of<'a>(directory: &'static str, sources: impl IntoIterator<Item = (&'a str, String)>) -> ModuleGraph {
         let mut references = BTreeMap::<String, BTreeSet<String>>::new();
+        let mut scripts = BTreeMap::<String, BTreeSet<String>>::new();
         for (path, text) in sources {
             let module = path[directory.len() + 1..].split(['/', '.']).next().unwrap_or_default();
             references.entry(module.to_owned()).or_default().extend(referenced_names(&text));
+            let names = text.split(['"', '/']).filter(|name| name.ends_with(".py") || name.ends_with(".js"));
+            scripts.entry(module.to_owned()).or_default().extend(names.map(str::to_owned));
         }
         references.remove(CRATE_ROOT);
-        ModuleGraph { directory, references }
+        ModuleGraph { directory, references, scripts }
+    }
+
+    pub(super) fn scripts_of(&self, module: &str) -> impl Iterator<Item = &String> {
+        self.scripts.get(module).into_iter().flatten()
     }
 
     /// Returns the paths of those `candidates` that `module` does not use, even indirectly.
@@ -49,10 +58,13 @@ impl ModuleGraph {
             }
         }
         let unused = candidates.into_iter().filter(|candidate| !used.contains(candidate));
-        unused
-            .flat_map(|name| [format!("{}/{name}", self.directory), format!("{}/{name}.rs", self.directory)])
-            .collect()
+        unused.flat_map(|name| module_paths(self.directory, name)).collect()
     }
+}
+
+/// Returns the directory and the file that a module can have.
+pub(super) fn module_paths(directory: &str, module: &str) -> [String; 2] {
+    [format!("{directory}/{module}"), format!("{directory}/{module}.rs")]
 }
 
 /// Returns the name after each `crate::` and `super::`, and all names of a `use` list that follows one.

@@ -1,99 +1,138 @@
-//! The record of the stages that have passed.
+//! The release candidate, and the results of all stages that have run.
 //!
-//! A stage that passes leaves an empty file, named after the hash of its inputs, in the user's cache directory. The record
-//! therefore survives `cargo clean`, and holds for every branch and checkout with the same inputs. A failure writes its
-//! reason to that file.
+//! The record is a text file in the user's cache directory, so it survives `cargo clean`, and holds for every checkout. Lines are
+//! only appended. A line is `candidate COMMIT` or `HASH passed|failed SECONDS COMMIT STAGE`, where the hash covers the stage's inputs.
 
-use std::fs;
+use std::fmt;
+use std::fs::{self, OpenOptions};
+use std::io::Write;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::stages::inputs::TreeSnapshot;
-use crate::stages::stage::Stage;
-use crate::stages::summary::Outcome;
-use crate::stages::workspace::Workspace;
-
 const HASH_DIGITS: usize = 64;
+/// The duration that is assumed for a stage that has never passed.
+const SECONDS_DEFAULT: u64 = 60;
 
-pub(super) fn cache_directory() -> Result<PathBuf> {
-    let configured = std::env::var_os("XDG_CACHE_HOME").filter(|directory| !directory.is_empty()).map(PathBuf::from);
-    let cache = configured.or_else(|| Some(std::env::home_dir()?.join(".cache")));
-    Ok(cache.context("there is no directory for the record of passed stages; set XDG_CACHE_HOME")?.join("weft-proof"))
+/// One run of a stage.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct StageRun {
+    pub(super) hash: String,
+    pub(super) passed: bool,
+    pub(super) seconds: u64,
+    pub(super) commit: String,
+    pub(super) stage: String,
 }
 
-/// The stages that have passed, by the hash of their inputs.
-pub(super) struct PassRecord {
-    workspace: Workspace,
-    directory: PathBuf,
+impl StageRun {
+    fn parse(line: &str) -> Option<StageRun> {
+        let mut words = line.split_whitespace();
+        let hash = words.next().filter(|hash| hash.len() == HASH_DIGITS && is_hexadecimal(hash))?.to_owned();
+        let passed = words.next().filter(|result| ["passed", "failed"].contains(result))? == "passed";
+        let seconds = words.next()?.parse().ok()?;
+        let commit = words.next()?.to_owned();
+        let stage = Vec::from_iter(words).join(" ");
+        (!stage.is_empty()).then_some(StageRun { hash, passed, seconds, commit, stage })
+    }
 }
 
-impl PassRecord {
-    pub(super) fn open(workspace: Workspace, directory: PathBuf) -> Result<PassRecord> {
-        fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
-        Ok(PassRecord { workspace, directory })
+impl fmt::Display for StageRun {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let StageRun { hash, passed, seconds, commit, stage } = self;
+        write!(formatter, "{hash} {} {seconds} {commit} {stage}", if *passed { "passed" } else { "failed" })
+    }
+}
+
+/// The contents of the record's file.
+pub(super) struct ProofRecord {
+    file: PathBuf,
+    candidate: Option<String>,
+    /// Oldest first.
+    runs: Vec<StageRun>,
+}
+
+impl ProofRecord {
+    pub(super) fn open(file: PathBuf) -> Result<ProofRecord> {
+        let text = if file.exists() { fs::read_to_string(&file)? } else { String::new() };
+        let (candidate, runs) = parse(&text).with_context(|| format!("read {}", file.display()))?;
+        Ok(ProofRecord { file, candidate, runs })
     }
 
-    fn file(&self, tree: &TreeSnapshot, stage: &Stage) -> Option<PathBuf> {
-        Some(self.directory.join(tree.hash(&self.workspace, stage)?))
+    pub(super) fn candidate(&self) -> Option<&str> {
+        self.candidate.as_deref()
     }
 
-    pub(super) fn has_passed(&self, tree: &TreeSnapshot, stage: &Stage) -> bool {
-        self.file(tree, stage).and_then(|file| fs::read(file).ok()).is_some_and(|failure| failure.is_empty())
+    pub(super) fn freeze(&mut self, commit: &str) -> Result<()> {
+        self.append(&format!("candidate {commit}\n"))?;
+        self.candidate = Some(commit.to_owned());
+        Ok(())
     }
 
-    /// Records a pass or a failure, in place of any earlier result.
-    pub(super) fn update(
-        &self,
-        stage: &Stage,
-        outcome: &Outcome,
-        at_start: &TreeSnapshot,
-        now: &TreeSnapshot,
-    ) -> Result<()> {
-        // If an input changed during the run, the stage may have seen either version.
-        let Some(file) = self.file(at_start, stage).filter(|file| Some(file) == self.file(now, stage).as_ref()) else {
-            return Ok(());
+    pub(super) fn add(&mut self, run: StageRun) -> Result<()> {
+        self.append(&format!("{run}\n"))?;
+        self.runs.push(run);
+        Ok(())
+    }
+
+    /// Returns the last run with these inputs, if it passed.
+    pub(super) fn pass(&self, hash: &str) -> Option<&StageRun> {
+        self.runs.iter().rfind(|run| run.hash == hash).filter(|run| run.passed)
+    }
+
+    /// Estimates how many seconds of running a stage it takes to find a failure. Returns 0 if its last run failed.
+    pub(super) fn seconds_per_failure(&self, stage: &str) -> u64 {
+        let runs: Vec<&StageRun> = self.runs.iter().filter(|run| run.stage == stage).collect();
+        let seconds = match runs.last() {
+            Some(last) if !last.passed => return 0,
+            Some(last) => last.seconds.max(1),
+            None => SECONDS_DEFAULT,
         };
-        match outcome {
-            Outcome::Passed => fs::write(&file, ""),
-            Outcome::Failed(reason) => fs::write(&file, format!("{reason}\n")),
-            _ => Ok(()),
-        }
-        .with_context(|| format!("update {}", file.display()))
+        // Laplace's rule of succession: a stage without a history fails every second time.
+        let failures = runs.iter().filter(|run| !run.passed).count() as u64;
+        seconds.saturating_mul(runs.len() as u64 + 2) / (failures + 1)
     }
 
-    /// Returns one line for each stage that has passed on the code in `tree`: the hash of its inputs, and its name.
-    pub(super) fn export(&self, tree: &TreeSnapshot, stages: &[Stage]) -> String {
-        let passed = stages.iter().filter(|stage| self.has_passed(tree, stage));
-        passed.filter_map(|stage| Some(format!("{}  {}\n", tree.hash(&self.workspace, stage)?, stage.name))).collect()
+    /// Returns the candidate, and the passes with these hashes.
+    pub(super) fn export(&self, hashes: impl IntoIterator<Item = String>) -> String {
+        let candidate = self.candidate.iter().map(|commit| format!("candidate {commit}\n"));
+        candidate.chain(hashes.into_iter().filter_map(|hash| Some(format!("{}\n", self.pass(&hash)?)))).collect()
     }
 
-    /// Records the passes in the output of [`Self::export`], except for stages that failed here. Records nothing if a line is invalid.
-    pub(super) fn import(&self, text: &str) -> Result<()> {
-        let mut hashes = Vec::new();
-        for (line, number) in text.trim_start_matches('\u{feff}').lines().zip(1..) {
-            let Some(hash) = line.split_whitespace().next() else { continue };
-            let is_hash = hash.len() == HASH_DIGITS && hash.bytes().all(|digit| digit.is_ascii_hexdigit());
-            ensure!(is_hash, "line {number} does not start with a SHA-256 hash; create the file with --export");
-            hashes.push(hash.to_ascii_lowercase());
-        }
-        for file in hashes.into_iter().map(|hash| self.directory.join(hash)).filter(|file| !file.exists()) {
-            fs::write(&file, "").with_context(|| format!("create {}", file.display()))?;
+    /// Adopts the output of [`Self::export`], except for stages that have run here. Changes nothing if a line is invalid.
+    pub(super) fn import(&mut self, text: &str) -> Result<()> {
+        let (candidate, runs) = parse(text)?;
+        self.freeze(&candidate.context("the file names no candidate; create it with --export")?)?;
+        for run in runs {
+            if self.runs.iter().all(|local| local.hash != run.hash) {
+                self.add(run)?;
+            }
         }
         Ok(())
     }
 
-    /// Lists the stages that have not passed on the code in `tree`.
-    pub(super) fn report(&self, tree: &TreeSnapshot, stages: &[Stage]) -> String {
-        let checks = stages.iter().filter(|stage| stage.inputs.is_some());
-        let total = checks.clone().count();
-        let open: Vec<String> =
-            checks.filter(|stage| !self.has_passed(tree, stage)).map(|stage| format!("  {}\n", stage.name)).collect();
-        match open.len() {
-            0 => format!("\nall {total} stages of proof have passed on the current code\n"),
-            count => {
-                format!("\n{count} of {total} stages of proof have not passed on the current code:\n{}", open.concat())
+    fn append(&self, line: &str) -> Result<()> {
+        let file = OpenOptions::new().create(true).append(true).open(&self.file);
+        file.and_then(|mut file| file.write_all(line.as_bytes()))
+            .with_context(|| format!("write {}", self.file.display()))
+    }
+}
+
+fn parse(text: &str) -> Result<(Option<String>, Vec<StageRun>)> {
+    let mut candidate = None;
+    let mut runs = Vec::new();
+    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+    for (line, number) in text.split(['\r', '\n']).map(str::trim).zip(1..).filter(|(line, _)| !line.is_empty()) {
+        match line.strip_prefix("candidate ") {
+            Some(commit) => {
+                ensure!(is_hexadecimal(commit), "line {number} does not name a commit");
+                candidate = Some(commit.to_owned());
             }
+            None => runs.push(StageRun::parse(line).with_context(|| format!("line {number} is not a stage's result"))?),
         }
     }
+    Ok((candidate, runs))
+}
+
+fn is_hexadecimal(text: &str) -> bool {
+    text.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
