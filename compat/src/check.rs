@@ -5,11 +5,13 @@ use std::path::Path;
 
 use anyhow::{Result, anyhow, ensure};
 
-use crate::facts::{Facts, require_all};
+use crate::facts::{Facts, json_fields, require_all};
 use crate::node::{Node, Sandbox};
 use crate::release::{self, Release, repository};
 use crate::scenario::{self, Scenario};
-use crate::{block_on, configuration, descriptors, endpoints, flags, kafka, large_frames, observe, peer, sdk_programs};
+use crate::{
+    block_on, configuration, descriptors, endpoints, flags, kafka, large_frames, observe, peer, sdk_programs, upgraded,
+};
 
 /// The name and the result of each part of the check.
 type Results = Vec<(&'static str, Result<()>)>;
@@ -23,7 +25,7 @@ pub(crate) fn run(binary: &Path) -> Result<bool> {
     let mut passed = 0;
     std::thread::scope(|scope| {
         // The parts mostly wait for nodes, so they run concurrently.
-        let groups = [check_interfaces, check_stored_data, check_running_node];
+        let groups = [check_interfaces, check_stored_data, check_before_finalizing, check_after_finalizing];
         let threads: Vec<_> = releases
             .iter()
             .flat_map(|release| groups.map(|group| (release.0, scope.spawn(move || group(binary, *release)))))
@@ -97,17 +99,42 @@ fn expected_after_restore(release: Release) -> Result<Facts> {
     Ok(expected)
 }
 
-fn check_running_node(binary: &Path, release: Release) -> Result<Results> {
-    let scenario = Scenario::parse(&release.read(release::SCENARIO)?, release)?;
+fn run_sdk_program(node: &Node, release: Release) -> Result<()> {
+    block_on(async { sdk_programs::run(release.0, &node.client_address).await.map_err(|error| anyhow!("{error}")) })
+}
+
+/// Runs the release's recorded commands, and then those that were found to work on it later.
+fn run_commands(node: &Node, release: Release) -> Result<()> {
+    let recorded = Scenario::parse(&release.read(release::SCENARIO)?, release)?;
+    compare(release, release::JSON_FIELDS, observe::scenario_fields(node, &recorded))?;
+    let regressions = Scenario::parse(&fs::read_to_string(repository().join("compat/regressions.txt"))?, release)?;
+    regressions.run(&["accepted"], node, json_fields).map(drop)
+}
+
+fn check_before_finalizing(binary: &Path, release: Release) -> Result<Results> {
     let sandbox = Sandbox::new(binary)?;
-    let node = Node::start(&sandbox, release)?;
-    let server = &node.client_address;
-    let sdk_program = async { sdk_programs::run(release.0, server).await.map_err(|error| anyhow!("{error}")) };
+    let node = upgraded::start(&sandbox, release)?;
     let mut results = vec![
-        ("JSON fields", compare(release, release::JSON_FIELDS, observe::scenario_fields(&node, &scenario))),
+        ("commands before finalizing", run_commands(&node, release)),
+        ("SDK program before finalizing", run_sdk_program(&node, release)),
+    ];
+    if release.has_kafka() {
+        let versions = compare(release, release::KAFKA_VERSIONS, kafka::api_versions(&node));
+        results.push(("Kafka API versions before finalizing", versions));
+    }
+    Ok(results)
+}
+
+fn check_after_finalizing(binary: &Path, release: Release) -> Result<Results> {
+    let sandbox = Sandbox::new(binary)?;
+    let node = upgraded::start(&sandbox, release)?;
+    node.cli(&["cluster", "upgrade", "finalize"])?;
+    let server = &node.client_address;
+    let mut results = vec![
+        ("commands", run_commands(&node, release)),
         ("routes", compare(release, release::ROUTES, endpoints::routes(&node))),
         ("metrics", compare(release, release::METRICS, endpoints::metrics(&node))),
-        ("SDK program", block_on(sdk_program)),
+        ("SDK program", run_sdk_program(&node, release)),
     ];
     if release.has_kafka() {
         results.push(("Kafka API versions", compare(release, release::KAFKA_VERSIONS, kafka::api_versions(&node))));

@@ -19,6 +19,7 @@ mod record;
 mod release;
 mod scenario;
 mod sdk_api;
+mod upgraded;
 
 /// The programs in `releases/*/sdk_program.rs`. They use deprecated names on purpose.
 #[allow(deprecated)]

@@ -14,7 +14,7 @@ use crate::release::Release;
 /// The time allowed for one command, start or shutdown.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Keeps the data directory small. Every release has these keys.
-const SETTINGS: [&str; 4] =
+pub(crate) const SETTINGS: [&str; 4] =
     ["raft.shards=2", "raft.replication=1", "storage.journal_slot_bytes=16MiB", "storage.ballast_bytes=1MiB"];
 
 /// A `weft` binary with a temporary working directory, which holds new certificates for the nodes `n1` and `n2`.

@@ -66,6 +66,11 @@ impl Release {
         Ok(fs::write(self.path(file), lines.join("\n") + "\n")?)
     }
 
+    /// Each release has added one feature level.
+    pub(crate) fn feature_level(self) -> u32 {
+        self.0
+    }
+
     /// Release 1 has no `weft backup`.
     pub(crate) fn has_backup(self) -> bool {
         self.0 > 1
