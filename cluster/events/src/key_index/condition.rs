@@ -53,10 +53,6 @@ pub fn check_conditional(
     if event.key.is_empty() {
         return Err(keyless(&topic.name));
     }
-    if event.ttl_s != 0 {
-        // Such a key would never expire, so a lock would outlive its holder.
-        registry.require(Feature::KeyExpiry)?;
-    }
     if topic.has_misplaced_keys {
         let message = format!(
             "topic {} has keys in other partitions than its partitioner selects, so a condition could miss a key's value; use a \

@@ -39,7 +39,8 @@ pub fn call_queue_topic(service: &str) -> String {
 
 /// Returns whether a topic's name is reserved for durable calls.
 pub fn is_call_topic(name: &str) -> bool {
-    name.starts_with(KEYS_PREFIX) || name.starts_with(QUEUE_PREFIX)
+    let rest = name.strip_prefix(KEYS_PREFIX).or_else(|| name.strip_prefix(QUEUE_PREFIX));
+    matches!(rest.and_then(|rest| rest.split_once('.')), Some((GRPC | "http" | "thrift", _)))
 }
 
 /// Returns how long a call may wait in the queue, in milliseconds.

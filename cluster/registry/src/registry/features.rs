@@ -94,6 +94,7 @@ impl State {
                 Some(topic) => self.check_added_settings(topic, &configured(topic, change)),
                 None => Ok(()),
             },
+            // Only release 0.4 proposes a schema without the exemption. Its commands must keep their result.
             Command::SetSchema(set) if self.schema_of(TopicId(set.topic)).is_none() && !set.restored => {
                 check(by_id(set.topic), TopicFeature::Schema)
             }

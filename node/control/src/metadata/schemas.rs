@@ -41,7 +41,7 @@ impl SchemaAdmin {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the schema is invalid. `SCHEMA_MISMATCH` if it is incompatible with a stored version or
-    /// with a schedule's event. `FAILED_PRECONDITION` if another version was added concurrently, or the topic stores files.
+    /// with a schedule's event. `FAILED_PRECONDITION` if another version was added concurrently.
     pub fn set<'a>(
         &'a self,
         caller: &'a Caller,
@@ -61,7 +61,8 @@ impl SchemaAdmin {
                 self.check_schedules(caller, &topic, &definition).await?;
             }
             let definition = Some(definition);
-            let set = SetSchema { topic: topic.id, after, definition, compatibility: rule.into(), restored };
+            // Stored files stay readable under a schema. With this flag, replicas of release 0.4 accept that too.
+            let set = SetSchema { topic: topic.id, after, definition, compatibility: rule.into(), restored: true };
             let Outcome::Schema(record) = self.store.change(caller, Command::SetSchema(set)).await? else {
                 return Err(unexpected());
             };

@@ -83,7 +83,10 @@ fn sole_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a [u8]
     let folded = |byte: &u8| if *byte == b'_' { b'-' } else { byte.to_ascii_lowercase() };
     let is_name = |other: &[u8]| other.iter().map(folded).eq(name.as_bytes().iter().map(folded));
     let value = headers.get(name).map(HeaderValue::as_bytes);
-    if headers.iter().filter(|(other, _)| is_name(other.as_str().as_bytes())).count() != usize::from(value.is_some()) {
+    // Proxies and interceptors can each add Weft's own header.
+    let copies_max = if name == KEY.as_str() { usize::MAX } else { 1 };
+    let copies = headers.get_all(name).iter().filter(|other| Some(other.as_bytes()) == value).take(copies_max).count();
+    if headers.iter().filter(|(other, _)| is_name(other.as_str().as_bytes())).count() != copies {
         return Err(ambiguous_key(&format!("{name} is repeated or spelled in another way"), "send it once"));
     }
     let mut hop_by_hop =
@@ -140,6 +143,7 @@ mod tests {
             ("/shop/ann@x", &[("weft-key", "bob")], false),
             ("/shop/bob", &[("x-user", " ann@x"), ("weft-key", "bob")], false),
             ("/shop/", &[("weft-key", "ann@x")], true),
+            ("/shop/", &[("weft-key", "ann@x"), ("weft-key", "ann@x")], true),
         ] {
             assert_eq!(key_of(path, headers), Ok(Some((ann, keeps_header))), "{path} {headers:?}");
         }

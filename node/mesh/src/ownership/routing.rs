@@ -48,8 +48,9 @@ impl<P: Protocol> CallProxy<P> {
     ) -> Result<(), CallError> {
         let router = &self.router;
         let key = call.key.ok_or_else(|| route::missing_key(call.service))?;
-        if request.head().header_values(KEY).nth(1).is_some() {
-            return Err(route::ambiguous_key("weft-key is repeated", "send it once").into());
+        let first = request.head().header_values(KEY).next();
+        if request.head().header_values(KEY).any(|value| Some(value) != first) {
+            return Err(route::ambiguous_key("weft-key has different values", "send it once").into());
         }
         client.set_waiting(true);
         let mut give_up_at = None;

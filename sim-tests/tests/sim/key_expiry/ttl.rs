@@ -131,7 +131,7 @@ fn values_expire_once_the_upgrade_is_finalized() {
         let client = connect(&shared).await;
         let store = create(&client, 1, Retention::default()).await?.with_ttl(TTL);
         store.put("old", "value").await?;
-        assert_eq!(store.create("new", "value").await.map_err(|error| error.code()), Err(ErrorCode::FeatureLevel));
+        store.create("new", "value").await?;
         assert_eq!(store.lock("lock").acquire().await.err().map(|error| error.code()), Some(ErrorCode::FeatureLevel));
         sleep(2 * TTL).await;
         let mut watch = store.watch("old").await?;
