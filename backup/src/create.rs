@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::export::Pending;
 use crate::manifest::{BackupSummary, Manifest, Partition};
 use crate::partition::PartitionBackup;
-use crate::{BackupLocation, CONCURRENT_PARTITIONS_MAX, Progress, location};
+use crate::{BackupLocation, CONCURRENT_PARTITIONS_MAX, Progress, WaitNotice, location};
 
 /// The result of [`create`].
 #[derive(Clone, Debug)]
@@ -31,7 +31,8 @@ pub struct BackupReport {
 /// Backs up the named topics of the client's namespace, or the whole cluster if `topics` is empty.
 ///
 /// Each partition is copied at least up to its end offset at the start of the backup, and no saved group cursor is
-/// beyond that. Publishers are not blocked, so partitions reflect slightly different moments.
+/// beyond that. Publishers are not blocked, so partitions reflect slightly different moments. Kafka transactions that are
+/// open at the start are waited for.
 ///
 /// # Errors
 /// A topic is unknown, or a shard leader or the location does not respond. No manifest is written, and the next backup
@@ -41,6 +42,7 @@ pub async fn create(
     location: &BackupLocation,
     topics: &[String],
     progress: Progress,
+    on_wait: WaitNotice,
 ) -> Result<BackupReport, Error> {
     let status = client.cluster().status().await?;
     let cluster = format!("{:016x}", status.cluster_id);
@@ -69,7 +71,8 @@ pub async fn create(
                 topic: topic.name.clone(),
                 partition,
                 start: offsets.start_offset(),
-                end: offsets.stable_offset.unwrap_or(offsets.end_offset()),
+                end: offsets.end_offset(),
+                stable: offsets.stable_offset.unwrap_or(offsets.end_offset()),
                 is_transactional: offsets.stable_offset.is_some(),
                 gaps: offsets.gaps.clone(),
                 compacted: *compacted,
@@ -77,15 +80,9 @@ pub async fn create(
                 pending: if exports { pending[partition] } else { Pending::default() },
                 existing: there.remove(&index).unwrap_or_default(),
                 progress: progress.clone(),
+                on_wait: on_wait.clone(),
                 written: 0,
             };
-            warnings.extend((copy.end < offsets.end_offset()).then(|| {
-                format!(
-                    "partition {partition} of topic {} has an open Kafka transaction, so the backup may omit its events from offset {} on",
-                    topic.full_name(),
-                    copy.end
-                )
-            }));
             copies.push((number, partition, copy));
         }
     }
@@ -101,6 +98,8 @@ pub async fn create(
         topic.partitions = vec![Partition::default(); partitions.len()];
         manifest.topics.push(topic);
     }
+    // Open transactions can end while the other partitions are copied.
+    copies.sort_by_key(|(.., copy)| copy.stable < copy.end);
     let written = copy_all(copies, &mut manifest).await?;
     let (head, text) = manifest.write(&id, created_ms, &cluster);
     location.finish(&id, text).await?;

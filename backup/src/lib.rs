@@ -30,6 +30,7 @@ mod outputs;
 mod partition;
 mod restore;
 mod s3;
+mod undecided;
 mod verify;
 
 use std::sync::Arc;
@@ -39,6 +40,7 @@ pub use error::Error;
 pub use location::BackupLocation;
 pub use manifest::BackupSummary;
 pub use restore::{RestoreOptions, RestoreReport, restore};
+pub use undecided::WaitNotice;
 pub use verify::{CorruptObject, VerifyReport, verify};
 
 /// A callback that receives the number of event bytes processed since its last call.

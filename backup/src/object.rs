@@ -135,7 +135,7 @@ pub(crate) fn batches(mut bytes: Bytes) -> Result<Vec<Batch>, String> {
 }
 
 /// Selects from the existing objects, `held`, a run that starts at `start` and does not pass `end`. The first object may begin
-/// before `start`. The topic must not be compacted, so only a gap between histories can separate two objects.
+/// before `start`. The topic must not be compacted, and only one of `gaps` can separate two objects.
 pub(crate) fn chain(held: &[Object], start: u64, end: u64, gaps: &[OffsetGap]) -> Vec<Object> {
     let mut chain: Vec<Object> = Vec::new();
     let mut at = start;

@@ -1,6 +1,6 @@
 //! Copies one partition's events to the backup location, reusing the objects that are already there.
 
-use weft_proto::v1::OffsetGap;
+use weft_proto::v1::{OffsetGap, PartitionDescription};
 use weft_sdk::{Client, ErrorCode, Observer, StartAt};
 
 use crate::definitions::describe_fully;
@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::export::Pending;
 use crate::manifest::Partition;
 use crate::object::{Object, ObjectWriter, chain};
-use crate::{BackupLocation, Progress, location, run_blocking};
+use crate::{BackupLocation, Progress, WaitNotice, location, run_blocking};
 
 /// The backup of one partition.
 pub(crate) struct PartitionBackup {
@@ -21,7 +21,9 @@ pub(crate) struct PartitionBackup {
     /// The offsets to copy are `start..end`.
     pub(crate) start: u64,
     pub(crate) end: u64,
-    /// The gaps between histories in that range.
+    /// No transaction was open below this offset when the backup began.
+    pub(crate) stable: u64,
+    /// Offsets in that range that are known to have no events: gaps between histories, and aborted records.
     pub(crate) gaps: Vec<OffsetGap>,
     /// Whether the topic is compacted, so that events can disappear during the copy.
     pub(crate) compacted: bool,
@@ -34,6 +36,7 @@ pub(crate) struct PartitionBackup {
     /// The partition's objects that are already in the location.
     pub(crate) existing: Vec<Object>,
     pub(crate) progress: Progress,
+    pub(crate) on_wait: WaitNotice,
     /// Bytes that were written.
     pub(crate) written: u64,
 }
@@ -42,6 +45,16 @@ impl PartitionBackup {
     /// Copies the partition. Returns its manifest entry and the number of bytes written.
     pub(crate) async fn run(mut self) -> Result<(Partition, u64), Error> {
         let exported = self.export().await?;
+        if self.pending.delayed > 0 {
+            // An event that became due during the export can be behind an open transaction.
+            let current = self.describe().await?;
+            self.end = self.end.max(current.end_offset());
+            self.is_transactional |= current.stable_offset.is_some();
+        }
+        if self.is_transactional && self.stable < self.end {
+            self.wait_for_transactions().await?;
+        }
+
         let objects = self.events().await?;
         if self.is_transactional {
             self.end = objects.last().map_or(self.start, |last| last.end);
@@ -69,8 +82,8 @@ impl PartitionBackup {
         Ok(Vec::new())
     }
 
-    /// Writes the events that follow `objects`. If the last object is from a different log, drops it from the existing
-    /// objects and returns `None`.
+    /// Writes the events that follow `objects`. Returns `None` if the objects must be selected again, because the last one is from
+    /// a different log, or another follows it after aborted records.
     async fn copy_after(&mut self, mut objects: Vec<Object>) -> Result<Option<Vec<Object>>, Error> {
         let mut last = objects.last().cloned();
         let mut at = last.as_ref().map_or(self.start, |last| last.end);
@@ -82,6 +95,7 @@ impl PartitionBackup {
         let mut observed_end = self.end;
         let mut writer = ObjectWriter::default();
         let mut gaps = false;
+        let reused_end = at;
         while at < self.end || last.is_some() {
             let Some(stored) = observer.next_batch().await? else {
                 if !self.is_transactional || last.is_some() {
@@ -107,6 +121,9 @@ impl PartitionBackup {
                 }
                 continue;
             }
+            if at == reused_end && self.learn_gap(OffsetGap { start: at, end: header.base_offset }) {
+                return Ok(None);
+            }
             if !writer.takes(&stored.batch, self.allows_gaps) {
                 objects.extend(self.write(&mut writer, self.directory.clone()).await?);
             }
@@ -131,6 +148,17 @@ impl PartitionBackup {
         Ok(Some(objects))
     }
 
+    /// Records offsets without events if an existing object begins after them. Returns whether that is new.
+    fn learn_gap(&mut self, gap: OffsetGap) -> bool {
+        let precedes_object = gap.start < gap.end && self.existing.iter().any(|object| object.first == gap.end);
+        if !precedes_object || self.gaps.contains(&gap) {
+            return false;
+        }
+        self.gaps.retain(|known| known.start != gap.start);
+        self.gaps.push(gap);
+        true
+    }
+
     /// Reads from an offset on. Only a compacted partition is followed past its end, and only if an event is certain to arrive.
     async fn observe(&self, partition: u32, from: u64) -> Result<Observer, Error> {
         let subscriber = self.client.subscriber(&self.topic).partition(partition).start(StartAt::Offset(from));
@@ -152,14 +180,13 @@ impl PartitionBackup {
     }
 
     /// Returns the partition's current start, and the end of its decided events.
-    async fn current_offsets(&self) -> Result<(u64, u64), Error> {
+    pub(crate) async fn current_offsets(&self) -> Result<(u64, u64), Error> {
+        let partition = self.describe().await?;
+        Ok((partition.start_offset(), partition.stable_offset.unwrap_or(partition.end_offset())))
+    }
+
+    async fn describe(&self) -> Result<PartitionDescription, Error> {
         let described = describe_fully(&self.client, &self.topic).await?;
-        let held = described.partitions.get(self.partition);
-        Ok(held.map_or((0, 0), |partition| {
-            (
-                partition.start_offset.unwrap_or_default(),
-                partition.stable_offset.or(partition.end_offset).unwrap_or_default(),
-            )
-        }))
+        Ok(described.partitions.into_iter().nth(self.partition).unwrap_or_default())
     }
 }

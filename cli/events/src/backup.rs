@@ -18,7 +18,13 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
         Command::Create { to, topics } => {
             let client = target.connect().await?;
             let location = BackupLocation::open(&to, true)?;
-            let work = async |on_progress| weft_backup::create(&client, &location, &topics, on_progress).await;
+            let is_json = output.json;
+            let on_wait = Arc::new(move |notice: &str| {
+                if !is_json {
+                    eprintln!("weft: {notice}");
+                }
+            });
+            let work = async |on_progress| weft_backup::create(&client, &location, &topics, on_progress, on_wait).await;
             created(&with_progress(output, work).await?, output)
         }
         Command::List { from } => list(&weft_backup::list(&BackupLocation::open(&from, false)?).await?, output),

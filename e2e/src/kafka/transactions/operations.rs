@@ -1,4 +1,4 @@
-//! An operator finds and aborts a transaction that stalls a handler. A backup contains only committed records.
+//! An operator finds and aborts a transaction that stalls a handler. A backup waits for it, and contains exactly the committed records.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -43,15 +43,30 @@ pub(super) async fn check(other: &Endpoint<'_>, other_server: &str, cluster: &Cl
     }
 
     let location = jobs.path("transactions-backup");
-    jobs.weft(&server, &["backup", "create", "--to", &location, "--topic", TOPIC]).await?;
+    let create = ["backup", "create", "--to", &location, "--topic", TOPIC, "--json"];
+    tokio::try_join!(jobs.weft(&server, &create), Box::pin(find_and_abort(&kafka, cluster, &weft, producer)))?;
     jobs.weft(other_server, &["backup", "restore", "--from", &location]).await?;
     let restored = read_committed(other, TOPIC).await?;
-    ensure!(restored == ["committed"], "the backup contains {restored:?}");
+    ensure!(restored == ["committed", "native"], "the backup contains {restored:?}");
 
-    let (_handler, values) = start_handler(&weft).await?;
+    // The partition begins with an aborted record.
+    let again: Value = serde_json::from_str(&jobs.weft(&server, &create).await?)?;
+    ensure!(again["written"] == 0 && again["events"] == 2, "a backup without new events reported {again}");
+    Ok(())
+}
+
+async fn find_and_abort(
+    kafka: &Endpoint<'_>,
+    cluster: &Cluster,
+    weft: &Client,
+    mut producer: RawProducer,
+) -> Result<()> {
+    let jobs = kafka.jobs;
+    let server = cluster.addresses().swap_remove(0);
+    let (_handler, values) = start_handler(weft).await?;
     jobs.weft(&server, &["handler", "bind", TOPIC, "stock", &format!("{SERVICE}/HandleBatch")]).await?;
     wait_for(&values, &["committed"]).await?;
-    is_reported(&kafka, cluster).await?;
+    is_reported(kafka, cluster).await?;
     wait_for(&values, &["committed"]).await?;
 
     jobs.weft(&server, &["transaction", "abort", ID]).await?;
