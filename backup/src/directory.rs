@@ -1,19 +1,21 @@
 //! A backup location in a local directory.
 
+use std::fs::{File, Permissions};
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use object_store::local::LocalFileSystem;
 
 use crate::error::Error;
-use crate::location::{ListedFile, Stores, explained};
+use crate::location::{DIRECTORIES, ListedFile, Stores, explained};
 
 /// Opens a directory. With `make`, creates it if it does not exist.
 pub(crate) fn open(path: PathBuf, make: bool) -> Result<Stores, Error> {
     let unusable = |why: String| Error::Location(format!("{}: {why}", path.display()));
     if make {
-        std::fs::create_dir_all(&path).map_err(|error| unusable(format!("create the directory: {error}")))?;
+        create(&path).map_err(|error| unusable(format!("create the directory: {error}")))?;
     }
     if !path.is_dir() {
         return Err(unusable("there is no such directory".to_owned()));
@@ -21,6 +23,23 @@ pub(crate) fn open(path: PathBuf, make: bool) -> Result<Stores, Error> {
     let store = LocalFileSystem::new_with_prefix(&path).map_err(|error| unusable(explained(&error)))?;
     let store = Arc::new(store.with_fsync(true));
     Ok(Stores { reader: store.clone(), writer: store, encoded: None, directory: Some(path) })
+}
+
+/// Creates the directories of a location. Restricting them also protects temporary files, and the backups of earlier releases.
+fn create(root: &Path) -> io::Result<()> {
+    for name in DIRECTORIES {
+        std::fs::create_dir_all(root.join(name))?;
+        deny_others(&root.join(name));
+    }
+    File::open(root)?.sync_all()
+}
+
+/// Removes the permissions of users outside a file's group. Containers with arbitrary user IDs share a volume through its group.
+pub(crate) fn deny_others(path: &Path) {
+    if let Ok(metadata) = std::fs::metadata(path) {
+        // This fails on file systems without permissions, such as SMB shares, and for another user's directory.
+        let _ = std::fs::set_permissions(path, Permissions::from_mode(metadata.permissions().mode() & !0o007));
+    }
 }
 
 /// Lists the files in a directory and in its subdirectories that are named after a partition, sorted by path.

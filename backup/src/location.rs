@@ -18,6 +18,8 @@ use crate::{directory, run_blocking, s3};
 
 /// The directory of the manifests.
 const BACKUPS: &str = "backups";
+/// All directories at the top of a location.
+pub(crate) const DIRECTORIES: [&str; 3] = [BACKUPS, "events", "delayed"];
 /// The extension of a manifest.
 const MANIFEST: &str = ".json";
 
@@ -163,7 +165,12 @@ impl BackupLocation {
     /// Writes an object atomically. On a disk, it is synced.
     pub(crate) async fn put(&self, path: &Path, bytes: Bytes) -> Result<(), Error> {
         let put = self.stores.writer.put(path, bytes.into()).await;
-        put.map(drop).map_err(|error| self.failed(&format!("write {path}"), &error))
+        put.map_err(|error| self.failed(&format!("write {path}"), &error))?;
+        if let Some(root) = &self.stores.directory {
+            let file = root.join(path.as_ref());
+            run_blocking(move || directory::deny_others(&file)).await;
+        }
+        Ok(())
     }
 }
 
@@ -218,7 +225,22 @@ pub(crate) fn explained(error: &dyn std::error::Error) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
+
+    #[tokio::test]
+    async fn other_users_cannot_read_new_or_earlier_backups() -> Result<(), Box<dyn std::error::Error>> {
+        let root = tempfile::tempdir()?;
+        std::fs::create_dir(root.path().join("events"))?;
+        std::fs::set_permissions(root.path().join("events"), PermissionsExt::from_mode(0o775))?;
+        BackupLocation::open(&root.path().to_string_lossy(), true)?.finish("1", b"{}".to_vec()).await?;
+
+        let mode = |name| std::fs::metadata(root.path().join(name)).map(|file| file.permissions().mode());
+        assert_eq!(mode("events")? & 0o777, 0o770);
+        assert_eq!((mode("backups/1.json")? | mode("backups")? | mode("delayed")?) & 0o007, 0);
+        Ok(())
+    }
 
     #[test]
     fn errors_redact_credentials() {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use weft_common::Feature;
+use weft_common::call_topics::holds_calls;
 use weft_proto::v1;
 use weft_sdk::{Client, ErrorCode, TopicDescription};
 
@@ -217,6 +218,12 @@ fn by_target_name(topics: Vec<Topic>, options: &RestoreOptions) -> Result<BTreeM
     for topic in topics {
         let namespace = options.into.as_ref().unwrap_or(&topic.namespace).clone();
         let name = format!("{}{}", options.prefix, options.name.as_ref().unwrap_or(&topic.name));
+        if holds_calls(&topic.name) && !holds_calls(&name) {
+            return Err(Error::Refused(format!(
+                "topic {} holds callers' credentials, which subscribers could read under the name {name}: use --prefix or --into",
+                topic.full_name()
+            )));
+        }
         if let Some(other) = placed.get(&(namespace.clone(), name.clone())) {
             let message = format!(
                 "topics {} and {} would both become {namespace}/{name}: restore those of one namespace with --topic and \
@@ -335,6 +342,10 @@ mod tests {
         assert_eq!(names(&two, prefixed).expect("beside them"), ["default/old.a", "shop/old.a"]);
         let one = RestoreOptions { name: Some("b".into()), into: into(), ..RestoreOptions::default() };
         assert_eq!(names(&two[..1], one).expect("one"), ["copies/b"]);
+        let renamed = RestoreOptions { name: Some("b".into()), ..RestoreOptions::default() };
+        assert!(
+            names(&[("default", "_weft.queue.http.bank")], renamed).is_err_and(|error| error.contains("credentials"))
+        );
         let refused =
             names(&two, RestoreOptions { into: into(), ..RestoreOptions::default() }).expect_err("the names collide");
         assert!(refused.contains("default/a and shop/a would both become copies/a"), "{refused}");

@@ -2,6 +2,7 @@
 //!
 //! - [`address`] parses addresses and URLs, and connects to the first reachable address of a host.
 //! - [`Backoff`] computes retry delays.
+//! - [`call_topics`] recognises the topics that only administrators may read.
 //! - [`Feature`] has the feature level of each format and behaviour.
 //! - [`rng`] is a seeded random number generator, so that simulated runs repeat.
 //! - [`text`] decodes text files, and escapes text for terminals.
@@ -10,6 +11,7 @@
 
 pub mod address;
 mod backoff;
+pub mod call_topics;
 mod feature;
 pub mod rng;
 pub mod text;

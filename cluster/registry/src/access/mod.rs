@@ -13,6 +13,7 @@ use weft_cluster_base::caller::{ANONYMOUS, Caller, Credential};
 use weft_cluster_base::errors::error;
 use weft_cluster_base::filter::glob;
 use weft_cluster_base::ids::Millis;
+use weft_common::call_topics::holds_calls;
 use weft_proto::internal::v1::TokenRecord;
 use weft_proto::v1::{Error, ErrorCode, Permission, Role};
 
@@ -21,7 +22,7 @@ pub use methods::{check_call, may_call_all};
 pub use token::{Token, is_token, without_secrets};
 
 use crate::registry::names::{namespace_or_default, shown};
-use crate::registry::{ADMIN, State, is_call_topic};
+use crate::registry::{ADMIN, State};
 use crate::view::ClusterView;
 
 /// The prefix of a group's name in a grant.
@@ -194,7 +195,7 @@ fn allows(role: &Role, wants: Permission, on: Resource<'_>) -> bool {
     role.allows.contains(&wants.into())
         && match on {
             // These hold the requests and responses of all callers.
-            Resource::Topic(_, name) if is_call_topic(name) => administers(role),
+            Resource::Topic(_, name) if holds_calls(name) => administers(role),
             Resource::Topic(namespace, name) => in_namespace(namespace) && (is_for_all || fits(&role.topics, name)),
             Resource::AnyTopic(namespace) => in_namespace(namespace) && (is_for_all || !role.topics.is_empty()),
             Resource::Service(namespace, name) => in_namespace(namespace) && (is_for_all || fits(&role.services, name)),

@@ -4,6 +4,8 @@
 //! stay when the feature is turned off, so that queued calls still run, and retention then empties them.
 
 use weft_cluster_base::ids::TopicId;
+pub use weft_common::call_topics::is_call_topic;
+use weft_common::call_topics::{KEYS_PREFIX, QUEUE_PREFIX};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{ConfigureTopic, CreateGroup, CreateTopic, ServiceRecord, TopicRecord};
@@ -16,8 +18,6 @@ use super::{Service, State, names};
 /// The consumer group that makes the queued calls.
 pub const CALL_QUEUE_GROUP: &str = "weft";
 
-const KEYS_PREFIX: &str = "_weft.calls.";
-const QUEUE_PREFIX: &str = "_weft.queue.";
 /// Stands for the protocol of a gRPC service, whose name has no prefix.
 const GRPC: &str = "grpc";
 /// More partitions would spread a service over more nodes, but each commit would then carry fewer calls.
@@ -35,12 +35,6 @@ pub fn call_keys_topic(service: &str) -> String {
 /// Returns the name of the topic with a service's queued calls.
 pub fn call_queue_topic(service: &str) -> String {
     topic_name(QUEUE_PREFIX, service)
-}
-
-/// Returns whether a topic's name is reserved for durable calls.
-pub fn is_call_topic(name: &str) -> bool {
-    let rest = name.strip_prefix(KEYS_PREFIX).or_else(|| name.strip_prefix(QUEUE_PREFIX));
-    matches!(rest.and_then(|rest| rest.split_once('.')), Some((GRPC | "http" | "thrift", _)))
 }
 
 /// Returns how long a call may wait in the queue, in milliseconds.

@@ -1,0 +1,35 @@
+//! The names of the topics that store durable calls, with their callers' credentials.
+
+/// The start of the name of a topic with idempotency keys and responses.
+pub const KEYS_PREFIX: &str = "_weft.calls.";
+/// The start of the name of a topic with queued requests.
+pub const QUEUE_PREFIX: &str = "_weft.queue.";
+
+/// Returns whether a topic's name is reserved for durable calls.
+pub fn is_call_topic(name: &str) -> bool {
+    let rest = name.strip_prefix(KEYS_PREFIX).or_else(|| name.strip_prefix(QUEUE_PREFIX));
+    matches!(rest.and_then(|rest| rest.split_once('.')), Some(("grpc" | "http" | "thrift", _)))
+}
+
+/// Returns whether a topic stores durable calls, or is a copy of such a topic that was restored with a prefix.
+pub fn holds_calls(name: &str) -> bool {
+    name.match_indices('_').any(|(at, _)| is_call_topic(&name[at..]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recognises_call_topics_and_their_copies() {
+        for (name, expected) in [
+            ("_weft.queue.http.bank", (true, true)),
+            ("_weft.calls.grpc.shop.Cart", (true, true)),
+            ("last_monday._weft.calls.thrift.Cart", (false, true)),
+            ("_weft.queue.orders", (false, false)),
+            ("orders", (false, false)),
+        ] {
+            assert_eq!((is_call_topic(name), holds_calls(name)), expected, "{name}");
+        }
+    }
+}
