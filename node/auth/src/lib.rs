@@ -36,7 +36,7 @@ use weft_api::error;
 use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_base::connections::{Connection, Connections};
 use weft_cluster_base::ids::Millis;
-use weft_cluster_registry::access::{self, Token, is_token};
+use weft_cluster_registry::access::{self, MetadataScope, Token, is_token};
 use weft_cluster_registry::registry::{ADMIN, check_principal, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_host::{BoxFuture, Disk, Host, InvalidSetting};
@@ -298,18 +298,38 @@ impl Authenticator {
 
     /// Returns whether [`Authenticator::check_known`] would succeed, without recording a denial.
     pub fn is_known(&self, caller: &Caller) -> bool {
-        !self.is_enforced || access::check_read_metadata(&self.view.borrow(), caller).is_ok()
+        !self.is_enforced || access::check_metadata(&self.view.borrow(), caller, MetadataScope::OwnTopics).is_ok()
     }
 
-    /// Checks that a caller can use Weft's own API at all.
+    /// Checks that a caller may learn the nodes' addresses, as every Kafka client does.
     ///
     /// # Errors
-    /// Returns the errors of `access::check_known`.
+    /// As for [`Authenticator::check_scope`].
     pub fn check_known(&self, caller: &Caller) -> Result<(), Error> {
+        self.check_scope(caller, MetadataScope::OwnTopics)
+    }
+
+    /// Checks that a caller may use a method of Weft's own API at all.
+    ///
+    /// # Errors
+    /// As for [`Authenticator::check_scope`].
+    pub fn check_method(&self, caller: &Caller, method: &str) -> Result<(), Error> {
+        // Most callers need no lookup of the method.
+        if !self.is_enforced || access::metadata_scope(&self.view.borrow(), caller) == Ok(MetadataScope::Everything) {
+            return Ok(());
+        }
+        self.check_scope(caller, MetadataScope::of_method(method))
+    }
+
+    /// Checks that a caller may read the metadata of a scope. Audits a denial.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED` or `PERMISSION_DENIED`.
+    pub fn check_scope(&self, caller: &Caller, needed: MetadataScope) -> Result<(), Error> {
         if !self.is_enforced {
             return Ok(());
         }
-        let checked = access::check_read_metadata(&self.view.borrow(), caller);
+        let checked = access::check_metadata(&self.view.borrow(), caller, needed);
         checked.inspect_err(|denial| self.audit.record(caller, "look", || "the cluster".to_owned(), Some(denial)))
     }
 }

@@ -209,7 +209,7 @@ impl DurableCalls {
             error(ErrorCode::NotFound, message)
         };
         let view = self.view();
-        access::check_read_metadata(&view, caller)?;
+        access::check_metadata(&view, caller, access::MetadataScope::OwnCalls)?;
         let id = CallId::parse(id).ok_or_else(not_found)?;
         let until = Instant::now() + STORE_TIMEOUT;
         let stored = match self.read_until(&id.key, until).await {

@@ -60,13 +60,17 @@ pub fn is_builtin_path(path: &str) -> bool {
     service.starts_with(OWN_PACKAGE) || is_service(service)
 }
 
-/// Rejects a request to Weft's own API from a caller without any access. Health checks and reflection are open to everyone.
+/// Rejects a request to Weft's own API from a caller without access to it. Health checks and reflection are open to everyone.
 ///
 /// # Errors
-/// Returns the error of `Authenticator::check_known`.
+/// Returns the error of `Authenticator::check_method`.
 pub fn check_known(access: &Authenticator, caller: &Caller, path: &str) -> Result<(), Error> {
     let is_api = || path.strip_prefix('/').is_some_and(|path| path.starts_with(OWN_PACKAGE));
-    if access.is_enforced() && is_api() { access.check_known(caller) } else { Ok(()) }
+    if access.is_enforced() && is_api() {
+        access.check_method(caller, path.rsplit('/').next().unwrap_or_default())
+    } else {
+        Ok(())
+    }
 }
 
 /// Whether the node itself implements the service with this full name.

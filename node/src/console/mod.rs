@@ -24,6 +24,7 @@ use weft_broker::sessions::SessionManager;
 use weft_broker::sessions::polled::{QualifiedName, SubscriptionOpener};
 use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_base::history;
+use weft_cluster_registry::access::MetadataScope;
 use weft_cluster_registry::operate;
 use weft_cluster_registry::registry::names::{ALL_NAMESPACES, namespace_or_default};
 use weft_cluster_routing::ownership;
@@ -90,7 +91,7 @@ impl Backend for ConsoleBackend {
     }
 
     fn authorize(&self) -> Result<(), Error> {
-        self.access.check_known(&self.caller)
+        self.access.check_scope(&self.caller, MetadataScope::Everything)
     }
 
     fn spawn(&self, work: BoxFuture<'static, ()>) {

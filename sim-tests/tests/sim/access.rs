@@ -1,5 +1,5 @@
 //! Token revocation with open streams. The streams end on every node that learns of it, even while another node is
-//! down. A partitioned node delivers no new events to the token's holder.
+//! down. A partitioned node delivers no new events to the token's holder. Also, what visitors can read.
 
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
@@ -149,4 +149,45 @@ fn check_fails_if_a_node_misses_the_revocation() {
     let fault = Fault::Partition { side: vec![2], clients: false, lasts: ms(3 * AWAY_MS) };
     let parted = Plan { enforces_access: true, ..plan(163, ms(10_000), vec![(ms(500), fault)]) };
     run_scenario(parted, |shared| client(shared, UnreachableNode::None));
+}
+
+#[test]
+fn visitors_use_what_is_public_and_see_nothing_else() {
+    async fn client(shared: WorkloadContext) -> turmoil::Result {
+        let admin = super::dead_letters::connect(&shared).await;
+        admin.topics().create(TOPIC, 1).await?;
+        admin.topics().create("salaries", 1).await?;
+        shared.phase.send_replace(Phase::Storm);
+        let site =
+            Role { allows: vec![Permission::Call.into()], services: vec!["http:site".into()], ..Role::default() };
+        let allows = vec![Permission::Publish.into(), Permission::Subscribe.into()];
+        for role in [site, Role { allows, topics: vec![TOPIC.into()], ..Role::default() }] {
+            let has_topic = !role.topics.is_empty();
+            admin
+                .access()
+                .set_role(Role { name: "visitors".into(), namespaces: vec!["default".into()], ..role })
+                .await?;
+            admin.access().grant("visitors", "anonymous").await?;
+            sleep(ms(REVOKED_MS)).await;
+            let connector = weft_sdk::Connector::new(weft_sim::workload::dial);
+            let visitor = Client::builder().servers(&shared.servers).connector(connector).connect().await?;
+
+            let reads = [
+                visitor.topics().list().await.err(),
+                visitor.topics().describe("salaries").await.err(),
+                visitor.groups().describe("salaries", "payroll").await.err(),
+                visitor.services().list().await.err(),
+                visitor.cluster().members().await.err(),
+                visitor.cluster().status().await.err(),
+            ];
+            assert_eq!(reads.map(|error| Some(error?.code())), [Some(ErrorCode::Unauthenticated); 6]);
+            if has_topic {
+                publish(&visitor, "first").await?;
+                let mut consumer = visitor.subscriber(TOPIC).start(StartAt::Earliest).group("public").await?;
+                consumer.next().await?.handle.ack_confirmed().await?;
+            }
+        }
+        Ok(())
+    }
+    run_scenario(Plan { enforces_access: true, ..plan(7501, ms(10_000), Vec::new()) }, client);
 }

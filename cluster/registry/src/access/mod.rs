@@ -4,6 +4,7 @@
 //! services and methods that they apply to. A node that does not enforce access permits everything.
 
 mod command;
+mod metadata;
 mod methods;
 mod token;
 
@@ -18,6 +19,7 @@ use weft_proto::internal::v1::TokenRecord;
 use weft_proto::v1::{Error, ErrorCode, Permission, Role};
 
 pub use command::{audit_action, audit_object, dead_letter_resources, required_permission};
+pub use metadata::{MetadataScope, check_metadata, check_topic_metadata, metadata_scope};
 pub use methods::{check_call, may_call_all};
 pub use token::{Token, is_token, without_secrets};
 
@@ -83,25 +85,6 @@ pub fn identity(view: &ClusterView, caller: &Caller) -> Vec<String> {
         return Vec::new();
     }
     [&[caller.principal.to_string()][..], groups(view, caller).unwrap_or_default()].concat()
-}
-
-/// Authorizes reading metadata: names, settings and positions. Any role allows this.
-///
-/// # Errors
-/// As for [`check`].
-pub fn check_read_metadata(view: &ClusterView, caller: &Caller) -> Result<(), Error> {
-    if !view.enforces_access || caller.credential == Credential::Node {
-        return Ok(());
-    }
-    let groups = groups(view, caller)?;
-    if roles(&view.registry, &caller.principal, groups).next().is_some() {
-        return Ok(());
-    }
-    if caller.credential == Credential::None {
-        return Err(authentication_required("read anything"));
-    }
-    let message = format!("{} has no role: an administrator can grant one with `weft grant add`", caller.principal);
-    Err(error(ErrorCode::PermissionDenied, message))
 }
 
 /// Implements [`check`] if access is enforced.

@@ -86,9 +86,12 @@ fn roles_allow_requests_and_denials_suggest_a_role() {
     assert_eq!(code, ErrorCode::Unauthenticated);
     assert!(message.contains("send a token"), "{message}");
     assert_eq!(publish(&Caller::node("n1"), "payments"), Ok(()));
-    assert_eq!(check_read_metadata(&view, &alice), Ok(()));
-    assert_eq!(refusal(check_read_metadata(&view, &bob)).0, ErrorCode::PermissionDenied);
-    assert_eq!(refusal(check_read_metadata(&view, &Caller::anonymous())).0, ErrorCode::Unauthenticated);
+    assert_eq!(check_metadata(&view, &alice, MetadataScope::Everything), Ok(()));
+    assert_eq!(refusal(check_metadata(&view, &bob, MetadataScope::Everything)).0, ErrorCode::PermissionDenied);
+    assert_eq!(
+        refusal(check_metadata(&view, &Caller::anonymous(), MetadataScope::Everything)).0,
+        ErrorCode::Unauthenticated
+    );
     let open = ClusterView { enforces_access: false, ..view.clone() };
     assert_eq!(check(&open, &Caller::anonymous(), Permission::Admin, Resource::Cluster), Ok(()));
 }
@@ -197,7 +200,7 @@ fn a_token_is_valid_until_it_expires() {
     let (code, message) = refusal(check(&view, &carol, Permission::Admin, Resource::Cluster));
     let words = "the token 7 of carol expired at 2026-12-20T07:00:00Z";
     assert!(code == ErrorCode::Unauthenticated && message.contains(words), "{message}");
-    assert_eq!(refusal(check_read_metadata(&view, &carol)).0, ErrorCode::Unauthenticated);
+    assert_eq!(refusal(check_metadata(&view, &carol, MetadataScope::Everything)).0, ErrorCode::Unauthenticated);
 }
 
 #[test]

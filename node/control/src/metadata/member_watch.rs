@@ -6,6 +6,7 @@ use futures::{Stream, stream};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use weft_cluster_base::caller::Caller;
+use weft_cluster_registry::access::MetadataScope;
 use weft_cluster_registry::health::{ISOLATED_AFTER, isolation_error};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_registry::{access, operate};
@@ -48,7 +49,7 @@ impl MemberWatch {
                 return Ok(None);
             }
             let view = self.views.borrow_and_update().clone();
-            access::check_read_metadata(&view, &self.caller)?;
+            let scope = access::metadata_scope(&view, &self.caller)?;
             if self.store.settled().is_err() {
                 continue;
             }
@@ -64,10 +65,26 @@ impl MemberWatch {
                 // The client may reach the members that this node cannot.
                 operate::members(&view).into_iter().filter(|member| member.state() != MemberState::Left).collect()
             };
+            let members = visible(members, scope);
             if self.reported.as_ref() != Some(&members) {
                 self.reported = Some(members.clone());
                 return Ok(Some(members));
             }
         }
+    }
+}
+
+fn visible(members: Vec<Member>, scope: MetadataScope) -> Vec<Member> {
+    let for_failover = |Member { name, client_address, state, draining, .. }| Member {
+        name,
+        client_address,
+        state,
+        draining,
+        ..Member::default()
+    };
+    match scope {
+        MetadataScope::OwnCalls => Vec::new(),
+        MetadataScope::OwnTopics => members.into_iter().map(for_failover).collect(),
+        MetadataScope::Everything => members,
     }
 }

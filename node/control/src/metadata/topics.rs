@@ -268,6 +268,7 @@ impl TopicAdmin {
             let v1::DescribeTopicRequest { name, namespace } = request;
             checks::topic(&namespace, &name)?;
             let view = self.store.view();
+            access::check_topic_metadata(&view, caller, &namespace, &name)?;
             let registry = self.store.with(|registry| registry.topic(&namespace, &name).is_some()).await?;
             let record = registry.topic(&namespace, &name).ok_or_else(|| unknown_topic(&namespace, &name))?;
             let stats = self.stats(caller, record).await;
@@ -279,7 +280,11 @@ impl TopicAdmin {
                     .groups_of(TopicId(record.id))
                     .map(|group| described_group(&view, group, record, &stats))
                     .collect(),
-                observers: observers(&view, &registry, TopicId(record.id), &stats),
+                // These include the names and addresses of other clients.
+                observers: match access::metadata_scope(&view, caller)? {
+                    access::MetadataScope::Everything => observers(&view, &registry, TopicId(record.id), &stats),
+                    _ => Vec::new(),
+                },
             })
         })
     }

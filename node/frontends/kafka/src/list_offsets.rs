@@ -41,15 +41,13 @@ pub(crate) async fn list_offsets(context: &RequestContext, request: ListOffsetsR
         topics.push(ListOffsetsTopicResponse { name: topic.name.clone(), partitions });
     }
 
-    // As in Weft's own API, any role may read offsets.
-    let authorized =
-        access::check_read_metadata(&context.view(), &context.caller).map_err(|error| read_error_code(&error));
+    let view = context.view();
     let resolver = TopicResolver::new(context);
     let mut lookups = Vec::new();
     for (topic, responses) in request.topics.iter().zip(&mut topics) {
-        let resolved = match authorized {
+        let resolved = match access::check_topic_metadata(&view, &context.caller, &context.namespace, &topic.name) {
             Ok(()) => resolver.resolve(&topic.name).await,
-            Err(code) => Err(code),
+            Err(denial) => Err(read_error_code(&denial)),
         };
         for (partition, response) in topic.partitions.iter().zip(&mut responses.partitions) {
             let is_repeated = mentions[&(topic.name.as_str(), partition.partition_index)] > 1;

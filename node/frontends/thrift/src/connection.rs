@@ -335,7 +335,7 @@ impl ThriftConnection<'_> {
         let access = &self.frontend.access;
         let caller = access.caller(routed.token.as_deref(), self.certified.as_ref(), self.remote)?;
         if routed.is_builtin() {
-            access.check_known(&caller)?;
+            access.check_method(&caller, routed.method())?;
         }
         Ok(Caller { via: self.connected.via(), trace: routed.trace(), ..caller })
     }

@@ -44,7 +44,7 @@ impl KafkaTransactionAdmin {
     ) -> Operation<'a, Vec<v1::KafkaTransaction>> {
         Box::pin(async move {
             self.check_available()?;
-            access::check_read_metadata(&self.store.view(), caller)?;
+            access::check_metadata(&self.store.view(), caller, access::MetadataScope::OwnTopics)?;
             let namespace = (namespace != names::ALL_NAMESPACES).then(|| names::namespace_or_default(namespace));
             if let Some(namespace) = namespace {
                 checks::name("namespace", namespace)?;

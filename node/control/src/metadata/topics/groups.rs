@@ -8,6 +8,7 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{NodeId, PartitionId, TopicId};
 use weft_cluster_events::flow;
 use weft_cluster_registry::access::Resource;
+use weft_cluster_registry::access::check_topic_metadata;
 use weft_cluster_registry::registry::{State, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_host::BoxFuture;
@@ -59,6 +60,7 @@ impl TopicAdmin {
         Box::pin(async move {
             self.store.settled()?;
             let v1::DescribeGroupRequest { topic, namespace, group } = request;
+            check_topic_metadata(&self.store.view(), caller, &namespace, &topic)?;
             check(&namespace, &topic, &group)?;
             let registry = self.store.with(|registry| find(registry, &namespace, &topic, &group).is_ok()).await?;
             let (record, group) = find(&registry, &namespace, &topic, &group)?;

@@ -31,7 +31,7 @@ pub(super) fn on_topic(context: &RequestContext, view: &ClusterView, name: &str)
 
 /// Returns the operations that the caller may perform on the cluster. Kafka's API cannot alter the cluster.
 pub(super) fn on_cluster(context: &RequestContext, view: &ClusterView) -> i32 {
-    if access::check_read_metadata(view, &context.caller).is_err() {
+    if access::check_metadata(view, &context.caller, access::MetadataScope::OwnTopics).is_err() {
         return 0;
     }
     let granted = |wants, on, bits| if access::permits(view, &context.caller, wants, on) { bits } else { 0 };
