@@ -113,6 +113,18 @@ pub(super) fn claims_issuer(token: &str, issuer: &str) -> bool {
     Parts::read(token).is_some_and(|parts| parts.claims.get("iss").and_then(Value::as_str) == Some(issuer))
 }
 
+/// Whether `token` claims to be meant for `audience`. The signature is not verified.
+pub(super) fn claims_audience(token: &str, audience: &str) -> bool {
+    Parts::read(token).is_some_and(|parts| has_audience(&parts.claims, audience))
+}
+
+fn has_audience(claims: &Map<String, Value>, audience: &str) -> bool {
+    match claims.get("aud") {
+        Some(Value::Array(all)) => all.iter().any(|one| one == audience),
+        one => one.is_some_and(|one| one == audience),
+    }
+}
+
 /// Returns whether a token with an allowed algorithm needs a key that is not in `keys`. Only its header is parsed.
 pub(super) fn lacks_key(token: &str, keys: &[Key]) -> bool {
     let encoded = token.split_once('.').filter(|_| token.len() <= BYTES_MAX);
@@ -188,10 +200,8 @@ fn validate_claims(claims: &Map<String, Value>, config: &JwtConfig, now: Millis)
             format!("its issuer is {}, which differs from access.jwt.issuer", shown(text("iss").unwrap_or_default()));
         return Err(TokenRejection(RejectReason::Issuer, why));
     }
-    let is_ours = |value: &Value| value.as_str() == Some(config.audience.as_str());
-    let audience = claims.get("aud");
-    if !audience.is_some_and(|all| all.as_array().map_or_else(|| is_ours(all), |all| all.iter().any(is_ours))) {
-        let named = shown(&audience.map(Value::to_string).unwrap_or_default());
+    if !has_audience(claims, &config.audience) {
+        let named = shown(&claims.get("aud").map(Value::to_string).unwrap_or_default());
         return Err(TokenRejection(
             RejectReason::Audience,
             format!("its audience is {named}, which does not include access.jwt.audience"),

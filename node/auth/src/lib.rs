@@ -231,9 +231,7 @@ impl Authenticator {
         let own = headers.remove(TOKEN_HEADER);
         // A service may need a token from the same provider. If `weft-token` is present, such a token is left for the
         // service.
-        let is_from_provider = |token: &str| {
-            own.is_none() && self.provider.as_ref().is_some_and(|provider| provider.is_claimed_issuer(token))
-        };
+        let is_from_provider = |token: &str| own.is_none() && self.is_jwt_for_node(token, certified);
         let bearer =
             bearer_token(headers).filter(|token| is_token(token) || is_from_provider(token)).map(str::to_owned);
         if bearer.is_some() {
@@ -241,6 +239,16 @@ impl Authenticator {
         }
         let own = own.as_ref().map(|token| token.to_str().unwrap_or_default());
         self.caller(own.or(bearer.as_deref()), certified, from)
+    }
+
+    /// Whether this node must verify a bearer token, instead of leaving it for the called service.
+    fn is_jwt_for_node(&self, token: &str, certified: Option<&Arc<str>>) -> bool {
+        let Some(provider) = self.provider.as_ref().filter(|provider| provider.is_claimed_issuer(token)) else {
+            return false;
+        };
+        // A caller without any role is denied either way, and the wrong audience is the more useful reason.
+        let has_role = |caller: Caller| access::metadata_scope(&self.view.borrow(), &caller).is_ok();
+        !self.identify(None, certified).is_ok_and(has_role) || provider.is_claimed_audience(token)
     }
 
     /// Authenticates by `token` if there is one, otherwise by the name in the client certificate.

@@ -205,6 +205,11 @@ impl IdentityProvider {
         jwt::claims_issuer(token, &self.config.issuer)
     }
 
+    /// Whether `token` claims to be meant for Weft. The signature is not verified.
+    pub(super) fn is_claimed_audience(&self, token: &str) -> bool {
+        jwt::claims_audience(token, &self.config.audience)
+    }
+
     /// Returns the caller that a token identifies.
     ///
     /// # Errors
