@@ -118,6 +118,7 @@ struct Node {
     gossip: Gossip,
     replicas: ReplicaManager,
     instances: InstanceManager,
+    calls: weft_peer::CallProxies,
     durable: weft_durable::DurableCalls,
     client_listener: weft_listener::ClientListener,
     thrift: weft_frontend_thrift::ThriftListener,
@@ -157,7 +158,8 @@ impl Node {
         let left = self.client_listener.finished(deadline).await
             + self.thrift.finished(deadline).await
             + self.kafka.finished(deadline).await
-            + self.durable.finished(deadline).await;
+            + self.durable.finished(deadline).await
+            + self.calls.grpc.finish_forwarded(deadline).await;
         if left > 0 {
             tracing::warn!(left, "calls did not finish within node.stop_timeout; aborting them");
         }

@@ -3,6 +3,7 @@
 use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -154,6 +155,9 @@ impl<P: Protocol> CallProxy<P> {
         let counted = self.metrics();
         counted.served.inc();
         let _open = GaugeGuard::new(&counted.served_open);
+        if self.router.is_stopping.load(Ordering::SeqCst) {
+            return Err(CallError::home_unavailable("the instance's home node is shutting down"));
+        }
         let mut request = ReplayableRequest::new(&call.head, call.deadline, body);
         request.gather()?;
         let exchange = pin!(async {

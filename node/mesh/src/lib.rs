@@ -56,6 +56,7 @@ mod response_gate;
 mod retry;
 mod sampling;
 mod selection;
+mod shutdown;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
@@ -70,7 +71,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use weft_auth::AuditLog;
 use weft_call_stats::StatsParts;
@@ -186,6 +187,8 @@ pub struct CallRouter {
     rng: AtomicU64,
     /// The number of calls that wait for the registry or for an instance.
     waiting: AtomicUsize,
+    /// Whether forwarded calls are rejected, because this node is about to close its links.
+    is_stopping: AtomicBool,
     /// Limits the mirrored calls in flight.
     mirror_permits: Arc<Semaphore>,
     host: Arc<dyn Host>,
@@ -268,6 +271,7 @@ impl CallRouter {
             failures: IntervalSampler::default(),
             rng,
             waiting: AtomicUsize::new(0),
+            is_stopping: AtomicBool::new(false),
             mirror_permits: Arc::new(Semaphore::new(mirror::MIRRORS_MAX)),
             host: host.clone(),
             started: Instant::now(),

@@ -61,7 +61,7 @@ pub(crate) async fn start(config: &Config, host: &Arc<dyn Host>, tasks: &Tasks, 
     let (client_listener, thrift, kafka) = listeners::open(context, ports, &peers, &planes, api);
 
     let Peers { links, gossip, replicas, .. } = peers;
-    let DataPlanes { instances, durable, .. } = planes;
+    let DataPlanes { instances, calls, durable, .. } = planes;
     Ok(Node {
         tasks: tasks.clone(),
         storage,
@@ -69,6 +69,7 @@ pub(crate) async fn start(config: &Config, host: &Arc<dyn Host>, tasks: &Tasks, 
         gossip,
         replicas,
         instances,
+        calls,
         durable,
         client_listener,
         thrift,

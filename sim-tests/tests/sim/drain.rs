@@ -3,11 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weft_sim::history::HistoryEvent;
+use futures::future::join_all;
+use weft_sim::cluster::CLIENTS;
+use weft_sim::history::{History, HistoryEvent};
 use weft_sim::plan::{Fault, Plan};
 use weft_sim::run::RunReport;
+use weft_sim::workload::calls::{self, Call, Caller, Outcome, PORT, SERVICE};
+use weft_sim::workload::{Phase, WorkloadContext};
 
-use crate::scenarios::{fault_time, longest_gap, ms, plan, run_checked, seeds};
+use crate::dead_letters::{connect, eventually};
+use crate::scenarios::{fault_time, longest_gap, ms, plan, run_checked, run_scenario, seeds};
 
 /// Runs four nodes under load, and after 2 s drains n1, a bootstrap node that is the home of the instances.
 fn drained(load: Plan) -> RunReport {
@@ -60,4 +65,30 @@ fn drain_completes_despite_node_failures() {
     for (seed, fault) in cases {
         drained(Plan { producers: 1, ..plan(seed, ms(14_000), vec![(ms(2_400), fault)]) });
     }
+}
+
+/// P10: the calls are still running long after the instance has moved to another home node.
+#[test]
+fn a_stopping_home_node_finishes_the_calls_of_other_nodes() {
+    async fn client(shared: WorkloadContext) -> turmoil::Result {
+        connect(&shared).await;
+        tokio::task::spawn_local(calls::instance(History::default(), "slow".into()));
+        let address = format!("{}:{PORT}", turmoil::lookup(CLIENTS));
+        let home = shared.connect_pinned(0).await;
+        home.services().instance(SERVICE, &address).ttl(Duration::ZERO).register_once().await?;
+        let caller = Caller::connect(&shared.servers[1]).await?;
+        let is_answered = |outcome: &Outcome| matches!(outcome, Outcome::Answered(_));
+        eventually("the instance responds", async || Some(caller.call(Call::default()).await).filter(is_answered))
+            .await;
+
+        shared.phase.send_replace(Phase::Storm);
+        let call = async |id: u64| {
+            tokio::time::sleep(ms(id * 100)).await;
+            caller.call(Call { id, work_ms: 6_000, ..Call::default() }).await
+        };
+        let outcomes = join_all((0..40).map(call)).await;
+        assert!(outcomes.iter().all(is_answered), "{outcomes:?}");
+        Ok(())
+    }
+    run_scenario(plan(117, ms(12_000), vec![(ms(500), Fault::Stop { node: 0 })]), client);
 }
