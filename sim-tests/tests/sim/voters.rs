@@ -105,3 +105,15 @@ fn a_leader_that_alone_knows_of_new_voters_is_elected_again() {
         );
     }
 }
+
+/// n3 is down for longer than `forget_after`, and n2 fails just before it returns.
+#[test]
+fn node_that_nothing_can_replace_keeps_its_votes() {
+    let faults = vec![
+        (ms(500), Fault::Kill { node: 2, away: ms(12_000) }),
+        (ms(12_000), Fault::Kill { node: 1, away: ms(14_000) }),
+    ];
+    let verdict = run_checked(Plan { forget_after: ms(2_000), producers: 1, ..plan(91, ms(26_000), faults) });
+    let gap = longest_gap(&verdict, fault_time(&verdict, "Kill { node: 1").expect("n2 is killed"));
+    assert!(gap < ms(10_000), "n1 and n3 are a quorum: {gap:?}");
+}

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_cluster_base::ids::{NodeId, ShardId};
 use weft_cluster_registry::placement::{Candidate, VoterCandidate, next_voters, plan};
 use weft_cluster_registry::registry::{State, holds_replicas};
-use weft_proto::internal::v1::{NodeRecord, PlanSeats, PlanShards, ShardRecord};
+use weft_proto::internal::v1::{NodeRecord, PlanSeats, PlanShards, PlannedShard, ShardRecord};
 
 use super::Absences;
 
@@ -31,7 +31,25 @@ pub fn plan_shards(state: &State, absences: &Absences, gone: &BTreeSet<NodeId>) 
     let ids: BTreeSet<u64> = candidates.iter().map(|candidate| candidate.id.0).collect();
     let can_complete = |row: &ShardRecord| !row.target.is_empty() && row.target.iter().all(|it| ids.contains(&it.node));
     shards.retain(|planned| !state.shard(ShardId(planned.shard)).is_some_and(can_complete));
+    shards.retain_mut(|planned| keep_unreplaced(state, gone, planned));
     (!shards.is_empty()).then(|| PlanShards { base_version: state.shards_version(), shards })
+}
+
+/// Keeps the replicas of `gone` nodes that nothing replaces. Removing one would gain nothing, and its node could not restore a
+/// quorum when it returns. Returns whether the row still has to be planned.
+fn keep_unreplaced(state: &State, gone: &BTreeSet<NodeId>, planned: &mut PlannedShard) -> bool {
+    let Some(row) = state.shard(ShardId(planned.shard)) else { return true };
+    let may_return =
+        |node: &u64| gone.contains(&NodeId(*node)) && state.node(NodeId(*node)).is_some_and(holds_replicas);
+    let vacancies = (state.replication() as usize).saturating_sub(planned.nodes.len());
+    let kept: Vec<u64> = row.replicas.iter().map(|replica| replica.node).filter(may_return).take(vacancies).collect();
+    if kept.is_empty() {
+        return true;
+    }
+
+    planned.nodes.extend(kept);
+    let wanted = if row.target.is_empty() { &row.replicas } else { &row.target };
+    wanted.len() != planned.nodes.len() || wanted.iter().any(|replica| !planned.nodes.contains(&replica.node))
 }
 
 /// The registry's Raft membership as its leader sees it, as replica IDs and their nodes.

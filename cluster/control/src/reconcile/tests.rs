@@ -286,3 +286,16 @@ fn voters_change_one_at_a_time() {
     let leaving = RegistryMembership { replicas: seated(&[1, 2, 3, 9]), ..group };
     assert_eq!(plan(&leaving, &[], &[]), None, "9 is still a part of the group");
 }
+
+#[test]
+fn a_lost_node_keeps_its_replica_until_another_node_can_take_it() {
+    let planned = |nodes, target: &[(u64, u64)], gone: &[u64]| {
+        let state = state(nodes, &[(&[(11, 1), (12, 2), (13, 3)], target)]);
+        let plan = plan_shards(&state, &absences(&state, gone, origin()), &gone.iter().copied().map(NodeId).collect());
+        plan.map(|plan| plan.shards[0].nodes.clone())
+    };
+    assert_eq!(planned(3, &[], &[3]), None);
+    assert_eq!(planned(3, &[], &[1]), None, "the preferred leader");
+    assert_eq!(planned(4, &[], &[3]), Some(vec![1, 2, 4]));
+    assert_eq!(planned(4, &[(11, 1), (12, 2), (24, 4)], &[3, 4]), Some(vec![1, 2, 3]), "the replacement is lost too");
+}
