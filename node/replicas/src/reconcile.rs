@@ -260,13 +260,15 @@ async fn step(
         return group.finish_change().await;
     }
     let voters: BTreeSet<u64> = group.voters().into_keys().collect();
+    let view = context.registry.view().borrow().clone();
+    let is_in_zone = |node| view.registry.node(node).is_some_and(|record| record.zone == context.record.zone);
     let now = Membership {
         leader: (group.replica().0, context.me),
         replicas: group.replicas(),
         voters,
+        in_leader_zone: wanted.iter().filter(|(_, node)| is_in_zone(**node)).map(|(replica, _)| *replica).collect(),
         is_reported: is_settled,
     };
-    let view = context.registry.view().borrow().clone();
     let node = |replica: u64| wanted.get(&replica).or(now.replicas.get(&replica)).copied();
     let answers = |replica: u64| node(replica).is_some_and(|node| view.usable(node));
     match next_move(&now, wanted, |replica| answers(replica) && group.caught_up(replica)) {

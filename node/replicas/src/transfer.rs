@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use weft_cluster_base::ids::{Epoch, NodeId, RaftGroup};
-use weft_cluster_control::reconcile::{Successions, Voter, next_transfer_target, successor};
+use weft_cluster_control::reconcile::{Successions, Voter, next_transfer_target, successor, wanted};
 use weft_cluster_registry::registry::State;
 use weft_cluster_registry::view::{ClusterView, Owner};
 use weft_raft::RaftReplica;
@@ -41,12 +41,14 @@ pub(super) async fn announced(
 
 /// The group's voters on other nodes.
 fn others(context: &Context, view: &ClusterView, group: &RaftReplica) -> Vec<Voter> {
+    let wanted = wanted(&view.registry, group.id()).unwrap_or_default();
     let others = group.voters().into_iter().filter(|(_, node)| *node != context.me);
     others
         .map(|(replica, node)| Voter {
             node,
             is_ready: context.may_lead(view, node) && group.caught_up(replica),
             is_fit: view.has_disk_space(node) && !view.registry.drains(node),
+            is_leaving: !wanted.contains_key(&replica),
         })
         .collect()
 }

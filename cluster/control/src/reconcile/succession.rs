@@ -18,6 +18,8 @@ pub struct Voter {
     pub is_ready: bool,
     /// Whether its node has disk space and is not draining.
     pub is_fit: bool,
+    /// Whether a move in progress removes its replica.
+    pub is_leaving: bool,
 }
 
 /// Returns the node that should lead a group instead of this one: `preferred`, or any fit node if this one
@@ -31,7 +33,8 @@ pub fn successor(preferred: Option<NodeId>, must_transfer: bool, others: &[Voter
 }
 
 /// Returns the next transfer target for a node that is shutting down or a replica that is being removed. `attempts`
-/// counts the earlier attempts per node. The least tried node comes first, then a fit one, then the preferred one.
+/// counts the earlier attempts per node. The least tried node comes first, then one that keeps its replica,
+/// then a fit one, then the preferred one.
 pub fn next_transfer_target(
     preferred: Option<NodeId>,
     others: &[Voter],
@@ -39,7 +42,7 @@ pub fn next_transfer_target(
 ) -> Option<NodeId> {
     let rank = |voter: &&Voter| {
         let times = attempts.get(&voter.node).copied().unwrap_or(0);
-        (times, !voter.is_fit, Some(voter.node) != preferred, voter.node)
+        (times, voter.is_leaving, !voter.is_fit, Some(voter.node) != preferred, voter.node)
     };
     others.iter().filter(|voter| voter.is_ready).min_by_key(rank).map(|voter| voter.node)
 }

@@ -187,7 +187,7 @@ fn a_failed_replica_is_replaced_once_others_lead_and_its_successor_is_known() {
 
 #[test]
 fn successors_are_preferred_ready_and_fit() {
-    let voter = |node, is_ready, is_fit| Voter { node: NodeId(node), is_ready, is_fit };
+    let voter = |node, is_ready, is_fit| Voter { node: NodeId(node), is_ready, is_fit, is_leaving: false };
     let others = [voter(2, true, true), voter(3, true, false), voter(4, true, true), voter(5, false, true)];
     // (preferred, must transfer, successor)
     for (preferred, must_transfer, next) in [

@@ -13,6 +13,8 @@ pub struct Membership {
     pub replicas: BTreeMap<u64, NodeId>,
     /// The replicas that vote.
     pub voters: BTreeSet<u64>,
+    /// The replicas in the leader's zone.
+    pub in_leader_zone: BTreeSet<u64>,
     /// Whether the shard table already records the move as complete.
     pub is_reported: bool,
 }
@@ -51,20 +53,34 @@ pub fn next_move(now: &Membership, wanted: &BTreeMap<u64, NodeId>, caught_up: im
         if !target.difference(&now.voters).all(|replica| caught_up(*replica)) {
             return None;
         }
-        let with_mine: BTreeSet<u64> = target.iter().copied().chain([mine]).collect();
         // The next leader removes this replica. A leader that removed itself would leave the group waiting for an
         // election timeout.
-        if now.voters == with_mine {
+        if !target.contains(&mine) && target.intersection(&now.voters).any(|replica| caught_up(*replica)) {
             return Some(Move::TransferLeadership);
         }
-        let follow = with_mine.iter().filter(|replica| **replica == mine || caught_up(**replica)).count();
-        return (follow * 2 > with_mine.len()).then_some(Move::ChangeVoters(with_mine));
+        let voters = with_leader(now, target);
+        let follow = voters.iter().filter(|replica| **replica == mine || caught_up(**replica)).count();
+        return (follow * 2 > voters.len() && voters != now.voters).then_some(Move::ChangeVoters(voters));
     }
     let idle: BTreeSet<u64> = now.replicas.keys().copied().filter(|replica| !target.contains(replica)).collect();
     if !idle.is_empty() {
         return Some(Move::DropLearners(idle));
     }
     (!now.is_reported).then_some(Move::ReportMoved)
+}
+
+/// Returns the voters for as long as the current leader leads. If it is leaving, it stands in for a new replica in its zone: with
+/// both, that zone could have half of the votes. One new replica must remain to succeed it.
+fn with_leader(now: &Membership, mut target: BTreeSet<u64>) -> BTreeSet<u64> {
+    let new: Vec<u64> = target.difference(&now.voters).copied().collect();
+    let is_leaving = target.insert(now.leader.0);
+    if is_leaving
+        && new.len() > 1
+        && let Some(neighbour) = new.iter().find(|replica| now.in_leader_zone.contains(replica))
+    {
+        target.remove(neighbour);
+    }
+    target
 }
 
 #[cfg(test)]
@@ -80,7 +96,13 @@ mod tests {
     fn group(leader: u64, replicas: &[(u64, u64)]) -> Membership {
         let replicas = on(replicas);
         let leader = (leader, replicas[&leader]);
-        Membership { leader, voters: replicas.keys().copied().collect(), replicas, is_reported: false }
+        Membership {
+            leader,
+            voters: replicas.keys().copied().collect(),
+            replicas,
+            in_leader_zone: BTreeSet::new(),
+            is_reported: false,
+        }
     }
 
     #[test]
@@ -108,15 +130,49 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_is_to_go_hands_over_as_the_last_step() {
+    fn a_leaving_leader_transfers_leadership_before_the_voters_change() {
         let wanted = on(&[(2, 2), (3, 3), (9, 4)]);
         let mut now = group(1, &[(1, 1), (2, 2), (3, 3), (9, 4)]);
         now.voters.remove(&9);
-        assert_eq!(next_move(&now, &wanted, |_| true), Some(Move::ChangeVoters([1, 2, 3, 9].into())));
+        assert_eq!(next_move(&now, &wanted, |replica| replica != 9), None, "9 is catching up");
+        assert_eq!(next_move(&now, &wanted, |_| true), Some(Move::TransferLeadership));
         now.voters.insert(9);
         assert_eq!(next_move(&now, &wanted, |_| true), Some(Move::TransferLeadership));
         let successor_here = on(&[(7, 1), (2, 2), (3, 3)]);
         assert_eq!(next_move(&now, &successor_here, |_| true), Some(Move::TransferLeadership), "one replica per node");
+    }
+
+    /// Replicas have the IDs of their nodes, whose zone is the ID modulo 3. Any subset of three replicas moves within its zones.
+    #[test]
+    fn no_step_gives_a_zone_half_of_the_votes() {
+        for (moved, leader) in (1..8).flat_map(|moved| [0, 1, 2].map(|leader| (moved, leader))) {
+            let wanted = on(&[0, 1, 2].map(|zone| zone + 3 * (moved >> zone & 1)).map(|node| (node, node)));
+            let mut now = group(leader, &[(0, 0), (1, 1), (2, 2)]);
+            for _ in 0..12 {
+                now.in_leader_zone = [now.leader.0 % 3, now.leader.0 % 3 + 3].into();
+                let Some(step) = next_move(&now, &wanted, |_| true) else { break };
+                assert!(take(step, &mut now, &wanted));
+                let zones: BTreeSet<u64> = now.voters.iter().map(|replica| replica % 3).collect();
+                assert_eq!((now.voters.len(), zones.len()), (3, 3), "{now:?}");
+            }
+            assert!(now.is_reported, "{now:?}");
+        }
+    }
+
+    /// Returns false if leadership cannot be transferred, because no other voter stays.
+    fn take(step: Move, now: &mut Membership, wanted: &BTreeMap<u64, NodeId>) -> bool {
+        match step {
+            Move::TransferLeadership => {
+                let next = now.voters.iter().find(|voter| **voter != now.leader.0 && wanted.contains_key(voter));
+                let Some(next) = next else { return false };
+                now.leader = (*next, now.replicas[next]);
+            }
+            Move::AddLearner(replica, node) => drop(now.replicas.insert(replica, node)),
+            Move::ChangeVoters(voters) => now.voters = voters,
+            Move::DropLearners(idle) => now.replicas.retain(|replica, _| !idle.contains(replica)),
+            Move::ReportMoved => now.is_reported = true,
+        }
+        true
     }
 
     proptest! {
@@ -134,18 +190,9 @@ mod tests {
             let mut now = group(*before.first().expect("at least one"), &present);
             for _ in 0..40 {
                 let Some(step) = next_move(&now, &wanted, |_| true) else { break };
-                match step {
-                    Move::TransferLeadership => {
-                        let next = now.voters.iter().copied().find(|voter| *voter != now.leader.0 && wanted.contains_key(voter));
-                        // The leader cannot transfer if it is alone or all others are leaving too. The planner never
-                        // makes such plans.
-                        let Some(next) = next else { return Ok(()) };
-                        now.leader = (next, now.replicas[&next]);
-                    }
-                    Move::AddLearner(replica, node) => drop(now.replicas.insert(replica, node)),
-                    Move::ChangeVoters(voters) => now.voters = voters,
-                    Move::DropLearners(idle) => now.replicas.retain(|replica, _| !idle.contains(replica)),
-                    Move::ReportMoved => now.is_reported = true,
+                if !take(step, &mut now, &wanted) {
+                    // The planner never makes such plans.
+                    return Ok(());
                 }
                 prop_assert!(now.voters.contains(&now.leader.0), "{now:?}");
             }
