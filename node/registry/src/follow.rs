@@ -7,14 +7,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
-use weft_cluster_base::ids::{LogPosition, NodeId};
+use weft_cluster_base::ids::{LogPosition, NodeId, RaftGroup};
 use weft_cluster_control::edge;
 use weft_cluster_registry::registry::State;
 use weft_cluster_registry::view::ClusterView;
 use weft_host::BoxFuture;
 use weft_link::{Lane, LinkError, LinkStream};
 use weft_proto::internal::v1::watch_response::Item;
-use weft_proto::internal::v1::{WatchRequest, WatchResponse};
+use weft_proto::internal::v1::{LagCause, WatchRequest, WatchResponse};
 
 use super::RegistryHandle;
 use crate::owners::ShardOwners;
@@ -213,14 +213,16 @@ async fn wait_until_leaderless(registry: &RegistryHandle) {
 /// If `wanted`, waits until this node has a replica with a known leader. Otherwise waits until it has no such replica.
 ///
 /// A replica that the registry no longer lists counts as absent. It still remembers its leader, but receives no more
-/// entries, not even the one that removes it.
+/// entries, not even the one that removes it. For the same reason, so does a replica whose leader has fallen silent.
 async fn wait_for_leadership(registry: &RegistryHandle, wanted: bool) {
     let mut group = registry.inner.group.subscribe();
     let mut states = registry.states();
+    let mut view = registry.view();
     loop {
+        let is_silent = is_leader_silent(&view.borrow_and_update());
         let replica = group.borrow_and_update().clone();
         let known = states.borrow_and_update().node(registry.inner.me).map(|node| node.registry_replica_id);
-        let replica = replica.filter(|_| known != Some(0));
+        let replica = replica.filter(|_| known != Some(0) && !is_silent);
         if replica.is_none() && !wanted {
             return;
         }
@@ -236,8 +238,15 @@ async fn wait_for_leadership(registry: &RegistryHandle, wanted: bool) {
             _ = group.changed() => {}
             _ = states.changed() => {}
             () = led => return,
+            _ = view.wait_for(|view| is_leader_silent(view) != is_silent) => {}
         }
     }
+}
+
+/// Whether this node reports that its registry replica has no recent message from a leader.
+fn is_leader_silent(view: &ClusterView) -> bool {
+    let mut lagging = view.report_of(view.me).into_iter().flat_map(|report| &report.lagging);
+    lagging.any(|replica| replica.group == RaftGroup::REGISTRY.0 && replica.cause() == LagCause::NoLeader)
 }
 
 async fn follow_stream(

@@ -86,3 +86,26 @@ fn a_node_knows_the_leader_again_after_its_proposal_has_failed() {
         run_scenario(Plan { nodes: 4, late: 1, edges, ..plan(seed, ROUND * 4, faults) }, client);
     }
 }
+
+/// The voter is replaced while it is unreachable, so no leader sends it the entry that removes it.
+#[test]
+fn a_voter_that_missed_its_removal_catches_up_without_a_restart() {
+    async fn client(shared: WorkloadContext) -> turmoil::Result {
+        let client = connect(&shared).await;
+        shared.phase.send_replace(Phase::Storm);
+        sleep(ROUND * 3).await;
+        eventually("a topic is created", async || client.topics().create("later", 1).await.ok()).await;
+        sleep(ms(1_000)).await;
+        for node in 0..=FOLLOWER {
+            let status = shared.connect_pinned(node).await.cluster().status().await?;
+            assert_eq!(status.topics, 1, "node {node} has a stale registry");
+        }
+        Ok(())
+    }
+    // At least one of the two is a follower.
+    for node in [1, 2] {
+        let cut = Fault::Partition { side: vec![node], clients: true, lasts: ms(18_000) };
+        let faults = vec![(ms(0), Fault::Join { node: FOLLOWER }), (ms(6_000), cut)];
+        run_scenario(Plan { nodes: 4, late: 1, forget_after: ms(2_000), ..plan(5810, ROUND * 4, faults) }, client);
+    }
+}
