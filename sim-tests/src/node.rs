@@ -102,7 +102,9 @@ pub(crate) fn config(plan: &Plan, node: usize, addresses: &[IpAddr]) -> Config {
     config.node.advertise = format!("{}:{port}", addresses[node]);
     config.node.peer_advertise = format!("{}:{}", addresses[node], port + PEER);
     let seeds = addresses[..plan.nodes - plan.edges].iter().filter(|ip| **ip != addresses[node]);
-    config.node.seeds = seeds.map(|ip| format!("{ip}:{}", PORT + PEER)).collect();
+    if config.node.seeds.is_empty() {
+        config.node.seeds = seeds.map(|ip| format!("{ip}:{}", PORT + PEER)).collect();
+    }
     if plan.gauges {
         config.node.admin_listen.set_ip(Ipv4Addr::UNSPECIFIED.into());
     }

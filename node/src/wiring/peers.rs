@@ -77,6 +77,9 @@ impl Peers {
         .await;
         let view = registry.view();
         tasks.spawn("decisions", decisions.clone().follow(gossip.members(), view.clone()));
+        if !links.me().edge {
+            tasks.spawn("gossip registered", gossip.clone().contact_registered(registry.clone(), links.clone()));
+        }
         gossip.gossip_fenced_count(replicas.fenced_count(), tasks);
         metrics.register(|registry| {
             links.register(registry);

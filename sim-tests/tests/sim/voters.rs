@@ -5,7 +5,7 @@ use std::time::Duration;
 use weft_sim::history::HistoryEvent;
 use weft_sim::plan::{Fault, Plan};
 
-use crate::scenarios::{fault_time, longest_gap, ms, plan, run_checked, seeds};
+use crate::scenarios::{fault_time, longest_gap, ms, plan, run_checked, seeds, settings};
 
 /// Three nodes grow to five. Then two of the original nodes are down for a while, and later the third is killed.
 #[test]
@@ -116,4 +116,17 @@ fn node_that_nothing_can_replace_keeps_its_votes() {
     let verdict = run_checked(Plan { forget_after: ms(2_000), producers: 1, ..plan(91, ms(26_000), faults) });
     let gap = longest_gap(&verdict, fault_time(&verdict, "Kill { node: 1").expect("n2 is killed"));
     assert!(gap < ms(10_000), "n1 and n3 are a quorum: {gap:?}");
+}
+
+/// n1 is the only seed, and is down when the others restart.
+#[test]
+fn restarted_nodes_find_each_other_without_a_seed() {
+    let faults = vec![
+        (ms(3_000), Fault::Kill { node: 0, away: ms(27_000) }),
+        (ms(5_000), Fault::PowerLoss { nodes: vec![1, 2], away: ms(500) }),
+    ];
+    let settings = settings(&[("node.seeds", "n1:7401")]);
+    let verdict = run_checked(Plan { settings, producers: 1, ..plan(92, ms(30_000), faults) });
+    let gap = longest_gap(&verdict, fault_time(&verdict, "PowerLoss").expect("both lose power"));
+    assert!(gap < ms(20_000), "n2 and n3 waited for their seed: {gap:?}");
 }

@@ -20,6 +20,7 @@ mod card_encoding;
 mod cards;
 mod config;
 mod random;
+mod registered;
 pub mod seeds;
 mod swim;
 #[cfg(test)]
