@@ -56,7 +56,11 @@ pub async fn collect_findings(
     nodes: &[SocketAddr],
     target: &Target,
 ) -> (Vec<NodeFinding>, Vec<String>) {
-    let mut of_cluster = check::cluster(status, members);
+    let table = match target.connect().await {
+        Ok(client) => client.cluster().shards().await.unwrap_or_default(),
+        Err(_) => Vec::new(),
+    };
+    let mut of_cluster = check::cluster(status, members, &table);
     of_cluster.extend(access(members, target).await);
     of_cluster.extend(services(target).await);
     of_cluster.extend(transactions(target).await);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_proto::v1::{ClusterStatus, Member, MemberState, ReachedLimit};
+use weft_proto::v1::{ClusterStatus, Member, MemberState, ReachedLimit, Shard};
 
 use crate::placement::VOTERS_MIN;
 
@@ -62,14 +62,14 @@ fn worst(bad: bool, warn: bool) -> Verdict {
 }
 
 /// Checks the cluster as the node that answered sees it.
-pub fn cluster(status: &ClusterStatus, members: &[Member]) -> Vec<Finding> {
+pub fn cluster(status: &ClusterStatus, members: &[Member], table: &[Shard]) -> Vec<Finding> {
     let mut findings = vec![
         health(status),
         nodes(members),
         registry(status, members),
         shards(status),
         disks(members),
-        zones(members),
+        zones(members, table),
         versions(status, members),
     ];
     findings.extend(status.limits_reached.iter().map(limit));
@@ -157,8 +157,8 @@ fn disks(members: &[Member]) -> Finding {
     }
 }
 
-/// Warns if one zone holds so many voters that its loss would stop the cluster.
-fn zones(members: &[Member]) -> Finding {
+/// Warns if one zone holds so many voters that its loss would stop the registry or a shard.
+fn zones(members: &[Member], table: &[Shard]) -> Finding {
     let mut voters = BTreeMap::<&str, usize>::new();
     // Edge nodes hold nothing.
     members
@@ -173,9 +173,7 @@ fn zones(members: &[Member]) -> Finding {
         None if zones < 2 => {
             finding("zones", Verdict::Ok, "single zone; set node.zone if the nodes are in several zones", "")
         }
-        None => {
-            finding("zones", Verdict::Ok, format!("the cluster tolerates the loss of any one of {zones} zones"), "")
-        }
+        None => shard_zones(members, table, &voters.keys().copied().collect::<Vec<_>>()),
         Some((zone, count)) => {
             let message = format!("{count} of {all} voters are in {zone}: its loss stops the cluster");
             finding(
@@ -185,6 +183,42 @@ fn zones(members: &[Member]) -> Finding {
                 "spread the nodes over three zones: weft start --set node.zone=ZONE",
             )
         }
+    }
+}
+
+/// Counts only replicas on live nodes, because a zone can fail while another node is down.
+fn shard_zones(members: &[Member], table: &[Shard], zones: &[&str]) -> Finding {
+    if table.is_empty() {
+        return finding(
+            "zones",
+            Verdict::Warn,
+            "the shard table is unavailable, so zones were not checked",
+            "run the check again",
+        );
+    }
+    let alive = members.iter().filter(|member| member.state() == MemberState::Alive);
+    let zone_of: BTreeMap<&str, &str> = alive.map(|member| (&*member.name, &*member.zone)).collect();
+    let stops = |shard: &Shard, lost: &str| {
+        let left = shard.replicas.iter().filter(|node| zone_of.get(node.as_str()).is_some_and(|zone| *zone != lost));
+        left.count() * 2 <= shard.replicas.len()
+    };
+
+    match zones.iter().map(|zone| (table.iter().filter(|shard| stops(shard, zone)).count(), zone)).max() {
+        Some((stopped @ 1.., zone)) => {
+            let message = format!("the loss of zone {zone} would stop {stopped} of {} shards", table.len());
+            finding(
+                "zones",
+                Verdict::Warn,
+                message,
+                "each shard needs live replicas in three zones; see weft cluster shards",
+            )
+        }
+        _ => finding(
+            "zones",
+            Verdict::Ok,
+            format!("the cluster tolerates the loss of any one of {} zones", zones.len()),
+            "",
+        ),
     }
 }
 
@@ -340,13 +374,30 @@ mod tests {
         wrong.map(|finding| (finding.about, finding.verdict)).collect()
     }
 
+    fn shard(replicas: &[&str]) -> Shard {
+        Shard { replicas: replicas.iter().map(|name| (*name).to_owned()).collect(), ..Shard::default() }
+    }
+
+    #[test]
+    fn zone_tolerance_depends_on_every_shard() {
+        let (_, mut members) = good();
+        members.push(Member { voter: false, ..member("n-a2", "a") });
+        for replicas in [&["n-a"][..], &["n-a", "n-a2", "n-b"], &["n-a", "n-a2", "n-b", "n-c"]] {
+            let found = zones(&members, &[shard(&["n-a2", "n-b", "n-c"]), shard(replicas)]);
+            assert_eq!(found.message, "the loss of zone a would stop 1 of 2 shards");
+        }
+    }
+
     #[test]
     fn each_fault_of_a_cluster_is_found() {
         type Change = fn(&mut ClusterStatus, &mut Vec<Member>);
         let cases: [(Change, &[(&str, Verdict)]); 10] = [
             (|_, _| {}, &[]),
             (|status, _| (status.healthy, status.problems) = (false, vec!["p".into()]), &[("cluster", Verdict::Bad)]),
-            (|_, members| members[1].state = MemberState::Down.into(), &[("nodes", Verdict::Bad)]),
+            (
+                |_, members| members[1].state = MemberState::Down.into(),
+                &[("nodes", Verdict::Bad), ("zones", Verdict::Warn)],
+            ),
             (|status, _| status.registry_leader.clear(), &[("registry", Verdict::Bad)]),
             (|status, _| status.registry_failures_max = 0, &[("registry", Verdict::Warn)]),
             (|status, _| status.limits_reached.push(ReachedLimit::default()), &[("limits", Verdict::Warn)]),
@@ -364,7 +415,11 @@ mod tests {
         for (number, (change, wanted)) in cases.into_iter().enumerate() {
             let (mut status, mut members) = good();
             change(&mut status, &mut members);
-            assert_eq!(problems(&cluster(&status, &members)), wanted, "case {number}");
+            assert_eq!(
+                problems(&cluster(&status, &members, &[shard(&["n-a", "n-b", "n-c"])])),
+                wanted,
+                "case {number}"
+            );
         }
     }
 
