@@ -130,6 +130,8 @@ features! {
     RecordedLevel = 4,
     /// A data directory can have body files.
     BodyFiles = 4,
+    /// On a topic with misplaced keys, the client's node checks the key of a conditional publish. Older leaders reject every key.
+    MisplacedKeyChecks = 5,
     /// Replicas repair damaged offset ranges from each other, and record the ranges whose loss an operator has accepted.
     RangeRepair = 5,
     /// Services identify callers by a cookie or a claim, and list the statuses of calls that did not run.

@@ -35,7 +35,7 @@ pub fn check_keyed_topic(topic: &TopicRecord, registry: &registry::State) -> Res
 ///
 /// # Errors
 ///
-/// `INVALID_ARGUMENT`, `FAILED_PRECONDITION` if the topic has misplaced keys, and the errors of [`check_keyed_topic`].
+/// `INVALID_ARGUMENT`, `FAILED_PRECONDITION` if the topic has misplaced keys at feature level 4, and the errors of [`check_keyed_topic`].
 pub fn check_conditional(
     topic: &TopicRecord,
     registry: &registry::State,
@@ -53,7 +53,7 @@ pub fn check_conditional(
     if event.key.is_empty() {
         return Err(keyless(&topic.name));
     }
-    if topic.has_misplaced_keys {
+    if topic.has_misplaced_keys && !registry.supports(Feature::MisplacedKeyChecks) {
         let message = format!(
             "topic {} has keys in other partitions than its partitioner selects, so a condition could miss a key's value; use a \
              topic whose Kafka producers all use its partitioner (murmur2)",

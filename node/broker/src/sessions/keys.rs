@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use futures::future::try_join_all;
 use weft_batch::EVENT_BYTES_MAX;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::{error, over};
 use weft_cluster_base::hashing::key_partition;
+use weft_cluster_base::ids::TopicId;
 use weft_cluster_events::key_index::check_keyed_topic;
 use weft_cluster_events::rejections::invalid;
 use weft_cluster_registry::access::Resource;
@@ -14,6 +16,7 @@ use weft_host::BoxFuture;
 use weft_proto::internal::v1::{KeyQuery, TopicRecord};
 use weft_proto::v1::{Error, ErrorCode, GetKeyRequest, GetKeyResponse, Permission};
 
+use super::validation::Validation;
 use super::{SessionManager, with_topic_name};
 
 /// The number of partitions that one lookup queries at a time.
@@ -50,6 +53,47 @@ impl SessionManager {
             };
             response.map_err(|error| with_topic_name(error, &topic.name))
         })
+    }
+
+    /// Extends `validation` to reject conditional publishes whose key has a value in another partition than its own, which the
+    /// condition would miss. `keys` has the index and the key of each such event.
+    pub(super) fn validate_placement<'a>(
+        &self,
+        validation: Validation,
+        topic: TopicId,
+        keys: impl Iterator<Item = (usize, &'a Bytes)>,
+    ) -> Validation {
+        let keys: Vec<(usize, Bytes)> = keys.map(|(index, key)| (index, key.clone())).collect();
+        if keys.is_empty() {
+            return validation;
+        }
+        let view = self.inner.forward.view();
+        let Some(topic) = view.registry.topic_by_id(topic).filter(|topic| topic.has_misplaced_keys).cloned() else {
+            return validation;
+        };
+
+        let sessions = self.clone();
+        Validation::Pending(Box::pin(async move {
+            let mut violations = validation.finish().await;
+            for (index, key) in keys {
+                violations.extend(sessions.check_placement(&topic, key).await.err().map(|error| (index, error)));
+            }
+            violations
+        }))
+    }
+
+    async fn check_placement(&self, topic: &TopicRecord, key: Bytes) -> Result<(), Error> {
+        let partition = key_partition(topic, &key);
+        let found = self.search_partitions(topic, KeyQuery { topic: topic.id, partition, key }).await?.partition;
+        if found == partition {
+            return Ok(());
+        }
+        let message = format!(
+            "the key has a value in partition {found} of topic {}, but its partitioner selects {partition}, so the condition would \
+             miss that value; delete it there, and give all producers the topic's partitioner",
+            topic.name
+        );
+        Err(error(ErrorCode::FailedPrecondition, message))
     }
 
     /// Looks a key up in every partition.

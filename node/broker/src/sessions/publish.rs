@@ -67,7 +67,12 @@ pub(super) async fn publish(
     }
     let turn = sessions.inner.round_robin.fetch_add(1, Ordering::Relaxed);
     let name = topic.name.clone();
-    let mut violations = sessions.validate_events(TopicId(topic.id), &request.events).finish().await;
+    let mut validation = sessions.validate_events(TopicId(topic.id), &request.events);
+    if request.condition.is_some() {
+        let keys = request.events.iter().map(|event| &event.key).enumerate();
+        validation = sessions.validate_placement(validation, TopicId(topic.id), keys);
+    }
+    let mut violations = validation.finish().await;
     let mut packing = TopicPacker::new(topic, BATCH_BYTES_MAX, sessions.compression(), turn);
     let groups = waits.as_ref().map_or_else(Vec::new, |waits| waits.groups.clone());
     let mut publisher = sessions.inner.forward.publisher(caller).waits_for(groups).conditional(request.condition);

@@ -52,6 +52,8 @@ fn a_misplaced_key_is_found_and_an_ambiguous_one_is_an_error() {
         assert_eq!(store.get("absent").await?, None);
         let created = store.create("moved", "3").await;
         assert_eq!(created.map_err(|error| error.code()), Err(ErrorCode::FailedPrecondition));
+        let offset = store.create("unaffected", "1").await?;
+        store.compare_and_set("unaffected", offset, "2").await?;
 
         let mut watch = store.watch("moved").await?;
         assert_eq!(watch.next().await?.event.data, "2");

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use weft_batch::{BATCH_BYTES_MAX, Batch, Compression};
 use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{PartitionId, TopicId};
@@ -25,6 +26,16 @@ const PACKED_IN_FLIGHT_MAX: usize = 2;
 /// Validation steps that count as one event towards a turn.
 const STEPS_PER_EVENT: u64 = 100;
 
+/// Returns the key of each conditional batch, with the index of its event among those of all batches.
+fn conditional_keys(frame: &PublishBatches) -> impl Iterator<Item = (usize, &Bytes)> {
+    let mut next = 0;
+    frame.batches.iter().filter_map(move |batch| {
+        let index = next;
+        next += batch.events.len();
+        batch.condition.and(batch.events.first()).map(|event| (index, &event.key))
+    })
+}
+
 impl PublishStream<'_> {
     /// Processes a frame whose bytes are reserved. Expensive schema validation continues in `validating`.
     pub(super) fn process(&mut self, frame: Frame) -> Result<(), Error> {
@@ -41,7 +52,9 @@ impl PublishStream<'_> {
             },
             Frame::Events(frame) => self.sessions.validate_events(topic, &frame.events),
             Frame::Batches(frame) => {
-                self.sessions.validate_events(topic, frame.batches.iter().flat_map(|batch| &batch.events))
+                let validation =
+                    self.sessions.validate_events(topic, frame.batches.iter().flat_map(|batch| &batch.events));
+                self.sessions.validate_placement(validation, topic, conditional_keys(frame))
             }
             Frame::Open(_) => return Err(invalid("`open` may be sent only once")),
         };
