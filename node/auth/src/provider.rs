@@ -296,6 +296,27 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn token_for_another_audience_is_left_for_the_service() {
+        let host = TestHost::new(MemoryDisk::default(), 1);
+        let exp = host.wall().0 / 1_000 + 600;
+        let provider = IdentityProvider::new(host, config(), Arc::new(|_| {}));
+        let issuer = Issuer::new(1);
+        provider.set_keys(issuer.keys(), Instant::now());
+        let access = crate::Authenticator::for_alice(&crate::Token::write(1, &[7; 32]));
+        let access = access.with(Some(Arc::new(provider)), crate::AuditLog::default());
+        let authenticate = |audience, certified: &str| {
+            let token = issuer.token(&claims(json!({"exp": exp, "sub": "customer", "aud": audience})));
+            let value = format!("Bearer {token}").parse().expect("a valid header");
+            let mut headers = http::HeaderMap::from_iter([(http::header::AUTHORIZATION, value)]);
+            let caller = access.authenticate_request(&mut headers, Some(&certified.into()), ([127, 0, 0, 1], 1).into());
+            caller.map(|caller| (caller.principal.to_string(), headers.len())).map_err(|error| error.message)
+        };
+        assert_eq!(authenticate(json!("shop"), "alice"), Ok(("alice".into(), 1)));
+        assert_eq!(authenticate(json!(["shop", "weft"]), "alice"), Ok(("customer".into(), 0)));
+        assert!(authenticate(json!("shop"), "nobody").is_err_and(|message| message.contains("wrong audience")));
+    }
+
+    #[tokio::test]
     async fn load_error_hides_url_credentials() {
         let host: Arc<dyn Host> = TestHost::new(MemoryDisk::default(), 1);
         let config = JwtConfig { jwks: "http://me:5ec2e7@127.0.0.1:1/keys?key=5ec2e7".into(), ..config() };
