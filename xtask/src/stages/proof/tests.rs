@@ -1,5 +1,7 @@
 //! Which stages of `proof` run again after a change, and what the record keeps.
 
+use std::sync::LazyLock;
+
 use super::*;
 use crate::stages::plan::tests::assert_well_formed;
 use crate::stages::summary::{Outcome, StageResult};
@@ -16,7 +18,8 @@ fn options() -> PlanOptions {
 }
 
 fn stages() -> Vec<Stage> {
-    plan::stages(&options()).expect("the scenarios are listed")
+    static STAGES: LazyLock<Vec<Stage>> = LazyLock::new(|| plan::stages(&options()).expect("the scenarios are listed"));
+    STAGES.clone()
 }
 
 fn named(name: &str) -> Stage {
