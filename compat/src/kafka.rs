@@ -8,10 +8,12 @@ use bytes::BytesMut;
 use serde_json::{Value, json};
 use weft_kafka_wire::messages::api_versions::ApiVersionsRequest;
 use weft_kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use weft_kafka_wire::messages::init_producer_id::InitProducerIdRequest;
 use weft_kafka_wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use weft_kafka_wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use weft_kafka_wire::messages::transactions::EndTxnRequest;
 use weft_kafka_wire::records::{BatchWriter, RecordBatch, RecordHeader};
 use weft_kafka_wire::{ErrorCode, Request, decode_response, encode_request};
 
@@ -35,6 +37,32 @@ pub(crate) fn api_versions(node: &Node) -> Result<Facts> {
 
 /// Appends records to partition 0 that need `raw_headers`, `empty_key` and `null_data`.
 pub(crate) fn produce(node: &Node, topic: &str) -> Result<()> {
+    send(node, topic, None, records())
+}
+
+/// Appends the same records in a transaction, with the protocol of KIP-890.
+pub(crate) fn transaction(node: &Node, topic: &str, committed: bool) -> Result<()> {
+    let transactional_id = format!("{topic}-{committed}");
+    let id = Some(transactional_id.clone());
+    let init =
+        InitProducerIdRequest { transactional_id: id.clone(), transaction_timeout_ms: 60_000, ..Default::default() };
+    let producer = call(node, 4, &init)?;
+    ensure_ok(producer.error_code)?;
+    let producer_id = producer.producer_id;
+    let producer_epoch = producer.producer_epoch;
+
+    // Sets the header's transactional attribute, producer, first sequence number and checksum.
+    let mut batch = records();
+    batch[22] |= 0x10;
+    batch[43..57].copy_from_slice(&[&producer_id.to_be_bytes()[..], &producer_epoch.to_be_bytes(), &[0; 4]].concat());
+    let checksum = crc32c::crc32c(&batch[21..]);
+    batch[17..21].copy_from_slice(&checksum.to_be_bytes());
+    send(node, topic, id, batch)?;
+
+    ensure_ok(call(node, 5, &EndTxnRequest { transactional_id, producer_id, producer_epoch, committed })?.error_code)
+}
+
+fn records() -> BytesMut {
     let headers = [
         RecordHeader { name: "hop", value: Some(b"first") },
         RecordHeader { name: "hop", value: Some(b"\x00\xff") },
@@ -46,11 +74,15 @@ pub(crate) fn produce(node: &Node, topic: &str) -> Result<()> {
     batch.push(TIMESTAMP_MS + 1, Some(b""), Some(b""), &[]);
     batch.push(TIMESTAMP_MS + 2, None, None, &[]);
     batch.finish(None);
+    records
+}
 
+fn send(node: &Node, topic: &str, transactional_id: Option<String>, records: BytesMut) -> Result<()> {
+    let version = if transactional_id.is_some() { 12 } else { 8 };
     let partition_data = vec![PartitionProduceData { index: 0, records: Some(records.freeze()) }];
     let topic_data = vec![TopicProduceData { name: topic.into(), partition_data, ..Default::default() }];
-    let request = ProduceRequest { acks: -1, timeout_ms: 30_000, topic_data, ..ProduceRequest::default() };
-    let response = call(node, 8, &request)?;
+    let request = ProduceRequest { acks: -1, timeout_ms: 30_000, topic_data, transactional_id };
+    let response = call(node, version, &request)?;
     let partition = response.responses.first().and_then(|topic| topic.partition_responses.first());
     ensure_ok(partition.context("the response has no partition")?.error_code)
 }
@@ -94,7 +126,7 @@ pub(crate) fn commit(node: &Node, topic: &str, group: &str, committed_offset: i6
     ensure_ok(partition.context("the response has no partition")?.error_code)
 }
 
-/// Sends one request. `version` must be one that release 3 supports.
+/// Sends one request. `version` must be one that the step's first release supports.
 fn call<R: Request>(node: &Node, version: i16, request: &R) -> Result<R::Response> {
     let address = node.kafka_address.as_ref().context("the release has no Kafka listener")?;
     let mut stream = TcpStream::connect(address).with_context(|| format!("connect to {address}"))?;
