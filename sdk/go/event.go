@@ -51,6 +51,8 @@ type Record struct {
 	Offset    uint64
 }
 
+func (e *Event) isDeletion() bool { return e.Type == tombstoneType && len(e.Data) == 0 }
+
 func (e *Event) toProto() *weftv1.Event {
 	message := &weftv1.Event{
 		Key:             e.Key,

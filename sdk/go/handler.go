@@ -89,7 +89,6 @@ func (c *Consumer) runHandlers(ctx context.Context, loop handlerLoop) error {
 
 // work runs handlers one after another until the consumer stops.
 func (c *Consumer) work(loop handlerLoop) {
-	logger := c.client.config.logger
 	var ctx context.Context
 	var current []*Delivery
 	// A handler that panics or calls runtime.Goexit ends this goroutine, so another takes its place.
@@ -97,9 +96,9 @@ func (c *Consumer) work(loop handlerLoop) {
 		if len(current) == 0 {
 			return
 		}
-		reason := fmt.Sprint("the handler panicked: ", recover())
-		logger.Error("weft: handler panicked", append(current[0].logAttributes(), "reason", reason, "stack", string(debug.Stack()))...)
-		c.finishCall(ctx, current, errors.New(reason), "panic")
+		failure := c.reportPanic(current[0], recover())
+		c.settleFailed(ctx, loop.handle, current, failure)
+		c.finishCall(ctx, current, failure, "panic")
 		go c.work(loop)
 	}()
 
@@ -111,17 +110,31 @@ func (c *Consumer) work(loop handlerLoop) {
 		errorType := ""
 		if err = loop.handle(ctx, current); err != nil {
 			errorType = errorTypeOf(err)
-			// Error is application code too, and panics on a nil pointer.
-			err = errors.New(err.Error())
-			if ctx.Err() == nil {
-				logger.Warn("weft: handler failed", append(current[0].logAttributes(), "error", err)...)
-			}
+			err = c.reportFailure(ctx, current[0], err)
+			c.settleFailed(ctx, loop.handle, current, err)
 		}
 		finished := current
 		current = current[:0]
 		c.finishCall(ctx, finished, err, errorType)
 		clear(finished)
 	}
+}
+
+// reportFailure logs a handler's error, and returns the reason for the nack.
+func (c *Consumer) reportFailure(ctx context.Context, first *Delivery, err error) error {
+	// Error is application code too, and panics on a nil pointer.
+	err = errors.New(err.Error())
+	if ctx.Err() == nil {
+		c.client.config.logger.Warn("weft: handler failed", append(first.logAttributes(), "error", err)...)
+	}
+	return err
+}
+
+// reportPanic logs a handler's panic, and returns the reason for the nack.
+func (c *Consumer) reportPanic(first *Delivery, recovered any) error {
+	reason := fmt.Sprint("the handler panicked: ", recovered)
+	c.client.config.logger.Error("weft: handler panicked", append(first.logAttributes(), "reason", reason, "stack", string(debug.Stack()))...)
+	return errors.New(reason)
 }
 
 // finishCall records a call under the topic of its first delivery, and settles all its deliveries.

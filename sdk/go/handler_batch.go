@@ -14,6 +14,9 @@ const (
 // BatchHandler processes one or more deliveries. Returning nil acks, and an error or a panic nacks, each delivery that
 // the handler has not settled itself. Unless the group is unordered, a batch has at most one event per key.
 //
+// If a batch fails after a redelivery, or in a group that allows only one delivery, the handler is called again with
+// each half, so that only an event that fails alone is dead-lettered.
+//
 // ctx is cancelled when all unsettled deliveries of the batch have become stale. Each [Delivery.Context] has the trace
 // context of its event.
 type BatchHandler func(ctx context.Context, batch []*Delivery) error
@@ -46,6 +49,63 @@ func (c *Consumer) HandleBatches(ctx context.Context, handler BatchHandler) erro
 		// The handler may reorder or keep its slice.
 		handle: func(ctx context.Context, batch []*Delivery) error { return handler(ctx, slices.Clone(batch)) },
 	})
+}
+
+// settleFailed nacks a batch whose handler has failed, or runs its halves if it may hold a poison event.
+func (c *Consumer) settleFailed(ctx context.Context, handler BatchHandler, batch []*Delivery, failure error) {
+	if _, mustFailAlone := c.unsettled(batch); len(batch) == 1 || !mustFailAlone {
+		for _, delivery := range batch {
+			_ = delivery.Nack(0, failure.Error())
+		}
+		return
+	}
+	for half := range slices.Chunk(batch, (len(batch)+1)/2) {
+		remaining, _ := c.unsettled(half)
+		if len(remaining) == 0 {
+			continue
+		}
+		if err := c.callAgain(ctx, handler, remaining); err != nil {
+			c.settleFailed(ctx, handler, remaining, err)
+			continue
+		}
+		for _, delivery := range remaining {
+			_ = delivery.Ack()
+		}
+	}
+}
+
+// unsettled returns the deliveries that are still held. It also reports whether a nack for another event's fault could
+// dead-letter one of them, or repeat without end.
+func (c *Consumer) unsettled(batch []*Delivery) (held []*Delivery, mustFailAlone bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, delivery := range batch {
+		if delivery.state == deliveryHeld {
+			held = append(held, delivery)
+			mustFailAlone = mustFailAlone || delivery.attempt > 1 || delivery.subscription.maxDeliveries == 1
+		}
+	}
+	return held, mustFailAlone
+}
+
+// callAgain runs handler on a goroutine of its own, which a panic or runtime.Goexit may end.
+func (c *Consumer) callAgain(ctx context.Context, handler BatchHandler, batch []*Delivery) (failure error) {
+	done := make(chan struct{})
+	go func() {
+		hasReturned := false
+		defer func() {
+			if !hasReturned {
+				failure = c.reportPanic(batch[0], recover())
+			}
+			close(done)
+		}()
+		if err := handler(ctx, batch); err != nil {
+			failure = c.reportFailure(ctx, batch[0], err)
+		}
+		hasReturned = true
+	}()
+	<-done
+	return failure
 }
 
 // runningBatch is shared by the deliveries of one handler call. The consumer's mutex guards it.

@@ -59,6 +59,28 @@ func TestFailedBatchNacksWhatItHasNotSettled(t *testing.T) {
 	})
 }
 
+func TestRedeliveredBatchIsSplitAroundAPanic(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newScriptedConsumer(t, WithBatch(5, time.Second))
+		for offset := range uint64(5) {
+			s.deliver("", offset, 7, 2)
+		}
+		runBatches(s, func(_ context.Context, batch []*Delivery) error {
+			if batch[0].Offset == 0 {
+				panic("poison")
+			}
+			return nil
+		})
+		synctest.Wait()
+		frames := wantLen(t, s.framesAfter(0), 2)
+		acked := wantLen(t, frames[0].GetAck().GetRanges(), 1)[0]
+		nacked := wantLen(t, frames[1].GetNack().GetRanges(), 1)[0]
+		if acked.First != 1 || acked.Last != 4 || nacked.Last != 0 {
+			t.Fatalf("got %v", frames)
+		}
+	})
+}
+
 func TestBatchIsCancelledOnlyWhenAllOfItIsStale(t *testing.T) {
 	s := newScriptedConsumer(t, WithBatch(2, time.Hour))
 	s.deliver("a", 1, 7, 1)

@@ -152,6 +152,5 @@ func offsetCondition(offset uint64) *weftv1.Condition {
 }
 
 func entryOf(record *Record) Entry {
-	isTombstone := record.Type == tombstoneType && len(record.Data) == 0
-	return Entry{Key: string(record.Key), Value: record.Data, Offset: record.Offset, Deleted: isTombstone}
+	return Entry{Key: string(record.Key), Value: record.Data, Offset: record.Offset, Deleted: record.isDeletion()}
 }

@@ -73,17 +73,33 @@ func Decode[T any](serializer Serializer[T], event Event) (T, error) {
 }
 
 // TypedHandler returns a [Handler] that decodes each payload. An event that cannot be decoded is dead-lettered
-// without a call of handler, because a retry would fail again.
+// without a call of handler, because a retry would fail again. A key's deletion has no value, so it is acked, unless
+// the serializer accepts empty data. Use [RouteDeletions] to process deletions.
 func TypedHandler[T any](serializer Serializer[T], handler func(ctx context.Context, delivery *Delivery, value T) error) Handler {
 	return func(ctx context.Context, delivery *Delivery) error {
 		value, err := Decode(serializer, delivery.Event)
 		if err == nil {
 			return handler(ctx, delivery, value)
 		}
+		if delivery.isDeletion() {
+			return nil
+		}
 		if subscription := delivery.subscription; subscription != nil {
 			subscription.consumer.client.config.logger.Warn("weft: dead-lettering an event", append(delivery.logAttributes(), "error", err)...)
 		}
 		return delivery.Park(err.Error())
+	}
+}
+
+// RouteDeletions returns a [Handler] that passes the deletions of keys to onDelete, and all other events to handler.
+//
+//	handler := weft.RouteDeletions(weft.TypedHandler(weft.JSON[User](), store), evict)
+func RouteDeletions(handler, onDelete Handler) Handler {
+	return func(ctx context.Context, delivery *Delivery) error {
+		if delivery.isDeletion() {
+			return onDelete(ctx, delivery)
+		}
+		return handler(ctx, delivery)
 	}
 }
 

@@ -44,6 +44,8 @@ type subscription struct {
 	acks        ackQueue
 	nacks       []*weftv1.NackFrame
 	leaving     bool
+	// maxDeliveries is the delivery limit of the group, or 0.
+	maxDeliveries uint32
 	// isHalfClosed is set from the last frames of a stream until it has ended.
 	isHalfClosed bool
 	// interrupt cancels the attempt to open a stream, if one is in progress.

@@ -105,6 +105,7 @@ func (s *subscription) open(ctx context.Context, topicID uint32) (*subscribeStre
 		defer consumer.mu.Unlock()
 		s.interrupt = nil
 		s.acks.outputs.isUnsupported = !stream.first.GetOpened().GetAcceptsOutputs()
+		s.maxDeliveries = stream.first.GetOpened().GetGroup().GetSettings().GetMaxDeliveries()
 		s.setAckDeadline(stream.first.GetOpened().GetAckDeadlineMs())
 	}
 	return stream, failure
@@ -178,6 +179,7 @@ func (s *subscription) handleResponse(response *weftv1.SubscribeResponse, now ti
 		s.advance(frame.Epoch.Partition, generation{epoch: frame.Epoch.Epoch})
 	case *weftv1.SubscribeResponse_Settings:
 		if group := frame.Settings.Group; group != nil {
+			s.maxDeliveries = group.GetSettings().GetMaxDeliveries()
 			s.setAckDeadline(group.AckDeadlineMs)
 		}
 	}

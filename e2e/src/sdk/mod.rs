@@ -2,6 +2,7 @@
 
 mod access;
 mod consumers;
+mod dead_letters;
 mod driver;
 mod failover;
 mod features;
@@ -56,6 +57,7 @@ enum Part {
     Access,
     Recovery,
     Features,
+    DeadLetters,
     LostResponse,
     Kill,
     Pause,
@@ -251,6 +253,10 @@ async fn check(args: &Args, suite: &Suite, cluster: &mut Cluster, report: &mut R
         suite.each("batches", report, features::batch_handler).await;
         suite.each("typed", report, features::typed_events).await;
         suite.each("compression", report, features::compression).await;
+    }
+    if args.runs(Part::DeadLetters) {
+        suite.each("poisoned", report, dead_letters::poisoned_batch).await;
+        suite.each("deleted", report, dead_letters::typed_deletion).await;
     }
     let faults = [
         (Part::LostResponse, Fault::LostResponse),

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use serde_json::{Value, json};
-use weft_sdk::{Client, ConsumerBuilder, Delivery, HandlerError, Json, PauseSwitch, event, output, typed};
+use weft_sdk::{
+    Client, ConsumerBuilder, Delivery, HandlerError, Json, PauseSwitch, event, output, route_deletions, typed,
+};
 
 use super::command::Command;
 use super::events::event_json;
@@ -28,12 +30,19 @@ pub(super) async fn consume(client: Client, command: Command, switch: PauseSwitc
                 })
                 .await?;
         }
-        "typed" => {
+        mode @ ("typed" | "deletions") => {
             let handler = typed(Json, move |value: Value, delivery: Delivery| async move {
                 println!("{}", json!({ "id": id, "value": value, "content_type": delivery.event.datacontenttype }));
                 Ok(())
             });
-            consumer.run_until(stop, handler).await?;
+            let on_delete = move |delivery: Delivery| async move {
+                print(id, "deleted", delivery_json(&delivery));
+                Ok(())
+            };
+            match mode {
+                "typed" => consumer.run_until(stop, handler).await?,
+                _ => consumer.run_until(stop, route_deletions(handler, on_delete)).await?,
+            }
         }
         _ => consumer.run_until(stop, move |delivery| handle(client.clone(), id, delivery)).await?,
     }

@@ -157,12 +157,18 @@ class Driver:
         def handle_value(value: object, delivery: weft.Delivery) -> None:
             emit({"id": command["id"], "value": value, "content_type": delivery.content_type})
 
+        def handle_deletion(delivery: weft.Delivery) -> None:
+            emit({"id": command["id"], "deleted": format_event(delivery)})
+
         mode = command.get("mode")
         if mode == "batch":
             limits = {**present(command, "max_events"), **seconds(command, max_wait="max_wait_ms")}
             return await consumer.run_batch(handle_batch, **limits)
         if mode == "typed":
             return await consumer.run(weft.typed_handler(weft.JsonSerializer(), handle_value))
+        if mode == "deletions":
+            typed = weft.typed_handler(weft.JsonSerializer(), handle_value, on_delete=handle_deletion)
+            return await consumer.run(typed)
         if mode != "iterator":
             return await consumer.run(handle)
         async with consumer:

@@ -121,7 +121,7 @@ pub use parked::{Parked, ParkedEvent};
 pub use producer::{EventReceipt, Pending, Producer, ProducerBuilder, Published};
 pub use schedules::Schedules;
 pub use schemas::Schemas;
-pub use serializer::{Json, Protobuf, Serializer, typed};
+pub use serializer::{Json, Protobuf, Serializer, route_deletions, typed};
 pub use services::{InstanceBuilder, Registration, ServiceSettings, Services};
 pub use subscriber::{Consumer, Delivery, Handle, Observed, ObservedBatch, Observer, StartAt, SubscriberBuilder};
 pub use subscriber::{ConsumerBuilder, HandlerError, PauseSwitch};

@@ -99,7 +99,8 @@ impl<T: prost::Message + Default> Serializer<T> for Protobuf {
 
 /// Converts a handler of values into one for [`ConsumerBuilder::run`](crate::ConsumerBuilder::run).
 ///
-/// An event that cannot be decoded is dead-lettered with the reason, because a retry cannot help.
+/// An event that cannot be decoded is dead-lettered with the reason, because a retry cannot help. A key's deletion has no
+/// value, so it is acked, unless the serializer accepts empty data. Use [`route_deletions`] to process deletions.
 ///
 /// # Examples
 ///
@@ -123,11 +124,49 @@ where
 {
     move |delivery| match serializer.decode(&delivery.event) {
         Ok(value) => Either::Left(handler(value, delivery)),
+        Err(_) if is_deletion(&delivery.event) => Either::Right(ready(Ok(()))),
         Err(error) => {
             delivery.handle.park(error.to_string());
             Either::Right(ready(Err(error.into())))
         }
     }
+}
+
+/// Returns a handler that passes the deletions of keys to `on_delete`, and all other events to `handler`.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+/// use weft_sdk::{Json, route_deletions, typed};
+///
+/// let store = typed(Json, |cents: u32, delivery| async move {
+///     println!("{:?} costs {cents}", delivery.event.key);
+///     Ok(())
+/// });
+/// let handler = route_deletions(store, |delivery| async move {
+///     println!("{:?} is no longer sold", delivery.event.key);
+///     Ok(())
+/// });
+/// client.consumer(["prices"], "menu").run(handler).await
+/// # }
+/// ```
+pub fn route_deletions<F, D>(
+    handler: impl Fn(Delivery) -> F,
+    on_delete: impl Fn(Delivery) -> D,
+) -> impl Fn(Delivery) -> Either<F, D>
+where
+    F: Future<Output = Result<(), HandlerError>>,
+    D: Future<Output = Result<(), HandlerError>>,
+{
+    move |delivery| match is_deletion(&delivery.event) {
+        true => Either::Right(on_delete(delivery)),
+        false => Either::Left(handler(delivery)),
+    }
+}
+
+fn is_deletion(event: &Event) -> bool {
+    event.data.is_empty() && event.r#type == weft_batch::TOMBSTONE
 }
 
 #[cfg(test)]

@@ -57,9 +57,10 @@ async function consume(client: Client, command: Command, signal: AbortSignal): P
         };
         return consumer.runBatch(handler, { maxEvents: command.max_events, maxWaitMs: command.max_wait_ms });
     }
-    if (command.mode === "typed") {
+    if (command.mode === "typed" || command.mode === "deletions") {
         const handler = (value: unknown, event: Delivery) => print({ id, value, content_type: event.contentType });
-        return consumer.runTyped(jsonSerializer(), handler);
+        const onDelete = (event: Delivery) => print({ id, deleted: deliveryJson(event) });
+        return consumer.runTyped(jsonSerializer(), handler, command.mode === "deletions" ? onDelete : undefined);
     }
     if (command.mode === "iterator") {
         for await (const delivery of consumer) {

@@ -48,7 +48,7 @@ export interface Command {
     events: EventJson[];
     event: EventJson;
     ack?: "committed" | "handled";
-    mode?: "handler" | "iterator" | "batch" | "typed";
+    mode?: "handler" | "iterator" | "batch" | "typed" | "deletions";
     hold_max_ms?: number;
     max_events?: number;
     max_wait_ms?: number;

@@ -85,3 +85,10 @@ export class StoredEvent extends WeftEvent {
     partition = 0;
     offset = 0n;
 }
+
+/** The type of an event that deletes its key. */
+export const TOMBSTONE = "weft.tombstone";
+
+export function isDeletion(event: WeftEvent): boolean {
+    return event.type === TOMBSTONE && event.data.length === 0;
+}

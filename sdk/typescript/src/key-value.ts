@@ -3,7 +3,7 @@ import { toBinary } from "@bufbuild/protobuf";
 import type { Connection } from "./connection/connection.js";
 import { type CallOptions, unary } from "./connection/requests.js";
 import { checkOptions, invalidArgument, WeftError } from "./errors.js";
-import { type Bytes, StoredEvent } from "./event.js";
+import { type Bytes, isDeletion, StoredEvent, TOMBSTONE } from "./event.js";
 import * as pb from "./generated/weft/v1/events_pb.js";
 import type { Closeable } from "./lifecycle.js";
 import { Lock, type LockOptions } from "./lock.js";
@@ -11,8 +11,6 @@ import { Observer } from "./observer.js";
 import type { PublishOptions, Receipt } from "./producer/types.js";
 import type { Payload, SerializedValue } from "./serializer.js";
 import { checkBytes, decodeEvent } from "./wire/events.js";
-
-const TOMBSTONE = "weft.tombstone";
 
 /** A key's value, or its deletion. Pass its `offset` to {@link KeyValueStore.compareAndSet}. */
 export type KeyValueEntry = StoredEvent & {
@@ -165,7 +163,7 @@ export class KeyValueStore {
 }
 
 function toEntry(event: StoredEvent): KeyValueEntry {
-    return Object.assign(event, { deleted: event.type === TOMBSTONE && event.data.length === 0 });
+    return Object.assign(event, { deleted: isDeletion(event) });
 }
 
 function checkKey(key: Bytes): Bytes {

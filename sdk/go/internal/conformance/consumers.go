@@ -36,11 +36,18 @@ func (d *driver) consume(ctx context.Context, client *weft.Client, cmd *command)
 		return d.iterate(ctx, consumer, cmd)
 	case "batch":
 		return consumer.HandleBatches(ctx, func(_ context.Context, batch []*weft.Delivery) error { return d.handleBatch(cmd, batch) })
-	case "typed":
-		return consumer.Handle(ctx, weft.TypedHandler(weft.JSON[json.RawMessage](), func(_ context.Context, delivery *weft.Delivery, value json.RawMessage) error {
+	case "typed", "deletions":
+		handler := weft.TypedHandler(weft.JSON[json.RawMessage](), func(_ context.Context, delivery *weft.Delivery, value json.RawMessage) error {
 			d.print(object{"id": cmd.ID, "value": value, "content_type": delivery.ContentType})
 			return nil
-		}))
+		})
+		if cmd.Mode == "deletions" {
+			handler = weft.RouteDeletions(handler, func(_ context.Context, delivery *weft.Delivery) error {
+				d.report(cmd, "deleted", toJSON(&delivery.Record, delivery.Attempt))
+				return nil
+			})
+		}
+		return consumer.Handle(ctx, handler)
 	}
 	return consumer.Handle(ctx, func(ctx context.Context, delivery *weft.Delivery) error { return d.handle(ctx, client, cmd, delivery) })
 }

@@ -105,6 +105,9 @@ class Consumer:
 
         Returning acks, and raising nacks, each delivery that the handler has not settled itself. A batch has at most
         one event per key and topic. `concurrency` counts batches, and `prefetch` is raised to fill them.
+
+        If a batch fails after a redelivery, or in a group that allows only one delivery, the handler is called again
+        with each half, so that only an event that fails alone is dead-lettered.
         """
         await self._run(handler, BatchLimits.checked(max_events, max_wait))
 

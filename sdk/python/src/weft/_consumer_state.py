@@ -43,6 +43,7 @@ class ConsumerState:
     def __init__(self, topic: str, on_sendable: Callable[[], None], on_stale: Callable[[list[Delivery]], None]) -> None:
         self.topic = topic
         self.settled_count = 0
+        self.max_deliveries = 0
         self.output_acks = OutputAcks(self._nack_rejected)
         self._on_sendable = on_sendable
         self._on_stale = on_stale

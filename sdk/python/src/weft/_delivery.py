@@ -103,12 +103,12 @@ class Delivery(StoredEvent):
     def nack(self, delay: float = 0, reason: str = "") -> Awaitable[None]:
         """Has the event delivered again after `delay` seconds; 0 selects the group's backoff. Need not be awaited."""
         self._state.nack(self, to_millis("delay", delay), False, clean_reason(reason))
-        return _NO_CONFIRMATION
+        return NO_CONFIRMATION
 
     def park(self, reason: str = "") -> Awaitable[None]:
         """Moves the event to the group's dead-letter topic. Need not be awaited."""
         self._state.nack(self, 0, True, clean_reason(reason))
-        return _NO_CONFIRMATION
+        return NO_CONFIRMATION
 
     def _confirm(self, error: WeftError | None) -> None:
         if self._confirmation:
@@ -139,5 +139,5 @@ class Confirmation:
             raise self._error
 
 
-_NO_CONFIRMATION = Confirmation()
-_NO_CONFIRMATION.complete(None)
+NO_CONFIRMATION = Confirmation()
+NO_CONFIRMATION.complete(None)

@@ -89,7 +89,7 @@ class DeliveryQueue:
         while True:
             now = time.monotonic()
             if now - self._yielded_at > YIELD_INTERVAL_S:
-                now = await self._yield()
+                now = await self.yield_to_loop()
             if (delivery := self.take(now)) or self.is_stopped:
                 return delivery
             if deadline is None:
@@ -103,7 +103,7 @@ class DeliveryQueue:
         """Returns the next batch once it is full or due, or an empty list once the queue is stopped."""
         while not self.is_stopped:
             await self.wait()
-            now = await self._yield()
+            now = await self.yield_to_loop()
             if not self._waiting:
                 continue
             due_at = self._waiting[0]._received_at + max_wait
@@ -125,7 +125,7 @@ class DeliveryQueue:
         running = [delivery for delivery in deliveries if delivery._handler_call]
         self._busy_keys.update((delivery.topic, delivery.key) for delivery in running if delivery.key)
         for worker, batch in dict(each._handler_call for each in running if each._handler_call).items():
-            if all(delivery.stale for delivery in batch):
+            if all(delivery.stale or delivery._is_settled for delivery in batch):
                 worker.cancel()
 
     def on_stale_handler_end(self, deliveries: list[Delivery]) -> None:
@@ -140,7 +140,7 @@ class DeliveryQueue:
             self._waiting.clear()
         self._blocked = []
 
-    async def _yield(self) -> float:
+    async def yield_to_loop(self) -> float:
         """Lets acks and extensions pass, even if the application never awaits. Returns the time."""
         try:
             await asyncio.sleep(0)

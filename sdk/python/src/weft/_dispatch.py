@@ -7,11 +7,11 @@ import inspect
 import time
 from collections.abc import Callable
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
 from . import _tracing
 from ._arguments import in_range, to_millis
-from ._delivery import Delivery, check_result
+from ._delivery import NO_CONFIRMATION, Delivery, check_result
 from ._delivery_queue import DeliveryQueue
 from ._errors import WeftError
 from ._outputs import Output
@@ -39,28 +39,43 @@ def check_handler(handler: object) -> None:
 
 
 def typed_handler(
-    serializer: Serializer[T], handler: Callable[[T, AnyDelivery], Result]
+    serializer: Serializer[T],
+    handler: Callable[[T, AnyDelivery], Result],
+    *,
+    on_delete: Callable[[AnyDelivery], Result] | None = None,
 ) -> Callable[[AnyDelivery], Result]:
     """Returns a handler that calls `handler(value, delivery)` with each event's decoded value.
 
-    An event that cannot be decoded is moved to the dead-letter topic, because a retry cannot help.
+    An event that cannot be decoded is moved to the dead-letter topic, because a retry cannot help. A key's deletion
+    has no value, and goes to `on_delete`. Without that, it is acked, unless the serializer accepts empty data.
 
         await consumer.run(weft.typed_handler(weft.ProtobufSerializer(Order), bill))
     """
     check_handler(handler)
+    if on_delete is not None:
+        check_handler(on_delete)
     if isinstance(serializer, type) or not callable(getattr(serializer, "deserialize", None)):
         raise TypeError(f"the serializer must be an object such as weft.JsonSerializer(), not {serializer!r}")
 
     def handle(delivery: AnyDelivery) -> Result:
+        if on_delete is not None and _is_deletion(delivery):
+            return on_delete(delivery)
         try:
             value = delivery.decode(serializer)
         except WeftError as error:
+            if _is_deletion(delivery):
+                # A wrapper of an `async def` handler awaits the result.
+                return cast(Result, NO_CONFIRMATION)
             delivery.park(error.message)
             # The nack of a settled delivery has no effect, but the consumer logs and counts the error.
             raise
         return handler(value, delivery)
 
     return handle
+
+
+def _is_deletion(delivery: Delivery | blocking.Delivery) -> bool:
+    return delivery.deleted and not delivery.data
 
 
 class BatchLimits(NamedTuple):
@@ -125,9 +140,7 @@ class WorkerPool:
             delivery._handler_call = (worker, batch)
         try:
             if self._batches:
-                _reject_outputs(await self._call(list(batch)))
-                for delivery in batch:
-                    delivery.ack()
+                failure = await self._process_batch(batch)
             elif _tracing.uses_opentelemetry() or "traceparent" in first.proto.headers:
                 with first.trace():
                     _ack_with(first, await self._call(first))
@@ -149,6 +162,27 @@ class WorkerPool:
             self._on_processed(first.topic, time.monotonic() - (first._started_at or 0.0), failure)
         return not (stale or isinstance(failure, asyncio.CancelledError))
 
+    async def _process_batch(self, batch: list[Delivery]) -> Exception | None:
+        """Settles a batch, in halves if it fails and may hold a poison event. Returns the first call's error."""
+        try:
+            _reject_outputs(await self._call(list(batch)))
+        except Exception as error:  # noqa: BLE001
+            failure = error
+        else:
+            for delivery in batch:
+                delivery.ack()
+            return None
+
+        if len(batch) == 1 or not any(map(_must_fail_alone, _unsettled(batch))):
+            _nack_all(batch, failure)
+            return failure
+        middle = len(batch) // 2
+        for half in (batch[:middle], batch[middle:]):
+            await self._queue.yield_to_loop()
+            if remaining := _unsettled(half):
+                await self._process_batch(remaining)
+        return failure
+
     async def _call(self, argument: Delivery | list[Delivery]) -> object:
         outcome = self._handler(argument)
         result = await outcome if inspect.isawaitable(outcome) else outcome
@@ -156,6 +190,15 @@ class WorkerPool:
         if result is not None and isinstance(result, (CoroutineType, GeneratorType, AsyncGeneratorType)):
             raise TypeError(f"the handler returned {result!r} without running it")
         return result
+
+
+def _unsettled(batch: list[Delivery]) -> list[Delivery]:
+    return [delivery for delivery in batch if not (delivery.stale or delivery._is_settled)]
+
+
+def _must_fail_alone(delivery: Delivery) -> bool:
+    """Returns whether a nack for another event's fault could dead-letter this one, or repeat without end."""
+    return delivery.attempt > 1 or delivery._state.max_deliveries == 1
 
 
 def _position(delivery: Delivery) -> str:

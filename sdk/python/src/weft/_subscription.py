@@ -87,6 +87,7 @@ class Subscription:
             self._group_id = opened.group.id
             self._request.topic_id = opened.topic.id
             self._ack_deadline = opened.ack_deadline_ms / 1000
+            self.state.max_deliveries = opened.group.settings.max_deliveries
             self._is_streaming = True
             self.state.output_acks.is_supported = opened.accepts_outputs
             if not self.opened.done():
@@ -114,6 +115,7 @@ class Subscription:
             self.state.on_generation(response.epoch.partition, (response.epoch.epoch, 0))
         elif kind == "settings" and response.settings.group.ack_deadline_ms:
             self._ack_deadline = response.settings.group.ack_deadline_ms / 1000
+            self.state.max_deliveries = response.settings.group.settings.max_deliveries
             self._settings_changed.notify()
 
     async def _write_frames(self, stream: SubscribeStream) -> None:

@@ -1,7 +1,7 @@
 //! The public API of a consumer in a group.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -66,6 +66,8 @@ pub(super) struct ConsumerShared {
     metrics: Arc<Metrics>,
     /// All topics of a consumer have the same one.
     pub(super) pause: PauseSwitch,
+    /// The delivery limit of the group, or 0.
+    pub(super) max_deliveries: AtomicU32,
     state: Mutex<ConsumerState>,
     /// Notified when deliveries or ack responses arrive, or when a session, an epoch or the consumer ends.
     pub(super) changed: Notify,
@@ -118,6 +120,7 @@ impl Consumer {
             group: open.group.clone(),
             metrics: client.metrics().clone(),
             pause,
+            max_deliveries: AtomicU32::new(0),
             state: Mutex::new(state),
             changed: Notify::new(),
             work: Notify::new(),
@@ -299,6 +302,16 @@ impl Delivery {
     /// Returns the name of the event's topic.
     pub fn topic(&self) -> &str {
         &self.handle.delivery.shared.topic
+    }
+
+    /// Whether a nack for another event's fault could dead-letter this one, or repeat without end.
+    pub(super) fn must_fail_alone(&self) -> bool {
+        self.attempt > 1 || self.handle.delivery.shared.max_deliveries.load(Ordering::Relaxed) == 1
+    }
+
+    /// Returns a copy with the same handle.
+    pub(super) fn duplicate(&self) -> Delivery {
+        Delivery { event: self.event.clone(), handle: self.handle.clone(), ..*self }
     }
 }
 
@@ -519,6 +532,10 @@ impl Handle {
     pub(super) fn record_processing(&self, began: Instant, error_type: Option<&'static str>) {
         let shared = &self.delivery.shared;
         shared.metrics.processed(&shared.topic, &shared.group, began, error_type);
+    }
+
+    pub(super) fn is_settled(&self) -> bool {
+        self.delivery.settled.load(Ordering::Relaxed)
     }
 
     pub(super) fn is_stale(&self) -> bool {

@@ -164,6 +164,9 @@ impl ConsumerBuilder {
     /// Its outcome applies to each delivery that it has not settled itself, and it is cancelled only if all are stale. The
     /// concurrency counts batches.
     ///
+    /// If a batch fails after a redelivery, or in a group that allows only one delivery, the handler is called again with each
+    /// half, so that only an event that fails alone is dead-lettered.
+    ///
     /// # Errors
     ///
     /// See [`run`](Self::run).

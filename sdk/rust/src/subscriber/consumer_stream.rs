@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
@@ -177,9 +178,13 @@ impl ConsumerStream {
             Some(Frame::Opened(opened)) => {
                 state.accepts_outputs = opened.accepts_outputs;
                 state.set_ack_deadline(opened.ack_deadline_ms);
+                let settings = opened.group.and_then(|group| group.settings).unwrap_or_default();
+                self.shared.max_deliveries.store(settings.max_deliveries(), Ordering::Relaxed);
             }
             Some(Frame::Settings(SubscribeSettings { group: Some(group), .. })) => {
-                state.set_ack_deadline(group.settings.unwrap_or_default().ack_deadline_ms());
+                let settings = group.settings.unwrap_or_default();
+                state.set_ack_deadline(settings.ack_deadline_ms());
+                self.shared.max_deliveries.store(settings.max_deliveries(), Ordering::Relaxed);
             }
             _ => {}
         }

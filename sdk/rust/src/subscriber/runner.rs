@@ -103,10 +103,29 @@ async fn receive(consumer: &mut Consumer, batching: Option<Batching>) -> Result<
     }
 }
 
+/// Settles a batch, in halves if it fails and may hold a poison event.
 async fn handle(handler: Handler, mut batch: Vec<Delivery>) {
-    batch.retain(|delivery| !delivery.handle.is_stale());
+    let mut halves = Vec::new();
+    loop {
+        if let Some(mut failed) = call(&handler, batch).await {
+            halves.push(failed.split_off(failed.len() / 2));
+            halves.push(failed);
+        }
+        let Some(half) = halves.pop() else { return };
+        batch = half;
+        // Acks and extensions must pass between the calls of a handler that never waits.
+        task::yield_now().await;
+    }
+}
+
+/// Calls the handler once. Returns the batch if it must be split, and otherwise settles it.
+async fn call(handler: &Handler, mut batch: Vec<Delivery>) -> Option<Vec<Delivery>> {
+    batch.retain(|delivery| !delivery.handle.is_settled() && !delivery.handle.is_stale());
     let handles: Vec<Handle> = batch.iter().map(|delivery| delivery.handle.clone()).collect();
-    let Some(first) = handles.first() else { return };
+    let first = handles.first()?;
+    let splits = batch.len() > 1 && batch.iter().any(Delivery::must_fail_alone);
+    let copy = splits.then(|| batch.iter().map(Delivery::duplicate).collect());
+
     let began = Instant::now();
     let handling = HandlerContext::of(&batch).wrap(async move { handler(batch).await });
     let all_stale = async {
@@ -116,7 +135,10 @@ async fn handle(handler: Handler, mut batch: Vec<Delivery>) {
     };
     let failure = tokio::select! {
         biased;
-        () = all_stale => return first.record_processing(began, Some("cancelled")),
+        () = all_stale => {
+            first.record_processing(began, Some("cancelled"));
+            return None;
+        }
         outcome = AssertUnwindSafe(handling).catch_unwind() => match outcome {
             Ok(Ok(())) => None,
             Ok(Err(error)) => {
@@ -130,8 +152,10 @@ async fn handle(handler: Handler, mut batch: Vec<Delivery>) {
     first.record_processing(began, failure.as_ref().map(|(error_type, _)| *error_type));
     match failure {
         None => handles.iter().for_each(Handle::ack),
+        Some(_) if splits => return copy,
         Some((_, reason)) => handles.iter().for_each(|handle| handle.nack_because(Duration::ZERO, reason.as_str())),
     }
+    None
 }
 
 fn message_of(panic: &(dyn Any + Send)) -> &str {

@@ -155,13 +155,18 @@ export class Consumer implements AsyncIterable<Delivery> {
 
     /**
      * Like {@link run}, but passes each event's decoded value to `handler`. An event that cannot be decoded is moved to
-     * the dead-letter topic, because a retry cannot help.
+     * the dead-letter topic, because a retry cannot help. A key's deletion has no value, and goes to `onDelete`.
+     * Without that, it is acked, unless the serializer accepts empty data.
      *
      * @example
      * await client.consume("orders", { group: "billing" }).runTyped(jsonSerializer<Order>(), charge);
      */
-    async runTyped<Value>(serializer: Serializer<Value>, handler: TypedHandler<Value>): Promise<void> {
-        await this.run(decoding(serializer, handler));
+    async runTyped<Value>(
+        serializer: Serializer<Value>,
+        handler: TypedHandler<Value>,
+        onDelete?: Handler,
+    ): Promise<void> {
+        await this.run(decoding(serializer, handler, onDelete));
     }
 
     /**
@@ -377,27 +382,51 @@ export class Consumer implements AsyncIterable<Delivery> {
     private readonly handle = this.marker.mark(async (runner: Runner, batch: Batch): Promise<void> => {
         this.runningHandlers++;
         for (const delivery of batch) this.inbox.running.add(delivery);
-        const { topic, partition, offset, attempt, startedAt = 0 } = batch[0];
+        const { topic, startedAt = 0 } = batch[0];
         let errorType: string | undefined;
         try {
             await runner.call(batch);
             for (const delivery of batch) delivery.ack();
         } catch (error) {
             errorType = errorTypeOf(error);
-            for (const delivery of batch) delivery.nack({ reason: messageOf(error) });
-            if (batch.some((delivery) => delivery.state !== "stale")) {
-                const others = batch.length > 1 ? ` and ${batch.length - 1} more` : "";
-                const events = `${topic}/${partition}/${offset}${others}, attempt ${attempt}`;
-                this.connection.warn(`the handler failed on ${events}: ${describeThrown(error)}`);
-            }
-            // A handler that throws synchronously would otherwise recurse through `dispatch`.
-            await Promise.resolve();
+            // Without this await, a handler that throws synchronously would recurse through `dispatch`.
+            await this.settleFailed(runner, batch, error);
         }
         this.connection.settings.metrics?.onProcessed(topic, this.settings.group, startedAt, errorType);
         for (const delivery of batch) this.inbox.onHandlerReturned(delivery);
         this.runningHandlers--;
         this.dispatch();
     });
+
+    /** Nacks a batch whose handler has failed, or runs its halves if it may hold a poison event. */
+    private async settleFailed(runner: Runner, batch: Batch, error: unknown): Promise<void> {
+        if (batch.length === 1 || !batch.some((delivery) => delivery.state === "held" && delivery.mustFailAlone)) {
+            return this.nackAll(batch, error);
+        }
+        const middle = batch.length >> 1;
+        for (const half of [batch.slice(0, middle), batch.slice(middle)]) {
+            // Acks and extensions must pass between the calls of a handler that never waits.
+            for (let turn = 0; turn < CATCH_UP_TURNS; turn++) await new Promise(setImmediate);
+            const [first, ...others] = half.filter((delivery) => delivery.state === "held");
+            if (!first) continue;
+            const remaining: Batch = [first, ...others];
+            try {
+                await runner.call(remaining);
+                for (const delivery of remaining) delivery.ack();
+            } catch (thrown) {
+                await this.settleFailed(runner, remaining, thrown);
+            }
+        }
+    }
+
+    private nackAll(batch: Batch, error: unknown): void {
+        for (const delivery of batch) delivery.nack({ reason: messageOf(error) });
+        if (batch.every((delivery) => delivery.state === "stale")) return;
+        const { topic, partition, offset, attempt } = batch[0];
+        const others = batch.length > 1 ? ` and ${batch.length - 1} more` : "";
+        const events = `${topic}/${partition}/${offset}${others}, attempt ${attempt}`;
+        this.connection.warn(`the handler failed on ${events}: ${describeThrown(error)}`);
+    }
 }
 
 function subscriptionSettings(options: ConsumeOptions, concurrency: number): SubscriptionSettings {

@@ -53,6 +53,8 @@ export interface Delivery extends StoredEvent {
 
 /** The subscription that a delivery came from. */
 export interface DeliverySource {
+    /** The delivery limit of the group, or 0. */
+    readonly maxDeliveries: number;
     ack(delivery: HeldDelivery, content: AckContent): void;
     ackConfirmed(delivery: HeldDelivery, content: AckContent): Promise<void>;
     nack(delivery: HeldDelivery, frame: NackOptions & { park?: boolean }): void;
@@ -86,6 +88,11 @@ export class HeldDelivery extends StoredEvent implements Delivery {
             else if (field === 6) this.dispatch = reader.varint();
             else reader.skip(tag);
         }
+    }
+
+    /** Whether a nack for another event's fault could dead-letter this one, or repeat without end. */
+    get mustFailAlone(): boolean {
+        return this.attempt > 1 || this.#source.maxDeliveries === 1;
     }
 
     get signal(): AbortSignal {

@@ -1,6 +1,7 @@
 import { types } from "node:util";
 
 import { invalidArgument, messageOf } from "../errors.js";
+import { isDeletion } from "../event.js";
 import type { Serializer } from "../serializer.js";
 import type { Delivery } from "./delivery.js";
 
@@ -10,7 +11,12 @@ export type Handler = (delivery: Delivery) => unknown;
 /** Like a {@link Handler}, but also receives the event's decoded value. */
 export type TypedHandler<Value> = (value: Value, delivery: Delivery) => unknown;
 
-/** Processes a non-empty batch. Returning acks, and throwing nacks, each delivery that it has not settled itself. */
+/**
+ * Processes a non-empty batch. Returning acks, and throwing nacks, each delivery that it has not settled itself.
+ *
+ * If a batch fails after a redelivery, or in a group that allows only one delivery, the handler is called again with
+ * each half, so that only an event that fails alone is dead-lettered.
+ */
 export type BatchHandler = (deliveries: Delivery[]) => unknown;
 
 /** Options of `consumer.runBatch`. */
@@ -29,16 +35,23 @@ export function checkHandler(handler: unknown): void {
 }
 
 /** Returns a handler that decodes each event for `handler`, and parks those that cannot be decoded. */
-export function decoding<Value>(serializer: Serializer<Value>, handler: TypedHandler<Value>): Handler {
+export function decoding<Value>(
+    serializer: Serializer<Value>,
+    handler: TypedHandler<Value>,
+    onDelete: Handler | undefined,
+): Handler {
     checkHandler(handler);
+    if (onDelete !== undefined) checkHandler(onDelete);
     if (typeof serializer?.deserialize !== "function") {
         throw invalidArgument("serializer has no deserialize method; pass one such as jsonSerializer()");
     }
     return (delivery) => {
+        if (onDelete && isDeletion(delivery)) return onDelete(delivery);
         let value: Value;
         try {
             value = delivery.decode(serializer);
         } catch (error) {
+            if (isDeletion(delivery)) return undefined;
             delivery.park(messageOf(error));
             // The nack of a settled delivery has no effect, but the consumer logs and counts the error.
             throw error;

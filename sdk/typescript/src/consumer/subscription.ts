@@ -50,6 +50,7 @@ interface PartitionState {
 
 /** A group's stream for one topic. It reconnects, extends deadlines and detects stale deliveries. */
 export class Subscription implements DeliverySource {
+    maxDeliveries = 0;
     private readonly stopping = new AbortController();
     private readonly partitions = new Map<number, PartitionState>();
     private readonly outputAcks = new OutputAcks((range, error) => this.nackRejected(range, error));
@@ -172,10 +173,12 @@ export class Subscription implements DeliverySource {
             this.isOpen = true;
             this.outputAcks.isSupported = frame.value.acceptsOutputs;
             this.topicId = frame.value.topic?.id ?? 0;
+            this.maxDeliveries = frame.value.group?.settings?.maxDeliveries ?? 0;
             this.scheduleExtensions(frame.value.ackDeadlineMs);
             this.flushAcks();
             this.opened.resolve();
         } else if (frame.case === "settings" && frame.value.group) {
+            this.maxDeliveries = frame.value.group.settings?.maxDeliveries ?? 0;
             this.scheduleExtensions(frame.value.group.ackDeadlineMs);
             this.extend();
         } else if (frame.case === "epoch") {

@@ -344,19 +344,19 @@ public final class Driver {
                     batch.forEach(Driver::failIfRequested);
                   });
       case "typed" ->
+          builder.startTyped(Codec.JSON, (delivery, value) -> printValue(command, delivery, value));
+      case "deletions" ->
           builder.startTyped(
               Codec.JSON,
-              (delivery, value) ->
-                  print(
-                      Map.of(
-                          "id",
-                          command.number("id"),
-                          "value",
-                          value,
-                          "content_type",
-                          delivery.event().contentType())));
+              (delivery, value) -> printValue(command, delivery, value),
+              delivery -> emit(command, "deleted", started(delivery)));
       default -> builder.start(delivery -> handle(client, command, delivery));
     };
+  }
+
+  private static void printValue(Json command, ReceivedEvent delivery, Object value) {
+    String contentType = delivery.event().contentType();
+    print(Map.of("id", command.number("id"), "value", value, "content_type", contentType));
   }
 
   private static void failIfRequested(ReceivedEvent delivery) {

@@ -10,6 +10,9 @@ public interface BatchHandler {
    * handler has not settled itself. Unless the group is unordered, a batch has at most one event
    * per key. If all unsettled deliveries become stale, the thread is interrupted.
    *
+   * <p>If a batch fails after a redelivery, or in a group that allows only one delivery, this is
+   * called again with each half, so that only an event that fails alone is dead-lettered.
+   *
    * @param batch an unmodifiable list
    * @throws Exception to have the events redelivered; the message is recorded as the reason
    */

@@ -115,23 +115,22 @@ public final class ConsumerBuilder {
 
   /**
    * Like {@link #start}, but decodes each payload. An event that cannot be decoded is dead-lettered
-   * without a call of the handler, because a retry would fail again.
+   * without a call of the handler, because a retry would fail again. A key's deletion has no value,
+   * so it is acked, unless the serializer accepts empty data.
    */
   public <T> GroupConsumer startTyped(EventSerializer<T> serializer, TypedHandler<T> handler) {
-    Objects.requireNonNull(serializer, "serializer");
-    Objects.requireNonNull(handler, "handler");
-    return start(
-        delivery -> {
-          T value;
-          try {
-            value = delivery.event().decode(serializer);
-          } catch (WeftException error) {
-            EventLoop.LOG.log(Level.WARNING, "dead-lettering " + delivery + ": " + error.detail());
-            delivery.park(error.detail());
-            return;
-          }
-          handler.handle(delivery, value);
-        });
+    return start(decoding(serializer, handler));
+  }
+
+  /**
+   * Like {@link #startTyped(EventSerializer, TypedHandler)}, but passes the deletions of keys to
+   * {@code onDelete}.
+   */
+  public <T> GroupConsumer startTyped(
+      EventSerializer<T> serializer, TypedHandler<T> handler, DeliveryHandler onDelete) {
+    Objects.requireNonNull(onDelete, "onDelete");
+    DeliveryHandler onValue = decoding(serializer, handler);
+    return start(delivery -> (delivery.isDeletion() ? onDelete : onValue).handle(delivery));
   }
 
   /**
@@ -152,6 +151,25 @@ public final class ConsumerBuilder {
    */
   public EventStream<ReceivedEvent> open() {
     return join(BatchLimits.SINGLE).asStream();
+  }
+
+  private static <T> DeliveryHandler decoding(
+      EventSerializer<T> serializer, TypedHandler<T> handler) {
+    Objects.requireNonNull(serializer, "serializer");
+    Objects.requireNonNull(handler, "handler");
+    return delivery -> {
+      T value;
+      try {
+        value = delivery.event().decode(serializer);
+      } catch (WeftException error) {
+        if (!delivery.isDeletion()) {
+          EventLoop.LOG.log(Level.WARNING, "dead-lettering " + delivery + ": " + error.detail());
+          delivery.park(error.detail());
+        }
+        return;
+      }
+      handler.handle(delivery, value);
+    };
   }
 
   private static void handleInContext(DeliveryHandler handler, ReceivedEvent delivery)

@@ -291,13 +291,41 @@ public final class GroupConsumer implements AutoCloseable {
       nack = null;
     } catch (Throwable error) {
       thrown = error;
-      String reason = error.getMessage() == null ? error.toString() : error.getMessage();
-      nack = ReceivedEvent.nackFrame(reason).build();
-      Level level = first.isStale() ? Level.DEBUG : Level.WARNING;
-      EventLoop.LOG.log(level, "the handler of " + first + " failed", error);
+      settleFailed(handler, call.deliveries, error);
     } finally {
       table.finishHandler(call, nack);
     }
     first.stream.metrics.recordHandler(first.takenNanos, thrown);
+  }
+
+  /** Nacks a batch whose handler has failed, or runs its halves if it may hold a poison event. */
+  private void settleFailed(BatchHandler handler, List<ReceivedEvent> batch, Throwable error) {
+    int size = batch.size();
+    if (size > 1 && batch.stream().anyMatch(ReceivedEvent::mustFailAlone)) {
+      handleAgain(handler, batch.subList(0, size / 2));
+      handleAgain(handler, batch.subList(size / 2, size));
+      return;
+    }
+    Level level = batch.get(0).isStale() ? Level.DEBUG : Level.WARNING;
+    EventLoop.LOG.log(level, "the handler of " + batch.get(0) + " failed", error);
+    String reason = error.getMessage() == null ? error.toString() : error.getMessage();
+    NackFrame nack = ReceivedEvent.nackFrame(reason).build();
+    batch.forEach(delivery -> table.nack(delivery, nack));
+  }
+
+  private void handleAgain(BatchHandler handler, List<ReceivedEvent> half) {
+    // An interrupt that the previous call has left must not fail this one.
+    Thread.interrupted();
+    List<ReceivedEvent> remaining =
+        half.stream().filter(delivery -> delivery.state == ReceivedEvent.State.TAKEN).toList();
+    if (remaining.isEmpty()) {
+      return;
+    }
+    try {
+      handler.handle(remaining);
+      remaining.forEach(ReceivedEvent::ack);
+    } catch (Throwable error) {
+      settleFailed(handler, remaining, error);
+    }
   }
 }

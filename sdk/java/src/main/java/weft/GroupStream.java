@@ -41,6 +41,9 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
   /** Completes when the stream has ended permanently, normally only after {@link #leave()}. */
   final CompletableFuture<Void> ended = new CompletableFuture<>();
 
+  /** The delivery limit of the group, or 0. Any thread may read it. */
+  volatile int maxDeliveries;
+
   private final SubscribeOpen open;
   private final long holdNanosMax;
   private final Map<Long, PendingAck> unconfirmed = new LinkedHashMap<>();
@@ -83,6 +86,7 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
       case EPOCH ->
           table.onEpoch(this, response.getEpoch().getPartition(), response.getEpoch().getEpoch());
       case SETTINGS -> {
+        maxDeliveries = response.getSettings().getGroup().getSettings().getMaxDeliveries();
         scheduleExtensions(response.getSettings().getGroup().getAckDeadlineMs());
         extend();
       }
@@ -98,6 +102,7 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
     markHealthy();
     topicId = response.getTopic().getId();
     groupId = response.getGroup().getId();
+    maxDeliveries = response.getGroup().getSettings().getMaxDeliveries();
     isWritable = true;
     scheduleExtensions(response.getAckDeadlineMs());
     unconfirmed.keySet().forEach(this::sendAck);

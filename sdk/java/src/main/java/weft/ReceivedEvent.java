@@ -149,6 +149,15 @@ public final class ReceivedEvent {
     stream.table.nack(this, nackFrame(reason).setPark(true).build());
   }
 
+  boolean isDeletion() {
+    return event.type().equals(WeftEvent.TOMBSTONE_TYPE) && event.proto().getData().isEmpty();
+  }
+
+  /** Whether a nack for another event's fault could dead-letter this one, or repeat without end. */
+  boolean mustFailAlone() {
+    return state == State.TAKEN && (attempt > 1 || stream.maxDeliveries == 1);
+  }
+
   static NackFrame.Builder nackFrame(String reason) {
     int length = Math.min(reason.length(), REASON_CHARS_MAX);
     return NackFrame.newBuilder().setReason(reason.substring(0, length));
